@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -28,8 +29,8 @@ const (
 	opEnd           leaderOp = "end"            // the committed end offset
 	opFindLetters   leaderOp = "find_letters"   // partition.Partition.FindLetters
 	opAppendLetters leaderOp = "append_letters" // partition.Partition.AppendLetters
-	opLetterFate    leaderOp = "letter_fate"    // partition.FindLetterFate. Release 0.5.0 answers UNSUPPORTED
-	opFlowHops      leaderOp = "flow_hops"      // partition.FindHops. Release 0.6.0 answers UNSUPPORTED
+	opLetterFate    leaderOp = "letter_fate"    // jobs.Finder.FindLetterFate. Release 0.5.0 answers UNSUPPORTED
+	opFlowHops      leaderOp = "flow_hops"      // jobs.Finder.FindHops. Release 0.6.0 answers UNSUPPORTED
 
 	opAppendOccurrences leaderOp = "append_occurrences" // partition.Partition.AppendOccurrences
 
@@ -67,7 +68,7 @@ type leaderRequest struct {
 
 	Position protocol.Position     `json:"position,omitzero"`
 	Letters  letters.LetterQuery   `json:"letters,omitzero"`
-	Death    partition.Death       `json:"death,omitzero"`
+	Death    jobs.Death            `json:"death,omitzero"`
 	Share    protocol.Run          `json:"share,omitzero"`
 	Source   partition.ShareSource `json:"source,omitzero"`
 	Jobs     []jobwire.Link        `json:"jobs,omitempty"`
@@ -84,8 +85,8 @@ type leaderReply struct {
 	Waiting    *txn.Target   `json:"waiting,omitempty"`
 	Payload    []byte        `json:"payload,omitempty"`
 
-	Fate partition.LetterFate `json:"fate,omitzero"`
-	Hops []flowwalk.Hop       `json:"hops,omitempty"`
+	Fate jobs.LetterFate `json:"fate,omitzero"`
+	Hops []flowwalk.Hop  `json:"hops,omitempty"`
 }
 
 // call looks for a leader until ctx ends. A request that is sent once does so for a second, because its client retries.
@@ -182,9 +183,9 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	case opFindLetters:
 		reply.Found, err = p.core.FindLetters(ctx, &r.Letters)
 	case opLetterFate:
-		reply.Fate, err = partition.FindLetterFate(ctx, p.core, r.Death)
+		reply.Fate, err = partition.Jobs(p.core).FindLetterFate(ctx, r.Death)
 	case opFlowHops:
-		reply.Hops, err = partition.FindHops(ctx, p.core, r.Jobs)
+		reply.Hops, err = partition.Jobs(p.core).FindHops(ctx, r.Jobs)
 	case opAppendLetters:
 		if len(t.Partitions()) != r.Partitions { // a later leader of the source may have chosen another partition
 			return reply, &protocol.Error{Code: protocol.Fenced, Detail: "topic " + t.name + " has gained partitions"}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
@@ -77,10 +78,10 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 }
 
 // LetterFate asks the partition that gets the job's letters now, and then those that did while the topic had fewer.
-func (t topicHooks) LetterFate(ctx context.Context, name string, d partition.Death) (partition.LetterFate, error) {
+func (t topicHooks) LetterFate(ctx context.Context, name string, d jobs.Death) (jobs.LetterFate, error) {
 	holder, exists := t.broker.topics.get(name)
 	if !exists {
-		return partition.LetterFate{}, nil
+		return jobs.LetterFate{}, nil
 	}
 	asked := map[uint32]bool{}
 	for partitions := len(holder.Partitions()); partitions > 0; partitions-- {
@@ -97,7 +98,7 @@ func (t topicHooks) LetterFate(ctx context.Context, name string, d partition.Dea
 			return reply.Fate, err
 		}
 	}
-	return partition.LetterFate{}, nil
+	return jobs.LetterFate{}, nil
 }
 
 func (m *clusterNode) letters(t, source *Topic) letters.Topic {

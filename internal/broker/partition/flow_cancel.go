@@ -3,14 +3,12 @@ package partition
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/message/flow"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -164,27 +162,11 @@ func (c *flowCancellation) cancelEnded(q *queueState, job uint64) (again bool) {
 // cancelPassedBatches cancels the dead and redriven steps of the batches between a job and the end of its flow, whose
 // callbacks are already stored. It does nothing unless that end is cancelled, or lies in another partition.
 func (c *flowCancellation) cancelPassedBatches(ctx context.Context, job uint64) error {
-	j := jobSearch{part: c.part, log: c.log, queue: c.queue}
-	j.Offset = job
-	isCallback, err := j.readCallback()
-	if isCallback {
-		j.resumable = append(j.resumable, j.layout.Parent)
-	}
-	if err == nil {
-		err = j.describe(ctx)
-	}
-	moves := follower{moves: jobwire.Redrives | jobwire.Steps | jobwire.WithDetails}
-	for more := true; more && err == nil; more = j.Next.Placed() {
-		err = moves.follow(ctx, &j)
-	}
-	if errors.Is(err, protocol.UnknownJob) || moves.unavailable != nil { // the end is gone or dead, and so not cancelled
-		return nil
-	}
-	continuesElsewhere := j.Continued && !j.local
-	if err != nil || j.State != protocol.StateCancelled && !continuesElsewhere {
+	parents, err := c.part.jobs.PassedBatches(ctx, c.queue, job)
+	if err != nil {
 		return err
 	}
-	for _, parent := range j.resumable {
+	for _, parent := range parents {
 		err := c.repeat(ctx, func(q *queueState) (uint64, bool, error) { return parent, c.cancelEnded(q, parent), nil })
 		if err != nil {
 			return err

@@ -311,7 +311,7 @@ func TestOpenFlowsAreListedOldestFirst(t *testing.T) {
 		list := func() (rows []row) {
 			var after flow.Cursor
 			for more := true; more; {
-				page, err := partition.ListFlows(s.Context(), s.leaderOf("a"), "q", after, 2)
+				page, err := partition.Jobs(s.leaderOf("a")).ListFlows(s.Context(), "q", after, 2)
 				require.NoError(s, err)
 				require.LessOrEqual(s, len(page.Flows), 2)
 				for _, o := range page.Flows {

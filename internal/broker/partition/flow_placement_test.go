@@ -343,7 +343,7 @@ func TestDelayedStepsStayInTheirQueue(t *testing.T) {
 	onChunkSite(t, 3, "", func(s *chunkSite) {
 		beginDelayedChains(s)
 		for name, want := range map[string]int{"q": 2, "early": 0} {
-			page, err := partition.ListFlows(s.Context(), s.part(), name, flow.Cursor{}, flow.MaxPage)
+			page, err := partition.Jobs(s.part()).ListFlows(s.Context(), name, flow.Cursor{}, flow.MaxPage)
 			require.NoError(s, err)
 			require.Len(s, page.Flows, want)
 		}

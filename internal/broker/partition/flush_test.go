@@ -111,7 +111,7 @@ func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Partition
 			_, err = p.cancelOnce(ctx, p.log, "q", 0, ticket, new(Purged))
 		}
 		if err == nil {
-			_, err = JobStatus(ctx, p, &jobwire.Lookup{Name: "q", Offset: protocol.NoStop, Ticket: ticket})
+			_, err = p.jobs.Status(ctx, &jobwire.Lookup{Name: "q", Offset: protocol.NoStop, Ticket: ticket})
 		}
 		return err
 	}

@@ -37,13 +37,12 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 		"checkpoint": func(t *testing.T, p *Partition) { require.NoError(t, p.SaveCheckpoint(true)) },
 		"status": func(t *testing.T, p *Partition) {
 			p.state.queues[1] = p.newQueue(&protocol.SubscriptionRecord{Generation: 1})
-			j := jobSearch{part: p, log: p.log, id: lastExpired}
-			_, _, err := j.lockQueue()
+			q, err := jobHost{p}.LockQueue("")
 			require.NoError(t, err)
-			err = j.resolveID()
+			_, found := q.PositionOf(lastExpired)
 			delete(p.state.queues, 1)
-			p.unlockState()
-			require.ErrorContains(t, err, "remembers no message")
+			q.Unlock()
+			require.False(t, found)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

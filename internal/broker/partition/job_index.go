@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/partition/traces"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -30,13 +31,13 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 	}
 	for i := range items {
 		q.noteLimit(&items[i])
-		if it := &items[i]; it.Records > 0 && stateAfter(it.Verb) != protocol.StateAny {
+		if it := &items[i]; it.Records > 0 && jobs.StateAfter(it.Verb) != protocol.StateAny {
 			st.mentions.Add(&q.worked, it.Base, it.End()-1)
-			if stateAfter(it.Verb) != protocol.StateRetrying {
+			if jobs.StateAfter(it.Verb) != protocol.StateRetrying {
 				q.noteChange(jobwire.OffsetsEnded, it.Base, it.End())
 				q.batches.Ended(it.Base, it.End())
 			}
-			if it.Verb == protocol.SettledExpired && it.Reason == reasonWithdrawn {
+			if it.Verb == protocol.SettledExpired && it.Reason == jobs.ReasonWithdrawn {
 				q.batches.Withdrawn(it.Base, it.End(), st.now)
 			}
 		}
@@ -119,4 +120,21 @@ func (st *state) restoreJobIndexes(b []byte) (err error) {
 		q.worked, err = logindex.Restore(c.Part())
 	}
 	return err
+}
+
+// noteTicket is noteChange for a delayed message, which concerns every queue. mu is held.
+func (st *state) noteTicket(ticket uint64) {
+	if !st.watched {
+		return
+	}
+	st.watched = false
+	for _, q := range st.queues {
+		q.noteChange(jobwire.TicketsEnded, ticket, ticket+1)
+		st.watched = st.watched || q.changes.Watched()
+	}
+}
+
+// noteChange wakes the queue's watchers.
+func (q *queueState) noteChange(kind jobwire.ChangeKind, from, to uint64) {
+	q.changes.Note(kind, from, to, q.part.state.now)
 }

@@ -7,6 +7,10 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -30,13 +34,13 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 		return report, err
 	}
 	if op == protocol.OpMessageDead {
-		if err := p.recallErrors(ctx, log, m); err != nil {
+		if err := p.jobs.RecallErrors(ctx, m); err != nil {
 			return report, err
 		}
 	}
-	var redriven originals
+	var redriven jobs.Originals
 	if op == protocol.OpMessageCancel {
-		redriven = p.findOriginals(ctx, log, m)
+		redriven = p.jobs.FindOriginals(ctx, m)
 		if err := ctx.Err(); err != nil { // a retry would find the jobs cancelled, and not mark their IDs
 			return report, err
 		}
@@ -74,7 +78,7 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	}
 	hasFlows := q.batches != nil || p.transactions.used() // a step may have come from another partition
 	st.collect()                                          // a crash must not keep a mark without its cancellation
-	marks := p.logCancelledIDs(log, cancelled, redriven)
+	marks := st.logCancelledIDs(log, cancelled, redriven)
 	index, ready, err := p.appendSettled(log, q)
 	// Mark the IDs only now. A failed append restores the queue, but not the IDs.
 	if err == nil {
@@ -136,4 +140,29 @@ func (p *Partition) openForAction(ctx context.Context, log *storage.Log, op prot
 		}
 		q.refresh(ready)
 	}
+}
+
+// logCancelledIDs encodes the marks of cancelled jobs into out, and returns them. A job gets none if it has no ID
+// that the table still remembers, or cannot be read.
+func (st *state) logCancelledIDs(log *storage.Log, offsets []uint64, redriven jobs.Originals) (marks []idtable.Mark) {
+	if st.ids.Table.Len() == 0 {
+		return nil
+	}
+	c := logread.Cursor{Reader: st.reader(log)}
+	defer st.closeReader()
+	for _, offset := range offsets {
+		id, _ := c.At(offset).Headers.Get(protocol.IDHeader)
+		at, found := st.ids.Table.Lookup(id)
+		isThisJob := at == idtable.Position(offset) || at == idtable.Ticket|idtable.Position(c.Published)
+		if original, isCopy := redriven[offset]; isCopy {
+			isThisJob = at == original
+		}
+		if len(id) == 0 || !found || !isThisJob {
+			continue
+		}
+		mark := idtable.MarkOf(id, at)
+		marks = append(marks, mark)
+		st.out = ids.AppendMark(st.out, mark)
+	}
+	return marks
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
@@ -47,6 +48,7 @@ type Partition struct {
 
 	letterSender   *letters.Sender
 	letterReceiver *letters.Receiver
+	jobs           *jobs.Finder
 
 	trimPending atomic.Bool // the segments of the last TRIM record may still exist
 
@@ -100,6 +102,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.schema = schema.Checker{Scope: &p.served.Scope, Topic: t, Shared: &rt.Validation, Flow: p.Flow}
 	p.state.part = p
 	p.delays = delays.New(&p.served, p.appender, delayHost{p})
+	p.jobs = jobs.NewFinder(&p.served, p.delays, jobHost{p})
 	p.state.ids = ids.New(&p.served.Scope, &p.idCount)
 	p.transactions.Scope, p.transactions.relays = &p.served.Scope, &rt.relays
 	p.state.cron.part = p

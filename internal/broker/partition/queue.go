@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
@@ -40,8 +41,8 @@ type queueState struct {
 	isolation queue.Isolation // scratch, so that a request allocates nothing
 	claims    []claim         // at most one for each consumer
 	checked   expiryCheck
-	worked    logindex.Index    // where the log has the failures and the end of each offset
-	changes   *jobChanges       // nil unless a client waits for jobs
+	worked    logindex.Index // where the log has the failures and the end of each offset
+	changes   jobs.Changes
 	progress  map[uint64]string // by offset, of leased jobs and those that a limit delays
 
 	// guarded by state.mu

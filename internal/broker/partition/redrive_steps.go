@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -26,9 +27,6 @@ const (
 	deadStepLifetime = 30 * 24 * time.Hour
 	// keptDeadSteps is how many dead steps a queue remembers even if the memory budget is overdrawn.
 	keptDeadSteps = 1024
-
-	// reasonWithdrawn ends a callback that must wait for redriven steps.
-	reasonWithdrawn = jobwire.ReasonSuperseded + "a later callback"
 )
 
 // dyingStep is a dying job that has the headers of a step.
@@ -228,7 +226,7 @@ func (q *queueState) skipEarlierCopies() {
 func (q *queueState) withdrawCallbacks() {
 	st := &q.part.state
 	for _, offset := range q.batches.ExposedCallbacks(q.machine) {
-		if q.machine.Discard(offset, reasonWithdrawn, st.now, &st.record) {
+		if q.machine.Discard(offset, jobs.ReasonWithdrawn, st.now, &st.record) {
 			st.collect()
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -29,7 +30,7 @@ type recentEnd struct {
 // keepsOutcome reports whether a settlement ends jobs whose outcome is kept. A purge and a time to live are meant to
 // discard jobs, so they keep nothing.
 func keepsOutcome(it *protocol.Settled) bool {
-	switch stateAfter(it.Verb) {
+	switch jobs.StateAfter(it.Verb) {
 	case protocol.StateAcked, protocol.StateDead:
 		return true
 	case protocol.StateExpired:

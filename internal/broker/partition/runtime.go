@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -68,9 +69,9 @@ type Topic interface {
 
 	// DeadLetterTopic returns the topic with that name, ready for this topic's dead letters. It creates it if needed.
 	DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error)
-	// LetterFate calls FindLetterFate where the topic with that name, if there is one, may have the letter.
-	LetterFate(ctx context.Context, name string, d Death) (LetterFate, error)
-	// FlowHops calls FindHops on the partition of some jobs, which may belong to another topic.
+	// LetterFate calls jobs.Finder.FindLetterFate where the topic with that name, if there is one, may have the letter.
+	LetterFate(ctx context.Context, name string, d jobs.Death) (jobs.LetterFate, error)
+	// FlowHops calls jobs.Finder.FindHops on the partition of some jobs, which may belong to another topic.
 	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]flowwalk.Hop, error)
 	// AppendOccurrences calls Partition.AppendOccurrences on partition n of this topic.
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error

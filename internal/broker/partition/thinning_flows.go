@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -37,7 +38,7 @@ func (k *keptFlows) add(ctx context.Context, p *Partition, log *storage.Log, end
 	cutoff := flowCutoff(p.rt.Now(), p.topic.Settings().Retention)
 	for i := range surveys {
 		err := k.addNeeded(ctx, &surveys[i], end, cutoff)
-		if err != nil && isOutage(err) { // the next thinning tries again
+		if err != nil && jobs.IsOutage(err) { // the next thinning tries again
 			return false, ctx.Err()
 		}
 		if err != nil || !k.few() {

@@ -31,7 +31,7 @@ var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, err
 	if err != nil {
 		return nil, err
 	}
-	status, err := partition.JobStatus(c.ctx, p, m)
+	status, err := partition.Jobs(p).Status(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -44,7 +44,7 @@ var _ = serve(protocol.OpJobLookup, func(c *call, m *jobwire.Lookups) (Reply, er
 	if err != nil {
 		return nil, err
 	}
-	found, err := partition.LookUpJobs(c.ctx, p, m)
+	found, err := partition.Jobs(p).LookUp(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -59,7 +59,7 @@ var _ = serve(protocol.OpJobWatch, func(c *call, m *jobwire.Watch) (Reply, error
 	if err != nil {
 		return nil, err
 	}
-	changes, err := partition.WatchJobs(c.ctx, p, m)
+	changes, err := partition.Jobs(p).Watch(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -71,7 +71,7 @@ var _ = serve(protocol.OpJobFind, func(c *call, m *jobwire.Find) (Reply, error) 
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.FindStep(c.ctx, p, m)
+	reply, err := partition.Jobs(p).FindStep(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -83,7 +83,7 @@ var _ = serve(protocol.OpJobParts, func(c *call, m *jobwire.Parts) (Reply, error
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.ListParts(c.ctx, p, m)
+	reply, err := partition.Jobs(p).ListParts(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -95,7 +95,7 @@ var _ = serve(protocol.OpJobResult, func(c *call, m *jobwire.ResultRead) (Reply,
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.ReadResult(c.ctx, p, m)
+	reply, err := partition.Jobs(p).ReadResult(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -107,7 +107,7 @@ var _ = serve(protocol.OpJobFlows, func(c *call, m *flow.List) (Reply, error) {
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.ListFlows(c.ctx, p, m.Queue, m.After, int(m.Limit))
+	reply, err := partition.Jobs(p).ListFlows(c.ctx, m.Queue, m.After, int(m.Limit))
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}

@@ -17,7 +17,7 @@ func (c *call) selected(m *jobwire.Selection) (Reply, error) {
 	}
 	var report jobwire.Report
 	if c.opcode == protocol.OpMessageInspect {
-		report, err = partition.InspectMessages(c.ctx, partition.Core(p), m)
+		report, err = partition.Jobs(partition.Core(p)).Inspect(c.ctx, m)
 	} else {
 		report, err = partition.Act(c.ctx, partition.Core(p), c.opcode, m, c.user())
 	}

@@ -1,4 +1,4 @@
-package partition
+package jobs
 
 import (
 	"context"
@@ -16,53 +16,37 @@ import (
 // maxRecallBytes bounds the log that one request reads for errors that a checkpoint has dropped.
 const maxRecallBytes = 64 << 20
 
-// InspectMessages executes MESSAGE_INSPECT.
-func InspectMessages(ctx context.Context, p *Partition, m *jobwire.Selection) (report jobwire.Report, err error) {
-	log, err := p.served.Ready()
+// Inspect executes MESSAGE_INSPECT.
+func (x *Finder) Inspect(ctx context.Context, m *jobwire.Selection) (report jobwire.Report, err error) {
+	_, err = x.log.Ready()
 	if err == nil {
-		err = p.awaitBackfill(ctx, m.Name)
+		err = x.host.AwaitBackfill(ctx, m.Name)
 	}
 	if err == nil {
-		err = p.recallErrors(ctx, log, m)
+		err = x.RecallErrors(ctx, m)
 	}
 	if err != nil {
 		return report, err
 	}
-	return report, p.withQueue(log, m.Name, func(q *queue.Queue) {
+	return report, x.host.WithQueue(m.Name, func(q Queue) {
 		for _, offset := range m.Offsets {
-			last, _ := q.LastFailure(offset)
-			if fate, _ := p.state.queues[q.Generation()].batches.FateOf(offset); fate.Cancelled != "" {
+			last, _ := q.Machine.LastFailure(offset)
+			if fate, _ := q.Batches.FateOf(offset); fate.Cancelled != "" {
 				last.Error = fate.Cancelled // see cancelledflow
 			}
-			report.Items = append(report.Items, jobwire.Item{State: q.State(offset), Error: last.Error})
+			report.Items = append(report.Items, jobwire.Item{State: q.Machine.State(offset), Error: last.Error})
 		}
 	})
 }
 
-// withQueue calls f, which must append nothing, with a subscription's state machine under state.mu.
-func (p *Partition) withQueue(log *storage.Log, name string, f func(*queue.Queue)) error {
-	st, err := p.openState(log)
-	if err != nil {
-		return err
-	}
-	defer p.unlockState()
-	q := st.queueNamed(name)
-	if q == nil {
-		return NoSubscription(p.topic.Name(), name)
-	}
-	q.extend(log.Visible().Offset)
-	f(q.machine)
-	return nil
-}
-
-// recallErrors gives a queue that was restored from a checkpoint the last errors of the selected messages again. The
+// RecallErrors gives a queue that was restored from a checkpoint the last errors of the selected messages again. The
 // checkpoint has the time of each failed delivery, and its SETTLE record follows within the lease.
-func (p *Partition) recallErrors(ctx context.Context, log *storage.Log, m *jobwire.Selection) error {
+func (x *Finder) RecallErrors(ctx context.Context, m *jobwire.Selection) error {
 	r := recall{missing: map[uint64]queue.Failure{}, found: map[uint64]string{}}
-	err := p.withQueue(log, m.Name, func(q *queue.Queue) {
-		r.generation = q.Generation()
+	err := x.host.WithQueue(m.Name, func(q Queue) {
+		r.generation = q.Machine.Generation()
 		for _, offset := range m.Offsets {
-			if f, ok := q.LastFailure(offset); ok && !f.Known {
+			if f, ok := q.Machine.LastFailure(offset); ok && !f.Known {
 				r.missing[offset] = f
 			}
 		}
@@ -72,15 +56,15 @@ func (p *Partition) recallErrors(ctx context.Context, log *storage.Log, m *jobwi
 	}
 	for _, offset := range slices.Sorted(maps.Keys(r.missing)) {
 		if _, found := r.found[offset]; !found && r.bytes < maxRecallBytes {
-			if err := r.search(ctx, log, offset); err != nil {
+			if err := r.search(ctx, x.log.Storage, offset); err != nil {
 				return err
 			}
 		}
 	}
-	return p.withQueue(log, m.Name, func(q *queue.Queue) {
+	return x.host.WithQueue(m.Name, func(q Queue) {
 		for offset, text := range r.found {
-			if q.Generation() == r.generation {
-				q.RecallError(offset, text)
+			if q.Machine.Generation() == r.generation {
+				q.Machine.RecallError(offset, text)
 			}
 		}
 	})

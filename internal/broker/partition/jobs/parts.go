@@ -1,4 +1,4 @@
-package partition
+package jobs
 
 import (
 	"context"
@@ -17,13 +17,12 @@ import (
 
 // ListParts executes JOB_PARTS. For a part that has continued or was redriven, it answers for the current job of its chain.
 //
-// Errors: protocol.BadRequest for a job without a batch; protocol.UnknownJob; those of LookUpJobs.
-func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwire.PartsPage, err error) {
-	log, err := p.readyForLookups(ctx, m.Name)
-	if err != nil {
+// Errors: protocol.BadRequest for a job without a batch; protocol.UnknownJob; those of LookUp.
+func (x *Finder) ListParts(ctx context.Context, m *jobwire.Parts) (page jobwire.PartsPage, err error) {
+	if err := x.readyForLookups(ctx, m.Name); err != nil {
 		return page, err
 	}
-	job := jobSearch{part: p, log: log, queue: m.Name}
+	job := x.search(m.Name)
 	job.Offset = m.Offset
 	if err := job.findLayout(ctx, m.Returned); err != nil {
 		return page, err
@@ -38,7 +37,7 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 		return page, err
 	}
 	moves, relied := follower{moves: jobwire.Steps | jobwire.Redrives | jobwire.WithDetails}, job.relied
-	records := logread.Cursor{Reader: log.FrameReader()}
+	records := logread.Cursor{Reader: x.log.Storage.FrameReader()}
 	defer records.Reader.Close()
 	for i := range parts {
 		part := &parts[i]
@@ -49,10 +48,10 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 			return page, err
 		}
 		if part.State == protocol.StateSettled && job.redrivenCallback { // it must not take that for a part without a result
-			return page, job.unknown("no longer has the outcome of part %d of the redriven callback at offset %d; a queue with retain keeps it",
+			return page, job.finder.unknown("no longer has the outcome of part %d of the redriven callback at offset %d; a queue with retain keeps it",
 				int(m.Skip)+i+1, m.Offset)
 		}
-		part.TopicID = p.topic.ID()
+		part.TopicID = x.log.Topic.ID()
 		jobType, _ := records.At(offsets[i]).Headers.Get(jobwire.TypeHeader)
 		part.Type = string(jobwire.Prefix(jobType, jobwire.MaxError))
 		if !page.AddIfFits(&part.Finding) {
@@ -60,7 +59,7 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 		}
 		relied = max(relied, part.relied, part.decided)
 	}
-	return page, p.awaitDecision(ctx, relied)
+	return page, x.awaitDecision(ctx, relied)
 }
 
 // findLayout finds the batch of which the job is the callback, or else the one that it has returned.
@@ -74,29 +73,29 @@ func (j *jobSearch) findLayout(ctx context.Context, onlyReturned bool) error {
 		return err
 	}
 	if !j.Batch {
-		return flow.Refusal("the job at %s/%d@%d is no callback, and has returned no batch", j.part.topic.Name(), j.part.number, j.Offset)
+		return flow.Refusal("the job at %s/%d@%d is no callback, and has returned no batch", j.log.Topic.Name(), j.log.Number, j.Offset)
 	}
 	if err := j.findCallback(ctx); err != nil {
 		return err
 	}
 	if !j.waiting && !j.Cancelled && !j.Next.Placed() {
-		return j.unknown("no longer has the batch of offset %d", j.Offset)
+		return j.finder.unknown("no longer has the batch of offset %d", j.Offset)
 	}
 	return nil
 }
 
 // readCallback reports whether the job is a callback or its redriven copy, and takes its layout.
 func (j *jobSearch) readCallback() (isCallback bool, err error) {
-	frames := j.log.FrameReader()
+	frames := j.log.Storage.FrameReader()
 	defer frames.Close()
 	c, isCallback, err := callbackAt(frames, j.Offset)
 	switch {
-	case logread.IsDiskFailure(err) && j.Offset < j.log.Visible().Offset:
-		return false, j.part.served.At(err)
+	case logread.IsDiskFailure(err) && j.Offset < j.log.Storage.Visible().Offset:
+		return false, j.log.At(err)
 	case err != nil || !isCallback:
 		return false, nil
-	case c.redriven && !j.part.hasParts(frames, c):
-		return false, j.unknown("does not have the parts of the redriven callback at offset %d; its batch began at %.300q", j.Offset, c.parent)
+	case c.redriven && !j.finder.hasParts(frames, c):
+		return false, j.finder.unknown("does not have the parts of the redriven callback at offset %d; its batch began at %.300q", j.Offset, c.parent)
 	}
 	j.layout, j.redrivenCallback = c.layout, c.redriven
 	return true, nil
@@ -130,14 +129,14 @@ func callbackAt(frames *storage.FrameReader, offset uint64) (c callbackHeaders, 
 
 // hasParts reports whether the offsets that a callback names are those of its parts. It can be redriven
 // into another topic, or into a new one of the same name, where they belong to other jobs.
-func (p *Partition) hasParts(frames *storage.FrameReader, c callbackHeaders) bool {
+func (x *Finder) hasParts(frames *storage.FrameReader, c callbackHeaders) bool {
 	parts := c.layout.Parts
 	if len(parts) == 0 {
 		return true
 	}
 	last, _, err := logread.Record(frames, parts[len(parts)-1].End-1)
 	if err != nil { // retention may have removed them
-		return c.parent == p.served.AddressOf(c.layout.Parent)
+		return c.parent == x.log.AddressOf(c.layout.Parent)
 	}
 	named, _ := last.Headers.Get(flow.HeaderParent)
 	_, redrives := deadheader.CutRedriven(last.Headers)
@@ -146,7 +145,7 @@ func (p *Partition) hasParts(frames *storage.FrameReader, c callbackHeaders) boo
 
 // describeAll is describe for jobs with ascending offsets. It reads the log once for all of them.
 func describeAll(ctx context.Context, from *jobSearch, jobs []jobSearch) error {
-	_, q, err := from.lockQueue()
+	q, err := from.lockQueue()
 	if err != nil {
 		return err
 	}
@@ -159,17 +158,17 @@ func describeAll(ctx context.Context, from *jobSearch, jobs []jobSearch) error {
 			continue
 		}
 		open++
-		if b := q.worked.Block(j.Offset); b != block {
-			block, ranges = b, append(ranges, q.worked.Find(j.Offset)...)
+		if b := q.Worked.Block(j.Offset); b != block {
+			block, ranges = b, append(ranges, q.Worked.Find(j.Offset)...)
 		}
 	}
-	generation := q.generation
-	from.part.unlockState()
+	generation := q.Source.Generation
+	q.Unlock()
 	if open == 0 {
 		return nil
 	}
 	var record protocol.SettleRecord
-	within := logindex.Range{First: logread.IndexOfOffset(from.log, jobs[0].Offset), Last: math.MaxUint64}
+	within := logindex.Range{First: logread.IndexOfOffset(from.log.Storage, jobs[0].Offset), Last: math.MaxUint64}
 	_, err = from.scan(ctx, logindex.Merge(ranges), within, func(f protocol.Frame) (bool, error) {
 		if !logread.Settlement(f, &record) || record.Generation != generation {
 			return false, nil

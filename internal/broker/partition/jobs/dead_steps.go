@@ -1,7 +1,8 @@
-package partition
+package jobs
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -11,22 +12,25 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// ReasonWithdrawn ends a callback that must wait for redriven steps.
+const ReasonWithdrawn = jobwire.ReasonSuperseded + "a later callback"
+
 // withheldPoll is when a wait for a withheld callback asks again, because a batch around it may have been cancelled.
 const withheldPoll = 5 * time.Second
 
 // readFate returns what the queue remembers of a job that may be a dead step or a withheld callback.
 func (j *jobSearch) readFate() (fate batches.Fate, known bool, err error) {
-	if j.State == protocol.StateAcked || !j.part.state.hasDeadSteps.Load() {
+	if j.State == protocol.StateAcked || !j.finder.host.HasDeadSteps() {
 		return fate, false, nil
 	}
-	_, q, err := j.lockQueue()
+	q, err := j.lockQueue()
 	if err != nil {
 		return fate, false, err
 	}
-	defer j.part.unlockState()
-	fate, known = q.batches.FateOf(j.Offset)
+	defer q.Unlock()
+	fate, known = q.Batches.FateOf(j.Offset)
 	if fate != (batches.Fate{}) {
-		j.relied = j.log.Written().Index
+		j.relied = j.log.Storage.Written().Index
 	}
 	return fate, known, nil
 }
@@ -44,7 +48,7 @@ func (f *follower) afterRedrive(ctx context.Context, j *jobSearch) (next uint64,
 		return 0, nil
 	case f.parts:
 		f.lastDeath = j.Finding
-		if known || !j.part.served.Allows(meta.LevelDeadSteps) {
+		if known || !j.log.Allows(meta.LevelDeadSteps) {
 			return fate.Next, nil
 		}
 		if next, err = f.copyOf(ctx, j); f.unavailable != nil { // a callback must not depend on the dead-letter topic
@@ -68,7 +72,7 @@ func (f *follower) afterWithholding(ctx context.Context, j *jobSearch, fate batc
 	case fate.Next != 0 && f.moves.Has(jobwire.AllMoves):
 		return fate.Next, nil
 	case fate.Next != 0:
-		j.State, j.Error, j.SupersededBy = protocol.StateExpired, reasonWithdrawn, fate.Next
+		j.State, j.Error, j.SupersededBy = protocol.StateExpired, ReasonWithdrawn, fate.Next
 	case fate.Cancelled != "":
 		err = j.setCancelled(ctx, fate.Cancelled)
 	case fate.Waiting && f.moves.Has(jobwire.WithDetails): // older clients do not know the state
@@ -99,4 +103,30 @@ func (f *follower) followPart(ctx context.Context, part *jobSearch, forCallback 
 		part.Finding = f.lastDeath
 	}
 	return err
+}
+
+// PassedBatches returns the parents of the batches between a job and the end of its flow that a redrive could resume. It
+// returns none unless that end is cancelled, or lies in another partition.
+func (x *Finder) PassedBatches(ctx context.Context, queue string, job uint64) (parents []uint64, err error) {
+	j := x.search(queue)
+	j.Offset = job
+	isCallback, err := j.readCallback()
+	if isCallback {
+		j.resumable = append(j.resumable, j.layout.Parent)
+	}
+	if err == nil {
+		err = j.describe(ctx)
+	}
+	moves := follower{moves: jobwire.Redrives | jobwire.Steps | jobwire.WithDetails}
+	for more := true; more && err == nil; more = j.Next.Placed() {
+		err = moves.follow(ctx, &j)
+	}
+	if errors.Is(err, protocol.UnknownJob) || moves.unavailable != nil { // the end is gone or dead, and so not cancelled
+		return nil, nil
+	}
+	continuesElsewhere := j.Continued && !j.local
+	if err != nil || j.State != protocol.StateCancelled && !continuesElsewhere {
+		return nil, err
+	}
+	return j.resumable, nil
 }

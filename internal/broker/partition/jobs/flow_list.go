@@ -1,4 +1,4 @@
-package partition
+package jobs
 
 import (
 	"cmp"
@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// listedTogether is how many jobs ListFlows copies while it holds state.mu.
+	// listedTogether is how many jobs ListFlows copies while it holds the lock.
 	listedTogether = 4096
 	// maxListedType bounds flow.Open.Type in bytes.
 	maxListedType = 200
@@ -22,22 +22,21 @@ const (
 // ListFlows returns the flows after a cursor that have unfinished steps in a queue, the oldest first. No table of flows
 // exists, so it groups the unfinished steps by their origins. A step that continues meanwhile may count twice.
 //
-// Bounds: it reads the queue's backlog and the delayed messages, without state.mu. Errors: those of LookUpJobs.
-func ListFlows(ctx context.Context, p *Partition, queue string, after flow.Cursor, limit int) (flow.Page, error) {
-	log, err := p.readyForLookups(ctx, queue)
-	if err != nil {
+// Bounds: it reads the queue's backlog and the delayed messages, without the lock. Errors: those of LookUp.
+func (x *Finder) ListFlows(ctx context.Context, queue string, after flow.Cursor, limit int) (flow.Page, error) {
+	if err := x.readyForLookups(ctx, queue); err != nil {
 		return flow.Page{}, err
 	}
-	l := flowLister{search: jobSearch{part: p, log: log, queue: queue}, records: logread.Cursor{Reader: log.FrameReader()},
+	l := flowLister{search: x.search(queue), records: logread.Cursor{Reader: x.log.Storage.FrameReader()},
 		after: after, limit: min(max(limit, 1), flow.MaxPage)}
 	defer l.records.Reader.Close()
-	_, q, err := l.search.lockQueue()
+	q, err := l.search.lockQueue()
 	if err != nil {
 		return flow.Page{}, err
 	}
-	l.search.generation = q.generation
-	hasSteps, parents := p.transactions.used(), q.batches.Parents()
-	p.unlockState()
+	l.search.generation = q.Source.Generation
+	hasSteps, parents := q.MayHaveSteps(), q.Batches.Parents()
+	q.Unlock()
 	if !hasSteps {
 		return flow.Page{}, nil
 	}
@@ -71,18 +70,17 @@ func (l *flowLister) add(steps flow.Open, headers protocol.Headers) {
 
 // addBatches takes the origins from the callbacks, because retention may have removed the jobs that returned them.
 func (l *flowLister) addBatches(ctx context.Context, parents []uint64) error {
-	p := l.search.part
 	slices.Sort(parents)
 	for _, parent := range parents {
-		_, q, err := l.search.lockQueue()
+		q, err := l.search.lockQueue()
 		if err != nil {
 			return err
 		}
 		var callback protocol.Frame
-		if b := q.batches.Of(parent); b != nil {
+		if b := q.Batches.Of(parent); b != nil {
 			callback = b.Callback
 		}
-		p.unlockState()
+		q.Unlock()
 		if len(callback) == 0 {
 			continue
 		}
@@ -104,24 +102,24 @@ func (l *flowLister) originOf(step protocol.Headers) flow.Origin {
 	}
 	text, _ := step.Get(flow.HeaderParent)
 	parent, _ := protocol.ParseAddress(string(text)) // the broker has checked it
-	return flow.Origin{First: parent, TopicID: l.search.part.topic.ID(), Depth: 1}
+	return flow.Origin{First: parent, TopicID: l.search.log.Topic.ID(), Depth: 1}
 }
 
 func (l *flowLister) addJobs(ctx context.Context) error {
-	p := l.search.part
+	x := l.search.finder
 	var jobs []protocol.PeekItem
 	for from := uint64(0); from != protocol.NoStop && ctx.Err() == nil; {
-		_, q, err := l.search.lockQueue()
+		q, err := l.search.lockQueue()
 		if err != nil {
 			return err
 		}
-		q.extend(p.Stable().Offset)
-		jobs, from = q.machine.Peek(protocol.StateAny, from, listedTogether, jobs[:0])
-		p.unlockState()
+		q.Extend(x.host.Stable().Offset)
+		jobs, from = q.Machine.Peek(protocol.StateAny, from, listedTogether, jobs[:0])
+		q.Unlock()
 		for _, job := range jobs {
 			record := l.records.At(job.Offset)
 			if logread.IsDiskFailure(l.records.Err) {
-				return p.served.At(l.records.Err)
+				return x.log.At(l.records.Err)
 			}
 			if _, hasParent := record.Headers.Get(flow.HeaderParent); hasParent && l.records.MayBeStep(&record) {
 				l.add(flow.Open{Origin: l.originOf(record.Headers), Jobs: 1, Offset: job.Offset}, record.Headers)
@@ -133,10 +131,10 @@ func (l *flowLister) addJobs(ctx context.Context) error {
 
 func (l *flowLister) addDelayed(ctx context.Context) error {
 	var failed error
-	err := l.search.part.delays.EachTicket(ctx, 0, func(t schedule.Ticket) bool {
+	err := l.search.finder.delays.EachTicket(ctx, 0, func(t schedule.Ticket) bool {
 		f, err := logread.Scheduled(l.records.Reader, t)
 		if logread.IsDiskFailure(err) && !logread.IsMissingFrame(err) {
-			failed = l.search.part.served.At(err)
+			failed = l.search.log.At(err)
 		}
 		if err != nil {
 			return failed == nil

@@ -1,4 +1,4 @@
-package partition
+package jobs
 
 import (
 	"github.com/millrace-mq/millrace/broker/schedule"
@@ -8,13 +8,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// checkStillDelayed marks the job as cancelled if CancelOne has removed it from its waiting batch, and refuses an ID that
+// checkStillDelayed marks the job as cancelled if delays.Service.CancelOne has removed it from its waiting batch, and refuses an ID that
 // the batch never had.
 func (j *jobSearch) checkStillDelayed(t schedule.Ticket) error {
 	if j.id == "" || t.Carried == 0 && j.remembersTicket() {
 		return nil
 	}
-	frames := j.log.FrameReader()
+	frames := j.log.Storage.FrameReader()
 	defer frames.Close()
 	f, err := logread.Scheduled(frames, t) // damage is reported when it is due
 	// A step has no ID, but a client may still send that of the first job of its flow.
@@ -23,7 +23,7 @@ func (j *jobSearch) checkStillDelayed(t schedule.Ticket) error {
 		return nil
 	}
 	if !j.wasInBatch() {
-		return j.unknown("has no message with the ID %q under ticket %d", j.id, j.Ticket)
+		return j.finder.unknown("has no message with the ID %q under ticket %d", j.id, j.Ticket)
 	}
 	j.State, j.At, j.decided = protocol.StateCancelled, 0, t.Carried
 	return nil
@@ -31,7 +31,7 @@ func (j *jobSearch) checkStillDelayed(t schedule.Ticket) error {
 
 // wasInBatch reports whether the job's ID was published under its ticket.
 func (j *jobSearch) wasInBatch() bool {
-	frames := j.log.FrameReader()
+	frames := j.log.Storage.FrameReader()
 	defer frames.Close()
 	if f, err := logread.Scheduled(frames, schedule.Ticket{Index: j.Ticket}); err == nil {
 		return holdsID(f, j.id)
@@ -41,9 +41,7 @@ func (j *jobSearch) wasInBatch() bool {
 
 // remembersTicket reports whether the table of IDs has the job's ID with its ticket.
 func (j *jobSearch) remembersTicket() bool {
-	j.part.lockState()
-	defer j.part.unlockState()
-	at, found := j.part.state.ids.Table.Lookup([]byte(j.id))
+	at, found := j.finder.host.PositionOf(j.id)
 	return found && at&idtable.Ticket != 0 && at.Number() == j.Ticket
 }
 

@@ -1,4 +1,4 @@
-package partition
+package jobs
 
 import (
 	"context"
@@ -16,9 +16,9 @@ const (
 	watchCheck = time.Second
 )
 
-// jobChanges is the latest changes of a watched queue. It knows nothing of the jobs that clients wait for, so its cost
-// does not depend on their number. It is guarded by state.mu.
-type jobChanges struct {
+// Changes is the latest changes of a watched queue. It knows nothing of the jobs that clients wait for, so its cost
+// does not depend on their number. The partition's lock guards it. The zero value records nothing.
+type Changes struct {
 	list    []jobwire.Change // at most jobwire.MaxChanges
 	next    uint64           // the cursor after list; it starts at random, so that no other list accepts it
 	unread  bool             // no response has had the last change, so it may still grow
@@ -26,10 +26,12 @@ type jobChanges struct {
 	arrived chan struct{}    // closed by the next change; nil = nobody waits
 }
 
-// noteChange wakes the queue's watchers. state.mu is held.
-func (q *queueState) noteChange(kind jobwire.ChangeKind, from, to uint64) {
-	c := q.changes
-	if c == nil || from >= to {
+// Watched reports whether changes are being recorded.
+func (c *Changes) Watched() bool { return c.next != 0 }
+
+// Note wakes the queue's watchers.
+func (c *Changes) Note(kind jobwire.ChangeKind, from, to uint64, now int64) {
+	if !c.Watched() || from >= to {
 		return
 	}
 	if c.arrived != nil {
@@ -37,8 +39,8 @@ func (q *queueState) noteChange(kind jobwire.ChangeKind, from, to uint64) {
 		c.arrived = nil
 	}
 	switch last := len(c.list) - 1; {
-	case q.part.state.now-c.readAt > int64(changesKept) && c.unread:
-		q.changes = nil
+	case now-c.readAt > int64(changesKept) && c.unread:
+		*c = Changes{}
 	case c.unread && c.list[last].Kind == kind && c.list[last].To == from:
 		c.list[last].To = to
 	default:
@@ -51,25 +53,13 @@ func (q *queueState) noteChange(kind jobwire.ChangeKind, from, to uint64) {
 	}
 }
 
-// noteTicket is noteChange for a delayed message, which concerns every queue. mu is held.
-func (st *state) noteTicket(ticket uint64) {
-	if !st.watched {
-		return
-	}
-	st.watched = false
-	for _, q := range st.queues {
-		q.noteChange(jobwire.TicketsEnded, ticket, ticket+1)
-		st.watched = st.watched || q.changes != nil
-	}
-}
-
-// WatchJobs executes JOB_WATCH. It confirms no leadership: the lookups that follow do.
+// Watch executes JOB_WATCH. It confirms no leadership: the lookups that follow do.
 //
 // Errors: protocol.UnknownSubscription; those of the partition and of ctx.
-func WatchJobs(ctx context.Context, p *Partition, m *jobwire.Watch) (jobwire.Changes, error) {
+func (x *Finder) Watch(ctx context.Context, m *jobwire.Watch) (jobwire.Changes, error) {
 	over := time.After(min(time.Duration(m.HoldMillis)*time.Millisecond, jobwire.MaxHold))
 	for {
-		changes, arrived, err := p.changesSince(m.Name, m.Cursor)
+		changes, arrived, err := x.changesSince(m.Name, m.Cursor)
 		if err != nil || changes.Cursor != m.Cursor || m.HoldMillis == 0 {
 			return changes, err
 		}
@@ -85,21 +75,20 @@ func WatchJobs(ctx context.Context, p *Partition, m *jobwire.Watch) (jobwire.Cha
 }
 
 // changesSince returns the changes after a cursor, and a channel that the next one closes.
-func (p *Partition) changesSince(queue string, cursor uint64) (changes jobwire.Changes, arrived <-chan struct{}, err error) {
-	log, err := p.served.Ready()
+func (x *Finder) changesSince(queue string, cursor uint64) (changes jobwire.Changes, arrived <-chan struct{}, err error) {
+	if _, err := x.log.Ready(); err != nil {
+		return changes, nil, err
+	}
+	q, err := x.host.LockQueue(queue)
 	if err != nil {
 		return changes, nil, err
 	}
-	st, q, err := (&jobSearch{part: p, log: log, queue: queue}).lockQueue()
-	if err != nil {
-		return changes, nil, err
+	defer q.Unlock()
+	c := q.Watch()
+	if !c.Watched() {
+		c.next = rand.Uint64()>>2 | 1<<62
 	}
-	defer p.unlockState()
-	if q.changes == nil {
-		q.changes, st.watched = &jobChanges{next: rand.Uint64()>>2 | 1<<62}, true
-	}
-	c := q.changes
-	c.readAt, c.unread = st.now, false
+	c.readAt, c.unread = q.Now, false
 	if c.arrived == nil {
 		c.arrived = make(chan struct{})
 	}

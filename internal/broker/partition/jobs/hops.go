@@ -1,4 +1,4 @@
-package partition
+package jobs
 
 import (
 	"cmp"
@@ -22,31 +22,30 @@ const (
 
 // FindHops tells where the handles of some jobs of one queue lead next. It answers for the first ones, and at least one.
 //
-// Errors: those of LookUpJobs; an outage of the dead-letter topic.
-func FindHops(ctx context.Context, p *Partition, jobs []jobwire.Link) (hops []flowwalk.Hop, err error) {
+// Errors: those of LookUp; an outage of the dead-letter topic.
+func (x *Finder) FindHops(ctx context.Context, jobs []jobwire.Link) (hops []flowwalk.Hop, err error) {
 	if len(jobs) == 0 {
 		return nil, nil
 	}
-	log, err := p.readyForLookups(ctx, jobs[0].Name)
-	if err != nil {
+	if err := x.readyForLookups(ctx, jobs[0].Name); err != nil {
 		return nil, err
 	}
-	h := hopFinder{queue: jobSearch{part: p, log: log, queue: jobs[0].Name}}
+	h := hopFinder{queue: x.search(jobs[0].Name)}
 	if err := h.describe(ctx, jobs); err != nil {
 		return nil, err
 	}
-	until := p.rt.Clock.Steady() + int64(hopsTime)
+	until := x.log.Node.Clock.Steady() + int64(hopsTime)
 	for _, job := range jobs {
 		hop, err := h.hop(ctx, job)
 		if err != nil && !isLostJob(err) {
 			return nil, err
 		}
 		hops = append(hops, hop)
-		if p.rt.Clock.Steady() > until {
+		if x.log.Node.Clock.Steady() > until {
 			break
 		}
 	}
-	return hops, p.awaitDecision(ctx, h.relied)
+	return hops, x.awaitDecision(ctx, h.relied)
 }
 
 // isLostJob reports whether a lookup has failed because the job is removed or damaged.
@@ -67,7 +66,7 @@ type hopFinder struct {
 func (h *hopFinder) describe(ctx context.Context, jobs []jobwire.Link) error {
 	var offsets []uint64
 	for _, job := range jobs {
-		if job.Offset < h.queue.log.Written().Offset {
+		if job.Offset < h.queue.log.Storage.Written().Offset {
 			offsets = append(offsets, job.Offset)
 		}
 	}
@@ -128,10 +127,10 @@ func (h *hopFinder) place(ctx context.Context, job jobwire.Link) (flowwalk.Hop, 
 	var index uint64
 	var err error
 	if h.lastShare != 0 {
-		at, index, err = lastOfShare(ctx, h.queue.log, &find, logindex.Range{First: h.lastShare, Last: h.lastShare + nearbyShare})
+		at, index, err = lastOfShare(ctx, h.queue.log.Storage, &find, logindex.Range{First: h.lastShare, Last: h.lastShare + nearbyShare})
 	}
 	if index == 0 || err != nil {
-		at, index, err = searchShare(ctx, h.queue.log, &find)
+		at, index, err = searchShare(ctx, h.queue.log.Storage, &find)
 	}
 	if index == 0 || err != nil {
 		return flowwalk.Hop{}, err

@@ -1,28 +1,19 @@
-package partition
+package jobs
 
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
-	"strings"
 	"time"
-
-	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
-	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
-	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // A job's work can continue at another offset in two ways. A replacement under latest is named in the job's last SETTLE
@@ -81,11 +72,11 @@ func (f *follower) follow(ctx context.Context, j *jobSearch) error {
 }
 
 // mostReplacements is maxReplacements, unless a test has made all steps short.
-func (j *jobSearch) mostReplacements() int { return cmp.Or(j.part.rt.ScanSteps, maxReplacements) }
+func (j *jobSearch) mostReplacements() int { return cmp.Or(j.log.Node.ScanSteps, maxReplacements) }
 
 // movedTo returns a new search for an offset of the same queue.
 func (j *jobSearch) movedTo(offset uint64) jobSearch {
-	next := jobSearch{part: j.part, log: j.log, queue: j.queue}
+	next := j.finder.search(j.queue)
 	next.Offset, next.Chained, next.relied = offset, j.Chained, j.relied
 	next.resumable = j.resumable
 	return next
@@ -118,8 +109,8 @@ func (f *follower) copyOf(ctx context.Context, j *jobSearch) (uint64, error) {
 	}
 	brief, cancel := context.WithTimeout(ctx, redriveTimeout)
 	defer cancel()
-	fate, err := j.part.topic.LetterFate(brief, holder, death)
-	if err != nil && !isOutage(err) { // the letter is as good as gone, and no wait would bring it back
+	fate, err := j.finder.host.LetterFate(brief, holder, death)
+	if err != nil && !IsOutage(err) { // the letter is as good as gone, and no wait would bring it back
 		return 0, nil
 	}
 	if err != nil {
@@ -131,20 +122,20 @@ func (f *follower) copyOf(ctx context.Context, j *jobSearch) (uint64, error) {
 	if fate.RedrivenTo == "" || !j.mayHold(j.Offset, fate.Content) {
 		return 0, nil
 	}
-	topic := j.part.topic.Name()
+	topic := j.log.Topic.Name()
 	if fate.RedrivenTo == topic {
 		return j.searchCopy(ctx, fate)
 	}
 	to, err := protocol.ParseAddress(fate.RedrivenTo)
-	inPartition := err == nil && to.Topic == topic && to.Partition == j.part.number
-	if !inPartition || to.Offset <= j.Offset || to.Offset >= j.log.Written().Offset || !j.mayHold(to.Offset, fate.Content) {
+	inPartition := err == nil && to.Topic == topic && to.Partition == j.log.Number
+	if !inPartition || to.Offset <= j.Offset || to.Offset >= j.log.Storage.Written().Offset || !j.mayHold(to.Offset, fate.Content) {
 		return 0, nil
 	}
 	return to.Offset, nil
 }
 
-// isOutage reports whether a request that failed with err may succeed later without an operator.
-func isOutage(err error) bool {
+// IsOutage reports whether a request that failed with err may succeed later without an operator.
+func IsOutage(err error) bool {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return true
 	}
@@ -152,23 +143,16 @@ func isOutage(err error) bool {
 	return failed.Retriable() || failed == protocol.UnknownOutcome
 }
 
-// Death describes a dead job to the topic that has its letter.
-type Death struct {
-	Source letters.LetterSource
-	Offset uint64
-	At     int64 // when the queue recorded that the letter is stored, in ns since 1970
-}
-
 // death returns what finds the letter of a dead job, and the topic that holds it. At is 0 while there is no letter.
 func (j *jobSearch) death(ctx context.Context) (d Death, holder string, err error) {
-	_, q, err := j.lockQueue()
+	q, err := j.lockQueue()
 	if err != nil {
 		return d, "", err
 	}
-	d, holder = Death{Source: q.source(), Offset: j.Offset}, q.spec.DeadLetter
-	dying := q.machine.State(j.Offset) == protocol.StateDead
-	ranges := q.worked.Find(j.Offset)
-	j.part.unlockState()
+	d, holder = Death{Source: q.Source, Offset: j.Offset}, q.DeadLetter
+	dying := q.Machine.State(j.Offset) == protocol.StateDead
+	ranges := q.Worked.Find(j.Offset)
+	q.Unlock()
 	if dying || holder == protocol.NoDeadLetter {
 		return d, holder, nil
 	}
@@ -193,7 +177,7 @@ func (j *jobSearch) death(ctx context.Context) (d Death, holder string, err erro
 // mayHold reports whether the message at an offset has the key and value of c, or cannot be read. Compaction may have
 // removed it.
 func (j *jobSearch) mayHold(offset uint64, c Content) bool {
-	frames := j.log.FrameReader()
+	frames := j.log.Storage.FrameReader()
 	defer frames.Close()
 	r, _, err := logread.Record(frames, offset)
 	return err != nil || contentOf(&r, nil).Body == c.Body
@@ -205,7 +189,7 @@ func (j *jobSearch) searchCopy(ctx context.Context, fate LetterFate) (found uint
 	want := fate.Content
 	want.Redrives++
 	isCopy := func(r *protocol.Record) bool { return r.Offset > j.Offset && contentOf(r, r.Headers) == want }
-	err = logread.ScanRecordsNear(ctx, j.log, fate.At, func(r *protocol.Record) bool {
+	err = logread.ScanRecordsNear(ctx, j.log.Storage, fate.At, func(r *protocol.Record) bool {
 		if isCopy(r) {
 			found = r.Offset
 		}
@@ -232,105 +216,11 @@ func (j *jobSearch) anyInShare(offset uint64, match func(*protocol.Record) bool)
 	}
 	// The earlier side is read backwards, so that the limit cuts off its far end.
 	for at := offset; at > 0 && offset-at < txn.MaxRedriven && size < txn.MaxBytes; at-- {
-		if err := logread.ScanRecordsWhile(j.log, logread.Range{From: at - 1, To: at}, inShare); found || err != nil {
+		if err := logread.ScanRecordsWhile(j.log.Storage, logread.Range{From: at - 1, To: at}, inShare); found || err != nil {
 			return found, err
 		}
 	}
 	size = 0
-	err = logread.ScanRecordsWhile(j.log, logread.Range{From: offset + 1, To: min(offset+txn.MaxRedriven, j.log.Visible().Offset)}, inShare)
+	err = logread.ScanRecordsWhile(j.log.Storage, logread.Range{From: offset + 1, To: min(offset+txn.MaxRedriven, j.log.Storage.Visible().Offset)}, inShare)
 	return found, err
-}
-
-// Content tells messages apart by hashes.
-type Content struct {
-	Body     uint64 // of the key and the value
-	Headers  uint64 // without the counter of redrives
-	Redrives uint64
-}
-
-// contentOf takes the message's own headers separately, because a letter has others before them.
-func contentOf(r *protocol.Record, own protocol.Headers) Content {
-	own, redrives := deadheader.CutRedriven(own)
-	both := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, xxhash.Sum64(r.Key)), xxhash.Sum64(r.Value))
-	return Content{Body: xxhash.Sum64(both), Headers: xxhash.Sum64(own), Redrives: redrives}
-}
-
-// LetterFate is what a dead-letter partition knows about the letter of a job.
-type LetterFate struct {
-	Found      bool
-	Waits      bool    // the letter can still be redriven
-	Content    Content // of the job
-	RedrivenTo string  // the address of the copy, or only its topic after a transaction; empty = it was not redriven
-	At         int64   // when it was redriven, in ns since 1970
-}
-
-// FindLetterFate looks for the letter of a dead job in p.
-//
-// Durability: a redrive that it reports is committed, and so is its copy in the job's topic. Bounds: searchBytes.
-func FindLetterFate(ctx context.Context, p *Partition, d Death) (fate LetterFate, err error) {
-	log, err := p.served.Ready()
-	if err != nil {
-		return fate, err
-	}
-	if p.Replicated() {
-		if _, err := p.served.ReadBarrier(ctx); err != nil { // a former leader may not know of the redrive
-			return fate, seam.ErrNotLeader
-		}
-	}
-	letter := jobSearch{part: p, log: log, queue: queuesettings.DeadLetterQueue}
-	err = logread.ScanRecordsNear(ctx, log, d.At, func(r *protocol.Record) bool {
-		if offset, mine := d.Source.Offset(r.Headers); mine && offset == d.Offset {
-			_, own := deadheader.Split(r.Headers)
-			fate.Found, fate.Content, letter.Offset = true, contentOf(r, own), r.Offset
-		}
-		return fate.Found
-	})
-	if err != nil || !fate.Found {
-		return fate, err
-	}
-	err = letter.describe(ctx)
-	if errors.Is(err, protocol.UnknownJob) || errors.Is(err, protocol.UnknownSubscription) { // the subscription was removed since
-		return fate, nil
-	}
-	fate.Waits = err == nil && !jobwire.Ended(letter.State)
-	to, redriven := strings.CutPrefix(letter.ackReason, deadheader.AckRedriven)
-	if err != nil || !redriven {
-		return fate, err
-	}
-	fate.RedrivenTo, fate.At = to, int64(letter.At)
-	if err := p.awaitDecision(ctx, letter.decided); err != nil || to != d.Source.Topic {
-		return fate, err
-	}
-	return fate, p.awaitCopies(ctx, log, letter.decided)
-}
-
-// awaitCopies waits until the messages of the transaction at an index are stored. Before that, the search for a copy
-// would find none, or that of another job with the same content.
-func (p *Partition) awaitCopies(ctx context.Context, log *storage.Log, index uint64) error {
-	frames := log.FrameReader()
-	defer frames.Close()
-	f, err := frames.Read(index)
-	if err != nil || f.Opcode() != protocol.ControlTxn {
-		return err
-	}
-	var record txn.Record
-	if err := record.Decode(f.Body()); err != nil {
-		return err
-	}
-	for {
-		if p.served.Retired() { // it relays no more, and has closed the channels of pending transactions
-			return seam.ErrNotLeader
-		}
-		p.lockState()
-		arrived := p.transactions.arrival(record.Serial)
-		p.unlockState()
-		if arrived == nil {
-			return nil
-		}
-		select {
-		case <-arrived:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
 }

@@ -1,4 +1,4 @@
-package partition
+package jobs
 
 import (
 	"context"
@@ -52,10 +52,10 @@ func (j *jobSearch) readEnding(f protocol.Frame) error {
 		j.ResultIndex, j.ResultBytes = e.ResultIndex, e.ResultBytes
 		return nil
 	}
-	p := j.part
+	l := j.log
 	j.Continued, j.Batch = true, e.Kind == flow.KindBatch
-	j.next = jobwire.Link{Topic: p.topic.Name(), Queue: jobwire.Queue{Partition: p.number, Name: j.queue, TopicID: p.topic.ID()},
-		Offset: protocol.NoStop, SourceTopic: r.Source, SourcePartition: p.number, Serial: r.Serial}
+	j.next = jobwire.Link{Topic: l.Topic.Name(), Queue: jobwire.Queue{Partition: l.Number, Name: j.queue, TopicID: l.Topic.ID()},
+		Offset: protocol.NoStop, SourceTopic: r.Source, SourcePartition: l.Number, Serial: r.Serial}
 	if j.Batch {
 		j.Parts, j.local = uint32(flow.Messages(r.Shares...)), true
 		return nil
@@ -65,7 +65,7 @@ func (j *jobSearch) readEnding(f protocol.Frame) error {
 	if to.ID != r.Source { // otherwise it is this topic, which may have been restored under another name
 		j.next.Topic, j.next.TopicID, j.next.Name = to.Topic, to.ID, e.Queue
 	}
-	j.local = to.ID == r.Source && to.Partition == p.number
+	j.local = to.ID == r.Source && to.Partition == l.Number
 	return nil
 }
 
@@ -74,9 +74,7 @@ func (j *jobSearch) findNext(ctx context.Context) error {
 	if j.Batch {
 		return j.findCallback(ctx)
 	}
-	j.part.lockState()
-	pending := j.part.transactions.outbox.Pending(j.next.Serial)
-	j.part.unlockState()
+	pending := j.finder.host.Relaying(j.next.Serial)
 	if !j.local {
 		if j.waiting = pending; !pending {
 			j.Next = j.next
@@ -84,9 +82,9 @@ func (j *jobSearch) findNext(ctx context.Context) error {
 		return nil
 	}
 	find := jobwire.Find{SourceTopic: j.next.SourceTopic, SourcePartition: j.next.SourcePartition, Serial: j.next.Serial}
-	at, index, err := lastOfShare(ctx, j.log, &find, logindex.Range{First: j.decided, Last: math.MaxUint64})
+	at, index, err := lastOfShare(ctx, j.log.Storage, &find, logindex.Range{First: j.decided, Last: math.MaxUint64})
 	if err != nil {
-		return j.part.served.At(err)
+		return j.log.At(err)
 	}
 	if j.waiting = index == 0 && pending; index != 0 {
 		j.placeNext(at, index)
@@ -102,19 +100,19 @@ func (j *jobSearch) placeNext(at jobwire.Position, index uint64) {
 
 // findCallback looks for what has become of the batch that the job returned.
 func (j *jobSearch) findCallback(ctx context.Context) error {
-	_, q, err := j.lockQueue()
+	q, err := j.lockQueue()
 	if err != nil {
 		return err
 	}
-	if b := q.batches.Of(j.Offset); b != nil && b.Stage == batches.Running {
+	if b := q.Batches.Of(j.Offset); b != nil && b.Stage == batches.Running {
 		j.waiting, j.layout = true, flow.Layout{Parent: j.Offset, Parts: slices.Clone(b.Parts)}
-		j.PartsEnded = j.Parts - uint32(min(b.Unfinished(q.machine), uint64(j.Parts)))
+		j.PartsEnded = j.Parts - uint32(min(b.Unfinished(q.Machine), uint64(j.Parts)))
 	}
-	if q.batches.MayResume(j.Offset) {
+	if q.Batches.MayResume(j.Offset) {
 		j.resumable = append(j.resumable, j.Offset)
 	}
-	ranges := q.worked.Find(j.Offset)
-	j.part.unlockState()
+	ranges := q.Worked.Find(j.Offset)
+	q.Unlock()
 	if j.waiting {
 		return nil
 	}
@@ -158,14 +156,14 @@ func (j *jobSearch) followStep(ctx context.Context) (moved bool, err error) {
 	case j.waiting:
 		j.State, j.At, j.ExpiryMillis = protocol.StateWaiting, 0, uint32(relayPoll.Milliseconds())
 	case j.local:
-		return false, j.unknown("no longer has the job that continued offset %d", j.Offset)
+		return false, j.finder.unknown("no longer has the job that continued offset %d", j.Offset)
 	}
 	return false, nil
 }
 
 // readLabels takes the job's type and parent from its headers, if its message can be read.
 func (j *jobSearch) readLabels() {
-	frames := j.log.FrameReader()
+	frames := j.log.Storage.FrameReader()
 	defer frames.Close()
 	r, _, err := logread.Record(frames, j.Offset)
 	if err != nil {
@@ -215,19 +213,18 @@ func lastOfShare(ctx context.Context, log *storage.Log, m *jobwire.Find, within 
 // FindStep executes JOB_FIND.
 //
 // Errors: protocol.UnknownJob; those of the log and of ctx.
-func FindStep(ctx context.Context, p *Partition, m *jobwire.Find) (jobwire.Position, error) {
-	log, err := p.readyForLookups(ctx, m.Name)
-	if err != nil {
+func (x *Finder) FindStep(ctx context.Context, m *jobwire.Find) (jobwire.Position, error) {
+	if err := x.readyForLookups(ctx, m.Name); err != nil {
 		return jobwire.Position{}, err
 	}
-	at, index, err := searchShare(ctx, log, m)
+	at, index, err := searchShare(ctx, x.log.Storage, m)
 	switch {
 	case err != nil:
-		return at, p.served.At(err)
+		return at, x.log.At(err)
 	case index == 0:
-		return at, (&jobSearch{part: p}).unknown("no longer has the next job of the chain")
+		return at, x.unknown("no longer has the next job of the chain")
 	}
-	return at, p.awaitDecision(ctx, index)
+	return at, x.awaitDecision(ctx, index)
 }
 
 // searchShare is lastOfShare for the whole log. A serial is about the time of its decision, so it begins around that time.
@@ -254,8 +251,8 @@ func searchShare(ctx context.Context, log *storage.Log, m *jobwire.Find) (jobwir
 // ReadResult executes JOB_RESULT.
 //
 // Errors: protocol.UnknownJob; those of the log and of ctx.
-func ReadResult(ctx context.Context, p *Partition, m *jobwire.ResultRead) (page jobwire.ResultPage, err error) {
-	log, err := p.served.Ready() // a committed result does not change, so any leader may answer
+func (x *Finder) ReadResult(ctx context.Context, m *jobwire.ResultRead) (page jobwire.ResultPage, err error) {
+	log, err := x.log.Ready() // a committed result does not change, so any leader may answer
 	if err != nil {
 		return page, err
 	}
@@ -263,7 +260,7 @@ func ReadResult(ctx context.Context, p *Partition, m *jobwire.ResultRead) (page 
 	defer frames.Close()
 	f, err := frames.Read(m.Index + uint64(m.From/flow.ResultChunk))
 	if logread.IsDiskFailure(err) && !logread.IsMissingFrame(err) {
-		return page, p.served.At(err)
+		return page, x.log.At(err)
 	}
 	if err == nil {
 		offset, chunk := flow.ResultIn(f)
@@ -271,8 +268,8 @@ func ReadResult(ctx context.Context, p *Partition, m *jobwire.ResultRead) (page 
 			return jobwire.ResultPage{Data: string(chunk[from:min(from+flow.ResultPage, len(chunk))])}, ctx.Err()
 		}
 	}
-	if p.served.HandOverFor(err) { // another replica may have it
+	if x.log.HandOverFor(err) { // another replica may have it
 		return page, &protocol.Error{Code: protocol.Throttled, Detail: "the result waits for another replica to lead: " + err.Error()}
 	}
-	return page, (&jobSearch{part: p}).unknown("no longer has the result of offset %d, or it is damaged", m.Offset)
+	return page, x.unknown("no longer has the result of offset %d, or it is damaged", m.Offset)
 }

@@ -1,4 +1,4 @@
-package partition
+package jobs
 
 import (
 	"context"
@@ -31,20 +31,20 @@ type idSearch struct {
 }
 
 // searchIDs returns the positions of those jobs of a request that only a search finds.
-func (p *Partition) searchIDs(ctx context.Context, log *storage.Log, m *jobwire.Lookups) (map[string]jobwire.Selector, error) {
-	s := idSearch{jobSearch: jobSearch{part: p, log: log, queue: m.Name}, missing: map[string]bool{}, found: map[string]jobwire.Selector{}}
-	_, q, err := s.lockQueue()
+func (x *Finder) searchIDs(ctx context.Context, m *jobwire.Lookups) (map[string]jobwire.Selector, error) {
+	s := idSearch{jobSearch: x.search(m.Name), missing: map[string]bool{}, found: map[string]jobwire.Selector{}}
+	q, err := s.lockQueue()
 	if err != nil {
 		return nil, err
 	}
-	floor := q.machine.Floor()
+	floor := q.Machine.Floor()
 	for _, job := range m.Jobs {
 		s.id = job.ID
-		if job.ByID() && job.ID != "" && s.resolveID() != nil {
+		if job.ByID() && job.ID != "" && s.resolveID(q) != nil {
 			s.missing[job.ID] = true
 		}
 	}
-	p.unlockState()
+	q.Unlock()
 	if err := s.searchByTime(ctx, m, jobwire.UniqueID); err != nil {
 		return nil, err
 	}
@@ -63,12 +63,12 @@ func (p *Partition) searchIDs(ctx context.Context, log *storage.Log, m *jobwire.
 func (s *idSearch) searchByTime(ctx context.Context, m *jobwire.Lookups, wanted jobwire.IDKind) error {
 	limit := searchBytes
 	if m.Search.Has(jobwire.NearbyIDs) {
-		limit = int(min(nearBytes, s.part.rt.Scaled(searchBytes)))
+		limit = int(min(nearBytes, s.log.Node.Scaled(searchBytes)))
 	}
 	for _, job := range m.Jobs {
 		if kind, at := jobwire.ParseID(job.ID); kind == wanted && s.missing[job.ID] {
 			if err := s.searchNear(ctx, job.ID, at, limit); err != nil {
-				return s.part.served.At(err)
+				return s.log.At(err)
 			}
 		}
 	}
@@ -80,10 +80,10 @@ func (s *idSearch) searchUnfinished(ctx context.Context, floor uint64) error {
 	if len(s.missing) == 0 {
 		return nil
 	}
-	s.reader = s.log.FrameReader()
+	s.reader = s.log.Storage.FrameReader()
 	defer s.reader.Close()
 	s.bytes = 0
-	if err := s.part.delays.EachTicket(ctx, 0, s.searchTicket); err != nil { // first, because a ticket may fire meanwhile
+	if err := s.finder.delays.EachTicket(ctx, 0, s.searchTicket); err != nil { // first, because a ticket may fire meanwhile
 		return err
 	}
 	s.frames, s.bytes = 0, 0
@@ -92,7 +92,7 @@ func (s *idSearch) searchUnfinished(ctx context.Context, floor uint64) error {
 
 // searchNear looks for the message with an ID among those that were published around a time.
 func (s *idSearch) searchNear(ctx context.Context, id string, at time.Time, limit int) error {
-	return logread.ScanFramesNear(ctx, s.log, at.UnixNano(), limit, func(f protocol.Frame) bool {
+	return logread.ScanFramesNear(ctx, s.log.Storage, at.UnixNano(), limit, func(f protocol.Frame) bool {
 		messages, delayed := f, f.Opcode() == protocol.ControlSchedule
 		if delayed {
 			var err error
@@ -146,7 +146,7 @@ func (s *idSearch) searchTicket(t schedule.Ticket) bool {
 }
 
 func (s *idSearch) searchBacklog(ctx context.Context, offset uint64) error {
-	for end := s.part.Stable().Offset; offset < end && s.goesOn() && ctx.Err() == nil; s.frames++ {
+	for end := s.finder.host.Stable().Offset; offset < end && s.goesOn() && ctx.Err() == nil; s.frames++ {
 		f, err := s.reader.Offset(offset)
 		if err != nil { // removed or damaged, which delivery reports
 			offset++
@@ -161,10 +161,10 @@ func (s *idSearch) searchBacklog(ctx context.Context, offset uint64) error {
 }
 
 func (s *idSearch) unfinished(offset uint64) bool {
-	_, q, err := s.lockQueue()
+	q, err := s.lockQueue()
 	if err != nil { // the lookup that follows reports it
 		return false
 	}
-	defer s.part.unlockState()
-	return !jobwire.Ended(q.machine.State(offset))
+	defer q.Unlock()
+	return !jobwire.Ended(q.Machine.State(offset))
 }

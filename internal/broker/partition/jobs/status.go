@@ -1,4 +1,4 @@
-package partition
+package jobs
 
 import (
 	"context"
@@ -14,19 +14,18 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
-// JobStatus executes JOB_STATUS.
+// Status executes JOB_STATUS.
 //
-// Errors: protocol.UnknownJob; those of LookUpJobs.
-func JobStatus(ctx context.Context, p *Partition, m *jobwire.Lookup) (jobwire.Status, error) {
-	found, err := LookUpJobs(ctx, p, &jobwire.Lookups{Queue: jobwire.Queue{Name: m.Name}, Jobs: []jobwire.Selector{{Offset: m.Offset, Ticket: m.Ticket, ID: m.ID}}})
+// Errors: protocol.UnknownJob; those of LookUp.
+func (x *Finder) Status(ctx context.Context, m *jobwire.Lookup) (jobwire.Status, error) {
+	found, err := x.LookUp(ctx, &jobwire.Lookups{Queue: jobwire.Queue{Name: m.Name}, Jobs: []jobwire.Selector{{Offset: m.Offset, Ticket: m.Ticket, ID: m.ID}}})
 	switch {
 	case err != nil:
 		return jobwire.Status{}, err
@@ -36,18 +35,18 @@ func JobStatus(ctx context.Context, p *Partition, m *jobwire.Lookup) (jobwire.St
 	return found[0].Status, nil
 }
 
-// LookUpJobs executes JOB_LOOKUP. A job that has not ended is described from memory. How one ended is read from the
+// LookUp executes JOB_LOOKUP. A job that has not ended is described from memory. How one ended is read from the
 // parts of the log that the indexes name, and is reported only once it is committed.
 //
 // Errors: protocol.UnknownSubscription; those of the log and of ctx.
-func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwire.Finding, error) {
-	log, err := p.readyForLookups(ctx, m.Name)
-	if err != nil {
+func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Finding, error) {
+	if err := x.readyForLookups(ctx, m.Name); err != nil {
 		return nil, err
 	}
 	var forgotten map[string]jobwire.Selector
 	if m.Search.Has(jobwire.ForgottenIDs|jobwire.NearbyIDs|jobwire.TimedIDs) && slices.ContainsFunc(m.Jobs, jobwire.Selector.ByID) {
-		if forgotten, err = p.searchIDs(ctx, log, m); err != nil {
+		var err error
+		if forgotten, err = x.searchIDs(ctx, m); err != nil {
 			return nil, err
 		}
 	}
@@ -57,7 +56,8 @@ func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwir
 		if at, ok := forgotten[job.ID]; ok && job.ByID() {
 			job = at
 		}
-		j := jobSearch{part: p, log: log, queue: m.Name, id: job.ID}
+		j := x.search(m.Name)
+		j.id = job.ID
 		j.Offset, j.Ticket = job.Offset, job.Ticket
 		err := j.run(ctx)
 		if err == nil {
@@ -83,39 +83,14 @@ func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwir
 			return nil, failed
 		}
 	}
-	return found, p.awaitDecision(ctx, decided)
-}
-
-// readyForLookups returns the log once a queue has its messages, and the partition knows all that is committed.
-func (p *Partition) readyForLookups(ctx context.Context, queue string) (*storage.Log, error) {
-	log, err := p.served.Ready()
-	if err == nil {
-		err = p.awaitBackfill(ctx, queue)
-	}
-	if err != nil {
-		return nil, err
-	}
-	if p.Replicated() {
-		if _, err := p.served.ReadBarrier(ctx); err != nil { // a former leader would report a state that is out of date
-			return nil, seam.ErrNotLeader
-		}
-	}
-	return log, nil
-}
-
-// awaitDecision waits until the record at an index, which ended a job, may be reported. 0 is no record.
-func (p *Partition) awaitDecision(ctx context.Context, index uint64) error {
-	if index > 0 && (p.Replicated() || p.served.VisibleWhenDurable()) {
-		return p.served.AwaitCommit(ctx, index)
-	}
-	return nil
+	return found, x.awaitDecision(ctx, decided)
 }
 
 // jobSearch is the lookup of one job, which fills in its Finding step by step.
 type jobSearch struct {
 	jobwire.Finding
-	part      *Partition
-	log       *storage.Log
+	finder    *Finder
+	log       *served.Log
 	queue, id string
 	notBefore uint64 // the records before this index are not read
 
@@ -138,36 +113,19 @@ func (j *jobSearch) run(ctx context.Context) (err error) {
 	return err
 }
 
-func (j *jobSearch) unknown(format string, args ...any) error {
-	return &protocol.Error{Code: protocol.UnknownJob, Detail: fmt.Sprintf("%s/%d ", j.part.topic.Name(), j.part.number) + fmt.Sprintf(format, args...)}
-}
-
-// lockQueue takes state.mu, unless it fails.
-func (j *jobSearch) lockQueue() (*state, *queueState, error) {
-	st, err := j.part.openStateForIDs(j.log)
-	if err != nil {
-		return nil, nil, err
-	}
-	q := st.queueNamed(j.queue)
-	if q == nil {
-		j.part.unlockState()
-		return nil, nil, NoSubscription(j.part.topic.Name(), j.queue)
-	}
-	return st, q, nil
-}
+func (j *jobSearch) lockQueue() (Queue, error) { return j.finder.host.LockQueue(j.queue) }
 
 // findOffset resolves an ID or a ticket. It sets the state of a job that has no offset.
 func (j *jobSearch) findOffset(ctx context.Context) error {
-	st, _, err := j.lockQueue()
+	q, err := j.lockQueue()
 	if err != nil {
 		return err
 	}
 	if j.Ticket == 0 {
-		err = j.resolveID()
+		err = j.resolveID(q)
 	}
-	ticket, _, waiting := st.delays.Get(j.Ticket)
-	ranges := st.tickets.Find(j.Ticket)
-	j.part.unlockState()
+	ticket, waiting, ranges := q.Ticket(j.Ticket)
+	q.Unlock()
 	switch {
 	case err != nil || j.Ticket == 0:
 		return err
@@ -178,13 +136,12 @@ func (j *jobSearch) findOffset(ctx context.Context) error {
 	return j.followTicket(ctx, ranges)
 }
 
-// resolveID sets the offset or the ticket. It follows lockQueue.
-func (j *jobSearch) resolveID() error {
-	ids := j.part.state.ids
-	at, found := ids.Table.Lookup([]byte(j.id))
+// resolveID sets the offset or the ticket.
+func (j *jobSearch) resolveID(q Queue) error {
+	at, found := q.PositionOf(j.id)
 	switch {
 	case !found:
-		return j.unknown("remembers no message with the ID %q; the topic's id_window is %v", j.id, ids.Topic.Settings().IDWindow)
+		return j.finder.unknown("remembers no message with the ID %q; the topic's id_window is %v", j.id, j.log.Topic.Settings().IDWindow)
 	case at&idtable.Ticket != 0:
 		j.Ticket = at.Number()
 	default:
@@ -195,14 +152,14 @@ func (j *jobSearch) resolveID() error {
 
 // followTicket finds what became of a ticket that is no longer waiting.
 func (j *jobSearch) followTicket(ctx context.Context, ranges []logindex.Range) error {
-	frames := j.log.FrameReader()
+	frames := j.log.Storage.FrameReader()
 	defer frames.Close()
 	due := j.Ticket
 	if f, err := frames.Read(j.Ticket); err == nil { // otherwise retention may have removed its first record
 		if f.Opcode() != protocol.ControlSchedule || protocol.TicketOf(f) != j.Ticket {
-			return j.unknown("has no ticket %d", j.Ticket)
+			return j.finder.unknown("has no ticket %d", j.Ticket)
 		}
-		due = max(due, logread.IndexBefore(j.log, int64(min(f.Prelude().DeliverAt, math.MaxInt64))))
+		due = max(due, logread.IndexBefore(j.log.Storage, int64(min(f.Prelude().DeliverAt, math.MaxInt64))))
 	}
 	// Neighboring tickets may be due at any time, so the search starts where this one fired unless it was moved.
 	for _, within := range []logindex.Range{{First: due, Last: math.MaxUint64}, {First: j.Ticket, Last: due}} {
@@ -210,7 +167,7 @@ func (j *jobSearch) followTicket(ctx context.Context, ranges []logindex.Range) e
 			return err
 		}
 	}
-	return j.unknown("has no ticket %d, or no longer has its message", j.Ticket)
+	return j.finder.unknown("has no ticket %d, or no longer has its message", j.Ticket)
 }
 
 // endsTicket reports whether f fires or cancels the job's ticket, and applies that.
@@ -246,24 +203,24 @@ func (j *jobSearch) endsTicket(f protocol.Frame) (bool, error) {
 
 // describe fills in the status of the job at j.Offset.
 func (j *jobSearch) describe(ctx context.Context) error {
-	if start, end := j.part.Start(), j.log.Written().Offset; j.Offset < start || j.Offset >= end {
-		return j.unknown("has no offset %d: it has [%d, %d)", j.Offset, start, end)
+	if start, end := j.log.Start(), j.log.Storage.Written().Offset; j.Offset < start || j.Offset >= end {
+		return j.finder.unknown("has no offset %d: it has [%d, %d)", j.Offset, start, end)
 	}
 	ranges, complete, err := j.readState()
-	if j.part.aborted(j.Offset) { // afterwards, because the queue counts such a message as acked
-		return j.unknown("has no job at offset %d: its transaction was aborted", j.Offset)
+	if j.finder.host.Aborted(j.Offset) { // afterwards, because the queue counts such a message as acked
+		return j.finder.unknown("has no job at offset %d: its transaction was aborted", j.Offset)
 	}
 	if complete || err != nil {
 		return err
 	}
 	within := logindex.Range{First: 1, Last: math.MaxUint64}
-	frames := j.log.FrameReader()
+	frames := j.log.Storage.FrameReader()
 	defer frames.Close()
 	if f, err := frames.Offset(j.Offset); err == nil { // its outcome may outlast a compacted or damaged message
 		within.First = f.Index()
 		prelude := f.Prelude()
-		if to, addressed := flow.Addressee(&prelude); addressed && to != j.generation && !j.part.served.Compacts() {
-			return j.unknown("has offset %d only for another queue, to which it was redriven or whose flow it belongs to", j.Offset)
+		if to, addressed := flow.Addressee(&prelude); addressed && to != j.generation && !j.log.Compacts() {
+			return j.finder.unknown("has offset %d only for another queue, to which it was redriven or whose flow it belongs to", j.Offset)
 		}
 	}
 	within.First = max(within.First, j.notBefore)
@@ -274,42 +231,24 @@ func (j *jobSearch) describe(ctx context.Context) error {
 
 // readState takes what the queue has in memory. Unless that is complete, the ranges have the rest.
 func (j *jobSearch) readState() (ranges []logindex.Range, complete bool, err error) {
-	p := j.part
-	expiry := sweep{from: j.Offset, to: j.Offset + 1, expiries: true}
-	expiry.run(j.log, p.rt.Now())
-	expiry.to = 0 // it says nothing about the offsets before the job
-	st, q, err := j.lockQueue()
-	if err != nil {
-		return nil, false, err
-	}
-	appended, ready := uint64(0), false
-	defer func() {
-		p.unlockState(q)
-		if appended > 0 { // expired messages have freed their keys
-			q.refresh(ready)
+	err = j.finder.host.WithExpiry(j.queue, j.Offset, func(q Queue, left time.Duration) error {
+		if j.Offset < q.Machine.Start() {
+			return j.finder.unknown("has offset %d, but queue %q starts at %d", j.Offset, j.queue, q.Machine.Start())
 		}
-	}()
-	if j.Offset < q.machine.Start() {
-		return nil, false, j.unknown("has offset %d, but queue %q starts at %d", j.Offset, j.queue, q.machine.Start())
-	}
-	if p.probe() == nil { // without a worker, nothing else would notice that the job has expired
-		q.advanceAndExpire(j.log, st.now)
-		q.applySweep(&expiry, st.now)
-		if appended, ready, err = p.appendSettled(j.log, q); err != nil {
-			return nil, false, err
+		complete = j.readQueue(q)
+		if !jobwire.Ended(j.State) {
+			j.setExpiry(left, q.Now)
 		}
-	}
-	complete = j.readQueue(q)
-	if !jobwire.Ended(j.State) {
-		j.setExpiry(&expiry, st.now)
-	}
-	return q.worked.Find(j.Offset), complete, nil
+		ranges = q.Worked.Find(j.Offset)
+		return nil
+	})
+	return ranges, complete, err
 }
 
-// readQueue takes what the queue has in memory, and reports whether that is all. state.mu is held.
-func (j *jobSearch) readQueue(q *queueState) (complete bool) {
-	j.generation, j.State = q.generation, q.machine.State(j.Offset)
-	if j.Offset < q.machine.Start() { // the part of a redriven callback, from before the queue was created again
+// readQueue takes what the queue has in memory, and reports whether that is all.
+func (j *jobSearch) readQueue(q Queue) (complete bool) {
+	j.generation, j.State = q.Source.Generation, q.Machine.State(j.Offset)
+	if j.Offset < q.Machine.Start() { // the part of a redriven callback, from before the queue was created again
 		j.State = protocol.StateSettled
 		return true
 	}
@@ -317,10 +256,10 @@ func (j *jobSearch) readQueue(q *queueState) (complete bool) {
 	case protocol.StateAny: // stored, and about to become visible or waiting for its transaction
 		j.State, complete = protocol.StateReady, true
 	case protocol.StateReady, protocol.StateLeased, protocol.StateRetrying:
-		items, _ := q.machine.Peek(protocol.StateAny, j.Offset, 1, nil)
-		last, _ := q.machine.LastFailure(j.Offset)
+		items, _ := q.Machine.Peek(protocol.StateAny, j.Offset, 1, nil)
+		last, _ := q.Machine.LastFailure(j.Offset)
 		j.Attempts, j.At, j.Holder, j.Error = items[0].Attempts, items[0].At, items[0].Holder, last.Error
-		j.Progress = q.progress[j.Offset]
+		j.Progress = q.Progress[j.Offset]
 		neverFailed := j.Attempts == 0 || j.Attempts == 1 && j.State == protocol.StateLeased
 		complete = last.Known || neverFailed
 	}
@@ -328,21 +267,14 @@ func (j *jobSearch) readQueue(q *queueState) (complete bool) {
 }
 
 // setExpiry tells a waiting client when to ask again. A leased job outlasts its expiry, and is checked every second.
-func (j *jobSearch) setExpiry(own *sweep, now int64) {
-	const never = time.Duration(math.MaxInt64)
-	left := never
-	if len(own.found) > 0 {
-		left = 0
-	} else if own.next != 0 {
-		left = time.Duration(own.next - now)
-	}
-	if ttl := j.part.topic.Settings().TTL; ttl > 0 {
-		left = min(left, ttl-env.Age(logread.AppendedAt(j.log, j.Offset), now))
+func (j *jobSearch) setExpiry(left time.Duration, now int64) {
+	if ttl := j.log.Topic.Settings().TTL; ttl > 0 {
+		left = min(left, ttl-env.Age(logread.AppendedAt(j.log.Storage, j.Offset), now))
 	}
 	if left <= 0 {
 		left = time.Second
 	}
-	if left != never {
+	if left != Never {
 		j.ExpiryMillis = uint32(min(left.Milliseconds()+1, math.MaxUint32))
 	}
 }
@@ -373,7 +305,7 @@ func (j *jobSearch) endsJob(f protocol.Frame, record *protocol.SettleRecord) (en
 
 // applyOutcome applies an item about the job from the SETTLE or TXN record f, and reports whether that is its end.
 func (j *jobSearch) applyOutcome(it *protocol.Settled, f protocol.Frame) (ended bool, err error) {
-	state := stateAfter(it.Verb)
+	state := StateAfter(it.Verb)
 	if state == protocol.StateAny {
 		return false, nil
 	}
@@ -404,8 +336,8 @@ func (j *jobSearch) applyOutcome(it *protocol.Settled, f protocol.Frame) (ended 
 	return true, err
 }
 
-// stateAfter returns the state of a job after a failure or its end, and StateAny for other verbs.
-func stateAfter(verb protocol.SettledVerb) protocol.MessageState {
+// StateAfter returns the state of a job after a failure or its end, and StateAny for other verbs.
+func StateAfter(verb protocol.SettledVerb) protocol.MessageState {
 	switch verb {
 	case protocol.SettledAcked:
 		return protocol.StateAcked
@@ -421,8 +353,8 @@ func stateAfter(verb protocol.SettledVerb) protocol.MessageState {
 
 // scan is logread.ScanRanges in the job's partition.
 func (j *jobSearch) scan(ctx context.Context, ranges []logindex.Range, within logindex.Range, match func(protocol.Frame) (bool, error)) (found bool, err error) {
-	if found, err = logread.ScanRanges(ctx, j.log, ranges, within, match); err != nil {
-		return false, j.part.served.At(err)
+	if found, err = logread.ScanRanges(ctx, j.log.Storage, ranges, within, match); err != nil {
+		return false, j.log.At(err)
 	}
 	return found, nil
 }

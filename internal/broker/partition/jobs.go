@@ -1,0 +1,140 @@
+package partition
+
+import (
+	"context"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Jobs returns what looks up the partition's jobs.
+func Jobs(p *Partition) *jobs.Finder { return p.jobs }
+
+// jobHost implements jobs.Host.
+type jobHost struct{ *Partition }
+
+// lockNamed locks the state with open, and returns a queue. After an error the lock is not held.
+func (p jobHost) lockNamed(name string, open func(*storage.Log) (*state, error)) (jobQueue, error) {
+	st, err := open(p.log)
+	if err != nil {
+		return jobQueue{}, err
+	}
+	q := st.queueNamed(name)
+	if q == nil {
+		p.unlockState()
+		return jobQueue{}, NoSubscription(p.topic.Name(), name)
+	}
+	return jobQueue{q}, nil
+}
+
+func (p jobHost) LockQueue(name string) (jobs.Queue, error) {
+	q, err := p.lockNamed(name, p.openStateForIDs)
+	if err != nil {
+		return jobs.Queue{}, err
+	}
+	return q.view(), nil
+}
+
+func (p jobHost) WithQueue(name string, use func(jobs.Queue)) error {
+	q, err := p.lockNamed(name, p.openState)
+	if err != nil {
+		return err
+	}
+	defer p.unlockState()
+	q.extend(p.log.Visible().Offset)
+	use(q.view())
+	return nil
+}
+
+func (p jobHost) WithExpiry(name string, offset uint64, use func(jobs.Queue, time.Duration) error) error {
+	expiry := sweep{from: offset, to: offset + 1, expiries: true}
+	expiry.run(p.log, p.rt.Now())
+	expiry.to = 0 // it says nothing about the offsets before the job
+	q, err := p.lockNamed(name, p.openStateForIDs)
+	if err != nil {
+		return err
+	}
+	appended, ready := uint64(0), false
+	defer func() {
+		p.unlockState(q.queueState)
+		if appended > 0 { // expired messages have freed their keys
+			q.refresh(ready)
+		}
+	}()
+	now := q.part.state.now
+	if offset >= q.machine.Start() && p.probe() == nil { // without a worker, nothing else would notice that the job has expired
+		q.advanceAndExpire(p.log, now)
+		q.applySweep(&expiry, now)
+		if appended, ready, err = p.appendSettled(p.log, q.queueState); err != nil {
+			return err
+		}
+	}
+	left := jobs.Never
+	if len(expiry.found) > 0 {
+		left = 0
+	} else if expiry.next != 0 {
+		left = time.Duration(expiry.next - now)
+	}
+	return use(q.view(), left)
+}
+
+func (p jobHost) AwaitBackfill(ctx context.Context, name string) error {
+	return p.awaitBackfill(ctx, name)
+}
+
+func (p jobHost) PositionOf(id string) (idtable.Position, bool) {
+	st := p.lockState()
+	defer p.unlockState()
+	return st.ids.Table.Lookup([]byte(id))
+}
+
+func (p jobHost) Aborted(offset uint64) bool { return p.aborted(offset) }
+
+func (p jobHost) Relaying(serial uint64) bool {
+	p.lockState()
+	defer p.unlockState()
+	return p.transactions.outbox.Pending(serial)
+}
+
+func (p jobHost) Arrival(serial uint64) <-chan struct{} {
+	p.lockState()
+	defer p.unlockState()
+	return p.transactions.arrival(serial)
+}
+
+func (p jobHost) HasDeadSteps() bool { return p.state.hasDeadSteps.Load() }
+
+func (p jobHost) LetterFate(ctx context.Context, topic string, d jobs.Death) (jobs.LetterFate, error) {
+	return p.topic.LetterFate(ctx, topic, d)
+}
+
+// jobQueue implements jobs.Locked.
+type jobQueue struct{ *queueState }
+
+func (q jobQueue) view() jobs.Queue {
+	return jobs.Queue{Locked: q, Now: q.part.state.now, Source: q.source(), DeadLetter: q.spec.DeadLetter,
+		Machine: q.machine, Batches: q.batches, Worked: &q.worked, Progress: q.progress}
+}
+
+func (q jobQueue) Unlock()            { q.part.unlockState() }
+func (q jobQueue) Extend(end uint64)  { q.extend(end) }
+func (q jobQueue) MayHaveSteps() bool { return q.part.transactions.used() }
+
+func (q jobQueue) Watch() *jobs.Changes {
+	q.part.state.watched = true
+	return &q.changes
+}
+
+func (q jobQueue) PositionOf(id string) (idtable.Position, bool) {
+	return q.part.state.ids.Table.Lookup([]byte(id))
+}
+
+func (q jobQueue) Ticket(index uint64) (schedule.Ticket, bool, []logindex.Range) {
+	st := &q.part.state
+	t, _, waiting := st.delays.Get(index)
+	return t, waiting, st.tickets.Find(index)
+}

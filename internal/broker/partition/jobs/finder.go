@@ -1,0 +1,126 @@
+// Package jobs answers questions about the jobs of a partition: their status, results, successors, parts and flows.
+// It takes what a queue has in memory under the partition's lock, and reads the rest from the log without that lock.
+package jobs
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Never is the time that is left to a job without an expiry.
+const Never = time.Duration(math.MaxInt64)
+
+// Host is the partition in which jobs are looked up. None of its methods may be called while a Queue is locked.
+type Host interface {
+	// LockQueue takes the partition's lock, unless it fails. Expired IDs are forgotten first.
+	LockQueue(name string) (Queue, error)
+	// WithQueue locks a queue for a call of use, and first gives it the visible messages.
+	WithQueue(name string, use func(Queue)) error
+	// WithExpiry locks a queue for a call of use, and first ends the job at offset if it has expired. left is the time until
+	// the job's own expiry, or Never.
+	WithExpiry(name string, offset uint64, use func(q Queue, left time.Duration) error) error
+	// AwaitBackfill waits until a new queue has its messages.
+	AwaitBackfill(ctx context.Context, name string) error
+	// PositionOf looks up a message ID.
+	PositionOf(id string) (at idtable.Position, found bool)
+
+	Stable() storage.End
+	Aborted(offset uint64) bool
+	// Relaying reports whether some messages of a transaction are not stored yet.
+	Relaying(serial uint64) bool
+	// Arrival returns a channel to wait on for those messages, or nil if they are stored.
+	Arrival(serial uint64) <-chan struct{}
+
+	// HasDeadSteps is false if no queue remembers a dead step.
+	HasDeadSteps() bool
+	// LetterFate calls FindLetterFate where a topic may have the letter.
+	LetterFate(ctx context.Context, topic string, d Death) (LetterFate, error)
+}
+
+// Queue is a queue whose partition is locked. It must not be used after Unlock.
+type Queue struct {
+	Locked
+	Now        int64 // when the lock was taken, in ns since 1970
+	Source     letters.LetterSource
+	DeadLetter string // the topic of its dead letters
+	Machine    *queue.Queue
+	Batches    *batches.Table
+	Worked     *logindex.Index   // where the log has the failures and the end of each offset
+	Progress   map[uint64]string // by offset
+}
+
+// Locked is what the partition does for a Queue.
+type Locked interface {
+	Unlock()
+	// Extend gives the queue the messages before an offset.
+	Extend(end uint64)
+	// Watch returns the queue's changes, which from now on include those of delayed messages.
+	Watch() *Changes
+	// PositionOf looks up a message ID.
+	PositionOf(id string) (at idtable.Position, found bool)
+	// Ticket returns a delayed batch if it is waiting, and where the log may have its end.
+	Ticket(index uint64) (t schedule.Ticket, waiting bool, end []logindex.Range)
+	// MayHaveSteps is false if no flow has reached the partition.
+	MayHaveSteps() bool
+}
+
+// Finder looks up the jobs of one partition.
+//
+// Ownership: safe for concurrent use.
+type Finder struct {
+	log    *served.Log
+	delays *delays.Service
+	host   Host
+}
+
+// NewFinder returns the Finder of a partition.
+func NewFinder(log *served.Log, delayed *delays.Service, host Host) *Finder {
+	return &Finder{log: log, delays: delayed, host: host}
+}
+
+// search begins the lookup of a job of a queue.
+func (x *Finder) search(queue string) jobSearch {
+	return jobSearch{finder: x, log: x.log, queue: queue}
+}
+
+func (x *Finder) unknown(format string, args ...any) error {
+	return &protocol.Error{Code: protocol.UnknownJob, Detail: fmt.Sprintf("%s/%d ", x.log.Topic.Name(), x.log.Number) + fmt.Sprintf(format, args...)}
+}
+
+// readyForLookups waits until a queue has its messages, and the partition knows all that is committed.
+func (x *Finder) readyForLookups(ctx context.Context, queue string) error {
+	if _, err := x.log.Ready(); err != nil {
+		return err
+	}
+	if err := x.host.AwaitBackfill(ctx, queue); err != nil {
+		return err
+	}
+	if x.log.Replicated() {
+		if _, err := x.log.ReadBarrier(ctx); err != nil { // a former leader would report a state that is out of date
+			return seam.ErrNotLeader
+		}
+	}
+	return nil
+}
+
+// awaitDecision waits until the record at an index, which ended a job, may be reported. 0 is no record.
+func (x *Finder) awaitDecision(ctx context.Context, index uint64) error {
+	if index > 0 && (x.log.Replicated() || x.log.VisibleWhenDurable()) {
+		return x.log.AwaitCommit(ctx, index)
+	}
+	return nil
+}

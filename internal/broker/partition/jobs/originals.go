@@ -1,0 +1,55 @@
+package jobs
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Originals maps the offset of a redriven copy to the position that its ID has in the table.
+type Originals map[uint64]idtable.Position
+
+// FindOriginals returns the redriven copies among some jobs to which their IDs lead. The ID alone does not show that,
+// because a later job may have reused it. The search ends after redriveTimeout, so that it cannot prevent the
+// cancellation. It leaves out the copies whose dead letters it has not read by then.
+func (x *Finder) FindOriginals(ctx context.Context, m *jobwire.Selection) Originals {
+	ctx, cancel := context.WithTimeout(ctx, redriveTimeout)
+	defer cancel()
+	frames := x.log.Storage.FrameReader()
+	defer frames.Close()
+	found := Originals{}
+	cursor := logread.Cursor{Reader: frames}
+	redrives := follower{moves: jobwire.Redrives}
+	for _, offset := range m.Offsets {
+		if ctx.Err() != nil {
+			break
+		}
+		headers := cursor.At(offset).Headers
+		id, hasID := headers.Get(protocol.IDHeader)
+		if _, count := deadheader.CutRedriven(headers); count == 0 || !hasID {
+			continue
+		}
+		j := x.search(m.Name)
+		j.id = string(id)
+		j.Offset = protocol.NoStop
+		at, known := j.positionOfID()
+		if known && j.run(ctx) == nil && redrives.follow(ctx, &j) == nil && j.Offset == offset {
+			found[offset] = at
+		}
+	}
+	return found
+}
+
+// positionOfID returns what the table has for the job's ID.
+func (j *jobSearch) positionOfID() (at idtable.Position, known bool) {
+	q, err := j.lockQueue()
+	if err != nil { // the action that follows reports it
+		return 0, false
+	}
+	defer q.Unlock()
+	return q.PositionOf(j.id)
+}
