@@ -229,7 +229,7 @@ func (b *Broker) startWorkers() {
 	b.joined.Add(1)
 	go func() {
 		defer b.joined.Done()
-		b.rt.RunCron(ctx)
+		b.rt.Cron.Run(ctx)
 	}()
 	b.joined.Add(4)
 	go func() {
@@ -238,7 +238,7 @@ func (b *Broker) startWorkers() {
 	}()
 	go func() {
 		defer b.joined.Done()
-		b.rt.RunScheduler(ctx)
+		b.rt.Timers.Run(ctx)
 	}()
 	go func() {
 		defer b.joined.Done()
@@ -263,7 +263,7 @@ func (b *Broker) Close() error {
 	if first { // its goroutines may be waiting for admin
 		b.stop()
 		b.joined.Wait()
-		b.rt.ReportExpired(true)
+		b.rt.Losses.Report(b.rt.Node, true)
 	}
 	b.admin.Lock()
 	defer b.admin.Unlock()

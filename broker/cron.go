@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 )
 
 // Cron returns the partition that stores the topic's recurring schedules, for the broker's own request handlers.
@@ -12,7 +13,7 @@ import (
 //
 // Errors: those of Partition.
 func (t *Topic) Cron() (*partition.Partition, error) {
-	p, err := t.Partition(partition.CronPartition)
+	p, err := t.Partition(recurring.Partition)
 	if err != nil {
 		return nil, err
 	}
@@ -21,9 +22,9 @@ func (t *Topic) Cron() (*partition.Partition, error) {
 
 // PublishCron publishes the occurrences of recurring schedules that Tick has fired, and reports whether there were
 // any that could be published. The broker does this by itself.
-func (b *Broker) PublishCron(ctx context.Context) (published bool) { return b.rt.PublishCron(ctx) }
+func (b *Broker) PublishCron(ctx context.Context) (published bool) { return b.rt.Cron.Publish(ctx) }
 
-func (b internals) SetCronOwners(o cron.Owners) { b.rt.SetCronOwners(o) }
+func (b internals) SetCronOwners(o cron.Owners) { b.rt.Cron.SetOwners(o) }
 
 // AppendOccurrences passes frames to partition n, which another node may lead.
 func (t topicHooks) AppendOccurrences(ctx context.Context, n uint32, frames []byte) error {
@@ -35,7 +36,7 @@ func (t topicHooks) AppendOccurrences(ctx context.Context, n uint32, frames []by
 func (b *Broker) cronCounts() (schedules, blocked uint64) {
 	for _, t := range b.Topics() {
 		if parts := t.Partitions(); len(parts) > 0 {
-			s, n := parts[partition.CronPartition].core.CronCounts()
+			s, n := parts[recurring.Partition].core.CronCounts()
 			schedules, blocked = schedules+s, blocked+n
 		}
 	}

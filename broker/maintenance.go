@@ -26,7 +26,7 @@ func (b *Broker) runMaintenance(ctx context.Context, every time.Duration, swept 
 		parts = append(parts, t.Partitions()...)
 	}
 	_ = each(parts, func(p *Partition) error { p.maintain(ctx, true); return nil }) // failures are logged
-	b.rt.ReportExpired(false)
+	b.rt.Losses.Report(b.rt.Node, false)
 	close(swept)
 	tick := time.NewTicker(every)
 	defer tick.Stop()
@@ -61,7 +61,7 @@ func (b *Broker) Tend(ctx context.Context) {
 	}
 	b.removeLeftovers()
 	b.coordinator.update()
-	b.rt.ReportExpired(false)
+	b.rt.Losses.Report(b.rt.Node, false)
 }
 
 // maintain does one partition's part of a round. The directory is checked if the log has grown, or if checkIdle is set.
@@ -79,11 +79,11 @@ func (p *Partition) maintain(ctx context.Context, checkIdle bool) {
 }
 
 // Due is when the next lease, retry or delayed message is due, in ns since 1970; math.MaxInt64 if there is none.
-func (b *Broker) Due() int64 { return b.rt.Due() }
+func (b *Broker) Due() int64 { return b.rt.Timers.Due() }
 
 // Tick does one step of the work that is due in every partition, and reports whether more is due. The broker calls
 // it by itself.
-func (b *Broker) Tick() (more bool) { return b.rt.Tick() }
+func (b *Broker) Tick() (more bool) { return b.rt.Timers.Tick() }
 
 // Bury moves every pending dead letter to its topic, and reports whether some could not be moved now. The broker
 // calls it by itself.

@@ -294,7 +294,7 @@ func (d *handle) queueAck(o *outbox, r *producedRun) {
 		r.refused = broker.CodeOf(done.Err)
 	}
 	d.conn.server.countRefusedRun(r.refused.Code)
-	partition.NoteRefusal(partition.Core(d.part), uint64(r.run.Records), r.refused)
+	partition.Intake(partition.Core(d.part)).NoteRefusal(uint64(r.run.Records), r.refused)
 	d.acks.add(o, d, ack{sequence: r.sequence, refused: r.refused})
 }
 
@@ -326,7 +326,7 @@ func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done
 		}
 		if part.Conflict {
 			a.flags |= protocol.AckConflict
-			partition.NoteRefusal(partition.Core(d.part), uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
+			partition.Intake(partition.Core(d.part)).NoteRefusal(uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
 		}
 		if part.Cancelled {
 			a.flags |= protocol.AckCancelled

@@ -218,7 +218,7 @@ func TestAnOwnedScheduleWaitsForTheServer(t *testing.T) {
 		require.NoError(t, err)
 		p, err := topic.Cron()
 		require.NoError(t, err)
-		_, err = partition.PutCronAs(t.Context(), p, &cronwire.Spec{Name: "s", Expression: "@every 1s"}, "ann")
+		_, err = partition.Cron(p).Put(t.Context(), &cronwire.Spec{Name: "s", Expression: "@every 1s"}, "ann")
 		require.NoError(t, err)
 		testenv.Sleep(2500 * time.Millisecond)
 		require.Zero(t, stat(b, "cron_published"))

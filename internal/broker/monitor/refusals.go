@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -29,8 +30,8 @@ func (m *Monitor) NoteRefusal(topic string, messages uint64, why *protocol.Error
 	node, p := m.refusalKeeper(topic)
 	switch {
 	case node == m.self():
-		partition.NoteRefusal(partition.Core(p), messages, why)
-	case node != 0 && partition.IsRefusal(why.Code):
+		partition.Intake(partition.Core(p)).NoteRefusal(messages, why)
+	case node != 0 && meter.IsRefusal(why.Code):
 		name := p.Topic().Name() // topic may share memory with a request
 		m.mu.Lock()
 		defer m.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -58,32 +58,6 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 // isNamed tells the name of an enum's value from the number that stands for an unknown one.
 func isNamed(text string) bool { return !strings.ContainsAny(text, "0123456789") }
 
-func TestEveryOutcomeOfALeaseEndsItsDelivery(t *testing.T) {
-	verb := protocol.SettledAcked
-	for ; isNamed(verb.String()); verb++ {
-		_, ends := deliveryOutcome(&protocol.Settled{Verb: verb, Lease: 1})
-		require.Equal(t, verb != protocol.SettledExtended, ends, verb)
-	}
-	require.Greater(t, verb, protocol.SettledSnoozed)
-}
-
-func TestCountingForTheAccountAllocatesNothing(t *testing.T) {
-	var q queueState
-	var in intake
-	items := []protocol.Settled{
-		{Verb: protocol.SettledAcked, Lease: 1, Records: 1},
-		{Verb: protocol.SettledAcked, Lease: 1, Records: 1, Reason: jobwire.NoResultReason("too large")},
-		{Verb: protocol.SettledRetry, Lease: 1, Records: 1, Reason: "timeout"},
-	}
-	parts := []Part{{Duplicate: true, Records: 1}}
-	require.Zero(t, testing.AllocsPerRun(10, func() {
-		q.meter.enter(3)
-		q.countOutcomes(items, 1)
-		in.addDuplicates(parts)
-	}))
-	require.EqualValues(t, 11, q.meter.current.lines[activity.ResultDropped])
-}
-
 func TestTheBudgetCoversThePastIntervalsOfAMeter(t *testing.T) {
-	require.LessOrEqual(t, int(reflect.TypeFor[[pastIntervals]interval]().Size()), meterMemory)
+	require.LessOrEqual(t, int(reflect.TypeFor[[meter.PastIntervals]meter.Interval]().Size()), meterMemory)
 }

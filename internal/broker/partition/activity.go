@@ -3,6 +3,7 @@ package partition
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -43,24 +44,21 @@ func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSamp
 	if st.broken != nil {
 		return dst
 	}
-	if st.twins.stale() && st.due.Load() > st.now { // the scheduler reconciles twins that no request looks at
-		st.due.Store(st.now)
-		p.rt.scheduler.arm(p)
+	if st.twins.stale() && p.timer.Due() > st.now { // the scheduler reconciles twins that no request looks at
+		p.timer.SetDue(st.now)
+		p.timer.Arm()
 	}
 	for _, q := range st.queues {
 		q.extend(end)
-		step := q.meter.last(int(activity.Step/activity.Interval)-1, st.now)
-		counts, window := q.counts(), q.meter.last(pastIntervals, st.now)
-		account, held := q.accountLines(&window), holdingsOf(counts)
-		troubled := account[activity.Refused] > 0 || st.late.Load() != 0 || account.MayNeedAttention() || q.meter.longest.isLong(st.now)
-		dst = append(dst, QueueSample{Generation: q.generation, Name: q.spec.Name, Counts: counts, Rates: step.rates(), Twin: q == st.twins.sqs,
-			Eventful: troubled || held.backlog+window.failed()+window.expired+window.withdrawn()+window.damaged > 0, MayExpire: q.mayExpire()})
-		q.meter.rotate(held, st.now)
-		q.noteDying()
-		q.workers.rotate()
-		q.workers.forget(st.now - int64(workerMemory))
+		step := q.meter.Last(int(activity.Step/activity.Interval)-1, st.now)
+		counts, window := q.counts(), q.meter.Last(meter.PastIntervals, st.now)
+		account := q.accountLines(&window)
+		troubled := account[activity.Refused] > 0 || p.timer.Late() || account.MayNeedAttention() || q.meter.Longest.IsLong(st.now)
+		dst = append(dst, QueueSample{Generation: q.generation, Name: q.spec.Name, Counts: counts, Rates: step.Rates(), Twin: q == st.twins.sqs,
+			Eventful: troubled || counts.Ready+counts.Leased+counts.Retrying > 0 || window.HasLosses(), MayExpire: q.mayExpire()})
+		q.metered().EndInterval(counts)
 	}
-	p.intake.rotate()
+	p.intake.Rotate()
 	return dst
 }
 
@@ -87,13 +85,11 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 		return r
 	}
 	q.extend(end)
-	counts, settings, window := q.counts(), q.spec.Settings, q.meter.last(pastIntervals, now)
+	counts, settings, window := q.counts(), q.spec.Settings, q.meter.Last(meter.PastIntervals, now)
 	r = activity.Reading{Partitions: 1, Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
-		Rates: window.rates(), Recent: q.meter.last(1, now).rates(), Handled: window.handled, HandlerSeconds: window.handlerNanos / 1e9,
-		LastFinish: q.meter.ago(q.meter.finished, now), LastWorker: q.meter.ago(q.workers.left, now),
 		Paused: settings.Paused(), Ordered: q.machine.LimitsKeys(), DeadLetters: q.holdsLetters.Load(),
 		Limited: counts.Leased >= settings.Get(protocol.SettingMaxInFlight)}
-	if window.length < activity.Interval {
+	if window.Length < activity.Interval {
 		r.Unmeasured = r.Ready
 	}
 	r.Cancelled, r.Superseded = q.machine.Withdrawals()
@@ -105,8 +101,12 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	if q.backfill != nil {
 		r.Backfills, r.BackfillFails = 1, p.backfillFails.Load()
 	}
-	q.readFindings(&r, &window)
-	q.readWorkers(&r, now)
+	q.metered().ReadFindings(&r, &window)
+	r.Refused = p.intake.Refusals()
+	if p.timer.Late() {
+		r.Late = uint64(p.state.delays.Len()) + r.Retrying
+	}
+	q.metered().ReadWorkers(&r, now)
 	switch {
 	case detail == InFull:
 		q.readWaits(&r, log, now)
@@ -121,7 +121,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 func (q *queueState) readWaits(r *activity.Reading, log *storage.Log, now int64) {
 	p, settings := q.part, q.spec.Settings
 	if offset, ok := q.machine.OldestReady(); ok && !r.DeadLetters {
-		r.Oldest = q.ageOf(log, offset, now)
+		r.Oldest = q.metered().AgeOf(log, offset, now)
 	}
 	if ttl := p.topic.Settings().TTL; ttl > 0 { // older messages have expired, even if that is not recorded yet
 		r.Oldest = min(r.Oldest, ttl)

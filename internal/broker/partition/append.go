@@ -79,13 +79,5 @@ func flagsOf(entries []storage.Entry) (flags uint8) {
 	return flags
 }
 
-// destination refuses messages if the topic requires a subscription and has none.
-func (p *Partition) destination() error {
-	if p.topic.Settings().Destination && !p.topic.HasSubscriptions() {
-		return p.served.At(&protocol.Error{Code: protocol.NoDestination, Detail: "topic " + p.topic.Name() + " has no queue", Setting: "destination"})
-	}
-	return nil
-}
-
 // HasSchema reports whether the partition's topic has a schema.
 func HasSchema(p *Partition) bool { return p.topic.Schema() != nil }

@@ -85,7 +85,7 @@ func (q *queueState) extend(end uint64) {
 	}
 	before := q.machine.Ready()
 	q.cover(storage.End{Offset: end, Index: q.part.Visible().Index})
-	q.meter.enter(q.machine.Ready() - before) // without those that were redriven to another queue
+	q.meter.Enter(q.machine.Ready() - before) // without those that were redriven to another queue
 }
 
 // counts returns the queue's counts. The messages that wait for its backfill count as ready. state.mu is held.
@@ -251,7 +251,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	}
 	q.cover(p.log.Visible())
 	q.trimTo(p.Start())
-	q.restartMeter()
+	q.meter.Restart(q.counts(), st.now)
 	st.findTwins()
 	// Until the next checkpoint, recovery would have to read all of this before it could apply the queue's records.
 	st.saved.dirty = true

@@ -22,18 +22,6 @@ func End(ctx context.Context, p *Partition) (binding.End, error) {
 	return binding.End{Known: true, Offset: end.Offset, Index: end.Index}, nil
 }
 
-// CronVersion returns the log index of a recurring schedule's last change; 0 if there is no such schedule.
-func CronVersion(ctx context.Context, p *Partition, name string) (uint64, error) {
-	st, err := p.openServed()
-	if err != nil {
-		return 0, err
-	}
-	version := st.cron.table.Version(name)
-	p.unlockState()
-	_, err = p.served.ReadBarrier(ctx)
-	return version, err
-}
-
 // boundQueue returns the subscription that a request names, unless it is newer than the request. state.mu is held.
 func (p *Partition) boundQueue(ctx context.Context, st *state, name string) (*queueState, error) {
 	q := st.queueNamed(name)

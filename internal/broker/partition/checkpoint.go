@@ -265,10 +265,10 @@ func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
 // stateless reports whether the log's control records have built no state. state.mu is held.
 func (p *Partition) stateless() bool {
 	st := &p.state
-	if p.state.ids.Table.Len() > 0 || p.leaderAcks.used || p.producers.tracker.inUse.Load() {
+	if p.state.ids.Table.Len() > 0 || p.state.leaderAcks.Used || p.producers.tracker.inUse.Load() {
 		return false
 	}
-	return !st.cron.used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.groups.Any() && !p.producers.named.Load()
+	return !st.cron.Used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.groups.Any() && !p.producers.named.Load()
 }
 
 // advance writes a checkpoint unless the older one already covers the sealed segments and upto. An idle log gets a

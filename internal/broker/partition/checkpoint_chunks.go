@@ -38,20 +38,20 @@ func (rt *Runtime) chunkBytes() int {
 
 // usesChunks reports whether checkpoints may have chunks. state.mu is held.
 func (p *Partition) usesChunks() bool {
-	hasChunks := len(p.state.ids.Chunks()) > 0 || len(p.state.delays.Chunks()) > 0 || len(p.state.cron.chunks) > 0
+	hasChunks := len(p.state.ids.Chunks()) > 0 || len(p.state.delays.Chunks()) > 0 || len(p.state.cron.Chunks()) > 0
 	return hasChunks || p.served.Allows(meta.LevelChunks)
 }
 
 // referencedChunks lists the chunks that the body of a checkpoint refers to. state.mu is held.
 func (p *Partition) referencedChunks() []checkpoint.ChunkID {
-	return slices.Concat(p.state.delays.Chunks(), p.state.cron.chunks, p.state.ids.Chunks())
+	return slices.Concat(p.state.delays.Chunks(), p.state.cron.Chunks(), p.state.ids.Chunks())
 }
 
 // forgetChunks makes the next checkpoint write all state again. state.mu is held.
 func (p *Partition) forgetChunks() {
 	p.state.ids.ForgetChunks()
 	p.state.delays.ForgetChunks()
-	p.state.cron.forgetChunks()
+	p.state.cron.ForgetChunks()
 }
 
 // cutChunk encodes one more chunk into p.unwritten, and reports false if too little has changed for that. saving and
@@ -59,7 +59,7 @@ func (p *Partition) forgetChunks() {
 func (p *Partition) cutChunk() bool {
 	size := p.rt.chunkBytes()
 	buf := chunkBuffers.Get().(*[]byte)
-	cut := p.state.ids.CutChunk(buf, size) || p.state.delays.CutChunk(buf, size) || p.state.cron.cutChunk(buf, size)
+	cut := p.state.ids.CutChunk(buf, size) || p.state.delays.CutChunk(buf, size) || p.state.cron.CutChunk(buf, size)
 	if cut {
 		p.unwritten = append(p.unwritten, buf)
 	} else {
@@ -93,9 +93,9 @@ func (p *Partition) lockForCheckpoint() (*state, error) {
 		return st, nil
 	}
 	st.delays.DropStaleChunks()
-	st.cron.dropStaleChunks()
+	st.cron.DropStaleChunks()
 	// If the state changes faster than the disk takes chunks, the steps run out and the last one cuts all that is left.
-	stateBytes := p.state.ids.Table.Bytes() + int64(st.delays.Len())*delays.TicketBytes + st.cron.table.StoredBytes()
+	stateBytes := p.state.ids.Table.Bytes() + int64(st.delays.Len())*delays.TicketBytes + st.cron.Table.StoredBytes()
 	for steps := 2*stateBytes/int64(p.rt.chunkBytes()) + 2; st.broken == nil && p.cutChunk(); steps-- {
 		if steps <= 0 {
 			continue

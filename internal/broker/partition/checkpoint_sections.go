@@ -11,12 +11,12 @@ func (p *Partition) sections() []checkpoint.Section {
 		p.transactions.section(),
 
 		// 3: recurring schedules
-		{Tag: 3, Save: p.state.cron.appendSnapshot, Restore: p.state.cron.restore},
+		{Tag: 3, Save: p.state.cron.AppendSnapshot, Restore: p.state.cron.Restore},
 
 		// 4: paused subscriptions
 
 		// 5: acknowledgements before the commit
-		{Tag: 5, Save: p.leaderAcks.save, Restore: p.leaderAcks.restore},
+		{Tag: 5, Save: func(dst []byte) []byte { return p.leaderAcks.Save(dst, &p.state.leaderAcks) }, Restore: p.state.leaderAcks.Restore},
 
 		// 6: metadata of commits
 		{Tag: 6, Save: p.groups.SaveMetadata, Restore: p.groups.RestoreMetadata},
@@ -37,7 +37,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: 12, Save: traceHost{p}.saveIndex, Restore: p.state.restoreTraceIndex},
 
 		// 13: recurring schedules in chunks, in place of section 3
-		{Tag: 13, Save: p.state.cron.saveChunked, Restore: func(b []byte) error { return p.state.cron.restoreChunked(b, p.loaderOfChunks()) }},
+		{Tag: 13, Save: p.state.cron.SaveChunked, Restore: func(b []byte) error { return p.state.cron.RestoreChunked(b, p.loaderOfChunks()) }},
 
 		// 19: producers' transactions
 		p.openTransactionsSection(),

@@ -176,7 +176,7 @@ func (p *Partition) spent(log *storage.Log) (*Spent, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Spent{Upto: log.Written().Index, Newest: st.newest, Live: make(map[uint32]bool), Group: p.groups.Newest, cron: st.cron.table.Needed()}
+	s := &Spent{Upto: log.Written().Index, Newest: st.newest, Live: make(map[uint32]bool), Group: p.groups.Newest, cron: st.cron.Table.Needed()}
 	s.pending, s.aborted = p.transactions.outbox.Serials(), p.aborted
 	for g := range st.queues {
 		s.Live[g] = true

@@ -11,6 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
+	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -44,6 +46,10 @@ type ConsumerOptions struct {
 	Wake func()
 }
 
+func (o *ConsumerOptions) metered() meter.Consumer {
+	return meter.Consumer{Consumer: o.Consumer, Holder: o.Holder, Detached: o.Detached, Ascending: o.Ascending}
+}
+
 // Consumer is one connection's share of a subscription in one partition.
 //
 // Ownership: the connection's. Safe for concurrent use.
@@ -51,8 +57,8 @@ type Consumer struct {
 	// immutable
 	queue   *queueState
 	options ConsumerOptions
-	turn    wait.Turn // in the waiting list
-	worker  *worker   // may be nil; its fields are guarded by state.mu
+	turn    wait.Turn     // in the waiting list
+	worker  *meter.Worker // may be nil; its fields are guarded by state.mu
 
 	// visibility is what it was told when it joined, and by which it times its extensions. Its leases would expire
 	// under running jobs if a lower setting applied at once. It is 0 for a detached consumer, which joins for each request.
@@ -91,7 +97,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 		return nil, reply, &protocol.Error{Code: protocol.Quota, Detail: "consumers of queue " + spec.Name,
 			Actual: n + 1, Limit: limit, Setting: "consumers"}
 	}
-	c := &Consumer{queue: q, options: o, turn: wait.Turn{Wake: o.Wake}, next: spec.From.Value, worker: q.joinWorker(&o)}
+	c := &Consumer{queue: q, options: o, turn: wait.Turn{Wake: o.Wake}, next: spec.From.Value, worker: q.metered().JoinWorker(o.metered())}
 	if !o.Detached {
 		c.visibility = q.visibility()
 	}
@@ -127,9 +133,9 @@ func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Gr
 	}
 	st := &p.state
 	seen := q.advanceAndExpire(log, st.now)
-	if drawn.tokens == 0 && q.sharesRate() {
+	if drawn.Tokens == 0 && q.sharesRate() {
 		if ready, _ := q.leasable(c.options.Consumer); highestLane(&ready) < protocol.Lanes { // since the draw
-			q.limiter.holdBack(st.now, 0)
+			q.limiter.HoldBack(st.now, 0)
 		}
 	}
 	grants, wait, met, err := c.lease(log, credit, &drawn, queue.Filter{}, dst)
@@ -177,12 +183,12 @@ func (q *queueState) consumerShare() uint64 {
 }
 
 // lease leases the messages that filter allows, and appends the records. state.mu is held.
-func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter queue.Filter, dst []protocol.Grant) (_ []protocol.Grant, wait uint64, met queue.Outcome, _ error) {
+func (c *Consumer) lease(log *storage.Log, credit int, drawn *rate.Permit, filter queue.Filter, dst []protocol.Grant) (_ []protocol.Grant, wait uint64, met queue.Outcome, _ error) {
 	q := c.queue
 	p := q.part
 	st := &p.state
 	if q.sharesRate() {
-		credit = min(credit, drawn.tokens)
+		credit = min(credit, drawn.Tokens)
 	} else {
 		credit = min(credit, q.allowance())
 	}
@@ -212,7 +218,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 	}
 	q.requestRedriveSearch()
 	q.requestKeyReading()
-	limited := q.limiter.perDay != 0
+	limited := q.limiter.PerDay != 0
 	// With a rate, a leader that is cut off must not keep delivering beside its successor.
 	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1 || limited && p.Replicated()
 	if len(st.leases.Grants) > 0 {
@@ -238,8 +244,8 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 		index = 0
 	}
 	if limited {
-		q.limiter.spend(st.leases.Grants, drawn, index, st.now)
-		drawn.keepTurn = len(st.leases.Grants) == 0 && met&(queue.MetLastAttempt|queue.MetScanLimit) != 0
+		q.limiter.Spend(st.leases.Grants, drawn, index, st.now)
+		drawn.KeepTurn = len(st.leases.Grants) == 0 && met&(queue.MetLastAttempt|queue.MetScanLimit) != 0
 	}
 	if len(st.leases.Grants) == 0 {
 		return dst, 0, met, p.readRefusal()
@@ -289,7 +295,7 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 			reply.Refuse(uint32(i), e.Code, e.Text())
 			continue
 		}
-		q.measure(c.worker, &items[i], leased, now)
+		q.metered().Measure(c.worker, &items[i], leased, now)
 		if timed && leased > 0 && items[i].Verb == protocol.SettleAck {
 			st.meters.QueueProcessing.ObserveMany(now-leased, uint64(items[i].Records))
 		}
@@ -396,7 +402,7 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	} else if corrupt != nil {
 		end := max(corrupt.To, corrupt.From+1)
 		for at := corrupt.From; at < end; {
-			if at = q.machine.Bury(at, end, reasonDamaged, &st.record); at < end {
+			if at = q.machine.Bury(at, end, meter.ReasonDamaged, &st.record); at < end {
 				st.collect()
 			}
 		}
@@ -465,7 +471,7 @@ func (q *queueState) refresh(ready bool) {
 // forget removes c and reports whether another connection has the same consumer number. state.mu is held.
 func (q *queueState) forget(c *Consumer) (more bool) {
 	delete(q.consumers, c)
-	q.workers.leave(c.worker, &c.options, q.part.state.now)
+	q.meter.Workers.Leave(c.worker, c.options.metered(), q.part.state.now)
 	number := c.options.Consumer
 	if q.numbers[number]--; q.numbers[number] == 0 {
 		delete(q.numbers, number)

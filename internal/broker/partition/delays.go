@@ -48,7 +48,7 @@ func (st *state) AppendReplacement(ticket uint64, record []byte) (uint64, error)
 func (st *state) ApplyDue(run protocol.Run) {
 	st.feed(run.Bytes)
 	for _, q := range st.queues {
-		q.meter.comingDue += run.Records
+		q.meter.ComingDue += run.Records
 	}
 }
 

@@ -9,7 +9,7 @@
 // # Parts
 //
 // Partition takes the locks and appends. The state and the rules of each feature have their own type: ids.Window,
-// delays.Queue and transactions do not refer to the partition; cronState and retention call it.
+// delays.Queue and transactions do not refer to the partition; recurring.State and retention call it.
 //
 // # Terms
 //
@@ -57,14 +57,6 @@
 // A producer's transaction instead lies in the log between two markers, which arrive as shares. The tracker has the
 // open ones and the aborted offsets. Whatever hands messages to a client stops at Stable and skips those offsets; lag,
 // commits, trims and the search for dead letters use Visible.
-//
-// # Recurring schedules
-//
-// Partition 0 stores a topic's schedules. When an occurrence is due, it commits a CRON_FIRE record with the partition
-// that receives the message and a ticket that rises within the topic. It then sends the message, with the ticket in
-// its prelude, until that partition confirms the commit. Every partition remembers the highest ticket in its log and
-// drops lower ones, so a repeat after a crash, a failover or a timeout appends nothing. The owner of a schedule
-// is charged before the CRON_FIRE record, so an owner who is refused delays no other schedule.
 //
 // # Recovery
 //

@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
@@ -10,74 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
-
-// lossQuiet is the least time between two warnings of one kind about one queue.
-const lossQuiet = time.Minute
-
-// lostWork counts the messages that queues lost in one way, until they are logged.
-//
-// Bounds: one entry for each queue that lost messages in the last two lossQuiet.
-type lostWork struct {
-	mu     sync.Mutex
-	queues map[queueName]lossCount
-}
-
-type queueName struct{ topic, subscription string }
-
-type lossCount struct {
-	messages   uint64 // not logged yet
-	quietUntil int64  // steady time
-
-	// only for discarded messages
-	rejected  uint64 // of messages; the others ran out of attempts
-	partition uint32 // of the last one
-	offset    uint64
-}
-
-func (w *lostWork) add(q queueName, lost lossCount) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.queues == nil {
-		w.queues = make(map[queueName]lossCount)
-	}
-	before := w.queues[q]
-	lost.messages += before.messages
-	lost.rejected += before.rejected
-	lost.quietUntil = before.quietUntil
-	w.queues[q] = lost
-}
-
-// takeDue returns the counts that are to be logged at a steady time.
-func (w *lostWork) takeDue(now int64, final bool) map[queueName]lossCount {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	due := map[queueName]lossCount{}
-	for q, c := range w.queues {
-		switch {
-		case !final && c.quietUntil != 0 && now < c.quietUntil:
-		case c.messages == 0:
-			delete(w.queues, q)
-		default:
-			due[q], w.queues[q] = c, lossCount{quietUntil: now + int64(lossQuiet)}
-		}
-	}
-	return due
-}
-
-// ReportExpired warns of the unsettled messages that retention removed, and of those that were discarded without a dead
-// letter, summed over each queue's partitions. Unless final is set, a queue that was reported within the last minute
-// waits for a later call.
-func (rt *Runtime) ReportExpired(final bool) {
-	now := rt.Clock.Steady()
-	for q, c := range rt.expired.takeDue(now, final) {
-		rt.Log.Warn("retention removed messages that a queue had not settled", "topic", q.topic, "subscription", q.subscription, "messages", c.messages)
-	}
-	for q, c := range rt.discarded.takeDue(now, final) {
-		last := protocol.Address{Topic: q.topic, Partition: c.partition, Offset: c.offset}
-		rt.Log.Warn("a queue discarded messages without a dead letter", "topic", q.topic, "subscription", q.subscription,
-			"messages", c.messages, "out_of_attempts", c.messages-c.rejected, "rejected", c.rejected, "last", last.String())
-	}
-}
 
 // trimTo expires the messages before start, which the log no longer has. Partition.trimmed counts them. state.mu is held.
 func (q *queueState) trimTo(start uint64) {
@@ -92,8 +23,8 @@ func (q *queueState) trimTo(start uint64) {
 	q.machine.Trim(start)
 	after := q.machine.Counts()
 	q.uncounted += after.Expired - before.Expired
-	q.meter.current.lines[activity.JobRemoved] += after.Expired - before.Expired
-	q.meter.current.lines[activity.DeliveryRevoked] += before.Leased - after.Leased
+	q.meter.Add(activity.JobRemoved, after.Expired-before.Expired)
+	q.meter.Add(activity.DeliveryRevoked, before.Leased-after.Leased)
 }
 
 // trimStep bounds the offsets that a queue drops while it holds state.mu. Each may be a lease, or wait for its key.

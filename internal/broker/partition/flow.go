@@ -151,7 +151,7 @@ func (p *Partition) beginFlow(q *queueState, r *txn.Record, ack *protocol.Settle
 		err = q.admitBatch(ack.Base, e.Callback)
 	}
 	if err == nil && e.Kind != flow.KindResult {
-		q.meter.longest.note(ack.Base, r, &e, p.state.now)
+		q.meter.Longest.Note(ack.Base, r, &e, p.state.now)
 	}
 	ack.Reason = e.Reason(flow.Messages(r.Shares...))
 	return err

@@ -2,11 +2,8 @@ package partition
 
 import (
 	"github.com/millrace-mq/millrace/internal/broker/batches"
-	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/internal/message/flow"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -15,41 +12,6 @@ import (
 
 // sampledRanges bounds the parts whose keys one diagnosis reads.
 const sampledRanges = 8
-
-// longestChain is the longest chain that has continued in a queue within activity.Window.
-type longestChain struct {
-	step uint64
-	job  uint64 // the offset of the job that returned that step
-	at   int64  // ns since 1970
-}
-
-// note reports that a job has ended with successors or a batch.
-func (c *longestChain) note(job uint64, r *txn.Record, e *flow.Ending, now int64) {
-	next := protocol.Frame(e.Callback)
-	if e.Kind == flow.KindThen {
-		next, _ = txn.CutFrame(r.Shares[e.Share].Frames)
-	}
-	records := protocol.Records(next)
-	if !records.Next() {
-		return
-	}
-	origin, _ := flow.OriginOf(records.Record.Headers)
-	if step := origin.Depth + 1; step >= c.step || !c.isRecent(now) {
-		*c = longestChain{step: step, job: job, at: now}
-	}
-}
-
-func (c *longestChain) isRecent(now int64) bool { return env.Age(c.at, now) < activity.Window }
-
-func (c *longestChain) isLong(now int64) bool { return c.step >= activity.LongChain && c.isRecent(now) }
-
-// read returns nil unless the chain is worth naming.
-func (c *longestChain) read(partition uint32, now int64) *activity.Chain {
-	if !c.isLong(now) {
-		return nil
-	}
-	return &activity.Chain{Step: c.step, Job: activity.Job{Partition: partition, Offset: c.job}}
-}
 
 // keylessBatch returns the job of the first batch whose parts have no key, if a later batch has such parts too. A fair
 // queue delivers all of those in the order of the log. state.mu is held.

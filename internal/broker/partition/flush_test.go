@@ -48,7 +48,7 @@ func TestStepsReturnWithTheLogFlushed(t *testing.T) {
 		"job status": statusOfCancelledJob(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run),
 		"send occurrences": func(ctx context.Context, p *Partition) error {
 			p.topic = watchedTopic{p.topic, p.log}
-			return cronRoute{from: p}.send(ctx, nil, p.served.Written().Index)
+			return p.cron.Send(ctx, 0, nil, p.served.Written().Index)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

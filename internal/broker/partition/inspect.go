@@ -67,20 +67,14 @@ func (i Inspector) Rebuild() error {
 func (i Inspector) HoldDeadLetters() (release func()) { return i.p.rt.DeadLetters.Hold() }
 
 // Thaw makes the partition's timers act as if the process had been frozen until now.
-func (i Inspector) Thaw() { i.p.rt.suspension.Tick(time.Unix(0, 0)) }
+func (i Inspector) Thaw() { i.p.rt.Timers.Suspension().Tick(time.Unix(0, 0)) }
 
 // Step calls before with the partition's timers stopped, then runs one scheduler step for the partition.
 func (i Inspector) Step(before func()) error {
-	rt := i.p.rt
-	i.p.timer.turn.Lock()
-	defer i.p.timer.turn.Unlock()
-	defer rt.scheduler.arm(i.p)
+	i.p.timer.Pause()
+	defer i.p.timer.Resume()
 	before()
-	_, err := i.p.step(rt.Now())
-	if err != nil {
-		i.p.late(rt.Now(), err)
-	}
-	return err
+	return i.p.timer.StepNow()
 }
 
 // Of returns the partition that c consumes.

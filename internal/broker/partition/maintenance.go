@@ -21,7 +21,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	p.applyReplicaAck()
 	p.shrink()
 	p.resumeQueues()
-	p.reviewCron()
+	p.cron.Review()
 	p.logDone()
 	p.trimTracker(log, s)
 	p.expireTransactionalIDs()

@@ -34,9 +34,9 @@ func (p *Partition) measureSmallState() {
 	st := &p.state
 	queues, indexes := int64(0), st.tickets.Memory()+st.traces.Memory()
 	for _, q := range st.queues {
-		queues += QueueMemory + consumerMemory*int64(len(q.consumers)+q.workers.absent)
+		queues += QueueMemory + consumerMemory*int64(len(q.consumers)+q.meter.Workers.Absent)
 		queues += progressMemory * int64(len(q.progress))
-		if q.meter.past != nil {
+		if q.meter.HasPast() {
 			queues += meterMemory
 		}
 		indexes += q.worked.Memory() + q.batches.DeadStepMemory()

@@ -1,8 +1,6 @@
 package partition
 
 import (
-	"time"
-
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -22,7 +20,7 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 	if q.atRate(now) {
 		r.AtRate = 1
 	}
-	r.Rate = q.limiter.perDay
+	r.Rate = q.limiter.PerDay
 	if q.sharesRate() {
 		r.Shared = 1
 	}
@@ -56,65 +54,12 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 	if r.Returned == 0 || overtaken {
 		return
 	}
-	q.noteReturned(now)
-	waited := env.Age(q.meter.returned, now)
+	q.meter.NoteReturned(q.machine, now)
+	waited := env.Age(q.meter.Returned, now)
 	if oldest < q.machine.End() {
-		waited = max(waited, q.ageOf(log, oldest, now))
+		waited = max(waited, q.metered().AgeOf(log, oldest, now))
 	}
 	r.NotReady = max(0, r.Oldest-waited)
-}
-
-// readFindings adds to r what can go wrong even in a queue without workers. state.mu is held.
-func (q *queueState) readFindings(r *activity.Reading, window *interval) {
-	p, m, died := q.part, &q.meter, window.lines[activity.DeliveryDied]
-	r.Measured = max(window.length, time.Second)
-	r.Refused = p.intake.refusals()
-	r.Discarded = m.discards.read(p.number, p.state.now)
-	r.Longest = m.longest.read(p.number, p.state.now)
-	r.Slowest = max(m.slowest.current, m.slowest.previous)
-	r.Unwritten = min(m.unwritten, r.Retrying)
-	if p.state.late.Load() != 0 {
-		r.Late = uint64(p.state.delays.Len()) + r.Retrying
-	}
-	if window.failed() > died || r.Retrying > 0 {
-		r.Failure = m.failure.job(p.number)
-	}
-	if died+window.damaged > 0 {
-		r.Death = m.death.job(p.number)
-	}
-}
-
-// ageOf returns the time since a message was appended. If log is nil or cannot be read, the meter gives a lower bound.
-func (q *queueState) ageOf(log *storage.Log, offset uint64, now int64) time.Duration {
-	if log != nil {
-		if at := logread.AppendedAt(log, offset); at != 0 {
-			return env.Age(at, now)
-		}
-	}
-	for n, end := pastIntervals, q.machine.End(); n >= 0; n-- {
-		if since := q.meter.last(n, now); offset+since.published() < end {
-			return since.length
-		}
-	}
-	return 0
-}
-
-// atRate reports whether the rate is what keeps ready jobs from workers. The limiter alone cannot tell: it also holds
-// back a job for a moment after each lease of a slow worker.
-func (q *queueState) atRate(now int64) bool {
-	if q.machine.Ready() == 0 {
-		return false
-	}
-	if q.sharesRate() { // only a worker that asks for a job is refused
-		return env.Age(q.limiter.refused, now) < timeToAccrue(1, q.limiter.perSecond())+longestTokenWait
-	}
-	if !q.limiter.limiting(now) {
-		return false
-	}
-	recent := q.meter.last(1, now)
-	allowed := float64(q.limiter.perDay) * recent.length.Hours() / 24 / float64(q.part.topic.Settings().Partitions)
-	ended := recent.lines[activity.JobAcked] + recent.failed() + recent.lines[activity.DeliverySnoozed]
-	return float64(ended+q.machine.Counts().Leased+1) >= 0.8*allowed
 }
 
 // describeJob completes a job that has its offset.
@@ -134,4 +79,22 @@ func (q *queueState) describeJob(job activity.Job, log *storage.Log, now int64) 
 		job.Key = activity.Quote(string(logread.KeyAt(q.part.state.reader(log), job.Offset)))
 	}
 	return &job
+}
+
+// atRate reports whether the rate is what keeps ready jobs from workers. The limiter alone cannot tell: it also holds
+// back a job for a moment after each lease of a slow worker.
+func (q *queueState) atRate(now int64) bool {
+	if q.machine.Ready() == 0 {
+		return false
+	}
+	if q.sharesRate() { // only a worker that asks for a job is refused
+		return q.limiter.WasRefused(now)
+	}
+	if !q.limiter.Limiting(now) {
+		return false
+	}
+	recent := q.meter.Last(1, now)
+	allowed := float64(q.limiter.PerDay) * recent.Length.Hours() / 24 / float64(q.part.topic.Settings().Partitions)
+	ended := recent.Ended()
+	return float64(ended+q.machine.Counts().Leased+1) >= 0.8*allowed
 }

@@ -2,7 +2,6 @@ package partition
 
 import (
 	"errors"
-	"math"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
@@ -16,9 +15,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/internal/broker/partition/leaderack"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
+	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
+	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/timers"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -68,15 +71,16 @@ type Partition struct {
 	groups    commits.Groups
 	state     state
 	producers producers
-	timer     timer
+	timer     *timers.Timer
 	delays    *delays.Service
 	retention retention
 
 	transactions transactions
 	coordinator  coordinatorState
-	leaderAcks   leaderAcks
+	leaderAcks   *leaderack.Acks
+	cron         *recurring.Service
 
-	intake intake
+	intake meter.Intake
 }
 
 // Handle is embedded in broker.Partition. It has no exported field or method, so it adds nothing to the public API.
@@ -105,12 +109,14 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.jobs = jobs.NewFinder(&p.served, p.delays, jobHost{p})
 	p.state.ids = ids.New(&p.served.Scope, &p.idCount)
 	p.transactions.Scope, p.transactions.relays = &p.served.Scope, &rt.relays
-	p.state.cron.part = p
+	p.cron = rt.Cron.NewService(&p.served, p.appender, &p.schema, &p.intake, cronHost{p})
+	p.state.cron = p.cron.NewState(p.appendControl)
+	p.leaderAcks = leaderack.New(&p.served, p.appender)
 	p.resetPriorities()
 	p.producers.table.Limit = protocol.MaxProducers
 	p.producers.table.Keeps = p.producers.tracker.state.Has
 	p.producers.memory, p.producers.tracker.memory = p.memory, p.memory
-	p.state.due.Store(math.MaxInt64)
+	p.timer = rt.Timers.NewTimer(&p.served, p.step)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters
 	p.producers.log = &p.served
 	p.groups.Attach(&rt.Groups, &p.served, p.appender, &p.producers)
@@ -222,7 +228,7 @@ func (p *Partition) Close(why error) error {
 // Reject makes new requests fail with why, ahead of Close.
 func (p *Partition) Reject(why error) {
 	p.served.Reject(why)
-	p.rt.scheduler.arm(p) // a distant timer would keep the partition in memory
+	p.timer.Arm() // a distant timer would keep the partition in memory
 }
 
 // ContinueFlow makes an unopened partition continue the counters of its predecessor on this node, so that a topic's

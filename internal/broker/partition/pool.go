@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
 	"github.com/millrace-mq/millrace/internal/message/lanes"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -143,7 +144,7 @@ func (pc *PoolConsumer) usableCredit(r PoolRequest) int {
 }
 
 // request is one pass of Request. If the first message is a suspect and iso is not checked yet, it only updates iso.
-func (pc *PoolConsumer) request(r PoolRequest, drawn *permit, iso *queue.Isolation, dst []protocol.Grant) (result PoolResult, err error) {
+func (pc *PoolConsumer) request(r PoolRequest, drawn *rate.Permit, iso *queue.Isolation, dst []protocol.Grant) (result PoolResult, err error) {
 	c := pc.consumer
 	q := c.queue
 	p := q.part

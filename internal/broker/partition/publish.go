@@ -109,7 +109,7 @@ func (b *publication) isPlain(entries []storage.Entry) bool {
 func (b *publication) storePlain(entries []storage.Entry) (storage.End, error) {
 	p := b.part
 	if b.kind != appender.Letters {
-		if err := p.destination(); err != nil {
+		if err := p.served.Destination(); err != nil {
 			return storage.End{}, err
 		}
 	}
@@ -221,7 +221,7 @@ func (b *publication) admit(fresh []storage.Entry, first *Receipt) (err error) {
 	} else if err := p.checkRedriven(fresh); err != nil {
 		return err
 	}
-	return p.destination()
+	return p.served.Destination()
 }
 
 func sizeOf(entries []storage.Entry) (batches uint32, messages uint64) {
@@ -241,7 +241,7 @@ func (b *publication) writeFresh(fresh []storage.Entry) (storage.End, error) {
 		if err == nil {
 			b.state.saved.dirty = true
 			p.rt.Counts.Scheduled.Add(uint64(batches))
-			p.intake.add(activity.Delayed, messages)
+			p.intake.Add(activity.Delayed, messages)
 		}
 		return end, err
 	}
@@ -309,7 +309,7 @@ func (b *publication) count(receipts []Receipt, forgotten int) {
 		c.ProducersForgotten.Add(uint64(forgotten))
 	}
 	for i := range receipts {
-		b.part.intake.addDuplicates(receipts[i].Parts)
+		b.part.intake.AddDuplicates(receipts[i].Parts)
 		for j := range receipts[i].Parts {
 			if b.ids == nil && receipts[i].Parts[j].Duplicate { // repeated IDs have their own counter
 				c.Duplicates.Add(1)

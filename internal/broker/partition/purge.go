@@ -109,8 +109,8 @@ func (p *Partition) cancelDelayed(ctx context.Context, log *storage.Log, name st
 
 // cancelOnce cancels some of the tickets in (after, last], and returns the last one that it has dealt with.
 func (p *Partition) cancelOnce(ctx context.Context, log *storage.Log, name string, after, last uint64, done *Purged) (uint64, error) {
-	p.timer.turn.Lock() // a ticket that is firing cannot be cancelled
-	defer p.timer.turn.Unlock()
+	p.timer.Pause() // a ticket that is firing cannot be cancelled
+	defer p.timer.Resume()
 	st, err := p.openStateForChange(log)
 	if err != nil {
 		return 0, err

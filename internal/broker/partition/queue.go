@@ -11,6 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
+	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -35,9 +37,8 @@ type queueState struct {
 	whole     uint64         // compaction gaps below this offset have been recorded; see forgetSweeps
 	uncounted uint64         // messages that were removed with their segments and are not in Counts yet
 	notifier  notifier
-	meter     meter
-	workers   workers
-	limiter   limiter
+	meter     meter.Meter
+	limiter   rate.Limiter
 	isolation queue.Isolation // scratch, so that a request allocates nothing
 	claims    []claim         // at most one for each consumer
 	checked   expiryCheck
@@ -151,4 +152,14 @@ func (q *queueState) fresh(log *storage.Log) func(uint64) (uint64, int64) {
 		st.noteRead(err)
 		return end, expireAt
 	}
+}
+
+// next is when the scheduler has work for the queue, or math.MaxInt64.
+func (q *queueState) next() int64 { return min(q.machine.Next(), q.batchesDue(), q.limiter.Next()) }
+
+// setSpec changes the queue's definition, but not that of its state machine.
+func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
+	q.spec = spec
+	q.limiter.SetRate(spec.Settings.Get(protocol.SettingRate))
+	q.rated.Store(q.limiter.PerDay != 0)
 }

@@ -118,7 +118,7 @@ func (q *queueState) reportMemory() {
 	var size queue.Memory
 	if !q.removed {
 		size = q.machine.Memory()
-		size.Leases += q.limiter.demands.memory()
+		size.Leases += q.limiter.Memory()
 		size.Leases -= size.Leases % leaseGranularity
 		q.noteSuspension()
 	}

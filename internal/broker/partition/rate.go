@@ -2,168 +2,118 @@ package partition
 
 import (
 	"math"
-	"time"
 
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const (
-	// shortestRateWait keeps a high rate from waking the scheduler for every message, ns.
-	shortestRateWait = int64(5 * time.Millisecond)
-	// stalledCommit is how long a lease may wait for its commit before a queue with a rate stops leasing, ns. The
-	// leases would otherwise pile up, and be delivered all at once.
-	stalledCommit = int64(250 * time.Millisecond)
-)
-
-// limiter is a token bucket: in partition 0 for the whole rate of a queue, and while that cannot be shared, in each
-// partition for an equal part. The zero value is full. It is not logged.
-// Times are ns since 1970. It is guarded by state.mu.
-type limiter struct {
-	perDay uint64 // of the whole queue; 0 = no limit
-	tokens float64
-	filled int64 // when tokens was computed
-
-	wake    int64 // when the consumers that it last held back may lease
-	waiting bool  // they have not been woken yet
-
-	laneWakes [protocol.Lanes]int64 // like wake, for a lane that the shared bucket has refused; 0 = it is not held back
-	demands   *demands              // in partition 0: replaces line in a queue with fair or strict_lanes
-
-	line       []rateTurn // in partition 0: those that wait for tokens, the first to be served first
-	refused    int64      // when the shared bucket last had no token for this partition
-	reserve    int        // tokens drawn ahead from the shared bucket
-	aloneUntil int64      // when to try the shared bucket again; 0 = it was available
-
-	uncommitted uint64 // the index of a LEASE record whose commit is being timed; 0 = none
-	leasedAt    int64  // when that was appended
+// sharesRate reports whether the partition draws on the bucket of partition 0. state.mu is held.
+func (q *queueState) sharesRate() bool {
+	p := q.part
+	return q.limiter.MayShare(p.state.now) && p.topic.Settings().Partitions > 1 &&
+		p.rt.queuePeers.Load() != nil && (!p.Replicated() || p.served.Allows(meta.LevelSharedRates))
 }
 
-func (l *limiter) perSecond() float64 { return float64(l.perDay) / (24 * time.Hour).Seconds() }
-
-func timeToAccrue(tokens, perSecond float64) time.Duration {
-	return time.Duration(math.Ceil(tokens / perSecond * float64(time.Second)))
+// drawTokens gets the tokens for a lease of up to credit messages from the lanes that are not skipped. No lock is held.
+func (c *Consumer) drawTokens(credit int, skip [protocol.Lanes]bool) rate.Permit {
+	q, p := c.queue, c.queue.part
+	if credit <= 0 || !q.rated.Load() {
+		return rate.Permit{}
+	}
+	want, demand := c.wantedTokens(credit, skip)
+	if want == 0 {
+		return rate.Permit{}
+	}
+	taken, room := q.takeReserve(want)
+	if taken > 0 {
+		return rate.Permit{Tokens: taken}
+	}
+	grant, err := q.askBucket(seam.TokenRequest{Want: want + room, Demand: demand})
+	l, now := &q.limiter, p.lockState().now
+	defer p.unlockState(q)
+	l.NoteAnswer(grant, demand, err, now)
+	return rate.Permit{Tokens: grant.Tokens, Demand: demand}
 }
 
-// holdBack has the scheduler wake the consumers after a wait.
-func (l *limiter) holdBack(now int64, wait time.Duration) {
-	l.wake, l.waiting = now+max(int64(wait), shortestRateWait), true
+// takeReserve takes up to want tokens from the reserve. No lock is held.
+func (q *queueState) takeReserve(want int) (taken, room int) {
+	q.part.lockState()
+	defer q.part.unlockState()
+	taken = min(want, q.limiter.Reserve)
+	q.limiter.Reserve -= taken
+	return taken, q.reserveRoom()
 }
 
-// holdBackLane is holdBack for one lane.
-func (l *limiter) holdBackLane(lane protocol.Lane, now int64, wait time.Duration) {
-	l.laneWakes[lane] = now + max(int64(wait), shortestRateWait)
-}
-
-// endWaits is called before the scheduler wakes the consumers.
-func (l *limiter) endWaits(now int64) {
-	l.waiting = l.waiting && l.wake > now
-	for lane, wake := range l.laneWakes {
-		if wake <= now {
-			l.laneWakes[lane] = 0
+// wantedTokens returns how many messages the consumer could lease now with shared tokens.
+func (c *Consumer) wantedTokens(credit int, skip [protocol.Lanes]bool) (want int, demand seam.Demand) {
+	q, p := c.queue, c.queue.part
+	if _, err := p.openServed(); err != nil { // the lease reports it
+		return 0, demand
+	}
+	defer p.unlockState(q)
+	if q.removed || !q.sharesRate() {
+		return 0, demand
+	}
+	q.extend(p.log.Visible().Offset)
+	ready, _ := q.leasable(c.options.Consumer)
+	var total uint64
+	for lane := range ready {
+		if skip[lane] {
+			ready[lane] = 0
+		}
+		total += ready[lane]
+	}
+	if total > 0 && q.sharesByDemand() {
+		demand = q.demandOf(&ready)
+		if q.isStrict() { // other partitions may have jobs of this lane
+			total = ready[demand.Lane]
 		}
 	}
+	return int(min(uint64(credit), total, q.consumerShare())), demand
 }
 
-// bucketCapacity is about half a second's worth of tokens, which leaves the other half of the promised second to the
-// network.
-func bucketCapacity(perSecond float64) float64 { return max(1, (1+perSecond)/2) }
-
-// fill adds the tokens that have accrued.
-func (l *limiter) fill(perSecond float64, now int64) {
-	l.tokens = min(l.tokens+perSecond*env.Age(l.filled, now).Seconds(), bucketCapacity(perSecond))
-	l.filled = max(l.filled, now)
-}
-
-// empty is for a partition that has just been opened, since its last leader may have used every token.
-func (l *limiter) empty(now int64) {
-	if l.perDay != 0 {
-		l.tokens, l.filled = 0, now
+// returnTokens fills the reserve from what is left of a permit, and gives back the rest. No lock is held.
+func (q *queueState) returnTokens(left *rate.Permit) {
+	if left.Tokens == 0 {
+		return
 	}
-}
-
-// join is for a partition's first record of a queue. If the queue is older, the topic has grown, and the other
-// partitions may have used the whole burst. Up to 1/s, that burst is one job for each partition, so it grows too.
-func (l *limiter) join(created, now int64) {
-	if env.Age(created, now) > time.Second && l.perDay > uint64(24*time.Hour/time.Second) {
-		l.empty(now)
+	q.part.lockState()
+	kept := min(left.Tokens, q.reserveRoom())
+	q.limiter.Reserve += kept
+	q.part.unlockState()
+	left.Tokens -= kept
+	if left.Tokens > 0 {
+		_, _ = q.askBucket(seam.TokenRequest{Unused: left.Tokens, KeepTurn: left.KeepTurn, Demand: left.Demand}) // lost tokens only delay jobs
 	}
 }
 
-// spend charges the grants. index is their record if they wait for its commit, and otherwise 0.
-func (l *limiter) spend(grants []protocol.Grant, drawn *permit, index uint64, now int64) {
-	for i := range grants {
-		shared := min(drawn.tokens, int(grants[i].Records))
-		drawn.tokens -= shared
-		l.tokens -= float64(int(grants[i].Records) - shared)
+func (q *queueState) askBucket(r seam.TokenRequest) (seam.TokenGrant, error) {
+	r.QueuePlace = q.place()
+	if r.Partition == 0 {
+		return GrantTokens(q.part, r)
 	}
-	if l.uncommitted == 0 {
-		l.uncommitted, l.leasedAt = index, now
-	}
+	return (*q.part.rt.queuePeers.Load()).Tokens(r)
 }
 
-// limiting reports whether the rate holds back ready messages, or did within the last second.
-func (l *limiter) limiting(now int64) bool { return l.perDay != 0 && now < l.wake+int64(time.Second) }
-
-// shift follows a clock step.
-func (l *limiter) shift(by int64) {
-	l.filled, l.wake, l.leasedAt = l.filled+by, l.wake+by, l.leasedAt+by
-	l.line, l.demands = nil, nil
-	for lane, wake := range l.laneWakes {
-		if wake != 0 {
-			l.laneWakes[lane] += by
-		}
+// GrantTokens answers a request to the bucket of a queue. p is partition 0.
+func GrantTokens(p *Partition, r seam.TokenRequest) (seam.TokenGrant, error) {
+	st, err := p.openServed()
+	if err != nil {
+		return seam.TokenGrant{}, err
 	}
-	l.refused += by
-	if l.aloneUntil != 0 {
-		l.aloneUntil += by
+	defer p.unlockState()
+	q := st.queues[r.Generation]
+	if q == nil || q.limiter.PerDay == 0 { // a change of the queue has reached only one of the two partitions
+		return seam.TokenGrant{Wait: rate.BucketRetry}, nil
 	}
-}
-
-// allowance returns how many messages the rate lets the queue lease now; for a shared rate, how many are worth asking
-// for. If that is none, the scheduler will wake its consumers, provided that q is passed to unlockState. state.mu is held.
-func (q *queueState) allowance() int {
-	l, now := &q.limiter, q.part.state.now
-	if l.perDay == 0 {
-		return math.MaxInt
+	if q.sharesByDemand() {
+		defer q.reportMemory()
+		return q.limiter.GrantByDemand(r, q.isStrict(), st.now), nil
 	}
-	stalled := q.commitStalled()
-	if q.sharesRate() {
-		if stalled && now >= l.wake && q.machine.Ready() > 0 {
-			l.holdBack(now, bucketRetry)
-		}
-		l.wake = min(l.wake, now+int64(longestTokenWait)) // it may date from an equal share
-		if now < l.wake {
-			return 0
-		}
-		return math.MaxInt
-	}
-	perSecond := l.perSecond() / float64(q.part.topic.Settings().Partitions)
-	l.fill(perSecond, now)
-	if stalled {
-		l.tokens = 0
-	}
-	if l.tokens < 1 && q.machine.Ready() > 0 {
-		l.holdBack(now, timeToAccrue(1-l.tokens, perSecond))
-		if l.aloneUntil > now {
-			l.wake = min(l.wake, l.aloneUntil)
-		}
-	}
-	return int(l.tokens)
-}
-
-// commitStalled reports whether a lease has waited for its commit for longer than stalledCommit. state.mu is held.
-func (q *queueState) commitStalled() bool {
-	l := &q.limiter
-	if l.uncommitted == 0 {
-		return false
-	}
-	if committed, _ := q.part.DurableIndex(); committed >= l.uncommitted { // the next append reports an error
-		l.uncommitted = 0
-		return false
-	}
-	return q.part.state.now-l.leasedAt > stalledCommit
+	return q.limiter.Grant(r, st.now), nil
 }
 
 // leasable is queue.Queue.Leasable within the allowance. state.mu is held.
@@ -175,33 +125,41 @@ func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, me
 	allowed := uint64(q.allowance())
 	for lane := range ready {
 		ready[lane] = min(ready[lane], allowed)
-		if q.part.state.now < q.limiter.laneWakes[lane] {
+		if q.limiter.HoldsLane(protocol.Lane(lane), q.part.state.now) {
 			ready[lane] = 0
 		}
 	}
 	return ready, met
 }
 
-// next is when the scheduler has work for the queue, or math.MaxInt64. state.mu is held.
-func (q *queueState) next() int64 {
-	next := min(q.machine.Next(), q.batchesDue())
-	if q.limiter.waiting {
-		next = min(next, q.limiter.wake)
-	}
-	for _, wake := range q.limiter.laneWakes {
-		if wake != 0 {
-			next = min(next, wake)
-		}
-	}
-	return next
+// sharesByDemand reports whether the queue has rules that its shared bucket must apply. state.mu is held.
+func (q *queueState) sharesByDemand() bool {
+	return q.isStrict() || q.spec.Settings.Get(protocol.SettingFair) != 0
 }
 
-// setSpec changes the queue's definition, but not that of its state machine. state.mu is held.
-func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
-	perDay := spec.Settings.Get(protocol.SettingRate)
-	if perDay != q.limiter.perDay {
-		q.limiter.wake, q.limiter.reserve = 0, 0
+// isStrict reports whether the queue has the setting strict_lanes. state.mu is held.
+func (q *queueState) isStrict() bool { return q.spec.Settings.Get(protocol.SettingStrictLanes) != 0 }
+
+// demandOf describes the highest lane of ready, which has messages. state.mu is held.
+func (q *queueState) demandOf(ready *[protocol.Lanes]uint64) seam.Demand {
+	lane := highestLane(ready)
+	keys, _ := q.machine.FairKeys()
+	inFlightRoom := q.spec.Settings.Get(protocol.SettingMaxInFlight) - q.machine.Counts().Leased
+	return seam.Demand{Lane: lane, Keys: max(1, keys[lane]), Ready: int(min(ready[lane], inFlightRoom))}
+}
+
+// allowance is rate.Limiter.Allowance. If it is 0, the caller must pass q when it unlocks, so that its consumers are woken.
+func (q *queueState) allowance() int {
+	if q.limiter.PerDay == 0 {
+		return math.MaxInt
 	}
-	q.spec, q.limiter.perDay = spec, perDay
-	q.rated.Store(perDay != 0)
+	return q.limiter.Allowance(&q.part.served, q.sharesRate(), q.machine.Ready() > 0, q.part.state.now)
+}
+
+// reserveRoom returns how many more tokens the partition may keep.
+func (q *queueState) reserveRoom() int {
+	if !q.part.Replicated() || q.sharesByDemand() { // a reserve would be used out of turn
+		return 0
+	}
+	return q.limiter.ReserveRoom(q.part.topic.Settings().Partitions)
 }

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -24,9 +25,12 @@ func (p *Partition) noteRefusedAcks(m *txn.Request, err error) error {
 	}
 	for _, q := range p.state.queues {
 		if q.spec.Name == m.Input.Name {
-			q.seeRefusedWorker(m.Input.Consumer)
+			q.metered().SeeRefusedWorker(m.Input.Consumer)
 			return p.noteRefused(q.generation, activity.OfSettlement, err, txn.TargetTopics(m.Shares)...)
 		}
 	}
 	return err
 }
+
+// Intake counts the messages that did not enter the queues of a partition.
+func Intake(p *Partition) *meter.Intake { return &p.intake }

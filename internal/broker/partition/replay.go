@@ -33,7 +33,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		return err
 	}
 	st.delays.Reset(p.rt.Now())
-	st.cron.reset()
+	st.cron.Reset()
 	d := &p.producers
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -99,8 +99,8 @@ func (p *Partition) finishReplay(log *storage.Log) {
 		}
 		q.machine.Prolong(st.resumed) // a rebuild gives no more time than the restart did
 		q.batches.Resume(p.transactions.outbox.Pending)
-		q.restartMeter()
-		q.limiter.empty(st.now)
+		q.meter.Restart(q.counts(), st.now)
+		q.limiter.Empty(st.now)
 		q.reportMemory()
 		if len(q.machine.Dying(1, nil)) > 0 {
 			q.lettersMayExist.Store(true)
@@ -110,7 +110,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 	st.findTwins()
 	st.closeReader()
 	st.delays.Shrink()
-	st.cron.changed(st.now)
+	st.cron.Changed(st.now)
 }
 
 // restoreWithProducers applies a whole checkpoint body.
@@ -246,9 +246,9 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 	case protocol.ControlTrim:
 		return st.trim.Decode(f.Body())
 	case protocol.ControlLeaderAck:
-		return p.leaderAcks.restore(f.Body())
+		return p.state.leaderAcks.Restore(f.Body())
 	case protocol.ControlCron, protocol.ControlCronFire:
-		return st.cron.replay(f)
+		return st.cron.Replay(f)
 	case protocol.ControlSchedule:
 		st.delays.ApplySchedule(f)
 		st.traces.NoteSchedule(protocol.TicketOf(f), f.Index())
@@ -275,7 +275,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	old, oldPriorities := st.queues, st.priorities
 	p.resetPriorities()
 	st.built++
-	st.cron.reset()
+	st.cron.Reset()
 	st.queues, st.expires, st.out = make(map[uint32]*queueState), false, st.out[:0]
 	st.record.Items = st.record.Items[:0]
 	st.mentions.Reset()

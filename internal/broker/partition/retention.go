@@ -415,8 +415,7 @@ func (p *Partition) trimmed(log *storage.Log, cause removal) {
 			p.rt.Counts.ExpiredTrim.Add(q.uncounted)
 		} else if q.uncounted > 0 {
 			p.rt.Counts.ExpiredRetention.Add(q.uncounted)
-			q.meter.current.expired += q.uncounted
-			p.rt.expired.add(queueName{p.topic.Name(), q.spec.Name}, lossCount{messages: q.uncounted})
+			q.metered().CountRetention(q.uncounted)
 		}
 		q.uncounted = 0
 	}

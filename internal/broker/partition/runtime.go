@@ -5,14 +5,16 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/wait"
-	"github.com/millrace-mq/millrace/internal/base/suspend"
 	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
+	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
+	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
+	"github.com/millrace-mq/millrace/internal/broker/partition/timers"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 )
@@ -27,18 +29,16 @@ type Runtime struct {
 	Disk        appender.DiskHealth
 	Groups      commits.Node
 	Validation  schema.Memory
+	Timers      *timers.Scheduler
+	Cron        *recurring.Publisher
+	Losses      meter.Losses
 	DeadLetters *letters.Mover
 
-	scheduler  *scheduler
-	suspension suspend.Detector       // of the process; RunScheduler runs it
 	backfills  *wait.Pool[*Partition] // partitions that may have a queue to backfill
-	cron       cronPublisher
 	compactor  *compactor
 	urgent     *wait.Pool[*Partition]
 	preparing  chan struct{} // a semaphore of MaxPreparations
 	relays     relays
-	expired    lostWork
-	discarded  lostWork
 	queuePeers atomic.Pointer[seam.QueuePeers] // nil = each partition decides alone
 
 	restUntil atomic.Int64 // steady time; see checkpointRest
@@ -51,11 +51,11 @@ func NewRuntime(c env.Config) *Runtime {
 	node := env.NewNode(c)
 	return &Runtime{Node: node, compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
 		Groups:      commits.Node{Node: node},
+		Timers:      timers.NewScheduler(node),
+		Cron:        recurring.NewPublisher(),
 		preparing:   make(chan struct{}, MaxPreparations),
 		relays:      relays{starting: wait.NewPool[lane]()},
-		scheduler:   &scheduler{changed: make(chan struct{}, 1)},
 		backfills:   wait.NewPool[*Partition](),
-		cron:        cronPublisher{pending: wait.NewPool[*Partition]()},
 		DeadLetters: letters.NewMover()}
 }
 

@@ -12,16 +12,6 @@ import (
 // errNoSpaceToLease refuses a worker while noSpaceToLease holds.
 var errNoSpaceToLease = fmt.Errorf("%w: no job is leased, because the rest of the reserve is kept for deletions", storage.ErrNoSpace)
 
-// suspendsAcksAhead reports whether messages are acknowledged only at their commit, despite replica_ack = leader. Jobs can
-// end in the followers' reserve only if the leader may step down to discard what does not fit there. So no acknowledged
-// message may be waiting for its commit. state.mu is held.
-func (p *Partition) suspendsAcksAhead() bool {
-	if !p.appender.NeedsFullFollowers() {
-		return false
-	}
-	return !p.leaderAcks.last.open || p.log.Visible().Offset == p.log.Written().Offset
-}
-
 // newestKept is how many of the newest bytes a size limit leaves while the disks have room. It matters only for a
 // segment that is too large for the limit, such as one that was written before the limit was lowered.
 func newestKept(limit int64) int64 { return limit / 2 }

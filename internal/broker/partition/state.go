@@ -17,6 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
+	"github.com/millrace-mq/millrace/internal/broker/partition/leaderack"
+	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/broker/partition/traces"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
@@ -39,28 +41,29 @@ type state struct {
 	mu sync.Mutex // held across appends, never across a wait for a commit or a socket
 
 	// guarded by mu
-	queues    map[uint32]*queueState // by generation
-	newest    uint32                 // highest generation that this log has seen
-	delays    delays.Queue
-	cron      cronState
-	ids       *ids.Window
-	twins     twins
-	expires   bool                  // a message with an expiry was seen
-	frames    *storage.FrameReader  // created on first use
-	readError error                 // see queueState.messageReads
-	steps     int                   // likewise
-	record    protocol.SettleRecord // decisions of the queues that collect has not encoded yet
-	piece     protocol.SettleRecord // scratch: as much of record as fits in one frame
-	now       int64                 // ns since 1970, when the lock was taken
-	resumed   int64                 // ns since 1970, when this node began to serve the partition, or had disk space for it again
-	offset    int64                 // wall clock minus monotonic clock at the last clock step, ns
-	body      []byte                // scratch: the body of a record
-	leases    protocol.LeaseRecord
-	dying     bool   // out marks messages for dead-lettering
-	out       []byte // control records for the next append
-	runs      []storage.Entry
-	saved     savedState
-	trim      protocol.TrimRecord // the last one
+	queues     map[uint32]*queueState // by generation
+	newest     uint32                 // highest generation that this log has seen
+	delays     delays.Queue
+	cron       recurring.State
+	ids        *ids.Window
+	leaderAcks leaderack.Logged
+	twins      twins
+	expires    bool                  // a message with an expiry was seen
+	frames     *storage.FrameReader  // created on first use
+	readError  error                 // see queueState.messageReads
+	steps      int                   // likewise
+	record     protocol.SettleRecord // decisions of the queues that collect has not encoded yet
+	piece      protocol.SettleRecord // scratch: as much of record as fits in one frame
+	now        int64                 // ns since 1970, when the lock was taken
+	resumed    int64                 // ns since 1970, when this node began to serve the partition, or had disk space for it again
+	offset     int64                 // wall clock minus monotonic clock at the last clock step, ns
+	body       []byte                // scratch: the body of a record
+	leases     protocol.LeaseRecord
+	dying      bool   // out marks messages for dead-lettering
+	out        []byte // control records for the next append
+	runs       []storage.Entry
+	saved      savedState
+	trim       protocol.TrimRecord // the last one
 
 	tickets  logindex.Index // where the log has the end of each ticket
 	traces   traces.Index
@@ -84,10 +87,8 @@ type state struct {
 	removed []uint32 // removed generations, for partitions that missed the removal
 
 	// written under mu
-	due          atomic.Int64 // when the scheduler must run here, ns; MaxInt64 = never
-	hasDeadSteps atomic.Bool  // some queue may remember dead steps
+	hasDeadSteps atomic.Bool // some queue may remember dead steps
 
-	late atomic.Int64 // when the scheduler's append last failed, ns; 0 = it succeeded
 }
 
 // savedState describes the last checkpoint.
@@ -126,9 +127,8 @@ func (st *state) shift(by int64) {
 	st.resumed += by
 	for _, q := range st.queues {
 		q.machine.Shift(by)
-		q.meter.shift(by)
-		q.workers.shift(by)
-		q.limiter.shift(by)
+		q.meter.Shift(by)
+		q.limiter.Shift(by)
 	}
 }
 
@@ -136,41 +136,41 @@ func (st *state) shift(by int64) {
 // touched queues, so its cost does not grow with their number.
 func (p *Partition) unlockState(touched ...*queueState) {
 	st := &p.state
-	old := st.due.Load()
-	due := min(old, st.delays.Next(), st.cron.table.Next(), p.coordinator.next())
+	old := p.timer.Due()
+	due := min(old, st.delays.Next(), st.cron.Table.Next(), p.coordinator.next())
 	if st.copiesArrived {
 		st.copiesArrived, due = false, min(due, st.now)
 	}
 	for _, q := range touched {
-		q.noteReturned(st.now)
+		q.meter.NoteReturned(q.machine, st.now)
 		q.reportMemory()
 		due = min(due, q.next())
 	}
-	st.due.Store(due)
+	p.timer.SetDue(due)
 	p.memory.Set(budget.Delays, st.delays.Memory())
 	p.reportPriorities()
 	st.unlock()
 	if due < old {
-		p.rt.scheduler.arm(p)
+		p.timer.Arm()
 	}
 }
 
 // unlockStateAll is unlockState after any queue may have changed.
 func (p *Partition) unlockStateAll() {
 	st := &p.state
-	due := min(st.delays.Next(), st.cron.table.Next(), p.coordinator.next())
+	due := min(st.delays.Next(), st.cron.Table.Next(), p.coordinator.next())
 	for _, q := range st.queues {
-		q.noteReturned(st.now)
+		q.meter.NoteReturned(q.machine, st.now)
 		q.reportMemory()
 		due = min(due, q.next())
 	}
-	old := st.due.Swap(due)
+	old := p.timer.SetDue(due)
 	p.memory.Set(budget.Delays, st.delays.Memory())
 	p.measureSmallState()
 	p.reportPriorities()
 	st.unlock()
 	if due != old {
-		p.rt.scheduler.arm(p)
+		p.timer.Arm()
 	}
 }
 
@@ -258,7 +258,7 @@ func (st *state) collect() {
 func (st *state) collectLeases() {
 	if q := st.queues[st.leases.Generation]; q != nil {
 		for i := range st.leases.Grants {
-			q.meter.current.lines[activity.Delivered] += uint64(st.leases.Grants[i].Records)
+			q.meter.Add(activity.Delivered, uint64(st.leases.Grants[i].Records))
 		}
 	}
 	st.traces.MentionLeases(&st.mentions, st.leases.Grants)
@@ -270,10 +270,7 @@ func (st *state) collectLeases() {
 func (st *state) encode(record *protocol.SettleRecord) {
 	st.outcomes.Add(record.Items)
 	if q := st.queues[record.Generation]; q != nil {
-		q.countOutcomes(record.Items, st.now)
-		q.countExpired(record.Items)
-		q.countUnreported(record.Items)
-		q.countDiscarded(record.Items, st.now)
+		q.metered().Count(record.Items)
 		st.mentionOutcomes(q, record.Items)
 	}
 	for i := range record.Items {
@@ -339,7 +336,7 @@ func (st *state) applyMarks(f protocol.Frame) {
 		st.expires = true
 	}
 	if cronwire.IsOccurrence(p.Ticket) {
-		st.cron.accepted = max(st.cron.accepted, p.Ticket)
+		st.cron.Accept(p.Ticket)
 	} else if p.Flags&protocol.FlagTicket != 0 && st.delays.Fired(p.Ticket) {
 		st.tickets.Add(p.Ticket, p.Ticket, logindex.Range{First: f.Index(), Last: f.Index()})
 		st.noteTicket(p.Ticket)

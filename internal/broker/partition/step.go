@@ -2,12 +2,9 @@ package partition
 
 import (
 	"cmp"
-	"math"
-	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
-	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -17,36 +14,6 @@ const (
 	// tickBytes is about how much of the jobs of expired leases one step reads. It checks that after every tickSlice leases.
 	tickBytes, tickSlice = 4 << 20, 8
 )
-
-// runTimers does one step if the partition is due. It reports whether more may be due, and how long to pause first. The
-// caller arms the partition again.
-func (p *Partition) runTimers() (more bool, pause time.Duration) {
-	p.timer.turn.Lock()
-	defer p.timer.turn.Unlock()
-	now := p.rt.Now()
-	needed, running := p.rt.scheduler.beginStep(p, now)
-	if !needed {
-		return false, 0
-	}
-	more, err := p.step(now)
-	if p.Failed(p.served.Attempted(health.Timers, err)) {
-		p.rt.Counts.ClockErrors.Add(1)
-		p.late(now, err)
-	} else if err != nil {
-		p.state.due.Store(math.MaxInt64) // the next leader runs the timers
-	}
-	// The bursts of several partitions together get the share of the processor that one would get.
-	took := time.Duration(p.rt.Now()-now) * time.Duration(max(1, running))
-	return more, p.timer.pace.End(took)
-}
-
-// late postpones the partition's timers after a failed append.
-func (p *Partition) late(now int64, err error) {
-	if p.state.late.Swap(now) == 0 {
-		p.rt.Log.Error("due messages are late", "topic", p.topic.Name(), "partition", p.number, "error", err)
-	}
-	p.state.due.Store(now + int64(env.RetryPause))
-}
 
 // shortage remembers that callbacks or due messages found no disk space. The rest of the step still runs, because
 // leases and transactions must time out, and their records may use more of the reserve.
@@ -62,12 +29,8 @@ func (s *shortage) setAside(err error) error {
 }
 
 // step ends leases, readies retries and fires delayed messages that are due.
-func (p *Partition) step(now int64) (more bool, err error) {
-	log, err := p.served.Ready()
-	if err != nil {
-		p.state.due.Store(math.MaxInt64)
-		return false, nil // reported when the log could not be opened or was closed
-	}
+func (p *Partition) step(now int64, pace *schedule.Pace) (more bool, err error) {
+	log := p.log
 	var short shortage
 	ready, more, err := p.endLeases(log, now, &short)
 	p.WakeTail(false) // for callbacks
@@ -78,22 +41,19 @@ func (p *Partition) step(now int64) (more bool, err error) {
 		return false, err
 	}
 	if more {
-		p.timer.pace.Full = true
+		pace.Full = true
 	}
-	again, err := p.delays.Fire(now, &p.timer.pace)
+	again, err := p.delays.Fire(now, pace)
 	err = short.setAside(err)
 	if err == nil {
 		more = more || again
-		again, err = p.fireCron(log)
+		again, err = p.cron.Fire()
 	}
 	if err == nil {
 		more = more || again
 		again, err = p.timeOutTransactions()
 	}
 	err = cmp.Or(err, short.err)
-	if err == nil {
-		p.state.late.Store(0)
-	}
 	return more || again, err
 }
 
@@ -111,10 +71,10 @@ func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (rea
 		} else if q.next() > now && !q.batches.AnyDue() {
 			continue
 		}
-		q.limiter.endWaits(now)
+		q.limiter.EndWaits(now)
 		q.machine.Mark = q.deadLetterMark()
 		st.record.Generation = q.generation
-		if p.rt.suspension.JustResumed() { // extensions may be waiting in the sockets
+		if p.rt.Timers.Suspension().JustResumed() { // extensions may be waiting in the sockets
 			q.machine.Prolong(now)
 		}
 		again := q.tick(now)

@@ -23,7 +23,7 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 		over = p.applySubscription(p.log, r, index)
 		if q := st.queues[r.Generation]; q != nil && isNew {
 			q.extend(p.log.Visible().Offset) // first, so that older messages do not count as published
-			q.restartMeter()
+			q.meter.Restart(q.counts(), st.now)
 		}
 		st.findTwins()
 	}
@@ -68,7 +68,7 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 	case r.Action == protocol.SubscriptionCreated && q == nil:
 		q = p.newQueue(r)
 		q.machine = st.priorities.New(r.Generation, r.Start, config)
-		q.limiter.join(int64(r.At), st.now)
+		q.limiter.Join(int64(r.At), st.now)
 		st.queues[r.Generation] = q
 		p.startBackfill(log, q, index-1)
 		q.skipEarlierCopies()

@@ -15,7 +15,9 @@ func (p *Partition) Lead(log *storage.Log, w seam.Writer, epoch uint32) error {
 		p.Resign()
 		return p.served.At(err)
 	}
-	p.takeOverAcks(w)
+	st := p.lockState()
+	p.leaderAcks.TakeOver(w, &st.leaderAcks)
+	p.unlockState()
 	p.applyReplicaAck()
 	w.OnCommit(p.onCommit)
 	p.onCommit() // in case w closed before that

@@ -187,7 +187,7 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 		if st.meters != nil && p.rt.Counts.Settles.Load()%env.TimedOneOf == 0 {
 			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))
 		}
-		q.measureTransaction(in, acks.Items, st.now)
+		q.metered().MeasureTransaction(in, acks.Items, st.now)
 		q.machine.ApplySettle(&acks, st.now)
 		st.twins.postpone(q, acks.Items)
 		if q.numbers[in.Consumer] == 0 { // only its leases made it a consumer
@@ -294,7 +294,7 @@ func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
 		named.Detail = "topic " + p.topic.Name() + ": " + named.Detail
 		return run, &named
 	}
-	if err := p.destination(); err != nil {
+	if err := p.served.Destination(); err != nil {
 		return run, err
 	}
 	return run, p.schema.CheckNew(frames)

@@ -81,7 +81,7 @@ func (c *call) currentVersion(m *binding.Request, t *broker.Topic) (uint64, erro
 		if err != nil {
 			return binding.Any, err
 		}
-		return partition.CronVersion(c.ctx, p, name)
+		return partition.Cron(p).Version(c.ctx, name)
 	case binding.Group:
 		return c.groupVersion(name, c.key)
 	}

@@ -34,7 +34,7 @@ var _ = serve(protocol.OpCronPut, func(c *call, m *cronwire.Spec) (Reply, error)
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.PutCronAs(c.ctx, p, m, c.user())
+	reply, err := partition.Cron(p).Put(c.ctx, m, c.user())
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}

@@ -219,3 +219,11 @@ func (l *Log) Attempted(task health.Task, err error) error {
 	}
 	return err
 }
+
+// Destination refuses messages if the topic requires a subscription and has none.
+func (l *Log) Destination() error {
+	if l.Topic.Settings().Destination && !l.Topic.HasSubscriptions() {
+		return l.At(&protocol.Error{Code: protocol.NoDestination, Detail: "topic " + l.Topic.Name() + " has no queue", Setting: "destination"})
+	}
+	return nil
+}

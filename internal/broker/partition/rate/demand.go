@@ -1,4 +1,4 @@
-package partition
+package rate
 
 import (
 	"math"
@@ -31,7 +31,7 @@ type laneFlow struct {
 
 // demands is the state of the shared bucket for a queue with fair or strict_lanes.
 //
-// Ownership: guarded by state.mu of partition 0. Bounds: protocol.Lanes flows for each partition.
+// Bounds: protocol.Lanes flows for each partition.
 type demands struct {
 	flows []laneFlow
 	lanes [protocol.Lanes]struct {
@@ -54,8 +54,8 @@ func (d *demands) memory() int64 {
 	return int64(len(d.flows)) * flowMemory
 }
 
-// grantByDemand is grant for a queue with fair or strict_lanes.
-func (l *limiter) grantByDemand(r seam.TokenRequest, strict bool, now int64) (g seam.TokenGrant) {
+// GrantByDemand is grant for a queue with fair or strict_lanes.
+func (l *Limiter) GrantByDemand(r seam.TokenRequest, strict bool, now int64) (g seam.TokenGrant) {
 	l.tokens += float64(r.Unused)
 	l.fill(l.perSecond(), now)
 	if l.demands == nil {
@@ -176,20 +176,4 @@ func turnsBefore(turn, served, weight float64, jobs int) int {
 	const roundingError = 1e-6
 	turns := math.Ceil((turn-served)*weight-roundingError) - 1
 	return int(max(0, min(turns, float64(jobs))))
-}
-
-// sharesByDemand reports whether the queue has rules that its shared bucket must apply. state.mu is held.
-func (q *queueState) sharesByDemand() bool {
-	return q.isStrict() || q.spec.Settings.Get(protocol.SettingFair) != 0
-}
-
-// isStrict reports whether the queue has the setting strict_lanes. state.mu is held.
-func (q *queueState) isStrict() bool { return q.spec.Settings.Get(protocol.SettingStrictLanes) != 0 }
-
-// demandOf describes the highest lane of ready, which has messages. state.mu is held.
-func (q *queueState) demandOf(ready *[protocol.Lanes]uint64) seam.Demand {
-	lane := highestLane(ready)
-	keys, _ := q.machine.FairKeys()
-	inFlightRoom := q.spec.Settings.Get(protocol.SettingMaxInFlight) - q.machine.Counts().Leased
-	return seam.Demand{Lane: lane, Keys: max(1, keys[lane]), Ready: int(min(ready[lane], inFlightRoom))}
 }

@@ -1,4 +1,4 @@
-package partition
+package recurring
 
 import (
 	"sync/atomic"
@@ -13,8 +13,8 @@ var errNoServer = &protocol.Error{Code: protocol.Throttled, Detail: "the schedul
 // so until then owned schedules wait. Otherwise each restart would fire those of removed users.
 type cronOwners struct{ server atomic.Pointer[cron.Owners] }
 
-// SetCronOwners sets who applies the rights and quotas of the owners of recurring schedules.
-func (rt *Runtime) SetCronOwners(o cron.Owners) { rt.cron.owners.server.Store(&o) }
+// SetOwners sets who applies the rights and quotas of the owners of recurring schedules.
+func (c *Publisher) SetOwners(o cron.Owners) { c.owners.server.Store(&o) }
 
 func (c *cronOwners) Check(user, topic string) error {
 	if o := c.server.Load(); o != nil {
@@ -30,12 +30,12 @@ func (c *cronOwners) Charge(user, topic string, bytes uint64) error {
 	return errNoServer
 }
 
-// reviewCron updates the gauge of blocked schedules, because their owners' rights may have changed.
-func (p *Partition) reviewCron() {
+// Review updates the gauge of blocked schedules, because their owners' rights may have changed.
+func (s *Service) Review() {
 	for after, more := "", true; more; more = after != "" {
-		st := p.lockState()
-		after = st.cron.table.Review(after)
-		st.cron.changed(st.now)
-		p.unlockState()
+		st := s.host.LockAsIs()
+		after = st.Cron().Table.Review(after)
+		st.Cron().Changed(st.Now())
+		st.Unlock()
 	}
 }

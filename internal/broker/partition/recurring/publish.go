@@ -1,4 +1,4 @@
-package partition
+package recurring
 
 import (
 	"context"
@@ -20,43 +20,44 @@ const (
 	maxRefusal = 500
 )
 
-// cronPublisher is the work list of pending occurrences. The package comment describes the protocol.
-type cronPublisher struct {
-	pending *wait.Pool[*Partition] // partitions whose schedules may have pending occurrences
+// Publisher is the work list of pending occurrences. The package comment describes the protocol.
+type Publisher struct {
+	pending *wait.Pool[*Service] // partitions whose schedules may have pending occurrences
 	owners  cronOwners
 	turn    sync.Mutex // held while pending is examined
 }
 
 // cronRoute leads from the partition that stores a topic's schedules to one that has occurrences to receive.
 type cronRoute struct {
-	from *Partition
+	from *Service
 	to   uint32
 }
 
-func (c *cronPublisher) routes() (list []cronRoute) {
+func (c *Publisher) routes() (list []cronRoute) {
 	c.turn.Lock()
 	defer c.turn.Unlock()
-	var again []*Partition
-	for _, p := range c.pending.Take() {
-		if p.served.Retired() {
+	var again []*Service
+	for _, s := range c.pending.Take() {
+		if s.log.Retired() {
 			continue
 		}
-		targets := p.lockState().cron.table.Targets()
-		p.unlockState()
+		st := s.host.LockAsIs()
+		targets := st.Cron().Table.Targets()
+		st.Unlock()
 		for _, to := range targets {
-			list = append(list, cronRoute{p, to})
+			list = append(list, cronRoute{s, to})
 		}
 		if len(targets) > 0 {
-			again = append(again, p)
+			again = append(again, s)
 		}
 	}
 	c.pending.PutBack(again)
 	return list
 }
 
-// RunCron publishes pending occurrences until ctx ends. Routes are served concurrently, so that a partition which has
+// Run publishes pending occurrences until ctx ends. Routes are served concurrently, so that a partition which has
 // no leader delays only its own occurrences. A route that failed is retried within env.RetryPause.
-func (rt *Runtime) RunCron(ctx context.Context) {
+func (c *Publisher) Run(ctx context.Context) {
 	type result struct {
 		route     cronRoute
 		published bool
@@ -75,7 +76,7 @@ func (rt *Runtime) RunCron(ctx context.Context) {
 				<-results
 			}
 			return
-		case <-rt.cron.pending.Filled:
+		case <-c.pending.Filled:
 		case <-retry:
 			retry = nil
 			clear(failed)
@@ -89,7 +90,7 @@ func (rt *Runtime) RunCron(ctx context.Context) {
 			}
 		}
 		if len(queue) == 0 {
-			queue = slices.DeleteFunc(rt.cron.routes(), func(r cronRoute) bool { return running[r] || failed[r] })
+			queue = slices.DeleteFunc(c.routes(), func(r cronRoute) bool { return running[r] || failed[r] })
 		}
 		for ; len(queue) > 0 && len(running) < cronWorkers; queue = queue[1:] {
 			route := queue[0]
@@ -99,10 +100,10 @@ func (rt *Runtime) RunCron(ctx context.Context) {
 	}
 }
 
-// PublishCron tries once to publish the pending occurrences, and reports whether any attempt succeeded. It may run
-// beside RunCron, because partitions recognize repeats.
-func (rt *Runtime) PublishCron(ctx context.Context) (published bool) {
-	for _, route := range rt.cron.routes() {
+// Publish tries once to publish the pending occurrences, and reports whether any attempt succeeded. It may run
+// beside Run, because partitions recognize repeats.
+func (c *Publisher) Publish(ctx context.Context) (published bool) {
+	for _, route := range c.routes() {
 		published = route.publish(ctx) || published
 	}
 	return published
@@ -110,44 +111,47 @@ func (rt *Runtime) PublishCron(ctx context.Context) (published bool) {
 
 // publish sends one batch of pending occurrences, and reports whether it is committed.
 func (r cronRoute) publish(ctx context.Context) bool {
-	p := r.from
-	st, err := p.openServed()
+	s := r.from
+	st, err := s.host.Lock()
 	if err != nil {
 		return false // reported as the partition's health
 	}
-	frames, last, err := st.cron.table.Batch(r.to)
-	index := p.served.Written().Index
-	p.unlockState()
+	frames, last, err := st.Cron().Table.Batch(r.to)
+	index := s.log.Written().Index
+	st.Unlock()
 	if err == nil && len(frames) > 0 {
-		err = r.send(ctx, frames, index)
+		err = s.Send(ctx, r.to, frames, index)
 	}
-	if err != nil && (!p.Failed(err) || ctx.Err() != nil) {
+	if err != nil && (!s.log.Failed(err) || ctx.Err() != nil) {
 		return false
 	}
-	table := &p.lockState().cron.table
-	defer p.unlockState()
-	defer st.cron.changed(st.now)
+	st = s.host.LockAsIs()
+	table := &st.Cron().Table
+	defer st.Unlock()
+	defer st.Cron().Changed(st.Now())
 	if err == nil {
 		table.Published(r.to, last)
 		return true
 	}
 	why := code.CodeOf(err).Error()
 	if table.Refused(r.to, strings.ToValidUTF8(why[:min(len(why), maxRefusal)], "")) {
-		p.rt.Log.Warn("occurrences of recurring schedules cannot be published and will be retried", "topic", p.topic.Name(), "partition", r.to, "error", err)
+		s.log.Node.Log.Warn("occurrences of recurring schedules cannot be published and will be retried", "topic", s.log.Topic.Name(), "partition", r.to, "error", err)
 	}
 	return false
 }
 
-// send passes frames to their partition once the CRON_FIRE records up to index are committed.
-func (r cronRoute) send(ctx context.Context, frames []byte, index uint64) error {
+// NewPublisher returns a Publisher without work.
+func NewPublisher() *Publisher { return &Publisher{pending: wait.NewPool[*Service]()} }
+
+// Send passes frames to their partition once the CRON_FIRE records up to index are committed.
+func (s *Service) Send(ctx context.Context, to uint32, frames []byte, index uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, served.CommitTimeout)
 	defer cancel()
-	p := r.from
-	if p.log.Durable().Index < index {
-		p.log.RequestSync()
+	if s.log.Storage.Durable().Index < index {
+		s.log.Storage.RequestSync()
 	}
-	if err := p.WaitDurable(ctx, index); err != nil {
+	if err := s.log.WaitDurable(ctx, index); err != nil {
 		return err
 	}
-	return p.topic.AppendOccurrences(ctx, r.to, frames)
+	return s.host.SendOccurrences(ctx, to, frames)
 }

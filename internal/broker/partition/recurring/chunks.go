@@ -1,4 +1,4 @@
-package partition
+package recurring
 
 import (
 	"encoding/binary"
@@ -7,32 +7,32 @@ import (
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 )
 
-// forgetChunks makes all schedules unsaved.
-func (c *cronState) forgetChunks() {
-	c.table.ForgetChunks()
+// ForgetChunks makes all schedules unsaved.
+func (c *State) ForgetChunks() {
+	c.Table.ForgetChunks()
 	c.chunks = nil
 }
 
-// dropStaleChunks begins anew if most of what is saved has been replaced or removed.
-func (c *cronState) dropStaleChunks() {
-	if c.table.ChunksAreStale() {
-		c.forgetChunks()
+// DropStaleChunks begins anew if most of what is saved has been replaced or removed.
+func (c *State) DropStaleChunks() {
+	if c.Table.ChunksAreStale() {
+		c.ForgetChunks()
 	}
 }
 
-// cutChunk encodes the next chunk into buf, unless too little has changed.
-func (c *cronState) cutChunk(buf *[]byte, size int) (cut bool) {
-	*buf, cut = c.table.CutChunk(*buf, checkpoint.LeastChunk(size), size)
+// CutChunk encodes the next chunk into buf, unless too little has changed.
+func (c *State) CutChunk(buf *[]byte, size int) (cut bool) {
+	*buf, cut = c.Table.CutChunk(*buf, checkpoint.LeastChunk(size), size)
 	if cut {
 		c.chunks = append(c.chunks, checkpointfile.IDOf(*buf))
 	}
 	return cut
 }
 
-// saveChunked appends the checkpoint section of a table that has chunks.
+// SaveChunked appends the checkpoint section of a table that has chunks.
 //
 //	accepted u64 | count u32 | count × ( ID u64 ) | the rest of the table
-func (c *cronState) saveChunked(dst []byte) []byte {
+func (c *State) SaveChunked(dst []byte) []byte {
 	if len(c.chunks) == 0 {
 		return dst
 	}
@@ -41,13 +41,13 @@ func (c *cronState) saveChunked(dst []byte) []byte {
 	for _, id := range c.chunks {
 		dst = binary.BigEndian.AppendUint64(dst, id)
 	}
-	return c.table.AppendRest(dst)
+	return c.Table.AppendRest(dst)
 }
 
-// restoreChunked reads the section that saveChunked appended, and its chunks one at a time.
-func (c *cronState) restoreChunked(b []byte, load checkpoint.ChunkLoader) error {
+// RestoreChunked reads the section that saveChunked appended, and its chunks one at a time.
+func (c *State) RestoreChunked(b []byte, load checkpoint.ChunkLoader) error {
 	r := checkpoint.Reader{Rest: b}
-	loader := c.table.NewLoader()
+	loader := c.Table.NewLoader()
 	c.accepted, c.chunks = r.U64(), nil
 	for range r.Count(8) {
 		id := r.U64()

@@ -1,4 +1,4 @@
-package partition
+package meter
 
 import (
 	"strings"
@@ -10,30 +10,33 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// meter measures one queue in one partition. It is not logged, so a new leader starts a new one. Times are ns since
-// 1970. It is guarded by state.mu.
-type meter struct {
+// Meter measures one queue in one partition. It is not logged, so a new leader starts a new one. Times are ns since
+// 1970.
+type Meter struct {
 	began    int64
 	rotated  int64    // when current began
 	opening  holdings // at that time
 	finished int64    // when a message was last acked or rejected; 0 = never
-	returned int64    // since when the queue has had returned messages without a break; 0 = it has none, 1 = before began
+	Returned int64    // since when the queue has had returned messages without a break; 0 = it has none, 1 = before began
 	current  tally
-	past     *[pastIntervals]interval // the newest first; nil = nothing happened in them
+	past     *[PastIntervals]Interval // the newest first; nil = nothing happened in them
 
 	// Messages that the broker has appended itself, and that are not visible to the queue yet.
-	comingDue, comingScheduled uint64
+	ComingDue, ComingScheduled uint64
+
+	Workers workers
 
 	failure, death typicalError
 	dropped        typicalError // of results
 	discards       discards
 	slowest        slowestJob
-	longest        longestChain
+	Longest        longestChain
 	firstDying     uint64 // at the last sample, plus 1; 0 = none
 	unwritten      uint64 // see noteDying
 }
 
-const pastIntervals = int(activity.Window/activity.Interval) - 1
+// PastIntervals is how many ended intervals make activity.Window, with the current one.
+const PastIntervals = int(activity.Window/activity.Interval) - 1
 
 // tally counts messages.
 type tally struct {
@@ -77,38 +80,27 @@ func holdingsOf(c protocol.QueueCounts) holdings {
 	return holdings{backlog: c.Ready + c.Leased + c.Retrying, leased: c.Leased}
 }
 
-type interval struct {
+// Interval is what a Meter has counted over some time.
+type Interval struct {
 	tally
 	opening holdings
-	length  time.Duration
+	Length  time.Duration
 }
 
-// restartMeter starts to count from the queue's present state. It is called whenever that state did not follow from what
-// the meter has counted, as after a replay. state.mu is held.
-func (q *queueState) restartMeter() {
-	m, now := &q.meter, q.part.state.now
-	if m.began == 0 {
-		m.returned = 1
-	}
-	m.began, m.rotated, m.opening = now, now, holdingsOf(q.counts())
-	m.current, m.past = tally{}, nil
-	m.comingDue, m.comingScheduled = 0, 0
-}
-
-// enter counts messages that have become ready for the first time.
-func (m *meter) enter(n uint64) {
-	due := min(n, m.comingDue)
-	scheduled := min(n-due, m.comingScheduled)
-	m.comingDue -= due
-	m.comingScheduled -= scheduled
+// Enter counts messages that have become ready for the first time.
+func (m *Meter) Enter(n uint64) {
+	due := min(n, m.ComingDue)
+	scheduled := min(n-due, m.ComingScheduled)
+	m.ComingDue -= due
+	m.ComingScheduled -= scheduled
 	m.current.lines[activity.BecameDue] += due
 	m.current.lines[activity.Scheduled] += scheduled
 	m.current.lines[activity.Stored] += n - due - scheduled
 }
 
-// countOutcomes adds the items of a SETTLE record to the meter. state.mu is held.
-func (q *queueState) countOutcomes(items []protocol.Settled, now int64) {
-	m := &q.meter
+// countOutcomes adds the items of a SETTLE record to the meter.
+func (q *Queue) countOutcomes(items []protocol.Settled, now int64) {
+	m := q.Meter
 	for i := range items {
 		it := &items[i]
 		n := uint64(it.Records)
@@ -139,7 +131,7 @@ func (q *queueState) countOutcomes(items []protocol.Settled, now int64) {
 }
 
 // countExpired adds the messages of a SETTLE record that outlived their time to live or the retention.
-func (q *queueState) countExpired(items []protocol.Settled) {
+func (q *Queue) countExpired(items []protocol.Settled) {
 	for i := range items {
 		it, expired := &items[i], false
 		switch it.Verb {
@@ -148,49 +140,40 @@ func (q *queueState) countExpired(items []protocol.Settled) {
 		case protocol.SettledDying:
 			expired = strings.HasPrefix(it.Reason, queue.ReasonExpired)
 		case protocol.SettledDead: // with a dead letter, it was counted when it was dying
-			expired = strings.HasPrefix(it.Reason, queue.ReasonExpired) && q.spec.DeadLetter == protocol.NoDeadLetter
+			expired = strings.HasPrefix(it.Reason, queue.ReasonExpired) && q.Spec.DeadLetter == protocol.NoDeadLetter
 		}
 		if expired {
-			q.meter.current.expired += uint64(it.Records)
+			q.Meter.current.expired += uint64(it.Records)
 		}
 	}
 }
 
-// reasonDamaged is the reason of messages that die because they cannot be read.
-const reasonDamaged = "corrupt"
+// ReasonDamaged is the reason of messages that die because they cannot be read.
+const ReasonDamaged = "corrupt"
 
 // countUnreported adds the other outcomes of a SETTLE record that no worker has reported.
-func (q *queueState) countUnreported(items []protocol.Settled) {
-	t := &q.meter.current
+func (q *Queue) countUnreported(items []protocol.Settled) {
+	t := &q.Meter.current
 	for i := range items {
 		it := &items[i]
 		n := uint64(it.Records)
-		dies := it.Verb == protocol.SettledDying || it.Verb == protocol.SettledDead && q.spec.DeadLetter == protocol.NoDeadLetter
+		dies := it.Verb == protocol.SettledDying || it.Verb == protocol.SettledDead && q.Spec.DeadLetter == protocol.NoDeadLetter
 		switch {
 		case it.Verb == protocol.SettledLost:
-			if w := q.workers.byName[q.machine.LastHolder(it.Base)]; w != nil {
+			if w := q.Meter.Workers.byName[q.Machine.LastHolder(it.Base)]; w != nil {
 				w.recent[0].Failed += n
 			}
 		case dies && it.Lease == 0 && strings.HasPrefix(it.Reason, queue.ReasonRejected):
 			t.rejected += n
-		case it.Verb == protocol.SettledDead && it.Lease == 0 && it.Reason == reasonDamaged:
+		case it.Verb == protocol.SettledDead && it.Lease == 0 && it.Reason == ReasonDamaged:
 			t.damaged += n
-			q.meter.death.add(it)
+			q.Meter.death.add(it)
 		}
 	}
 }
 
-// noteReturned keeps meter.returned current after a change of the queue.
-func (q *queueState) noteReturned(now int64) {
-	if q.machine.Returned() == 0 {
-		q.meter.returned = 0
-	} else if q.meter.returned == 0 {
-		q.meter.returned = now
-	}
-}
-
 // rotate ends the current interval. closing is what the queue holds now.
-func (m *meter) rotate(closing holdings, now int64) {
+func (m *Meter) rotate(closing holdings, now int64) {
 	ended := m.running(now)
 	m.failure.votes /= 2
 	m.death.votes /= 2
@@ -200,9 +183,9 @@ func (m *meter) rotate(closing holdings, now int64) {
 		return
 	}
 	if m.past == nil {
-		m.past = new([pastIntervals]interval)
+		m.past = new([PastIntervals]Interval)
 		for i := range m.past {
-			m.past[i] = interval{opening: ended.opening, length: activity.Interval}
+			m.past[i] = Interval{opening: ended.opening, Length: activity.Interval}
 		}
 	}
 	copy(m.past[1:], m.past[:])
@@ -216,29 +199,30 @@ func (m *meter) rotate(closing holdings, now int64) {
 }
 
 // running returns the current interval.
-func (m *meter) running(now int64) interval {
-	return interval{tally: m.current, opening: m.opening, length: env.Age(m.rotated, now)}
+func (m *Meter) running(now int64) Interval {
+	return Interval{tally: m.current, opening: m.opening, Length: env.Age(m.rotated, now)}
 }
 
-// last returns the sum of the current interval and the n before it.
-func (m *meter) last(n int, now int64) interval {
+// Last returns the sum of the current interval and the n before it.
+func (m *Meter) Last(n int, now int64) Interval {
 	sum := m.running(now)
 	for i := range n {
 		if m.past == nil {
-			sum.length += activity.Interval
+			sum.Length += activity.Interval
 			continue
 		}
 		earlier := &m.past[i]
 		sum.add(&earlier.tally)
 		sum.opening = earlier.opening
-		sum.length += earlier.length
+		sum.Length += earlier.Length
 	}
-	sum.length = min(sum.length, env.Age(m.began, now))
+	sum.Length = min(sum.Length, env.Age(m.began, now))
 	return sum
 }
 
-func (i interval) rates() activity.Rates {
-	seconds := max(i.length, time.Second).Seconds()
+// Rates returns the counts for each second.
+func (i Interval) Rates() activity.Rates {
+	seconds := max(i.Length, time.Second).Seconds()
 	rate := func(n uint64) float64 { return float64(n) / seconds }
 	return activity.Rates{
 		Published:  rate(i.published()),
@@ -257,22 +241,67 @@ func (i interval) rates() activity.Rates {
 }
 
 // ago returns the time since an event, which is 0 if the meter has not seen it.
-func (m *meter) ago(event, now int64) activity.Ago {
+func (m *Meter) ago(event, now int64) activity.Ago {
 	if event == 0 {
 		return activity.Ago{Time: env.Age(m.began, now)}
 	}
 	return activity.Ago{Time: env.Age(event, now), Known: true}
 }
 
-// shift follows a clock step.
-func (m *meter) shift(by int64) {
+// Shift follows a clock step.
+func (m *Meter) Shift(by int64) {
 	m.began, m.rotated = m.began+by, m.rotated+by
-	if m.returned > 1 {
-		m.returned += by
+	if m.Returned > 1 {
+		m.Returned += by
 	}
 	if m.finished != 0 {
 		m.finished += by
 	}
+	m.Workers.shift(by)
 	m.discards.at += by
-	m.longest.at += by
+	m.Longest.at += by
+}
+
+// Restart starts to count from the queue's present counts. It is called whenever those did not follow from what the meter
+// has counted, as after a replay.
+func (m *Meter) Restart(counts protocol.QueueCounts, now int64) {
+	if m.began == 0 {
+		m.Returned = 1
+	}
+	m.began, m.rotated, m.opening = now, now, holdingsOf(counts)
+	m.current, m.past = tally{}, nil
+	m.ComingDue, m.ComingScheduled = 0, 0
+}
+
+// Add counts messages under a line of the account.
+func (m *Meter) Add(line activity.Line, messages uint64) { m.current.lines[line] += messages }
+
+// HasPast reports whether it has allocated its past intervals.
+func (m *Meter) HasPast() bool { return m.past != nil }
+
+// HasLosses reports whether a delivery has failed, or a message has left without being worked.
+func (i Interval) HasLosses() bool { return i.failed()+i.expired+i.withdrawn()+i.damaged > 0 }
+
+// Ended is the number of deliveries that have ended.
+func (i Interval) Ended() uint64 {
+	return i.lines[activity.JobAcked] + i.failed() + i.lines[activity.DeliverySnoozed]
+}
+
+// Account returns the lines of the interval, and what the queue held when it began.
+func (i Interval) Account() (c activity.Counts) {
+	copy(c[:], i.lines[:])
+	c[activity.BacklogBefore], c[activity.LeasedBefore] = i.opening.backlog, i.opening.leased
+	return c
+}
+
+// DroppedResult returns an example of the jobs whose results were not stored.
+func (m *Meter) DroppedResult(partition uint32) *activity.Job { return m.dropped.job(partition) }
+
+// NoteReturned keeps Returned current after a change of the queue.
+func (m *Meter) NoteReturned(machine *queue.Queue, now int64) {
+	if machine.Returned() == 0 {
+		m.Returned = 0
+	} else if m.Returned == 0 {
+		m.Returned = now
+	}
 }

@@ -1,17 +1,18 @@
-package partition
+package meter
 
 import (
 	"sync"
 
+	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// intake counts the messages that were meant for a partition within activity.Window, and did not enter its queues. It is
+// Intake counts the messages that were meant for a partition within activity.Window, and did not enter its queues. It is
 // safe for concurrent use.
-type intake struct {
+type Intake struct {
 	mu          sync.Mutex
-	counts      [pastIntervals + 1][activity.Events - activity.QueueEvents]uint64 // the newest interval first
+	counts      [PastIntervals + 1][activity.Events - activity.QueueEvents]uint64 // the newest interval first
 	lastRefusal *protocol.Error
 }
 
@@ -24,27 +25,15 @@ func IsRefusal(code protocol.Code) bool {
 	return true
 }
 
-// NoteRefusal counts refused messages for the diagnosis of the partition's queues.
-func NoteRefusal(p *Partition, messages uint64, why *protocol.Error) {
-	if !IsRefusal(why.Code) {
-		return
-	}
-	in := &p.intake
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.counts[0][activity.Refused-activity.QueueEvents] += max(1, messages) // a run that was not verified has no count
-	in.lastRefusal = why
-}
-
-// add counts messages under activity.Delayed, Duplicate or Skipped.
-func (in *intake) add(line activity.Line, messages uint64) {
+// Add counts messages under activity.Delayed, Duplicate or Skipped.
+func (in *Intake) Add(line activity.Line, messages uint64) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.counts[0][line-activity.QueueEvents] += messages
 }
 
-// addDuplicates counts the parts of a run that were stored before.
-func (in *intake) addDuplicates(parts []Part) {
+// AddDuplicates counts the parts of a run that were stored before.
+func (in *Intake) AddDuplicates(parts []dedupe.Part) {
 	var messages uint64
 	for i := range parts {
 		if parts[i].Duplicate {
@@ -52,20 +41,20 @@ func (in *intake) addDuplicates(parts []Part) {
 		}
 	}
 	if messages > 0 {
-		in.add(activity.Duplicate, messages)
+		in.Add(activity.Duplicate, messages)
 	}
 }
 
-// rotate ends the current interval.
-func (in *intake) rotate() {
+// Rotate ends the current interval.
+func (in *Intake) Rotate() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	copy(in.counts[1:], in.counts[:])
 	clear(in.counts[0][:])
 }
 
-// read adds the counts to an account.
-func (in *intake) read(c *activity.Counts) {
+// Read adds the counts to an account.
+func (in *Intake) Read(c *activity.Counts) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	for _, interval := range in.counts {
@@ -75,9 +64,10 @@ func (in *intake) read(c *activity.Counts) {
 	}
 }
 
-func (in *intake) refusals() activity.Refusals {
+// Refusals describes the refused messages.
+func (in *Intake) Refusals() activity.Refusals {
 	var c activity.Counts
-	in.read(&c)
+	in.Read(&c)
 	if c[activity.Refused] == 0 {
 		return activity.Refusals{}
 	}
@@ -85,4 +75,15 @@ func (in *intake) refusals() activity.Refusals {
 	defer in.mu.Unlock()
 	return activity.Refusals{Messages: c[activity.Refused], Code: in.lastRefusal.Code.Name(), Detail: activity.QuoteRefusal(in.lastRefusal.Text()),
 		BacklogFull: in.lastRefusal.Setting == "max_backlog"}
+}
+
+// NoteRefusal counts refused messages for the diagnosis of the partition's queues.
+func (in *Intake) NoteRefusal(messages uint64, why *protocol.Error) {
+	if !IsRefusal(why.Code) {
+		return
+	}
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.counts[0][activity.Refused-activity.QueueEvents] += max(1, messages) // a run that was not verified has no count
+	in.lastRefusal = why
 }

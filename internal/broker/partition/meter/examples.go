@@ -1,4 +1,4 @@
-package partition
+package meter
 
 import (
 	"strings"
@@ -7,7 +7,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -62,9 +64,8 @@ func (s *slowestJob) add(took time.Duration, now int64) {
 const maxUnwritten = 100
 
 // noteDying counts the dying messages as unwritten if the first of them was also the first in the previous sample.
-// state.mu is held.
-func (q *queueState) noteDying() {
-	m, dying := &q.meter, q.machine.Dying(maxUnwritten, nil)
+func (q *Queue) noteDying() {
+	m, dying := q.Meter, q.Machine.Dying(maxUnwritten, nil)
 	before := m.firstDying
 	m.firstDying, m.unwritten = 0, 0
 	if len(dying) > 0 {
@@ -73,4 +74,39 @@ func (q *queueState) noteDying() {
 	if m.firstDying == before {
 		m.unwritten = uint64(len(dying))
 	}
+}
+
+// longestChain is the longest chain that has continued in a queue within activity.Window.
+type longestChain struct {
+	step uint64
+	job  uint64 // the offset of the job that returned that step
+	at   int64  // ns since 1970
+}
+
+// Note reports that a job has ended with successors or a batch.
+func (c *longestChain) Note(job uint64, r *txn.Record, e *flow.Ending, now int64) {
+	next := protocol.Frame(e.Callback)
+	if e.Kind == flow.KindThen {
+		next, _ = txn.CutFrame(r.Shares[e.Share].Frames)
+	}
+	records := protocol.Records(next)
+	if !records.Next() {
+		return
+	}
+	origin, _ := flow.OriginOf(records.Record.Headers)
+	if step := origin.Depth + 1; step >= c.step || !c.isRecent(now) {
+		*c = longestChain{step: step, job: job, at: now}
+	}
+}
+
+func (c *longestChain) isRecent(now int64) bool { return env.Age(c.at, now) < activity.Window }
+
+func (c *longestChain) IsLong(now int64) bool { return c.step >= activity.LongChain && c.isRecent(now) }
+
+// read returns nil unless the chain is worth naming.
+func (c *longestChain) read(partition uint32, now int64) *activity.Chain {
+	if !c.IsLong(now) {
+		return nil
+	}
+	return &activity.Chain{Step: c.step, Job: activity.Job{Partition: partition, Offset: c.job}}
 }

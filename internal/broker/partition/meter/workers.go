@@ -1,4 +1,4 @@
-package partition
+package meter
 
 import (
 	"maps"
@@ -17,71 +17,79 @@ const (
 )
 
 // workers are the consumers of one queue in one partition, by display name. An HTTP or gateway worker has a new
-// consumer number for each receive, so only its name identifies it. It is guarded by state.mu.
+// consumer number for each receive, so only its name identifies it.
 type workers struct {
-	byName map[string]*worker
-	absent int   // entries without a connection
+	byName map[string]*Worker
+	Absent int   // entries without a connection
 	left   int64 // when a consumer last left, ns since 1970; 0 = never
 
-	refused map[uint64]*worker // by worker.refusedAs
+	refused map[uint64]*Worker // by worker.refusedAs
 }
 
-type worker struct {
+// Consumer is the part of partition.ConsumerOptions that identifies a worker.
+type Consumer struct {
+	Consumer            uint64
+	Holder              string
+	Detached, Ascending bool
+}
+
+// Worker is the consumers with one name.
+type Worker struct {
 	name              string
 	attached, polling int  // connections without and with ConsumerOptions.Detached
 	polls             bool // its last connection was detached
 	left              int64
 	refusedAs         uint64 // the consumer of its last refused transaction
 	acked, failed     uint64
-	recent            [pastIntervals + 1]activity.Outcomes // the newest interval first
+	recent            [PastIntervals + 1]activity.Outcomes // the newest interval first
 
 	receives int // open receives of SQS clients
 	peak     int // the most of them at one time, as of peaked
 	peaked   int64
 }
 
-func (w *worker) connected() bool { return w.attached+w.polling > 0 }
+func (w *Worker) connected() bool { return w.attached+w.polling > 0 }
 
-func (w *worker) connections(detached bool) *int {
+func (w *Worker) connections(detached bool) *int {
 	if detached {
 		return &w.polling
 	}
 	return &w.attached
 }
 
-// joinWorker returns the worker of a new consumer, or nil if it is none.
-func (q *queueState) joinWorker(o *ConsumerOptions) *worker {
+// JoinWorker returns the worker of a new consumer, or nil if it is none.
+func (q *Queue) JoinWorker(o Consumer) *Worker {
 	name, named := o.Holder, true
 	if o.Detached && name == "" { // it only settles what a receive has leased
-		name, named = q.machine.Holder(o.Consumer)
+		name, named = q.Machine.Holder(o.Consumer)
 	}
 	if !named || o.Ascending { // a tool that acts on chosen messages
 		return nil
 	}
-	all := &q.workers
+	all := &q.Meter.Workers
 	w := all.byName[name]
 	if w == nil {
 		if all.byName == nil {
-			all.byName = make(map[string]*worker)
+			all.byName = make(map[string]*Worker)
 		}
-		w = &worker{name: name}
+		w = &Worker{name: name}
 		all.byName[name] = w
 	} else if !w.connected() {
-		all.absent--
+		all.Absent--
 	}
 	*w.connections(o.Detached)++
 	w.polls = o.Detached
 	if activity.IsSQS(o.Holder) {
 		w.receives++
-		if now := q.part.state.now; w.receives >= w.peak || env.Age(w.peaked, now) > activity.Window {
+		if now := q.Now; w.receives >= w.peak || env.Age(w.peaked, now) > activity.Window {
 			w.peak, w.peaked = w.receives, now
 		}
 	}
 	return w
 }
 
-// measure counts a settlement for its worker, which may be nil. leased is 0 for a late ack. state.mu is held.
-func (q *queueState) measure(w *worker, it *protocol.SettleItem, leased, now int64) {
+// Measure counts a settlement for its worker, which may be nil. leased is 0 for a late ack.
+func (q *Queue) Measure(w *Worker, it *protocol.SettleItem, leased, now int64) {
 	if w == nil || it.Verb == protocol.SettleExtend || it.Verb == protocol.SettleRelease || it.Verb == protocol.SettleSnooze {
 		return
 	}
@@ -90,50 +98,50 @@ func (q *queueState) measure(w *worker, it *protocol.SettleItem, leased, now int
 		w.acked += n
 		w.recent[0].Acked += n
 		if leased > 0 {
-			q.meter.slowest.add(env.Age(leased, now), now)
+			q.Meter.slowest.add(env.Age(leased, now), now)
 		}
 	} else {
 		w.failed += n
 		w.recent[0].Failed += n
 	}
-	t := &q.meter.current
+	t := &q.Meter.current
 	if leased > 0 {
 		t.handled, t.handlerNanos = t.handled+n, t.handlerNanos+float64(n)*float64(env.Age(leased, now))
 	}
 }
 
-// measureTransaction counts the acks of a transaction, before they are applied. state.mu is held.
-func (q *queueState) measureTransaction(in *txn.Input, acks []protocol.Settled, now int64) {
+// MeasureTransaction counts the acks of a transaction, before they are applied.
+func (q *Queue) MeasureTransaction(in *txn.Input, acks []protocol.Settled, now int64) {
 	q.countOutcomes(acks, now)
-	name, _ := q.machine.Holder(in.Consumer)
+	name, _ := q.Machine.Holder(in.Consumer)
 	for _, it := range in.Acks {
 		it.Verb = protocol.SettleAck
-		q.measure(q.workers.byName[name], &it, q.machine.LeasedAt(it.Lease), now)
+		q.Measure(q.Meter.Workers.byName[name], &it, q.Machine.LeasedAt(it.Lease), now)
 	}
 }
 
-// seeRefusedWorker counts a refused transaction as a sign of life. An HTTP worker that repeats one makes no other
-// request, and goes on after its lease has expired, when the queue no longer knows its name. state.mu is held.
-func (q *queueState) seeRefusedWorker(consumer uint64) {
-	all := &q.workers
+// SeeRefusedWorker counts a refused transaction as a sign of life. An HTTP worker that repeats one makes no other
+// request, and goes on after its lease has expired, when the queue no longer knows its name.
+func (q *Queue) SeeRefusedWorker(consumer uint64) {
+	all := &q.Meter.Workers
 	w := all.refused[consumer]
-	if name, holds := q.machine.Holder(consumer); holds {
+	if name, holds := q.Machine.Holder(consumer); holds {
 		w = all.byName[name]
 	}
 	if w == nil {
 		return
 	}
 	if all.refused == nil {
-		all.refused = map[uint64]*worker{}
+		all.refused = map[uint64]*Worker{}
 	}
 	delete(all.refused, w.refusedAs)
 	all.refused[consumer] = w
 	w.refusedAs = consumer
-	w.left, all.left = q.part.state.now, q.part.state.now
+	w.left, all.left = q.Now, q.Now
 }
 
-// leave ends a connection of w, which may be nil.
-func (all *workers) leave(w *worker, o *ConsumerOptions, now int64) {
+// Leave ends a connection of w, which may be nil.
+func (all *workers) Leave(w *Worker, o Consumer, now int64) {
 	if w == nil {
 		return
 	}
@@ -145,7 +153,7 @@ func (all *workers) leave(w *worker, o *ConsumerOptions, now int64) {
 	if w.connected() {
 		return
 	}
-	if all.absent++; all.absent > maxAbsent {
+	if all.Absent++; all.Absent > maxAbsent {
 		all.forget(all.meanLeft())
 	}
 }
@@ -155,7 +163,7 @@ func (all *workers) meanLeft() int64 {
 	var mean time.Duration
 	for _, w := range all.byName {
 		if !w.connected() {
-			mean += env.Age(w.left, all.left) / time.Duration(all.absent)
+			mean += env.Age(w.left, all.left) / time.Duration(all.Absent)
 		}
 	}
 	return all.left - int64(mean)
@@ -164,9 +172,9 @@ func (all *workers) meanLeft() int64 {
 // forget removes the workers that left no later than until.
 func (all *workers) forget(until int64) {
 	before := len(all.byName)
-	maps.DeleteFunc(all.byName, func(_ string, w *worker) bool { return !w.connected() && w.left <= until })
-	all.absent -= before - len(all.byName)
-	maps.DeleteFunc(all.refused, func(_ uint64, w *worker) bool { return all.byName[w.name] != w })
+	maps.DeleteFunc(all.byName, func(_ string, w *Worker) bool { return !w.connected() && w.left <= until })
+	all.Absent -= before - len(all.byName)
+	maps.DeleteFunc(all.refused, func(_ uint64, w *Worker) bool { return all.byName[w.name] != w })
 	if len(all.byName) == 0 {
 		all.byName, all.refused = nil, nil
 	}
@@ -190,10 +198,10 @@ func (all *workers) shift(by int64) {
 	}
 }
 
-// readWorkers adds the workers to r. The holder of a lease is listed even if it has not connected to this leader.
-func (q *queueState) readWorkers(r *activity.Reading, now int64) {
+// ReadWorkers adds the workers to r. The holder of a lease is listed even if it has not connected to this leader.
+func (q *Queue) ReadWorkers(r *activity.Reading, now int64) {
 	text := func(name string) string { return strings.ToValidUTF8(name, "\uFFFD") } // as it would arrive from another node
-	for name, w := range q.workers.byName {
+	for name, w := range q.Meter.Workers.byName {
 		reading := activity.WorkerReading{Connected: w.attached > 0, Polls: w.polls, Receives: w.peak, Acked: w.acked, Failed: w.failed}
 		if !w.connected() {
 			reading.Seen = env.Age(w.left, now)
@@ -203,8 +211,8 @@ func (q *queueState) readWorkers(r *activity.Reading, now int64) {
 		}
 		r.AddWorker(text(name), reading)
 	}
-	q.machine.EachLease(func(holder string, first uint64, messages int, since int64) {
-		reading := activity.WorkerReading{Seen: env.Age(since, now), Held: uint64(messages), HeldFor: env.Age(since, now), Partition: q.part.number, Offset: first}
+	q.Machine.EachLease(func(holder string, first uint64, messages int, since int64) {
+		reading := activity.WorkerReading{Seen: env.Age(since, now), Held: uint64(messages), HeldFor: env.Age(since, now), Partition: q.Log.Number, Offset: first}
 		reading.LongHeld.Add(reading.HeldFor, messages)
 		r.AddWorker(text(holder), reading)
 	})

@@ -1,0 +1,191 @@
+// Package rate limits how fast a queue leases. A Limiter is part of a partition's locked state.
+package rate
+
+import (
+	"math"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// shortestRateWait keeps a high rate from waking the scheduler for every message, ns.
+	shortestRateWait = int64(5 * time.Millisecond)
+	// stalledCommit is how long a lease may wait for its commit before a queue with a rate stops leasing, ns. The
+	// leases would otherwise pile up, and be delivered all at once.
+	stalledCommit = int64(250 * time.Millisecond)
+)
+
+// Limiter is a token bucket: in partition 0 for the whole rate of a queue, and while that cannot be shared, in each
+// partition for an equal part. The zero value is full. It is not logged.
+// Times are ns since 1970.
+type Limiter struct {
+	PerDay uint64 // of the whole queue; 0 = no limit
+	tokens float64
+	filled int64 // when tokens was computed
+
+	wake    int64 // when the consumers that it last held back may lease
+	waiting bool  // they have not been woken yet
+
+	laneWakes [protocol.Lanes]int64 // like wake, for a lane that the shared bucket has refused; 0 = it is not held back
+	demands   *demands              // in partition 0: replaces line in a queue with fair or strict_lanes
+
+	line       []rateTurn // in partition 0: those that wait for tokens, the first to be served first
+	refused    int64      // when the shared bucket last had no token for this partition
+	Reserve    int        // tokens drawn ahead from the shared bucket
+	aloneUntil int64      // when to try the shared bucket again; 0 = it was available
+
+	uncommitted uint64 // the index of a LEASE record whose commit is being timed; 0 = none
+	leasedAt    int64  // when that was appended
+}
+
+func (l *Limiter) perSecond() float64 { return float64(l.PerDay) / (24 * time.Hour).Seconds() }
+
+func timeToAccrue(tokens, perSecond float64) time.Duration {
+	return time.Duration(math.Ceil(tokens / perSecond * float64(time.Second)))
+}
+
+// HoldBack has the scheduler wake the consumers after a wait.
+func (l *Limiter) HoldBack(now int64, wait time.Duration) {
+	l.wake, l.waiting = now+max(int64(wait), shortestRateWait), true
+}
+
+// holdBackLane is holdBack for one lane.
+func (l *Limiter) holdBackLane(lane protocol.Lane, now int64, wait time.Duration) {
+	l.laneWakes[lane] = now + max(int64(wait), shortestRateWait)
+}
+
+// EndWaits is called before the scheduler wakes the consumers.
+func (l *Limiter) EndWaits(now int64) {
+	l.waiting = l.waiting && l.wake > now
+	for lane, wake := range l.laneWakes {
+		if wake <= now {
+			l.laneWakes[lane] = 0
+		}
+	}
+}
+
+// bucketCapacity is about half a second's worth of tokens, which leaves the other half of the promised second to the
+// network.
+func bucketCapacity(perSecond float64) float64 { return max(1, (1+perSecond)/2) }
+
+// fill adds the tokens that have accrued.
+func (l *Limiter) fill(perSecond float64, now int64) {
+	l.tokens = min(l.tokens+perSecond*env.Age(l.filled, now).Seconds(), bucketCapacity(perSecond))
+	l.filled = max(l.filled, now)
+}
+
+// Empty is for a partition that has just been opened, since its last leader may have used every token.
+func (l *Limiter) Empty(now int64) {
+	if l.PerDay != 0 {
+		l.tokens, l.filled = 0, now
+	}
+}
+
+// Join is for a partition's first record of a queue. If the queue is older, the topic has grown, and the other
+// partitions may have used the whole burst. Up to 1/s, that burst is one job for each partition, so it grows too.
+func (l *Limiter) Join(created, now int64) {
+	if env.Age(created, now) > time.Second && l.PerDay > uint64(24*time.Hour/time.Second) {
+		l.Empty(now)
+	}
+}
+
+// Spend charges the grants. index is their record if they wait for its commit, and otherwise 0.
+func (l *Limiter) Spend(grants []protocol.Grant, drawn *Permit, index uint64, now int64) {
+	for i := range grants {
+		shared := min(drawn.Tokens, int(grants[i].Records))
+		drawn.Tokens -= shared
+		l.tokens -= float64(int(grants[i].Records) - shared)
+	}
+	if l.uncommitted == 0 {
+		l.uncommitted, l.leasedAt = index, now
+	}
+}
+
+// Limiting reports whether the rate holds back ready messages, or did within the last second.
+func (l *Limiter) Limiting(now int64) bool { return l.PerDay != 0 && now < l.wake+int64(time.Second) }
+
+// Shift follows a clock step.
+func (l *Limiter) Shift(by int64) {
+	l.filled, l.wake, l.leasedAt = l.filled+by, l.wake+by, l.leasedAt+by
+	l.line, l.demands = nil, nil
+	for lane, wake := range l.laneWakes {
+		if wake != 0 {
+			l.laneWakes[lane] += by
+		}
+	}
+	l.refused += by
+	if l.aloneUntil != 0 {
+		l.aloneUntil += by
+	}
+}
+
+// Allowance returns how many messages the rate lets the queue lease now; for a shared rate, how many are worth asking
+// for. If that is none, Next says when to wake its consumers.
+func (l *Limiter) Allowance(log *served.Log, shared, anyReady bool, now int64) int {
+	stalled := l.commitStalled(log, now)
+	if shared {
+		if stalled && now >= l.wake && anyReady {
+			l.HoldBack(now, BucketRetry)
+		}
+		l.wake = min(l.wake, now+int64(longestTokenWait)) // it may date from an equal share
+		if now < l.wake {
+			return 0
+		}
+		return math.MaxInt
+	}
+	perSecond := l.perSecond() / float64(log.Topic.Settings().Partitions)
+	l.fill(perSecond, now)
+	if stalled {
+		l.tokens = 0
+	}
+	if l.tokens < 1 && anyReady {
+		l.HoldBack(now, timeToAccrue(1-l.tokens, perSecond))
+		if l.aloneUntil > now {
+			l.wake = min(l.wake, l.aloneUntil)
+		}
+	}
+	return int(l.tokens)
+}
+
+// commitStalled reports whether a lease has waited for its commit for longer than stalledCommit.
+func (l *Limiter) commitStalled(log *served.Log, now int64) bool {
+	if l.uncommitted == 0 {
+		return false
+	}
+	if committed, _ := log.DurableIndex(); committed >= l.uncommitted { // the next append reports an error
+		l.uncommitted = 0
+		return false
+	}
+	return now-l.leasedAt > stalledCommit
+}
+
+// Next is when consumers that were held back are to be woken, or math.MaxInt64.
+func (l *Limiter) Next() int64 {
+	next := int64(math.MaxInt64)
+	if l.waiting {
+		next = l.wake
+	}
+	for _, wake := range l.laneWakes {
+		if wake != 0 {
+			next = min(next, wake)
+		}
+	}
+	return next
+}
+
+// HoldsLane reports whether the shared bucket has told a lane to wait.
+func (l *Limiter) HoldsLane(lane protocol.Lane, now int64) bool { return now < l.laneWakes[lane] }
+
+// SetRate changes PerDay.
+func (l *Limiter) SetRate(perDay uint64) {
+	if perDay != l.PerDay {
+		l.wake, l.Reserve = 0, 0
+	}
+	l.PerDay = perDay
+}
+
+// Memory is what the limiter has allocated, in bytes.
+func (l *Limiter) Memory() int64 { return l.demands.memory() }

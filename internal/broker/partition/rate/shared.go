@@ -1,0 +1,104 @@
+package rate
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The partitions of a queue share the token bucket of partition 0. Each draws tokens right before a lease and gives back
+// what it did not use, except for a small reserve, so none can save up a burst.
+
+const (
+	// longestTokenWait is how often a partition asks again, in case those before it in line have left.
+	longestTokenWait = time.Second
+	// turnGrace is how late a partition may ask again without losing its place in line.
+	turnGrace = time.Second
+	// BucketRetry is the pause after a request for tokens has failed.
+	BucketRetry = 250 * time.Millisecond
+	// reserveTime is how much of the rate all partitions together may draw ahead, to save calls to another node.
+	reserveTime = 100 * time.Millisecond
+)
+
+// rateTurn is a partition that waits for a token.
+type rateTurn struct {
+	partition uint32
+	until     int64 // when it loses its place
+}
+
+// Permit is the tokens that one lease request has drawn and not used yet.
+type Permit struct {
+	Tokens   int
+	Demand   seam.Demand // for which they were drawn
+	KeepTurn bool        // the client has to repeat the request to get a message
+}
+
+// Grant takes tokens from the bucket. It leaves one for each partition that was refused earlier, so that none starves.
+func (l *Limiter) Grant(r seam.TokenRequest, now int64) (g seam.TokenGrant) {
+	l.tokens += float64(r.Unused)
+	l.fill(l.perSecond(), now)
+	if r.Want == 0 && !r.KeepTurn {
+		return g
+	}
+	l.line = slices.DeleteFunc(l.line, func(t rateTurn) bool { return t.until < now })
+	ahead := slices.IndexFunc(l.line, func(t rateTurn) bool { return t.partition == r.Partition })
+	if ahead >= 0 {
+		l.line = slices.Delete(l.line, ahead, ahead+1)
+	} else {
+		ahead = len(l.line)
+	}
+	free := l.tokens - float64(ahead)
+	switch {
+	case r.KeepTurn:
+		ahead = 0
+	case free >= 1:
+		g.Tokens = min(r.Want, int(free))
+		l.tokens -= float64(g.Tokens)
+		return g
+	default:
+		g.Wait = min(timeToAccrue(1-free, l.perSecond()), longestTokenWait)
+	}
+	l.line = slices.Insert(l.line, ahead, rateTurn{r.Partition, now + int64(g.Wait+turnGrace)})
+	return g
+}
+
+// NoteAnswer applies the shared bucket's answer to a request for tokens.
+func (l *Limiter) NoteAnswer(grant seam.TokenGrant, demand seam.Demand, err error, now int64) {
+	switch {
+	case err == nil:
+		l.aloneUntil = 0
+		if grant.Tokens == 0 {
+			l.refused = now
+			if demand == (seam.Demand{}) {
+				l.HoldBack(now, grant.Wait)
+			} else {
+				l.holdBackLane(demand.Lane, now, grant.Wait)
+			}
+		}
+	case errors.Is(err, protocol.UnknownOutcome): // the others may be using the whole rate
+		l.HoldBack(now, BucketRetry)
+	default:
+		if l.aloneUntil == 0 {
+			l.Empty(now)
+		}
+		l.aloneUntil = now + int64(BucketRetry)
+	}
+}
+
+// MayShare reports whether there is a rate, and the shared bucket is worth asking.
+func (l *Limiter) MayShare(now int64) bool { return l.PerDay != 0 && now >= l.aloneUntil }
+
+// ReserveRoom returns how many more tokens one of that many partitions may draw ahead.
+func (l *Limiter) ReserveRoom(partitions int) int {
+	limit := l.perSecond() * reserveTime.Seconds() / float64(partitions)
+	return max(0, int(limit)-l.Reserve)
+}
+
+// WasRefused reports whether the shared bucket has recently had no token for a worker of this partition.
+func (l *Limiter) WasRefused(now int64) bool {
+	return env.Age(l.refused, now) < timeToAccrue(1, l.perSecond())+longestTokenWait
+}

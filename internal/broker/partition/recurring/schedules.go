@@ -1,0 +1,252 @@
+package recurring
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Partition is the partition that stores the recurring schedules of its topic.
+const Partition = 0
+
+// Counts returns the number of recurring schedules, and of those that cannot publish. It takes no lock.
+func (s *Service) Counts() (schedules, blocked uint64) {
+	if s.log.Retired() {
+		return 0, 0
+	}
+	return uint64(s.schedules.Load()), uint64(s.blocked.Load())
+}
+
+// Put creates or updates a schedule and waits for the commit. The user becomes the owner if the schedule changes.
+func (s *Service) Put(ctx context.Context, spec *cronwire.Spec, user string) (reply cronwire.PutReply, err error) {
+	if err := cron.Normalize(spec); err != nil {
+		return reply, err
+	}
+	if size, limit := uint64(cron.MessageSize(spec)), uint64(s.log.Topic.Settings().MaxMessageBytes); size > limit {
+		return reply, &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers", Actual: size, Limit: limit, Setting: "max_message_bytes"}
+	}
+	var v *schema.Violations
+	if spec.HasValue {
+		frame, err := protocol.AppendOpaque(nil, nil, []byte(spec.Value), 1)
+		if err != nil {
+			return reply, err
+		}
+		v = s.schema.Check(frame)
+	}
+	owned := cronwire.WithOwner(*spec, user)
+	reply.Info, err = s.change(ctx, spec.Name, func(t *cron.Table, now int64) (r *cronwire.Record, err error) {
+		r, reply.Created, err = t.Put(&owned, now)
+		if reply.Changed = r != nil; v != nil && v.Refuses(func(uint64) bool { return !reply.Changed }) != nil {
+			return nil, schema.ErrViolates
+		}
+		if r != nil {
+			if err := s.admit(t, r, reply.Created); err != nil {
+				return nil, err
+			}
+		}
+		return r, err
+	})
+	return reply, s.schema.Conclude(v, err)
+}
+
+// fewSchedules is how many schedules of a topic the releases before meta.LevelManySchedules can read.
+const fewSchedules = 1000
+
+// admit refuses a new or larger schedule for which there is no room.
+func (s *Service) admit(table *cron.Table, r *cronwire.Record, created bool) error {
+	if created && table.Len() >= fewSchedules {
+		if err := s.log.RequireLevel(meta.LevelManySchedules); err != nil {
+			refusal := *code.CodeOf(err)
+			refusal.Detail = fmt.Sprintf("more than %d recurring schedules in a topic: %s", fewSchedules, refusal.Detail)
+			return &refusal
+		}
+	}
+	return s.log.Memory.Admit(budget.Schedules, table.Growth(r))
+}
+
+// Pause pauses or resumes a recurring schedule and waits for the commit.
+func (s *Service) Pause(ctx context.Context, name string, paused bool) (cronwire.Info, error) {
+	return s.change(ctx, name, func(t *cron.Table, now int64) (*cronwire.Record, error) { return t.Pause(name, paused, now) })
+}
+
+// Delete removes a recurring schedule and waits for the commit.
+func (s *Service) Delete(ctx context.Context, name string) error {
+	_, err := s.change(ctx, name, func(t *cron.Table, _ int64) (*cronwire.Record, error) {
+		if err := binding.From(ctx).CheckVersion(name, t.Version(name)); err != nil {
+			return nil, err
+		}
+		return t.Delete(name)
+	})
+	return err
+}
+
+// change commits the record that decide returns, and describes the schedule unless the record removed it.
+func (s *Service) change(ctx context.Context, name string, decide func(t *cron.Table, now int64) (*cronwire.Record, error)) (info cronwire.Info, err error) {
+	st, err := s.host.LockForChange()
+	if err != nil {
+		return info, err
+	}
+	if err := st.Cron().fireDue(st.Now(), name); err != nil { // so that the change cannot drop an occurrence that is just due
+		st.Unlock()
+		return info, err
+	}
+	r, refusal := decide(&st.Cron().Table, st.Now())
+	var index uint64
+	if r != nil {
+		index, err = st.Cron().write(r, st.Now())
+	}
+	if err == nil && refusal == nil && (r == nil || !r.Removed) {
+		info, err = st.Cron().Table.Describe(name, st.Now(), st.Cron().routing(), 1)
+	}
+	st.Unlock()
+	switch {
+	case err != nil:
+		return info, err
+	case r != nil:
+		return info, s.log.WaitDurable(ctx, index)
+	}
+	if err := s.log.Flush(ctx); err != nil { // the answer may rest on a record that is not committed yet
+		return info, s.log.At(err)
+	}
+	return info, refusal
+}
+
+// List describes one recurring schedule, or a page of them.
+func (s *Service) List(ctx context.Context, m *cronwire.List) (page cronwire.ListReply, err error) {
+	if m.Times > cronwire.MaxTimes {
+		return page, &protocol.Error{Code: protocol.TooLarge, Detail: "upcoming times of a schedule", Actual: uint64(m.Times), Limit: cronwire.MaxTimes, Setting: "cron_times"}
+	}
+	st, err := s.host.Lock()
+	if err != nil {
+		return page, err
+	}
+	page, err = st.Cron().list(m, st.Now())
+	st.Unlock()
+	if err := s.log.Barrier(ctx); err != nil {
+		return page, err
+	}
+	return page, err
+}
+
+// Fire is the scheduler's step for recurring schedules. It reports whether more are due.
+func (s *Service) Fire() (more bool, err error) {
+	if s.schedules.Load() == 0 {
+		return false, nil
+	}
+	st, err := s.host.LockForChange()
+	if err != nil {
+		return false, err
+	}
+	owners := s.publisher.owners.server.Load()
+	outdated := st.Cron().offset != st.ClockOffset() || st.Cron().owners != owners // the clock was set, or the server has started
+	st.Cron().owners = owners
+	more, err = st.Cron().step(st.Now(), st.ClockOffset())
+	st.UnlockAll()
+	if outdated {
+		s.Review()
+	}
+	return more, err
+}
+
+// AppendOccurrences appends the frames of occurrences, except those that the partition already has, and waits until
+// all are committed. Their tickets must rise.
+func (s *Service) AppendOccurrences(ctx context.Context, frames []byte) error {
+	st, err := s.host.Lock()
+	if err != nil {
+		return err
+	}
+	run, err := newOccurrences(frames, st.Cron().accepted)
+	if err == nil && run.Frames > 0 {
+		err = s.appendOccurrences(st, run)
+	}
+	index := s.log.Written().Index
+	st.Unlock()
+	if err != nil {
+		return err
+	}
+	if run.Frames == 0 && s.log.Storage.Durable().Index < index {
+		s.log.Storage.RequestSync()
+	}
+	s.log.WakeTail(false)
+	return s.log.WaitDurable(ctx, index)
+}
+
+// newOccurrences verifies frames, and returns those whose tickets are above accepted.
+func newOccurrences(frames []byte, accepted uint64) (run protocol.Run, err error) {
+	for rest, previous := frames, uint64(0); len(rest) > 0; {
+		n, err := protocol.CheckStored(rest, protocol.MaxDataFrame)
+		if err != nil {
+			return run, err
+		}
+		if n == 0 || n > len(rest) {
+			return run, &protocol.Error{Code: protocol.BadFrame, Detail: "the frame of an occurrence is incomplete"}
+		}
+		f := protocol.Frame(rest[:n])
+		pre := f.Prelude()
+		if f.Header().RecordCount() != 1 || !cronwire.IsOccurrence(pre.Ticket) || pre.Ticket <= previous {
+			return run, &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("ticket %d is not that of the next occurrence", pre.Ticket)}
+		}
+		previous = pre.Ticket
+		if pre.Ticket > accepted {
+			if run.Frames == 0 {
+				run.Bytes = rest
+			}
+			run.Frames, run.Records, run.Flags = run.Frames+1, run.Records+1, run.Flags|pre.Flags
+		}
+		rest = rest[n:]
+	}
+	return run, nil
+}
+
+// appendOccurrences appends a run under the conditions of a publish.
+func (s *Service) appendOccurrences(st Locked, run protocol.Run) error {
+	if err := cmp.Or(s.log.Destination(), s.backlogRefusesOccurrences(st)); err != nil {
+		return err
+	}
+	if _, err := s.appender.Append(appender.Messages, true, storage.Entry{Run: run}); err != nil {
+		return err
+	}
+	boundary.Reached("cron-appended")
+	st.Cron().fullAt = 0
+	st.ApplyOccurrences(run)
+	s.log.Node.Counts.CronPublished.Add(run.Records)
+	return nil
+}
+
+// backlogRefusesOccurrences is Locked.BacklogFull, except that it accepts refused occurrences once other messages have
+// overtaken them. Producers retry more often, so they would otherwise take all the room.
+func (s *Service) backlogRefusesOccurrences(st Locked) error {
+	c, end := st.Cron(), s.log.Written().Offset
+	if c.fullAt != 0 && end > c.fullAt {
+		return nil
+	}
+	err := st.BacklogFull()
+	if err != nil {
+		c.fullAt = end
+	}
+	return err
+}
+
+// Version returns the log index of a recurring schedule's last change; 0 if there is no such schedule.
+func (s *Service) Version(ctx context.Context, name string) (uint64, error) {
+	st, err := s.host.Lock()
+	if err != nil {
+		return 0, err
+	}
+	version := st.Cron().Table.Version(name)
+	st.Unlock()
+	_, err = s.log.ReadBarrier(ctx)
+	return version, err
+}

@@ -1,0 +1,227 @@
+// Package timers runs the steps of all partitions of a node when they are due.
+package timers
+
+import (
+	"container/heap"
+	"context"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/base/suspend"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+)
+
+const (
+	// longestSleep bounds the scheduler's sleep while anything is pending, so that it notices a clock step.
+	longestSleep = 100 * time.Millisecond
+	// maxSteps bounds the partitions whose timers run at one time. Fewer slow or locked partitions delay no others.
+	maxSteps = 16
+)
+
+// Scheduler starts the steps that end leases, ready retries and fire delayed messages. It keeps the partitions in a
+// heap by due time, so distant timers cost nothing. It takes no lock of a partition, and each step has its own goroutine.
+type Scheduler struct {
+	node       *env.Node
+	suspension suspend.Detector // of the process
+	changed    chan struct{}    // the first due time has fallen, or a step has ended
+
+	mu      sync.Mutex // a leaf
+	armed   timerHeap  // guarded by mu: the partitions that have a timer and are not running
+	running []*Timer   // guarded by mu
+	offset  int64      // guarded by mu: wall clock minus monotonic clock at the last clock step, ns
+}
+
+// timerHeap implements heap.Interface.
+type timerHeap []*Timer
+
+func (h timerHeap) Len() int           { return len(h) }
+func (h timerHeap) Less(i, j int) bool { return h[i].at < h[j].at }
+
+func (h timerHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].place, h[j].place = i+1, j+1
+}
+
+func (h *timerHeap) Push(x any) {
+	t := x.(*Timer)
+	*h = append(*h, t)
+	t.place = len(*h)
+}
+
+func (h *timerHeap) Pop() any {
+	last := len(*h) - 1
+	t := (*h)[last]
+	(*h)[last], t.place = nil, 0
+	*h = (*h)[:last]
+	return t
+}
+
+// appendDue appends the partitions that are due in the subtree at position i.
+func (h timerHeap) appendDue(dst []*Timer, i int, now int64) []*Timer {
+	if i >= len(h) || h[i].at > now {
+		return dst
+	}
+	dst = h.appendDue(append(dst, h[i]), 2*i+1, now)
+	return h.appendDue(dst, 2*i+2, now)
+}
+
+// place moves t to its position in the heap, or removes it. mu is held.
+func (c *Scheduler) place(t *Timer) {
+	due := t.due.Load()
+	if t.running || due == math.MaxInt64 || t.log.Retired() {
+		if t.place != 0 {
+			heap.Remove(&c.armed, t.place-1)
+		}
+		t.stepped = 0
+		return
+	}
+	first := c.first()
+	t.at = max(due, t.stepped)
+	if t.stale {
+		t.at = 0
+	}
+	if t.place == 0 {
+		heap.Push(&c.armed, t)
+	} else {
+		heap.Fix(&c.armed, t.place-1)
+	}
+	if t.at < first {
+		wakeup.Send(c.changed)
+	}
+}
+
+// first is when the first armed partition is due. mu is held.
+func (c *Scheduler) first() int64 {
+	if len(c.armed) == 0 {
+		return math.MaxInt64
+	}
+	return c.armed[0].at
+}
+
+// readClock returns the time. After a clock step it makes all partitions due. mu is held.
+func (c *Scheduler) readClock(clock *wall.Clock) int64 {
+	now, offset := clock.Read()
+	if wall.WasSet(offset - c.offset) {
+		c.offset = offset
+		for _, t := range slices.Concat(c.armed, c.running) {
+			t.stale, t.at = true, 0
+		}
+	}
+	return now
+}
+
+// start marks the partitions that are due as running, as far as there is room, and appends them to dst. It also
+// returns how long the scheduler may sleep; 0 = until it is woken.
+func (c *Scheduler) start(clock *wall.Clock, dst []*Timer) ([]*Timer, time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.readClock(clock)
+	for len(c.running) < maxSteps && c.first() <= now {
+		t := heap.Pop(&c.armed).(*Timer)
+		t.running = true
+		c.running = append(c.running, t)
+		dst = append(dst, t)
+	}
+	if len(c.armed) == 0 || len(c.running) == maxSteps {
+		return dst, 0
+	}
+	return dst, min(longestSleep, time.Duration(c.first()-now))
+}
+
+// finish arms a partition that start returned again.
+func (c *Scheduler) finish(t *Timer, now int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.running) == maxSteps {
+		wakeup.Send(c.changed)
+	}
+	i := slices.Index(c.running, t)
+	c.running = slices.Delete(c.running, i, i+1)
+	t.running = false
+	if t.due.Load() <= now {
+		t.stepped = now
+	}
+	c.place(t)
+}
+
+// beginStep reports whether t needs a step now, and how many partitions are running.
+func (c *Scheduler) beginStep(t *Timer, now int64) (needed bool, running int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	needed = t.stale || t.due.Load() <= now
+	t.stale, t.stepped = false, 0
+	return needed, len(c.running)
+}
+
+// Run runs the timers that are due, until ctx ends.
+func (c *Scheduler) Run(ctx context.Context) {
+	var steps sync.WaitGroup
+	defer steps.Wait()
+	steps.Go(func() { c.suspension.Run(ctx.Done()) })
+	alarm := time.NewTimer(0)
+	defer alarm.Stop()
+	var due []*Timer
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.changed:
+		case <-alarm.C:
+		}
+		var wait time.Duration
+		due, wait = c.start(c.node.Clock, due[:0])
+		for _, t := range due {
+			steps.Go(func() {
+				if _, pause := t.run(); t.due.Load() <= c.node.Now() {
+					_ = sleep.For(ctx, pause) // the loop above sees the end of ctx
+				}
+				c.finish(t, c.node.Now())
+			})
+		}
+		clear(due)
+		if wait == 0 {
+			alarm.Stop()
+		} else {
+			alarm.Reset(wait)
+		}
+	}
+}
+
+// Due is when the next timer of any partition is due, in ns since 1970; math.MaxInt64 if there is none.
+func (c *Scheduler) Due() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	first := c.first()
+	for _, t := range c.running {
+		first = min(first, t.due.Load())
+	}
+	return first
+}
+
+// Tick does one step in every partition that is due, and reports whether more is due. It may run beside Run,
+// and then waits for the steps that have begun.
+func (c *Scheduler) Tick() (more bool) {
+	c.mu.Lock()
+	now := c.readClock(c.node.Clock)
+	due := c.armed.appendDue(slices.Clone(c.running), 0, now)
+	c.mu.Unlock()
+	for _, t := range due {
+		again, _ := t.run()
+		t.Arm()
+		more = more || again
+	}
+	return more
+}
+
+// NewScheduler returns a Scheduler without timers.
+func NewScheduler(node *env.Node) *Scheduler {
+	return &Scheduler{node: node, changed: make(chan struct{}, 1)}
+}
+
+// Suspension detects that the process was frozen, while Run runs.
+func (c *Scheduler) Suspension() *suspend.Detector { return &c.suspension }
