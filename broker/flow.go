@@ -25,7 +25,7 @@ func (p *Partition) admitFlow(m *txn.Request) error {
 			return partition.NoSubscription(next.name, e.Queue)
 		}
 	}
-	return partition.PrepareFlow(p.core, m, &e)
+	return partition.Flows(p.core).Prepare(m, &e)
 }
 
 // hasSubscription takes no lock, which a change of the subscriptions holds while it appends.

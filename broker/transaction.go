@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -55,7 +56,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 		}
 	}
 	if refusal == nil {
-		refusal = partition.RemoveOrigins(m)
+		refusal = flows.RemoveOrigins(m)
 	}
 	if m.Flow != nil && refusal == nil {
 		refusal = p.admitFlow(m)

@@ -13,7 +13,7 @@ func (q *queueState) accountLines(window *meter.Interval) (c activity.Counts) {
 	q.part.intake.Read(&c)
 	c[activity.DelayedBatches] = uint64(st.delays.Len())
 	_, c[activity.BlockedSchedules] = q.part.cron.Counts()
-	c[activity.Callbacks] = q.batches.Callbacks()
+	c[activity.Callbacks] = q.flows.Batches.Callbacks()
 	if q.backfill != nil { // the queue takes no messages yet, so none has entered
 		c[activity.BacklogBefore] = q.counts().Ready
 	}

@@ -281,7 +281,7 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 			}
 			more, err := p.attemptBackfill()
 			stepKeyReading(p)
-			searching, searchErr := p.stepRedriveSearches()
+			searching, searchErr := stepRedriveSearches(p)
 			if p.Failed(err) {
 				rt.Log.Warn("a new queue cannot read its backlog now", "error", p.served.At(err))
 				failed = append(failed, p)

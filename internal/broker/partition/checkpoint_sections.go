@@ -22,7 +22,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: 6, Save: p.groups.SaveMetadata, Restore: p.groups.RestoreMetadata},
 
 		// 7: where the records of jobs are
-		{Tag: 7, Save: p.saveJobIndexes, Restore: p.state.restoreJobIndexes},
+		{Tag: 7, Save: p.state.saveJobIndexes, Restore: p.state.restoreJobIndexes},
 
 		// 8: message IDs in chunks, in place of section 1
 		{Tag: 8, Save: p.state.ids.SaveChunked, Restore: func(b []byte) error { return p.state.ids.RestoreChunked(b, p.loaderOfChunks()) }},
@@ -34,7 +34,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: prioritiesSection, Save: p.state.savePriorities, Restore: func([]byte) error { return nil }},
 
 		// 12: where the records of traces are
-		{Tag: 12, Save: traceHost{p}.saveIndex, Restore: p.state.restoreTraceIndex},
+		{Tag: 12, Save: p.state.saveTraceIndex, Restore: p.state.restoreTraceIndex},
 
 		// 13: recurring schedules in chunks, in place of section 3
 		{Tag: 13, Save: p.state.cron.SaveChunked, Restore: func(b []byte) error { return p.state.cron.RestoreChunked(b, p.loaderOfChunks()) }},

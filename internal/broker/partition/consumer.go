@@ -202,14 +202,14 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *rate.Permit, filte
 	if q.holdsTooMuch() {
 		credit, limits = 0, queue.MetHoldLimit
 	}
-	q.cancelLateMembers()
-	q.withdrawCallbacks()
+	q.flows.CancelLateMembers()
+	q.flows.WithdrawCallbacks()
 	r := c.leaseRequest(log)
 	r.Credit, r.Ascending, r.From = int(min(uint64(credit), q.consumerShare())), c.options.Ascending, c.next
 	filter.Detached = c.options.Detached
 	for again := true; again; {
 		st.leases.Grants = st.leases.Grants[:0]
-		q.setPreferred(&r)
+		q.flows.SetPreferred(&r)
 		met = limits | q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)
 		again = len(st.leases.Grants) == 0 && len(st.record.Items) > 0 // the record filled up with expiries
 		again = again && st.steps > 0 && st.readError == nil

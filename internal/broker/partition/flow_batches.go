@@ -1,181 +1,123 @@
 package partition
 
 import (
+	"cmp"
 	"encoding/binary"
 	"maps"
 	"math"
 	"slices"
-	"time"
 
-	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
-	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
-// A callback is not in the log until the last part of its batch has ended, so no worker can get it early. The frame that
-// stores it also closes the batch, live and during replay, so it is stored exactly once.
-
-const (
-	// One step of the timers checks this many batches, and appends about this many bytes of callbacks.
-	batchesPerStep, callbackBytesPerStep = 256, 1 << 20
-	// cancelsPerStep is about how many parts of cancelled batches one hold of state.mu ends.
-	cancelsPerStep = flow.MaxSteps
-	// batchPoll is how long a batch in queueState.polled waits for its next check.
-	batchPoll = 10 * time.Millisecond
-	// cancelRounds bounds how often one request looks for the current job of a chain.
-	cancelRounds = 50
-)
-
-// batchesDue returns when the timers must check the queue's batches, in ns since 1970. state.mu is held.
-func (q *queueState) batchesDue() int64 {
-	switch {
-	case q.batches.AnyDue():
-		return q.part.state.now
-	case len(q.polled) > 0:
-		return min(q.pollAt, q.part.state.now+int64(batchPoll)) // the clock may have been set back
+// beginFlow precedes the TXN record of an ending. It checks what depends on the open batches, appends a large result,
+// and completes the record and its ack.
+func (st *state) beginFlow(q *queueState, r *txn.Record, ack *protocol.Settled) error {
+	var e flow.Ending
+	if err := e.Decode(r.Flow, len(r.Shares)); err != nil {
+		return err
 	}
-	now := q.part.state.now
-	return min(q.batches.NextGraceEnd(now), q.waitingCallbacks.due(now))
+	err := q.flows.BeginEnding(ack.Base, r, &e, st.part.rt.relays.bytes.Load())
+	if err == nil && e.Kind != flow.KindResult {
+		q.meter.Longest.Note(ack.Base, r, &e, st.now)
+	}
+	ack.Reason = e.Reason(flow.Messages(r.Shares...))
+	return err
 }
 
-// neededFloor is the oldest offset that the queue needs: a callback reads its parts after they were settled. state.mu is held.
-func (q *queueState) neededFloor() uint64 { return min(q.machine.Floor(), q.batches.Oldest()) }
+// applyFlow enters the ending of a TXN record, live or during replay.
+func (st *state) applyFlow(r *txn.Record) error {
+	var e flow.Ending
+	var ack protocol.SettleRecord
+	if err := cmp.Or(e.Decode(r.Flow, len(r.Shares)), ack.Decode(r.Input)); err != nil {
+		return err
+	}
+	q := st.queues[ack.Generation]
+	if q == nil || len(ack.Items) != 1 || e.Kind == flow.KindResult {
+		return nil
+	}
+	st.hasFlows = true
+	q.flows.ApplyEnding(ack.Items[0].Base, r, &e, st.part.ownShare(r))
+	return nil
+}
 
-// batchMemory is the bytes of the batches of all queues. mu is held.
+// replayFlow is applyFlow for any TXN record of the log.
+func (st *state) replayFlow(f protocol.Frame) error {
+	var r txn.Record
+	if err := r.Decode(f.Body()); err != nil || r.Flow == nil {
+		return err
+	}
+	return st.applyFlow(&r)
+}
+
+// advanceBatches is flows.Queue.Advance if a batch needs it.
+func (q *queueState) advanceBatches() (more bool, err error) {
+	p, st := q.part, &q.part.state
+	if q.flows.Due(st.now) == math.MaxInt64 {
+		return false, nil
+	}
+	q.advanceAndExpire(p.log, st.now)
+	if more, err = q.flows.Advance(st.now); err != nil {
+		return false, err
+	}
+	p.transactions.batchBytes = st.batchMemory()
+	p.transactions.measure()
+	return more, nil
+}
+
+// neededFloor is the oldest offset that the queue needs: a callback reads its parts after they were settled.
+func (q *queueState) neededFloor() uint64 { return min(q.machine.Floor(), q.flows.Batches.Oldest()) }
+
+// batchMemory is the bytes of the batches of all queues.
 func (st *state) batchMemory() (n int64) {
 	for _, q := range st.queues {
-		n += q.batches.Memory()
+		n += q.flows.Batches.Memory()
 	}
 	return n
 }
 
-// announce tells the batches of a TXN_RELAY record. mu is held.
+// announce tells the batches of a TXN_RELAY record.
 func (st *state) announce(f protocol.Frame) {
 	if !st.hasFlows {
 		return
 	}
 	a, _ := txnstate.AnnouncementIn(f)
 	for _, q := range st.queues {
-		if q.batches != nil {
-			q.batches.Announce(a)
+		if q.flows.Batches != nil {
+			q.flows.Batches.Announce(a)
 		}
 	}
 }
 
-// noteStep tells the batches of a frame that is addressed to the queue. state.mu is held.
+// noteStep tells the batches of a frame that is addressed to the queue.
 func (q *queueState) noteStep(f protocol.Frame) {
-	if q.batches.Empty() {
+	if q.flows.Batches.Empty() {
 		return
 	}
 	layout, isCallback := flow.CallbackIn(f, q.generation)
 	if !isCallback {
-		q.batches.Stored(f)
-	} else if q.batches.Call(layout, f.Header().Offset()) {
+		q.flows.Batches.Stored(f)
+	} else if q.flows.Batches.Call(layout, f.Header().Offset()) {
 		q.worked.Add(layout.Parent, layout.Parent, logindex.Range{First: f.Index(), Last: f.Index()})
 		q.noteChange(jobwire.OffsetsEnded, layout.Parent, layout.Parent+1)
 	}
 }
 
-// applyCancellation enters a BATCH_CANCEL record. mu is held.
+// applyCancellation enters a BATCH_CANCEL record.
 func (st *state) applyCancellation(c *flow.Cancellation) {
 	if q := st.queues[c.Generation]; q != nil {
 		parent := c.Layout.Parent
-		q.batches.Cancel(parent, c.Reason)
+		q.flows.Batches.Cancel(parent, c.Reason)
 		st.mentions.Add(&q.worked, parent, parent)
 		q.noteChange(jobwire.OffsetsEnded, parent, parent+1)
 	}
-}
-
-// advanceBatches checks the batches that are due, and appends the callbacks of those that are complete. state.mu is held.
-func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, err error) {
-	if q.batchesDue() == math.MaxInt64 {
-		return false, nil
-	}
-	st, table := &p.state, q.batches
-	q.advanceAndExpire(log, st.now)
-	table.EndGraces(st.now)
-	q.waitingCallbacks.resume(table, st.now)
-	for _, b := range q.polled {
-		table.MarkDue(b)
-	}
-	q.polled, q.pollAt = nil, st.now+int64(batchPoll)
-	var complete []*batches.Batch
-	cancels, callbackBytes := cancelsPerStep, 0
-	for n := 0; n < batchesPerStep && callbackBytes < callbackBytesPerStep && cancels > 0 && table.AnyDue(); n++ {
-		b := table.TakeDue()
-		if b.Stage == batches.Cancelled {
-			q.cancelMembers(b, &cancels)
-		}
-		unreadableYet := b.Stage == batches.Withheld && b.CallbackAt >= log.Visible().Offset
-		switch ended := table.Check(b, q.machine); {
-		case !ended && b.Stage == batches.Cancelled, unreadableYet:
-			q.polled = append(q.polled, b)
-		case ended && b.Stage.OwesCallback() && !table.AwaitsRedrive(b, st.now):
-			complete = append(complete, b)
-			callbackBytes += len(b.Callback)
-		}
-	}
-	if _, _, err := p.appendSettled(log, q); err != nil {
-		return false, err
-	}
-	err = q.waitingCallbacks.err
-	if err == nil {
-		err = p.appendCallbacks(q, complete)
-	}
-	if appender.LacksSpace(err) {
-		q.waitingCallbacks.add(complete, err, st.now)
-	} else if err != nil {
-		for _, b := range complete {
-			table.MarkDue(b)
-		}
-		return false, err
-	}
-	p.transactions.batchBytes = st.batchMemory()
-	p.transactions.measure()
-	return table.AnyDue(), nil
-}
-
-// appendCallbacks stores the callbacks of complete batches. Those beyond callbackBytesPerStep stay due. state.mu is held.
-func (p *Partition) appendCallbacks(q *queueState, complete []*batches.Batch) error {
-	var run protocol.Run
-	stored := make(map[*batches.Batch]bool)
-	for _, b := range complete {
-		if !b.Stage.OwesCallback() || stored[b] { // its owner was cancelled, or it was due twice in this step
-			continue
-		}
-		if len(run.Bytes) >= callbackBytesPerStep {
-			q.batches.MarkDue(b)
-			continue
-		}
-		stored[b] = true
-		f, err := q.callbackFrame(b)
-		if err != nil {
-			return p.served.At(err)
-		}
-		if f == nil {
-			continue
-		}
-		run.Bytes = append(run.Bytes, f...)
-		run.Frames++
-		run.Records++
-		run.Flags |= f.Prelude().Flags
-	}
-	if run.Frames == 0 {
-		return nil
-	}
-	if _, err := p.appender.Append(appender.Due, p.served.VisibleWhenDurable(), storage.Entry{Run: run}); err != nil {
-		return err
-	}
-	boundary.Reached("callback-appended")
-	p.state.feed(run.Bytes)
-	return nil
 }
 
 // saveBatches appends the checkpoint section.
@@ -186,7 +128,7 @@ func (st *state) saveBatches(dst []byte) []byte {
 		return dst
 	}
 	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
-		if table := st.queues[generation].batches; !table.Unused() {
+		if table := st.queues[generation].flows.Batches; !table.Unused() {
 			dst = checkpoint.AppendPart(binary.BigEndian.AppendUint32(dst, generation), table.AppendSnapshot)
 		}
 	}
@@ -201,7 +143,7 @@ func (st *state) restoreBatches(b []byte) (err error) {
 		if q == nil || c.Bad {
 			return checkpoint.ErrFormat
 		}
-		q.batches, err = batches.Restore(c.Part())
+		q.flows.Batches, err = batches.Restore(c.Part())
 	}
 	st.noteDeadSteps()
 	return err

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -16,7 +17,7 @@ type foreignKeys struct {
 // hadForeignKeys reports whether the queue may have such steps, or recently had. state.mu is held.
 func (q *queueState) hadForeignKeys(now int64) bool {
 	k := &q.suspension.foreignKeys
-	if q.batches.Empty() || q.machine.Floor() >= k.end {
+	if q.flows.Batches.Empty() || q.machine.Floor() >= k.end {
 		k.end = 0
 	} else {
 		k.until = now + int64(activity.Interval)
@@ -26,12 +27,12 @@ func (q *queueState) hadForeignKeys(now int64) bool {
 
 // noteForeignKey is called for each job whose key the queue reads. state.mu is held.
 func (q *queueState) noteForeignKey(offset uint64, record *protocol.Record) {
-	if record.Key == nil || q.batches.Empty() || !q.machine.LimitsKeys() {
+	if record.Key == nil || q.flows.Batches.Empty() || !q.machine.LimitsKeys() {
 		return
 	}
 	p := q.part
-	isMember := q.batches.MembersEnd(offset) > offset
-	if isMember && partitionOfKey(p.topic, record.Key) != p.number {
+	isMember := q.flows.Batches.MembersEnd(offset) > offset
+	if isMember && flows.PartitionOfKey(p.topic, record.Key) != p.number {
 		k := &q.suspension.foreignKeys
 		k.end = max(k.end, offset+1)
 		k.until = p.rt.Clock.Steady() + int64(activity.Interval)

@@ -35,10 +35,10 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 			st.mentions.Add(&q.worked, it.Base, it.End()-1)
 			if jobs.StateAfter(it.Verb) != protocol.StateRetrying {
 				q.noteChange(jobwire.OffsetsEnded, it.Base, it.End())
-				q.batches.Ended(it.Base, it.End())
+				q.flows.Batches.Ended(it.Base, it.End())
 			}
 			if it.Verb == protocol.SettledExpired && it.Reason == jobs.ReasonWithdrawn {
-				q.batches.Withdrawn(it.Base, it.End(), st.now)
+				q.flows.Batches.Withdrawn(it.Base, it.End(), st.now)
 			}
 		}
 	}
@@ -55,8 +55,8 @@ func (st *state) mentionTicket(ticket uint64) {
 // records.
 //
 //	tickets part | any number of ( generation u32 | part )
-func (p *Partition) saveJobIndexes(dst []byte) []byte {
-	st, first := &p.state, uint64(0)
+func (st *state) saveJobIndexes(dst []byte) []byte {
+	p, first := st.part, uint64(0)
 	if start := p.log.Start(); start > 0 {
 		var err error
 		first, _, err = p.placeOf(p.log, start)      // 0 after an error, which forgets nothing
@@ -122,7 +122,7 @@ func (st *state) restoreJobIndexes(b []byte) (err error) {
 	return err
 }
 
-// noteTicket is noteChange for a delayed message, which concerns every queue. mu is held.
+// noteTicket is noteChange for a delayed message, which concerns every queue.
 func (st *state) noteTicket(ticket uint64) {
 	if !st.watched {
 		return

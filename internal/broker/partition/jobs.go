@@ -106,7 +106,7 @@ func (p jobHost) Arrival(serial uint64) <-chan struct{} {
 	return p.transactions.arrival(serial)
 }
 
-func (p jobHost) HasDeadSteps() bool { return p.state.hasDeadSteps.Load() }
+func (p jobHost) HasDeadSteps() bool { return p.flows.HasDeadSteps.Load() }
 
 func (p jobHost) LetterFate(ctx context.Context, topic string, d jobs.Death) (jobs.LetterFate, error) {
 	return p.topic.LetterFate(ctx, topic, d)
@@ -117,7 +117,7 @@ type jobQueue struct{ *queueState }
 
 func (q jobQueue) view() jobs.Queue {
 	return jobs.Queue{Locked: q, Now: q.part.state.now, Source: q.source(), DeadLetter: q.spec.DeadLetter,
-		Machine: q.machine, Batches: q.batches, Worked: &q.worked, Progress: q.progress}
+		Machine: q.machine, Batches: q.flows.Batches, Worked: &q.worked, Progress: q.progress}
 }
 
 func (q jobQueue) Unlock()            { q.part.unlockState() }

@@ -82,10 +82,10 @@ func (q *queueState) jobTypes(log *storage.Log) func(uint64) uint64 {
 
 // exemptFromLatest returns queue.LeaseRequest.Exempt. An open batch is work in progress, which latest does not replace.
 func (q *queueState) exemptFromLatest() func(uint64) uint64 {
-	if q.batches.Empty() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
+	if q.flows.Batches.Empty() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
 		return nil
 	}
-	return q.batches.MembersEnd
+	return q.flows.Batches.MembersEnd
 }
 
 // jobTypeOf returns the hash of a job's type, or 0 if it has none.

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
@@ -70,11 +71,11 @@ func (p letterHost) Dying(generation uint32, limit int) (letters.Batch, error) {
 		return letters.Batch{}, nil
 	}
 	return letters.Batch{Dying: q.machine.Dying(limit, nil), Source: q.source(), Target: q.spec.DeadLetter,
-		MayHaveSteps: q.batches != nil || p.transactions.used(), LettersMayExist: &q.lettersMayExist}, nil
+		MayHaveSteps: q.flows.Batches != nil || p.transactions.used(), LettersMayExist: &q.lettersMayExist}, nil
 }
 
 func (p letterHost) RecordDeadSteps(generation uint32, offsets []uint64) error {
-	steps, err := readDyingSteps(p.log, offsets)
+	steps, err := flows.ReadDyingSteps(p.log, offsets)
 	if err != nil || len(steps) == 0 {
 		return err
 	}
@@ -88,7 +89,7 @@ func (p letterHost) RecordDeadSteps(generation uint32, offsets []uint64) error {
 		return nil
 	}
 	defer p.unlockState(q)
-	q.logDeaths(steps)
+	q.flows.LogDeaths(steps)
 	_, _, err = p.appendSettled(p.log, q)
 	return err
 }

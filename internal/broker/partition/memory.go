@@ -39,7 +39,7 @@ func (p *Partition) measureSmallState() {
 		if q.meter.HasPast() {
 			queues += meterMemory
 		}
-		indexes += q.worked.Memory() + q.batches.DeadStepMemory()
+		indexes += q.worked.Memory() + q.flows.Batches.DeadStepMemory()
 	}
 	p.memory.Set(budget.Queues, queues)
 	p.memory.Set(budget.JobIndexes, indexes+p.retention.flows.bytes.Load())
@@ -53,14 +53,14 @@ func (p *Partition) measureSmallState() {
 func (p *Partition) releaseMemory() {
 	st := &p.state
 	st.delays.ReleaseMemory(keptScratch)
-	for _, scratch := range []*[]byte{&st.out, &st.body, &st.decompressed} {
+	for _, scratch := range []*[]byte{&st.out, &st.body, &st.copies.Scratch} {
 		if cap(*scratch) > keptScratch {
 			*scratch = nil
 		}
 	}
 	for _, q := range st.queues {
-		if q.batches.Unused() && q.machine.Floor() == q.machine.End() {
-			q.batches, q.polled = nil, nil
+		if q.flows.Batches.Unused() && q.machine.Floor() == q.machine.End() {
+			q.flows.DropTable()
 		}
 	}
 	st.closeReader()

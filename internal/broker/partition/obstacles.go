@@ -15,7 +15,9 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 	if offset, failures := q.machine.MostFailed(now - int64(activity.StuckAfter)); failures >= activity.RepeatedFailures {
 		r.Failing = q.describeJob(activity.Job{Offset: offset}, log, now)
 	}
-	r.Keyless = q.keylessBatch(log)
+	if log != nil {
+		r.Keyless = q.flows.KeylessBatch(func() *storage.FrameReader { return q.part.state.reader(log) })
+	}
 	r.Snoozed = q.machine.Snoozed()
 	if q.atRate(now) {
 		r.AtRate = 1

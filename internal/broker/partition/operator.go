@@ -76,8 +76,8 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 			done++
 		}
 	}
-	hasFlows := q.batches != nil || p.transactions.used() // a step may have come from another partition
-	st.collect()                                          // a crash must not keep a mark without its cancellation
+	hasFlows := q.flows.Batches != nil || p.transactions.used() // a step may have come from another partition
+	st.collect()                                                // a crash must not keep a mark without its cancellation
 	marks := st.logCancelledIDs(log, cancelled, redriven)
 	index, ready, err := p.appendSettled(log, q)
 	// Mark the IDs only now. A failed append restores the queue, but not the IDs.
@@ -97,11 +97,11 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	q.refresh(ready) // a retried message is ready, and the others have freed their keys
 	for i := 0; op == protocol.OpMessageCancel && hasFlows && i < len(m.Offsets); i++ {
 		it := &report.Items[i]
-		c := flowCancellation{part: p, log: log, queue: m.Name, reason: jobwire.ReasonCancelled + by}
-		if err := c.run(ctx, m.Offsets[i], it.State); err != nil {
+		continued, err := p.flows.Cancel(ctx, m.Name, m.Offsets[i], it.State, jobwire.ReasonCancelled+by)
+		if err != nil {
 			return report, err
 		}
-		it.Done = it.Done || c.done
+		it.Done = it.Done || continued
 	}
 	if index == 0 {
 		return report, nil

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/leaderack"
@@ -52,6 +53,7 @@ type Partition struct {
 	letterSender   *letters.Sender
 	letterReceiver *letters.Receiver
 	jobs           *jobs.Finder
+	flows          *flows.Service
 
 	trimPending atomic.Bool // the segments of the last TRIM record may still exist
 
@@ -107,6 +109,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.state.part = p
 	p.delays = delays.New(&p.served, p.appender, delayHost{p})
 	p.jobs = jobs.NewFinder(&p.served, p.delays, jobHost{p})
+	p.flows = flows.New(&p.served, p.appender, p.jobs, flowHost{p})
 	p.state.ids = ids.New(&p.served.Scope, &p.idCount)
 	p.transactions.Scope, p.transactions.relays = &p.served.Scope, &rt.relays
 	p.cron = rt.Cron.NewService(&p.served, p.appender, &p.schema, &p.intake, cronHost{p})

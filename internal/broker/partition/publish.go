@@ -160,7 +160,7 @@ func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err erro
 		b.state, err = p.openStateForIDs(p.log)
 	case b.kind == appender.Delayed:
 		b.state, err = p.openState(p.log)
-	case capped || flagsOf(entries)&protocol.FlagsMarked != 0 || p.state.hasDeadSteps.Load():
+	case capped || flagsOf(entries)&protocol.FlagsMarked != 0 || p.flows.HasDeadSteps.Load():
 		b.state = p.lockState()
 	}
 	if err != nil {
@@ -218,7 +218,7 @@ func (b *publication) admit(fresh []storage.Entry, first *Receipt) (err error) {
 		if err := b.state.delays.CheckRoom(batches, p.memory); err != nil {
 			return p.served.At(err)
 		}
-	} else if err := p.checkRedriven(fresh); err != nil {
+	} else if err := p.state.checkRedriven(fresh); err != nil {
 		return err
 	}
 	return p.served.Destination()

@@ -7,12 +7,13 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
-	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
+	"github.com/millrace-mq/millrace/internal/broker/partition/redrives"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -27,8 +28,8 @@ type queueState struct {
 
 	// guarded by state.mu
 	machine   *queue.Queue
-	backfill  *backfill      // nil = the machine may take messages
-	search    *redriveSearch // nil = none is running
+	backfill  *backfill        // nil = the machine may take messages
+	search    *redrives.Search // nil = none is running
 	spec      protocol.SubscriptionSpec
 	removed   bool
 	consumers map[*Consumer]struct{}
@@ -45,13 +46,7 @@ type queueState struct {
 	worked    logindex.Index // where the log has the failures and the end of each offset
 	changes   jobs.Changes
 	progress  map[uint64]string // by offset, of leased jobs and those that a limit delays
-
-	// guarded by state.mu
-	batches *batches.Table   // nil until a job has continued
-	polled  []*batches.Batch // cancelled ones that still have members, and those whose withheld callback is not visible
-	pollAt  int64            // when to check those, ns since 1970
-
-	waitingCallbacks waitingCallbacks
+	flows     flows.Queue
 
 	reported   queue.Memory // guarded by state.mu; what the budget was last told
 	overdrawn  bool         // likewise; the last answer of holdsTooMuch
@@ -155,7 +150,9 @@ func (q *queueState) fresh(log *storage.Log) func(uint64) (uint64, int64) {
 }
 
 // next is when the scheduler has work for the queue, or math.MaxInt64.
-func (q *queueState) next() int64 { return min(q.machine.Next(), q.batchesDue(), q.limiter.Next()) }
+func (q *queueState) next() int64 {
+	return min(q.machine.Next(), q.flows.Due(q.part.state.now), q.limiter.Next())
+}
 
 // setSpec changes the queue's definition, but not that of its state machine.
 func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {

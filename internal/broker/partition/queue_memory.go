@@ -182,7 +182,7 @@ func (q *queueState) noteSuspension() {
 	s.last = now
 	keys := now.Keys || before.Keys || now.Stops > before.Stops
 	priorities := now.Priorities || before.Priorities
-	order := q.finishesBatchesFirst()
+	order := q.flows.FinishesBatchesFirst()
 	if !keys && !priorities && !order {
 		return
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/redrives"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -12,15 +13,16 @@ import (
 // is told to skip it when it is appended, and again on replay.
 
 // checkRedriven refuses runs that are addressed to a subscription which the partition does not have, because no queue
-// would deliver them. state.mu is held.
-func (p *Partition) checkRedriven(runs []storage.Entry) error {
+// would deliver them.
+func (st *state) checkRedriven(runs []storage.Entry) error {
 	if flagsOf(runs)&protocol.FlagTicket == 0 {
 		return nil
 	}
+	p := st.part
 	for i := range runs {
 		err := logread.EachFrame(runs[i].Run.Bytes, func(f protocol.Frame) error {
 			prelude := f.Prelude()
-			if generation, ok := prelude.RedrivenTo(); ok && p.state.queues[generation] == nil {
+			if generation, ok := prelude.RedrivenTo(); ok && st.queues[generation] == nil {
 				return p.served.At(&protocol.Error{Code: protocol.UnknownSubscription,
 					Detail: fmt.Sprintf("topic %s has no queue of generation %d", p.topic.Name(), generation)})
 			}
@@ -30,8 +32,78 @@ func (p *Partition) checkRedriven(runs []storage.Entry) error {
 			return err
 		}
 	}
-	for _, q := range p.state.queues { // so that an idle queue does not collect ranges to skip
+	for _, q := range st.queues { // so that an idle queue does not collect ranges to skip
 		q.extend(p.Visible().Offset)
 	}
 	return p.rt.RaiseFormat()
+}
+
+// requestRedriveSearch follows a call in which the queue may have read keys.
+func (q *queueState) requestRedriveSearch() {
+	if q.search == nil && len(q.machine.UncheckedRedrives(1)) > 0 {
+		q.part.rt.backfills.Put(q.part)
+	}
+}
+
+// stepRedriveSearches does one step for each queue that has redriven jobs to check, and reports whether there was any.
+func stepRedriveSearches(p *Partition) (more bool, err error) {
+	for _, q := range p.state.list() {
+		s, err := q.currentRedriveSearch()
+		if err != nil {
+			return true, err
+		}
+		if s == nil {
+			continue
+		}
+		more = true
+		if !s.Done() {
+			err = s.Step(p.log, int(p.rt.Scaled(backfillStepBytes)))
+		}
+		if err == nil {
+			err = q.applyRedriveSearch(s)
+		}
+		if err != nil {
+			return true, err
+		}
+	}
+	return more, nil
+}
+
+// currentRedriveSearch begins a search if the queue has none and needs one.
+func (q *queueState) currentRedriveSearch() (*redrives.Search, error) {
+	if _, err := q.part.openServed(); err != nil {
+		return nil, err
+	}
+	defer q.part.unlockState()
+	if q.search == nil {
+		if offsets := q.machine.UncheckedRedrives(redrives.SearchedTogether); len(offsets) > 0 {
+			q.search = redrives.NewSearch(q.part.served.AsTarget(), q.machine.Start(), offsets, q.part.aborted)
+		}
+	}
+	return q.search, nil
+}
+
+// applyRedriveSearch tells the queue what a search has decided. If that fails, the queue is rebuilt and asks again.
+func (q *queueState) applyRedriveSearch(s *redrives.Search) error {
+	if !s.HasDecided() {
+		return nil
+	}
+	p := q.part
+	st, err := p.openServedForChange()
+	if err != nil {
+		return err
+	}
+	if st.queues[q.generation] != q { // it was removed
+		p.unlockState()
+		return nil
+	}
+	s.TakeDecided(func(job, replacement uint64) { q.machine.CheckedRedrive(job, replacement, st.now, &st.record) })
+	if s.Done() {
+		q.search = nil
+	}
+	p.rt.Counts.NoteSuperseded(st.record.Items)
+	_, ready, err := p.appendSettled(p.log, q)
+	p.unlockState(q)
+	q.refresh(ready)
+	return err
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -31,17 +32,17 @@ func openWithDeadSteps(t *testing.T, count uint64) *Partition {
 }
 
 func TestDeadStepsAreForgottenWhenTheyOverdrawTheBudget(t *testing.T) {
-	const count = 3 * keptDeadSteps
+	const count = 3 * flows.KeptDeadSteps
 	p := openWithDeadSteps(t, count)
 	p.shrink()
 	p.shrink()
-	require.Equal(t, count, p.state.queues[1].batches.DeadSteps())
+	require.Equal(t, count, p.state.queues[1].flows.Batches.DeadSteps())
 
 	p.rt.Memory.SetLimit(overdrawnBudget)
-	for _, left := range []int{count / 2, keptDeadSteps, keptDeadSteps} {
+	for _, left := range []int{count / 2, flows.KeptDeadSteps, flows.KeptDeadSteps} {
 		p.shrink()
 		require.NoError(t, Inspect(p).Rebuild())
-		table := p.state.queues[1].batches
+		table := p.state.queues[1].flows.Batches
 		require.Equal(t, left, table.DeadSteps())
 		require.True(t, table.HasDied(count-1), "the newest")
 		require.InDelta(t, table.DeadStepMemory(), p.memory.Bytes(budget.JobIndexes), 1024)
@@ -62,15 +63,4 @@ func TestDeadStepsHideTheirCopiesFromAQueueWhoseBackfillRestarts(t *testing.T) {
 	audit := st.queues[2].machine
 	audit.Extend(2)
 	require.Equal(t, protocol.StateSettled, audit.State(1))
-}
-
-func TestDeadStepsCostAPublishNoAllocation(t *testing.T) {
-	batch := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: 1}}
-	for range 100 {
-		require.NoError(t, batch.Add(nil, make([]byte, 100), nil))
-	}
-	compressed, shrunk := protocol.AppendLZ4(nil, batch.Seal(), nil)
-	require.True(t, shrunk)
-	st := new(state)
-	require.Zero(t, testing.AllocsPerRun(10, func() { st.findCopies(compressed) }))
 }

@@ -98,7 +98,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 			p.rt.backfills.Put(p)
 		}
 		q.machine.Prolong(st.resumed) // a rebuild gives no more time than the restart did
-		q.batches.Resume(p.transactions.outbox.Pending)
+		q.flows.Batches.Resume(p.transactions.outbox.Pending)
 		q.meter.Restart(q.counts(), st.now)
 		q.limiter.Empty(st.now)
 		q.reportMemory()
@@ -222,7 +222,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		if err != nil {
 			return err
 		}
-		if err := p.replayFlow(f); err != nil {
+		if err := st.replayFlow(f); err != nil {
 			return err
 		}
 		if err := p.groups.ReplayFloor(input); err != nil {
@@ -304,8 +304,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 		if fresh := st.queues[g]; fresh != nil {
 			q.machine, q.below, q.whole = fresh.machine, 0, 0
 			q.backfill = fresh.backfill
-			q.batches, q.polled = fresh.batches, nil
-			q.waitingCallbacks = waitingCallbacks{}
+			q.flows.Reset(fresh.flows.Batches)
 			q.suspension.last.Stops = 0
 			q.setSpec(fresh.spec)
 			st.queues[g] = q

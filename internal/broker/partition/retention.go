@@ -310,7 +310,7 @@ func (p *Partition) oldestUnsettled(log *storage.Log, by protocol.HeldBy, match 
 		return math.MaxUint64, nil, nil
 	}
 	h = &protocol.PartitionHold{By: by, Subscription: slowest.spec.Name, Offset: floor, Consumers: slowest.countConsumers(nil)}
-	if floor < slowest.machine.Floor() && floor == slowest.batches.Oldest() {
+	if floor < slowest.machine.Floor() && floor == slowest.flows.Batches.Oldest() {
 		h.By = protocol.HeldByBatch
 	}
 	var corrupt *storage.CorruptError

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
@@ -16,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
 	"github.com/millrace-mq/millrace/internal/broker/partition/leaderack"
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
@@ -71,8 +71,8 @@ type state struct {
 	watched  bool              // some queue may have changes
 	hasFlows bool              // some queue may have batches
 
-	copiesArrived bool   // redriven steps may have made batches due since the lock was taken
-	decompressed  []byte // scratch of findCopies
+	copiesArrived bool // redriven steps may have made batches due since the lock was taken
+	copies        flows.CopyFinder
 
 	priorities          *queue.Priorities // of all queues
 	reportedPriorities  int64             // their bytes in the budget
@@ -87,7 +87,6 @@ type state struct {
 	removed []uint32 // removed generations, for partitions that missed the removal
 
 	// written under mu
-	hasDeadSteps atomic.Bool // some queue may remember dead steps
 
 }
 
@@ -321,8 +320,8 @@ func (st *state) feed(b []byte) {
 // frame is feed for one frame.
 func (st *state) frame(f protocol.Frame) {
 	st.applyMarks(f)
-	if st.hasDeadSteps.Load() && f.Opcode() == protocol.ControlNone {
-		st.findCopies(f)
+	if st.part.flows.HasDeadSteps.Load() && f.Opcode() == protocol.ControlNone {
+		st.copies.Find(f, st.routeCopy)
 	}
 }
 

@@ -68,7 +68,7 @@ func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (rea
 	for _, q := range st.queues {
 		if q == st.twins.letters && st.twins.stale() {
 			q.advanceAndExpire(log, now)
-		} else if q.next() > now && !q.batches.AnyDue() {
+		} else if q.next() > now && !q.flows.Batches.AnyDue() {
 			continue
 		}
 		q.limiter.EndWaits(now)
@@ -85,11 +85,11 @@ func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (rea
 		if err != nil {
 			return ready, false, err
 		}
-		moreBatches, err := p.advanceBatches(log, q)
+		moreBatches, err := q.advanceBatches()
 		if err != nil {
 			return ready, false, err
 		}
-		if able || q.batches != nil && q.machine.Ready() > 0 { // cancelled parts have freed their keys
+		if able || q.flows.Batches != nil && q.machine.Ready() > 0 { // cancelled parts have freed their keys
 			ready = append(ready, q)
 		}
 		more = more || again || moreBatches
@@ -98,7 +98,7 @@ func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (rea
 		return nil, true, nil
 	}
 	for _, q := range st.queues {
-		short.err = cmp.Or(short.err, q.waitingCallbacks.err)
+		short.err = cmp.Or(short.err, q.flows.SpaceError())
 	}
 	return ready, more, nil
 }

@@ -80,6 +80,7 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 func (p *Partition) newQueue(r *protocol.SubscriptionRecord) *queueState {
 	q := &queueState{part: p, generation: r.Generation, created: r.At, consumers: make(map[*Consumer]struct{}), numbers: make(map[uint64]int)}
 	q.setSpec(r.Spec)
+	q.flows = p.flows.NewQueue(r.Generation, flowOwner{q})
 	q.notifier.queue = q
 	q.notifier.waiter.Wake = q.notifier.wake
 	if p.state.queues == nil {

@@ -103,7 +103,7 @@ func (p *Partition) thinningEnd(log *storage.Log, overdue storage.End) (index, s
 	st := p.lockState()
 	defer p.unlockState()
 	for _, q := range st.queues { // a callback will read its parts
-		stop = min(stop, max(q.batches.Oldest(), log.Start()))
+		stop = min(stop, max(q.flows.Batches.Oldest(), log.Start()))
 	}
 	if stop == overdue.Offset {
 		return overdue.Index + 1, stop, nil

@@ -55,14 +55,15 @@ func (p traceHost) RecordsOfTicket(ticket uint64) (changes, firing []logindex.Ra
 	return st.traces.ChangesOfTicket(ticket), firing
 }
 
-// saveIndex appends the checkpoint section. A short log needs none, since a trace can read all its records.
-func (p traceHost) saveIndex(dst []byte) []byte {
+// saveTraceIndex appends the checkpoint section. A short log needs none, since a trace can read all its records.
+func (st *state) saveTraceIndex(dst []byte) []byte {
+	p := st.part
 	size, _ := p.log.Size()
 	short := size <= p.rt.Scaled(env.MinCheckpointBytes)
 	if short || p.stateless() || !p.served.Allows(meta.LevelTraceIndex) {
 		return dst
 	}
-	return p.state.traces.AppendSnapshot(dst)
+	return st.traces.AppendSnapshot(dst)
 }
 
 // restoreTraceIndex reads the checkpoint section. A rebuild keeps the index that it has.

@@ -169,7 +169,7 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 			}
 		}
 		if r.Flow != nil {
-			if err := p.beginFlow(q, r, &acks.Items[0]); err != nil {
+			if err := st.beginFlow(q, r, &acks.Items[0]); err != nil {
 				return nil, err
 			}
 		}
@@ -179,7 +179,7 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 			return nil, err
 		}
 		if r.Flow != nil {
-			_ = p.applyFlow(r) // beginFlow has decoded the same bytes
+			_ = st.applyFlow(r) // beginFlow has decoded the same bytes
 		}
 		st.mentionOutcomes(q, acks.Items)
 		st.mentions.Store(index, index)

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// checkStillDelayed marks the job as cancelled if delays.Service.CancelOne has removed it from its waiting batch, and refuses an ID that
+// checkStillDelayed marks the job as cancelled if CancelOne has removed it from its waiting batch, and refuses an ID that
 // the batch never had.
 func (j *jobSearch) checkStillDelayed(t schedule.Ticket) error {
 	if j.id == "" || t.Carried == 0 && j.remembersTicket() {

@@ -28,7 +28,7 @@ func (x *Finder) Inspect(ctx context.Context, m *jobwire.Selection) (report jobw
 	if err != nil {
 		return report, err
 	}
-	return report, x.host.WithQueue(m.Name, func(q Queue) {
+	err = x.host.WithQueue(m.Name, func(q Queue) {
 		for _, offset := range m.Offsets {
 			last, _ := q.Machine.LastFailure(offset)
 			if fate, _ := q.Batches.FateOf(offset); fate.Cancelled != "" {
@@ -37,6 +37,7 @@ func (x *Finder) Inspect(ctx context.Context, m *jobwire.Selection) (report jobw
 			report.Items = append(report.Items, jobwire.Item{State: q.Machine.State(offset), Error: last.Error})
 		}
 	})
+	return report, err
 }
 
 // RecallErrors gives a queue that was restored from a checkpoint the last errors of the selected messages again. The

@@ -1,4 +1,4 @@
-package partition
+package flows
 
 import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
@@ -10,19 +10,19 @@ import (
 
 // stampOrigin gives the steps of an ending the origin of their job. If the job's message is gone or damaged, the flow
 // begins at that job, with an unknown age.
-func stampOrigin(p *Partition, m *txn.Request, e *flow.Ending) error {
-	log, err := p.served.Ready()
+func (x *Service) stampOrigin(m *txn.Request, e *flow.Ending) error {
+	log, err := x.log.Ready()
 	if err != nil {
 		return err
 	}
 	c := logread.Cursor{Reader: log.FrameReader()}
 	defer c.Reader.Close()
-	origin := c.OriginAt(p.served.AsTarget(), m.Input.Acks[0].Base)
+	origin := c.OriginAt(x.log.AsTarget(), m.Input.Acks[0].Base)
 	if logread.IsDiskFailure(c.Err) {
-		return p.served.At(c.Err)
+		return x.log.At(c.Err)
 	}
 	if origin.At == 0 {
-		origin.Index, origin.At = log.Written().Index, p.rt.Now()
+		origin.Index, origin.At = log.Written().Index, x.log.Node.Now()
 	}
 	origin.Depth++
 	for i := range m.Shares {

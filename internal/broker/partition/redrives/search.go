@@ -1,4 +1,10 @@
-package partition
+// Package redrives finds the jobs that replace redriven ones.
+//
+// In a queue with latest, a redriven job must not run if its key has had a newer job since the original. The queue has
+// forgotten the keys of ended jobs, so a search reads the log backward from the redriven job to its original, which it
+// recognizes by key and value. The search runs with the backfills, without a lock, and only those keys wait for it.
+// A step is as old as its flow, so the search for a redriven step goes back to when that began.
+package redrives
 
 import (
 	"errors"
@@ -8,28 +14,27 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// In a queue with latest, a redriven job must not run if its key has had a newer job since the original. The queue has
-// forgotten the keys of ended jobs, so a search reads the log backward from the redriven job to its original, which it
-// recognizes by key and value. The search runs with the backfills, without state.mu, and only those keys wait for it.
-// A step is as old as its flow, so the search for a redriven step goes back to when that began.
-
 const (
-	// searchedTogether is how many redriven jobs share one pass over the log.
-	searchedTogether = 16 << 10
-	// The offsets that one step reads. Their number adapts, so that a step reads about backfillStepBytes.
+	// SearchedTogether is how many redriven jobs share one pass over the log.
+	SearchedTogether = 16 << 10
+	// The offsets that one step reads. Their number adapts, so that a step reads about the bytes that it is given.
 	firstSearchWindow, largestSearchWindow = 16, 16 << 10
 	// A window that has this many times the bytes of a step is abandoned, because its messages are far larger than the last ones.
 	oversizedWindow = 4
 )
 
-// redriveSearch is one pass over the log.
+// keySeed is random, so that nobody can choose a key that replaces the jobs of another.
+var keySeed = maphash.MakeSeed()
+
+// Search is one pass over the log.
 //
-// Ownership: the goroutine of RunBackfills.
-type redriveSearch struct {
+// Ownership: one goroutine at a time.
+type Search struct {
 	first, end uint64 // the offsets that are still to be read
 	window     uint64
 	here       txn.Target
@@ -45,7 +50,7 @@ type redriveSearch struct {
 type keyedJob struct {
 	offset     uint64
 	key, value uint64 // hashes; key includes the type, because a job replaces only those of its type
-	published  uint64 // see publishedIndex
+	published  uint64 // see logread.Cursor.PublishedIndex
 	origin     flow.Origin
 }
 
@@ -83,15 +88,29 @@ func (r *redrivenJob) meet(job keyedJob) (decided bool) {
 	return decided
 }
 
-func newRedriveSearch(first uint64, offsets []uint64, aborted func(uint64) bool) *redriveSearch {
+// NewSearch begins a search for the jobs at some offsets, in a queue of the partition here that begins at first.
+func NewSearch(here txn.Target, first uint64, offsets []uint64, aborted func(uint64) bool) *Search {
 	slices.Sort(offsets)
-	return &redriveSearch{first: first, window: firstSearchWindow, reached: math.MaxInt64, aborted: aborted, unreached: offsets, open: make(map[uint64][]*redrivenJob)}
+	return &Search{here: here, first: first, window: firstSearchWindow, reached: math.MaxInt64, aborted: aborted,
+		unreached: offsets, open: make(map[uint64][]*redrivenJob)}
 }
 
-func (s *redriveSearch) done() bool { return len(s.open) == 0 && len(s.unreached) == 0 }
+// HasDecided reports whether TakeDecided has a job.
+func (s *Search) HasDecided() bool { return len(s.decided) > 0 }
 
-// step reads one window of about that many bytes. After an error it can be repeated.
-func (s *redriveSearch) step(log *storage.Log, stepBytes int) error {
+// TakeDecided passes each newly decided job to take, with the job that replaces it or 0.
+func (s *Search) TakeDecided(take func(job, replacement uint64)) {
+	for _, job := range s.decided {
+		take(job.offset, job.newest.offset)
+	}
+	s.decided = nil
+}
+
+// Done reports whether all jobs are decided.
+func (s *Search) Done() bool { return len(s.open) == 0 && len(s.unreached) == 0 }
+
+// Step reads one window of about that many bytes. After an error it can be repeated.
+func (s *Search) Step(log *storage.Log, stepBytes int) error {
 	if len(s.open) == 0 {
 		s.end = s.unreached[len(s.unreached)-1] + 1
 	}
@@ -131,7 +150,7 @@ func (s *redriveSearch) step(log *storage.Log, stepBytes int) error {
 
 // finish decides the jobs whose originals were not found. Such an original may be in another topic, so no job is
 // known to be newer, and the redriven job runs.
-func (s *redriveSearch) finish() {
+func (s *Search) finish() {
 	s.giveUpFrom(0)
 	for _, open := range s.open {
 		for _, r := range open {
@@ -143,7 +162,7 @@ func (s *redriveSearch) finish() {
 }
 
 // giveUpFrom decides the unreached jobs from an offset on. They cannot be read, which their delivery reports.
-func (s *redriveSearch) giveUpFrom(offset uint64) {
+func (s *Search) giveUpFrom(offset uint64) {
 	i, _ := slices.BinarySearch(s.unreached, offset)
 	for _, unreadable := range s.unreached[i:] {
 		s.decided = append(s.decided, &redrivenJob{keyedJob: keyedJob{offset: unreadable}})
@@ -152,7 +171,7 @@ func (s *redriveSearch) giveUpFrom(offset uint64) {
 }
 
 // visit takes the jobs in descending order.
-func (s *redriveSearch) visit(job keyedJob) {
+func (s *Search) visit(job keyedJob) {
 	if last := len(s.unreached) - 1; last >= 0 && s.unreached[last] == job.offset {
 		s.unreached = s.unreached[:last]
 		r := &redrivenJob{keyedJob: job}
@@ -170,7 +189,7 @@ func (s *redriveSearch) visit(job keyedJob) {
 }
 
 // decide ends the search for those open jobs of a key for which isDecided is true.
-func (s *redriveSearch) decide(key uint64, isDecided func(*redrivenJob) bool) {
+func (s *Search) decide(key uint64, isDecided func(*redrivenJob) bool) {
 	s.open[key] = slices.DeleteFunc(s.open[key], func(r *redrivenJob) bool {
 		decided := isDecided(r)
 		if decided {
@@ -185,7 +204,7 @@ func (s *redriveSearch) decide(key uint64, isDecided func(*redrivenJob) bool) {
 
 // readKeyedJobs returns the jobs with a key in [from, s.end), and the bytes that it has read. It leaves out those that are
 // removed, damaged or aborted, and stops when it has read more than mostBytes.
-func (s *redriveSearch) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jobs []keyedJob, bytes int, err error) {
+func (s *Search) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jobs []keyedJob, bytes int, err error) {
 	c := logread.Cursor{Reader: log.FrameReader()}
 	defer c.Reader.Close()
 	for offset := from; offset < s.end && c.Bytes <= mostBytes; offset++ {
@@ -200,84 +219,11 @@ func (s *redriveSearch) readKeyedJobs(log *storage.Log, from uint64, mostBytes i
 			s.reached = c.Appended
 		}
 		if record.Key != nil && !s.aborted(offset) {
-			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), jobTypeOf(&record)})
+			jobType, _ := record.Headers.Get(jobwire.TypeHeader)
+			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), maphash.Bytes(keySeed, jobType)})
 			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.PublishedIndex(&record),
 				origin: c.Origin(s.here, &record)})
 		}
 	}
 	return jobs, c.Bytes, nil
-}
-
-// requestRedriveSearch follows a call in which the queue may have read keys. state.mu is held.
-func (q *queueState) requestRedriveSearch() {
-	if q.search == nil && len(q.machine.UncheckedRedrives(1)) > 0 {
-		q.part.rt.backfills.Put(q.part)
-	}
-}
-
-// stepRedriveSearches does one step for each queue that has redriven jobs to check, and reports whether there was any.
-func (p *Partition) stepRedriveSearches() (more bool, err error) {
-	for _, q := range p.state.list() {
-		s, err := q.currentRedriveSearch()
-		if err != nil {
-			return true, err
-		}
-		if s == nil {
-			continue
-		}
-		more = true
-		if !s.done() {
-			err = s.step(p.log, int(p.rt.Scaled(backfillStepBytes)))
-		}
-		if err == nil {
-			err = q.applyRedriveSearch(s)
-		}
-		if err != nil {
-			return true, err
-		}
-	}
-	return more, nil
-}
-
-// currentRedriveSearch begins a search if the queue has none and needs one.
-func (q *queueState) currentRedriveSearch() (*redriveSearch, error) {
-	if _, err := q.part.openServed(); err != nil {
-		return nil, err
-	}
-	defer q.part.unlockState()
-	if q.search == nil {
-		if offsets := q.machine.UncheckedRedrives(searchedTogether); len(offsets) > 0 {
-			q.search = newRedriveSearch(q.machine.Start(), offsets, q.part.aborted)
-			q.search.here = q.part.served.AsTarget()
-		}
-	}
-	return q.search, nil
-}
-
-// applyRedriveSearch tells the queue what a search has decided. If that fails, the queue is rebuilt and asks again.
-func (q *queueState) applyRedriveSearch(s *redriveSearch) error {
-	if len(s.decided) == 0 {
-		return nil
-	}
-	p := q.part
-	st, err := p.openServedForChange()
-	if err != nil {
-		return err
-	}
-	if st.queues[q.generation] != q { // it was removed
-		p.unlockState()
-		return nil
-	}
-	for _, job := range s.decided {
-		q.machine.CheckedRedrive(job.offset, job.newest.offset, st.now, &st.record)
-	}
-	s.decided = nil
-	if s.done() {
-		q.search = nil
-	}
-	p.rt.Counts.NoteSuperseded(st.record.Items)
-	_, ready, err := p.appendSettled(p.log, q)
-	p.unlockState(q)
-	q.refresh(ready)
-	return err
 }

@@ -1,11 +1,13 @@
-package partition
+package flows
 
 import (
 	"bytes"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -16,7 +18,7 @@ import (
 
 // stepSource is a job that returns steps, with what their placement needs to know of its queue.
 type stepSource struct {
-	part       *Partition
+	log        *served.Log
 	job        uint64
 	queue      string
 	generation uint32
@@ -25,19 +27,14 @@ type stepSource struct {
 	alone      bool // the topic has no other queue
 }
 
-func newStepSource(p *Partition, in *txn.Input, kind flow.Kind) (stepSource, error) {
-	st, err := p.openServed()
-	if err != nil {
-		return stepSource{}, err
-	}
-	defer p.unlockState()
-	q := st.queueNamed(in.Name)
-	if q == nil {
-		return stepSource{}, NoSubscription(p.topic.Name(), in.Name)
-	}
-	job := in.Acks[0].Base
-	return stepSource{part: p, job: job, queue: in.Name, generation: q.generation, settings: q.spec.Settings,
-		inBatch: kind == flow.KindBatch || q.batches.Owner(job) != nil, alone: len(st.queues) == 1}, nil
+func (x *Service) newStepSource(in *txn.Input, kind flow.Kind) (stepSource, error) {
+	s := stepSource{log: x.log, job: in.Acks[0].Base, queue: in.Name}
+	err := x.host.WithQueue(in.Name, func(q *Queue, alone bool) {
+		s.generation, s.settings = q.generation, q.owner.Spec().Settings
+		s.inBatch = kind == flow.KindBatch || q.Batches.Owner(s.job) != nil
+		s.alone = alone
+	})
+	return s, err
 }
 
 func (s *stepSource) has(id protocol.SettingID) bool { return s.settings.Get(id) != 0 }
@@ -45,7 +42,7 @@ func (s *stepSource) has(id protocol.SettingID) bool { return s.settings.Get(id)
 // ownFrames returns the frames of the steps in the job's topic, including a callback.
 func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte) {
 	for _, share := range m.Shares {
-		if share.Target.Topic == s.part.topic.Name() {
+		if share.Target.Topic == s.log.Topic.Name() {
 			frames = append(frames, share.Frames)
 		}
 	}
@@ -57,26 +54,25 @@ func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte)
 
 // placement reads the job if its steps inherit from it.
 func (s *stepSource) placement() (flow.Placement, error) {
-	p := s.part
-	placement := flow.Placement{Home: p.served.AsTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
+	placement := flow.Placement{Home: s.log.AsTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
 	// The limit of a key holds only in its partition. Under latest, a step outside its batch could be replaced.
 	limitsKeys := s.has(protocol.SettingOrdered) || s.has(protocol.SettingKeyInFlight)
 	placement.RouteSideSteps = limitsKeys && !s.has(protocol.SettingLatest)
 	if !s.has(protocol.SettingInheritKey) && !s.has(protocol.SettingInheritPriority) {
 		return placement, nil
 	}
-	frames := p.log.FrameReader()
+	frames := s.log.Storage.FrameReader()
 	defer frames.Close()
 	record, lane, err := logread.Record(frames, s.job)
 	if logread.Unreadable(err) { // removed or damaged since its delivery, so another attempt could not even start
 		return placement, nil
 	}
 	if err != nil {
-		return placement, p.served.At(err)
+		return placement, s.log.At(err)
 	}
 	if s.has(protocol.SettingInheritKey) {
 		placement.Key = bytes.Clone(record.Key)
-		placement.KeyPartition = partitionOfKey(p.topic, record.Key)
+		placement.KeyPartition = PartitionOfKey(s.log.Topic, record.Key)
 	}
 	if s.has(protocol.SettingInheritPriority) {
 		placement.Lane = lane
@@ -84,7 +80,8 @@ func (s *stepSource) placement() (flow.Placement, error) {
 	return placement, nil
 }
 
-func partitionOfKey(t Topic, key []byte) uint32 {
+// PartitionOfKey returns the partition to which producers send a key.
+func PartitionOfKey(t env.Topic, key []byte) uint32 {
 	return t.Settings().KeyHash.Partition(key, t.PartitionCount())
 }
 
@@ -100,7 +97,7 @@ func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
 	}
 	m.Shares, m.Flow = shares, e.Encode()
 	for _, frames := range s.ownFrames(m, e) {
-		if _, err := txn.Verify(frames, s.part.topic.Settings().MaxMessageBytes); err != nil {
+		if _, err := txn.Verify(frames, s.log.Topic.Settings().MaxMessageBytes); err != nil {
 			return flow.Named("a step with its inherited key", err)
 		}
 	}
@@ -109,15 +106,15 @@ func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
 
 // addressSteps marks the steps, so that no other queue runs them.
 func (s *stepSource) addressSteps(m *txn.Request, e *flow.Ending) error {
-	upgraded := s.part.served.Allows(meta.LevelStepPlacement)
+	upgraded := s.log.Allows(meta.LevelStepPlacement)
 	if !upgraded {
 		if markable, err := s.markableFor060(s.ownFrames(m, e)); !markable {
 			return err
 		}
 	}
 	for i := range m.Shares {
-		if share := &m.Shares[i]; share.Target.Topic == s.part.topic.Name() {
-			members := s.inBatch && share.Target == s.part.served.AsTarget()
+		if share := &m.Shares[i]; share.Target.Topic == s.log.Topic.Name() {
+			members := s.inBatch && share.Target == s.log.AsTarget()
 			share.Frames = flow.Address(share.Frames, s.generation, upgraded && !members)
 		}
 	}
@@ -135,7 +132,7 @@ func (s *stepSource) markableFor060(steps [][]byte) (bool, error) {
 	case s.inBatch:
 		return false, flow.Refusal(until+"the steps of a batch cannot have keys in queue %q, which has the setting latest", s.queue)
 	case !s.alone:
-		return false, flow.Refusal(until+"all queues of topic %s would run a step that is delayed, or has a key in a queue with latest", s.part.topic.Name())
+		return false, flow.Refusal(until+"all queues of topic %s would run a step that is delayed, or has a key in a queue with latest", s.log.Topic.Name())
 	}
 	return false, nil
 }

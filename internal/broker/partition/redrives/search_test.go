@@ -1,4 +1,4 @@
-package partition
+package redrives
 
 import (
 	"strconv"
@@ -11,18 +11,26 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // searchedLog is a log of jobs that all have one key.
 type searchedLog struct {
-	t    *testing.T
-	log  *storage.Log
-	part *Partition
+	t       *testing.T
+	log     *storage.Log
+	aborted func(offset uint64) bool
 }
 
 func newSearchedLog(t *testing.T, values ...string) searchedLog {
-	p := openPartition(t)
-	l := searchedLog{t, p.log, p}
+	store, err := storage.OpenStore(vfs.NewMem(), storage.StoreOptions{Now: func() int64 { return 1000 }})
+	require.NoError(t, err)
+	log, _, err := store.OpenLog("p", storage.LogOptions{})
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		require.NoError(t, log.Close())
+		require.NoError(t, store.Close())
+	})
+	l := searchedLog{t, log, func(uint64) bool { return false }}
 	for _, value := range values {
 		l.add(value, nil)
 	}
@@ -49,9 +57,9 @@ func (l searchedLog) redrive(value string) (offset uint64) {
 
 // replacement runs a search in a queue that begins at first.
 func (l searchedLog) replacement(first, offset uint64) uint64 {
-	s := newRedriveSearch(first, []uint64{offset}, l.part.aborted)
-	for !s.done() {
-		require.NoError(l.t, s.step(l.log, backfillStepBytes))
+	s := NewSearch(txn.Target{}, first, []uint64{offset}, l.aborted)
+	for !s.Done() {
+		require.NoError(l.t, s.Step(l.log, 1<<20))
 	}
 	require.Len(l.t, s.decided, 1)
 	return s.decided[0].newest.offset
@@ -66,8 +74,7 @@ func TestJobThatWasRedrivenInAnotherTopicIsNotReplacedByAnOlderOne(t *testing.T)
 
 func TestAbortedJobReplacesNoRedrivenOne(t *testing.T) {
 	l := newSearchedLog(t, "v0", "aborted")
-	l.part.producers.tracker.lock().Abort([]txn.Range{{Base: 1, End: 2}})
-	l.part.producers.tracker.unlock()
+	l.aborted = func(offset uint64) bool { return offset == 1 }
 	require.Zero(t, l.replacement(0, l.redrive("v0")))
 }
 
@@ -85,9 +92,9 @@ func TestSearchStepStaysShortWhenMessagesGetLarger(t *testing.T) {
 		l.add(strconv.Itoa(i), nil)
 	}
 	offset := l.redrive("original")
-	s := newRedriveSearch(0, []uint64{offset}, l.part.aborted)
-	for unread := uint64(large); !s.done(); unread = min(s.end, large) {
-		require.NoError(t, s.step(l.log, stepBytes))
+	s := NewSearch(txn.Target{}, 0, []uint64{offset}, l.aborted)
+	for unread := uint64(large); !s.Done(); unread = min(s.end, large) {
+		require.NoError(t, s.Step(l.log, stepBytes))
 		require.LessOrEqual(t, unread-min(s.end, large), uint64(firstSearchWindow), "large messages in one step")
 	}
 	require.Equal(t, offset-1, s.decided[0].newest.offset)

@@ -1,4 +1,4 @@
-package partition
+package flows
 
 import (
 	"math"
@@ -8,7 +8,7 @@ import (
 )
 
 // waitingCallbacks is the complete batches of a queue whose callbacks found no disk space. They are not due meanwhile, so
-// they are not built again at each step, and cancellations get past them. state.mu guards it.
+// they are not built again at each step, and cancellations get past them.
 type waitingCallbacks struct {
 	list    []*batches.Batch
 	retryAt int64 // ns since 1970

@@ -1,0 +1,80 @@
+package partition
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Flows returns what runs the partition's flows.
+func Flows(p *Partition) *flows.Service { return p.flows }
+
+// flowHost implements flows.Host.
+type flowHost struct{ *Partition }
+
+func (p flowHost) WithQueue(name string, read func(q *flows.Queue, alone bool)) error {
+	st, err := p.openServed()
+	if err != nil {
+		return err
+	}
+	defer p.unlockState()
+	q := st.queueNamed(name)
+	if q == nil {
+		return NoSubscription(p.topic.Name(), name)
+	}
+	read(&q.flows, len(st.queues) == 1)
+	return nil
+}
+
+func (p flowHost) ChangeQueue(ctx context.Context, name string, change func(*flows.Queue) error) (uint64, error) {
+	q, err := p.openForAction(ctx, p.log, protocol.OpMessageCancel, name)
+	if err != nil {
+		return 0, err
+	}
+	failed := change(&q.flows)
+	_, _, err = p.appendSettled(p.log, q)
+	if err == nil {
+		_, err = q.advanceBatches()
+	}
+	index, ready := p.served.Written().Index, q.machine.Ready() > 0
+	p.unlockState(q)
+	if err := cmp.Or(err, failed); err != nil {
+		return 0, err
+	}
+	p.WakeTail(false)
+	q.refresh(ready)
+	return index, nil
+}
+
+func (p flowHost) CheckNotHeld(offsets []uint64) error { return p.checkNotHeld(offsets) }
+
+// flowOwner implements flows.Owner.
+type flowOwner struct{ *queueState }
+
+func (q flowOwner) Machine() *queue.Queue             { return q.machine }
+func (q flowOwner) Spec() *protocol.SubscriptionSpec  { return &q.spec }
+func (q flowOwner) Now() int64                        { return q.part.state.now }
+func (q flowOwner) Decisions() *protocol.SettleRecord { return &q.part.state.record }
+func (q flowOwner) Collect()                          { q.part.state.collect() }
+func (q flowOwner) LogDeadSteps(r *flow.DeadSteps)    { q.part.state.logDeadSteps(r) }
+func (q flowOwner) Feed(frames []byte)                { q.part.state.feed(frames) }
+func (q flowOwner) NoteEnded(job uint64)              { q.noteChange(jobwire.OffsetsEnded, job, job+1) }
+
+func (q flowOwner) LogCancellation(layout flow.Layout, reason string) {
+	st := &q.part.state
+	st.collect()
+	c := flow.Cancellation{Generation: q.generation, Layout: layout, Reason: reason}
+	st.body = c.AppendTo(st.body[:0])
+	st.out = protocol.AppendControl(st.out, protocol.ControlBatchCancel, nil, st.body)
+	st.applyCancellation(&c)
+}
+
+func (q flowOwner) AppendDecisions() error {
+	_, _, err := q.part.appendSettled(q.part.log, q.queueState)
+	return err
+}

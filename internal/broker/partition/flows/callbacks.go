@@ -1,0 +1,157 @@
+package flows
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// A callback is not in the log until the last part of its batch has ended, so no worker can get it early. The frame that
+// stores it also closes the batch, live and during replay, so it is stored exactly once.
+
+const (
+	// One step of the timers checks this many batches, and appends about this many bytes of callbacks.
+	batchesPerStep, callbackBytesPerStep = 256, 1 << 20
+	// cancelsPerStep is about how many parts of cancelled batches one hold of the lock ends.
+	cancelsPerStep = flow.MaxSteps
+	// batchPoll is how long a batch in Queue.polled waits for its next check.
+	batchPoll = 10 * time.Millisecond
+	// cancelRounds bounds how often one request looks for the current job of a chain.
+	cancelRounds = 50
+)
+
+// Due returns when the timers must check the queue's batches, in ns since 1970.
+func (q *Queue) Due(now int64) int64 {
+	switch {
+	case q.Batches.AnyDue():
+		return now
+	case len(q.polled) > 0:
+		return min(q.pollAt, now+int64(batchPoll)) // the clock may have been set back
+	}
+	return min(q.Batches.NextGraceEnd(now), q.waitingCallbacks.due(now))
+}
+
+// Advance checks the batches that are due, and appends the callbacks of those that are complete.
+func (q *Queue) Advance(now int64) (more bool, err error) {
+	table := q.Batches
+	table.EndGraces(now)
+	q.waitingCallbacks.resume(table, now)
+	for _, b := range q.polled {
+		table.MarkDue(b)
+	}
+	q.polled, q.pollAt = nil, now+int64(batchPoll)
+	var complete []*batches.Batch
+	cancels, callbackBytes := cancelsPerStep, 0
+	for n := 0; n < batchesPerStep && callbackBytes < callbackBytesPerStep && cancels > 0 && table.AnyDue(); n++ {
+		b := table.TakeDue()
+		if b.Stage == batches.Cancelled {
+			q.cancelMembers(b, &cancels)
+		}
+		unreadableYet := b.Stage == batches.Withheld && b.CallbackAt >= q.log.Storage.Visible().Offset
+		switch ended := table.Check(b, q.owner.Machine()); {
+		case !ended && b.Stage == batches.Cancelled, unreadableYet:
+			q.polled = append(q.polled, b)
+		case ended && b.Stage.OwesCallback() && !table.AwaitsRedrive(b, now):
+			complete = append(complete, b)
+			callbackBytes += len(b.Callback)
+		}
+	}
+	if err := q.owner.AppendDecisions(); err != nil {
+		return false, err
+	}
+	err = q.waitingCallbacks.err
+	if err == nil {
+		err = q.appendCallbacks(complete)
+	}
+	if appender.LacksSpace(err) {
+		q.waitingCallbacks.add(complete, err, now)
+	} else if err != nil {
+		for _, b := range complete {
+			table.MarkDue(b)
+		}
+		return false, err
+	}
+	return table.AnyDue(), nil
+}
+
+// appendCallbacks stores the callbacks of complete batches. Those beyond callbackBytesPerStep stay due.
+func (q *Queue) appendCallbacks(complete []*batches.Batch) error {
+	var run protocol.Run
+	stored := make(map[*batches.Batch]bool)
+	for _, b := range complete {
+		if !b.Stage.OwesCallback() || stored[b] { // its owner was cancelled, or it was due twice in this step
+			continue
+		}
+		if len(run.Bytes) >= callbackBytesPerStep {
+			q.Batches.MarkDue(b)
+			continue
+		}
+		stored[b] = true
+		f, err := q.callbackFrame(b)
+		if err != nil {
+			return q.log.At(err)
+		}
+		if f == nil {
+			continue
+		}
+		run.Bytes = append(run.Bytes, f...)
+		run.Frames++
+		run.Records++
+		run.Flags |= f.Prelude().Flags
+	}
+	if run.Frames == 0 {
+		return nil
+	}
+	if _, err := q.appender.Append(appender.Due, q.log.VisibleWhenDurable(), storage.Entry{Run: run}); err != nil {
+		return err
+	}
+	boundary.Reached("callback-appended")
+	q.owner.Feed(run.Bytes)
+	return nil
+}
+
+// callbackFrame returns the frame that starts the callback of a complete batch. It is nil if a withheld callback has been
+// removed or damaged, which ends the batch.
+func (q *Queue) callbackFrame(b *batches.Batch) (protocol.Frame, error) {
+	if b.Stage == batches.Running {
+		return flow.AppendCallback(nil, b.Callback, q.generation, b.Layout)
+	}
+	frames := q.log.Storage.FrameReader()
+	defer frames.Close()
+	r, lane, err := logread.Record(frames, b.CallbackAt)
+	if err != nil && (!logread.Unreadable(err) || q.log.HandOverUnlessLost(b.CallbackAt, err)) {
+		return nil, err
+	}
+	q.owner.NoteEnded(b.CallbackAt)
+	if err != nil {
+		q.log.Node.Log.Warn("a callback that waited for redriven steps cannot be read, and will not run", "offset", b.CallbackAt, "error", q.log.At(err))
+		q.Batches.LoseCallback(b)
+		return nil, nil
+	}
+	var again protocol.Batch
+	if lane != protocol.LaneNormal {
+		again.Prelude = protocol.Prelude{Flags: protocol.FlagLane, Lane: lane}
+	}
+	again.Prelude.RedriveTo(q.generation)
+	if err := again.Add(r.Key, r.Value, r.Headers); err != nil {
+		return nil, err
+	}
+	return again.Seal(), nil
+}
+
+// WithdrawCallbacks precedes each lease. It discards the callbacks that must wait for redriven steps, unless they are
+// already running.
+func (q *Queue) WithdrawCallbacks() {
+	for _, offset := range q.Batches.ExposedCallbacks(q.owner.Machine()) {
+		if q.owner.Machine().Discard(offset, jobs.ReasonWithdrawn, q.owner.Now(), q.owner.Decisions()) {
+			q.owner.Collect()
+		}
+	}
+}

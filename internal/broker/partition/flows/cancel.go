@@ -1,0 +1,158 @@
+package flows
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file cancels everything of a flow that can still run: its current job, its batches and its dead steps.
+
+// cancelMembers cancels the unfinished members and inner batches of a cancelled batch, and subtracts their number from
+// budget. It stops between two ranges if none is left.
+func (q *Queue) cancelMembers(b *batches.Batch, budget *int) {
+	for inner := range b.Inner() {
+		if inner.Stage.Cancellable() {
+			q.owner.LogCancellation(inner.Layout, b.Reason)
+		}
+	}
+	for _, r := range slices.Backward(b.Members()) { // Check then drops the same ranges
+		if *budget <= 0 {
+			return
+		}
+		for base := r.Base; base < r.End; {
+			var cancelled uint64
+			base, cancelled = q.owner.Machine().CancelRange(base, r.End, b.Reason, q.owner.Now(), q.owner.Decisions())
+			q.owner.Collect()
+			q.log.Node.Counts.Cancelled.Add(cancelled)
+			*budget -= int(cancelled)
+		}
+		*budget--
+	}
+}
+
+// CancelLateMembers precedes each lease. It cancels the members of cancelled batches that the queue has only just reached.
+func (q *Queue) CancelLateMembers() {
+	budget := cancelsPerStep
+	for _, b := range q.polled {
+		if b.Stage == batches.Cancelled && budget > 0 {
+			q.cancelMembers(b, &budget)
+		}
+	}
+}
+
+// cancellation is one call of Cancel.
+type cancellation struct {
+	*Service
+	queue, reason string
+	done          bool // there was something to cancel
+}
+
+// Cancel cancels what continues a job, which a request has found in that state. It reports whether there was anything.
+func (x *Service) Cancel(ctx context.Context, queue string, job uint64, found protocol.MessageState, reason string) (done bool, err error) {
+	c := cancellation{Service: x, queue: queue, reason: reason}
+	err = c.run(ctx, job, found)
+	return c.done, err
+}
+
+func (c *cancellation) run(ctx context.Context, job uint64, found protocol.MessageState) error {
+	if found == protocol.StateSettled || found == protocol.StateDead {
+		current := job
+		err := c.repeat(ctx, func(q *Queue) (uint64, bool, error) {
+			current = q.Batches.Latest(current)
+			again, err := c.cancelCurrent(q, current)
+			return current, again, err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if !c.HasDeadSteps.Load() {
+		return nil
+	}
+	return c.cancelPassedBatches(ctx, job)
+}
+
+// repeat calls step with the queue locked, and commits its decisions. The queue may not have reached the job or its members yet,
+// so that can take several rounds.
+func (c *cancellation) repeat(ctx context.Context, step func(*Queue) (job uint64, again bool, err error)) error {
+	for round := range cancelRounds {
+		var job uint64
+		var again bool
+		index, err := c.host.ChangeQueue(ctx, c.queue, func(q *Queue) (err error) {
+			job, again, err = step(q)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if err := c.log.AwaitCommit(ctx, index); err != nil || !again {
+			return err
+		}
+		if err := c.host.CheckNotHeld([]uint64{job}); err != nil {
+			return err
+		}
+		if err := sleep.For(ctx, time.Duration(round/4)*time.Millisecond); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// cancelCurrent cancels the last known job of a chain.
+func (c *cancellation) cancelCurrent(q *Queue, job uint64) (again bool, err error) {
+	b := q.Batches.Of(job)
+	_, isDeadStep := q.Batches.FateOf(job)
+	switch {
+	case isDeadStep, b != nil && (b.Stage == batches.Running || b.Stage == batches.Cancelled):
+		return c.cancelEnded(q, job), nil
+	case job >= q.owner.Machine().End():
+		return true, nil
+	case q.owner.Machine().State(job) == protocol.StateDead: // its letter is not stored yet
+		steps, err := ReadDyingSteps(c.log.Storage, []uint64{job})
+		if err != nil {
+			return false, c.log.At(err)
+		}
+		q.LogDeaths(steps)
+		return c.cancelEnded(q, job), nil
+	case q.owner.Machine().Cancel(job, c.reason, q.owner.Now(), q.owner.Decisions()):
+		c.log.Node.Counts.Cancelled.Add(1)
+		c.done = true
+	}
+	return false, nil
+}
+
+// cancelEnded cancels a dead step, or the batch that a job has returned. again says that members may be left.
+func (c *cancellation) cancelEnded(q *Queue, job uint64) (again bool) {
+	b := q.Batches.Of(job)
+	switch {
+	case b != nil && b.Stage.Cancellable():
+		q.owner.LogCancellation(b.Layout, c.reason)
+		c.done = true
+	case q.Batches.MayResume(job):
+		q.owner.LogCancellation(flow.Layout{Parent: job}, c.reason)
+		c.done = true
+	}
+	return b != nil && b.Stage == batches.Cancelled
+}
+
+// cancelPassedBatches cancels the dead and redriven steps of the batches between a job and the end of its flow, whose
+// callbacks are already stored. It does nothing unless that end is cancelled, or lies in another partition.
+func (c *cancellation) cancelPassedBatches(ctx context.Context, job uint64) error {
+	parents, err := c.jobs.PassedBatches(ctx, c.queue, job)
+	if err != nil {
+		return err
+	}
+	for _, parent := range parents {
+		err := c.repeat(ctx, func(q *Queue) (uint64, bool, error) { return parent, c.cancelEnded(q, parent), nil })
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,142 @@
+package flows
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// This file returns redriven steps to their flows. A DEAD_STEPS record is committed before a step's dead letter exists. While
+// a partition has dead steps, it compares new messages with them under its lock, and again on replay. A copy is therefore
+// ordered with every cancellation, whichever client has sent it. Package batches has the rules.
+
+const (
+	// deadStepLifetime is how long a queue remembers a dead step that retention has removed. Its letter may still exist.
+	deadStepLifetime = 30 * 24 * time.Hour
+	// KeptDeadSteps is how many dead steps a queue remembers even if the memory budget is overdrawn.
+	KeptDeadSteps = 1024
+)
+
+// DyingStep is a dying job that has the headers of a step.
+type DyingStep struct {
+	flow.Death
+	published bool // by a producer, so it is a step only if it is the copy of one
+}
+
+// ReadDyingSteps returns those of some jobs that have the headers of a step. It leaves out removed and damaged ones.
+func ReadDyingSteps(log *storage.Log, offsets []uint64) (steps []DyingStep, err error) {
+	c := logread.Cursor{Reader: log.FrameReader()}
+	defer c.Reader.Close()
+	for _, offset := range offsets {
+		r := c.At(offset)
+		if c.Err != nil && !logread.Unreadable(c.Err) {
+			return nil, c.Err
+		}
+		if !flow.IsStep(r.Headers) {
+			continue
+		}
+		s := DyingStep{Death: flow.Death{Offset: offset, Fingerprint: batches.Fingerprint(&r), CallbackOf: flow.NoBatch}}
+		layout, hasLayout := flow.LayoutOf(r.Headers)
+		f, err := c.Reader.Excerpt(offset)
+		if err != nil {
+			return nil, err
+		}
+		fromBroker := c.Addressed && f.Prelude().Flags&protocol.FlagProducer == 0
+		if hasLayout && fromBroker { // otherwise the layout may be that of another partition
+			s.CallbackOf = layout.Parent
+		}
+		s.published = f.Prelude().Flags&protocol.FlagTicket == 0 && !txn.Unnumbered(f)
+		steps = append(steps, s)
+	}
+	return steps, nil
+}
+
+// LogDeaths logs the DEAD_STEPS record of the steps that have none.
+func (q *Queue) LogDeaths(steps []DyingStep) {
+	if !q.log.Allows(meta.LevelDeadSteps) {
+		return
+	}
+	var deaths []flow.Death
+	for _, s := range steps {
+		if s.CallbackOf == flow.NoBatch { // it may be the copy of a callback
+			s.CallbackOf = q.Batches.CallbackOf(s.Fingerprint)
+		}
+		_, known := q.Batches.FateOf(s.Offset)
+		isStep := !s.published || q.Batches.HasDied(s.Fingerprint)
+		if isStep && !known && q.owner.Machine().State(s.Offset) == protocol.StateDead {
+			deaths = append(deaths, s.Death)
+		}
+	}
+	if len(deaths) > 0 {
+		q.owner.LogDeadSteps(&flow.DeadSteps{Generation: q.generation, Deaths: deaths})
+	}
+}
+
+// ApplyDeadSteps enters a DEAD_STEPS record.
+func (q *Queue) ApplyDeadSteps(r *flow.DeadSteps) {
+	q.createTable()
+	q.Batches.ApplyDeadSteps(r, q.owner.Now())
+}
+
+// ForgetDeadSteps forgets old dead steps, and half of all if they have outgrown the budget. That is logged, so that a replay
+// recognizes the same copies.
+func (q *Queue) ForgetDeadSteps() {
+	count := q.Batches.DeadSteps()
+	if count == 0 {
+		return
+	}
+	forget := q.Batches.OldDeadSteps(q.log.Start(), q.owner.Now()-int64(deadStepLifetime))
+	if q.log.Memory.Overdrawn(budget.JobIndexes) {
+		forget = max(forget, min(count/2, count-KeptDeadSteps))
+	}
+	if forget > 0 {
+		q.owner.LogDeadSteps(&flow.DeadSteps{Generation: q.generation, Forget: uint32(forget)})
+	}
+}
+
+// CopyFinder finds the messages that may be copies of dead steps. The zero value is ready for use.
+type CopyFinder struct {
+	Scratch []byte // a decompressed frame; it may be dropped between calls
+}
+
+// Find calls route for those in a frame that no queue has reached yet. counted says that a redrive has raised the
+// message's counter, and addressee is the only queue that the frame is for, or 0.
+func (c *CopyFinder) Find(f protocol.Frame, route func(offset, fingerprint uint64, counted bool, addressee uint32)) {
+	prelude := f.Prelude()
+	addressee, addressed := prelude.RedrivenTo()
+	fromClient := prelude.Flags&protocol.FlagProducer != 0
+	fired := prelude.Flags&protocol.FlagTicket != 0 && !addressed
+	if !fromClient || fired || f.HasIDs() || f.Kafka() { // no redrive sends such a frame
+		return
+	}
+	if f.Compressed() { // Records would allocate
+		var err error
+		if c.Scratch, err = protocol.AppendDecompressed(c.Scratch[:0], f); err != nil {
+			return // its delivery reports that
+		}
+		f = c.Scratch
+	}
+	for it := protocol.Records(f); it.Next(); {
+		r := &it.Record
+		if !flow.IsStep(r.Headers) {
+			continue
+		}
+		_, redrives := deadheader.CutRedriven(r.Headers)
+		_, hasOrigin := r.Headers.Get(flow.HeaderOrigin)
+		// A new step can equal a dead one if the topic of its parent was created again.
+		isNewStep := txn.Unnumbered(f) && hasOrigin && redrives == 0
+		// A handler may have passed on the counter of its job in an atomic send; see RemoveOrigins.
+		passedOn := txn.Unnumbered(f) && !hasOrigin
+		if !isNewStep {
+			route(r.Offset, batches.Fingerprint(r), redrives > 0 && !passedOn, addressee)
+		}
+	}
+}

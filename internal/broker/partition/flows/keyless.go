@@ -1,0 +1,46 @@
+package flows
+
+import (
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// sampledRanges bounds the parts whose keys one diagnosis reads.
+const sampledRanges = 8
+
+// KeylessBatch returns the job of the first batch whose parts have no key, if a later batch has such parts too. A fair
+// queue delivers all of those in the order of the log. frames is called only if keys must be read.
+func (q *Queue) KeylessBatch(frames func() *storage.FrameReader) *activity.Job {
+	if q.owner.Spec().Settings.Get(protocol.SettingFair) == 0 || q.Batches.Callbacks() < 2 {
+		return nil
+	}
+	var first *batches.Batch
+	members := q.Batches.MembersInOrder(q.owner.Machine())
+	for range sampledRanges {
+		base, end := members.Next()
+		if base == end {
+			break
+		}
+		b := q.Batches.Owner(end - 1)
+		if b == nil || b == first || !q.isReadyWithoutKey(frames(), end-1) {
+			continue
+		}
+		if first != nil {
+			return &activity.Job{Partition: q.log.Number, Offset: first.Parent, Waiting: first.Unfinished(q.owner.Machine())}
+		}
+		first = b
+	}
+	return nil
+}
+
+func (q *Queue) isReadyWithoutKey(frames *storage.FrameReader, offset uint64) bool {
+	items, _ := q.owner.Machine().Peek(protocol.StateAny, offset, 1, nil)
+	if len(items) == 0 || items[0].Offset != offset || items[0].State != protocol.StateReady {
+		return false
+	}
+	record, _, err := logread.Record(frames, offset)
+	return err == nil && record.Key == nil
+}

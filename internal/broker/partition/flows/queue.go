@@ -1,0 +1,71 @@
+package flows
+
+import (
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Owner is the rest of the queue to which a Queue belongs.
+type Owner interface {
+	Machine() *queue.Queue
+	Spec() *protocol.SubscriptionSpec
+	Now() int64 // when the partition was locked, in ns since 1970
+
+	// Decisions returns the record into which the machine writes, and Collect moves that into the next append.
+	Decisions() *protocol.SettleRecord
+	Collect()
+	// LogCancellation applies the BATCH_CANCEL record of a batch or a dead step, and adds it to the next append.
+	LogCancellation(layout flow.Layout, reason string)
+	// LogDeadSteps does the same for a DEAD_STEPS record.
+	LogDeadSteps(*flow.DeadSteps)
+	// AppendDecisions makes that append. After an error the state has been rebuilt without it.
+	AppendDecisions() error
+
+	// Feed applies message frames that were just appended.
+	Feed(frames []byte)
+	// NoteEnded wakes those who wait for a job.
+	NoteEnded(job uint64)
+}
+
+// Queue is the flows of one queue in one partition.
+//
+// Ownership: guarded by the partition's lock.
+type Queue struct {
+	Batches *batches.Table // nil until a job has continued
+
+	log        *served.Log
+	appender   *appender.Appender
+	owner      Owner
+	generation uint32
+
+	polled           []*batches.Batch // cancelled ones that still have members, and those whose withheld callback is not visible
+	pollAt           int64            // when to check those, ns since 1970
+	waitingCallbacks waitingCallbacks
+}
+
+// NewQueue returns a Queue without flows.
+func (x *Service) NewQueue(generation uint32, owner Owner) Queue {
+	return Queue{log: x.log, appender: x.appender, owner: owner, generation: generation}
+}
+
+func (q *Queue) createTable() {
+	if q.Batches == nil {
+		q.Batches = new(batches.Table)
+	}
+}
+
+// DropTable frees a table that is unused.
+func (q *Queue) DropTable() { q.Batches, q.polled = nil, nil }
+
+// Reset continues with a table that was rebuilt from the log.
+func (q *Queue) Reset(table *batches.Table) {
+	q.Batches, q.polled = table, nil
+	q.waitingCallbacks = waitingCallbacks{}
+}
+
+// SpaceError returns why callbacks wait for disk space, or nil if none does.
+func (q *Queue) SpaceError() error { return q.waitingCallbacks.err }
