@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
@@ -119,7 +119,7 @@ func (l localLetters) ID() uint64      { return l.id }
 func (l localLetters) Partitions() int { return len(l.parts) }
 
 func (l localLetters) End(_ context.Context, n uint32) (uint64, error) {
-	return partition.Uncommitted(l.parts[n].core.Stretch(false)).Resolve(protocol.End)
+	return reading.Uncommitted(l.parts[n].core.Stretch(false)).Resolve(protocol.End)
 }
 
 func (l localLetters) Find(ctx context.Context, n uint32, q *letters.LetterQuery) ([]uint64, error) {

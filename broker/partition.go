@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -42,7 +43,7 @@ type (
 	Part = dedupe.Part
 	// Stretch is the range of a partition that a reader reads. Its methods are those of Partition: Start,
 	// Resolve, ResolveStop and Seek.
-	Stretch = partition.Stretch
+	Stretch = reading.Stretch
 	// Consumer is one connection's share of a subscription in one partition. It leases messages with Lease, settles
 	// them with Settle, and ends with Close.
 	Consumer = partition.Consumer

@@ -142,7 +142,7 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 	var targets []string
 	for n, p := range t.Partitions() {
 		mt.Partitions[n].Restored, mt.Partitions[n].RestoredEnd = s.broker.Now(), partition.DyingEnd(p.core)
-		messages, err := partition.CountMessages(p.core)
+		messages, err := partition.Reader(p.core).CountMessages()
 		if err != nil {
 			return err
 		}

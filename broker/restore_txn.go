@@ -34,7 +34,7 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 	outcomes := partition.Outcomes{}
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			anyOpen := len(partition.OpenTransactions(p.core)) > 0
+			anyOpen := len(partition.Tracker(p.core).List()) > 0
 			if !p.restoredIntact() {
 				if anyOpen {
 					notes = append(notes, fmt.Sprintf("%s/%d is damaged and has open transactions: after the repair, end them with millrace transactions end", t.name, p.number))

@@ -7,7 +7,7 @@ import (
 	"strconv"
 
 	"github.com/millrace-mq/millrace/broker/server/buffer"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/index"
@@ -69,7 +69,7 @@ func (c *conn) deliver(s *subscription) error {
 			Limit: uint64(s.maxFrame), Setting: "maxFrame of HELLO", From: before, To: s.cursor.Offset}
 	}
 	if err != nil {
-		if errors.Is(err, partition.ErrAborted) {
+		if errors.Is(err, reading.ErrAborted) {
 			return c.sendAborted(s)
 		}
 		s.endWith(err)

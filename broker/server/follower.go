@@ -88,7 +88,7 @@ func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byt
 			}
 		}
 		state.Start, state.End = p.Start(), p.Visible().Offset
-		state.Led = p.Gone() == nil && !partition.RecentlyTransactional(partition.Core(p))
+		state.Led = p.Gone() == nil && !partition.Tracker(partition.Core(p)).RecentlyTransactional()
 	}
 	return states, nil
 }

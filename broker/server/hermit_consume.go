@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server/hermit"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -164,7 +165,7 @@ func (c *conn) deliverLegacy(s *subscription) error {
 		return c.skipRemoved(s, from, gone.Start)
 	}
 	s.legacy.skipped = false
-	if errors.Is(err, partition.ErrAborted) {
+	if errors.Is(err, reading.ErrAborted) {
 		c.requeue(s)
 		return nil
 	}

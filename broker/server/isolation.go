@@ -3,6 +3,7 @@ package server
 import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -11,15 +12,15 @@ import (
 // This file is what a stream subscription does about producers' transactions. A follower serves one only while there are
 // none, so its two ends are the same.
 
-func stretchOf(p *broker.Partition, history, uncommitted bool) partition.Stretch {
+func stretchOf(p *broker.Partition, history, uncommitted bool) reading.Stretch {
 	stretch := partition.Core(p).Stretch(history)
 	if uncommitted {
-		return partition.Uncommitted(stretch)
+		return reading.Uncommitted(stretch)
 	}
 	return stretch
 }
 
-func (s *subscription) stretch() partition.Stretch {
+func (s *subscription) stretch() reading.Stretch {
 	return stretchOf(s.part, s.history, s.uncommitted)
 }
 

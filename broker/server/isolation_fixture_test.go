@@ -94,7 +94,7 @@ func TestIsolationStoredTransactionsOpenWhole(t *testing.T) {
 		s.reconnect()
 		s.serial, s.sequences[bob] = 100, 1
 
-		open := core.OpenTransactions(s.part())
+		open := core.Tracker(s.part()).List()
 		require.Len(t, open, 2)
 		require.Equal(t, []string{"owner-2", "owner-3"}, []string{open[0].Owner, open[1].Owner})
 		require.Equal(t, []string{"0:plain"}, s.read())

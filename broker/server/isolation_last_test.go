@@ -83,7 +83,7 @@ func TestLastCountsTheGapsOfCompaction(t *testing.T) {
 		require.EqualValues(s, 2, s.offsets(0, protocol.Last(3)).Offset)
 		require.Equal(s, []string{"3:b", "4:c"}, s.read(client.From(protocol.Last(3))))
 
-		messages, err := core.CountMessages(s.part())
+		messages, err := core.Reader(s.part()).CountMessages()
 		require.NoError(s, err)
 		require.EqualValues(s, 3, messages)
 	}, client.TopicCleanup(protocol.CleanupCompact))

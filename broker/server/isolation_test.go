@@ -122,7 +122,7 @@ func TestIsolationRefusesRunsOutsideTheirTransaction(t *testing.T) {
 		s.crash()
 		require.Equal(s, protocol.Fenced, s.try(alice, "zombie"))
 		s.write(next, "new")
-		states := core.ProducerStates(s.part())
+		states := core.Producers(s.part()).States()
 		require.Len(s, states, 1)
 		require.Equal(s, next, states[0].Producer)
 		require.EqualValues(s, 1, states[0].NextSequence)
@@ -153,7 +153,7 @@ func TestIsolationRepeatedMarkersDoNotTouchTheNextTransaction(t *testing.T) {
 		s.write(alice, "second")
 		for range 2 {
 			require.NoError(s, s.part().Receive(s.Context(), late))
-			require.Len(s, core.OpenTransactions(s.part()), 1)
+			require.Len(s, core.Tracker(s.part()).List(), 1)
 			s.crash()
 		}
 		s.commit(alice)
@@ -256,7 +256,7 @@ func TestIsolationSearchesSkipAbortedAndOpenMessages(t *testing.T) {
 		require.EqualValues(s, 0, s.offsets(txn.OffsetsUncommitted, start).Offset)
 		require.EqualValues(s, 2, s.offsets(0, late).Offset)
 		require.EqualValues(s, 3, s.offsets(txn.OffsetsUncommitted, late).Offset)
-		page, err := core.RecordTimes(s.part(), &recordtime.Request{To: 2})
+		page, err := core.Reader(s.part()).RecordTimes(&recordtime.Request{To: 2})
 		require.NoError(s, err)
 		require.Len(s, page.Items, 1)
 

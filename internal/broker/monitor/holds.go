@@ -80,7 +80,7 @@ func distinctTransactions(list []activity.OpenTransaction) []activity.OpenTransa
 func (m *Monitor) localTransactions() (list []activity.OpenTransaction) {
 	for _, t := range m.options.Broker.Topics() {
 		for _, p := range t.Partitions() {
-			if open := partition.HoldingTransaction(partition.Core(p)); open != nil {
+			if open := partition.Tracker(partition.Core(p)).HoldingTransaction(); open != nil {
 				list = append(list, *open)
 			}
 		}

@@ -92,7 +92,7 @@ func (g progress) reading(p *broker.Partition, detail partition.Detail) *activit
 	quiet, seconds := time.Duration(g.now.at-g.moved), max(time.Duration(g.now.at-g.older.at), time.Second).Seconds()
 	r := &activity.GroupReading{Partitions: 1, Lag: g.now.end - min(g.now.end, g.next), Active: g.owned || g.ownerless && quiet < activity.CommitGap,
 		Flow: activity.Flow{Published: float64(g.now.end-min(g.now.end, g.older.end)) / seconds, Committed: float64(g.now.read-g.older.read) / seconds}}
-	r.Transaction = partition.HoldingTransaction(partition.Core(p))
+	r.Transaction = partition.Tracker(partition.Core(p)).HoldingTransaction()
 	if g.committed != offset.None {
 		r.Removed = g.next - g.committed
 		r.Losing = r.Removed > 0 && r.Lag > 0 // without a message to read, the group has no reason to commit

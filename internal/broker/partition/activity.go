@@ -74,7 +74,7 @@ const (
 // ReadQueue returns the activity of a queue, with no partitions if it cannot be read. It calls wait instead of blocking
 // on state.mu.
 func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool) (r activity.Reading) {
-	held := Held(p) // first, so that a job whose transaction ends meanwhile is not missed
+	held := p.tracker.Held() // first, so that a job whose transaction ends meanwhile is not missed
 	log, err := p.served.Ready()
 	if err != nil || !p.tryLockState(wait) {
 		return r
@@ -94,7 +94,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	}
 	r.Cancelled, r.Superseded = q.machine.Withdrawals()
 	r.Suspended = q.suspendedRules()
-	r.Transaction, r.Held = HoldingTransaction(p), held
+	r.Transaction, r.Held = p.tracker.HoldingTransaction(), held
 	if unread, long := q.machine.UnreadKeys(); long {
 		r.UnreadKeys, r.Latest = unread, settings.Get(protocol.SettingLatest) != 0
 	}

@@ -53,13 +53,6 @@ func (p *Partition) Schedule(run protocol.Run, sync bool) (ticket uint64, end st
 	return e.Base, p.served.Written(), nil
 }
 
-// Receipt is the result of appending one run.
-type Receipt struct {
-	Index uint64 // the run is durable once the log is durable up to this index
-	Parts []Part // nil = the whole run was appended, starting at its entry's Base
-	Err   error  // why nothing of the run was appended
-}
-
 // WriteStaged returns nil when the kernel has everything that was appended before the call.
 func (p *Partition) WriteStaged() error {
 	if p.log == nil {

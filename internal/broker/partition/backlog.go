@@ -32,14 +32,14 @@ func (p *Partition) backlog() (b protocol.Backlog) {
 	}
 	for _, e := range p.groups.Entries() {
 		if committed := e.State().Committed; committed != offset.None {
-			if n := end - min(end, p.skipAborted(max(committed, start))); !readers || n > b.Largest {
+			if n := end - min(end, p.tracker.SkipAborted(max(committed, start))); !readers || n > b.Largest {
 				b.Largest, b.Subscription, b.Group = n, "", e.Group()
 			}
 			readers = true
 		}
 	}
 	if !readers {
-		b.Largest = end - min(end, p.skipAborted(start))
+		b.Largest = end - min(end, p.tracker.SkipAborted(start))
 	}
 	b.Messages, b.Partition, b.Share = b.Largest, p.number, p.topic.Settings().BacklogShare()
 	if b.Share > 0 && b.Largest >= b.Share {

@@ -7,7 +7,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -49,7 +48,7 @@ func (p *Partition) exemptFromBacklog(run *protocol.Run) bool {
 	if !run.Transactional {
 		return false
 	}
-	t, open := p.producers.tracker.transactionOf(run)
+	t, open := p.tracker.TransactionOf(run)
 	if !open {
 		return false
 	}
@@ -58,7 +57,7 @@ func (p *Partition) exemptFromBacklog(run *protocol.Run) bool {
 	}
 	p.lockState()
 	b, end := p.backlog(), p.served.Written().Offset
-	admitted := t.Index <= p.producers.tracker.standstill.index
+	admitted := t.Index <= p.state.standstill.index
 	p.unlockState()
 	if admitted || b.Full == 0 {
 		return admitted
@@ -74,7 +73,7 @@ func (p *Partition) exemptFromBacklog(run *protocol.Run) bool {
 // findBlocker returns what keeps the partition full, unless that needs no transaction to move. transactional says that the
 // slowest reader is a group that commits in transactions.
 func (p *Partition) findBlocker(b protocol.Backlog, end uint64, transactional bool) (by blocker, found bool) {
-	holder, held := p.heldMessages(end)
+	holder, held := p.tracker.HeldBefore(end)
 	readable := b.Largest - min(b.Largest, held)
 	if readable < b.Share {
 		return blocker{offset: holder.First, patience: shortStandstill, running: true}, !holder.InDoubt()
@@ -94,7 +93,7 @@ func (p *Partition) findBlocker(b protocol.Backlog, end uint64, transactional bo
 func (p *Partition) admitAfterStandstill(t txnstate.Open, by blocker) bool {
 	p.lockState()
 	defer p.unlockState()
-	s := &p.producers.tracker.standstill
+	s := &p.state.standstill
 	now, written := max(1, p.rt.Clock.Steady()), p.served.Written()
 	if s.since == 0 || s.offset != by.offset {
 		*s = standstill{offset: by.offset, since: now, index: s.index}
@@ -103,7 +102,7 @@ func (p *Partition) admitAfterStandstill(t txnstate.Open, by blocker) bool {
 	if time.Duration(now-s.since) < min(by.patience, timeLeft/4) {
 		return false
 	}
-	lastWasAborted := s.admissions > 0 && p.skipAborted(s.end) >= written.Offset
+	lastWasAborted := s.admissions > 0 && p.tracker.SkipAborted(s.end) >= written.Offset
 	if !lastWasAborted {
 		// A stopped group must stop the producers. But a program can also read without joining its group, and then
 		// take a transaction for each other partition before it comes to this one.
@@ -116,35 +115,14 @@ func (p *Partition) admitAfterStandstill(t txnstate.Open, by blocker) bool {
 	return true
 }
 
-// heldMessages returns the open transaction at which readers wait, and the number of messages from there to end.
-func (p *Partition) heldMessages(end uint64) (holder txnstate.Open, held uint64) {
-	tr := &p.producers.tracker
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-	holder, found := tr.state.Holder()
-	if !found {
-		return holder, 0
-	}
-	return holder, end - min(end, holder.First)
-}
-
 // blameTransaction returns the cause and the hint of a refusal if no reader can make room before a transaction ends. They
 // leave out the transactional ID, which the publisher may have no right to see.
 func (p *Partition) blameTransaction(share uint64) (cause, hint string, found bool) {
-	holder, held := p.heldMessages(p.served.Written().Offset)
+	holder, held := p.tracker.HeldBefore(p.served.Written().Offset)
 	if held < share {
 		return "", "", false
 	}
 	cause = fmt.Sprintf("the open transaction at offset %d holds back %s", holder.First, plural.Count(held, "message"))
 	hint = fmt.Sprintf("end that transaction (see millrace transactions ls --topic %s)", p.topic.Name())
 	return cause, hint, true
-}
-
-// transactionOf returns the open transaction of a transactional run.
-func (tr *txnTracker) transactionOf(run *protocol.Run) (t txnstate.Open, open bool) {
-	first, _ := txn.CutFrame(run.Bytes)
-	producer, _ := txnstate.ProducerOf(first)
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-	return tr.state.Find(producer)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -40,8 +41,8 @@ func (p *Partition) saveUrgent() error {
 	return err
 }
 
-// checkpointBody encodes the state. state.mu and producers.mu are held, so neither changes meanwhile.
-func (p *Partition) checkpointBody() (body []byte) {
+// checkpointBody encodes the state. state.mu is held.
+func (p *Partition) checkpointBody(d *producers.Locked) (body []byte) {
 	st := &p.state
 	st.savesPrioritiesOnce = p.served.Allows(meta.LevelSharedPriorities)
 	offsets, owners := p.groups.Snapshot()
@@ -68,7 +69,7 @@ func (p *Partition) checkpointBody() (body []byte) {
 		body = checkpoint.AppendPart(body, r.AppendTo)
 		body = checkpoint.AppendPart(body, q.appendSnapshot)
 	}
-	body = checkpoint.AppendPart(body, p.producers.appendSnapshot)
+	body = checkpoint.AppendPart(body, d.AppendSnapshot)
 	body = binary.BigEndian.AppendUint64(body, uint64(st.now))
 	return checkpoint.AppendTail(body, st.trim, p.sections())
 }
@@ -110,16 +111,16 @@ func (p *Partition) SaveCheckpoint(force bool) error {
 // checkpointDue applies the rule of SaveCheckpoint. Changes to producers alone count less, because every batch causes
 // one and they replay quickly.
 func (p *Partition) checkpointDue(force bool) bool {
-	st, d := p.lockState(), &p.producers
+	st := p.lockState()
 	defer p.unlockState()
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	d := p.producers.Lock()
+	defer d.Unlock()
 	grown := int64(p.appender.Appended() - st.saved.bytes)
 	interval := int64(appender.TakeoverBytes)
 	switch {
 	case st.saved.dirty || p.groups.Newer(st.saved.index):
 		interval = env.MinCheckpointBytes
-	case d.dirty:
+	case d.Dirty:
 		interval = checkpointBytes
 	}
 	due := force || st.saved.failed || grown >= max(p.rt.Scaled(interval), st.saved.body)
@@ -158,14 +159,13 @@ func (p *Partition) encodeCheckpoint() (*encodedCheckpoint, error) {
 	if !c.chunked && !p.fitsWithoutChunks() {
 		return nil, errTooLargeForRelease
 	}
-	d := &p.producers
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	d := p.producers.Lock()
+	defer d.Unlock()
 	c.index, c.bytes = p.log.Written().Index, p.appender.Appended()
-	c.body = p.checkpointBody()
+	c.body = p.checkpointBody(d)
 	c.chunks = p.referencedChunks()
 	c.newest = p.served.Written().Index
-	st.saved.dirty, d.dirty = false, false
+	st.saved.dirty, d.Dirty = false, false
 	return c, nil
 }
 
@@ -192,11 +192,11 @@ func (p *Partition) writeCheckpoint(c *encodedCheckpoint) error {
 
 // dirty reports whether anything changed since the last checkpoint.
 func (p *Partition) dirty() bool {
-	st, d := p.lockState(), &p.producers
+	st := p.lockState()
 	defer p.unlockState()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return st.saved.dirty || d.dirty || p.groups.Newer(st.saved.index)
+	d := p.producers.Lock()
+	defer d.Unlock()
+	return st.saved.dirty || d.Dirty || p.groups.Newer(st.saved.index)
 }
 
 // pin is the first index that retention must keep. Delayed messages exist only in the log, and so do the records after
@@ -245,8 +245,8 @@ func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
 	if st.broken != nil {
 		return 0, st.broken
 	}
-	pin, _ := p.transactionPin()
-	if !p.stateless() || p.producers.size.Load() > 0 {
+	pin, _ := p.tracker.Pin()
+	if !p.stateless() || p.producers.Len() > 0 {
 		pin = min(pin, st.saved.older+1)
 	}
 	if len(st.queues) == 0 {
@@ -265,17 +265,17 @@ func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
 // stateless reports whether the log's control records have built no state. state.mu is held.
 func (p *Partition) stateless() bool {
 	st := &p.state
-	if p.state.ids.Table.Len() > 0 || p.state.leaderAcks.Used || p.producers.tracker.inUse.Load() {
+	if p.state.ids.Table.Len() > 0 || p.state.leaderAcks.Used || p.tracker.InUse() {
 		return false
 	}
-	return !st.cron.Used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.groups.Any() && !p.producers.named.Load()
+	return !st.cron.Used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.groups.Any() && !p.producers.AnyNamed()
 }
 
 // advance writes a checkpoint unless the older one already covers the sealed segments and upto. An idle log gets a
 // NOOP first, because two checkpoints need two indexes. Unnamed producers count as state only for compaction.
 func (p *Partition) advance(log *storage.Log, compacts bool, upto uint64) error {
 	st := p.lockState()
-	nothing := p.stateless() && (!compacts || p.producers.size.Load() == 0)
+	nothing := p.stateless() && (!compacts || p.producers.Len() == 0)
 	if st.broken != nil || nothing || max(log.Sealed(), upto) <= st.saved.older {
 		p.unlockState()
 		return nil

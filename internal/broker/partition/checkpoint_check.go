@@ -60,7 +60,9 @@ func checkCheckpoint(body []byte, chunks checkpoint.ChunkLoader) error {
 	st := p.lockState()
 	defer st.mu.Unlock()
 	st.delays.Reset(now())
-	return p.restoreWithProducers(body)
+	d := p.producers.Lock()
+	defer d.Unlock()
+	return p.restoreWithProducers(d, body)
 }
 
 // CheckpointFault is a checkpoint that cannot be restored.

@@ -40,7 +40,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: 13, Save: p.state.cron.SaveChunked, Restore: func(b []byte) error { return p.state.cron.RestoreChunked(b, p.loaderOfChunks()) }},
 
 		// 19: producers' transactions
-		p.openTransactionsSection(),
+		p.tracker.Section(&p.groups),
 
 		// 20: transactional IDs
 		p.coordinatorSection(),
@@ -49,7 +49,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: 24, Save: p.state.saveBatches, Restore: p.state.restoreBatches},
 
 		// 25: a failed search for transactions in the archive
-		p.archiveSearchSection(),
+		p.tracker.ArchiveSection(&p.groups),
 	}
 }
 

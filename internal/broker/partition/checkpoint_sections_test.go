@@ -31,12 +31,12 @@ func TestACheckpointHoldsOnlySectionsWithContent(t *testing.T) {
 	p := openPartition(t)
 	p.lockState()
 	defer p.unlockState()
-	require.Equal(t, p.checkpointBody(), checkpoint.AppendTail(p.checkpointBody(), protocol.TrimRecord{}, textSections([]string{"", ""})))
+	require.Equal(t, bodyOf(p), checkpoint.AppendTail(bodyOf(p), protocol.TrimRecord{}, textSections([]string{"", ""})))
 
 	saved := []string{"a", "", "bc"}
-	require.Equal(t, sectionedBody, hex.EncodeToString(checkpoint.AppendTail(p.checkpointBody(), protocol.TrimRecord{}, textSections(saved))))
+	require.Equal(t, sectionedBody, hex.EncodeToString(checkpoint.AppendTail(bodyOf(p), protocol.TrimRecord{}, textSections(saved))))
 	for _, trim := range []protocol.TrimRecord{{}, {Start: 3}} {
-		c, err := checkpoint.Read(checkpoint.AppendTail(p.checkpointBody(), trim, textSections(saved)))
+		c, err := checkpoint.Read(checkpoint.AppendTail(bodyOf(p), trim, textSections(saved)))
 		require.NoError(t, err)
 		require.Equal(t, trim.Start != 0, c.Trim != nil)
 		restored := make([]string, 3)
@@ -75,9 +75,9 @@ func TestACheckpointCarriesTheLastTrim(t *testing.T) {
 	want := protocol.TrimRecord{Start: 0x0102, Keep: 0x0304, Explicit: 0x0506}
 	st := p.lockState()
 	defer p.unlockState()
-	require.EqualValues(t, checkpoint.VersionDated, p.checkpointBody()[0], "without a TRIM record the version stays 7")
+	require.EqualValues(t, checkpoint.VersionDated, bodyOf(p)[0], "without a TRIM record the version stays 7")
 	st.trim = want
-	require.Equal(t, trimmedBody, hex.EncodeToString(p.checkpointBody()))
+	require.Equal(t, trimmedBody, hex.EncodeToString(bodyOf(p)))
 
 	st.trim = protocol.TrimRecord{}
 	body, err := hex.DecodeString(trimmedBody)

@@ -87,8 +87,8 @@ func (p *Partition) compact(ctx context.Context) {
 	if !p.served.Compacts() {
 		run = p.thinLog
 		wanted = func() bool { return p.Held() != nil && p.thins(p.topic.Settings()) }
-		if p.log != nil && p.purgeDue(p.log, p.topic.Settings()) {
-			run, wanted = p.purgeAborted, p.tooManyAborted
+		if p.log != nil && p.tracker.PurgeDue(p.topic.Settings()) {
+			run, wanted = p.purgeAborted, p.tracker.TooManyAborted
 		}
 		p.thinning.Store(true) // before Begin, so that either it or SetSettings notices a change
 		defer p.thinning.Store(false)
@@ -167,7 +167,7 @@ func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, er
 	}
 	rate := max(0, p.rt.CompactRate())
 	return log.Compact(ctx, storage.CompactOptions{DeleteRetention: max(p.topic.Settings().DeleteRetention, 1), Pin: pin, Rate: rate, Wait: sleep.For, Spent: spent.Record,
-		Aborted: p.aborted, MapBytes: p.rt.compactionMapBytes()})
+		Aborted: p.tracker.Aborted, MapBytes: p.rt.compactionMapBytes()})
 }
 
 // spent identifies the control records that are obsolete once both checkpoints cover the current end of the log.
@@ -177,7 +177,7 @@ func (p *Partition) spent(log *storage.Log) (*Spent, error) {
 		return nil, err
 	}
 	s := &Spent{Upto: log.Written().Index, Newest: st.newest, Live: make(map[uint32]bool), Group: p.groups.Newest, cron: st.cron.Table.Needed()}
-	s.pending, s.aborted = p.transactions.outbox.Serials(), p.aborted
+	s.pending, s.aborted = p.transactions.outbox.Serials(), p.tracker.Aborted
 	for g := range st.queues {
 		s.Live[g] = true
 	}

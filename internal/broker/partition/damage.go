@@ -30,7 +30,7 @@ func (p *Partition) releaseDamaged(items []protocol.SettleItem) {
 	}
 	for i := range items {
 		it := &items[i]
-		if it.Verb == protocol.SettleNack && strings.HasPrefix(it.Reason, notDelivered) && p.served.Recoverable(p.verify(it.Base)) {
+		if it.Verb == protocol.SettleNack && strings.HasPrefix(it.Reason, notDelivered) && p.served.Recoverable(p.reader.Verify(it.Base)) {
 			*it = protocol.SettleItem{Verb: protocol.SettleRelease, Lease: it.Lease, Base: it.Base, Records: it.Records}
 		}
 	}

@@ -26,11 +26,11 @@
 //  3. the broker's locks: originWatch.mu, Broker.admin, subscriptions.mu
 //  4. Partition.saving, or letters.Receiver.turn
 //  5. state.mu
-//  6. producers.mu
+//  6. producers.Table.Lock
 //  7. Commits.mu
 //  8. the Writer's lock, then the log's locks
 //  9. leaves: wait lists and pools, scheduler.mu, the offset table, CompactionRuns.mu, compactor.mu, firedFrames.mu,
-//     txnTracker.mu, and the locks behind cron.Owners
+//     Tracker.mu, and the locks behind cron.Owners
 //
 // Locks 1 to 4 may be held while waiting for a commit. Locks 5 to 7 are held across an append, but never across a
 // wait for a commit or a socket, and never for two partitions at once. Wake functions must not block.
@@ -53,10 +53,6 @@
 //
 // Transact appends a TXN record and Receive appends a share, both under state.mu. RunRelays connects the two. Package
 // txn describes the protocol, and package txnstate has the state machines.
-//
-// A producer's transaction instead lies in the log between two markers, which arrive as shares. The tracker has the
-// open ones and the aborted offsets. Whatever hands messages to a client stops at Stable and skips those offsets; lag,
-// commits, trims and the search for dead letters use Visible.
 //
 // # Recovery
 //

@@ -51,7 +51,7 @@ func (p flowHost) ChangeQueue(ctx context.Context, name string, change func(*flo
 	return index, nil
 }
 
-func (p flowHost) CheckNotHeld(offsets []uint64) error { return p.checkNotHeld(offsets) }
+func (p flowHost) CheckNotHeld(offsets []uint64) error { return p.tracker.CheckNotHeld(offsets) }
 
 // flowOwner implements flows.Owner.
 type flowOwner struct{ *queueState }

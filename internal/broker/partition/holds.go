@@ -64,7 +64,7 @@ func (p *Partition) findCompactionHold(log *storage.Log, s *catalog.Settings, ov
 	if err != nil { // a compaction or a delivery reports the error
 		return nil
 	}
-	if open, transaction := p.transactionPin(); transaction != nil && open <= pin { // also if the queue waits for it
+	if open, transaction := p.tracker.Pin(); transaction != nil && open <= pin { // also if the queue waits for it
 		pin, slowest = open, transaction
 		slowest.By = protocol.HeldByCompactionTransaction
 	}

@@ -42,9 +42,9 @@ func (i Inspector) Internals() Internals {
 
 // Producers calls f with the locked table of producers.
 func (i Inspector) Producers(f func(*dedupe.Table)) {
-	i.p.producers.mu.Lock()
-	defer i.p.producers.mu.Unlock()
-	f(&i.p.producers.table)
+	d := i.p.producers.Lock()
+	defer d.Unlock()
+	f(&d.Sequences)
 }
 
 // Relocation returns the CarrierOwner that retention uses.

@@ -92,7 +92,7 @@ func (p jobHost) PositionOf(id string) (idtable.Position, bool) {
 	return st.ids.Table.Lookup([]byte(id))
 }
 
-func (p jobHost) Aborted(offset uint64) bool { return p.aborted(offset) }
+func (p jobHost) Aborted(offset uint64) bool { return p.tracker.Aborted(offset) }
 
 func (p jobHost) Relaying(serial uint64) bool {
 	p.lockState()

@@ -23,7 +23,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	p.resumeQueues()
 	p.cron.Review()
 	p.logDone()
-	p.trimTracker(log, s)
+	p.producers.TrimTracker(s)
 	p.expireTransactionalIDs()
 	p.expireBacklog()
 	if err := p.served.Attempted(health.Trim, p.completeTrim(ctx)); err != nil {
@@ -38,7 +38,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	}
 	if s.Cleanup&protocol.CleanupCompact == 0 {
 		p.compactionHold.Store(nil)
-		if !p.thinningDue(s) && !p.purgeDue(log, s) {
+		if !p.thinningDue(s) && !p.tracker.PurgeDue(s) {
 			p.forgetCompactionFailures()
 		}
 	}
@@ -52,7 +52,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 		p.rt.compactor.want(p, false)
 	}
 	if err == nil {
-		p.requestPurge(log, s)
+		p.requestPurge(s)
 	}
 	if err != nil || s.Cleanup&protocol.CleanupCompact == 0 {
 		return err

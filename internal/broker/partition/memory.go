@@ -13,8 +13,7 @@ const (
 
 	consumerMemory = 512  // of a queue, with its entry among the workers
 	meterMemory    = 1152 // the past intervals of a queue that was active within activity.Window
-	producerMemory = 256
-	sessionMemory  = 64 // of transactions; also the mark of a source
+	sessionMemory  = 64   // of transactions; also the mark of a source
 )
 
 const (

@@ -81,8 +81,7 @@ func TestAClosedProducerFreesItsPlaceInAnOverdraft(t *testing.T) {
 	p := overdrawProducers(t)
 	p.rt.ClosedProducers = 1
 	require.ErrorIs(t, sendFirst(t, p, 1001), protocol.Throttled)
-	_, err := p.noteClosed(1)
-	require.NoError(t, err)
+	require.NoError(t, p.producers.Close(1))
 	require.NoError(t, sendFirst(t, p, 1001))
 	require.ErrorIs(t, sendFirst(t, p, 1002), protocol.Throttled)
 	p.rt.Memory.SetLimit(budget.Unlimited)
@@ -92,16 +91,16 @@ func TestAClosedProducerFreesItsPlaceInAnOverdraft(t *testing.T) {
 func TestANamedProducerDoesNotEvictAnActiveOne(t *testing.T) {
 	p := overdrawProducers(t)
 	named := protocol.ProducerInit{ProducerID: 1001, Claim: 1}
-	_, _, err := p.beginEpoch(named)
+	_, err := p.InitProducer(t.Context(), named)
 	require.ErrorIs(t, err, protocol.Throttled)
 	require.NoError(t, sendFirst(t, p, 1))
 	require.EqualValues(t, overdrawnProducers, p.log.Written().Offset, "the retry was recognized")
-	_, _, err = p.beginEpoch(protocol.ProducerInit{ProducerID: 2, Claim: 1})
+	_, err = p.InitProducer(t.Context(), protocol.ProducerInit{ProducerID: 2, Claim: 1})
 	require.NoError(t, err, "a known producer needs no new place")
 
 	later := p.rt.Now() + int64(dedupe.Settle)
 	p.rt.Now = func() int64 { return later }
-	_, _, err = p.beginEpoch(named)
+	_, err = p.InitProducer(t.Context(), named)
 	require.NoError(t, err)
 	require.Equal(t, overdrawnProducers, p.Producers())
 }

@@ -30,7 +30,7 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	if p.Replicated() && p.Barrier(ctx) != nil { // a former leader would report states that are out of date
 		return report, seam.ErrNotLeader
 	}
-	if err := p.checkNotHeld(m.Offsets); err != nil {
+	if err := p.tracker.CheckNotHeld(m.Offsets); err != nil {
 		return report, err
 	}
 	if op == protocol.OpMessageDead {

@@ -19,11 +19,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/leaderack"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
+	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/broker/partition/timers"
-	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -61,6 +63,7 @@ type Partition struct {
 	unwritten  []*[]byte    // guarded by saving: chunks that were cut but not stored
 	compaction CompactionRuns
 	sealWanted atomic.Bool  // the next compaction seals the active segment first
+	lastPurge  atomic.Int64 // steady time at which requestPurge last acted; 0 = never
 	thinnedAt  atomic.Int64 // when the last thinning began, ns since 1970
 	thinning   atomic.Bool  // the compaction that runs, or is about to, is a thinning
 
@@ -72,7 +75,9 @@ type Partition struct {
 
 	groups    commits.Groups
 	state     state
-	producers producers
+	producers producers.Table
+	tracker   tracker.Tracker
+	reader    reading.Reader
 	timer     *timers.Timer
 	delays    *delays.Service
 	retention retention
@@ -116,12 +121,10 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.state.cron = p.cron.NewState(p.appendControl)
 	p.leaderAcks = leaderack.New(&p.served, p.appender)
 	p.resetPriorities()
-	p.producers.table.Limit = protocol.MaxProducers
-	p.producers.table.Keeps = p.producers.tracker.state.Has
-	p.producers.memory, p.producers.tracker.memory = p.memory, p.memory
 	p.timer = rt.Timers.NewTimer(&p.served, p.step)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters
-	p.producers.log = &p.served
+	p.producers.Attach(&p.served, p.appender, p.tracker.Attach(&p.served))
+	p.reader = reading.Reader{Log: &p.served, Tracker: &p.tracker}
 	p.groups.Attach(&rt.Groups, &p.served, p.appender, &p.producers)
 	p.groups.Spend(ownerEpoch)
 	return p

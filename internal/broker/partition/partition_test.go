@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
@@ -70,7 +71,7 @@ func batchOf(t *testing.T, prelude protocol.Prelude) storage.Entry {
 func TestACheckpointOfAnEarlierVersionIsRead(t *testing.T) {
 	p := openPartition(t)
 	p.lockState()
-	body := p.checkpointBody()
+	body := bodyOf(p)
 	defer p.unlockState()
 	p.state.queues = nil
 	old := slices.Clone(body[:len(body)-18]) // without its date and the part of producers: length, count 0, spent 0
@@ -85,8 +86,8 @@ func TestACheckpointOfAnEarlierVersionIsRead(t *testing.T) {
 }
 
 func TestProducersOfACheckpointThatCannotBeReadAreRefused(t *testing.T) {
-	var d producers
-	require.ErrorContains(t, d.restore([]byte{0xFF, 0xFF, 0xFF, 0xFF}), "invalid producer state")
+	var d producers.Locked
+	require.ErrorContains(t, d.Restore([]byte{0xFF, 0xFF, 0xFF, 0xFF}), "invalid producer state")
 }
 
 func TestABatchOfAKnownProducerAllocatesNothing(t *testing.T) {
@@ -95,18 +96,16 @@ func TestABatchOfAKnownProducerAllocatesNothing(t *testing.T) {
 	runs := []storage.Entry{batchOf(t, producer), batchOf(t, producer)}
 	var receipts []Receipt
 	next := uint32(0)
-	d := &p.producers
 	require.Zero(t, testing.AllocsPerRun(1000, func() {
 		for i := range runs {
 			binary.BigEndian.PutUint32(runs[i].Run.Bytes[protocol.HeaderSize+protocol.PreludeSize+10:], next)
 			next++
 		}
-		d.mu.Lock() // all but the log, which a memory disk lets grow
-		receipts = d.takeAll(runs, receipts[:0], 0)
-		d.commit()
-		d.answer(runs, receipts, 1, nil)
-		d.done()
-		d.mu.Unlock()
+		d := p.producers.Lock() // all but the log, which a memory disk lets grow
+		receipts = d.TakeAll(runs, receipts[:0], 0)
+		d.Answer(runs, receipts, 1, nil)
+		d.Done()
+		d.Unlock()
 	}))
 	require.NoError(t, receipts[1].Err)
 }
@@ -152,3 +151,10 @@ func TestADuplicateOfAStagedBatchIsWrittenBeforeItIsAnswered(t *testing.T) {
 
 // ValidationLimit is the size of the budget that p's validations count against.
 func ValidationLimit(p *Partition) int64 { return p.rt.Validation.Limit() }
+
+// bodyOf encodes a checkpoint.
+func bodyOf(p *Partition) []byte {
+	d := p.producers.Lock()
+	defer d.Unlock()
+	return p.checkpointBody(d)
+}

@@ -82,7 +82,7 @@ func TestAClosedProducerKeepsFencingItsEarlierEpochs(t *testing.T) {
 			return s.part().AppendOnce([]storage.Entry{{Run: run}}, true, nil)[0].Err
 		}
 		require.NoError(s, publish(1))
-		require.NoError(s, partition.CloseProducer(s.part(), 7))
+		require.NoError(s, partition.Producers(s.part()).Close(7))
 		s.closeProducers(s.cl, closedTogether)
 		require.ErrorIs(s, publish(0), protocol.Fenced)
 	})

@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
+	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,6 +23,7 @@ type publication struct {
 	violations *schema.Violations // not nil only for a single run
 	ids        *ids.Run           // likewise; nil = the table of producers finds the duplicates
 	state      *state             // nil unless the append needs that lock
+	producers  *producers.Locked  // nil for plain runs
 	full       error              // the refusal for new messages because of max_backlog
 }
 
@@ -78,7 +80,7 @@ func (b *publication) store(entries []storage.Entry, receipts []Receipt) []Recei
 
 	before := len(receipts)
 	receipts = b.removeDuplicates(entries, receipts)
-	own, fresh := receipts[before:], b.part.producers.runs
+	own, fresh := receipts[before:], b.producers.Runs
 	var end storage.End
 	err = b.admit(fresh, &own[0])
 	if err == nil && len(fresh) > 0 {
@@ -171,18 +173,18 @@ func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err erro
 	} else if capped {
 		entries, b.full = p.admit(entries)
 	}
-	p.producers.mu.Lock()
+	b.producers = p.producers.Lock()
 	return entries, nil
 }
 
-// removeDuplicates leaves the new messages in producers.runs, and adds a receipt for each run that it has taken.
+// removeDuplicates leaves the new messages in producers.Runs, and adds a receipt for each run that it has taken.
 func (b *publication) removeDuplicates(entries []storage.Entry, receipts []Receipt) []Receipt {
-	p, d, delayed := b.part, &b.part.producers, b.kind == appender.Delayed
+	p, d, delayed := b.part, b.producers, b.kind == appender.Delayed
 	if b.ids == nil && delayed {
-		return append(receipts, d.takeDelayed(&entries[0].Run, uint64(p.rt.Now())))
+		return append(receipts, d.TakeDelayed(&entries[0].Run, uint64(p.rt.Now())))
 	}
 	if b.ids == nil {
-		return d.takeAll(entries, receipts, uint64(p.rt.Now()))
+		return d.TakeAll(entries, receipts, uint64(p.rt.Now()))
 	}
 	if err := b.state.ids.Offer(b.ids, delayed); err != nil {
 		return append(receipts, Receipt{Err: p.served.At(err)})
@@ -191,7 +193,7 @@ func (b *publication) removeDuplicates(entries []storage.Entry, receipts []Recei
 	if err != nil {
 		b.state.ids.Table.Rollback()
 	} else if b.ids.AnyNew() {
-		d.runs = append(d.runs, storage.Entry{Run: run})
+		d.Runs = append(d.Runs, storage.Entry{Run: run})
 	}
 	return append(receipts, Receipt{Err: err})
 }
@@ -245,10 +247,10 @@ func (b *publication) writeFresh(fresh []storage.Entry) (storage.End, error) {
 		}
 		return end, err
 	}
-	p.producers.expectRuns(p.log)
+	b.producers.Tracker.Expect(fresh)
 	end, err := b.write(fresh)
 	if err == nil {
-		p.producers.enterRuns()
+		b.producers.Tracker.Enter(fresh)
 		b.feedQueues(fresh)
 	}
 	return end, err
@@ -270,23 +272,18 @@ func (b *publication) feedQueues(entries []storage.Entry) {
 
 // answer keeps or takes back what removeDuplicates has entered, and completes the receipts.
 func (b *publication) answer(entries []storage.Entry, receipts []Receipt, index uint64, failed error) {
-	d := &b.part.producers
+	d := b.producers
 	switch {
 	case b.ids == nil:
-		if failed == nil {
-			d.commit()
-		} else {
-			d.table.TakeBack()
-		}
-		d.answer(entries, receipts, index, failed)
+		d.Answer(entries, receipts, index, failed)
 	case receipts[0].Err != nil: // nothing was entered
 	case failed != nil:
 		b.state.ids.Table.Rollback()
 		receipts[0].Err = failed
 	default:
 		if b.ids.AnyNew() {
-			entries[0].Base = d.runs[0].Base
-			d.dirty = true
+			entries[0].Base = d.Runs[0].Base
+			d.Dirty = true
 		}
 		receipts[0] = Receipt{Index: index, Parts: b.state.ids.Commit(b.ids, entries[0].Base)}
 	}
@@ -294,9 +291,9 @@ func (b *publication) answer(entries []storage.Entry, receipts []Receipt, index 
 
 // unlock counts the results, and releases the locks.
 func (b *publication) unlock(receipts []Receipt) {
-	d := &b.part.producers
-	b.count(receipts, d.done())
-	d.mu.Unlock()
+	d := b.producers
+	b.count(receipts, d.Done())
+	d.Unlock()
 	if b.state != nil {
 		b.state.Unlock()
 	}

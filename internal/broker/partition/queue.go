@@ -160,3 +160,6 @@ func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
 	q.limiter.SetRate(spec.Settings.Get(protocol.SettingRate))
 	q.rated.Store(q.limiter.PerDay != 0)
 }
+
+// cover gives the queue the committed messages before an end of the log. state.mu is held.
+func (q *queueState) cover(end storage.End) { q.part.tracker.Cover(q.machine, end) }

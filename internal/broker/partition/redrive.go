@@ -77,7 +77,7 @@ func (q *queueState) currentRedriveSearch() (*redrives.Search, error) {
 	defer q.part.unlockState()
 	if q.search == nil {
 		if offsets := q.machine.UncheckedRedrives(redrives.SearchedTogether); len(offsets) > 0 {
-			q.search = redrives.NewSearch(q.part.served.AsTarget(), q.machine.Start(), offsets, q.part.aborted)
+			q.search = redrives.NewSearch(q.part.served.AsTarget(), q.machine.Start(), offsets, q.part.tracker.Aborted)
 		}
 	}
 	return q.search, nil

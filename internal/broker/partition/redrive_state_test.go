@@ -56,7 +56,7 @@ func TestDeadStepsHideTheirCopiesFromAQueueWhoseBackfillRestarts(t *testing.T) {
 	defer p.unlockState()
 	st.queues[2].backfill = new(backfill)
 	st.routeCopy(1, 0, true, 0)
-	body := p.checkpointBody()
+	body := bodyOf(p)
 	st.queues = nil
 	_, err := p.restoreCheckpoint(body)
 	require.NoError(t, err)

@@ -203,7 +203,7 @@ func (p *Partition) receiveBegins(d *txn.Delivery) error {
 func (p *Partition) finishReceive(ctx context.Context, failed error) error {
 	index := p.served.Written().Index
 	p.unlockState()
-	if p.producers.tracker.inUse.Load() { // a TXN_END record may have become visible before the tracker had it
+	if p.tracker.InUse() { // a TXN_END record may have become visible before the tracker had it
 		p.served.WakeReaders()
 	} else {
 		p.WakeTail(false)
@@ -269,4 +269,66 @@ func (p *Partition) PruneMarks(deleted func(ids map[uint64]bool) map[uint64]bool
 	defer p.unlockState()
 	x.marks.Forget(ids)
 	x.nextPrune = 2 * x.marks.Len()
+}
+
+// appendMarker appends a parcel that is a marker, unless the partition has it. state.mu is held.
+func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) error {
+	d := p.producers.Lock()
+	defer d.Unlock()
+	var end txn.End
+	ends := protocol.Frame(parcel.Frames).Opcode() == protocol.ControlTxnEnd
+	if ends {
+		if err := end.Decode(protocol.Frame(parcel.Frames).Body()); err != nil {
+			return err
+		}
+		if !end.Commit {
+			end.Aborted = d.Tracker.Ranges(end.Producer)
+			parcel.Frames = end.Frame()
+		}
+	}
+	marks := &p.transactions.marks
+	run, err := marks.Missing(&txn.Delivery{Source: from, Parcels: []txn.Parcel{parcel}})
+	if err != nil || run.Frames == 0 {
+		return err
+	}
+	// Markers may use the reserve, so that a full disk does not hold the readers and retention. A refused TXN_BEGIN record
+	// would keep back all TXN_END records that its coordinator sends after it.
+	if ends {
+		err = p.groups.EndTransaction(&end, func(offsets []byte) (uint64, error) {
+			entries := []storage.Entry{{Run: protocol.Run{Bytes: offsets}}, {Run: run}}
+			if len(offsets) == 0 {
+				entries = entries[1:]
+			}
+			written, err := p.appender.Append(appender.State, sync, entries...)
+			return written.Index, err
+		})
+	} else {
+		_, err = p.appender.Append(appender.State, sync, storage.Entry{Run: run})
+	}
+	if err != nil {
+		return err
+	}
+	p.state.saved.dirty = true
+	d.Tracker.NoteMarker()
+	return logread.EachFrame(run.Bytes, func(f protocol.Frame) error {
+		return errors.Join(marks.Replay(f), d.Replay(f))
+	})
+}
+
+// EndTransaction ends a transaction without its coordinator, and returns when that is committed. It is for one whose
+// TXN_END record a repair has lost.
+//
+// Errors: protocol.NoTransaction or Fenced unless it is open; those of Receive.
+func EndTransaction(ctx context.Context, p *Partition, end txn.End) error {
+	if _, err := p.openServed(); err != nil {
+		return err
+	}
+	d := p.producers.Lock()
+	err := d.CheckOpen(end.Producer)
+	d.Unlock()
+	if err == nil {
+		var operator txn.Source // no topic has the id 0
+		err = p.appendMarker(operator, txn.Parcel{Serial: p.transactions.marks.Serial(operator) + 1, Frames: end.Frame()}, true)
+	}
+	return p.finishReceive(ctx, err)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -34,43 +35,40 @@ func (p *Partition) restore(log *storage.Log) error {
 	}
 	st.delays.Reset(p.rt.Now())
 	st.cron.Reset()
-	d := &p.producers
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	d := p.producers.Lock()
+	defer d.Unlock()
 	if index != 0 {
-		if err := p.restoreWithProducers(body); err != nil {
+		if err := p.restoreWithProducers(d, body); err != nil {
 			return p.fallBack(log, index, err)
 		}
 		p.restartBackfills(log, index)
 	}
 	var replayed uint64
-	first, last, end := uint64(math.MaxUint64), index, log.Written().Index // indexes of the replay
-	losses := p.watchLosses(log, index)
-	defer losses.frames.Close()
+	last, end := index, log.Written().Index // indexes of the replay
+	recovery := d.Tracker.Recover(&p.groups, index)
+	defer recovery.Close()
 	err = p.replayState(log, index, log.ReplayProducers, func(f protocol.Frame) error {
-		if err := losses.before(f); err != nil {
+		if err := recovery.Before(f); err != nil {
 			return err
 		}
 		p.coordinator.checkContinuity(log, last, f)
-		first, last = min(first, f.Index()), f.Index()
+		last = f.Index()
 		replayed += uint64(len(f))
-		d.dirty = p.state.ids.Replay(f) || d.dirty
+		d.Dirty = p.state.ids.Replay(f) || d.Dirty
 		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
-		if err := errors.Join(d.replay(f), p.replayTracker(f), p.transactions.replay(f), p.coordinator.replay(f), p.replay(log, f)); err != nil {
+		if err := errors.Join(d.Replay(f), p.transactions.replay(f), p.coordinator.replay(f), p.replay(log, f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
 		return nil
 	})
-	if err == nil {
-		err = errors.Join(losses.finish(), p.recallAborted(log))
-	}
 	if err != nil {
 		return err
 	}
-	if index == 0 {
-		p.planArchiveSearch(log, first)
+	dirty, err := recovery.Finish()
+	if err != nil {
+		return err
 	}
-	p.searchArchive(log)
+	st.saved.dirty = st.saved.dirty || dirty
 	if last < end {
 		p.coordinator.interrupt()
 	}
@@ -114,12 +112,12 @@ func (p *Partition) finishReplay(log *storage.Log) {
 }
 
 // restoreWithProducers applies a whole checkpoint body.
-func (p *Partition) restoreWithProducers(body []byte) error {
+func (p *Partition) restoreWithProducers(d *producers.Locked, body []byte) error {
 	table, err := p.restoreCheckpoint(body)
 	if err != nil || table == nil {
 		return err
 	}
-	return p.producers.restore(table)
+	return d.Restore(table)
 }
 
 // restoreCheckpoint applies a checkpoint body, except for the producer table, which it returns (nil if absent).

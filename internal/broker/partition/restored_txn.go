@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -35,7 +36,7 @@ func MayHaveOpenTransactions(disk vfs.FS, dir string, log *storage.Log) (found b
 		if err != nil {
 			continue
 		}
-		if slices.ContainsFunc(c.Sections, func(s checkpoint.StoredSection) bool { return s.Tag == openTransactionsTag }) {
+		if slices.ContainsFunc(c.Sections, func(s checkpoint.StoredSection) bool { return s.Tag == tracker.SectionTag }) {
 			return true, nil
 		}
 		from = index
@@ -70,7 +71,7 @@ type Outcomes map[txn.Begin]bool
 
 // Want adds the open transactions of p.
 func (o Outcomes) Want(p *Partition) {
-	for _, t := range OpenTransactions(p) {
+	for _, t := range p.tracker.List() {
 		o[t.Begin] = false
 	}
 }
@@ -107,7 +108,7 @@ func (o Outcomes) Search(p *Partition) error {
 // End commits the open transactions of p that Search has found, and aborts the others. It leaves those in doubt to an
 // operator, because they may have been committed long before the backup.
 func (o Outcomes) End(ctx context.Context, p *Partition) (aborted, inDoubt int, err error) {
-	for _, t := range OpenTransactions(p) {
+	for _, t := range p.tracker.List() {
 		if txnstate.InDoubt(t.Epoch) {
 			inDoubt++
 			continue

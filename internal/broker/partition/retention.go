@@ -88,7 +88,7 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 		if err != nil {
 			return err
 		}
-		if open, transaction := r.part.transactionPin(); transaction != nil && open <= end.Index {
+		if open, transaction := r.part.tracker.Pin(); transaction != nil && open <= end.Index {
 			if end, err = endBefore(log, open); err != nil {
 				return err
 			}

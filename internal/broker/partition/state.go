@@ -78,6 +78,8 @@ type state struct {
 	reportedPriorities  int64             // their bytes in the budget
 	savesPrioritiesOnce bool              // the checkpoint that is being encoded has them in a section
 
+	standstill standstill
+
 	sweepEpoch uint64 // number of calls of forgetSweeps
 
 	built   int      // number of rebuilds

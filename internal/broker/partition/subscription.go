@@ -98,7 +98,7 @@ func (p *Partition) StartFrom(from protocol.Position, created uint64) (uint64, e
 		if err != nil || from.Kind == protocol.PositionEnd {
 			return then, err
 		}
-		return p.Stretch(false).last(from.Value, min(then, p.Start()), then), nil
+		return p.reader.Last(from.Value, min(then, p.Start()), then), nil
 	case protocol.PositionOffset:
 		return min(max(from.Value, p.Start()), p.Visible().Offset), nil
 	}

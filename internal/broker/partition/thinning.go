@@ -65,7 +65,7 @@ func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err e
 	if err != nil {
 		return r, err
 	}
-	undecided, _ := p.transactionPin() // first, because the queues do not know those messages yet
+	undecided, _ := p.tracker.Pin() // first, because the queues do not know those messages yet
 	kept, few, err := p.unsettledBefore(log, stop)
 	if err == nil && few { // second, so that a job which ends meanwhile is in one of the two lists
 		kept, few, err = p.withRecentEnds(ctx, log, stop, kept)

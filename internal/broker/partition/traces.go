@@ -19,8 +19,8 @@ func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (protocol.Trac
 // traceHost implements traces.Host.
 type traceHost struct{ *Partition }
 
-func (p traceHost) Aborted(offset uint64) bool       { return p.aborted(offset) }
-func (p traceHost) SkipAborted(offset uint64) uint64 { return p.skipAborted(offset) }
+func (p traceHost) Aborted(offset uint64) bool       { return p.tracker.Aborted(offset) }
+func (p traceHost) SkipAborted(offset uint64) uint64 { return p.tracker.SkipAborted(offset) }
 func (p traceHost) ReadableEnd() uint64              { return p.Stretch(false).End() }
 
 func (p traceHost) EachNewestTicket(ctx context.Context, count int, bytes int64, take func(schedule.Ticket) bool) error {

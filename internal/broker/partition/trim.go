@@ -7,6 +7,7 @@ import (
 	"math"
 	"sort"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -102,9 +103,9 @@ func (p *Partition) trimOffset(log *storage.Log, to protocol.Position, end bindi
 		return log.Visible().Offset, nil
 	}
 	if to.Kind == protocol.PositionLast { // open messages do not count, because they may be aborted
-		return p.Stretch(false).last(to.Value, 0, min(p.Stable().Offset, end.Offset)), nil
+		return p.reader.Last(to.Value, 0, min(p.Stable().Offset, end.Offset)), nil
 	}
-	offset, err := Uncommitted(p.Stretch(to != protocol.Start)).Resolve(to) // a position in the archive keeps the rest of it
+	offset, err := reading.Uncommitted(p.Stretch(to != protocol.Start)).Resolve(to) // a position in the archive keeps the rest of it
 	if outside, ok := errors.AsType[*storage.RangeError](err); ok && outside.Offset < outside.Start {
 		return outside.Offset, nil
 	}

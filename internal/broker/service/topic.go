@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
@@ -133,10 +134,10 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 
 // stretch returns the range that an OFFSETS request refers to. It ends at the stable offset, unless the request has one of
 // the given flags.
-func (c *call) stretch(p *broker.Partition, uncommitted uint16) partition.Stretch {
+func (c *call) stretch(p *broker.Partition, uncommitted uint16) reading.Stretch {
 	stretch := partition.Core(p).Stretch(c.flags&protocol.OffsetsHistory != 0)
 	if c.flags&uncommitted != 0 {
-		return partition.Uncommitted(stretch)
+		return reading.Uncommitted(stretch)
 	}
 	return stretch
 }
@@ -146,5 +147,5 @@ var _ = serve(protocol.OpRecordTimes, func(c *call, m *recordtime.Request) (Repl
 	if err != nil {
 		return nil, err
 	}
-	return partition.RecordTimes(partition.Core(p), m)
+	return partition.Reader(partition.Core(p)).RecordTimes(m)
 })

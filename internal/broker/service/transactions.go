@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
@@ -84,13 +85,13 @@ var _ = serve(protocol.OpProducerList, func(c *call, m *txncall.ListProducers) (
 	if err != nil {
 		return nil, err
 	}
-	all := slices.DeleteFunc(partition.ProducerStates(partition.Core(p)), func(s partition.ProducerState) bool {
+	all := slices.DeleteFunc(partition.Producers(partition.Core(p)).States(), func(s producers.State) bool {
 		return s.ID < m.From || m.OpenOnly && s.Transaction == nil
 	})
-	slices.SortFunc(all, func(a, b partition.ProducerState) int {
+	slices.SortFunc(all, func(a, b producers.State) int {
 		return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Epoch, b.Epoch))
 	})
-	page, size := &txncall.Producers{Aborted: partition.CountAborted(partition.Core(p), m.CountFrom, m.CountTo)}, 0
+	page, size := &txncall.Producers{Aborted: partition.Tracker(partition.Core(p)).CountAborted(m.CountFrom, m.CountTo)}, 0
 	for i, s := range all {
 		if size > producerPageBytes && s.ID != all[i-1].ID {
 			page.Next = s.ID

@@ -123,7 +123,7 @@ func TestFullDiskDoesNotKeepAnEndBehindABegin(t *testing.T) {
 		topic, err := node.Broker.Topic("a")
 		require.NoError(t, err)
 		part := partition.Core(topic.Partitions()[0])
-		open := partition.OpenTransactions(part)[0].Producer
+		open := partition.Tracker(part).List()[0].Producer
 
 		node.Disk.SetSpace(1<<20, 1<<30)
 		c.Await("the broker to notice the full disk", func() bool { return node.Broker.Health().DiskFull })

@@ -116,7 +116,7 @@ func TestArchiveWithoutTheEndOfATransactionLeavesItInDoubt(t *testing.T) {
 		require.GreaterOrEqual(t, len(archived), 3)
 		delete(f, archived[2])
 		part := partitionOf(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = f.disk(t) }}).Broker)
-		open := states.OpenTransactions(states.Core(part))
+		open := states.Tracker(states.Core(part)).List()
 		require.Len(t, open, 1)
 		require.True(t, txnstate.InDoubt(open[0].Epoch))
 		require.EqualValues(t, 1, states.Core(part).Stable().Offset)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	states "github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -88,7 +89,7 @@ func committed(t *testing.T, p *broker.Partition) (offsets []uint64) {
 		base := c.Offset
 		s, err := from.NextCommitted(&c, protocol.NoStop, 1<<20)
 		if err != nil {
-			require.ErrorIs(t, err, states.ErrAborted)
+			require.ErrorIs(t, err, reading.ErrAborted)
 			continue
 		}
 		if s.Size == 0 {
@@ -131,7 +132,7 @@ func TestRepairNeverGuessesAnOutcome(t *testing.T) {
 			p := partitionOf(t, b)
 			require.Equal(t, tc.before, committed(t, p))
 			var firsts []uint64
-			for _, open := range states.OpenTransactions(states.Core(p)) {
+			for _, open := range states.Tracker(states.Core(p)).List() {
 				firsts = append(firsts, open.First)
 				require.NoError(t, states.EndTransaction(t.Context(), states.Core(p), txn.End{Producer: open.Producer, NextEpoch: open.Epoch}))
 			}

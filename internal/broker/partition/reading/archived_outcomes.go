@@ -1,4 +1,4 @@
-package partition
+package reading
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"sort"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -33,29 +34,21 @@ type outcomeWindow struct {
 	hidden   []txn.Range // ascending
 }
 
-// rangeAfter returns the first of the ascending ranges that ends after an offset, or noRange.
+// rangeAfter returns the first of the ascending ranges that ends after an offset, or tracker.NoRange.
 func rangeAfter(list []txn.Range, offset uint64) txn.Range {
 	if i := sort.Search(len(list), func(i int) bool { return list[i].End > offset }); i < len(list) {
 		return list[i]
 	}
-	return noRange
+	return tracker.NoRange
 }
 
-// forgotten is the offset before which the tracker may lack aborted ranges.
-func (tr *txnTracker) forgotten() uint64 {
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-	return tr.state.Forgotten()
-}
-
-// nextChecked is Partition.Next without the aborted messages that the tracker has forgotten.
+// nextChecked is Reader.Next without the aborted messages that the tracker has forgotten.
 //
 // Errors: ErrAborted; those of Next.
 func (s Stretch) nextChecked(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
-	p, tr := s.p, &s.p.producers.tracker
 	for limit, attempts := stop, 1; ; {
 		before := *c
-		section, err := p.Next(c, limit, size)
+		section, err := s.reader.Next(c, limit, size)
 		if err != nil || !s.history {
 			return section, err
 		}
@@ -64,12 +57,12 @@ func (s Stretch) nextChecked(c *storage.Cursor, stop uint64, size int64) (storag
 			continue
 		}
 		segment, archived := section.Archived()
-		if !archived || before.Offset >= tr.forgotten() {
+		if !archived || before.Offset >= s.reader.Tracker.Forgotten() {
 			return section, nil
 		}
 
-		w, err := tr.windowAt(p, segment, before.Offset)
-		hidden := noRange
+		w, err := s.reader.windowAt(segment, before.Offset)
+		hidden := tracker.NoRange
 		if err == nil {
 			hidden = rangeAfter(w.hidden, before.Offset)
 			if c.Offset <= min(hidden.Base, w.to) {
@@ -82,7 +75,7 @@ func (s Stretch) nextChecked(c *storage.Cursor, stop uint64, size int64) (storag
 		case errors.Is(err, storage.ErrNoFrame) && attempts < windowAttempts:
 			attempts++
 		case err != nil:
-			return storage.Section{}, p.served.At(err)
+			return storage.Section{}, s.reader.Log.At(err)
 		case hidden.Base <= c.Offset:
 			return storage.Section{}, s.skip(c, hidden.End)
 		default:
@@ -92,15 +85,15 @@ func (s Stretch) nextChecked(c *storage.Cursor, stop uint64, size int64) (storag
 }
 
 // windowAt returns a window that has an offset. It keeps the last one, because a reader asks for it many times.
-func (tr *txnTracker) windowAt(p *Partition, segment storage.HistorySegment, offset uint64) (*outcomeWindow, error) {
-	if w := tr.window.Load(); w != nil && w.segment == segment && w.from <= offset && offset < w.to {
+func (r *Reader) windowAt(segment storage.HistorySegment, offset uint64) (*outcomeWindow, error) {
+	if w := r.window.Load(); w != nil && w.segment == segment && w.from <= offset && offset < w.to {
 		return w, nil
 	}
-	search := outcomeSearch{window: &outcomeWindow{segment: segment, from: offset, to: math.MaxUint64}, forgotten: tr.forgotten()}
-	if err := search.run(p.log, p.served.Compacts()); err != nil {
+	search := outcomeSearch{window: &outcomeWindow{segment: segment, from: offset, to: math.MaxUint64}, forgotten: r.Tracker.Forgotten()}
+	if err := search.run(r.Log.Storage, r.Log.Compacts()); err != nil {
 		return nil, err
 	}
-	tr.window.Store(search.window)
+	r.window.Store(search.window)
 	return search.window, nil
 }
 

@@ -1,4 +1,4 @@
-package partition
+package reading
 
 import (
 	"errors"
@@ -16,7 +16,7 @@ func (s Stretch) last(n, start, end uint64) uint64 {
 	for n > 0 && end > start {
 		var aborted txn.Range
 		if !s.uncommitted {
-			aborted = s.p.producers.tracker.previousAborted(end)
+			aborted = s.reader.Tracker.PreviousAborted(end)
 		}
 		counted := end - min(end, max(start, aborted.End))
 		if n <= counted {
@@ -30,15 +30,15 @@ func (s Stretch) last(n, start, end uint64) uint64 {
 
 // CountMessages returns the number of messages in the partition, without the aborted ones. It reads all of the log in which
 // compaction or a repair has left gaps.
-func CountMessages(p *Partition) (messages uint64, err error) {
-	log, err := p.served.Ready()
+func (r *Reader) CountMessages() (messages uint64, err error) {
+	log, err := r.Log.Ready()
 	if err != nil {
 		return 0, err
 	}
 	frames := log.FrameReader()
 	defer frames.Close()
-	for from, to := p.Start(), p.Visible().Offset; from < to; {
-		aborted := p.producers.tracker.nextAborted(from)
+	for from, to := r.Log.Start(), r.Log.Visible().Offset; from < to; {
+		aborted := r.Tracker.NextAborted(from)
 		next := min(to, aborted.Base)
 		var found uint64
 		switch {
@@ -88,16 +88,5 @@ func countFrame(frames *storage.FrameReader, from, to uint64) (messages, next ui
 	return messages, next, records.Err()
 }
 
-// CountAborted returns how many of the offsets [from, to) the partition knows to be aborted.
-func CountAborted(p *Partition, from, to uint64) (n uint64) {
-	from = max(from, p.Start()) // the ranges before the start are joined
-	for from < to {
-		r := p.producers.tracker.nextAborted(from)
-		if r.Base >= to {
-			break
-		}
-		n += min(r.End, to) - max(r.Base, from)
-		from = r.End
-	}
-	return n
-}
+// Last returns the offset of the nth committed message before end, or start if that is nearer. It reads nothing.
+func (r *Reader) Last(n, start, end uint64) uint64 { return r.Stretch(false).last(n, start, end) }

@@ -1,4 +1,4 @@
-package partition
+package tracker
 
 import (
 	"time"
@@ -12,28 +12,26 @@ const longTransaction = 30 * time.Second
 
 // HoldingTransaction returns the transaction at which the partition's readers wait, if it is old or in doubt. Otherwise
 // it returns nil. It waits for no disk.
-func HoldingTransaction(p *Partition) *activity.OpenTransaction {
-	tr := &p.producers.tracker
-	if !tr.inUse.Load() || p.served.Retired() {
+func (tr *Tracker) HoldingTransaction() *activity.OpenTransaction {
+	if !tr.inUse.Load() || tr.log.Retired() {
 		return nil
 	}
 	tr.mu.Lock()
 	t, found := tr.state.Holder()
 	tr.mu.Unlock()
-	age, inDoubt := time.Duration(max(0, p.rt.Now()-t.Began)), t.InDoubt()
+	age, inDoubt := time.Duration(max(0, tr.log.Node.Now()-t.Began)), t.InDoubt()
 	if !found || age < longTransaction && !inDoubt {
 		return nil
 	}
-	return &activity.OpenTransaction{Topic: p.topic.Name(), Partition: p.number, Offset: t.First, ID: []byte(t.Owner), Age: age, InDoubt: inDoubt}
+	return &activity.OpenTransaction{Topic: tr.log.Topic.Name(), Partition: tr.log.Number, Offset: t.First, ID: []byte(t.Owner), Age: age, InDoubt: inDoubt}
 }
 
 // Held measures the messages that readers do not get before an open transaction ends. It waits for no disk.
-func Held(p *Partition) activity.Held {
-	tr := &p.producers.tracker
-	if !tr.inUse.Load() || p.served.Retired() {
+func (tr *Tracker) Held() activity.Held {
+	if !tr.inUse.Load() || tr.log.Retired() {
 		return activity.Held{}
 	}
-	start, visible, now := p.Start(), p.Visible(), p.rt.Now()
+	start, visible, now := tr.log.Start(), tr.log.Visible(), tr.log.Node.Now()
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 	stable := tr.state.Stable(visible.Offset, visible.Index)
@@ -44,12 +42,13 @@ func Held(p *Partition) activity.Held {
 	return held
 }
 
-// MarkOrphaned notes that no coordinator will end a transaction, and reports whether it is still open.
-func MarkOrphaned(p *Partition, t txnstate.Open) bool {
-	d := &p.producers
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	tr := d.tracker.lock()
-	defer d.tracker.unlock()
-	return tr.MarkOrphaned(t)
+// HeldBefore returns the open transaction at which readers wait, and the number of offsets from there to end.
+func (tr *Tracker) HeldBefore(end uint64) (holder txnstate.Open, held uint64) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	holder, found := tr.state.Holder()
+	if !found {
+		return holder, 0
+	}
+	return holder, end - min(end, holder.First)
 }

@@ -1,10 +1,11 @@
-package partition
+package tracker
 
 import (
 	"errors"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -25,37 +26,30 @@ var errMarker = errors.New("the log has a marker")
 
 // planArchiveSearch follows a replay that had no checkpoint and began at the index first. A partition without state has no
 // checkpoint either, so it searches only if it can have had transactions.
-func (p *Partition) planArchiveSearch(log *storage.Log, first uint64) {
-	if _, segments := log.Archived(); segments == 0 {
-		return
-	}
-	p.state.saved.dirty = true // so that the next start need not search, even if transactions are in use by then
-	tr := &p.producers.tracker
-	if tr.inUse.Load() || p.topic.MayHaveTransactions() {
+func (w Writer) planArchiveSearch(log *storage.Log, first uint64) {
+	if w.inUse.Load() || w.log.Topic.MayHaveTransactions() {
 		// The archive also has the originals of rewritten segments.
-		tr.unsearched.Store(&archiveSearch{first: first, end: max(log.Start(), log.Gaps())})
+		w.unsearched.Store(&archiveSearch{first: first, end: max(log.Start(), log.Gaps())})
 	}
 }
 
-// searchArchive runs the planned search, if there is one. After a failure it stays planned for the next start. state.mu
-// and producers.mu are held.
-func (p *Partition) searchArchive(log *storage.Log) {
-	tr := &p.producers.tracker
-	search := tr.unsearched.Load()
+// searchArchive runs the planned search, if there is one. After a failure it stays planned for the next start.
+func (w Writer) searchArchive(log *storage.Log) (succeeded bool) {
+	search := w.unsearched.Load()
 	if search == nil {
-		return
+		return false
 	}
-	if err := p.recallArchived(log, search.first); err != nil {
-		p.rt.Log.Error("cannot read the transactions in the archive, so its messages are not served; restore or remove the file, and restart the broker",
-			"topic", p.topic.Name(), "partition", p.number, "error", err)
-		return
+	if err := w.recallArchived(log, search.first); err != nil {
+		w.log.Node.Log.Error("cannot read the transactions in the archive, so its messages are not served; restore or remove the file, and restart the broker",
+			"topic", w.log.Topic.Name(), "partition", w.log.Number, "error", err)
+		return false
 	}
-	tr.unsearched.Store(nil)
-	p.state.saved.dirty = true
+	w.unsearched.Store(nil)
+	return true
 }
 
 // recallArchived gives the tracker the transactions that a replay from the index first has missed.
-func (p *Partition) recallArchived(log *storage.Log, first uint64) error {
+func (w Writer) recallArchived(log *storage.Log, first uint64) error {
 	if _, segments := log.Archived(); segments == 0 {
 		return nil
 	}
@@ -73,29 +67,27 @@ func (p *Partition) recallArchived(log *storage.Log, first uint64) error {
 	if err := log.History().Replay(true, past.Replay, past.Gap); err != nil {
 		return err
 	}
-	tr := &p.producers.tracker
-	tr.lock().Adopt(&past, first)
-	tr.unlock()
+	w.lock().Adopt(&past, first)
+	w.unlock()
 	return nil
 }
 
-// checkSearched refuses to read committed messages from the archive at an offset whose outcome is unknown.
-func (p *Partition) checkSearched(offset uint64) error {
-	search := p.producers.tracker.unsearched.Load()
+// CheckSearched refuses to read committed messages from the archive at an offset whose outcome is unknown.
+func (tr *Tracker) CheckSearched(offset uint64) error {
+	search := tr.unsearched.Load()
 	if search == nil || offset >= search.end {
 		return nil
 	}
-	return p.served.At(&protocol.Error{Code: protocol.StorageFailed,
+	return tr.log.At(&protocol.Error{Code: protocol.StorageFailed,
 		Detail: fmt.Sprintf("a segment of the archive cannot be read, so it is unknown which messages before offset %d were aborted", search.end),
 		Hint:   "restore or remove the file that the broker's log names, and restart the broker"})
 }
 
-// archiveSearchSection is the checkpoint section with a search that has failed. Without it, the next start would take the
+// ArchiveSection is the checkpoint section with a search that has failed. Without it, the next start would take the
 // checkpoint's aborted ranges for complete.
 //
 //	first u64 | end u64
-func (p *Partition) archiveSearchSection() checkpoint.Section {
-	tr := &p.producers.tracker
+func (tr *Tracker) ArchiveSection(groups *commits.Groups) checkpoint.Section {
 	return checkpoint.Section{
 		Tag: 25,
 		Save: func(dst []byte) []byte {
@@ -106,7 +98,7 @@ func (p *Partition) archiveSearchSection() checkpoint.Section {
 			return txn.AppendU64(dst, search.first, search.end)
 		},
 		Restore: func(b []byte) error {
-			if !p.groups.Restoring() {
+			if !groups.Restoring() {
 				return nil
 			}
 			r := protocol.FieldsOf(b)

@@ -1,4 +1,4 @@
-package partition
+package tracker
 
 import (
 	"encoding/hex"
@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 )
 
 // storedArchiveSearch is the first format of the section. The replay began at index 9, and the outcomes before offset 20
@@ -16,12 +17,13 @@ const storedArchiveSearch = "0000000000000009" + "0000000000000014"
 func TestStoredArchiveSearchIsRead(t *testing.T) {
 	b, err := hex.DecodeString(storedArchiveSearch)
 	require.NoError(t, err)
-	var p Partition
-	p.groups.BeginRestore(1)
-	require.NoError(t, checkpoint.RestoreSections([]checkpoint.StoredSection{{Tag: 25, Body: b}}, p.sections()))
-	require.Equal(t, &archiveSearch{first: 9, end: 20}, p.producers.tracker.unsearched.Load())
+	var tr Tracker
+	var groups commits.Groups
+	groups.BeginRestore(1)
+	s := tr.ArchiveSection(&groups)
+	require.NoError(t, checkpoint.RestoreSections([]checkpoint.StoredSection{{Tag: 25, Body: b}}, []checkpoint.Section{s}))
+	require.Equal(t, &archiveSearch{first: 9, end: 20}, tr.unsearched.Load())
 
-	s := p.archiveSearchSection()
 	require.Equal(t, b, s.Save(nil))
 	for n := range b {
 		require.Error(t, s.Restore(b[:n]))

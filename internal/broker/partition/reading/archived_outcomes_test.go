@@ -1,4 +1,4 @@
-package partition
+package reading
 
 import (
 	"bytes"
@@ -10,12 +10,24 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
+
+type topic struct {
+	env.Topic
+	settings catalog.Settings
+}
+
+func (*topic) Name() string                  { return "t" }
+func (t *topic) Settings() *catalog.Settings { return &t.settings }
 
 // forgottenLog is the log of one transactional producer, whose aborted ranges the partition has forgotten.
 type forgottenLog struct {
@@ -49,6 +61,14 @@ func (l *forgottenLog) append(e storage.Entry) {
 
 func (l *forgottenLog) mark(f protocol.Frame) { l.append(storage.Entry{Run: protocol.Run{Bytes: f}}) }
 
+func (l *forgottenLog) publish() {
+	batch := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: archivedProducer.ID}}
+	require.NoError(l, batch.Add(nil, []byte("v"), nil))
+	run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)
+	require.NoError(l, err)
+	l.append(storage.Entry{Run: run})
+}
+
 // write appends a script: ( begins, m is a message, ) commits, ! aborts, and | ends a segment.
 func (l *forgottenLog) write(script string) {
 	var first uint64
@@ -59,7 +79,7 @@ func (l *forgottenLog) write(script string) {
 			first = offset
 			l.mark((&txn.Begin{Producer: archivedProducer, Owner: "o"}).Frame())
 		case 'm':
-			l.append(batchOf(l.T, protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: archivedProducer.ID}))
+			l.publish()
 		case ')':
 			l.mark((&txn.End{Producer: archivedProducer, Commit: true}).Frame())
 		case '!':
@@ -120,14 +140,16 @@ func (l *forgottenLog) archiveDamaged(index uint64) {
 func (l *forgottenLog) visible(offsets ...uint64) (got []uint64) {
 	settings, err := catalog.SettingsOf(l.cleanup, nil)
 	require.NoError(l, err)
-	p := New(openPartition(l.T).rt, &plainTopic{settings: settings}, 0, 0)
-	p.log, p.served.Storage = l.log, l.log
-	p.producers.tracker.state.Abort([]txn.Range{{Base: 99, End: 100}})
-	p.producers.tracker.state.Forget(100)
+	log := &served.Log{Storage: l.log, Scope: env.Scope{Topic: &topic{settings: settings}, Memory: budget.New(budget.Unlimited).Open(1, "t")}}
+	var tr tracker.Tracker
+	w := tr.Attach(log)
+	require.NoError(l, w.Recall((&txn.End{Producer: archivedProducer, Aborted: []txn.Range{{Base: 99, End: 100}}}).Frame()))
+	w.Forget(100)
+	r := Reader{Log: log, Tracker: &tr}
 	for _, offset := range offsets {
 		c, err := l.log.History().Seek(offset)
 		require.NoError(l, err)
-		section, err := p.Stretch(true).nextChecked(&c, offset+1, 1<<20)
+		section, err := r.Stretch(true).nextChecked(&c, offset+1, 1<<20)
 		section.Release()
 		if !errors.Is(err, ErrAborted) {
 			require.NoError(l, err)

@@ -1,4 +1,4 @@
-package partition
+package reading
 
 import (
 	"errors"
@@ -14,20 +14,20 @@ const timesBudget = 8 << 20
 // RecordTimes executes RECORD_TIMES.
 //
 // Errors: those of storage.FrameReader.Offset. Damage is not skipped, because a search would then miss records.
-func RecordTimes(p *Partition, m *recordtime.Request) (*recordtime.Page, error) {
-	log, err := p.served.Ready()
+func (r *Reader) RecordTimes(m *recordtime.Request) (*recordtime.Page, error) {
+	log, err := r.Log.Ready()
 	if err != nil {
 		return nil, err
 	}
-	reader := log.FrameReader()
-	defer reader.Close()
-	page := &recordtime.Page{Next: max(m.From, p.Start())}
+	frames := log.FrameReader()
+	defer frames.Close()
+	page := &recordtime.Page{Next: max(m.From, r.Log.Start())}
 	for read := 0; page.Next < m.To && read < timesBudget; {
-		if next := p.skipAborted(page.Next); next > page.Next {
+		if next := r.Tracker.SkipAborted(page.Next); next > page.Next {
 			page.Next = next
 			continue
 		}
-		frame, err := reader.Offset(page.Next)
+		frame, err := frames.Offset(page.Next)
 		if gap, ok := errors.AsType[*storage.GapError](err); ok {
 			page.Next = gap.Next
 			continue
@@ -35,15 +35,15 @@ func RecordTimes(p *Partition, m *recordtime.Request) (*recordtime.Page, error) 
 			return nil, err
 		}
 		it := protocol.Records(frame)
-		for r := &it.Record; it.Next() && r.Offset < m.To; {
+		for record := &it.Record; it.Next() && record.Offset < m.To; {
 			if len(page.Items) == recordtime.MaxItems {
-				page.Next = r.Offset
+				page.Next = record.Offset
 				return page, nil
 			}
-			if r.Offset >= page.Next {
-				millis, _, _ := recordtime.Of(r)
-				page.Items = append(page.Items, recordtime.Item{Offset: r.Offset, Millis: millis})
-				read += len(r.Key) + len(r.Headers) + len(r.Value)
+			if record.Offset >= page.Next {
+				millis, _, _ := recordtime.Of(record)
+				page.Items = append(page.Items, recordtime.Item{Offset: record.Offset, Millis: millis})
+				read += len(record.Key) + len(record.Headers) + len(record.Value)
 			}
 		}
 		if err := it.Err(); err != nil {

@@ -1,0 +1,257 @@
+// Package producers removes the batches that idempotent producers repeat. Batches, PRODUCER records and the markers of
+// transactions are checked, appended and entered under one lock, so that the table and the log agree in order. Appends
+// without producer fields do not take it.
+package producers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/dedupe"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// keptRuns bounds the scratch memory that a partition keeps between appends.
+const keptRuns = 1024
+
+// producerMemory is what a producer counts against the memory budget, in bytes.
+const producerMemory = 256
+
+// Receipt is the result of appending one run.
+type Receipt struct {
+	Index uint64        // the run is durable once the log is durable up to this index
+	Parts []dedupe.Part // nil = the whole run was appended, starting at its entry's Base
+	Err   error         // why nothing of the run was appended
+}
+
+// Table is the idempotent producers of a partition. It is safe for concurrent use after Attach.
+type Table struct {
+	// immutable
+	log      *served.Log
+	appender *appender.Appender
+	tracker  *tracker.Tracker
+
+	mu      sync.Mutex
+	guarded Locked
+
+	// written under mu
+	size  atomic.Int64
+	named atomic.Bool
+}
+
+// Locked is the state of a Table, from Lock until Unlock.
+type Locked struct {
+	Tracker   tracker.Writer
+	Sequences dedupe.Table
+	Runs      []storage.Entry // accepted batches that are about to be appended
+	Dirty     bool            // it changed since the last checkpoint
+
+	of        *Table
+	closed    protocol.Run // records that remove closed producers, and are not appended yet
+	overdrawn bool         // followBudget has lowered the table's limit
+}
+
+// Attach prepares a zero Table, and gives it the only Writer of the partition's tracker.
+func (t *Table) Attach(log *served.Log, a *appender.Appender, w tracker.Writer) {
+	t.log, t.appender, t.tracker = log, a, w.Tracker
+	t.guarded = Locked{of: t, Tracker: w, Sequences: dedupe.Table{Limit: protocol.MaxProducers, Keeps: w.Has}}
+}
+
+// Lock waits for the table.
+func (t *Table) Lock() *Locked {
+	t.mu.Lock()
+	return &t.guarded
+}
+
+// Unlock releases the table.
+func (d *Locked) Unlock() { d.of.mu.Unlock() }
+
+// Len is the number of known producers. It takes no lock.
+func (t *Table) Len() int { return int(t.size.Load()) }
+
+// AnyNamed reports whether a producer with a claim has been seen. It takes no lock.
+func (t *Table) AnyNamed() bool { return t.named.Load() }
+
+// TakeAll passes runs to the table until one repeats an earlier run of the same call, and appends their receipts.
+func (d *Locked) TakeAll(entries []storage.Entry, receipts []Receipt, now uint64) []Receipt {
+	d.followBudget()
+	for i := range entries {
+		if err := d.check(&entries[i].Run); err != nil {
+			receipts = append(receipts, Receipt{Err: err})
+			continue
+		}
+		parts, err := d.Sequences.Take(&entries[i].Run, false, now)
+		if i > 0 && errors.Is(err, dedupe.ErrRepeats) {
+			break
+		}
+		receipts = append(receipts, Receipt{Parts: parts, Err: refusal(err)})
+	}
+	d.gather()
+	return receipts
+}
+
+// TakeDelayed passes a run of delayed batches to the table.
+func (d *Locked) TakeDelayed(run *protocol.Run, now uint64) Receipt {
+	if err := d.check(run); err != nil {
+		return Receipt{Err: err}
+	}
+	d.followBudget()
+	parts, err := d.Sequences.Take(run, true, now)
+	d.gather()
+	return Receipt{Parts: parts, Err: refusal(err)}
+}
+
+// gather collects the accepted batches in Runs.
+func (d *Locked) gather() {
+	taken := d.Sequences.Taken()
+	for i := range taken {
+		d.Runs = append(d.Runs, storage.Entry{Run: taken[i].Run})
+	}
+}
+
+// refusal translates dedupe.ErrRepeats for clients.
+func refusal(err error) error {
+	if errors.Is(err, dedupe.ErrRepeats) {
+		return &protocol.Error{Code: protocol.OutOfSequence, Detail: "a run contains the same batch twice"}
+	}
+	return err
+}
+
+// commit enters the appended runs into the table.
+func (d *Locked) commit() {
+	taken := d.Sequences.Taken()
+	for i := range taken {
+		taken[i].Base, taken[i].At = d.Runs[i].Base, protocol.HeaderOf(d.Runs[i].Run.Bytes).Timestamp()
+	}
+	d.changed(d.Sequences.Commit())
+}
+
+// changed records whether the table changed.
+func (d *Locked) changed(did bool) {
+	if did {
+		d.Dirty = true
+		d.publish()
+	}
+}
+
+func (d *Locked) publish() {
+	d.of.size.Store(int64(d.Sequences.Len()))
+	d.of.named.Store(d.Sequences.Named())
+	d.of.log.Memory.Set(budget.Producers, producerMemory*int64(d.Sequences.Len()))
+}
+
+// followBudget limits the table to the size at which producers outgrew the memory budget. A new producer then takes the
+// place of a closed one or replaces the idlest, as it does at protocol.MaxProducers.
+func (d *Locked) followBudget() {
+	overdrawn := d.of.log.Memory.Overdrawn(budget.Producers)
+	if overdrawn == d.overdrawn {
+		return
+	}
+	d.overdrawn = overdrawn
+	d.Sequences.Limit = protocol.MaxProducers
+	if overdrawn {
+		d.Sequences.Limit = d.Sequences.Len()
+	}
+}
+
+// Answer keeps the taken runs after the append up to index, or takes them back if it failed, and completes the receipts.
+func (d *Locked) Answer(entries []storage.Entry, receipts []Receipt, index uint64, failed error) {
+	if failed == nil {
+		d.commit()
+	} else {
+		d.Sequences.TakeBack()
+	}
+	next := 0 // in d.Runs
+	for i := range receipts {
+		r := &receipts[i]
+		if r.Err != nil {
+			continue
+		}
+		r.Index = index
+		taken := 1
+		if r.Parts == nil {
+			entries[i].Base = d.Runs[next].Base
+		} else {
+			taken = d.Sequences.Place(r.Parts)
+		}
+		if taken > 0 && failed != nil {
+			r.Parts, r.Err = nil, failed
+		}
+		next += taken
+	}
+}
+
+// Done ends the current append.
+func (d *Locked) Done() (forgotten int) {
+	clear(d.Runs)
+	d.Runs = d.Runs[:0]
+	if cap(d.Runs) > keptRuns {
+		d.Runs = nil
+	}
+	return d.Sequences.Done()
+}
+
+// Init starts a new epoch of a producer and waits for its commit.
+func (t *Table) Init(ctx context.Context, m protocol.ProducerInit) (epoch uint16, err error) {
+	if err := t.log.Unavailable(); err != nil {
+		return 0, err
+	}
+	epoch, index, err := t.beginEpoch(m)
+	if err != nil {
+		return 0, t.log.At(err)
+	}
+	t.log.WakeTail(false)
+	return epoch, t.log.WaitDurable(ctx, index)
+}
+
+// beginEpoch appends and applies a PRODUCER record.
+func (t *Table) beginEpoch(m protocol.ProducerInit) (epoch uint16, index uint64, err error) {
+	d := t.Lock()
+	defer d.Unlock()
+	epoch, record, err := d.Sequences.Begin(m)
+	if err != nil || !record {
+		return epoch, t.log.Written().Index, err
+	}
+	d.followBudget()
+	if err := d.Sequences.Admit(m.ProducerID, uint64(t.log.Node.Now())); err != nil {
+		return 0, 0, err
+	}
+	r := protocol.ProducerRecord{ProducerID: m.ProducerID, Epoch: epoch, Claim: m.Claim}
+	frame := protocol.AppendControl(nil, protocol.ControlProducer, nil, r.AppendTo(nil))
+	end, err := t.appender.Append(appender.Request, true, storage.Entry{Run: protocol.Run{Bytes: frame, Frames: 1}})
+	if err != nil {
+		return 0, 0, err
+	}
+	return epoch, end.Index, d.replay(frame)
+}
+
+// Replay applies a frame of the log to the table and the tracker.
+func (d *Locked) Replay(f protocol.Frame) error { return errors.Join(d.replay(f), d.Tracker.Replay(f)) }
+
+// replay applies a frame of the log to the table.
+func (d *Locked) replay(f protocol.Frame) error {
+	changed, err := d.Sequences.Replay(f)
+	d.changed(changed)
+	return err
+}
+
+// AppendSnapshot encodes the table for a checkpoint.
+func (d *Locked) AppendSnapshot(dst []byte) []byte { return d.Sequences.AppendSnapshot(dst) }
+
+// Restore reads what AppendSnapshot wrote into an empty table.
+func (d *Locked) Restore(b []byte) error {
+	if err := d.Sequences.Restore(b); err != nil {
+		return fmt.Errorf("invalid producer state: %w", err)
+	}
+	d.publish()
+	d.Dirty = false
+	return nil
+}

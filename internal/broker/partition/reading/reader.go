@@ -1,0 +1,48 @@
+// Package reading resolves positions in a partition, and reads and counts its messages for clients. It hides trimmed
+// messages and those of open and aborted transactions.
+package reading
+
+import (
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Reader reads one partition. It is safe for concurrent use.
+type Reader struct {
+	// immutable
+	Log     *served.Log
+	Tracker *tracker.Tracker
+
+	window atomic.Pointer[outcomeWindow] // the last one that a reader of the archive needed
+}
+
+// Stretch returns the log's range, or with history the archive's and the log's.
+func (r *Reader) Stretch(history bool) Stretch { return Stretch{reader: r, history: history} }
+
+// Next returns the whole frames at c and advances c.
+func (r *Reader) Next(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
+	log, err := r.Log.Ready()
+	if err != nil {
+		return storage.Section{}, err
+	}
+	section, err := log.Next(c, stop, size)
+	if err != nil {
+		return section, r.Log.At(err)
+	}
+	return section, nil
+}
+
+// Verify checks the frame that holds offset, so that the log knows of damage there.
+func (r *Reader) Verify(offset uint64) error {
+	log, err := r.Log.Ready()
+	if err != nil {
+		return err
+	}
+	frames := log.FrameReader()
+	defer frames.Close()
+	_, err = frames.Offset(offset)
+	return err
+}

@@ -1,0 +1,194 @@
+package reading
+
+import (
+	"errors"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// span is a log, or its history.
+type span interface {
+	Start() uint64
+	Seek(offset uint64) (storage.Cursor, error)
+	SeekTime(ns int64) (uint64, error)
+}
+
+// Stretch is the range that a reader reads: the log, or the archive and the log.
+type Stretch struct {
+	reader      *Reader
+	history     bool
+	uncommitted bool
+}
+
+// Uncommitted returns the range that ends at the visible end instead of the stable offset.
+func Uncommitted(s Stretch) Stretch {
+	s.uncommitted = true
+	return s
+}
+
+// End is the offset after the range.
+func (s Stretch) End() uint64 {
+	visible := s.reader.Log.Visible()
+	if s.uncommitted {
+		return visible.Offset
+	}
+	stable := s.reader.Tracker.StableAt(visible)
+	if stable < visible.Offset { // a trim may have passed the transaction
+		stable = max(stable, s.Start())
+	}
+	return stable
+}
+
+func (s Stretch) span() (*storage.Log, span, error) {
+	log, err := s.reader.Log.Ready()
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case s.history:
+		return log, log.History(), nil
+	case s.reader.Log.Hidden() > log.Start():
+		return log, trimmedLog{log, s.reader.Log.Hidden()}, nil
+	}
+	return log, log, nil
+}
+
+// trimmedLog hides the messages before the start of the last TRIM record, until their segments are removed.
+type trimmedLog struct {
+	log   *storage.Log
+	start uint64
+}
+
+func (l trimmedLog) Start() uint64 { return l.start }
+
+func (l trimmedLog) Seek(offset uint64) (storage.Cursor, error) {
+	if offset < l.start {
+		return storage.Cursor{}, &storage.RangeError{Offset: offset, Start: l.start, End: l.log.Visible().Offset}
+	}
+	return l.log.Seek(offset)
+}
+
+func (l trimmedLog) SeekTime(ns int64) (uint64, error) {
+	offset, err := l.log.SeekTime(ns)
+	return max(offset, l.start), err
+}
+
+// Start is the first offset of the range; 0 if the partition is not served.
+func (s Stretch) Start() uint64 {
+	if _, where, err := s.span(); err == nil {
+		return where.Start()
+	}
+	return 0
+}
+
+// Resolve turns a position into an offset within the range.
+func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
+	_, where, err := s.span()
+	if err != nil {
+		return 0, err
+	}
+	switch pos.Kind {
+	case protocol.PositionStart:
+		return where.Start(), nil
+	case protocol.PositionEnd:
+		return s.End(), nil
+	case protocol.PositionLast:
+		return s.last(pos.Value, where.Start(), s.End()), nil
+	case protocol.PositionTime:
+		offset, err := where.SeekTime(int64(min(pos.Value, 1<<63-1)))
+		if err != nil {
+			return 0, s.reader.Log.At(err)
+		}
+		if s.uncommitted {
+			return offset, nil
+		}
+		return min(s.reader.Tracker.SkipAborted(offset), s.End()), nil
+	case protocol.PositionOffset:
+		if _, err := where.Seek(pos.Value); err != nil {
+			return 0, s.reader.Log.At(err)
+		}
+		return pos.Value, nil
+	}
+	return 0, s.reader.Log.At(&protocol.Error{Code: protocol.BadRequest, Detail: "unknown position kind", Actual: uint64(pos.Kind)})
+}
+
+// ResolveStop is Resolve, but accepts offsets outside the range.
+func (s Stretch) ResolveStop(pos protocol.Position) (uint64, error) {
+	if pos.Kind == protocol.PositionOffset {
+		return pos.Value, nil
+	}
+	return s.Resolve(pos)
+}
+
+// Seek returns a cursor whose first section holds offset. The cursor continues from the archive into the log.
+func (s Stretch) Seek(offset uint64) (storage.Cursor, error) {
+	_, where, err := s.span()
+	if err != nil {
+		return storage.Cursor{}, err
+	}
+	c, err := where.Seek(offset)
+	if err != nil {
+		return c, s.reader.Log.At(err)
+	}
+	return c, nil
+}
+
+// ErrAborted is returned by NextCommitted after it has moved the cursor past aborted messages.
+var ErrAborted = errors.New("the messages were aborted")
+
+// NextCommitted is Reader.Next that stops at the stable offset and at aborted messages.
+//
+// Errors: ErrAborted; those of Tracker.CheckSearched and Next.
+func (s Stretch) NextCommitted(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
+	if s.history {
+		if err := s.reader.Tracker.CheckSearched(c.Offset); err != nil {
+			return storage.Section{}, err
+		}
+	}
+	if !s.reader.Tracker.InUse() { // a stop at the visible end would make the log search for it
+		before := *c
+		section, err := s.reader.Next(c, stop, size)
+		if !s.reader.Tracker.InUse() {
+			return section, err
+		}
+		section.Release() // a transaction has begun meanwhile
+		*c = before
+	}
+	if err := s.reader.Log.Unavailable(); err != nil { // the caller could not wait at the stable offset, and would ask again at once
+		return storage.Section{}, err
+	}
+	stable := s.reader.Tracker.Stable().Offset // first, because an abort adds its ranges before it raises this
+	aborted := s.reader.Tracker.NextAborted(c.Offset)
+	if c.Offset >= min(stable, stop) {
+		return storage.Section{}, nil
+	}
+	if aborted.Base <= c.Offset {
+		return storage.Section{}, s.skip(c, min(aborted.End, stable))
+	}
+	limit := min(stop, stable, aborted.Base)
+	section, err := s.nextChecked(c, limit, size)
+	if gone, ok := errors.AsType[*storage.RangeError](err); ok && gone.Start == c.Offset {
+		// It waited at the stable offset, ahead of control records that were removed since.
+		if again, failed := s.Seek(c.Offset); failed == nil {
+			*c = again
+			section, err = s.nextChecked(c, limit, size)
+		}
+	}
+	if err == nil && section.Size == 0 && c.Offset >= aborted.Base { // it has moved over a gap
+		return s.NextCommitted(c, stop, size)
+	}
+	return section, err
+}
+
+// skip moves c over aborted messages to an offset, and returns ErrAborted.
+func (s Stretch) skip(c *storage.Cursor, to uint64) error {
+	if c.Offset < s.Start() { // the ranges before the start are joined, so it may have missed committed messages
+		to = c.Offset
+	}
+	next, err := s.Seek(to)
+	if err != nil {
+		return err
+	}
+	*c = next
+	return ErrAborted
+}
