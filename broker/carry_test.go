@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/modeltest"
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -68,8 +69,8 @@ func waiting(t testing.TB, p *Partition) (list []uint64) {
 	return list
 }
 
-// delays leaves out of values those that fill appended.
-func delays(values []string) []string {
+// firedValues leaves out of values those that fill appended.
+func firedValues(values []string) []string {
 	return slices.DeleteFunc(values, func(v string) bool { return strings.HasSuffix(v, "xxxx") })
 }
 
@@ -161,7 +162,7 @@ func requireLastTwo(t *testing.T, disk *vfs.Mem, c *clock, dir string, tickets [
 		require.Equal(t, tickets[2:], waiting(t, p))
 		later.ns.Store(year)
 		until(t, "fired", func() bool { b.Tick(); return slices.Contains(contents(t, p), "v3") })
-		require.Equal(t, []string{"v3"}, delays(contents(t, p)), "the one that was moved keeps its time, wherever its record is")
+		require.Equal(t, []string{"v3"}, firedValues(contents(t, p)), "the one that was moved keeps its time, wherever its record is")
 		later.ns.Store(year + second)
 		until(t, "fired", func() bool { b.Tick(); return slices.Contains(contents(t, p), "v2") })
 		require.Empty(t, waiting(t, p))
@@ -262,7 +263,7 @@ func TestCarryingSurvivesEveryPowerCut(t *testing.T) {
 				for k := range tickets {
 					want = append(want, fmt.Sprint("v", k))
 				}
-				require.Equal(t, want, delays(contents(t, p)), "image %d.%d: each fires once, in time", i, n)
+				require.Equal(t, want, firedValues(contents(t, p)), "image %d.%d: each fires once, in time", i, n)
 			}
 			require.NoError(t, b.Close())
 		}
@@ -481,12 +482,12 @@ func TestCancelsAndMovesRaceWithCarrying(t *testing.T) {
 	for _, ticket := range waiting2(t, p) {
 		require.True(t, moved[ticket])
 	}
-	require.Len(t, delays(contents(t, p)), n-len(cancelled)-len(moved))
+	require.Len(t, firedValues(contents(t, p)), n-len(cancelled)-len(moved))
 }
 
 // meddled is an owner to whom something happens before a look at the book.
 type meddled struct {
-	partition.CarrierOwner
+	delays.CarrierOwner
 	at     int // the look
 	meddle func()
 }
@@ -511,7 +512,7 @@ func TestWhatChangesBetweenReadingAndCarryingIsLeftAlone(t *testing.T) {
 		for i := range 5 {
 			tickets = append(tickets, scheduleOne(t, p, start+int64(i+1)*second, fmt.Sprint("v", i)))
 		}
-		k := partition.Carrier{Log: p.core.Log(), Last: p.core.Log().Written().Index}
+		k := delays.Carrier{Log: p.core.Log(), Last: p.core.Log().Written().Index}
 		k.Owner = &meddled{CarrierOwner: partition.Inspect(p.core).Relocation(), at: 2, meddle: func() { // behind the reading
 			ok, err := p.CancelScheduled(ctx, tickets[1])
 			require.NoError(t, err)

@@ -11,7 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/labels"
@@ -218,7 +218,7 @@ func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer)
 	}
 	p := t.successor(id.Partition)
 	loaded := p.takeOverReserve(t.Partitions()[id.Partition])
-	if err := p.core.Lead(log, w, t.meta.Load().Partitions[id.Partition].Epoch); errors.Is(err, partition.ErrFellBack) {
+	if err := p.core.Lead(log, w, t.meta.Load().Partitions[id.Partition].Epoch); errors.Is(err, checkpoint.ErrFellBack) {
 		return m.Lead(id, log, w)
 	} else if err != nil {
 		m.log.Error("partition is not served", "topic", t.name, "partition", p.number, "error", err)

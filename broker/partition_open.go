@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/manifest"
@@ -34,7 +35,7 @@ func (p *Partition) open(store *storage.Store, s *Settings) error {
 		return err
 	}
 	p.topic.broker.reportRecovery(p, &report)
-	if err = p.core.Open(log, s); errors.Is(err, partition.ErrFellBack) {
+	if err = p.core.Open(log, s); errors.Is(err, checkpoint.ErrFellBack) {
 		p.newCore()
 		return p.open(store, s)
 	}

@@ -5,16 +5,16 @@
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package carry
 
-import "github.com/millrace-mq/millrace/internal/broker/partition"
+import "github.com/millrace-mq/millrace/internal/broker/partition/delays"
 
 // Limits of one relocation step, in batches and in bytes.
 const (
-	Step      = partition.RelocateStep
-	StepBytes = partition.RelocateStepBytes
+	Step      = delays.RelocateStep
+	StepBytes = delays.RelocateStepBytes
 )
 
 // A Carrier relocates the delayed messages of its Owner.
 type (
-	Carrier = partition.Carrier
-	Owner   = partition.CarrierOwner
+	Carrier = delays.Carrier
+	Owner   = delays.CarrierOwner
 )

@@ -38,7 +38,7 @@ func (p *Partition) purgeAborted(ctx context.Context) (r storage.CompactReport, 
 	if err := p.served.Seal(); err != nil {
 		return r, err
 	}
-	if err := p.advanceBoth(log, true, 0); err != nil { // recovery rebuilds the producers' sequences from aborted frames too
+	if err := p.checkpoints.AdvanceBoth(true, 0); err != nil { // recovery rebuilds the producers' sequences from aborted frames too
 		return r, err
 	}
 	if err := p.served.Flush(ctx); err != nil {
@@ -50,7 +50,7 @@ func (p *Partition) purgeAborted(ctx context.Context) (r storage.CompactReport, 
 		}
 	}
 	return log.Compact(ctx, storage.CompactOptions{
-		Pin:    min(pin, p.savedPin(log), min(p.served.Replication().Replicated(), math.MaxUint64-1)+1),
+		Pin:    min(pin, p.checkpoints.RecoveryPin(), min(p.served.Replication().Replicated(), math.MaxUint64-1)+1),
 		Needed: func(base, _ uint64) bool { return !p.tracker.Aborted(base) },
 		Spent:  func(protocol.Frame) bool { return false },
 		Rate:   max(0, p.rt.CompactRate()), Wait: sleep.For})
@@ -70,7 +70,7 @@ func (p *Partition) forgetRemoved() {
 	for _, q := range st.queues { // or they would count the gaps as lost messages
 		q.extend(p.Visible().Offset)
 	}
-	st.saved.dirty = true
+	st.saved.Dirty = true
 	d := p.producers.Lock()
 	defer d.Unlock()
 	d.Tracker.Forget(before)

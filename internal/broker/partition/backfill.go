@@ -254,7 +254,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	q.meter.Restart(q.counts(), st.now)
 	st.findTwins()
 	// Until the next checkpoint, recovery would have to read all of this before it could apply the queue's records.
-	st.saved.dirty = true
+	st.saved.Dirty = true
 	p.appender.CountReplay(b.bytes)
 	p.unlockState(q)
 	q.refresh(true)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -25,10 +26,10 @@ func TestAStandaloneCheckpointIsDueByBytesIncludingThoseBeforeACrash(t *testing.
 	p := openPartitionOn(t, disk.CrashClean())
 	p.appender.CountReplay(appender.TakeoverBytes - uint64(len(batch.Run.Bytes)) - 1)
 	p.rt.MaintainUrgent(t.Context())
-	require.Zero(t, p.state.saved.index)
+	require.Zero(t, p.state.saved.Index)
 	p.appender.CountReplay(1)
 	p.rt.MaintainUrgent(t.Context())
-	require.Equal(t, end.Index, p.state.saved.index)
+	require.Equal(t, end.Index, p.state.saved.Index)
 }
 
 func TestSlowCheckpointsArePostponedUpToALimit(t *testing.T) {
@@ -45,11 +46,11 @@ func TestSlowCheckpointsArePostponedUpToALimit(t *testing.T) {
 		require.NoError(t, err)
 		p.appender.CountReplay(bytes)
 		p.rt.MaintainUrgent(t.Context())
-		return p.state.saved.index == end.Index
+		return p.state.saved.Index == end.Index
 	}
 	require.True(t, saves(appender.TakeoverBytes))
 	require.False(t, saves(appender.TakeoverBytes))
-	require.True(t, saves(restartBytes-appender.TakeoverBytes))
+	require.True(t, saves(checkpoint.RestartBytes-appender.TakeoverBytes))
 	now.Add(int64(time.Second))
 	require.True(t, saves(appender.TakeoverBytes))
 }
@@ -68,7 +69,7 @@ func TestNoCheckpointIsSavedWhileASegmentIsMissing(t *testing.T) {
 	first := slices.IndexFunc(files, func(e vfs.Entry) bool { return path.Ext(e.Name) == ".wal" })
 	for name, save := range map[string]func(*testing.T, *Partition){
 		"after a long replay": func(t *testing.T, p *Partition) {
-			p.appender.CountReplay(restartBytes)
+			p.appender.CountReplay(checkpoint.RestartBytes)
 			p.rt.MaintainUrgent(t.Context())
 		},
 		"at shutdown": func(t *testing.T, p *Partition) { require.NoError(t, p.Close(storage.ErrClosed)) },
@@ -78,7 +79,7 @@ func TestNoCheckpointIsSavedWhileASegmentIsMissing(t *testing.T) {
 			require.NoError(t, crashed.Remove("p/"+files[first].Name))
 			p := openPartitionOn(t, crashed)
 			save(t, p)
-			require.Zero(t, p.state.saved.index)
+			require.Zero(t, p.state.saved.Index)
 		})
 	}
 }

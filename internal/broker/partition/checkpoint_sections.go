@@ -25,10 +25,10 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: 7, Save: p.state.saveJobIndexes, Restore: p.state.restoreJobIndexes},
 
 		// 8: message IDs in chunks, in place of section 1
-		{Tag: 8, Save: p.state.ids.SaveChunked, Restore: func(b []byte) error { return p.state.ids.RestoreChunked(b, p.loaderOfChunks()) }},
+		{Tag: 8, Save: p.state.ids.SaveChunked, Restore: func(b []byte) error { return p.state.ids.RestoreChunked(b, p.state.loaderOfChunks()) }},
 
 		// 9: delayed messages in chunks, in place of the book part
-		{Tag: 9, Save: p.state.delays.SaveChunked, Restore: func(b []byte) error { return p.state.delays.RestoreChunked(b, p.loaderOfChunks(), p.rt.Now()) }},
+		{Tag: 9, Save: p.state.delays.SaveChunked, Restore: func(b []byte) error { return p.state.delays.RestoreChunked(b, p.state.loaderOfChunks(), p.rt.Now()) }},
 
 		// 10: the priorities of all queues, which restorePriorities reads before the queues
 		{Tag: prioritiesSection, Save: p.state.savePriorities, Restore: func([]byte) error { return nil }},
@@ -37,7 +37,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: 12, Save: p.state.saveTraceIndex, Restore: p.state.restoreTraceIndex},
 
 		// 13: recurring schedules in chunks, in place of section 3
-		{Tag: 13, Save: p.state.cron.SaveChunked, Restore: func(b []byte) error { return p.state.cron.RestoreChunked(b, p.loaderOfChunks()) }},
+		{Tag: 13, Save: p.state.cron.SaveChunked, Restore: func(b []byte) error { return p.state.cron.RestoreChunked(b, p.state.loaderOfChunks()) }},
 
 		// 19: producers' transactions
 		p.tracker.Section(&p.groups),

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync"
 
@@ -143,12 +144,12 @@ func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, er
 	}
 	spent, err := p.spent(log)
 	if err == nil {
-		err = p.advanceBoth(log, true, spent.Upto)
+		err = p.checkpoints.AdvanceBoth(true, spent.Upto)
 	}
 	if err != nil {
 		return r, err
 	}
-	if p.lockState().saved.older < spent.Upto { // a stateless partition has no checkpoint
+	if p.lockState().saved.Older < spent.Upto { // a stateless partition has no checkpoint
 		spent.Upto = 0
 	}
 	p.unlockState()
@@ -249,4 +250,37 @@ func (p *Partition) HoldCompaction() (release func()) {
 			p.rt.compactor.want(p, false)
 		}
 	}
+}
+
+// compactPin is the first index that compaction must leave alone. Unsettled messages stay so that queue counts remain
+// exact, except those of share groups. Messages after the older checkpoint stay because recovery rebuilds the producer
+// table from them. So does everything from the oldest open transaction on. Delayed messages are control records, which
+// Spent protects.
+//
+//	                 older checkpoint        floor of the slowest queue
+//	log  ┌──────────────────┴───────────────────────┴──────────────────▶
+//	     └─ may be compacted ┘
+//
+// Errors: the frame of a queue's oldest message is damaged.
+func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
+	st := p.lockState()
+	defer p.unlockState()
+	if st.broken != nil {
+		return 0, st.broken
+	}
+	pin, _ := p.tracker.Pin()
+	if !st.Stateless(true) {
+		pin = min(pin, st.saved.Older+1)
+	}
+	if len(st.queues) == 0 {
+		return pin, nil
+	}
+	floor := uint64(math.MaxUint64)
+	for _, q := range st.queues {
+		if q.holdsCompaction() {
+			floor = min(floor, max(q.neededFloor(), log.Start()))
+		}
+	}
+	index, _, err := p.placeOf(log, floor)
+	return min(pin, index), err
 }

@@ -3,9 +3,14 @@ package partition
 import (
 	"context"
 
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // Delays returns the partition's delayed messages.
@@ -16,6 +21,7 @@ type delayHost struct{ p *Partition }
 
 func (h delayHost) Lock() (delays.Locked, error)          { return h.p.openServed() }
 func (h delayHost) LockForChange() (delays.Locked, error) { return h.p.openServedForChange() }
+func (h delayHost) Relocation() delays.CarrierOwner       { return relocation{h.p} }
 
 func (h delayHost) Relock(version int) (delays.Locked, bool) {
 	st := h.p.lockState()
@@ -71,3 +77,44 @@ func (p *Partition) MoveScheduled(ctx context.Context, index uint64, due int64) 
 func (p *Partition) Scheduled(m *protocol.ScheduleList) (protocol.ScheduleListReply, error) {
 	return p.delays.List(m)
 }
+
+// relocation is the partition's delays.CarrierOwner.
+type relocation struct{ *Partition }
+
+// View calls f with the delay queue.
+func (c relocation) View(f func(*schedule.Book) error) error {
+	st, err := c.openState(c.log)
+	if err != nil {
+		return err
+	}
+	defer c.unlockState()
+	return f(&st.delays.Book)
+}
+
+// Append appends SCHEDULE records. state.mu is held.
+func (c relocation) Append(records []byte, frames int, reserve bool) (uint64, error) {
+	st := &c.state
+	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: records, Frames: uint32(frames)}})
+	kind := appender.Request
+	if reserve {
+		kind = appender.State
+	}
+	end, err := c.appender.Append(kind, true, st.runs...)
+	clear(st.runs)
+	if err != nil {
+		return 0, err
+	}
+	boundary.Reached("carried-appended")
+	st.saved.Dirty = true
+	c.rt.Counts.Carried.Add(uint64(frames))
+	c.rt.Counts.CarriedBytes.Add(uint64(len(records)))
+	index := end.Index - uint64(frames)
+	return end.Index, logread.EachFrame(records, func(f protocol.Frame) error {
+		index++
+		st.traces.NoteSchedule(protocol.TicketOf(f), index)
+		return nil
+	})
+}
+
+// Lose cancels a ticket whose record is damaged.
+func (c relocation) Lose(t schedule.Ticket, why error) error { return c.delays.Lose(t, why) }

@@ -24,7 +24,7 @@
 //  1. retention.turn, or compactor.turn, or timer.turn, or cronPublisher.turn
 //  2. letters.Mover.turn
 //  3. the broker's locks: originWatch.mu, Broker.admin, subscriptions.mu
-//  4. Partition.saving, or letters.Receiver.turn
+//  4. checkpoint.Saver.saving, or letters.Receiver.turn
 //  5. state.mu
 //  6. producers.Table.Lock
 //  7. Commits.mu
@@ -61,5 +61,5 @@
 // leave the records after the older one alone. Queues change before their record is appended, so a failed append
 // also triggers this rebuild. A leader that steps down discards its Partition, because the new leader may truncate
 // records that the state already includes. Large state is in chunks that consecutive checkpoints share; see
-// checkpoint_chunks.go.
+// package checkpoint.
 package partition

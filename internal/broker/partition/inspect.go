@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 )
 
 // Inspector exposes a partition's private state to the tests of package broker, which run whole brokers. Product
@@ -29,10 +30,10 @@ type Internals struct {
 // Internals returns the snapshot.
 func (i Inspector) Internals() Internals {
 	p := i.p
-	in := Internals{Dirty: p.dirty(), Pin: p.pin(p.log), UnsentFired: p.delays.Unsent(), ClaimedGroups: p.groups.Claimed()}
+	in := Internals{Dirty: p.checkpoints.Dirty(), Pin: p.checkpoints.Pin(), UnsentFired: p.delays.Unsent(), ClaimedGroups: p.groups.Claimed()}
 	st := p.lockState()
 	defer p.unlockState()
-	in.Checkpoint, in.Rebuilds = st.saved.index, st.built
+	in.Checkpoint, in.Rebuilds = st.saved.Index, st.built
 	for _, q := range st.queues {
 		in.Dying = in.Dying || len(q.machine.Dying(1, nil)) > 0
 		in.ChecksExpiry = in.ChecksExpiry || q.fresh(p.log) != nil
@@ -48,7 +49,7 @@ func (i Inspector) Producers(f func(*dedupe.Table)) {
 }
 
 // Relocation returns the CarrierOwner that retention uses.
-func (i Inspector) Relocation() CarrierOwner { return relocation{i.p} }
+func (i Inspector) Relocation() delays.CarrierOwner { return relocation{i.p} }
 
 // Spent returns what a compaction starting now would use.
 func (i Inspector) Spent() (*Spent, error) { return i.p.spent(i.p.log) }

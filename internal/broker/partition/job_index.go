@@ -98,10 +98,10 @@ func (st *state) assumeNoJobIndexes() {
 	if st.built > 0 {
 		return
 	}
-	st.traces = traces.UnknownUpTo(st.saved.index, len(st.removed) > 0)
-	st.tickets = logindex.Unknown(st.saved.index, st.saved.index)
+	st.traces = traces.UnknownUpTo(st.saved.Index, len(st.removed) > 0)
+	st.tickets = logindex.Unknown(st.saved.Index, st.saved.Index)
 	for _, q := range st.queues {
-		q.worked = logindex.Unknown(q.machine.End(), st.saved.index)
+		q.worked = logindex.Unknown(q.machine.End(), st.saved.Index)
 	}
 }
 

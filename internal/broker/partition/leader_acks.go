@@ -10,7 +10,7 @@ func (p *Partition) applyReplicaAck() {
 	st := p.lockState()
 	defer p.unlockState()
 	if p.leaderAcks.Apply(&st.leaderAcks) {
-		st.saved.dirty = true
+		st.saved.Dirty = true
 	}
 }
 

@@ -59,7 +59,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	}
 	overdue, err := p.sealOverdue(log, s)
 	if err == nil {
-		err = p.advanceBoth(log, true, 0)
+		err = p.checkpoints.AdvanceBoth(true, 0)
 	}
 	if err != nil { // the compaction itself may still fail, so nil would be no success
 		return p.served.Attempted(health.Compaction, err)
@@ -103,7 +103,7 @@ func (rt *Runtime) MaintainUrgent(ctx context.Context) {
 		if p.served.MayLackRecords() {
 			continue
 		}
-		if err := errors.Join(p.saveUrgent(), p.completeTrim(ctx)); p.Failed(err) && ctx.Err() == nil {
+		if err := errors.Join(p.checkpoints.SaveUrgent(), p.completeTrim(ctx)); p.Failed(err) && ctx.Err() == nil {
 			rt.Log.Error("maintenance failed", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}
 	}

@@ -59,13 +59,12 @@ type Partition struct {
 
 	trimPending atomic.Bool // the segments of the last TRIM record may still exist
 
-	saving     env.LongLock // held while a checkpoint is built and written
-	unwritten  []*[]byte    // guarded by saving: chunks that were cut but not stored
-	compaction CompactionRuns
-	sealWanted atomic.Bool  // the next compaction seals the active segment first
-	lastPurge  atomic.Int64 // steady time at which requestPurge last acted; 0 = never
-	thinnedAt  atomic.Int64 // when the last thinning began, ns since 1970
-	thinning   atomic.Bool  // the compaction that runs, or is about to, is a thinning
+	checkpoints *checkpoint.Saver
+	compaction  CompactionRuns
+	sealWanted  atomic.Bool  // the next compaction seals the active segment first
+	lastPurge   atomic.Int64 // steady time at which requestPurge last acted; 0 = never
+	thinnedAt   atomic.Int64 // when the last thinning began, ns since 1970
+	thinning    atomic.Bool  // the compaction that runs, or is about to, is a thinning
 
 	backfillFails atomic.Bool // the last step of a backfill has failed
 
@@ -106,7 +105,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p := &Partition{rt: rt, topic: t, number: n, memory: rt.Memory.Open(t.ID(), t.Name())}
 	p.served.Scope = env.Scope{Node: rt.Node, Topic: t, Number: n, Memory: p.memory}
 	p.appender = appender.New(&p.served, &rt.Disk, func() { rt.urgent.Put(p) })
-	p.saving = env.NewLongLock()
+	p.checkpoints = checkpoint.NewSaver(&p.served, p.appender, &rt.checkpointRest, checkpointHost{p})
 	p.letterSender = letters.NewSender(&p.served, letterHost{p})
 	p.letterReceiver = letters.NewReceiver(&p.served, letterHost{p})
 	p.retention = retention{part: p, turn: env.NewLongLock()}
@@ -218,7 +217,7 @@ func (p *Partition) Close(why error) error {
 	p.compaction.End()
 	var err error
 	if why != code.ErrDeleted && !p.served.MayLackRecords() {
-		err = p.SaveCheckpoint(p.dirty())
+		err = p.SaveCheckpoint(p.checkpoints.Dirty())
 	}
 	err = errors.Join(err, p.log.Close())
 	p.Retire(why)

@@ -116,7 +116,7 @@ func TestWhatComesAfterThePinIsKept(t *testing.T) {
 	p := openPartition(t)
 	_, err := p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, true)
 	require.NoError(t, err)
-	pin, saved := p.pin(p.log), p.savedPin(p.log)
+	pin, saved := p.checkpoints.Pin(), p.checkpoints.RecoveryPin()
 	compact, err := p.compactPin(p.log)
 	require.NoError(t, err)
 	ticket, _, err := p.Schedule(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run, false)
@@ -156,5 +156,5 @@ func ValidationLimit(p *Partition) int64 { return p.rt.Validation.Limit() }
 func bodyOf(p *Partition) []byte {
 	d := p.producers.Lock()
 	defer d.Unlock()
-	return p.checkpointBody(d)
+	return p.state.checkpointBody(d)
 }

@@ -241,7 +241,7 @@ func (b *publication) writeFresh(fresh []storage.Entry) (storage.End, error) {
 		batches, messages := sizeOf(fresh)
 		end, err := b.state.delays.Schedule(p.appender, fresh, b.sync)
 		if err == nil {
-			b.state.saved.dirty = true
+			b.state.saved.Dirty = true
 			p.rt.Counts.Scheduled.Add(uint64(batches))
 			p.intake.Add(activity.Delayed, messages)
 		}

@@ -80,7 +80,7 @@ func (st *state) routeCopy(offset, fingerprint uint64, counted bool, addressee u
 			q.machine.Skip(offset, offset+1) // also during a backfill, which would not find the copy after a restart
 		}
 	}
-	st.saved.dirty, st.copiesArrived = true, true
+	st.saved.Dirty, st.copiesArrived = true, true
 }
 
 // skipEarlierCopies hides the copies of the other queues' steps from a new queue. They need not have a mark that its

@@ -114,7 +114,7 @@ func (l lane) run(ctx context.Context, relay Relay) {
 		case err == nil:
 			pause = relayPause
 			boundary.Reached("txn-relayed")
-			p.lockState().saved.dirty = true
+			p.lockState().saved.Dirty = true
 			x.finish(l.to, d.Parcels)
 			x.publish(p.served.Retired())
 			p.unlockState()
@@ -242,7 +242,7 @@ func (p *Partition) appendMissing(d *txn.Delivery) error {
 		return err
 	}
 	boundary.Reached("txn-received")
-	p.state.saved.dirty = true
+	p.state.saved.Dirty = true
 	return logread.EachFrame(run.Bytes, func(f protocol.Frame) error {
 		if f.Opcode() == protocol.ControlSchedule {
 			p.rt.Counts.Scheduled.Add(1)
@@ -308,7 +308,7 @@ func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) 
 	if err != nil {
 		return err
 	}
-	p.state.saved.dirty = true
+	p.state.saved.Dirty = true
 	d.Tracker.NoteMarker()
 	return logread.EachFrame(run.Bytes, func(f protocol.Frame) error {
 		return errors.Join(marks.Replay(f), d.Replay(f))

@@ -29,8 +29,8 @@ func (p *Partition) restore(log *storage.Log) error {
 	defer p.groups.EndRestore()
 	st := p.lockState()
 	defer p.unlockStateAll()
-	st.saved.index = index
-	if st.saved.older, err = log.OlderCheckpoint(); err != nil {
+	st.saved.Index = index
+	if st.saved.Older, err = log.OlderCheckpoint(); err != nil {
 		return err
 	}
 	st.delays.Reset(p.rt.Now())
@@ -39,7 +39,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	defer d.Unlock()
 	if index != 0 {
 		if err := p.restoreWithProducers(d, body); err != nil {
-			return p.fallBack(log, index, err)
+			return p.checkpoints.FallBack(index, err)
 		}
 		p.restartBackfills(log, index)
 	}
@@ -55,7 +55,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		last = f.Index()
 		replayed += uint64(len(f))
 		d.Dirty = p.state.ids.Replay(f) || d.Dirty
-		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
+		st.saved.Dirty = st.saved.Dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
 		if err := errors.Join(d.Replay(f), p.transactions.replay(f), p.coordinator.replay(f), p.replay(log, f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
@@ -68,7 +68,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	if err != nil {
 		return err
 	}
-	st.saved.dirty = st.saved.dirty || dirty
+	st.saved.Dirty = st.saved.Dirty || dirty
 	if last < end {
 		p.coordinator.interrupt()
 	}

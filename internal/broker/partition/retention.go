@@ -75,8 +75,8 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 			r.flows.forget()
 			return nil
 		}
-		if r.part.savedPin(log) <= end.Index {
-			if err := r.part.advanceBoth(log, false, 0); err != nil {
+		if r.part.checkpoints.RecoveryPin() <= end.Index {
+			if err := r.part.checkpoints.AdvanceBoth(false, 0); err != nil {
 				return err
 			}
 		}
@@ -94,7 +94,7 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 			}
 			retained = transaction
 		}
-		limit := min(keep, r.part.pin(log), end.Index+1)
+		limit := min(keep, r.part.checkpoints.Pin(), end.Index+1)
 		usual, _ := overdue(log, age, size, false)
 		if limit, err = r.part.commitTrim(ctx, end.Offset, limit, false); err != nil {
 			return err
@@ -176,7 +176,7 @@ func (r *retention) releaseHolds(ctx context.Context, log *storage.Log, end stor
 			return h, false, err
 		}
 	}
-	moved, delayed, err := r.part.relocate(ctx, log, end.Offset, min(keep, r.part.savedPin(log), end.Index+1))
+	moved, delayed, err := r.part.delays.Relocate(ctx, end.Offset, min(keep, r.part.checkpoints.RecoveryPin(), end.Index+1))
 	if err != nil {
 		err = fmt.Errorf("relocate delayed messages: %w", err)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
@@ -41,7 +42,7 @@ type Runtime struct {
 	relays     relays
 	queuePeers atomic.Pointer[seam.QueuePeers] // nil = each partition decides alone
 
-	restUntil atomic.Int64 // steady time; see checkpointRest
+	checkpointRest checkpoint.Rest
 
 	transactionHoldUntil atomic.Int64 // steady time until which transactions count as holding back retention
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
@@ -62,7 +63,7 @@ type state struct {
 	dying      bool   // out marks messages for dead-lettering
 	out        []byte // control records for the next append
 	runs       []storage.Entry
-	saved      savedState
+	saved      checkpoint.Saved
 	trim       protocol.TrimRecord // the last one
 
 	tickets  logindex.Index // where the log has the end of each ticket
@@ -90,17 +91,6 @@ type state struct {
 
 	// written under mu
 
-}
-
-// savedState describes the last checkpoint.
-type savedState struct {
-	index uint64 // that it covers
-	older uint64 // that the one before it covers
-	bytes uint64 // Appender.Appended when it was saved
-	body  int64  // its size
-	dirty bool   // the state changed since
-
-	failed bool // the last attempt did, so the next is due
 }
 
 // lockState takes state.mu and reads the clock.
@@ -212,7 +202,7 @@ func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err erro
 	before := log.Written().Index
 	end, err := p.appender.Append(appender.State, sync, st.runs...)
 	st.out, st.dying = st.out[:0], false
-	st.saved.dirty = true
+	st.saved.Dirty = true
 	clear(st.runs)
 	if err != nil {
 		st.refused = true
@@ -356,7 +346,7 @@ func (st *state) applyMarks(f protocol.Frame) {
 			q.noteStep(f)
 		}
 	}
-	st.saved.dirty = true
+	st.saved.Dirty = true
 }
 
 // list returns the queues.

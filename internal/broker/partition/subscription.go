@@ -47,7 +47,7 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 func (p *Partition) applySubscription(log *storage.Log, r *protocol.SubscriptionRecord, index uint64) (over *queueState) {
 	st := &p.state
 	st.newest = max(st.newest, r.Generation)
-	st.saved.dirty = true
+	st.saved.Dirty = true
 	st.traces.NoteSubscription(r, index, log.Written().Offset)
 	q := st.queues[r.Generation]
 	config := queue.ConfigOf(r.Spec.Settings, r.Spec.DeadLetter != protocol.NoDeadLetter)

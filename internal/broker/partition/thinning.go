@@ -85,7 +85,7 @@ func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err e
 		return r, err
 	}
 	return log.Compact(ctx, storage.CompactOptions{
-		Pin:    min(pin, undecided, p.savedPin(log), min(p.served.Replication().Replicated(), math.MaxUint64-1)+1), // a follower that lags would need a snapshot
+		Pin:    min(pin, undecided, p.checkpoints.RecoveryPin(), min(p.served.Replication().Replicated(), math.MaxUint64-1)+1), // a follower that lags would need a snapshot
 		Needed: all.jobs.overlaps,
 		Spent:  func(f protocol.Frame) bool { return spent.Record(f) && !all.hasHistoryIn(f) },
 		Rate:   max(0, p.rt.CompactRate()), Wait: sleep.For})

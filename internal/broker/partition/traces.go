@@ -60,7 +60,7 @@ func (st *state) saveTraceIndex(dst []byte) []byte {
 	p := st.part
 	size, _ := p.log.Size()
 	short := size <= p.rt.Scaled(env.MinCheckpointBytes)
-	if short || p.stateless() || !p.served.Allows(meta.LevelTraceIndex) {
+	if short || st.Stateless(false) || !p.served.Allows(meta.LevelTraceIndex) {
 		return dst
 	}
 	return st.traces.AppendSnapshot(dst)

@@ -239,7 +239,7 @@ func (p *Partition) appendDecisionIn(room appender.Kind, r *txn.Record) (index u
 		}
 		return 0, err
 	}
-	x.decided, x.unlogged, p.state.saved.dirty = end.Index, nil, true
+	x.decided, x.unlogged, p.state.saved.Dirty = end.Index, nil, true
 	return end.Index, nil
 }
 

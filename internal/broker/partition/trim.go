@@ -51,12 +51,12 @@ func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) 
 		}
 	}
 	if !look && err == nil {
-		err = p.advanceBoth(log, false, 0)
+		err = p.checkpoints.AdvanceBoth(false, 0)
 	}
 	if !look && err == nil {
 		err = p.relocateForTrim(log, offset)
 	}
-	pin := p.pin(log)
+	pin := p.checkpoints.Pin()
 	if look && err == nil {
 		pin, err = p.trimPin(log, offset)
 	}
@@ -159,6 +159,6 @@ func (p *Partition) trimPin(log *storage.Log, offset uint64) (uint64, error) {
 func (p *Partition) relocateForTrim(log *storage.Log, offset uint64) error {
 	p.retention.turn.Lock()
 	defer p.retention.turn.Unlock()
-	_, _, err := p.relocate(context.Background(), log, offset, p.savedPin(log))
+	_, _, err := p.delays.Relocate(context.Background(), offset, p.checkpoints.RecoveryPin())
 	return err
 }

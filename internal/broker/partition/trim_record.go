@@ -60,12 +60,12 @@ func (p *Partition) completeTrim(ctx context.Context) (err error) {
 	p.unlockState()
 	err = p.served.Flush(ctx)
 	if err == nil && p.log.Start() < r.Start {
-		err = p.advanceBoth(p.log, false, 0) // this node's checkpoints may be older than the removed segments
+		err = p.checkpoints.AdvanceBoth(false, 0) // this node's checkpoints may be older than the removed segments
 	}
 	if err != nil {
 		return err
 	}
-	keep := min(r.Keep, p.pin(p.log))
+	keep := min(r.Keep, p.checkpoints.Pin())
 	err = p.served.ChangeFiles(func() (bool, error) {
 		var trimmed storage.Trimmed
 		if r.Explicit > 0 {

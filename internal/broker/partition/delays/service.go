@@ -16,6 +16,8 @@ type Host interface {
 	LockForChange() (Locked, error)
 	// Relock always locks, and reports whether the state still has an earlier Version.
 	Relock(version int) (st Locked, unchanged bool)
+	// Relocation returns the owner through which SCHEDULE records are appended again.
+	Relocation() CarrierOwner
 }
 
 // Locked is the partition's state while its lock is held.

@@ -1,4 +1,4 @@
-package partition
+package delays
 
 import (
 	"cmp"
@@ -9,8 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
-	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
-	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -21,92 +19,53 @@ const (
 	relocateRoundBytes = 64 << 20
 )
 
-// relocate appends again the SCHEDULE records in the segments before offset and keep, so that those segments can be
+// Relocate appends again the SCHEDULE records in the segments before offset and keep, so that those segments can be
 // removed. A ticket keeps its number; after a crash, the later of its two records counts.
 //
 // It relocates only if at most half of the segments' bytes are still waiting. So it writes no more than it frees, and
 // a log holds at most about twice its delayed bytes beyond its limits.
 //
 // Durability: relocated records are committed when it returns nil. Bounds: relocateRound, relocateRoundBytes.
-func (p *Partition) relocate(ctx context.Context, log *storage.Log, offset, keep uint64) (moved bool, h *protocol.PartitionHold, err error) {
-	front, err := log.Trim(offset, keep, true)
+func (s *Service) Relocate(ctx context.Context, offset, keep uint64) (moved bool, h *protocol.PartitionHold, err error) {
+	front, err := s.log.Storage.Trim(offset, keep, true)
 	if err != nil || front.Segments == 0 {
 		return false, nil, err
 	}
-	st, err := p.openState(log)
-	if err != nil {
+	owner := s.host.Relocation()
+	var count int
+	var bytes int64
+	var first []schedule.Ticket
+	err = owner.View(func(b *schedule.Book) error {
+		count, bytes = b.Within(front.Index)
+		first = b.Movable(front.Index, 0, 1, nil)
+		return nil
+	})
+	if err != nil || len(first) == 0 {
 		return false, nil, err
-	}
-	count, bytes := st.delays.Within(front.Index)
-	first := st.delays.Movable(front.Index, 0, 1, nil)
-	p.unlockState()
-	if len(first) == 0 {
-		return false, nil, nil
 	}
 	h = &protocol.PartitionHold{By: protocol.HeldByDelayed, Offset: first[0].Index, Delayed: uint64(count)}
 	if 2*bytes > front.Bytes {
 		return false, h, nil
 	}
-	c := Carrier{Owner: relocation{p}, Log: log, Last: front.Index, Reserve: bytes <= RelocateStepBytes}
+	c := Carrier{Owner: owner, Log: s.log.Storage, Last: front.Index, Reserve: bytes <= RelocateStepBytes}
 	for c.Count < relocateRound && c.Bytes < relocateRoundBytes && !c.Done && ctx.Err() == nil && err == nil {
-		start := p.rt.Now()
+		start := s.log.Node.Now()
 		if err = c.Step(); err == nil && !c.Done {
-			took := time.Duration(p.rt.Now() - start)
+			took := time.Duration(s.log.Node.Now() - start)
 			err = sleep.For(ctx, min(max(took, schedule.ShortestPause), schedule.LongestPause))
 		}
 	}
 	if err == nil && c.Index > 0 {
 		boundary.Reached("carried")
-		err = p.WaitDurable(ctx, c.Index)
+		err = s.log.WaitDurable(ctx, c.Index)
 		boundary.Reached("carried-durable")
 	}
 	if err != nil {
-		p.rt.Counts.CarryErrors.Add(1)
+		s.log.Node.Counts.CarryErrors.Add(1)
 		return false, h, err
 	}
 	return c.Count > 0 && c.Done, h, nil
 }
-
-// relocation is the partition's CarrierOwner.
-type relocation struct{ *Partition }
-
-// View calls f with the delay queue.
-func (c relocation) View(f func(*schedule.Book) error) error {
-	st, err := c.openState(c.log)
-	if err != nil {
-		return err
-	}
-	defer c.unlockState()
-	return f(&st.delays.Book)
-}
-
-// Append appends SCHEDULE records. state.mu is held.
-func (c relocation) Append(records []byte, frames int, reserve bool) (uint64, error) {
-	st := &c.state
-	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: records, Frames: uint32(frames)}})
-	kind := appender.Request
-	if reserve {
-		kind = appender.State
-	}
-	end, err := c.appender.Append(kind, true, st.runs...)
-	clear(st.runs)
-	if err != nil {
-		return 0, err
-	}
-	boundary.Reached("carried-appended")
-	st.saved.dirty = true
-	c.rt.Counts.Carried.Add(uint64(frames))
-	c.rt.Counts.CarriedBytes.Add(uint64(len(records)))
-	index := end.Index - uint64(frames)
-	return end.Index, logread.EachFrame(records, func(f protocol.Frame) error {
-		index++
-		st.traces.NoteSchedule(protocol.TicketOf(f), index)
-		return nil
-	})
-}
-
-// Lose cancels a ticket whose record is damaged.
-func (c relocation) Lose(t schedule.Ticket, why error) error { return c.delays.Lose(t, why) }
 
 const (
 	// RelocateStep and RelocateStepBytes bound the batches that one write relocates.

@@ -1,0 +1,215 @@
+package checkpoint
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
+)
+
+const (
+	// checkpointBytes is how much a log with only producer state grows between checkpoints.
+	checkpointBytes = 16 << 20
+
+	// Appends wait for a checkpoint, and a standalone broker appends fast. After an urgent checkpoint it therefore
+	// postpones others for checkpointRest times as long, unless a start after a crash would replay RestartBytes.
+	checkpointRest = 50
+
+	// RestartBytes is how much a log may grow while its checkpoint is postponed.
+	RestartBytes = 256 << 20
+)
+
+// Host gives a Saver the partition's state.
+type Host interface {
+	Lock() Locked
+	ExpireIDs()
+}
+
+// Locked is the partition's state while its lock is held.
+type Locked interface {
+	Saved() *Saved
+	Broken() error // why the last rebuild failed
+	// Changed reports what has changed since the last checkpoint.
+	Changed() (state, producers bool)
+	// Stateless reports whether recovery needs no record. Unnamed producers count as state only for compaction.
+	Stateless(compacts bool) bool
+	OldestDelayed() uint64 // index of the first SCHEDULE record that is needed
+	Chunked() []Chunked
+	CutChunk(buf *[]byte, size int) bool // from any of them
+	// DropStaleChunks forgets the chunks that are mostly obsolete, and returns the size of all chunked state.
+	DropStaleChunks() (stateBytes int64)
+	// Encode fills in c according to c.Chunked, and marks the state as unchanged.
+	Encode(c *Encoded) error
+	AppendNoop() error
+	Unlock()
+	UnlockAll() // after an append
+}
+
+// Saved describes the last checkpoint.
+type Saved struct {
+	Index uint64 // that it covers
+	Older uint64 // that the one before it covers
+	bytes uint64 // Appender.Appended when it was saved
+	body  int64  // its size
+	Dirty bool   // the state changed since
+
+	failed bool // the last attempt did, so the next is due
+}
+
+// Rest is the pause between the urgent checkpoints of a node.
+type Rest struct {
+	until atomic.Int64 // steady time
+}
+
+// Saver decides when a partition needs a checkpoint, and writes it. It is safe for concurrent use.
+type Saver struct {
+	log      *served.Log
+	appender *appender.Appender
+	rest     *Rest
+	host     Host
+
+	saving    env.LongLock // held while a checkpoint is built and written
+	unwritten []*[]byte    // guarded by saving: chunks that were cut but not stored
+}
+
+// NewSaver returns the Saver of a partition.
+func NewSaver(log *served.Log, a *appender.Appender, rest *Rest, host Host) *Saver {
+	return &Saver{log: log, appender: a, rest: rest, host: host, saving: env.NewLongLock()}
+}
+
+// SaveUrgent saves the checkpoint that the appender has requested, unless it can wait for the next request.
+func (s *Saver) SaveUrgent() error {
+	st := s.host.Lock()
+	unsaved := s.appender.Appended() - st.Saved().bytes
+	st.Unlock()
+	began := s.log.Node.Clock.Steady()
+	if !s.log.Replicated() && unsaved < RestartBytes && began < s.rest.until.Load() {
+		return nil
+	}
+	err := s.Save(false)
+	s.rest.until.Store(began + checkpointRest*(s.log.Node.Clock.Steady()-began))
+	return err
+}
+
+// Save writes a checkpoint if enough was appended since the last one; with force, if anything was.
+func (s *Saver) Save(force bool) error {
+	s.saving.Lock()
+	defer s.saving.Unlock()
+	if !s.due(force) {
+		return nil
+	}
+	c, err := s.encode()
+	if c == nil && err == nil {
+		return nil
+	}
+	if err == nil {
+		err = s.write(c)
+	}
+	st := s.host.Lock()
+	defer st.Unlock()
+	if errors.Is(err, checkpointfile.ErrChunkLost) {
+		for _, part := range st.Chunked() {
+			part.ForgetChunks()
+		}
+	}
+	st.Saved().failed = s.log.Attempted(health.Checkpoint, err) != nil
+	if err != nil {
+		st.Saved().Dirty = true
+	}
+	if errors.Is(err, ErrBackfillRuns) { // only health needs to know; the log has the state
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	saved := st.Saved()
+	saved.Older, saved.Index = saved.Index, c.Index
+	saved.bytes, saved.body = c.Bytes, int64(len(c.Body))
+	s.appender.Checkpointed(c.Bytes)
+	return nil
+}
+
+// due applies the rule of Save. Changes to producers alone count less, because every batch causes
+// one and they replay quickly.
+func (s *Saver) due(force bool) bool {
+	st := s.host.Lock()
+	defer st.Unlock()
+	state, producers := st.Changed()
+	grown := int64(s.appender.Appended() - st.Saved().bytes)
+	interval := int64(appender.TakeoverBytes)
+	switch {
+	case state:
+		interval = env.MinCheckpointBytes
+	case producers:
+		interval = checkpointBytes
+	}
+	due := force || st.Saved().failed || grown >= max(s.log.Node.Scaled(interval), st.Saved().body)
+	return due && st.Broken() == nil && s.log.Storage.Written().Index > st.Saved().Index
+}
+
+// ErrBackfillRuns postpones a checkpoint. Release 0.5.0 would not continue a backfill, and would lose the priorities of
+// the older messages.
+var ErrBackfillRuns = errors.New("a new queue is still reading the topic's older messages, which release 0.5.0 could not continue")
+
+// Encoded is the state at one moment.
+type Encoded struct {
+	Index   uint64 // that it covers
+	Newest  uint64 // index that it depends on: committed offsets in the body can be newer than Index
+	Bytes   uint64 // Appender.Appended
+	Body    []byte
+	Chunked bool      // it may have chunks
+	chunks  []ChunkID // that Body refers to
+}
+
+// encode saves the new chunks and encodes the rest of the state. It returns nil if the state cannot be saved
+// now, or with an error. saving is held.
+func (s *Saver) encode() (*Encoded, error) {
+	st, err := s.lockForCheckpoint()
+	if err != nil {
+		return nil, err
+	}
+	defer st.Unlock()
+	if st.Broken() != nil {
+		return nil, nil
+	}
+	c := &Encoded{Chunked: s.usesChunks(st)}
+	if err := st.Encode(c); err != nil {
+		return nil, err
+	}
+	c.chunks = referencedChunks(st)
+	return c, nil
+}
+
+// write stores what encode has returned. saving is held.
+func (s *Saver) write(c *Encoded) error {
+	if !c.Chunked && len(c.Body) > MaxUnchunked {
+		return ErrTooLargeForRelease
+	}
+	if err := s.writeChunks(); err != nil {
+		return err
+	}
+	if s.log.Replicated() { // a failover could truncate what the body describes
+		if err := s.log.WaitDurable(context.Background(), c.Newest); err != nil {
+			return err
+		}
+	}
+	return s.log.ChangeFiles(func() (bool, error) {
+		if c.Chunked {
+			return true, s.log.Storage.SaveChunkedCheckpoint(c.Index, c.Body, c.chunks, s.chunkBytes())
+		}
+		return true, s.log.Storage.SaveCheckpoint(c.Index, c.Body)
+	})
+}
+
+// Dirty reports whether anything changed since the last checkpoint.
+func (s *Saver) Dirty() bool {
+	st := s.host.Lock()
+	defer st.Unlock()
+	state, producers := st.Changed()
+	return state || producers
+}
