@@ -249,7 +249,7 @@ func (b *Broker) startWorkers() {
 		b.rt.RunCompactor(ctx)
 	}()
 	b.joined.Go(func() { b.rt.RunBackfills(ctx) })
-	b.joined.Go(func() { b.rt.RunRelays(ctx, b.relay) })
+	b.joined.Go(func() { b.rt.Relays.Run(ctx, b.relay) })
 	select {
 	case <-swept:
 	case <-time.After(firstSweepWait):

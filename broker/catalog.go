@@ -75,7 +75,7 @@ type topicCatalog interface {
 
 	// call has the leader of partition n serve r.
 	call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (leaderReply, error)
-	relay(ctx context.Context, to txn.Target, d *txn.Delivery) error // a partition.Relay
+	relay(ctx context.Context, to txn.Target, d *txn.Delivery) error // a transactions.Relay
 	letters(t, source *Topic) letters.Topic
 	letterMark(p *Partition) uint64 // where the dead letters in p end
 }

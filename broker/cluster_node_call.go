@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -66,12 +67,12 @@ type leaderRequest struct {
 
 	Confirm bool `json:"confirm,omitempty"` // opOwnerEpoch: a former leader must not answer that nothing is pending
 
-	Position protocol.Position     `json:"position,omitzero"`
-	Letters  letters.LetterQuery   `json:"letters,omitzero"`
-	Death    jobs.Death            `json:"death,omitzero"`
-	Share    protocol.Run          `json:"share,omitzero"`
-	Source   partition.ShareSource `json:"source,omitzero"`
-	Jobs     []jobwire.Link        `json:"jobs,omitempty"`
+	Position protocol.Position   `json:"position,omitzero"`
+	Letters  letters.LetterQuery `json:"letters,omitzero"`
+	Death    jobs.Death          `json:"death,omitzero"`
+	Share    protocol.Run        `json:"share,omitzero"`
+	Source   backlog.ShareSource `json:"source,omitzero"`
+	Jobs     []jobwire.Link      `json:"jobs,omitempty"`
 	frames   []byte
 }
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -27,7 +28,7 @@ func (m *clusterNode) deliver(ctx context.Context, to txn.Target, d *txn.Deliver
 			return err
 		}
 		if !m.cluster.HasTopic(to.ID) {
-			return partition.ErrTargetDeleted
+			return transactions.ErrTargetDeleted
 		}
 		if t = m.topics.withID(to.ID); t == nil {
 			return atTopic(to.Topic, errors.New("this node could not create the topic yet"))

@@ -148,7 +148,7 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 		}
 		s.result.Records += int64(messages)
 		s.result.Pending += p.core.PendingTransactions()
-		for _, to := range partition.PendingTargets(p.core) {
+		for _, to := range partition.Transactions(p.core).PendingTargets() {
 			targets = append(targets, fmt.Sprintf("%s/%d", to.Topic, to.Partition))
 		}
 	}

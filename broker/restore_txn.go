@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -31,7 +32,7 @@ func EndRestoredTransactions(ctx context.Context, o Options, formerIDs map[uint6
 func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint64]uint64) (notes []string, err error) {
 	coordinators := b.restoredCoordinators()
 	var intact []*Partition
-	outcomes := partition.Outcomes{}
+	outcomes := transactions.Outcomes{}
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
 			anyOpen := len(partition.Tracker(p.core).List()) > 0
@@ -45,19 +46,19 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 			if !anyOpen {
 				continue
 			}
-			if err := partition.RelayRestored(ctx, p.core, formerIDs[t.id], coordinators); err != nil {
+			if err := partition.Transactions(p.core).RelayRestored(ctx, formerIDs[t.id], coordinators); err != nil {
 				return nil, err
 			}
-			outcomes.Want(p.core)
+			outcomes.Want(partition.Transactions(p.core))
 		}
 	}
 	for _, p := range intact {
-		if err := errors.Join(ctx.Err(), outcomes.Search(p.core)); err != nil {
+		if err := errors.Join(ctx.Err(), outcomes.Search(partition.Transactions(p.core))); err != nil {
 			return nil, err
 		}
 	}
 	for _, p := range intact {
-		aborted, inDoubt, err := outcomes.End(ctx, p.core)
+		aborted, inDoubt, err := outcomes.End(ctx, partition.Transactions(p.core))
 		if err != nil {
 			return nil, err
 		}
@@ -75,14 +76,14 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 func (p *Partition) restoredIntact() bool { return p.Unavailable() == nil && p.core.Trouble() == nil }
 
 // restoredCoordinators returns the partitions of txncall.Topic that can be read.
-func (b *Broker) restoredCoordinators() (list []*partition.Partition) {
+func (b *Broker) restoredCoordinators() (list []*transactions.Service) {
 	t, ok := b.topics.get(txncall.Topic)
 	if !ok {
 		return nil
 	}
 	for _, p := range t.Partitions() {
 		if p.Unavailable() == nil {
-			list = append(list, p.core)
+			list = append(list, partition.Transactions(p.core))
 		}
 	}
 	return list

@@ -72,7 +72,7 @@ func (b *Broker) Stats() []protocol.Stat {
 		{Name: "transactions", Value: c.Transactions.Load()},
 		{Name: "transaction_repeats", Value: c.TransactionRepeats.Load()},
 		{Name: "transactions_pending", Value: b.pendingTransactions()},
-		{Name: "transaction_pending_bytes", Value: b.rt.PendingBytes()},
+		{Name: "transaction_pending_bytes", Value: uint64(b.rt.Relays.PendingBytes())},
 		{Name: "transaction_relay_errors", Value: c.RelayErrors.Load()},
 		{Name: "transaction_shares_dropped", Value: c.SharesDropped.Load()},
 		{Name: "ids", Value: b.rememberedIDs()},

@@ -9,7 +9,9 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
+	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -47,7 +49,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 		refusal = p.topic.broker.catalog.sync(ctx) // with the id of a topic that was just created again, a share would be dropped
 	}
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
-		source := partition.AsSource(p.core, &m.Input, m.Shares[i].Target.Topic)
+		source := partition.BacklogLimiter(p.core).AsSource(&m.Input, m.Shares[i].Target.Topic)
 		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i], source)
 		if e, ok := errors.AsType[*protocol.Error](refusal); ok && e.Code == protocol.SchemaViolation {
 			e.Actual = uint64(i)
@@ -68,7 +70,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 }
 
 // admitShare refuses a share that its target would refuse as a run, and sets the id of the target.
-func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source partition.ShareSource) error {
+func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.ShareSource) error {
 	t, err := b.Topic(s.Target.Topic)
 	if err != nil {
 		return err
@@ -102,7 +104,7 @@ type relayHook = func(ctx context.Context, to txn.Target, d *txn.Delivery)
 
 func (b internals) BeforeRelay(f relayHook) { b.beforeRelay.Store(&f) }
 
-// relay is the broker's partition.Relay.
+// relay is the broker's transactions.Relay.
 func (b *Broker) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	if before := b.beforeRelay.Load(); before != nil {
 		(*before)(ctx, to, d)
@@ -114,7 +116,7 @@ func (b standalone) relay(ctx context.Context, to txn.Target, d *txn.Delivery) e
 	// A partition refuses with ErrDeleted before the deletion is durable, so only the catalog can tell.
 	t, err := b.Topic(to.Topic)
 	if errors.Is(err, ErrUnknownTopic) || err == nil && t.id != to.ID {
-		return partition.ErrTargetDeleted
+		return transactions.ErrTargetDeleted
 	}
 	if err != nil {
 		return err

@@ -130,8 +130,8 @@ func TestIsolationRefusesRunsOutsideTheirTransaction(t *testing.T) {
 		require.EqualValues(s, 1, states[0].Transaction.First)
 		require.Positive(s, core.Memory(s.part()).Bytes(budget.OpenTransactions))
 
-		require.ErrorIs(s, core.EndTransaction(s.Context(), s.part(), txn.End{Producer: bob}), protocol.NoTransaction)
-		require.NoError(s, core.EndTransaction(s.Context(), s.part(), txn.End{Producer: next, Commit: true}))
+		require.ErrorIs(s, core.Transactions(s.part()).EndTransaction(s.Context(), txn.End{Producer: bob}), protocol.NoTransaction)
+		require.NoError(s, core.Transactions(s.part()).EndTransaction(s.Context(), txn.End{Producer: next, Commit: true}))
 		require.Equal(s, []string{"0:a", "1:new"}, s.read())
 	}, client.TopicDurability(protocol.LevelWritten))
 }

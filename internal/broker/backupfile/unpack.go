@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/base/plural"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -403,7 +403,7 @@ func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*r
 		end, t := log.Written(), owners[dir]
 		_ = t.expiry.Count(log, log.Start(), t.known.Settings, r.Now()) // Check reports what cannot be read
 		if !r.mayBeOpen {
-			r.mayBeOpen, err = partition.MayHaveOpenTransactions(stage, dir, log)
+			r.mayBeOpen, err = tracker.MayHaveOpenTransactions(stage, dir, log)
 		}
 		if err := errors.Join(err, r.indexes(log, stage, dir), log.Close()); err != nil {
 			return err

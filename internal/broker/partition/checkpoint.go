@@ -110,7 +110,7 @@ func (st *state) Stateless(compacts bool) bool {
 	if compacts && p.producers.Len() > 0 {
 		return false
 	}
-	return !st.cron.Used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.groups.Any() && !p.producers.AnyNamed()
+	return !st.cron.Used() && !st.transactions.Used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.groups.Any() && !p.producers.AnyNamed()
 }
 
 // loaderOfChunks returns the loader for the checkpoint that is being restored.

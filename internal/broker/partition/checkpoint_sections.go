@@ -8,7 +8,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: 1, Save: p.state.ids.Save, Restore: p.state.ids.Restore},
 
 		// 2: transactions
-		p.transactions.section(),
+		p.state.transactions.Section(),
 
 		// 3: recurring schedules
 		{Tag: 3, Save: p.state.cron.AppendSnapshot, Restore: p.state.cron.Restore},
@@ -43,7 +43,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		p.tracker.Section(&p.groups),
 
 		// 20: transactional IDs
-		p.coordinatorSection(),
+		p.state.coordinator.Section(),
 
 		// 24: open batches
 		{Tag: 24, Save: p.state.saveBatches, Restore: p.state.restoreBatches},

@@ -178,7 +178,7 @@ func (p *Partition) spent(log *storage.Log) (*Spent, error) {
 		return nil, err
 	}
 	s := &Spent{Upto: log.Written().Index, Newest: st.newest, Live: make(map[uint32]bool), Group: p.groups.Newest, cron: st.cron.Table.Needed()}
-	s.pending, s.aborted = p.transactions.outbox.Serials(), p.tracker.Aborted
+	s.pending, s.aborted = st.transactions.Outbox.Serials(), p.tracker.Aborted
 	for g := range st.queues {
 		s.Live[g] = true
 	}

@@ -25,7 +25,7 @@ func (h cronHost) SendOccurrences(ctx context.Context, n uint32, frames []byte) 
 func (st *state) Cron() *recurring.State { return &st.cron }
 func (st *state) Now() int64             { return st.now }
 func (st *state) ClockOffset() int64     { return st.offset }
-func (st *state) BacklogFull() error     { return st.part.backlogFull() }
+func (st *state) BacklogFull() error     { return st.part.backlog.Check(st) }
 
 func (st *state) ApplyOccurrences(run protocol.Run) {
 	st.feed(run.Bytes)

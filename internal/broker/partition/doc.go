@@ -49,11 +49,6 @@
 // connection ends, its leases last for LeaveGrace, and a consumer that reconnects with the same number resumes them.
 // Lease ids include the term, so they do not repeat even if a failover loses a LEASE record.
 //
-// # Transactions
-//
-// Transact appends a TXN record and Receive appends a share, both under state.mu. RunRelays connects the two. Package
-// txn describes the protocol, and package txnstate has the state machines.
-//
 // # Recovery
 //
 // Opening a partition and taking over its leadership are the same operation: load the newest readable checkpoint and

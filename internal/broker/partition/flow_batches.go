@@ -24,7 +24,7 @@ func (st *state) beginFlow(q *queueState, r *txn.Record, ack *protocol.Settled) 
 	if err := e.Decode(r.Flow, len(r.Shares)); err != nil {
 		return err
 	}
-	err := q.flows.BeginEnding(ack.Base, r, &e, st.part.rt.relays.bytes.Load())
+	err := q.flows.BeginEnding(ack.Base, r, &e, st.part.rt.Relays.PendingBytes())
 	if err == nil && e.Kind != flow.KindResult {
 		q.meter.Longest.Note(ack.Base, r, &e, st.now)
 	}
@@ -44,7 +44,7 @@ func (st *state) applyFlow(r *txn.Record) error {
 		return nil
 	}
 	st.hasFlows = true
-	q.flows.ApplyEnding(ack.Items[0].Base, r, &e, st.part.ownShare(r))
+	q.flows.ApplyEnding(ack.Items[0].Base, r, &e, st.part.transactions.OwnShare(r))
 	return nil
 }
 
@@ -67,16 +67,15 @@ func (q *queueState) advanceBatches() (more bool, err error) {
 	if more, err = q.flows.Advance(st.now); err != nil {
 		return false, err
 	}
-	p.transactions.batchBytes = st.batchMemory()
-	p.transactions.measure()
+	st.transactions.ReportMemory(st.BatchMemory())
 	return more, nil
 }
 
 // neededFloor is the oldest offset that the queue needs: a callback reads its parts after they were settled.
 func (q *queueState) neededFloor() uint64 { return min(q.machine.Floor(), q.flows.Batches.Oldest()) }
 
-// batchMemory is the bytes of the batches of all queues.
-func (st *state) batchMemory() (n int64) {
+// BatchMemory is the bytes of the batches of all queues.
+func (st *state) BatchMemory() (n int64) {
 	for _, q := range st.queues {
 		n += q.flows.Batches.Memory()
 	}

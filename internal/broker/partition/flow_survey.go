@@ -46,7 +46,7 @@ type flowSurvey struct {
 func surveysOf(p *Partition, log *storage.Log) (list []flowSurvey) {
 	st := p.lockState()
 	defer p.unlockState()
-	if !p.transactions.used() {
+	if !st.transactions.Used() {
 		return nil
 	}
 	for _, q := range st.queues {

@@ -60,7 +60,7 @@ func (p *Partition) AppendFindings(list []health.Finding) []health.Finding {
 	case protocol.PartitionReadOnly:
 		add(health.ReadOnly, err)
 	}
-	if err := p.transactions.stuck(); err != nil {
+	if err := p.transactions.Stuck(); err != nil {
 		add(health.Undelivered, err)
 	}
 	if n := log.Damaged(); n > 0 {

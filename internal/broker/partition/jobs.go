@@ -97,13 +97,11 @@ func (p jobHost) Aborted(offset uint64) bool { return p.tracker.Aborted(offset) 
 func (p jobHost) Relaying(serial uint64) bool {
 	p.lockState()
 	defer p.unlockState()
-	return p.transactions.outbox.Pending(serial)
+	return p.state.transactions.Outbox.Pending(serial)
 }
 
 func (p jobHost) Arrival(serial uint64) <-chan struct{} {
-	p.lockState()
-	defer p.unlockState()
-	return p.transactions.arrival(serial)
+	return p.transactions.Arrival(serial)
 }
 
 func (p jobHost) HasDeadSteps() bool { return p.flows.HasDeadSteps.Load() }
@@ -122,7 +120,7 @@ func (q jobQueue) view() jobs.Queue {
 
 func (q jobQueue) Unlock()            { q.part.unlockState() }
 func (q jobQueue) Extend(end uint64)  { q.extend(end) }
-func (q jobQueue) MayHaveSteps() bool { return q.part.transactions.used() }
+func (q jobQueue) MayHaveSteps() bool { return q.part.state.transactions.Used() }
 
 func (q jobQueue) Watch() *jobs.Changes {
 	q.part.state.watched = true

@@ -71,7 +71,7 @@ func (p letterHost) Dying(generation uint32, limit int) (letters.Batch, error) {
 		return letters.Batch{}, nil
 	}
 	return letters.Batch{Dying: q.machine.Dying(limit, nil), Source: q.source(), Target: q.spec.DeadLetter,
-		MayHaveSteps: q.flows.Batches != nil || p.transactions.used(), LettersMayExist: &q.lettersMayExist}, nil
+		MayHaveSteps: q.flows.Batches != nil || st.transactions.Used(), LettersMayExist: &q.lettersMayExist}, nil
 }
 
 func (p letterHost) RecordDeadSteps(generation uint32, offsets []uint64) error {

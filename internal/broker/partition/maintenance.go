@@ -22,10 +22,10 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	p.shrink()
 	p.resumeQueues()
 	p.cron.Review()
-	p.logDone()
+	p.transactions.LogDone()
 	p.producers.TrimTracker(s)
-	p.expireTransactionalIDs()
-	p.expireBacklog()
+	p.coordinator.ExpireIDs()
+	expireBacklog(p)
 	if err := p.served.Attempted(health.Trim, p.completeTrim(ctx)); err != nil {
 		return err
 	}

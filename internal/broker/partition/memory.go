@@ -13,7 +13,6 @@ const (
 
 	consumerMemory = 512  // of a queue, with its entry among the workers
 	meterMemory    = 1152 // the past intervals of a queue that was active within activity.Window
-	sessionMemory  = 64   // of transactions; also the mark of a source
 )
 
 const (
@@ -43,8 +42,7 @@ func (p *Partition) measureSmallState() {
 	p.memory.Set(budget.Queues, queues)
 	p.memory.Set(budget.JobIndexes, indexes+p.retention.flows.bytes.Load())
 	p.memory.Set(budget.Partitions, PartitionMemory)
-	p.transactions.batchBytes = st.batchMemory()
-	p.transactions.measure()
+	st.transactions.ReportMemory(st.BatchMemory())
 }
 
 // releaseMemory frees what a peak of activity has left behind, and makes the job indexes coarser if they have outgrown

@@ -8,7 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -31,24 +30,6 @@ func TestJobIndexesBecomeCoarserWhenTheyOverdrawTheBudget(t *testing.T) {
 	require.Equal(t, blocks/4, p.state.tickets.Len())
 	require.Equal(t, p.state.tickets.Memory(), p.memory.Bytes(budget.JobIndexes))
 	require.Equal(t, []logindex.Range{{First: 1, Last: 9}}, p.state.tickets.Find(7))
-}
-
-func TestTransactionsWaitWhilePendingOnesOverdrawTheBudget(t *testing.T) {
-	p := openPartition(t)
-	p.rt.Memory.SetLimit(overdrawnBudget)
-	x, share := &p.transactions, txn.Share{Frames: make([]byte, overdrawnBudget)}
-	request := &txn.Request{Shares: []txn.Share{share}}
-	serial, err := x.admit(request, 0)
-	require.NoError(t, err, "one always fits")
-	x.outbox.Add(&txn.Record{Serial: serial, Shares: request.Shares}, 0)
-	x.publish(false)
-
-	_, err = x.admit(request, 0)
-	require.ErrorIs(t, err, protocol.Throttled)
-	x.finish(share.Target, x.outbox.Next(share.Target))
-	x.publish(false)
-	_, err = x.admit(request, 0)
-	require.NoError(t, err)
 }
 
 func TestTheMapOfCompactionFollowsTheBudget(t *testing.T) {

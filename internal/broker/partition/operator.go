@@ -76,8 +76,8 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 			done++
 		}
 	}
-	hasFlows := q.flows.Batches != nil || p.transactions.used() // a step may have come from another partition
-	st.collect()                                                // a crash must not keep a mark without its cancellation
+	hasFlows := q.flows.Batches != nil || st.transactions.Used() // a step may have come from another partition
+	st.collect()                                                 // a crash must not keep a mark without its cancellation
 	marks := st.logCancelledIDs(log, cancelled, redriven)
 	index, ready, err := p.appendSettled(log, q)
 	// Mark the IDs only now. A failed append restores the queue, but not the IDs.

@@ -9,8 +9,10 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
+	"github.com/millrace-mq/millrace/internal/broker/partition/coordinator"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
@@ -26,6 +28,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/broker/partition/timers"
 	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -81,8 +84,9 @@ type Partition struct {
 	delays    *delays.Service
 	retention retention
 
-	transactions transactions
-	coordinator  coordinatorState
+	transactions *transactions.Service
+	backlog      *backlog.Limiter
+	coordinator  *coordinator.Coordinator
 	leaderAcks   *leaderack.Acks
 	cron         *recurring.Service
 
@@ -115,7 +119,10 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.jobs = jobs.NewFinder(&p.served, p.delays, jobHost{p})
 	p.flows = flows.New(&p.served, p.appender, p.jobs, flowHost{p})
 	p.state.ids = ids.New(&p.served.Scope, &p.idCount)
-	p.transactions.Scope, p.transactions.relays = &p.served.Scope, &rt.relays
+	p.transactions = rt.Relays.NewService(&p.served, p.appender, &p.groups, &p.producers, &p.tracker, transactionHost{p})
+	p.state.transactions = p.transactions.NewState()
+	p.coordinator = coordinator.New(&p.served, p.transactions, coordinatorHost{p})
+	p.backlog = backlog.New(&p.served, p.appender, &p.groups, &p.tracker, backlogHost{p})
 	p.cron = rt.Cron.NewService(&p.served, p.appender, &p.schema, &p.intake, cronHost{p})
 	p.state.cron = p.cron.NewState(p.appendControl)
 	p.leaderAcks = leaderack.New(&p.served, p.appender)

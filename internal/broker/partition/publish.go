@@ -104,7 +104,7 @@ func (b *publication) store(entries []storage.Entry, receipts []Receipt) []Recei
 // isPlain reports whether runs can have no duplicates and meet no limit.
 func (b *publication) isPlain(entries []storage.Entry) bool {
 	numberedOrRedriven := flagsOf(entries)&(protocol.FlagProducer|protocol.FlagTicket) != 0
-	return !numberedOrRedriven && b.violations == nil && !b.part.capped()
+	return !numberedOrRedriven && b.violations == nil && !b.part.backlog.Capped()
 }
 
 // storePlain is store for plain runs and dead letters. It takes no lock unless a frame is marked.
@@ -155,8 +155,8 @@ func (b *publication) check(first *protocol.Run) error {
 // lock takes the locks that the runs need, and returns the first runs that max_backlog lets share an append.
 func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err error) {
 	p := b.part
-	capped := p.capped()
-	exempt := capped && p.exemptFromBacklog(&entries[0].Run)
+	capped := p.backlog.Capped()
+	exempt := capped && p.backlog.Exempt(&entries[0].Run)
 	switch {
 	case b.ids != nil:
 		b.state, err = p.openStateForIDs(p.log)
@@ -171,7 +171,7 @@ func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err erro
 	if exempt {
 		entries = entries[:1]
 	} else if capped {
-		entries, b.full = p.admit(entries)
+		entries, b.full = p.backlog.Admit(b.state, entries)
 	}
 	b.producers = p.producers.Lock()
 	return entries, nil

@@ -5,7 +5,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 )
 
 // noteRefused records err, unless it is nil, for the diagnosis of a queue. targets are the other topics of the operation.
@@ -14,20 +13,6 @@ func (p *Partition) noteRefused(generation uint32, of activity.Operation, err er
 	if err != nil && !p.served.Leaving() {
 		q := refusals.Queue{Topic: p.topic.ID(), Generation: generation}
 		p.rt.Refusals.Note(q, of, code.CodeOf(err), append(targets, p.topic.Name())...)
-	}
-	return err
-}
-
-// noteRefusedAcks records why a transaction was refused, if it acks jobs. state.mu is held.
-func (p *Partition) noteRefusedAcks(m *txn.Request, err error) error {
-	if err == nil || len(m.Input.Acks) == 0 {
-		return err
-	}
-	for _, q := range p.state.queues {
-		if q.spec.Name == m.Input.Name {
-			q.metered().SeeRefusedWorker(m.Input.Consumer)
-			return p.noteRefused(q.generation, activity.OfSettlement, err, txn.TargetTopics(m.Shares)...)
-		}
 	}
 	return err
 }

@@ -51,12 +51,12 @@ func (p *Partition) restore(log *storage.Log) error {
 		if err := recovery.Before(f); err != nil {
 			return err
 		}
-		p.coordinator.checkContinuity(log, last, f)
+		st.coordinator.CheckContinuity(log, last, f)
 		last = f.Index()
 		replayed += uint64(len(f))
 		d.Dirty = p.state.ids.Replay(f) || d.Dirty
 		st.saved.Dirty = st.saved.Dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
-		if err := errors.Join(d.Replay(f), p.transactions.replay(f), p.coordinator.replay(f), p.replay(log, f)); err != nil {
+		if err := errors.Join(d.Replay(f), st.transactions.Replay(f), st.coordinator.Replay(f), p.replay(log, f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
 		return nil
@@ -70,14 +70,14 @@ func (p *Partition) restore(log *storage.Log) error {
 	}
 	st.saved.Dirty = st.saved.Dirty || dirty
 	if last < end {
-		p.coordinator.interrupt()
+		st.coordinator.Interrupt()
 	}
 	p.appender.CountReplay(replayed) // so that frequent failovers or crashes do not put off the next checkpoint
 	p.state.ids.EndRestore()
 	st.resumed = p.rt.Now() // the replay may have taken long
 	p.finishReplay(log)
-	p.resumeTransactions(log)
-	p.resumeCoordinator()
+	st.transactions.Resume()
+	p.coordinator.Resume(&st.coordinator)
 	return nil
 }
 
@@ -96,7 +96,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 			p.rt.backfills.Put(p)
 		}
 		q.machine.Prolong(st.resumed) // a rebuild gives no more time than the restart did
-		q.flows.Batches.Resume(p.transactions.outbox.Pending)
+		q.flows.Batches.Resume(st.transactions.Outbox.Pending)
 		q.meter.Restart(q.counts(), st.now)
 		q.limiter.Empty(st.now)
 		q.reportMemory()

@@ -16,19 +16,21 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/partition/timers"
+	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 )
 
 // Runtime is the state that all partitions of a broker share: counters, the offset table, and the work lists of
 // the background loops. It starts no goroutine; the broker runs RunScheduler, RunBackfills, DeadLetters.Run, RunCron,
-// RunRelays and RunCompactor.
+// Relays.Run and RunCompactor.
 //
 // Ownership: safe for concurrent use.
 type Runtime struct {
 	*env.Node
 	Disk        appender.DiskHealth
 	Groups      commits.Node
+	Relays      *transactions.Relays
 	Validation  schema.Memory
 	Timers      *timers.Scheduler
 	Cron        *recurring.Publisher
@@ -38,8 +40,7 @@ type Runtime struct {
 	backfills  *wait.Pool[*Partition] // partitions that may have a queue to backfill
 	compactor  *compactor
 	urgent     *wait.Pool[*Partition]
-	preparing  chan struct{} // a semaphore of MaxPreparations
-	relays     relays
+	preparing  chan struct{}                   // a semaphore of MaxPreparations
 	queuePeers atomic.Pointer[seam.QueuePeers] // nil = each partition decides alone
 
 	checkpointRest checkpoint.Rest
@@ -55,7 +56,7 @@ func NewRuntime(c env.Config) *Runtime {
 		Timers:      timers.NewScheduler(node),
 		Cron:        recurring.NewPublisher(),
 		preparing:   make(chan struct{}, MaxPreparations),
-		relays:      relays{starting: wait.NewPool[lane]()},
+		Relays:      transactions.NewRelays(),
 		backfills:   wait.NewPool[*Partition](),
 		DeadLetters: letters.NewMover()}
 }

@@ -13,7 +13,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/coordinator"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
@@ -21,6 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/leaderack"
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/broker/partition/traces"
+	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -79,7 +82,9 @@ type state struct {
 	reportedPriorities  int64             // their bytes in the budget
 	savesPrioritiesOnce bool              // the checkpoint that is being encoded has them in a section
 
-	standstill standstill
+	transactions transactions.State
+	coordinator  coordinator.State
+	standstill   backlog.Standstill
 
 	sweepEpoch uint64 // number of calls of forgetSweeps
 
@@ -107,7 +112,7 @@ func (p *Partition) readClock() *state {
 	if by := offset - st.offset; wall.WasSet(by) {
 		st.offset = offset
 		st.shift(by)
-		p.coordinator.shift(by)
+		st.coordinator.Shift(by)
 	}
 	return st
 }
@@ -128,7 +133,7 @@ func (st *state) shift(by int64) {
 func (p *Partition) unlockState(touched ...*queueState) {
 	st := &p.state
 	old := p.timer.Due()
-	due := min(old, st.delays.Next(), st.cron.Table.Next(), p.coordinator.next())
+	due := min(old, st.delays.Next(), st.cron.Table.Next(), st.coordinator.Next())
 	if st.copiesArrived {
 		st.copiesArrived, due = false, min(due, st.now)
 	}
@@ -149,7 +154,7 @@ func (p *Partition) unlockState(touched ...*queueState) {
 // unlockStateAll is unlockState after any queue may have changed.
 func (p *Partition) unlockStateAll() {
 	st := &p.state
-	due := min(st.delays.Next(), st.cron.Table.Next(), p.coordinator.next())
+	due := min(st.delays.Next(), st.cron.Table.Next(), st.coordinator.Next())
 	for _, q := range st.queues {
 		q.meter.NoteReturned(q.machine, st.now)
 		q.reportMemory()

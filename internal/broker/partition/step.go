@@ -51,7 +51,7 @@ func (p *Partition) step(now int64, pace *schedule.Pace) (more bool, err error) 
 	}
 	if err == nil {
 		more = more || again
-		again, err = p.timeOutTransactions()
+		again, err = p.coordinator.TimeOut()
 	}
 	err = cmp.Or(err, short.err)
 	return more || again, err

@@ -134,7 +134,7 @@ func TestRepairNeverGuessesAnOutcome(t *testing.T) {
 			var firsts []uint64
 			for _, open := range states.Tracker(states.Core(p)).List() {
 				firsts = append(firsts, open.First)
-				require.NoError(t, states.EndTransaction(t.Context(), states.Core(p), txn.End{Producer: open.Producer, NextEpoch: open.Epoch}))
+				require.NoError(t, states.Transactions(states.Core(p)).EndTransaction(t.Context(), txn.End{Producer: open.Producer, NextEpoch: open.Epoch}))
 			}
 			require.Equal(t, tc.open, firsts)
 			require.Equal(t, tc.after, committed(t, p))

@@ -36,7 +36,6 @@ func TestCommitMetadataIsBounded(t *testing.T) {
 
 func TestCommitMetadataStopsGrowingWhenGroupsOverdrawTheBudget(t *testing.T) {
 	memory := budget.New(budget.Unlimited)
-	memory.Clock = func() int64 { return 1 }
 	c, text := ready(), strings.Repeat("x", 1000)
 	c.memory = memory.Open(1, "t")
 	for i := range 100 {

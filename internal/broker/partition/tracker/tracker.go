@@ -64,14 +64,14 @@ func (tr *Tracker) List() []txnstate.Open {
 	return tr.state.List()
 }
 
-// SectionTag identifies Section.
-const SectionTag = 19
+// sectionTag identifies Section.
+const sectionTag = 19
 
 // Section is the checkpoint section with the tracker, followed by the pending offsets. Only the holder of the
 // Writer may save or restore it.
 func (tr *Tracker) Section(groups *commits.Groups) checkpoint.Section {
 	return checkpoint.Section{
-		Tag: SectionTag,
+		Tag: sectionTag,
 		Save: func(dst []byte) []byte {
 			if tr.state.Empty() {
 				return dst

@@ -1,4 +1,4 @@
-package partition
+package backlog
 
 import (
 	"fmt"
@@ -33,8 +33,8 @@ type blocker struct {
 	running  bool // false = nothing shows that it will ever move
 }
 
-// standstill is a leader's record of the transactions that have waited for a blocker at one offset.
-type standstill struct {
+// Standstill is a leader's record of the transactions that have waited for a blocker at one offset.
+type Standstill struct {
 	offset     uint64
 	since      int64  // steady time of the first wait or the last admission; 0 = none has waited
 	admissions int    // how often the waiting transactions were admitted
@@ -42,38 +42,38 @@ type standstill struct {
 	index      uint64 // transactions that began up to this index are admitted
 }
 
-// exemptFromBacklog reports whether a run belongs to a transaction that max_backlog must not hold back. No lock of the
+// Exempt reports whether a run belongs to a transaction that max_backlog must not hold back. No lock of the
 // partition may be held.
-func (p *Partition) exemptFromBacklog(run *protocol.Run) bool {
+func (l *Limiter) Exempt(run *protocol.Run) bool {
 	if !run.Transactional {
 		return false
 	}
-	t, open := p.tracker.TransactionOf(run)
+	t, open := l.tracker.TransactionOf(run)
 	if !open {
 		return false
 	}
 	if t.First != txnstate.NoMessage {
 		return true
 	}
-	p.lockState()
-	b, end := p.backlog(), p.served.Written().Offset
-	admitted := t.Index <= p.state.standstill.index
-	p.unlockState()
+	st := l.host.Lock()
+	b, end := l.Measure(st), l.log.Written().Offset
+	admitted := t.Index <= st.Standstill().index
+	st.Unlock()
 	if admitted || b.Full == 0 {
 		return admitted
 	}
-	committer, committedAt := p.groups.LastCommitter(b.Group)
-	if committer == t.ID && env.Age(committedAt, p.rt.Clock.Steady()) < committerMemory {
+	committer, committedAt := l.groups.LastCommitter(b.Group)
+	if committer == t.ID && env.Age(committedAt, l.log.Node.Clock.Steady()) < committerMemory {
 		return true
 	}
-	by, found := p.findBlocker(b, end, committer != 0)
-	return found && p.admitAfterStandstill(t, by)
+	by, found := l.findBlocker(b, end, committer != 0)
+	return found && l.admitAfterStandstill(t, by)
 }
 
 // findBlocker returns what keeps the partition full, unless that needs no transaction to move. transactional says that the
 // slowest reader is a group that commits in transactions.
-func (p *Partition) findBlocker(b protocol.Backlog, end uint64, transactional bool) (by blocker, found bool) {
-	holder, held := p.tracker.HeldBefore(end)
+func (l *Limiter) findBlocker(b protocol.Backlog, end uint64, transactional bool) (by blocker, found bool) {
+	holder, held := l.tracker.HeldBefore(end)
 	readable := b.Largest - min(b.Largest, held)
 	if readable < b.Share {
 		return blocker{offset: holder.First, patience: shortStandstill, running: true}, !holder.InDoubt()
@@ -82,7 +82,7 @@ func (p *Partition) findBlocker(b protocol.Backlog, end uint64, transactional bo
 		return blocker{}, false
 	}
 	by = blocker{offset: end - b.Largest, patience: longStandstill}
-	by.running = p.GroupState(b.Group).Owner.Member != 0 || p.groups.CheckNotClassic(b.Group) != nil
+	by.running = l.groups.State(b.Group).Owner.Member != 0 || l.groups.CheckNotClassic(b.Group) != nil
 	if transactional {
 		by.patience = shortStandstill
 	}
@@ -90,23 +90,23 @@ func (p *Partition) findBlocker(b protocol.Backlog, end uint64, transactional bo
 }
 
 // admitAfterStandstill notes that a transaction waits for a blocker, and reports whether it has waited long enough.
-func (p *Partition) admitAfterStandstill(t txnstate.Open, by blocker) bool {
-	p.lockState()
-	defer p.unlockState()
-	s := &p.state.standstill
-	now, written := max(1, p.rt.Clock.Steady()), p.served.Written()
+func (l *Limiter) admitAfterStandstill(t txnstate.Open, by blocker) bool {
+	st := l.host.Lock()
+	defer st.Unlock()
+	s := st.Standstill()
+	now, written := max(1, l.log.Node.Clock.Steady()), l.log.Written()
 	if s.since == 0 || s.offset != by.offset {
-		*s = standstill{offset: by.offset, since: now, index: s.index}
+		*s = Standstill{offset: by.offset, since: now, index: s.index}
 	}
 	timeLeft := time.Duration(t.Deadline - t.Began) // when it added the partition
 	if time.Duration(now-s.since) < min(by.patience, timeLeft/4) {
 		return false
 	}
-	lastWasAborted := s.admissions > 0 && p.tracker.SkipAborted(s.end) >= written.Offset
+	lastWasAborted := s.admissions > 0 && l.tracker.SkipAborted(s.end) >= written.Offset
 	if !lastWasAborted {
 		// A stopped group must stop the producers. But a program can also read without joining its group, and then
 		// take a transaction for each other partition before it comes to this one.
-		if !by.running && s.admissions >= p.topic.Settings().Partitions {
+		if !by.running && s.admissions >= l.log.Topic.Settings().Partitions {
 			return false
 		}
 		s.admissions++
@@ -117,12 +117,12 @@ func (p *Partition) admitAfterStandstill(t txnstate.Open, by blocker) bool {
 
 // blameTransaction returns the cause and the hint of a refusal if no reader can make room before a transaction ends. They
 // leave out the transactional ID, which the publisher may have no right to see.
-func (p *Partition) blameTransaction(share uint64) (cause, hint string, found bool) {
-	holder, held := p.tracker.HeldBefore(p.served.Written().Offset)
+func (l *Limiter) blameTransaction(share uint64) (cause, hint string, found bool) {
+	holder, held := l.tracker.HeldBefore(l.log.Written().Offset)
 	if held < share {
 		return "", "", false
 	}
 	cause = fmt.Sprintf("the open transaction at offset %d holds back %s", holder.First, plural.Count(held, "message"))
-	hint = fmt.Sprintf("end that transaction (see millrace transactions ls --topic %s)", p.topic.Name())
+	hint = fmt.Sprintf("end that transaction (see millrace transactions ls --topic %s)", l.log.Topic.Name())
 	return cause, hint, true
 }

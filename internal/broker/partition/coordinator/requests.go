@@ -1,4 +1,4 @@
-package partition
+package coordinator
 
 import (
 	"context"
@@ -7,25 +7,18 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Coordinator is a partition of txncall.Topic, seen as the coordinator of its transactional IDs. Package txncoord has
-// the rules. Its methods return when what they report is committed. After an error other than protocol.UnknownOutcome,
-// a request had no effect.
-type Coordinator struct{ part *Partition }
-
-// CoordinatorOf returns p as a coordinator.
-func CoordinatorOf(p *Partition) Coordinator { return Coordinator{p} }
-
-// plan decides a request. state.mu is held.
+// plan decides a request.
 type plan func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error)
 
 // Init serves TXN_INIT. It waits for the ID's earlier commits to arrive.
-func (c Coordinator) Init(ctx context.Context, id, user string, m *txncall.Init) (*txncall.Producer, error) {
+func (c *Coordinator) Init(ctx context.Context, id, user string, m *txncall.Init) (*txncall.Producer, error) {
 	if err := c.awaitReplacedProducer(ctx, id); err != nil {
 		return nil, err
 	}
@@ -45,11 +38,10 @@ func (c Coordinator) Init(ctx context.Context, id, user string, m *txncall.Init)
 // awaitCommits waits until the partitions have the END records of the transactions that an ID has committed. After
 // TXN_INIT or an abort, a program continues from its committed offsets or its own output, and would otherwise repeat
 // the work of those transactions.
-func (c Coordinator) awaitCommits(ctx context.Context, e *txncoord.Entry) error {
-	p := c.part
-	p.lockState()
-	serials := p.transactions.outbox.Commits(e.Producer.ID, e.Previous.ID) // the last epoch is followed by a new producer ID
-	p.unlockState()
+func (c *Coordinator) awaitCommits(ctx context.Context, e *txncoord.Entry) error {
+	st := c.host.LockAlways()
+	serials := st.Transactions().Outbox.Commits(e.Producer.ID, e.Previous.ID) // the last epoch is followed by a new producer ID
+	st.Unlock()
 	for _, serial := range serials {
 		if err := c.awaitArrival(ctx, serial); err != nil {
 			return err
@@ -60,13 +52,13 @@ func (c Coordinator) awaitCommits(ctx context.Context, e *txncoord.Entry) error 
 
 // awaitReplacedProducer is awaitCommits ahead of a change that can make an ID forget a producer ID, after its last epoch,
 // a restore or a repair. If the wait after that change failed, a repeated request would not find those commits.
-func (c Coordinator) awaitReplacedProducer(ctx context.Context, id string) error {
-	p := c.part
-	if _, err := p.openServed(); err != nil {
+func (c *Coordinator) awaitReplacedProducer(ctx context.Context, id string) error {
+	st, err := c.host.Lock()
+	if err != nil {
 		return err
 	}
-	e, _ := p.coordinator.table().Find(id)
-	p.unlockState()
+	e, _ := st.Coordinator().table().Find(id)
+	st.Unlock()
 	replaced := e.Previous.ID != 0 && e.Previous.ID != e.Producer.ID
 	aboutToBeReplaced := e.Producer.Epoch >= txncall.MaxEpoch || e.Cause == txncoord.Interrupted
 	if !replaced && !aboutToBeReplaced {
@@ -75,9 +67,9 @@ func (c Coordinator) awaitReplacedProducer(ctx context.Context, id string) error
 	return c.awaitCommits(ctx, &e)
 }
 
-// makeRoom admits a new ID, if need be in the place of an idle one. state.mu is held.
-func (c Coordinator) makeRoom(t *txncoord.Table, id, user string, now int64) error {
-	memory := c.part.memory
+// makeRoom admits a new ID, if need be in the place of an idle one.
+func (c *Coordinator) makeRoom(t *txncoord.Table, id, user string, now int64) error {
+	memory := c.log.Memory
 	bytes, full := t.RoomFor(id, user)
 	if full == nil && memory.Fits(budget.TransactionalIDs, bytes) {
 		return nil
@@ -91,22 +83,21 @@ func (c Coordinator) makeRoom(t *txncoord.Table, id, user string, now int64) err
 	return memory.Admit(budget.TransactionalIDs, bytes)
 }
 
-// evict forgets an idle ID other than keep for a user, and reports whether it could. state.mu is held.
-func (c Coordinator) evict(t *txncoord.Table, user, keep string, now int64) bool {
-	p := c.part
+// evict forgets an idle ID other than keep for a user, and reports whether it could.
+func (c *Coordinator) evict(t *txncoord.Table, user, keep string, now int64) bool {
 	if !t.Evict(user, keep, now) {
 		return false
 	}
-	p.measureCoordinator()
-	if p.rt.Counts.Coordinators.Evictions.Add(1) == 1 {
-		p.rt.Log.Warn("idle transactional IDs are forgotten early to make room for new ones", "user", user, "ids", t.Len()+1, "kept_at_least", txncoord.MinRetention)
+	c.measure(t)
+	if c.log.Node.Counts.Coordinators.Evictions.Add(1) == 1 {
+		c.log.Node.Log.Warn("idle transactional IDs are forgotten early to make room for new ones", "user", user, "ids", t.Len()+1, "kept_at_least", txncoord.MinRetention)
 	}
 	return true
 }
 
-// admitPartitions admits new partitions of an ID's transaction, if need be in the place of idle IDs. state.mu is held.
-func (c Coordinator) admitPartitions(t *txncoord.Table, id string, added int, now int64) error {
-	memory, bytes := c.part.memory, int64(added)*txncoord.PartitionMemory
+// admitPartitions admits new partitions of an ID's transaction, if need be in the place of idle IDs.
+func (c *Coordinator) admitPartitions(t *txncoord.Table, id string, added int, now int64) error {
+	memory, bytes := c.log.Memory, int64(added)*txncoord.PartitionMemory
 	// An ID is larger than a partition. The spare evictions cover other state that has grown since the budget was filled.
 	const spareEvictions = 16
 	e, _ := t.Find(id)
@@ -119,7 +110,7 @@ func (c Coordinator) admitPartitions(t *txncoord.Table, id string, added int, no
 }
 
 // Add serves TXN_ADD for the partitions of m, whose topics have the IDs in targets.
-func (c Coordinator) Add(ctx context.Context, id string, m *txncall.Add, targets []txn.Target) (*txncall.Added, error) {
+func (c *Coordinator) Add(ctx context.Context, id string, m *txncall.Add, targets []txn.Target) (*txncall.Added, error) {
 	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
 		change, err := t.Add(id, m, targets, in)
 		if change != nil {
@@ -135,20 +126,17 @@ func (c Coordinator) Add(ctx context.Context, id string, m *txncall.Add, targets
 
 // awaitArrival waits until the shares of a TXN record have arrived. The relay goes on after an error, so its outcome
 // is unknown.
-func (c Coordinator) awaitArrival(ctx context.Context, serial uint64) error {
-	p := c.part
-	p.lockState()
-	arrived := p.transactions.arrival(serial)
-	p.unlockState()
+func (c *Coordinator) awaitArrival(ctx context.Context, serial uint64) error {
+	arrived := c.transactions.Arrival(serial)
 	if arrived == nil {
 		return nil
 	}
 	select {
 	case <-arrived:
-		if p.Gone() == nil { // a retired partition closes all channels
+		if c.log.Gone() == nil { // a retired partition closes all channels
 			return nil
 		}
-	case <-time.After(arrivalWait):
+	case <-time.After(transactions.ArrivalWait):
 	case <-ctx.Done():
 	}
 	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "a partition of the transaction has not answered the coordinator yet",
@@ -156,7 +144,7 @@ func (c Coordinator) awaitArrival(ctx context.Context, serial uint64) error {
 }
 
 // End serves TXN_END. It does not wait for its own END records to arrive, but an abort waits for the ID's earlier commits.
-func (c Coordinator) End(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
+func (c *Coordinator) End(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
 	if !m.Commit {
 		if err := c.awaitReplacedProducer(ctx, id); err != nil {
 			return nil, err
@@ -170,17 +158,17 @@ func (c Coordinator) End(ctx context.Context, id string, m *txncall.End) (*txnca
 }
 
 // Targets returns the partitions of the transaction that a producer has open.
-func (c Coordinator) Targets(id string, producer txncall.Producer) ([]txn.Target, error) {
-	p := c.part
-	if _, err := p.openServed(); err != nil {
+func (c *Coordinator) Targets(id string, producer txncall.Producer) ([]txn.Target, error) {
+	st, err := c.host.Lock()
+	if err != nil {
 		return nil, err
 	}
-	defer p.unlockState()
-	return p.coordinator.table().Targets(id, producer), nil
+	defer st.Unlock()
+	return st.Coordinator().table().Targets(id, producer), nil
 }
 
 // AbortReplaced aborts a producer's open transaction, if it has the partition lost.
-func (c Coordinator) AbortReplaced(ctx context.Context, id string, producer txncall.Producer, lost txn.Target) error {
+func (c *Coordinator) AbortReplaced(ctx context.Context, id string, producer txncall.Producer, lost txn.Target) error {
 	_, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
 		return t.AbortReplaced(id, producer, lost, in), nil
 	})
@@ -188,15 +176,15 @@ func (c Coordinator) AbortReplaced(ctx context.Context, id string, producer txnc
 }
 
 // Abort serves a TXN_FORCE without a partition.
-func (c Coordinator) Abort(ctx context.Context, id string, m *txncall.Force) error {
+func (c *Coordinator) Abort(ctx context.Context, id string, m *txncall.Force) error {
 	_, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) { return t.Abort(id, m, in) })
 	return err
 }
 
 // EndIn serves a TXN_FORCE for the partition to.
-func (c Coordinator) EndIn(ctx context.Context, id string, m *txncall.Force, to txn.Target) error {
-	d, err := c.decide(ctx, id, func(t *txncoord.Table, _ txncoord.Input) (*txncoord.Change, error) {
-		if _, err := c.part.admitMarkers([]txn.Share{{Target: to}}); err != nil { // unlike other endings, nothing else bounds these
+func (c *Coordinator) EndIn(ctx context.Context, id string, m *txncall.Force, to txn.Target) error {
+	d, err := c.decideLocked(ctx, id, func(st Locked, t *txncoord.Table) (*txncoord.Change, error) {
+		if _, err := st.Transactions().Admit(&txn.Request{Shares: []txn.Share{{Target: to}}}, st.Now()); err != nil { // unlike other endings, nothing else bounds these
 			return nil, err
 		}
 		return t.EndIn(id, m, to)
@@ -208,7 +196,7 @@ func (c Coordinator) EndIn(ctx context.Context, id string, m *txncall.Force, to 
 }
 
 // List serves TXN_LIST for this coordinator.
-func (c Coordinator) List(ctx context.Context, m *txncall.List) (page []txncall.Status, more bool, err error) {
+func (c *Coordinator) List(ctx context.Context, m *txncall.List) (page []txncall.Status, more bool, err error) {
 	_, err = c.decide(ctx, "", func(t *txncoord.Table, _ txncoord.Input) (*txncoord.Change, error) {
 		page, more = t.List(m)
 		return nil, nil
@@ -217,7 +205,7 @@ func (c Coordinator) List(ctx context.Context, m *txncall.List) (page []txncall.
 }
 
 // Describe serves TXN_DESCRIBE.
-func (c Coordinator) Describe(ctx context.Context, id string, m *txncall.Describe) (d *txncall.Description, err error) {
+func (c *Coordinator) Describe(ctx context.Context, id string, m *txncall.Describe) (d *txncall.Description, err error) {
 	_, err = c.decide(ctx, id, func(t *txncoord.Table, _ txncoord.Input) (_ *txncoord.Change, err error) {
 		d, err = t.Describe(id, m)
 		return nil, err
@@ -226,9 +214,9 @@ func (c Coordinator) Describe(ctx context.Context, id string, m *txncall.Describ
 }
 
 // WillEnd reports whether a partition will get a TXN_END record for a producer's transaction. id may be empty.
-func (c Coordinator) WillEnd(ctx context.Context, id string, producer txn.Producer, in txn.Target) (ends bool, err error) {
-	_, err = c.decide(ctx, id, func(t *txncoord.Table, _ txncoord.Input) (*txncoord.Change, error) {
-		ends = t.HasOpen(id, producer, in) || c.part.transactions.outbox.Ends(producer, in)
+func (c *Coordinator) WillEnd(ctx context.Context, id string, producer txn.Producer, in txn.Target) (ends bool, err error) {
+	_, err = c.decideLocked(ctx, id, func(st Locked, t *txncoord.Table) (*txncoord.Change, error) {
+		ends = t.HasOpen(id, producer, in) || st.Transactions().Outbox.Ends(producer, in)
 		return nil, nil
 	})
 	return ends, err
@@ -242,41 +230,69 @@ type decision struct {
 }
 
 // decide logs the change that a request needs, and waits for its commit.
-func (c Coordinator) decide(ctx context.Context, id string, planned plan) (d decision, err error) {
-	p := c.part
-	st, err := p.openServed()
+func (c *Coordinator) decide(ctx context.Context, id string, planned plan) (decision, error) {
+	return c.decideLocked(ctx, id, func(st Locked, t *txncoord.Table) (*txncoord.Change, error) { return planned(t, inputOf(st)) })
+}
+
+func inputOf(st Locked) txncoord.Input { return txncoord.Input{Now: st.Now(), Random: rand.Uint64()} }
+
+// decideLocked is decide for a request that depends on more than the table.
+func (c *Coordinator) decideLocked(ctx context.Context, id string, planned func(Locked, *txncoord.Table) (*txncoord.Change, error)) (d decision, err error) {
+	st, err := c.host.Lock()
 	if err != nil {
 		return d, err
 	}
-	t := p.coordinator.table()
+	t := st.Coordinator().table()
 	d.before, _ = t.Find(id)
-	change, err := planned(t, txncoord.Input{Now: st.now, Random: rand.Uint64()})
+	change, err := planned(st, t)
 	logs := err == nil && change != nil
 	if logs {
-		d.record, err = p.logChange(change)
+		d.record, err = c.logChange(st, change)
 	}
 	d.Entry, _ = t.Find(id)
-	decided := p.transactions.decided
-	p.unlockState()
+	decided := st.Transactions().Decided()
+	st.Unlock()
 
 	switch {
 	case logs && err != nil:
 		return d, err
 	case logs:
-		if err := p.served.AwaitCommit(ctx, decided); err != nil {
-			return d, undecided(err)
+		if err := c.log.AwaitCommit(ctx, decided); err != nil {
+			return d, transactions.Undecided(err)
 		}
 		return d, nil
 	}
 	// The answer comes from memory, which may be ahead of the commit, or be that of a former leader.
-	if unsure := errors.Join(p.served.AwaitCommit(ctx, decided), p.Barrier(ctx)); unsure != nil {
-		if !p.Replicated() {
-			return d, undecided(unsure)
+	if unsure := errors.Join(c.log.AwaitCommit(ctx, decided), c.log.Barrier(ctx)); unsure != nil {
+		if !c.log.Replicated() {
+			return d, transactions.Undecided(unsure)
 		}
 		return d, &protocol.Error{Code: protocol.NotLeader, Detail: "the transaction coordinator has another leader"}
 	}
 	if errors.Is(err, protocol.Fenced) {
-		p.rt.Counts.Coordinators.Fenced.Add(1)
+		c.log.Node.Counts.Coordinators.Fenced.Add(1)
 	}
 	return d, err
+}
+
+// FenceRestored aborts the open transactions of a restored coordinator, and fences all its producers. It returns the
+// number of those transactions. Their markers are relayed when the broker runs.
+func (c *Coordinator) FenceRestored(ctx context.Context) (aborted int, err error) {
+	st, err := c.host.Lock()
+	if err != nil {
+		return 0, err
+	}
+	t := st.Coordinator().table()
+	aborted = t.Open()
+	for _, id := range t.IDs() {
+		if _, err = c.logChange(st, t.FenceRestored(id, inputOf(st))); err != nil {
+			break
+		}
+	}
+	decided := st.Transactions().Decided()
+	st.Unlock()
+	if err != nil {
+		return 0, err
+	}
+	return aborted, c.log.AwaitCommit(ctx, decided)
 }

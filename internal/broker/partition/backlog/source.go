@@ -1,4 +1,4 @@
-package partition
+package backlog
 
 import (
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
@@ -21,19 +21,21 @@ type ShareSource struct {
 }
 
 // AsSource describes the partition as the source of a transaction with that input, to a target in a topic.
-func AsSource(p *Partition, in *txn.Input, topic string) ShareSource {
+func (l *Limiter) AsSource(in *txn.Input, topic string) ShareSource {
 	consumes := len(in.Acks) > 0 || in.Name != "" && in.To != in.From
 	redrives := in.Name == queuesettings.DeadLetterQueue // that starts new work
 	if !consumes || redrives {
 		return ShareSource{}
 	}
-	if topic == p.topic.Name() {
+	if topic == l.log.Topic.Name() {
 		return ShareSource{Consumes: true, SameTopic: true}
 	}
-	if !p.capped() {
+	if !l.Capped() || l.log.Unavailable() != nil {
 		return ShareSource{Consumes: true}
 	}
-	b, _ := p.Backlog(nil)
+	st := l.host.Lock()
+	b := l.Measure(st)
+	st.Unlock()
 	if b.Full == 0 {
 		return ShareSource{Consumes: true}
 	}
@@ -46,21 +48,18 @@ func (s ShareSource) mayExceed(target protocol.Backlog) bool {
 	return s.Full && target.Largest <= target.Share+s.Excess+tolerance
 }
 
-// CheckBacklog is checkBacklogFor a publisher. It is part of the released API.
-func (p *Partition) CheckBacklog() error { return p.checkBacklogFor(ShareSource{}) }
-
-// checkBacklogFor returns the refusal that a transaction's messages get now because of max_backlog, or nil.
-func (p *Partition) checkBacklogFor(source ShareSource) error {
-	if !p.capped() || source.SameTopic {
+// CheckShare returns the refusal that a transaction's messages get now because of max_backlog, or nil.
+func (l *Limiter) CheckShare(source ShareSource) error {
+	if !l.Capped() || source.SameTopic {
 		return nil
 	}
-	if err := p.Unavailable(); err != nil {
+	if err := l.log.Unavailable(); err != nil {
 		return err
 	}
-	p.lockState()
-	defer p.unlockState()
-	if source.mayExceed(p.backlog()) {
+	st := l.host.Lock()
+	defer st.Unlock()
+	if source.mayExceed(l.Measure(st)) {
 		return nil
 	}
-	return p.backlogFull()
+	return l.Check(st)
 }

@@ -1,0 +1,146 @@
+// Package backlog applies max_backlog. A partition accepts a run while its backlog is below its share of the limit, whatever
+// the size of the run. The check and the append happen under one lock, so the backlog exceeds the share by less than one
+// run. source.go and transactions.go have the exceptions for transactions.
+package backlog
+
+import (
+	"fmt"
+	"math"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+// Host is the partition of a Limiter.
+type Host interface {
+	Lock() Locked
+}
+
+// Locked is the partition's state while its lock is held.
+type Locked interface {
+	// LongestQueue returns the queue with the most unsettled messages before end; among equals, the first by name.
+	LongestQueue(end uint64) (q Queue, found bool)
+	Standstill() *Standstill
+	Unlock()
+}
+
+// Queue is a measurement of a queue.
+type Queue struct {
+	Name      string
+	Unsettled uint64
+	Paused    bool
+}
+
+// Limiter applies max_backlog to one partition. It is safe for concurrent use.
+type Limiter struct {
+	log      *served.Log
+	appender *appender.Appender
+	groups   *commits.Groups
+	tracker  *tracker.Tracker
+	host     Host
+}
+
+// New returns the Limiter of a partition.
+func New(log *served.Log, a *appender.Appender, g *commits.Groups, tr *tracker.Tracker, host Host) *Limiter {
+	return &Limiter{log: log, appender: a, groups: g, tracker: tr, host: host}
+}
+
+// loopAdvice is for a program that waits for room which only its own commit would make.
+const loopAdvice = "a program that publishes to its own input must join its group and commit in the same transaction"
+
+// Measure returns the partition's backlog, including messages that are not visible yet.
+func (l *Limiter) Measure(st Locked) protocol.Backlog {
+	b, _ := l.measure(st)
+	return b
+}
+
+// measure is Measure that also reports whether the longest queue is paused.
+func (l *Limiter) measure(st Locked) (b protocol.Backlog, paused bool) {
+	end, start := l.log.Written().Offset, l.log.Start()
+	q, readers := st.LongestQueue(end)
+	b.Largest, b.Subscription = q.Unsettled, q.Name
+	for _, e := range l.groups.Entries() {
+		if committed := e.State().Committed; committed != offset.None {
+			if n := end - min(end, l.tracker.SkipAborted(max(committed, start))); !readers || n > b.Largest {
+				b.Largest, b.Subscription, b.Group = n, "", e.Group()
+			}
+			readers = true
+		}
+	}
+	if !readers {
+		b.Largest = end - min(end, l.tracker.SkipAborted(start))
+	}
+	b.Messages, b.Partition, b.Share = b.Largest, l.log.Number, l.log.Topic.Settings().BacklogShare()
+	if b.Share > 0 && b.Largest >= b.Share {
+		b.Full = 1
+	}
+	return b, q.Paused
+}
+
+// Capped reports whether the topic limits its backlog.
+func (l *Limiter) Capped() bool { return l.log.Topic.Settings().MaxBacklog > 0 }
+
+// room returns how many more messages make the partition full. If it is full, it returns 0 and the refusal for
+// a publisher.
+func (l *Limiter) room(st Locked) (room uint64, refusal error) {
+	b, paused := l.measure(st)
+	switch {
+	case b.Share == 0:
+		return math.MaxUint64, nil
+	case b.Full == 0:
+		return b.Share - b.Largest, nil
+	}
+	topic := l.log.Topic.Name()
+	cause, hint := fmt.Sprintf("%s %s", plural.Count(b.Largest, "message"),
+		plural.Choose(b.Largest, "is retained and no queue or group consumes it", "are retained and no queue or group consumes them")), "start a consumer"
+	forReaders := loopAdvice // the publisher may be the reader that it waits for
+	switch {
+	case b.Subscription != "":
+		cause, hint = fmt.Sprintf("queue %s has %s", b.Subscription, plural.Count(b.Largest, "unsettled message")), "add workers"
+		forReaders = activity.OwnTopicAdvice
+		if paused {
+			cause, hint = cause+" and is paused", "resume it"
+		}
+	case b.Group != "":
+		cause, hint = fmt.Sprintf("group %s has %s", b.Group, plural.Count(b.Largest, "uncommitted message")), "delete the group if it is unused"
+	}
+	if transaction, remedy, found := l.blameTransaction(b.Share); found {
+		cause, hint = transaction, remedy
+	}
+	return 0, l.log.At(&protocol.Error{Code: protocol.Throttled, Setting: "max_backlog",
+		Detail: fmt.Sprintf("the backlog of %s/%d is full: %s; max_backlog allows %d per partition", topic, l.log.Number, cause, b.Share),
+		Hint:   "nothing was stored; retry later, " + hint + ", or raise max_backlog; " + forReaders})
+}
+
+// Check refuses new messages of publishers while the partition is full, and counts the refusal.
+func (l *Limiter) Check(st Locked) error {
+	if !l.Capped() {
+		return nil
+	}
+	_, err := l.room(st)
+	if err != nil {
+		l.appender.Flow.BacklogRefusals.Add(1)
+	}
+	return err
+}
+
+// Admit returns the first entries, at least one, that can be appended together without passing the limit by more than
+// the last of them. If the partition is full, it also returns the refusal for their new messages.
+func (l *Limiter) Admit(st Locked, entries []storage.Entry) (admitted []storage.Entry, refusal error) {
+	room, refusal := l.room(st)
+	if refusal != nil && entries[0].Run.Flags&protocol.FlagProducer == 0 {
+		return entries, refusal // no sequence number would keep a later run from overtaking it
+	}
+	n := 1
+	for sum := entries[0].Run.Records; n < len(entries) && sum < room; n++ {
+		sum += entries[n].Run.Records
+	}
+	return entries[:n], refusal
+}

@@ -1,0 +1,131 @@
+package coordinator
+
+import (
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/txncoord"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// timeoutsPerStep bounds the transactions that one step of the timers aborts.
+const timeoutsPerStep = 100
+
+// Resume follows the replay.
+func (c *Coordinator) Resume(s *State) {
+	s.restored = true
+	if t := s.ids; t != nil {
+		for _, id := range t.AbandonInDoubt() {
+			c.log.Node.Log.Warn("the coordinator may have lost the outcome of a transaction; see millrace transactions ls --topic", "transactional_id", id)
+		}
+		t.Resume(c.log.Node.Now())
+		c.measure(t)
+	}
+}
+
+// ExpireIDs is the coordinator's part of maintenance. It writes nothing.
+func (c *Coordinator) ExpireIDs() {
+	st := c.host.LockAlways()
+	defer st.Unlock()
+	if t := st.Coordinator().ids; t != nil {
+		t.Expire(c.log.Node.IDRetention(), st.Now())
+		c.measure(t)
+	}
+}
+
+// measure updates the gauges and the memory budget.
+func (c *Coordinator) measure(t *txncoord.Table) {
+	c.known.Store(int32(t.Len()))
+	c.open.Store(int32(t.Open()))
+	c.log.Memory.Set(budget.TransactionalIDs, t.Memory())
+}
+
+// Size returns the number of the coordinator's IDs and of their open transactions; 0 if another node leads it.
+func (c *Coordinator) Size() (ids, open int) {
+	if c.log.Retired() {
+		return 0, 0
+	}
+	return int(c.known.Load()), int(c.open.Load())
+}
+
+// TimeOut aborts transactions whose deadlines have passed, and reports whether more may be due.
+func (c *Coordinator) TimeOut() (more bool, err error) {
+	st := c.host.LockAlways()
+	if st.Coordinator().Next() > st.Now() {
+		st.Unlock()
+		return false, nil
+	}
+	defer st.UnlockAll()
+	for range timeoutsPerStep {
+		change := st.Coordinator().ids.TimeOut(inputOf(st))
+		if change == nil {
+			return false, nil
+		}
+		if _, err := c.logChange(st, change); err != nil {
+			return false, err
+		}
+		c.log.Node.Counts.Coordinators.Timeouts.Add(1)
+		c.log.Node.Log.Warn("a transaction was aborted after its timeout", "transactional_id", change.Entry.ID, "user", change.Entry.User,
+			"timeout", change.Entry.Timeout, "partitions", len(change.Targets))
+	}
+	return true, nil
+}
+
+// logChange appends a change as one TXN record, applies it, and starts to relay its shares. It returns the record's
+// serial.
+func (c *Coordinator) logChange(st Locked, change *txncoord.Change) (serial uint64, err error) {
+	x, now := st.Transactions(), st.Now()
+	r := txn.Record{Source: c.log.Topic.ID(), Shares: markersOf(change)}
+	if change.Entry != nil {
+		r.Opcode, r.Input = protocol.ControlTxnID, change.Entry.AppendTo(nil)
+	}
+	// No limit and no full disk may keep a transaction open, because it holds back readers and retention. The limits
+	// on BEGIN records also bound the END records.
+	room := appender.Request
+	if change.Continues { // it must add the partitions of its offsets before it can commit
+		room = appender.State
+	}
+	switch {
+	case change.End != nil:
+		r.Serial, room = x.Outbox.NextSerial(now), appender.State
+	case len(r.Shares) == 0:
+		r.Serial = x.Outbox.NextSerial(now)
+	default:
+		r.Serial, err = x.Admit(&txn.Request{Shares: r.Shares}, now)
+	}
+	if err == nil {
+		_, err = c.transactions.AppendDecision(st, room, &r)
+	}
+	if err != nil {
+		return 0, err
+	}
+	c.transactions.RelayShares(st, &r)
+	if change.Entry != nil {
+		t := st.Coordinator().ids
+		t.Apply(change.Entry, &r)
+		c.measure(t)
+	}
+	switch counts := &c.log.Node.Counts.Coordinators; {
+	case change.End == nil:
+	case change.End.Commit:
+		counts.Commits.Add(1)
+	default:
+		counts.Aborts.Add(1)
+	}
+	return r.Serial, nil
+}
+
+// markersOf returns a share with the BEGIN or END record for each partition of a change.
+func markersOf(c *txncoord.Change) []txn.Share {
+	var marker protocol.Frame
+	if end := c.End; end != nil {
+		marker = (&txn.End{Producer: txn.Producer(end.Producer), Commit: end.Commit, NextEpoch: end.NextEpoch}).Frame()
+	} else {
+		marker = (&txn.Begin{Producer: txn.Producer(c.Entry.Producer), Deadline: c.Entry.Deadline(), Owner: c.Entry.ID}).Frame()
+	}
+	shares := make([]txn.Share, len(c.Targets))
+	for i, to := range c.Targets {
+		shares[i] = txn.Share{Target: to, Frames: marker}
+	}
+	return shares
+}

@@ -1,0 +1,189 @@
+package partition
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
+	"github.com/millrace-mq/millrace/internal/broker/partition/coordinator"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Transactions returns the partition as a source and a target of transactions.
+func Transactions(p *Partition) *transactions.Service { return p.transactions }
+
+// CoordinatorOf returns a partition of txncall.Topic as a coordinator.
+func CoordinatorOf(p *Partition) *coordinator.Coordinator { return p.coordinator }
+
+// transactionHost is the transactions.Host of a partition. Its transactions.Locked is the state.
+type transactionHost struct{ p *Partition }
+
+func (h transactionHost) Lock() (transactions.Locked, error) { return h.p.openServed() }
+func (h transactionHost) LockAlways() transactions.Locked    { return h.p.lockState() }
+
+// coordinatorHost is the coordinator.Host of a partition. Its coordinator.Locked is the state.
+type coordinatorHost struct{ p *Partition }
+
+func (h coordinatorHost) Lock() (coordinator.Locked, error) { return h.p.openServed() }
+func (h coordinatorHost) LockAlways() coordinator.Locked    { return h.p.lockState() }
+
+func (st *state) Transactions() *transactions.State    { return &st.transactions }
+func (st *state) Coordinator() *coordinator.State      { return &st.coordinator }
+func (st *state) ApplyReceived(f protocol.Frame) error { return st.part.replay(st.part.log, f) }
+func (st *state) MarkDirty()                           { st.saved.Dirty = true }
+
+func (st *state) ExtendQueues() {
+	for _, q := range st.queues {
+		q.extend(st.part.Visible().Offset)
+	}
+}
+
+func (st *state) AppendAcking(in *txn.Input, r *txn.Record) (transactions.AckedQueue, error) {
+	p := st.part
+	for _, q := range st.queues {
+		if q.spec.Name != in.Name {
+			continue
+		}
+		var acks protocol.SettleRecord
+		if err := q.machine.PlanAcks(in.Consumer, in.Acks, st.now, &acks); err != nil {
+			p.rt.Counts.SettleRefusals.Add(1)
+			return nil, err
+		}
+		if in.Name == queuesettings.DeadLetterQueue {
+			reason := txn.RedriveReason(in.Acks, r.Shares)
+			for i := range acks.Items {
+				acks.Items[i].Reason = reason
+			}
+		}
+		if r.Flow != nil {
+			if err := st.beginFlow(q, r, &acks.Items[0]); err != nil {
+				return nil, err
+			}
+		}
+		r.Opcode, r.Input = protocol.ControlSettle, acks.AppendTo(nil)
+		index, err := p.transactions.AppendDecision(st, appender.Request, r)
+		if err != nil {
+			return nil, err
+		}
+		if r.Flow != nil {
+			_ = st.applyFlow(r) // beginFlow has decoded the same bytes
+		}
+		st.mentionOutcomes(q, acks.Items)
+		st.mentions.Store(index, index)
+		leased := q.machine.LeasedAt(in.Acks[0].Lease)
+		if st.meters != nil && p.rt.Counts.Settles.Load()%env.TimedOneOf == 0 {
+			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))
+		}
+		q.metered().MeasureTransaction(in, acks.Items, st.now)
+		q.machine.ApplySettle(&acks, st.now)
+		st.twins.postpone(q, acks.Items)
+		if q.numbers[in.Consumer] == 0 { // only its leases made it a consumer
+			p.topic.SubscriptionUsed(q.generation)
+		}
+		st.outcomes.Add(acks.Items)
+		p.rt.Counts.Settles.Add(uint64(len(in.Acks)))
+		return ackedQueue{q}, nil
+	}
+	return nil, NoSubscription(p.topic.Name(), in.Name)
+}
+
+func (st *state) NoteRefusedAcks(m *txn.Request, err error) error {
+	if err == nil || len(m.Input.Acks) == 0 {
+		return err
+	}
+	for _, q := range st.queues {
+		if q.spec.Name == m.Input.Name {
+			q.metered().SeeRefusedWorker(m.Input.Consumer)
+			return st.part.noteRefused(q.generation, activity.OfSettlement, err, txn.TargetTopics(m.Shares)...)
+		}
+	}
+	return err
+}
+
+// ackedQueue is a transactions.AckedQueue.
+type ackedQueue struct{ *queueState }
+
+func (q ackedQueue) Unlock() {
+	ready := q.machine.Ready() > 0
+	q.part.unlockState(q.queueState)
+	q.refresh(ready)
+}
+
+// Admits is AdmitsFrom for a publisher. It is part of the released API.
+func (p *Partition) Admits(run protocol.Run) error { return AdmitsFrom(p, run, backlog.ShareSource{}) }
+
+// AdmitsFrom reports why the partition would refuse a share now. The source asks before it decides, because a target
+// cannot refuse afterwards.
+func AdmitsFrom(p *Partition, run protocol.Run, source backlog.ShareSource) error {
+	if err := p.Unwritable(); err != nil {
+		return err
+	}
+	if err := p.backlog.CheckShare(source); err != nil {
+		return err
+	}
+	if run.Flags&protocol.FlagDeliverAt == 0 {
+		return nil
+	}
+	st := p.lockState()
+	defer p.unlockState()
+	if err := st.delays.CheckShare(run.Frames, p.memory, source.Consumes); err != nil {
+		return p.served.At(err)
+	}
+	return nil
+}
+
+// CheckShare verifies the frames of a share against the settings and the schema of the partition's topic. It also works
+// on a node that does not lead the partition.
+func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
+	run, err := txn.Verify(frames, p.topic.Settings().MaxMessageBytes)
+	if err == nil && run.Flags&protocol.FlagDeliverAt != 0 {
+		err = logread.EachFrame(frames, func(f protocol.Frame) error {
+			if f.Prelude().Flags&protocol.FlagDeliverAt == 0 {
+				return nil
+			}
+			return delays.Check(protocol.Run{Bytes: f}, p.rt.Now())
+		})
+	}
+	if err != nil {
+		named := *protocol.AsError(err)
+		named.Detail = "topic " + p.topic.Name() + ": " + named.Detail
+		return run, &named
+	}
+	if err := p.served.Destination(); err != nil {
+		return run, err
+	}
+	return run, p.schema.CheckNew(frames)
+}
+
+// Transact is transactions.Service.Transact.
+func (p *Partition) Transact(ctx context.Context, m *txn.Request, refusal error) error {
+	return p.transactions.Transact(ctx, m, refusal)
+}
+
+// Receive is transactions.Service.Receive.
+func (p *Partition) Receive(ctx context.Context, d *txn.Delivery) error {
+	return p.transactions.Receive(ctx, d)
+}
+
+// PruneMarks is transactions.Service.PruneMarks.
+func (p *Partition) PruneMarks(deleted func(ids map[uint64]bool) map[uint64]bool) {
+	p.transactions.PruneMarks(deleted)
+}
+
+// PendingTransactions is transactions.Service.Pending.
+func (p *Partition) PendingTransactions() uint64 { return p.transactions.Pending() }
+
+// HoldTransactions is transactions.Service.Hold.
+func (p *Partition) HoldTransactions(ctx context.Context) (waiting *txn.Target) {
+	return p.transactions.Hold(ctx)
+}
+
+// ReleaseTransactions is transactions.Service.Release.
+func (p *Partition) ReleaseTransactions() { p.transactions.Release() }

@@ -1,0 +1,250 @@
+package transactions
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+const (
+	// maxPendingBytes bounds the pending shares of all partitions.
+	maxPendingBytes = 256 << 20
+	// ArrivalWait is how long a decided transaction is not answered while its shares are on their way.
+	ArrivalWait = 2 * time.Second
+	// deletionHold is how long a partition refuses transactions after Hold.
+	deletionHold = 15 * time.Second
+)
+
+// Transact decides a transaction whose source is this partition and whose targets have their ids. If refusal is not
+// nil, only a repeat of a decided transaction succeeds. It returns nil once the decision is committed, after giving
+// the shares ArrivalWait to arrive.
+//
+// Errors: protocol.UnknownOutcome. After any other, this request had no effect.
+func (s *Service) Transact(ctx context.Context, m *txn.Request, refusal error) error {
+	if refusal == nil && len(m.Input.Acks) == 0 {
+		refusal = s.groups.CheckNotClassic(m.Input.Name)
+	}
+	index, arrived, err := s.decide(m, refusal)
+	if err != nil {
+		if s.log.Replicated() && !errors.Is(err, protocol.UnknownOutcome) && s.log.Barrier(ctx) != nil { // a former leader cannot judge leases, owners or sessions
+			return &protocol.Error{Code: protocol.NotLeader, Detail: "the partition has another leader"}
+		}
+		return err
+	}
+	if err := s.log.AwaitCommit(ctx, index); err != nil {
+		return Undecided(err)
+	}
+	if arrived != nil {
+		late := time.NewTimer(ArrivalWait)
+		defer late.Stop()
+		select {
+		case <-arrived:
+		case <-late.C:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// Undecided is the error for a TXN record whose commit is unknown.
+func Undecided(cause error) error {
+	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the transaction may or may not be committed: " + code.CodeOf(cause).Text()}
+}
+
+// decide appends the TXN record unless m is a repeat. arrived is nil if no share is pending.
+func (s *Service) decide(m *txn.Request, refusal error) (index uint64, arrived <-chan struct{}, err error) {
+	st, err := s.host.Lock()
+	if err != nil {
+		return 0, nil, err
+	}
+	x := st.Transactions()
+	var q AckedQueue
+	serial, err := x.Outbox.Repeats(m)
+	switch {
+	case err != nil:
+	case serial != 0:
+		s.log.Node.Counts.TransactionRepeats.Add(1)
+	case refusal != nil:
+		err = refusal
+	default:
+		serial, q, err = s.appendTransaction(st, m)
+	}
+	if err == nil {
+		index, arrived = x.decided, x.arrival(serial)
+	}
+	if q != nil {
+		q.Unlock()
+		return index, arrived, err
+	}
+	err = st.NoteRefusedAcks(m, err)
+	st.Unlock()
+	return index, arrived, err
+}
+
+// appendTransaction checks the input, appends the TXN record and applies it. It returns the queue that changed.
+func (s *Service) appendTransaction(st Locked, m *txn.Request) (serial uint64, q AckedQueue, err error) {
+	x := st.Transactions()
+	r := txn.Record{Source: s.log.Topic.ID(), Session: m.Session, Sequence: m.Sequence, Shares: m.Shares, Flow: m.Flow}
+	if r.Serial, err = x.Admit(m, st.Now()); err != nil {
+		return 0, nil, err
+	}
+	switch in := &m.Input; {
+	case len(in.Acks) > 0:
+		q, err = st.AppendAcking(in, &r)
+	case in.Name != "":
+		err = s.appendCommitting(st, in, &r)
+	default:
+		_, err = s.AppendDecision(st, appender.Request, &r)
+	}
+	if err != nil {
+		return 0, nil, err
+	}
+	boundary.Reached("txn-appended")
+	s.RelayShares(st, &r)
+	s.log.Node.Counts.Transactions.Add(1)
+	return r.Serial, q, nil
+}
+
+// RelayShares enters an appended TXN record into the outbox.
+func (s *Service) RelayShares(st Locked, r *txn.Record) {
+	x := st.Transactions()
+	x.Outbox.Add(r, st.Now())
+	if s.storesAtOnce(r) {
+		s.storeOwnShares(st)
+	}
+	for i := range r.Shares {
+		if to := r.Shares[i].Target; x.Outbox.Has(to) {
+			x.startLane(to)
+		}
+	}
+	if r.Flow != nil {
+		x.batchBytes = st.BatchMemory()
+	}
+	x.publish(s.log.Retired())
+}
+
+// appendCommitting appends a TXN record that commits a group's offset.
+func (s *Service) appendCommitting(st Locked, in *txn.Input, r *txn.Record) error {
+	g := protocol.GroupOffset{Group: in.Name, Offset: in.To, Epoch: in.Epoch}
+	if err := s.groups.CheckOffset(g); err != nil {
+		return err
+	}
+	r.Opcode, r.Input = protocol.ControlOffset, protocol.AppendGroupOffsets(nil, []protocol.GroupOffset{g})
+	return s.groups.Transact(g, in.From, func() (uint64, error) { return s.AppendDecision(st, appender.Request, r) })
+}
+
+// AppendDecision appends a TXN record, after a TXN_DONE record if one is due. room is the disk space that it may use.
+func (s *Service) AppendDecision(st Locked, room appender.Kind, r *txn.Record) (index uint64, err error) {
+	if err := s.log.Unwritable(); err != nil {
+		return 0, err
+	}
+	if err := s.log.Node.RaiseFormat(); err != nil {
+		if !vfs.NoSpace(err) {
+			err = fmt.Errorf("%w: %w", storage.ErrRefused, err)
+		}
+		return 0, s.log.At(err)
+	}
+	x := st.Transactions()
+	entries := []storage.Entry{{}, {Run: protocol.Run{Bytes: r.Frame(), Frames: 1}}}
+	done := &entries[0].Run
+	if done.Bytes, done.Frames = txn.AppendDone(nil, x.unlogged); done.Frames == 0 {
+		entries = entries[1:]
+	}
+	end, err := s.writeDecision(entries, room, r)
+	if err != nil {
+		if errors.Is(err, storage.ErrFailed) { // recovery may find the record
+			err = Undecided(err)
+		}
+		return 0, err
+	}
+	x.decided, x.unlogged = end.Index, nil
+	st.MarkDirty()
+	return end.Index, nil
+}
+
+// writeDecision writes the entries of a TXN record. One that ends jobs needs space for all pending shares too: those
+// that cannot be stored would go into checkpoints, which a trim must be able to write.
+func (s *Service) writeDecision(entries []storage.Entry, kind appender.Kind, r *txn.Record) (storage.End, error) {
+	sync := !s.storesAtOnce(r) // otherwise the steps start the flush
+	if r.Opcode != protocol.ControlSettle {
+		return s.appender.Append(kind, sync, entries...)
+	}
+	later := s.relays.bytes.Load() + txnstate.Cost(r.Shares) + int64(len(r.Flow))
+	return s.appender.AppendEnding(later, sync, entries...)
+}
+
+// Hold prepares the deletion of the topic. It refuses new transactions for deletionHold, and waits until
+// no share for another topic is pending or ctx ends. It returns a target that still has one.
+func (s *Service) Hold(ctx context.Context) (waiting *txn.Target) {
+	for s.log.Unavailable() == nil {
+		st := s.host.LockAlways()
+		x := st.Transactions()
+		x.heldUntil, waiting = s.log.Node.Clock.Steady()+int64(deletionHold), nil
+		for to := range x.Outbox.Targets() {
+			if to.ID != s.log.Topic.ID() {
+				waiting = &to
+			}
+		}
+		st.Unlock()
+		if waiting == nil || sleep.For(ctx, relayPause) != nil {
+			break
+		}
+	}
+	return waiting
+}
+
+// Release undoes Hold.
+func (s *Service) Release() {
+	st := s.host.LockAlways()
+	defer st.Unlock()
+	st.Transactions().heldUntil = 0
+}
+
+// PendingTargets returns the partitions that may lack messages of decided transactions.
+func (s *Service) PendingTargets() []txn.Target {
+	st := s.host.LockAlways()
+	defer st.Unlock()
+	return slices.Collect(st.Transactions().Outbox.Targets())
+}
+
+// OwnShare returns the share of a transaction for its source, whose topic may have been restored under another name.
+func (s *Service) OwnShare(r *txn.Record) (own txn.Share) {
+	for _, share := range r.Shares {
+		if share.Target.ID == r.Source && share.Target.Partition == s.log.Number {
+			own = share
+		}
+	}
+	return own
+}
+
+// storesAtOnce reports whether the steps in the partition itself follow their TXN record without waiting for its commit.
+// That saves a flush for each step of a chain. It is safe if nobody sees them before both are committed.
+func (s *Service) storesAtOnce(r *txn.Record) bool {
+	return r.Flow != nil && s.OwnShare(r).Frames != nil && s.log.VisibleWhenDurable()
+}
+
+// storeOwnShares appends the pending shares for the partition itself. After a failure, the relay tries again.
+func (s *Service) storeOwnShares(st Locked) {
+	x, self := st.Transactions(), s.log.AsTarget()
+	d := txn.Delivery{Source: txn.Source{Topic: self.ID, Partition: s.log.Number}, Parcels: x.Outbox.Next(self)}
+	if s.appendParcels(st, &d) != nil {
+		return
+	}
+	x.decided = s.log.Storage.Written().Index
+	if _, relaying := x.lanes[self]; !relaying {
+		x.finish(self, d.Parcels)
+	}
+	st.ExtendQueues() // so that an idle queue does not collect ranges to skip
+}

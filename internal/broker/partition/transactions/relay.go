@@ -1,0 +1,177 @@
+package transactions
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	// relayTimeout bounds one attempt to relay shares. It covers the election of a new leader of the target.
+	relayTimeout = 10 * time.Second
+	// relayPause is the first pause after a failed attempt. It doubles up to env.RetryPause.
+	relayPause = 20 * time.Millisecond
+	// stuckAfter is how long a target may fail before the health report names it.
+	stuckAfter = 30 * time.Second
+)
+
+// ErrTargetDeleted is the error of a Relay whose target topic no longer exists.
+var ErrTargetDeleted = errors.New("the target topic was deleted")
+
+// Relay calls Receive on a target partition, which another node may lead.
+type Relay func(ctx context.Context, to txn.Target, d *txn.Delivery) error
+
+// Relays delivers the shares of all partitions of a node. It is safe for concurrent use.
+type Relays struct {
+	starting *wait.Pool[lane]
+	bytes    atomic.Int64 // of all outboxes
+}
+
+// NewRelays returns Relays without work.
+func NewRelays() *Relays { return &Relays{starting: wait.NewPool[lane]()} }
+
+// lane is the shares of one source for one target.
+type lane struct {
+	from *Service
+	to   txn.Target
+}
+
+// stall is why shares do not reach a target.
+type stall struct {
+	to    txn.Target
+	since int64 // steady time
+	cause error
+}
+
+func (s *stall) Error() string {
+	return fmt.Sprintf("target %s/%d does not accept the messages of decided transactions: %v", s.to.Topic, s.to.Partition, s.cause)
+}
+
+// Run delivers the shares of decided transactions until ctx ends. Each lane has a goroutine while it has shares,
+// so a failed target delays no other.
+func (r *Relays) Run(ctx context.Context, relay Relay) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.starting.Filled:
+		}
+		for _, l := range r.starting.Take() {
+			running.Go(func() { l.run(ctx, relay) })
+		}
+	}
+}
+
+// startLane gives a target a goroutine unless it has one.
+func (x *State) startLane(to txn.Target) {
+	if _, running := x.lanes[to]; running {
+		return
+	}
+	if x.lanes == nil {
+		x.lanes = make(map[txn.Target]*stall)
+	}
+	x.lanes[to] = nil
+	x.service.relays.starting.Put(lane{x.service, to})
+}
+
+// run relays until the lane is empty, the partition is retired or ctx ends.
+func (l lane) run(ctx context.Context, relay Relay) {
+	s := l.from
+	d := txn.Delivery{Source: txn.Source{Topic: s.log.Topic.ID(), Partition: s.log.Number}}
+	for pause := relayPause; ctx.Err() == nil; {
+		st := s.host.LockAlways()
+		d.Parcels = st.Transactions().next(l.to, s.log.Retired())
+		decided := st.Transactions().decided
+		st.Unlock()
+		if len(d.Parcels) == 0 {
+			return
+		}
+		began := s.log.Node.Clock.Steady()
+		err := l.attempt(ctx, relay, &d, decided)
+		if errors.Is(err, ErrTargetDeleted) {
+			s.log.Node.Counts.SharesDropped.Add(uint64(len(d.Parcels)))
+			s.log.Node.Log.Warn("messages of transactions are dropped because their topic was deleted", "topic", s.log.Topic.Name(), "partition", s.log.Number,
+				"target", l.to.Topic, "transactions", len(d.Parcels))
+			err = nil
+		}
+		switch {
+		case err == nil:
+			pause = relayPause
+			boundary.Reached("txn-relayed")
+			st = s.host.LockAlways()
+			st.MarkDirty()
+			st.Transactions().finish(l.to, d.Parcels)
+			st.Transactions().publish(s.log.Retired())
+			st.Unlock()
+		case ctx.Err() == nil:
+			if s.log.Failed(err) {
+				st = s.host.LockAlways()
+				st.Transactions().fail(&stall{l.to, began, err})
+				st.Unlock()
+			}
+			_ = sleep.For(ctx, pause) // the loop checks ctx
+			pause = min(2*pause, env.RetryPause)
+		}
+	}
+}
+
+// attempt relays d once its transactions, which end at the index decided, are committed.
+func (l lane) attempt(ctx context.Context, relay Relay, d *txn.Delivery, decided uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
+	defer cancel()
+	if err := l.from.log.AwaitCommit(ctx, decided); err != nil {
+		return err
+	}
+	boundary.Reached("txn-decided")
+	return relay(ctx, l.to, d)
+}
+
+// LogDone appends the TXN_DONE record that is due. After a failure it stays due.
+func (s *Service) LogDone() {
+	st := s.host.LockAlways()
+	defer st.Unlock()
+	x := st.Transactions()
+	records, frames := txn.AppendDone(nil, x.unlogged)
+	if frames == 0 {
+		return
+	}
+	if _, err := s.appender.Append(appender.State, false, storage.Entry{Run: protocol.Run{Bytes: records, Frames: frames}}); err == nil {
+		x.unlogged = nil
+	}
+}
+
+// Pending is the number of decided transactions whose messages have not all arrived.
+func (s *Service) Pending() uint64 { return uint64(s.pending.Load()) }
+
+// PendingBytes is what the pending transactions of all partitions count toward their limit.
+func (r *Relays) PendingBytes() int64 { return r.bytes.Load() }
+
+// Stuck returns why a target has failed for stuckAfter, or nil. It takes no lock.
+func (s *Service) Stuck() error {
+	if oldest := s.stalled.Load(); oldest != nil && s.log.Node.Clock.Steady()-oldest.since >= int64(stuckAfter) {
+		return oldest
+	}
+	return nil
+}
+
+// Arrival returns a channel that is closed when a transaction has no pending share or the partition is retired, or nil
+// if it has none now.
+func (s *Service) Arrival(serial uint64) <-chan struct{} {
+	st := s.host.LockAlways()
+	defer st.Unlock()
+	return st.Transactions().arrival(serial)
+}

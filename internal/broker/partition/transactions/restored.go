@@ -1,0 +1,106 @@
+package transactions
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file ends the transactions that were open when a backup was made.
+
+// RelayRestored gives the partition the markers that the coordinators of its backup had yet to relay. topicID is that of its topic in
+// the backup. No relay may be running.
+func (s *Service) RelayRestored(ctx context.Context, topicID uint64, coordinators []*Service) error {
+	for _, c := range coordinators {
+		for _, to := range c.PendingTargets() {
+			if to.ID != topicID || to.Partition != s.log.Number {
+				continue
+			}
+			if err := c.relayAll(ctx, to, s); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// Outcomes has the transactions that are open in some restored partition, and whether another shows them as committed.
+// All partitions of a transaction get the same TXN_BEGIN record, whose deadline tells it from others of its epoch.
+type Outcomes map[txn.Begin]bool
+
+// Want adds the open transactions of a partition.
+func (o Outcomes) Want(s *Service) {
+	for _, t := range s.tracker.List() {
+		o[t.Begin] = false
+	}
+}
+
+// Search reads the log of a partition for the commits of the wanted transactions.
+func (o Outcomes) Search(s *Service) error {
+	if len(o) == 0 {
+		return nil
+	}
+	open := map[txn.Producer]txn.Begin{}
+	return s.log.Storage.Replay(0, func(f protocol.Frame) error {
+		switch f.Opcode() {
+		case protocol.ControlTxnBegin:
+			var begin txn.Begin
+			if err := begin.Decode(f.Body()); err != nil {
+				return err
+			}
+			open[begin.Producer] = begin
+		case protocol.ControlTxnEnd:
+			var end txn.End
+			if err := end.Decode(f.Body()); err != nil {
+				return err
+			}
+			begin := open[end.Producer]
+			delete(open, end.Producer)
+			if _, wanted := o[begin]; wanted && end.Commit {
+				o[begin] = true
+			}
+		}
+		return nil
+	})
+}
+
+// End commits the open transactions of a partition that Search has found, and aborts the others. It leaves those in doubt to an
+// operator, because they may have been committed long before the backup.
+func (o Outcomes) End(ctx context.Context, s *Service) (aborted, inDoubt int, err error) {
+	for _, t := range s.tracker.List() {
+		if txnstate.InDoubt(t.Epoch) {
+			inDoubt++
+			continue
+		}
+		// The epoch stays, because its producer may go on with a coordinator that is still running.
+		end := txn.End{Producer: t.Producer, Commit: o[t.Begin], NextEpoch: t.Epoch}
+		if err := s.EndTransaction(ctx, end); err != nil {
+			return 0, 0, err
+		}
+		if !end.Commit {
+			aborted++
+		}
+	}
+	return aborted, inDoubt, nil
+}
+
+// relayAll gives receiver the pending shares of a target.
+func (s *Service) relayAll(ctx context.Context, to txn.Target, receiver *Service) error {
+	d := txn.Delivery{Source: txn.Source{Topic: s.log.Topic.ID(), Partition: s.log.Number}}
+	for {
+		st := s.host.LockAlways()
+		d.Parcels = st.Transactions().Outbox.Next(to)
+		st.Unlock()
+		if len(d.Parcels) == 0 {
+			return nil
+		}
+		if err := receiver.Receive(ctx, &d); err != nil {
+			return err
+		}
+		st = s.host.LockAlways()
+		st.Transactions().finish(to, d.Parcels)
+		st.Unlock()
+	}
+}
