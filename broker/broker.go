@@ -246,7 +246,7 @@ func (b *Broker) startWorkers() {
 	}()
 	go func() {
 		defer b.joined.Done()
-		b.rt.RunCompactor(ctx)
+		b.rt.Compactor.Run(ctx)
 	}()
 	b.joined.Go(func() { b.rt.RunBackfills(ctx) })
 	b.joined.Go(func() { b.rt.Relays.Run(ctx, b.relay) })

@@ -90,4 +90,4 @@ func (b *Broker) Tick() (more bool) { return b.rt.Timers.Tick() }
 func (b *Broker) Bury(ctx context.Context) (left bool) { return b.rt.DeadLetters.Move(ctx) }
 
 // Compact runs every queued compaction. The broker calls it by itself.
-func (b *Broker) Compact(ctx context.Context) { b.rt.Compact(ctx) }
+func (b *Broker) Compact(ctx context.Context) { b.rt.Compactor.Compact(ctx) }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -105,8 +106,8 @@ func TestExpiredWorkIsForeseenAndLoggedOnceAMinute(t *testing.T) {
 	b, log := logging(t, vfs.NewMem(), c)
 	p := small(t, b, time.Hour, 256<<10)
 	consume(t, p, group("g"), 1)
-	used := func() (u partition.RetentionUsed) {
-		partition.EachRetentionUsed(p.core, anyhow, func(_ string, got partition.RetentionUsed) { u = got })
+	used := func() (u retention.Used) {
+		partition.Retention(p.core).EachUsed(anyhow, func(_ string, got retention.Used) { u = got })
 		return u
 	}
 	warnings := func() (list []string) {

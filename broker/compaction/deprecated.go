@@ -10,13 +10,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/compaction"
 )
 
 // Runs tracks compactions; Spent identifies obsolete control records.
 type (
-	Runs  = partition.CompactionRuns
-	Spent = partition.Spent
+	Runs  = compaction.CompactionRuns
+	Spent = compaction.Spent
 )
 
 // Pause waits for d, or until ctx ends.

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/coordinator"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -79,7 +80,7 @@ type queueRow struct {
 	counts protocol.QueueCounts
 	paused uint64
 	oldest int64 // when its oldest ready message was appended, ns since 1970; 0 = there is none
-	used   partition.RetentionUsed
+	used   retention.Used
 }
 
 type memberRow struct {
@@ -217,7 +218,7 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 			q.counts.Add(c)
 			q.oldest = earliest(q.oldest, oldest)
 		})
-		partition.EachRetentionUsed(partition.Core(p), d.wait, func(subscription string, used partition.RetentionUsed) {
+		partition.Retention(partition.Core(p)).EachUsed(d.wait, func(subscription string, used retention.Used) {
 			q := t.queue(name(subscription))
 			q.used.Age, q.used.Size = max(q.used.Age, used.Age), max(q.used.Size, used.Size)
 		})

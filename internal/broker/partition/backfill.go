@@ -107,7 +107,7 @@ func (p *Partition) startBackfill(log *storage.Log, q *queueState, last uint64) 
 	if start >= log.Written().Offset {
 		return
 	}
-	next, _, err := p.placeOf(log, start)
+	next, _, err := p.state.PlaceOf(start)
 	if err != nil { // removed or damaged, so the whole log is read
 		next = 1
 	}

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"errors"
+	"fmt"
 	"math"
 	"time"
 
@@ -479,3 +480,6 @@ func (q *queueState) forget(c *Consumer) (more bool) {
 	}
 	return true
 }
+
+// errNoSpaceToLease refuses a worker while Appender.NoSpaceToLease holds.
+var errNoSpaceToLease = fmt.Errorf("%w: no job is leased, because the rest of the reserve is kept for deletions", storage.ErrNoSpace)

@@ -21,7 +21,7 @@
 //
 // A goroutine takes locks in this order, and may skip any:
 //
-//  1. retention.turn, or compactor.turn, or timer.turn, or cronPublisher.turn
+//  1. retention.Service.turn, or Compactor.turn, or timer.turn, or cronPublisher.turn
 //  2. letters.Mover.turn
 //  3. the broker's locks: originWatch.mu, Broker.admin, subscriptions.mu
 //  4. checkpoint.Saver.saving, or letters.Receiver.turn
@@ -29,7 +29,7 @@
 //  6. producers.Table.Lock
 //  7. Commits.mu
 //  8. the Writer's lock, then the log's locks
-//  9. leaves: wait lists and pools, scheduler.mu, the offset table, CompactionRuns.mu, compactor.mu, firedFrames.mu,
+//  9. leaves: wait lists and pools, scheduler.mu, the offset table, CompactionRuns.mu, Compactor.mu, firedFrames.mu,
 //     Tracker.mu, and the locks behind cron.Owners
 //
 // Locks 1 to 4 may be held while waiting for a commit. Locks 5 to 7 are held across an append, but never across a

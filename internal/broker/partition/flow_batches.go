@@ -71,9 +71,6 @@ func (q *queueState) advanceBatches() (more bool, err error) {
 	return more, nil
 }
 
-// neededFloor is the oldest offset that the queue needs: a callback reads its parts after they were settled.
-func (q *queueState) neededFloor() uint64 { return min(q.machine.Floor(), q.flows.Batches.Oldest()) }
-
 // BatchMemory is the bytes of the batches of all queues.
 func (st *state) BatchMemory() (n int64) {
 	for _, q := range st.queues {

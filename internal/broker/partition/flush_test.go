@@ -37,7 +37,7 @@ func (t watchedTopic) AppendOccurrences(context.Context, uint32, []byte) error {
 func TestStepsReturnWithTheLogFlushed(t *testing.T) {
 	for name, step := range map[string]func(context.Context, *Partition) error{
 		"close":      func(_ context.Context, p *Partition) error { return p.Close(code.ErrDeleted) },
-		"exact trim": func(ctx context.Context, p *Partition) error { return HideBefore(ctx, p, 1) },
+		"exact trim": func(ctx context.Context, p *Partition) error { return p.retention.HideBefore(ctx, 1) },
 		"repeat transaction": func(ctx context.Context, p *Partition) error {
 			return p.served.AwaitCommit(ctx, p.served.Written().Index)
 		},

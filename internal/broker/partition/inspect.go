@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/compaction"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 )
 
@@ -52,10 +53,10 @@ func (i Inspector) Producers(f func(*dedupe.Table)) {
 func (i Inspector) Relocation() delays.CarrierOwner { return relocation{i.p} }
 
 // Spent returns what a compaction starting now would use.
-func (i Inspector) Spent() (*Spent, error) { return i.p.spent(i.p.log) }
+func (i Inspector) Spent() (*compaction.Spent, error) { return i.p.compaction.Spent() }
 
 // QueueCompaction queues the partition regardless of its settings.
-func (i Inspector) QueueCompaction() { i.p.rt.compactor.want(i.p, true) }
+func (i Inspector) QueueCompaction() { i.p.compaction.Request(true) }
 
 // Rebuild rebuilds the state from checkpoint and log, as a failed append does.
 func (i Inspector) Rebuild() error {

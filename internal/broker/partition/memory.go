@@ -18,10 +18,6 @@ const (
 const (
 	// keptScratch is the size of the scratch buffers that maintenance leaves to a partition.
 	keptScratch = 4 << 10
-
-	// The bounds of compactionMapBytes.
-	minCompactionMap = 1 << 20
-	maxCompactionMap = 64 << 20
 )
 
 // Memory returns the partition's account in the memory budget.
@@ -40,7 +36,7 @@ func (p *Partition) measureSmallState() {
 		indexes += q.worked.Memory() + q.flows.Batches.DeadStepMemory()
 	}
 	p.memory.Set(budget.Queues, queues)
-	p.memory.Set(budget.JobIndexes, indexes+p.retention.flows.bytes.Load())
+	p.memory.Set(budget.JobIndexes, indexes+p.retention.Memory())
 	p.memory.Set(budget.Partitions, PartitionMemory)
 	st.transactions.ReportMemory(st.BatchMemory())
 }
@@ -70,10 +66,4 @@ func (p *Partition) releaseMemory() {
 		}
 	}
 	p.measureSmallState()
-}
-
-// compactionMapBytes is the memory for the keys of a compaction. Only one runs at a time and it needs the memory only
-// while it runs, so that comes from outside the budget, in proportion to it.
-func (rt *Runtime) compactionMapBytes() int64 {
-	return min(max(rt.Memory.Limit()/4, minCompactionMap), maxCompactionMap)
 }

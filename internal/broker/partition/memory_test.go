@@ -32,14 +32,6 @@ func TestJobIndexesBecomeCoarserWhenTheyOverdrawTheBudget(t *testing.T) {
 	require.Equal(t, []logindex.Range{{First: 1, Last: 9}}, p.state.tickets.Find(7))
 }
 
-func TestTheMapOfCompactionFollowsTheBudget(t *testing.T) {
-	rt := openPartition(t).rt
-	for limit, want := range map[int64]int64{1: 1 << 20, 64 << 20: 16 << 20, budget.Unlimited: 64 << 20} {
-		rt.Memory.SetLimit(limit)
-		require.Equal(t, want, rt.compactionMapBytes())
-	}
-}
-
 // overdrawnProducers is how many producers overdrawProducers adds.
 const overdrawnProducers = 500
 

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
+	"github.com/millrace-mq/millrace/internal/broker/partition/compaction"
 	"github.com/millrace-mq/millrace/internal/broker/partition/coordinator"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
@@ -24,6 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
 	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/broker/partition/timers"
@@ -60,20 +62,13 @@ type Partition struct {
 	jobs           *jobs.Finder
 	flows          *flows.Service
 
-	trimPending atomic.Bool // the segments of the last TRIM record may still exist
-
 	checkpoints *checkpoint.Saver
-	compaction  CompactionRuns
-	sealWanted  atomic.Bool  // the next compaction seals the active segment first
-	lastPurge   atomic.Int64 // steady time at which requestPurge last acted; 0 = never
-	thinnedAt   atomic.Int64 // when the last thinning began, ns since 1970
-	thinning    atomic.Bool  // the compaction that runs, or is about to, is a thinning
+	retention   *retention.Service
+	compaction  *compaction.Service
 
 	backfillFails atomic.Bool // the last step of a backfill has failed
 
 	suspended atomic.Pointer[suspensionReport] // nil = the last maintenance found no suspended rule
-
-	compactionHold atomic.Pointer[Hold] // as of the last round of maintenance; nil = no queue holds compaction back
 
 	groups    commits.Groups
 	state     state
@@ -82,7 +77,6 @@ type Partition struct {
 	reader    reading.Reader
 	timer     *timers.Timer
 	delays    *delays.Service
-	retention retention
 
 	transactions *transactions.Service
 	backlog      *backlog.Limiter
@@ -112,7 +106,6 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.checkpoints = checkpoint.NewSaver(&p.served, p.appender, &rt.checkpointRest, checkpointHost{p})
 	p.letterSender = letters.NewSender(&p.served, letterHost{p})
 	p.letterReceiver = letters.NewReceiver(&p.served, letterHost{p})
-	p.retention = retention{part: p, turn: env.NewLongLock()}
 	p.schema = schema.Checker{Scope: &p.served.Scope, Topic: t, Shared: &rt.Validation, Flow: p.Flow}
 	p.state.part = p
 	p.delays = delays.New(&p.served, p.appender, delayHost{p})
@@ -133,6 +126,8 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.reader = reading.Reader{Log: &p.served, Tracker: &p.tracker}
 	p.groups.Attach(&rt.Groups, &p.served, p.appender, &p.producers)
 	p.groups.Spend(ownerEpoch)
+	p.retention = rt.retention.NewService(&p.reader, p.appender, p.checkpoints, p.delays, retentionHost{p})
+	p.compaction = rt.Compactor.NewService(&p.served, p.checkpoints, p.retention, &p.tracker, &p.groups, compactionHost{p})
 	return p
 }
 
@@ -164,18 +159,12 @@ func (p *Partition) SetSettings(s *catalog.Settings) {
 	if p.log == nil {
 		return
 	}
-	outdated := !p.served.Compacts() || p.thinning.Load() // a thinning has chosen its messages by the earlier settings
-	if p.Replicated() {                                   // the cluster sets the log's options
+	if p.Replicated() { // the cluster sets the log's options
 		p.applyReplicaAck()
-		if outdated {
-			p.compaction.interrupt()
-		}
-		return
+	} else {
+		p.served.SetSettings(s)
 	}
-	p.served.SetSettings(s)
-	if outdated {
-		p.rt.compactor.drop(p)
-	}
+	p.compaction.SettingsChanged()
 }
 
 // Number is the partition's number in its topic, from 0.

@@ -117,7 +117,7 @@ func TestWhatComesAfterThePinIsKept(t *testing.T) {
 	_, err := p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, true)
 	require.NoError(t, err)
 	pin, saved := p.checkpoints.Pin(), p.checkpoints.RecoveryPin()
-	compact, err := p.compactPin(p.log)
+	compact, err := p.compaction.Pin()
 	require.NoError(t, err)
 	ticket, _, err := p.Schedule(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run, false)
 	require.NoError(t, err)

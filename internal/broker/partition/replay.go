@@ -86,7 +86,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 	st := &p.state
 	p.served.Hide(min(st.trim.Start, log.Visible().Offset))
 	if p.Replicated() && st.trim != (protocol.TrimRecord{}) {
-		p.trimPending.Store(true)
+		p.retention.TrimPending.Store(true)
 	}
 	for _, q := range st.queues {
 		if q.backfill == nil {

@@ -9,11 +9,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
+	"github.com/millrace-mq/millrace/internal/broker/partition/compaction"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/partition/timers"
 	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
@@ -23,7 +25,7 @@ import (
 
 // Runtime is the state that all partitions of a broker share: counters, the offset table, and the work lists of
 // the background loops. It starts no goroutine; the broker runs RunScheduler, RunBackfills, DeadLetters.Run, RunCron,
-// Relays.Run and RunCompactor.
+// Relays.Run and Compactor.Run.
 //
 // Ownership: safe for concurrent use.
 type Runtime struct {
@@ -36,22 +38,21 @@ type Runtime struct {
 	Cron        *recurring.Publisher
 	Losses      meter.Losses
 	DeadLetters *letters.Mover
+	Compactor   *compaction.Compactor
 
 	backfills  *wait.Pool[*Partition] // partitions that may have a queue to backfill
-	compactor  *compactor
 	urgent     *wait.Pool[*Partition]
 	preparing  chan struct{}                   // a semaphore of MaxPreparations
 	queuePeers atomic.Pointer[seam.QueuePeers] // nil = each partition decides alone
 
 	checkpointRest checkpoint.Rest
-
-	transactionHoldUntil atomic.Int64 // steady time until which transactions count as holding back retention
+	retention      retention.Node
 }
 
 // NewRuntime returns a Runtime without partitions.
 func NewRuntime(c env.Config) *Runtime {
 	node := env.NewNode(c)
-	return &Runtime{Node: node, compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
+	return &Runtime{Node: node, Compactor: compaction.NewCompactor(), urgent: wait.NewPool[*Partition](),
 		Groups:      commits.Node{Node: node},
 		Timers:      timers.NewScheduler(node),
 		Cron:        recurring.NewPublisher(),

@@ -1,17 +1,11 @@
 package partition
 
 import (
-	"time"
-
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
-
-// transactionHoldMemory is how long a node remembers that a transaction has held back retention. It spans several rounds
-// of maintenance.
-const transactionHoldMemory = 30 * time.Second
 
 var errTransactionsHoldSpace = &protocol.Error{Code: protocol.Quota, Setting: "retention_bytes",
 	Detail: "the disk is full, and open transactions keep retention and retention_bytes from freeing space",
@@ -21,7 +15,7 @@ var errTransactionsHoldSpace = &protocol.Error{Code: protocol.Quota, Setting: "r
 // with the end of their transactions. Those can hold it in any partition of the node.
 func (b *publication) refuseTransactionsForSpace(entries []storage.Entry, receipts []Receipt) {
 	p := b.part
-	if p.rt.Clock.Steady() >= p.rt.transactionHoldUntil.Load() {
+	if !p.rt.retention.HeldByTransactions(p.rt.Clock.Steady()) {
 		return
 	}
 	for i := range receipts {

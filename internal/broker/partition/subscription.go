@@ -29,8 +29,8 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 	}
 	changed := st.queues[r.Generation]
 	p.unlockStateAll()
-	if r.Action == protocol.SubscriptionCreated && p.thinning.Load() { // it would remove the new queue's messages
-		p.compaction.interrupt()
+	if r.Action == protocol.SubscriptionCreated {
+		p.compaction.QueueCreated()
 	}
 	switch {
 	case over != nil:

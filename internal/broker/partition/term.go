@@ -21,7 +21,7 @@ func (p *Partition) Lead(log *storage.Log, w seam.Writer, epoch uint32) error {
 	p.applyReplicaAck()
 	w.OnCommit(p.onCommit)
 	p.onCommit() // in case w closed before that
-	if p.trimPending.Load() {
+	if p.retention.TrimPending.Load() {
 		p.rt.urgent.Put(p)
 	}
 	return nil

@@ -1,4 +1,4 @@
-package partition
+package retention
 
 import (
 	"cmp"
@@ -13,25 +13,21 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Trim removes the segments before a position, regardless of retention. With look it only reports them.
-func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupItem, err error) {
-	return TrimWithin(p, to, binding.Unlimited, look)
-}
-
-// TrimWithin is Trim that resolves the position as if the log ended at end.
-func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) (it protocol.CleanupItem, err error) {
-	it.Partition = p.number
-	log, err := p.served.Ready()
+// Trim removes the segments before a position, regardless of retention. With look it only reports them. It resolves the
+// position as if the log ended at end.
+func (r *Service) Trim(to protocol.Position, end binding.End, look bool) (it protocol.CleanupItem, err error) {
+	it.Partition = r.served.Number
+	log, err := r.served.Ready()
 	if err != nil {
 		return it, err
 	}
-	if blocked, err := p.served.ReadBarrier(context.Background()); err != nil { // so that the position covers what was written
+	if blocked, err := r.served.ReadBarrier(context.Background()); err != nil { // so that the position covers what was written
 		return it, err
 	} else if blocked {
-		return it, p.served.At(errTrimBlocked)
+		return it, r.served.At(errTrimBlocked)
 	}
-	before := p.Start()
-	offset, err := p.trimOffset(log, to, end)
+	before := r.served.Start()
+	offset, err := r.trimOffset(to, end)
 	if err != nil {
 		return it, err
 	}
@@ -40,55 +36,55 @@ func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) 
 	}
 	offset = min(offset, end.Limit(to))
 	if !look {
-		err = p.trimHoles(log, offset)
+		err = r.trimHoles(offset)
 	}
 	if !look && err == nil && (to.Kind == protocol.PositionEnd || offset >= log.Written().Offset) {
-		err = p.served.Seal() // so that the records written for the checkpoints go to a new segment
+		err = r.served.Seal() // so that the records written for the checkpoints go to a new segment
 	}
 	if !look && err == nil && to.Kind == protocol.PositionEnd { // a message that arrived meanwhile would keep the segment
-		if err = p.served.Flush(context.Background()); err == nil {
+		if err = r.served.Flush(context.Background()); err == nil {
 			offset = min(log.Visible().Offset, end.Offset)
 		}
 	}
 	if !look && err == nil {
-		err = p.checkpoints.AdvanceBoth(false, 0)
+		err = r.checkpoints.AdvanceBoth(false, 0)
 	}
 	if !look && err == nil {
-		err = p.relocateForTrim(log, offset)
+		err = r.relocateForTrim(offset)
 	}
-	pin := p.checkpoints.Pin()
+	pin := r.checkpoints.Pin()
 	if look && err == nil {
-		pin, err = p.trimPin(log, offset)
+		pin, err = r.trimPin(offset)
 	}
 	if !look && err == nil {
-		pin, err = p.commitTrim(context.Background(), offset, pin, true)
+		pin, err = r.commitTrim(context.Background(), offset, pin, true)
 	}
 	if err != nil {
-		return it, p.served.At(err)
+		return it, r.served.At(err)
 	}
 	var done storage.Trimmed
-	err = p.served.ChangeFiles(func() (changed bool, err error) {
+	err = r.served.ChangeFiles(func() (changed bool, err error) {
 		done, err = log.Trim(offset, pin, look)
 		return !look, err // a follower may have archived segments that this replica lacks
 	})
 	if !look {
-		p.rt.Meters.Trim(done.Segments, done.Bytes)
+		r.served.Node.Meters.Trim(done.Segments, done.Bytes)
 	}
 	if done.Segments > 0 && !look {
-		p.rt.Log.Info("trimmed", "topic", p.topic.Name(), "partition", p.number, "segments", done.Segments, "start", done.Start)
-		p.trimmed(log, byTrim)
+		r.served.Node.Log.Info("trimmed", "topic", r.served.Topic.Name(), "partition", r.served.Number, "segments", done.Segments, "start", done.Start)
+		r.host.Trimmed(ByTrim)
 	}
-	if err == nil && done.Segments == 0 && offset > p.Start() && p.appender.DiskFull() {
-		err = p.trimWithoutEffect(log, offset)
+	if err == nil && done.Segments == 0 && offset > r.served.Start() && r.appender.DiskFull() {
+		err = r.trimWithoutEffect(offset)
 	}
 	if err != nil {
-		return it, p.served.At(err)
+		return it, r.served.At(err)
 	}
-	it = p.Cleanup()
+	it = r.host.Cleanup()
 	it.Status, it.Runs = protocol.OK, 0
 	it.Start, it.Records, it.Freed = done.Start-done.ArchiveReach, done.Start-min(before, done.Start)+done.ArchivedOffsets, uint64(done.Bytes)
 	if done.ArchiveReach == 0 {
-		it.Start = max(it.Start, p.Start())
+		it.Start = max(it.Start, r.served.Start())
 	}
 	if look {
 		it.Bytes -= min(it.Bytes, uint64(done.Bytes-done.ArchivedBytes))
@@ -98,18 +94,19 @@ func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) 
 
 // trimOffset resolves the position of a trim. The result also applies to the archives of the other replicas, so it is
 // never moved forward over segments that this one has yet to copy.
-func (p *Partition) trimOffset(log *storage.Log, to protocol.Position, end binding.End) (uint64, error) {
+func (r *Service) trimOffset(to protocol.Position, end binding.End) (uint64, error) {
+	log := r.served.Storage
 	if to == protocol.Last(0) {
 		return log.Visible().Offset, nil
 	}
 	if to.Kind == protocol.PositionLast { // open messages do not count, because they may be aborted
-		return p.reader.Last(to.Value, 0, min(p.Stable().Offset, end.Offset)), nil
+		return r.reader.Last(to.Value, 0, min(r.tracker.Stable().Offset, end.Offset)), nil
 	}
-	offset, err := reading.Uncommitted(p.Stretch(to != protocol.Start)).Resolve(to) // a position in the archive keeps the rest of it
+	offset, err := reading.Uncommitted(r.reader.Stretch(to != protocol.Start)).Resolve(to) // a position in the archive keeps the rest of it
 	if outside, ok := errors.AsType[*storage.RangeError](err); ok && outside.Offset < outside.Start {
 		return outside.Offset, nil
 	}
-	if err != nil || !p.Replicated() || to.Kind != protocol.PositionTime || offset > log.Start() {
+	if err != nil || !r.served.Replicated() || to.Kind != protocol.PositionTime || offset > log.Start() {
 		return offset, err
 	}
 	// Only the end of an archived segment that is here is known to precede the time.
@@ -127,38 +124,39 @@ func (p *Partition) trimOffset(log *storage.Log, to protocol.Position, end bindi
 // that first, because it appends checkpoints and delayed messages before it removes anything.
 //
 // Errors: storage.ErrReadOnly if something else is missing; those of the log.
-func (p *Partition) trimHoles(log *storage.Log, offset uint64) error {
+func (r *Service) trimHoles(offset uint64) error {
+	log := r.served.Storage
 	if state, _ := log.State(); state != protocol.PartitionReadOnly {
 		return nil
 	}
 	if _, err := log.Trim(offset, 0, false); err != nil { // keeps every segment
 		return err
 	}
-	p.rt.Log.Warn("a trim gave up the missing segments; the partition is writable again", "topic", p.topic.Name(), "partition", p.number)
-	return p.topic.CompleteSubscriptions(p)
+	r.served.Node.Log.Warn("a trim gave up the missing segments; the partition is writable again", "topic", r.served.Topic.Name(), "partition", r.served.Number)
+	return r.host.CompleteSubscriptions()
 }
 
-// trimPin predicts pin after a trim has advanced the checkpoints and relocated delayed messages.
-func (p *Partition) trimPin(log *storage.Log, offset uint64) (uint64, error) {
-	front, err := log.Trim(offset, math.MaxUint64, true)
+// trimPin predicts checkpoint.Saver.Pin after a trim has advanced the checkpoints and relocated delayed messages.
+func (r *Service) trimPin(offset uint64) (uint64, error) {
+	front, err := r.served.Storage.Trim(offset, math.MaxUint64, true)
 	if err != nil {
 		return 0, err
 	}
-	st, err := p.openState(log)
+	st, err := r.host.Open()
 	if err != nil {
 		return 0, err
 	}
-	defer p.unlockState()
-	if _, bytes := st.delays.Within(front.Index); 2*bytes > front.Bytes {
-		return st.delays.Oldest(), nil
+	defer st.Unlock()
+	if _, bytes := st.Delays().Within(front.Index); 2*bytes > front.Bytes {
+		return st.Delays().Oldest(), nil
 	}
 	return math.MaxUint64, nil
 }
 
 // relocateForTrim relocates the delayed messages before offset.
-func (p *Partition) relocateForTrim(log *storage.Log, offset uint64) error {
-	p.retention.turn.Lock()
-	defer p.retention.turn.Unlock()
-	_, _, err := p.delays.Relocate(context.Background(), offset, p.checkpoints.RecoveryPin())
+func (r *Service) relocateForTrim(offset uint64) error {
+	r.turn.Lock()
+	defer r.turn.Unlock()
+	_, _, err := r.delays.Relocate(context.Background(), offset, r.checkpoints.RecoveryPin())
 	return err
 }

@@ -1,4 +1,4 @@
-package partition
+package retention
 
 import (
 	"fmt"
@@ -8,9 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
-
-// errNoSpaceToLease refuses a worker while noSpaceToLease holds.
-var errNoSpaceToLease = fmt.Errorf("%w: no job is leased, because the rest of the reserve is kept for deletions", storage.ErrNoSpace)
 
 // newestKept is how many of the newest bytes a size limit leaves while the disks have room. It matters only for a
 // segment that is too large for the limit, such as one that was written before the limit was lowered.
@@ -29,13 +26,13 @@ var errTrimBlocked = &protocol.Error{Code: protocol.NoSpace, Detail: "nothing wa
 	Hint: "start the replicas that are down, free space on a follower, or delete a topic"}
 
 // trimWithoutEffect explains why a trim to offset frees nothing on a full disk.
-func (p *Partition) trimWithoutEffect(log *storage.Log, offset uint64) error {
-	front, err := log.Trim(offset, ^uint64(0), true)
+func (r *Service) trimWithoutEffect(offset uint64) error {
+	front, err := r.served.Storage.Trim(offset, ^uint64(0), true)
 	if err != nil {
 		return err
 	}
 	why, hint := fmt.Sprintf("only whole segments are removed, and offset %d lies in the first one", offset), "trim to a later position or to the end"
-	if front.Start > p.Start() {
+	if front.Start > r.served.Start() {
 		why, hint = "delayed messages in the first segment are still waiting", "cancel them, or trim or delete another topic"
 	}
 	return &protocol.Error{Code: protocol.BadRequest, Detail: "the disk is full and the trim frees nothing: " + why, Hint: hint}

@@ -1,4 +1,4 @@
-package partition
+package retention
 
 import (
 	"context"
@@ -25,7 +25,7 @@ const (
 	surveyPause = time.Minute
 )
 
-// retainedFlows is how far retention has followed the flows of a partition. It is guarded by retention.turn.
+// retainedFlows is how far retention has followed the flows of a partition. It is guarded by Service.turn.
 type retainedFlows struct {
 	surveys map[surveyKey]*retainedSurvey
 	left    time.Duration // of surveyTime in this round; the other work of retention does not count
@@ -47,16 +47,16 @@ type flowFloor struct {
 }
 
 // floor checks the log up to end, before which the queues with retain have settled everything.
-func (r *retainedFlows) floor(ctx context.Context, p *Partition, log *storage.Log, retention time.Duration, end storage.End) flowFloor {
+func (r *retainedFlows) floor(ctx context.Context, service *Service, retention time.Duration, end storage.End) flowFloor {
 	floor := flowFloor{offset: end.Offset, index: math.MaxUint64}
 	earlier := r.surveys
 	r.forget()
 	if retention == 0 {
 		return floor
 	}
-	until := p.rt.Clock.Steady() + int64(r.left)
+	until := service.served.Node.Clock.Steady() + int64(r.left)
 	r.surveys = make(map[surveyKey]*retainedSurvey)
-	for _, fresh := range surveysOf(p, log) {
+	for _, fresh := range service.surveys() {
 		s := earlier[fresh.surveyKey]
 		if s == nil || s.overtaken() {
 			s = &retainedSurvey{flowSurvey: fresh}
@@ -77,7 +77,7 @@ func (r *retainedFlows) floor(ctx context.Context, p *Partition, log *storage.Lo
 			floor.offset = min(floor.offset, first)
 		}
 	}
-	r.left = time.Duration(until - p.rt.Clock.Steady())
+	r.left = time.Duration(until - service.served.Node.Clock.Steady())
 	return floor
 }
 
@@ -90,8 +90,8 @@ func (r *retainedFlows) forget() {
 // advance continues until a page has needed keys, which it returns, or until stop or a steady time. A flow that cannot
 // be followed now is needed.
 func (s *retainedSurvey) advance(ctx context.Context, stop uint64, retention time.Duration, until int64) (needed []uint64, open bool) {
-	p := s.queue.part
-	now, interval := p.rt.Now(), min(retention/checksPerRetention, longestCheckInterval)
+	scope := &s.service.served.Scope
+	now, interval := scope.Node.Now(), min(retention/checksPerRetention, longestCheckInterval)
 	// The cutoff moves only with a check, because a redrive may have continued a flow that had ended at the last one.
 	cutoff := flowCutoff(s.checked, retention)
 	if time.Duration(now-s.failed).Abs() < min(interval, surveyPause) {
@@ -100,7 +100,7 @@ func (s *retainedSurvey) advance(ctx context.Context, stop uint64, retention tim
 	if !s.walks.Moving() && time.Duration(now-s.checked).Abs() >= interval {
 		s.walks.Resume()
 	}
-	for p.rt.Clock.Steady() < until {
+	for scope.Node.Clock.Steady() < until {
 		if !s.walks.Moving() {
 			if needed, open = s.walks.Needed(cutoff); len(needed) > 0 || s.next >= stop {
 				return needed, open
@@ -109,7 +109,7 @@ func (s *retainedSurvey) advance(ctx context.Context, stop uint64, retention tim
 		s.checked, cutoff = now, flowCutoff(now, retention)
 		if err := s.step(ctx, stop, cutoff); err != nil {
 			s.failed = now
-			p.rt.Log.Info("retention keeps jobs whose flows cannot be followed now", "topic", p.topic.Name(), "partition", p.number, "error", err)
+			scope.Node.Log.Info("retention keeps jobs whose flows cannot be followed now", "topic", scope.Topic.Name(), "partition", scope.Number, "error", err)
 			break
 		}
 	}
@@ -147,8 +147,8 @@ func (s *retainedSurvey) holdAt(key uint64) *protocol.PartitionHold {
 	} else {
 		h.Since = uint64(logread.AppendedAt(s.log, key))
 	}
-	s.queue.part.lockState()
-	defer s.queue.part.unlockState()
-	h.Consumers = s.queue.countConsumers(nil)
+	st := s.service.host.Lock()
+	defer st.Unlock()
+	h.Consumers = st.Consumers(s.generation)
 	return h
 }

@@ -1,4 +1,4 @@
-package partition
+package compaction
 
 import (
 	"math"
@@ -36,6 +36,23 @@ type Spent struct {
 	pending []uint64 // serials of transactions
 	aborted func(offset uint64) bool
 	kept    map[string]uint64 // by group: the record that keeps its newest position
+}
+
+// Spent identifies the control records that are obsolete once both checkpoints cover the current end of the log.
+func (c *Service) Spent() (*Spent, error) {
+	st, err := c.host.Open()
+	if err != nil {
+		return nil, err
+	}
+	s := &Spent{Upto: c.served.Storage.Written().Index, Newest: st.NewestGeneration(), Live: make(map[uint32]bool), Group: c.groups.Newest,
+		cron: st.Cron().Table.Needed(), pending: st.PendingSerials(), aborted: c.tracker.Aborted}
+	for q := range st.Queues() {
+		s.Live[q.Generation] = true
+	}
+	delayed := st.Delays().AppendSnapshot(nil)
+	st.Unlock()
+	slices.Sort(s.cron)
+	return s, s.Waiting(delayed)
 }
 
 // Waiting loads the waiting tickets from a snapshot of the delay queue.

@@ -1,4 +1,4 @@
-package partition
+package retention
 
 import (
 	"context"
@@ -22,9 +22,9 @@ import (
 
 // recentEnd is a range of jobs that ended within the topic's retention.
 type recentEnd struct {
-	base, end uint64
-	queue     *queueState
-	at        int64 // ns since 1970
+	base, end  uint64
+	generation uint32
+	at         int64 // ns since 1970
 }
 
 // keepsOutcome reports whether a settlement ends jobs whose outcome is kept. A purge and a time to live are meant to
@@ -41,17 +41,17 @@ func keepsOutcome(it *protocol.Settled) bool {
 
 // oldestRecentEnd returns the lowest offset before stop of a job that a queue with retain has recently ended, or stop.
 // r.turn is held.
-func (r *retention) oldestRecentEnd(ctx context.Context, log *storage.Log, retention time.Duration, stop uint64) (uint64, error) {
-	p := r.part
-	if last := r.lastEnd; last.queue != nil && last.base >= log.Start() && env.Age(last.at, p.rt.Now()) <= retention && last.queue.stillRetains() {
+func (r *Service) oldestRecentEnd(ctx context.Context, retention time.Duration, stop uint64) (uint64, error) {
+	log := r.served.Storage
+	if last := r.lastEnd; last.end != 0 && last.base >= log.Start() && env.Age(last.at, r.served.Node.Now()) <= retention && r.retains(last.generation) {
 		// An older job may have ended since, which matters only if it lies in an earlier segment.
 		if before, err := log.Trim(last.base, math.MaxUint64, true); err == nil && before.Start <= log.Start() {
 			return min(stop, log.Start()), nil
 		}
 	}
 	oldest := recentEnd{base: stop}
-	for _, q := range p.state.list() {
-		err := q.eachRecentEnd(ctx, log, retention, oldest.base, func(ends []recentEnd) bool {
+	for _, generation := range r.generations() {
+		err := r.eachRecentEnd(ctx, generation, retention, oldest.base, func(ends []recentEnd) bool {
 			for _, e := range ends {
 				if e.base < oldest.base {
 					oldest = e
@@ -67,37 +67,31 @@ func (r *retention) oldestRecentEnd(ctx context.Context, log *storage.Log, reten
 	return oldest.base, nil
 }
 
-// stillRetains is retains for a caller that does not hold state.mu.
-func (q *queueState) stillRetains() bool {
-	q.part.lockState()
-	defer q.part.unlockState()
-	return !q.removed && q.retains()
-}
-
 // eachRecentEnd passes the recent ends of the jobs before stop to more, until that returns false. Each call has higher
-// offsets than the one before. A queue without retain has none. It reads without state.mu.
-func (q *queueState) eachRecentEnd(ctx context.Context, log *storage.Log, retention time.Duration, stop uint64, more func([]recentEnd) bool) error {
-	if retention == 0 || !q.stillRetains() {
+// offsets than the one before. A queue without retain has none. It reads without the state's lock.
+func (r *Service) eachRecentEnd(ctx context.Context, generation uint32, retention time.Duration, stop uint64, more func([]recentEnd) bool) error {
+	log := r.served.Storage
+	if retention == 0 || !r.retains(generation) {
 		return nil
 	}
-	p := q.part
 	old, _ := overdue(log, retention, 0, false)
 	recent := logindex.Range{First: old.Index + 1, Last: log.Written().Index}
 	var ends []recentEnd
 	var record protocol.SettleRecord
 	for from := log.Start(); from < stop; {
-		now := p.lockState().now
-		ranges, until := q.worked.FindGroup(from)
-		p.unlockState()
+		st := r.host.Lock()
+		now := st.Now()
+		ranges, until := findRecords(st, generation, from)
+		st.Unlock()
 		until, ends = min(until, stop), ends[:0]
 		_, err := logread.ScanRanges(ctx, log, ranges, recent, func(f protocol.Frame) (bool, error) {
 			at := int64(f.Header().Timestamp())
-			if env.Age(at, now) > retention || !logread.Settlement(f, &record) || record.Generation != q.generation {
+			if env.Age(at, now) > retention || !logread.Settlement(f, &record) || record.Generation != generation {
 				return false, nil
 			}
 			for i := range record.Items {
 				if it := &record.Items[i]; it.Base < until && it.End() > from && keepsOutcome(it) {
-					ends = append(ends, recentEnd{base: max(it.Base, from), end: min(it.End(), until), queue: q, at: at})
+					ends = append(ends, recentEnd{base: max(it.Base, from), end: min(it.End(), until), generation: generation, at: at})
 				}
 			}
 			return false, nil
@@ -114,10 +108,10 @@ func (q *queueState) eachRecentEnd(ctx context.Context, log *storage.Log, retent
 }
 
 // withRecentEnds adds the recently ended jobs before stop to those that a thinning keeps, if all together are few.
-func (p *Partition) withRecentEnds(ctx context.Context, log *storage.Log, stop uint64, kept keptOffsets) (_ keptOffsets, few bool, err error) {
-	most := mostKept(log, stop)
-	for _, q := range p.state.list() {
-		err := q.eachRecentEnd(ctx, log, p.topic.Settings().Retention, stop, func(ends []recentEnd) bool {
+func (r *Service) withRecentEnds(ctx context.Context, stop uint64, kept keptOffsets) (_ keptOffsets, few bool, err error) {
+	most := mostKept(r.served.Storage, stop)
+	for _, generation := range r.generations() {
+		err := r.eachRecentEnd(ctx, generation, r.served.Topic.Settings().Retention, stop, func(ends []recentEnd) bool {
 			for _, e := range ends {
 				for offset := e.base; offset < e.end && uint64(len(kept)) <= most; offset++ {
 					kept = append(kept, offset)

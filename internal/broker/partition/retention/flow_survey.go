@@ -1,4 +1,4 @@
-package partition
+package retention
 
 import (
 	"context"
@@ -28,35 +28,36 @@ const (
 // surveyKey names a survey. A queue has one for its jobs and one for its delayed steps, which have no offsets. The
 // first SCHEDULE record of such a step is its link to the job that returned it.
 type surveyKey struct {
-	queue   *queueState
-	tickets bool
+	generation uint32
+	tickets    bool
 }
 
 // flowSurvey finds the old jobs of a queue whose handles lead to jobs that are unfinished or have ended recently.
 //
-// Ownership: one goroutine at a time. It reads without state.mu.
+// Ownership: one goroutine at a time. It reads without the state's lock.
 type flowSurvey struct {
 	surveyKey
-	log   *storage.Log
-	walks flowwalk.Walks
-	next  uint64 // the key at which the next page begins
+	service *Service
+	log     *storage.Log
+	walks   flowwalk.Walks
+	next    uint64 // the key at which the next page begins
 }
 
-// surveysOf returns a new survey of each kind for the queues with retain. A partition without transactions has no flows.
-func surveysOf(p *Partition, log *storage.Log) (list []flowSurvey) {
-	st := p.lockState()
-	defer p.unlockState()
-	if !st.transactions.Used() {
+// surveys returns a new survey of each kind for the queues with retain. A partition without transactions has no flows.
+func (r *Service) surveys() (list []flowSurvey) {
+	st := r.host.Lock()
+	defer st.Unlock()
+	if !st.MayHaveFlows() {
 		return nil
 	}
-	for _, q := range st.queues {
-		if !q.retains() {
+	for q := range st.Queues() {
+		if !q.Retains() {
 			continue
 		}
-		queue := jobwire.Queue{Partition: p.number, Name: q.spec.Name, TopicID: p.topic.ID()}
+		queue := jobwire.Queue{Partition: r.served.Number, Name: q.Spec.Name, TopicID: r.served.Topic.ID()}
 		for _, tickets := range [...]bool{false, true} {
-			walks := flowwalk.Walks{Topic: p.topic.Name(), Queue: queue, Tickets: tickets}
-			list = append(list, flowSurvey{surveyKey: surveyKey{q, tickets}, log: log, walks: walks})
+			walks := flowwalk.Walks{Topic: r.served.Topic.Name(), Queue: queue, Tickets: tickets}
+			list = append(list, flowSurvey{surveyKey: surveyKey{q.Generation, tickets}, service: r, log: r.served.Storage, walks: walks})
 		}
 	}
 	return list
@@ -80,7 +81,7 @@ func (s *flowSurvey) step(ctx context.Context, stop uint64, cutoff int64) error 
 	}
 	ctx, cancel := context.WithTimeout(ctx, hopsTimeout)
 	defer cancel()
-	hops, err := s.queue.part.topic.FlowHops(ctx, s.walks.Next(hopsTogether))
+	hops, err := s.service.host.FlowHops(ctx, s.walks.Next(hopsTogether))
 	if err == nil {
 		s.walks.Apply(hops, cutoff)
 	}
@@ -103,10 +104,10 @@ func (s *flowSurvey) turnPage(ctx context.Context, stop uint64) error {
 
 // movedJobs returns the next offsets of ended jobs whose handles may lead to other jobs.
 func (s *flowSurvey) movedJobs(ctx context.Context, stop uint64) (offsets []uint64, next uint64, err error) {
-	q, from := s.queue, max(s.next, s.log.Start())
-	q.part.lockState()
-	ranges, next := q.worked.FindGroup(from)
-	q.part.unlockState()
+	from := max(s.next, s.log.Start())
+	st := s.service.host.Lock()
+	ranges, next := findRecords(st, s.generation, from)
+	st.Unlock()
 	next = min(next, stop)
 	// Only the jobs that are found fill a page. A group can be the whole log, which each page reads again.
 	cutToPage := func() {
@@ -118,7 +119,7 @@ func (s *flowSurvey) movedJobs(ctx context.Context, stop uint64) (offsets []uint
 	}
 	var record protocol.SettleRecord
 	_, err = logread.ScanRanges(ctx, s.log, ranges, logindex.Range{First: 1, Last: math.MaxUint64}, func(f protocol.Frame) (bool, error) {
-		if !logread.Settlement(f, &record) || record.Generation != q.generation {
+		if !logread.Settlement(f, &record) || record.Generation != s.generation {
 			return false, nil
 		}
 		for i := range record.Items {
@@ -173,5 +174,5 @@ func (s *flowSurvey) isForQueue(record protocol.Frame) bool {
 	}
 	prelude := delayed.Prelude()
 	generation, addressed := flow.Addressee(&prelude)
-	return !addressed || generation == s.queue.generation
+	return !addressed || generation == s.generation
 }

@@ -1,4 +1,4 @@
-package partition
+package retention
 
 import (
 	"cmp"
@@ -8,34 +8,37 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// keptFlows is what a thinning keeps, with the flows that are still needed.
-type keptFlows struct {
+// Kept is what a thinning keeps, with the flows that are still needed.
+type Kept struct {
+	Pin uint64 // it keeps everything from this index on
+
 	jobs    keptOffsets
 	tickets keptOffsets // of delayed steps
 	most    uint64      // jobs
 }
 
-func (k *keptFlows) few() bool { return uint64(len(k.jobs)) <= k.most && len(k.tickets) <= maxThinKept }
+func (k *Kept) few() bool { return uint64(len(k.jobs)) <= k.most && len(k.tickets) <= maxThinKept }
 
-func (k *keptFlows) sort() {
+func (k *Kept) sort() {
 	slices.Sort(k.jobs)
 	slices.Sort(k.tickets)
 	k.jobs, k.tickets = slices.Compact(k.jobs), slices.Compact(k.tickets)
 }
 
 // add keeps the needed flows in the log up to end, and reports whether the thinning can go ahead.
-func (k *keptFlows) add(ctx context.Context, p *Partition, log *storage.Log, end storage.End) (proceed bool, err error) {
-	surveys := surveysOf(p, log)
+func (k *Kept) add(ctx context.Context, r *Service, end storage.End) (proceed bool, err error) {
+	log, surveys := r.served.Storage, r.surveys()
 	if len(surveys) == 0 {
 		return true, nil
 	}
-	cutoff := flowCutoff(p.rt.Now(), p.topic.Settings().Retention)
+	cutoff := flowCutoff(r.served.Node.Now(), r.served.Topic.Settings().Retention)
 	for i := range surveys {
 		err := k.addNeeded(ctx, &surveys[i], end, cutoff)
 		if err != nil && jobs.IsOutage(err) { // the next thinning tries again
@@ -46,7 +49,7 @@ func (k *keptFlows) add(ctx context.Context, p *Partition, log *storage.Log, end
 		}
 	}
 	k.sort()
-	flows, err := k.flows(p, log)
+	flows, err := k.flows(r.served)
 	if err == nil {
 		err = k.addSteps(ctx, log, end, flows)
 	}
@@ -54,7 +57,7 @@ func (k *keptFlows) add(ctx context.Context, p *Partition, log *storage.Log, end
 }
 
 // addNeeded keeps the jobs through which handles lead to a needed one.
-func (k *keptFlows) addNeeded(ctx context.Context, s *flowSurvey, end storage.End, cutoff int64) error {
+func (k *Kept) addNeeded(ctx context.Context, s *flowSurvey, end storage.End, cutoff int64) error {
 	list, stop := &k.jobs, s.stopAt(end)
 	if s.tickets {
 		list = &k.tickets
@@ -72,9 +75,9 @@ func (k *keptFlows) addNeeded(ctx context.Context, s *flowSurvey, end storage.En
 }
 
 // flows returns the flows of all that is kept.
-func (k *keptFlows) flows(p *Partition, log *storage.Log) (map[flow.ID]bool, error) {
+func (k *Kept) flows(log *served.Log) (map[flow.ID]bool, error) {
 	flows := make(map[flow.ID]bool)
-	c := logread.Cursor{Reader: log.FrameReader()}
+	c := logread.Cursor{Reader: log.Storage.FrameReader()}
 	defer c.Reader.Close()
 	for _, offset := range k.jobs {
 		record := c.At(offset)
@@ -82,7 +85,7 @@ func (k *keptFlows) flows(p *Partition, log *storage.Log) (map[flow.ID]bool, err
 			return nil, c.Err
 		}
 		record.Offset = offset // also if it is damaged
-		flows[c.Origin(p.served.AsTarget(), &record).ID()] = true
+		flows[c.Origin(log.AsTarget(), &record).ID()] = true
 	}
 	for _, ticket := range k.tickets {
 		f, err := c.Reader.Read(ticket)
@@ -99,7 +102,7 @@ func (k *keptFlows) flows(p *Partition, log *storage.Log) (map[flow.ID]bool, err
 
 // addSteps keeps all other steps of some flows. A callback reads its parts, and the search for a successor reads those
 // that were stored with it.
-func (k *keptFlows) addSteps(ctx context.Context, log *storage.Log, end storage.End, flows map[flow.ID]bool) error {
+func (k *Kept) addSteps(ctx context.Context, log *storage.Log, end storage.End, flows map[flow.ID]bool) error {
 	defer k.sort()
 	belongs := func(step *protocol.Record) bool {
 		origin, has := flow.OriginOf(step.Headers)
@@ -125,8 +128,11 @@ func (k *keptFlows) addSteps(ctx context.Context, log *storage.Log, end storage.
 	return err
 }
 
-// hasHistoryIn reports whether f is a record about a kept job or ticket.
-func (k *keptFlows) hasHistoryIn(f protocol.Frame) bool {
+// HasMessageIn reports whether a kept job is in [base, end).
+func (k *Kept) HasMessageIn(base, end uint64) bool { return k.jobs.overlaps(base, end) }
+
+// HasHistoryIn reports whether f is a record about a kept job or ticket.
+func (k *Kept) HasHistoryIn(f protocol.Frame) bool {
 	switch f.Opcode() {
 	case protocol.ControlSchedule:
 		return k.tickets.overlaps(f.Index(), f.Index()+1)

@@ -1,0 +1,56 @@
+package compaction
+
+import (
+	"context"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// This file removes the messages of aborted transactions from the log.
+
+// purgePause separates two such rewrites. Each seals a segment and reads the log, even if it can remove nothing.
+const purgePause = 10 * time.Minute
+
+// requestPurge queues a rewrite without aborted frames if one is due. In a compacted topic, that is a compaction.
+func (c *Service) requestPurge(s *catalog.Settings) {
+	lastPurge, now := &c.lastPurge, c.served.Node.Clock.Steady()
+	last := lastPurge.Load()
+	if !c.tracker.PurgeDue(s) || last != 0 && time.Duration(now-last) < purgePause {
+		return
+	}
+	lastPurge.Store(max(now, 1))
+	c.sealWanted.Store(c.served.Compacts())
+	c.Request(false)
+}
+
+// purgeAborted rewrites the segments that have aborted frames without them, in a topic that is not compacted by key.
+func (c *Service) purgeAborted(ctx context.Context) (r storage.CompactReport, err error) {
+	log, err := c.served.Ready()
+	if err != nil {
+		return r, err
+	}
+	pin, _ := c.tracker.Pin()
+	if err := c.served.Seal(); err != nil {
+		return r, err
+	}
+	if err := c.checkpoints.AdvanceBoth(true, 0); err != nil { // recovery rebuilds the producers' sequences from aborted frames too
+		return r, err
+	}
+	if err := c.served.Flush(ctx); err != nil {
+		return r, err
+	}
+	if c.served.Replicated() {
+		if err := c.served.AwaitFollowers(ctx); err != nil {
+			return r, err
+		}
+	}
+	return log.Compact(ctx, storage.CompactOptions{
+		Pin:    min(pin, c.checkpoints.RecoveryPin(), c.followersPin()),
+		Needed: func(base, _ uint64) bool { return !c.tracker.Aborted(base) },
+		Spent:  func(protocol.Frame) bool { return false },
+		Rate:   max(0, c.served.Node.CompactRate()), Wait: sleep.For})
+}

@@ -1,0 +1,105 @@
+package compaction
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// compact runs one compaction and reports its result.
+func (c *Service) compact(ctx context.Context) {
+	node := c.served.Node
+	run, wanted := c.compactLog, c.served.Compacts
+	if !c.served.Compacts() {
+		run = c.thinLog
+		wanted = func() bool { return c.retention.Held() != nil && c.thins(c.served.Topic.Settings()) }
+		if c.served.Storage != nil && c.tracker.PurgeDue(c.served.Topic.Settings()) {
+			run, wanted = c.purgeAborted, c.tracker.TooManyAborted
+		}
+		c.thinning.Store(true) // before Begin, so that either it or SettingsChanged notices a change
+		defer c.thinning.Store(false)
+	}
+	ctx, ok := c.runs.Begin(ctx, wanted)
+	if !ok {
+		return
+	}
+	began := node.Now()
+	r, err := run(ctx)
+	c.host.ForgetRemoved()
+	ended := ctx.Err() != nil // cancelled by End, Hold or Drop
+	node.Meters.Compacted(r.Read, r.After, node.Now()-began)
+	node.Counts.CompactedRecords.Add(uint64(r.Records))
+	if c.runs.Ended(r, err) {
+		c.Request(false)
+	}
+	if !ended {
+		err = c.served.Attempted(health.Compaction, err)
+	}
+	switch {
+	case err == nil:
+		node.Counts.Compactions.Add(1)
+	case !ended && c.served.Failed(err):
+		node.Counts.CompactionErrors.Add(1)
+		node.Log.Warn("cannot compact a partition now", "error", c.served.At(err))
+	}
+	if r.Damaged > 0 {
+		node.Log.Error("damaged segments are not compacted", "topic", c.served.Topic.Name(), "partition", c.served.Number)
+	}
+	if r.Rewritten > 0 {
+		c.served.Replication().FilesChanged()
+		c.host.ForgetSweeps()
+		node.Log.Info("compacted", "topic", c.served.Topic.Name(), "partition", c.served.Number, "segments", r.Rewritten, "records", r.Records,
+			"bytes_before", r.Before, "bytes_after", r.After)
+	}
+}
+
+// compactLog compacts the sealed segments before laggedPin.
+func (c *Service) compactLog(ctx context.Context) (r storage.CompactReport, err error) {
+	log, err := c.served.Ready()
+	if err != nil {
+		return r, err
+	}
+	if _, err := log.State(); err != nil {
+		return r, err
+	}
+	if c.sealWanted.Swap(false) {
+		if err := c.served.Seal(); err != nil {
+			return r, err
+		}
+	}
+	spent, err := c.Spent()
+	if err == nil {
+		err = c.checkpoints.AdvanceBoth(true, spent.Upto)
+	}
+	if err != nil {
+		return r, err
+	}
+	st := c.host.Lock()
+	if st.Saved().Older < spent.Upto { // a stateless partition has no checkpoint
+		spent.Upto = 0
+	}
+	st.Unlock()
+	pin, err := c.laggedPin()
+	if err == nil { // the acks of messages must be committed before the messages are removed
+		err = c.served.Flush(ctx)
+	}
+	if err == nil && c.served.Replicated() {
+		err = c.served.AwaitFollowers(ctx)
+	}
+	if err != nil {
+		return r, err
+	}
+	pin = min(pin, c.followersPin())
+	rate := max(0, c.served.Node.CompactRate())
+	return log.Compact(ctx, storage.CompactOptions{DeleteRetention: max(c.served.Topic.Settings().DeleteRetention, 1), Pin: pin, Rate: rate, Wait: sleep.For, Spent: spent.Record,
+		Aborted: c.tracker.Aborted, MapBytes: mapBytes(c.served.Node.Memory.Limit())})
+}
+
+// mapBytes is the memory for the keys of a compaction. Only one runs at a time and it needs the memory only
+// while it runs, so that comes from outside the budget, in proportion to it.
+func mapBytes(budget int64) int64 {
+	const least, most = 1 << 20, 64 << 20
+	return min(max(budget/4, least), most)
+}

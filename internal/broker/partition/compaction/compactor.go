@@ -1,0 +1,76 @@
+package compaction
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+)
+
+// Compactor compacts partitions one at a time, in the order in which maintenance or TOPIC_COMPACT requested it.
+type Compactor struct {
+	mu   sync.Mutex
+	list []*Service // guarded by mu; no duplicates
+
+	turn sync.Mutex    // held during a compaction
+	wake chan struct{} // capacity 1: list changed
+}
+
+// NewCompactor returns a Compactor with an empty list.
+func NewCompactor() *Compactor { return &Compactor{wake: make(chan struct{}, 1)} }
+
+// want queues p unless it is queued. With again, a running compaction of p is followed by another.
+func (c *Compactor) want(p *Service, again bool) {
+	if !p.runs.Queue(again) {
+		return
+	}
+	c.mu.Lock()
+	c.list = append(c.list, p)
+	c.mu.Unlock()
+	wakeup.Send(c.wake)
+}
+
+// next removes and returns the first queued partition, or nil.
+func (c *Compactor) next() (p *Service) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.list) > 0 {
+		p, c.list[0] = c.list[0], nil
+		c.list = c.list[1:]
+	}
+	return p
+}
+
+// drop unqueues p and cancels its compaction. The topic has already published the settings that end it.
+func (c *Compactor) drop(p *Service) {
+	c.mu.Lock()
+	c.list = slices.DeleteFunc(c.list, func(o *Service) bool { return o == p })
+	c.mu.Unlock()
+	p.runs.Drop()
+}
+
+// Run calls Compact whenever a partition is queued, until ctx ends.
+func (c *Compactor) Run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.wake:
+		}
+		c.Compact(ctx)
+	}
+}
+
+// Compact compacts every queued partition.
+func (c *Compactor) Compact(ctx context.Context) {
+	c.turn.Lock()
+	defer c.turn.Unlock()
+	for ctx.Err() == nil {
+		p := c.next()
+		if p == nil {
+			return
+		}
+		p.compact(ctx)
+	}
+}

@@ -1,0 +1,127 @@
+package compaction
+
+import (
+	"math"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Review forgets the hold and the failures of a topic that no longer needs compactions.
+func (c *Service) Review(s *catalog.Settings) {
+	if s.Cleanup&protocol.CleanupCompact == 0 {
+		c.held.Store(nil)
+		if !c.thinningDue(s) && !c.tracker.PurgeDue(s) {
+			c.forgetFailures()
+		}
+	}
+}
+
+// Maintain queues a compaction if one is due.
+func (c *Service) Maintain(s *catalog.Settings) error {
+	if c.thinningDue(s) {
+		c.Request(false)
+	}
+	c.requestPurge(s)
+	if s.Cleanup&protocol.CleanupCompact == 0 {
+		return nil
+	}
+	overdue, err := c.sealOverdue(s)
+	if err == nil {
+		err = c.checkpoints.AdvanceBoth(true, 0)
+	}
+	if err != nil { // the compaction itself may still fail, so nil would be no success
+		return c.served.Attempted(health.Compaction, err)
+	}
+	if c.dirtyEnough(s, overdue) {
+		c.Request(false)
+	} else {
+		c.forgetFailures()
+	}
+	c.held.Store(c.findHold(s, overdue))
+	return nil
+}
+
+// forgetFailures is called when no compaction is due. One that is queued or running reports its own result.
+func (c *Service) forgetFailures() {
+	if state, _, _, _ := c.runs.Last(); state == protocol.CleanupIdle {
+		c.served.Node.Maintenance.Note(health.Compaction, c.served.Place(), nil)
+	}
+}
+
+// dirtyEnough reports whether a compaction is due.
+func (c *Service) dirtyEnough(s *catalog.Settings, overdue bool) bool {
+	pin, err := c.laggedPin()
+	if err != nil {
+		return false // the damage is reported when the message is delivered
+	}
+	return c.dueBefore(s, overdue, pin)
+}
+
+// dueBefore reports whether the segments before pin need a compaction.
+func (c *Service) dueBefore(s *catalog.Settings, overdue bool, pin uint64) bool {
+	dirty, sealed := c.served.Storage.Dirty(pin)
+	return dirty > 0 && (overdue || dirty >= sealed/100*s.MinDirty) || c.tombstonesDue(s, pin)
+}
+
+// tombstonesDue reports whether a segment before pin has tombstones that have outlived delete_retention.
+func (c *Service) tombstonesDue(s *catalog.Settings, pin uint64) bool {
+	return c.served.Storage.Ripe(c.served.Node.Now(), max(s.DeleteRetention, 1), pin)
+}
+
+// sealOverdue reports whether a message has waited for its first compaction for longer than max_compaction_lag. If that
+// message is in the active segment, it seals the segment. Control records never count, so an idle log gains no segments.
+func (c *Service) sealOverdue(s *catalog.Settings) (overdue bool, err error) {
+	log := c.served.Storage
+	if s.MaxCompactionLag == 0 {
+		return false, nil
+	}
+	young, err := log.SeekTime(c.served.Node.Now() - int64(s.MaxCompactionLag))
+	if err != nil || young <= max(log.Compacted(), log.Start()) {
+		return false, err
+	}
+	if dirty, _ := log.Dirty(math.MaxUint64); dirty == 0 {
+		err = c.served.Seal()
+	}
+	return true, err
+}
+
+// isHeldBy reports whether compaction must keep the queue's unsettled messages. A share group's own queue lets
+// them go, because in Kafka no reader changes what a topic keeps.
+func (c *Service) isHeldBy(q retention.Queue) bool {
+	wantsEveryMessage := q.Retains() || q.Machine.KeepsExpired()
+	return wantsEveryMessage || !labels.CreatedByShareGroup(c.served.Topic.ShareMark(q.Generation), q.Spec)
+}
+
+// findHold returns the slowest queue or the oldest transaction if compaction skips segments only because of
+// those, and otherwise nil.
+func (c *Service) findHold(s *catalog.Settings, overdue bool) *retention.Hold {
+	log := c.served.Storage
+	pin, slowest, err := c.retention.OldestUnsettled(protocol.HeldByCompaction, c.isHeldBy)
+	if err != nil { // a compaction or a delivery reports the error
+		return nil
+	}
+	if open, transaction := c.tracker.Pin(); transaction != nil && open <= pin { // also if the queue waits for it
+		pin, slowest = open, transaction
+		slowest.By = protocol.HeldByCompactionTransaction
+	}
+	if slowest == nil {
+		return nil
+	}
+	unheld, err := c.minLagPin()
+	if err != nil || unheld <= pin {
+		return nil
+	}
+	allDirty, allSealed := log.Dirty(unheld)
+	dirty, sealed := log.Dirty(pin)
+	holdsTombstones := c.tombstonesDue(s, unheld) && !c.tombstonesDue(s, pin)
+	if allDirty <= dirty && !holdsTombstones {
+		return nil
+	}
+	h := c.retention.NewHold(slowest, allSealed-sealed)
+	h.Lasting = h.Lasting && c.dueBefore(s, overdue, unheld)
+	return h
+}

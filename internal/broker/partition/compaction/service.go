@@ -1,0 +1,128 @@
+// Package compaction rewrites the sealed segments of a partition without what is no longer needed: superseded keys in a
+// compacted topic, settled jobs around those that retention must keep (thinning), and aborted transactions.
+package compaction
+
+import (
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
+	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Host gives a Service the partition's state, and tells its queues of new gaps.
+type Host interface {
+	Lock() Locked
+	Open() (Locked, error) // Lock that first retries a failed rebuild
+	// ForgetRemoved drops the oldest aborted ranges, as far as the log no longer has their messages.
+	ForgetRemoved()
+	// ForgetSweeps makes the queues look for gaps again.
+	ForgetSweeps()
+}
+
+// Locked is the partition's state while its lock is held.
+type Locked interface {
+	retention.Locked
+	Cron() *recurring.State
+	NewestGeneration() uint32
+	PendingSerials() []uint64 // of the transactions that have shares to relay
+}
+
+// Service compacts one partition. It is safe for concurrent use.
+type Service struct {
+	served      *served.Log
+	checkpoints *checkpoint.Saver
+	retention   *retention.Service
+	tracker     *tracker.Tracker
+	groups      *commits.Groups
+	compactor   *Compactor
+	host        Host
+
+	runs       CompactionRuns
+	held       atomic.Pointer[retention.Hold]
+	sealWanted atomic.Bool  // the next compaction seals the active segment first
+	lastPurge  atomic.Int64 // steady time at which requestPurge last acted; 0 = never
+	thinnedAt  atomic.Int64 // when the last thinning began, ns since 1970
+	thinning   atomic.Bool  // the compaction that runs, or is about to, is a thinning
+}
+
+// NewService returns the Service of a partition.
+func (c *Compactor) NewService(log *served.Log, s *checkpoint.Saver, r *retention.Service, t *tracker.Tracker, g *commits.Groups, host Host) *Service {
+	return &Service{served: log, checkpoints: s, retention: r, tracker: t, groups: g, compactor: c, host: host}
+}
+
+// Request queues a compaction, whatever the settings. With again, one that is running is followed by another.
+func (c *Service) Request(again bool) { c.compactor.want(c, again) }
+
+// Held returns what held back compaction in the last round of maintenance, or nil. It takes no lock.
+func (c *Service) Held() *retention.Hold { return c.held.Load() }
+
+// SettingsChanged cancels a compaction that the topic's new settings have made obsolete.
+func (c *Service) SettingsChanged() {
+	outdated := !c.served.Compacts() || c.thinning.Load() // a thinning has chosen its messages by the earlier settings
+	switch {
+	case outdated && c.served.Replicated():
+		c.runs.interrupt()
+	case outdated:
+		c.compactor.drop(c)
+	}
+}
+
+// QueueCreated cancels a thinning, which would remove the new queue's messages.
+func (c *Service) QueueCreated() {
+	if c.thinning.Load() {
+		c.runs.interrupt()
+	}
+}
+
+// End cancels the current compaction, waits for it, and prevents others.
+func (c *Service) End() { c.runs.End() }
+
+// Cleanup describes the partition and its last compaction.
+func (c *Service) Cleanup() protocol.CleanupItem {
+	it := protocol.CleanupItem{Partition: c.served.Number}
+	log, err := c.served.Ready()
+	if err != nil {
+		it.Status = code.CodeOf(err).Code
+		return it
+	}
+	size, _ := log.Size()
+	dirty, sealed := log.Dirty(^uint64(0))
+	it.Start, it.Bytes, it.Dirty, it.Sealed = c.served.Start(), uint64(size), uint64(dirty), uint64(sealed)
+	state, runs, report, err := c.runs.Last()
+	it.State, it.Runs = state, runs
+	it.Records, it.Freed = uint64(report.Records), uint64(max(0, report.Before-report.After))
+	if err != nil {
+		it.Status = code.CodeOf(err).Code
+	}
+	return it
+}
+
+// Soon queues a compaction that first seals the active segment.
+func (c *Service) Soon() error {
+	if _, err := c.served.Ready(); err != nil {
+		return err
+	}
+	if !c.served.Compacts() {
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "topic " + c.served.Topic.Name() + " has cleanup = " + c.served.Topic.Settings().Cleanup.String(),
+			Setting: "cleanup", Hint: "set cleanup to compact, or to compact,delete"}
+	}
+	c.sealWanted.Store(true)
+	c.Request(true)
+	return nil
+}
+
+// Hold cancels a running compaction and keeps others from starting until release is called.
+func (c *Service) Hold() (release func()) {
+	c.runs.Hold()
+	return func() {
+		if c.runs.Release() {
+			c.Request(false)
+		}
+	}
+}

@@ -1,0 +1,67 @@
+package compaction
+
+import (
+	"context"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Retention removes only the oldest segments, so one job that waits for months in a queue with retain would
+// keep all later ones. Thinning rewrites the segments that are past the topic's retention with only their unsettled
+// and recently ended messages. Those keep their offsets, and with them their leases, attempts and addresses. It runs as a
+// compaction, and leaves the same kind of gaps.
+
+// thinningsPerRetention is how often a partition is thinned at most within the topic's retention.
+const thinningsPerRetention = 8
+
+// thins reports whether the topic's settings allow thinning. An archive must get every message, and in a compacted topic
+// an unsettled message would outlast its tombstone. The interest policy keeps everything after an unsettled message.
+func (c *Service) thins(s *catalog.Settings) bool {
+	onlyExpires := s.Cleanup == protocol.CleanupDelete && s.Retention > 0 && !s.Archive
+	return onlyExpires && s.Policy != protocol.RetainInterest && c.served.Allows(meta.LevelThinning)
+}
+
+// thinningDue reports whether unsettled messages or flows hold back retention, and the last thinning was long enough ago.
+func (c *Service) thinningDue(s *catalog.Settings) bool {
+	held := c.retention.Held()
+	byQueue := held != nil && (held.By == protocol.HeldByInterest || held.By == protocol.HeldByFlow || held.By == protocol.HeldByBatch)
+	if !byQueue || !c.thins(s) {
+		return false
+	}
+	return time.Duration(c.served.Node.Now()-c.thinnedAt.Load()).Abs() >= s.Retention/thinningsPerRetention
+}
+
+// thinLog thins the segments that are past the topic's retention.
+func (c *Service) thinLog(ctx context.Context) (r storage.CompactReport, err error) {
+	log, err := c.served.Ready()
+	if err != nil {
+		return r, err
+	}
+	began := c.served.Node.Now()
+	defer func() {
+		if err == nil {
+			c.thinnedAt.Store(began)
+		}
+	}()
+	kept, err := c.retention.SelectKept(ctx, c.groups)
+	if kept == nil {
+		return r, err
+	}
+	spent, err := c.Spent()
+	if err == nil { // what has ended the other messages must be committed before they are removed
+		err = c.served.Flush(ctx)
+	}
+	if err != nil {
+		return r, err
+	}
+	return log.Compact(ctx, storage.CompactOptions{
+		Pin:    min(kept.Pin, c.checkpoints.RecoveryPin(), c.followersPin()),
+		Needed: kept.HasMessageIn,
+		Spent:  func(f protocol.Frame) bool { return spent.Record(f) && !kept.HasHistoryIn(f) },
+		Rate:   max(0, c.served.Node.CompactRate()), Wait: sleep.For})
+}

@@ -1,0 +1,72 @@
+package retention
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A queue counts as behind once its oldest unsettled message has one of these ages. A queue that keeps up also holds a
+// segment for a moment after it is sealed. An open transaction counts like a queue with consumers.
+const (
+	behindWithConsumers    = 5 * time.Minute
+	behindWithoutConsumers = 10 * time.Second
+)
+
+// Hold is what held back retention or compaction in the last round of maintenance. It is immutable.
+type Hold struct {
+	protocol.PartitionHold
+	Lasting bool // the work is due, and it waits for a queue that is behind or a transaction that is old
+}
+
+// NewHold completes a hold of that many bytes.
+func (r *Service) NewHold(h *protocol.PartitionHold, bytes int64) *Hold {
+	h.Partition, h.Bytes = r.served.Number, uint64(bytes)
+	waitsForJobs := h.By == protocol.HeldByInterest || h.By == protocol.HeldByBatch || h.By == protocol.HeldByLetters
+	if waitsForJobs && r.appender.JobsLackSpace() {
+		h.By = protocol.HeldBySpace
+	}
+	limit := behindWithConsumers
+	if h.By == protocol.HeldBySpace || h.Consumers == 0 && !h.By.IsTransaction() {
+		limit = behindWithoutConsumers
+	}
+	// The time is 0 for a message that is damaged or was compacted, which a queue that keeps up does not wait at.
+	behind := time.Duration(r.served.Node.Now()-int64(h.Since)) >= limit
+	return &Hold{PartitionHold: *h, Lasting: h.By != protocol.HeldByDelayed && behind}
+}
+
+// Held returns what held back retention in the last round, or nil. It takes no lock.
+func (r *Service) Held() *Hold { return r.held.Load() }
+
+// hold publishes what holds that many bytes, and logs when the cause changes.
+func (r *Service) hold(h *protocol.PartitionHold, bytes int64) {
+	if h == nil {
+		r.held.Store(nil)
+		return
+	}
+	if h.By.IsTransaction() {
+		r.node.transactionHoldUntil.Store(r.served.Node.Clock.Steady() + int64(transactionHoldMemory))
+	}
+	held := r.NewHold(h, bytes)
+	if h.By == protocol.HeldByFlow && !r.flows.open { // it ends by itself
+		held.Lasting = false
+	}
+	old := r.held.Swap(held)
+	if old == nil || old.By != h.By || old.Subscription != h.Subscription {
+		r.served.Node.Log.Info("retention is blocked", "topic", r.served.Topic.Name(), "partition", r.served.Number, "held_by", h.By.String(),
+			"subscription", h.Subscription, "offset", h.Offset, "bytes", h.Bytes)
+	}
+}
+
+// transactionHoldMemory is how long a node remembers that a transaction has held back retention. It spans several rounds
+// of maintenance.
+const transactionHoldMemory = 30 * time.Second
+
+// Node is what the Services of a node share.
+type Node struct {
+	transactionHoldUntil atomic.Int64 // steady time
+}
+
+// HeldByTransactions reports whether a transaction has held back retention shortly before a steady time.
+func (n *Node) HeldByTransactions(now int64) bool { return now < n.transactionHoldUntil.Load() }

@@ -1,0 +1,137 @@
+package retention
+
+import (
+	"context"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+// Segments are thinned only if at most one in thinShare of their messages is unsettled, and at most maxThinKept.
+const thinShare, maxThinKept = 4, 1 << 20
+
+// SelectKept returns what a thinning must keep of the segments that are past the topic's retention, or nil if none can be
+// thinned now.
+func (r *Service) SelectKept(ctx context.Context, groups *commits.Groups) (*Kept, error) {
+	log := r.served.Storage
+	end, over := overdue(log, r.served.Topic.Settings().Retention, 0, false)
+	if over == 0 {
+		return nil, nil
+	}
+	pin, stop, err := r.thinningEnd(groups, end)
+	if err != nil {
+		return nil, err
+	}
+	undecided, _ := r.tracker.Pin() // first, because the queues do not know those messages yet
+	kept, few, err := r.unsettledBefore(stop)
+	if err == nil && few { // second, so that a job which ends meanwhile is in one of the two lists
+		kept, few, err = r.withRecentEnds(ctx, stop, kept)
+	}
+	all := &Kept{Pin: min(pin, undecided), jobs: kept, most: mostKept(log, stop)}
+	if err == nil && few {
+		few, err = all.add(ctx, r, storage.End{Offset: stop, Index: pin - 1})
+	}
+	if err != nil || !few {
+		return nil, err
+	}
+	return all, nil
+}
+
+// thinningEnd returns the index and the offset at which thinning stops: after the overdue segments, or where a group has
+// not read yet. It would take a gap for compaction, and never learn that it has missed messages.
+func (r *Service) thinningEnd(groups *commits.Groups, overdue storage.End) (index, stop uint64, err error) {
+	log := r.served.Storage
+	stop = overdue.Offset
+	for _, e := range groups.Entries() {
+		if committed := e.State().Committed; committed != offset.None {
+			stop = min(stop, max(committed, log.Start()))
+		}
+	}
+	st := r.host.Lock()
+	defer st.Unlock()
+	for q := range st.Queues() { // a callback will read its parts
+		stop = min(stop, max(q.Flows.Batches.Oldest(), log.Start()))
+	}
+	if stop == overdue.Offset {
+		return overdue.Index + 1, stop, nil
+	}
+	index, _, err = st.PlaceOf(stop)
+	return max(index, 1), stop, err
+}
+
+// keptOffsets is the messages that a thinning keeps, in ascending order.
+type keptOffsets []uint64
+
+// overlaps reports whether one of them is in [base, end).
+func (k keptOffsets) overlaps(base, end uint64) bool {
+	i, _ := slices.BinarySearch(k, base)
+	return i < len(k) && k[i] < end
+}
+
+// hasHistoryIn reports whether f is a record about one of them, which its trace and its status read.
+func (k keptOffsets) hasHistoryIn(f protocol.Frame) bool {
+	switch f.Opcode() {
+	case protocol.ControlLease:
+		var r protocol.LeaseRecord
+		return r.Decode(f.Body()) == nil && slices.ContainsFunc(r.Grants, func(g protocol.Grant) bool { return k.overlaps(g.Base, g.End()) })
+	case protocol.ControlSettle, protocol.ControlTxn:
+		var r protocol.SettleRecord
+		return logread.Settlement(f, &r) && slices.ContainsFunc(r.Items, func(it protocol.Settled) bool { return k.overlaps(it.Base, it.End()) })
+	case protocol.ControlResult:
+		offset, _ := flow.ResultIn(f)
+		return k.overlaps(offset, offset+1)
+	case protocol.ControlBatchCancel:
+		var c flow.Cancellation
+		return c.Decode(f.Body()) == nil && k.overlaps(c.Layout.Parent, c.Layout.Parent+1)
+	case protocol.ControlTxnRelay: // it leads to a successor among the next messages
+		return k.overlaps(f.Header().Offset(), f.Header().Offset()+1)
+	case protocol.ControlNone: // the mark of a step
+		prelude := f.Prelude()
+		_, addressed := prelude.RedrivenTo()
+		return addressed && k.overlaps(f.Span())
+	}
+	return false
+}
+
+// mostKept returns how many of the messages before stop a thinning may keep.
+func mostKept(log *storage.Log, stop uint64) uint64 {
+	return min((stop-min(stop, log.Start()))/thinShare, maxThinKept)
+}
+
+// unsettledBefore lists the messages before an offset that any queue has not settled, if they are few. It holds the
+// state's lock for one page at a time.
+func (r *Service) unsettledBefore(stop uint64) (kept keptOffsets, few bool, err error) {
+	const pageSize = 4096
+	most := mostKept(r.served.Storage, stop)
+	var page []protocol.PeekItem
+	for _, generation := range r.generations() {
+		for from := uint64(0); from < stop; {
+			st, err := r.host.Open()
+			if err != nil {
+				return nil, false, err
+			}
+			q, exists := st.Queue(generation)
+			if !exists {
+				st.Unlock()
+				break
+			}
+			known := st.CatchUp(generation)
+			page, from = q.Machine.Peek(protocol.StateAny, from, pageSize, page[:0])
+			st.Unlock()
+			for _, m := range page {
+				if m.Offset < stop {
+					kept = append(kept, m.Offset)
+				}
+			}
+			if !known || uint64(len(kept)) > most {
+				return nil, false, nil
+			}
+		}
+	}
+	return kept, true, nil
+}

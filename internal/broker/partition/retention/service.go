@@ -1,0 +1,139 @@
+// Package retention removes the segments that exceed a topic's age or size limit, unless something holds them, and those
+// that an operator trims.
+//
+// Delayed messages are relocated. Unsettled messages hold their segments under the interest policy; otherwise they expire,
+// and become dead letters first if the subscription asks for that. A subscription with retain holds them against age only,
+// and also the jobs that it has ended within the age limit, or whose flows go on.
+package retention
+
+import (
+	"context"
+	"iter"
+	"math"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Host gives a Service the partition's state, and acts on its queues.
+type Host interface {
+	Lock() Locked
+	// TryLock calls wait instead of blocking, and fails if wait returns false.
+	TryLock(wait func() bool) (Locked, bool)
+	// Open is Lock that first retries a failed rebuild. OpenForChange is Open for a caller that appends.
+	Open() (Locked, error)
+	OpenForChange() (Locked, error)
+
+	// Expire records expiries and writes their dead letters. With retire it also expires the messages before end in
+	// queues that keep expired messages. It returns by how much the heads of all queues have advanced.
+	Expire(ctx context.Context, end uint64, retire bool) (advanced uint64, err error)
+	// Trimmed tells the queues the new start of the log and counts the messages that they lose.
+	Trimmed(Cause)
+	// CompleteSubscriptions adds the subscriptions that the partition missed while it was read-only.
+	CompleteSubscriptions() error
+	// FlowHops looks up where some jobs lead, on their own partition.
+	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]flowwalk.Hop, error)
+	Cleanup() protocol.CleanupItem // describes the partition
+}
+
+// Locked is the partition's state while its lock is held.
+type Locked interface {
+	checkpoint.Locked
+	Now() int64
+	Delays() *delays.Queue
+	Queues() iter.Seq[Queue]
+	Queue(generation uint32) (q Queue, exists bool)
+	Consumers(generation uint32) uint32
+	// CatchUp extends an existing queue to the visible end, and reports whether it knows all its older messages.
+	CatchUp(generation uint32) (complete bool)
+	MayHaveFlows() bool
+	// PlaceOf returns the index and append time of the first frame at or after offset.
+	PlaceOf(offset uint64) (index, since uint64, err error)
+	LastTrim() protocol.TrimRecord
+	AppendTrim(protocol.TrimRecord) (index uint64, err error)
+}
+
+// Queue is a view of a queue, valid until the state is unlocked.
+type Queue struct {
+	Generation uint32
+	Spec       *protocol.SubscriptionSpec
+	Machine    *queue.Queue
+	Flows      *flows.Queue
+	Worked     *logindex.Index // where the log has the records of its jobs
+}
+
+// Retains reports whether the queue has the setting retain.
+func (q Queue) Retains() bool { return q.Spec.Settings.Get(protocol.SettingRetain) != 0 }
+
+// NeededFloor is the oldest offset that the queue needs: a callback reads its parts after they were settled.
+func (q Queue) NeededFloor() uint64 { return min(q.Machine.Floor(), q.Flows.Batches.Oldest()) }
+
+// Service applies retention and trims to one partition. It is safe for concurrent use.
+type Service struct {
+	served      *served.Log
+	appender    *appender.Appender
+	checkpoints *checkpoint.Saver
+	delays      *delays.Service
+	reader      *reading.Reader
+	tracker     *tracker.Tracker
+	node        *Node
+	host        Host
+
+	TrimPending atomic.Bool // the segments of the last TRIM record may still exist
+	held        atomic.Pointer[Hold]
+
+	turn env.LongLock // held during a round; guards the fields below
+	// emptyAt is the log's last index when it was found to hold nothing but bookkeeping; 0 = never.
+	emptyAt uint64
+	// lastEnd is the oldest job that the last round has kept for its outcome, which saves reading it again.
+	lastEnd recentEnd
+	flows   retainedFlows
+}
+
+// NewService returns the Service of the partition that reader reads.
+func (n *Node) NewService(reader *reading.Reader, a *appender.Appender, c *checkpoint.Saver, d *delays.Service, host Host) *Service {
+	return &Service{served: reader.Log, appender: a, checkpoints: c, delays: d, reader: reader, tracker: reader.Tracker,
+		node: n, host: host, turn: env.NewLongLock()}
+}
+
+// Memory returns the bytes of the surveys of flows.
+func (r *Service) Memory() int64 { return r.flows.bytes.Load() }
+
+// generations lists the queues.
+func (r *Service) generations() (list []uint32) {
+	st := r.host.Lock()
+	defer st.Unlock()
+	for q := range st.Queues() {
+		list = append(list, q.Generation)
+	}
+	return list
+}
+
+// retains reports whether a queue exists and has the setting retain.
+func (r *Service) retains(generation uint32) bool {
+	st := r.host.Lock()
+	defer st.Unlock()
+	q, exists := st.Queue(generation)
+	return exists && q.Retains()
+}
+
+// findRecords returns where the log has the records of a queue's jobs in [from, until). A removed queue has none.
+func findRecords(st Locked, generation uint32, from uint64) (ranges []logindex.Range, until uint64) {
+	q, exists := st.Queue(generation)
+	if !exists {
+		return nil, math.MaxUint64
+	}
+	return q.Worked.FindGroup(from)
+}

@@ -1,0 +1,109 @@
+package retention
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// commitTrim commits a TRIM record for the segments before offset and keep, and returns the keep to remove them
+// with. A standalone partition needs no record.
+func (r *Service) commitTrim(ctx context.Context, offset, keep uint64, explicit bool) (uint64, error) {
+	if !r.served.Replicated() {
+		return keep, nil
+	}
+	front, err := r.served.Storage.Trim(offset, keep, true)
+	if err != nil {
+		return 0, err
+	}
+	keep = front.Index + 1
+	if front.Segments == 0 && (!explicit || min(offset, r.served.Start()) == 0) { // otherwise another replica may have archived some
+		return keep, nil
+	}
+	if !explicit && front.Start <= r.served.Start() {
+		// No message is removed, so no record is needed. But keep may rest on frames that are not committed, such
+		// as the firing of a delayed message whose only copy is in these segments.
+		return keep, r.served.Flush(ctx)
+	}
+	st, err := r.host.OpenForChange()
+	if err != nil {
+		return 0, err
+	}
+	record := st.LastTrim()
+	record.Start, record.Keep = max(record.Start, front.Start), max(record.Keep, keep)
+	if explicit {
+		record.Explicit = max(record.Explicit, offset)
+	}
+	index, err := st.AppendTrim(record)
+	if err == nil {
+		r.TrimPending.Store(true)
+	}
+	st.UnlockAll()
+	if err != nil {
+		return 0, err
+	}
+	return keep, r.served.WaitDurable(ctx, index)
+}
+
+// CompleteTrim removes the segments of the last TRIM record, if this or an earlier leader has not done so.
+func (r *Service) CompleteTrim(ctx context.Context) (err error) {
+	if !r.served.Replicated() || !r.TrimPending.Swap(false) {
+		return nil
+	}
+	defer func() {
+		if err != nil {
+			r.TrimPending.Store(true)
+		}
+	}()
+	st := r.host.Lock()
+	record := st.LastTrim()
+	st.Unlock()
+	err = r.served.Flush(ctx)
+	if err == nil && r.served.Storage.Start() < record.Start {
+		err = r.checkpoints.AdvanceBoth(false, 0) // this node's checkpoints may be older than the removed segments
+	}
+	if err != nil {
+		return err
+	}
+	keep := min(record.Keep, r.checkpoints.Pin())
+	err = r.served.ChangeFiles(func() (bool, error) {
+		var trimmed storage.Trimmed
+		if record.Explicit > 0 {
+			if trimmed, err = r.served.Storage.Trim(record.Explicit, keep, false); err != nil {
+				return true, err
+			}
+		}
+		removed, err := r.served.Storage.Retain(0, 1, keep)
+		return trimmed.Segments+removed > 0, err
+	})
+	r.host.Trimmed(ByLimit)
+	return err
+}
+
+// HideBefore makes the partition start at an offset inside a segment, durably. Every node must have meta.LevelExactTrims.
+func (r *Service) HideBefore(ctx context.Context, offset uint64) error {
+	log, err := r.served.Ready()
+	if err != nil || offset <= r.served.Start() {
+		return err
+	}
+	st, err := r.host.OpenForChange()
+	if err != nil {
+		return err
+	}
+	record := st.LastTrim()
+	record.Start = max(record.Start, min(offset, log.Visible().Offset))
+	index, err := st.AppendTrim(record)
+	st.UnlockAll()
+	if err != nil {
+		return err
+	}
+	// The record takes effect at the next replay, so it must do so now even if the client has gone.
+	if err := r.served.WaitDurable(context.WithoutCancel(ctx), index); err != nil {
+		return err
+	}
+	st = r.host.Lock()
+	r.served.Hide(max(r.served.Hidden(), record.Start))
+	st.Unlock()
+	r.host.Trimmed(ByTrim)
+	return nil
+}

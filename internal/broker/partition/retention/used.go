@@ -1,0 +1,60 @@
+package retention
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Used is how close a queue's oldest unsettled message is to each retention limit. Retention may remove the
+// message from 1 on. A limit that cannot remove it has 0.
+type Used struct{ Age, Size float64 }
+
+// EachUsed calls f for each queue that has an unsettled message which retention can remove. It calls wait
+// instead of blocking on the state's lock, and does nothing if wait gives up.
+func (r *Service) EachUsed(wait func() bool, f func(subscription string, used Used)) {
+	s := r.served.Topic.Settings()
+	log, err := r.served.Ready()
+	if err != nil || s.Cleanup&protocol.CleanupDelete == 0 || s.Policy == protocol.RetainInterest {
+		return
+	}
+	st, ok := r.host.TryLock(wait)
+	if !ok {
+		return
+	}
+	defer st.Unlock()
+	if st.Broken() != nil {
+		return
+	}
+	for q := range st.Queues() {
+		if floor := max(q.Machine.Floor(), r.served.Start()); floor < log.Visible().Offset {
+			used := Used{Size: sizeUsed(log, floor, s.RetentionBytes)}
+			if !q.Retains() {
+				used.Age = ageUsed(log, floor, s.Retention, r.served.Node.Now())
+			}
+			f(q.Spec.Name, used)
+		}
+	}
+}
+
+func ageUsed(log *storage.Log, offset uint64, limit time.Duration, now int64) float64 {
+	if limit == 0 {
+		return 0
+	}
+	since := logread.AppendedAt(log, offset)
+	if since == 0 {
+		return 0
+	}
+	return float64(max(0, now-since)) / float64(limit)
+}
+
+// sizeUsed follows the two conditions under which the size limit removes the segment that holds offset.
+func sizeUsed(log *storage.Log, offset uint64, limit int64) float64 {
+	if limit == 0 {
+		return 0
+	}
+	segment, later := log.SizeAround(offset)
+	return min(float64(segment+later)/float64(limit), float64(later)/float64(max(1, newestKept(limit))))
+}
