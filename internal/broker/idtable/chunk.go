@@ -143,7 +143,7 @@ func (t *Table) prefetch(b []byte) {
 			break
 		}
 		tag := t.index.tagOf(&f)
-		slots[count], b = &tag.shard.slots[tag.shard.home(tag.hash)], rest
+		slots[count], b = tag.shard.slots.at(tag.shard.home(tag.hash)), rest
 	}
 	var sum uint16
 	for _, s := range slots[:count] {

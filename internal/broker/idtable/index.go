@@ -25,7 +25,7 @@ type index struct {
 }
 
 type shard struct {
-	slots []slot // its length is a power of two
+	slots slots
 	used  int
 }
 
@@ -56,10 +56,10 @@ func (x *index) tagOf(f *Fingerprint) tag {
 }
 
 // home is the slot at which the search for a hash starts.
-func (s *shard) home(hash uint16) int { return int(hash) * len(s.slots) >> 16 }
+func (s *shard) home(hash uint16) int { return int(hash) * s.slots.len >> 16 }
 
 // next is the slot after i.
-func (s *shard) next(i int) int { return (i + 1) & (len(s.slots) - 1) }
+func (s *shard) next(i int) int { return (i + 1) & (s.slots.len - 1) }
 
 // find returns the slot of an ID, or the free slot for it. It makes room for one more entry first.
 func (x *index) find(q *entries, f *Fingerprint) (*slot, tag) {
@@ -73,12 +73,12 @@ func (x *index) find(q *entries, f *Fingerprint) (*slot, tag) {
 	s := t.shard
 	x.makeRoom(s)
 	i := s.home(t.hash)
-	for ; !s.slots[i].free(); i = s.next(i) {
-		if s.slots[i].hash == t.hash && q.fingerprint(s.slots[i].number()).id == f.id {
+	for ; !s.slots.at(i).free(); i = s.next(i) {
+		if s.slots.at(i).hash == t.hash && q.fingerprint(s.slots.at(i).number()).id == f.id {
 			break
 		}
 	}
-	return &s.slots[i], t
+	return s.slots.at(i), t
 }
 
 // fill points a slot that find has returned at entry n.
@@ -95,50 +95,49 @@ func (x *index) remove(q *entries, n number) {
 	t := x.tagOf(q.fingerprint(n))
 	s := t.shard
 	free := s.home(t.hash)
-	for !s.slots[free].free() && s.slots[free].number() != n {
+	for !s.slots.at(free).free() && s.slots.at(free).number() != n {
 		free = s.next(free)
 	}
-	if s.slots[free].free() {
+	if s.slots.at(free).free() {
 		return
 	}
-	mask := len(s.slots) - 1
-	for i := s.next(free); !s.slots[i].free(); i = s.next(i) {
-		if (i-s.home(s.slots[i].hash))&mask >= (i-free)&mask {
-			s.slots[free], free = s.slots[i], i
+	mask := s.slots.len - 1
+	for i := s.next(free); !s.slots.at(i).free(); i = s.next(i) {
+		if (i-s.home(s.slots.at(i).hash))&mask >= (i-free)&mask {
+			*s.slots.at(free), free = *s.slots.at(i), i
 		}
 	}
-	s.slots[free] = slot{}
+	*s.slots.at(free) = slot{}
 	s.used--
-	if len(s.slots) > minSlots && s.used*10 < len(s.slots)*3 {
-		x.resize(s, len(s.slots)/2)
+	if s.slots.len > minSlots && s.used*10 < s.slots.len*3 {
+		x.resize(s, s.slots.len/2)
 	}
 }
 
 // makeRoom keeps a shard at most 75% full after one more entry.
 func (x *index) makeRoom(s *shard) {
-	if s.used >= len(s.slots)/4*3 {
-		x.resize(s, max(minSlots, 2*len(s.slots)))
+	if s.used >= s.slots.len/4*3 {
+		x.resize(s, max(minSlots, 2*s.slots.len))
 	}
 }
 
 func (x *index) resize(s *shard, size int) {
 	old := s.slots
-	s.slots = make([]slot, size)
-	x.slots += size - len(old)
-	for _, moved := range old {
-		if !moved.free() {
-			s.insert(moved)
-		}
+	s.slots = newSlots(size)
+	x.slots += size - old.len
+	for moved := range old.used {
+		s.insert(moved)
 	}
+	old.release()
 }
 
 // insert stores the slot of an ID that the shard lacks.
 func (s *shard) insert(added slot) {
 	i := s.home(added.hash)
-	for !s.slots[i].free() {
+	for !s.slots.at(i).free() {
 		i = s.next(i)
 	}
-	s.slots[i] = added
+	*s.slots.at(i) = added
 }
 
 // merge returns to one shard if few entries are left.
@@ -156,10 +155,7 @@ func (x *index) reshard(q *entries, count int) {
 		x.makeRoom(&x.shards[i])
 	}
 	for _, from := range old {
-		for _, moved := range from.slots {
-			if moved.free() {
-				continue
-			}
+		for moved := range from.slots.used {
 			to := x.tagOf(q.fingerprint(moved.number())).shard
 			x.makeRoom(to)
 			to.insert(moved)

@@ -72,6 +72,9 @@ func BenchmarkScaleIDs(b *testing.B) {
 				if err := p.Async(client.Message{Topic: "t", ID: unsafe.String(&text[0], len(text))}, nil); err != nil {
 					b.Fatal(err)
 				}
+				if id == 0 { // until the topic is open, the producer keeps the string
+					require.NoError(b, p.Flush(b.Context()))
+				}
 				if (id+1)%(ids/10) == 0 {
 					require.NoError(b, p.Flush(b.Context()))
 					require.NoError(b, part().SaveCheckpoint(true))
