@@ -6,9 +6,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/activity"
 )
 
-// accountLines returns the account of a window, without the reasons for which messages wait. state.mu is held.
+// accountLines returns the account of a window, without the reasons for which messages wait.
 func (q *queueState) accountLines(window *meter.Interval) (c activity.Counts) {
-	st := &q.part.state
+	st := q.state
 	c = window.Account()
 	q.part.intake.Read(&c)
 	c[activity.DelayedBatches] = uint64(st.delays.Len())
@@ -20,9 +20,9 @@ func (q *queueState) accountLines(window *meter.Interval) (c activity.Counts) {
 	return c
 }
 
-// readAccount completes r with the account of a window. It takes the reasons for a wait from r. state.mu is held.
+// readAccount completes r with the account of a window. It takes the reasons for a wait from r.
 func (q *queueState) readAccount(r *activity.Reading, window *meter.Interval, detail Detail) {
-	st, a := &q.part.state, &r.Account
+	st, a := q.state, &r.Account
 	*a = activity.Account{Partitions: 1, Covered: window.Length, Counts: q.accountLines(window)}
 	c := &a.Counts
 	c[activity.Leased] = r.Leased
@@ -56,6 +56,6 @@ func (q *queueState) readAccount(r *activity.Reading, window *meter.Interval, de
 
 // metered returns the queue as its meter sees it.
 func (q *queueState) metered() *meter.Queue {
-	return &meter.Queue{Meter: &q.meter, Machine: q.machine, Spec: &q.spec, ExpiredBelow: q.below, Now: q.part.state.now,
+	return &meter.Queue{Meter: &q.meter, Machine: q.machine, Spec: &q.spec, ExpiredBelow: q.below, Now: q.state.now,
 		Log: &q.part.served, Losses: &q.part.rt.Losses}
 }

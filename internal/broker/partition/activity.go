@@ -9,18 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// tryLockState is lockState that calls wait instead of blocking, because an append may hold the lock while the disk
-// hangs. It returns false, without the lock, if wait gives up.
-func (p *Partition) tryLockState(wait func() bool) bool {
-	for !p.state.mu.TryLock() {
-		if !wait() {
-			return false
-		}
-	}
-	p.readClock()
-	return true
-}
-
 // QueueSample is a queue in one partition at the end of an interval.
 type QueueSample struct {
 	Generation uint32
@@ -33,14 +21,18 @@ type QueueSample struct {
 }
 
 // SampleQueues ends the current interval of each queue's meter, and appends the queues to dst. It reads nothing from the
-// disk. It calls wait instead of blocking on state.mu.
+// disk. It calls wait instead of blocking on the state's lock.
 func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSample {
 	log, err := p.served.Ready()
-	if err != nil || !p.tryLockState(wait) {
+	if err != nil {
 		return dst
 	}
-	defer p.unlockState()
-	st, end := &p.state, log.Visible().Offset
+	st := p.tryLockState(wait)
+	if st == nil {
+		return dst
+	}
+	defer st.Unlock()
+	end := log.Visible().Offset
 	if st.broken != nil {
 		return dst
 	}
@@ -72,16 +64,20 @@ const (
 )
 
 // ReadQueue returns the activity of a queue, with no partitions if it cannot be read. It calls wait instead of blocking
-// on state.mu.
+// on the state's lock.
 func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool) (r activity.Reading) {
 	held := p.tracker.Held() // first, so that a job whose transaction ends meanwhile is not missed
 	log, err := p.served.Ready()
-	if err != nil || !p.tryLockState(wait) {
+	if err != nil {
 		return r
 	}
-	defer p.unlockState()
-	q, now, end := p.state.queues[generation], p.state.now, log.Visible().Offset
-	if q == nil || p.state.broken != nil {
+	st := p.tryLockState(wait)
+	if st == nil {
+		return r
+	}
+	defer st.Unlock()
+	q, now, end := st.queues[generation], st.now, log.Visible().Offset
+	if q == nil || st.broken != nil {
 		return r
 	}
 	q.extend(end)
@@ -104,7 +100,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	q.metered().ReadFindings(&r, &window)
 	r.Refused = p.intake.Refusals()
 	if p.timer.Late() {
-		r.Late = uint64(p.state.delays.Len()) + r.Retrying
+		r.Late = uint64(st.delays.Len()) + r.Retrying
 	}
 	q.metered().ReadWorkers(&r, now)
 	switch {
@@ -117,7 +113,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	return r
 }
 
-// readWaits adds to r how long and why messages wait. With a nil log it reads nothing from the disk. state.mu is held.
+// readWaits adds to r how long and why messages wait. With a nil log it reads nothing from the disk.
 func (q *queueState) readWaits(r *activity.Reading, log *storage.Log, now int64) {
 	p, settings := q.part, q.spec.Settings
 	if offset, ok := q.machine.OldestReady(); ok && !r.DeadLetters {

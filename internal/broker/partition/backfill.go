@@ -17,7 +17,7 @@ import (
 
 const (
 	// backfillStepBytes bounds the records and marked frames that one step reads. A log of up to a quarter of that is
-	// read at once, under state.mu.
+	// read at once, under the state's lock.
 	backfillStepBytes = 1 << 20
 	// backfillStepMarks bounds the marks of newer frames that one step applies.
 	backfillStepMarks = 16384
@@ -31,8 +31,6 @@ const (
 // its messages before it takes them, so its state machine stays empty until they have been read from the log.
 //
 // The progress is not stored. A checkpoint shows a queue that has taken no message, and recovery starts again.
-//
-// Ownership: guarded by state.mu.
 type backfill struct {
 	after, last uint64      // the frames with indexes in (after, last] are still to be read
 	newer       []frameMark // of the frames after last, which were appended meanwhile
@@ -55,7 +53,7 @@ func markFor(generation uint32, f protocol.Frame, prelude *protocol.Prelude) (fr
 	return m, m.skip || m.lane != protocol.LaneNormal
 }
 
-// applyMark passes a mark to the state machine. state.mu is held.
+// applyMark passes a mark to the state machine.
 func (q *queueState) applyMark(m frameMark) {
 	if m.skip {
 		q.machine.Skip(m.base, m.end)
@@ -65,7 +63,7 @@ func (q *queueState) applyMark(m frameMark) {
 	}
 }
 
-// noteRedriven tells the queue about a redriven frame that was just appended or replayed. state.mu is held.
+// noteRedriven tells the queue about a redriven frame that was just appended or replayed.
 func (q *queueState) noteRedriven(f protocol.Frame, prelude *protocol.Prelude) {
 	m, _ := markFor(q.generation, f, prelude)
 	m.lane = protocol.LaneNormal // state.setPriority tells all queues at once
@@ -78,7 +76,7 @@ func (q *queueState) noteRedriven(f protocol.Frame, prelude *protocol.Prelude) {
 	}
 }
 
-// extend gives the queue the committed messages before end, unless it is being backfilled. state.mu is held.
+// extend gives the queue the committed messages before end, unless it is being backfilled.
 func (q *queueState) extend(end uint64) {
 	if q.backfill != nil || end <= q.machine.End() {
 		return
@@ -88,7 +86,7 @@ func (q *queueState) extend(end uint64) {
 	q.meter.Enter(q.machine.Ready() - before) // without those that were redriven to another queue
 }
 
-// counts returns the queue's counts. The messages that wait for its backfill count as ready. state.mu is held.
+// counts returns the queue's counts. The messages that wait for its backfill count as ready.
 func (q *queueState) counts() protocol.QueueCounts {
 	c := q.machine.Counts()
 	if q.backfill != nil {
@@ -101,13 +99,14 @@ func (q *queueState) counts() protocol.QueueCounts {
 	return c
 }
 
-// startBackfill begins to read the frames of a queue up to the index last. state.mu is held.
-func (p *Partition) startBackfill(log *storage.Log, q *queueState, last uint64) {
+// startBackfill begins to read the frames of a queue up to the index last.
+func (st *state) startBackfill(q *queueState, last uint64) {
+	p := st.part
 	start := q.machine.Start()
-	if start >= log.Written().Offset {
+	if start >= p.log.Written().Offset {
 		return
 	}
-	next, _, err := p.state.PlaceOf(start)
+	next, _, err := st.PlaceOf(start)
 	if err != nil { // removed or damaged, so the whole log is read
 		next = 1
 	}
@@ -115,26 +114,26 @@ func (p *Partition) startBackfill(log *storage.Log, q *queueState, last uint64) 
 		return
 	}
 	q.backfill = &backfill{after: next - 1, last: last, began: p.rt.Clock.Steady()}
-	segment, later := log.SizeAround(start)
+	segment, later := p.log.SizeAround(start)
 	short := segment+later <= p.rt.Scaled(backfillStepBytes)/4
-	if !short || p.completeBackfill(log, q) != nil {
+	if !short || st.completeBackfill(q) != nil {
 		p.rt.backfills.Put(p)
 	}
 }
 
-// restartBackfills backfills the queues that had taken no message at the checkpoint with that index. state.mu is held.
-func (p *Partition) restartBackfills(log *storage.Log, checkpoint uint64) {
-	for _, q := range p.state.queues {
+// restartBackfills backfills the queues that had taken no message at the checkpoint with that index.
+func (st *state) restartBackfills(checkpoint uint64) {
+	for _, q := range st.queues {
 		if q.machine.End() == q.machine.Start() {
-			p.startBackfill(log, q, checkpoint)
+			st.startBackfill(q, checkpoint)
 		}
 	}
 }
 
-// completeBackfill does the rest of a queue's backfill at once. state.mu is held.
-func (p *Partition) completeBackfill(log *storage.Log, q *queueState) error {
+// completeBackfill does the rest of a queue's backfill at once.
+func (st *state) completeBackfill(q *queueState) error {
 	for q.backfill != nil {
-		read, err := p.readMarks(log, q.generation, q.backfill.after, q.backfill.last)
+		read, err := st.part.readMarks(q.generation, q.backfill.after, q.backfill.last)
 		if err != nil {
 			return err
 		}
@@ -151,12 +150,12 @@ type marksRead struct {
 }
 
 // readMarks reads one step of the frames with indexes in (after, last]. It needs no lock.
-func (p *Partition) readMarks(log *storage.Log, generation uint32, after, last uint64) (marksRead, error) {
+func (p *Partition) readMarks(generation uint32, after, last uint64) (marksRead, error) {
 	read := marksRead{last: last}
 	if after >= last {
 		return read, nil
 	}
-	err := log.Replay(after, func(f protocol.Frame) error {
+	err := p.log.Replay(after, func(f protocol.Frame) error {
 		if f.Index() > last {
 			return logread.ErrSearchEnded
 		}
@@ -179,7 +178,7 @@ func (p *Partition) readMarks(log *storage.Log, generation uint32, after, last u
 	return read, err
 }
 
-// advanceBackfill applies a step, and ends the backfill if that was the last. state.mu is held.
+// advanceBackfill applies a step, and ends the backfill if that was the last.
 func (q *queueState) advanceBackfill(read marksRead) {
 	b := q.backfill
 	for _, m := range read.marks {
@@ -199,7 +198,7 @@ func (q *queueState) advanceBackfill(read marksRead) {
 	}
 }
 
-// oldestBackfill returns the oldest queue that is being backfilled, or nil. mu is held.
+// oldestBackfill returns the oldest queue that is being backfilled, or nil.
 func (st *state) oldestBackfill() (oldest *queueState) {
 	for _, q := range st.queues {
 		if q.backfill != nil && (oldest == nil || q.generation < oldest.generation) {
@@ -216,7 +215,7 @@ func (p *Partition) attemptBackfill() (more bool, err error) {
 	return more, p.served.Attempted(health.Backfill, err)
 }
 
-// stepBackfill does one step for one queue, and reports whether there was any. It reads without state.mu.
+// stepBackfill does one step for one queue, and reports whether there was any. It reads without the state's lock.
 func (p *Partition) stepBackfill() (more bool, err error) {
 	st, err := p.openServed()
 	if err != nil {
@@ -224,29 +223,29 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	}
 	q := st.oldestBackfill()
 	if q == nil {
-		p.unlockState()
+		st.Unlock()
 		return false, nil
 	}
 	b := q.backfill
 	after, last := b.after, b.last
-	p.unlockState()
+	st.Unlock()
 
-	read, err := p.readMarks(p.log, q.generation, after, last)
+	read, err := p.readMarks(q.generation, after, last)
 	if err != nil {
 		return true, err
 	}
 	p.rt.Counts.BackfillSteps.Add(1)
 
-	p.lockState()
+	st = p.lockState()
 	overtaken := q.backfill != b || b.after != after // by a rebuild, or by the step of a request
 	if overtaken || q.removed || st.broken != nil {
-		p.unlockState()
+		st.Unlock()
 		return true, nil
 	}
 	q.advanceBackfill(read)
 	b.bytes += uint64(read.bytes)
 	if q.backfill != nil {
-		p.unlockState()
+		st.Unlock()
 		return true, nil
 	}
 	q.cover(p.log.Visible())
@@ -256,7 +255,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	// Until the next checkpoint, recovery would have to read all of this before it could apply the queue's records.
 	st.saved.Dirty = true
 	p.appender.CountReplay(b.bytes)
-	p.unlockState(q)
+	st.unlock(q)
 	q.refresh(true)
 	return true, nil
 }
@@ -314,17 +313,18 @@ func AwaitNewQueue(ctx context.Context, p *Partition, name string) (found bool, 
 	return true, p.awaitBackfillFor(ctx, name, backfillPatience-age)
 }
 
-// backfillAge returns for how long the named queue's backfill has run. state.mu is not held.
+// backfillAge returns for how long the named queue's backfill has run.
 func (p *Partition) backfillAge(name string) (age time.Duration, running bool) {
-	q := p.lockState().queueNamed(name)
-	defer p.unlockState()
+	st := p.lockState()
+	q := st.queueNamed(name)
+	defer st.Unlock()
 	if q == nil || q.backfill == nil {
 		return 0, false
 	}
 	return time.Duration(p.rt.Clock.Steady() - q.backfill.began), true
 }
 
-// awaitBackfill waits until the named queue has its messages. state.mu is not held.
+// awaitBackfill waits until the named queue has its messages.
 //
 // Errors: protocol.Throttled after backfillPatience; those of the log and of ctx.
 func (p *Partition) awaitBackfill(ctx context.Context, name string) error {

@@ -28,22 +28,17 @@ func (st *state) LongestQueue(end uint64) (longest backlog.Queue, found bool) {
 	return longest, found
 }
 
-// Backlog measures the partition's backlog. It calls wait instead of blocking on state.mu, unless wait is nil. ok is
+// Backlog measures the partition's backlog. It calls wait instead of blocking on the state's lock, unless wait is nil. ok is
 // false if the partition is not served here, or wait gave up.
 func (p *Partition) Backlog(wait func() bool) (b protocol.Backlog, ok bool) {
 	if p.Unavailable() != nil {
 		return b, false
 	}
-	st := &p.state
-	if wait == nil {
-		st.mu.Lock()
+	st := p.tryLockState(wait)
+	if st == nil {
+		return b, false
 	}
-	for wait != nil && !st.mu.TryLock() {
-		if !wait() {
-			return b, false
-		}
-	}
-	defer p.unlockState()
+	defer st.Unlock()
 	return p.backlog.Measure(st), true
 }
 
@@ -54,7 +49,7 @@ func expireBacklog(p *Partition) {
 		return
 	}
 	if b, _ := p.Backlog(nil); b.Full > 0 {
-		for _, q := range p.state.list() {
+		for _, q := range p.listQueues() {
 			p.QueueInfo(q.generation, map[uint64]int{})
 		}
 	}

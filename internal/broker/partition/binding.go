@@ -22,11 +22,11 @@ func End(ctx context.Context, p *Partition) (binding.End, error) {
 	return binding.End{Known: true, Offset: end.Offset, Index: end.Index}, nil
 }
 
-// boundQueue returns the subscription that a request names, unless it is newer than the request. state.mu is held.
-func (p *Partition) boundQueue(ctx context.Context, st *state, name string) (*queueState, error) {
+// boundQueue returns the subscription that a request names, unless it is newer than the request.
+func (st *state) boundQueue(ctx context.Context, name string) (*queueState, error) {
 	q := st.queueNamed(name)
 	if q == nil {
-		return nil, NoSubscription(p.topic.Name(), name)
+		return nil, NoSubscription(st.part.topic.Name(), name)
 	}
 	return q, binding.From(ctx).CheckVersion(name, uint64(q.generation))
 }

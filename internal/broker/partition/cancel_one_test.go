@@ -30,7 +30,7 @@ func TestCancellingOneJobOfADelayedBatchIsDurableOnReturn(t *testing.T) {
 		cancelled, err := p.delays.CancelOne(ctx, ticket, jobwire.HashID([]byte("cancelled")))
 		require.NoError(t, err)
 		require.True(t, cancelled)
-		require.Equal(t, 1, p.state.delays.Len(), "the rest of the batch still waits")
+		require.Equal(t, 1, idleState(p).delays.Len(), "the rest of the batch still waits")
 		require.Equal(t, p.log.Written().Index, p.log.Durable().Index)
 	})
 }

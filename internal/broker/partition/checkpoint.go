@@ -46,7 +46,7 @@ func (st *state) DropStaleChunks() (stateBytes int64) {
 
 func (st *state) AppendNoop() error {
 	st.out = protocol.AppendControl(st.out, protocol.ControlNoop, nil, nil)
-	_, err := st.part.appendRecords(st.part.log, false)
+	_, err := st.appendRecords(false)
 	return err
 }
 
@@ -98,7 +98,7 @@ func (st *state) checkpointBody(d *producers.Locked) (body []byte) {
 	}
 	body = checkpoint.AppendPart(body, d.AppendSnapshot)
 	body = binary.BigEndian.AppendUint64(body, uint64(st.now))
-	return checkpoint.AppendTail(body, st.trim, p.sections())
+	return checkpoint.AppendTail(body, st.trim, st.sections())
 }
 
 // Stateless reports whether the log's control records have built no state.

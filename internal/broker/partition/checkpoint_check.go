@@ -32,11 +32,11 @@ func checkCheckpoint(body []byte, chunks checkpoint.ChunkLoader) error {
 	p.scratchChunks = chunks
 	p.groups.BeginRestore(1)
 	st := p.lockState()
-	defer st.mu.Unlock()
+	defer st.part.state.Unlock()
 	st.delays.Reset(now())
 	d := p.producers.Lock()
 	defer d.Unlock()
-	return p.restoreWithProducers(d, body)
+	return st.restoreWithProducers(d, body)
 }
 
 // CheckpointFaults is checkpoint.Faults with a partition that discards what it restores.

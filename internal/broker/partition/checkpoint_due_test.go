@@ -26,10 +26,10 @@ func TestAStandaloneCheckpointIsDueByBytesIncludingThoseBeforeACrash(t *testing.
 	p := openPartitionOn(t, disk.CrashClean())
 	p.appender.CountReplay(appender.TakeoverBytes - uint64(len(batch.Run.Bytes)) - 1)
 	p.rt.MaintainUrgent(t.Context())
-	require.Zero(t, p.state.saved.Index)
+	require.Zero(t, idleState(p).saved.Index)
 	p.appender.CountReplay(1)
 	p.rt.MaintainUrgent(t.Context())
-	require.Equal(t, end.Index, p.state.saved.Index)
+	require.Equal(t, end.Index, idleState(p).saved.Index)
 }
 
 func TestSlowCheckpointsArePostponedUpToALimit(t *testing.T) {
@@ -46,7 +46,7 @@ func TestSlowCheckpointsArePostponedUpToALimit(t *testing.T) {
 		require.NoError(t, err)
 		p.appender.CountReplay(bytes)
 		p.rt.MaintainUrgent(t.Context())
-		return p.state.saved.Index == end.Index
+		return idleState(p).saved.Index == end.Index
 	}
 	require.True(t, saves(appender.TakeoverBytes))
 	require.False(t, saves(appender.TakeoverBytes))
@@ -79,7 +79,7 @@ func TestNoCheckpointIsSavedWhileASegmentIsMissing(t *testing.T) {
 			require.NoError(t, crashed.Remove("p/"+files[first].Name))
 			p := openPartitionOn(t, crashed)
 			save(t, p)
-			require.Zero(t, p.state.saved.Index)
+			require.Zero(t, idleState(p).saved.Index)
 		})
 	}
 }

@@ -3,50 +3,51 @@ package partition
 import "github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 
 // sections lists the optional sections in ascending order of their tags.
-func (p *Partition) sections() []checkpoint.Section {
+func (st *state) sections() []checkpoint.Section {
+	p := st.part
 	return []checkpoint.Section{
-		{Tag: 1, Save: p.state.ids.Save, Restore: p.state.ids.Restore},
+		{Tag: 1, Save: st.ids.Save, Restore: st.ids.Restore},
 
 		// 2: transactions
-		p.state.transactions.Section(),
+		st.transactions.Section(),
 
 		// 3: recurring schedules
-		{Tag: 3, Save: p.state.cron.AppendSnapshot, Restore: p.state.cron.Restore},
+		{Tag: 3, Save: st.cron.AppendSnapshot, Restore: st.cron.Restore},
 
 		// 4: paused subscriptions
 
 		// 5: acknowledgements before the commit
-		{Tag: 5, Save: func(dst []byte) []byte { return p.leaderAcks.Save(dst, &p.state.leaderAcks) }, Restore: p.state.leaderAcks.Restore},
+		{Tag: 5, Save: func(dst []byte) []byte { return p.leaderAcks.Save(dst, &st.leaderAcks) }, Restore: st.leaderAcks.Restore},
 
 		// 6: metadata of commits
 		{Tag: 6, Save: p.groups.SaveMetadata, Restore: p.groups.RestoreMetadata},
 
 		// 7: where the records of jobs are
-		{Tag: 7, Save: p.state.saveJobIndexes, Restore: p.state.restoreJobIndexes},
+		{Tag: 7, Save: st.saveJobIndexes, Restore: st.restoreJobIndexes},
 
 		// 8: message IDs in chunks, in place of section 1
-		{Tag: 8, Save: p.state.ids.SaveChunked, Restore: func(b []byte) error { return p.state.ids.RestoreChunked(b, p.state.loaderOfChunks()) }},
+		{Tag: 8, Save: st.ids.SaveChunked, Restore: func(b []byte) error { return st.ids.RestoreChunked(b, st.loaderOfChunks()) }},
 
 		// 9: delayed messages in chunks, in place of the book part
-		{Tag: 9, Save: p.state.delays.SaveChunked, Restore: func(b []byte) error { return p.state.delays.RestoreChunked(b, p.state.loaderOfChunks(), p.rt.Now()) }},
+		{Tag: 9, Save: st.delays.SaveChunked, Restore: func(b []byte) error { return st.delays.RestoreChunked(b, st.loaderOfChunks(), p.rt.Now()) }},
 
 		// 10: the priorities of all queues, which restorePriorities reads before the queues
-		{Tag: prioritiesSection, Save: p.state.savePriorities, Restore: func([]byte) error { return nil }},
+		{Tag: prioritiesSection, Save: st.savePriorities, Restore: func([]byte) error { return nil }},
 
 		// 12: where the records of traces are
-		{Tag: 12, Save: p.state.saveTraceIndex, Restore: p.state.restoreTraceIndex},
+		{Tag: 12, Save: st.saveTraceIndex, Restore: st.restoreTraceIndex},
 
 		// 13: recurring schedules in chunks, in place of section 3
-		{Tag: 13, Save: p.state.cron.SaveChunked, Restore: func(b []byte) error { return p.state.cron.RestoreChunked(b, p.state.loaderOfChunks()) }},
+		{Tag: 13, Save: st.cron.SaveChunked, Restore: func(b []byte) error { return st.cron.RestoreChunked(b, st.loaderOfChunks()) }},
 
 		// 19: producers' transactions
 		p.tracker.Section(&p.groups),
 
 		// 20: transactional IDs
-		p.state.coordinator.Section(),
+		st.coordinator.Section(),
 
 		// 24: open batches
-		{Tag: 24, Save: p.state.saveBatches, Restore: p.state.restoreBatches},
+		{Tag: 24, Save: st.saveBatches, Restore: st.restoreBatches},
 
 		// 25: a failed search for transactions in the archive
 		p.tracker.ArchiveSection(&p.groups),

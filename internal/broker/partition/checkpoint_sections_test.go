@@ -29,14 +29,14 @@ func textSections(texts []string) (list []checkpoint.Section) {
 
 func TestACheckpointHoldsOnlySectionsWithContent(t *testing.T) {
 	p := openPartition(t)
-	p.lockState()
-	defer p.unlockState()
-	require.Equal(t, bodyOf(p), checkpoint.AppendTail(bodyOf(p), protocol.TrimRecord{}, textSections([]string{"", ""})))
+	st := p.lockState()
+	defer st.Unlock()
+	require.Equal(t, bodyOf(st), checkpoint.AppendTail(bodyOf(st), protocol.TrimRecord{}, textSections([]string{"", ""})))
 
 	saved := []string{"a", "", "bc"}
-	require.Equal(t, sectionedBody, hex.EncodeToString(checkpoint.AppendTail(bodyOf(p), protocol.TrimRecord{}, textSections(saved))))
+	require.Equal(t, sectionedBody, hex.EncodeToString(checkpoint.AppendTail(bodyOf(st), protocol.TrimRecord{}, textSections(saved))))
 	for _, trim := range []protocol.TrimRecord{{}, {Start: 3}} {
-		c, err := checkpoint.Read(checkpoint.AppendTail(bodyOf(p), trim, textSections(saved)))
+		c, err := checkpoint.Read(checkpoint.AppendTail(bodyOf(st), trim, textSections(saved)))
 		require.NoError(t, err)
 		require.Equal(t, trim.Start != 0, c.Trim != nil)
 		restored := make([]string, 3)
@@ -47,11 +47,11 @@ func TestACheckpointHoldsOnlySectionsWithContent(t *testing.T) {
 
 func TestUnknownAndMalformedSectionsAreRefused(t *testing.T) {
 	p := openPartition(t)
-	p.lockState()
-	defer p.unlockState()
+	st := p.lockState()
+	defer st.Unlock()
 	body, err := hex.DecodeString(sectionedBody)
 	require.NoError(t, err)
-	_, err = p.restoreCheckpoint(body)
+	_, err = st.restoreCheckpoint(body)
 	require.ErrorIs(t, err, storage.ErrNewer)
 	require.ErrorContains(t, err, "unknown section 200")
 
@@ -74,15 +74,15 @@ func TestACheckpointCarriesTheLastTrim(t *testing.T) {
 	p := openPartition(t)
 	want := protocol.TrimRecord{Start: 0x0102, Keep: 0x0304, Explicit: 0x0506}
 	st := p.lockState()
-	defer p.unlockState()
-	require.EqualValues(t, checkpoint.VersionDated, bodyOf(p)[0], "without a TRIM record the version stays 7")
+	defer st.Unlock()
+	require.EqualValues(t, checkpoint.VersionDated, bodyOf(st)[0], "without a TRIM record the version stays 7")
 	st.trim = want
-	require.Equal(t, trimmedBody, hex.EncodeToString(bodyOf(p)))
+	require.Equal(t, trimmedBody, hex.EncodeToString(bodyOf(st)))
 
 	st.trim = protocol.TrimRecord{}
 	body, err := hex.DecodeString(trimmedBody)
 	require.NoError(t, err)
-	_, err = p.restoreCheckpoint(body)
+	_, err = st.restoreCheckpoint(body)
 	require.NoError(t, err)
 	require.Equal(t, want, st.trim)
 	for n := range body {

@@ -18,7 +18,7 @@ func (p *Partition) HoldCompaction() (release func()) { return p.compaction.Hold
 type compactionHost struct{ *Partition }
 
 func (p compactionHost) Lock() compaction.Locked          { return p.lockState() }
-func (p compactionHost) Open() (compaction.Locked, error) { return p.openState(p.log) }
+func (p compactionHost) Open() (compaction.Locked, error) { return p.openState() }
 func (p compactionHost) ForgetSweeps()                    { p.forgetSweeps() }
 
 func (p compactionHost) ForgetRemoved() {
@@ -30,7 +30,7 @@ func (p compactionHost) ForgetRemoved() {
 	if err != nil {
 		return // the next compaction tries again
 	}
-	defer p.unlockStateAll()
+	defer st.UnlockAll()
 	for _, q := range st.queues { // or they would count the gaps as lost messages
 		q.extend(p.Visible().Offset)
 	}

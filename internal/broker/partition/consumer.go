@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/base/guarded"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
@@ -56,23 +57,28 @@ func (o *ConsumerOptions) metered() meter.Consumer {
 // Ownership: the connection's. Safe for concurrent use.
 type Consumer struct {
 	// immutable
-	queue   *queueState
+	queue   *queueHandle
+	locked  guarded.Ref[state, consumerState]
 	options ConsumerOptions
-	turn    wait.Turn     // in the waiting list
-	worker  *meter.Worker // may be nil; its fields are guarded by state.mu
+	turn    wait.Turn // in the waiting list
+}
+
+// consumerState is a Consumer with what the lock guards.
+type consumerState struct {
+	Consumer
+	queue  *queueState
+	worker *meter.Worker // may be nil
 
 	// visibility is what it was told when it joined, and by which it times its extensions. Its leases would expire
 	// under running jobs if a lower setting applied at once. It is 0 for a detached consumer, which joins for each request.
-	// It is guarded by state.mu.
 	visibility time.Duration
 
-	// guarded by state.mu
-	next uint64        // where an ascending consumer continues
-	pool *PoolConsumer // nil = it has standing credit
+	next uint64     // where an ascending consumer continues
+	pool *poolState // nil = it has standing credit
 
 	lengthen bool // see ExpectExtensions
 
-	damage error // guarded by state.mu; recoverable damage that ended it
+	damage error // recoverable damage that ended it
 }
 
 // Consume adds a consumer to the queue with that generation.
@@ -82,7 +88,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 	if err != nil {
 		return nil, reply, p.noteRefused(generation, activity.OfDelivery, err)
 	}
-	defer p.unlockStateAll()
+	defer st.UnlockAll()
 	q := st.queues[generation]
 	if q == nil {
 		return nil, reply, NoSubscription(p.topic.Name(), spec.Name)
@@ -98,24 +104,25 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 		return nil, reply, &protocol.Error{Code: protocol.Quota, Detail: "consumers of queue " + spec.Name,
 			Actual: n + 1, Limit: limit, Setting: "consumers"}
 	}
-	c := &Consumer{queue: q, options: o, turn: wait.Turn{Wake: o.Wake}, next: spec.From.Value, worker: q.metered().JoinWorker(o.metered())}
+	c := &consumerState{queue: q, next: spec.From.Value, worker: q.metered().JoinWorker(o.metered())}
+	c.Consumer = Consumer{queue: &q.queueHandle, locked: guarded.RefTo(st, c), options: o, turn: wait.Turn{Wake: o.Wake}}
 	if !o.Detached {
 		c.visibility = q.visibility()
 	}
 	q.consumers[c] = struct{}{}
 	q.numbers[o.Consumer]++
 	p.topic.SubscriptionUsed(generation)
-	q.advanceAndExpire(p.log, p.rt.Now())
+	q.advanceAndExpire(p.rt.Now())
 	st.record.Generation = q.generation
 	n := q.machine.InFlight(o.Consumer)
 	if !o.Detached {
 		n = q.machine.Resume(o.Consumer, st.now, &st.record)
 	}
-	if _, _, err := p.appendSettled(p.log, q); err != nil {
+	if _, _, err := st.appendSettled(q); err != nil {
 		q.forget(c)
 		return nil, reply, err
 	}
-	return c, protocol.QueueSubscribeReply{Generation: q.generation, VisibilityMillis: uint32(q.spec.Settings.Get(protocol.SettingVisibility)),
+	return &c.Consumer, protocol.QueueSubscribeReply{Generation: q.generation, VisibilityMillis: uint32(q.spec.Settings.Get(protocol.SettingVisibility)),
 		Resumed: uint32(n), End: p.Stretch(false).End(), Epoch: p.Epoch()}, nil
 }
 
@@ -123,23 +130,23 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 // be some. If wait is not 0, the grants may be sent only once the partition is durable up to that index.
 //
 // Errors: protocol.UnknownSubscription if it was removed; those of the log. The consumer has ended then.
-func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Grant, wait uint64, err error) {
-	q := c.queue
-	p := q.part
-	drawn := c.drawTokens(credit, [protocol.Lanes]bool{})
-	defer q.returnTokens(&drawn)
-	log, err := c.lockForLease()
+func (h *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Grant, wait uint64, err error) {
+	p := h.queue.part
+	drawn := h.drawTokens(credit, [protocol.Lanes]bool{})
+	defer h.queue.returnTokens(&drawn)
+	st, err := h.lockForLease()
 	if err != nil {
 		return dst, 0, err
 	}
-	st := &p.state
-	seen := q.advanceAndExpire(log, st.now)
+	c := h.locked.In(st)
+	q := c.queue
+	seen := q.advanceAndExpire(st.now)
 	if drawn.Tokens == 0 && q.sharesRate() {
 		if ready, _ := q.leasable(c.options.Consumer); highestLane(&ready) < protocol.Lanes { // since the draw
 			q.limiter.HoldBack(st.now, 0)
 		}
 	}
-	grants, wait, met, err := c.lease(log, credit, &drawn, queue.Filter{}, dst)
+	grants, wait, met, err := c.lease(credit, &drawn, queue.Filter{}, dst)
 	more := q.machine.Ready() > 0
 	empty := err == nil && len(grants) == len(dst)
 	q.notifier.saw(seen.Offset)
@@ -152,42 +159,43 @@ func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Gr
 	}
 	st.closeReader()
 	verifyFrom := c.firstVerified()
-	p.unlockState(q)
+	st.unlock(q)
 	q.wakeNext(more && (!empty || full || met&queue.MetScanLimit != 0))
-	c.verifyRetries(log, grants[len(dst):], verifyFrom)
+	c.verifyRetries(grants[len(dst):], verifyFrom)
 	return grants, wait, err
 }
 
-// lockForLease takes state.mu, which the caller releases. If it fails, for example because the consumer has ended, the
-// lock is not held.
-func (c *Consumer) lockForLease() (*storage.Log, error) {
-	q, p := c.queue, c.queue.part
-	_, err := p.openServedForChange()
+// lockForLease locks the state, unless it fails, for example because the consumer has ended.
+func (h *Consumer) lockForLease() (*state, error) {
+	p := h.queue.part
+	st, err := p.openServedForChange()
+	if err != nil {
+		return nil, p.noteRefused(h.queue.generation, activity.OfDelivery, err)
+	}
+	c := h.locked.In(st)
 	switch {
-	case err != nil:
-		return nil, p.noteRefused(q.generation, activity.OfDelivery, err)
-	case q.removed:
-		err = NoSubscription(p.topic.Name(), q.spec.Name)
+	case c.queue.removed:
+		err = NoSubscription(p.topic.Name(), c.queue.spec.Name)
 	case c.pool != nil && c.pool.superseded:
 		err = errSuperseded(c.options.Consumer)
 	default:
-		return p.log, nil
+		return st, nil
 	}
-	p.unlockState()
+	st.Unlock()
 	return nil, err
 }
 
-// consumerShare divides the ready messages equally among the consumers that wait. state.mu is held.
+// consumerShare divides the ready messages equally among the consumers that wait.
 func (q *queueState) consumerShare() uint64 {
-	others := uint64(q.waiting.Len() + q.notifier.turns)
+	others := uint64(q.waiting.Len() + q.turns)
 	return max(1, (q.machine.Ready()+others)/(others+1))
 }
 
-// lease leases the messages that filter allows, and appends the records. state.mu is held.
-func (c *Consumer) lease(log *storage.Log, credit int, drawn *rate.Permit, filter queue.Filter, dst []protocol.Grant) (_ []protocol.Grant, wait uint64, met queue.Outcome, _ error) {
+// lease leases the messages that filter allows, and appends the records.
+func (c *consumerState) lease(credit int, drawn *rate.Permit, filter queue.Filter, dst []protocol.Grant) (_ []protocol.Grant, wait uint64, met queue.Outcome, _ error) {
 	q := c.queue
 	p := q.part
-	st := &p.state
+	st := c.queue.state
 	if q.sharesRate() {
 		credit = min(credit, drawn.Tokens)
 	} else {
@@ -205,7 +213,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *rate.Permit, filte
 	}
 	q.flows.CancelLateMembers()
 	q.flows.WithdrawCallbacks()
-	r := c.leaseRequest(log)
+	r := c.leaseRequest()
 	r.Credit, r.Ascending, r.From = int(min(uint64(credit), q.consumerShare())), c.options.Ascending, c.next
 	filter.Detached = c.options.Detached
 	for again := true; again; {
@@ -229,7 +237,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *rate.Permit, filte
 		}
 	}
 	dying := st.dying
-	index, err := p.appendRecords(log, committed)
+	index, err := st.appendRecords(committed)
 	if err != nil {
 		return dst, 0, met, p.noteRefused(q.generation, activity.OfDelivery, err)
 	}
@@ -249,20 +257,20 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *rate.Permit, filte
 		drawn.KeepTurn = len(st.leases.Grants) == 0 && met&(queue.MetLastAttempt|queue.MetScanLimit) != 0
 	}
 	if len(st.leases.Grants) == 0 {
-		return dst, 0, met, p.readRefusal()
+		return dst, 0, met, st.readRefusal()
 	}
 	return append(dst, st.leases.Grants...), index, met, nil
 }
 
-// leaseRequest returns a request of the consumer, without credit. state.mu is held.
-func (c *Consumer) leaseRequest(log *storage.Log) queue.LeaseRequest {
-	r := c.queue.messageReads(log)
+// leaseRequest returns a request of the consumer, without credit.
+func (c *consumerState) leaseRequest() queue.LeaseRequest {
+	r := c.queue.messageReads()
 	r.Consumer, r.Holder, r.Term = c.options.Consumer, c.options.Holder, c.queue.part.served.Replication().Term()
 	r.MinVisibility = c.visibility
 	return r
 }
 
-// visibility returns the present setting. state.mu is held.
+// visibility returns the present setting.
 func (q *queueState) visibility() time.Duration {
 	return time.Duration(q.spec.Settings.Get(protocol.SettingVisibility)) * time.Millisecond
 }
@@ -271,16 +279,17 @@ func (q *queueState) visibility() time.Duration {
 // is 0 if nothing was appended.
 //
 // Errors: protocol.UnknownSubscription and those of the log; nothing took effect.
-func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleReply) (index uint64, err error) {
-	q := c.queue
-	p := q.part
+func (h *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleReply) (index uint64, err error) {
+	p := h.queue.part
 	p.releaseDamaged(items)
 	st, err := p.openServedForChange()
 	if err != nil {
-		return 0, p.noteRefused(q.generation, activity.OfSettlement, err)
+		return 0, p.noteRefused(h.queue.generation, activity.OfSettlement, err)
 	}
+	c := h.locked.In(st)
+	q := c.queue
 	if q.removed {
-		p.unlockState()
+		st.Unlock()
 		return 0, NoSubscription(p.topic.Name(), q.spec.Name)
 	}
 	now, timed := st.now, st.meters != nil && p.rt.Counts.Settles.Load()%env.TimedOneOf == 0
@@ -302,18 +311,18 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 		}
 	}
 	boundary.Reached("settle-received")
-	index, ready, err := p.appendSettled(p.log, q)
+	index, ready, err := st.appendSettled(q)
 	boundary.Reached("settle-appended")
-	p.unlockState(q)
+	st.unlock(q)
 	q.refresh(ready)
 	p.rt.Counts.Settles.Add(uint64(len(items)))
 	p.rt.Counts.SettleRefusals.Add(uint64(len(reply.Refused)))
 	return index, p.noteRefused(q.generation, activity.OfSettlement, err)
 }
 
-// settle applies one item. state.mu is held.
-func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
-	machine, record := c.queue.machine, &c.queue.part.state.record
+// settle applies one item.
+func (c *consumerState) settle(it *protocol.SettleItem, now int64) error {
+	machine, record := c.queue.machine, &c.queue.state.record
 	if it.Verb == protocol.SettleSnooze {
 		if err := c.queue.part.served.RequireLevel(meta.LevelSnooze); err != nil {
 			return err
@@ -346,12 +355,12 @@ func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 }
 
 // appendSettled appends the decisions in state.record, starts dead-lettering if they require it, and reports whether q
-// has ready messages. state.mu is held.
-func (p *Partition) appendSettled(log *storage.Log, q *queueState) (index uint64, ready bool, err error) {
-	st := &p.state
+// has ready messages.
+func (st *state) appendSettled(q *queueState) (index uint64, ready bool, err error) {
+	p := st.part
 	st.collect()
 	dying := st.dying
-	index, err = p.appendRecords(log, p.served.VisibleWhenDurable())
+	index, err = st.appendRecords(p.served.VisibleWhenDurable())
 	if dying && err == nil {
 		boundary.Reached("dying-appended")
 		p.rt.DeadLetters.Request(p.letterSender)
@@ -364,9 +373,8 @@ func (p *Partition) appendSettled(log *storage.Log, q *queueState) (index uint64
 //
 // Errors: protocol.Throttled in that case, and closing the consumer starts a handover;
 // why, if it is any other error; those of the log.
-func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
-	q := c.queue
-	p := q.part
+func (h *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
+	p := h.queue.part
 	log, err := p.served.Ready()
 	if err != nil {
 		return err
@@ -381,14 +389,16 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 		p.Verify(corrupt.From) // slicing a frame does not record its damage
 	}
 	if outside != nil {
-		if err := q.catchUpWithTrim(log); err != nil {
+		if err := h.queue.catchUpWithTrim(); err != nil {
 			return err
 		}
 	}
-	st, err := p.openStateForChange(log)
+	st, err := p.openStateForChange()
 	if err != nil {
 		return err
 	}
+	c := h.locked.In(st)
+	q := c.queue
 	st.record.Generation = q.generation
 	now := p.rt.Now()
 	for i := range grants {
@@ -414,8 +424,8 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 			q.vanish(grants[i].Base, min(grants[i].End(), outside.Start), now)
 		}
 	}
-	_, ready, err := p.appendSettled(log, q)
-	p.unlockState(q)
+	_, ready, err := st.appendSettled(q)
+	st.unlock(q)
 	q.refresh(ready)
 	if err == nil && recoverable {
 		return &protocol.Error{Code: protocol.Throttled, Detail: "the messages wait for another replica to lead: " + why.Error(), Hint: "see millrace cluster status; " + remedy}
@@ -424,27 +434,29 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 }
 
 // Rest stops waiting for messages. The consumer keeps its leases and may settle them.
-func (c *Consumer) Rest() {
+func (h *Consumer) Rest() {
+	h.queue.waiting.Remove(&h.turn)
+	st := h.queue.part.lockState()
+	c := h.locked.In(st)
 	q := c.queue
-	q.waiting.Remove(&c.turn)
-	q.part.lockState()
 	c.pool.leave()
 	ready := q.machine.Ready() > 0
-	q.part.unlockState()
+	st.Unlock()
 	q.refresh(ready) // pass on a wake-up that it did not use
 }
 
 // Close ends the consumer. Its leases last for at most LeaveGrace.
-func (c *Consumer) Close() { c.end(LeaveGrace) }
+func (h *Consumer) Close() { h.end(LeaveGrace) }
 
 // Suspend is Close during a shutdown, when the consumer cannot reconnect: its leases keep their deadlines.
-func (c *Consumer) Suspend() { c.end(math.MaxInt64) }
+func (h *Consumer) Suspend() { h.end(math.MaxInt64) }
 
-func (c *Consumer) end(grace int64) {
+func (h *Consumer) end(grace int64) {
+	p := h.queue.part
+	h.queue.waiting.Remove(&h.turn)
+	st := p.lockState()
+	c := h.locked.In(st)
 	q := c.queue
-	p := q.part
-	q.waiting.Remove(&c.turn)
-	p.lockState()
 	c.pool.leave()
 	if _, in := q.consumers[c]; in {
 		back := q.forget(c) // it has already reconnected
@@ -453,26 +465,26 @@ func (c *Consumer) end(grace int64) {
 			if c.pool != nil {
 				lastGrace = max(grace, lastAttemptGrace)
 			}
-			q.machine.DisconnectWithGrace(c.options.Consumer, p.state.now, grace, lastGrace)
+			q.machine.DisconnectWithGrace(c.options.Consumer, st.now, grace, lastGrace)
 		}
 		p.topic.SubscriptionUsed(q.generation)
 	}
 	ready, damage := q.machine.Ready() > 0, c.damage
-	p.unlockState(q)
+	st.unlock(q)
 	p.served.HandOverFor(damage) // only now, because a handover would refuse the release of its unsent grants
 	q.refresh(ready)             // pass on a wake-up that it did not use
 }
 
 // refresh is wakeNext after a change that may have freed the in-flight slots or keys of waiting consumers.
-func (q *queueState) refresh(ready bool) {
-	q.waiting.Refresh()
-	q.wakeNext(ready)
+func (h *queueHandle) refresh(ready bool) {
+	h.waiting.Refresh()
+	h.wakeNext(ready)
 }
 
-// forget removes c and reports whether another connection has the same consumer number. state.mu is held.
-func (q *queueState) forget(c *Consumer) (more bool) {
+// forget removes c and reports whether another connection has the same consumer number.
+func (q *queueState) forget(c *consumerState) (more bool) {
 	delete(q.consumers, c)
-	q.meter.Workers.Leave(c.worker, c.options.metered(), q.part.state.now)
+	q.meter.Workers.Leave(c.worker, c.options.metered(), q.state.now)
 	number := c.options.Consumer
 	if q.numbers[number]--; q.numbers[number] == 0 {
 		delete(q.numbers, number)

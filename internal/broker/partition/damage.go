@@ -15,9 +15,9 @@ const notDelivered = "not delivered: "
 
 // replayState replays the log after index. It fails at damage if another replica may have the frames, because the next
 // checkpoint would take the skipped records from every replica. Otherwise it uses lenient, so that one of them leads.
-func (p *Partition) replayState(log *storage.Log, index uint64, lenient func(uint64, func(protocol.Frame) error) error, f func(protocol.Frame) error) error {
+func (p *Partition) replayState(index uint64, lenient func(uint64, func(protocol.Frame) error) error, f func(protocol.Frame) error) error {
 	if p.served.NeedsIntactLog(index) {
-		return log.ReplayIntact(index, f)
+		return p.log.ReplayIntact(index, f)
 	}
 	return lenient(index, f)
 }
@@ -36,8 +36,8 @@ func (p *Partition) releaseDamaged(items []protocol.SettleItem) {
 	}
 }
 
-// firstVerified returns the first attempt that verifyRetries reads: a retry, or the only attempt. state.mu is held.
-func (c *Consumer) firstVerified() uint16 {
+// firstVerified returns the first attempt that verifyRetries reads: a retry, or the only attempt.
+func (c *consumerState) firstVerified() uint16 {
 	if c.options.Detached && c.queue.spec.Settings.Get(protocol.SettingMaxAttempts) == 1 {
 		return 1
 	}
@@ -45,16 +45,16 @@ func (c *Consumer) firstVerified() uint16 {
 }
 
 // verifyRetries reads the messages of grants from the attempt first on, so that their delivery meets any damage. A
-// detached consumer does not nack a damaged frame, and would use up the attempts. state.mu is not held.
-func (c *Consumer) verifyRetries(log *storage.Log, grants []protocol.Grant, first uint16) {
+// detached consumer does not nack a damaged frame, and would use up the attempts.
+func (h *Consumer) verifyRetries(grants []protocol.Grant, first uint16) {
 	due := func(g protocol.Grant) bool { return g.Attempt >= first }
-	if !c.options.Detached || !slices.ContainsFunc(grants, due) {
+	if !h.options.Detached || !slices.ContainsFunc(grants, due) {
 		return
 	}
-	if c.queue.part.served.OtherCopies() == 0 {
+	if h.queue.part.served.OtherCopies() == 0 {
 		return
 	}
-	r := log.FrameReader()
+	r := h.queue.part.log.FrameReader()
 	defer r.Close()
 	for _, g := range grants {
 		for at := g.Base; due(g) && at < g.End(); {
@@ -69,7 +69,7 @@ func (c *Consumer) verifyRetries(log *storage.Log, grants []protocol.Grant, firs
 }
 
 // reportDamage returns the remedy for jobs that no replica can read. It logs that too, because workers retry without
-// showing it. state.mu is held.
+// showing it.
 func (q *queueState) reportDamage(damage *storage.CorruptError) (remedy string) {
 	p := q.part
 	q.damagedAt = p.rt.Clock.Steady()
@@ -88,7 +88,7 @@ func (q *queueState) reportDamage(damage *storage.CorruptError) (remedy string) 
 // subscription, so they would otherwise lease and release the messages many times a second.
 const damagePause = time.Second
 
-// refuseAfterDamage returns protocol.Throttled during damagePause. state.mu is held.
+// refuseAfterDamage returns protocol.Throttled during damagePause.
 func (q *queueState) refuseAfterDamage() error {
 	if q.damagedAt == 0 || time.Duration(q.part.rt.Clock.Steady()-q.damagedAt) >= damagePause {
 		return nil

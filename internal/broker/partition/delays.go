@@ -21,7 +21,7 @@ type delayHost struct{ p *Partition }
 
 func (h delayHost) Lock() (delays.Locked, error)          { return h.p.openServed() }
 func (h delayHost) LockForChange() (delays.Locked, error) { return h.p.openServedForChange() }
-func (h delayHost) Relocation() delays.CarrierOwner       { return relocation{h.p} }
+func (h delayHost) Relocation() delays.CarrierOwner       { return &relocation{Partition: h.p} }
 
 func (h delayHost) Relock(version int) (delays.Locked, bool) {
 	st := h.p.lockState()
@@ -38,11 +38,11 @@ func (st *state) AppendCancels(key []byte, records ...protocol.CancelRecord) (ui
 		st.body = records[i].AppendTo(st.body[:0])
 		st.out = protocol.AppendControl(st.out, protocol.ControlCancel, key, st.body)
 	}
-	return st.part.appendRecords(st.part.log, true)
+	return st.appendRecords(true)
 }
 
 func (st *state) AppendReplacement(ticket uint64, record []byte) (uint64, error) {
-	index, err := relocation{st.part}.Append(record, 1, false)
+	index, err := st.appendCarried(record, 1, false)
 	if err != nil {
 		return 0, err
 	}
@@ -79,35 +79,48 @@ func (p *Partition) Scheduled(m *protocol.ScheduleList) (protocol.ScheduleListRe
 }
 
 // relocation is the partition's delays.CarrierOwner.
-type relocation struct{ *Partition }
+type relocation struct {
+	*Partition
+	viewed *state // during View
+}
 
 // View calls f with the delay queue.
-func (c relocation) View(f func(*schedule.Book) error) error {
-	st, err := c.openState(c.log)
+func (c *relocation) View(f func(*schedule.Book) error) error {
+	st, err := c.openState()
 	if err != nil {
 		return err
 	}
-	defer c.unlockState()
+	defer st.Unlock()
+	c.viewed = st
+	defer func() { c.viewed = nil }()
 	return f(&st.delays.Book)
 }
 
-// Append appends SCHEDULE records. state.mu is held.
-func (c relocation) Append(records []byte, frames int, reserve bool) (uint64, error) {
-	st := &c.state
+// Lose cancels a ticket whose record is damaged.
+func (c *relocation) Lose(t schedule.Ticket, why error) error { return c.delays.Lose(t, why) }
+
+// Append is called within View.
+func (c *relocation) Append(records []byte, frames int, reserve bool) (uint64, error) {
+	return c.viewed.appendCarried(records, frames, reserve)
+}
+
+// appendCarried appends SCHEDULE records.
+func (st *state) appendCarried(records []byte, frames int, reserve bool) (uint64, error) {
+	p := st.part
 	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: records, Frames: uint32(frames)}})
 	kind := appender.Request
 	if reserve {
 		kind = appender.State
 	}
-	end, err := c.appender.Append(kind, true, st.runs...)
+	end, err := p.appender.Append(kind, true, st.runs...)
 	clear(st.runs)
 	if err != nil {
 		return 0, err
 	}
 	boundary.Reached("carried-appended")
 	st.saved.Dirty = true
-	c.rt.Counts.Carried.Add(uint64(frames))
-	c.rt.Counts.CarriedBytes.Add(uint64(len(records)))
+	p.rt.Counts.Carried.Add(uint64(frames))
+	p.rt.Counts.CarriedBytes.Add(uint64(len(records)))
 	index := end.Index - uint64(frames)
 	return end.Index, logread.EachFrame(records, func(f protocol.Frame) error {
 		index++
@@ -115,6 +128,3 @@ func (c relocation) Append(records []byte, frames int, reserve bool) (uint64, er
 		return nil
 	})
 }
-
-// Lose cancels a ticket whose record is damaged.
-func (c relocation) Lose(t schedule.Ticket, why error) error { return c.delays.Lose(t, why) }

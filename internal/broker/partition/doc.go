@@ -1,6 +1,6 @@
 // Package partition is the state machine of one partition: queues, delayed messages, committed offsets and
 // idempotent producers, with their checkpoints, retention and compaction. The log is the only source of truth.
-// Every change is appended through Partition.write, and Partition.replay rebuilds the same state from the records.
+// Every change goes through package appender, and state.replay rebuilds the same state from the records.
 //
 // A Runtime passes in the clock, logger and metrics, a Topic the settings and the dead-letter target, and a
 // seam.Writer the way into the log. "Committed" means durable on a standalone broker, and durable on a majority of
@@ -8,8 +8,10 @@
 //
 // # Parts
 //
-// Partition takes the locks and appends. The state and the rules of each feature have their own type: ids.Window,
-// delays.Queue and transactions do not refer to the partition; recurring.State and retention call it.
+// This package has the publish path (publish.go), the queues with their consumers, and replay. Every other feature is a
+// subpackage that New composes, and that cannot import this one. It reads through package served, appends through
+// package appender, and declares the rest of its needs as an interface, Host. The file of the same name here implements
+// that. A feature's data is a field of state, which only the functions of lock.go return.
 //
 // # Terms
 //
@@ -21,15 +23,15 @@
 //
 // A goroutine takes locks in this order, and may skip any:
 //
-//  1. retention.Service.turn, or Compactor.turn, or timer.turn, or cronPublisher.turn
+//  1. retention.Service.turn, or Compactor.turn, or Timer.turn, or recurring.Publisher.turn
 //  2. letters.Mover.turn
 //  3. the broker's locks: originWatch.mu, Broker.admin, subscriptions.mu
 //  4. checkpoint.Saver.saving, or letters.Receiver.turn
-//  5. state.mu
+//  5. Partition.state
 //  6. producers.Table.Lock
 //  7. Commits.mu
 //  8. the Writer's lock, then the log's locks
-//  9. leaves: wait lists and pools, scheduler.mu, the offset table, CompactionRuns.mu, Compactor.mu, firedFrames.mu,
+//  9. leaves: wait lists and pools, Scheduler.mu, the offset table, CompactionRuns.mu, Compactor.mu, firedFrames.mu,
 //     Tracker.mu, and the locks behind cron.Owners
 //
 // Locks 1 to 4 may be held while waiting for a commit. Locks 5 to 7 are held across an append, but never across a
@@ -43,7 +45,7 @@
 //
 // # Lease hand-over
 //
-// Lease picks messages in the queue's state machine and appends a LEASE record under state.mu; Settle does the same
+// Lease picks messages in the queue's state machine and appends a LEASE record under the state's lock; Settle does the same
 // with a SETTLE record. Consumers that find nothing wait in line. Only the queue's notifier waits for the log, and
 // new messages wake only the first consumer, which takes its share and wakes the next if more is ready. When a
 // connection ends, its leases last for LeaveGrace, and a consumer that reconnects with the same number resumes them.

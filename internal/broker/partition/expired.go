@@ -3,10 +3,9 @@ package partition
 import (
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/storage"
 )
 
-// trimTo expires the messages before start, which the log no longer has. retentionHost.Trimmed counts them. state.mu is held.
+// trimTo expires the messages before start, which the log no longer has. retentionHost.Trimmed counts them.
 func (q *queueState) trimTo(start uint64) {
 	if q.backfill != nil { // trimmed when that ends
 		return
@@ -23,32 +22,34 @@ func (q *queueState) trimTo(start uint64) {
 	q.meter.Add(activity.DeliveryRevoked, before.Leased-after.Leased)
 }
 
-// trimStep bounds the offsets that a queue drops while it holds state.mu. Each may be a lease, or wait for its key.
+// trimStep bounds the offsets that a queue drops while it holds the state's lock. Each may be a lease, or wait for its key.
 const trimStep = 16384
 
 // catchUpWithTrim is trimTo the start of the log, in steps. Meanwhile the queue may lease removed messages, which
-// Consumer.Undeliverable takes back. state.mu is not held.
-func (q *queueState) catchUpWithTrim(log *storage.Log) error {
+// Consumer.Undeliverable takes back.
+func (h *queueHandle) catchUpWithTrim() error {
 	for {
-		more, err := q.trimOnce(log, q.part.Start())
+		more, err := h.trimOnce(h.part.Start())
 		if !more {
 			return err
 		}
 	}
 }
 
-// trimOnce does one step towards start, and reports whether another is needed. state.mu is not held.
-func (q *queueState) trimOnce(log *storage.Log, start uint64) (more bool, err error) {
-	p := q.part
-	if _, err := p.openState(log); err != nil {
+// trimOnce does one step towards start, and reports whether another is needed.
+func (h *queueHandle) trimOnce(start uint64) (more bool, err error) {
+	p := h.part
+	st, err := p.openState()
+	if err != nil {
 		return false, err
 	}
+	q := h.locked.In(st)
 	if q.removed || q.backfill != nil {
-		p.unlockState()
+		st.Unlock()
 		return false, nil
 	}
 	end := min(start, q.machine.Floor()+p.rt.ScaledCount(trimStep))
 	q.trimTo(end)
-	p.unlockState(q)
+	st.unlock(q)
 	return end < start, nil
 }

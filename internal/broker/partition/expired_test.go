@@ -15,15 +15,16 @@ import (
 func TestAQueueDropsRemovedMessagesInSteps(t *testing.T) {
 	p := openPartition(t)
 	p.rt.CheckpointBytes = 2 * env.MinCheckpointBytes / trimStep // a step has two offsets
-	p.applySubscription(p.log, &protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1}, 1)
+	st := idleState(p)
+	st.applySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1}, 1)
 	for range 5 {
 		_, err := p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, true)
 		require.NoError(t, err)
 	}
 	var floors []uint64
 	clock := p.rt.Clock
-	p.rt.Clock = wall.New(func() int64 { // it is read whenever state.mu is taken
-		floors = append(floors, p.state.queues[1].machine.Floor())
+	p.rt.Clock = wall.New(func() int64 { // it is read whenever the state's lock is taken
+		floors = append(floors, st.queues[1].machine.Floor())
 		return p.rt.Now()
 	}, nil)
 	_, err := p.Trim(protocol.End, false)

@@ -59,11 +59,11 @@ func (st *state) replayFlow(f protocol.Frame) error {
 
 // advanceBatches is flows.Queue.Advance if a batch needs it.
 func (q *queueState) advanceBatches() (more bool, err error) {
-	p, st := q.part, &q.part.state
+	st := q.state
 	if q.flows.Due(st.now) == math.MaxInt64 {
 		return false, nil
 	}
-	q.advanceAndExpire(p.log, st.now)
+	q.advanceAndExpire(st.now)
 	if more, err = q.flows.Advance(st.now); err != nil {
 		return false, err
 	}

@@ -22,7 +22,7 @@ func (p flowHost) WithQueue(name string, read func(q *flows.Queue, alone bool)) 
 	if err != nil {
 		return err
 	}
-	defer p.unlockState()
+	defer st.Unlock()
 	q := st.queueNamed(name)
 	if q == nil {
 		return NoSubscription(p.topic.Name(), name)
@@ -32,17 +32,17 @@ func (p flowHost) WithQueue(name string, read func(q *flows.Queue, alone bool)) 
 }
 
 func (p flowHost) ChangeQueue(ctx context.Context, name string, change func(*flows.Queue) error) (uint64, error) {
-	q, err := p.openForAction(ctx, p.log, protocol.OpMessageCancel, name)
+	q, err := p.openForAction(ctx, protocol.OpMessageCancel, name)
 	if err != nil {
 		return 0, err
 	}
 	failed := change(&q.flows)
-	_, _, err = p.appendSettled(p.log, q)
+	_, _, err = q.state.appendSettled(q)
 	if err == nil {
 		_, err = q.advanceBatches()
 	}
 	index, ready := p.served.Written().Index, q.machine.Ready() > 0
-	p.unlockState(q)
+	q.state.unlock(q)
 	if err := cmp.Or(err, failed); err != nil {
 		return 0, err
 	}
@@ -58,15 +58,15 @@ type flowOwner struct{ *queueState }
 
 func (q flowOwner) Machine() *queue.Queue             { return q.machine }
 func (q flowOwner) Spec() *protocol.SubscriptionSpec  { return &q.spec }
-func (q flowOwner) Now() int64                        { return q.part.state.now }
-func (q flowOwner) Decisions() *protocol.SettleRecord { return &q.part.state.record }
-func (q flowOwner) Collect()                          { q.part.state.collect() }
-func (q flowOwner) LogDeadSteps(r *flow.DeadSteps)    { q.part.state.logDeadSteps(r) }
-func (q flowOwner) Feed(frames []byte)                { q.part.state.feed(frames) }
+func (q flowOwner) Now() int64                        { return q.state.now }
+func (q flowOwner) Decisions() *protocol.SettleRecord { return &q.state.record }
+func (q flowOwner) Collect()                          { q.state.collect() }
+func (q flowOwner) LogDeadSteps(r *flow.DeadSteps)    { q.state.logDeadSteps(r) }
+func (q flowOwner) Feed(frames []byte)                { q.state.feed(frames) }
 func (q flowOwner) NoteEnded(job uint64)              { q.noteChange(jobwire.OffsetsEnded, job, job+1) }
 
 func (q flowOwner) LogCancellation(layout flow.Layout, reason string) {
-	st := &q.part.state
+	st := q.state
 	st.collect()
 	c := flow.Cancellation{Generation: q.generation, Layout: layout, Reason: reason}
 	st.body = c.AppendTo(st.body[:0])
@@ -75,6 +75,6 @@ func (q flowOwner) LogCancellation(layout flow.Layout, reason string) {
 }
 
 func (q flowOwner) AppendDecisions() error {
-	_, _, err := q.part.appendSettled(q.part.log, q.queueState)
+	_, _, err := q.state.appendSettled(q.queueState)
 	return err
 }

@@ -42,7 +42,7 @@ func TestStepsReturnWithTheLogFlushed(t *testing.T) {
 			return p.served.AwaitCommit(ctx, p.served.Written().Index)
 		},
 		"cancel delayed": func(ctx context.Context, p *Partition) error {
-			return p.cancelDelayed(ctx, p.log, "q", math.MaxUint64, new(Purged))
+			return p.cancelDelayed(ctx, "q", math.MaxUint64, new(Purged))
 		},
 		"mark dead":  markFirstDead,
 		"job status": statusOfCancelledJob(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run),
@@ -94,9 +94,9 @@ func markFirstDead(ctx context.Context, p *Partition) error {
 	q.machine.SetConfig(config)
 	q.machine.Extend(1)
 	q.machine.Retire(0, 1, st.now, &st.record)
-	_, _, err := p.appendSettled(p.log, q)
+	_, _, err := st.appendSettled(q)
 	dying := q.machine.Dying(1, nil)
-	p.unlockState(q)
+	st.unlock(q)
 	return errors.Join(err, letterHost{p}.MarkDead(ctx, q.generation, dying))
 }
 
@@ -108,7 +108,7 @@ func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Partition
 		p.served.Open(p.log, appender.Standalone(p.log), &durable) // the log itself still flushes only on request
 		ticket, _, err := p.Schedule(delayed, false)
 		if err == nil {
-			_, err = p.cancelOnce(ctx, p.log, "q", 0, ticket, new(Purged))
+			_, err = p.cancelOnce(ctx, "q", 0, ticket, new(Purged))
 		}
 		if err == nil {
 			_, err = p.jobs.Status(ctx, &jobwire.Lookup{Name: "q", Offset: protocol.NoStop, Ticket: ticket})

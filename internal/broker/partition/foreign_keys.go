@@ -14,7 +14,7 @@ type foreignKeys struct {
 	until int64  // steady time until which they are reported
 }
 
-// hadForeignKeys reports whether the queue may have such steps, or recently had. state.mu is held.
+// hadForeignKeys reports whether the queue may have such steps, or recently had.
 func (q *queueState) hadForeignKeys(now int64) bool {
 	k := &q.suspension.foreignKeys
 	if q.flows.Batches.Empty() || q.machine.Floor() >= k.end {
@@ -25,7 +25,7 @@ func (q *queueState) hadForeignKeys(now int64) bool {
 	return now < k.until
 }
 
-// noteForeignKey is called for each job whose key the queue reads. state.mu is held.
+// noteForeignKey is called for each job whose key the queue reads.
 func (q *queueState) noteForeignKey(offset uint64, record *protocol.Record) {
 	if record.Key == nil || q.flows.Batches.Empty() || !q.machine.LimitsKeys() {
 		return

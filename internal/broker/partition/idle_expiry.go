@@ -18,9 +18,9 @@ type expiryCheck struct {
 	next   int64 // when a message expires, ns since 1970
 }
 
-// mayExpire reports whether ExpireWaiting could find anything. state.mu is held.
+// mayExpire reports whether ExpireWaiting could find anything.
 func (q *queueState) mayExpire() bool {
-	st, counts, ttl := &q.part.state, q.machine.Counts(), q.part.topic.Settings().TTL
+	st, counts, ttl := q.state, q.machine.Counts(), q.part.topic.Settings().TTL
 	if counts.Ready+counts.Retrying == 0 || !st.expires && ttl == 0 {
 		return false
 	}
@@ -33,18 +33,18 @@ func ExpireWaiting(p *Partition, sample *QueueSample) {
 	if err != nil {
 		return
 	}
-	sweeps := p.sweepQueue(log, sample.Generation)
-	st, err := p.openState(log)
+	sweeps := p.sweepQueue(sample.Generation)
+	st, err := p.openState()
 	if err != nil {
 		return
 	}
 	q := st.queues[sample.Generation]
-	if q == nil || p.probe() != nil {
-		p.unlockState()
+	if q == nil || st.probe() != nil {
+		st.Unlock()
 		return
 	}
 	check := expiryCheck{sample.Counts, p.topic.Settings().TTL, st.now + int64(longestExpiryPause)}
-	q.advanceAndExpire(log, st.now)
+	q.advanceAndExpire(st.now)
 	q.applySweep(sweeps[q], st.now)
 	if s := sweeps[q]; s != nil && s.next != 0 {
 		check.next = min(check.next, s.next)
@@ -53,11 +53,11 @@ func ExpireWaiting(p *Partition, sample *QueueSample) {
 		left := check.ttl - env.Age(logread.AppendedAt(log, max(q.below, q.machine.Floor())), st.now)
 		check.next = min(check.next, st.now+int64(min(left, longestExpiryPause)))
 	}
-	_, ready, err := p.appendSettled(log, q)
+	_, ready, err := st.appendSettled(q)
 	if err == nil {
 		q.checked = check
 	}
-	p.unlockState(q)
+	st.unlock(q)
 	if err == nil {
 		q.wakeNext(ready)
 	}

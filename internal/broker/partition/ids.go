@@ -1,28 +1,13 @@
 package partition
 
-import (
-	"time"
+import "time"
 
-	"github.com/millrace-mq/millrace/storage"
-)
-
-// expireIDs forgets all IDs whose window has passed. state.mu is not held.
+// expireIDs forgets all IDs whose window has passed.
 func (p *Partition) expireIDs() {
 	for more := true; more; {
-		p.lockState()
-		more = p.state.ids.ExpireSome()
-		p.unlockState()
-	}
-}
-
-// openStateForIDs is openState for callers that look IDs up. When it returns, the table has no expired ID.
-func (p *Partition) openStateForIDs(log *storage.Log) (*state, error) {
-	for {
-		st, err := p.openState(log)
-		if err != nil || !p.state.ids.ExpireSome() {
-			return st, err
-		}
-		p.unlockState()
+		st := p.lockState()
+		more = st.ids.ExpireSome()
+		st.Unlock()
 	}
 }
 
@@ -32,6 +17,6 @@ func (p *Partition) RememberedIDs() int { return int(p.idCount.Load()) }
 // CheckRerouting is ids.Window.CheckRerouting.
 func (p *Partition) CheckRerouting(window time.Duration) error {
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	return st.ids.CheckRerouting(window)
 }

@@ -36,11 +36,11 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 		},
 		"checkpoint": func(t *testing.T, p *Partition) { require.NoError(t, p.SaveCheckpoint(true)) },
 		"status": func(t *testing.T, p *Partition) {
-			p.state.queues[1] = p.newQueue(&protocol.SubscriptionRecord{Generation: 1})
+			idleState(p).queues[1] = idleState(p).newQueue(&protocol.SubscriptionRecord{Generation: 1})
 			q, err := jobHost{p}.LockQueue("")
 			require.NoError(t, err)
 			_, found := q.PositionOf(lastExpired)
-			delete(p.state.queues, 1)
+			delete(idleState(p).queues, 1)
 			q.Unlock()
 			require.False(t, found)
 		},
@@ -48,7 +48,7 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := openPartitionWith(t, vfs.NewMem(), 0, protocol.TopicSettings{{ID: protocol.SettingMaxIDs, Value: 2}})
 			p.rt.RaiseFormat = func() error { return nil }
-			table := &p.state.ids.Table
+			table := &idleState(p).ids.Table
 			for id := range expired {
 				table.Put(idtable.FingerprintOf([]byte(strconv.Itoa(id)), nil, nil), 0, -int64(24*time.Hour))
 			}

@@ -33,11 +33,11 @@ func (i Inspector) Internals() Internals {
 	p := i.p
 	in := Internals{Dirty: p.checkpoints.Dirty(), Pin: p.checkpoints.Pin(), UnsentFired: p.delays.Unsent(), ClaimedGroups: p.groups.Claimed()}
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	in.Checkpoint, in.Rebuilds = st.saved.Index, st.built
 	for _, q := range st.queues {
 		in.Dying = in.Dying || len(q.machine.Dying(1, nil)) > 0
-		in.ChecksExpiry = in.ChecksExpiry || q.fresh(p.log) != nil
+		in.ChecksExpiry = in.ChecksExpiry || q.fresh() != nil
 	}
 	return in
 }
@@ -50,7 +50,7 @@ func (i Inspector) Producers(f func(*dedupe.Table)) {
 }
 
 // Relocation returns the CarrierOwner that retention uses.
-func (i Inspector) Relocation() delays.CarrierOwner { return relocation{i.p} }
+func (i Inspector) Relocation() delays.CarrierOwner { return &relocation{Partition: i.p} }
 
 // Spent returns what a compaction starting now would use.
 func (i Inspector) Spent() (*compaction.Spent, error) { return i.p.compaction.Spent() }
@@ -60,9 +60,9 @@ func (i Inspector) QueueCompaction() { i.p.compaction.Request(true) }
 
 // Rebuild rebuilds the state from checkpoint and log, as a failed append does.
 func (i Inspector) Rebuild() error {
-	i.p.lockState()
-	defer i.p.unlockStateAll()
-	return i.p.rebuildState(i.p.log)
+	st := i.p.lockState()
+	defer st.UnlockAll()
+	return st.rebuildState()
 }
 
 // HoldDeadLetters keeps dying messages from getting their letters until release is called.

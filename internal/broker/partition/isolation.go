@@ -19,37 +19,38 @@ type claim struct {
 
 // isolates reports whether the consumer's suspects are kept apart. Those of SQS clients are not: they have no names of
 // their own, and letting a lease expire is their only way to fail a job.
-func (c *Consumer) isolates() bool { return !activity.IsSQS(c.options.Holder) }
+func (h *Consumer) isolates() bool { return !activity.IsSQS(h.options.Holder) }
 
 // endsInPID matches the default names of workers.
 var endsInPID = regexp.MustCompile(`:\d+$`)
 
 // process tells apart the processes that may share the consumer's name. It is 0 if the name is that of one process, or
 // if the consumer's number changes with each receive.
-func (c *Consumer) process() uint64 {
-	if c.options.Detached || endsInPID.MatchString(c.options.Holder) {
+func (h *Consumer) process() uint64 {
+	if h.options.Detached || endsInPID.MatchString(h.options.Holder) {
 		return 0
 	}
-	return c.options.Consumer
+	return h.options.Consumer
 }
 
-// checkSuspects completes iso. The caller calls done after its lease. No lock is held.
-func (c *Consumer) checkSuspects(iso *queue.Isolation) (done func()) {
-	q, p := c.queue, c.queue.part
-	own := claim{c.options.Holder, c.process(), iso.Wanted}
+// checkSuspects completes iso. The caller calls done after its lease.
+func (h *Consumer) checkSuspects(iso *queue.Isolation) (done func()) {
+	p := h.queue.part
+	own := claim{h.options.Holder, h.process(), iso.Wanted}
 	if iso.Batches { // a share consumer has one number for each gateway
 		own.consumer = 0
 	}
-	p.lockState()
+	st := p.lockState()
+	q := h.queue.locked.In(st)
 	iso.Checked, iso.Held = true, q.suspectsOf(own.holder, own.consumer)
 	q.claims = append(q.claims, own)
-	p.unlockState()
+	st.Unlock()
 	if peers := p.rt.queuePeers.Load(); peers != nil && iso.Held.Last == 0 {
 		iso.Held = iso.Held.Plus((*peers).Suspects(seam.SuspectQuery{QueuePlace: q.place(), Holder: []byte(own.holder), Consumer: own.consumer}))
 	}
 	return func() {
-		p.lockState()
-		defer p.unlockState()
+		st := p.lockState()
+		defer st.Unlock()
 		i := slices.Index(q.claims, own)
 		q.claims = slices.Delete(q.claims, i, i+1)
 	}
@@ -61,16 +62,16 @@ func CountSuspects(p *Partition, generation uint32, holder string, consumer uint
 	if err != nil {
 		return held
 	}
-	defer p.unlockState()
+	defer st.Unlock()
 	if q := st.queues[generation]; q != nil {
 		return q.suspectsOf(holder, consumer)
 	}
 	return held
 }
 
-// suspectsOf is CountSuspects under state.mu.
+// suspectsOf is CountSuspects under the state's lock.
 func (q *queueState) suspectsOf(holder string, consumer uint64) queue.Suspects {
-	held := q.machine.SuspectsOf(holder, consumer, q.part.state.now)
+	held := q.machine.SuspectsOf(holder, consumer, q.state.now)
 	for _, c := range q.claims {
 		if c.holder == holder && c.consumer == consumer {
 			held = held.Plus(c.wanted)

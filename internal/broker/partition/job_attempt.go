@@ -15,9 +15,9 @@ import (
 // progressMemory is what the progress of one job counts against the memory budget, in bytes.
 const progressMemory = 64 + flow.MaxProgress
 
-// settleLeased is Settle of the state machine, with the jobs' own limits on attempts. state.mu is held.
+// settleLeased is Settle of the state machine, with the jobs' own limits on attempts.
 func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem, now int64) error {
-	st := &q.part.state
+	st := q.state
 	if it.Verb != protocol.SettleNack {
 		return q.machine.Settle(consumer, it, now, &st.record)
 	}
@@ -26,9 +26,9 @@ func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem, now 
 }
 
 // tick is Tick of the state machine, with the jobs' own limits on attempts. It stops after tickItems, or once it has
-// read tickBytes for those limits, and reports whether more is due. state.mu is held.
+// read tickBytes for those limits, and reports whether more is due.
 func (q *queueState) tick(now int64) (more bool) {
-	st := &q.part.state
+	st := q.state
 	defer st.closeReader()
 	var cursor logread.Cursor
 	limits := q.attemptLimits(&cursor)
@@ -41,10 +41,10 @@ func (q *queueState) tick(now int64) (more bool) {
 }
 
 // attemptLimits reads the header x-max-attempts of failed jobs, so jobs that succeed pay nothing for it. A job that cannot
-// be read has the queue's limit. The caller closes the state's reader afterwards. state.mu is held.
+// be read has the queue's limit. The caller closes the state's reader afterwards.
 func (q *queueState) attemptLimits(c *logread.Cursor) queue.AttemptLimits {
 	return func(offset uint64) uint16 {
-		c.Reader = q.part.state.reader(q.part.log)
+		c.Reader = q.state.reader()
 		headers := c.At(offset).Headers
 		if first, _, _, _ := headers.Next(); string(first) == deadheader.OriginTopic { // the limit is that of the letter's job
 			return 0
@@ -53,7 +53,7 @@ func (q *queueState) attemptLimits(c *logread.Cursor) queue.AttemptLimits {
 	}
 }
 
-// noteProgress keeps the progress that an accepted extension reports. It is in memory only. state.mu is held.
+// noteProgress keeps the progress that an accepted extension reports. It is in memory only.
 func (q *queueState) noteProgress(consumer uint64, it *protocol.SettleItem) {
 	text, reports := strings.CutPrefix(it.Reason, flow.ProgressPrefix)
 	if !reports {
@@ -66,7 +66,7 @@ func (q *queueState) noteProgress(consumer uint64, it *protocol.SettleItem) {
 }
 
 // noteLimit keeps the reason of a snooze that a limit has caused, as the progress of its jobs. They lend their keys to
-// the members of open batches, which may be the only jobs that can free the limit. state.mu is held.
+// the members of open batches, which may be the only jobs that can free the limit.
 func (q *queueState) noteLimit(it *protocol.Settled) {
 	const maxTexts = 256 // unlike leases, snoozed jobs are not bounded
 	text := strings.TrimPrefix(it.Reason, protocol.SnoozePrefix)
@@ -88,7 +88,7 @@ func (q *queueState) setProgress(offset uint64, text string) {
 	q.progress[offset] = string(jobwire.Prefix([]byte(text), flow.MaxProgress))
 }
 
-// forgetProgress follows the end of the attempts of the jobs [base, end). state.mu is held.
+// forgetProgress follows the end of the attempts of the jobs [base, end).
 func (q *queueState) forgetProgress(base, end uint64) {
 	if end-base > uint64(len(q.progress)) {
 		maps.DeleteFunc(q.progress, func(offset uint64, _ string) bool { return base <= offset && offset < end })

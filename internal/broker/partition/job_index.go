@@ -19,7 +19,7 @@ import (
 )
 
 // A job's status finds its records through two kinds of index: queueState.worked has the SETTLE records of each
-// offset, and state.tickets the frame that fired or cancelled each ticket. Both are guarded by state.mu.
+// offset, and state.tickets the frame that fired or cancelled each ticket.
 
 // mentionOutcomes mentions the messages of a SETTLE record for traces, and those that failed or ended for their status.
 func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
@@ -59,7 +59,7 @@ func (st *state) saveJobIndexes(dst []byte) []byte {
 	p, first := st.part, uint64(0)
 	if start := p.log.Start(); start > 0 {
 		var err error
-		first, _, err = p.state.PlaceOf(start)       // 0 after an error, which forgets nothing
+		first, _, err = st.PlaceOf(start)            // 0 after an error, which forgets nothing
 		_ = p.served.Attempted(health.JobIndex, err) // the checkpoint is complete without it
 	}
 	if first > 0 && st.tickets.Len() > 0 { // a ticket can be cancelled before the first message
@@ -136,5 +136,5 @@ func (st *state) noteTicket(ticket uint64) {
 
 // noteChange wakes the queue's watchers.
 func (q *queueState) noteChange(kind jobwire.ChangeKind, from, to uint64) {
-	q.changes.Note(kind, from, to, q.part.state.now)
+	q.changes.Note(kind, from, to, q.state.now)
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // Jobs returns what looks up the partition's jobs.
@@ -18,14 +17,14 @@ func Jobs(p *Partition) *jobs.Finder { return p.jobs }
 type jobHost struct{ *Partition }
 
 // lockNamed locks the state with open, and returns a queue. After an error the lock is not held.
-func (p jobHost) lockNamed(name string, open func(*storage.Log) (*state, error)) (jobQueue, error) {
-	st, err := open(p.log)
+func (p jobHost) lockNamed(name string, open func() (*state, error)) (jobQueue, error) {
+	st, err := open()
 	if err != nil {
 		return jobQueue{}, err
 	}
 	q := st.queueNamed(name)
 	if q == nil {
-		p.unlockState()
+		st.Unlock()
 		return jobQueue{}, NoSubscription(p.topic.Name(), name)
 	}
 	return jobQueue{q}, nil
@@ -44,7 +43,7 @@ func (p jobHost) WithQueue(name string, use func(jobs.Queue)) error {
 	if err != nil {
 		return err
 	}
-	defer p.unlockState()
+	defer q.state.Unlock()
 	q.extend(p.log.Visible().Offset)
 	use(q.view())
 	return nil
@@ -60,16 +59,16 @@ func (p jobHost) WithExpiry(name string, offset uint64, use func(jobs.Queue, tim
 	}
 	appended, ready := uint64(0), false
 	defer func() {
-		p.unlockState(q.queueState)
+		q.state.unlock(q.queueState)
 		if appended > 0 { // expired messages have freed their keys
 			q.refresh(ready)
 		}
 	}()
-	now := q.part.state.now
-	if offset >= q.machine.Start() && p.probe() == nil { // without a worker, nothing else would notice that the job has expired
-		q.advanceAndExpire(p.log, now)
+	now := q.state.now
+	if offset >= q.machine.Start() && q.state.probe() == nil { // without a worker, nothing else would notice that the job has expired
+		q.advanceAndExpire(now)
 		q.applySweep(&expiry, now)
-		if appended, ready, err = p.appendSettled(p.log, q.queueState); err != nil {
+		if appended, ready, err = q.state.appendSettled(q.queueState); err != nil {
 			return err
 		}
 	}
@@ -88,16 +87,16 @@ func (p jobHost) AwaitBackfill(ctx context.Context, name string) error {
 
 func (p jobHost) PositionOf(id string) (idtable.Position, bool) {
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	return st.ids.Table.Lookup([]byte(id))
 }
 
 func (p jobHost) Aborted(offset uint64) bool { return p.tracker.Aborted(offset) }
 
 func (p jobHost) Relaying(serial uint64) bool {
-	p.lockState()
-	defer p.unlockState()
-	return p.state.transactions.Outbox.Pending(serial)
+	st := p.lockState()
+	defer st.Unlock()
+	return st.transactions.Outbox.Pending(serial)
 }
 
 func (p jobHost) Arrival(serial uint64) <-chan struct{} {
@@ -114,25 +113,25 @@ func (p jobHost) LetterFate(ctx context.Context, topic string, d jobs.Death) (jo
 type jobQueue struct{ *queueState }
 
 func (q jobQueue) view() jobs.Queue {
-	return jobs.Queue{Locked: q, Now: q.part.state.now, Source: q.source(), DeadLetter: q.spec.DeadLetter,
+	return jobs.Queue{Locked: q, Now: q.state.now, Source: q.source(), DeadLetter: q.spec.DeadLetter,
 		Machine: q.machine, Batches: q.flows.Batches, Worked: &q.worked, Progress: q.progress}
 }
 
-func (q jobQueue) Unlock()            { q.part.unlockState() }
+func (q jobQueue) Unlock()            { q.state.Unlock() }
 func (q jobQueue) Extend(end uint64)  { q.extend(end) }
-func (q jobQueue) MayHaveSteps() bool { return q.part.state.transactions.Used() }
+func (q jobQueue) MayHaveSteps() bool { return q.state.transactions.Used() }
 
 func (q jobQueue) Watch() *jobs.Changes {
-	q.part.state.watched = true
+	q.state.watched = true
 	return &q.changes
 }
 
 func (q jobQueue) PositionOf(id string) (idtable.Position, bool) {
-	return q.part.state.ids.Table.Lookup([]byte(id))
+	return q.state.ids.Table.Lookup([]byte(id))
 }
 
 func (q jobQueue) Ticket(index uint64) (schedule.Ticket, bool, []logindex.Range) {
-	st := &q.part.state
+	st := q.state
 	t, _, waiting := st.delays.Get(index)
 	return t, waiting, st.tickets.Find(index)
 }

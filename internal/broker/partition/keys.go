@@ -9,38 +9,37 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
-// bytesPerStep is how much reading counts as one of queue.LeaseRequest.Steps, which bound the time under state.mu.
+// bytesPerStep is how much reading counts as one of queue.LeaseRequest.Steps, which bound the time under the state's lock.
 const bytesPerStep = 1 << 10
 
 // keySeed is random, so that nobody can choose a key that supersedes the jobs of another. Hashes are never stored.
 var keySeed = maphash.MakeSeed()
 
 // keys returns queue.LeaseRequest.Key; nil if the queue ignores keys.
-func (q *queueState) keys(log *storage.Log) func(uint64) (uint64, bool) {
+func (q *queueState) keys() func(uint64) (uint64, bool) {
 	if !q.machine.UsesKeys() {
 		return nil
 	}
-	c := logread.Cursor{Reader: q.part.state.reader(log)}
+	c := logread.Cursor{Reader: q.state.reader()}
 	return func(offset uint64) (uint64, bool) {
 		record := c.At(offset)
 		key := record.Key
 		q.noteForeignKey(offset, &record)
-		q.part.state.noteRead(c.Err)
-		q.part.state.steps -= c.Bytes / bytesPerStep
+		q.state.noteRead(c.Err)
+		q.state.steps -= c.Bytes / bytesPerStep
 		c.Bytes %= bytesPerStep
 		return maphash.Bytes(keySeed, key), key != nil
 	}
 }
 
 // arrivals returns queue.LeaseRequest.Arrival; nil without the setting latest.
-func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, uint64) {
+func (q *queueState) arrivals() func(uint64) (int64, uint64) {
 	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
 		return nil
 	}
-	c := logread.Cursor{Reader: q.part.state.reader(log)}
+	c := logread.Cursor{Reader: q.state.reader()}
 	return func(offset uint64) (int64, uint64) {
 		record := c.At(offset)
 		published := c.PublishedIndex(&record)
@@ -52,13 +51,13 @@ func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, uint64) {
 }
 
 // ages returns queue.LeaseRequest.AsNew; nil without the setting latest.
-func (q *queueState) ages(log *storage.Log) func(later, earlier uint64) bool {
+func (q *queueState) ages() func(later, earlier uint64) bool {
 	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
 		return nil
 	}
 	return func(later, earlier uint64) bool {
-		st := &q.part.state
-		c := logread.Cursor{Reader: st.reader(log)}
+		st := q.state
+		c := logread.Cursor{Reader: st.reader()}
 		a := c.OriginAt(q.part.served.AsTarget(), earlier)
 		b := c.OriginAt(q.part.served.AsTarget(), later)
 		st.steps -= c.Bytes / bytesPerStep
@@ -68,14 +67,14 @@ func (q *queueState) ages(log *storage.Log) func(later, earlier uint64) bool {
 }
 
 // jobTypes returns queue.LeaseRequest.JobType; nil without the setting latest.
-func (q *queueState) jobTypes(log *storage.Log) func(uint64) uint64 {
+func (q *queueState) jobTypes() func(uint64) uint64 {
 	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
 		return nil
 	}
-	c := logread.Cursor{Reader: q.part.state.reader(log)}
+	c := logread.Cursor{Reader: q.state.reader()}
 	return func(offset uint64) uint64 {
 		record := c.At(offset)
-		q.part.state.noteRead(c.Err)
+		q.state.noteRead(c.Err)
 		return jobTypeOf(&record)
 	}
 }
@@ -99,18 +98,17 @@ func jobTypeOf(record *protocol.Record) uint64 {
 
 // messageReads returns a lease request with only the functions that read messages. After its use, state.readError has
 // any failure of the disk, and state.steps what remains of the work that one hold of the lock allows.
-// state.mu is held.
-func (q *queueState) messageReads(log *storage.Log) queue.LeaseRequest {
-	st := &q.part.state
+func (q *queueState) messageReads() queue.LeaseRequest {
+	st := q.state
 	st.readError = nil
 	st.steps = cmp.Or(q.part.rt.ScanSteps, queue.MaxAside)
 	q.limitKeys()
 	q.noteSuspension()
-	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), JobType: q.jobTypes(log), CheckRedrives: true,
-		AsNew: q.ages(log), Exempt: q.exemptFromLatest(), ReadError: &st.readError, Steps: &st.steps}
+	return queue.LeaseRequest{Fresh: q.fresh(), Key: q.keys(), Arrival: q.arrivals(), JobType: q.jobTypes(), CheckRedrives: true,
+		AsNew: q.ages(), Exempt: q.exemptFromLatest(), ReadError: &st.readError, Steps: &st.steps}
 }
 
-// noteRead records a failure of the disk. state.mu is held.
+// noteRead records a failure of the disk.
 func (st *state) noteRead(err error) {
 	if logread.IsDiskFailure(err) {
 		st.readError = err
@@ -118,24 +116,24 @@ func (st *state) noteRead(err error) {
 }
 
 // readRefusal returns the error for a request that stopped at a message that it could not read, or nil.
-func (p *Partition) readRefusal() error {
-	if p.state.readError == nil {
+func (st *state) readRefusal() error {
+	if st.readError == nil {
 		return nil
 	}
-	return p.served.At(p.state.readError)
+	return st.part.served.At(st.readError)
 }
 
 // supersede discards the jobs that newer ones have replaced, which otherwise happens only when a worker asks. It reports
-// whether it has finished, and leaves its decisions in state.out. state.mu is held.
+// whether it has finished, and leaves its decisions in state.out.
 //
 // Bounds: state.steps.
-func (q *queueState) supersede(log *storage.Log, now int64) (done bool) {
+func (q *queueState) supersede(now int64) (done bool) {
 	if q.spec.Settings.Get(protocol.SettingLatest) == 0 {
 		return true
 	}
-	st := &q.part.state
+	st := q.state
 	defer st.closeReader()
-	r := q.messageReads(log)
+	r := q.messageReads()
 	for !done && st.steps > 0 && st.readError == nil {
 		st.collect()
 		done = q.machine.Supersede(r, now, &st.record)

@@ -1,7 +1,7 @@
 package partition
 
 // requestKeyReading follows a lease, which may have left keys unread. Reading them must not depend on how often workers
-// ask, because a fair queue serves only the keys that it has found. state.mu is held.
+// ask, because a fair queue serves only the keys that it has found.
 func (q *queueState) requestKeyReading() {
 	if unread, _ := q.machine.UnreadKeys(); unread > 0 {
 		q.part.rt.backfills.Put(q.part)
@@ -10,17 +10,17 @@ func (q *queueState) requestKeyReading() {
 
 // stepKeyReading reads the next keys of each queue that has unread ones, and requests the step after that.
 func stepKeyReading(p *Partition) {
-	for _, q := range p.state.list() {
+	for _, q := range p.listQueues() {
 		_ = q.readMoreKeys() // the next lease meets the same error and reports it, or requests another step
 	}
 }
 
-// readMoreKeys reads as many keys as one hold of the lock allows. state.mu is not held.
-func (q *queueState) readMoreKeys() error {
-	p := q.part
-	p.lockState()
-	unread, _ := q.machine.UnreadKeys()
-	p.unlockState()
+// readMoreKeys reads as many keys as one hold of the lock allows.
+func (h *queueHandle) readMoreKeys() error {
+	p := h.part
+	st := p.lockState()
+	unread, _ := h.locked.In(st).machine.UnreadKeys()
+	st.Unlock()
 	if unread == 0 {
 		return nil
 	}
@@ -29,21 +29,22 @@ func (q *queueState) readMoreKeys() error {
 	if err != nil {
 		return err
 	}
+	q := h.locked.In(st)
 	if q.removed || p.appender.NoSpaceToLease() {
-		p.unlockState()
+		st.Unlock()
 		return nil
 	}
-	q.advanceAndExpire(p.log, st.now)
+	q.advanceAndExpire(st.now)
 	st.collect()
-	q.machine.ReadKeys(q.messageReads(p.log), st.now, &st.record)
+	q.machine.ReadKeys(q.messageReads(), st.now, &st.record)
 	st.closeReader()
 	p.rt.Counts.NoteSuperseded(st.record.Items)
 	q.requestRedriveSearch()
-	_, ready, err := p.appendSettled(p.log, q)
+	_, ready, err := st.appendSettled(q)
 	if err == nil {
 		q.requestKeyReading()
 	}
-	p.unlockState(q)
+	st.unlock(q)
 	q.wakeNext(ready)
 	return err
 }

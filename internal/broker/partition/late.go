@@ -10,16 +10,17 @@ import (
 const provisionalLease = 5000
 
 // ExpectExtensions applies protocol.QueueWillExtend to a consumer that has not leased yet, and to its reply.
-func ExpectExtensions(c *Consumer, reply *protocol.QueueSubscribeReply) {
-	c.queue.part.lockState()
-	defer c.queue.part.unlockState()
+func ExpectExtensions(h *Consumer, reply *protocol.QueueSubscribeReply) {
+	st := h.queue.part.lockState()
+	c := h.locked.In(st)
+	defer st.Unlock()
 	c.lengthen = reply.VisibilityMillis < provisionalLease
 	reply.VisibilityMillis = max(reply.VisibilityMillis, provisionalLease)
 }
 
-// lengthenLeases extends the leases in state.leases to provisionalLease. state.mu is held.
-func (c *Consumer) lengthenLeases() {
-	st := &c.queue.part.state
+// lengthenLeases extends the leases in state.leases to provisionalLease.
+func (c *consumerState) lengthenLeases() {
+	st := c.queue.state
 	for _, g := range st.leases.Grants {
 		extend := protocol.SettleItem{Verb: protocol.SettleExtend, Lease: g.Lease, Millis: provisionalLease}
 		_ = c.queue.machine.Settle(c.options.Consumer, &extend, st.now, &st.record) // the lease was just granted
@@ -27,10 +28,10 @@ func (c *Consumer) lengthenLeases() {
 	st.collect()
 }
 
-// settleAnyLease applies a valid item with protocol.AnyLease. state.mu is held.
-func (c *Consumer) settleAnyLease(it protocol.SettleItem, now int64) error {
+// settleAnyLease applies a valid item with protocol.AnyLease.
+func (c *consumerState) settleAnyLease(it protocol.SettleItem, now int64) error {
 	q := c.queue
-	record := &q.part.state.record
+	record := &q.state.record
 	if it.Verb == protocol.SettleExtend {
 		c.restoreLease(it.Base, now)
 	}
@@ -50,12 +51,11 @@ func (c *Consumer) settleAnyLease(it protocol.SettleItem, now int64) error {
 	return &protocol.Error{Code: protocol.LeaseLost, Detail: fmt.Sprintf("%s of message %d: the lease has ended", it.Verb, it.Base)}
 }
 
-// restoreLease leases a message to c if it is ready. state.mu is held.
-func (c *Consumer) restoreLease(offset uint64, now int64) {
-	p := c.queue.part
-	st := &p.state
+// restoreLease leases a message to c if it is ready.
+func (c *consumerState) restoreLease(offset uint64, now int64) {
+	st := c.queue.state
 	defer st.closeReader()
-	if c.queue.machine.Relet(c.leaseRequest(p.log), offset, now, &st.leases) {
+	if c.queue.machine.Relet(c.leaseRequest(), offset, now, &st.leases) {
 		st.collect() // earlier decisions come first in the log
 		st.collectLeases()
 	}

@@ -28,7 +28,7 @@ func (p *Partition) AppendLetters(ctx context.Context, q *letters.LetterQuery, f
 // DyingEnd returns the offset after the last message that waits for its dead letter, or 0 if none does.
 func DyingEnd(p *Partition) (end uint64) {
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	for _, q := range st.queues {
 		for _, d := range q.machine.Dying(math.MaxInt, nil) {
 			end = max(end, d.Offset+1)
@@ -54,7 +54,7 @@ func (q *queueState) deadLetterMark() uint64 {
 type letterHost struct{ *Partition }
 
 func (p letterHost) Generations() (list []uint32) {
-	for _, q := range p.state.list() {
+	for _, q := range p.listQueues() {
 		list = append(list, q.generation)
 	}
 	return list
@@ -65,7 +65,7 @@ func (p letterHost) Dying(generation uint32, limit int) (letters.Batch, error) {
 	if err != nil {
 		return letters.Batch{}, err
 	}
-	defer p.unlockState()
+	defer st.Unlock()
 	q := st.queues[generation]
 	if q == nil {
 		return letters.Batch{}, nil
@@ -85,23 +85,23 @@ func (p letterHost) RecordDeadSteps(generation uint32, offsets []uint64) error {
 	}
 	q := st.queues[generation]
 	if q == nil {
-		p.unlockState()
+		st.Unlock()
 		return nil
 	}
-	defer p.unlockState(q)
+	defer st.unlock(q)
 	q.flows.LogDeaths(steps)
-	_, _, err = p.appendSettled(p.log, q)
+	_, _, err = st.appendSettled(q)
 	return err
 }
 
 func (p letterHost) MarkDead(ctx context.Context, generation uint32, dying []queue.Dying) error {
-	st, err := p.openStateForChange(p.log)
+	st, err := p.openStateForChange()
 	if err != nil {
 		return err
 	}
 	q := st.queues[generation]
 	if q == nil {
-		p.unlockState()
+		st.Unlock()
 		p.rt.Counts.Dead.Add(uint64(len(dying)))
 		return nil
 	}
@@ -109,9 +109,9 @@ func (p letterHost) MarkDead(ctx context.Context, generation uint32, dying []que
 	for i := range dying {
 		q.machine.Died(dying[i].Offset, &st.record)
 	}
-	index, ready, err := p.appendSettled(p.log, q)
+	index, ready, err := st.appendSettled(q)
 	boundary.Reached("dead-appended")
-	p.unlockState(q)
+	st.unlock(q)
 	if err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func (p letterHost) Compacted(offset uint64) bool {
 
 func (p letterHost) Settled(offset uint64) bool {
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	q := st.queueNamed(queuesettings.DeadLetterQueue)
 	return q != nil && (offset < q.machine.Floor() || q.machine.State(offset) == protocol.StateSettled)
 }

@@ -42,8 +42,8 @@ func (p *Partition) shrink() {
 	p.expireIDs()
 	forgetDeadSteps(p)
 	st := p.lockState()
-	defer p.unlockState()
-	p.releaseMemory()
+	defer st.Unlock()
+	st.releaseMemory()
 	for _, q := range st.queues {
 		if q.machine.Ready() == 0 && len(q.consumers) == 0 {
 			q.machine.Shrink()

@@ -5,7 +5,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // Sending counts records that are about to be sent. It takes no lock unless a fired batch is unsent.
@@ -21,32 +20,32 @@ func (p *Partition) Sending(from, to, records uint64, bytes int64) {
 // Flow counts what passed through the partition since it was opened.
 func (p *Partition) Flow() *metrics.Flow { return p.appender.Flow }
 
-// oldestReady is the append time of the oldest ready message; 0 if there is none, or for dead letters. state.mu is held.
-func (q *queueState) oldestReady(log *storage.Log) int64 {
+// oldestReady is the append time of the oldest ready message; 0 if there is none, or for dead letters.
+func (q *queueState) oldestReady() int64 {
 	if at, ok := q.machine.OldestReady(); ok && q.spec.Name != queuesettings.DeadLetterQueue {
-		return logread.AppendedAt(log, at)
+		return logread.AppendedAt(q.part.log, at)
 	}
 	return 0
 }
 
-// EachQueue calls f with each queue's counts. It calls wait instead of blocking on state.mu.
+// EachQueue calls f with each queue's counts. It calls wait instead of blocking on the state's lock.
 func (p *Partition) EachQueue(wait func() bool, f func(subscription string, c protocol.QueueCounts, oldest int64)) (delayed int, ok bool) {
 	log, err := p.served.Ready()
 	if err != nil {
 		return 0, true
 	}
-	st := &p.state
-	if !p.tryLockState(wait) {
+	st := p.tryLockState(wait)
+	if st == nil {
 		return 0, false
 	}
-	defer p.unlockState()
+	defer st.Unlock()
 	if st.broken != nil {
 		return 0, true
 	}
 	end := log.Visible().Offset
 	for _, q := range st.queues {
 		q.extend(end)
-		f(q.spec.Name, q.counts(), q.oldestReady(log))
+		f(q.spec.Name, q.counts(), q.oldestReady())
 	}
 	return st.delays.Len(), true
 }

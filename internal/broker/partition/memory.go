@@ -23,9 +23,9 @@ const (
 // Memory returns the partition's account in the memory budget.
 func Memory(p *Partition) *budget.Account { return p.memory }
 
-// measureSmallState reports the state that grows slowly, and is therefore not reported at each change. state.mu is held.
-func (p *Partition) measureSmallState() {
-	st := &p.state
+// measureSmallState reports the state that grows slowly, and is therefore not reported at each change.
+func (st *state) measureSmallState() {
+	p := st.part
 	queues, indexes := int64(0), st.tickets.Memory()+st.traces.Memory()
 	for _, q := range st.queues {
 		queues += QueueMemory + consumerMemory*int64(len(q.consumers)+q.meter.Workers.Absent)
@@ -42,9 +42,8 @@ func (p *Partition) measureSmallState() {
 }
 
 // releaseMemory frees what a peak of activity has left behind, and makes the job indexes coarser if they have outgrown
-// the budget. state.mu is held.
-func (p *Partition) releaseMemory() {
-	st := &p.state
+// the budget.
+func (st *state) releaseMemory() {
 	st.delays.ReleaseMemory(keptScratch)
 	for _, scratch := range []*[]byte{&st.out, &st.body, &st.copies.Scratch} {
 		if cap(*scratch) > keptScratch {
@@ -58,12 +57,12 @@ func (p *Partition) releaseMemory() {
 	}
 	st.closeReader()
 	st.frames = nil
-	if p.memory.Overdrawn(budget.JobIndexes) {
+	if st.part.memory.Overdrawn(budget.JobIndexes) {
 		st.tickets.Coarsen()
 		st.traces.Coarsen()
 		for _, q := range st.queues {
 			q.worked.Coarsen()
 		}
 	}
-	p.measureSmallState()
+	st.measureSmallState()
 }

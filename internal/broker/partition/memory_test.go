@@ -18,18 +18,18 @@ const overdrawnBudget = 100 << 10
 func TestJobIndexesBecomeCoarserWhenTheyOverdrawTheBudget(t *testing.T) {
 	const blocks = 4000
 	p := openPartition(t)
-	p.state.tickets.Add(0, blocks*logindex.BlockKeys-1, logindex.Range{First: 1, Last: 9})
+	idleState(p).tickets.Add(0, blocks*logindex.BlockKeys-1, logindex.Range{First: 1, Last: 9})
 	p.shrink()
 	p.shrink()
-	require.Equal(t, blocks, p.state.tickets.Len())
+	require.Equal(t, blocks, idleState(p).tickets.Len())
 
 	p.rt.Memory.SetLimit(overdrawnBudget)
 	for range 5 {
 		p.shrink()
 	}
-	require.Equal(t, blocks/4, p.state.tickets.Len())
-	require.Equal(t, p.state.tickets.Memory(), p.memory.Bytes(budget.JobIndexes))
-	require.Equal(t, []logindex.Range{{First: 1, Last: 9}}, p.state.tickets.Find(7))
+	require.Equal(t, blocks/4, idleState(p).tickets.Len())
+	require.Equal(t, idleState(p).tickets.Memory(), p.memory.Bytes(budget.JobIndexes))
+	require.Equal(t, []logindex.Range{{First: 1, Last: 9}}, idleState(p).tickets.Find(7))
 }
 
 // overdrawnProducers is how many producers overdrawProducers adds.

@@ -4,20 +4,17 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/wait"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // notifier waits for the stable offset on behalf of all consumers of a queue, and wakes one of them.
 type notifier struct {
-	queue  *queueState
+	queue  *queueHandle
 	waiter wait.Waiter   // parked in the partition
 	seen   atomic.Uint64 // the highest visible offset that a consumer has seen
 	armed  atomic.Bool   // waiter is parked, or about to be
 
 	// See PoolConsumer.
-	watching    wait.Turns
-	watchedLane protocol.Lane // guarded by state.mu: the lowest lane that a watcher has reported
-	turns       int           // guarded by state.mu: consumers that hold a turn
+	watching wait.Turns
 }
 
 // saw records that a consumer has seen the log up to offset.
@@ -70,22 +67,23 @@ func (n *notifier) stop() { n.queue.part.LeaveVisible(&n.waiter) }
 
 // wakeNext wakes the next consumer if messages are ready, and parks the notifier while consumers wait. Every woken
 // consumer must call it, or the others would keep waiting.
-func (q *queueState) wakeNext(ready bool) {
+func (h *queueHandle) wakeNext(ready bool) {
 	if ready {
-		q.waiting.Wake()
+		h.waiting.Wake()
 	}
-	watched := q.notifier.watching.Len() > 0
+	watched := h.notifier.watching.Len() > 0
 	if watched {
-		q.wakeWatchers()
+		h.wakeWatchers()
 	}
-	if watched || q.waiting.Len() > 0 {
-		q.notifier.park()
+	if watched || h.waiting.Len() > 0 {
+		h.notifier.park()
 	}
 }
 
 // hasReady reports whether there is something to lease.
-func (q *queueState) hasReady() bool {
-	q.part.lockState()
-	defer q.part.unlockState()
+func (h *queueHandle) hasReady() bool {
+	st := h.part.lockState()
+	q := h.locked.In(st)
+	defer st.Unlock()
 	return !q.removed && q.machine.Ready() > 0
 }

@@ -9,14 +9,14 @@ import (
 )
 
 // readObstacles adds to r the jobs and keys that hold up the queue, and how long ready jobs have waited. With a nil log it
-// reads nothing from the disk. state.mu is held.
+// reads nothing from the disk.
 func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now int64) {
-	defer q.part.state.closeReader()
+	defer q.state.closeReader()
 	if offset, failures := q.machine.MostFailed(now - int64(activity.StuckAfter)); failures >= activity.RepeatedFailures {
 		r.Failing = q.describeJob(activity.Job{Offset: offset}, log, now)
 	}
 	if log != nil {
-		r.Keyless = q.flows.KeylessBatch(func() *storage.FrameReader { return q.part.state.reader(log) })
+		r.Keyless = q.flows.KeylessBatch(func() *storage.FrameReader { return q.state.reader() })
 	}
 	r.Snoozed = q.machine.Snoozed()
 	if q.atRate(now) {
@@ -78,7 +78,7 @@ func (q *queueState) describeJob(job activity.Job, log *storage.Log, now int64) 
 	last, _ := q.machine.LastFailure(job.Offset)
 	job.Error = activity.Quote(last.Error)
 	if job.Waiting > 0 && log != nil {
-		job.Key = activity.Quote(string(logread.KeyAt(q.part.state.reader(log), job.Offset)))
+		job.Key = activity.Quote(string(logread.KeyAt(q.state.reader(), job.Offset)))
 	}
 	return &job
 }

@@ -45,11 +45,11 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 			return report, err
 		}
 	}
-	q, err := p.openForAction(ctx, log, op, m.Name)
+	q, err := p.openForAction(ctx, op, m.Name)
 	if err != nil {
 		return report, err
 	}
-	st := &p.state
+	st := q.state
 	by, done := " by an operator", uint64(0)
 	if user != "" {
 		by = " by " + user
@@ -79,12 +79,12 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	hasFlows := q.flows.Batches != nil || st.transactions.Used() // a step may have come from another partition
 	st.collect()                                                 // a crash must not keep a mark without its cancellation
 	marks := st.logCancelledIDs(log, cancelled, redriven)
-	index, ready, err := p.appendSettled(log, q)
+	index, ready, err := st.appendSettled(q)
 	// Mark the IDs only now. A failed append restores the queue, but not the IDs.
 	if err == nil {
-		p.state.ids.AddMarks(marks)
+		st.ids.AddMarks(marks)
 	}
-	p.unlockState(q)
+	st.unlock(q)
 	if err != nil {
 		return report, err
 	}
@@ -110,31 +110,31 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	return report, p.WaitDurable(ctx, index)
 }
 
-// openForAction takes state.mu and brings a queue up to date. A job that an operator ends has then replaced the older
+// openForAction takes the state's lock and brings a queue up to date. A job that an operator ends has then replaced the older
 // ones of its key. Reading the keys of a long backlog releases the lock between its steps.
-func (p *Partition) openForAction(ctx context.Context, log *storage.Log, op protocol.Opcode, name string) (*queueState, error) {
+func (p *Partition) openForAction(ctx context.Context, op protocol.Opcode, name string) (*queueState, error) {
 	for {
-		st, err := p.openStateForChange(log)
+		st, err := p.openStateForChange()
 		if err != nil {
 			return nil, err
 		}
-		q, err := p.boundQueue(ctx, st, name)
+		q, err := st.boundQueue(ctx, name)
 		if err == nil && op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter {
 			err = &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %q of %s keeps no dead letters", name, p.topic.Name()),
 				Hint: "purge the messages to discard them"}
 		}
 		if err != nil {
-			p.unlockState()
+			st.Unlock()
 			return nil, err
 		}
-		q.advanceAndExpire(log, st.now)
+		q.advanceAndExpire(st.now)
 		st.collect()
-		if q.supersede(log, st.now) {
+		if q.supersede(st.now) {
 			return q, nil
 		}
-		refusal := p.readRefusal()
-		_, ready, err := p.appendSettled(log, q)
-		p.unlockState(q)
+		refusal := st.readRefusal()
+		_, ready, err := st.appendSettled(q)
+		st.unlock(q)
 		if err = cmp.Or(err, refusal, ctx.Err()); err != nil {
 			return nil, err
 		}
@@ -148,7 +148,7 @@ func (st *state) logCancelledIDs(log *storage.Log, offsets []uint64, redriven jo
 	if st.ids.Table.Len() == 0 {
 		return nil
 	}
-	c := logread.Cursor{Reader: st.reader(log)}
+	c := logread.Cursor{Reader: st.reader()}
 	defer st.closeReader()
 	for _, offset := range offsets {
 		id, _ := c.At(offset).Headers.Get(protocol.IDHeader)

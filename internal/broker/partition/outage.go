@@ -9,17 +9,17 @@ import (
 )
 
 // mayReclaim reports whether an item that was refused with err asks to take its message back.
-func (c *Consumer) mayReclaim(it *protocol.SettleItem, err error) bool {
+func (h *Consumer) mayReclaim(it *protocol.SettleItem, err error) bool {
 	asks := it.Lease != protocol.AnyLease && reclaim.Is(it.Lease, it.Base)
-	return asks && errors.Is(err, protocol.LeaseLost) && c.queue.part.served.Allows(meta.LevelReclaim)
+	return asks && errors.Is(err, protocol.LeaseLost) && h.queue.part.served.Allows(meta.LevelReclaim)
 }
 
-// reclaim applies an item whose lease ran out, unless another consumer has taken the message. state.mu is held.
-func (c *Consumer) reclaim(it *protocol.SettleItem, now int64) error {
-	p, machine := c.queue.part, c.queue.machine
-	st := &p.state
+// reclaim applies an item whose lease ran out, unless another consumer has taken the message.
+func (c *consumerState) reclaim(it *protocol.SettleItem, now int64) error {
+	machine := c.queue.machine
+	st := c.queue.state
 	defer st.closeReader()
-	if done := machine.Reclaim(c.leaseRequest(p.log), it, now, &st.leases, &st.record); done {
+	if done := machine.Reclaim(c.leaseRequest(), it, now, &st.leases, &st.record); done {
 		return nil
 	}
 	if len(st.leases.Grants) > 0 {

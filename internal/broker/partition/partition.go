@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/base/guarded"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
@@ -71,7 +72,7 @@ type Partition struct {
 	suspended atomic.Pointer[suspensionReport] // nil = the last maintenance found no suspended rule
 
 	groups    commits.Groups
-	state     state
+	state     guarded.Value[state] // see lock.go
 	producers producers.Table
 	tracker   tracker.Tracker
 	reader    reading.Reader
@@ -107,21 +108,23 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.letterSender = letters.NewSender(&p.served, letterHost{p})
 	p.letterReceiver = letters.NewReceiver(&p.served, letterHost{p})
 	p.schema = schema.Checker{Scope: &p.served.Scope, Topic: t, Shared: &rt.Validation, Flow: p.Flow}
-	p.state.part = p
+	st := p.state.Lock()
+	defer p.state.Unlock()
+	st.part = p
 	p.delays = delays.New(&p.served, p.appender, delayHost{p})
 	p.jobs = jobs.NewFinder(&p.served, p.delays, jobHost{p})
 	p.flows = flows.New(&p.served, p.appender, p.jobs, flowHost{p})
-	p.state.ids = ids.New(&p.served.Scope, &p.idCount)
+	st.ids = ids.New(&p.served.Scope, &p.idCount)
 	p.transactions = rt.Relays.NewService(&p.served, p.appender, &p.groups, &p.producers, &p.tracker, transactionHost{p})
-	p.state.transactions = p.transactions.NewState()
+	st.transactions = p.transactions.NewState()
 	p.coordinator = coordinator.New(&p.served, p.transactions, coordinatorHost{p})
 	p.backlog = backlog.New(&p.served, p.appender, &p.groups, &p.tracker, backlogHost{p})
 	p.cron = rt.Cron.NewService(&p.served, p.appender, &p.schema, &p.intake, cronHost{p})
-	p.state.cron = p.cron.NewState(p.appendControl)
+	st.cron = p.cron.NewState(st.appendControl)
 	p.leaderAcks = leaderack.New(&p.served, p.appender)
-	p.resetPriorities()
+	st.resetPriorities()
 	p.timer = rt.Timers.NewTimer(&p.served, p.step)
-	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters
+	st.outcomes, st.meters = &rt.Counts.Outcomes, rt.Meters
 	p.producers.Attach(&p.served, p.appender, p.tracker.Attach(&p.served))
 	p.reader = reading.Reader{Log: &p.served, Tracker: &p.tracker}
 	p.groups.Attach(&rt.Groups, &p.served, p.appender, &p.producers)
@@ -193,7 +196,7 @@ func (p *Partition) Retire(why error) {
 
 // endConsumers wakes all waiting consumers.
 func (p *Partition) endConsumers() {
-	for _, q := range p.state.list() {
+	for _, q := range p.listQueues() {
 		q.waiting.End()
 	}
 }

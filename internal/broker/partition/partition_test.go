@@ -70,18 +70,18 @@ func batchOf(t *testing.T, prelude protocol.Prelude) storage.Entry {
 
 func TestACheckpointOfAnEarlierVersionIsRead(t *testing.T) {
 	p := openPartition(t)
-	p.lockState()
-	body := bodyOf(p)
-	defer p.unlockState()
-	p.state.queues = nil
+	st := p.lockState()
+	body := bodyOf(st)
+	defer st.Unlock()
+	st.queues = nil
 	old := slices.Clone(body[:len(body)-18]) // without its date and the part of producers: length, count 0, spent 0
 	old = slices.Delete(old, 13, 17)         // and the number of removed generations, behind the parts of offsets and owners
 	old[0] = checkpoint.VersionOwners
-	table, err := p.restoreCheckpoint(old)
+	table, err := st.restoreCheckpoint(old)
 	require.NoError(t, err)
 	require.Nil(t, table)
 	body[0] = 0xFF
-	_, err = p.restoreCheckpoint(body)
+	_, err = st.restoreCheckpoint(body)
 	require.ErrorIs(t, err, storage.ErrNewer)
 }
 
@@ -153,8 +153,14 @@ func TestADuplicateOfAStagedBatchIsWrittenBeforeItIsAnswered(t *testing.T) {
 func ValidationLimit(p *Partition) int64 { return p.rt.Validation.Limit() }
 
 // bodyOf encodes a checkpoint.
-func bodyOf(p *Partition) []byte {
-	d := p.producers.Lock()
+func bodyOf(st *state) []byte {
+	d := st.part.producers.Lock()
 	defer d.Unlock()
-	return p.state.checkpointBody(d)
+	return st.checkpointBody(d)
+}
+
+// idleState returns the state without its lock, for a test in which nothing else runs.
+func idleState(p *Partition) *state {
+	defer p.state.Unlock()
+	return p.state.Lock()
 }

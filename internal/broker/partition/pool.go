@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/base/guarded"
 	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
 	"github.com/millrace-mq/millrace/internal/message/lanes"
 	"github.com/millrace-mq/millrace/protocol"
@@ -30,8 +31,13 @@ type PoolConsumer struct {
 	subscription uint32
 	batches      bool      // protocol.QueueBatches
 	watch        wait.Turn // in the watching list
+	locked       guarded.Ref[state, poolState]
+}
 
-	// guarded by state.mu
+// poolState is a PoolConsumer with what the lock guards.
+type poolState struct {
+	PoolConsumer
+	consumer   *consumerState
 	reported   protocol.Lane        // the highest lane of the last status; protocol.Lanes = none
 	stalled    [protocol.Lanes]bool // lanes in which a request ran into the limit of waiting messages
 	stalledAt  protocol.QueueCounts // of the queue, when stalled was decided
@@ -39,25 +45,27 @@ type PoolConsumer struct {
 	superseded bool
 }
 
-// JoinPool makes c, which has not leased yet, a pool consumer as protocol.PoolSubscribe describes, and returns how many
+// JoinPool makes h, which has not leased yet, a pool consumer as protocol.PoolSubscribe describes, and returns how many
 // messages it still holds.
 //
 // Errors: protocol.Fenced when the consumer has a newer subscription; those of the log.
-func JoinPool(c *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held uint32, err error) {
-	q, number := c.queue, c.options.Consumer
-	p := q.part
+func JoinPool(h *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held uint32, err error) {
+	number := h.options.Consumer
+	p := h.queue.part
 	st, err := p.openServedForChange()
 	if err != nil {
 		return nil, 0, err
 	}
-	var older []*Consumer
+	c := h.locked.In(st)
+	q := c.queue
+	var older []*consumerState
 	if q.numbers[number] > 1 {
 		for other := range q.consumers {
 			if other.options.Consumer != number || other.pool == nil {
 				continue
 			}
 			if other.pool.subscription >= m.Subscription && !c.options.Detached {
-				p.unlockState()
+				st.Unlock()
 				return nil, 0, errSuperseded(number)
 			}
 			older = append(older, other)
@@ -66,21 +74,23 @@ func JoinPool(c *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held ui
 	for _, other := range older {
 		other.pool.superseded = true
 	}
-	c.pool = &PoolConsumer{consumer: c, subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake}, reported: protocol.Lanes,
+	c.pool = &poolState{consumer: c, reported: protocol.Lanes}
+	pc = &c.pool.PoolConsumer
+	*pc = PoolConsumer{consumer: h, locked: guarded.RefTo(st, c.pool), subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake},
 		batches: m.Flags&protocol.QueueBatches != 0}
 	if m.Flags&protocol.QueueBatches != 0 { // the gateway tells share consumers of a new lock duration
 		c.visibility = 0
 	}
 	q.machine.ReleaseAfter(number, m.Lease, m.Offset, st.now, &st.record)
 	held = uint32(q.machine.InFlight(number))
-	_, ready, err := p.appendSettled(p.log, q)
-	p.unlockState(q)
+	_, ready, err := st.appendSettled(q)
+	st.unlock(q)
 	for _, other := range older {
 		other.Rest()
 		other.options.Wake()
 	}
 	q.refresh(ready)
-	return c.pool, held, err
+	return pc, held, err
 }
 
 func errSuperseded(consumer uint64) error {
@@ -116,55 +126,54 @@ type PoolResult struct {
 // watches, Wake is called when Request should be called again.
 //
 // Errors: protocol.Fenced, and those of Consumer.Lease.
-func (pc *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (PoolResult, error) {
-	c := pc.consumer
-	drawn := c.drawTokens(pc.usableCredit(r), r.skippedLanes())
+func (h *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (PoolResult, error) {
+	c := h.consumer
+	drawn := c.drawTokens(h.usableCredit(r), r.skippedLanes())
 	defer c.queue.returnTokens(&drawn)
-	iso := queue.Isolation{Batches: pc.batches}
-	result, err := pc.request(r, &drawn, &iso, dst)
+	iso := queue.Isolation{Batches: h.batches}
+	result, err := h.request(r, &drawn, &iso, dst)
 	if !iso.Met {
 		return result, err
 	}
 	done := c.checkSuspects(&iso)
 	defer done()
-	return pc.request(r, &drawn, &iso, dst)
+	return h.request(r, &drawn, &iso, dst)
 }
 
 // idleOnly reports whether every message is treated like a last attempt, which clients request only for an idle worker.
 // With a rate, prefetched messages could pile up in the client and start in a burst.
-func (pc *PoolConsumer) idleOnly() bool {
-	return pc.consumer.queue.rated.Load() && !pc.consumer.options.Detached
+func (h *PoolConsumer) idleOnly() bool {
+	return h.consumer.queue.rated.Load() && !h.consumer.options.Detached
 }
 
-func (pc *PoolConsumer) usableCredit(r PoolRequest) int {
-	if pc.idleOnly() && r.Flags&protocol.CreditPrefetch != 0 {
+func (h *PoolConsumer) usableCredit(r PoolRequest) int {
+	if h.idleOnly() && r.Flags&protocol.CreditPrefetch != 0 {
 		return 0
 	}
 	return r.Credit
 }
 
 // request is one pass of Request. If the first message is a suspect and iso is not checked yet, it only updates iso.
-func (pc *PoolConsumer) request(r PoolRequest, drawn *rate.Permit, iso *queue.Isolation, dst []protocol.Grant) (result PoolResult, err error) {
-	c := pc.consumer
-	q := c.queue
-	p := q.part
-	st := &p.state
-	log, err := c.lockForLease()
+func (h *PoolConsumer) request(r PoolRequest, drawn *rate.Permit, iso *queue.Isolation, dst []protocol.Grant) (result PoolResult, err error) {
+	st, err := h.consumer.lockForLease()
 	if err != nil {
 		return result, err
 	}
+	pc := h.locked.In(st)
+	c := pc.consumer
+	q := c.queue
 	pc.stopWaiting(r)
-	seen := q.advanceAndExpire(log, st.now)
+	seen := q.advanceAndExpire(st.now)
 	filter := pc.prepareFilter(r, iso)
 	var met queue.Outcome
-	result.Grants, result.Wait, met, err = c.lease(log, pc.usableCredit(r), drawn, filter, dst)
+	result.Grants, result.Wait, met, err = c.lease(pc.usableCredit(r), drawn, filter, dst)
 	leased := len(result.Grants) > len(dst)
 
 	metUncheckedSuspect := c.isolates() && q.isolation.Met && !iso.Checked
 	if metUncheckedSuspect && !leased && err == nil {
 		*iso = q.isolation
 		st.closeReader()
-		p.unlockState(q)
+		st.unlock(q)
 		return result, nil
 	}
 
@@ -172,18 +181,18 @@ func (pc *PoolConsumer) request(r PoolRequest, drawn *rate.Permit, iso *queue.Is
 	outcome := pc.assess(r, leased, met, &filter, &result.Status)
 	pc.startWaiting(r, outcome)
 	result.Report = pc.decideReport(r, outcome, &result.Status)
-	wakeAnother := outcome.ready > uint64(q.notifier.turns) || outcome.full
+	wakeAnother := outcome.ready > uint64(q.turns) || outcome.full
 	st.closeReader()
 	verifyFrom := c.firstVerified()
-	p.unlockState(q)
+	st.unlock(q)
 
 	q.wakeNext(wakeAnother)
-	c.verifyRetries(log, result.Grants[len(dst):], verifyFrom)
+	c.verifyRetries(result.Grants[len(dst):], verifyFrom)
 	return result, err
 }
 
-// stopWaiting takes pc out of the waiting and watching lists. A request of the client also ends its turn. state.mu is held.
-func (pc *PoolConsumer) stopWaiting(r PoolRequest) {
+// stopWaiting takes pc out of the waiting and watching lists. A request of the client also ends its turn.
+func (pc *poolState) stopWaiting(r PoolRequest) {
 	q := pc.consumer.queue
 	q.waiting.Remove(&pc.consumer.turn)
 	q.notifier.watching.Remove(&pc.watch)
@@ -193,8 +202,8 @@ func (pc *PoolConsumer) stopWaiting(r PoolRequest) {
 }
 
 // prepareFilter returns the filter for the messages that r accepts. The filter points to the queue's copy of iso, which
-// the lease updates. state.mu is held.
-func (pc *PoolConsumer) prepareFilter(r PoolRequest, iso *queue.Isolation) queue.Filter {
+// the lease updates.
+func (pc *poolState) prepareFilter(r PoolRequest, iso *queue.Isolation) queue.Filter {
 	filter := queue.Filter{
 		Prefetch:   r.Flags&protocol.CreditPrefetch != 0,
 		NoSuspects: r.Flags&protocol.CreditSuspect == 0,
@@ -217,8 +226,8 @@ type poolOutcome struct {
 	full     bool          // the consumer is at its limit of messages in flight
 }
 
-// assess fills in status with what is still ready after a lease, and records it as reported. state.mu is held.
-func (pc *PoolConsumer) assess(r PoolRequest, leased bool, met queue.Outcome, filter *queue.Filter, status *protocol.PoolStatus) poolOutcome {
+// assess fills in status with what is still ready after a lease, and records it as reported.
+func (pc *poolState) assess(r PoolRequest, leased bool, met queue.Outcome, filter *queue.Filter, status *protocol.PoolStatus) poolOutcome {
 	q := pc.consumer.queue
 	if pc.idleOnly() {
 		met |= queue.MetLastAttempt
@@ -239,20 +248,20 @@ func (pc *PoolConsumer) assess(r PoolRequest, leased bool, met queue.Outcome, fi
 	return outcome
 }
 
-// startWaiting puts pc in the waiting or the watching list, if its client wants to hear of a change. state.mu is held.
-func (pc *PoolConsumer) startWaiting(r PoolRequest, outcome poolOutcome) {
+// startWaiting puts pc in the waiting or the watching list, if its client wants to hear of a change.
+func (pc *poolState) startWaiting(r PoolRequest, outcome poolOutcome) {
 	q := pc.consumer.queue
 	switch {
 	case outcome.ready == 0 && (outcome.waits || r.watches()):
 		q.waiting.Add(&pc.consumer.turn, outcome.full)
 	case outcome.ready > 0 && r.watches() && outcome.best > protocol.LaneCritical:
-		q.notifier.watchedLane = max(q.notifier.watchedLane, outcome.best)
+		q.watchedLane = max(q.watchedLane, outcome.best)
 		q.notifier.watching.Add(&pc.watch, false)
 	}
 }
 
-// decideReport reports whether status is to be sent, and marks it as an answer or a turn. state.mu is held.
-func (pc *PoolConsumer) decideReport(r PoolRequest, outcome poolOutcome, status *protocol.PoolStatus) (report bool) {
+// decideReport reports whether status is to be sent, and marks it as an answer or a turn.
+func (pc *poolState) decideReport(r PoolRequest, outcome poolOutcome, status *protocol.PoolStatus) (report bool) {
 	if r.Asked {
 		report = !outcome.waits || outcome.ready > 0
 		if report {
@@ -266,13 +275,13 @@ func (pc *PoolConsumer) decideReport(r PoolRequest, outcome poolOutcome, status 
 	if report && becameReady && wasIdle && !pc.hasTurn {
 		status.Flags |= protocol.PoolTurn
 		pc.hasTurn = true
-		pc.consumer.queue.notifier.turns++
+		pc.consumer.queue.turns++
 	}
 	return report
 }
 
-// noteStalls updates the lanes in which no message can be leased although some are ready. state.mu is held.
-func (pc *PoolConsumer) noteStalls(r PoolRequest, leased bool, met queue.Outcome, filter *queue.Filter) {
+// noteStalls updates the lanes in which no message can be leased although some are ready.
+func (pc *poolState) noteStalls(r PoolRequest, leased bool, met queue.Outcome, filter *queue.Filter) {
 	counts := pc.consumer.queue.machine.Counts()
 	progress := leased || r.Credit == 0 && !r.Asked
 	// A request that could lease nothing has not tried the lanes. If it ended their stall, the client would ask again.
@@ -290,8 +299,8 @@ func (pc *PoolConsumer) noteStalls(r PoolRequest, leased bool, met queue.Outcome
 }
 
 // describe fills in status and returns the number of messages in it. A lane in which a request stalled is reported as
-// empty, and removed from ready, until there is progress: the client would otherwise ask again at once. state.mu is held.
-func (pc *PoolConsumer) describe(status *protocol.PoolStatus, ready *[protocol.Lanes]uint64, met queue.Outcome) (total uint64) {
+// empty, and removed from ready, until there is progress: the client would otherwise ask again at once.
+func (pc *poolState) describe(status *protocol.PoolStatus, ready *[protocol.Lanes]uint64, met queue.Outcome) (total uint64) {
 	for l := range protocol.Lanes {
 		if pc.stalled[l] {
 			ready[l] = 0
@@ -322,27 +331,28 @@ func highestLane(ready *[protocol.Lanes]uint64) (l protocol.Lane) {
 	return l
 }
 
-// dropTurn reports whether pc had a turn. state.mu is held.
-func (pc *PoolConsumer) dropTurn() bool {
+// dropTurn reports whether pc had a turn.
+func (pc *poolState) dropTurn() bool {
 	had := pc.hasTurn
 	if had {
 		pc.hasTurn = false
-		pc.consumer.queue.notifier.turns--
+		pc.consumer.queue.turns--
 	}
 	return had
 }
 
 // PassTurn lets another consumer be told of the messages that this one was told of and has not requested.
-func (pc *PoolConsumer) PassTurn() {
+func (h *PoolConsumer) PassTurn() {
+	st := h.consumer.queue.part.lockState()
+	pc := h.locked.In(st)
 	q := pc.consumer.queue
-	q.part.lockState()
 	pass := pc.dropTurn() && q.machine.Ready() > 0
-	q.part.unlockState()
+	st.Unlock()
 	q.wakeNext(pass)
 }
 
-// leave takes pc, which may be nil, out of the watching list and ends its turn. state.mu is held.
-func (pc *PoolConsumer) leave() {
+// leave takes pc, which may be nil, out of the watching list and ends its turn.
+func (pc *poolState) leave() {
 	if pc != nil {
 		pc.consumer.queue.notifier.watching.Remove(&pc.watch)
 		pc.dropTurn()
@@ -350,14 +360,15 @@ func (pc *PoolConsumer) leave() {
 }
 
 // wakeWatchers wakes the watching list if a lane is ready that is higher than one of them has reported.
-func (q *queueState) wakeWatchers() {
-	q.part.lockState()
+func (h *queueHandle) wakeWatchers() {
+	st := h.part.lockState()
+	q := h.locked.In(st)
 	ready, _ := q.leasable(0)
-	higher := highestLane(&ready) < q.notifier.watchedLane
+	higher := highestLane(&ready) < q.watchedLane
 	if higher {
-		q.notifier.watchedLane = protocol.LaneCritical
+		q.watchedLane = protocol.LaneCritical
 	}
-	q.part.unlockState(q)
+	st.unlock(q)
 	if higher {
 		q.notifier.watching.End()
 	}

@@ -45,12 +45,13 @@ func (l IdleLogs) Open() {
 }
 
 // LeaseOpensLog reports whether the consumer has ready messages in a partition whose log is idle.
-func LeaseOpensLog(c *Consumer) bool {
-	q, p := c.queue, c.queue.part
+func LeaseOpensLog(h *Consumer) bool {
+	p := h.queue.part
 	if !LogIdle(p) {
 		return false
 	}
-	p.lockState()
-	defer p.unlockState()
+	st := p.lockState()
+	q := h.queue.locked.In(st)
+	defer st.Unlock()
 	return !q.removed && q.machine.Ready() > 0
 }

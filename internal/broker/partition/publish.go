@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // publication is one append of new messages. store lists its stages.
@@ -159,9 +160,9 @@ func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err erro
 	exempt := capped && p.backlog.Exempt(&entries[0].Run)
 	switch {
 	case b.ids != nil:
-		b.state, err = p.openStateForIDs(p.log)
+		b.state, err = p.openStateForIDs()
 	case b.kind == appender.Delayed:
-		b.state, err = p.openState(p.log)
+		b.state, err = p.openState()
 	case capped || flagsOf(entries)&protocol.FlagsMarked != 0 || p.flows.HasDeadSteps.Load():
 		b.state = p.lockState()
 	}
@@ -220,7 +221,7 @@ func (b *publication) admit(fresh []storage.Entry, first *Receipt) (err error) {
 		if err := b.state.delays.CheckRoom(batches, p.memory); err != nil {
 			return p.served.At(err)
 		}
-	} else if err := p.state.checkRedriven(fresh); err != nil {
+	} else if err := b.state.checkRedriven(fresh); err != nil {
 		return err
 	}
 	return p.served.Destination()
@@ -330,5 +331,25 @@ func (b *publication) flushFirstCopies(receipts []Receipt) {
 	}
 	if b.sync && p.log.Durable().Index < p.log.Written().Index {
 		p.log.RequestSync()
+	}
+}
+
+var errTransactionsHoldSpace = &protocol.Error{Code: protocol.Quota, Setting: "retention_bytes",
+	Detail: "the disk is full, and open transactions keep retention and retention_bytes from freeing space",
+	Hint:   "abort the transaction; commit more often, or add disk space"}
+
+// refuseTransactionsForSpace gives a final error to the transactional runs that found no space, if the space may come only
+// with the end of their transactions. Those can hold it in any partition of the node.
+func (b *publication) refuseTransactionsForSpace(entries []storage.Entry, receipts []Receipt) {
+	p := b.part
+	if !p.rt.retention.HeldByTransactions(p.rt.Clock.Steady()) {
+		return
+	}
+	for i := range receipts {
+		err := receipts[i].Err
+		noSpace := appender.LacksSpace(err) || vfs.NoSpace(err)
+		if noSpace && entries[i].Run.Transactional {
+			receipts[i].Err = p.served.At(errTransactionsHoldSpace)
+		}
 	}
 }

@@ -8,10 +8,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
-// purgeStep bounds the offsets that a purge settles while it holds state.mu.
+// purgeStep bounds the offsets that a purge settles while it holds the state's lock.
 const purgeStep = 1 << 18
 
 // cancelStep bounds the delayed batches that it cancels meanwhile.
@@ -42,14 +41,14 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 		return done, err
 	}
 	if delayed {
-		if err := p.cancelDelayed(ctx, log, name, min(log.Written().Index, limit.Index), &done); err != nil {
+		if err := p.cancelDelayed(ctx, name, min(log.Written().Index, limit.Index), &done); err != nil {
 			return done, err
 		}
 	}
 	end := min(p.Stable().Offset, limit.Offset)
 	for more := true; more && err == nil; {
 		if err = ctx.Err(); err == nil {
-			more, err = p.purgeOnce(ctx, log, name, end, &done)
+			more, err = p.purgeOnce(ctx, name, end, &done)
 		}
 	}
 	if done.Index != 0 { // the caller waits for the commit, whatever the topic's durability
@@ -59,21 +58,21 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 }
 
 // purgeOnce appends one step of a purge, and reports whether messages below end are left.
-func (p *Partition) purgeOnce(ctx context.Context, log *storage.Log, name string, end uint64, done *Purged) (more bool, err error) {
-	st, err := p.openStateForChange(log)
+func (p *Partition) purgeOnce(ctx context.Context, name string, end uint64, done *Purged) (more bool, err error) {
+	st, err := p.openStateForChange()
 	if err != nil {
 		return false, err
 	}
-	q, err := p.boundQueue(ctx, st, name)
+	q, err := st.boundQueue(ctx, name)
 	if err != nil {
-		p.unlockState()
+		st.Unlock()
 		return false, err
 	}
 	q.extend(end)
 	n := q.machine.Purge(min(end, q.machine.Floor()+purgeStep), st.now, &st.record)
 	more = q.machine.Floor() < end
-	index, ready, err := p.appendSettled(log, q)
-	p.unlockState(q)
+	index, ready, err := st.appendSettled(q)
+	st.unlock(q)
 	if err != nil {
 		return false, err
 	}
@@ -83,7 +82,7 @@ func (p *Partition) purgeOnce(ctx context.Context, log *storage.Log, name string
 	return more, nil
 }
 
-// queueNamed returns nil if there is no such subscription. state.mu is held.
+// queueNamed returns nil if there is no such subscription.
 func (st *state) queueNamed(name string) *queueState {
 	for _, q := range st.queues {
 		if q.spec.Name == name {
@@ -94,29 +93,29 @@ func (st *state) queueNamed(name string) *queueState {
 }
 
 // cancelDelayed cancels the delayed batches up to the ticket last. Those that fire meanwhile are visible when it returns.
-func (p *Partition) cancelDelayed(ctx context.Context, log *storage.Log, name string, last uint64, done *Purged) (err error) {
+func (p *Partition) cancelDelayed(ctx context.Context, name string, last uint64, done *Purged) (err error) {
 	for after := uint64(0); after < last && err == nil; {
 		if err = ctx.Err(); err == nil {
-			after, err = p.cancelOnce(ctx, log, name, after, last, done)
+			after, err = p.cancelOnce(ctx, name, after, last, done)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	log.RequestSync()
-	return p.WaitDurable(ctx, log.Written().Index)
+	p.log.RequestSync()
+	return p.WaitDurable(ctx, p.log.Written().Index)
 }
 
 // cancelOnce cancels some of the tickets in (after, last], and returns the last one that it has dealt with.
-func (p *Partition) cancelOnce(ctx context.Context, log *storage.Log, name string, after, last uint64, done *Purged) (uint64, error) {
+func (p *Partition) cancelOnce(ctx context.Context, name string, after, last uint64, done *Purged) (uint64, error) {
 	p.timer.Pause() // a ticket that is firing cannot be cancelled
 	defer p.timer.Resume()
-	st, err := p.openStateForChange(log)
+	st, err := p.openStateForChange()
 	if err != nil {
 		return 0, err
 	}
-	defer p.unlockState()
-	if _, err := p.boundQueue(ctx, st, name); err != nil {
+	defer st.Unlock()
+	if _, err := st.boundQueue(ctx, name); err != nil {
 		return 0, err
 	}
 	tickets := slices.DeleteFunc(st.delays.List(after, 0, cancelStep, nil), func(t schedule.Ticket) bool { return t.Index > last })
@@ -134,7 +133,7 @@ func (p *Partition) cancelOnce(ctx context.Context, log *storage.Log, name strin
 	}
 	// Cancel the IDs only now. A failed append restores the delays, but not the IDs.
 	for _, t := range tickets {
-		p.state.ids.Table.Cancel(t.Index, false)
+		st.ids.Table.Cancel(t.Index, false)
 	}
 	done.Index = index
 	return tickets[len(tickets)-1].Index, nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/base/guarded"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
@@ -19,25 +20,37 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// queueState is one subscription in one partition.
-type queueState struct {
+// queueHandle is the part of a queue that needs no lock.
+type queueHandle struct {
 	// immutable
 	part       *Partition
 	generation uint32
-	created    uint64 // ns since 1970
+	locked     guarded.Ref[state, queueState]
 
-	// guarded by state.mu
+	rated           atomic.Bool // it has a rate
+	holdsLetters    atomic.Bool // it is the subscription dead-letters or its twin
+	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages
+
+	waiting  wait.Turns
+	notifier notifier
+}
+
+// queueState is one subscription in one partition.
+type queueState struct {
+	queueHandle
+	state   *state
+	created uint64 // ns since 1970
+
 	machine   *queue.Queue
 	backfill  *backfill        // nil = the machine may take messages
 	search    *redrives.Search // nil = none is running
 	spec      protocol.SubscriptionSpec
 	removed   bool
-	consumers map[*Consumer]struct{}
+	consumers map[*consumerState]struct{}
 	numbers   map[uint64]int // connections by consumer number
 	below     uint64         // the topic's TTL has expired the offsets below this
 	whole     uint64         // compaction gaps below this offset have been recorded; see forgetSweeps
 	uncounted uint64         // messages that were removed with their segments and are not in Counts yet
-	notifier  notifier
 	meter     meter.Meter
 	limiter   rate.Limiter
 	isolation queue.Isolation // scratch, so that a request allocates nothing
@@ -48,28 +61,25 @@ type queueState struct {
 	progress  map[uint64]string // by offset, of leased jobs and those that a limit delays
 	flows     flows.Queue
 
-	reported   queue.Memory // guarded by state.mu; what the budget was last told
-	overdrawn  bool         // likewise; the last answer of holdsTooMuch
-	suspension suspension   // likewise
+	reported   queue.Memory // what the budget was last told
+	overdrawn  bool         // the last answer of holdsTooMuch
+	suspension suspension
 
-	rated           atomic.Bool // it has a rate
-	holdsLetters    atomic.Bool // it is the subscription dead-letters or its twin
-	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages
+	watchedLane protocol.Lane // the lowest lane that a watching pool consumer has reported
+	turns       int           // pool consumers that hold a turn
 
-	waiting wait.Turns
-
-	loggedRemedy string // guarded by state.mu; see reportDamage
-	damagedAt    int64  // likewise; steady time, 0 = never
+	loggedRemedy string // see reportDamage
+	damagedAt    int64  // steady time, 0 = never
 }
 
-func (q *queueState) place() seam.QueuePlace {
-	return seam.QueuePlace{Topic: q.part.topic.Name(), TopicID: q.part.topic.ID(), Generation: q.generation, Partition: q.part.number}
+func (h *queueHandle) place() seam.QueuePlace {
+	return seam.QueuePlace{Topic: h.part.topic.Name(), TopicID: h.part.topic.ID(), Generation: h.generation, Partition: h.part.number}
 }
 
 // advanceAndExpire extends the queue to the stable offset and applies the topic's TTL. It leaves its decisions in
-// state.record. state.mu is held.
-func (q *queueState) advanceAndExpire(log *storage.Log, now int64) (seen storage.End) {
-	st := &q.part.state
+// state.record.
+func (q *queueState) advanceAndExpire(now int64) (seen storage.End) {
+	st := q.state
 	seen = q.part.Stable()
 	q.extend(seen.Offset)
 	q.machine.Mark = q.deadLetterMark()
@@ -77,18 +87,18 @@ func (q *queueState) advanceAndExpire(log *storage.Log, now int64) (seen storage
 	if q.backfill != nil {
 		return seen
 	}
-	if ttl := int64(q.part.topic.Settings().TTL); ttl > 0 && now > ttl && !log.ClockAhead() {
-		if below, err := log.SeekTime(now - ttl); err == nil && below > q.below {
+	if ttl := int64(q.part.topic.Settings().TTL); ttl > 0 && now > ttl && !q.part.log.ClockAhead() {
+		if below, err := q.part.log.SeekTime(now - ttl); err == nil && below > q.below {
 			q.below = min(below, seen.Offset)
 			q.expire(0, q.below, now)
 		}
 	}
-	st.twins.reconcile(q, log)
+	st.twins.reconcile(q)
 	return seen
 }
 
 // countConsumers counts the consumers that are connected or hold a lease, and adds their numbers to seen unless it is
-// nil. state.mu is held.
+// nil.
 func (q *queueState) countConsumers(seen map[uint64]int) uint32 {
 	n := len(q.consumers)
 	if seen != nil {
@@ -106,9 +116,9 @@ func (q *queueState) countConsumers(seen map[uint64]int) uint32 {
 	return uint32(n)
 }
 
-// expire expires the offsets [base, end). state.mu is held.
+// expire expires the offsets [base, end).
 func (q *queueState) expire(base, end uint64, now int64) {
-	st := &q.part.state
+	st := q.state
 	for at := base; at < end; {
 		if at = q.machine.Expire(at, end, now, &st.record); at < end {
 			st.collect() // the record is full
@@ -116,9 +126,9 @@ func (q *queueState) expire(base, end uint64, now int64) {
 	}
 }
 
-// vanish records that compaction removed the offsets [base, end). state.mu is held.
+// vanish records that compaction removed the offsets [base, end).
 func (q *queueState) vanish(base, end uint64, now int64) {
-	st := &q.part.state
+	st := q.state
 	for at := base; at < end; {
 		if at = q.machine.Vanish(at, end, now, &st.record); at < end {
 			st.collect()
@@ -127,9 +137,9 @@ func (q *queueState) vanish(base, end uint64, now int64) {
 }
 
 // fresh returns the expiry check for a lease request; nil if no message can have expired.
-func (q *queueState) fresh(log *storage.Log) func(uint64) (uint64, int64) {
-	st := &q.part.state
-	gaps := log.Gaps()
+func (q *queueState) fresh() func(uint64) (uint64, int64) {
+	st := q.state
+	gaps := q.part.log.Gaps()
 	if gaps <= max(q.machine.Floor(), q.whole) {
 		gaps = 0
 	}
@@ -143,7 +153,7 @@ func (q *queueState) fresh(log *storage.Log) func(uint64) (uint64, int64) {
 		if !st.expires && offset >= gaps {
 			return math.MaxUint64, 0
 		}
-		end, expireAt, err := logread.ExpiryAt(log, st.reader(log), offset, st.now)
+		end, expireAt, err := logread.ExpiryAt(q.part.log, st.reader(), offset, st.now)
 		st.noteRead(err)
 		return end, expireAt
 	}
@@ -151,7 +161,7 @@ func (q *queueState) fresh(log *storage.Log) func(uint64) (uint64, int64) {
 
 // next is when the scheduler has work for the queue, or math.MaxInt64.
 func (q *queueState) next() int64 {
-	return min(q.machine.Next(), q.flows.Due(q.part.state.now), q.limiter.Next())
+	return min(q.machine.Next(), q.flows.Due(q.state.now), q.limiter.Next())
 }
 
 // setSpec changes the queue's definition, but not that of its state machine.
@@ -161,5 +171,5 @@ func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
 	q.rated.Store(q.limiter.PerDay != 0)
 }
 
-// cover gives the queue the committed messages before an end of the log. state.mu is held.
+// cover gives the queue the committed messages before an end of the log.
 func (q *queueState) cover(end storage.End) { q.part.tracker.Cover(q.machine, end) }

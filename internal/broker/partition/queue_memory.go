@@ -31,20 +31,22 @@ const (
 )
 
 // backlogLimit returns how much memory keys or priorities that now take held bytes may have.
-func (p *Partition) backlogLimit(held int64) int64 {
+func (st *state) backlogLimit(held int64) int64 {
+	p := st.part
 	limit := held + p.memory.BacklogRoom()
 	limit = max(limit, min(guaranteedBytes, p.rt.Memory.Limit()/1024))
 	return min(limit, cmp.Or(p.rt.BacklogBytes, limit))
 }
 
-// resetPriorities starts without priorities, before the queues are built. state.mu is held.
-func (p *Partition) resetPriorities() {
-	p.state.priorities = &queue.Priorities{MayGrow: p.hasRoomForPriorities, MaxRanges: p.maxPriorityRanges}
+// resetPriorities starts without priorities, before the queues are built.
+func (st *state) resetPriorities() {
+	st.priorities = &queue.Priorities{MayGrow: st.hasRoomForPriorities, MaxRanges: st.maxPriorityRanges}
 }
 
 // maxPriorityRanges is queue.Priorities.MaxRanges. While checkpoints store the ranges for each queue, it is the limit
-// of release 0.5.0, which may have to load them. state.mu is held.
-func (p *Partition) maxPriorityRanges() int {
+// of release 0.5.0, which may have to load them.
+func (st *state) maxPriorityRanges() int {
+	p := st.part
 	switch {
 	case p.served.Allows(meta.LevelSharedPriorities):
 		return math.MaxInt
@@ -54,13 +56,13 @@ func (p *Partition) maxPriorityRanges() int {
 	return queue.MaxSpans
 }
 
-// hasRoomForPriorities is queue.Priorities.MayGrow. state.mu is held.
-func (p *Partition) hasRoomForPriorities() bool {
-	p.reportPriorities()
-	if held := p.state.priorities.Bytes(); held+priorityStep <= p.backlogLimit(held) {
+// hasRoomForPriorities is queue.Priorities.MayGrow.
+func (st *state) hasRoomForPriorities() bool {
+	st.reportPriorities()
+	if held := st.priorities.Bytes(); held+priorityStep <= st.backlogLimit(held) {
 		return true
 	}
-	for _, q := range p.state.queues {
+	for _, q := range st.queues {
 		if q.machine.LimitsKeys() {
 			return true // to keep the order of a key, the queue would have to give up all priorities and turns
 		}
@@ -68,7 +70,7 @@ func (p *Partition) hasRoomForPriorities() bool {
 	return false
 }
 
-// setPriority gives all queues the priority of a frame that was just appended or replayed. state.mu is held.
+// setPriority gives all queues the priority of a frame that was just appended or replayed.
 func (st *state) setPriority(base, end uint64, lane protocol.Lane) {
 	refused := st.priorities.Set(base, end, lane)
 	if refused == 0 {
@@ -89,7 +91,7 @@ func (st *state) restorePriorities(sections []checkpoint.StoredSection) error {
 	return nil
 }
 
-// savePriorities appends the checkpoint's section. state.mu is held.
+// savePriorities appends the checkpoint's section.
 func (st *state) savePriorities(dst []byte) []byte {
 	if !st.savesPrioritiesOnce {
 		return dst
@@ -97,23 +99,22 @@ func (st *state) savePriorities(dst []byte) []byte {
 	return st.priorities.AppendSnapshot(dst)
 }
 
-// appendSnapshot appends the queue's part of a checkpoint. state.mu is held.
+// appendSnapshot appends the queue's part of a checkpoint.
 func (q *queueState) appendSnapshot(dst []byte) []byte {
-	if q.part.state.savesPrioritiesOnce {
+	if q.state.savesPrioritiesOnce {
 		return q.machine.AppendSharedSnapshot(dst)
 	}
 	return q.machine.AppendSnapshot(dst)
 }
 
-// reportPriorities tells the budget the size of the priorities. state.mu is held.
-func (p *Partition) reportPriorities() {
-	st := &p.state
+// reportPriorities tells the budget the size of the priorities.
+func (st *state) reportPriorities() {
 	bytes := st.priorities.Bytes()
-	p.memory.Add(budget.Priorities, bytes-st.reportedPriorities)
+	st.part.memory.Add(budget.Priorities, bytes-st.reportedPriorities)
 	st.reportedPriorities = bytes
 }
 
-// reportMemory tells the budget the size of the queue, and notes which of its rules are suspended. state.mu is held.
+// reportMemory tells the budget the size of the queue, and notes which of its rules are suspended.
 func (q *queueState) reportMemory() {
 	var size queue.Memory
 	if !q.removed {
@@ -131,15 +132,14 @@ func (q *queueState) reportMemory() {
 	q.reported = size
 }
 
-// limitKeys gives the queue the memory that the budget has for its keys now. state.mu is held.
+// limitKeys gives the queue the memory that the budget has for its keys now.
 func (q *queueState) limitKeys() {
 	if q.machine.UsesKeys() {
-		q.machine.SetKeyMemory(q.part.backlogLimit(q.reported.Keys))
+		q.machine.SetKeyMemory(q.state.backlogLimit(q.reported.Keys))
 	}
 }
 
 // holdsTooMuch reports whether the queue must lease nothing until some of its leases or retry timers have ended.
-// state.mu is held.
 func (q *queueState) holdsTooMuch() bool {
 	q.overdrawn = q.part.appender.NoSpaceToLease()
 	if !q.overdrawn && q.part.memory.Overdrawn(budget.Leases) {
@@ -160,8 +160,8 @@ func (p *Partition) resumeQueues() {
 			stopped = append(stopped, q)
 		}
 	}
-	p.reportSuspensions()
-	p.unlockStateAll()
+	st.reportSuspensions()
+	st.UnlockAll()
 	for _, q := range stopped {
 		q.refresh(true)
 	}
@@ -175,7 +175,7 @@ type suspension struct {
 }
 
 // noteSuspension is called before and after the queue leases. A suspension is reported for an activity.Interval after its
-// end, so that one which comes and goes is seen. state.mu is held.
+// end, so that one which comes and goes is seen.
 func (q *queueState) noteSuspension() {
 	s := &q.suspension
 	before, now := s.last, q.machine.Suspended()
@@ -198,7 +198,7 @@ func (q *queueState) noteSuspension() {
 	}
 }
 
-// suspendedRules returns the rules that are suspended, or recently were. state.mu is held.
+// suspendedRules returns the rules that are suspended, or recently were.
 func (q *queueState) suspendedRules() (rules []activity.Rule) {
 	q.noteSuspension()
 	now, settings := q.part.rt.Clock.Steady(), q.spec.Settings
@@ -239,10 +239,11 @@ type suspensionReport struct {
 // suspensionReportLife ends a report that maintenance no longer renews, as after a change of leader.
 const suspensionReportLife = 3 * activity.Interval
 
-// reportSuspensions saves the result of SuspendedRules. state.mu is held.
-func (p *Partition) reportSuspensions() {
+// reportSuspensions saves the result of SuspendedRules.
+func (st *state) reportSuspensions() {
+	p := st.part
 	var rules []SuspendedRule
-	for _, q := range p.state.queues {
+	for _, q := range st.queues {
 		for _, rule := range q.suspendedRules() {
 			rules = append(rules, SuspendedRule{Queue: q.spec.Name, Rule: rule})
 		}

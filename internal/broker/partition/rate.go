@@ -10,50 +10,56 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// sharesRate reports whether the partition draws on the bucket of partition 0. state.mu is held.
+// sharesRate reports whether the partition draws on the bucket of partition 0.
 func (q *queueState) sharesRate() bool {
 	p := q.part
-	return q.limiter.MayShare(p.state.now) && p.topic.Settings().Partitions > 1 &&
+	return q.limiter.MayShare(q.state.now) && p.topic.Settings().Partitions > 1 &&
 		p.rt.queuePeers.Load() != nil && (!p.Replicated() || p.served.Allows(meta.LevelSharedRates))
 }
 
-// drawTokens gets the tokens for a lease of up to credit messages from the lanes that are not skipped. No lock is held.
-func (c *Consumer) drawTokens(credit int, skip [protocol.Lanes]bool) rate.Permit {
-	q, p := c.queue, c.queue.part
-	if credit <= 0 || !q.rated.Load() {
+// drawTokens gets the tokens for a lease of up to credit messages from the lanes that are not skipped.
+func (h *Consumer) drawTokens(credit int, skip [protocol.Lanes]bool) rate.Permit {
+	p := h.queue.part
+	if credit <= 0 || !h.queue.rated.Load() {
 		return rate.Permit{}
 	}
-	want, demand := c.wantedTokens(credit, skip)
+	want, demand := h.wantedTokens(credit, skip)
 	if want == 0 {
 		return rate.Permit{}
 	}
-	taken, room := q.takeReserve(want)
+	taken, room := h.queue.takeReserve(want)
 	if taken > 0 {
 		return rate.Permit{Tokens: taken}
 	}
-	grant, err := q.askBucket(seam.TokenRequest{Want: want + room, Demand: demand})
-	l, now := &q.limiter, p.lockState().now
-	defer p.unlockState(q)
+	grant, err := h.queue.askBucket(seam.TokenRequest{Want: want + room, Demand: demand})
+	st := p.lockState()
+	q := h.queue.locked.In(st)
+	l, now := &q.limiter, st.now
+	defer st.unlock(q)
 	l.NoteAnswer(grant, demand, err, now)
 	return rate.Permit{Tokens: grant.Tokens, Demand: demand}
 }
 
-// takeReserve takes up to want tokens from the reserve. No lock is held.
-func (q *queueState) takeReserve(want int) (taken, room int) {
-	q.part.lockState()
-	defer q.part.unlockState()
+// takeReserve takes up to want tokens from the reserve.
+func (h *queueHandle) takeReserve(want int) (taken, room int) {
+	st := h.part.lockState()
+	q := h.locked.In(st)
+	defer st.Unlock()
 	taken = min(want, q.limiter.Reserve)
 	q.limiter.Reserve -= taken
 	return taken, q.reserveRoom()
 }
 
 // wantedTokens returns how many messages the consumer could lease now with shared tokens.
-func (c *Consumer) wantedTokens(credit int, skip [protocol.Lanes]bool) (want int, demand seam.Demand) {
-	q, p := c.queue, c.queue.part
-	if _, err := p.openServed(); err != nil { // the lease reports it
+func (h *Consumer) wantedTokens(credit int, skip [protocol.Lanes]bool) (want int, demand seam.Demand) {
+	p := h.queue.part
+	st, err := p.openServed()
+	if err != nil { // the lease reports it
 		return 0, demand
 	}
-	defer p.unlockState(q)
+	c := h.locked.In(st)
+	q := c.queue
+	defer st.unlock(q)
 	if q.removed || !q.sharesRate() {
 		return 0, demand
 	}
@@ -75,27 +81,28 @@ func (c *Consumer) wantedTokens(credit int, skip [protocol.Lanes]bool) (want int
 	return int(min(uint64(credit), total, q.consumerShare())), demand
 }
 
-// returnTokens fills the reserve from what is left of a permit, and gives back the rest. No lock is held.
-func (q *queueState) returnTokens(left *rate.Permit) {
+// returnTokens fills the reserve from what is left of a permit, and gives back the rest.
+func (h *queueHandle) returnTokens(left *rate.Permit) {
 	if left.Tokens == 0 {
 		return
 	}
-	q.part.lockState()
+	st := h.part.lockState()
+	q := h.locked.In(st)
 	kept := min(left.Tokens, q.reserveRoom())
 	q.limiter.Reserve += kept
-	q.part.unlockState()
+	st.Unlock()
 	left.Tokens -= kept
 	if left.Tokens > 0 {
 		_, _ = q.askBucket(seam.TokenRequest{Unused: left.Tokens, KeepTurn: left.KeepTurn, Demand: left.Demand}) // lost tokens only delay jobs
 	}
 }
 
-func (q *queueState) askBucket(r seam.TokenRequest) (seam.TokenGrant, error) {
-	r.QueuePlace = q.place()
+func (h *queueHandle) askBucket(r seam.TokenRequest) (seam.TokenGrant, error) {
+	r.QueuePlace = h.place()
 	if r.Partition == 0 {
-		return GrantTokens(q.part, r)
+		return GrantTokens(h.part, r)
 	}
-	return (*q.part.rt.queuePeers.Load()).Tokens(r)
+	return (*h.part.rt.queuePeers.Load()).Tokens(r)
 }
 
 // GrantTokens answers a request to the bucket of a queue. p is partition 0.
@@ -104,7 +111,7 @@ func GrantTokens(p *Partition, r seam.TokenRequest) (seam.TokenGrant, error) {
 	if err != nil {
 		return seam.TokenGrant{}, err
 	}
-	defer p.unlockState()
+	defer st.Unlock()
 	q := st.queues[r.Generation]
 	if q == nil || q.limiter.PerDay == 0 { // a change of the queue has reached only one of the two partitions
 		return seam.TokenGrant{Wait: rate.BucketRetry}, nil
@@ -116,7 +123,7 @@ func GrantTokens(p *Partition, r seam.TokenRequest) (seam.TokenGrant, error) {
 	return q.limiter.Grant(r, st.now), nil
 }
 
-// leasable is queue.Queue.Leasable within the allowance. state.mu is held.
+// leasable is queue.Queue.Leasable within the allowance.
 func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, met queue.Outcome) {
 	if q.holdsTooMuch() {
 		return ready, queue.MetHoldLimit
@@ -125,22 +132,22 @@ func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, me
 	allowed := uint64(q.allowance())
 	for lane := range ready {
 		ready[lane] = min(ready[lane], allowed)
-		if q.limiter.HoldsLane(protocol.Lane(lane), q.part.state.now) {
+		if q.limiter.HoldsLane(protocol.Lane(lane), q.state.now) {
 			ready[lane] = 0
 		}
 	}
 	return ready, met
 }
 
-// sharesByDemand reports whether the queue has rules that its shared bucket must apply. state.mu is held.
+// sharesByDemand reports whether the queue has rules that its shared bucket must apply.
 func (q *queueState) sharesByDemand() bool {
 	return q.isStrict() || q.spec.Settings.Get(protocol.SettingFair) != 0
 }
 
-// isStrict reports whether the queue has the setting strict_lanes. state.mu is held.
+// isStrict reports whether the queue has the setting strict_lanes.
 func (q *queueState) isStrict() bool { return q.spec.Settings.Get(protocol.SettingStrictLanes) != 0 }
 
-// demandOf describes the highest lane of ready, which has messages. state.mu is held.
+// demandOf describes the highest lane of ready, which has messages.
 func (q *queueState) demandOf(ready *[protocol.Lanes]uint64) seam.Demand {
 	lane := highestLane(ready)
 	keys, _ := q.machine.FairKeys()
@@ -153,7 +160,7 @@ func (q *queueState) allowance() int {
 	if q.limiter.PerDay == 0 {
 		return math.MaxInt
 	}
-	return q.limiter.Allowance(&q.part.served, q.sharesRate(), q.machine.Ready() > 0, q.part.state.now)
+	return q.limiter.Allowance(&q.part.served, q.sharesRate(), q.machine.Ready() > 0, q.state.now)
 }
 
 // reserveRoom returns how many more tokens the partition may keep.

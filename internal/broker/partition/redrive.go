@@ -47,7 +47,7 @@ func (q *queueState) requestRedriveSearch() {
 
 // stepRedriveSearches does one step for each queue that has redriven jobs to check, and reports whether there was any.
 func stepRedriveSearches(p *Partition) (more bool, err error) {
-	for _, q := range p.state.list() {
+	for _, q := range p.listQueues() {
 		s, err := q.currentRedriveSearch()
 		if err != nil {
 			return true, err
@@ -70,11 +70,13 @@ func stepRedriveSearches(p *Partition) (more bool, err error) {
 }
 
 // currentRedriveSearch begins a search if the queue has none and needs one.
-func (q *queueState) currentRedriveSearch() (*redrives.Search, error) {
-	if _, err := q.part.openServed(); err != nil {
+func (h *queueHandle) currentRedriveSearch() (*redrives.Search, error) {
+	st, err := h.part.openServed()
+	if err != nil {
 		return nil, err
 	}
-	defer q.part.unlockState()
+	q := h.locked.In(st)
+	defer st.Unlock()
 	if q.search == nil {
 		if offsets := q.machine.UncheckedRedrives(redrives.SearchedTogether); len(offsets) > 0 {
 			q.search = redrives.NewSearch(q.part.served.AsTarget(), q.machine.Start(), offsets, q.part.tracker.Aborted)
@@ -84,17 +86,18 @@ func (q *queueState) currentRedriveSearch() (*redrives.Search, error) {
 }
 
 // applyRedriveSearch tells the queue what a search has decided. If that fails, the queue is rebuilt and asks again.
-func (q *queueState) applyRedriveSearch(s *redrives.Search) error {
+func (h *queueHandle) applyRedriveSearch(s *redrives.Search) error {
 	if !s.HasDecided() {
 		return nil
 	}
-	p := q.part
+	p := h.part
 	st, err := p.openServedForChange()
 	if err != nil {
 		return err
 	}
+	q := h.locked.In(st)
 	if st.queues[q.generation] != q { // it was removed
-		p.unlockState()
+		st.Unlock()
 		return nil
 	}
 	s.TakeDecided(func(job, replacement uint64) { q.machine.CheckedRedrive(job, replacement, st.now, &st.record) })
@@ -102,8 +105,8 @@ func (q *queueState) applyRedriveSearch(s *redrives.Search) error {
 		q.search = nil
 	}
 	p.rt.Counts.NoteSuperseded(st.record.Items)
-	_, ready, err := p.appendSettled(p.log, q)
-	p.unlockState(q)
+	_, ready, err := st.appendSettled(q)
+	st.unlock(q)
 	q.refresh(ready)
 	return err
 }

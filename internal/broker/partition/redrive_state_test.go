@@ -22,11 +22,11 @@ func openWithDeadSteps(t *testing.T, count uint64) *Partition {
 	p := openPartition(t)
 	addQueue(t, p, 1, "q")
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	for i := range count {
 		st.logDeadSteps(&flow.DeadSteps{Generation: 1, Deaths: []flow.Death{{Offset: i, Fingerprint: i, CallbackOf: flow.NoBatch}}})
 	}
-	_, err := p.appendRecords(p.log, false)
+	_, err := st.appendRecords(false)
 	require.NoError(t, err)
 	return p
 }
@@ -36,13 +36,13 @@ func TestDeadStepsAreForgottenWhenTheyOverdrawTheBudget(t *testing.T) {
 	p := openWithDeadSteps(t, count)
 	p.shrink()
 	p.shrink()
-	require.Equal(t, count, p.state.queues[1].flows.Batches.DeadSteps())
+	require.Equal(t, count, idleState(p).queues[1].flows.Batches.DeadSteps())
 
 	p.rt.Memory.SetLimit(overdrawnBudget)
 	for _, left := range []int{count / 2, flows.KeptDeadSteps, flows.KeptDeadSteps} {
 		p.shrink()
 		require.NoError(t, Inspect(p).Rebuild())
-		table := p.state.queues[1].flows.Batches
+		table := idleState(p).queues[1].flows.Batches
 		require.Equal(t, left, table.DeadSteps())
 		require.True(t, table.HasDied(count-1), "the newest")
 		require.InDelta(t, table.DeadStepMemory(), p.memory.Bytes(budget.JobIndexes), 1024)
@@ -53,12 +53,12 @@ func TestDeadStepsHideTheirCopiesFromAQueueWhoseBackfillRestarts(t *testing.T) {
 	p := openWithDeadSteps(t, 1)
 	addQueue(t, p, 2, "audit")
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	st.queues[2].backfill = new(backfill)
 	st.routeCopy(1, 0, true, 0)
-	body := bodyOf(p)
+	body := bodyOf(st)
 	st.queues = nil
-	_, err := p.restoreCheckpoint(body)
+	_, err := st.restoreCheckpoint(body)
 	require.NoError(t, err)
 	audit := st.queues[2].machine
 	audit.Extend(2)

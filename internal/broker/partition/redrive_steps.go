@@ -46,12 +46,12 @@ func forgetDeadSteps(p *Partition) {
 	if err != nil {
 		return // the next round of maintenance tries again
 	}
-	defer p.unlockStateAll()
+	defer st.UnlockAll()
 	for _, q := range st.queues {
 		q.flows.ForgetDeadSteps()
 	}
-	st.noteDeadSteps()                   // a queue may have been removed
-	_, _ = p.appendRecords(p.log, false) // it logs a failure, and restores the state
+	st.noteDeadSteps()             // a queue may have been removed
+	_, _ = st.appendRecords(false) // it logs a failure, and restores the state
 }
 
 // routeCopy hides a message from all queues but those whose dead step it continues, unless it is no copy. addressee is the
@@ -90,7 +90,7 @@ func (q *queueState) skipEarlierCopies() {
 		return
 	}
 	var copies []flow.Range
-	for _, other := range q.part.state.queues {
+	for _, other := range q.state.queues {
 		copies = append(copies, other.flows.Batches.Copies()...)
 	}
 	slices.SortFunc(copies, func(a, b flow.Range) int { return cmp.Compare(a.Base, b.Base) }) // so that Skip only appends

@@ -28,7 +28,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	p.groups.BeginRestore(index)
 	defer p.groups.EndRestore()
 	st := p.lockState()
-	defer p.unlockStateAll()
+	defer st.UnlockAll()
 	st.saved.Index = index
 	if st.saved.Older, err = log.OlderCheckpoint(); err != nil {
 		return err
@@ -38,25 +38,25 @@ func (p *Partition) restore(log *storage.Log) error {
 	d := p.producers.Lock()
 	defer d.Unlock()
 	if index != 0 {
-		if err := p.restoreWithProducers(d, body); err != nil {
+		if err := st.restoreWithProducers(d, body); err != nil {
 			return p.checkpoints.FallBack(index, err)
 		}
-		p.restartBackfills(log, index)
+		st.restartBackfills(index)
 	}
 	var replayed uint64
 	last, end := index, log.Written().Index // indexes of the replay
 	recovery := d.Tracker.Recover(&p.groups, index)
 	defer recovery.Close()
-	err = p.replayState(log, index, log.ReplayProducers, func(f protocol.Frame) error {
+	err = p.replayState(index, log.ReplayProducers, func(f protocol.Frame) error {
 		if err := recovery.Before(f); err != nil {
 			return err
 		}
 		st.coordinator.CheckContinuity(log, last, f)
 		last = f.Index()
 		replayed += uint64(len(f))
-		d.Dirty = p.state.ids.Replay(f) || d.Dirty
+		d.Dirty = st.ids.Replay(f) || d.Dirty
 		st.saved.Dirty = st.saved.Dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
-		if err := errors.Join(d.Replay(f), st.transactions.Replay(f), st.coordinator.Replay(f), p.replay(log, f)); err != nil {
+		if err := errors.Join(d.Replay(f), st.transactions.Replay(f), st.coordinator.Replay(f), st.replay(f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
 		return nil
@@ -73,24 +73,24 @@ func (p *Partition) restore(log *storage.Log) error {
 		st.coordinator.Interrupt()
 	}
 	p.appender.CountReplay(replayed) // so that frequent failovers or crashes do not put off the next checkpoint
-	p.state.ids.EndRestore()
+	st.ids.EndRestore()
 	st.resumed = p.rt.Now() // the replay may have taken long
-	p.finishReplay(log)
+	st.finishReplay()
 	st.transactions.Resume()
 	p.coordinator.Resume(&st.coordinator)
 	return nil
 }
 
-// finishReplay aligns the rebuilt queues with both ends of the log and resumes dead-lettering. state.mu is held.
-func (p *Partition) finishReplay(log *storage.Log) {
-	st := &p.state
-	p.served.Hide(min(st.trim.Start, log.Visible().Offset))
+// finishReplay aligns the rebuilt queues with both ends of the log and resumes dead-lettering.
+func (st *state) finishReplay() {
+	p := st.part
+	p.served.Hide(min(st.trim.Start, p.log.Visible().Offset))
 	if p.Replicated() && st.trim != (protocol.TrimRecord{}) {
 		p.retention.TrimPending.Store(true)
 	}
 	for _, q := range st.queues {
 		if q.backfill == nil {
-			q.cover(log.Visible())
+			q.cover(p.log.Visible())
 			q.machine.Trim(p.Start())
 		} else {
 			p.rt.backfills.Put(p)
@@ -112,8 +112,8 @@ func (p *Partition) finishReplay(log *storage.Log) {
 }
 
 // restoreWithProducers applies a whole checkpoint body.
-func (p *Partition) restoreWithProducers(d *producers.Locked, body []byte) error {
-	table, err := p.restoreCheckpoint(body)
+func (st *state) restoreWithProducers(d *producers.Locked, body []byte) error {
+	table, err := st.restoreCheckpoint(body)
 	if err != nil || table == nil {
 		return err
 	}
@@ -121,15 +121,14 @@ func (p *Partition) restoreWithProducers(d *producers.Locked, body []byte) error
 }
 
 // restoreCheckpoint applies a checkpoint body, except for the producer table, which it returns (nil if absent).
-func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
+func (st *state) restoreCheckpoint(body []byte) (table []byte, err error) {
 	c, err := checkpoint.Read(body)
 	if err != nil {
 		return nil, err
 	}
-	if err := p.groups.Restore(c.Offsets, c.Owners); err != nil {
+	if err := st.part.groups.Restore(c.Offsets, c.Owners); err != nil {
 		return nil, err
 	}
-	st := &p.state
 	for _, g := range c.Removed {
 		st.noteRemoved(g)
 	}
@@ -156,12 +155,12 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 		if err != nil {
 			return nil, err
 		}
-		q := p.newQueue(&r)
+		q := st.newQueue(&r)
 		q.machine = machine
 		st.queues[r.Generation] = q
 	}
 	st.assumeNoJobIndexes()
-	if err := checkpoint.RestoreSections(c.Sections, p.sections()); err != nil {
+	if err := checkpoint.RestoreSections(c.Sections, st.sections()); err != nil {
 		return nil, err
 	}
 	if by := st.now - c.At; by < 0 && c.At != 0 { // the clock was set back after the checkpoint
@@ -171,26 +170,25 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 }
 
 // replay applies one frame of the log to the state.
-func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
-	st := &p.state
+func (st *state) replay(f protocol.Frame) error {
 	at := int64(min(f.Header().Timestamp(), math.MaxInt64))
 	switch f.Opcode() {
 	case protocol.ControlNone:
 		st.frame(f)
 	case protocol.ControlOffset, protocol.ControlOwner, protocol.ControlOffsetMetadata, protocol.ControlTxnPending, protocol.ControlTxnEnd:
-		return p.groups.Replay(f)
+		return st.part.groups.Replay(f)
 	case protocol.ControlSubscr:
 		var r protocol.SubscriptionRecord
 		if err := r.Decode(f.Body()); err != nil {
 			return err
 		}
-		p.applySubscription(log, &r, f.Index())
+		st.applySubscription(&r, f.Index())
 	case protocol.ControlLease:
 		if err := st.leases.Decode(f.Body()); err != nil {
 			return err
 		}
 		if q := st.queues[st.leases.Generation]; q != nil {
-			if err := p.completeBackfill(log, q); err != nil {
+			if err := st.completeBackfill(q); err != nil {
 				return err
 			}
 			q.cover(storage.End{Offset: f.Header().Offset(), Index: f.Index()})
@@ -203,7 +201,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 			return err
 		}
 		if q := st.queues[st.record.Generation]; q != nil {
-			if err := p.completeBackfill(log, q); err != nil {
+			if err := st.completeBackfill(q); err != nil {
 				return err
 			}
 			q.cover(storage.End{Offset: f.Header().Offset(), Index: f.Index()})
@@ -223,10 +221,10 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		if err := st.replayFlow(f); err != nil {
 			return err
 		}
-		if err := p.groups.ReplayFloor(input); err != nil {
+		if err := st.part.groups.ReplayFloor(input); err != nil {
 			return err
 		}
-		return p.replay(log, input)
+		return st.replay(input)
 	case protocol.ControlTxnRelay:
 		st.announce(f)
 	case protocol.ControlBatchCancel:
@@ -244,7 +242,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 	case protocol.ControlTrim:
 		return st.trim.Decode(f.Body())
 	case protocol.ControlLeaderAck:
-		return p.state.leaderAcks.Restore(f.Body())
+		return st.leaderAcks.Restore(f.Body())
 	case protocol.ControlCron, protocol.ControlCronFire:
 		return st.cron.Replay(f)
 	case protocol.ControlSchedule:
@@ -263,32 +261,32 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 }
 
 // rebuildState rebuilds queues and delays after a failed append. Consumers stay attached. Until it succeeds, the state
-// is broken: it is neither changed nor saved. state.mu is held.
-func (p *Partition) rebuildState(log *storage.Log) (err error) {
-	st := &p.state
+// is broken: it is neither changed nor saved.
+func (st *state) rebuildState() (err error) {
+	p := st.part
 	if p.served.Leaving() { // the next leader builds its own state
 		st.broken = seam.ErrNotLeader
 		return st.broken
 	}
 	old, oldPriorities := st.queues, st.priorities
-	p.resetPriorities()
+	st.resetPriorities()
 	st.built++
 	st.cron.Reset()
 	st.queues, st.expires, st.out = make(map[uint32]*queueState), false, st.out[:0]
 	st.record.Items = st.record.Items[:0]
 	st.mentions.Reset()
 	st.delays.Reset(p.rt.Now())
-	index, body, err := log.LoadCheckpoint()
+	index, body, err := p.log.LoadCheckpoint()
 	if err == nil && index != 0 {
-		_, err = p.restoreCheckpoint(body) // producers are never ahead of the log
+		_, err = st.restoreCheckpoint(body) // producers are never ahead of the log
 	}
 	if err == nil {
-		p.restartBackfills(log, index)
-		replay := log.Replay
+		st.restartBackfills(index)
+		replay := p.log.Replay
 		if st.hasFlows { // the copies of dead steps are not marked
-			replay = log.ReplayProducers
+			replay = p.log.ReplayProducers
 		}
-		err = p.replayState(log, index, replay, func(f protocol.Frame) error { return p.replay(log, f) })
+		err = p.replayState(index, replay, func(f protocol.Frame) error { return st.replay(f) })
 		p.served.HandOverFor(err)
 	}
 	p.stateBroken.Store(new(err))
@@ -307,13 +305,13 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 			q.setSpec(fresh.spec)
 			st.queues[g] = q
 			if len(q.consumers) > 0 { // they have waited for the backfill once, and would take the queue for empty
-				_ = p.completeBackfill(log, q) // RunBackfills tries again, and reports the error
+				_ = st.completeBackfill(q) // RunBackfills tries again, and reports the error
 			}
 		} else {
 			q.removed = true
 			q.reportMemory()
 		}
 	}
-	p.finishReplay(log)
+	st.finishReplay()
 	return nil
 }

@@ -45,16 +45,12 @@ func Holds(p *Partition) iter.Seq[*retention.Hold] {
 type retentionHost struct{ *Partition }
 
 func (p retentionHost) Lock() retention.Locked                   { return p.lockState() }
-func (p retentionHost) Open() (retention.Locked, error)          { return p.openState(p.log) }
-func (p retentionHost) OpenForChange() (retention.Locked, error) { return p.openStateForChange(p.log) }
+func (p retentionHost) Open() (retention.Locked, error)          { return p.openState() }
+func (p retentionHost) OpenForChange() (retention.Locked, error) { return p.openStateForChange() }
 
 func (p retentionHost) TryLock(wait func() bool) (retention.Locked, bool) {
-	for !p.state.mu.TryLock() {
-		if !wait() {
-			return nil, false
-		}
-	}
-	return &p.state, true
+	st := p.tryLockState(wait)
+	return st, st != nil
 }
 
 func (p retentionHost) CompleteSubscriptions() error {
@@ -66,9 +62,8 @@ func (p retentionHost) FlowHops(ctx context.Context, jobs []jobwire.Link) ([]flo
 }
 
 func (p retentionHost) Expire(ctx context.Context, end uint64, retire bool) (advanced uint64, err error) {
-	log := p.log
-	sweeps := p.sweepQueues(log, func(q *queueState) bool { return !retire || q.machine.KeepsExpired() })
-	st, err := p.openStateForChange(log)
+	sweeps := p.sweepQueues(func(q *queueState) bool { return !retire || q.machine.KeepsExpired() })
+	st, err := p.openStateForChange()
 	if err != nil {
 		return 0, err
 	}
@@ -81,30 +76,30 @@ func (p retentionHost) Expire(ctx context.Context, end uint64, retire bool) (adv
 		}
 		floor := q.machine.Floor()
 		floors[q] = floor
-		q.advanceAndExpire(log, now)
+		q.advanceAndExpire(now)
 		q.applySweep(sweeps[q], now)
 		for at, stop := floor, min(end, floor+retention.ExpireStep); retire && at < stop; {
 			if at = q.machine.Retire(at, stop, now, &st.record); at < stop {
 				st.collect()
 			}
 		}
-		_, ready, err := p.appendSettled(log, q)
+		_, ready, err := st.appendSettled(q)
 		if err != nil || st.built != built {
-			p.unlockStateAll()
+			st.UnlockAll()
 			return 0, err
 		}
 		if ready {
 			able = append(able, q)
 		}
 	}
-	p.unlockStateAll()
+	st.UnlockAll()
 	for _, q := range able {
 		q.wakeNext(true)
 	}
 	boundary.Reached("retired")
 	p.rt.DeadLetters.Move(ctx)
-	p.lockState()
-	defer p.unlockState()
+	st = p.lockState()
+	defer st.Unlock()
 	for q, floor := range floors {
 		if now := q.machine.Floor(); now > floor {
 			advanced += now - floor
@@ -115,13 +110,12 @@ func (p retentionHost) Expire(ctx context.Context, end uint64, retire bool) (adv
 }
 
 func (p retentionHost) Trimmed(cause retention.Cause) {
-	log := p.log
-	for _, q := range p.state.list() {
-		if q.catchUpWithTrim(log) != nil {
+	for _, q := range p.listQueues() {
+		if q.catchUpWithTrim() != nil {
 			return // the rebuild trims them
 		}
 	}
-	st, err := p.openState(log)
+	st, err := p.openState()
 	if err != nil {
 		return
 	}
@@ -135,8 +129,8 @@ func (p retentionHost) Trimmed(cause retention.Cause) {
 		}
 		q.uncounted = 0
 	}
-	p.unlockState()
-	for _, q := range st.list() {
+	st.Unlock()
+	for _, q := range p.listQueues() {
 		q.refresh(q.hasReady())
 	}
 }
@@ -176,7 +170,7 @@ func (st *state) MayHaveFlows() bool            { return st.transactions.Used() 
 func (st *state) LastTrim() protocol.TrimRecord { return st.trim }
 
 func (st *state) AppendTrim(r protocol.TrimRecord) (uint64, error) {
-	index, err := st.part.appendControl(protocol.ControlTrim, r.AppendTo(nil))
+	index, err := st.appendControl(protocol.ControlTrim, r.AppendTo(nil))
 	if err == nil {
 		st.trim = r
 	}
@@ -191,7 +185,7 @@ func (st *state) PlaceOf(offset uint64) (index, since uint64, err error) {
 	if offset >= seen.Offset {
 		return seen.Index + 1, 0, nil
 	}
-	f, err := st.reader(log).Offset(offset)
+	f, err := st.reader().Offset(offset)
 	defer st.closeReader()
 	var gap *storage.GapError
 	switch {

@@ -24,7 +24,7 @@ import (
 )
 
 // Runtime is the state that all partitions of a broker share: counters, the offset table, and the work lists of
-// the background loops. It starts no goroutine; the broker runs RunScheduler, RunBackfills, DeadLetters.Run, RunCron,
+// the background loops. It starts no goroutine; the broker runs Timers.Run, RunBackfills, DeadLetters.Run, Cron.Run,
 // Relays.Run and Compactor.Run.
 //
 // Ownership: safe for concurrent use.

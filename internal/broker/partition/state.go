@@ -2,15 +2,11 @@ package partition
 
 import (
 	"errors"
-	"fmt"
 	"slices"
-	"sync"
 
-	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/broker/wall"
-	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/base/invariants"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
@@ -34,7 +30,7 @@ import (
 // state is the queues and delayed messages of a partition. It can be rebuilt at any time from the last checkpoint and
 // the records after it.
 //
-// Every change is applied and appended under mu, so that replay gives the same state. A failed append leaves the state
+// Every change is applied and appended under its lock, so that replay gives the same state. A failed append leaves the state
 // ahead of the log, and it is then rebuilt.
 type state struct {
 	// immutable
@@ -42,9 +38,6 @@ type state struct {
 	outcomes *env.Outcomes   // of all partitions
 	meters   *metrics.Meters // may be nil
 
-	mu sync.Mutex // held across appends, never across a wait for a commit or a socket
-
-	// guarded by mu
 	queues     map[uint32]*queueState // by generation
 	newest     uint32                 // highest generation that this log has seen
 	delays     delays.Queue
@@ -94,31 +87,10 @@ type state struct {
 	noSpace bool     // it failed for lack of space
 	removed []uint32 // removed generations, for partitions that missed the removal
 
-	// written under mu
-
-}
-
-// lockState takes state.mu and reads the clock.
-func (p *Partition) lockState() *state {
-	p.state.mu.Lock()
-	return p.readClock()
-}
-
-// readClock sets state.now. state.mu is held.
-func (p *Partition) readClock() *state {
-	st := &p.state
-	now, offset := p.rt.Clock.Read()
-	st.now = now
-	if by := offset - st.offset; wall.WasSet(by) {
-		st.offset = offset
-		st.shift(by)
-		st.coordinator.Shift(by)
-	}
-	return st
 }
 
 // shift follows a clock step, so that leases and backoffs keep their durations. Delays and expiries are wall-clock
-// times and are not shifted. mu is held.
+// times and are not shifted.
 func (st *state) shift(by int64) {
 	st.resumed += by
 	for _, q := range st.queues {
@@ -128,83 +100,17 @@ func (st *state) shift(by int64) {
 	}
 }
 
-// unlockState releases state.mu and arms the scheduler if something is due earlier than before. It looks only at the
-// touched queues, so its cost does not grow with their number.
-func (p *Partition) unlockState(touched ...*queueState) {
-	st := &p.state
-	old := p.timer.Due()
-	due := min(old, st.delays.Next(), st.cron.Table.Next(), st.coordinator.Next())
-	if st.copiesArrived {
-		st.copiesArrived, due = false, min(due, st.now)
-	}
-	for _, q := range touched {
-		q.meter.NoteReturned(q.machine, st.now)
-		q.reportMemory()
-		due = min(due, q.next())
-	}
-	p.timer.SetDue(due)
-	p.memory.Set(budget.Delays, st.delays.Memory())
-	p.reportPriorities()
-	st.unlock()
-	if due < old {
-		p.timer.Arm()
-	}
-}
-
-// unlockStateAll is unlockState after any queue may have changed.
-func (p *Partition) unlockStateAll() {
-	st := &p.state
-	due := min(st.delays.Next(), st.cron.Table.Next(), st.coordinator.Next())
-	for _, q := range st.queues {
-		q.meter.NoteReturned(q.machine, st.now)
-		q.reportMemory()
-		due = min(due, q.next())
-	}
-	old := p.timer.SetDue(due)
-	p.memory.Set(budget.Delays, st.delays.Memory())
-	p.measureSmallState()
-	p.reportPriorities()
-	st.unlock()
-	if due != old {
-		p.timer.Arm()
-	}
-}
-
-// unlock releases mu, and wakes the consumers whose keys a redrive or drop has freed.
-func (st *state) unlock() {
-	if !st.twins.freedKeys {
-		st.mu.Unlock()
-		return
-	}
-	st.twins.freedKeys = false
-	q := st.twins.sqs
-	ready := q.machine.Ready() > 0
-	st.mu.Unlock()
-	q.refresh(ready)
-}
-
 // appendRecords appends the control records in state.out. After an error the state has been rebuilt without them.
-func (p *Partition) appendRecords(log *storage.Log, sync bool) (index uint64, err error) {
-	st := &p.state
+func (st *state) appendRecords(sync bool) (index uint64, err error) {
+	if invariants.Enabled() {
+		st.checkLocked()
+	}
+	p := st.part
 	if len(st.out) == 0 {
 		return 0, nil
 	}
 	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: st.out}})
-	return p.putRuns(log, sync)
-}
-
-// appendControl is appendRecords for more records of one kind, and starts the flush.
-func (p *Partition) appendControl(op protocol.ControlOpcode, bodies ...[]byte) (lastIndex uint64, err error) {
-	for _, body := range bodies {
-		p.state.out = protocol.AppendControl(p.state.out, op, nil, body)
-	}
-	return p.appendRecords(p.log, true)
-}
-
-// putRuns is appendRecords for state.runs.
-func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err error) {
-	st := &p.state
-	before := log.Written().Index
+	before := p.log.Written().Index
 	end, err := p.appender.Append(appender.State, sync, st.runs...)
 	st.out, st.dying = st.out[:0], false
 	st.saved.Dirty = true
@@ -215,7 +121,7 @@ func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err erro
 		if !p.served.Leaving() {
 			p.rt.Log.Warn("partition state is being rebuilt", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}
-		if failed := p.rebuildState(log); failed != nil {
+		if failed := st.rebuildState(); failed != nil {
 			err = errors.Join(err, failed)
 		}
 		return 0, err
@@ -223,6 +129,14 @@ func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err erro
 	st.endRefusal(p.rt)
 	st.mentions.Store(before+1, end.Index)
 	return end.Index, nil
+}
+
+// appendControl is appendRecords for more records of one kind, and starts the flush.
+func (st *state) appendControl(op protocol.ControlOpcode, bodies ...[]byte) (lastIndex uint64, err error) {
+	for _, body := range bodies {
+		st.out = protocol.AppendControl(st.out, op, nil, body)
+	}
+	return st.appendRecords(true)
 }
 
 // maxRemoved bounds the removed generations that are remembered.
@@ -290,23 +204,26 @@ func (st *state) putPart() {
 	st.piece.Reset(st.piece.Generation)
 }
 
-// reader returns the open frame reader; mu is held.
-func (st *state) reader(log *storage.Log) *storage.FrameReader {
+// reader returns the open frame reader;
+func (st *state) reader() *storage.FrameReader {
 	if st.frames == nil {
-		st.frames = log.FrameReader()
+		st.frames = st.part.log.FrameReader()
 	}
 	return st.frames
 }
 
-// closeReader releases the reader's segment and keeps its buffer. mu is held.
+// closeReader releases the reader's segment and keeps its buffer.
 func (st *state) closeReader() {
 	if st.frames != nil {
 		st.frames.Close()
 	}
 }
 
-// feed applies the priorities, expiries and tickets of message frames that were just appended. mu is held.
+// feed applies the priorities, expiries and tickets of message frames that were just appended.
 func (st *state) feed(b []byte) {
+	if invariants.Enabled() {
+		st.checkLocked()
+	}
 	for len(b) > 0 {
 		f := protocol.Frame(b[:protocol.HeaderOf(b).FrameSize()])
 		b = b[len(f):]
@@ -354,78 +271,22 @@ func (st *state) applyMarks(f protocol.Frame) {
 	st.saved.Dirty = true
 }
 
-// list returns the queues.
-func (st *state) list() []*queueState {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	list := make([]*queueState, 0, len(st.queues))
-	for _, q := range st.queues {
-		list = append(list, q)
-	}
-	return list
-}
-
-// openState is lockState that first retries a failed rebuild. After an error the lock is not held.
-func (p *Partition) openState(log *storage.Log) (*state, error) {
-	st := p.lockState()
-	if st.broken == nil {
-		return st, nil
-	}
-	if err := p.rebuildState(log); err != nil {
-		st.mu.Unlock()
-		return nil, p.served.At(fmt.Errorf("%w: cannot rebuild its queues: %w", code.ErrUnavailable, err))
-	}
-	p.rt.Log.Info("partition state rebuilt", "topic", p.topic.Name(), "partition", p.number)
-	return st, nil
-}
-
-// openServed is openState that refuses if the partition is not served.
-func (p *Partition) openServed() (*state, error) {
-	if err := p.Unavailable(); err != nil {
-		return nil, err
-	}
-	return p.openState(p.log)
-}
-
-// openStateForChange is openState for callers that change a queue before appending its record. After a failed append
-// it tries a NOOP first, so that a failing disk does not cause a rebuild for every request.
-func (p *Partition) openStateForChange(log *storage.Log) (*state, error) {
-	st, err := p.openState(log)
-	if err != nil {
-		return nil, err
-	}
-	if err := p.probe(); err != nil {
-		p.unlockState()
-		return nil, err
-	}
-	return st, nil
-}
-
-// openServedForChange is openStateForChange that refuses if the partition is not served.
-func (p *Partition) openServedForChange() (*state, error) {
-	if err := p.Unavailable(); err != nil {
-		return nil, err
-	}
-	return p.openStateForChange(p.log)
-}
-
-// probe appends a NOOP if the last append failed. state.mu is held.
-func (p *Partition) probe() error {
-	st := &p.state
+// probe appends a NOOP if the last append failed.
+func (st *state) probe() error {
 	if !st.refused {
 		return nil
 	}
 	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: protocol.AppendControl(nil, protocol.ControlNoop, nil, nil)}})
-	_, err := p.appender.Append(appender.State, false, st.runs...)
+	_, err := st.part.appender.Append(appender.State, false, st.runs...)
 	clear(st.runs)
 	if err != nil {
 		return err
 	}
-	st.endRefusal(p.rt)
+	st.endRefusal(st.part.rt)
 	return nil
 }
 
-// endRefusal follows a successful append. mu is held.
+// endRefusal follows a successful append.
 func (st *state) endRefusal(rt *Runtime) {
 	if st.noSpace { // no worker could extend its leases
 		st.resumed = rt.Now()
@@ -435,9 +296,3 @@ func (st *state) endRefusal(rt *Runtime) {
 	}
 	st.refused, st.noSpace = false, false
 }
-
-// Unlock is unlockState for the features in other packages.
-func (st *state) Unlock() { st.part.unlockState() }
-
-// UnlockAll is unlockStateAll for them.
-func (st *state) UnlockAll() { st.part.unlockStateAll() }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 const (
@@ -30,9 +29,8 @@ func (s *shortage) setAside(err error) error {
 
 // step ends leases, readies retries and fires delayed messages that are due.
 func (p *Partition) step(now int64, pace *schedule.Pace) (more bool, err error) {
-	log := p.log
 	var short shortage
-	ready, more, err := p.endLeases(log, now, &short)
+	ready, more, err := p.endLeases(now, &short)
 	p.WakeTail(false) // for callbacks
 	for _, q := range ready {
 		q.refresh(true)
@@ -58,16 +56,16 @@ func (p *Partition) step(now int64, pace *schedule.Pace) (more bool, err error) 
 }
 
 // endLeases processes the lease and retry timers that are due, and lists the queues that then have ready messages.
-func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (ready []*queueState, more bool, err error) {
-	st, err := p.openStateForChange(log)
+func (p *Partition) endLeases(now int64, short *shortage) (ready []*queueState, more bool, err error) {
+	st, err := p.openStateForChange()
 	if err != nil {
 		return nil, false, err
 	}
-	defer p.unlockStateAll()
+	defer st.UnlockAll()
 	built := st.built
 	for _, q := range st.queues {
 		if q == st.twins.letters && st.twins.stale() {
-			q.advanceAndExpire(log, now)
+			q.advanceAndExpire(now)
 		} else if q.next() > now && !q.flows.Batches.AnyDue() {
 			continue
 		}
@@ -81,7 +79,7 @@ func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (rea
 		if len(st.record.Items) > 0 { // their holders were consumers until now
 			p.topic.SubscriptionUsed(q.generation)
 		}
-		_, able, err := p.appendSettled(log, q)
+		_, able, err := st.appendSettled(q)
 		if err != nil {
 			return ready, false, err
 		}

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/base/guarded"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // ApplySubscription appends and applies a SUBSCRIPTION record.
@@ -16,11 +16,11 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 	if err != nil {
 		return 0, err
 	}
-	index, err := p.appendControl(protocol.ControlSubscr, r.AppendTo(nil))
+	index, err := st.appendControl(protocol.ControlSubscr, r.AppendTo(nil))
 	var over *queueState
 	if err == nil {
 		isNew := st.queues[r.Generation] == nil
-		over = p.applySubscription(p.log, r, index)
+		over = st.applySubscription(r, index)
 		if q := st.queues[r.Generation]; q != nil && isNew {
 			q.extend(p.log.Visible().Offset) // first, so that older messages do not count as published
 			q.meter.Restart(q.counts(), st.now)
@@ -28,7 +28,7 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 		st.findTwins()
 	}
 	changed := st.queues[r.Generation]
-	p.unlockStateAll()
+	st.UnlockAll()
 	if r.Action == protocol.SubscriptionCreated {
 		p.compaction.QueueCreated()
 	}
@@ -43,12 +43,11 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 }
 
 // applySubscription applies the record at index, live or during replay. over is a removed queue whose consumers must
-// be woken. state.mu is held.
-func (p *Partition) applySubscription(log *storage.Log, r *protocol.SubscriptionRecord, index uint64) (over *queueState) {
-	st := &p.state
+// be woken.
+func (st *state) applySubscription(r *protocol.SubscriptionRecord, index uint64) (over *queueState) {
 	st.newest = max(st.newest, r.Generation)
 	st.saved.Dirty = true
-	st.traces.NoteSubscription(r, index, log.Written().Offset)
+	st.traces.NoteSubscription(r, index, st.part.log.Written().Offset)
 	q := st.queues[r.Generation]
 	config := queue.ConfigOf(r.Spec.Settings, r.Spec.DeadLetter != protocol.NoDeadLetter)
 	switch {
@@ -66,25 +65,27 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 		q.machine.SetConfig(config)
 		q.noteSuspension()
 	case r.Action == protocol.SubscriptionCreated && q == nil:
-		q = p.newQueue(r)
+		q = st.newQueue(r)
 		q.machine = st.priorities.New(r.Generation, r.Start, config)
 		q.limiter.Join(int64(r.At), st.now)
 		st.queues[r.Generation] = q
-		p.startBackfill(log, q, index-1)
+		st.startBackfill(q, index-1)
 		q.skipEarlierCopies()
 	}
 	return nil
 }
 
 // newQueue returns a queue without its state machine.
-func (p *Partition) newQueue(r *protocol.SubscriptionRecord) *queueState {
-	q := &queueState{part: p, generation: r.Generation, created: r.At, consumers: make(map[*Consumer]struct{}), numbers: make(map[uint64]int)}
+func (st *state) newQueue(r *protocol.SubscriptionRecord) *queueState {
+	q := &queueState{state: st, created: r.At, consumers: make(map[*consumerState]struct{}), numbers: make(map[uint64]int)}
+	q.part, q.generation = st.part, r.Generation
+	q.locked = guarded.RefTo(st, q)
 	q.setSpec(r.Spec)
-	q.flows = p.flows.NewQueue(r.Generation, flowOwner{q})
-	q.notifier.queue = q
+	q.flows = st.part.flows.NewQueue(r.Generation, flowOwner{q})
+	q.notifier.queue = &q.queueHandle
 	q.notifier.waiter.Wake = q.notifier.wake
-	if p.state.queues == nil {
-		p.state.queues = make(map[uint32]*queueState)
+	if st.queues == nil {
+		st.queues = make(map[uint32]*queueState)
 	}
 	return q
 }
@@ -107,31 +108,30 @@ func (p *Partition) StartFrom(from protocol.Position, created uint64) (uint64, e
 
 // QueueInfo describes a subscription in this partition, and adds the numbers of its consumers to seen.
 func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info protocol.SubscriptionPartition, ok bool) {
-	log, err := p.served.Ready()
-	if err != nil {
+	if p.Unavailable() != nil {
 		return info, false
 	}
-	sweeps := p.sweepQueue(log, generation)
-	st, err := p.openState(log)
+	sweeps := p.sweepQueue(generation)
+	st, err := p.openState()
 	if err != nil {
 		return info, false
 	}
 	q := st.queues[generation]
 	if q == nil {
-		p.unlockState()
+		st.Unlock()
 		return info, false
 	}
 	end, ready := max(p.Stable().Offset, p.Start()), false
 	q.extend(end)
-	if err = p.probe(); err == nil { // otherwise expiries are recorded later
+	if err = st.probe(); err == nil { // otherwise expiries are recorded later
 		now := p.rt.Now()
-		q.advanceAndExpire(log, now)
+		q.advanceAndExpire(now)
 		q.applySweep(sweeps[q], now)
-		_, ready, err = p.appendSettled(log, q)
+		_, ready, err = st.appendSettled(q)
 	}
 	info = protocol.SubscriptionPartition{Partition: p.number, Consumers: q.countConsumers(seen), Start: q.machine.Start(),
 		Floor: q.machine.Floor(), End: end, Counts: q.counts()}
-	p.unlockState(q)
+	st.unlock(q)
 	if err == nil {
 		q.wakeNext(ready)
 	}
@@ -140,28 +140,28 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 
 // Peek lists a subscription's unsettled messages.
 func (p *Partition) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error) {
-	log, err := p.served.Ready()
+	err = p.Unavailable()
 	if err == nil {
 		err = p.awaitBackfill(context.Background(), m.Name)
 	}
 	if err != nil {
 		return reply, err
 	}
-	sweeps := p.sweepQueues(log, func(q *queueState) bool { return q.spec.Name == m.Name })
-	st, err := p.openState(log)
+	sweeps := p.sweepQueues(func(q *queueState) bool { return q.spec.Name == m.Name })
+	st, err := p.openState()
 	if err != nil {
 		return reply, err
 	}
-	defer p.unlockStateAll()
+	defer st.UnlockAll()
 	for _, q := range st.queues {
 		if q.spec.Name != m.Name {
 			continue
 		}
 		now := p.rt.Now()
-		if p.probe() == nil {
-			q.advanceAndExpire(log, now)
+		if st.probe() == nil {
+			q.advanceAndExpire(now)
 			q.applySweep(sweeps[q], now)
-			if _, _, err := p.appendSettled(log, q); err != nil {
+			if _, _, err := st.appendSettled(q); err != nil {
 				return reply, err
 			}
 		}
@@ -178,9 +178,8 @@ func (p *Partition) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error)
 // Subscriptions returns a creation record for each queue, the generations known to have been removed, and the
 // highest generation that the log has seen.
 func (p *Partition) Subscriptions() (live map[uint32]protocol.SubscriptionRecord, removed []uint32, newest uint32) {
-	st := &p.state
-	st.mu.Lock()
-	defer st.mu.Unlock()
+	st := p.lockState()
+	defer st.Unlock()
 	live = make(map[uint32]protocol.SubscriptionRecord, len(st.queues))
 	for g, q := range st.queues {
 		live[g] = q.record()
@@ -188,7 +187,7 @@ func (p *Partition) Subscriptions() (live map[uint32]protocol.SubscriptionRecord
 	return live, slices.Clone(st.removed), st.newest
 }
 
-// record returns the record that creates q. state.mu is held.
+// record returns the record that creates q.
 func (q *queueState) record() protocol.SubscriptionRecord {
 	return protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: q.generation, At: q.created, Start: q.machine.Start(), Spec: q.spec}
 }

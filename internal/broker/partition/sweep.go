@@ -10,11 +10,11 @@ import (
 // sweepFrames bounds the frames that one sweep looks at. Expired messages beyond them are found at delivery.
 const sweepFrames = 10_000
 
-// sweepKeySteps bounds how often one sweep takes state.mu to read the keys of a queue with the setting latest.
+// sweepKeySteps bounds how often one sweep takes the state's lock to read the keys of a queue with the setting latest.
 const sweepKeySteps = 8
 
 // sweep is a search for expired and compacted messages at the head of a queue, so that its counts are current.
-// It reads the log without state.mu, because publishers of marked frames need that lock.
+// It reads the log without the state's lock, because publishers of marked frames need that lock.
 type sweep struct {
 	from, to   uint64 // offsets to search; afterwards, to is how far the search got
 	expiries   bool   // false: look for compaction gaps only
@@ -29,51 +29,52 @@ type expiredRange struct {
 	vanished  bool
 }
 
-// sweepQueues sweeps the queues that match. The caller passes each result to queueState.applySweep. state.mu is not held.
-func (p *Partition) sweepQueues(log *storage.Log, match func(*queueState) bool) map[*queueState]*sweep {
+// sweepQueues sweeps the queues that match. The caller passes each result to queueState.applySweep.
+func (p *Partition) sweepQueues(match func(*queueState) bool) map[*queueState]*sweep {
 	var sweeps map[*queueState]*sweep
 	st := p.lockState()
 	for _, q := range st.queues {
-		if s := q.neededSweep(log); s.from < s.to && match(q) {
+		if s := q.neededSweep(); s.from < s.to && match(q) {
 			if sweeps == nil {
 				sweeps = make(map[*queueState]*sweep)
 			}
 			sweeps[q] = new(s)
 		}
 	}
-	p.unlockState()
+	st.Unlock()
 	for q, s := range sweeps {
-		s.run(log, p.rt.Now())
-		q.prepareSweep(log, s)
+		s.run(p.log, p.rt.Now())
+		q.prepareSweep(s)
 	}
 	return sweeps
 }
 
 // sweepQueue is sweepQueues for one generation, at a cost that does not grow with the number of queues.
-func (p *Partition) sweepQueue(log *storage.Log, generation uint32) map[*queueState]*sweep {
+func (p *Partition) sweepQueue(generation uint32) map[*queueState]*sweep {
 	var s sweep
-	q := p.lockState().queues[generation]
+	st := p.lockState()
+	q := st.queues[generation]
 	if q != nil {
-		s = q.neededSweep(log)
+		s = q.neededSweep()
 	}
-	p.unlockState()
+	st.Unlock()
 	if s.from >= s.to {
 		return nil
 	}
-	s.run(log, p.rt.Now())
-	q.prepareSweep(log, &s)
+	s.run(p.log, p.rt.Now())
+	q.prepareSweep(&s)
 	return map[*queueState]*sweep{q: &s}
 }
 
-// neededSweep returns the sweep that the queue needs, whose range may be empty. state.mu is held.
-func (q *queueState) neededSweep(log *storage.Log) sweep {
+// neededSweep returns the sweep that the queue needs, whose range may be empty.
+func (q *queueState) neededSweep() sweep {
 	if q.backfill != nil {
 		return sweep{}
 	}
-	s := sweep{from: q.machine.Floor(), to: q.part.Stable().Offset, expiries: q.part.state.expires && !log.ClockAhead()}
-	s.sweepEpoch = q.part.state.sweepEpoch
+	s := sweep{from: q.machine.Floor(), to: q.part.Stable().Offset, expiries: q.state.expires && !q.part.log.ClockAhead()}
+	s.sweepEpoch = q.state.sweepEpoch
 	if !s.expiries {
-		s.from, s.to = max(s.from, q.whole), min(s.to, log.Gaps())
+		s.from, s.to = max(s.from, q.whole), min(s.to, q.part.log.Gaps())
 	}
 	return s
 }
@@ -97,37 +98,13 @@ func (s *sweep) run(log *storage.Log, now int64) {
 	s.to = min(offset, s.to)
 }
 
-// prepareSweep does the first steps of the superseding that applySweep must finish, and releases state.mu between them.
-// After an error, it leaves the rest to applySweep. state.mu is not held.
-func (q *queueState) prepareSweep(log *storage.Log, s *sweep) {
-	p := q.part
-	for step := 0; len(s.found) > 0 && step < sweepKeySteps; step++ {
-		st, err := p.openStateForChange(log)
-		if err != nil {
-			return
-		}
-		if q.removed || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
-			p.unlockState()
-			return
-		}
-		q.advanceAndExpire(log, st.now)
-		done := q.supersede(log, st.now) || st.readError != nil
-		_, ready, err := p.appendSettled(log, q)
-		p.unlockState(q)
-		q.wakeNext(ready)
-		if done || err != nil {
-			return
-		}
-	}
-}
-
-// applySweep records the result of a sweep, which may be nil, after advanceAndExpire. state.mu is held.
+// applySweep records the result of a sweep, which may be nil, after advanceAndExpire.
 func (q *queueState) applySweep(s *sweep, now int64) {
 	if s == nil {
 		return
 	}
 	// A job replaces older ones even if it expires. A later sweep continues if there are too many keys to read now.
-	if len(s.found) > 0 && !q.supersede(q.part.log, now) {
+	if len(s.found) > 0 && !q.supersede(now) {
 		s.next = now
 		return
 	}
@@ -138,7 +115,7 @@ func (q *queueState) applySweep(s *sweep, now int64) {
 			q.expire(r.base, r.end, now)
 		}
 	}
-	if s.sweepEpoch == q.part.state.sweepEpoch {
+	if s.sweepEpoch == q.state.sweepEpoch {
 		q.whole = max(q.whole, s.to)
 	}
 }
@@ -147,7 +124,7 @@ func (q *queueState) applySweep(s *sweep, now int64) {
 // a sweep has been, and a sweep records no gap under a lease.
 func (p *Partition) forgetSweeps() {
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	st.sweepEpoch++
 	for _, q := range st.queues {
 		q.whole = 0
@@ -155,7 +132,7 @@ func (p *Partition) forgetSweeps() {
 }
 
 // NoticeCompacted reports whether compaction has removed one of the granted messages before end. The caller then
-// releases the grants, and the next lease skips the missing messages. state.mu is not held.
+// releases the grants, and the next lease skips the missing messages.
 func NoticeCompacted(p *Partition, grants []protocol.Grant, end uint64) bool {
 	found := p.compacted(grants, end)
 	if found {
@@ -185,4 +162,29 @@ func (p *Partition) compacted(grants []protocol.Grant, end uint64) bool {
 		}
 	}
 	return false
+}
+
+// prepareSweep does the first steps of the superseding that applySweep must finish, and releases the state's lock between them.
+// After an error, it leaves the rest to applySweep.
+func (h *queueHandle) prepareSweep(s *sweep) {
+	p := h.part
+	for step := 0; len(s.found) > 0 && step < sweepKeySteps; step++ {
+		st, err := p.openStateForChange()
+		if err != nil {
+			return
+		}
+		q := h.locked.In(st)
+		if q.removed || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
+			st.Unlock()
+			return
+		}
+		q.advanceAndExpire(st.now)
+		done := q.supersede(st.now) || st.readError != nil
+		_, ready, err := st.appendSettled(q)
+		st.unlock(q)
+		q.wakeNext(ready)
+		if done || err != nil {
+			return
+		}
+	}
 }

@@ -17,7 +17,7 @@ func (p *Partition) Lead(log *storage.Log, w seam.Writer, epoch uint32) error {
 	}
 	st := p.lockState()
 	p.leaderAcks.TakeOver(w, &st.leaderAcks)
-	p.unlockState()
+	st.Unlock()
 	p.applyReplicaAck()
 	w.OnCommit(p.onCommit)
 	p.onCommit() // in case w closed before that

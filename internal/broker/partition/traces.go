@@ -29,7 +29,7 @@ func (p traceHost) EachNewestTicket(ctx context.Context, count int, bytes int64,
 		return err
 	}
 	after, left := st.delays.Newest(count, bytes), count
-	p.unlockState()
+	st.Unlock()
 	return p.delays.EachTicket(ctx, after, func(t schedule.Ticket) bool {
 		left-- // more may arrive meanwhile
 		return take(t) && left > 0
@@ -38,7 +38,7 @@ func (p traceHost) EachNewestTicket(ctx context.Context, count int, bytes int64,
 
 func (p traceHost) PlanMessages(offsets []uint64) *traces.Plan {
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	plan := st.traces.Plan(offsets, st.broken == nil)
 	for generation, q := range st.queues {
 		plan.AddQueue(generation, q.machine.Start())
@@ -48,7 +48,7 @@ func (p traceHost) PlanMessages(offsets []uint64) *traces.Plan {
 
 func (p traceHost) RecordsOfTicket(ticket uint64) (changes, firing []logindex.Range) {
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	if _, _, waiting := st.delays.Get(ticket); !waiting {
 		firing = st.tickets.Find(ticket)
 	}

@@ -36,7 +36,7 @@ func (h coordinatorHost) LockAlways() coordinator.Locked    { return h.p.lockSta
 
 func (st *state) Transactions() *transactions.State    { return &st.transactions }
 func (st *state) Coordinator() *coordinator.State      { return &st.coordinator }
-func (st *state) ApplyReceived(f protocol.Frame) error { return st.part.replay(st.part.log, f) }
+func (st *state) ApplyReceived(f protocol.Frame) error { return st.replay(f) }
 func (st *state) MarkDirty()                           { st.saved.Dirty = true }
 
 func (st *state) ExtendQueues() {
@@ -112,7 +112,7 @@ type ackedQueue struct{ *queueState }
 
 func (q ackedQueue) Unlock() {
 	ready := q.machine.Ready() > 0
-	q.part.unlockState(q.queueState)
+	q.state.unlock(q.queueState)
 	q.refresh(ready)
 }
 
@@ -132,7 +132,7 @@ func AdmitsFrom(p *Partition, run protocol.Run, source backlog.ShareSource) erro
 		return nil
 	}
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	if err := st.delays.CheckShare(run.Frames, p.memory, source.Consumes); err != nil {
 		return p.served.At(err)
 	}

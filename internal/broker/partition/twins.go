@@ -11,14 +11,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // twins are the two subscriptions of a dead-letter topic that is also an SQS queue. A letter that one of them removes
 // is acked in the other, with an ordinary SETTLE record in the same append. See
 // docs/design/gateway.md#sqs-dead-letters.
-//
-// Ownership: guarded by state.mu.
 type twins struct {
 	letters, sqs *queueState // both nil unless both exist
 
@@ -26,10 +23,10 @@ type twins struct {
 	// left one behind.
 	staleFrom, staleTo uint64
 
-	freedKeys bool // the consumers of sqs must be woken when state.mu is released
+	freedKeys bool // the consumers of sqs must be woken when the state's lock is released
 }
 
-// findTwins is called when queues were added, removed, backfilled or rebuilt. mu is held.
+// findTwins is called when queues were added, removed, backfilled or rebuilt.
 func (st *state) findTwins() {
 	letters, sqs := st.queueNamed(queuesettings.DeadLetterQueue), st.queueNamed(jobwire.SQSSubscription)
 	st.twins = twins{}
@@ -98,11 +95,11 @@ func (t *twins) follow(q *queueState, items []protocol.Settled) {
 
 // reconcile acks the stale letters that only one twin has settled. It is called when the topic's TTL has been applied
 // to q, and leaves its records in state.out.
-func (t *twins) reconcile(q *queueState, log *storage.Log) {
+func (t *twins) reconcile(q *queueState) {
 	if !t.stale() || t.other(q) == nil || !q.part.served.Allows(meta.LevelSharedLetters) {
 		return
 	}
-	st := &q.part.state
+	st := q.state
 	st.collect()
 	defer st.closeReader()
 	for _, from := range []*queueState{t.sqs, t.letters} {
@@ -114,7 +111,7 @@ func (t *twins) reconcile(q *queueState, log *storage.Log) {
 				return false
 			}
 			// A message that was redriven to the twin alone counts as settled in every other subscription.
-			_, prelude, err := st.reader(log).Head(offset)
+			_, prelude, err := st.reader().Head(offset)
 			_, addressed := flow.Addressee(&prelude)
 			return err == nil && !addressed
 		})
@@ -125,7 +122,7 @@ func (t *twins) reconcile(q *queueState, log *storage.Log) {
 // ackInTwin acks the removed ones among the offsets [base, end) in the twin of q, even if they are leased.
 func (t *twins) ackInTwin(q *queueState, base, end uint64, reason string, removed func(offset uint64) bool) {
 	const pageSize = 4096
-	twin, st := t.other(q), &q.part.state
+	twin, st := t.other(q), q.state
 	twin.extend(q.machine.End())
 	var page []protocol.PeekItem
 	for base < end {

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/base/invariants"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -68,6 +69,9 @@ type request struct {
 }
 
 func (a *Appender) append(r request, entries []storage.Entry) (storage.End, error) {
+	if invariants.Enabled() {
+		checkKind(r.kind, entries)
+	}
 	var bytes uint64
 	for i := range entries {
 		bytes += uint64(len(entries[i].Run.Bytes))

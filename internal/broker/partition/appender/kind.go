@@ -1,5 +1,12 @@
 package appender
 
+import (
+	"github.com/millrace-mq/millrace/internal/base/invariants"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
 // Kind says what is appended. It decides which disk space the append may use, and how it is counted.
 type Kind uint8
 
@@ -34,4 +41,15 @@ var rules = [...]rule{
 	Request:  {},
 	State:    {reserve: true},
 	ending:   {finishing: true},
+}
+
+// checkKind asserts that no messages are appended as a Kind that does not count them, and may use the whole reserve.
+func checkKind(kind Kind, entries []storage.Entry) {
+	for i := 0; !rules[kind].messages && i < len(entries); i++ {
+		for rest := entries[i].Run.Bytes; len(rest) > 0; {
+			var f protocol.Frame
+			f, rest = txn.CutFrame(rest)
+			invariants.Assert(f.Opcode() != protocol.ControlNone, "messages are appended as control records")
+		}
+	}
 }

@@ -15,11 +15,11 @@ type Tag uint8
 type Section struct {
 	Tag Tag
 
-	// Save appends the state, or nothing if there is none. state.mu and producers.mu are held.
+	// Save appends the state, or nothing if there is none. The state and the producers are locked.
 	Save func(dst []byte) []byte
 
 	// Restore reads what save appended, and must copy what it keeps. It is not called for an absent section. It runs
-	// with state.mu held when the partition opens, and again in rebuildState.
+	// with the state's lock held when the partition opens, and again in rebuildState.
 	Restore func(b []byte) error
 }
 

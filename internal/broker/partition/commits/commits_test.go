@@ -126,7 +126,7 @@ func TestAnOwnerFencesClaimsAndWhatWasGathered(t *testing.T) {
 	b.start(0, "g", 0, 1)
 	b.start(1, "g", 0, 3)
 	var why error
-	_, err := b.Claim("g", 0, func(err error) { why = err })
+	_, err := b.Commits.Claim("g", 0, func(err error) { why = err })
 	require.NoError(t, err)
 	require.Equal(t, 1, b.Claimed())
 	_, _, err = b.Own(&protocol.OwnerRecord{Group: "g", Member: 9, Epoch: 1}, nil)
@@ -137,7 +137,7 @@ func TestAnOwnerFencesClaimsAndWhatWasGathered(t *testing.T) {
 	b.log.flush()
 	require.NoError(t, b.told[0], "it is in the log before the owner")
 	require.ErrorIs(t, b.told[1], protocol.Fenced)
-	_, err = b.Claim("g", 0, func(error) {})
+	_, err = b.Commits.Claim("g", 0, func(error) {})
 	require.ErrorIs(t, err, protocol.Fenced)
 	offsets, owners := b.Snapshot()
 	require.Equal(t, []protocol.GroupOffset{{Group: "g", Offset: 1}}, offsets)
@@ -150,7 +150,7 @@ func TestAForgottenGroupRefusesWhatWasGathered(t *testing.T) {
 	b.start(1, "g", 0, 2) // gathered
 	b.start(2, "h", 0, 3) // with it
 	var why error
-	_, err := b.Claim("g", 0, func(err error) { why = err })
+	_, err := b.Commits.Claim("g", 0, func(err error) { why = err })
 	require.NoError(t, err)
 	index, err := b.Forget("g")
 	require.NoError(t, err)

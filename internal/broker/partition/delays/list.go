@@ -56,7 +56,7 @@ func scheduleItem(r *storage.FrameReader, t schedule.Ticket) protocol.ScheduleIt
 	return it
 }
 
-// ticketStep bounds the tickets that EachTicket copies while it holds state.mu.
+// ticketStep bounds the tickets that EachTicket copies while it holds the state's lock.
 const ticketStep = 4096
 
 // EachTicket calls take for the waiting tickets after an index, in their order, with no lock held, until it returns false.

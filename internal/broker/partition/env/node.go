@@ -27,7 +27,7 @@ type Config struct {
 	Meters *metrics.Meters
 
 	CheckpointBytes int64 // scales all intervals between checkpoints; 0 = MinCheckpointBytes
-	ScanSteps       int   // keys that a queue reads while it holds state.mu; 0 = queue.MaxAside
+	ScanSteps       int   // keys that a queue reads while it holds the state's lock; 0 = queue.MaxAside
 	BatchBytes      int64 // replaces maxBatchMemory unless it is 0
 	BacklogBytes    int64 // lowers the memory for the keys of a queue, and for the priorities of a partition; 0 = by Memory
 	ClosedProducers int   // how many closed producers are forgotten together; 0 = closedProducers

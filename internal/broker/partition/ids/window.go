@@ -47,7 +47,7 @@ func (m *Window) publish() {
 	m.Memory.Set(budget.IDs, m.Table.Bytes())
 }
 
-// ExpiryStep is how many IDs are forgotten in one hold of state.mu. Any number can be due after id_window was shortened.
+// ExpiryStep is how many IDs are forgotten in one hold of the state's lock. Any number can be due after id_window was shortened.
 const ExpiryStep = 16 << 10
 
 // ExpireSome forgets up to ExpiryStep IDs whose window has passed, and reports whether more are left.

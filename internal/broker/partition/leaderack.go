@@ -8,7 +8,7 @@ func (p *Partition) applyReplicaAck() {
 		return
 	}
 	st := p.lockState()
-	defer p.unlockState()
+	defer st.Unlock()
 	if p.leaderAcks.Apply(&st.leaderAcks) {
 		st.saved.Dirty = true
 	}

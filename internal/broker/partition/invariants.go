@@ -1,0 +1,33 @@
+package partition
+
+import "github.com/millrace-mq/millrace/internal/base/invariants"
+
+// checkInvariants runs before the lock is released.
+func (st *state) checkInvariants() {
+	invariants.Assert(st.saved.Older <= st.saved.Index, "the older checkpoint is ahead of the newer one")
+	if st.broken != nil {
+		return
+	}
+	invariants.Assert(len(st.record.Items) == 0, "a queue has changed, but its decisions were not encoded")
+	invariants.Assert(len(st.out) == 0, "control records were encoded, but not appended")
+}
+
+// checkInvariants runs before the lock is released, for the queues that have changed.
+func (q *queueState) checkInvariants() {
+	invariants.Assert(0 <= q.turns && q.turns <= len(q.consumers), "a turn belongs to no consumer")
+	if q.removed || q.state.broken != nil {
+		return
+	}
+	invariants.Assert(q.state.queues[q.generation] == q, "a queue is in use after it was replaced")
+	start, floor, end := q.machine.Start(), q.machine.Floor(), q.machine.End()
+	invariants.Assert(start <= floor && floor <= end, "the floor is outside the queue")
+	c := q.machine.Counts()
+	unsettled := c.Ready + c.Leased + c.Retrying
+	invariants.Assert(c.Accepted == unsettled+c.Acked+c.Dead+c.Expired, "a message is counted twice, or not at all")
+	invariants.Assert(unsettled <= end-floor, "more messages are unsettled than lie above the floor")
+}
+
+// checkLocked notices a *state that was kept after its Unlock, which the compiler cannot.
+func (st *state) checkLocked() {
+	invariants.Assert(st.part.state.TryLock() == nil, "the state is used without its lock")
+}

@@ -1,0 +1,188 @@
+package partition
+
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/base/invariants"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+)
+
+// The functions of this file are the only source of a *state, and that is the only way to a *queueState, *consumerState
+// or *poolState. So their methods always run with the lock. Code that keeps a queue or a consumer without the lock has a
+// handle, and exchanges it after locking:
+//
+//	st := p.lockState()
+//	defer st.Unlock()
+//	q := handle.locked.In(st)
+//
+// The lock is held across appends, but never across a wait for a commit or a socket.
+
+// lockState locks the state and reads the clock.
+func (p *Partition) lockState() *state {
+	st := p.state.Lock()
+	st.readClock()
+	return st
+}
+
+// tryLockState is lockState that calls wait, unless that is nil, instead of blocking, because an append may hold the lock
+// while the disk hangs. It returns nil if wait gives up.
+func (p *Partition) tryLockState(wait func() bool) *state {
+	if wait == nil {
+		return p.lockState()
+	}
+	for {
+		if st := p.state.TryLock(); st != nil {
+			st.readClock()
+			return st
+		}
+		if !wait() {
+			return nil
+		}
+	}
+}
+
+// openState is lockState that first retries a failed rebuild. After an error the lock is not held.
+func (p *Partition) openState() (*state, error) {
+	st := p.lockState()
+	if st.broken == nil {
+		return st, nil
+	}
+	if err := st.rebuildState(); err != nil {
+		st.part.state.Unlock()
+		return nil, p.served.At(fmt.Errorf("%w: cannot rebuild its queues: %w", code.ErrUnavailable, err))
+	}
+	p.rt.Log.Info("partition state rebuilt", "topic", p.topic.Name(), "partition", p.number)
+	return st, nil
+}
+
+// openServed is openState that refuses if the partition is not served.
+func (p *Partition) openServed() (*state, error) {
+	if err := p.Unavailable(); err != nil {
+		return nil, err
+	}
+	return p.openState()
+}
+
+// openStateForChange is openState for callers that change a queue before appending its record. After a failed append
+// it tries a NOOP first, so that a failing disk does not cause a rebuild for every request.
+func (p *Partition) openStateForChange() (*state, error) {
+	st, err := p.openState()
+	if err != nil {
+		return nil, err
+	}
+	if err := st.probe(); err != nil {
+		st.Unlock()
+		return nil, err
+	}
+	return st, nil
+}
+
+// openServedForChange is openStateForChange that refuses if the partition is not served.
+func (p *Partition) openServedForChange() (*state, error) {
+	if err := p.Unavailable(); err != nil {
+		return nil, err
+	}
+	return p.openStateForChange()
+}
+
+// openStateForIDs is openState for callers that look IDs up. When it returns, the table has no expired ID.
+func (p *Partition) openStateForIDs() (*state, error) {
+	for {
+		st, err := p.openState()
+		if err != nil || !st.ids.ExpireSome() {
+			return st, err
+		}
+		st.Unlock()
+	}
+}
+
+// listQueues returns the handles of the queues.
+func (p *Partition) listQueues() []*queueHandle {
+	st := p.state.Lock()
+	defer p.state.Unlock()
+	list := make([]*queueHandle, 0, len(st.queues))
+	for _, q := range st.queues {
+		list = append(list, &q.queueHandle)
+	}
+	return list
+}
+
+// readClock sets now, and follows a step of the clock.
+func (st *state) readClock() {
+	now, offset := st.part.rt.Clock.Read()
+	st.now = now
+	if by := offset - st.offset; wall.WasSet(by) {
+		st.offset = offset
+		st.shift(by)
+		st.coordinator.Shift(by)
+	}
+}
+
+// Unlock is unlock when no queue has changed.
+func (st *state) Unlock() { st.unlock() }
+
+// unlock releases the state's lock and arms the scheduler if something is due earlier than before. It looks only at the
+// touched queues, so its cost does not grow with their number.
+func (st *state) unlock(touched ...*queueState) {
+	p := st.part
+	old := p.timer.Due()
+	due := min(old, st.delays.Next(), st.cron.Table.Next(), st.coordinator.Next())
+	if st.copiesArrived {
+		st.copiesArrived, due = false, min(due, st.now)
+	}
+	for _, q := range touched {
+		due = min(due, q.endChange())
+	}
+	p.timer.SetDue(due)
+	p.memory.Set(budget.Delays, st.delays.Memory())
+	st.reportPriorities()
+	st.release()
+	if due < old {
+		p.timer.Arm()
+	}
+}
+
+// UnlockAll is unlock after any queue may have changed.
+func (st *state) UnlockAll() {
+	p := st.part
+	due := min(st.delays.Next(), st.cron.Table.Next(), st.coordinator.Next())
+	for _, q := range st.queues {
+		due = min(due, q.endChange())
+	}
+	old := p.timer.SetDue(due)
+	p.memory.Set(budget.Delays, st.delays.Memory())
+	st.measureSmallState()
+	st.reportPriorities()
+	st.release()
+	if due != old {
+		p.timer.Arm()
+	}
+}
+
+// endChange reports a changed queue to its meter and the budget, and returns when its next timer is due.
+func (q *queueState) endChange() int64 {
+	if invariants.Enabled() {
+		q.checkInvariants()
+	}
+	q.meter.NoteReturned(q.machine, q.state.now)
+	q.reportMemory()
+	return q.next()
+}
+
+// release releases the lock, and wakes the consumers whose keys a redrive or drop has freed.
+func (st *state) release() {
+	if invariants.Enabled() {
+		st.checkInvariants()
+	}
+	if !st.twins.freedKeys {
+		st.part.state.Unlock()
+		return
+	}
+	st.twins.freedKeys = false
+	q := st.twins.sqs
+	ready := q.machine.Ready() > 0
+	st.part.state.Unlock()
+	q.refresh(ready)
+}

@@ -1,0 +1,5 @@
+package sim
+
+import "github.com/millrace-mq/millrace/internal/base/invariants"
+
+func init() { invariants.Enable() }
