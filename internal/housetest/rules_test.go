@@ -233,10 +233,12 @@ func checkAppends(tree []*source) []string {
 	return findings
 }
 
-// appendsToLog recognizes the methods of storage.Log and seam.Writer by their names and their two arguments.
+var logOrWriter = regexp.MustCompile(`\b(log|Log\(\)|Storage|writer|w)\.\w+$`)
+
+// appendsToLog recognizes the methods of storage.Log and seam.Writer by their names, receivers and two arguments.
 func appendsToLog(call *ast.CallExpr) bool {
 	named := slices.Contains([]string{"Append", "AppendMixed", "Stage"}, calledMethod(call))
-	return named && len(call.Args) == 2 && !call.Ellipsis.IsValid()
+	return named && logOrWriter.MatchString(types.ExprString(call.Fun)) && len(call.Args) == 2
 }
 
 // mustUse are calls whose error decides whether data is safe.

@@ -36,11 +36,12 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 		},
 		"checkpoint": func(t *testing.T, p *Partition) { require.NoError(t, p.SaveCheckpoint(true)) },
 		"status": func(t *testing.T, p *Partition) {
-			idleState(p).queues[1] = idleState(p).newQueue(&protocol.SubscriptionRecord{Generation: 1})
+			st := idleState(p)
+			st.queues[1] = st.newQueue(&protocol.SubscriptionRecord{Generation: 1})
 			q, err := jobHost{p}.LockQueue("")
 			require.NoError(t, err)
 			_, found := q.PositionOf(lastExpired)
-			delete(idleState(p).queues, 1)
+			delete(st.queues, 1)
 			q.Unlock()
 			require.False(t, found)
 		},

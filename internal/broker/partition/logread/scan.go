@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
+// ErrSearchEnded ends a replay early.
 var ErrSearchEnded = errors.New("the search has ended")
 
 // ScanRanges passes the control records and marked frames of the ranges, cut to within, to match until it returns true.
