@@ -13,6 +13,9 @@ import (
 // Stagger is how long an attempt runs alone before the next address is tried beside it.
 const Stagger = 250 * time.Millisecond
 
+// ProgressCheck is the interval at which an attempt that has outlasted its time is checked for progress.
+const ProgressCheck = 50 * time.Millisecond
+
 // Split returns the addresses of a list. A text without a comma is returned unchanged as the only address.
 func Split(list string) []string {
 	addrs := strings.Split(list, ",")
@@ -41,6 +44,9 @@ type Race[C any] struct {
 	Connect func(ctx context.Context, addr string) (C, error) // must return soon after ctx ends
 	Discard func(C)                                           // closes a connection that was not the first
 	Final   func(error) bool                                  // reports an error that every node would give; nil = none
+
+	// Progressing postpones the next attempt for as long as it reports that a running one is only slow. It may be nil.
+	Progressing func() bool
 }
 
 // Run tries the addresses in order. The next attempt starts when one fails or after Stagger, so a node that accepts
@@ -49,7 +55,7 @@ type Race[C any] struct {
 // Errors: a final error alone, otherwise those of all attempts, joined.
 func (r Race[C]) Run(ctx context.Context) (conn C, index int, err error) {
 	nth := func(i int) int { return (r.First + i) % len(r.Addrs) }
-	conn, index, err = race(ctx, len(r.Addrs), Stagger, func(ctx context.Context, i int) (C, error) { return r.Connect(ctx, r.Addrs[nth(i)]) }, r.Discard, r.Final)
+	conn, index, err = race(ctx, len(r.Addrs), Stagger, func(ctx context.Context, i int) (C, error) { return r.Connect(ctx, r.Addrs[nth(i)]) }, r.Discard, r.Final, r.Progressing)
 	if len(r.Addrs) > 0 {
 		index = nth(index)
 	}
@@ -57,7 +63,7 @@ func (r Race[C]) Run(ctx context.Context) (conn C, index int, err error) {
 }
 
 // race is Race.Run for n numbered attempts.
-func race[C any](ctx context.Context, n int, stagger time.Duration, attempt func(context.Context, int) (C, error), discard func(C), final func(error) bool) (conn C, index int, err error) {
+func race[C any](ctx context.Context, n int, stagger time.Duration, attempt func(context.Context, int) (C, error), discard func(C), final func(error) bool, progressing func() bool) (conn C, index int, err error) {
 	if n == 1 {
 		conn, err = attempt(ctx, 0)
 		return conn, 0, err
@@ -82,7 +88,9 @@ func race[C any](ctx context.Context, n int, stagger time.Duration, attempt func
 	next := time.NewTimer(stagger)
 	defer next.Stop()
 	for len(failures) < n {
-		if started < n {
+		if started < n && running > 0 && progressing != nil && progressing() {
+			next.Reset(ProgressCheck)
+		} else if started < n {
 			i := started
 			started, running = started+1, running+1
 			go func() {

@@ -37,7 +37,7 @@ func (d Dialer) DialContext(ctx context.Context, network, addr string) (net.Conn
 	conn, _, err := race(ctx, len(ips), Stagger, func(ctx context.Context, i int) (conn net.Conn, _ error) {
 		conn, failures[i] = dialer.DialContext(ctx, network, net.JoinHostPort(ips[i].String(), port))
 		return conn, failures[i]
-	}, func(c net.Conn) { c.Close() }, nil)
+	}, func(c net.Conn) { c.Close() }, nil, nil)
 	if err != nil {
 		return nil, cmp.Or(failures...)
 	}
@@ -60,7 +60,7 @@ func lookup(ctx context.Context, host string, system resolver, others ...resolve
 			return nil, errSkipped
 		}
 		return ips, nil
-	}, func([]net.IPAddr) {}, func(err error) bool { return err != errSkipped })
+	}, func([]net.IPAddr) {}, func(err error) bool { return err != errSkipped }, nil)
 	return ips, err
 }
 
