@@ -24,6 +24,10 @@ const FeaturePressure uint64 = 1 << 12
 // so that the client need not poll for them. A broker that does so repeats the bit.
 const FeatureGrowth uint64 = 1 << 20
 
+// FeatureUnfit in HELLO asks whether the node can serve. The reply has it while the node is cut off from its cluster,
+// or its disk hangs.
+const FeatureUnfit uint64 = 1 << 38
+
 // FeatureRest in HELLO multiplies the ping interval by RestFactor while the connection has no handle, no group
 // membership and no unanswered request. A broker that agrees repeats the bit.
 const FeatureRest uint64 = 1 << 21

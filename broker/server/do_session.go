@@ -74,6 +74,9 @@ func doHello(c *conn, r *request) (message, error) {
 		reply.Features |= protocol.FeatureFollower
 		reply.Cluster = fmt.Sprintf("%016x", reply.NodeID)
 		reply.Features |= protocol.FeatureRoutes
+		if c.server.router.Fitness() != forward.Fit {
+			reply.Features |= m.Features & protocol.FeatureUnfit
+		}
 	}
 	return reply, nil
 }

@@ -236,7 +236,7 @@ func (g *gateway) serveClients() error {
 		}
 		socket := l.counts.of(tcp)
 		if g.clientTLS != nil {
-			socket = tls.NewListener(socket, g.clientTLS)
+			socket = l.encrypt(socket, g.clientTLS)
 		}
 		go func() { g.failed <- fmt.Errorf("--%s: %w", l.name, l.server.Serve(socket)) }()
 	}

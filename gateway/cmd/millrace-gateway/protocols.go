@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"flag"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/gateway/internal/kafka"
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
 )
 
@@ -23,6 +25,9 @@ type protocol struct {
 
 	// flags declares the protocol's other flags, and returns what makes its server.
 	flags func(*flag.FlagSet) newServer
+
+	// encrypt adds TLS to its listener.
+	encrypt func(net.Listener, *tls.Config) net.Listener
 }
 
 // newServer makes the server for the address of a protocol's flag. It may use the gateway's broker, log and insecure,
@@ -36,8 +41,13 @@ type server interface {
 }
 
 var protocols = []protocol{
-	{"kafka", "Kafka", "127.0.0.1:9092", kafkaFlags},
-	{"sqs", "SQS", "127.0.0.1:9324", sqsFlags},
+	{"kafka", "Kafka", "127.0.0.1:9092", kafkaFlags, kafka.NewTLSListener},
+	{"sqs", "SQS", "127.0.0.1:9324", sqsFlags, encryptSQS},
+}
+
+func encryptSQS(l net.Listener, config *tls.Config) net.Listener {
+	const maxWaiting = 1000 // handshakes, as at the broker
+	return httplimit.NewTLSListener(l, config, maxWaiting)
 }
 
 // connectionLimit returns the limit of a listener whose flag asks for so many connections.

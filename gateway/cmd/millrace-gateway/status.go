@@ -34,14 +34,14 @@ func (s *status) handler() http.Handler {
 	return mux
 }
 
-// brokerErr returns why a new client would get no connection to the broker, or nil.
+// brokerErr returns why a new client would not be served, or nil.
 func (s *status) brokerErr() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if time.Since(s.probed) >= probeAge {
 		ctx, cancel := context.WithTimeout(context.Background(), probeAge)
 		defer cancel()
-		s.probeErr = s.gateway.probe(ctx)
+		s.probeErr = s.gateway.broker.Check(ctx)
 		s.probed = time.Now()
 	}
 	return s.probeErr
@@ -68,7 +68,7 @@ func (s *status) metrics(w http.ResponseWriter, _ *http.Request) {
 	out.Uint(1, version, revision, runtime.Version())
 	begin("serving", metrics.KindGauge, "1 unless the gateway is starting or stopping.")
 	out.Uint(number[s.serving.Load()])
-	begin("broker_up", metrics.KindGauge, "1 if a node of the broker accepts a connection.")
+	begin("broker_up", metrics.KindGauge, "1 if a node of the broker accepts a connection and can serve it.")
 	out.Uint(number[s.brokerErr() == nil])
 	begin("connections", metrics.KindGauge, "Open client connections.", "protocol")
 	for _, l := range s.gateway.listeners {

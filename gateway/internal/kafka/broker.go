@@ -31,7 +31,7 @@ type broker struct {
 func (s *Server) connect(ctx context.Context) (*broker, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	nc, err := s.config.Broker.Connect(ctx, upstream.AnyNode)
+	nc, err := s.config.Broker.ConnectPatiently(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("connecting to the broker: %w", err)
 	}

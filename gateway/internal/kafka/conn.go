@@ -62,6 +62,7 @@ type conn struct {
 	// buffered records. After a reset it tries again, as it does while a Kafka broker is down.
 	resetOnClose atomic.Bool
 	served       atomic.Bool // a request has been handled
+	challenged   atomic.Bool // the client has what it needs to compute a SCRAM proof
 
 	login, reading, writing deadline
 	held                    atomic.Int64 // bytes that its requests have reserved
@@ -95,12 +96,13 @@ type exchange struct {
 	overdraws        bool // reserve does not wait; see sendLate
 }
 
-func (s *Server) serve(nc net.Conn, from *origin) {
+func (s *Server) serve(inService context.Context, nc net.Conn, from *origin) {
 	c := &conn{server: s, origin: from, nc: nc, codec: fetchCodec(""), in: bufio.NewReaderSize(nc, readBuffer)}
 	c.login.conn, c.reading.conn, c.writing.conn = c, c, c
 	c.ctx, c.end = context.WithCancelCause(s.ctx)
 	c.closing, c.stopReading = context.WithCancel(c.ctx)
 	defer context.AfterFunc(s.draining, c.stopReading)()
+	defer context.AfterFunc(inService, c.dismiss)()
 	context.AfterFunc(c.closing, func() { _ = nc.SetReadDeadline(time.Now()) }) // fails only if the connection has ended
 	context.AfterFunc(c.ctx, c.close)                                           // interrupts a write
 
@@ -119,7 +121,7 @@ func (s *Server) serve(nc net.Conn, from *origin) {
 	c.welcome()
 	if err := context.Cause(c.ctx); !errors.Is(err, io.EOF) && !errors.Is(err, context.Canceled) && err != errIdle {
 		s.counters.failed.Add(1)
-		if err == errLoginDropped || err == errLoginTimeout {
+		if err == errLoginDropped || err == errLoginTimeout || err == errLoginCrowded {
 			c.warn("closed a Kafka connection that had not logged in", "host", from.host.String(), err)
 			return
 		}
@@ -130,13 +132,14 @@ func (s *Server) serve(nc net.Conn, from *origin) {
 // run serves requests, and returns why it stopped once all that it started are answered.
 func (c *conn) run() (err error) {
 	if !c.server.open.Load() {
-		c.login.set(loginTimeout, errLoginTimeout)
+		c.awaitFirstRequest()
 	}
+	err = c.shakeHands()
 	for err == nil && c.closing.Err() == nil {
 		err = c.next()
 	}
 	if err == io.EOF && c.broker == nil && c.in.Buffered() == 0 {
-		answerProbe(c.nc)
+		c.server.answerProbe(c.nc)
 	}
 	if c.closing.Err() != nil {
 		err = nil // the read was interrupted
@@ -179,9 +182,8 @@ func (c *conn) linger() {
 	}
 }
 
-// transport returns the connection below TLS.
-func (c *conn) transport() net.Conn {
-	nc := c.nc
+// transportOf returns the connection below TLS.
+func transportOf(nc net.Conn) net.Conn {
 	for {
 		layer, ok := nc.(interface{ NetConn() net.Conn })
 		if !ok {
@@ -198,7 +200,7 @@ func (c *conn) setResetOnClose(reset bool) {
 	if reset {
 		seconds = 0
 	}
-	if tcp, ok := c.transport().(interface{ SetLinger(seconds int) error }); ok {
+	if tcp, ok := transportOf(c.nc).(interface{ SetLinger(seconds int) error }); ok {
 		_ = tcp.SetLinger(seconds) // fails only if the connection has ended
 	}
 }
@@ -207,7 +209,7 @@ func (c *conn) setResetOnClose(reset bool) {
 func (c *conn) close() {
 	nc := c.nc
 	if c.resetOnClose.Load() {
-		nc = c.transport() // TLS would announce an orderly close
+		nc = transportOf(c.nc) // TLS would announce an orderly close
 	}
 	_ = nc.Close() // it may be closed already
 }
@@ -215,9 +217,12 @@ func (c *conn) close() {
 // connect opens the connection to the broker. It waits for the first request, so that a port check costs the broker nothing.
 func (c *conn) connect() error {
 	c.setResetOnClose(true)
-	err := c.origin.strangers.acquire(c.closing)
+	err := c.origin.admitStranger(c.closing)
 	if err == nil {
 		c.stranger = true
+		err = c.awaitTurn()
+	}
+	if err == nil {
 		c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String()))
 	}
 	if err != nil {
@@ -232,7 +237,7 @@ func (c *conn) connect() error {
 	if c.loggedIn() {
 		c.welcome()
 	} else {
-		c.login.set(loginTimeout, errLoginTimeout)
+		c.awaitLogin()
 	}
 	return nil
 }

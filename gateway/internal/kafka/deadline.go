@@ -7,9 +7,8 @@ import (
 )
 
 const (
-	loginTimeout = 10 * time.Second // for the first request, and from then on to the end of the login
-	idleTimeout  = 10 * time.Minute // between requests, as in Kafka
-	lingerTime   = time.Second      // for a client to read its last response
+	idleTimeout = 10 * time.Minute // between requests, as in Kafka
+	lingerTime  = time.Second      // for a client to read its last response
 
 	// A client has transferTimeout to send a request or take a response, plus the time that the size needs at minRate.
 	// While other requests wait for memory, it has only contendedTimeout.
@@ -19,37 +18,50 @@ const (
 )
 
 var (
-	errLoginTimeout = errors.New("the client did not log in in time")
-	errLoginDropped = errors.New("the broker ended the login: the client needed more than about 5 s, or the broker is stopping")
-	errIdle         = errors.New("the connection was idle for too long")
-	errSlow         = errors.New("the client was too slow to send a request or to read a response")
-	errSlowHolder   = errors.New("the client was slow to send a request or to read a response while others waited for memory (--kafka-memory)")
+	errIdle       = errors.New("the connection was idle for too long")
+	errSlow       = errors.New("the client was too slow to send a request or to read a response")
+	errSlowHolder = errors.New("the client was slow to send a request or to read a response while others waited for memory (--kafka-memory)")
 )
 
-// deadline closes a connection whose client is too slow. Unlike a deadline of the socket, it can look at the memory
-// budget and go on waiting, which TLS does not allow after a write has timed out.
+// deadline closes a connection whose client is too slow. Unlike a deadline of the socket, it can look at what other
+// clients need and go on waiting, which TLS does not allow after a write has timed out.
 type deadline struct {
 	conn *conn
 
-	mu     sync.Mutex
-	timer  *time.Timer
-	at     time.Time // zero if stopped
-	cause  error
-	yields bool // to requests that wait for memory
+	mu    sync.Mutex
+	timer *time.Timer
+	at    time.Time // zero if stopped
+	cause error
+	yield yield // nil = it waits for the whole time
+}
+
+// yield returns an error if a slow connection must end early, because others need what it holds.
+type yield func(*conn) error
+
+func yieldMemory(c *conn) error {
+	if _, waiting := c.server.memory.state(); waiting > 0 {
+		return errSlowHolder
+	}
+	return nil
 }
 
 // set closes the connection after d, unless stop comes first.
-func (t *deadline) set(d time.Duration, cause error) { t.arm(d, d, cause, false) }
+func (t *deadline) set(d time.Duration, cause error) { t.arm(d, d, cause, nil) }
 
 // transfer gives the client time to send or take n bytes. holds says that they count against the budget.
 func (t *deadline) transfer(n int, holds bool) {
-	t.arm(contendedTimeout, transferTimeout+time.Duration(n/minRate)*time.Second, errSlow, holds)
+	var early yield
+	if holds {
+		early = yieldMemory
+	}
+	t.arm(contendedTimeout, transferTimeout+time.Duration(n/minRate)*time.Second, errSlow, early)
 }
 
-func (t *deadline) arm(check, d time.Duration, cause error, yields bool) {
+// arm closes the connection after d. After check, it also asks early once a second.
+func (t *deadline) arm(check, d time.Duration, cause error, early yield) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.at, t.cause, t.yields = time.Now().Add(d), cause, yields
+	t.at, t.cause, t.yield = time.Now().Add(d), cause, early
 	if t.timer == nil {
 		t.timer = time.AfterFunc(check, t.check)
 	} else {
@@ -69,13 +81,18 @@ func (t *deadline) stop() {
 func (t *deadline) check() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	switch _, waiting := t.conn.server.memory.state(); {
+	var cause error
+	switch {
 	case t.at.IsZero():
+		return
 	case !time.Now().Before(t.at):
-		t.conn.end(t.cause)
-	case t.yields && waiting > 0:
-		t.conn.end(errSlowHolder)
-	default:
-		t.timer.Reset(time.Second)
+		cause = t.cause
+	case t.yield != nil:
+		cause = t.yield(t.conn)
 	}
+	if cause != nil {
+		t.conn.end(cause)
+		return
+	}
+	t.timer.Reset(time.Second)
 }

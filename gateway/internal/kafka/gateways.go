@@ -1,27 +1,19 @@
 package kafka
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
-)
-
-const (
-	probeInterval = time.Second
-	probeTimeout  = 2 * time.Second
 )
 
 // node is a gateway, which clients see as a Kafka broker.
@@ -52,6 +44,7 @@ type gateway struct {
 	addr    string
 	self    bool
 	down    atomic.Bool
+	unable  atomic.Bool // it has answered that it cannot serve
 	current atomic.Bool // it answered the last probe that reached it, which release 0.4.0 does not
 }
 
@@ -96,13 +89,24 @@ func (g *gateways) watch(ctx context.Context, running *sync.WaitGroup) {
 
 // check notes whether another gateway is up.
 func (g *gateways) check(ctx context.Context, other *gateway) {
-	answered, err := g.probe(ctx, other.addr)
+	answer, err := g.probe(ctx, other.addr)
+	if err == nil && answer == noAnswer {
+		err = g.requireHeld(ctx, other.addr)
+	}
 	if err == nil {
-		other.current.Store(answered)
+		other.current.Store(answer != noAnswer)
+		other.unable.Store(answer == answerUnable)
 	}
 	if down := err != nil; ctx.Err() == nil && other.down.Swap(down) != down {
 		g.log.Info("another gateway changed its state", "gateway", other.addr, "up", !down, "error", err)
 	}
+}
+
+// anotherCanServe reports whether clients have a working alternative to this gateway.
+func (g *gateways) anotherCanServe() bool {
+	return slices.ContainsFunc(g.all, func(other *gateway) bool {
+		return !other.self && !other.down.Load() && !other.unable.Load()
+	})
 }
 
 // checkAll checks the other gateways that were up.
@@ -127,39 +131,6 @@ func (g *gateways) findOld(ctx context.Context) *gateway {
 		return g.all[i]
 	}
 	return nil
-}
-
-// probeAnswer is sent to a connection that ends without a request. The probe of release 0.4.0 accepts any byte.
-const probeAnswer = 1
-
-// probe ends its half of a new connection, and waits for probeAnswer or the end of the other half. The kernel accepts
-// connections also for a process that hangs. A request would need TLS and perhaps a client certificate.
-func (g *gateways) probe(ctx context.Context, addr string) (answered bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	nc, err := g.dial(ctx, addr)
-	if err != nil {
-		return false, err
-	}
-	defer nc.Close()
-	defer context.AfterFunc(ctx, func() { _ = nc.Close() })() // Read reports it
-	if err := nc.(halfCloser).CloseWrite(); err != nil {
-		return false, err
-	}
-	var answer [1]byte
-	if _, err := nc.Read(answer[:]); err != nil && err != io.EOF {
-		return false, cmp.Or(ctx.Err(), err)
-	}
-	return answer[0] == probeAnswer, nil
-}
-
-// answerProbe writes below TLS, because a probe makes no handshake.
-func answerProbe(nc net.Conn) {
-	if layer, ok := nc.(interface{ NetConn() net.Conn }); ok {
-		answerProbe(layer.NetConn())
-		return
-	}
-	_, _ = nc.Write([]byte{probeAnswer}) // a port check has closed its connection already
 }
 
 // nodes is a list of gateways that is not empty.

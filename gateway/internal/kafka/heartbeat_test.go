@@ -518,8 +518,8 @@ func TestConsumerProtocolWaitsForOldGatewaysIfTheClientCanFallBack(t *testing.T)
 		}
 
 		g.encrypt()
-		answered, err := g.gateways[1].gateways.probe(t.Context(), g.gateways[0].addr)
+		answer, err := g.gateways[1].gateways.probe(t.Context(), g.gateways[0].addr)
 		require.NoError(t, err)
-		require.True(t, answered, "with TLS")
+		require.Equal(t, answerAble, answer, "with TLS")
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"sync/atomic"
 )
 
 const (
@@ -15,9 +16,10 @@ const (
 // origin is a host that has connections. It bounds the host's share of what all clients need.
 type origin struct {
 	host      netip.Addr
-	conns     int   // guarded by Server.mu
-	strangers slots // its connections to the broker that have not logged in
-	verifying slots // its SASL messages that the broker has not answered
+	conns     int          // guarded by Server.mu
+	strangers slots        // its connections to the broker that have not logged in
+	waiting   atomic.Int32 // its connections that wait for one of strangers
+	verifying slots        // its SASL messages that the broker has not answered
 }
 
 func newOrigin(host netip.Addr) *origin {
@@ -42,7 +44,26 @@ func (s slots) acquire(ctx context.Context) error {
 	}
 }
 
+func (s slots) tryAcquire() bool {
+	select {
+	case s <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
 func (s slots) release() { <-s }
+
+// admitStranger waits for one of strangers.
+func (o *origin) admitStranger(ctx context.Context) error {
+	if o.strangers.tryAcquire() {
+		return nil
+	}
+	o.waiting.Add(1)
+	defer o.waiting.Add(-1)
+	return o.strangers.acquire(ctx)
+}
 
 // welcome ends the limits of a connection that has not logged in. It may be called again.
 func (c *conn) welcome() {

@@ -125,6 +125,8 @@ func (c *conn) authenticate(ctx context.Context, message string) (string, error)
 		c.server.throttle.succeeded(*c.sasl.applicant)
 		c.user, c.sasl.bare = reply.User, false
 		c.welcome()
+	default:
+		c.challenged.Store(true)
 	}
 	return reply.Data, nil
 }

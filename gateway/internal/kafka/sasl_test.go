@@ -148,7 +148,7 @@ func (e *env) encrypt() kgo.Opt {
 	g.kill()
 	l, err := memnet.Listen(g.addr)
 	require.NoError(e.t, err)
-	g.serveOn(tls.NewListener(l, serve))
+	g.serveOn(NewTLSListener(l, serve))
 	return kgo.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) {
 		nc, err := memnet.DialFrom(ctx, netip.MustParseAddr("192.0.2.7"), addr)
 		if err != nil {
@@ -319,7 +319,7 @@ func TestSASLConnectionEndsWithItsPasswordOrItsUser(t *testing.T) {
 			return s, s.ask(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00ann\x00" + password)}).(*kmsg.SASLAuthenticateResponse).ErrorCode
 		}
 		s, _ := logIn(annsPassword)
-		testenv.Sleep(2 * loginTimeout)
+		testenv.Sleep(loginTimeout + time.Second)
 		require.False(t, s.closed())
 		_, err := e.native.PutUser(t.Context(), "ann", access.UserChange{Password: new("another")})
 		require.NoError(t, err)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/internal/base/hostaddr"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/base/suspend"
@@ -63,7 +64,9 @@ type Server struct {
 	memory   budget
 	counters counters
 	throttle throttle
+	turns    handshake.Queue
 	open     atomic.Bool // the broker asked for no login at the last connection
+	unable   atomic.Bool // the last checkBroker has failed
 
 	unreachable native.Table[string, atomic.Int64]      // by a node's address: when to try it again, in Unix ns
 	searched    native.Table[timeSearch, atomic.Uint64] // the offset up to which a search has found nothing
@@ -77,6 +80,7 @@ type Server struct {
 
 	converting  chan struct{} // one element for each batch that is being decompressed
 	overdrawing chan struct{} // capacity 1; see sendLate
+	turnedAway  slots         // see closeAfter
 
 	ctx      context.Context // ends when Shutdown stops waiting for clients
 	cancel   context.CancelFunc
@@ -88,6 +92,9 @@ type Server struct {
 	mu      sync.Mutex
 	conns   int
 	origins map[netip.Addr]*origin // those with connections
+
+	inService    context.Context // ends when the gateway withdraws, and is replaced when it returns
+	leaveService context.CancelFunc
 }
 
 // New returns a server, which the caller ends with Shutdown.
@@ -95,6 +102,9 @@ func New(config Config) (*Server, error) {
 	config.MaxConnections = cmp.Or(config.MaxConnections, DefaultMaxConnections)
 	s := &Server{config: config, log: cmp.Or(config.Log, slog.New(slog.DiscardHandler)), apis: map[int16]api{}, converting: make(chan struct{}, 4)}
 	s.overdrawing = make(chan struct{}, 1)
+	s.turns.Limit = config.MaxConnections
+	s.turnedAway = make(slots, maxTurnedAway)
+	s.inService, s.leaveService = context.WithCancel(context.Background())
 	s.origins = map[netip.Addr]*origin{}
 	s.counters.errors = map[errorKind]uint64{}
 	s.memory.limit = int(cmp.Or(config.Memory, DefaultMemory))
@@ -109,11 +119,14 @@ func New(config Config) (*Server, error) {
 	s.draining, s.drain = context.WithCancel(s.ctx)
 	s.running.Go(func() { s.suspension.Run(s.draining.Done()) })
 	s.gateways.watch(s.ctx, &s.running)
+	if len(s.gateways.all) > 1 {
+		s.running.Go(s.watchBroker)
+	}
 	return s, nil
 }
 
 // Serve accepts clients until Shutdown, and then returns nil. It closes the listener. For TLS, pass a listener from
-// tls.NewListener.
+// NewTLSListener.
 func (s *Server) Serve(listener net.Listener) error {
 	defer listener.Close()
 	defer context.AfterFunc(s.draining, func() { _ = listener.Close() })() // Accept reports it
@@ -133,25 +146,35 @@ func (s *Server) Serve(listener net.Listener) error {
 	}
 }
 
+// hasRoom reports whether a host may open another connection; mu is held.
+func (s *Server) hasRoom(from *origin) bool {
+	return from.conns < heldPerFree*(s.config.MaxConnections-s.conns)
+}
+
 func (s *Server) admit(nc net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	inService := s.inService
+	if inService.Err() != nil {
+		s.resetSoon(nc)
+		return
+	}
 	host := hostaddr.Of(addrOf(nc))
 	from := s.origins[host]
 	if from == nil {
 		from = newOrigin(host)
 	}
-	if s.draining.Err() != nil || from.conns >= heldPerFree*(s.config.MaxConnections-s.conns) {
+	if s.draining.Err() != nil || !s.hasRoom(from) {
 		s.log.Warn("refused a Kafka connection", "client", nc.RemoteAddr().String(), "connections", s.conns, "of_this_host", from.conns, "limit", s.config.MaxConnections)
 		s.counters.failed.Add(1)
-		_ = nc.Close() // nothing was written
+		s.turnAway(nc)
 		return
 	}
 	s.conns++
 	from.conns++
 	s.origins[host] = from
 	s.serving.Go(func() {
-		s.serve(nc, from)
+		s.serve(inService, nc, from)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.conns--

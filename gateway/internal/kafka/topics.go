@@ -48,6 +48,8 @@ func timeoutOf(q kmsg.Request) time.Duration {
 	case kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions, kmsg.DeleteRecords:
 		asked := time.Duration(q.(kmsg.TimeoutRequest).Timeout()) * time.Millisecond
 		return min(max(asked, requestTimeout), idleTimeout)
+	case kmsg.SASLAuthenticate: // it may wait for its turn at the broker
+		return loginTimeout
 	}
 	return requestTimeout
 }

@@ -100,7 +100,7 @@ func TestSlowLoginsAreCountedAndLoggedOnce(t *testing.T) {
 		}
 		testenv.Sleep(loginTimeout)
 		require.EqualValues(t, 2, e.gateways[0].counters.failed.Load())
-		require.Equal(t, 1, strings.Count(e.logged(), errLoginDropped.Error()))
+		require.Equal(t, 1, strings.Count(e.logged(), "had not logged in"))
 	})
 }
 

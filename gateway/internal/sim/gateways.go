@@ -49,6 +49,7 @@ type gateway struct {
 
 	mu       sync.Mutex
 	upstream []net.Conn
+	stranded bool // it reaches no node
 }
 
 // startGateways starts one or two gateways, at ports from the given one, and their faults.
@@ -165,7 +166,7 @@ func (g *gateway) dialInMemory(ctx context.Context, node int, from *inproc.Origi
 func (g *gateway) own(conn net.Conn) (net.Conn, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.alive.Err() != nil {
+	if g.alive.Err() != nil || g.stranded {
 		_ = conn.Close() // nothing was written
 		return nil, net.ErrClosed
 	}
@@ -213,7 +214,22 @@ func gatewayFaults() []gatewayFault {
 		{"disconnect_broker", func(g *gateway, _ *rand.Rand) { g.disconnectBroker() }},
 		{"lose_responses", loseResponses},
 		{"isolate_process", isolateProcess},
+		{"lose_brokers", loseBrokers},
 	}
+}
+
+// loseBrokers keeps a running gateway from every node, often for long enough that another one takes over its clients.
+func loseBrokers(g *gateway, rng *rand.Rand) {
+	g.setStranded(true)
+	defer g.setStranded(false)
+	g.disconnectBroker()
+	workload.Sleep(g.alive, workload.Between(rng, 2*time.Second, 8*time.Second))
+}
+
+func (g *gateway) setStranded(stranded bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.stranded = stranded
 }
 
 // loseResponses lets requests take effect, and closes the connections before their clients have the responses.

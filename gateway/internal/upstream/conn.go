@@ -48,6 +48,16 @@ type Conn struct {
 	net.Conn
 	timeout time.Duration
 	hello   protocol.HelloReply
+	reads   *atomic.Uint64 // traffic.reads; nil if this connection does not count
+}
+
+// Read implements net.Conn.
+func (c *Conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if n > 0 && c.reads != nil {
+		c.reads.Add(1)
+	}
+	return n, err
 }
 
 // Hello returns the broker's answer to HELLO.
@@ -188,11 +198,12 @@ func (c *Conn) encrypt(ctx context.Context, configure func() (*tls.Config, error
 	}
 	encrypted := tls.Client(c.Conn, config)
 	c.Conn = encrypted
-	return len(config.Certificates) > 0, encrypted.HandshakeContext(ctx)
+	return len(config.Certificates) > 0, explainAlert(encrypted.HandshakeContext(ctx))
 }
 
 func (c *Conn) greet(ctx context.Context, version string) error {
-	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash, Client: clientName, ClientVersion: version}
+	const features = protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash | protocol.FeatureUnfit
+	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: features, Client: clientName, ClientVersion: version}
 	status, payload, err := c.exchange(ctx, protocol.OpHello, m.AppendTo(nil))
 	switch {
 	case err != nil:

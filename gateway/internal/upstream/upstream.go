@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -64,9 +65,10 @@ type Config struct {
 
 // Broker is a standalone broker or a cluster. It is safe for concurrent use, and holds no connection.
 type Broker struct {
-	config Config
-	addrs  []string
-	first  atomic.Int32 // index of the address that answered last
+	config  Config
+	addrs   []string
+	first   atomic.Int32 // index of the address that answered last
+	traffic []traffic    // by index of addrs
 
 	refusals native.Table[Credentials, atomic.Pointer[refusedLogin]]
 }
@@ -80,7 +82,8 @@ func New(c Config) *Broker {
 	if c.Local != nil {
 		c.Addr = localAddr
 	}
-	return &Broker{config: c, addrs: addrlist.Split(c.Addr)}
+	addrs := addrlist.Split(c.Addr)
+	return &Broker{config: c, addrs: addrs, traffic: make([]traffic, len(addrs))}
 }
 
 // Routing reports whether Connect dials the node that it is given.
@@ -152,6 +155,7 @@ func (b *Broker) Connect(ctx context.Context, node string) (*Conn, error) {
 	anyNode := node == AnyNode || b.config.NoRouting
 	if anyNode {
 		race.Addrs, race.First = b.addrs, int(b.first.Load())
+		b.awaitSlowNode(&race)
 	}
 	c, index, err := race.Run(ctx)
 	switch {
@@ -159,8 +163,11 @@ func (b *Broker) Connect(ctx context.Context, node string) (*Conn, error) {
 		return nil, err
 	case err != nil:
 		return nil, unreachable(err)
+	case anyNode && c.unfit(): // it may have answered before a better node was tried
+		b.first.Store(int32((index + 1) % len(b.addrs)))
 	case anyNode:
 		b.first.Store(int32(index))
+		c.reads = &b.traffic[index].reads
 	}
 	return c, nil
 }
@@ -168,11 +175,14 @@ func (b *Broker) Connect(ctx context.Context, node string) (*Conn, error) {
 // unreachable wraps the cause as text, so that callers do not take a node's refusal for the answer to their request.
 // The code is that of a node that stops, which every listener reports to its clients as retriable.
 func unreachable(cause error) error {
-	return unreachableError{&protocol.Error{Code: protocol.ShuttingDown, Detail: cause.Error()}}
+	return unreachableError{&protocol.Error{Code: protocol.ShuttingDown, Detail: cause.Error()}, cause}
 }
 
 // unreachableError keeps the code out of its text, because the node may never have run.
-type unreachableError struct{ code *protocol.Error }
+type unreachableError struct {
+	code  *protocol.Error
+	cause error
+}
 
 func (e unreachableError) Error() string   { return ErrUnreachable.Error() + ": " + e.code.Detail }
 func (e unreachableError) Unwrap() []error { return []error{ErrUnreachable, e.code} }
@@ -181,6 +191,9 @@ func (b *Broker) connect(ctx context.Context, addr string) (*Conn, error) {
 	transport, err := b.dial(ctx, addr, clientOf(ctx))
 	if err != nil {
 		return nil, err
+	}
+	if i := slices.Index(b.addrs, addr); i >= 0 {
+		b.traffic[i].accepted.Add(1)
 	}
 	c := &Conn{Conn: transport, timeout: b.config.Timeout}
 	certified := false

@@ -116,9 +116,9 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 	if ok {
 		l.hello = greeted.Hello()
 	}
-	var input io.Reader = l.conn
+	var input io.Reader = conn
 	if l.member = l.hello.Features&protocol.FeatureRoutes != 0; l.member { // the HTTP API, which is not Greeted, has no other node
-		input = l.watch()
+		input = l.watch(conn)
 	}
 	l.running.Go(func() { l.fail(l.read(bufio.NewReaderSize(input, readBuffer))) })
 	if ok {

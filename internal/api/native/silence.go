@@ -21,6 +21,7 @@ var errSilent = errors.New("the node did not answer a ping")
 // steps instead of time, so that a pause of this process is not blamed on the node.
 type silence struct {
 	link  *sharedLink
+	input io.Reader
 	heard atomic.Bool // since the last step
 
 	// guarded by the link's mu
@@ -28,11 +29,11 @@ type silence struct {
 	steps int
 }
 
-// watch returns the link's input, and ends the link if that is silent while a request or a subscription depends on it.
-func (l *sharedLink) watch() io.Reader {
+// watch wraps the link's input, and ends the link if that is silent while a request or a subscription depends on it.
+func (l *sharedLink) watch(input io.Reader) io.Reader {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := &silence{link: l}
+	s := &silence{link: l, input: input}
 	s.timer = time.AfterFunc(silenceStep, func() {
 		if s.step() {
 			l.abandon(errSilent)
@@ -43,7 +44,7 @@ func (l *sharedLink) watch() io.Reader {
 
 func (s *silence) Read(p []byte) (int, error) {
 	defer s.heard.Store(true)
-	return s.link.conn.Read(p)
+	return s.input.Read(p)
 }
 
 // step reports whether the node has been silent for too long.

@@ -1,0 +1,48 @@
+package kafka
+
+import (
+	"errors"
+	"time"
+)
+
+// A client that is cut off during its login repeats the work, so it has much time while no other needs its place.
+const (
+	loginTimeout = 2 * time.Minute // for the first request, and from then on to the end of the login
+
+	crowdedLoginTimeout = 10 * time.Second // the same while there is no room for other clients
+	crowdedProofTimeout = time.Minute      // for a SCRAM proof, if only clients of the same host wait
+)
+
+var (
+	errLoginTimeout = errors.New("the client did not log in in time")
+	errLoginCrowded = errors.New("the client was slow to log in while there was no room for others")
+	errLoginDropped = errors.New("the broker ended the login: the client was too slow for it, or it is stopping")
+)
+
+// awaitFirstRequest limits the time for the TLS handshake and the first request.
+func (c *conn) awaitFirstRequest() {
+	c.login.arm(crowdedLoginTimeout, loginTimeout, errLoginTimeout, yieldConnection)
+}
+
+// awaitLogin limits the time for which a connection holds one of origin.strangers.
+func (c *conn) awaitLogin() {
+	began := time.Now()
+	c.login.arm(crowdedLoginTimeout, loginTimeout, errLoginTimeout, func(c *conn) error {
+		// The waiting clients share the host's CPU, so their proofs would be no faster.
+		mayFinish := c.challenged.Load() && time.Since(began) < crowdedProofTimeout
+		if c.origin.waiting.Load() > 0 && !mayFinish {
+			return errLoginCrowded
+		}
+		return yieldConnection(c)
+	})
+}
+
+// yieldConnection ends a login while the gateway would refuse another connection of its host.
+func yieldConnection(c *conn) error {
+	c.server.mu.Lock()
+	defer c.server.mu.Unlock()
+	if !c.server.hasRoom(c.origin) {
+		return errLoginCrowded
+	}
+	return nil
+}

@@ -1,0 +1,116 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"time"
+)
+
+// A probe is a connection from another gateway that ends without a request. The kernel accepts connections also for a
+// process that hangs, and a request would need TLS and perhaps a client certificate.
+
+const (
+	probeInterval = time.Second
+	probeTimeout  = 2 * time.Second
+	holdTime      = 500 * time.Millisecond // see requireHeld
+
+	maxTurnedAway  = 64                     // connections that are open although they were not admitted
+	turnedAwayTime = 200 * time.Millisecond // for such a connection to turn out to be a probe
+)
+
+// probeAnswer is what a gateway sends to a probe. Releases up to 0.6.0 read only the first byte.
+type probeAnswer string
+
+const (
+	noAnswer     probeAnswer = "" // from release 0.4.0, or through a proxy that does not pass on a half-close
+	answerAble   probeAnswer = "\x01"
+	answerUnable probeAnswer = "\x01\x02"
+)
+
+var errNotHeld = errors.New("its address closes new connections at once")
+
+// probe ends its half of a new connection, and reads to the end of the other half.
+func (g *gateways) probe(ctx context.Context, addr string) (probeAnswer, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	nc, err := g.dial(ctx, addr)
+	if err != nil {
+		return noAnswer, err
+	}
+	defer nc.Close()
+	defer context.AfterFunc(ctx, func() { _ = nc.Close() })() // Read reports it
+	if err := nc.(halfCloser).CloseWrite(); err != nil {
+		return noAnswer, err
+	}
+	received, err := io.ReadAll(io.LimitReader(nc, int64(len(answerUnable))))
+	switch answer := probeAnswer(received); {
+	case answer == answerAble, answer == answerUnable:
+		return answer, nil
+	case err != nil:
+		return noAnswer, cmp.Or(ctx.Err(), err)
+	}
+	return noAnswer, nil
+}
+
+// requireHeld examines an address that ends probes without an answer. A gateway waits for a request on a new connection,
+// while a proxy whose gateway is down closes it.
+func (g *gateways) requireHeld(ctx context.Context, addr string) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	nc, err := g.dial(ctx, addr)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	defer context.AfterFunc(ctx, func() { _ = nc.Close() })() // Read reports it
+	if !errors.Is(awaitByte(nc, holdTime), os.ErrDeadlineExceeded) {
+		return errNotHeld
+	}
+	return nil
+}
+
+// awaitByte reads one byte and discards it.
+func awaitByte(nc net.Conn, timeout time.Duration) error {
+	if err := nc.SetReadDeadline(time.Now().Add(timeout)); err != nil {
+		return err
+	}
+	_, err := nc.Read(make([]byte, 1))
+	return err
+}
+
+// answerProbe writes below TLS, because a probe makes no handshake.
+func (s *Server) answerProbe(nc net.Conn) {
+	answer := answerAble
+	if s.unable.Load() {
+		answer = answerUnable
+	}
+	_, _ = transportOf(nc).Write([]byte(answer)) // a port check has closed its connection already
+}
+
+// turnAway closes a connection for which there is no room; mu is held. A probe still gets its answer, because the other
+// gateways would otherwise take over the clients that this one serves.
+func (s *Server) turnAway(nc net.Conn) {
+	s.closeAfter(nc, func() {
+		if len(s.gateways.all) > 1 && awaitByte(transportOf(nc), turnedAwayTime) == io.EOF {
+			s.answerProbe(nc)
+		}
+	})
+}
+
+// closeAfter closes a connection that was not admitted, once wait has returned; mu is held. It skips wait if too many
+// such connections are open.
+func (s *Server) closeAfter(nc net.Conn, wait func()) {
+	if s.draining.Err() != nil || !s.turnedAway.tryAcquire() {
+		_ = nc.Close() // nothing was written
+		return
+	}
+	s.serving.Go(func() {
+		defer s.turnedAway.release()
+		defer nc.Close()
+		wait()
+	})
+}

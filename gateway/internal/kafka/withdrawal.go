@@ -1,0 +1,84 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/base/tcpreset"
+)
+
+// A gateway that cannot serve withdraws while another one can: it resets its connections and all new ones. Clients and
+// the other gateways then treat it like one that has stopped. If no gateway can serve, all stay in the metadata.
+
+// withdrawalDelay covers the time by which gateways differ in noticing the start or the end of an outage of all brokers.
+const withdrawalDelay = probeInterval + probeTimeout
+
+var errWithdrawn = errors.New("this gateway cannot serve, and another one can")
+
+// watchBroker checks whether this gateway can serve, until it drains.
+func (s *Server) watchBroker() {
+	var behindSince time.Time // zero unless this gateway cannot serve and another one can
+	for sleep.For(s.draining, probeInterval) == nil {
+		err := s.checkBroker()
+		if s.draining.Err() != nil {
+			return
+		}
+		s.unable.Store(err != nil)
+		switch {
+		case err == nil || !s.gateways.anotherCanServe():
+			behindSince = time.Time{}
+			s.rejoin()
+		case behindSince.IsZero():
+			behindSince = time.Now()
+		case time.Since(behindSince) >= withdrawalDelay:
+			s.withdraw(err)
+		}
+	}
+}
+
+// checkBroker returns why this gateway cannot serve, or nil.
+func (s *Server) checkBroker() error {
+	ctx, cancel := context.WithTimeout(s.draining, probeTimeout)
+	defer cancel()
+	err := s.config.Broker.Check(ctx)
+	if errors.Is(err, upstream.ErrOverloaded) { // moving the clients would add their logins to the load
+		return nil
+	}
+	return err
+}
+
+func (s *Server) withdraw(reason error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.inService.Err() == nil {
+		s.log.Warn("sending Kafka clients to the other gateways", "reason", reason)
+		s.leaveService()
+	}
+}
+
+func (s *Server) rejoin() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.inService.Err() != nil {
+		s.log.Info("accepting Kafka clients again")
+		s.inService, s.leaveService = context.WithCancel(context.Background())
+	}
+}
+
+// dismiss ends a connection of a gateway that has withdrawn.
+func (c *conn) dismiss() {
+	c.setResetOnClose(true)
+	c.end(errWithdrawn)
+}
+
+// resetSoon refuses a new connection of a gateway that has withdrawn, after resetDelay if it can; mu is held.
+func (s *Server) resetSoon(nc net.Conn) {
+	tcpreset.OnClose(nc)
+	s.closeAfter(nc, func() {
+		_ = sleep.For(s.draining, resetDelay) // a gateway that drains does not wait
+	})
+}

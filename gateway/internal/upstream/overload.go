@@ -1,0 +1,95 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/handshake"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// overloadPause is the shortest time after which a refused connection is tried again.
+const overloadPause = time.Second
+
+// traffic tells a node that is slow to admit connections from one that has failed.
+type traffic struct {
+	accepted atomic.Uint64 // transport connections
+	reads    atomic.Uint64 // from established connections, unless the node was unfit
+}
+
+// observation is a node's traffic at some time.
+type observation struct {
+	of              *traffic
+	accepted, reads uint64
+}
+
+func (t *traffic) observe() *observation {
+	return &observation{of: t, accepted: t.accepted.Load(), reads: t.reads.Load()}
+}
+
+// alive reports whether the node has accepted a connection since observe, and has sent something since the last call.
+func (o *observation) alive() bool {
+	before := o.reads
+	o.reads = o.of.reads.Load()
+	return o.reads > before && o.of.accepted.Load() > o.accepted
+}
+
+// awaitSlowNode keeps a race from further handshakes while its first node is serving other connections.
+func (b *Broker) awaitSlowNode(race *addrlist.Race[*Conn]) {
+	var failed atomic.Bool
+	race.Connect = func(ctx context.Context, addr string) (*Conn, error) {
+		c, err := b.connect(ctx, addr)
+		if err != nil {
+			failed.Store(true)
+		}
+		return c, err
+	}
+	first := b.traffic[race.First].observe()
+	began := time.Now()
+	var heard time.Time
+	race.Progressing = func() bool {
+		if first.alive() {
+			heard = time.Now()
+		}
+		leavesTimeForOthers := time.Since(began) < b.config.Timeout/2
+		return !failed.Load() && time.Since(heard) < addrlist.Stagger && leavesTimeForOthers
+	}
+}
+
+// ConnectPatiently is Connect to AnyNode, repeated until ctx ends while the broker throttles new connections. A client
+// that was disconnected instead would repeat its own handshake too.
+func (b *Broker) ConnectPatiently(ctx context.Context) (*Conn, error) {
+	for pause := overloadPause; ; pause *= 2 {
+		c, err := b.Connect(ctx, AnyNode)
+		if !errors.Is(causeOf(err), protocol.Throttled) || sleep.For(ctx, pause+rand.N(pause)) != nil {
+			return c, err
+		}
+	}
+}
+
+// refusedForLoad reports whether an error of Connect comes from a node that is at a limit.
+func refusedForLoad(err error) bool {
+	cause := causeOf(err)
+	return errors.Is(cause, protocol.Quota) || errors.Is(cause, protocol.Throttled)
+}
+
+// causeOf returns what unreachable has hidden.
+func causeOf(err error) error {
+	if failure, ok := errors.AsType[unreachableError](err); ok {
+		return failure.cause
+	}
+	return err
+}
+
+// explainAlert gives the refusal of a TLS handshake the code that it would have without TLS.
+func explainAlert(err error) error {
+	if handshake.IsRefusal(err) {
+		return &protocol.Error{Code: protocol.Throttled, Detail: handshake.ErrOverloaded.Error()}
+	}
+	return err
+}
