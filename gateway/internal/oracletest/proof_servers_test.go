@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-var onKafka = flag.Bool("kafka", false, "run TestFaultsUnderTransactions on three nodes of Apache Kafka")
+var onKafka = flag.Bool("kafka", false, "run TestFaultsUnderTransactions or a measurement on three nodes of Apache Kafka")
 
 // servers is what differs between a proof on millrace and one on Kafka.
 type servers interface {
