@@ -192,6 +192,10 @@ cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time und
 kafka-proof: ## Kill nodes and gateways KILLS times under Kafka producers and a group, and check what they saw (default 40; SEED=N)
 	cd internal/cluster/prooftest && $(GO) test -count=1 -vet=off -timeout 2h -v ./kafkatest -kills $(KILLS) -seed $(SEED)
 
+.PHONY: schema-registry-test
+schema-registry-test: ## Run the page "Use a schema registry" with Avro and Protobuf (needs .ci/tools registry)
+	cd gateway && $(GO) test -count=1 -vet=off -v -tags clients -run '^TestSchemaRegistry$$' ./internal/oracletest -faults
+
 .PHONY: kafka-group-proof
 kafka-group-proof: ## Kill and freeze members, gateways and leaders under Kafka 4's group protocols (needs .ci/tools kafka)
 	cd gateway && $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -parallel 3 -run '^TestFaults' -skip Transactions ./internal/oracletest -faults
@@ -328,6 +332,7 @@ ifndef ONLY
 	MILLRACE_OVERLOAD=10000 MILLRACE_SUSPEND=3s MILLRACE_OVERLOAD_RECEIPTS=$(CURDIR)/bench/receipts/overload.jsonl $(GO) test -count=1 -timeout 20m -v -run '^Test(MisbehavingClients|Suspended|StartWithMany)' ./cmd/millrace
 endif
 	MILLRACE_OVERLOAD=10000 $(GO) test -count=1 -timeout 2h -v -run '$(ONLY)' ./internal/cluster/overloadtest
+	cd gateway && $(GO) test -count=1 -vet=off -v -tags clients -run '^TestOverload.*($(ONLY))' ./internal/oracletest -faults
 
 house: ## Check the source rules (layers, dependencies, pure packages, ignored errors)
 	$(GO) test -count=1 -vet=off ./internal/housetest
