@@ -316,8 +316,8 @@ func AwaitNewQueue(ctx context.Context, p *Partition, name string) (found bool, 
 // backfillAge returns for how long the named queue's backfill has run.
 func (p *Partition) backfillAge(name string) (age time.Duration, running bool) {
 	st := p.lockState()
-	q := st.queueNamed(name)
 	defer st.Unlock()
+	q := st.queueNamed(name)
 	if q == nil || q.backfill == nil {
 		return 0, false
 	}

@@ -32,7 +32,7 @@ func checkCheckpoint(body []byte, chunks checkpoint.ChunkLoader) error {
 	p.scratchChunks = chunks
 	p.groups.BeginRestore(1)
 	st := p.lockState()
-	defer st.part.state.Unlock()
+	defer p.state.Unlock()
 	st.delays.Reset(now())
 	d := p.producers.Lock()
 	defer d.Unlock()

@@ -113,7 +113,6 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 	q.numbers[o.Consumer]++
 	p.topic.SubscriptionUsed(generation)
 	q.advanceAndExpire(p.rt.Now())
-	st.record.Generation = q.generation
 	n := q.machine.InFlight(o.Consumer)
 	if !o.Detached {
 		n = q.machine.Resume(o.Consumer, st.now, &st.record)
@@ -131,7 +130,6 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 //
 // Errors: protocol.UnknownSubscription if it was removed; those of the log. The consumer has ended then.
 func (h *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Grant, wait uint64, err error) {
-	p := h.queue.part
 	drawn := h.drawTokens(credit, [protocol.Lanes]bool{})
 	defer h.queue.returnTokens(&drawn)
 	st, err := h.lockForLease()
@@ -155,7 +153,7 @@ func (h *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Gr
 		full = q.machine.InFlight(c.options.Consumer) >= int(q.spec.Settings.Get(protocol.SettingConsumerInFlight))
 		full = full || c.options.Ascending && more // the ready messages are before its position
 		q.waiting.Add(&c.turn, full)
-		p.rt.Counts.NoteLimits(met)
+		q.part.rt.Counts.NoteLimits(met)
 	}
 	st.closeReader()
 	verifyFrom := c.firstVerified()
@@ -195,7 +193,7 @@ func (q *queueState) consumerShare() uint64 {
 func (c *consumerState) lease(credit int, drawn *rate.Permit, filter queue.Filter, dst []protocol.Grant) (_ []protocol.Grant, wait uint64, met queue.Outcome, _ error) {
 	q := c.queue
 	p := q.part
-	st := c.queue.state
+	st := q.state
 	if q.sharesRate() {
 		credit = min(credit, drawn.Tokens)
 	} else {

@@ -19,14 +19,10 @@ func Delays(p *Partition) *delays.Service { return p.delays }
 // delayHost is the delays.Host of a partition. Its delays.Locked is the state.
 type delayHost struct{ p *Partition }
 
-func (h delayHost) Lock() (delays.Locked, error)          { return h.p.openServed() }
-func (h delayHost) LockForChange() (delays.Locked, error) { return h.p.openServedForChange() }
-func (h delayHost) Relocation() delays.CarrierOwner       { return &relocation{Partition: h.p} }
-
-func (h delayHost) Relock(version int) (delays.Locked, bool) {
-	st := h.p.lockState()
-	return st, st.built == version && st.broken == nil
-}
+func (h delayHost) Lock() delays.Locked                         { return h.p.lockState() }
+func (h delayHost) OpenServed() (delays.Locked, error)          { return h.p.openServed() }
+func (h delayHost) OpenServedForChange() (delays.Locked, error) { return h.p.openServedForChange() }
+func (h delayHost) Relocation() delays.CarrierOwner             { return &relocation{Partition: h.p} }
 
 func (st *state) Delays() *delays.Queue { return &st.delays }
 func (st *state) IDs() *ids.Window      { return st.ids }

@@ -13,6 +13,13 @@
 // package appender, and declares the rest of its needs as an interface, Host. The file of the same name here implements
 // that. A feature's data is a field of state, which only the functions of lock.go return.
 //
+// Every Host uses the same names for the ways to lock the state. After an error the lock is not held.
+//
+//   - Lock always succeeds, even if the last rebuild has failed. TryLock calls a function instead of blocking.
+//   - Open first retries a failed rebuild. OpenServed also refuses a partition that is not served.
+//   - OpenForChange and OpenServedForChange also fail while appends do. They are for callers that change the state before
+//     they append its record.
+//
 // # Terms
 //
 // A run is a set of frames published together. A lane is a priority. A ticket is the ID of a delayed batch. A
@@ -32,7 +39,7 @@
 //  7. Commits.mu
 //  8. the Writer's lock, then the log's locks
 //  9. leaves: wait lists and pools, Scheduler.mu, the offset table, CompactionRuns.mu, Compactor.mu, firedFrames.mu,
-//     Tracker.mu, and the locks behind cron.Owners
+//     Tracker.mu, the broker's topicTable.mu, and the locks behind cron.Owners
 //
 // Locks 1 to 4 may be held while waiting for a commit. Locks 5 to 7 are held across an append, but never across a
 // wait for a commit or a socket, and never for two partitions at once. Wake functions must not block.

@@ -12,8 +12,8 @@ const provisionalLease = 5000
 // ExpectExtensions applies protocol.QueueWillExtend to a consumer that has not leased yet, and to its reply.
 func ExpectExtensions(h *Consumer, reply *protocol.QueueSubscribeReply) {
 	st := h.queue.part.lockState()
-	c := h.locked.In(st)
 	defer st.Unlock()
+	c := h.locked.In(st)
 	c.lengthen = reply.VisibilityMillis < provisionalLease
 	reply.VisibilityMillis = max(reply.VisibilityMillis, provisionalLease)
 }

@@ -50,7 +50,7 @@ func (p *Partition) openState() (*state, error) {
 		return st, nil
 	}
 	if err := st.rebuildState(); err != nil {
-		st.part.state.Unlock()
+		p.state.Unlock()
 		return nil, p.served.At(fmt.Errorf("%w: cannot rebuild its queues: %w", code.ErrUnavailable, err))
 	}
 	p.rt.Log.Info("partition state rebuilt", "topic", p.topic.Name(), "partition", p.number)

@@ -1,8 +1,6 @@
 package partition
 
-import (
-	"github.com/millrace-mq/millrace/internal/broker/budget"
-)
+import "github.com/millrace-mq/millrace/internal/broker/budget"
 
 // What the partition's structures count against the memory budget, in bytes. A test compares these with the heap and
 // with the formula in docs/operations/operations.md.
@@ -15,10 +13,8 @@ const (
 	meterMemory    = 1152 // the past intervals of a queue that was active within activity.Window
 )
 
-const (
-	// keptScratch is the size of the scratch buffers that maintenance leaves to a partition.
-	keptScratch = 4 << 10
-)
+// keptScratch is the size of the scratch buffers that maintenance leaves to a partition.
+const keptScratch = 4 << 10
 
 // Memory returns the partition's account in the memory budget.
 func Memory(p *Partition) *budget.Account { return p.memory }

@@ -83,7 +83,7 @@ func (h *queueHandle) wakeNext(ready bool) {
 // hasReady reports whether there is something to lease.
 func (h *queueHandle) hasReady() bool {
 	st := h.part.lockState()
-	q := h.locked.In(st)
 	defer st.Unlock()
+	q := h.locked.In(st)
 	return !q.removed && q.machine.Ready() > 0
 }

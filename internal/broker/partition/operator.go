@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // Act executes MESSAGE_RETRY, MESSAGE_DEAD, MESSAGE_PURGE or MESSAGE_CANCEL and waits for the commit. Only the last
@@ -77,8 +76,9 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 		}
 	}
 	hasFlows := q.flows.Batches != nil || st.transactions.Used() // a step may have come from another partition
-	st.collect()                                                 // a crash must not keep a mark without its cancellation
-	marks := st.logCancelledIDs(log, cancelled, redriven)
+	// A crash must not keep a mark without its cancellation.
+	st.collect()
+	marks := st.logCancelledIDs(cancelled, redriven)
 	index, ready, err := st.appendSettled(q)
 	// Mark the IDs only now. A failed append restores the queue, but not the IDs.
 	if err == nil {
@@ -144,7 +144,7 @@ func (p *Partition) openForAction(ctx context.Context, op protocol.Opcode, name 
 
 // logCancelledIDs encodes the marks of cancelled jobs into out, and returns them. A job gets none if it has no ID
 // that the table still remembers, or cannot be read.
-func (st *state) logCancelledIDs(log *storage.Log, offsets []uint64, redriven jobs.Originals) (marks []idtable.Mark) {
+func (st *state) logCancelledIDs(offsets []uint64, redriven jobs.Originals) (marks []idtable.Mark) {
 	if st.ids.Table.Len() == 0 {
 		return nil
 	}

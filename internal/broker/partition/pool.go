@@ -51,8 +51,7 @@ type poolState struct {
 // Errors: protocol.Fenced when the consumer has a newer subscription; those of the log.
 func JoinPool(h *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held uint32, err error) {
 	number := h.options.Consumer
-	p := h.queue.part
-	st, err := p.openServedForChange()
+	st, err := h.queue.part.openServedForChange()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -221,7 +220,7 @@ func (pc *poolState) prepareFilter(r PoolRequest, iso *queue.Isolation) queue.Fi
 type poolOutcome struct {
 	ready    uint64        // messages in the status
 	best     protocol.Lane // the highest lane with ready messages, even if it is stalled
-	previous protocol.Lane // PoolConsumer.reported before this request
+	previous protocol.Lane // poolState.reported before this request
 	waits    bool          // the client got nothing, and wants no answer until messages are ready
 	full     bool          // the consumer is at its limit of messages in flight
 }

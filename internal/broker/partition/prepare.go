@@ -51,7 +51,7 @@ func LeaseOpensLog(h *Consumer) bool {
 		return false
 	}
 	st := p.lockState()
-	q := h.queue.locked.In(st)
 	defer st.Unlock()
+	q := h.queue.locked.In(st)
 	return !q.removed && q.machine.Ready() > 0
 }

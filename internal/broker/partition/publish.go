@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"errors"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
@@ -216,15 +217,17 @@ func (b *publication) admit(fresh []storage.Entry, first *Receipt) (err error) {
 		p.appender.Flow.BacklogRefusals.Add(1)
 		return b.full
 	}
-	if b.kind == appender.Delayed {
-		batches, _ := sizeOf(fresh)
-		if err := b.state.delays.CheckRoom(batches, p.memory); err != nil {
-			return p.served.At(err)
-		}
-	} else if err := b.state.checkRedriven(fresh); err != nil {
+	if b.kind != appender.Delayed {
+		return cmp.Or(b.state.checkRedriven(fresh), p.served.Destination())
+	}
+	if err := p.served.Destination(); err != nil {
 		return err
 	}
-	return p.served.Destination()
+	batches, _ := sizeOf(fresh)
+	if err := b.state.delays.CheckRoom(batches, p.memory); err != nil {
+		return p.served.At(err)
+	}
+	return nil
 }
 
 func sizeOf(entries []storage.Entry) (batches uint32, messages uint64) {

@@ -19,7 +19,6 @@ func (q *queueState) sharesRate() bool {
 
 // drawTokens gets the tokens for a lease of up to credit messages from the lanes that are not skipped.
 func (h *Consumer) drawTokens(credit int, skip [protocol.Lanes]bool) rate.Permit {
-	p := h.queue.part
 	if credit <= 0 || !h.queue.rated.Load() {
 		return rate.Permit{}
 	}
@@ -32,19 +31,18 @@ func (h *Consumer) drawTokens(credit int, skip [protocol.Lanes]bool) rate.Permit
 		return rate.Permit{Tokens: taken}
 	}
 	grant, err := h.queue.askBucket(seam.TokenRequest{Want: want + room, Demand: demand})
-	st := p.lockState()
+	st := h.queue.part.lockState()
 	q := h.queue.locked.In(st)
-	l, now := &q.limiter, st.now
 	defer st.unlock(q)
-	l.NoteAnswer(grant, demand, err, now)
+	q.limiter.NoteAnswer(grant, demand, err, st.now)
 	return rate.Permit{Tokens: grant.Tokens, Demand: demand}
 }
 
 // takeReserve takes up to want tokens from the reserve.
 func (h *queueHandle) takeReserve(want int) (taken, room int) {
 	st := h.part.lockState()
-	q := h.locked.In(st)
 	defer st.Unlock()
+	q := h.locked.In(st)
 	taken = min(want, q.limiter.Reserve)
 	q.limiter.Reserve -= taken
 	return taken, q.reserveRoom()

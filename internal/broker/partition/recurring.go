@@ -14,9 +14,9 @@ func Cron(p *Partition) *recurring.Service { return p.cron }
 // cronHost is the recurring.Host of a partition. Its recurring.Locked is the state.
 type cronHost struct{ p *Partition }
 
-func (h cronHost) Lock() (recurring.Locked, error)          { return h.p.openServed() }
-func (h cronHost) LockForChange() (recurring.Locked, error) { return h.p.openServedForChange() }
-func (h cronHost) LockAsIs() recurring.Locked               { return h.p.lockState() }
+func (h cronHost) OpenServed() (recurring.Locked, error)          { return h.p.openServed() }
+func (h cronHost) OpenServedForChange() (recurring.Locked, error) { return h.p.openServedForChange() }
+func (h cronHost) Lock() recurring.Locked                         { return h.p.lockState() }
 
 func (h cronHost) SendOccurrences(ctx context.Context, n uint32, frames []byte) error {
 	return h.p.topic.AppendOccurrences(ctx, n, frames)

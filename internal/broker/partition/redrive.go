@@ -13,7 +13,7 @@ import (
 // is told to skip it when it is appended, and again on replay.
 
 // checkRedriven refuses runs that are addressed to a subscription which the partition does not have, because no queue
-// would deliver them.
+// would deliver them. st may be nil if no run has a ticket.
 func (st *state) checkRedriven(runs []storage.Entry) error {
 	if flagsOf(runs)&protocol.FlagTicket == 0 {
 		return nil
@@ -75,8 +75,8 @@ func (h *queueHandle) currentRedriveSearch() (*redrives.Search, error) {
 	if err != nil {
 		return nil, err
 	}
-	q := h.locked.In(st)
 	defer st.Unlock()
+	q := h.locked.In(st)
 	if q.search == nil {
 		if offsets := q.machine.UncheckedRedrives(redrives.SearchedTogether); len(offsets) > 0 {
 			q.search = redrives.NewSearch(q.part.served.AsTarget(), q.machine.Start(), offsets, q.part.tracker.Aborted)

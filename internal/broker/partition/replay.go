@@ -62,6 +62,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		return nil
 	})
 	if err != nil {
+		st.record.Items = nil // of a SETTLE record that could not be applied
 		return err
 	}
 	dirty, err := recovery.Finish()
@@ -286,7 +287,7 @@ func (st *state) rebuildState() (err error) {
 		if st.hasFlows { // the copies of dead steps are not marked
 			replay = p.log.ReplayProducers
 		}
-		err = p.replayState(index, replay, func(f protocol.Frame) error { return st.replay(f) })
+		err = p.replayState(index, replay, st.replay)
 		p.served.HandOverFor(err)
 	}
 	p.stateBroken.Store(new(err))

@@ -69,7 +69,7 @@ func (p retentionHost) Expire(ctx context.Context, end uint64, retire bool) (adv
 	}
 	now, built := p.rt.Now(), st.built
 	floors := make(map[*queueState]uint64)
-	var able []*queueState
+	var able []*queueHandle
 	for _, q := range st.queues {
 		if retire && !q.machine.KeepsExpired() {
 			continue
@@ -89,7 +89,7 @@ func (p retentionHost) Expire(ctx context.Context, end uint64, retire bool) (adv
 			return 0, err
 		}
 		if ready {
-			able = append(able, q)
+			able = append(able, &q.queueHandle)
 		}
 	}
 	st.UnlockAll()

@@ -86,7 +86,6 @@ type state struct {
 	refused bool     // the last append failed
 	noSpace bool     // it failed for lack of space
 	removed []uint32 // removed generations, for partitions that missed the removal
-
 }
 
 // shift follows a clock step, so that leases and backoffs keep their durations. Delays and expiries are wall-clock
@@ -126,7 +125,7 @@ func (st *state) appendRecords(sync bool) (index uint64, err error) {
 		}
 		return 0, err
 	}
-	st.endRefusal(p.rt)
+	st.endRefusal()
 	st.mentions.Store(before+1, end.Index)
 	return end.Index, nil
 }
@@ -192,19 +191,19 @@ func (st *state) encode(record *protocol.SettleRecord) {
 			i++
 			continue
 		}
-		st.putPart()
+		st.putPiece()
 	}
-	st.putPart()
+	st.putPiece()
 }
 
-// putPart encodes one SETTLE record into out.
-func (st *state) putPart() {
+// putPiece encodes one SETTLE record into out.
+func (st *state) putPiece() {
 	st.body = st.piece.AppendTo(st.body[:0])
 	st.out = protocol.AppendControl(st.out, protocol.ControlSettle, nil, st.body)
 	st.piece.Reset(st.piece.Generation)
 }
 
-// reader returns the open frame reader;
+// reader returns the open frame reader.
 func (st *state) reader() *storage.FrameReader {
 	if st.frames == nil {
 		st.frames = st.part.log.FrameReader()
@@ -282,14 +281,14 @@ func (st *state) probe() error {
 	if err != nil {
 		return err
 	}
-	st.endRefusal(st.part.rt)
+	st.endRefusal()
 	return nil
 }
 
 // endRefusal follows a successful append.
-func (st *state) endRefusal(rt *Runtime) {
+func (st *state) endRefusal() {
 	if st.noSpace { // no worker could extend its leases
-		st.resumed = rt.Now()
+		st.resumed = st.part.rt.Now()
 		for _, q := range st.queues {
 			q.machine.Prolong(st.resumed)
 		}

@@ -56,7 +56,7 @@ func (p *Partition) step(now int64, pace *schedule.Pace) (more bool, err error) 
 }
 
 // endLeases processes the lease and retry timers that are due, and lists the queues that then have ready messages.
-func (p *Partition) endLeases(now int64, short *shortage) (ready []*queueState, more bool, err error) {
+func (p *Partition) endLeases(now int64, short *shortage) (ready []*queueHandle, more bool, err error) {
 	st, err := p.openStateForChange()
 	if err != nil {
 		return nil, false, err
@@ -88,7 +88,7 @@ func (p *Partition) endLeases(now int64, short *shortage) (ready []*queueState, 
 			return ready, false, err
 		}
 		if able || q.flows.Batches != nil && q.machine.Ready() > 0 { // cancelled parts have freed their keys
-			ready = append(ready, q)
+			ready = append(ready, &q.queueHandle)
 		}
 		more = more || again || moreBatches
 	}

@@ -25,14 +25,14 @@ func CoordinatorOf(p *Partition) *coordinator.Coordinator { return p.coordinator
 // transactionHost is the transactions.Host of a partition. Its transactions.Locked is the state.
 type transactionHost struct{ p *Partition }
 
-func (h transactionHost) Lock() (transactions.Locked, error) { return h.p.openServed() }
-func (h transactionHost) LockAlways() transactions.Locked    { return h.p.lockState() }
+func (h transactionHost) OpenServed() (transactions.Locked, error) { return h.p.openServed() }
+func (h transactionHost) Lock() transactions.Locked                { return h.p.lockState() }
 
 // coordinatorHost is the coordinator.Host of a partition. Its coordinator.Locked is the state.
 type coordinatorHost struct{ p *Partition }
 
-func (h coordinatorHost) Lock() (coordinator.Locked, error) { return h.p.openServed() }
-func (h coordinatorHost) LockAlways() coordinator.Locked    { return h.p.lockState() }
+func (h coordinatorHost) OpenServed() (coordinator.Locked, error) { return h.p.openServed() }
+func (h coordinatorHost) Lock() coordinator.Locked                { return h.p.lockState() }
 
 func (st *state) Transactions() *transactions.State    { return &st.transactions }
 func (st *state) Coordinator() *coordinator.State      { return &st.coordinator }

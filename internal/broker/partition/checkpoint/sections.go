@@ -19,7 +19,7 @@ type Section struct {
 	Save func(dst []byte) []byte
 
 	// Restore reads what save appended, and must copy what it keeps. It is not called for an absent section. It runs
-	// with the state's lock held when the partition opens, and again in rebuildState.
+	// with the state's lock held when the partition opens, and again after a failed append.
 	Restore func(b []byte) error
 }
 

@@ -20,34 +20,34 @@ type Compactor struct {
 // NewCompactor returns a Compactor with an empty list.
 func NewCompactor() *Compactor { return &Compactor{wake: make(chan struct{}, 1)} }
 
-// want queues p unless it is queued. With again, a running compaction of p is followed by another.
-func (c *Compactor) want(p *Service, again bool) {
-	if !p.runs.Queue(again) {
+// want queues s unless it is queued. With again, a running compaction of s is followed by another.
+func (c *Compactor) want(s *Service, again bool) {
+	if !s.runs.Queue(again) {
 		return
 	}
 	c.mu.Lock()
-	c.list = append(c.list, p)
+	c.list = append(c.list, s)
 	c.mu.Unlock()
 	wakeup.Send(c.wake)
 }
 
 // next removes and returns the first queued partition, or nil.
-func (c *Compactor) next() (p *Service) {
+func (c *Compactor) next() (s *Service) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.list) > 0 {
-		p, c.list[0] = c.list[0], nil
+		s, c.list[0] = c.list[0], nil
 		c.list = c.list[1:]
 	}
-	return p
+	return s
 }
 
-// drop unqueues p and cancels its compaction. The topic has already published the settings that end it.
-func (c *Compactor) drop(p *Service) {
+// drop unqueues s and cancels its compaction. The topic has already published the settings that end it.
+func (c *Compactor) drop(s *Service) {
 	c.mu.Lock()
-	c.list = slices.DeleteFunc(c.list, func(o *Service) bool { return o == p })
+	c.list = slices.DeleteFunc(c.list, func(o *Service) bool { return o == s })
 	c.mu.Unlock()
-	p.runs.Drop()
+	s.runs.Drop()
 }
 
 // Run calls Compact whenever a partition is queued, until ctx ends.
@@ -67,10 +67,10 @@ func (c *Compactor) Compact(ctx context.Context) {
 	c.turn.Lock()
 	defer c.turn.Unlock()
 	for ctx.Err() == nil {
-		p := c.next()
-		if p == nil {
+		s := c.next()
+		if s == nil {
 			return
 		}
-		p.compact(ctx)
+		s.compact(ctx)
 	}
 }

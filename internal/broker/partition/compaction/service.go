@@ -18,7 +18,7 @@ import (
 // Host gives a Service the partition's state, and tells its queues of new gaps.
 type Host interface {
 	Lock() Locked
-	Open() (Locked, error) // Lock that first retries a failed rebuild
+	Open() (Locked, error)
 	// ForgetRemoved drops the oldest aborted ranges, as far as the log no longer has their messages.
 	ForgetRemoved()
 	// ForgetSweeps makes the queues look for gaps again.

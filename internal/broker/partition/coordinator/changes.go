@@ -25,7 +25,7 @@ func (c *Coordinator) Resume(s *State) {
 
 // ExpireIDs is the coordinator's part of maintenance. It writes nothing.
 func (c *Coordinator) ExpireIDs() {
-	st := c.host.LockAlways()
+	st := c.host.Lock()
 	defer st.Unlock()
 	if t := st.Coordinator().ids; t != nil {
 		t.Expire(c.log.Node.IDRetention(), st.Now())
@@ -50,7 +50,7 @@ func (c *Coordinator) Size() (ids, open int) {
 
 // TimeOut aborts transactions whose deadlines have passed, and reports whether more may be due.
 func (c *Coordinator) TimeOut() (more bool, err error) {
-	st := c.host.LockAlways()
+	st := c.host.Lock()
 	if st.Coordinator().Next() > st.Now() {
 		st.Unlock()
 		return false, nil
@@ -81,20 +81,20 @@ func (c *Coordinator) logChange(st Locked, change *txncoord.Change) (serial uint
 	}
 	// No limit and no full disk may keep a transaction open, because it holds back readers and retention. The limits
 	// on BEGIN records also bound the END records.
-	room := appender.Request
+	kind := appender.Request
 	if change.Continues { // it must add the partitions of its offsets before it can commit
-		room = appender.State
+		kind = appender.State
 	}
 	switch {
 	case change.End != nil:
-		r.Serial, room = x.Outbox.NextSerial(now), appender.State
+		r.Serial, kind = x.Outbox.NextSerial(now), appender.State
 	case len(r.Shares) == 0:
 		r.Serial = x.Outbox.NextSerial(now)
 	default:
 		r.Serial, err = x.Admit(&txn.Request{Shares: r.Shares}, now)
 	}
 	if err == nil {
-		_, err = c.transactions.AppendDecision(st, room, &r)
+		_, err = c.transactions.AppendDecision(st, kind, &r)
 	}
 	if err != nil {
 		return 0, err

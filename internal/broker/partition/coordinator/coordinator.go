@@ -9,10 +9,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 )
 
-// Host is the partition of a Coordinator. Its methods are those of transactions.Host.
+// Host is the partition of a Coordinator.
 type Host interface {
-	Lock() (Locked, error)
-	LockAlways() Locked
+	Lock() Locked
+	OpenServed() (Locked, error)
 }
 
 // Locked is the partition's state while its lock is held.

@@ -143,7 +143,7 @@ func (d *Queue) SaveChunked(dst []byte) []byte {
 	return w.b
 }
 
-// RestoreChunked reads the section that saveChunked appended, and its chunks one at a time.
+// RestoreChunked reads the section that SaveChunked appended, and its chunks one at a time.
 func (d *Queue) RestoreChunked(b []byte, load checkpoint.ChunkLoader, now int64) error {
 	d.Reset(now)
 	s, r := &d.saved, checkpoint.Reader{Rest: b}

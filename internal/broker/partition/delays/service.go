@@ -11,11 +11,9 @@ import (
 
 // Host gives a Service the partition's state.
 type Host interface {
-	Lock() (Locked, error)
-	// LockForChange is Lock for a caller that changes the Queue before it appends.
-	LockForChange() (Locked, error)
-	// Relock always locks, and reports whether the state still has an earlier Version.
-	Relock(version int) (st Locked, unchanged bool)
+	Lock() Locked
+	OpenServed() (Locked, error)
+	OpenServedForChange() (Locked, error)
 	// Relocation returns the owner through which SCHEDULE records are appended again.
 	Relocation() CarrierOwner
 }
@@ -24,7 +22,8 @@ type Host interface {
 type Locked interface {
 	Delays() *Queue
 	IDs() *ids.Window
-	Version() int // rises when the state is rebuilt from the log
+	Version() int  // rises when the state is rebuilt from the log
+	Broken() error // why the last rebuild failed
 	// AppendCancels appends CANCEL records. After an error the Queue has been rebuilt without them.
 	AppendCancels(key []byte, records ...protocol.CancelRecord) (index uint64, err error)
 	// AppendReplacement appends a SCHEDULE record that takes the place of a ticket's earlier one.

@@ -28,14 +28,14 @@ type Config struct {
 
 	CheckpointBytes int64 // scales all intervals between checkpoints; 0 = MinCheckpointBytes
 	ScanSteps       int   // keys that a queue reads while it holds the state's lock; 0 = queue.MaxAside
-	BatchBytes      int64 // replaces maxBatchMemory unless it is 0
+	BatchBytes      int64 // replaces flows.maxBatchMemory unless it is 0
 	BacklogBytes    int64 // lowers the memory for the keys of a queue, and for the priorities of a partition; 0 = by Memory
-	ClosedProducers int   // how many closed producers are forgotten together; 0 = closedProducers
+	ClosedProducers int   // how many closed producers are forgotten together; 0 = producers.closedProducers
 
 	CompactRate func() int64                      // bytes per second; negative = no limit
 	IDRetention func() time.Duration              // of idle transactional IDs
 	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held
-	Held        func() (partitions, bytes uint64) // what retention cannot remove, for the log line of a full disk
+	Held        func() (partitions, bytes uint64) // what retention cannot remove; called with a partition's locks held
 	DiskFull    func() bool                       // storage.Store.Full
 	Reserve     Reserve                           // used only while a disk is full
 	RaiseFormat func() error                      // storage.Store.RaiseFormat; may be called with a partition's locks held

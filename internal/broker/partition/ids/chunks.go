@@ -60,7 +60,7 @@ func (m *Window) SaveChunked(dst []byte) []byte {
 	return dst
 }
 
-// RestoreChunked reads the section that saveChunked appended, and its chunks one at a time.
+// RestoreChunked reads the section that SaveChunked appended, and its chunks one at a time.
 func (m *Window) RestoreChunked(b []byte, load checkpoint.ChunkLoader) error {
 	if m.restored {
 		return nil

@@ -20,7 +20,7 @@ import (
 type Window struct {
 	*env.Scope
 	Table    idtable.Table     // its times are those of the steady clock, so setting the wall clock expires nothing
-	chunks   []idChunk         // hold the oldest part of table
+	chunks   []idChunk         // hold the oldest part of Table
 	settings *catalog.Settings // that the last expiry used, so that offer takes id_window and max_ids from one version
 	restored bool              // the partition is open; the table is never ahead of the log, so a rebuild leaves it alone
 
@@ -150,7 +150,7 @@ func (m *Window) Replay(f protocol.Frame) bool {
 			return true
 		}
 		var r protocol.CancelRecord
-		if r.Decode(f.Body()) == nil && r.Due == 0 { // Partition.replay reports the error
+		if r.Decode(f.Body()) == nil && r.Due == 0 { // the partition's replay reports the error
 			m.Table.Cancel(r.Index, string(f.Key()) == FreeKey)
 		}
 		return false

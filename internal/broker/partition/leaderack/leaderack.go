@@ -150,7 +150,7 @@ func (a *Acks) MayBeAhead() bool {
 // only after AcksAhead returned true.
 func (a *Acks) FlushedIndex() uint64 { return a.writer.Flushed() }
 
-// AwaitFlushed is AwaitDurable for FlushedIndex, except that w may be woken earlier. LeaveDurable undoes it.
+// AwaitFlushed is served.Log.AwaitDurable for FlushedIndex, except that w may be woken earlier. LeaveDurable undoes it.
 func (a *Acks) AwaitFlushed(w *wait.Waiter, index uint64) (parked bool, err error) {
 	ok, err := a.log.ParkFlushed(w)
 	if !ok || err != nil {

@@ -23,7 +23,7 @@ type workers struct {
 	Absent int   // entries without a connection
 	left   int64 // when a consumer last left, ns since 1970; 0 = never
 
-	refused map[uint64]*Worker // by worker.refusedAs
+	refused map[uint64]*Worker // by Worker.refusedAs
 }
 
 // Consumer is the part of partition.ConsumerOptions that identifies a worker.

@@ -52,7 +52,7 @@ func (l *Limiter) HoldBack(now int64, wait time.Duration) {
 	l.wake, l.waiting = now+max(int64(wait), shortestRateWait), true
 }
 
-// holdBackLane is holdBack for one lane.
+// holdBackLane is HoldBack for one lane.
 func (l *Limiter) holdBackLane(lane protocol.Lane, now int64, wait time.Duration) {
 	l.laneWakes[lane] = now + max(int64(wait), shortestRateWait)
 }

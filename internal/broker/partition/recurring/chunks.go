@@ -44,7 +44,7 @@ func (c *State) SaveChunked(dst []byte) []byte {
 	return c.Table.AppendRest(dst)
 }
 
-// RestoreChunked reads the section that saveChunked appended, and its chunks one at a time.
+// RestoreChunked reads the section that SaveChunked appended, and its chunks one at a time.
 func (c *State) RestoreChunked(b []byte, load checkpoint.ChunkLoader) error {
 	r := checkpoint.Reader{Rest: b}
 	loader := c.Table.NewLoader()

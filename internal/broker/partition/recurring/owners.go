@@ -33,7 +33,7 @@ func (c *cronOwners) Charge(user, topic string, bytes uint64) error {
 // Review updates the gauge of blocked schedules, because their owners' rights may have changed.
 func (s *Service) Review() {
 	for after, more := "", true; more; more = after != "" {
-		st := s.host.LockAsIs()
+		st := s.host.Lock()
 		after = st.Cron().Table.Review(after)
 		st.Cron().Changed(st.Now())
 		st.Unlock()

@@ -41,7 +41,7 @@ func (c *Publisher) routes() (list []cronRoute) {
 		if s.log.Retired() {
 			continue
 		}
-		st := s.host.LockAsIs()
+		st := s.host.Lock()
 		targets := st.Cron().Table.Targets()
 		st.Unlock()
 		for _, to := range targets {
@@ -112,7 +112,7 @@ func (c *Publisher) Publish(ctx context.Context) (published bool) {
 // publish sends one batch of pending occurrences, and reports whether it is committed.
 func (r cronRoute) publish(ctx context.Context) bool {
 	s := r.from
-	st, err := s.host.Lock()
+	st, err := s.host.OpenServed()
 	if err != nil {
 		return false // reported as the partition's health
 	}
@@ -125,7 +125,7 @@ func (r cronRoute) publish(ctx context.Context) bool {
 	if err != nil && (!s.log.Failed(err) || ctx.Err() != nil) {
 		return false
 	}
-	st = s.host.LockAsIs()
+	st = s.host.Lock()
 	table := &st.Cron().Table
 	defer st.Unlock()
 	defer st.Cron().Changed(st.Now())

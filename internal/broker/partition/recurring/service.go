@@ -20,9 +20,9 @@ import (
 
 // Host gives a Service the partition's state, and reaches the topic's other partitions.
 type Host interface {
-	Lock() (Locked, error)
-	LockForChange() (Locked, error) // fails while appends do
-	LockAsIs() Locked               // even if the state could not be rebuilt
+	Lock() Locked
+	OpenServed() (Locked, error)
+	OpenServedForChange() (Locked, error)
 	// SendOccurrences calls AppendOccurrences on partition n of the topic.
 	SendOccurrences(ctx context.Context, n uint32, frames []byte) error
 }

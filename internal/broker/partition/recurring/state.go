@@ -19,7 +19,7 @@ type State struct {
 	service       *Service
 	appendControl AppendControl
 
-	Table      cron.Table           // only in Partition
+	Table      cron.Table           // only in partition 0
 	chunks     []checkpoint.ChunkID // in which the table is saved
 	accepted   uint64               // the highest ticket of an occurrence that was appended here
 	offset     int64                // Locked.ClockOffset at the last step

@@ -30,9 +30,7 @@ import (
 // Host gives a Service the partition's state, and acts on its queues.
 type Host interface {
 	Lock() Locked
-	// TryLock calls wait instead of blocking, and fails if wait returns false.
 	TryLock(wait func() bool) (Locked, bool)
-	// Open is Lock that first retries a failed rebuild. OpenForChange is Open for a caller that appends.
 	Open() (Locked, error)
 	OpenForChange() (Locked, error)
 

@@ -96,7 +96,7 @@ func (l *Log) AwaitDurable(w *wait.Waiter, index uint64) (parked bool, err error
 	return true, nil
 }
 
-// LeaveVisible undoes AwaitVisible. True means that Wake will not be called.
+// LeaveVisible undoes ParkVisible. True means that Wake will not be called.
 func (l *Log) LeaveVisible(w *wait.Waiter) bool { return l.tail.Leave(w) }
 
 // LeaveDurable undoes AwaitDurable. True means that Wake will not be called.

@@ -65,7 +65,7 @@ func Undecided(cause error) error {
 
 // decide appends the TXN record unless m is a repeat. arrived is nil if no share is pending.
 func (s *Service) decide(m *txn.Request, refusal error) (index uint64, arrived <-chan struct{}, err error) {
-	st, err := s.host.Lock()
+	st, err := s.host.OpenServed()
 	if err != nil {
 		return 0, nil, err
 	}
@@ -145,8 +145,8 @@ func (s *Service) appendCommitting(st Locked, in *txn.Input, r *txn.Record) erro
 	return s.groups.Transact(g, in.From, func() (uint64, error) { return s.AppendDecision(st, appender.Request, r) })
 }
 
-// AppendDecision appends a TXN record, after a TXN_DONE record if one is due. room is the disk space that it may use.
-func (s *Service) AppendDecision(st Locked, room appender.Kind, r *txn.Record) (index uint64, err error) {
+// AppendDecision appends a TXN record, after a TXN_DONE record if one is due. kind decides the disk space that it may use.
+func (s *Service) AppendDecision(st Locked, kind appender.Kind, r *txn.Record) (index uint64, err error) {
 	if err := s.log.Unwritable(); err != nil {
 		return 0, err
 	}
@@ -162,7 +162,7 @@ func (s *Service) AppendDecision(st Locked, room appender.Kind, r *txn.Record) (
 	if done.Bytes, done.Frames = txn.AppendDone(nil, x.unlogged); done.Frames == 0 {
 		entries = entries[1:]
 	}
-	end, err := s.writeDecision(entries, room, r)
+	end, err := s.writeDecision(entries, kind, r)
 	if err != nil {
 		if errors.Is(err, storage.ErrFailed) { // recovery may find the record
 			err = Undecided(err)
@@ -189,7 +189,7 @@ func (s *Service) writeDecision(entries []storage.Entry, kind appender.Kind, r *
 // no share for another topic is pending or ctx ends. It returns a target that still has one.
 func (s *Service) Hold(ctx context.Context) (waiting *txn.Target) {
 	for s.log.Unavailable() == nil {
-		st := s.host.LockAlways()
+		st := s.host.Lock()
 		x := st.Transactions()
 		x.heldUntil, waiting = s.log.Node.Clock.Steady()+int64(deletionHold), nil
 		for to := range x.Outbox.Targets() {
@@ -207,14 +207,14 @@ func (s *Service) Hold(ctx context.Context) (waiting *txn.Target) {
 
 // Release undoes Hold.
 func (s *Service) Release() {
-	st := s.host.LockAlways()
+	st := s.host.Lock()
 	defer st.Unlock()
 	st.Transactions().heldUntil = 0
 }
 
 // PendingTargets returns the partitions that may lack messages of decided transactions.
 func (s *Service) PendingTargets() []txn.Target {
-	st := s.host.LockAlways()
+	st := s.host.Lock()
 	defer st.Unlock()
 	return slices.Collect(st.Transactions().Outbox.Targets())
 }

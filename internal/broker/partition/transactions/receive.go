@@ -25,7 +25,7 @@ func (s *Service) Receive(ctx context.Context, d *txn.Delivery) error {
 	if err := s.log.Node.RaiseFormat(); err != nil {
 		return s.log.At(err)
 	}
-	st, err := s.host.Lock()
+	st, err := s.host.OpenServed()
 	if err != nil {
 		return err
 	}
@@ -155,7 +155,7 @@ func (s *Service) appendMarker(st Locked, from txn.Source, parcel txn.Parcel, sy
 //
 // Errors: protocol.NoTransaction or Fenced unless it is open; those of Receive.
 func (s *Service) EndTransaction(ctx context.Context, end txn.End) error {
-	st, err := s.host.Lock()
+	st, err := s.host.OpenServed()
 	if err != nil {
 		return err
 	}
@@ -173,7 +173,7 @@ func (s *Service) EndTransaction(ctx context.Context, end txn.End) error {
 // called without a lock, and only with the ids of topics that the partition has marks of.
 func (s *Service) PruneMarks(deleted func(ids map[uint64]bool) map[uint64]bool) {
 	var ids map[uint64]bool
-	st := s.host.LockAlways()
+	st := s.host.Lock()
 	if x := st.Transactions(); x.marks.Len() >= max(keptMarks, x.nextPrune) {
 		ids, x.nextPrune = x.marks.Topics(), 2*x.marks.Len()
 	}
@@ -182,7 +182,7 @@ func (s *Service) PruneMarks(deleted func(ids map[uint64]bool) map[uint64]bool) 
 		return
 	}
 	ids = deleted(ids)
-	st = s.host.LockAlways()
+	st = s.host.Lock()
 	defer st.Unlock()
 	x := st.Transactions()
 	x.marks.Forget(ids)

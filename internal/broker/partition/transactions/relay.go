@@ -93,7 +93,7 @@ func (l lane) run(ctx context.Context, relay Relay) {
 	s := l.from
 	d := txn.Delivery{Source: txn.Source{Topic: s.log.Topic.ID(), Partition: s.log.Number}}
 	for pause := relayPause; ctx.Err() == nil; {
-		st := s.host.LockAlways()
+		st := s.host.Lock()
 		d.Parcels = st.Transactions().next(l.to, s.log.Retired())
 		decided := st.Transactions().decided
 		st.Unlock()
@@ -112,14 +112,14 @@ func (l lane) run(ctx context.Context, relay Relay) {
 		case err == nil:
 			pause = relayPause
 			boundary.Reached("txn-relayed")
-			st = s.host.LockAlways()
+			st = s.host.Lock()
 			st.MarkDirty()
 			st.Transactions().finish(l.to, d.Parcels)
 			st.Transactions().publish(s.log.Retired())
 			st.Unlock()
 		case ctx.Err() == nil:
 			if s.log.Failed(err) {
-				st = s.host.LockAlways()
+				st = s.host.Lock()
 				st.Transactions().fail(&stall{l.to, began, err})
 				st.Unlock()
 			}
@@ -142,7 +142,7 @@ func (l lane) attempt(ctx context.Context, relay Relay, d *txn.Delivery, decided
 
 // LogDone appends the TXN_DONE record that is due. After a failure it stays due.
 func (s *Service) LogDone() {
-	st := s.host.LockAlways()
+	st := s.host.Lock()
 	defer st.Unlock()
 	x := st.Transactions()
 	records, frames := txn.AppendDone(nil, x.unlogged)
@@ -171,7 +171,7 @@ func (s *Service) Stuck() error {
 // Arrival returns a channel that is closed when a transaction has no pending share or the partition is retired, or nil
 // if it has none now.
 func (s *Service) Arrival(serial uint64) <-chan struct{} {
-	st := s.host.LockAlways()
+	st := s.host.Lock()
 	defer st.Unlock()
 	return st.Transactions().arrival(serial)
 }

@@ -90,7 +90,7 @@ func (o Outcomes) End(ctx context.Context, s *Service) (aborted, inDoubt int, er
 func (s *Service) relayAll(ctx context.Context, to txn.Target, receiver *Service) error {
 	d := txn.Delivery{Source: txn.Source{Topic: s.log.Topic.ID(), Partition: s.log.Number}}
 	for {
-		st := s.host.LockAlways()
+		st := s.host.Lock()
 		d.Parcels = st.Transactions().Outbox.Next(to)
 		st.Unlock()
 		if len(d.Parcels) == 0 {
@@ -99,7 +99,7 @@ func (s *Service) relayAll(ctx context.Context, to txn.Target, receiver *Service
 		if err := receiver.Receive(ctx, &d); err != nil {
 			return err
 		}
-		st = s.host.LockAlways()
+		st = s.host.Lock()
 		st.Transactions().finish(to, d.Parcels)
 		st.Unlock()
 	}

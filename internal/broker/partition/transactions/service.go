@@ -19,10 +19,8 @@ import (
 
 // Host is the partition of a Service.
 type Host interface {
-	// Lock locks the state, unless the partition is not served or cannot rebuild its queues.
-	Lock() (Locked, error)
-	// LockAlways is Lock for a caller that needs no queue.
-	LockAlways() Locked
+	Lock() Locked
+	OpenServed() (Locked, error)
 }
 
 // Locked is the partition's state while its lock is held.
