@@ -64,13 +64,13 @@ func (q *Queue) forgetFailures(base, end uint64) {
 
 // dyingEntry records why the messages of a hold are dying. Entries are linked in the order in which they started dying.
 type dyingEntry struct {
-	hold       *hold
-	prev, next *dyingEntry
-	reason     string
-	holder     string
-	mark       uint64 // Queue.Mark when the messages started dying
-	since      int64  // when the last lease was granted, ns; 0 = the messages were not leased
-	first      bool   // that lease was the first attempt
+	hold         *hold
+	prev, next   *dyingEntry
+	reason       string
+	holder       string
+	lettersEnd   uint64 // the end of the dead-letter partition when the messages started dying
+	since        int64  // when the last lease was granted, ns; 0 = the messages were not leased
+	firstAttempt bool   // that lease was the first attempt
 }
 
 // Dying is a message that waits to be dead-lettered.
@@ -91,19 +91,33 @@ func (q *Queue) startDying(s *protocol.Settled, p *piece) {
 		h := takeSpare(&q.spares().holds)
 		*h = hold{base: base, origin: base, attempts: s.Attempts, lane: p.lane, kind: holdDying,
 			records: uint16(end - base), left: uint16(end - base)}
-		h.dying = &dyingEntry{hold: h, prev: q.needRare().lastDying, reason: s.Reason, mark: s.At, holder: p.holder, since: p.since,
-			first: p.state == stateLease && p.attempts == 1}
-		if q.rare.lastDying == nil {
-			q.rare.firstDying = h.dying
-		} else {
-			q.rare.lastDying.next = h.dying
-		}
-		q.rare.lastDying = h.dying
-		q.link(h)
-		q.retrying += end - base
-		q.rare.dying += end - base
+		q.addDying(&dyingEntry{
+			hold:         h,
+			reason:       s.Reason,
+			holder:       p.holder,
+			lettersEnd:   s.At,
+			since:        p.since,
+			firstAttempt: p.state == stateLease && p.attempts == 1,
+		})
 		base = end
 	}
+}
+
+// addDying adds the hold of d to the queue and its counts, and d to the end of the dying list.
+func (q *Queue) addDying(d *dyingEntry) {
+	list := q.needRare()
+	d.prev = list.lastDying
+	if d.prev == nil {
+		list.firstDying = d
+	} else {
+		d.prev.next = d
+	}
+	list.lastDying = d
+
+	d.hold.dying = d
+	q.link(d.hold)
+	list.dying += uint64(d.hold.left)
+	q.retrying += uint64(d.hold.left)
 }
 
 // unlinkDying removes d from the dying list.
@@ -128,8 +142,8 @@ func (q *Queue) Dying(most int, dst []Dying) []Dying {
 			if most--; most < 0 {
 				return dst
 			}
-			x := Dying{Offset: o, Attempts: d.hold.attempts, Reason: d.reason, Holder: d.holder, LastDelivery: d.since, Mark: d.mark}
-			if d.first {
+			x := Dying{Offset: o, Attempts: d.hold.attempts, Reason: d.reason, Holder: d.holder, LastDelivery: d.since, Mark: d.lettersEnd}
+			if d.firstAttempt {
 				x.FirstDelivery = d.since
 			}
 			if old, ok := q.history[o]; ok {

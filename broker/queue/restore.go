@@ -475,18 +475,9 @@ func (r *restorer) dying() {
 		if !r.claim(h.base, h.end(), h.lane) {
 			return
 		}
-		q.retrying += uint64(h.left)
-		q.needRare().dying += uint64(h.left)
-		q.link(h)
-		d := &dyingEntry{hold: h, prev: q.needRare().lastDying, mark: r.number(math.MaxUint64), since: r.time(), first: r.byte() != 0}
+		d := &dyingEntry{hold: h, lettersEnd: r.number(math.MaxUint64), since: r.time(), firstAttempt: r.byte() != 0}
 		d.reason, d.holder = r.text(), r.text()
-		h.dying = d
-		if q.rare.lastDying == nil {
-			q.rare.firstDying = d
-		} else {
-			q.rare.lastDying.next = d
-		}
-		q.rare.lastDying = d
+		q.addDying(d)
 	}
 }
 

@@ -370,9 +370,9 @@ func (q *Queue) appendDying(dst []byte) []byte {
 	count := uint64(0)
 	var list []byte
 	for d := q.oldestDying(); d != nil; d = d.next {
-		list = binary.AppendVarint(binary.AppendUvarint(q.appendHold(list, d.hold), d.mark), d.since)
+		list = binary.AppendVarint(binary.AppendUvarint(q.appendHold(list, d.hold), d.lettersEnd), d.since)
 		first := byte(0)
-		if d.first {
+		if d.firstAttempt {
 			first = 1
 		}
 		list = appendText(appendText(append(list, first), d.reason), d.holder)
