@@ -31,7 +31,6 @@ import (
 type numbering struct {
 	enabled     bool // the options ask for idempotence, and the broker of this connection supports it
 	initialized bool // id and epoch are known
-	initPending bool // a PRODUCER_INIT is unanswered
 	id          uint64
 	epoch       uint16
 	next        uint32 // sequence of the next batch to be numbered
@@ -234,7 +233,7 @@ func (l *pipeline) newEpoch() {
 		l.queued -= b.bytes
 		l.resolve(b, wire.Part{}, l.undelivered(b, l.lastErr))
 	}
-	*n = numbering{enabled: n.enabled, initialized: n.initialized, initPending: n.initPending, id: n.id, epoch: n.epoch, runOrdinal: n.runOrdinal}
+	*n = numbering{enabled: n.enabled, initialized: n.initialized, id: n.id, epoch: n.epoch, runOrdinal: n.runOrdinal}
 	switch {
 	case l.p.cfg.transactional: // the transaction is aborted, so it does not matter what becomes of the rest
 	case l.named() || n.epoch == math.MaxUint16:
@@ -328,7 +327,7 @@ func (l *pipeline) onInit(c *wire.Conn, k *wire.Call) {
 		return
 	}
 	n := &l.num
-	n.initPending = false
+	l.initPending = false
 	final := err != nil && !wire.Retriable(err)
 	switch {
 	case err == nil:

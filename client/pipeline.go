@@ -36,16 +36,13 @@ type pipeline struct {
 	partition uint32
 
 	// guarded by mu: connection state
-	handle         uint32         // from OPEN; 0 = none
-	sender         *sender        // that of conn
-	conn           *wire.Conn     // nil = not connected
-	level          protocol.Level // the durability level requested for each run
-	opening        bool           // an OPEN is unanswered
-	moving         bool           // the pipeline is changing connections, and sends no more runs on conn
-	needsBarrier   bool           // runs of level none were written to conn; see sendBarrier
-	barrierPending bool           // the request of sendBarrier is unanswered
-	probe          bool           // send OPEN even if nothing is queued, to learn the number of partitions
-	inReadyList    bool           // it is in sender.ready
+	connState
+	sender      *sender        // that of conn
+	conn        *wire.Conn     // nil = not connected
+	level       protocol.Level // the durability level requested for each run
+	moving      bool           // the pipeline is changing connections, and sends no more runs on conn
+	probe       bool           // send OPEN even if nothing is queued, to learn the number of partitions
+	inReadyList bool           // it is in sender.ready
 
 	// guarded by mu: flow control
 	paused        bool  // nothing is sent until resumeAt has passed and nothing is in flight
@@ -84,6 +81,15 @@ type pipeline struct {
 	unansweredAttempt bool // guarded by mu: a run was once lost or had an unknown outcome, so it may still arrive
 
 	leaderlessUntil atomic.Int64 // messages without a key avoid the partition until then; 0 = it has a leader
+}
+
+// connState is what a pipeline has opened or requested on its connection, and loses with it.
+type connState struct {
+	handle         uint32 // from OPEN; 0 = none
+	opening        bool   // an OPEN is unanswered
+	initPending    bool   // a PRODUCER_INIT is unanswered
+	needsBarrier   bool   // runs of level none were written; see sendBarrier
+	barrierPending bool   // the request of sendBarrier is unanswered
 }
 
 // add appends a validated message whose buffer space is reserved.
@@ -296,10 +302,10 @@ func (l *pipeline) advance() {
 	case l.handle != 0 && l.awaitsTransaction():
 		l.requestAdd()
 	case l.handle != 0 && l.num.enabled && !l.num.initialized:
-		if l.num.initPending || l.paused || l.empty() && len(l.claims) == 0 || l.inFlight.Len() > 0 {
+		if l.initPending || l.paused || l.empty() && len(l.claims) == 0 || l.inFlight.Len() > 0 {
 			return
 		}
-		l.num.initPending = true
+		l.initPending = true
 		handle, known := l.handle, l.num.epoch
 		l.p.later(func() { l.sendInit(c, handle, known) })
 	case l.handle != 0:

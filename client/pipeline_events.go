@@ -20,14 +20,16 @@ func (l *pipeline) Lost(c *wire.Conn, err error) {
 		return
 	}
 	l.setConn(nil)
-	l.handle, l.opening, l.num.initPending = 0, false, false
-	l.moving, l.needsBarrier, l.barrierPending = true, false, false
+	l.connState = connState{}
+	l.moving = true
 	l.lastErr = err
 	for l.inFlight.Len() > 0 {
 		r := l.inFlight.Pop()
 		l.unansweredAttempt = true
 		for _, b := range r.batches {
-			b.maybeStored = b.maybeStored || !l.num.needsEpoch // with needsEpoch, b was refused like the runs before it
+			if !l.num.needsEpoch { // otherwise b was refused, like the runs before it
+				b.maybeStored = true
+			}
 		}
 		if l.p.cfg.noRetry {
 			for _, b := range r.batches {

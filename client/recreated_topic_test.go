@@ -182,31 +182,17 @@ func TestReaderThatIsRefusedTheTopicsIDFailsByAppendTimes(t *testing.T) {
 }
 
 func TestGroupReadsARecreatedTopicFromItsStart(t *testing.T) {
-	eachRecreation(t, func(t *testing.T, r *recreation) {
-		g, err := r.client.JoinGroup("g", []string{"t"}, client.InitialPosition(protocol.At(3)))
-		require.NoError(t, err)
-		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
-		defer stop()
-		var got []string
-		for b, err := range g.Batches(ctx) {
-			if err != nil {
-				require.ErrorIs(t, err, context.DeadlineExceeded)
-				break
-			}
-			for rec := range b.Records() {
-				if got = append(got, placedValue(rec)); len(got) == 4 {
-					r.replace(t)
-				}
-			}
-		}
-		require.ElementsMatch(t, r.all(), got[4:])
-	})
+	testGroupAcrossRecreation(t, 4, client.InitialPosition(protocol.At(3)))
 }
 
 // Owner epochs start again in the new topic, so a claim that survived the reconnect would go on at its old offset.
 func TestGroupWithDefaultOptionsReadsARecreatedTopicFromItsStart(t *testing.T) {
+	testGroupAcrossRecreation(t, 10)
+}
+
+func testGroupAcrossRecreation(t *testing.T, oldMessages int, options ...client.GroupOption) {
 	eachRecreation(t, func(t *testing.T, r *recreation) {
-		g, err := r.client.JoinGroup("g", []string{"t"})
+		g, err := r.client.JoinGroup("g", []string{"t"}, options...)
 		require.NoError(t, err)
 		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
 		defer stop()
@@ -217,12 +203,12 @@ func TestGroupWithDefaultOptionsReadsARecreatedTopicFromItsStart(t *testing.T) {
 				break
 			}
 			for rec := range b.Records() {
-				if got = append(got, placedValue(rec)); len(got) == 10 {
+				if got = append(got, placedValue(rec)); len(got) == oldMessages {
 					r.replace(t)
 				}
 			}
 		}
-		require.ElementsMatch(t, r.all(), got[10:])
+		require.ElementsMatch(t, r.all(), got[oldMessages:])
 	})
 }
 

@@ -42,7 +42,7 @@ func (l *pipeline) betterConn() *wire.Conn {
 // move switches connections once nothing is unanswered on the old one, which preserves the order of messages. It
 // reports whether sendBarrier must be called first. The caller holds mu.
 func (l *pipeline) move() (fence bool) {
-	if l.inFlight.Len() > 0 || l.opening || l.num.initPending || l.barrierPending {
+	if l.inFlight.Len() > 0 || l.opening || l.initPending || l.barrierPending {
 		return false
 	}
 	c := l.betterConn()

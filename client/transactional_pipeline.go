@@ -33,6 +33,7 @@ func (p *Producer) begin(t *Transaction) {
 		for _, l := range last.used {
 			l.membership = notAdded
 			l.num = numbering{enabled: l.num.enabled, runOrdinal: l.num.runOrdinal}
+			l.initPending = false
 		}
 	}
 	p.transaction = t

@@ -28,9 +28,9 @@ type Batch struct {
 
 	// owned by the loop
 	data   []byte // whole frames that were verified
-	spare  uint64 // number of offsets in data that cut left for later batches
-	limit  int    // for cut, in decompressed bytes
-	bytes  int    // what cut counted toward the limit
+	spare  uint64 // number of offsets in data that cutToLimit left for later batches
+	limit  int    // for cutToLimit, in decompressed bytes
+	bytes  int    // what cutToLimit counted toward the limit
 	first  uint64 // the batch's first offset; never changed
 	handed uint64 // Records has handed out every record before this offset
 	rec    wire.Record
@@ -181,36 +181,47 @@ func (m *Member) take(ctx context.Context) (*Batch, error) {
 			return nil, err
 		}
 		if b == nil {
-			var due <-chan time.Time
-			if wait > 0 {
-				due = time.After(wait)
-			}
-			select {
-			case <-due:
-			case <-m.available:
-			case <-ctx.Done():
-			}
+			m.awaitAvailable(ctx, wait)
 			continue
 		}
-		m.batch = b
-		if b.buffer == nil {
-			b.buffer, m.buffer = m.buffer, nil
-		}
-		some := b.data != nil // a remainder is verified already
-		if !some {
-			some, err = m.prepare(b)
-		}
-		switch {
-		case err != nil:
-			m.drop()
+		hasRecords, err := m.beginBatch(b)
+		if err != nil {
+			m.releaseBatch()
 			return nil, err
-		case some:
-			b.cut()
-			m.busy.Store(true)
-			return b, nil
 		}
-		m.drop()
+		if !hasRecords {
+			m.releaseBatch()
+			continue
+		}
+		b.cutToLimit()
+		m.busy.Store(true)
+		return b, nil
 	}
+}
+
+// awaitAvailable waits until pop may have something to return. A limit of 0 means none.
+func (m *Member) awaitAvailable(ctx context.Context, limit time.Duration) {
+	var due <-chan time.Time
+	if limit > 0 {
+		due = time.After(limit)
+	}
+	select {
+	case <-due:
+	case <-m.available:
+	case <-ctx.Done():
+	}
+}
+
+// beginBatch makes b the current batch, and verifies its frames.
+func (m *Member) beginBatch(b *Batch) (hasRecords bool, err error) {
+	m.batch = b
+	if b.buffer == nil { // it borrows the member's buffer for decompression until releaseBatch
+		b.buffer, m.buffer = m.buffer, nil
+	}
+	if b.data != nil { // the remainder of a verified batch
+		return true, nil
+	}
+	return m.prepare(b)
 }
 
 // pop returns the next item of the claims, in round-robin order: a fault, the remainder of a batch, or a piece. If
@@ -258,17 +269,17 @@ func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 }
 
 // prepare verifies the frames of a batch, and ends the batch at the first bad frame or gap. The data from there on is
-// requested again. some is false if the batch has no records for the loop.
+// requested again. hasRecords is false if the batch has no records for the loop.
 //
 // Errors: protocol.Unsupported.
-func (m *Member) prepare(b *Batch) (some bool, err error) {
+func (m *Member) prepare(b *Batch) (hasRecords bool, err error) {
 	c, from, at := b.claim, 0, 0
 	upTo := b.first
 	defer func() { b.end.Store(upTo) }()
 	for rest := b.piece.Data; len(rest) > 0; rest = b.piece.Data[at:] {
 		n, bad := b.piece.Check(at)
 		if bad != nil {
-			if some { // the bad frame comes first in the new subscription
+			if hasRecords { // the bad frame comes first in the new subscription
 				c.damage.Note(upTo)
 				m.refetch(c, b, upTo)
 				break
@@ -284,7 +295,7 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 		base, end := f.Span()
 		passed := c.damage.Passed()
 		if base > upTo && (passed != nil || f.Opcode() == 0 && b.piece.Flags&protocol.DeliverGaps == 0) {
-			if some {
+			if hasRecords {
 				m.refetch(c, b, upTo)
 				break
 			}
@@ -299,14 +310,14 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 		}
 		at += n
 		if end = min(end, c.stop); f.Opcode() == 0 && end > upTo {
-			upTo, some = end, true
+			upTo, hasRecords = end, true
 		}
 	}
 	b.data = b.piece.Data[from:at]
 	m.mu.Lock()
 	c.next = max(c.next, upTo)
 	m.mu.Unlock()
-	return some, nil
+	return hasRecords, nil
 }
 
 var errMissing = errors.New("the records are missing")
@@ -348,7 +359,7 @@ func (m *Member) handleDamage(b *Batch, rest []byte, cause error) (n int) {
 
 // resubscribe replaces subscription sub of a claim with a new one, if sub is still current. The caller holds mu.
 func (m *Member) resubscribe(c *claim, sub uint32) {
-	if c.draining { // drop subscribes again
+	if c.draining { // releaseBatch subscribes again
 		m.clearSubscription(c)
 		return
 	}
@@ -426,13 +437,13 @@ func (m *Member) finish() error {
 	if abandoned {
 		m.peer.Log.Warn("batch was not finished in time", "group", m.cfg.Group, "partition", c.name(), "from", b.first, "to", end)
 	}
-	m.drop()
+	m.releaseBatch()
 	m.send()
 	return b.damage
 }
 
-// drop discards the current batch, frees its bytes, and returns their credit to the broker.
-func (m *Member) drop() {
+// releaseBatch discards the current batch, frees its bytes, and returns their credit to the broker.
+func (m *Member) releaseBatch() {
 	b := m.batch
 	if b == nil {
 		return

@@ -6,9 +6,9 @@ import "github.com/millrace-mq/millrace/protocol"
 // to a delivery, but counts stored bytes and cannot split a frame.
 const maxBatchBytes = protocol.MaxDeliver
 
-// cut shortens the batch to its limit, but leaves it at least one record. The rest becomes the partition's next batch.
+// cutToLimit shortens the batch to its limit, but leaves it at least one record. The rest becomes the partition's next batch.
 // A batch ends inside a frame only if that frame alone exceeds the limit.
-func (b *Batch) cut() {
+func (b *Batch) cutToLimit() {
 	whole := b.end.Load()
 	end := min(b.fitting(whole), whole)
 	b.spare = whole - end

@@ -141,7 +141,7 @@ func (m *Member) now() int64 { return m.peer.Now() }
 // shutdown ends the member once finished batches are committed and GROUP_LEAVE is answered, or the drain time has
 // passed, and waits for run to return. A batch during which the application left the loop is not finished.
 func (m *Member) shutdown() {
-	m.drop()
+	m.releaseBatch()
 	m.mu.Lock()
 	m.leaving = true
 	for _, c := range m.order {

@@ -257,14 +257,14 @@ func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
 	return f, nil
 }
 
-// decode handles a frame with a codec. A compressed one is decompressed; the result is valid until the next call.
+// decode decompresses a frame that has a codec. The result is valid until the next call.
 func (r *reader) decode(p *part, f protocol.Frame, following []byte) (protocol.Frame, error) {
 	base, end := f.Span()
-	switch {
-	case f.Compressed():
-	case r.raw:
-		return f, nil
-	default:
+	builtInCodec := f.Compressed()
+	if !builtInCodec {
+		if r.raw { // the application decodes its own codec
+			return f, nil
+		}
 		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("%s/%d: frame at offset %d is compressed with codec %d", r.cfg.Topic, p.number, base, wire.CodecOf(f))}
 	}
 	plain, err := r.decompressor.take(f, following)
