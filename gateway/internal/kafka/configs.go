@@ -199,20 +199,21 @@ func (d *definition) editList(t *topicConfig, change configChange) string {
 		text, _ = d.describeSetting(t)
 	}
 	list, named := splitList(text), splitList(*change.value)
-	omitted := map[string]bool{}
+	subtracted := map[string]bool{}
 	if change.op == kmsg.IncrementalAlterConfigOpAppend {
 		list = append(list, named...)
 	} else {
 		for _, element := range named {
-			omitted[element] = true
+			subtracted[element] = true
 		}
 	}
 	var result []string
+	seen := map[string]bool{}
 	for _, element := range list {
-		if !omitted[element] {
+		if !subtracted[element] && !seen[element] {
 			result = append(result, element)
 		}
-		omitted[element] = true // a second time
+		seen[element] = true
 	}
 	return strings.Join(result, ",")
 }
