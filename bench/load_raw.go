@@ -146,26 +146,35 @@ func refusalOf(code protocol.Code, body []byte) error {
 
 // publish sends all runs and returns when they are answered.
 func (p *rawPublisher) publish(ctx context.Context) error {
-	stop := context.AfterFunc(ctx, func() { closeQuietly(p.conn) })
-	defer stop()
-	read := make(chan error, 1)
-	go func() {
-		defer close(p.ended)
-		err := p.readAcks()
-		if err != nil {
-			closeQuietly(p.conn) // stops the writer
-		}
-		read <- err
-	}()
-	written := p.writeRuns()
-	if written != nil {
-		closeQuietly(p.conn)
+	if err := writeWhileReading(ctx, p.conn, p.writeRuns, p.readAcks, p.ended); err != nil {
+		return err
 	}
-	err := errors.Join(<-read, written)
+	return p.conn.Close()
+}
+
+// writeWhileReading runs write and read concurrently, and closes readEnded when read returns. If one of them fails or
+// ctx ends, it closes conn to stop the rest.
+func writeWhileReading(ctx context.Context, conn net.Conn, write, read func() error, readEnded chan<- struct{}) error {
+	stop := context.AfterFunc(ctx, func() { closeQuietly(conn) })
+	defer stop()
+	readErr := make(chan error, 1)
+	go func() {
+		defer close(readEnded)
+		err := read()
+		if err != nil {
+			closeQuietly(conn)
+		}
+		readErr <- err
+	}()
+	writeErr := write()
+	if writeErr != nil {
+		closeQuietly(conn)
+	}
+	err := errors.Join(<-readErr, writeErr)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	return errors.Join(err, p.conn.Close())
+	return err
 }
 
 func (p *rawPublisher) writeRuns() error {

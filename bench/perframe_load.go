@@ -166,26 +166,7 @@ type perFrameProducer struct {
 }
 
 func (p *perFrameProducer) produce(ctx context.Context) error {
-	stop := context.AfterFunc(ctx, func() { closeQuietly(p.conn) })
-	defer stop()
-	read := make(chan error, 1)
-	go func() {
-		defer close(p.ended)
-		err := p.readAcks()
-		if err != nil {
-			closeQuietly(p.conn) // stops the writer
-		}
-		read <- err
-	}()
-	written := p.writeFrames()
-	if written != nil {
-		closeQuietly(p.conn)
-	}
-	err := <-read
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	return errors.Join(err, written)
+	return writeWhileReading(ctx, p.conn, p.writeFrames, p.readAcks, p.ended)
 }
 
 func (p *perFrameProducer) writeFrames() error {

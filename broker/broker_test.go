@@ -63,7 +63,13 @@ func publish(t testing.TB, p *Partition, values ...string) storage.End {
 }
 
 // contents reads every value of the partition.
-func contents(t testing.TB, p *Partition) (list []string) {
+func contents(t testing.TB, p *Partition) []string {
+	t.Helper()
+	return readEach(t, p, func(r protocol.Record) string { return string(r.Value) })
+}
+
+// readEach returns a field of every message of the partition.
+func readEach[T any](t testing.TB, p *Partition, field func(protocol.Record) T) (list []T) {
 	t.Helper()
 	c, err := p.Seek(p.Start())
 	require.NoError(t, err)
@@ -81,7 +87,7 @@ func contents(t testing.TB, p *Partition) (list []string) {
 			n, err := protocol.CheckStored(b, protocol.MaxDataFrame)
 			require.NoError(t, err)
 			for it := protocol.Records(protocol.Frame(b[:n])); it.Next(); {
-				list = append(list, string(it.Record.Value))
+				list = append(list, field(it.Record))
 			}
 			b = b[n:]
 		}

@@ -67,31 +67,9 @@ func (k *table) fill(t testing.TB, batches int) {
 }
 
 // left are the offsets of the messages in the log.
-func left(t testing.TB, p *Partition) (list []uint64) {
+func left(t testing.TB, p *Partition) []uint64 {
 	t.Helper()
-	r := p.core.Log().FrameReader()
-	defer r.Close()
-	c, err := p.Seek(p.Start())
-	require.NoError(t, err)
-	for {
-		s, err := p.Next(&c, protocol.NoStop, 1<<20)
-		require.NoError(t, err)
-		if s.Size == 0 {
-			return list
-		}
-		b := make([]byte, s.Size)
-		n, err := s.File().ReadAt(b, s.Pos())
-		require.Equal(t, len(b), n, err)
-		s.Release()
-		for len(b) > 0 {
-			n, err := protocol.CheckStored(b, protocol.MaxDataFrame)
-			require.NoError(t, err)
-			for it := protocol.Records(protocol.Frame(b[:n])); it.Next(); {
-				list = append(list, it.Record.Offset)
-			}
-			b = b[n:]
-		}
-	}
+	return readEach(t, p, func(r protocol.Record) uint64 { return r.Offset })
 }
 
 // check compares the log with the table.

@@ -2,7 +2,6 @@ package subs
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"io"
 
@@ -27,12 +26,7 @@ var Purge = cli.Command{
 		"Asks for the queue's name on standard input, unless --yes is given. --dry-run shows what would be purged.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: `millrace queues purge emails mailer --yes # workers continue with new messages`,
-	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		agree := verb.ConsentFlags(fs, "purged")
-		return func(ctx context.Context, c *cli.Call) error {
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return purge(ctx, c, cl, agree) })
-		}
-	},
+	Setup:    withConsent("purged", protocol.OpSubscriptionPurge, purge),
 }
 
 // purgeFacts is the result or preview of queues purge.
@@ -43,16 +37,8 @@ type purgeFacts struct {
 	DryRun       bool   `json:"dry_run"`
 }
 
-func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
+func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info protocol.SubscriptionInfo) error {
 	topic, name := c.Args[0], c.Args[1]
-	ctx, err := confirm.Bind(ctx, cl, agree.Dry, protocol.OpSubscriptionPurge, topic, name)
-	if err != nil {
-		return err
-	}
-	info, err := cl.DescribeSubscription(ctx, topic, name)
-	if err != nil {
-		return verb.AdviseSubscription(topic, name, err)
-	}
 	n := info.Counts
 	facts := purgeFacts{topic, name, n.Ready + n.Leased + n.Retrying, agree.Dry}
 	later := ""

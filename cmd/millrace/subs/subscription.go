@@ -259,12 +259,31 @@ var Rm = cli.Command{
 		"is given. --dry-run shows what would be removed.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: `millrace queues rm emails mailer --yes # the messages stay in the topic`,
-	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		agree := verb.ConsentFlags(fs, "removed")
+	Setup:    withConsent("removed", protocol.OpSubscriptionDelete, removeSubscription),
+}
+
+// discardFunc asks for consent, and discards messages of the queue that info describes.
+type discardFunc func(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info protocol.SubscriptionInfo) error
+
+// withConsent is the Setup of a command that discards messages with op. It binds op to the queue as it is before the prompt.
+func withConsent(done string, op protocol.Opcode, discard discardFunc) func(*flag.FlagSet) cli.RunFunc {
+	return func(fs *flag.FlagSet) cli.RunFunc {
+		agree := verb.ConsentFlags(fs, done)
 		return func(ctx context.Context, c *cli.Call) error {
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return removeSubscription(ctx, c, cl, agree) })
+			topic, name := c.Args[0], c.Args[1]
+			return verb.WithClient(ctx, c, func(cl *client.Client) error {
+				ctx, err := confirm.Bind(ctx, cl, agree.Dry, op, topic, name)
+				if err != nil {
+					return err
+				}
+				info, err := cl.DescribeSubscription(ctx, topic, name)
+				if err != nil {
+					return verb.AdviseSubscription(topic, name, err)
+				}
+				return discard(ctx, c, cl, agree, info)
+			})
 		}
-	},
+	}
 }
 
 // unsubscription is the result or preview of queues rm.
@@ -276,16 +295,8 @@ type unsubscription struct {
 	DryRun       bool   `json:"dry_run"`
 }
 
-func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
+func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info protocol.SubscriptionInfo) error {
 	topic, name := c.Args[0], c.Args[1]
-	ctx, err := confirm.Bind(ctx, cl, agree.Dry, protocol.OpSubscriptionDelete, topic, name)
-	if err != nil {
-		return err
-	}
-	info, err := cl.DescribeSubscription(ctx, topic, name)
-	if err != nil {
-		return verb.AdviseSubscription(topic, name, err)
-	}
 	n := info.Counts
 	gone := unsubscription{topic, name, n.Ready + n.Leased + n.Retrying, info.Consumers, agree.Dry}
 	ok, err := agree.Ask(c, name, fmt.Sprintf("This removes the queue %s of %s with %s; it has %s.",

@@ -27,9 +27,6 @@ type ForgetNode struct {
 // Removed returns the former members, oldest first.
 func (s *State) Removed() []NodeID { return s.removed }
 
-// Staying returns the members that are not being removed.
-func (s *State) Staying() []Node { return staying(s.nodes) }
-
 func staying(nodes []Node) []Node {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool { return n.Removing })
 }
