@@ -54,7 +54,12 @@ func serveClone(t *testing.T) {
 
 // Both programs are installed with the pinned version of the broker's module, so that it is compiled once.
 func TestGoInstallWithoutTags(t *testing.T) {
+	tags, _ := exec.Command("git", "tag", "--list", "gateway/v*").Output() // without git, serveClone skips the test
 	serveClone(t)
+	if len(tags) > 0 { // @latest is a release, so the last commit need only work with the pin that the next one will make
+		run(t, "origin/gateway/mod.sh", "pin")
+		run(t, "git", "-C", "origin", "commit", "--all", "--message", "pin")
+	}
 	text, err := os.ReadFile("origin/gateway/go.mod")
 	require.NoError(t, err)
 	pinned := string(regexp.MustCompile(module + ` (v\S+)`).FindSubmatch(text)[1])
