@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/disktest"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -80,4 +81,30 @@ func TestSettingACopyAsideRepeatsASyncThatFailed(t *testing.T) {
 	require.Error(t, setAside(store, "t/0", path.Join(aside, "1")))
 	require.NoError(t, setAside(store, "t/0", path.Join(aside, "1")))
 	require.Equal(t, 2, syncs)
+}
+
+// A former leader would take such an acknowledgement for its own frames, and could commit them without a majority.
+func TestTruncationDropsTheWaitingAcknowledgementsOfRemovedFrames(t *testing.T) {
+	log, _, err := openStoreOn(t, vfs.NewMem()).OpenLog("p", storage.LogOptions{})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, log.Close()) }()
+	g := &Group{n: &Node{}, log: log}
+	for range 3 {
+		run := protocol.Run{Bytes: protocol.AppendControl(nil, protocol.ControlNoop, nil, nil)}
+		end, err := log.AppendMixed([]storage.Entry{{Run: run}}, false)
+		require.NoError(t, err)
+		g.last = end.Index
+		g.gate(&pb.Message{Type: new(pb.MsgAppResp), Index: new(end.Index)})
+	}
+	firstAck, vote := g.gated[0].message, &pb.Message{Type: new(pb.MsgVoteResp)}
+	g.gate(vote)
+
+	require.NoError(t, g.truncate(2))
+
+	var waiting []*pb.Message
+	for _, w := range g.gated {
+		waiting = append(waiting, w.message)
+		require.LessOrEqual(t, w.log, log.Durable().Index, "a message waits for the flush of a removed frame")
+	}
+	require.Equal(t, []*pb.Message{firstAck, vote}, waiting)
 }
