@@ -89,12 +89,16 @@ func runRemainingFaults(t *testing.T, reached map[string]int) {
 		t.Run(name, func(t *testing.T) {
 			o := suite.Options(seedWithFiveNodes)
 			o.With = []string{"faults", "upgrade_hold", name}
-			o.Without = slices.DeleteFunc(sim.FaultNames(), func(other string) bool { return other == name })
+			o.Without = faultsExcept(name)
 			result := sim.Run(t, o)
 			assert.Empty(t, result.Violations)
 			assert.NotZero(t, result.Reached["fault "+name])
 		})
 	}
+}
+
+func faultsExcept(name string) []string {
+	return slices.DeleteFunc(sim.FaultNames(), func(other string) bool { return other == name })
 }
 
 // The fixed seeds need not reach these paths, so each gets the choices that lead to it. An exception of the model that
@@ -105,6 +109,8 @@ func TestRarePathsAndKnownFaultsAreReached(t *testing.T) {
 	}
 	choicesFor := map[string]sim.Options{
 		"job reclaimed":                                 {With: []string{"jobs", "faults", "work.worker_outages"}, Without: append(sim.FaultNames(), "nodes", "upgrade_hold")},
+		"burst of commits":                              {With: []string{"commit_burst", "checkpoint_bytes"}, Without: []string{"faults"}},
+		"crash after a truncation":                      {With: []string{"faults", "nodes", "crash_after_truncation", "crash_in_disk_call"}, Without: faultsExcept("crash_in_disk_call")},
 		"request cost":                                  {With: []string{"request_cost"}, Without: []string{"faults"}},
 		"recovery after a refused write":                {With: []string{"recovery"}, Without: []string{"faults", "nodes"}},
 		"redriven job whose original was replaced":      {With: []string{"jobs", "work.latest", "work.settle_DYING", "redrives"}, Without: []string{"faults", "nodes"}},

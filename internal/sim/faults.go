@@ -12,6 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -146,6 +148,42 @@ func stop(c *simCluster, n *node, _ *rand.Rand) {
 
 // crashInDiskCall ends the node between two steps of whatever it is storing.
 func crashInDiskCall(c *simCluster, n *node, rng *rand.Rand) {
+	if c.size >= 3 && c.run.On("crash_after_truncation", 30) {
+		crashAfterTruncation(c, n, rng)
+	} else {
+		crashSoon(c, n, rng)
+	}
+}
+
+// crashAfterTruncation isolates a node until its partitions have other leaders. It crashes when it has removed the
+// frames that it could not commit.
+func crashAfterTruncation(c *simCluster, n *node, rng *rand.Rand) {
+	c.run.BeginOutage("isolate")
+	n.Isolate()
+	c.pass(3 * time.Second)
+	n.disk.inject(diskFault{kinds: []vfs.OpKind{vfs.OpTruncate}, effect: func(op vfs.Op) error {
+		if removesFrames(n.Disk, op) {
+			c.run.Reach("crash after a truncation")
+			crashSoon(c, n, rng)
+		}
+		return nil
+	}})
+	c.Heal()
+	c.pass(2 * time.Second)
+}
+
+// removesFrames tells the truncation of a log from the release of preallocated space.
+func removesFrames(disk vfs.FS, truncation vfs.Op) bool {
+	content, err := sealed.ReadFile(disk, truncation.Name)
+	if err != nil || truncation.Size >= int64(len(content)) {
+		return false
+	}
+	_, err = protocol.CheckStored(content[truncation.Size:], protocol.MaxDataFrame)
+	return err == nil
+}
+
+// crashSoon ends the node in one of its next disk calls.
+func crashSoon(c *simCluster, n *node, rng *rand.Rand) {
 	cause, exit := workload.OneOf(rng, errKilled, errPowerCut, errPowerCut), c.exitOf(n)
 	f := diskFault{kinds: workload.OneOf(rng, syncCalls, writeCalls, nameCalls), skip: rng.IntN(8), once: true}
 	f.effect = func(vfs.Op) error {

@@ -98,6 +98,9 @@ func (r *run) execute(kinds []workload.Kind) {
 	if r.cluster.hasTinyBudget() { // the topics of the other phases would not fit
 		return
 	}
+	if !r.Phase("measure replays", r.checkReplay) {
+		return
+	}
 	scrubsOften := r.cluster.enabled(damage) // its reads would count against the requests
 	if r.On("request_cost", 4) && !scrubsOften {
 		r.Reach("request cost")

@@ -76,8 +76,6 @@ func TestLongTasks(t *testing.T) {
 	}
 }
 
-func TestFailedSeeds(t *testing.T) { suite.RunFailedSeeds(t, "testdata/failed-seeds.txt") }
-
 func TestSeedsReplay(t *testing.T) {
 	if !seeded.Active() {
 		t.Skip("seeds do not replay with the ordinary runtime")

@@ -4,7 +4,6 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -93,29 +92,6 @@ func (s *Suite) Run(t *testing.T) map[string]int {
 		fmt.Fprintln(t.Output(), pairReport(reached))
 	}
 	return reached
-}
-
-// RunFailedSeeds runs the seeds that have found a fault. Each line of the file has a seed, the workloads to run or "-"
-// for the seed's own, and what it found.
-func (s *Suite) RunFailedSeeds(t *testing.T, file string) {
-	if !seeded.Active() {
-		t.Skip("seeds do not replay with the ordinary runtime")
-	}
-	text, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for line := range strings.Lines(string(text)) {
-		if strings.HasPrefix(line, "#") {
-			continue
-		}
-		one := Suite{Workloads: s.Workloads, Command: s.Command}
-		if _, err := fmt.Sscan(line, &one.first, &one.only); err != nil {
-			t.Fatalf("%s: %q: %v", file, line, err)
-		}
-		one.only = strings.TrimPrefix(one.only, "-")
-		t.Run(fmt.Sprint("seed=", one.first), func(t *testing.T) { one.runSeed(t, one.first, false) })
-	}
 }
 
 // Options returns the options of a seed.

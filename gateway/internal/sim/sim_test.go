@@ -65,8 +65,6 @@ func TestPurgeOfAnSQSQueue(t *testing.T) {
 	require.NotZero(t, result.Reached["sqs purge"])
 }
 
-func TestFailedSeeds(t *testing.T) { suite.RunFailedSeeds(t, "testdata/failed-seeds.txt") }
-
 func TestSeedReplays(t *testing.T) {
 	if !seeded.Active() {
 		t.Skip("seeds do not replay with the ordinary runtime")
