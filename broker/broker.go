@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -125,6 +126,8 @@ type Broker struct {
 	damaged     unservedTopics
 	origins     originWatch
 	coordinator coordinatorMemory
+	clients     *clientmem.Budget
+	lent        atomic.Int64 // bytes of the default memory budget that clients hold
 
 	stopWatch func() // ends the goroutines of disk
 
@@ -209,6 +212,7 @@ func openIdle(o Options) (*Broker, error) {
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held,
 		DiskFull: store.Full, Reserve: store, RaiseFormat: store.RaiseFormat})
 	b.coordinator.open(b.rt.Memory)
+	b.clients = b.newClientBudget()
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate, StateBytes: o.StateBytes})
 	b.catalog = (standalone{b})
 	if o.Cluster != nil {

@@ -62,6 +62,7 @@ func (b *Broker) Tend(ctx context.Context) {
 	b.removeLeftovers()
 	b.coordinator.update()
 	b.rt.Losses.Report(b.rt.Node, false)
+	b.lendToClients()
 }
 
 // maintain does one partition's part of a round. The directory is checked if the log has grown, or if checkIdle is set.

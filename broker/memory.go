@@ -37,7 +37,7 @@ func (b *Broker) memoryBudget(stateBytes int64) int64 {
 	case stateBytes < 0:
 		return budget.Unlimited
 	case stateBytes == 0:
-		return budget.Default(memlimit.Current(), b.InMemory())
+		return budget.Default(memlimit.Current(), b.InMemory()) - b.lent.Load()
 	}
 	return stateBytes
 }
@@ -162,7 +162,7 @@ func (b *Broker) suspensionWarnings() (list []health.Warning) {
 
 func mebibytes(n int64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
 
-// memoryStats are the statistics of the memory budget.
+// memoryStats are the statistics of the budgets for state and for clients.
 func (b *Broker) memoryStats() []protocol.Stat {
 	memory := b.rt.Memory
 	list := []protocol.Stat{
@@ -175,5 +175,6 @@ func (b *Broker) memoryStats() []protocol.Stat {
 		refusals += memory.Refusals(kind)
 		list = append(list, protocol.Stat{Name: kind.Stat(), Value: uint64(max(0, memory.Bytes(kind)))})
 	}
-	return append(list, protocol.Stat{Name: "state_refusals", Value: refusals})
+	list = append(list, protocol.Stat{Name: "state_refusals", Value: refusals})
+	return append(list, b.clientStats()...)
 }

@@ -131,6 +131,15 @@ groups:
           action: "Run millrace health on that node, which names the largest users. Reduce them, or give the broker more memory."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#the-memory-budget-is-full"
 
+      - alert: MillraceClientMemoryFillsUp
+        expr: millrace_client_memory_bytes / millrace_client_memory_limit_bytes >= 0.8 or millrace_gateway_client_memory_bytes / millrace_gateway_client_memory_limit_bytes >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the memory for clients is {{ $value | humanizePercentage }} full"
+          action: "New clients are refused when it is full. Give the process more memory, or add nodes or gateways."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#memory-for-clients"
+
       - alert: MillraceMemoryBudgetFull
         expr: increase(millrace_state_refusals_total[5m]) > 0 or (millrace_state_refusals_total > 0 and time() - millrace_start_time_seconds < 300)
         labels: {severity: critical}

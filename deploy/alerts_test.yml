@@ -547,7 +547,19 @@ tests:
       - {series: 'millrace_state_full_ratio{instance="b"}', values: 0.5x17 0.9x2}
       - {series: 'millrace_state_refusals_total{instance="a"}', values: 0x17 4x2}
       - {series: 'millrace_state_refusals_total{instance="b"}', values: 7x20}
+      - {series: 'millrace_client_memory_bytes{instance="a"}', values: 90x20}
+      - {series: 'millrace_client_memory_limit_bytes{instance="a"}', values: 100x20}
+      - {series: 'millrace_gateway_client_memory_bytes{instance="b"}', values: 50x20}
+      - {series: 'millrace_gateway_client_memory_limit_bytes{instance="b"}', values: 100x20}
     alert_rule_test:
+      - alertname: MillraceClientMemoryFillsUp
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: the memory for clients is 90% full"
+              action: "New clients are refused when it is full. Give the process more memory, or add nodes or gateways."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#memory-for-clients"
       - alertname: MillraceMemoryBudgetFillsUp
         eval_time: 20m
         exp_alerts:

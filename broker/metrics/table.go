@@ -226,6 +226,10 @@ var (
 	_ = gauge("millrace_state_full_ratio", "How full the memory budget is; at 1, the largest topic can add no more state.").in("state_full_percent", 100)
 	_ = counter("millrace_state_refusals_total", "Requests that were refused because their state did not fit in the memory budget.").of("state_refusals")
 
+	_ = gauge("millrace_client_memory_bytes", "Memory that connected clients hold, without requests in flight.").of("client_memory_bytes")
+	_ = gauge("millrace_client_memory_limit_bytes", "Memory for clients, beyond which new ones are refused.").of("client_memory_limit_bytes")
+	_ = counter("millrace_client_memory_refusals_total", "Connections and requests that were refused because the memory for clients was full.").of("client_memory_refusals")
+
 	_ = counter("millrace_transactions_total", "Transactions that partitions of this node decided.").of("transactions")
 	_ = counter("millrace_transaction_repeats_total", "Transactions that were sent again and answered with their first outcome.").of("transaction_repeats")
 	_ = gauge("millrace_transactions_pending", "Decided transactions whose messages have not all reached their targets.").of("transactions_pending")

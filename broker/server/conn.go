@@ -34,6 +34,8 @@ type conn struct {
 	id        uint64
 	createdAt int64 // Server.tick at accept, ns
 
+	refusal *protocol.Error // immutable; sent after the TLS handshake of a connection beyond the limit
+
 	sock socket.Socket
 	in   buffer.Input // owned by the reader
 	out  outbox
@@ -64,6 +66,7 @@ type conn struct {
 	memberships   map[memberKey]*membership
 	groupParts    groupParts
 	skipBytes     uint64 // bytes of a refused run that remain to be discarded
+	hasSubscribed bool   // a subscription was admitted
 	knowsPauses   bool   // the client sent protocol.FeaturePressure
 	knowsRate     bool   // the client sent protocol.FeatureRate
 	knowsKeys     bool   // the client sent protocol.FeatureJobControl
@@ -187,6 +190,10 @@ func (c *conn) serve() error {
 	if err := c.transportHandshake(); err != nil {
 		return err
 	}
+	if c.refusal != nil {
+		c.native.Store(true) // so that the peer gets a GOAWAY
+		return c.refusal
+	}
 	if err := c.fill(); err != nil {
 		return err
 	}
@@ -307,6 +314,9 @@ func (c *conn) cleanUp() {
 	o.dropChunks(c.server, o.chunks)
 	o.mu.Unlock()
 	c.closeSocket()
+	if c.established.Load() {
+		c.server.counts.connBytes.Add(-c.idleBytes())
+	}
 	c.server.counts.handles.Add(-int64(len(c.handles)))
 	for _, h := range c.handles {
 		h.cancelWait()

@@ -33,6 +33,7 @@ func (c *conn) markEstablished() {
 	if o := c.origin(); o != nil && c.gate != nil {
 		o.Identity.Store(c.gate.Identity())
 	}
+	c.server.counts.connBytes.Add(c.idleBytes())
 	c.established.Store(true)
 	c.in.Allow(c.server.maxRead)
 	c.server.strangers.Add(-1)

@@ -45,8 +45,12 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 	if err := c.mayRead(d.topic()); err != nil {
 		return nil, err
 	}
+	detached := m.Flags&protocol.QueueDetached != 0
+	if err := c.admitSubscription(detached); err != nil {
+		return nil, err
+	}
 	s := &subscription{conn: c, id: m.Subscription, group: r.group, handle: d, part: d.part, correlation: r.correlation, stop: protocol.NoStop,
-		maxFrame: int64(orDefault(c.maxFrame, math.MaxUint32)), credit: int64(m.Credit), queue: &queueDelivery{detached: m.Flags&protocol.QueueDetached != 0}}
+		maxFrame: int64(orDefault(c.maxFrame, math.MaxUint32)), credit: int64(m.Credit), queue: &queueDelivery{detached: detached}}
 	s.waiter.Wake = s.wake
 	s.queue.slicer.init(s)
 	wake := s.wake

@@ -27,6 +27,9 @@ func doHello(c *conn, r *request) (message, error) {
 		return nil, &protocol.Error{Code: protocol.Unsupported,
 			Detail: fmt.Sprintf("versions %d to %d requested; this broker supports %d", m.MinVersion, m.MaxVersion, protocol.Version)}
 	}
+	if err := c.admitClient(m.Client); err != nil {
+		return nil, err
+	}
 	name := service.Printable(m.Client + " " + m.ClientVersion)
 	c.clientName.Store(&name)
 	c.maxFrame = m.MaxFrame
@@ -121,6 +124,9 @@ func doOpen(c *conn, r *request) (message, error) {
 func (c *conn) mayOpen() error {
 	if c.cluster != nil {
 		c.sweepHandles()
+	}
+	if err := c.admitGrowth(); err != nil {
+		return err
 	}
 	return quota.Check("handles", len(c.handles), c.server.limits.Load().Handles, c.server.counts.handles.Load(), int64(c.server.options.AllHandles))
 }

@@ -84,6 +84,9 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 	if err := c.maySubscribe(m.Subscription); err != nil {
 		return nil, nil, err
 	}
+	if err := c.admitSubscription(false); err != nil {
+		return nil, nil, err
+	}
 	reply, err := resolve(d.part, m, func() (bool, error) { return c.readBarrier(d.part) })
 	if err != nil {
 		return nil, nil, err
@@ -156,7 +159,7 @@ func (c *conn) maySubscribe(id uint32) error {
 	if c.out.subs[id] != nil {
 		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %d of the connection", id)}
 	}
-	return quota.Check("subscriptions", len(c.out.subs), c.server.limits.Load().Subscriptions, c.server.counts.subscriptions.Load(), quota.Subscriptions)
+	return quota.Check("subscriptions", len(c.out.subs), c.server.limits.Load().Subscriptions, c.server.counts.subscriptions.Load(), c.server.allSubscriptions)
 }
 
 // doUnsubscribe ends a subscription. A run in progress is sent before the response, and none after it. An unknown id is

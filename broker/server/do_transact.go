@@ -17,7 +17,7 @@ import (
 // Bounds on the transactions that are being received or have not been answered, in bytes.
 const (
 	maxConnTransactions = 32 << 20
-	maxAllTransactions  = 256 << 20
+	maxAllTransactions  = 256 << 20 // less under a low memory limit
 	// transactionOverhead is charged per transaction, so that the bounds also limit goroutines.
 	transactionOverhead = 16 << 10
 )
@@ -35,14 +35,14 @@ type connTransactions struct {
 func (c *conn) chargeTransaction(size int) error {
 	n := int64(size + transactionOverhead)
 	own, all := c.txns.charged.Add(n), c.server.txnBytes.Add(n)
-	if own <= maxConnTransactions && all <= maxAllTransactions {
+	if own <= maxConnTransactions && all <= c.server.allTransactions {
 		return nil
 	}
 	c.refundTransaction(size)
 	if own > maxConnTransactions {
 		return &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the connection's unanswered transactions", Actual: uint64(own), Limit: maxConnTransactions, Setting: "transaction_inflight"}
 	}
-	return &protocol.Error{Code: protocol.Throttled, Detail: "bytes of all unanswered transactions", Actual: uint64(all), Limit: maxAllTransactions, Setting: "transaction_inflight_broker"}
+	return &protocol.Error{Code: protocol.Throttled, Detail: "bytes of all unanswered transactions", Actual: uint64(all), Limit: uint64(c.server.allTransactions), Setting: "transaction_inflight_broker"}
 }
 
 func (c *conn) refundTransaction(size int) {

@@ -200,6 +200,9 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 		if err := c.maySubscribe(id); err != nil {
 			return nil, err
 		}
+		if err := c.admitGrowth(); err != nil {
+			return nil, err
+		}
 		c.endUnsubscribed(func(old *subscription) bool { return old.id == id })
 		if reply := c.subscribeAtFollower(r, d); reply != nil {
 			return reply, nil

@@ -33,6 +33,9 @@ func (c *conn) legacySession() error {
 		return err
 	}
 	name := "HermitMQ"
+	if err := c.admitClient(name); err != nil {
+		return err
+	}
 	c.clientName.Store(&name)
 	c.markEstablished()
 	obtain := c.server.broker.Obtain

@@ -1,6 +1,10 @@
 package server
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"net"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // Limits are the server options that can change while it runs. Lowering one below current use closes nothing, and
 // only refuses more.
@@ -16,4 +20,22 @@ func (s *Server) Reconfigure(l Limits) {
 	l.Handles = orDefault(l.Handles, protocol.MaxHandles)
 	l.Subscriptions = orDefault(l.Subscriptions, protocol.MaxSubscriptions)
 	s.limits.Store(&l)
+}
+
+// tooManyConnections returns the error for a new connection beyond the limit, or nil. The HTTP API limits its own. mu is held.
+func (s *Server) tooManyConnections(nc net.Conn) *protocol.Error {
+	n, limit := len(s.conns)-s.forwarded-s.refusing, s.limits.Load().Connections
+	if n < limit || httpOrigin(nc) != nil {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.Quota, Detail: "connections", Actual: uint64(n) + 1, Limit: uint64(limit), Setting: "limits.connections"}
+}
+
+// maxRefusing is how many connections beyond the limit may be open. They take descriptors that are reserved for storage.
+const maxRefusing = 16
+
+// mayRefuseAfterHandshake reports whether a connection beyond the limit gets a TLS handshake, without which its client
+// cannot read the error. mu is held.
+func (s *Server) mayRefuseAfterHandshake(nc net.Conn) bool {
+	return s.encrypts(nc) && s.refusing < maxRefusing
 }

@@ -6,4 +6,4 @@ import "time"
 func NeverHandOffPasses() { stallTime = time.Hour }
 
 // LeaveRoomForTransactions lowers the limit on the bytes of all unanswered transactions.
-func LeaveRoomForTransactions(s *Server, bytes int64) { s.txnBytes.Add(maxAllTransactions - bytes) }
+func LeaveRoomForTransactions(s *Server, bytes int64) { s.txnBytes.Add(s.allTransactions - bytes) }

@@ -20,8 +20,10 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/broker/server/quota"
 	"github.com/millrace-mq/millrace/internal/base/fairshare"
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/base/suspend"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -56,9 +58,9 @@ type Options struct {
 
 	Connections         int   // open at one time; default 10,000
 	Strangers           int   // connections that have not completed HELLO and any required AUTH; default 1,000 with TLS or Auth, otherwise no separate limit
-	InflightBytes       int64 // read but not yet appended, over all connections; default 256 MiB, of which an eighth is reserved for deliveries
+	InflightBytes       int64 // read but not yet appended, over all connections; default 256 MiB or a quarter of the memory limit, of which an eighth is reserved for deliveries
 	ConnInflightBytes   int64 // the same per connection, exceeded only for a single larger frame; default 8 MiB
-	Handles, AllHandles int   // per connection and in total; default 10,000 and quota.Handles
+	Handles, AllHandles int   // per connection and in total; default 10,000 and as many as fit in memory
 	Subscriptions       int   // per connection; default 1,000
 
 	// Legacy serves HermitMQ's protocol on the same port: "auto" (the default), "on" or "off". It is never served with
@@ -88,9 +90,10 @@ func (o *Options) setDefaults() {
 		o.Strangers = min(1000, o.Connections)
 	}
 	o.Strangers = orDefault(o.Strangers, o.Connections)
-	o.InflightBytes = orDefault(o.InflightBytes, protocol.MaxInflight)
+	o.InflightBytes = orDefault(o.InflightBytes, memlimit.ForBuffers(protocol.MaxInflight, memlimit.Current()))
 	o.ConnInflightBytes = orDefault(o.ConnInflightBytes, protocol.MaxConnInflight)
-	o.Handles, o.AllHandles = orDefault(o.Handles, protocol.MaxHandles), orDefault(o.AllHandles, quota.Handles)
+	o.Handles = orDefault(o.Handles, protocol.MaxHandles)
+	o.AllHandles = orDefault(o.AllHandles, unlessMemoryIsKnown(quota.Handles))
 	o.Subscriptions = orDefault(o.Subscriptions, protocol.MaxSubscriptions)
 	o.Legacy = orDefault(o.Legacy, "auto")
 	o.Handshake = orDefault(o.Handshake, 5*time.Second)
@@ -131,6 +134,10 @@ type Server struct {
 	start    time.Time
 	loops    map[traffic][]*publishLoop
 
+	clients          *clientmem.Budget
+	allSubscriptions int64 // the limit of all connections together
+	allTransactions  int64 // the limit of txnBytes
+
 	limits        atomic.Pointer[Limits] // replaced by Reconfigure
 	spares        spares
 	counts        counts
@@ -154,6 +161,7 @@ type Server struct {
 	listeners  map[net.Listener]struct{}
 	lastConnID uint64
 	forwarded  int           // number of conns that other nodes or the HTTP API opened
+	refusing   int           // number of conns that have a refusal
 	closing    bool          // new connections are refused
 	empty      chan struct{} // closed when closing and the last connection ended
 
@@ -168,12 +176,16 @@ func New(b *broker.Broker, o Options) *Server {
 	o.setDefaults()
 	s := &Server{broker: b, options: o, log: o.Log, buffers: buffer.New(o.InflightBytes, minDeliveryBudget), start: time.Now(),
 		conns: make(map[uint64]*conn), active: make(map[uint64]*conn), listeners: make(map[net.Listener]struct{}), empty: make(chan struct{}), drainStarted: make(chan struct{}, 1)}
+	s.clients = seam.Of(b).Clients()
+	s.allSubscriptions = int64(unlessMemoryIsKnown(quota.Subscriptions))
+	s.allTransactions = max(maxConnTransactions, memlimit.ForBuffers(maxAllTransactions, memlimit.Current()))
 	if o.Cluster == nil {
 		s.groups = coordinator.New(b, o.Log)
 	} else {
 		s.groups = coordinator.NewMember(b, o.Log, o.Cluster)
 		s.joinCluster(o.Cluster)
 	}
+	s.clients.Measure(s.clientBytes)
 	seam.Of(b).SetValidationBudget(s.buffers)
 	s.loops = map[traffic][]*publishLoop{writtenRuns: newLoops(s, writtenRuns), durableRuns: newLoops(s, durableRuns)}
 	s.inMemory = b.InMemory()
@@ -253,16 +265,15 @@ func (s *Server) accept(l net.Listener) error {
 func (s *Server) admit(nc net.Conn) {
 	local := httpOrigin(nc) != nil
 	s.mu.Lock()
-	switch {
-	case s.closing:
+	if s.closing {
 		s.mu.Unlock()
 		s.reject(nc, &protocol.Error{Code: protocol.ShuttingDown})
 		return
-	case !local && len(s.conns)-s.forwarded >= s.limits.Load().Connections:
-		n := len(s.conns) - s.forwarded
+	}
+	refusal := s.tooManyConnections(nc)
+	if refusal != nil && !s.mayRefuseAfterHandshake(nc) {
 		s.mu.Unlock()
-		s.reject(nc, &protocol.Error{Code: protocol.Quota, Detail: "connections", Actual: uint64(n) + 1,
-			Limit: uint64(s.limits.Load().Connections), Setting: "limits.connections"})
+		s.reject(nc, refusal)
 		return
 	}
 	if e := s.tooManyStrangers(); e != nil && !local {
@@ -276,6 +287,10 @@ func (s *Server) admit(nc net.Conn) {
 	s.strangers.Add(1)
 	s.lastConnID++
 	c := newConn(s, s.wrapTLS(nc), s.lastConnID)
+	if refusal != nil {
+		c.refusal = refusal
+		s.refusing++
+	}
 	s.conns[c.id], s.active[c.id] = c, c
 	s.numConns.Add(1)
 	s.readers.Add(1)
@@ -302,6 +317,9 @@ func (s *Server) serveConn(c *conn) {
 	if c.InProcess() || c.cluster != nil && c.cluster.forwarded {
 		s.forwarded--
 	}
+	if c.refusal != nil {
+		s.refusing--
+	}
 	if c.observesDrain.Load() {
 		s.observers.Add(-1)
 	}
@@ -314,7 +332,7 @@ func (s *Server) serveConn(c *conn) {
 // reject sends a GOAWAY with e and closes nc. The frame fits any socket buffer, so the write does not block.
 func (s *Server) reject(nc net.Conn, e *protocol.Error) {
 	s.counts.refusedConns.Add(1)
-	if s.options.TLS != nil { // a TLS client cannot read a plaintext GOAWAY
+	if s.encrypts(nc) { // a TLS client cannot read a plaintext GOAWAY
 		if err := nc.Close(); err != nil {
 			s.log.Debug("connection rejected", "error", err)
 		}

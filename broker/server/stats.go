@@ -11,6 +11,7 @@ import (
 // counts holds the server's counters and gauges.
 type counts struct {
 	heldWatches atomic.Int64 // JOB_WATCH requests in progress
+	connBytes   atomic.Int64 // conn.idleBytes of the established connections
 
 	accepted, refusedConns, legacyConns        atomic.Uint64
 	handshakeErrors                            atomic.Uint64 // failed TLS handshakes

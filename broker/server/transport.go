@@ -10,9 +10,15 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// wrapTLS wraps nc in TLS if the server uses TLS and the connection comes from the network.
+// encrypts reports whether the server uses TLS and the connection comes from the network.
+func (s *Server) encrypts(nc net.Conn) bool {
+	_, local := nc.(*inproc.Conn)
+	return !local && s.options.TLS != nil
+}
+
+// wrapTLS wraps nc in TLS if the server encrypts it.
 func (s *Server) wrapTLS(nc net.Conn) net.Conn {
-	if _, local := nc.(*inproc.Conn); local || s.options.TLS == nil {
+	if !s.encrypts(nc) {
 		return nc
 	}
 	return poll.TLSServer(nc, s.options.TLS)

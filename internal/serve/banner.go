@@ -173,7 +173,7 @@ func (s *summary) warnings() []string {
 		list = append(list, fmt.Sprintf("at most %d connections, not limits.connections = %d: the rest of the open file limit is reserved for storage (ulimit -n)",
 			roomForConnections(want, h.openFiles), want))
 	}
-	if inflight := s.config.Limits.InflightBytes; h.memoryLimit > 0 && inflight > h.memoryLimit {
+	if inflight := inflightBytes(s.config, h.memoryLimit); h.memoryLimit > 0 && inflight > h.memoryLimit {
 		list = append(list, fmt.Sprintf("limits.inflight_bytes = %s exceeds the memory limit of %s: lower it, or give the broker more memory",
 			cli.HumanSize(inflight), cli.HumanSize(h.memoryLimit)))
 	}

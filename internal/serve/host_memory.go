@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"runtime/debug"
 
+	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/internal/base/memlimit"
 )
 
@@ -18,4 +19,12 @@ func limitMemory(gomemlimit string, root fs.FS) (limit int64, restore func()) {
 	}
 	debug.SetMemoryLimit(limit)
 	return limit, func() { debug.SetMemoryLimit(before) }
+}
+
+// inflightBytes returns limits.inflight_bytes, whose default is lower under a low memory limit.
+func inflightBytes(cfg *config.Config, memoryLimit int64) int64 {
+	if cfg.Origin("limits.inflight_bytes").Source != config.SourceDefault {
+		return cfg.Limits.InflightBytes
+	}
+	return max(cfg.Limits.ConnInflightBytes, memlimit.ForBuffers(cfg.Limits.InflightBytes, memoryLimit))
 }

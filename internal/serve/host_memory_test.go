@@ -27,9 +27,18 @@ func TestMemoryLimitIsThreeQuartersUnlessGOMEMLIMITIsSet(t *testing.T) {
 }
 
 func TestMemoryLimitBelowTheInflightBudgetWarns(t *testing.T) {
+	cfg, err := config.Load(config.Sources{Flags: map[string]string{"limits.inflight_bytes": "256MiB"}})
+	require.NoError(t, err)
 	for limit, warns := range map[int64]bool{192 << 20: true, 384 << 20: false, memlimit.None: false} {
-		s := summary{config: &config.Config{}, host: hostFacts{memoryLimit: limit}, addr: "127.0.0.1:1"}
-		s.config.Limits.InflightBytes = 256 << 20
+		s := summary{config: cfg, host: hostFacts{memoryLimit: limit}, addr: "127.0.0.1:1"}
 		require.Equal(t, warns, strings.Contains(strings.Join(s.warnings(), "\n"), "limits.inflight_bytes"), limit)
+	}
+}
+
+func TestTheDefaultInflightBudgetFollowsTheMemoryLimit(t *testing.T) {
+	cfg, err := config.Load(config.Sources{})
+	require.NoError(t, err)
+	for limit, want := range map[int64]int64{24 << 20: 16 << 20, 192 << 20: 48 << 20, memlimit.None: 256 << 20} {
+		require.Equal(t, want, inflightBytes(cfg, limit))
 	}
 }

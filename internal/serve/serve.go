@@ -25,6 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/journal"
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
 	"github.com/millrace-mq/millrace/internal/base/portfile"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
@@ -169,7 +170,7 @@ func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc 
 	}
 	o := node.Options{Dir: cfg.Storage.DataDir, Broker: brokerOptions(c, cfg, log, r, svc), Server: server.Options{
 		Version: r.build.Version, Log: log, Legacy: cfg.Legacy, Meters: r.meters,
-		Connections: serverLimits(cfg).Connections, InflightBytes: cfg.Limits.InflightBytes, ConnInflightBytes: cfg.Limits.ConnInflightBytes,
+		Connections: serverLimits(cfg).Connections, InflightBytes: inflightBytes(cfg, memlimit.Current()), ConnInflightBytes: cfg.Limits.ConnInflightBytes,
 		Handles: cfg.Limits.Handles, Subscriptions: cfg.Limits.Subscriptions, Process: p,
 	}}
 	if cfg.Storage.InMemory > 0 { // no command can add a user before the start

@@ -22,6 +22,9 @@ var classes = [...]struct{ size, keep int }{
 // Small is the size of the smallest buffers, bytes.
 const Small = 4 << 10
 
+// keptShare limits the free buffers of one class to about 1/keptShare of a small budget.
+const keptShare = 12
+
 // outShare reserves 1/outShare of the budget for deliveries.
 const outShare = 8
 
@@ -180,7 +183,7 @@ func (b *Pool) keep(buf []byte) {
 	if i := class(size); i < len(classes) && classes[i].size == size {
 		f := &b.free[i]
 		f.mu.Lock()
-		if len(f.list) < classes[i].keep {
+		if len(f.list) < classes[i].keep && int64(len(f.list)*size) < b.limit/keptShare {
 			f.list = append(f.list, buf)
 		}
 		f.mu.Unlock()

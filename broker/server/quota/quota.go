@@ -5,7 +5,7 @@ package quota
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// Limits for all connections of a server together. A handle takes about 500 bytes, and a subscription about 1 KiB.
+// Limits for all connections of a server together. They apply only if the process has no memory limit.
 const (
 	Handles       = 1 << 18
 	Subscriptions = 1 << 17
@@ -21,7 +21,7 @@ func Check(what string, held, each int, all, most int64) error {
 	}
 	if all >= most {
 		return &protocol.Error{Code: protocol.Quota, Detail: what + " of all connections", Actual: uint64(most) + 1, Limit: uint64(most), Setting: "all_" + what,
-			Hint: "close unused ones, or lower limits." + what}
+			Hint: "connect fewer clients to this node, or use fewer partitions"}
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
@@ -35,11 +36,7 @@ type followOptions struct {
 	verifyRate  int64         // bytes per second
 }
 
-const (
-	shortestRound = 100 * time.Millisecond
-	// storeMemory makes the garbage collector work harder before the process reaches 256 MiB.
-	storeMemory = 192 << 20
-)
+const shortestRound = 100 * time.Millisecond
 
 func (o *followOptions) define(fs *flag.FlagSet) {
 	fs.StringVar(&o.follow, "follow", "", "back up continuously into `STORE`")
@@ -98,12 +95,13 @@ func follow(ctx context.Context, c *cli.Call, from source, name string, o *backu
 	return f.run(ctx)
 }
 
-// limitMemory sets storeMemory until the returned function is called, unless the operator has set a limit.
+// limitMemory makes the garbage collector keep within what a store needs, and within the container, until the returned
+// function is called. A limit that the operator has set stays.
 func limitMemory(c *cli.Call) (undo func()) {
 	if c.Getenv("GOMEMLIMIT", "") != "" {
 		return func() {}
 	}
-	before := debug.SetMemoryLimit(storeMemory)
+	before := debug.SetMemoryLimit(min(backupstore.Memory, memlimit.Current()))
 	return func() { debug.SetMemoryLimit(before) }
 }
 

@@ -21,10 +21,13 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/systemd"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
 	"github.com/millrace-mq/millrace/internal/base/pemfile"
 	"github.com/millrace-mq/millrace/internal/base/portfile"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/node"
 )
 
@@ -44,12 +47,15 @@ type gateway struct {
 	broker    *upstream.Broker
 	listeners []*listener
 	budget    int64             // the largest memory budget of a listener, in bytes
+	buffers   int64             // the sum of those budgets
 	ports     map[string]string // the content of the port file
 	ready     func()            // called once clients are served; may be nil
 	clientTLS *tls.Config       // nil = plaintext
 	status    *status
 	web       *http.Server // of status; nil if it is off
 	failed    chan error   // receives why a listener has ended
+
+	memoryLimit int64 // of the process at its start, in bytes
 
 	local          *inproc.Listener // of a node in this process; nil if there is none
 	maxConnections int              // of each listener, if its flag allows more; 0 = no further limit
@@ -69,6 +75,8 @@ type listener struct {
 func newGateway(fs *flag.FlagSet, dev bool) *gateway {
 	g := &gateway{upstream: upstream.Config{Version: version}, ports: map[string]string{}}
 	g.status = &status{gateway: g}
+	g.memoryLimit = memlimit.Current()
+	g.upstream.Clients = clientmem.New(g.memoryLimit, g.reservedForRequests)
 	g.failed = make(chan error, len(protocols)+1)
 	for _, p := range protocols {
 		l := &listener{protocol: p, addr: off, newServer: p.flags(fs)}
@@ -116,6 +124,7 @@ func (g *gateway) useLocalNode() {
 
 // attach lets a node accept the gateway's connections until the node stops.
 func (g *gateway) attach(n *node.Node) {
+	g.upstream.Clients = seam.Of(n.Broker).Clients()
 	g.upstream.Addr = n.Addr                    // for the log
 	go func() { _ = n.Server.Serve(g.local) }() // it fails only when the server closes
 }
@@ -139,7 +148,6 @@ func (g *gateway) configure() error {
 			return err
 		}
 	}
-	g.broker = upstream.New(g.upstream)
 
 	if g.listenCert == "" && g.listenKey == "" && g.listenCA == "" {
 		return nil
@@ -173,7 +181,8 @@ func (g *gateway) serve(ctx context.Context) (err error) {
 	if err := g.makeServers(); err != nil {
 		return err
 	}
-	go manageMemory(ctx, g.budget)
+	go manageMemory(ctx, g.budget, g.memoryLimit)
+	go g.warnOfClients(ctx)
 	if err := g.serveStatus("http"); err != nil {
 		return err
 	}
@@ -202,6 +211,7 @@ func (g *gateway) serve(ctx context.Context) (err error) {
 
 // makeServers gives each listener its server. shutdown must follow, also after an error.
 func (g *gateway) makeServers() error {
+	g.broker = upstream.New(g.upstream)
 	for _, l := range g.listeners {
 		s, err := l.newServer(g, l.addr)
 		if err != nil {

@@ -2,12 +2,15 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 )
 
 const (
@@ -34,9 +37,10 @@ func readMemoryUse() memoryUse {
 }
 
 // limit returns Go's soft memory limit, which keeps garbage from doubling a full budget. It rises with what connections
-// and the other protocol need, because a limit below that would make the collector run without pause.
-func (m memoryUse) limit(budget int64) int64 {
-	return max(budget+budget/2, m.needed+m.needed/4+runtimeOverhead)
+// and the other protocol need, because a limit below that would make the collector run without pause. It never exceeds
+// ceiling, the limit that follows from the container.
+func (m memoryUse) limit(budget, ceiling int64) int64 {
+	return min(ceiling, max(budget+budget/2, m.needed+m.needed/4+runtimeOverhead))
 }
 
 // releaseDue reports whether the gateway is idle and has memory to return. released was sampled age ago, after it last did.
@@ -46,12 +50,12 @@ func (m memoryUse) releaseDue(previous, released memoryUse, age time.Duration) b
 }
 
 // manageMemory bounds the garbage of the process until ctx ends. budget is the largest of the listeners'.
-func manageMemory(ctx context.Context, budget int64) {
+func manageMemory(ctx context.Context, budget, ceiling int64) {
 	previous := readMemoryUse()
 	released, releasedAt := previous, time.Now()
 	for {
 		if os.Getenv("GOMEMLIMIT") == "" {
-			debug.SetMemoryLimit(previous.limit(budget))
+			debug.SetMemoryLimit(previous.limit(budget, ceiling))
 		}
 		if sleep.For(ctx, memoryInterval) != nil {
 			return
@@ -63,5 +67,39 @@ func manageMemory(ctx context.Context, budget int64) {
 			released, releasedAt = now, time.Now()
 		}
 		previous = now
+	}
+}
+
+// addBudget returns the size of a listener's budget for requests. The listeners share a quarter of a low memory limit,
+// unless their flags were given.
+func (g *gateway) addBudget(bytes int64, given bool) int64 {
+	if !given {
+		bytes = memlimit.ForBuffers(bytes, g.memoryLimit/int64(len(g.listeners)))
+	}
+	g.budget = max(g.budget, bytes)
+	g.buffers += bytes
+	return bytes
+}
+
+// reservedForRequests returns what the listeners' budgets take from the memory for clients, which leaves them a quarter.
+func (g *gateway) reservedForRequests() int64 { return max(0, g.buffers-g.memoryLimit/4) }
+
+// clientNotice says that the memory for clients is nearly used up; otherwise it is empty.
+func (g *gateway) clientNotice() string {
+	percent := g.upstream.Clients.Percent()
+	if percent < clientmem.WarningPercent {
+		return ""
+	}
+	return fmt.Sprintf("the memory for clients is %d %% full; new clients are refused near 100 %%; %s", percent, clientmem.Advice)
+}
+
+// warnOfClients logs clientNotice, at most once a minute, until ctx ends.
+func (g *gateway) warnOfClients(ctx context.Context) {
+	for pause := memoryInterval; sleep.For(ctx, pause) == nil; {
+		pause = memoryInterval
+		if notice := g.clientNotice(); notice != "" {
+			g.log.Warn(notice)
+			pause = time.Minute
+		}
 	}
 }

@@ -5,12 +5,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
 )
 
 func TestMemoryLimitIsBelowTwiceTheBudgetUnlessMoreIsNeeded(t *testing.T) {
 	const budget = 256 << 20
-	require.Less(t, memoryUse{needed: budget + 100<<20}.limit(budget), int64(2*budget), "one request may exceed the budget")
-	require.Greater(t, memoryUse{needed: 4 * budget}.limit(budget), int64(5*budget))
+	require.Less(t, memoryUse{needed: budget + 100<<20}.limit(budget, memlimit.None), int64(2*budget), "one request may exceed the budget")
+	require.Greater(t, memoryUse{needed: 4 * budget}.limit(budget, memlimit.None), int64(5*budget))
 }
 
 func TestMemoryIsReturnedOnlyWhileIdle(t *testing.T) {
@@ -23,4 +25,15 @@ func TestMemoryIsReturnedOnlyWhileIdle(t *testing.T) {
 	require.True(t, now.releaseDue(before, before, time.Second))
 	now.allocated += idleAllocation
 	require.False(t, now.releaseDue(before, before, releaseInterval))
+}
+
+func TestMemoryDefaultsFollowTheContainer(t *testing.T) {
+	const usual, limit = 256 << 20, 192 << 20
+	require.EqualValues(t, limit, memoryUse{needed: limit}.limit(usual, limit))
+
+	g := &gateway{memoryLimit: limit, listeners: make([]*listener, 2)}
+	require.EqualValues(t, limit/8, g.addBudget(usual, false))
+	require.Zero(t, g.reservedForRequests())
+	require.EqualValues(t, limit/2, g.addBudget(limit/2, true))
+	require.EqualValues(t, limit/8*3, g.reservedForRequests())
 }

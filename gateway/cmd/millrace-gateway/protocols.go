@@ -31,7 +31,7 @@ type protocol struct {
 }
 
 // newServer makes the server for the address of a protocol's flag. It may use the gateway's broker, log and insecure,
-// and raises its budget.
+// and calls addBudget.
 type newServer func(g *gateway, addr string) (server, error)
 
 // server serves one protocol, as http.Server does. The gateway adds TLS to its listener.
@@ -64,14 +64,14 @@ func kafkaFlags(fs *flag.FlagSet) newServer {
 	fs.StringVar(&c.Advertise, "kafka-advertise", "", "`HOST:PORT` at which Kafka clients reach this gateway; by default, the IP address that each connected to")
 	list := fs.String("kafka-gateways", "", "comma-separated `LIST` of the advertised addresses of all gateways, including this one")
 	fs.BoolVar(&c.FetchByID, "kafka-fetch-by-id", false, "offer Fetch by topic ID also to Kafka clients that are not known to need it")
-	cli.SizeVar(fs, &c.Memory, "kafka-memory", kafka.DefaultMemory, "`SIZE` of all Kafka requests and responses together")
+	cli.SizeVar(fs, &c.Memory, "kafka-memory", kafka.DefaultMemory, "`SIZE` of all Kafka requests and responses together; by default at most a quarter of the memory limit")
 	cli.CountVar(fs, &connections, "kafka-connections", kafka.DefaultMaxConnections, "maximum `NUMBER` of Kafka connections")
 	return func(g *gateway, _ string) (server, error) {
 		if *list != "" {
 			c.Gateways = addrlist.Split(*list)
 		}
 		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, g.connectionLimit(connections)
-		g.budget = max(g.budget, cmp.Or(c.Memory, kafka.DefaultMemory))
+		c.Memory = g.addBudget(cmp.Or(c.Memory, kafka.DefaultMemory), cli.Given(fs, "kafka-memory"))
 		return kafka.New(c)
 	}
 }
@@ -82,7 +82,7 @@ func sqsFlags(fs *flag.FlagSet) newServer {
 	keys := fs.String("sqs-keys", "", "`FILE` with an access key ID, its secret, and a millrace token or USER:PASSWORD on each line; without it, any signature is accepted")
 	hosts := fs.String("sqs-hosts", "", "comma-separated `LIST` of the names at which SQS clients reach this gateway, besides IP addresses and localhost")
 	fs.BoolVar(&c.EncryptedDisks, "sqs-encrypted-disks", false, "declare that the broker's disks are encrypted, so that queues may have SqsManagedSseEnabled; millrace encrypts nothing at rest")
-	cli.SizeVar(fs, &c.Memory, "sqs-memory", sqs.DefaultMemory, "`SIZE` of the bodies of all SQS requests and responses together")
+	cli.SizeVar(fs, &c.Memory, "sqs-memory", sqs.DefaultMemory, "`SIZE` of the bodies of all SQS requests and responses together; by default at most a quarter of the memory limit")
 	cli.CountVar(fs, &connections, "sqs-connections", sqs.DefaultMaxConnections, "maximum `NUMBER` of SQS connections")
 	return func(g *gateway, addr string) (_ server, err error) {
 		if *keys != "" {
@@ -97,7 +97,7 @@ func sqsFlags(fs *flag.FlagSet) newServer {
 			c.Hosts = addrlist.Split(*hosts)
 		}
 		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, g.connectionLimit(connections)
-		g.budget = max(g.budget, cmp.Or(c.Memory, sqs.DefaultMemory))
+		c.Memory = g.addBudget(cmp.Or(c.Memory, sqs.DefaultMemory), cli.Given(fs, "sqs-memory"))
 		return sqs.New(c), nil
 	}
 }

@@ -83,6 +83,13 @@ func (s *status) metrics(w http.ResponseWriter, _ *http.Request) {
 			l.metrics.WriteMetrics(out)
 		}
 	}
+	clients := s.gateway.upstream.Clients
+	begin("client_memory_bytes", metrics.KindGauge, "Memory that connected clients hold, without requests in flight.")
+	out.Uint(uint64(clients.Used()))
+	begin("client_memory_limit_bytes", metrics.KindGauge, "Memory for clients, beyond which new ones are refused.")
+	out.Uint(uint64(clients.Limit()))
+	begin("client_memory_refusals_total", metrics.KindCounter, "Connections and requests that were refused because the memory for clients was full.")
+	out.Uint(clients.Refusals())
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	begin("memory_bytes", metrics.KindGauge, "Memory that the Go runtime holds.")

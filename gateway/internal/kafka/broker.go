@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
@@ -29,6 +30,9 @@ type broker struct {
 
 // connect returns a connection that the caller releases.
 func (s *Server) connect(ctx context.Context) (*broker, error) {
+	if err := s.clients().Admit(clientmem.NewClient); err != nil { // many clients may have been accepted at once
+		return nil, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	nc, err := s.config.Broker.ConnectPatiently(ctx)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -108,6 +109,9 @@ func (b *broker) leader(ctx context.Context, name partitionName, age time.Durati
 	}
 	failed := l.server.unreachable.Get(node.Client, func(*atomic.Int64, uint32) {})
 	if time.Now().UnixNano() < failed.Load() {
+		return b.Conn, true
+	}
+	if l.server.clients().Room(clientmem.Connected) == 0 { // its own node forwards instead
 		return b.Conn, true
 	}
 	link, err := l.dial(ctx, node.Client, b.Hello().Cluster)

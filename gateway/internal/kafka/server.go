@@ -170,6 +170,13 @@ func (s *Server) admit(nc net.Conn) {
 		s.turnAway(nc)
 		return
 	}
+	if err := s.admitMemory(nc, from); err != nil {
+		s.log.Warn("refused a Kafka connection", "client", nc.RemoteAddr().String(), "of_this_host", from.conns, "error", err)
+		s.counters.failed.Add(1)
+		s.turnAway(nc)
+		return
+	}
+	s.clients().Add(connectionBytes(nc))
 	s.conns++
 	from.conns++
 	s.origins[host] = from
@@ -177,6 +184,7 @@ func (s *Server) admit(nc net.Conn) {
 		s.serve(inService, nc, from)
 		s.mu.Lock()
 		defer s.mu.Unlock()
+		s.clients().Add(-connectionBytes(nc))
 		s.conns--
 		from.conns--
 		if from.conns == 0 {

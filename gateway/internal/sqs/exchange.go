@@ -221,6 +221,9 @@ func (x *exchange) welcome() error {
 	if x.key != nil {
 		x.share.Client.User, client = x.key.id, httplimit.Client{User: x.key.id}
 	}
+	if err := x.share.AdmitHeaders(); err != nil {
+		return err
+	}
 	if x.peer.welcome && x.peer.client == client {
 		return nil
 	}

@@ -140,6 +140,7 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 		request.Visibility = visibilityOf(visibility)
 	}
 	x.share.BeginWait()
+	x.share.CountLargeStack()
 	until, system := time.Now().Add(time.Duration(wait)*time.Second), slices.Concat(in.AttributeNames, in.MessageSystemAttributeNames)
 	for granted := false; ; {
 		request.Wait = max(0, time.Until(until))
@@ -147,7 +148,7 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 			request.Wait = 0
 		}
 		var hidden time.Duration
-		out.Messages, hidden, err = lease.Receive(x.r.Context(), &x.receiver, x.session, request, &receiveResponse{exchange: x, in: in, queue: q, system: system})
+		out.Messages, hidden, err = lease.Receive(x.r.Context(), &x.receiver, x.session, &request, &receiveResponse{exchange: x, in: in, queue: q, system: system})
 		need, dropped := errors.AsType[httplimit.NoRoom](err)
 		switch {
 		case dropped:

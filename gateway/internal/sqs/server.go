@@ -87,8 +87,8 @@ func New(c Config) *Server {
 	s.checks.byName = map[lineName]*line{}
 	s.counters = newCounters()
 	s.receiver.Log = c.Log
-	s.connections = httplimit.Connections{Limit: c.MaxConnections, Strangers: c.MaxConnections, Setting: "--sqs-connections"}
-	s.budget = httplimit.Budget{Limit: cmp.Or(c.Memory, DefaultMemory), Setting: "--sqs-memory", Stop: s.stopping.Done()}
+	s.connections = httplimit.Connections{Limit: c.MaxConnections, Strangers: c.MaxConnections, Setting: "--sqs-connections", Memory: c.Broker.Clients()}
+	s.budget = httplimit.Budget{Limit: cmp.Or(c.Memory, DefaultMemory), Setting: "--sqs-memory", Stop: s.stopping.Done(), Clients: c.Broker.Clients()}
 	s.http = httplimit.NewServer(http.HandlerFunc(s.serve), &s.connections, c.Log)
 	s.http.ConnContext = withPeer
 	s.running.Go(s.maintain)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -48,6 +49,7 @@ type Conn struct {
 	net.Conn
 	timeout time.Duration
 	hello   protocol.HelloReply
+	clients *clientmem.Budget
 	reads   *atomic.Uint64 // traffic.reads; nil if this connection does not count
 }
 
@@ -62,6 +64,9 @@ func (c *Conn) Read(p []byte) (int, error) {
 
 // Hello returns the broker's answer to HELLO.
 func (c *Conn) Hello() protocol.HelloReply { return c.hello }
+
+// Clients implements native.Counted.
+func (c *Conn) Clients() *clientmem.Budget { return c.clients }
 
 // Unwrap returns the connection below c.
 func (c *Conn) Unwrap() net.Conn { return c.Conn }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -59,6 +60,9 @@ type Config struct {
 	// of those in Addr, and TLS and Proxy apply only to the other nodes.
 	Local func(context.Context, *inproc.Origin) (net.Conn, error)
 
+	// Clients counts what the gateway holds for its clients, including their connections to the broker; nil = no limit.
+	Clients *clientmem.Budget
+
 	// Dial opens a transport connection; nil = TCP. Tests use memnet.Dial or brokertest's Broker.Dial.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
@@ -76,6 +80,7 @@ type Broker struct {
 // New returns a Broker without connecting to it.
 func New(c Config) *Broker {
 	c.Timeout = cmp.Or(c.Timeout, defaultTimeout)
+	c.Clients = cmp.Or(c.Clients, clientmem.Unlimited())
 	if c.Dial == nil {
 		c.Dial = addrlist.Dialer{}.DialContext
 	}
@@ -85,6 +90,9 @@ func New(c Config) *Broker {
 	addrs := addrlist.Split(c.Addr)
 	return &Broker{config: c, addrs: addrs, traffic: make([]traffic, len(addrs))}
 }
+
+// Clients returns the budget that all listeners of the gateway share.
+func (b *Broker) Clients() *clientmem.Budget { return b.config.Clients }
 
 // Routing reports whether Connect dials the node that it is given.
 func (b *Broker) Routing() bool { return !b.config.NoRouting }
@@ -195,7 +203,7 @@ func (b *Broker) connect(ctx context.Context, addr string) (*Conn, error) {
 	if i := slices.Index(b.addrs, addr); i >= 0 {
 		b.traffic[i].accepted.Add(1)
 	}
-	c := &Conn{Conn: transport, timeout: b.config.Timeout}
+	c := &Conn{Conn: transport, timeout: b.config.Timeout, clients: b.config.Clients}
 	certified := false
 	if b.config.TLS != nil && !b.isLocal(addr) {
 		certified, err = c.encrypt(ctx, b.config.TLS, addr)

@@ -165,6 +165,7 @@ func getJob(x *exchange, s *session, in *jobInput) (jobStatus, error) {
 	if in.Follow || in.Wait != 0 { // a wait may be too short to answer by itself
 		job.Follow = jobwire.AllMoves
 	}
+	x.share.CountLargeStack()
 	status, err := jobs.Await(x.r.Context(), x.stopping, s.Jobs(), job, x.waitTime(in.Wait))
 	if err == nil && !in.OmitResult {
 		err = x.loadResult(s, &status)

@@ -49,10 +49,15 @@ const loginCheckInterval = time.Second
 
 // whileLoggedIn serves a request, and cancels it if it belongs to a login that ends.
 func (x *exchange) whileLoggedIn(serve func(*exchange) error) error {
-	login := x.credential
-	if login == nil || !login.login {
+	if x.credential == nil || !x.credential.login {
 		return serve(x)
 	}
+	return x.untilLogout(serve)
+}
+
+// untilLogout is whileLoggedIn for a request that has a login.
+func (x *exchange) untilLogout(serve func(*exchange) error) error {
+	login := x.credential
 	ctx, cancel := context.WithCancelCause(x.r.Context())
 	defer cancel(nil)
 	request := x.r

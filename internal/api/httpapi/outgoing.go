@@ -72,6 +72,9 @@ func (x *exchange) welcome() error {
 		x.share.Client.User = x.credential.identity.User
 		client = httplimit.Client{User: x.share.Client.User}
 	}
+	if err := x.share.AdmitHeaders(); err != nil {
+		return err
+	}
 	if x.peer.welcome && x.peer.client == client {
 		return nil
 	}

@@ -91,6 +91,7 @@ type readPart struct {
 
 func read(x *exchange, s *session, in *readInput) (sent, error) {
 	r := &reader{exchange: x, session: s, in: in, events: x.wantsEvents()}
+	x.share.CountLargeStack()
 	from := protocol.Start
 	if r.events {
 		if in.To != nil || in.Limit != 0 || in.Wait != 0 {

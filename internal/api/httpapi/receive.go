@@ -101,12 +101,12 @@ func (in *receiveInput) handOut(x *exchange, s *session, leased received, respon
 	}
 }
 
-func (in *receiveInput) request(x *exchange, wait time.Duration) lease.Request {
-	return lease.Request{Queue: in.name(), Max: int(in.Max), Wait: max(0, wait), Visibility: time.Duration(in.Visibility),
+func (in *receiveInput) request(x *exchange, wait time.Duration) *lease.Request {
+	return &lease.Request{Queue: in.name(), Max: int(in.Max), Wait: max(0, wait), Visibility: time.Duration(in.Visibility),
 		Holder: cmp.Or(in.Consumer, "http "+x.peer.addr.Addr().String()), Create: in.Create, Stop: x.leasing.Done()}
 }
 
-func leaseMessages(x *exchange, s *session, request lease.Request) (received, error) {
+func leaseMessages(x *exchange, s *session, request *lease.Request) (received, error) {
 	if x.leasing.Err() != nil {
 		return received{Messages: []withContent[leasedMessage]{}}, errDraining
 	}

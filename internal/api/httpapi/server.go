@@ -31,6 +31,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
@@ -61,9 +63,11 @@ type Options struct {
 	Notices func() []string // those of /healthz; may be nil
 	Logins  seam.Logins     // nil = standalone
 
+	Clients *clientmem.Budget // that of the broker; default: unlimited
+
 	Connections   int   // HTTP connections at a time; default 10,000
 	Strangers     int   // of those, without an authenticated request; default Connections
-	InflightBytes int64 // request and response bodies in memory; default 256 MiB
+	InflightBytes int64 // request and response bodies in memory; default 256 MiB or a quarter of the memory limit
 	Handles       int   // the server's limit per connection; default protocol.MaxHandles
 	Subscriptions int   // the server's limit per connection; default protocol.MaxSubscriptions
 }
@@ -114,21 +118,22 @@ func Start(l net.Listener, o Options) *Server {
 	}
 	o.Connections = cmp.Or(o.Connections, 10_000)
 	o.Strangers = cmp.Or(o.Strangers, o.Connections)
-	o.InflightBytes = cmp.Or(o.InflightBytes, protocol.MaxInflight)
+	o.InflightBytes = cmp.Or(o.InflightBytes, memlimit.ForBuffers(protocol.MaxInflight, memlimit.Current()))
+	o.Clients = cmp.Or(o.Clients, clientmem.Unlimited())
 	o.Handles = cmp.Or(o.Handles, protocol.MaxHandles)
 	o.Subscriptions = cmp.Or(o.Subscriptions, protocol.MaxSubscriptions)
 	s := &Server{options: o, maxLetters: maxCountedLetters, maxNames: maxExamined, addr: l.Addr().String(), broker: inproc.Listen()}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.leasing, s.stopLeasing = context.WithCancel(s.stopping)
 	s.receiver.Log = o.Log
-	s.sessions = native.NewSessions[sessionKey](native.Options{Client: clientName, Handles: o.Handles, Subscriptions: o.Subscriptions, Host: s.broker.Host})
+	s.sessions = native.NewSessions[sessionKey](native.Options{Client: clientName, Handles: o.Handles, Subscriptions: o.Subscriptions, Clients: o.Clients, Host: s.broker.Host})
 	s.credentials.init()
 	table := routes()
 	s.mux = s.newMux(table)
 	s.document = sync.OnceValues(func() ([]byte, error) { return openAPI(table, o.Version) })
-	s.connections = httplimit.Connections{Limit: o.Connections, Strangers: o.Strangers, Setting: "limits.connections"}
-	s.budget = httplimit.Budget{Limit: o.InflightBytes, Setting: "limits.inflight_bytes", Stop: s.stopping.Done()}
-	s.http = httplimit.NewServer(http.HandlerFunc(s.serve), &s.connections, o.Log)
+	s.connections = httplimit.Connections{Limit: o.Connections, Strangers: o.Strangers, Setting: "limits.connections", Memory: o.Clients}
+	s.budget = httplimit.Budget{Limit: o.InflightBytes, Setting: "limits.inflight_bytes", Stop: s.stopping.Done(), Clients: o.Clients}
+	s.http = httplimit.NewServer(s, &s.connections, o.Log)
 	s.http.ConnContext = withPeer
 	if o.TLS != nil {
 		l = httplimit.NewTLSListener(l, o.TLS, o.Strangers)
@@ -239,14 +244,20 @@ const (
 	mediaProblem = "application/problem+json"
 )
 
-func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
+// ServeHTTP answers a request of the server's own listener.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header()["X-Content-Type-Options"] = noSniff
-	origin := httplimit.Origin{Hosts: s.options.Hosts, Setting: "listen.api_hosts"}
-	if err := cmp.Or(origin.Check(r, r.Method == http.MethodGet && !isAPI(r)), checkPath(r)); err != nil {
+	if err := s.checkTarget(r); err != nil {
 		s.newExchange(w, r).fail(err)
 		return
 	}
 	s.mux.ServeHTTP(w, r)
+}
+
+// checkTarget checks the host, the origin and the path of a request.
+func (s *Server) checkTarget(r *http.Request) error {
+	origin := httplimit.Origin{Hosts: s.options.Hosts, Setting: "listen.api_hosts"}
+	return cmp.Or(origin.Check(r, r.Method == http.MethodGet && !isAPI(r)), checkPath(r))
 }
 
 // checkPath refuses what the mux would redirect. A client that follows the redirect of DELETE /v1/topics/t/queues/..

@@ -20,15 +20,20 @@ type sessionKey struct {
 // withSession adapts a handler of messages to the route table.
 func withSession[In, Out any](serve func(*exchange, *session, *In) (Out, error)) func(*exchange, *In) (Out, error) {
 	return func(x *exchange, in *In) (Out, error) {
-		key := sessionKey{addr: x.peer.addr.Addr(), client: x.clientName()}
-		if x.credential != nil {
-			key.identity = *x.credential.identity
-		}
-		s := x.sessions.EnterAs(key, key.client, func() native.Dial {
-			broker, origin := x.broker, x.origin()
-			return func(ctx context.Context) (net.Conn, error) { return broker.Dial(ctx, origin) }
-		})
+		s := x.enterSession()
 		defer s.Leave()
 		return serve(x, s, in)
 	}
+}
+
+// enterSession returns the session of the request's identity and address. The caller leaves it.
+func (x *exchange) enterSession() *session {
+	key := sessionKey{addr: x.peer.addr.Addr(), client: x.clientName()}
+	if x.credential != nil {
+		key.identity = *x.credential.identity
+	}
+	return x.sessions.EnterAs(key, key.client, func() native.Dial {
+		broker, origin := x.broker, x.origin()
+		return func(ctx context.Context) (net.Conn, error) { return broker.Dial(ctx, origin) }
+	})
 }

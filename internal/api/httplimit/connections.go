@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -18,12 +19,18 @@ const heldPerFree = 9
 // may be waiting for those settlements, hold all others.
 const spareOneOf = 100
 
+// minStrangers is how many strangers there may be when the memory for clients is full. They bring settlements, or
+// are told of the refusal.
+const minStrangers = 128
+
 // Connections limits the HTTP connections. At a limit the oldest stranger, a connection without an authenticated
 // request, makes room for a new one. Refusing the new one would let strangers keep every user out.
 type Connections struct {
 	Limit     int    // at a time
 	Strangers int    // of those, without an authenticated request
 	Setting   string // the name of Limit in errors
+
+	Memory *clientmem.Budget // counts the welcome connections
 
 	running   sync.WaitGroup
 	mu        sync.Mutex
@@ -36,7 +43,11 @@ type Connections struct {
 type slot struct {
 	stranger *list.Element // in strangers; nil once it is welcome
 	client   Client        // once it is welcome
+	bytes    int64         // that it counts in Memory
 }
+
+// bytesOf returns the memory of a connection.
+func bytesOf(c net.Conn) int64 { return clientmem.HTTPConnection + clientmem.OfTransport(c) }
 
 // add counts a new connection, and returns one that has to be closed, or nil.
 func (all *Connections) add(c net.Conn) (surplus net.Conn) {
@@ -46,14 +57,15 @@ func (all *Connections) add(c net.Conn) (surplus net.Conn) {
 		all.open, all.held = map[net.Conn]slot{}, map[Client]int{}
 	}
 	all.open[c] = slot{stranger: all.strangers.PushBack(c)}
-	if len(all.open) > all.Limit || all.strangers.Len() > all.Strangers {
+	fitting := max(minStrangers, all.Memory.Room(clientmem.Connected)/bytesOf(c))
+	if len(all.open) > all.Limit || int64(all.strangers.Len()) > min(int64(all.Strangers), fitting) {
 		surplus = all.strangers.Remove(all.strangers.Front()).(net.Conn)
 		delete(all.open, surplus)
 	}
 	return surplus
 }
 
-// Welcome counts a connection for a client, unless that would leave too few of the limit to the other clients.
+// Welcome counts a connection for a client, unless that would leave too little of the limit or the memory to the other clients.
 func (all *Connections) Welcome(c net.Conn, client Client) error {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -69,8 +81,14 @@ func (all *Connections) Welcome(c net.Conn, client Client) error {
 		return &protocol.Error{Code: protocol.Quota, Detail: "HTTP connections of one client", Actual: uint64(held) + 1, Limit: uint64(held),
 			Setting: all.Setting, Hint: "the remaining connections are kept for other clients"}
 	}
+	bytes := bytesOf(c)
+	fitting := all.Memory.Room(clientmem.NewClient) / bytes
+	if was.stranger != nil && int64(all.held[client]) >= heldPerFree*fitting {
+		return all.Memory.Refuse()
+	}
 	all.vacate(was)
-	all.open[c] = slot{client: client}
+	all.Memory.Add(bytes)
+	all.open[c] = slot{client: client, bytes: bytes}
 	all.held[client]++
 	return nil
 }
@@ -86,6 +104,7 @@ func (all *Connections) remove(c net.Conn) {
 
 // vacate takes a slot out of strangers or held; mu is held.
 func (all *Connections) vacate(s slot) {
+	all.Memory.Add(-s.bytes)
 	if s.stranger != nil {
 		all.strangers.Remove(s.stranger)
 	} else if all.held[s.client]--; all.held[s.client] == 0 {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/handshake"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -24,6 +25,9 @@ const (
 	minRate        = 64 << 10         // bytes per second
 	idleTimeout    = 2 * time.Minute  // of a keep-alive connection
 	maxHeaderBytes = 64 << 10
+
+	usualHeaderBytes = 2 << 10 // in memory; the size of a connection includes them
+	headerOverhead   = 64      // bytes that a parsed header takes besides its text
 
 	// MaxReplyBytes is the size beyond which a response takes no further message.
 	MaxReplyBytes = 8 << 20
@@ -73,9 +77,10 @@ func tooLarge(actual, limit int64, setting string) error {
 
 // Budget is the memory for the bodies of all requests and responses of a listener.
 type Budget struct {
-	Limit   int64           // bytes
-	Setting string          // the name of Limit in errors
-	Stop    <-chan struct{} // ends waits for memory when it is closed
+	Limit   int64             // bytes
+	Setting string            // the name of Limit in errors
+	Stop    <-chan struct{}   // ends waits for memory when it is closed
+	Clients *clientmem.Budget // counts large headers, and the bodies of requests that wait
 
 	inflight atomic.Int64 // bytes of request bodies
 	outgoing responseBudget
@@ -94,6 +99,7 @@ type Share struct {
 
 	reserved int64 // of inflight
 	allowed  int64 // of Allowance
+	kept     int64 // of Clients
 	holding  holding
 }
 
@@ -101,6 +107,10 @@ type Share struct {
 func (x *Share) End() {
 	x.ReleaseBody()
 	x.endHolding()
+	if x.kept > 0 {
+		x.Clients.Add(-x.kept)
+		x.kept = 0
+	}
 }
 
 // ReleaseBody returns what Reserve and ReadBody have taken.
@@ -112,12 +122,37 @@ func (x *Share) ReleaseBody() {
 	x.allowed, x.reserved = 0, 0
 }
 
-// BeginWait returns the memory of a small body, which the limit on connections bounds from then on. Otherwise waiting
+// BeginWait moves the memory of a small body to the budget for clients. Otherwise waiting
 // receives could fill the budget, and keep out the settlements and publishes that they wait for.
 func (x *Share) BeginWait() {
 	if x.reserved <= maxHeaderBytes {
+		x.keep(x.reserved)
 		x.ReleaseBody()
 	}
+}
+
+// CountLargeStack counts the stack of a request that may wait for long, until the request ends.
+func (x *Share) CountLargeStack() { x.keep(clientmem.LargeStack) }
+
+// AdmitHeaders counts the headers of an authenticated request until it ends, if they are larger than usual.
+func (x *Share) AdmitHeaders() error {
+	bytes := int64(len(x.R.RequestURI))
+	for name, values := range x.R.Header {
+		for _, value := range values {
+			bytes += int64(headerOverhead + len(name) + len(value))
+		}
+	}
+	if bytes <= usualHeaderBytes {
+		return nil
+	}
+	x.keep(bytes - usualHeaderBytes)
+	return x.Clients.Admit(clientmem.Connected)
+}
+
+// keep counts bytes against the budget for clients until the request ends.
+func (x *Share) keep(bytes int64) {
+	x.kept += bytes
+	x.Clients.Add(bytes)
 }
 
 // withinAllowance counts n more bytes for the request's credential, and reports whether its allowance covers them.

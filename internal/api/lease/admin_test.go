@@ -58,7 +58,7 @@ func publish(t *testing.T, b *brokertest.Broker, m client.Message) {
 // receive leases for a second.
 func receive(t *testing.T, s *native.Session, wait time.Duration) []lease.Receipt {
 	in := lease.Request{Queue: jobs, Max: 10, Wait: wait, Visibility: time.Second, Create: true, LateAcks: true}
-	list, _, err := lease.Receive(t.Context(), &lease.Receiver{Log: slog.New(slog.DiscardHandler)}, s, in, receipts{})
+	list, _, err := lease.Receive(t.Context(), &lease.Receiver{Log: slog.New(slog.DiscardHandler)}, s, &in, receipts{})
 	require.NoError(t, err)
 	return list
 }

@@ -31,7 +31,8 @@ type collector struct {
 	inbox    *native.Inbox
 	encode   func(Message)
 	full     func() bool
-	inspect  func(ctx context.Context, topic string, create bool) (native.TopicFacts, error)
+	inspect  func(context.Context) (native.TopicFacts, error)
+	place    *place
 
 	scheduler  *partitionScheduler
 	parts      []part
@@ -98,6 +99,9 @@ func (c *collector) collect(ctx context.Context, timer <-chan time.Time) error {
 				continue
 			}
 		}
+		if c.Wait > 0 && !c.place.watch() {
+			return errCrowded
+		}
 		arrived, err := c.watch(ctx, timer)
 		if arrived == nil {
 			return err
@@ -130,7 +134,7 @@ func (c *collector) watch(ctx context.Context, timer <-chan time.Time) ([]native
 func (c *collector) begin(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
-	facts, err := c.inspect(ctx, c.Queue.Topic, false)
+	facts, err := c.inspect(ctx)
 	if err != nil {
 		return err
 	}

@@ -38,6 +38,7 @@ type Queue struct{ Topic, Name string }
 type Receiver struct {
 	Log    *slog.Logger
 	queues native.Table[Queue, partitionScheduler]
+	lines  native.Table[Queue, line] // one that is replaced still serves the receives in it
 }
 
 // Request describes one receive.
@@ -72,61 +73,143 @@ type Response[M any] interface {
 
 // Receive leases up to in.Max messages, and returns them with the length of their leases. It waits only while it has
 // none. Messages that it leased and cannot return are released, which counts no attempt.
-func Receive[M any](ctx context.Context, all *Receiver, s *native.Session, in Request, out Response[M]) ([]M, time.Duration, error) {
-	names := protocol.QueueSubscribe{Consumer: 1, Holder: in.Holder, Spec: protocol.SubscriptionSpec{Name: in.Queue.Name}}
-	if err := names.Check(); err != nil {
+func Receive[M any](ctx context.Context, all *Receiver, s *native.Session, in *Request, out Response[M]) ([]M, time.Duration, error) {
+	r, err := all.begin(s, in)
+	if err != nil {
 		return nil, 0, err
 	}
-	until, timer := time.Now().Add(in.Wait), time.NewTimer(in.Wait)
-	defer timer.Stop()
-	for mayCreate, first, pause := in.Create, true, time.Millisecond; ; first, pause = false, min(2*pause, time.Second) {
+	defer r.end()
+	for {
 		var messages []M
-		c := &collector{Request: &in, all: all, session: s, consumer: rand.Uint64() | 1, inbox: native.NewInbox(), full: out.Full,
-			encode: func(m Message) { messages = append(messages, out.Encode(m)) }, inspect: s.Inspect}
-		if first {
-			c.inspect = s.Recent
+		look := true
+		if r.standsBy && r.place.crowded() {
+			look, err = r.standBy(ctx)
 		}
-		errs, err := c.finish(ctx, c.collect(ctx, timer.C), out.Check)
-		timer.Reset(time.Until(until)) // collect may have taken its only value
-		kept := messages[:0]
-		for i := range errs { // withholding these because of the others would cost them an attempt
-			if errs[i] == nil {
-				kept = append(kept, messages[i])
-			}
-			err = cmp.Or(err, errs[i])
+		if look {
+			messages, err = attempt(ctx, r, out)
+		} else if err == nil {
+			err = out.Check()
 		}
-		mayCreate = mayCreate && !c.waited // a queue that is deleted during the wait stays deleted
-		switch {
-		case len(kept) > 0 || err == nil:
-			return kept, cmp.Or(in.Visibility, c.visibility), nil
-		case mayCreate && (errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription)):
-			if mayCreate, err = false, create(ctx, s, in.Queue); err != nil {
-				return nil, 0, err
-			}
-		case errors.Is(err, native.ErrGrown), first && errors.Is(err, protocol.UnknownPartition): // the next collector asks again
-		case errors.Is(err, protocol.LeaseLost): // the leases ended before their extend, so nothing was received
-			select {
-			case <-timer.C:
-			case <-in.Stop:
-			default:
-				if in.Wait > 0 {
-					continue
-				}
-			}
-			return nil, cmp.Or(in.Visibility, c.visibility), nil
-		case native.Transient(err):
-			select {
-			case <-time.After(pause):
-			case <-timer.C:
-				return nil, 0, err
-			case <-ctx.Done():
-				return nil, 0, err
-			}
-		default:
+		again := false
+		if err != nil {
+			again, err = r.retry(ctx, err)
+		}
+		if err != nil {
 			return nil, 0, err
+		}
+		if !again {
+			return messages, cmp.Or(in.Visibility, r.visibility), nil
 		}
 	}
 }
+
+// receive is the state of Receive that outlasts an attempt.
+type receive struct {
+	*Request
+	all     *Receiver
+	session *native.Session
+	place   place
+	until   time.Time
+	timer   *time.Timer // fires at until
+
+	visibility time.Duration // the queue's setting
+	pause      time.Duration // after a transient error
+	mayCreate  bool
+	retried    bool
+	standsBy   bool // it waits in a crowded line before it looks for messages
+}
+
+// begin checks a request and starts its wait. The caller ends the result.
+func (all *Receiver) begin(s *native.Session, in *Request) (*receive, error) {
+	names := protocol.QueueSubscribe{Consumer: 1, Holder: in.Holder, Spec: protocol.SubscriptionSpec{Name: in.Queue.Name}}
+	if err := names.Check(); err != nil {
+		return nil, err
+	}
+	r := &receive{Request: in, all: all, session: s, pause: time.Millisecond, mayCreate: in.Create, standsBy: in.Wait >= longWait}
+	r.until, r.timer = time.Now().Add(in.Wait), time.NewTimer(in.Wait)
+	r.place.line = all.lines.Get(in.Queue, func(*line, uint32) {})
+	return r, nil
+}
+
+func (r *receive) end() {
+	r.timer.Stop()
+	r.place.leave()
+}
+
+// inspect returns the facts of the queue's topic. Only the first attempt relies on recent ones.
+func (r *receive) inspect(ctx context.Context) (native.TopicFacts, error) {
+	if r.retried {
+		return r.session.Inspect(ctx, r.Queue.Topic, false)
+	}
+	return r.session.Recent(ctx, r.Queue.Topic, false)
+}
+
+// attempt leases messages with a new collector. It returns an error only if it has none.
+func attempt[M any](ctx context.Context, r *receive, out Response[M]) ([]M, error) {
+	var messages []M
+	c := &collector{Request: r.Request, all: r.all, session: r.session, consumer: newConsumer(), inbox: native.NewInbox(), full: out.Full,
+		encode: func(m Message) { messages = append(messages, out.Encode(m)) }, inspect: r.inspect, place: &r.place}
+	err := c.collect(ctx, r.timer.C)
+	if len(c.taken) > 0 {
+		r.place.served(c.waited)
+	}
+	errs, err := c.finish(ctx, err, out.Check)
+	r.visibility = c.visibility
+	r.mayCreate = r.mayCreate && !c.waited // a queue that is deleted during the wait stays deleted
+	kept := messages[:0]
+	for i := range errs { // withholding these because of the others would cost them an attempt
+		if errs[i] == nil {
+			kept = append(kept, messages[i])
+		}
+		err = cmp.Or(err, errs[i])
+	}
+	if len(kept) > 0 {
+		return kept, nil
+	}
+	return nil, err
+}
+
+// retry prepares another attempt after an error. If there is to be none, it returns the error of the receive, or nil
+// for an empty response.
+func (r *receive) retry(ctx context.Context, err error) (again bool, final error) {
+	first, pause := !r.retried, r.pause
+	r.retried, r.pause = true, min(2*pause, time.Second)
+	r.timer.Reset(time.Until(r.until)) // the attempt may have taken its only value
+	switch {
+	case r.mayCreate && (errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription)):
+		r.mayCreate = false
+		err = create(ctx, r.session, r.Queue)
+		return err == nil, err
+	case errors.Is(err, errCrowded):
+		r.standsBy = true
+		return r.mayWait(), nil
+	case errors.Is(err, native.ErrGrown), first && errors.Is(err, protocol.UnknownPartition): // the next collector asks again
+		return true, nil
+	case errors.Is(err, protocol.LeaseLost): // the leases ended before their extend, so nothing was received
+		return r.mayWait(), nil
+	case native.Transient(err):
+		select {
+		case <-time.After(pause):
+			return true, nil
+		case <-r.timer.C:
+		case <-ctx.Done():
+		}
+	}
+	return false, err
+}
+
+// mayWait reports whether the wait has neither passed nor been stopped.
+func (r *receive) mayWait() bool {
+	select {
+	case <-r.Stop:
+		return false
+	default:
+		return time.Now().Before(r.until)
+	}
+}
+
+// newConsumer returns a consumer number, which is never 0.
+func newConsumer() uint64 { return rand.Uint64() | 1 }
 
 // create creates a queue, and its topic if that is missing.
 func create(ctx context.Context, s *native.Session, q Queue) error {

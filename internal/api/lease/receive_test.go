@@ -64,7 +64,7 @@ func TestAResponseThatWasFullTakesNothingMore(t *testing.T) {
 		require.NoError(t, producer.Close(t.Context()))
 
 		in := lease.Request{Queue: lease.Queue{Topic: "t", Name: "q"}, Max: 3, Create: true}
-		offsets, _, err := lease.Receive(t.Context(), &lease.Receiver{Log: slog.New(slog.DiscardHandler)}, s, in, &fullOnce{})
+		offsets, _, err := lease.Receive(t.Context(), &lease.Receiver{Log: slog.New(slog.DiscardHandler)}, s, &in, &fullOnce{})
 		require.NoError(t, err)
 		require.Equal(t, []uint64{0}, offsets)
 	})
@@ -92,7 +92,7 @@ func TestAReceiveWaitsForTheLongBackfillOfANewQueue(t *testing.T) {
 
 		slowReads.Store(30) // far longer than the broker lets one request wait
 		in := lease.Request{Queue: lease.Queue{Topic: "t", Name: "q"}, Max: 1, Create: true}
-		offsets, _, err := lease.Receive(t.Context(), &lease.Receiver{Log: slog.New(slog.DiscardHandler)}, enter(t, b), in, &fullOnce{})
+		offsets, _, err := lease.Receive(t.Context(), &lease.Receiver{Log: slog.New(slog.DiscardHandler)}, enter(t, b), &in, &fullOnce{})
 		require.NoError(t, err)
 		require.Equal(t, []uint64{0}, offsets)
 	})

@@ -20,6 +20,9 @@ type Partition struct {
 
 // Open opens a partition of an existing topic. The caller closes it.
 func (c *Conn) Open(ctx context.Context, topic string, partition uint32) (*Partition, error) {
+	if err := c.link.admitHandle(); err != nil {
+		return nil, err
+	}
 	return c.link.openOwn(ctx, partitionName{topic, partition}, protocol.OpenNoCreate)
 }
 
@@ -46,6 +49,7 @@ func (l *sharedLink) startOpen(name partitionName, flags uint8) *Partition {
 		}
 		if h.err == nil {
 			h.id, p.Items, l.byID[p.Handle] = p.Handle, l.items, h
+			l.recount()
 			h.leave()
 		}
 		close(h.opened)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/jobtrack"
@@ -41,6 +42,8 @@ type Options struct {
 	Client        string // the name of the connections
 	Handles       int    // the server's limit per connection
 	Subscriptions int    // the server's limit per connection
+
+	Clients *clientmem.Budget // counts the links; nil if their connections are Counted
 
 	Host func(context.Context) (inproc.Host, error) // the server; nil if it is in another process, and TopicFacts.Grown is then nil
 }
@@ -229,6 +232,9 @@ func (s *Session) acquire(ctx context.Context, name partitionName, only string) 
 	l, err := newLink(ctx, conn, s.client, sessionBuffer)
 	if err != nil {
 		return nil, err
+	}
+	if s.options.Clients != nil {
+		l.countIn(s.options.Clients)
 	}
 	s.mu.Lock()
 	closed := s.closed

@@ -54,6 +54,7 @@ type sharedLink struct {
 	only  string // guarded by the session's mu: the topic whose costly runs it carries; empty = it carries everything else
 
 	mu       sync.Mutex
+	memory   linkMemory
 	out      []byte
 	spare    []byte // the buffer of the last write
 	flushing bool   // write is running
@@ -116,6 +117,9 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 	if ok {
 		l.hello = greeted.Hello()
 	}
+	if counted, ok := conn.(Counted); ok {
+		l.countIn(counted.Clients())
+	}
 	var input io.Reader = conn
 	if l.member = l.hello.Features&protocol.FeatureRoutes != 0; l.member { // the HTTP API, which is not Greeted, has no other node
 		input = l.watch(conn)
@@ -170,6 +174,7 @@ func (l *sharedLink) fail(cause error) {
 		h.runs = nil
 	}
 	clear(l.calls)
+	l.recount()
 	close(l.ended)
 }
 
@@ -487,6 +492,7 @@ func (h *handle) answerOpen(payload []byte, err error) {
 	h.id, h.err = reply.Handle, err
 	if err == nil {
 		h.link.byID[h.id] = h
+		h.link.recount()
 	} else {
 		delete(h.link.handles, h.name)
 	}
@@ -523,6 +529,7 @@ func (h *handle) leave() {
 func (h *handle) close() {
 	l := h.link
 	delete(l.byID, h.id)
+	l.recount()
 	l.request(l.nextSequence(), protocol.OpClose, 0, h.id, "", nil, nil)
 }
 

@@ -93,6 +93,9 @@ func (in *Inbox) put(d Delivery) {
 	wakeup.Send(in.ready)
 }
 
+// Ready receives a value when something may have arrived.
+func (in *Inbox) Ready() <-chan struct{} { return in.ready }
+
 // Take returns what has arrived.
 func (in *Inbox) Take() []Delivery {
 	in.mu.Lock()
@@ -247,6 +250,7 @@ func (s *Subscription) start(ctx context.Context, op protocol.Opcode, build func
 	correlation := l.nextSequence()
 	s.id = uint32(correlation)
 	l.subs[s.id] = s
+	l.recount()
 	l.request(correlation, op, 0, s.handle.id, "", build(s.id), func(payload []byte, err error) {
 		s.err = err
 		if err == nil && !s.closed {
@@ -286,6 +290,7 @@ func (s *Subscription) unsubscribe() *pending {
 	err := s.err
 	l.request(l.nextSequence(), protocol.OpUnsubscribe, 0, 0, "", &protocol.Unsubscribe{Subscription: s.id}, func(_ []byte, err error) {
 		delete(l.subs, s.id)
+		l.recount()
 		delete(l.calls, uint64(s.id))
 		p.answer(nil, err)
 	})

@@ -35,6 +35,13 @@ func Current() int64 {
 	return forHeapOnThisHost()
 }
 
+// minBuffers is the least that ForBuffers lowers a size to. It holds a few requests of the usual maximum size.
+const minBuffers = 16 << 20
+
+// ForBuffers returns the default size of a budget for requests in flight: the usual size, or a quarter of a memory
+// limit that is too low for it.
+func ForBuffers(usual, limit int64) int64 { return min(usual, max(limit/4, minBuffers)) }
+
 // available is the least of the host's memory and the limits of the process's cgroup and its ancestors,
 // in bytes. What cannot be read sets no limit.
 func available(root fs.FS) int64 {

@@ -115,7 +115,7 @@ func (v *Verifier) Behind() bool { return v.first.number < v.w.tip.Number }
 //
 // Errors: *Damage; those of the store.
 func (v *Verifier) ReadNew(ctx context.Context) error {
-	records, _, err := v.advance(ctx, &v.first, v.w.tip.Number, readBackBytes)
+	records, _, err := v.advance(ctx, &v.first, v.w.tip.Number, int64(withinMemory(readBackBytes)))
 	for _, r := range records {
 		if r.complete() {
 			v.Newest = r.Head.Cut

@@ -119,7 +119,7 @@ func (d *Download) copyAll(ctx context.Context, ranges []*objectRange, written f
 	pool := sync.Pool{New: func() any { return new(make([]byte, largest)) }}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	parallel.Each(ranges, min(mostRequests, downloadBytes/largest), func(r *objectRange) {
+	parallel.Each(ranges, min(mostRequests, max(1, withinMemory(downloadBytes)/largest)), func(r *objectRange) {
 		if ctx.Err() != nil {
 			return
 		}

@@ -43,7 +43,8 @@ var buffers sync.Pool
 //
 // Ownership: one goroutine. It shares an upload with another goroutine only until that is received from finished.
 type uploader struct {
-	chain *chain
+	chain    *chain
+	maxBytes int // in flight
 
 	all      []*upload
 	bytes    int     // of all
@@ -56,7 +57,7 @@ type uploader struct {
 }
 
 func newUploader(c *chain) *uploader {
-	return &uploader{chain: c, finished: make(chan *upload, mostRequests)}
+	return &uploader{chain: c, maxBytes: withinMemory(uploadBytes), finished: make(chan *upload, mostRequests)}
 }
 
 func (u *uploader) objectBytes(ctx context.Context) int {
@@ -100,7 +101,7 @@ func (u *uploader) seal() {
 func (u *uploader) start(ctx context.Context) error {
 	for len(u.queued) > 0 {
 		next := u.queued[0]
-		if u.running == cap(u.finished) || u.inFlight+len(next.data) > uploadBytes {
+		if u.running == cap(u.finished) || u.inFlight+len(next.data) > u.maxBytes {
 			if err := u.collect(); err != nil {
 				return cmp.Or(err, u.wait())
 			}

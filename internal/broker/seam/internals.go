@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -73,6 +74,8 @@ type Internals interface {
 	NoteGroupLimit(group string, err error)
 	// Memory returns the node's memory budget.
 	Memory() *budget.Budget
+	// Clients returns the budget for what the clients of all listeners hold.
+	Clients() *clientmem.Budget
 	// MeasureCoordinator sets the function that tells each round of maintenance how many bytes the members of groups take.
 	MeasureCoordinator(bytes func() int64)
 	// BeforeRelay sets a function that is called before each attempt to relay records of transactions. A test can block in

@@ -21,6 +21,7 @@ func Serve(n *node.Node, l net.Listener, hosts ...string) {
 			return health.LocalNotices(seam.Of(n.Broker).UpgradeState(), n.Server.ClusterAdmin())
 		},
 		Connections: from.Connections, Strangers: from.Strangers, InflightBytes: from.InflightBytes, Handles: from.Handles, Subscriptions: from.Subscriptions}
+	o.Clients = seam.Of(n.Broker).Clients()
 	if from.Auth {
 		o.Guard = from.Guard
 	}

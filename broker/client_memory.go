@@ -1,0 +1,49 @@
+package broker
+
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func (b internals) Clients() *clientmem.Budget { return b.clients }
+
+// newClientBudget returns a budget for what the logs of a broker in memory and the state leave of the memory limit.
+func (b *Broker) newClientBudget() *clientmem.Budget {
+	withoutLogs := 2 * budget.Default(memlimit.Current(), b.InMemory())
+	return clientmem.New(withoutLogs, b.rt.Memory.Used)
+}
+
+// lendToClients takes the memory that many clients need from the budget for state, and returns it when they have left.
+func (b *Broker) lendToClients() {
+	borrowed := b.clients.Borrowed()
+	if before := b.lent.Swap(borrowed); before > 0 || borrowed > 0 {
+		b.rt.Memory.SetLimit(b.memoryBudget(b.live.Load().StateBytes))
+	}
+}
+
+// clientWarnings says that the memory for clients is nearly used up. A full budget is not a problem of health, because
+// a load balancer would then move the connected clients to the other nodes.
+func (b *Broker) clientWarnings() []health.Warning {
+	percent := b.clients.Percent()
+	if percent < clientmem.WarningPercent {
+		return nil
+	}
+	return []health.Warning{{
+		Text: fmt.Sprintf("the memory for clients is %d %% full: they hold %s of %s (refusals so far: %d)",
+			percent, mebibytes(b.clients.Used()), mebibytes(b.clients.Limit()), b.clients.Refusals()),
+		Advice: "new clients are refused near 100 %; " + clientmem.Advice,
+	}}
+}
+
+func (b *Broker) clientStats() []protocol.Stat {
+	return []protocol.Stat{
+		{Name: "client_memory_bytes", Value: uint64(b.clients.Used())},
+		{Name: "client_memory_limit_bytes", Value: uint64(b.clients.Limit())},
+		{Name: "client_memory_refusals", Value: b.clients.Refusals()},
+	}
+}

@@ -1,0 +1,72 @@
+package server
+
+import (
+	"math"
+
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
+)
+
+// commandLine is the name in HELLO of the millrace command.
+const commandLine = "millrace"
+
+// unlessMemoryIsKnown returns a limit on a count that applies only where the budget for clients cannot.
+func unlessMemoryIsKnown(limit int) int {
+	if memlimit.Current() == memlimit.None {
+		return limit
+	}
+	return math.MaxInt
+}
+
+// clientBytes returns the memory that the server holds for its clients. It leaves out those that have not logged in,
+// which have a limit of their own and must not keep others out.
+func (s *Server) clientBytes() int64 {
+	bytes := s.counts.connBytes.Load()
+	bytes += s.counts.handles.Load() * clientmem.Handle
+	bytes += s.counts.subscriptions.Load() * clientmem.Subscription
+	if s.router != nil {
+		bytes += int64(s.router.Links()) * clientmem.ForwardLink
+	}
+	return bytes
+}
+
+// idleBytes returns the memory of an established connection, without its handles and subscriptions.
+func (c *conn) idleBytes() int64 {
+	return clientmem.Connection + clientmem.OfTransport(c.sock.Net())
+}
+
+// admitClient refuses the handshake of a client for which there is no memory. The command line may use a reserve, so
+// that an operator can still ask what is wrong.
+func (c *conn) admitClient(name string) error {
+	if c.InProcess() || name == commandLine {
+		return c.admitGrowth()
+	}
+	return c.server.clients.Admit(clientmem.NewClient)
+}
+
+// admitGrowth refuses more memory for a client that is connected. The HTTP API has admitted its clients itself, and
+// may need a connection and a handle to settle a job.
+func (c *conn) admitGrowth() error {
+	if c.InProcess() {
+		return c.server.clients.Admit(clientmem.Settling)
+	}
+	return c.server.clients.Admit(clientmem.Connected)
+}
+
+// admitSubscription refuses a subscription for which there is no memory. A detached one serves a request of an HTTP or
+// SQS worker. The first one of any other connection counts as a new client: otherwise many consumers that connect at
+// once would use up the reserve.
+func (c *conn) admitSubscription(detached bool) error {
+	priority := clientmem.NewClient
+	switch {
+	case detached:
+		priority = clientmem.Settling
+	case c.hasSubscribed:
+		priority = clientmem.Connected
+	}
+	if err := c.server.clients.Admit(priority); err != nil {
+		return err
+	}
+	c.hasSubscribed = true
+	return nil
+}

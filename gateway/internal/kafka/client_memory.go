@@ -1,0 +1,21 @@
+package kafka
+
+import (
+	"net"
+
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
+)
+
+func (s *Server) clients() *clientmem.Budget { return s.config.Broker.Clients() }
+
+// connectionBytes returns the memory of an idle client. Its connections to the broker count for themselves.
+func connectionBytes(nc net.Conn) int64 { return clientmem.KafkaConnection + clientmem.OfTransport(nc) }
+
+// admitMemory refuses a connection that would leave too little memory to other hosts; mu is held.
+func (s *Server) admitMemory(nc net.Conn, from *origin) error {
+	fitting := s.clients().Room(clientmem.NewClient) / (connectionBytes(nc) + clientmem.Link)
+	if int64(from.conns) >= heldPerFree*fitting {
+		return s.clients().Refuse()
+	}
+	return nil
+}

@@ -1,0 +1,151 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	widePartitions = 32
+	watchers       = 8 // receives of a queue that subscribe to all of its partitions
+)
+
+func (a *api) clients() *clientmem.Budget { return seam.Of(a.broker.Broker).Clients() }
+
+// postToQueue sends a request on a new connection, and returns once it is answered or waits.
+func (a *api) postToQueue(verb, body string) net.Conn {
+	defer synctest.Wait()
+	return a.raw(fmt.Sprintf("POST%s/%s HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", q, verb, len(body), body))
+}
+
+// waitingWorkers starts n receives on a topic with widePartitions.
+func (a *api) waitingWorkers(n int, wait string) (list []net.Conn) {
+	_, err := a.broker.Client().EnsureTopic(a.t.Context(), "t", client.TopicPartitions(widePartitions))
+	require.NoError(a.t, err)
+	for i := range n {
+		list = append(list, a.postToQueue(fmt.Sprintf("receive?wait=%s&consumer=w%d", wait, i), ""))
+	}
+	return list
+}
+
+func (a *api) requireSubscriptions(n uint64) {
+	a.t.Helper()
+	synctest.Wait()
+	require.Contains(a.t, a.broker.Server.Stats(), protocol.Stat{Name: "subscriptions", Value: n})
+}
+
+func TestMostWaitingWorkersHoldOneSubscription(t *testing.T) {
+	for _, wait := range []string{"1m", "900ms"} { // a short wait looks at all partitions first
+		run(t, func(t *testing.T, a *api) {
+			workers := a.waitingWorkers(watchers+12, wait)
+			a.requireSubscriptions(watchers*widePartitions + 12)
+			a.lines().ok("POST /v1/topics/t/messages", slices.Repeat([]string{`{"value":"x"}`}, len(workers))...)
+			for _, w := range workers {
+				a.readReply(w).has("messages.*.attempt", "1")
+			}
+			a.requireSubscriptions(0)
+		})
+	}
+}
+
+func TestWaitingWorkersReplaceThoseThatLeave(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.waitingWorkers(watchers, "10s")
+		brief, patient := a.waitingWorkers(1, "2s")[0], a.waitingWorkers(1, "1m")[0]
+		a.readReply(brief).has("visibility_seconds", "30")
+		testenv.Sleep(10 * time.Second)
+		a.ok("POST /v1/topics/t/messages", "x")
+		a.readReply(patient).has("messages.*.attempt", "1")
+	})
+}
+
+func TestAllWaitingWorkersAreListedAndLearnOfADeletion(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		workers := a.waitingWorkers(watchers+4, "1m")
+		require.Len(t, strings.Fields(a.ok("GET"+q+"/activity").get("workers.*.name")), len(workers))
+		a.ok("DELETE" + q)
+		for _, w := range workers {
+			a.readReply(w).problem(404, "UNKNOWN_SUBSCRIPTION", "")
+		}
+	})
+}
+
+// The memory limit is a twenty-fifth of that in a container of 256 MiB, plus what does not grow with the workers.
+func TestFiveThousandWaitingWorkersFitASmallContainer(t *testing.T) {
+	const scale = 25
+	run(t, func(t *testing.T, a *api) {
+		a.waitingWorkers(watchers, "1m")
+		fixed := a.clients().Used() + seam.Of(a.broker.Broker).Memory().Used()
+		a.clients().SetMemoryLimit(192<<20/scale + fixed/3*4)
+		a.waitingWorkers(5000/scale, "1m")
+		require.Zero(t, a.clients().Refusals())
+		refused := a.waitingWorkers(2000/scale, "1m")
+		r := a.readReply(refused[len(refused)-1]).problem(429, "THROTTLED", "no memory for more clients")
+		r.has("retriable", "true")
+		require.True(t, r.Close)
+		require.Positive(t, a.clients().Room(clientmem.NewClient), "one client leaves room for others")
+	})
+}
+
+func TestWorkersContinueWhileTheMemoryForClientsIsFull(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.ok("POST /v1/topics/t/messages", "x")
+		filled := a.clients().Room(clientmem.Connected) + 1<<20
+		a.clients().Add(filled)
+		held := a.ok("POST" + q + "/receive").receipts()
+		a.readReply(a.postToQueue("receive", "")).problem(429, "THROTTLED", clientmem.Setting)
+		a.with("X-Padding", strings.Repeat("x", 10_000)).do("POST"+q+"/receive").problem(429, "THROTTLED", clientmem.Setting)
+
+		oldest := a.raw("P")
+		for range 200 {
+			a.raw("P")
+		}
+		synctest.Wait()
+		require.NoError(t, oldest.SetReadDeadline(time.Now().Add(time.Second)))
+		_, err := oldest.Read(make([]byte, 1))
+		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "connections without a request are limited too")
+		require.Less(t, a.readReply(a.postToQueue("ack", held)).StatusCode, 300)
+
+		a.http.CloseIdleConnections()
+		testenv.Sleep(time.Minute)
+		require.Equal(t, filled, a.clients().Used())
+	})
+}
+
+func TestAWaitingWorkerTakesAboutWhatItCounts(t *testing.T) {
+	system.Isolated(t, func(t *testing.T) {
+		run(t, func(t *testing.T, a *api) {
+			const workers = 300
+			measure := func() (taken, counted float64) {
+				for range 3 { // each halves the stacks that are too large
+					runtime.GC()
+				}
+				var stats runtime.MemStats
+				runtime.ReadMemStats(&stats)
+				return float64(stats.HeapAlloc + stats.StackInuse), float64(a.clients().Used())
+			}
+			a.waitingWorkers(2*watchers, "1m")
+			takenBefore, countedBefore := measure()
+			a.waitingWorkers(workers, "1m")
+			taken, counted := measure()
+			t.Logf("%.0f bytes for each worker, with both ends of its connection", (taken-takenBefore)/workers)
+			require.InEpsilon(t, counted-countedBefore, taken-takenBefore, 0.35)
+		})
+	})
+}

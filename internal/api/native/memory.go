@@ -1,0 +1,43 @@
+package native
+
+import "github.com/millrace-mq/millrace/internal/broker/clientmem"
+
+// Counted is a connection whose link counts against a budget.
+type Counted interface{ Clients() *clientmem.Budget }
+
+// linkMemory is what a link counts against the budget for clients.
+type linkMemory struct {
+	budget  *clientmem.Budget // nil = it is not counted
+	idle    int64             // bytes without handles and subscriptions
+	counted int64
+}
+
+// countIn makes the link count against a budget until it ends.
+func (l *sharedLink) countIn(budget *clientmem.Budget) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.memory = linkMemory{budget: budget, idle: clientmem.Link + clientmem.OfTransport(l.conn)}
+	l.recount()
+}
+
+// recount follows each change of the link's handles or subscriptions, and its end; mu is held.
+func (l *sharedLink) recount() {
+	m := &l.memory
+	if m.budget == nil {
+		return
+	}
+	var bytes int64
+	if l.err == nil {
+		bytes = m.idle + int64(len(l.byID))*clientmem.LinkHandle + int64(len(l.subs))*clientmem.LinkSubscription
+	}
+	m.budget.Add(bytes - m.counted)
+	m.counted = bytes
+}
+
+// admitHandle refuses another partition for a connected client if there is no memory for it.
+func (l *sharedLink) admitHandle() error {
+	if l.memory.budget == nil {
+		return nil
+	}
+	return l.memory.budget.Admit(clientmem.Connected)
+}
