@@ -3,10 +3,12 @@ package client
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"iter"
 	"time"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -30,7 +32,27 @@ func (c *Client) PutUser(ctx context.Context, name string, u access.UserChange) 
 	if u.Password != nil && utf8.RuneCountInString(*u.Password) != len(*u.Password) {
 		c.peer.Log.Warn("the password has non-ASCII characters and is not normalized (no SASLprep): a client that normalizes it cannot log in", "user", name)
 	}
+	if m.Salt != "" {
+		info, err = c.defineUser(ctx, name, m, *u.Password)
+		notUpgraded := errors.Is(err, protocol.Unsupported) && !errors.Is(err, protocol.UnknownOutcome)
+		if !notUpgraded {
+			return info, err
+		}
+	}
 	err = c.Ask(ctx, protocol.OpUserPut, name, &m, &info)
+	return info, err
+}
+
+// defineUser sends a change that sets a password, with the keys of both SCRAM mechanisms.
+func (c *Client) defineUser(ctx context.Context, name string, put access.UserPut, password string) (info access.UserInfo, err error) {
+	salt := make([]byte, scram.SaltSize)
+	if _, err := rand.Read(salt); err != nil {
+		return info, err
+	}
+	m, err := accesswire.WithSHA512(put, password, salt)
+	if err == nil {
+		err = c.Ask(ctx, protocol.OpUserDefine, name, m, &info)
+	}
 	return info, err
 }
 

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -16,6 +17,7 @@ func accessVectors() []vector {
 	quotas := access.Quotas{Bytes: 1 << 20, Messages: 1000, Connections: 10, Topics: 5}
 	rule := access.Rule{Subject: access.SubjectUser, Name: "app", Resource: access.ResourceTopic, Match: access.MatchPrefix, Pattern: "orders.", Rights: access.RightsOf(RightRead, RightDescribe)}
 	info := access.UserInfo{Name: "app", Roles: access.RoleProducer, Password: true, Quotas: quotas, Changed: at, Tokens: []access.TokenInfo{{ID: "k3x9", Created: at, Expires: at + 1}}}
+	keys := accesswire.ScramPut{Mechanism: "SCRAM-SHA-512", Iterations: 4096, Salt: "0123456789abcdef", StoredKey: strings.Repeat("k", 64), ServerKey: strings.Repeat("v", 64)}
 	return []vector{
 		{"auth-scram-first", "the example of RFC 7677: the client's first message", call(OpAuth, 2, "", &access.Auth{Mechanism: "SCRAM-SHA-256", Data: "n,,n=user,r=rOprNGfwEbeRWgbNEkqO"})},
 		{"auth-scram-challenge", "both nonces, salt and iterations", response{Opcode: OpAuth, Correlation: 2, Message: &access.AuthReply{
@@ -44,6 +46,14 @@ func accessVectors() []vector {
 		{"acl-delete-reply", "success without payload", response{Opcode: OpACLDelete, Correlation: 10}},
 		{"acl-check", "may app write orders.new?", call(OpACLCheck, 11, "app", &access.RuleCheck{Right: RightWrite, Resource: access.ResourceTopic, Name: "orders.new"})},
 		{"acl-check-reply", "no", response{Opcode: OpACLCheck, Correlation: 11, Message: &access.RuleCheckReply{Reason: "nothing allows it"}}},
+		{"user-define", "a new user with keys for SCRAM-SHA-512", call(OpUserDefine, 12, "app", &accesswire.UserDefine{Keys: keys, User: access.UserPut{What: access.UserNew}})},
+		{"user-define-reply", "the user after the change", response{Opcode: OpUserDefine, Correlation: 12, Message: &info}},
+		{"scram-put", "the keys of one mechanism", call(OpScramPut, 13, "app", &keys)},
+		{"scram-put-reply", "success without payload", response{Opcode: OpScramPut, Correlation: 13}},
+		{"scram-list", "the first page", call(OpScramList, 14, "", &TopicList{})},
+		{"scram-list-reply", "the last page", response{Opcode: OpScramList, Correlation: 14, Items: 1, Message: &accesswire.ScramListReply{Items: []accesswire.ScramUser{{Name: "app", SHA512: 4096}}}}},
+		{"acl-edit", "adds Kafka's operation All", call(OpACLEdit, 15, "", &accesswire.RuleEdit{Rule: access.Rule{Name: "app", Pattern: "orders", Rights: access.KafkaACL | access.KafkaAll}})},
+		{"acl-edit-reply", "success without payload", response{Opcode: OpACLEdit, Correlation: 15}},
 	}
 }
 
@@ -51,10 +61,13 @@ func accessSamples() map[string]message {
 	quotas := access.Quotas{Bytes: 1, Messages: 2, Connections: 3, Topics: 4}
 	rule := access.Rule{Deny: true, Subject: 1, Name: "admin", Resource: 1, Match: 2, Pattern: "*", Rights: 4}
 	info := access.UserInfo{Name: "u", Roles: 1, Password: true, Quotas: quotas, Changed: 5, Tokens: []access.TokenInfo{{ID: "t", Created: 6, Expires: 7}}}
+	keys := accesswire.ScramPut{Mechanism: "m", Iterations: 1, Salt: "s", StoredKey: "k", ServerKey: "v"}
+	put := access.UserPut{What: 1, Roles: 2, Iterations: 3, Salt: "s", StoredKey: "k", ServerKey: "v", Quotas: quotas}
 	return map[string]message{
 		"Auth": &access.Auth{Mechanism: "m", Data: "d"}, "AuthReply": &access.AuthReply{Done: true, Data: "d", User: "u", Roles: 1},
-		"UserPut":  &access.UserPut{What: 1, Roles: 2, Iterations: 3, Salt: "s", StoredKey: "k", ServerKey: "v", Quotas: quotas},
-		"UserInfo": &info, "UserListReply": &access.UserListReply{More: true, Items: []access.UserInfo{info}}, "TokenPut": &access.TokenPut{ID: "t", Hash: "h", Expires: 1},
+		"UserPut": &put, "ScramPut": &keys, "UserDefine": &accesswire.UserDefine{Keys: keys, User: put}, "RuleEdit": &accesswire.RuleEdit{Remove: true, Rule: rule},
+		"ScramListReply": &accesswire.ScramListReply{More: true, Items: []accesswire.ScramUser{{Name: "u", SHA256: 1, SHA512: 2}}},
+		"UserInfo":       &info, "UserListReply": &access.UserListReply{More: true, Items: []access.UserInfo{info}}, "TokenPut": &access.TokenPut{ID: "t", Hash: "h", Expires: 1},
 		"Rule": &rule, "RuleList": &access.RuleList{Skip: 1}, "RuleListReply": &access.RuleListReply{More: true, Items: []access.Rule{rule}},
 		"RuleCheck": &access.RuleCheck{Right: 2, Resource: 1, Name: "n"}, "RuleCheckReply": &access.RuleCheckReply{Allowed: true, Reason: "r"},
 	}
@@ -66,6 +79,7 @@ func accessDecoders() map[string]message {
 		"Auth": new(access.Auth), "AuthReply": new(access.AuthReply), "UserPut": new(access.UserPut), "UserInfo": new(access.UserInfo), "UserListReply": new(access.UserListReply),
 		"TokenPut": new(access.TokenPut), "Rule": new(access.Rule), "RuleList": new(access.RuleList), "RuleListReply": new(access.RuleListReply),
 		"RuleCheck": new(access.RuleCheck), "RuleCheckReply": new(access.RuleCheckReply),
+		"ScramPut": new(accesswire.ScramPut), "UserDefine": new(accesswire.UserDefine), "ScramListReply": new(accesswire.ScramListReply), "RuleEdit": new(accesswire.RuleEdit),
 	}
 }
 
@@ -80,3 +94,7 @@ func FuzzRuleList(f *testing.F)       { fuzzMessage(f, "RuleList") }
 func FuzzRuleListReply(f *testing.F)  { fuzzMessage(f, "RuleListReply") }
 func FuzzRuleCheck(f *testing.F)      { fuzzMessage(f, "RuleCheck") }
 func FuzzRuleCheckReply(f *testing.F) { fuzzMessage(f, "RuleCheckReply") }
+func FuzzScramPut(f *testing.F)       { fuzzMessage(f, "ScramPut") }
+func FuzzUserDefine(f *testing.F)     { fuzzMessage(f, "UserDefine") }
+func FuzzScramListReply(f *testing.F) { fuzzMessage(f, "ScramListReply") }
+func FuzzRuleEdit(f *testing.F)       { fuzzMessage(f, "RuleEdit") }

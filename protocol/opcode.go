@@ -132,6 +132,10 @@ const (
 	OpACLList    Opcode = 0x95
 	OpACLDelete  Opcode = 0x96
 	OpACLCheck   Opcode = 0x97
+	OpUserDefine Opcode = 0x9B
+	OpScramPut   Opcode = 0x9C
+	OpScramList  Opcode = 0x9D
+	OpACLEdit    Opcode = 0x9E
 
 	// 0xB0 to 0xB4 and 0xC4 to 0xFF are reserved for use between the nodes of a cluster, and never served to clients.
 	OpClusterStatus   Opcode = 0xC0

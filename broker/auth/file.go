@@ -39,11 +39,35 @@ type userBody struct {
 	Salt        string      `json:"salt,omitempty"`
 	StoredKey   string      `json:"stored_key,omitempty"`
 	ServerKey   string      `json:"server_key,omitempty"`
+	SHA512      keysBody    `json:"sha512,omitzero"` // from metadata level 6
 	Bytes       uint64      `json:"bytes,omitempty"`
 	Messages    uint64      `json:"messages,omitempty"`
 	Connections uint32      `json:"connections,omitempty"`
 	Topics      uint32      `json:"topics,omitempty"`
 	Tokens      []tokenBody `json:"tokens,omitempty"`
+}
+
+type keysBody struct {
+	Iterations uint32 `json:"iterations"`
+	Salt       string `json:"salt"`
+	StoredKey  string `json:"stored_key"`
+	ServerKey  string `json:"server_key"`
+}
+
+func bodyOfKeys(k scram.Keys) keysBody {
+	encode := func(s string) string { return hex.EncodeToString([]byte(s)) }
+	return keysBody{k.Iterations, encode(k.Salt), encode(k.StoredKey), encode(k.ServerKey)}
+}
+
+func (b keysBody) parseSHA512() (scram.Keys, error) {
+	if b == (keysBody{}) {
+		return scram.Keys{}, nil
+	}
+	salt, badSalt := hex.DecodeString(b.Salt)
+	stored, badStored := hex.DecodeString(b.StoredKey)
+	server, badServer := hex.DecodeString(b.ServerKey)
+	keys := scram.Keys{Mechanism: scram.Mechanism512, Iterations: b.Iterations, Salt: string(salt), StoredKey: string(stored), ServerKey: string(server)}
+	return keys, errorsOf(badSalt, badStored, badServer, keys.Check())
 }
 
 type tokenBody struct {
@@ -77,7 +101,7 @@ func (t *Table) Encode() ([]byte, error) {
 
 func bodyOfUser(u *User) userBody {
 	row := userBody{Name: u.Name, Roles: u.Roles.String(), Changed: u.Changed, Bytes: u.Quotas.Bytes, Messages: u.Quotas.Messages,
-		Connections: u.Quotas.Connections, Topics: u.Quotas.Topics}
+		Connections: u.Quotas.Connections, Topics: u.Quotas.Topics, SHA512: bodyOfKeys(u.sha512)}
 	if v := u.Verifier; v != nil {
 		row.Iterations, row.Salt, row.StoredKey, row.ServerKey = v.Iterations, hex.EncodeToString(v.Salt), hex.EncodeToString(v.StoredKey[:]), hex.EncodeToString(v.ServerKey[:])
 	}
@@ -162,6 +186,9 @@ func (r *userBody) addTo(t *Table) (*User, error) {
 		if err := errorsOf(u.Verifier.Check(), unhex(u.Verifier.StoredKey[:], r.StoredKey), unhex(u.Verifier.ServerKey[:], r.ServerKey)); err != nil {
 			return nil, err
 		}
+	}
+	if u.sha512, err = r.SHA512.parseSHA512(); err != nil {
+		return nil, err
 	}
 	for _, k := range r.Tokens {
 		token := Token{ID: k.ID, Created: k.Created, Expires: k.Expires}

@@ -3,9 +3,7 @@ package auth
 import (
 	"crypto/hmac"
 	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -18,10 +16,12 @@ import (
 type User struct {
 	Name     string
 	Roles    access.Roles
-	Verifier *scram.Verifier // nil = no password
+	Verifier *scram.Verifier // for SCRAM-SHA-256; nil = none
 	Quotas   access.Quotas
 	Changed  int64 // ns since 1970
 	Tokens   []Token
+
+	sha512 scram.Keys
 }
 
 // Token is the stored record of a token, without the token itself.
@@ -45,9 +45,9 @@ type Table struct {
 	rules  []access.Rule
 	topics cowMap[string]
 
-	iterations map[uint32]int // how many passwords have each count
-	passwords  int
-	admins     int
+	iterations    iterationCounts
+	iterations512 iterationCounts
+	admins        int
 
 	origins map[string][]string // by topic: whose dead letters it holds
 }
@@ -83,7 +83,7 @@ func (t *Table) Admins() (n int) { return t.admins }
 
 // Info describes the user, without secrets.
 func (u *User) Info() access.UserInfo {
-	info := access.UserInfo{Name: u.Name, Roles: u.Roles, Password: u.Verifier != nil, Quotas: u.Quotas, Changed: uint64(u.Changed)}
+	info := access.UserInfo{Name: u.Name, Roles: u.Roles, Password: u.Verifier != nil || u.sha512.Salt != "", Quotas: u.Quotas, Changed: uint64(u.Changed)}
 	for _, k := range u.Tokens {
 		info.Tokens = append(info.Tokens, access.TokenInfo{ID: k.ID, Created: uint64(k.Created), Expires: uint64(k.Expires)})
 	}
@@ -112,18 +112,7 @@ func (t *Table) fake(name string) scram.Verifier {
 		return out
 	}
 	salt := derive("salt ")
-	v := scram.Verifier{Salt: salt[:scram.SaltSize], Iterations: scram.Iterations, StoredKey: derive("stored "), ServerKey: derive("server ")}
-	if t.passwords == 0 {
-		return v
-	}
-	rank := int(binary.BigEndian.Uint64(salt[scram.SaltSize:]) % uint64(t.passwords))
-	for _, count := range slices.Sorted(maps.Keys(t.iterations)) {
-		if rank -= t.iterations[count]; rank < 0 {
-			v.Iterations = count
-			break
-		}
-	}
-	return v
+	return scram.Verifier{Salt: salt[:scram.SaltSize], Iterations: t.iterations.pick(salt[scram.SaltSize:]), StoredKey: derive("stored "), ServerKey: derive("server ")}
 }
 
 // copied is a table whose fields may be replaced, and whose copy-on-write maps may be changed.
@@ -161,16 +150,12 @@ func (t *Table) count(u *User, delta int) {
 	if u.Roles&access.RoleAdmin != 0 && (u.Verifier != nil || len(u.Tokens) > 0) {
 		t.admins += delta
 	}
-	if u.Verifier == nil {
-		return
+	if u.Verifier != nil {
+		t.iterations = t.iterations.with(u.Verifier.Iterations, delta)
 	}
-	t.passwords += delta
-	iterations := map[uint32]int{u.Verifier.Iterations: delta}
-	for count, n := range t.iterations {
-		iterations[count] += n
+	if u.sha512.Salt != "" {
+		t.iterations512 = t.iterations512.with(u.sha512.Iterations, delta)
 	}
-	maps.DeleteFunc(iterations, func(_ uint32, n int) bool { return n == 0 })
-	t.iterations = iterations
 }
 
 // PutUser returns a table with the user created or changed, and the user.
@@ -206,6 +191,7 @@ func (t *Table) PutUser(name string, m *access.UserPut, now int64) (*Table, *Use
 			return nil, nil, err
 		}
 		u.Verifier = v
+		u.sha512 = scram.Keys{} // they belong to the old password
 	}
 	return t.withUser(name, &u), &u, nil
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/kafkaacl"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -38,10 +39,12 @@ type View struct {
 	admin   bool
 	origins map[string][]string // of the table
 	scopes  [resources]scope
+
+	operations *View // has Kafka's operations in place of rights; see Operations
 }
 
 // resources is the number of kinds of resource.
-const resources = access.ResourceTransaction + 1
+const resources = access.ResourceCertificate + 1
 
 // roleRights is the table of what roles give.
 var roleRights = []struct {
@@ -84,10 +87,15 @@ func (t *Table) viewOf(u *User) *View {
 			v.scopes[i].some |= row.rights[i]
 		}
 	}
+	hasACLs := false
 	for i := range t.rules {
 		if r := &t.rules[i]; about(r, u) {
 			v.scopes[r.Resource].add(r)
+			hasACLs = hasACLs || kafkaacl.Marked(r.Rights)
 		}
+	}
+	if hasACLs && !v.admin {
+		v.addOperations(t.rules)
 	}
 	return v
 }
@@ -106,10 +114,13 @@ func about(r *access.Rule, u *User) bool {
 	return false
 }
 
-func (s *scope) add(r *access.Rule) {
-	g := grant{allow: r.Rights}
+func (s *scope) add(r *access.Rule) { s.addAs(r, kafkaacl.Rights(r)) }
+
+// addAs adds a rule with these rights in place of its own.
+func (s *scope) addAs(r *access.Rule, rights access.Rights) {
+	g := grant{allow: rights}
 	if r.Deny {
-		g = grant{deny: r.Rights}
+		g = grant{deny: rights}
 	}
 	s.some |= g.allow
 	s.denied |= g.deny
@@ -122,6 +133,9 @@ func (s *scope) add(r *access.Rule) {
 		return
 	}
 	s.patterns = append(s.patterns, pattern{r.Pattern, r.Match, g})
+	if kafkaacl.Marked(r.Rights) && kafkaacl.AllowsEveryTopic(r) {
+		s.patterns = append(s.patterns, pattern{"_", access.MatchPrefix, g})
+	}
 }
 
 // Rights returns what the user may do with a resource; the name of the cluster is empty. A nil view
@@ -216,16 +230,22 @@ func (t *Table) Explain(name string, m *access.RuleCheck) (access.RuleCheckReply
 		reply.Reason = "the admin role has all rights"
 		return reply, nil
 	}
+	if allowed && m.Resource == access.ResourceCertificate && m.Right == protocol.RightWrite && !v.MayCertify(t.View(m.Name)) {
+		return access.RuleCheckReply{Reason: "there is no such user, or it can change the rules and only a pattern covers it"}, nil
+	}
 	for i := range t.rules { // the first rule that decides
 		r := &t.rules[i]
 		p := pattern{text: r.Pattern, match: r.Match}
 		covers := r.Match == access.MatchExact && r.Pattern == m.Name || r.Match != access.MatchExact && p.covers(m.Name)
-		if about(r, v.User) && r.Resource == m.Resource && r.Rights.Has(m.Right) && covers && r.Deny != allowed {
+		if about(r, v.User) && r.Resource == m.Resource && kafkaacl.Rights(r).Has(m.Right) && covers && r.Deny != allowed {
 			reply.Reason = r.String()
 			return reply, nil
 		}
 	}
-	if allowed {
+	createsTopic := m.Resource == access.ResourceTopic && m.Right == protocol.RightCreate
+	if allowed && createsTopic && v.createsAnyTopic() {
+		reply.Reason = "a rule allows kafka:create on the cluster"
+	} else if allowed {
 		reply.Reason = "the roles " + v.User.Roles.String() + " allow it"
 	} else if r := t.inheritedRule(v.User, m.Name, m.Right); r != nil && m.Resource == access.ResourceTopic {
 		reply.Reason = r.String() + ", whose dead letters the topic holds"

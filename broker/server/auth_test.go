@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
@@ -245,14 +246,20 @@ func TestAuthOffRefusesUserAdministration(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
 		for _, o := range protocol.Opcodes {
-			if o.Opcode < protocol.OpUserPut || o.Opcode > protocol.OpACLCheck {
+			if o.Opcode < protocol.OpUserPut || o.Opcode > protocol.OpACLEdit || strings.HasPrefix(o.Name, "RESTORE_") {
 				continue
 			}
 			var m message
 			switch o.Opcode {
 			case protocol.OpUserPut:
 				m = &access.UserPut{What: access.UserNew}
-			case protocol.OpUserList:
+			case protocol.OpUserDefine:
+				m = &accesswire.UserDefine{}
+			case protocol.OpScramPut:
+				m = &accesswire.ScramPut{}
+			case protocol.OpACLEdit:
+				m = &accesswire.RuleEdit{}
+			case protocol.OpUserList, protocol.OpScramList:
 				m = &protocol.TopicList{}
 			case protocol.OpTokenPut:
 				m = &access.TokenPut{ID: "x"}

@@ -46,6 +46,7 @@ func TestResumedServerRefusesChangesThatCanUndoNewerOnes(t *testing.T) {
 	resumed, running := &conn{server: resumedServer()}, &conn{server: &Server{}}
 	for _, op := range []protocol.Opcode{
 		protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLDelete,
+		protocol.OpUserDefine, protocol.OpScramPut, protocol.OpACLEdit,
 		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronPause,
 		protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionLabel,
 	} {

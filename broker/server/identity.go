@@ -86,7 +86,7 @@ func (s *Server) applyRights() {
 // noteOwnChange keeps the connection open until the response if a request changes the connection's own user.
 func (c *conn) noteOwnChange(r *request) {
 	switch r.opcode {
-	case protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut:
+	case protocol.OpUserPut, protocol.OpUserDefine, protocol.OpScramPut, protocol.OpUserDelete, protocol.OpTokenPut:
 		c.changesOwnUser.Store(string(r.key) == c.user())
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
@@ -122,6 +123,8 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpUserPut: {resource: cluster, key: "x", args: &access.UserPut{}}, protocol.OpUserList: {resource: cluster, args: &protocol.TopicList{}},
 		protocol.OpUserDelete: {resource: cluster, key: "x"}, protocol.OpTokenPut: {resource: cluster, key: "x", args: &access.TokenPut{ID: "x"}},
 		protocol.OpACLPut: {resource: cluster, args: &access.Rule{}}, protocol.OpACLList: {resource: cluster, args: &access.RuleList{}},
+		protocol.OpUserDefine: {resource: cluster, key: "x", args: &accesswire.UserDefine{}}, protocol.OpScramPut: {resource: cluster, key: "x", args: &accesswire.ScramPut{}},
+		protocol.OpScramList: {resource: cluster, args: &protocol.TopicList{}}, protocol.OpACLEdit: {resource: cluster, args: &accesswire.RuleEdit{}},
 		protocol.OpConns: {resource: cluster, args: &operate.ConnsList{}}, protocol.OpKill: {resource: cluster, args: &operate.Kill{ID: 1 << 40}}, protocol.OpDrain: {resource: cluster, args: &operate.Drain{}},
 		protocol.OpConfig: {resource: cluster, args: &operate.Config{}}, protocol.OpLogLevel: {resource: cluster, args: &operate.LogLevel{}}, protocol.OpLogLines: {resource: cluster, args: &operate.LogLines{}},
 		protocol.OpRestoreBegin: {resource: cluster, args: &restorewire.Begin{}}, protocol.OpRestoreStep: {resource: cluster, args: &restorewire.Step{}}, protocol.OpRestoreCommit: {resource: cluster, args: &restorewire.ID{}},

@@ -71,6 +71,9 @@ var rightNames = [...]string{"", "", "read", "write", "create", "alter", "delete
 
 // String returns the names of the rights separated by commas, or "all".
 func (s Rights) String() string {
+	if s&KafkaACL != 0 {
+		return kafkaPrefix + bitNames(uint64(s&^KafkaACL), operationNames[:], "none")
+	}
 	if s == AllRights {
 		return "all"
 	}
@@ -79,6 +82,10 @@ func (s Rights) String() string {
 
 // ParseRights parses names of rights separated by commas, or "all".
 func ParseRights(text string) (Rights, error) {
+	if names, ok := strings.CutPrefix(text, kafkaPrefix); ok {
+		n, err := parseBits(names, operationNames[:], "", "operation")
+		return Rights(n) | KafkaACL, err
+	}
 	if text == "all" {
 		return AllRights, nil
 	}
@@ -117,7 +124,7 @@ next:
 				continue next
 			}
 		}
-		known := strings.TrimLeft(strings.Join(names, ", "), ", ")
+		known := strings.Join(strings.Fields(strings.Join(names, " ")), ", ")
 		return 0, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown %s %q", what, word), Hint: "valid values: " + known}
 	}
 	return n, nil
@@ -133,9 +140,10 @@ const (
 	ResourceCluster Resource = 2 // the broker as a whole; it has no name
 
 	ResourceTransaction Resource = 3 // a transactional ID
+	ResourceCertificate Resource = 4 // a common name; with the right write, a gateway can log in clients that have it
 )
 
-var resourceNames = [...]string{"topic", "group", "cluster", "transaction"}
+var resourceNames = [...]string{"topic", "group", "cluster", "transaction", "certificate"}
 
 // String names the resource.
 func (r Resource) String() string { return nameOf(uint8(r), resourceNames[:], "resource") }
@@ -235,7 +243,7 @@ func (m *Rule) Check() error {
 		return bad("%s", m.Subject)
 	}
 	switch {
-	case m.Resource > ResourceTransaction || m.Match > MatchGlob:
+	case m.Resource > ResourceCertificate || m.Match > MatchGlob:
 		return bad("%s, %s", m.Resource, m.Match)
 	case m.Resource == ResourceCluster && (m.Pattern != "" || m.Match != MatchExact):
 		return bad("a rule for the cluster takes no name")
@@ -245,8 +253,8 @@ func (m *Rule) Check() error {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "pattern of a rule", Actual: uint64(len(m.Pattern)), Limit: MaxPattern, Setting: "pattern"}
 	case strings.ContainsFunc(m.Pattern, func(r rune) bool { return r < 0x20 || r == 0x7F }):
 		return bad("pattern %q has a control character", m.Pattern)
-	case m.Rights == 0 || m.Rights&^AllRights != 0:
-		return bad("rights %s", m.Rights)
+	case !m.Rights.validFor(m.Resource):
+		return bad("rights %s on a %s", m.Rights, m.Resource)
 	}
 	return nil
 }

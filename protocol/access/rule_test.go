@@ -51,7 +51,7 @@ func TestRulesThatAreAboutNothingAreRefused(t *testing.T) {
 		"no role":        func(r *Rule) { r.Subject, r.Name = SubjectRole, "none" },
 		"named everyone": func(r *Rule) { r.Subject = SubjectEveryone },
 		"subject":        func(r *Rule) { r.Subject = 3 },
-		"resource":       func(r *Rule) { r.Resource = ResourceTransaction + 1 },
+		"resource":       func(r *Rule) { r.Resource = ResourceCertificate + 1 },
 		"match":          func(r *Rule) { r.Match = 3 },
 		"named cluster":  func(r *Rule) { r.Resource = ResourceCluster },
 		"empty name":     func(r *Rule) { r.Pattern = "" },

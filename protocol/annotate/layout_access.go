@@ -1,9 +1,9 @@
 package annotate
 
-// accessMessages are the rows of Messages that package protocol/access has the codecs of.
+// accessMessages are the rows of Messages for authentication, users and rules.
 var accessMessages = []MessageSpec{
 	{"Auth", "one authentication step; the first selects the mechanism, and later ones repeat it", []MessageField{
-		{"mechanism", "str", "", "SCRAM-SHA-256 (RFC 7677), or TOKEN", nil},
+		{"mechanism", "str", "", "SCRAM-SHA-256 (RFC 7677), SCRAM-SHA-512, TOKEN or CERTIFICATE", nil},
 		{"data", "str", "", "the mechanism's message", nil}}},
 	{"AuthReply", "the result of one step; a failure is a response with a status", []MessageField{
 		{"done", "u8", "bool", "the connection is authenticated", nil},
@@ -21,6 +21,21 @@ var accessMessages = []MessageSpec{
 		{"messages", "u64", "", "published per second", nil},
 		{"connections", "u32", "", "open at a time", nil},
 		{"topics", "u32", "", "existing topics that the user created", nil}}},
+	{"ScramPut", "sets the keys of one mechanism for the user in the key, who is created if necessary", []MessageField{
+		{"mechanism", "str", "", "SCRAM-SHA-256 or SCRAM-SHA-512", nil},
+		{"iterations", "u32", "", "of the key derivation; 4,096 to 1,000,000", nil},
+		{"salt", "str", "", "8 to 64 bytes; empty = remove the keys", nil},
+		{"storedKey", "str", "", "32 or 64 bytes", nil},
+		{"serverKey", "str", "", "32 or 64 bytes", nil}}},
+	{"UserDefine", "a USER_PUT, whose password replaces the keys of both mechanisms, and then a SCRAM_PUT, as one change", []MessageField{
+		{"scramput", "scramput", "", "", nil},
+		{"userput", "userput", "", "", nil}}},
+	{"ScramListReply", "one page of the users that have keys, sorted by name", []MessageField{
+		{"more", "u8", "bool", "another page follows", nil},
+		{"items", "list", "", "", []MessageField{
+			{"name", "str", "", "", nil},
+			{"sha256", "u32", "", "iterations; 0 = no keys", nil},
+			{"sha512", "u32", "", "iterations; 0 = no keys", nil}}}}},
 	{"UserInfo", "a user, without secrets", []MessageField{
 		{"name", "str", "", "", nil},
 		{"roles", "u8", "roles", "", nil},
@@ -50,6 +65,9 @@ var accessMessages = []MessageSpec{
 		{"match", "u8", "match", "", nil},
 		{"pattern", "str", "", "matched against the topic or group name", nil},
 		{"rights", "u16", "rights", "", nil}}},
+	{"RuleEdit", "adds Kafka's operations to a rule, or removes them, and keeps its others", []MessageField{
+		{"remove", "u8", "bool", "", nil},
+		{"rule", "rule", "", "its rights have the bit kafka", nil}}},
 	{"RuleList", "requests a page of rules, in the broker's order", []MessageField{
 		{"skip", "u32", "", "the number of rules to skip", nil}}},
 	{"RuleListReply", "one page of rules", []MessageField{

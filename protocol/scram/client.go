@@ -77,11 +77,11 @@ func (c *Client) Final(serverFirst string) (string, error) {
 	var w work
 	without := "c=" + b64([]byte(gs2Header)) + ",r=" + nonce
 	text := c.bare + "," + serverFirst + "," + without
-	clientKey := w.mac(secret, "Client Key")
+	clientKey := w.mac(secret[:], "Client Key")
 	proof := xor(clientKey, w.mac(w.sum(clientKey), text))
-	c.expect = w.mac(w.mac(secret, "Server Key"), text)
+	c.expect = [KeySize]byte(w.mac(w.mac(secret[:], "Server Key"), text))
 	c.proved = true
-	return without + ",p=" + b64(proof[:]), nil
+	return without + ",p=" + b64(proof), nil
 }
 
 // Verify checks that the broker knows the keys derived from the password.
@@ -92,11 +92,11 @@ func (c *Client) Verify(serverFinal string) error {
 	if err != nil {
 		return err
 	}
-	got, err := key(a[0])
+	got, err := key(a[0], KeySize)
 	if err != nil {
 		return err
 	}
-	if !c.proved || subtle.ConstantTimeCompare(got[:], c.expect[:]) != 1 {
+	if !c.proved || subtle.ConstantTimeCompare(got, c.expect[:]) != 1 {
 		return &protocol.Error{Code: protocol.Denied, Detail: "the broker's signature is invalid: it does not know the password and may be an impostor"}
 	}
 	return nil

@@ -11,7 +11,7 @@ type Exchange struct {
 	// User is the name that the client gave. It is not authenticated until Finish succeeds.
 	User string
 
-	verifier Verifier
+	keys     Keys
 	gs2      string
 	nonce    string // both
 	repeated string // the client's, and then both
@@ -25,6 +25,14 @@ type Exchange struct {
 //
 // Errors: BadRequest.
 func Begin(clientFirst, nonce string, find func(user string) Verifier) (x *Exchange, reply string, err error) {
+	return BeginWithKeys(clientFirst, nonce, func(user string) Keys {
+		v := find(user)
+		return v.Keys()
+	})
+}
+
+// BeginWithKeys is Begin for the mechanism of the keys that find returns.
+func BeginWithKeys(clientFirst, nonce string, find func(user string) Keys) (x *Exchange, reply string, err error) {
 	gs2, bare, err := splitFirst(clientFirst)
 	if err != nil {
 		return nil, "", err
@@ -40,8 +48,9 @@ func Begin(clientFirst, nonce string, find func(user string) Verifier) (x *Excha
 	if err := checkNonce(a[1]); err != nil {
 		return nil, "", err
 	}
-	x = &Exchange{User: user, verifier: find(user), gs2: gs2, nonce: a[1] + nonce, repeated: a[1] + a[1] + nonce}
-	reply = "r=" + x.nonce + ",s=" + b64(x.verifier.Salt) + ",i=" + strconv.FormatUint(uint64(x.verifier.Iterations), 10)
+	x = &Exchange{User: user, keys: find(user), gs2: gs2, nonce: a[1] + nonce, repeated: a[1] + a[1] + nonce}
+	x.work.mechanism = x.keys.Mechanism
+	reply = "r=" + x.nonce + ",s=" + b64([]byte(x.keys.Salt)) + ",i=" + strconv.FormatUint(uint64(x.keys.Iterations), 10)
 	x.text = bare + "," + reply
 	return x, reply, nil
 }
@@ -76,7 +85,7 @@ func (x *Exchange) Finish(clientFinal string) (reply string, ok bool, err error)
 	if at < 0 || len(a) < 3 || strings.Contains(clientFinal[at+3:], ",") {
 		return "", false, malformed("final message does not end with a proof")
 	}
-	proof, err := key(clientFinal[at+3:])
+	proof, err := key(clientFinal[at+3:], len(x.keys.StoredKey))
 	if err != nil {
 		return "", false, err
 	}
@@ -89,14 +98,14 @@ func (x *Exchange) Finish(clientFinal string) (reply string, ok bool, err error)
 	}
 	text := x.text + "," + clientFinal[:at]
 	w := &x.work
-	clientKey := xor(proof, w.mac(x.verifier.StoredKey, text))
+	clientKey := xor(proof, w.mac([]byte(x.keys.StoredKey), text))
 	stored := w.sum(clientKey)
-	signature := w.mac(x.verifier.ServerKey, text)
-	ok = subtle.ConstantTimeCompare(stored[:], x.verifier.StoredKey[:]) == 1
+	signature := w.mac([]byte(x.keys.ServerKey), text)
+	ok = subtle.ConstantTimeCompare(stored, []byte(x.keys.StoredKey)) == 1
 	if !ok {
 		return "", false, nil // the signature would let passwords be guessed without asking again
 	}
-	return "v=" + b64(signature[:]), true, nil
+	return "v=" + b64(signature), true, nil
 }
 
 // Hashes is how many hash computations the exchange has cost so far.

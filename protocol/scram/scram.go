@@ -1,5 +1,5 @@
 // Package scram implements SCRAM-SHA-256 (RFC 5802 and RFC 7677). The client proves that it knows the password, and
-// the broker that it knows the derived key, without sending either.
+// the broker that it knows the derived key, without sending either. The broker's side also has SCRAM-SHA-512.
 //
 // Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 //
@@ -101,8 +101,8 @@ func Derive(password string, salt []byte, iterations uint32) (Verifier, error) {
 	if err != nil {
 		return Verifier{}, err
 	}
-	v.StoredKey = w.sum(w.mac(secret, "Client Key"))
-	v.ServerKey = w.mac(secret, "Server Key")
+	v.StoredKey = [KeySize]byte(w.sum(w.mac(secret[:], "Client Key")))
+	v.ServerKey = [KeySize]byte(w.mac(secret[:], "Server Key"))
 	return v, nil
 }
 
@@ -114,28 +114,33 @@ func salted(password string, salt []byte, iterations uint32) (key [KeySize]byte,
 }
 
 // work counts what was hashed: tests use it to show that an unknown user costs as much as a known one.
-type work struct{ hashes int }
+type work struct {
+	mechanism string // empty = Mechanism
+	hashes    int
+}
 
-func (w *work) mac(key [KeySize]byte, text string) (out [KeySize]byte) {
+func (w *work) mac(key []byte, text string) []byte {
 	w.hashes += 2
-	m := hmac.New(sha256.New, key[:])
+	m := hmac.New(hashOf(w.mechanism), key)
 	m.Write([]byte(text))
-	m.Sum(out[:0])
-	return out
+	return m.Sum(nil)
 }
 
-func (w *work) sum(b [KeySize]byte) [KeySize]byte {
+func (w *work) sum(b []byte) []byte {
 	w.hashes++
-	return sha256.Sum256(b[:])
+	h := hashOf(w.mechanism)()
+	h.Write(b)
+	return h.Sum(nil)
 }
 
-func xor(a, b [KeySize]byte) (out [KeySize]byte) {
-	subtle.XORBytes(out[:], a[:], b[:])
+func xor(a, b []byte) []byte {
+	out := make([]byte, len(a))
+	subtle.XORBytes(out, a, b)
 	return out
 }
 
 func malformed(format string, args ...any) error {
-	return &protocol.Error{Code: protocol.BadRequest, Detail: Mechanism + ": " + fmt.Sprintf(format, args...)}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: "SCRAM: " + fmt.Sprintf(format, args...)}
 }
 
 // attributes cuts a message into its attributes; the names of the first ones must be those given, in
@@ -168,14 +173,13 @@ func checkNonce(nonce string) error {
 	return nil
 }
 
-// key reads 32 bytes in base64.
-func key(text string) (out [KeySize]byte, err error) {
+// key reads size bytes in base64.
+func key(text string, size int) ([]byte, error) {
 	b, err := base64.StdEncoding.Strict().DecodeString(text)
-	if err != nil || len(b) != KeySize {
-		return out, malformed("expected a base64 proof of %d bytes", KeySize)
+	if err != nil || len(b) != size {
+		return nil, malformed("expected a base64 proof of %d bytes", size)
 	}
-	copy(out[:], b)
-	return out, nil
+	return b, nil
 }
 
 func b64(b []byte) string { return base64.StdEncoding.EncodeToString(b) }

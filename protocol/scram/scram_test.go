@@ -215,8 +215,8 @@ func TestFinalMessageMayRepeatTheClientsNonceOnce(t *testing.T) {
 		x, reply, err := Begin(exampleFirst, exampleServer, func(string) Verifier { return v })
 		require.NoError(t, err)
 		var w work
-		final, key := "c=biws,r="+nonce, w.mac(secret, "Client Key")
-		proof := xor(key, w.mac(v.StoredKey, exampleFirst[3:]+","+reply+","+final))
+		final, key := "c=biws,r="+nonce, w.mac(secret[:], "Client Key")
+		proof := xor(key, w.mac(v.StoredKey[:], exampleFirst[3:]+","+reply+","+final))
 		_, ok, err := x.Finish(final + ",p=" + b64(proof[:]))
 		require.Equal(t, valid, ok, nonce)
 		require.Equal(t, valid, err == nil, nonce)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/restorewire"
@@ -31,6 +32,16 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 		var m access.Rule
 		if m.Decode(args) == nil {
 			return m.String()
+		}
+	case protocol.OpACLEdit:
+		var m accesswire.RuleEdit
+		if m.Decode(args) == nil {
+			return m.Rule.String()
+		}
+	case protocol.OpScramPut:
+		var m accesswire.ScramPut
+		if m.Decode(args) == nil {
+			return string(key) + " " + m.Mechanism
 		}
 	case protocol.OpClusterChange:
 		var m clusterinfo.Change

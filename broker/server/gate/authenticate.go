@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -20,7 +21,8 @@ var errBadCredentials = &protocol.Error{Code: protocol.Unauthenticated, Detail: 
 // exchange is a SCRAM exchange in progress.
 type exchange struct {
 	*scram.Exchange
-	identity *Identity // nil if the user does not exist
+	mechanism string
+	identity  *Identity // nil if the user does not exist, or has no keys for the mechanism
 }
 
 // failedLogin records a wrong password. The throttle forgives it if the same user logs in on the same connection right
@@ -43,10 +45,12 @@ func (g *Gate) Authenticate(args []byte) (reply access.AuthReply, wait time.Dura
 		return g.refuseNameless("AUTH", err)
 	case m.Mechanism == access.MechanismToken:
 		return g.token(m.Data)
-	case m.Mechanism != scram.Mechanism:
-		return reply, 0, &protocol.Error{Code: protocol.Unsupported, Detail: "mechanism " + sanitize(m.Mechanism), Hint: "supported mechanisms: " + scram.Mechanism + " and " + access.MechanismToken}
-	case begun == nil:
-		return g.challenge(m.Data)
+	case m.Mechanism == accesswire.MechanismCertificate:
+		return g.certify(m.Data)
+	case m.Mechanism != scram.Mechanism && m.Mechanism != scram.Mechanism512:
+		return reply, 0, &protocol.Error{Code: protocol.Unsupported, Detail: "mechanism " + sanitize(m.Mechanism), Hint: "supported mechanisms: " + scram.Mechanism + ", " + scram.Mechanism512 + " and " + access.MechanismToken}
+	case begun == nil || begun.mechanism != m.Mechanism:
+		return g.challenge(m.Mechanism, m.Data)
 	}
 	return g.verify(begun, m.Data)
 }
@@ -96,22 +100,22 @@ func (g *Gate) attemptPassword(user string) (wait time.Duration, err error) {
 }
 
 // challenge answers SCRAM's client-first message.
-func (g *Gate) challenge(data string) (reply access.AuthReply, wait time.Duration, err error) {
+func (g *Gate) challenge(mechanism, data string) (reply access.AuthReply, wait time.Duration, err error) {
 	var nonce [scram.NonceSize]byte
 	if _, err := rand.Read(nonce[:]); err != nil {
 		return reply, 0, err
 	}
 	table := g.guard.Table()
-	x := &exchange{}
-	x.Exchange, reply.Data, err = scram.Begin(data, base64.StdEncoding.EncodeToString(nonce[:]), func(user string) scram.Verifier {
-		v, known := table.Verifier(user)
+	x := &exchange{mechanism: mechanism}
+	x.Exchange, reply.Data, err = scram.BeginWithKeys(data, base64.StdEncoding.EncodeToString(nonce[:]), func(user string) scram.Keys {
+		keys, known := table.Keys(user, mechanism)
 		if known {
-			x.identity = &Identity{User: user, verifier: table.User(user).Verifier}
+			x.identity = passwordIdentity(table.User(user), mechanism)
 		}
-		return v
+		return keys
 	})
 	if err != nil {
-		return g.refuseNameless(scram.Mechanism, err)
+		return g.refuseNameless(mechanism, err)
 	}
 	if wait, err := g.attemptPassword(x.User); err != nil {
 		return g.throttled(wait, err)
@@ -135,9 +139,9 @@ func (g *Gate) verify(x *exchange, data string) (reply access.AuthReply, wait ti
 		if counted {
 			g.guard.WrongPassword(from, x.User)
 		}
-		return reply, 0, g.auditFailure(scram.Mechanism, x.User, err)
+		return reply, 0, g.refusePassword(x, err)
 	}
-	if err := g.admit(x.identity, g.guard.Table(), scram.Mechanism); err != nil {
+	if err := g.admit(x.identity, g.guard.Table(), x.mechanism); err != nil {
 		return reply, 0, err
 	}
 	if counted {

@@ -51,6 +51,9 @@ func (g *Gate) Authorize(r *Request) error {
 	scope, on, name := row.Scope, access.ResourceTopic, ""
 	identifiesTopic := r.Opcode == protocol.OpTopicDescribe && r.Flags&protocol.DescribeIdentity != 0
 	locatesTopic := (r.Opcode == protocol.OpRoutes || r.Opcode == protocol.OpTopicReplicas) && len(r.Key) > 0
+	if locatesTopic && g.hiddenFromMetadata(r) {
+		return g.require(r, protocol.RightDescribe, on, string(r.Key))
+	}
 	if identifiesTopic || locatesTopic {
 		scope = operation.OpenTopic
 	}
@@ -126,7 +129,7 @@ func nameIn(row *operation.Row, args []byte) string {
 
 // require returns a Denied error, and audits it, unless the user has the right on the resource.
 func (g *Gate) require(r *Request, right protocol.Right, on access.Resource, name string) error {
-	if g.view.Allows(on, name, right) {
+	if g.view.Allows(on, name, right) || g.allowedAsOperation(r, on, name) {
 		return nil
 	}
 	err := g.Denied(r.Opcode.String(), right, on, name)

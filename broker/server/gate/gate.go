@@ -57,8 +57,10 @@ type Identity struct {
 	// User is the user's name.
 	User string
 
-	verifier *scram.Verifier // set after a login with a password
-	token    string          // the token's id, after a login with a token
+	verifier  *scram.Verifier // set after a login with SCRAM-SHA-256
+	token     string          // the token's id, after a login with a token
+	gateway   string          // the user who owns that token, if a gateway has verified the client's certificate
+	sha512Key string          // the stored key, after a login with SCRAM-SHA-512
 }
 
 // View returns the connection's rights in a table, or nil if its credential is no longer valid.
@@ -69,6 +71,13 @@ func (i *Identity) View(t *auth.Table) *auth.View {
 		return nil
 	case i.verifier != nil && !samePassword(v.User.Verifier, i.verifier):
 		return nil
+	case i.sha512Key != "" && i.sha512Key != v.User.Keys(scram.Mechanism512).StoredKey:
+		return nil
+	case i.gateway != "":
+		gateway := Identity{User: i.gateway, token: i.token}
+		if !gateway.View(t).MayCertify(v) {
+			return nil
+		}
 	case i.token != "":
 		for k := range v.User.Tokens {
 			if v.User.Tokens[k].ID == i.token {
@@ -80,12 +89,13 @@ func (i *Identity) View(t *auth.Table) *auth.View {
 	return v
 }
 
-// Fingerprint names the identity's password or token without revealing it. It is empty for a certificate.
+// Fingerprint names the identity's password or token without revealing it. It is empty for a certificate, and for
+// SCRAM-SHA-512, which browsers do not use.
 func (i *Identity) Fingerprint() string {
 	switch {
 	case i.verifier != nil:
 		return fmt.Sprintf("password %x", sha256.Sum256(i.verifier.StoredKey[:]))
-	case i.token != "":
+	case i.token != "" && i.gateway == "":
 		return "token " + i.token
 	}
 	return ""

@@ -12,7 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 var table = []cli.Command{UserAdd, UserSet, UserPasswd, UserToken, UserLs, UserRm, ACLAdd, ACLRm, ACLLs, ACLCheck}
@@ -103,4 +105,24 @@ func TestExposedPasswordFileIsReported(t *testing.T) {
 	require.Contains(t, errs, "password is empty")
 	code, _, _ = run(dir, "", "user", "add", "other", "--new-password", filepath.Join(dir, "missing"))
 	require.NotEqual(t, cli.ExitOK, code)
+}
+
+func TestDataDirectoryOfAHeldUpgradeStaysReadable(t *testing.T) {
+	for level, upgraded := range map[uint32]bool{5: false, 6: true} {
+		dir := t.TempDir()
+		disk, err := vfs.OS(dir)
+		require.NoError(t, err)
+		require.NoError(t, nodefile.Write(disk, nodefile.Node{ID: 1, Level: level}))
+		require.NoError(t, disk.Close())
+
+		code, _, errs := run(dir, "s3cret", "user", "add", "app", "--new-password", "-")
+		require.Equal(t, cli.ExitOK, code, errs)
+		for rights, resource := range map[string]string{"kafka:read": "topic:t", "write": "certificate:ann"} {
+			code, _, errs = run(dir, "", "acl", "add", "app", rights, resource)
+			require.Equal(t, upgraded, code == cli.ExitOK, errs)
+		}
+		stored, err := os.ReadFile(filepath.Join(dir, "ACCESS"))
+		require.NoError(t, err)
+		require.Equal(t, upgraded, bytes.Contains(stored, []byte("sha512")))
+	}
 }

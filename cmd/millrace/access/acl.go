@@ -14,7 +14,7 @@ import (
 
 const ruleHelp = "# Arguments\n" +
 	"WHO is a user name, role:NAME, or everyone.\n" +
-	"RESOURCE is topic:NAME, group:NAME, transaction:ID or cluster. group:NAME stands for both the consumer group and the queue of " +
+	"RESOURCE is topic:NAME, group:NAME, transaction:ID, certificate:USER or cluster. group:NAME stands for both the consumer group and the queue of " +
 	"that name. In a name, * matches any characters and ? matches one.\n"
 
 // ACLAdd is the command acl add.
@@ -24,7 +24,9 @@ var ACLAdd = cli.Command{
 	MinArgs: 3, MaxArgs: 3,
 	Summary: "Add a rule that allows or denies rights",
 	Help: ruleHelp +
-		"RIGHTS is all, or a comma-separated list of read, write, create, alter, delete, describe and admin.\n" +
+		"RIGHTS is all, or a comma-separated list of read, write, create, alter, delete, describe and admin. " +
+		"With write on certificate:USER, a gateway can log in clients by their certificates. Rights that begin with kafka: are " +
+		"operations of Kafka's ACLs.\n" +
 		"# How rules combine\n" +
 		"Anything that is not allowed is denied, and a deny overrides every allow. A new rule applies immediately, and " +
 		"ends activity that it forbids.\n" +
@@ -76,9 +78,11 @@ func addRule(ctx context.Context, c *cli.Call, b book, r access.Rule) error {
 func replacementText(old, r *access.Rule) string {
 	text := fmt.Sprintf("replaced the rule %q", old.String())
 	dropped := old.Rights &^ r.Rights
-	if dropped == 0 {
+	otherKind := (old.Rights^r.Rights)&access.KafkaACL != 0
+	if dropped == 0 || otherKind {
 		return text
 	}
+	dropped |= old.Rights & access.KafkaACL
 	effect := "allows"
 	if r.Deny {
 		effect = "denies"
@@ -150,7 +154,7 @@ var ACLCheck = cli.Command{
 	Args:    "USER RIGHT RESOURCE",
 	MinArgs: 3, MaxArgs: 3,
 	Summary:  "Check whether a user has a right, and why",
-	Help:     "RESOURCE is topic:NAME, group:NAME, transaction:ID or cluster, with a name and not a pattern. The exit code is 0 if the user has the right and 1 if not.",
+	Help:     "RESOURCE is topic:NAME, group:NAME, transaction:ID, certificate:USER or cluster, with a name and not a pattern. The exit code is 0 if the user has the right and 1 if not.",
 	Prepare:  `millrace user add app --role producer || true; millrace acl add app read,write 'topic:orders.*'`,
 	Examples: "millrace acl check app write topic:orders.new # prints the deciding rule; exit code 0 if allowed",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -246,8 +250,10 @@ func ruleOf(who, what string) (r access.Rule, err error) {
 		r.Resource = access.ResourceGroup
 	case ok && kind == "transaction" && name != "":
 		r.Resource = access.ResourceTransaction
+	case ok && kind == "certificate" && name != "":
+		r.Resource = access.ResourceCertificate
 	default:
-		return r, cli.WithCode(cli.ExitUsage, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("resource %q", what), Hint: "write topic:NAME, group:NAME, transaction:ID or cluster"})
+		return r, cli.WithCode(cli.ExitUsage, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("resource %q", what), Hint: "write topic:NAME, group:NAME, transaction:ID, certificate:USER or cluster"})
 	}
 	r.Pattern = name
 	switch at := strings.IndexAny(name, "*?"); {

@@ -20,10 +20,12 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/serve/datadir"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -118,12 +120,29 @@ func (o *offline) PutUser(_ context.Context, name string, u access.UserChange) (
 	}
 	err = o.guard.Change(func(t *auth.Table) (*auth.Table, error) {
 		next, user, err := t.PutUser(name, &m, o.now())
-		if err == nil {
-			info = user.Info()
+		if err != nil {
+			return nil, err
 		}
-		return next, err
+		info = user.Info()
+		if m.Salt == "" || !o.storesSHA512() {
+			return next, nil
+		}
+		if _, err := rand.Read(salt); err != nil {
+			return nil, err
+		}
+		both, err := accesswire.WithSHA512(m, *u.Password, salt)
+		if err != nil {
+			return nil, err
+		}
+		return next.PutKeys(name, scram.Keys(both.Keys), o.now())
 	})
 	return info, err
+}
+
+// storesSHA512 reports whether release 0.6.0 will never read the directory. A new one may still be held at that release.
+func (o *offline) storesSHA512() bool {
+	node, err := nodefile.Read(o.disk)
+	return err == nil && !cluster.IsMember(o.disk) && meta.Level(node.Level) >= meta.LevelKafkaAccess
 }
 
 func (o *offline) DeleteUser(_ context.Context, name string) error {
@@ -154,18 +173,18 @@ func (o *offline) DeleteToken(_ context.Context, user, id string) error {
 }
 
 func (o *offline) PutRule(_ context.Context, r access.Rule) error {
-	if r.Resource == access.ResourceTransaction {
-		if err := o.checkTransactionRules(); err != nil {
+	if level := meta.RuleLevel(&r); level > 0 {
+		if err := o.checkRuleLevel(level); err != nil {
 			return err
 		}
 	}
 	return o.guard.Change(func(t *auth.Table) (*auth.Table, error) { return t.PutRule(r) })
 }
 
-// checkTransactionRules refuses rules for transactional IDs where release 0.5.0 may still have to read them.
-func (o *offline) checkTransactionRules() error {
+// checkRuleLevel refuses a rule of that level where an earlier release may still have to read it.
+func (o *offline) checkRuleLevel(level meta.Level) error {
 	refusal := &protocol.Error{Code: protocol.Unsupported, Hint: "add the rule to the running broker, without --data-dir",
-		Detail: "a rule for transactional IDs needs a complete upgrade from release 0.5.0, which this data directory does not show"}
+		Detail: "this rule needs a complete upgrade from release " + releases.At(level-1).Version + ", which this data directory does not show"}
 	if cluster.IsMember(o.disk) {
 		return refusal
 	}
@@ -173,7 +192,7 @@ func (o *offline) checkTransactionRules() error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist): // no broker has used it yet
 		return nil
-	case err == nil && meta.Level(node.Level) < meta.LevelOpenTransactions:
+	case err == nil && meta.Level(node.Level) < level:
 		return refusal
 	}
 	return err

@@ -88,7 +88,7 @@ func newGateway(fs *flag.FlagSet, dev bool) *gateway {
 	}
 	fs.StringVar(&g.listenCert, "listen-cert", "", "serve clients over TLS with the certificate in the PEM `FILE`; requires --listen-key")
 	fs.StringVar(&g.listenKey, "listen-key", "", "PEM `FILE` of its private key")
-	fs.StringVar(&g.listenCA, "listen-client-ca", "", "admit only clients with a certificate from an authority in the PEM `FILE`; they still log in")
+	fs.StringVar(&g.listenCA, "listen-client-ca", "", "admit only clients with a certificate from an authority in the PEM `FILE`; they still log in, unless --kafka-certificate-token is set")
 	fs.BoolVar(&g.insecure, "insecure", false, "listen beyond loopback without authentication, which gives everyone full access")
 	return g
 }

@@ -55,6 +55,14 @@ func apis() []api {
 		serve(0, 1, (*conn).incrementalAlterConfigs),
 		serve(0, 4, (*conn).describeLogDirs),
 		serve(1, 1, (*conn).listConfigResources),
+		serve(0, 0, (*conn).listPartitionReassignments),
+
+		serve(1, 3, (*conn).describeACLs),
+		serve(1, 3, (*conn).createACLs),
+		serve(1, 3, (*conn).deleteACLs),
+		serve(0, 0, (*conn).describeUserSCRAMCredentials),
+		serve(0, 0, (*conn).alterUserSCRAMCredentials),
+		serve(0, 1, (*conn).describeClientQuotas),
 
 		serve(1, 1, (*conn).shareGroupHeartbeat),
 		serve(1, 1, (*conn).shareGroupDescribe),

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 const (
@@ -287,6 +288,9 @@ func (c *conn) describeConfigs(ctx context.Context, q *kmsg.DescribeConfigsReque
 			}
 		case kmsg.ConfigResourceTypeTopic:
 			if now, err = c.definitionOf(ctx, in.ResourceName); err == nil {
+				err = c.broker.mayDescribeConfigs(ctx, access.ResourceTopic, in.ResourceName)
+			}
+			if err == nil {
 				out.Configs = c.configsOf(now)
 			}
 		case kmsg.ConfigResourceTypeGroupConfig:

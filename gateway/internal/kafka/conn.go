@@ -58,6 +58,9 @@ type conn struct {
 
 	sentHeartbeat bool // the client has sent a ConsumerGroupHeartbeat
 
+	certified   bool  // the client has logged in with its certificate
+	uncertified error // why that has failed
+
 	// franz-go takes an orderly close before the first response for a wrong TLS or SASL setting, and fails its
 	// buffered records. After a reset it tries again, as it does while a Kafka broker is down.
 	resetOnClose atomic.Bool

@@ -56,6 +56,9 @@ func (c *conn) inspectConfigs(ctx context.Context, group string) (groupcall.Shar
 
 func (c *conn) describeGroupConfigs(ctx context.Context, group string) (configs []describedConfig, err error) {
 	g, err := c.inspectConfigs(ctx, group)
+	if err == nil {
+		err = c.broker.mayDescribeConfigs(ctx, access.ResourceGroup, group)
+	}
 	if err != nil {
 		return nil, groupConfigError(err)
 	}

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"math"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/internal/message/kafkaacl"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -72,9 +74,28 @@ func (b *broker) operations(ctx context.Context, on access.Resource, name string
 		return operationsOmitted, err
 	}
 	for operation, right := range operationRights[on] {
-		if right == protocol.RightSession || rights.Has(right) {
+		allowed := rights.Has(right)
+		if kafkaacl.Marked(rights) {
+			allowed = rights&aclOperations[operation] != 0
+		}
+		if allowed || right == protocol.RightSession {
 			bits |= 1 << operation
 		}
 	}
 	return bits, nil
+}
+
+// mayDescribeConfigs refuses a user whose ACLs lack DescribeConfigs on a topic or group. The broker cannot, because the
+// gateway also needs the settings for other requests of that user.
+func (b *broker) mayDescribeConfigs(ctx context.Context, on access.Resource, name string) error {
+	rights, err := b.rights(ctx, on, name)
+	switch {
+	case errors.Is(err, protocol.Unsupported):
+		return nil
+	case err != nil || !kafkaacl.Marked(rights) || rights&access.KafkaDescribeConfigs != 0:
+		return err
+	case on == access.ResourceGroup:
+		return refuse(kerr.GroupAuthorizationFailed, "the user lacks DescribeConfigs on group %s", name)
+	}
+	return refuse(kerr.TopicAuthorizationFailed, "the user lacks DescribeConfigs on topic %s", name)
 }

@@ -45,7 +45,7 @@ func beforeLogin(key kmsg.Key) bool {
 }
 
 func (c *conn) saslHandshake(_ context.Context, q *kmsg.SASLHandshakeRequest, r *kmsg.SASLHandshakeResponse) error {
-	r.SupportedMechanisms = []string{scram.Mechanism}
+	r.SupportedMechanisms = []string{scram.Mechanism, scram.Mechanism512}
 	if _, encrypted := c.nc.(*tls.Conn); encrypted || addrOf(c.nc).IsLoopback() {
 		r.SupportedMechanisms = append(r.SupportedMechanisms, plain)
 	}
@@ -54,9 +54,9 @@ func (c *conn) saslHandshake(_ context.Context, q *kmsg.SASLHandshakeRequest, r 
 	case c.sasl.mechanism != "":
 		err = refuse(kerr.IllegalSaslState, "a connection logs in only once")
 	case !slices.Contains(r.SupportedMechanisms, q.Mechanism):
-		err = refuse(kerr.UnsupportedSaslMechanism, "the SASL mechanism %.40q is not available: use %s, or %s over TLS", q.Mechanism, scram.Mechanism, plain)
+		err = refuse(kerr.UnsupportedSaslMechanism, "the SASL mechanism %.40q is not available: use %s, %s, or %s over TLS", q.Mechanism, scram.Mechanism, scram.Mechanism512, plain)
 	case q.Version == 0 && c.loggedIn(): // later versions get the reason as text in the next response
-		err = refuse(kerr.IllegalSaslState, "%v", errNoSASL)
+		err = refuse(kerr.IllegalSaslState, "%v", c.needlessSASL())
 	default:
 		c.sasl = login{mechanism: q.Mechanism, bare: q.Version == 0}
 		return nil
@@ -101,10 +101,10 @@ func (c *conn) authenticateBare() error {
 // stops or throttles, only closes the connection, so that they try again.
 func (c *conn) authenticate(ctx context.Context, message string) (string, error) {
 	switch {
-	case c.sasl.mechanism == "" || c.user != "":
+	case c.sasl.mechanism == "" || c.user != "" && !c.certified:
 		return "", refuse(kerr.IllegalSaslState, "a SASL message must follow a handshake, and a connection logs in only once")
 	case c.loggedIn():
-		return "", refuse(kerr.SaslAuthenticationFailed, "%v", errNoSASL)
+		return "", refuse(kerr.SaslAuthenticationFailed, "%v", c.needlessSASL())
 	}
 	step := c.forwardSCRAM
 	if c.sasl.mechanism == plain {
@@ -119,6 +119,8 @@ func (c *conn) authenticate(ctx context.Context, message string) (string, error)
 	case errors.Is(err, protocol.Unauthenticated), errors.Is(err, protocol.BadRequest), errors.Is(err, protocol.Denied):
 		c.server.throttle.failed(*c.sasl.applicant, time.Now())
 		return "", refuse(kerr.SaslAuthenticationFailed, "%s", protocol.AsError(err).Detail)
+	case errors.Is(err, protocol.Unsupported):
+		return "", refuse(kerr.SaslAuthenticationFailed, "%s needs a broker after release 0.6.0: upgrade it, or use %s", c.sasl.mechanism, scram.Mechanism)
 	case err != nil:
 		return "", err
 	case reply.Done:
@@ -142,7 +144,7 @@ func (c *conn) forwardSCRAM(ctx context.Context, message string) (reply access.A
 	if err := c.server.throttle.admit(*c.sasl.applicant, time.Now()); err != nil {
 		return reply, err
 	}
-	err = c.broker.ask(ctx, protocol.OpAuth, 0, "", &access.Auth{Mechanism: scram.Mechanism, Data: message}, &reply)
+	err = c.broker.ask(ctx, protocol.OpAuth, 0, "", &access.Auth{Mechanism: c.sasl.mechanism, Data: message}, &reply)
 	return reply, err
 }
 

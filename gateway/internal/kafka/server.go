@@ -47,6 +47,9 @@ type Config struct {
 	// FetchByID advertises Fetch by topic ID also to clients that are not known to need it.
 	FetchByID bool
 
+	// CertificateToken returns the token with which the gateway logs in clients by their certificates. Nil = it does not.
+	CertificateToken func() (string, error)
+
 	MaxConnections int          // 0 = DefaultMaxConnections
 	Memory         int64        // bytes of all requests and responses; 0 = DefaultMemory
 	Log            *slog.Logger // nil = no log

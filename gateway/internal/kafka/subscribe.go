@@ -2,11 +2,13 @@ package kafka
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // maxStarting is how many subscriptions a connection starts at a time.
@@ -37,8 +39,9 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 		empty = empty && cur.queued == 0
 	}
 	for _, cur := range cursors {
+		revoked := cur.sub != nil && errors.Is(cur.err, protocol.Denied) // before this Fetch, so the right may be back
 		// After a change of leader the queue is read again, because no subscription would report a revoked right.
-		if cur.interrupted() && (empty || cur.err != errNoMemory) {
+		if revoked || cur.interrupted() && (empty || cur.err != errNoMemory) {
 			starved = starved || cur.err == errNoMemory
 			k.stop(cur)
 		}

@@ -128,7 +128,7 @@ func (c *conn) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic,
 	case validateOnly:
 		if _, err = c.describeTopic(ctx, t.Topic); err == nil {
 			err = refuse(kerr.TopicAlreadyExists, "topic %s exists", t.Topic)
-		} else if errors.Is(err, protocol.UnknownTopic) {
+		} else if errors.Is(err, protocol.UnknownTopic) || upgraded && errors.Is(err, protocol.Denied) { // creating does not need describe
 			err = c.broker.validate(ctx, protocol.OpTopicCreate, t.Topic, d.settings)
 		}
 	case len(asked.Set) > 0:
@@ -309,6 +309,10 @@ func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.Delet
 	if p.Partition < 0 || int(p.Partition) >= len(topic.Partitions) {
 		return -1, kerr.UnknownTopicOrPartition
 	}
+	upgraded, err := c.broker.mayChange(ctx, protocol.OpTopicTrim, topic.Name)
+	if err != nil {
+		return -1, err
+	}
 	found, err := c.resolve(ctx, kmsg.ListOffsetsRequestTopic{Topic: topic.Name,
 		Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: p.Partition, Timestamp: latest}}}, readUncommitted)
 	if err != nil {
@@ -326,10 +330,6 @@ func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.Delet
 		return -1, kerr.OffsetOutOfRange
 	case uint64(p.Offset) <= now.Start:
 		return int64(now.Start), nil
-	}
-	upgraded, err := c.broker.mayChange(ctx, protocol.OpTopicTrim, topic.Name)
-	if err != nil {
-		return -1, err
 	}
 	var flags uint16
 	if upgraded {

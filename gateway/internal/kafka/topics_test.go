@@ -241,9 +241,6 @@ func TestAdminWorksWithSarama(t *testing.T) {
 		require.NoError(t, admin.DeleteRecords("orders", map[int32]int64{0: -1}))
 		require.NoError(t, admin.DeleteTopic("orders"))
 		require.ErrorIs(t, admin.DeleteTopic("orders"), sarama.ErrUnknownTopicOrPartition)
-
-		// sarama discards the errors in a response to CreateAcls, so only the absence of the API reaches its caller.
-		require.ErrorIs(t, admin.CreateACLs([]*sarama.ResourceAcls{{Acls: []*sarama.Acl{{}}}}), sarama.ErrUnsupportedVersion)
 	})
 }
 

@@ -41,9 +41,7 @@ func TestTransactionsBeforeTheUpgradeFailWhereEachClientReportsIt(t *testing.T) 
 func TestUnsupportedAPIsAreNotAdvertised(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		ctx, admin := t.Context(), kadm.NewClient(start(t).franz())
-		_, err := admin.CreateACLs(ctx, kadm.NewACLs().Topics("orders").Allow("User:ann").Operations(kadm.OpRead).ResourcePatternType(kadm.ACLPatternLiteral))
-		require.ErrorContains(t, err, "too old")
-		_, err = admin.DescribeClientQuotas(ctx, false, nil)
+		_, err := admin.AlterClientQuotas(ctx, nil)
 		require.ErrorContains(t, err, "too old")
 	})
 }

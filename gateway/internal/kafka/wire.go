@@ -56,9 +56,12 @@ func (c *conn) receive(x *exchange) (api, error) {
 		if err := c.connect(); err != nil {
 			return a, err
 		}
+		if err := c.logInByCertificate(); err != nil {
+			return a, err
+		}
 	}
 	if !c.loggedIn() && !beforeLogin(kmsg.Key(key)) {
-		return a, errNoLogin
+		return a, c.missingLogin()
 	} else if !c.loggedIn() && size > maxBeforeLogin {
 		return a, fmt.Errorf("a request has %d bytes, and may have %d before the login", size, maxBeforeLogin)
 	}

@@ -4,12 +4,10 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 
 var featureScenarios = []scenario{
 	missingAPI(kmsg.StreamsGroupHeartbeat, "`group.protocol=streams`"),
-	missingAPI(kmsg.DescribeACLs, "APIs for ACLs"),
-	missingAPI(kmsg.DescribeClientQuotas, "APIs for ACLs"),
-	missingAPI(kmsg.DescribeUserSCRAMCredentials, "APIs for ACLs"),
-	missingAPI(kmsg.AlterPartitionAssignments, "APIs for ACLs"),
-	missingAPI(kmsg.ElectLeaders, "APIs for ACLs"),
-	missingAPI(kmsg.DescribeQuorum, "APIs for ACLs"),
+	missingAPI(kmsg.AlterClientQuotas, "APIs for setting quotas"),
+	missingAPI(kmsg.AlterPartitionAssignments, "APIs for setting quotas"),
+	missingAPI(kmsg.ElectLeaders, "APIs for setting quotas"),
+	missingAPI(kmsg.DescribeQuorum, "APIs for setting quotas"),
 }
 
 // missingAPI fails once the gateway offers the API, which then needs scenarios of its own.

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -35,7 +36,10 @@ func testMove(t *testing.T, kafka endpoint) {
 	p.set("CONNECT", system.FreeAddrs(t, loopback, 1)[0])
 
 	p.follow("Prepare")
-	gateway := c.login(t, "shop", p.file("shop.password"))
+	allowShop(t, kafka)
+	p.run("echo the-password-of-shop > shop.password")
+	p.follow("Users and ACLs")
+	gateway := c.loginWith(t, scram.Auth{User: "shop", Pass: p.file("shop.password")}.AsSha512Mechanism())
 	p.follow("Mirror")
 	admin := kadm.NewClient(asAdmin.client(t))
 	system.Await(t, "MirrorMaker's start", func() bool {
@@ -87,6 +91,19 @@ func testMove(t *testing.T, kafka endpoint) {
 	require.Zero(t, shop.bill(kafka))
 	shop.requireOrders(kafka)
 	require.Empty(t, p.blocks, "the test does not run these blocks")
+}
+
+// allowShop gives Kafka the ACLs of the user shop.
+func allowShop(t *testing.T, kafka endpoint) {
+	admin := kadm.NewClient(kafka.client(t))
+	for _, acls := range []*kadm.ACLBuilder{
+		kadm.NewACLs().Topics("*").Operations(kadm.OpRead, kadm.OpWrite, kadm.OpCreate, kadm.OpDescribeConfigs),
+		kadm.NewACLs().Groups("*").Operations(kadm.OpRead),
+		kadm.NewACLs().TransactionalIDs("*").Operations(kadm.OpWrite),
+	} {
+		_, err := admin.CreateACLs(patient(t), acls.Allow("User:shop").ResourcePatternType(kadm.ACLPatternLiteral))
+		require.NoError(t, err)
+	}
 }
 
 const shopPartitions = 3

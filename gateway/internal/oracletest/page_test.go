@@ -22,6 +22,7 @@ import (
 var kafkaScripts = map[string]struct{ profile, class string }{
 	"connect-mirror-maker.sh":  {"mirrormaker", "org.apache.kafka.connect.mirror.MirrorMaker"},
 	"connect-standalone.sh":    {"mirrormaker", "org.apache.kafka.connect.cli.ConnectStandalone"},
+	"kafka-acls.sh":            {"kafka", "org.apache.kafka.tools.AclCommand"},
 	"kafka-configs.sh":         {"kafka", "org.apache.kafka.tools.ConfigCommand"},
 	"kafka-consumer-groups.sh": {"kafka", "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand"},
 	"kafka-get-offsets.sh":     {"kafka", "org.apache.kafka.tools.GetOffsetShell"},

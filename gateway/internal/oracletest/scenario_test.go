@@ -29,7 +29,8 @@ func scenarios() []scenario {
 
 // unobserved has the rows of the manual that no scenario can show, with the reason.
 var unobserved = map[string]string{
-	"SCRAM-SHA-512":                         "the compared servers have no authentication",
+	"ACLs for a host":                       "the compared gateway has no authentication; see package acltest",
+	"OAUTHBEARER":                           "the compared gateway has no authentication",
 	"the age of a message":                  "needs the periodic retention of both servers, and the absence of a deletion",
 	"offsets of an empty group":             "Kafka keeps them for at least a minute",
 	"a change to topics, or a member's":     "depends on how long a request takes",

@@ -22,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/millrace-mq/millrace/internal/testenv/system"
@@ -52,11 +53,21 @@ func writeFile(t *testing.T, lines ...string) string {
 
 // startKafka runs one node of Apache Kafka.
 func startKafka(t *testing.T, j jdk) endpoint {
+	return startKafkaWithSCRAM(t, j, anyPort)
+}
+
+// startKafkaWithSCRAM also listens at an address where clients log in with SCRAM-SHA-512, and need ACLs.
+func startKafkaWithSCRAM(t *testing.T, j jdk, withLogin string) endpoint {
 	addrs := system.FreeAddrs(t, loopback, 2)
 	lines := []string{
 		"process.roles=broker,controller",
 		"node.id=1",
-		"listeners=PLAINTEXT://" + addrs[0] + ",CONTROLLER://" + addrs[1],
+		"listeners=PLAINTEXT://" + addrs[0] + ",CONTROLLER://" + addrs[1] + ",SASL_PLAINTEXT://" + withLogin,
+		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT",
+		"sasl.enabled.mechanisms=SCRAM-SHA-512",
+		"listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;",
+		"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+		"super.users=User:ANONYMOUS",
 		"controller.listener.names=CONTROLLER",
 		"controller.quorum.voters=1@" + addrs[1],
 		"log.dirs=" + t.TempDir(),
@@ -134,11 +145,15 @@ func startCluster(t *testing.T) *cluster {
 }
 
 func (c *cluster) login(t *testing.T, user, password string) endpoint {
+	return c.loginWith(t, scram.Auth{User: user, Pass: password}.AsSha256Mechanism())
+}
+
+func (c *cluster) loginWith(t *testing.T, mechanism sasl.Mechanism) endpoint {
 	roots := x509.NewCertPool()
 	require.True(t, roots.AppendCertsFromPEM([]byte(readFile(t, c.ca))))
 	return endpoint{c.gateway, []kgo.Opt{
 		kgo.DialTLSConfig(&tls.Config{RootCAs: roots}),
-		kgo.SASL(scram.Auth{User: user, Pass: password}.AsSha256Mechanism()),
+		kgo.SASL(mechanism),
 	}}
 }
 

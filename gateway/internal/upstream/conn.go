@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/broker/clientmem"
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -42,6 +43,9 @@ type Credentials struct {
 	User     string
 	Password string
 	Memory   *authn.Memory // shared by the connections of one client; nil = each derives the key from the password
+
+	// CommonName is that of a client's verified certificate, and names the user. Token is then the gateway's own.
+	CommonName string
 }
 
 // Conn is a connection that has exchanged HELLO, with the features of a native.Session. It has read nothing ahead.
@@ -83,14 +87,18 @@ func (c *Conn) Login(ctx context.Context, as Credentials) error {
 
 // LoginThrough is Login for a connection that something else reads, and through which x sends its requests.
 func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
-	if user, password, ok := strings.Cut(as.Token, ":"); ok { // neither a token nor a user's name has a colon
+	if user, password, ok := strings.Cut(as.Token, ":"); ok && as.CommonName == "" { // neither a token nor a user's name has a colon
 		as = Credentials{User: user, Password: password, Memory: as.Memory}
 	}
 	switch {
 	case !c.NeedsAuth():
 		return nil
 	case as.Token != "":
-		err := x.Token(c.Conn, func() (string, error) { return as.Token, nil })
+		mechanism, message := access.MechanismToken, as.Token
+		if as.CommonName != "" {
+			mechanism, message = accesswire.MechanismCertificate, as.Token+" "+as.CommonName
+		}
+		err := x.Bearer(c.Conn, mechanism, func() (string, error) { return message, nil })
 		if errors.Is(err, protocol.Throttled) && c.hello.Features&protocol.FeatureUserThrottle != 0 {
 			// Only a wrong token is throttled, and its client should learn that instead of trying again.
 			return &protocol.Error{Code: protocol.Unauthenticated, Detail: "invalid user, password or token"}

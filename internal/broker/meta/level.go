@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 // Level numbers the sets of commands that successive versions can apply. A node stops at a command that it cannot
@@ -101,6 +102,9 @@ const LevelReclaim Level = 5
 // LevelFlows allows transactions that end a job with a large result, successors or a batch.
 const LevelFlows Level = 5
 
+// LevelKafkaAccess allows keys for SCRAM-SHA-512, rules with Kafka's operations, and rules for certificates.
+const LevelKafkaAccess Level = 6
+
 // LevelInheritance allows the queue settings inherit_key and inherit_priority.
 const LevelInheritance Level = 6
 
@@ -150,6 +154,17 @@ func TopicLevel(settings protocol.TopicSettings, labels int) Level {
 func NameLevel(topic string) Level {
 	if strings.HasPrefix(topic, "_") {
 		return LevelUnderscores
+	}
+	return 0
+}
+
+// RuleLevel returns the lowest level that can store an access rule.
+func RuleLevel(r *access.Rule) Level {
+	switch {
+	case r.Resource == access.ResourceCertificate, r.Rights&access.KafkaACL != 0:
+		return LevelKafkaAccess
+	case r.Resource == access.ResourceTransaction:
+		return LevelOpenTransactions
 	}
 	return 0
 }

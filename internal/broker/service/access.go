@@ -80,8 +80,8 @@ var _ = serve(protocol.OpTokenPut, func(c *call, m *access.TokenPut) (Reply, err
 })
 
 var _ = serve(protocol.OpACLPut, func(c *call, m *access.Rule) (Reply, error) {
-	if m.Resource == access.ResourceTransaction { // release 0.5.0 could not read the table
-		if err := c.RequireLevel(meta.LevelOpenTransactions); err != nil {
+	if level := meta.RuleLevel(m); level > 0 {
+		if err := c.RequireLevel(level); err != nil {
 			return nil, err
 		}
 	}

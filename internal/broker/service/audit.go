@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/operator"
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -145,7 +146,17 @@ func hadNoEffect(r Request, reply Reply) bool {
 func action(r Request) string {
 	var pause cronwire.Pause
 	var token access.TokenPut
+	var keys accesswire.ScramPut
+	var edit accesswire.RuleEdit
 	switch {
+	case r.Opcode == protocol.OpUserDefine: // clients choose between the two by the broker's release
+		return protocol.OpUserPut.String()
+	case r.Opcode == protocol.OpScramPut && keys.Decode(r.Args) == nil && keys.Salt == "":
+		return "SCRAM_DELETE"
+	case r.Opcode == protocol.OpACLEdit && edit.Decode(r.Args) == nil && edit.Remove:
+		return "ACL_REMOVE"
+	case r.Opcode == protocol.OpACLEdit:
+		return "ACL_ADD"
 	case r.Opcode == protocol.OpCronPause && pause.Decode(r.Args) == nil && !pause.Paused:
 		return "CRON_RESUME"
 	case r.Opcode == protocol.OpTokenPut && token.Decode(r.Args) == nil && token.Hash == "":

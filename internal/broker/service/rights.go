@@ -49,10 +49,10 @@ func (s Session) Obtain(name string) (*broker.Topic, error) {
 	return s.obtainWithinQuota(name)
 }
 
-// rights returns all that the user may do with a resource.
+// rights returns all that the user may do with a resource, including Kafka's operations.
 func (s Session) rights(on access.Resource, name string) access.Rights {
 	if s.gate == nil {
 		return access.AllRights
 	}
-	return s.gate.View().Rights(on, name)
+	return s.gate.View().Rights(on, name) | s.gate.View().Operations(on, name)
 }

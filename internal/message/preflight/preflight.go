@@ -51,7 +51,8 @@ type Level uint32
 type Reply struct {
 	Level Level // the lowest among the nodes
 
-	// The user's rights on the topic and the group that the key names, and on the cluster.
+	// The user's rights on the topic and the group that the key names, and on the cluster. With access.KafkaACL, they
+	// also have the bits of Kafka's operations.
 	TopicRights, GroupRights, ClusterRights access.Rights
 
 	Obstacle string // why the newest features are refused, and what to do; empty if they are not

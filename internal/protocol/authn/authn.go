@@ -24,6 +24,11 @@ type Exchange func(op protocol.Opcode, args []byte) ([]byte, error)
 // Errors: Denied if the token would leave this machine over unencrypted TCP; the application is responsible for other
 // transports.
 func (x Exchange) Token(nc net.Conn, read func() (string, error)) error {
+	return x.Bearer(nc, access.MechanismToken, read)
+}
+
+// Bearer is Token for any mechanism whose only message contains a token.
+func (x Exchange) Bearer(nc net.Conn, mechanism string, read func() (string, error)) error {
 	_, encrypted := nc.(*tls.Conn)
 	if peer, tcp := nc.RemoteAddr().(*net.TCPAddr); tcp && !encrypted && !peer.IP.IsLoopback() {
 		return &protocol.Error{Code: protocol.Denied, Detail: "a token cannot be sent over an unencrypted network connection", Hint: "use TLS, or a password"}
@@ -32,7 +37,7 @@ func (x Exchange) Token(nc net.Conn, read func() (string, error)) error {
 	if err != nil {
 		return err
 	}
-	reply, err := x.step(access.MechanismToken, token)
+	reply, err := x.step(mechanism, token)
 	if err == nil && !reply.Done {
 		err = &protocol.Error{Code: protocol.BadFrame, Detail: "AUTH: the token exchange did not complete"}
 	}

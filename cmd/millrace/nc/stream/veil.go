@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -18,7 +19,11 @@ func secret(h *protocol.Header) bool {
 	case protocol.MagicRequest, protocol.MagicResponse:
 		op = h.Opcode()
 	}
-	return op == protocol.OpAuth || h.Magic() == protocol.MagicRequest && (op == protocol.OpUserPut || op == protocol.OpTokenPut)
+	switch op {
+	case protocol.OpUserPut, protocol.OpUserDefine, protocol.OpScramPut, protocol.OpTokenPut:
+		return h.Magic() == protocol.MagicRequest
+	}
+	return op == protocol.OpAuth
 }
 
 // Masked returns a valid copy of frame with each byte of its tokens, proofs and password keys masked. It returns frame
@@ -51,6 +56,18 @@ func maskedPayload(h *protocol.Header, payload []byte) ([]byte, bool) {
 		var m access.Auth
 		err := m.Decode(payload)
 		m.Data = stars(m.Data)
+		return m.AppendTo(nil), err == nil
+	case h.Opcode() == protocol.OpScramPut:
+		var m accesswire.ScramPut
+		err := m.Decode(payload)
+		m.Salt, m.StoredKey, m.ServerKey = stars(m.Salt), stars(m.StoredKey), stars(m.ServerKey)
+		return m.AppendTo(nil), err == nil
+	case h.Opcode() == protocol.OpUserDefine:
+		var m accesswire.UserDefine
+		err := m.Decode(payload)
+		for _, field := range []*string{&m.Keys.Salt, &m.Keys.StoredKey, &m.Keys.ServerKey, &m.User.Salt, &m.User.StoredKey, &m.User.ServerKey} {
+			*field = stars(*field)
+		}
 		return m.AppendTo(nil), err == nil
 	case h.Opcode() == protocol.OpTokenPut:
 		var m access.TokenPut

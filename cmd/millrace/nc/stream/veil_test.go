@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -25,6 +26,9 @@ func TestVeilMasksSecretsAcrossReadBoundaries(t *testing.T) {
 		requestOf(protocol.OpHello, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1, Client: "c"}),
 		requestOf(protocol.OpAuth, "", &access.Auth{Mechanism: access.MechanismToken, Data: strings.Repeat(secret, 20)}),
 		requestOf(protocol.OpTokenPut, "user", &access.TokenPut{ID: "id", Hash: secret + strings.Repeat("x", 26)}),
+		requestOf(protocol.OpScramPut, "user", &accesswire.ScramPut{Salt: secret, StoredKey: secret, ServerKey: secret}),
+		requestOf(protocol.OpUserDefine, "user", &accesswire.UserDefine{Keys: accesswire.ScramPut{Salt: secret, StoredKey: secret, ServerKey: secret},
+			User: access.UserPut{Salt: secret, StoredKey: secret, ServerKey: secret}}),
 		requestOf(protocol.OpUserPut, "user", &access.UserPut{What: access.UserPassword, Iterations: 4096, Salt: secret + "0123456789", StoredKey: secret + strings.Repeat("x", 26), ServerKey: secret + strings.Repeat("y", 26)}),
 		requestOf(protocol.OpTopicList, "", &protocol.TopicList{After: secret}),
 	}

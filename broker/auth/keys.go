@@ -1,0 +1,112 @@
+package auth
+
+import (
+	"crypto/hmac"
+	"crypto/sha512"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/scram"
+)
+
+// Keys returns the user's keys for a SCRAM mechanism, or the zero value. The user may be nil.
+func (u *User) Keys(mechanism string) scram.Keys {
+	switch {
+	case u == nil:
+		return scram.Keys{}
+	case mechanism == scram.Mechanism512:
+		return u.sha512
+	case mechanism == scram.Mechanism:
+		return u.Verifier.Keys()
+	}
+	return scram.Keys{}
+}
+
+// Keys is Verifier for either SCRAM mechanism.
+func (t *Table) Keys(name, mechanism string) (keys scram.Keys, known bool) {
+	if mechanism != scram.Mechanism512 {
+		v, known := t.Verifier(name)
+		return v.Keys(), known
+	}
+	fake := t.fakeSHA512(name)
+	if keys = t.User(name).Keys(mechanism); keys.Salt == "" {
+		return fake, false
+	}
+	return keys, true
+}
+
+// fakeSHA512 returns the keys of a user who has none for SCRAM-SHA-512.
+func (t *Table) fakeSHA512(name string) scram.Keys {
+	derive := func(what string) []byte {
+		m := hmac.New(sha512.New, t.secret[:])
+		m.Write([]byte(what + name))
+		return m.Sum(nil)
+	}
+	salt := derive("salt ")
+	return scram.Keys{Mechanism: scram.Mechanism512, Iterations: t.iterations512.pick(salt[scram.SaltSize:]),
+		Salt: string(salt[:scram.SaltSize]), StoredKey: string(derive("stored ")), ServerKey: string(derive("server "))}
+}
+
+// PutKeys returns a table in which a user has these keys for their mechanism, or none if the salt is empty. The keys of
+// the other mechanism stay. A missing user is created without roles.
+//
+// Errors: those of PutUser; UnknownUser if there are no keys to remove.
+func (t *Table) PutKeys(name string, keys scram.Keys, now int64) (*Table, error) {
+	old, mechanism := t.User(name), keys.Mechanism
+	if keys.Salt == "" {
+		if old.Keys(mechanism).Salt == "" {
+			return nil, &protocol.Error{Code: protocol.UnknownUser, Detail: fmt.Sprintf("user %s has no keys for %.40s", name, mechanism)}
+		}
+		keys = scram.Keys{}
+	} else if err := keys.Check(); err != nil {
+		return nil, err
+	}
+	var put access.UserPut
+	sha512Keys := keys
+	if mechanism == scram.Mechanism {
+		put = access.UserPut{What: access.UserPassword, Iterations: keys.Iterations, Salt: keys.Salt, StoredKey: keys.StoredKey, ServerKey: keys.ServerKey}
+		sha512Keys = old.Keys(scram.Mechanism512)
+	}
+	if old == nil {
+		put.What |= access.UserNew
+	}
+	_, u, err := t.PutUser(name, &put, now)
+	if err != nil {
+		return nil, err
+	}
+	changed := *u
+	changed.sha512 = sha512Keys
+	return t.withUser(name, &changed), nil
+}
+
+// iterationCounts has the number of passwords with each iteration count. It is immutable.
+type iterationCounts map[uint32]int
+
+// with adds passwords, or subtracts them.
+func (c iterationCounts) with(iterations uint32, delta int) iterationCounts {
+	next := iterationCounts{iterations: delta}
+	for count, n := range c {
+		next[count] += n
+	}
+	maps.DeleteFunc(next, func(_ uint32, n int) bool { return n == 0 })
+	return next
+}
+
+// pick returns the iteration count of the password that eight random bytes select.
+func (c iterationCounts) pick(random []byte) uint32 {
+	passwords := 0
+	for _, n := range c {
+		passwords += n
+	}
+	rank := int(binary.BigEndian.Uint64(random) % uint64(max(passwords, 1)))
+	for _, count := range slices.Sorted(maps.Keys(c)) {
+		if rank -= c[count]; rank < 0 {
+			return count
+		}
+	}
+	return scram.Iterations
+}

@@ -1,0 +1,33 @@
+package gate
+
+import (
+	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/scram"
+)
+
+// errBadSHA512 is errBadCredentials for SCRAM-SHA-512. Every failure has the advice, which therefore reveals no user.
+var errBadSHA512 = &protocol.Error{Code: protocol.Unauthenticated,
+	Detail: "invalid user or password, or the password has no keys for SCRAM-SHA-512: " +
+		"use SCRAM-SHA-256, or have an admin set the password again with millrace user passwd"}
+
+// passwordIdentity returns the identity of a user who logs in with a SCRAM mechanism.
+func passwordIdentity(u *auth.User, mechanism string) *Identity {
+	if mechanism == scram.Mechanism512 {
+		return &Identity{User: u.Name, sha512Key: u.Keys(mechanism).StoredKey}
+	}
+	return &Identity{User: u.Name, verifier: u.Verifier}
+}
+
+// refusePassword audits a failed exchange, and returns its error. Only the audit log says that a user lacks keys.
+func (g *Gate) refusePassword(x *exchange, err error) error {
+	cause := err
+	if u := g.guard.Table().User(x.User); u != nil && x.identity == nil && u.Info().Password {
+		cause = &protocol.Error{Detail: "the password has no keys for " + x.mechanism + "; set it again with millrace user passwd"}
+	}
+	_ = g.auditFailure(x.mechanism, x.User, cause) // it returns the cause
+	if err == errBadCredentials && x.mechanism == scram.Mechanism512 {
+		return errBadSHA512
+	}
+	return err
+}

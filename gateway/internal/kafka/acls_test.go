@@ -1,0 +1,318 @@
+package kafka
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/rcrowley/go-metrics"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	core "github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/acltest"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// secured is a standalone broker whose only user is the admin root, and one gateway.
+type secured struct {
+	*env
+	users     *guard.Guard
+	root      *kgo.Client
+	onRequest func(verb string) // may be nil
+}
+
+func startSecured(t *testing.T, hold string) *secured {
+	put, token := access.NewToken([8 + access.TokenBytes]byte{1}, time.Time{})
+	e := &secured{env: &env{t: t}, users: addRoot(t, vfs.NewMem(), &put)}
+	e.broker = testenv.Start(t, brokertest.Options{
+		Broker: func(o *core.Options) { o.UpgradeHold = hold },
+		Server: func(o *server.Options) {
+			o.Auth, o.Guard = true, e.users
+			o.Refuse = func(verb string) error {
+				if e.onRequest != nil {
+					e.onRequest(verb)
+				}
+				return nil
+			}
+		}})
+	e.native = e.broker.Client(client.Token(token))
+	e.addGateways(1, func(_ int, c *Config) {
+		c.Broker, c.Log = upstream.New(upstream.Config{Addr: e.broker.Addr(), Dial: e.broker.Dial}), nil
+	})
+	e.root = e.franz(withPlain("root", token))
+	return e
+}
+
+// asRoot returns a Kafka client of the admin.
+func (g *guarded) asRoot() *kgo.Client {
+	token, _, err := g.native.NewToken(g.t.Context(), "root", time.Time{})
+	require.NoError(g.t, err)
+	return g.franz(withPlain("root", token))
+}
+
+func annMay(op kmsg.ACLOperation, on kmsg.ACLResourceType, name string) aclBinding {
+	return aclBinding{ResourceType: on, ResourceName: name, ResourcePatternType: kmsg.ACLResourcePatternTypeLiteral,
+		Principal: "User:ann", Host: "*", Operation: op, PermissionType: kmsg.ACLPermissionTypeAllow}
+}
+
+func (e *env) createACL(c *kgo.Client, b aclBinding) error {
+	r, err := (&kmsg.CreateACLsRequest{Creations: []aclBinding{b}}).RequestWith(e.t.Context(), c)
+	require.NoError(e.t, err)
+	return kerr.ErrorForCode(r.Results[0].ErrorCode)
+}
+
+func (e *env) deleteACLs(c *kgo.Client, op kmsg.ACLOperation) []kmsg.DeleteACLsResponseResultMatchingACL {
+	filter := kmsg.DeleteACLsRequestFilter{ResourceType: kmsg.ACLResourceTypeAny, ResourcePatternType: kmsg.ACLResourcePatternTypeAny,
+		Operation: op, PermissionType: kmsg.ACLPermissionTypeAny}
+	r, err := (&kmsg.DeleteACLsRequest{Filters: []kmsg.DeleteACLsRequestFilter{filter}}).RequestWith(e.t.Context(), c)
+	require.NoError(e.t, err)
+	require.Zero(e.t, r.Results[0].ErrorCode)
+	return r.Results[0].MatchingACLs
+}
+
+func TestACLsDecideAsKafkasAuthorizer(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startSecured(t, "")
+		ours, kafkas := acltest.Run(t, e.root, e.franz), acltest.Recorded(t)
+		require.Len(t, ours, len(kafkas))
+		seed, stricter := "", map[string]int{}
+		for i, line := range kafkas {
+			if strings.HasPrefix(line, "seed") {
+				seed = line
+			}
+			question, answer, _ := strings.Cut(line, ":")
+			if !strings.HasPrefix(question, "may") {
+				assert.Equal(t, line, ours[i])
+				continue
+			}
+			want, got := strings.Fields(answer), strings.Fields(strings.TrimPrefix(ours[i], question+":"))
+			for _, request := range got {
+				if !slices.Contains(want, request) {
+					t.Errorf("line %d, %s: only millrace allows %s", i+1, line, request)
+				}
+			}
+			for _, request := range want {
+				if slices.Contains(got, request) {
+					continue
+				}
+				reason := whyStricter(request, want, seed)
+				stricter[request+" "+reason]++
+				if reason == "" {
+					t.Errorf("line %d, %s: only Kafka allows %s", i+1, line, request)
+				}
+			}
+		}
+		t.Log(stricter)
+	})
+}
+
+// whyStricter returns the documented reason for refusing one of the requests that Kafka allows on a resource, or "".
+func whyStricter(request string, allowed []string, acls string) string {
+	describes := slices.ContainsFunc(allowed, func(name string) bool {
+		return slices.Contains([]string{"Metadata", "DescribeGroups", "DescribeTransactions", "DescribeACLs"}, name)
+	})
+	createsAny := strings.Contains(acls, "/create/cluster") || strings.Contains(acls, "/all/cluster")
+	deniesCreate := slices.ContainsFunc(strings.Fields(acls), func(acl string) bool {
+		return strings.HasPrefix(acl, "deny") && (strings.Contains(acl, "/create/topic") || strings.Contains(acl, "/all/topic"))
+	})
+	switch {
+	case request == "CreateTopics" && createsAny && deniesCreate:
+		return "is denied on the topic"
+	case request != "CreateTopics" && !describes:
+		return "needs Describe"
+	case request == "IncrementalAlterConfigs" && slices.Contains(allowed, "DescribeGroups") && !slices.Contains(allowed, "JoinGroup"):
+		return "needs Read"
+	}
+	return ""
+}
+
+func TestACLsWithoutAnExactRuleAreRefused(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startSecured(t, "")
+		for name, change := range map[string]func(*aclBinding){
+			"a host":               func(b *aclBinding) { b.Host = "192.0.2.7" },
+			"a distinguished name": func(b *aclBinding) { b.Principal = "User:CN=ann,O=shop" },
+			"a group of users":     func(b *aclBinding) { b.Principal = "Group:*" },
+			"a delegation token":   func(b *aclBinding) { b.ResourceType = kmsg.ACLResourceTypeDelegationToken },
+			"any permission":       func(b *aclBinding) { b.PermissionType = kmsg.ACLPermissionTypeAny },
+			"any pattern":          func(b *aclBinding) { b.ResourcePatternType = kmsg.ACLResourcePatternTypeMatch },
+			"Create on a group":    func(b *aclBinding) { *b = annMay(kmsg.ACLOperationCreate, kmsg.ACLResourceTypeGroup, "g") },
+			"ClusterAction": func(b *aclBinding) {
+				*b = annMay(kmsg.ACLOperationClusterAction, kmsg.ACLResourceTypeCluster, clusterResource)
+			},
+			"a deny without effect": func(b *aclBinding) {
+				*b = annMay(kmsg.ACLOperationDescribeConfigs, kmsg.ACLResourceTypeCluster, clusterResource)
+				b.PermissionType = kmsg.ACLPermissionTypeDeny
+			},
+		} {
+			b := annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")
+			change(&b)
+			require.ErrorIs(t, e.createACL(e.root, b), kerr.InvalidRequest, name)
+		}
+		require.Empty(t, e.users.Table().Rules())
+	})
+}
+
+func TestACLsChangeANativeRuleOnlyIfItsMeaningStays(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startSecured(t, "")
+		reader := access.RightsOf(protocol.RightRead, protocol.RightDescribe)
+		rules := []access.Rule{
+			{Name: "ann", Pattern: "orders", Rights: reader},
+			{Name: "ann", Match: access.MatchPrefix, Rights: reader},
+			{Name: "ann", Pattern: "blind", Rights: access.RightsOf(protocol.RightRead)},
+			{Name: "ann", Match: access.MatchGlob, Pattern: "*.log", Rights: reader},
+			{Subject: access.SubjectRole, Name: "producer", Pattern: "orders", Rights: reader},
+		}
+		for _, r := range rules {
+			require.NoError(t, e.native.PutRule(t.Context(), r))
+		}
+		require.NoError(t, e.createACL(e.root, annMay(kmsg.ACLOperationWrite, kmsg.ACLResourceTypeTopic, "orders")))
+		require.Equal(t, "kafka:read,write,describe,describe-configs", e.users.Table().Rules()[0].Rights.String())
+		for _, name := range []string{"*", "blind"} {
+			require.ErrorIs(t, e.createACL(e.root, annMay(kmsg.ACLOperationCreate, kmsg.ACLResourceTypeTopic, name)), kerr.InvalidRequest)
+		}
+		require.Len(t, e.deleteACLs(e.root, kmsg.ACLOperationAny), 8)
+		require.Equal(t, rules[3:], e.users.Table().Rules())
+	})
+}
+
+func TestACLsAreFoundWhileOthersAreDeleted(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startSecured(t, "")
+		for i := range 105 {
+			rule := access.Rule{Name: "ann", Pattern: fmt.Sprint("t", i), Rights: access.RightsOf(protocol.RightRead)}
+			require.NoError(t, e.native.PutRule(t.Context(), rule))
+		}
+		pages := 0
+		e.onRequest = func(verb string) {
+			if verb != "ACL_LIST" {
+				return
+			}
+			if pages++; pages == 2 {
+				assert.NoError(t, e.users.Change(func(table *auth.Table) (*auth.Table, error) { return table.DeleteRule(table.Rules()[0]) }))
+			}
+		}
+		e.deleteACLs(e.root, kmsg.ACLOperationRead)
+		require.Empty(t, e.users.Table().Rules())
+	})
+}
+
+func TestACLsGiveANativeClientOnlyTheirPartOfARight(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e, ctx := startGuarded(t, false), t.Context()
+		root, ann := e.asRoot(), e.cluster.Client(client.User("ann", annsPassword))
+		alter := func(id protocol.SettingID, value uint64) error {
+			return ann.Ask(ctx, protocol.OpTopicAlter, "orders", &protocol.TopicSettings{{ID: id, Value: value}}, nil)
+		}
+		for range 2 {
+			require.NoError(t, e.createACL(root, annMay(kmsg.ACLOperationAlter, kmsg.ACLResourceTypeTopic, "orders")))
+		}
+		require.Equal(t, 1, strings.Count(e.logged(), `what=ACL_ADD on="allow user ann topic exact \"orders\" kafka:alter"`))
+		require.NoError(t, alter(protocol.SettingPartitions, 4))
+		require.ErrorIs(t, alter(protocol.SettingRetentionBytes, 1<<30), protocol.Denied)
+
+		e.deleteACLs(root, kmsg.ACLOperationAlter)
+		require.Regexp(t, `user=root .*what=ACL_REMOVE`, e.logged())
+		require.NoError(t, e.createACL(root, annMay(kmsg.ACLOperationAlterConfigs, kmsg.ACLResourceTypeTopic, "orders")))
+		require.ErrorIs(t, alter(protocol.SettingPartitions, 5), protocol.Denied)
+		require.NoError(t, alter(protocol.SettingRetentionBytes, 1<<30))
+
+		// The rights create and alter have no effect on the cluster, unlike the operations of those names.
+		require.NoError(t, e.native.PutRule(ctx, access.Rule{Subject: access.SubjectEveryone, Resource: access.ResourceCluster,
+			Rights: access.RightsOf(protocol.RightCreate, protocol.RightAlter, protocol.RightDescribe)}))
+		all, asAnn := annMay(kmsg.ACLOperationAll, kmsg.ACLResourceTypeCluster, clusterResource), e.franz(withSCRAM("ann", annsPassword))
+		require.ErrorIs(t, e.createACL(asAnn, all), kerr.ClusterAuthorizationFailed)
+		require.ErrorIs(t, ann.Ask(ctx, protocol.OpACLList, "", &access.RuleList{}, nil), protocol.Denied)
+		require.NoError(t, e.createACL(root, all))
+		require.NoError(t, e.createACL(asAnn, annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeGroup, "g")))
+		_, err := ann.PutUser(ctx, "ann", access.UserChange{Roles: new(access.RoleAdmin)})
+		require.ErrorIs(t, err, protocol.Denied)
+	})
+}
+
+func TestACLsAndSHA512WaitForTheUpgrade(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e, ctx := startSecured(t, "0.6.0"), t.Context()
+		require.ErrorIs(t, e.createACL(e.root, annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")), kerr.UnsupportedVersion)
+		require.ErrorIs(t, e.setPassword(e.root, "ann", kadm.ScramSha512, annsPassword), kerr.UnsupportedVersion)
+		require.ErrorIs(t, e.native.PutRule(ctx, mayCertify("ann")), protocol.Unsupported)
+		require.ErrorIs(t, e.native.PutRule(ctx, access.Rule{Name: "ann", Pattern: "t", Rights: access.KafkaACL | access.KafkaAll}), protocol.Unsupported)
+
+		_, err := e.native.PutUser(ctx, "ann", access.UserChange{New: true, Password: new(annsPassword)})
+		require.NoError(t, err)
+		require.NoError(t, e.franz(withSCRAM("ann", annsPassword)).Ping(ctx))
+		stored, err := e.users.Table().Encode()
+		require.NoError(t, err)
+		require.NotContains(t, string(stored), "sha512")
+	})
+}
+
+func TestACLsNeedAuthentication(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		require.ErrorIs(t, e.createACL(e.franz(), annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")), kerr.SecurityDisabled)
+	})
+}
+
+func TestACLsAndCredentialsWorkWithSarama(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		token, _, err := e.native.NewToken(t.Context(), "root", time.Time{})
+		require.NoError(t, err)
+		metrics.UseNilMetrics = true // otherwise a goroutine that never ends starts in the bubble
+		config := sarama.NewConfig()
+		config.Version = sarama.V2_8_0_0
+		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, memnetDialer{}
+		config.Net.SASL.Enable, config.Net.SASL.User, config.Net.SASL.Password = true, "root", token
+		admin, err := sarama.NewClusterAdmin([]string{e.gateways[0].addr}, config)
+		require.NoError(t, err)
+		defer admin.Close()
+
+		_, err = admin.UpsertUserScramCredentials([]sarama.AlterUserScramCredentialsUpsert{{Name: "bob",
+			Mechanism: sarama.SCRAM_MECHANISM_SHA_512, Iterations: 4096, Salt: []byte("0123456789"), Password: []byte("secret")}})
+		require.NoError(t, err)
+		users, err := admin.DescribeUserScramCredentials([]string{"bob"})
+		require.NoError(t, err)
+		require.Len(t, users[0].CredentialInfos, 1)
+
+		orders := sarama.Resource{ResourceType: sarama.AclResourceTopic, ResourceName: "ord", ResourcePatternType: sarama.AclPatternPrefixed}
+		write := sarama.Acl{Principal: "User:bob", Host: "*", Operation: sarama.AclOperationWrite, PermissionType: sarama.AclPermissionAllow}
+		oneHost := write
+		oneHost.Host = "192.0.2.7"
+		require.Error(t, admin.CreateACLs([]*sarama.ResourceAcls{{Resource: orders, Acls: []*sarama.Acl{&write, &oneHost}}}))
+		require.Contains(t, e.logged(), "refused an ACL")
+		bob := e.franz(withSHA512("bob", "secret"))
+		require.NoError(t, e.produceOne(bob, "orders"))
+
+		filter := sarama.AclFilter{ResourceType: sarama.AclResourceAny, ResourcePatternTypeFilter: sarama.AclPatternAny,
+			Principal: &write.Principal, Operation: sarama.AclOperationAny, PermissionType: sarama.AclPermissionAny}
+		listed, err := admin.ListAcls(filter)
+		require.NoError(t, err)
+		require.Equal(t, []sarama.ResourceAcls{{Resource: orders, Acls: []*sarama.Acl{&write}}}, listed)
+		_, err = admin.DeleteACL(filter, false)
+		require.NoError(t, err)
+		require.ErrorIs(t, e.produceOne(bob, "orders"), kerr.TopicAuthorizationFailed)
+
+		moves, err := admin.ListPartitionReassignments("orders", []int32{0})
+		require.NoError(t, err)
+		require.Empty(t, moves)
+	})
+}

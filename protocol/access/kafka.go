@@ -1,0 +1,46 @@
+package access
+
+import "github.com/millrace-mq/millrace/protocol"
+
+// KafkaACL marks rights as operations of Kafka's ACLs. The rights from read to describe then stand for the operations of
+// the same names, with Kafka's meaning. Such rights are written as in "kafka:read,describe-configs".
+const KafkaACL Rights = 1 << 15
+
+// Operations that only rights with KafkaACL can have.
+const (
+	KafkaDescribeConfigs Rights = 1 << (9 + iota)
+	KafkaAlterConfigs
+	KafkaIdempotentWrite
+	KafkaAll // an ACL of its own, which is added and removed separately from the others
+)
+
+const kafkaPrefix = "kafka:"
+
+// operationNames has the names of Kafka's operations, by their bits.
+var operationNames = [...]string{2: "read", "write", "create", "alter", "delete", "describe", 9: "describe-configs", "alter-configs", "idempotent-write", "all"}
+
+// KafkaOperations returns the operations that Kafka has for the resource, which KafkaAll stands for.
+func (r Resource) KafkaOperations() Rights {
+	const configs = KafkaDescribeConfigs | KafkaAlterConfigs
+	switch r {
+	case ResourceTopic:
+		return AllRights&^RightsOf(protocol.RightAdmin) | configs
+	case ResourceGroup:
+		return RightsOf(protocol.RightRead, protocol.RightDelete, protocol.RightDescribe) | configs
+	case ResourceCluster:
+		return RightsOf(protocol.RightCreate, protocol.RightAlter, protocol.RightDescribe) | configs | KafkaIdempotentWrite
+	case ResourceTransaction:
+		return RightsOf(protocol.RightWrite, protocol.RightDescribe)
+	}
+	return 0
+}
+
+// validFor reports whether a rule for a resource can have the rights.
+func (s Rights) validFor(r Resource) bool {
+	known := AllRights
+	if s&KafkaACL != 0 && r != ResourceCertificate {
+		s &^= KafkaACL
+		known = r.KafkaOperations() | KafkaAll
+	}
+	return s != 0 && s&^known == 0
+}
