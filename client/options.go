@@ -98,7 +98,8 @@ func Dialer(dial func(ctx context.Context, network, addr string) (net.Conn, erro
 	}
 }
 
-// DialTimeout limits one attempt to connect, including HELLO. The default is 5 s.
+// DialTimeout limits one attempt to connect, including HELLO. With TLS it starts again after the TLS handshake,
+// for which a busy broker makes clients wait. The default is 5 s.
 func DialTimeout(d time.Duration) Option {
 	return func(c *config) error {
 		c.DialTimeout = d
@@ -137,7 +138,8 @@ func SilenceTimeout(d time.Duration) Option {
 }
 
 // Backoff sets the range of the jittered exponential delay between retries. The default is 20 ms to 2 s,
-// and the maximum is 1 h.
+// and the maximum is 1 h. After a broker has refused a TLS handshake because of overload, the next
+// connection waits for one to eight times high.
 func Backoff(low, high time.Duration) Option {
 	return func(c *config) error {
 		c.BackoffLow, c.BackoffHigh = low, high

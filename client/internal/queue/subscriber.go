@@ -178,6 +178,10 @@ func (c *consumer) disconnect() {
 func (c *consumer) subscribe() error {
 	ctx, cancel := context.WithTimeout(c.life, c.peer.RequestTimeout)
 	defer cancel()
+	if !c.cfg.One {
+		c.fan.SpreadAll(ctx)
+		c.granted = make([]grantRun, len(c.fan.Conns()))
+	}
 	if err := c.learnParts(ctx); err != nil {
 		return err
 	}
@@ -261,11 +265,12 @@ func (c *consumer) learnParts(ctx context.Context) error {
 		if c.partial {
 			probe = c.fan.Led(ctx)
 		}
-		reply, err := c.startOpen(c.conn, probe).AwaitOpened(ctx)
+		conn := c.fan.Conn(probe)
+		reply, err := c.startOpen(conn, probe).AwaitOpened(ctx)
 		if err != nil {
 			return err
 		}
-		c.conn.Release(reply.Handle)
+		conn.Release(reply.Handle)
 		number, n = uint32(len(c.parts)), reply.Partitions
 	}
 	c.mu.Lock()

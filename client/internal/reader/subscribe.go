@@ -239,11 +239,15 @@ func (r *reader) learnParts(ctx context.Context) error {
 	if r.parts != nil && (r.cfg.Bounded || !r.idle()) {
 		return nil
 	}
-	reply, err := r.startOpen(r.conn, 0).AwaitOpened(ctx)
+	if !r.cfg.Follower && !r.cfg.Bounded {
+		r.fan.SpreadAll(ctx)
+	}
+	conn := r.fan.Conn(0)
+	reply, err := r.startOpen(conn, 0).AwaitOpened(ctx)
 	if err != nil {
 		return err
 	}
-	r.conn.Release(reply.Handle)
+	conn.Release(reply.Handle)
 	for n := uint32(len(r.parts)); n < reply.Partitions; n++ {
 		p := &part{number: n, from: r.cfg.From, stop: protocol.NoStop}
 		if len(r.parts) > 0 && r.parts[0].started { // the topic grew while it was read

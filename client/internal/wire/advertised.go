@@ -59,12 +59,12 @@ func (c *Conn) askRoutes(topic string, then func(*clusterinfo.Routes, error)) {
 }
 
 // dialNode does the handshake with a node at its advertised address, and records the result unless ctx was cancelled.
-func (p *Peer) dialNode(ctx context.Context, node uint64, in *Inbox) (*Conn, error) {
+func (p *Peer) dialNode(ctx context.Context, node uint64, in *Inbox, a *attempt) (*Conn, error) {
 	m, ok := p.nodes.lookup(node)
 	if !ok {
 		return nil, errNoAddress
 	}
-	c, err := p.handshake(ctx, m.Client, in, true)
+	c, err := p.handshake(ctx, m.Client, in, true, a)
 	if err == nil && c.node != node { // a load balancer, or an address that every node advertises
 		err = errors.Join(fmt.Errorf("client: %s leads to node %016x instead of %016x", m.Client, c.node, node), c.nc.Close())
 	}
@@ -94,15 +94,15 @@ func (p *Peer) handshakeWait(m clusterNode, least time.Duration) time.Duration {
 }
 
 // fallBack is an attempt of Connect at an advertised address. Its error never ends Connect unless the cluster itself has
-// refused the credentials.
-func (p *Peer) fallBack(ctx context.Context, m clusterNode, in *Inbox) (*Conn, error) {
-	if !m.proven { // the given addresses are not tried again before this attempt ends
+// refused the credentials, or is overloaded.
+func (p *Peer) fallBack(ctx context.Context, m clusterNode, in *Inbox, a *attempt) (*Conn, error) {
+	if !m.proven && !p.load.overloaded(time.Now()) { // the given addresses are not tried again before this attempt ends
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, p.handshakeWait(m, minFallbackWait))
 		defer cancel()
 	}
-	c, err := p.dialNode(ctx, m.ID, in)
-	if err != nil && !errors.Is(err, protocol.Unauthenticated) {
+	c, err := p.dialNode(ctx, m.ID, in, a)
+	if err != nil && !errors.Is(err, protocol.Unauthenticated) && !errors.Is(err, errOverloaded) {
 		err = errors.New(err.Error())
 	}
 	return c, err
@@ -111,9 +111,9 @@ func (p *Peer) fallBack(ctx context.Context, m clusterNode, in *Inbox) (*Conn, e
 // minFallbackWait is the shortest time that Connect waits for an address that has never worked.
 const minFallbackWait = 500 * time.Millisecond
 
-// dialNodeAsync calls dialNode on a goroutine that ends within DialTimeout, and passes the connection, or nil, to
+// dialNodeAsync calls dialNode on a goroutine that ends within twice DialTimeout, and passes the connection, or nil, to
 // then. After Close it does nothing and returns false.
-func (p *Peer) dialNodeAsync(node uint64, in *Inbox, then func(*Conn)) bool {
+func (p *Peer) dialNodeAsync(node uint64, in *Inbox, a *attempt, then func(*Conn)) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -122,7 +122,7 @@ func (p *Peer) dialNodeAsync(node uint64, in *Inbox, then func(*Conn)) bool {
 	p.dialing.Add(1)
 	go func() {
 		defer p.dialing.Done()
-		c, _ := p.dialNode(p.Life, node, in) // dialNode has recorded the error
+		c, _ := p.dialNode(p.Life, node, in, a) // dialNode has recorded the error
 		then(c)
 	}()
 	return true
@@ -145,8 +145,9 @@ func (p *Peer) usable(node uint64) bool {
 		return false
 	case m.failures == 0, m.proven && !m.timedOut && now >= m.retryAt:
 		return true
+	case p.load.overloaded(time.Now()):
 	case p.nodes.reserveProbe(node, now, now+int64(p.DialTimeout)):
-		p.dialNodeAsync(node, nil, discard)
+		p.dialNodeAsync(node, nil, new(attempt), discard)
 	}
 	return false
 }

@@ -89,10 +89,10 @@ type Conn struct {
 }
 
 // handshake dials one address, sends HELLO and authenticates. It sends credentials only after checking the broker's
-// id.
-func (p *Peer) handshake(ctx context.Context, addr string, in *Inbox, advertised bool) (*Conn, error) {
+// id. It records its progress in a.
+func (p *Peer) handshake(caller context.Context, addr string, in *Inbox, advertised bool, a *attempt) (*Conn, error) {
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, p.DialTimeout)
+	ctx, cancel := context.WithTimeout(caller, p.DialTimeout)
 	defer cancel()
 	nc, err := p.Dial(ctx, "tcp", addr)
 	if err != nil {
@@ -103,11 +103,20 @@ func (p *Peer) handshake(ctx context.Context, addr string, in *Inbox, advertised
 			return nil, fmt.Errorf("client: receive window for %s: %w", addr, errors.Join(err, nc.Close()))
 		}
 	}
-	if nc, err = p.encrypt(ctx, nc, addr); err != nil {
-		if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
-			err = fmt.Errorf("%w (is TLS off on the broker?)", err)
+	advance := func(to stage) { p.load.advance(a, addr, to, time.Now()) }
+	defer advance(stageEnded)
+	if p.TLS != nil {
+		advance(stageQueued)
+		if nc, err = p.encrypt(ctx, nc, addr); err != nil {
+			if errors.Is(err, errOverloaded) {
+				p.load.refused(time.Now())
+			}
+			return nil, fmt.Errorf("client: TLS to %s: %w", addr, err)
 		}
-		return nil, fmt.Errorf("client: TLS to %s: %w", addr, err)
+		advance(stageHello)
+		// The wait in the node's queue must not use up the time for the login, which would waste the handshake.
+		ctx, cancel = context.WithTimeout(caller, p.DialTimeout)
+		defer cancel()
 	}
 	c := &Conn{
 		nc: nc, addr: addr, peer: p, inbox: in, advertised: advertised,
@@ -118,6 +127,7 @@ func (p *Peer) handshake(ctx context.Context, addr string, in *Inbox, advertised
 	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
 	what := "HELLO"
 	if err = c.greet(); err == nil {
+		advance(stageLogin)
 		err = p.nodes.checkID(addr, c.Hello.NodeID, advertised)
 	}
 	if err == nil && c.Hello.Features&protocol.FeatureAuth != 0 {

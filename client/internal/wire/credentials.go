@@ -20,11 +20,8 @@ type Credentials struct {
 	Token    func() (string, error)      // nil = none; takes precedence over Password
 }
 
-// encrypt starts TLS over nc if it is configured. After an error nc is closed.
+// encrypt starts TLS over nc. After an error nc is closed.
 func (p *Peer) encrypt(ctx context.Context, nc net.Conn, addr string) (net.Conn, error) {
-	if p.TLS == nil {
-		return nc, nil
-	}
 	cfg, err := p.TLS()
 	if err != nil {
 		return nil, errors.Join(err, nc.Close())
@@ -38,7 +35,7 @@ func (p *Peer) encrypt(ctx context.Context, nc net.Conn, addr string) (net.Conn,
 	}
 	encrypted := tls.Client(nc, cfg)
 	if err := encrypted.HandshakeContext(ctx); err != nil {
-		return nil, errors.Join(err, nc.Close())
+		return nil, errors.Join(explainTLS(err), nc.Close())
 	}
 	return encrypted, nil
 }

@@ -1,9 +1,11 @@
 package wire
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
@@ -23,8 +25,15 @@ var errNodeSilent = errors.New("the node did not answer a ping")
 //
 // Errors: the dial error, refusal or invalid response of each address, joined.
 func (p *Peer) Connect(ctx context.Context, in *Inbox) (*Conn, error) {
+	if d := p.load.pause(time.Now()); d > 0 && !p.Pause(ctx, d) {
+		return nil, fmt.Errorf("%w (last: %w)", cmp.Or(ctx.Err(), ErrClosed), errOverloaded)
+	}
 	addrs, advertised := p.nodes.candidates(p.Now())
 	c, err := p.race(ctx, addrs, advertised, in)
+	p.load.finished(err, time.Now())
+	if errors.Is(err, errOverloaded) {
+		p.nodes.avoid(addrs[0], p.Now())
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -37,15 +46,21 @@ func (p *Peer) Connect(ctx context.Context, in *Inbox) (*Conn, error) {
 	return c, nil
 }
 
-// race returns the first handshake that succeeds with one of addrs.
+// race returns the first handshake that succeeds with one of addrs. In a cluster that is known to be overloaded,
+// it ends with the first node that says so.
 func (p *Peer) race(ctx context.Context, addrs []string, advertised map[string]clusterNode, in *Inbox) (*Conn, error) {
+	attempts := make([]attempt, len(addrs))
+	overloaded := p.load.overloaded(time.Now())
 	c, _, err := addrlist.Race[*Conn]{
-		Addrs: addrs, Final: Hopeless, Discard: discard,
+		Addrs: addrs, Discard: discard,
+		Final:       func(err error) bool { return Hopeless(err) || overloaded && errors.Is(err, errOverloaded) },
+		Progressing: func() bool { return p.load.progressing(attempts, time.Now()) },
 		Connect: func(ctx context.Context, addr string) (*Conn, error) {
+			a := &attempts[slices.Index(addrs, addr)]
 			if m, ok := advertised[addr]; ok {
-				return p.fallBack(ctx, m, in)
+				return p.fallBack(ctx, m, in, a)
 			}
-			return p.handshake(ctx, addr, in, false)
+			return p.handshake(ctx, addr, in, false, a)
 		},
 	}.Run(ctx)
 	if err != nil && len(addrs) > 1 && !Hopeless(err) {

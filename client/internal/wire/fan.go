@@ -8,13 +8,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
 	minSpreadWait = 100 * time.Millisecond // the shortest time that Spread waits for other nodes
-	maxSpreadWait = time.Second            // the longest, because a consumer's leases wait meanwhile
+	maxSpreadWait = time.Second            // the longest for silent ones, because a consumer's leases wait meanwhile
 )
 
 var errSibling = errors.New("another connection of the consumer ended")
@@ -56,6 +57,31 @@ func (f *Fan) Spread(ctx context.Context, partitions []uint32) {
 		return
 	}
 	f.routes = f.ask(ctx)
+	f.connectToLeaders(ctx, partitions)
+}
+
+// SpreadAll is Spread for all partitions, before their number is known. It saves the node a forwarding connection for
+// the OPEN that finds that number. If the topic does not exist yet, it leaves the work to Spread.
+func (f *Fan) SpreadAll(ctx context.Context) {
+	if f.conns[0].node == 0 || f.routes != nil {
+		return
+	}
+	routes := f.ask(ctx)
+	var partitions []uint32
+	for n, p := range routes.Partitions {
+		if p.Leader == 0 { // that OPEN may outlast the election
+			return
+		}
+		partitions = append(partitions, uint32(n))
+	}
+	if len(partitions) > 0 {
+		f.routes = routes
+		f.connectToLeaders(ctx, partitions)
+	}
+}
+
+func (f *Fan) connectToLeaders(ctx context.Context, partitions []uint32) {
+	first := f.conns[0]
 	var nodes []uint64
 	for _, n := range partitions {
 		if node := f.routes.Leader(n); node != first.node && !slices.Contains(nodes, node) {
@@ -87,10 +113,13 @@ func (f *Fan) connectTo(ctx context.Context, nodes []uint64) {
 	defer close(over)
 	var wait time.Duration
 	pending := make(map[uint64]clusterNode)
-	for _, node := range nodes {
+	attempts := make([]attempt, len(nodes))
+	for i, node := range nodes {
+		p.connecting.take()
+		defer p.connecting.release()
 		m, _ := p.nodes.lookup(node)
 		wait = max(wait, p.handshakeWait(m, minSpreadWait))
-		if p.dialNodeAsync(node, in, func(c *Conn) {
+		if p.dialNodeAsync(node, in, &attempts[i], func(c *Conn) {
 			select {
 			case results <- result{node, c}:
 			case <-over:
@@ -113,6 +142,10 @@ func (f *Fan) connectTo(ctx context.Context, nodes []uint64) {
 				in.addConn(f.conns[0], r.conn)
 			}
 		case <-timer.C:
+			if p.load.progressing(attempts, time.Now()) { // forwarding would cost the same node another handshake
+				timer.Reset(addrlist.ProgressCheck)
+				continue
+			}
 			for _, m := range pending {
 				p.unreachable(m, os.ErrDeadlineExceeded)
 			}
@@ -204,6 +237,7 @@ func (f *Fan) check(partitions []uint32, routes *clusterinfo.Routes) (again bool
 		return false
 	}
 	f.detours.Add(1)
+	better = better && !first.peer.load.overloaded(time.Now())
 	if !returned && (!better || leaderless) && !f.tryNextNode(routes) { // subscribing again would wait for the missing leader
 		return true
 	}

@@ -26,7 +26,7 @@ type Config struct {
 	Name string // the program's name, for the broker's logs
 	Credentials
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
-	DialTimeout    time.Duration // for one attempt, including TLS, HELLO and AUTH
+	DialTimeout    time.Duration // for one attempt, including HELLO and AUTH; it starts again after TLS
 	RequestTimeout time.Duration // for one request, including retries
 	SilenceTimeout time.Duration // without input on a connection; 0 = 2.5 ping intervals of the broker
 	BackoffLow     time.Duration // the range of delays between attempts
@@ -52,7 +52,8 @@ type Peer struct {
 	end    context.CancelFunc
 	start  time.Time
 
-	connecting chan struct{} // has an element for each stream that is connecting
+	connecting turns
+	load       clusterLoad
 
 	nodes   nodes
 	prober  prober
@@ -72,7 +73,9 @@ type Peer struct {
 func NewPeer(ctx context.Context, cfg Config, addrs ...string) *Peer {
 	p := &Peer{Config: cfg, Addr: strings.Join(addrs, ","), nodes: nodes{given: addrs}, start: time.Now(), streams: make(map[*Conn]struct{})}
 	p.Poison = poison.From(ctx)
-	p.connecting = make(chan struct{}, maxConnecting)
+	p.connecting.running = make(chan struct{}, maxConnecting)
+	p.load.answered = make(map[string]time.Time)
+	p.load.pauses = Backoff{low: 2 * cfg.BackoffHigh, high: overloadBackoff * cfg.BackoffHigh}
 	p.Life, p.end = context.WithCancel(context.WithoutCancel(ctx))
 	return p
 }
@@ -123,20 +126,12 @@ func (p *Peer) Stream(ctx context.Context, in *Inbox) (*Conn, error) {
 	return c, nil
 }
 
-// maxConnecting bounds the streams of a Peer that connect at once. After a failover, thousands of handshakes would
-// delay each other until the client takes the nodes for frozen, and starts again.
-const maxConnecting = 128
-
-// connectInTurn is Connect that waits while maxConnecting other streams are connecting.
+// connectInTurn is Connect that waits while maxConnecting handshakes of other streams run.
 func (p *Peer) connectInTurn(ctx context.Context, in *Inbox) (*Conn, error) {
-	select {
-	case p.connecting <- struct{}{}:
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	case <-p.Life.Done():
-		return nil, ErrClosed
+	if err := p.connecting.await(ctx, p.Life); err != nil {
+		return nil, err
 	}
-	defer func() { <-p.connecting }()
+	defer p.connecting.release()
 	return p.Connect(ctx, in)
 }
 

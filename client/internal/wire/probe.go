@@ -10,6 +10,9 @@ const (
 	probeStep    = 200 * time.Millisecond
 	probeIdle    = 10 // silent steps before a ping while no answer is due; otherwise one
 	probeTimeout = 4  // silent steps after the ping
+
+	// maxIdlePings bounds the pings of idle connections to one node in a step, for as long as the node answers.
+	maxIdlePings = 8
 )
 
 // verdict is what a step of the prober has decided for a connection.
@@ -44,6 +47,9 @@ type prober struct {
 	probes []*probe
 	timer  *time.Timer // nil without probes
 	nodes  silentNodes
+
+	idlePings map[string]int  // by address, in this step
+	late      map[string]bool // addresses that have owed the answer to a ping for more than a step
 }
 
 // add starts to probe a connection.
@@ -55,6 +61,8 @@ func (p *prober) add(c *Conn) *probe {
 	added.index = len(p.probes)
 	p.probes = append(p.probes, added)
 	if p.timer == nil {
+		p.idlePings = make(map[string]int)
+		p.late = make(map[string]bool)
 		p.timer = time.AfterFunc(probeStep, p.step)
 	}
 	return added
@@ -83,14 +91,18 @@ func (p *prober) step() {
 		return
 	}
 	p.nodes.nextStep()
+	clear(p.idlePings)
+	clear(p.late)
 	for _, each := range p.probes {
 		if each.observe() {
 			p.nodes.heard(each.conn.addr)
+		} else if each.pinged > 1 {
+			p.late[each.conn.addr] = true
 		}
 	}
 	var idle []*probe // they come last, because nobody waits for them
 	for _, each := range p.probes {
-		switch v := each.judge(); v {
+		switch v := each.judge(p.mayPingIdle); v {
 		case verdictPing:
 			each.tell(v)
 		case verdictOverdue:
@@ -103,6 +115,15 @@ func (p *prober) step() {
 		p.end(each, verdictSilent)
 	}
 	p.timer.Reset(probeStep)
+}
+
+// mayPingIdle reports whether another idle connection to a node is pinged in this step. A few pings show as well as
+// thousands that the node is running. mu is held.
+func (p *prober) mayPingIdle(addr string) bool {
+	p.idlePings[addr]++
+	_, answers := p.nodes.answering[addr]
+	mayBeFrozen := p.late[addr] && !answers
+	return mayBeFrozen || p.idlePings[addr] <= maxIdlePings
 }
 
 // end gives a connection its last verdict, unless it must wait for a later step. mu is held.
@@ -184,7 +205,7 @@ func (p *probe) observe() (heard bool) {
 }
 
 // judge follows observe.
-func (p *probe) judge() verdict {
+func (p *probe) judge(mayPingIdle func(addr string) bool) verdict {
 	c := p.conn
 	if p.silent == 0 || p.ended {
 		return verdictNone
@@ -200,7 +221,7 @@ func (p *probe) judge() verdict {
 		return verdictSilent
 	case p.pinged > 0:
 		p.pinged++
-	case due || p.silent >= probeIdle:
+	case due || p.silent >= probeIdle && mayPingIdle(c.addr):
 		p.pinged = 1
 		return verdictPing
 	}

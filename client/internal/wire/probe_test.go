@@ -104,3 +104,23 @@ func TestOnlySomeStreamsConnectAtOnce(t *testing.T) {
 		require.EqualValues(t, 2*maxConnecting, dialing.Load())
 	})
 }
+
+func TestFewIdleConnectionsArePingedUnlessTheirNodeIsSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, conns, verdicts := waitingConns(t, 100)
+		for _, c := range conns {
+			c.sent.runs = 0
+		}
+		pingedAfter := func(steps int) (pinged int) {
+			for range steps {
+				p.step()
+			}
+			for _, each := range verdicts {
+				pinged += len(each)
+			}
+			return pinged
+		}
+		require.Equal(t, maxIdlePings, pingedAfter(probeIdle))
+		require.Equal(t, len(conns), pingedAfter(2))
+	})
+}

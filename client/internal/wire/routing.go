@@ -224,10 +224,10 @@ func (l *Link) keepDirect(ctx context.Context, node uint64, d *directConn) {
 	defer l.wg.Done()
 	p := l.peer
 	for ok := true; ok; ok = p.Pause(ctx, retryNodeLow) {
-		if m, known := p.nodes.lookup(node); !known || p.Now() < m.retryAt {
+		if m, known := p.nodes.lookup(node); !known || p.Now() < m.retryAt || p.load.overloaded(time.Now()) {
 			continue
 		}
-		c, err := p.dialNode(ctx, node, nil)
+		c, err := p.dialNode(ctx, node, nil, new(attempt))
 		if err != nil {
 			continue
 		}
