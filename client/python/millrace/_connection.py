@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from ssl import SSLContext
+from ssl import SSLContext, SSLEOFError, SSLZeroReturnError
 from typing import TypeVar
 
 import httptools
@@ -24,6 +24,14 @@ SOCKET_TIMEOUT = re.compile(r"timed out|.*The \w+ operation timed out")
 
 class Silence(TimeoutError):
     """The client has given up waiting for an answer."""
+
+
+class HandshakeRefused(ConnectionError):
+    """The broker accepted the connection, and closed it during the TLS handshake."""
+
+
+class HandshakeSilence(Silence):
+    """The broker accepted the connection, and did not answer the TLS handshake."""
 
 
 def raise_if_interruption(error: OSError) -> None:
@@ -151,13 +159,23 @@ def _open(host: str, port: int, timeout: float) -> socket.socket:
     return socket.create_connection((host, port), timeout - TICK)
 
 
+def _encrypt(plain: socket.socket, host: str, tls: SSLContext) -> socket.socket:
+    try:
+        # Certificates do not have the final dot of an absolute name.
+        return tls.wrap_socket(plain, server_hostname=host.rstrip("."))
+    except TimeoutError as error:
+        raise_if_interruption(error)
+        raise HandshakeSilence("the TLS handshake timed out; the broker is overloaded or frozen") from error
+    except (SSLEOFError, SSLZeroReturnError, ConnectionResetError) as error:
+        raise HandshakeRefused("the TLS handshake was cut off; the broker may be overloaded") from error
+
+
 def connect(host: str, port: int, tls: SSLContext | None, timeout: float) -> Connection:
     plain = _open(host, port, timeout)
     try:
         plain.settimeout(timeout)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        # Certificates do not have the final dot of an absolute name.
-        return Connection(tls.wrap_socket(plain, server_hostname=host.rstrip(".")) if tls else plain)
+        return Connection(_encrypt(plain, host, tls) if tls else plain)
     except BaseException:
         plain.close()
         raise

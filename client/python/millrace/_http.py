@@ -16,7 +16,17 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from ._connection import TICK, Connection, Response, Silence, connect, current_scope, raise_if_interruption
+from ._connection import (
+    TICK,
+    Connection,
+    HandshakeRefused,
+    HandshakeSilence,
+    Response,
+    Silence,
+    connect,
+    current_scope,
+    raise_if_interruption,
+)
 from ._errors import MillraceError, UnknownOutcomeError, from_problem, not_sent, still_unknown, unknown_outcome
 from ._threads import log
 from ._types import Fields, present, to_ascii_json
@@ -59,6 +69,10 @@ def backoff(longest: float = 2) -> Iterator[float]:
     while True:
         yield random.uniform(pause / 2, pause)
         pause = min(2 * pause, longest)
+
+
+def suggests_overload(error: MillraceError) -> bool:
+    return error.status == 429 or isinstance(error.__cause__, HandshakeRefused | HandshakeSilence)
 
 
 @dataclass(slots=True)
@@ -276,7 +290,7 @@ class Transport:
             connection = node.take_idle() or self._connect(node, CONNECT_TIMEOUT)
         except OSError as cause:
             raise_if_interruption(cause)
-            cut_off = isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
+            cut_off = isinstance(cause, ssl.SSLSyscallError)
             node.refuses_tls = isinstance(cause, ssl.SSLError) and not cut_off
             raise MillraceError("UNAVAILABLE", f"cannot connect to {node.url}: {cause}") from cause
         keep = node.refuses_tls = False

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 
 from ._durations import Duration, encode_duration, seconds
 from ._errors import LIMIT_CODES, LIMIT_PREFIX, FinalError, MillraceError, Snooze, without_detail
-from ._http import Request, Transport, backoff, parse, topic_path
+from ._http import Request, Transport, backoff, parse, suggests_overload, topic_path
 from ._outcome import ACK, RELEASE, Outcome, label, raised
 from ._parts import is_callback, read_parts
 from ._runner import GRACE, Run, Runner
@@ -28,6 +28,7 @@ from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job
 
 # A stop waits for the pending receive, because jobs in an abandoned response would lose an attempt.
 RECEIVE_WAIT = 2
+OVERLOAD_BACKOFF = 8  # multiplies the pauses between receives that an overloaded broker has refused
 MAX_RECEIVE = 1000
 MAX_SETTLE = 250  # with results, a request stays below the 1 MiB that nginx allows by default
 MAX_SETTLE_SIZE = 250_000  # characters of results and flows in a request; a larger one is sent alone
@@ -366,7 +367,9 @@ class Worker:
                 if not error.retriable:
                     raise
                 log.warning("cannot receive jobs, retrying: %s", error)
-                time.sleep(next(pauses))
+                pause = next(pauses) * (OVERLOAD_BACKOFF if suggests_overload(error) else 1)
+                with self._lock:
+                    self._has_room.wait_for(self._stopping, pause)
             with self._lock:
                 self._requested -= room
                 self._receives -= 1

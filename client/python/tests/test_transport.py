@@ -5,6 +5,7 @@ import os
 import pickle
 import signal
 import socket
+import ssl
 import threading
 import time
 import unittest
@@ -17,7 +18,7 @@ from proxy import Exchange, Gate, Proxy, refuse
 
 from millrace import AsyncClient, BatchError, Client, MillraceError, Outgoing, Published, UnknownOutcomeError
 from millrace._connection import Connection, Response, connect
-from millrace._http import Node, Request
+from millrace._http import Node, Request, Transport, suggests_overload
 from millrace._publisher import Publisher
 
 
@@ -40,6 +41,29 @@ class WrongPort(unittest.TestCase):
     def test_another_protocol_names_the_http_port(self) -> None:
         with self.assertRaisesRegex(ConnectionError, "not HTTP.*7680"):
             Response().feed(bytes(32))
+
+
+class Overload(unittest.TestCase):
+    def test_handshake_without_an_answer_names_overload_and_is_retried(self) -> None:
+        for cause in TimeoutError("timed out"), ssl.SSLEOFError(), ConnectionResetError():
+            tls = mock.Mock(ssl.SSLContext, wrap_socket=mock.Mock(side_effect=cause))
+            transport = Transport(["https://a.test"], "", tls, 30)
+            with mock.patch("socket.create_connection"), self.assertRaisesRegex(MillraceError, "overloaded") as raised:
+                transport.send_once(Request("GET", "/v1/me"))
+            self.assertTrue(suggests_overload(raised.exception))
+            self.assertTrue(transport.worth_retrying(raised.exception))
+
+    def test_refused_worker_pauses_until_it_is_stopped(self) -> None:
+        stop = threading.Event()
+
+        def throttle(_: Request) -> None:
+            threading.Timer(0.2, stop.set).start()
+            raise MillraceError("THROTTLED", "overloaded", 429)
+
+        self.enterContext(mock.patch("millrace._worker.OVERLOAD_BACKOFF", 1e6))
+        with mock.patch.object(Transport, "send_once", side_effect=throttle) as send, self.assertLogs("millrace"):
+            Client("http://a.test").work("t", "q", print, stop=stop)
+        send.assert_called_once()
 
 
 class CurrentBroker(Case):

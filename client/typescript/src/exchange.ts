@@ -45,6 +45,12 @@ function refusesTls({ code = '' }: NodeJS.ErrnoException): boolean {
   return /CERT|UNABLE_TO_VERIFY|SSL_WRONG_VERSION_NUMBER|SSL_PACKET_LENGTH_TOO_LONG/.test(code);
 }
 
+/** Whether a connection ended before its TLS handshake did, as it does when a broker has no time for it. */
+export function handshakeUnanswered(error: unknown): boolean {
+  const { code, message = '' } = Object(error) as Partial<NodeJS.ErrnoException>;
+  return code === 'UND_ERR_CONNECT_TIMEOUT' || message.includes('before secure TLS connection was established');
+}
+
 /** Its methods that begin with "on" are undici's interface of a handler. */
 export class Exchange {
   status = 0;
@@ -147,7 +153,7 @@ export class Exchange {
     } catch (error) {
       // fetch does not say whether it has written the request, but some errors can only come before that.
       const cause = rootCause(error);
-      const connecting = cause.syscall === 'connect' || cause.syscall === 'getaddrinfo' || cause.code === 'UND_ERR_CONNECT_TIMEOUT';
+      const connecting = cause.syscall === 'connect' || cause.syscall === 'getaddrinfo' || handshakeUnanswered(cause);
       if (connecting || refusesTls(cause)) this.sent = false;
       this.onError(error);
     }

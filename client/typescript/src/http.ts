@@ -4,7 +4,7 @@ import { performance } from 'node:perf_hooks';
 
 import { abortable } from './abort.js';
 import { errorOf, MillraceError, type Problem, stillUnknown, UnknownOutcomeError } from './errors.js';
-import { Exchange, type Method } from './exchange.js';
+import { Exchange, handshakeUnanswered, type Method } from './exchange.js';
 import type { Hook } from './hook.js';
 import { Limiter } from './limiter.js';
 import { type Node, Nodes } from './nodes.js';
@@ -85,7 +85,9 @@ function failureOf(exchange: Exchange, { url }: Node): MillraceError | undefined
     return new UnknownOutcomeError(`no answer from ${url}: ${String(failure)}${hint}`, { cause: failure });
   }
   if (failure) {
-    const hint = exchange.misconfigured ? '; check that this port serves TLS, and that NODE_EXTRA_CA_CERTS names its authority' : '';
+    let hint = '';
+    if (exchange.misconfigured) hint = '; check that this port serves TLS, and that NODE_EXTRA_CA_CERTS names its authority';
+    else if (handshakeUnanswered(failure)) hint = '; the broker is overloaded or unreachable';
     return new MillraceError('UNAVAILABLE', `cannot connect to ${url}: ${String(failure).trim()}${hint}`, 0, { cause: failure });
   }
   if (status < 300) return undefined;
@@ -94,6 +96,10 @@ function failureOf(exchange: Exchange, { url }: Node): MillraceError | undefined
   // From a proxy, which may have passed the request on.
   const detail = `HTTP ${status}: ${text.slice(0, 200)}`;
   return status >= 500 ? new UnknownOutcomeError(detail) : new MillraceError('UNAVAILABLE', detail, status);
+}
+
+export function suggestsOverload(error: unknown): boolean {
+  return error instanceof MillraceError && (error.status === 429 || handshakeUnanswered(error.cause));
 }
 
 export class Transport {

@@ -12,6 +12,8 @@ const PROBE_MS = 2300;
 const PROBE_OTHERS_MS = 2800;
 /** After this much silence a node is frozen, provided that another one answers. */
 const FROZEN_MS = 3800;
+/** The least pause after a failed probe, because each one costs an overloaded node a new connection. */
+const PROBE_PAUSE_MS = 3000;
 
 /** Its times are those of the clock of Nodes. */
 export class Node {
@@ -20,6 +22,8 @@ export class Node {
   /** Its last request failed in the TLS handshake. */
   misconfigured = false;
   probing = false;
+  /** It is not probed before then. */
+  probeAt = 0;
   answeredAt = -Infinity;
   /** When it last owed no answer. */
   idleAt = 0;
@@ -50,7 +54,7 @@ export class Nodes {
   #tickedAt = 0;
 
   /** `probe` sends a request that a running node answers at once. */
-  constructor(urls: string[], private readonly probe: (node: Node) => Promise<unknown>) {
+  constructor(urls: string[], private readonly probe: (node: Node) => Promise<Exchange>) {
     this.#all = urls.map(url => new Node(url));
     this.#current = this.#all[0] as Node;
   }
@@ -79,7 +83,9 @@ export class Nodes {
   ended(exchange: Exchange, node: Node): void {
     this.#open.delete(exchange);
     node.misconfigured = exchange.misconfigured;
-    if (!exchange.failure) node.answeredAt = this.#clock;
+    if (exchange.failure) return;
+    node.answeredAt = this.#clock;
+    node.probeAt = 0;
   }
 
   #tick(): void {
@@ -121,8 +127,11 @@ export class Nodes {
   }
 
   #startProbe(node: Node): void {
-    if (node.probing) return;
+    if (node.probing || this.#clock < node.probeAt) return;
     node.probing = true;
-    void this.probe(node).then(() => (node.probing = false));
+    void this.probe(node).then(({ failure }) => {
+      node.probing = false;
+      if (failure) node.probeAt = this.#clock + PROBE_PAUSE_MS * (1 + Math.random());
+    });
   }
 }

@@ -7,7 +7,7 @@ import { isGeneratorFunction } from 'node:util/types';
 
 import { MillraceError, retriable } from './errors.js';
 import { hooked } from './hook.js';
-import type { Transport } from './http.js';
+import { suggestsOverload, type Transport } from './http.js';
 import { Lease, type LeaseContext } from './lease.js';
 import type { ActiveJob, Job } from './message.js';
 import { refuseUnknown } from './options.js';
@@ -15,6 +15,9 @@ import { readParts } from './parts.js';
 import { type Received, Settler } from './settler.js';
 import { withSignals } from './signals.js';
 import { backoff, limitMs, MAX_TIMER_MS, sleep } from './time.js';
+
+/** Multiplies the pauses between receives that an overloaded broker has refused. */
+const OVERLOAD_BACKOFF = 8;
 
 /** What it returns or resolves to is the job's result, or a flow. `work` also takes a function of an ActiveJob. */
 export type Handler = (job: Job) => unknown;
@@ -60,6 +63,7 @@ export class Worker {
   #scheduled = false;
   /** Set by the stop. */
   #drain?: NodeJS.Timeout;
+  readonly #stopping = new AbortController();
   #failure?: Error;
   #onDrained?: () => void;
 
@@ -112,6 +116,7 @@ export class Worker {
 
   #stop(failure?: Error): void {
     this.#failure ??= failure;
+    this.#stopping.abort();
     this.#drain ??= setTimeout(() => {
       this.#settler.hurried = true;
       for (const lease of this.#running) lease.endDrain();
@@ -172,7 +177,8 @@ export class Worker {
     } catch (error) {
       if (retriable(error)) {
         this.http.logger.warn(`millrace: cannot receive jobs, retrying: ${String(error)}`);
-        if (!this.#drain) await sleep(backoff(this.#receiveFailures++));
+        const pause = backoff(this.#receiveFailures++) * (suggestsOverload(error) ? OVERLOAD_BACKOFF : 1);
+        await sleep(pause, this.#stopping.signal).catch(() => undefined);
       } else {
         this.#stop(error as Error);
       }

@@ -26,6 +26,7 @@ const times = <T>(n: number, make: (i: number) => T): T[] => Array.from({ length
 const json = (body: object, status = 200): Response => new Response(JSON.stringify(body), { status });
 const stored = (lines: string): Response => json({ results: lines.split('\n').map((_, offset) => ({ partition: 0, offset })) });
 const never = (signal: AbortSignal): Promise<Response> => sleep(3_600_000, json({}), { signal });
+const handshakeCutOff = new Error('Client network socket disconnected before secure TLS connection was established');
 
 function problem(status: number, code: string, detail = 'injected'): Response {
   return new Response(JSON.stringify({ code, detail }), { status, headers: { 'Content-Type': 'application/problem+json' } });
@@ -119,8 +120,28 @@ await test('a frozen node is left, and a slow one is not', async () => {
   const urls = 'http://a.invalid,http://b.invalid';
   const frozen = clientOf((url, body, signal) => (url.host === 'a.invalid' ? never(signal) : stored(body)), { urls });
   const slow = clientOf((_, body) => sleep(body ? 5000 : 0, stored(body)), { urls });
-  await Promise.all([assert.rejects(frozen.publish('t', 1), /UNKNOWN_OUTCOME.*is silent/), slow.publish('t', 1)]);
+  let probes = 0;
+  const overloaded = clientOf((_, body) => {
+    if (body) return sleep(4000, stored(body));
+    probes++;
+    throw handshakeCutOff;
+  }, { urls });
+  await Promise.all([assert.rejects(frozen.publish('t', 1), /UNKNOWN_OUTCOME.*is silent/), slow.publish('t', 1), overloaded.publish('t', 1)]);
   await frozen.publish('t', 1);
+  assert.ok(probes <= 2, `${probes} probes of two nodes`);
+});
+
+await test('a handshake that is cut off names overload, and makes a worker pause', async () => {
+  const stop = new AbortController();
+  const warnings: string[] = [];
+  const warn = (text: string): void => {
+    warnings.push(text);
+    setTimeout(() => stop.abort(), 150);
+  };
+  const client = clientOf(() => Promise.reject(handshakeCutOff), { logger: { warn } });
+  await client.work('t', 'q', () => 'ok', { signal: stop.signal });
+  assert.equal(warnings.length, 1);
+  assert.match(warnings.join(), /UNAVAILABLE.*overloaded/);
 });
 
 await test('an answer that arrives while the process is blocked is used', async () => {
