@@ -198,7 +198,7 @@ var keys = slices.Concat([]Key{
 		Doc:   "Maximum concurrent client connections. Further ones get an error and are closed. The memory limit may allow fewer.",
 		field: func(c *Config) any { return &c.Limits.Connections }},
 	{Name: "limits.strangers", Kind: KindInt, Default: "1000", Min: 1, Max: 1_000_000, Unit: "connections",
-		Doc:   "Maximum concurrent unauthenticated connections, when auth or TLS is on. Each has 5 s to complete its handshake and log in.",
+		Doc:   "Maximum concurrent unauthenticated connections, when auth or TLS is on. At the limit, a new connection replaces the oldest.",
 		field: func(c *Config) any { return &c.Limits.Strangers }},
 	{Name: "limits.inflight_bytes", Kind: KindSize, Default: "256MiB", Min: mib, Max: tib, Unit: "bytes",
 		Doc:   "Maximum bytes read from all clients and not yet appended. An eighth of it is for data read from files for delivery. At the limit the broker stops reading until there is room. Unless it is set, it is at most a quarter of the memory limit.",

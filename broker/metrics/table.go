@@ -247,6 +247,8 @@ var (
 	_ = counter("millrace_transactional_fenced_total", "Requests that a coordinator refused because a newer producer has the transactional ID.").of("transactional_fenced")
 
 	Users          = gauge("millrace_users", "Users that can authenticate.").of("users")
+	_              = gauge("millrace_logins_waiting", "Connections to listen.client that wait until the broker has time for their handshake.").of("logins_waiting")
+	_              = counter("millrace_logins_shed_total", "Connections to listen.client that waited too long for their handshake, or were replaced at limits.strangers.").of("logins_shed")
 	Strangers      = gauge("millrace_connections_strangers", "Connections that have not completed HELLO or, if required, authentication.").of("connections_strangers")
 	Wide           = gauge("millrace_connections_wide", "Fast readers with a 4 MiB kernel send backlog instead of 256 KiB; at most 32.").of("connections_wide")
 	AuthOK         = counter("millrace_auth_accepted_total", "Successful authentications.").of("audit_auth")

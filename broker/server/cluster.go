@@ -31,6 +31,7 @@ type clusterConn struct {
 	sweepAt   int       // number of handles at which sweepHandles next removes the stale ones
 	appended  bool      // runs were appended on this node since the last fence
 	refreshed bool      // the metadata was refreshed since the last read
+	aliveAt   int64     // Server.tick when the leaders were last told that the client is alive
 
 	reviewSoon bool // owned by the watchdog; the result of the last Review
 
@@ -52,6 +53,7 @@ func (s *Server) joinCluster(c forward.Cluster) {
 			}
 			return topicRef(t), nil
 		}})
+	s.logins.Backlog = s.router.Backlog
 	c.Handle(nodeop.Execute, s.serveExecution)
 	c.Handle(nodeop.Follower, leadercall.Handler(s.serveLogQuery))
 	c.Handle(nodeop.Legacy, leadercall.Handler(s.serveLegacyCall))

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/socket"
+	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/internal/broker/poll"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -42,6 +43,8 @@ type conn struct {
 	loop loopState
 
 	gate *gate.Gate // the authenticated user and its rights; nil if auth is off
+
+	login *handshake.Ticket // its place in Server.logins; nil if it needs none
 
 	cluster *clusterConn // nil on a standalone server
 
@@ -200,6 +203,9 @@ func (c *conn) serve() error {
 	switch first := c.in.Bytes()[0]; {
 	case protocol.Magic(first) == protocol.MagicRequest:
 		c.native.Store(true)
+		if err := c.awaitPlainLogin(); err != nil {
+			return err
+		}
 		return c.serveNative()
 	case first >= protocol.LegacyProduce && first <= protocol.LegacyCommit && c.server.options.legacy():
 		return c.serveLegacy()
@@ -499,7 +505,7 @@ func (c *conn) handleFrame(h *protocol.Header, b []byte) error {
 		fallthrough
 	case protocol.MagicPong:
 		if c.mayForward() {
-			c.cluster.Alive()
+			c.forwardKeepAlive(m)
 		}
 		return nil
 	case protocol.MagicData:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
@@ -82,6 +83,9 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	}
 	if err == nil && !r.async && !c.knowsIDs {
 		reply, err = withoutNewDefaults(r.opcode, reply)
+	}
+	if routes, ok := reply.(*clusterinfo.Routes); ok && err == nil {
+		c.withholdAddresses(routes)
 	}
 	if err == nil && !r.async {
 		err = c.respond(&r, reply)

@@ -37,6 +37,7 @@ func (c *conn) markEstablished() {
 	c.established.Store(true)
 	c.in.Allow(c.server.maxRead)
 	c.server.strangers.Add(-1)
+	c.login.Leave()
 }
 
 // authByTransport authenticates the peer by its client certificate, or by the identity of an in-process connection. It

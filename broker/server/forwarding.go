@@ -368,3 +368,19 @@ func (c *conn) handOverToForwarder() bool {
 	m.writeTurn <- struct{}{}
 	return true
 }
+
+// manyLinks is the number of links above which their pings become a large part of an idle node's work.
+const manyLinks = 256
+
+// forwardKeepAlive tells the client's leaders of its PING or PONG. Clients ping every two seconds to check this node, so
+// a node with many links passes on only as many pings as the leaders need.
+func (c *conn) forwardKeepAlive(m protocol.Magic) {
+	s := c.server
+	now := s.tick.Load()
+	recent := now-c.cluster.aliveAt < int64(s.options.Ping)*3/4
+	if m == protocol.MagicPing && recent && s.router.Links() > manyLinks {
+		return
+	}
+	c.cluster.aliveAt = now
+	c.cluster.Alive()
+}

@@ -67,7 +67,7 @@ func TestLastCountsMessagesForQueuesAndTrims(t *testing.T) {
 
 		shown := binding.End{Known: true, Offset: s.part().Visible().Offset}
 		s.publish("d", "e") // after the confirmation was shown
-		_, err = core.TrimWithin(s.part(), protocol.Last(2), shown, false)
+		_, err = core.Retention(s.part()).Trim(protocol.Last(2), shown, false)
 		require.NoError(s, err)
 		require.Equal(s, []string{"3:b", "6:c", "9:d", "10:e"}, s.read())
 	})

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/broker/server/quota"
 	"github.com/millrace-mq/millrace/internal/base/fairshare"
+	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/internal/base/memlimit"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/base/suspend"
@@ -75,7 +76,7 @@ type Options struct {
 	// the broker's clock, and may be nil.
 	Leasing sync.Locker
 
-	Handshake time.Duration // from connect to HELLO; default 5 s
+	Handshake time.Duration // from connect to HELLO, without the wait for a turn; default 5 s
 	Ping      time.Duration // a peer that is silent for this long is pinged, and disconnected after 2.5 times as long; default 10 s
 	Write     time.Duration // a write that makes no progress for this long ends the connection; default 30 s
 }
@@ -133,6 +134,8 @@ type Server struct {
 	cancel   context.CancelFunc
 	start    time.Time
 	loops    map[traffic][]*publishLoop
+	logins   *handshake.Queue
+	tls      *tls.Config // Options.TLS, with handshakes that wait in logins
 
 	clients          *clientmem.Budget
 	allSubscriptions int64 // the limit of all connections together
@@ -179,6 +182,10 @@ func New(b *broker.Broker, o Options) *Server {
 	s.clients = seam.Of(b).Clients()
 	s.allSubscriptions = int64(unlessMemoryIsKnown(quota.Subscriptions))
 	s.allTransactions = max(maxConnTransactions, memlimit.ForBuffers(maxAllTransactions, memlimit.Current()))
+	s.logins = &handshake.Queue{Limit: o.Strangers, MaxWait: maxLoginWait}
+	if o.TLS != nil {
+		s.tls = handshake.TLS(o.TLS)
+	}
 	if o.Cluster == nil {
 		s.groups = coordinator.New(b, o.Log)
 	} else {
@@ -246,6 +253,9 @@ func (s *Server) accept(l net.Listener) error {
 		nc, err := poll.Accept(l)
 		if err == nil {
 			pause = minAcceptPause
+			if s.queuesLogin(nc) {
+				s.logins.AwaitRoom(s.lifetime)
+			}
 			s.admit(nc)
 			continue
 		}
@@ -276,11 +286,6 @@ func (s *Server) admit(nc net.Conn) {
 		s.reject(nc, refusal)
 		return
 	}
-	if e := s.tooManyStrangers(); e != nil && !local {
-		s.mu.Unlock()
-		s.reject(nc, e)
-		return
-	}
 	if local {
 		s.forwarded++
 	}
@@ -290,6 +295,9 @@ func (s *Server) admit(nc net.Conn) {
 	if refusal != nil {
 		c.refusal = refusal
 		s.refusing++
+	}
+	if s.queuesLogin(nc) {
+		c.login = s.logins.Enter(nc, c.evictStranger)
 	}
 	s.conns[c.id], s.active[c.id] = c, c
 	s.numConns.Add(1)
@@ -308,6 +316,7 @@ func (s *Server) serveConn(c *conn) {
 	defer s.readers.Done()
 	if !c.established.Load() {
 		s.strangers.Add(-1)
+		c.login.Leave()
 	}
 	s.options.Meters.Close(metrics.Closing(c.closeReason.Load()))
 	s.mu.Lock()

@@ -52,6 +52,7 @@ func (s *Server) Stats() []protocol.Stat {
 	if s.inMemory > 0 {
 		list = append(list, protocol.Stat{Name: "in_memory_bytes", Value: uint64(s.inMemory)})
 	}
+	waiting, shed := s.logins.Stats()
 	report, draining := s.health(), uint64(0)
 	if p := s.options.Process; s.draining.Load() || p != nil && p.Draining() {
 		draining = 1
@@ -66,6 +67,8 @@ func (s *Server) Stats() []protocol.Stat {
 		protocol.Stat{Name: "connections_cut_silent", Value: c.cutSilent.Load()},
 		protocol.Stat{Name: "connections_cut_stalled", Value: c.cutStalled.Load()},
 		protocol.Stat{Name: "connections_strangers", Value: uint64(max(0, s.strangers.Load()))},
+		protocol.Stat{Name: "logins_waiting", Value: uint64(waiting)},
+		protocol.Stat{Name: "logins_shed", Value: shed},
 		protocol.Stat{Name: "connections_wide", Value: uint64(c.wide.Load())},
 		protocol.Stat{Name: "tls_handshake_errors", Value: c.handshakeErrors.Load()},
 		protocol.Stat{Name: "auth_hashes", Value: c.authHashes.Load()},

@@ -188,8 +188,10 @@ func TestTLSSlowHandshakesAreBoundedInTimeAndNumber(t *testing.T) {
 		}
 		synctest.Wait()
 		require.EqualValues(t, 5, stat(b, "connections_strangers"))
-		_, err := handshakeTLS(t, b.Addr(), &tls.Config{RootCAs: a.pool})
-		require.Error(t, err, "one more stranger")
+		newer := dialTLS(t, b.Addr(), &tls.Config{RootCAs: a.pool})
+		newer.must(newer.call(protocol.OpHello, 0, 0, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1}))
+		synctest.Wait()
+		require.EqualValues(t, 4, stat(b, "connections_strangers"), "it has replaced the oldest")
 		for _, nc := range slow {
 			_, err := io.ReadAll(nc)
 			require.False(t, asTimeout(err, new(net.Error)))

@@ -1,13 +1,14 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"net"
 
 	"github.com/millrace-mq/millrace/broker/server/socket"
+	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/poll"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // encrypts reports whether the server uses TLS and the connection comes from the network.
@@ -21,7 +22,7 @@ func (s *Server) wrapTLS(nc net.Conn) net.Conn {
 	if !s.encrypts(nc) {
 		return nc
 	}
-	return poll.TLSServer(nc, s.options.TLS)
+	return poll.TLSServer(nc, s.tls)
 }
 
 // canWriteNow reports whether the connection can be written without waiting for the peer.
@@ -57,15 +58,6 @@ func growStack(i int) byte {
 	return frame[i]
 }
 
-// tooManyStrangers returns an error if the number of connections that have not completed the handshake is at its limit.
-func (s *Server) tooManyStrangers() *protocol.Error {
-	n, limit := s.strangers.Load(), int64(s.options.Strangers)
-	if n < limit {
-		return nil
-	}
-	return &protocol.Error{Code: protocol.Quota, Detail: "unauthenticated connections", Actual: uint64(n) + 1, Limit: uint64(limit), Setting: "limits.strangers"}
-}
-
 // transportHandshake handles the steps before the protocol's first byte: a listed proxy's header, and the TLS
 // handshake. The watchdog limits its duration.
 func (c *conn) transportHandshake() error {
@@ -80,11 +72,14 @@ func (c *conn) transportHandshake() error {
 	if from.IsValid() {
 		c.remoteAddr.Store(&from)
 	}
-	if err := socket.ShakeHands(c.server.lifetime, c.sock.Net(), c.server.options.Handshake); err != nil {
-		c.server.counts.handshakeErrors.Add(1)
-		return fmt.Errorf("server: TLS: %w", err)
+	err = socket.ShakeHands(c.login.Context(c.server.lifetime), c.sock.Net(), maxLoginWait+c.server.options.Handshake)
+	if err == nil {
+		return nil
 	}
-	return nil
+	if !errors.Is(err, handshake.ErrOverloaded) && !errors.Is(err, handshake.ErrAbandoned) {
+		c.server.counts.handshakeErrors.Add(1)
+	}
+	return fmt.Errorf("server: TLS: %w", err)
 }
 
 // origin is the remote client of a connection of the HTTP API; nil for any other connection.

@@ -124,8 +124,8 @@ func (c *conn) checkTimeouts(now int64) {
 		return
 	}
 	if !c.established.Load() {
-		if now-c.createdAt > int64(o.Handshake) {
-			c.abortOnTimeout(&c.server.counts.cutSilent, metrics.ClosedIdle, fmt.Errorf("server: HELLO or AUTH not completed within %s", o.Handshake))
+		if err := c.checkLoginTime(now); err != nil {
+			c.abortOnTimeout(&c.server.counts.cutSilent, metrics.ClosedIdle, err)
 		}
 		return
 	}

@@ -11,6 +11,8 @@ const (
 	tick = time.Millisecond
 	// busyTicks separate them while the process is busy, so that an operator can still log in.
 	busyTicks = 10
+	// backlogPauses of that length are added while there is a Backlog.
+	backlogPauses = 20
 	// shortQueue is the number of waiting connections up to which the oldest goes first.
 	shortQueue = 32
 	// maxScan bounds the search for a connection from another source.
@@ -24,11 +26,12 @@ func (q *Queue) pace() {
 		busy = schedulerBusy
 	}
 	for q.round(max(1, runtime.GOMAXPROCS(0)/2)) {
-		for range busyTicks {
+		time.Sleep(tick)
+		for ticks := 1; ticks < busyTicks && busy(); ticks++ {
 			time.Sleep(tick)
-			if !busy() {
-				break
-			}
+		}
+		for pauses := 0; pauses < backlogPauses && q.Backlog != nil && q.Backlog(); pauses++ {
+			time.Sleep(busyTicks * tick)
 		}
 	}
 }
@@ -38,6 +41,9 @@ func (q *Queue) round(turns int) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.pacing = q.waiting.Len() > 0
+	if q.pacing && time.Since(ticketAt(q.waiting.Front()).asked) >= longWait {
+		q.lateAt = time.Now()
+	}
 	q.refuseOverdue()
 	for turns > 0 && q.waiting.Len() > 0 {
 		t := q.next()
@@ -47,8 +53,7 @@ func (q *Queue) round(turns int) bool {
 		}
 		turns--
 		q.lastSource = t.source
-		t.since = time.Now()
-		q.tickets.MoveToBack(t.place)
+		t.moveTo(&q.started, turnGrace)
 		t.wake(nil)
 	}
 	return q.pacing

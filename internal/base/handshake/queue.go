@@ -18,8 +18,13 @@ import (
 )
 
 const (
-	// Grace is how long a connection keeps its place in a full queue, after its arrival and again after its turn.
+	// Grace is how long a connection keeps its place in a full queue after its arrival.
 	Grace = time.Second
+	// turnGrace is the same after its turn. It is longer, because an eviction then wastes work.
+	turnGrace = 3 * time.Second
+	// A wait of longWait makes a queue count as overloaded for overloadMemory.
+	longWait       = 500 * time.Millisecond
+	overloadMemory = 10 * time.Second
 	// roomCheck is the interval at which AwaitRoom looks for a free place.
 	roomCheck = 10 * time.Millisecond
 )
@@ -37,16 +42,21 @@ type Queue struct {
 	Limit   int           // connections; must be positive
 	MaxWait time.Duration // for a turn; 0 = no limit
 
+	// Backlog reports whether earlier logins have left work that waits for another process. It may be nil.
+	Backlog func() bool
+
 	// Busy reports whether the process has other work, for tests. With nil, sockets wait for the Go scheduler, and
 	// connections in memory never wait.
 	Busy func() bool
 
 	mu         sync.Mutex
-	tickets    list.List // of *Ticket, ordered by since
+	arrived    list.List // of *Ticket: those that have had no turn, ordered by since
+	started    list.List // the others, likewise
 	waiting    list.List // of those in Wait, the oldest first
 	pacing     bool      // the goroutine of pace is running
 	lastSource netip.Prefix
 	refused    uint64
+	lateAt     time.Time // when a connection had last been waiting for longWait
 }
 
 // Ticket is the place of one connection in a Queue.
@@ -58,7 +68,8 @@ type Ticket struct {
 
 	// guarded by the queue's mu
 	since     time.Time     // its arrival, and then its last turn
-	place     *list.Element // in tickets; nil after Leave or eviction
+	keptUntil time.Time     // the end of its grace
+	place     *list.Element // in arrived or started; nil after Leave or eviction
 	waiter    *list.Element // in waiting; nil outside Wait
 	asked     time.Time     // when Wait began
 	turn      chan error    // ends Wait
@@ -78,7 +89,21 @@ func (q *Queue) AwaitRoom(ctx context.Context) {
 func (q *Queue) hasRoom() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.tickets.Len() < q.Limit || time.Since(ticketAt(q.tickets.Front()).since) >= Grace
+	victim := q.victim()
+	return victim == nil || !time.Now().Before(victim.keptUntil)
+}
+
+// victim returns the ticket whose grace ends first, or nil if the queue is not full. mu is held.
+func (q *Queue) victim() (first *Ticket) {
+	if q.arrived.Len()+q.started.Len() < q.Limit {
+		return nil
+	}
+	for _, e := range []*list.Element{q.arrived.Front(), q.started.Front()} {
+		if e != nil && (first == nil || ticketAt(e).keptUntil.Before(first.keptUntil)) {
+			first = ticketAt(e)
+		}
+	}
+	return first
 }
 
 // Enter adds a connection. The caller must call Leave.
@@ -97,12 +122,11 @@ func (q *Queue) Enter(conn net.Conn, evict func()) *Ticket {
 func (q *Queue) add(t *Ticket) *Ticket {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	t.since = time.Now()
-	t.place = q.tickets.PushBack(t)
-	if q.tickets.Len() <= q.Limit {
+	oldest := q.victim()
+	t.moveTo(&q.arrived, Grace)
+	if oldest == nil {
 		return nil
 	}
-	oldest := ticketAt(q.tickets.Front())
 	q.refused++
 	oldest.vacate()
 	if oldest.waiter == nil {
@@ -117,6 +141,13 @@ func (q *Queue) Stats() (waiting int, refused uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.waiting.Len(), q.refused
+}
+
+// Overloaded reports whether connections have recently had to wait long.
+func (q *Queue) Overloaded() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return time.Since(q.lateAt) < overloadMemory
 }
 
 // Wait returns when the connection may start an expensive step. Call it once the input for that step has arrived.
@@ -182,10 +213,19 @@ func (t *Ticket) Leave() {
 	}
 }
 
+// moveTo puts the ticket at the end of arrived or started. The queue's mu is held.
+func (t *Ticket) moveTo(l *list.List, grace time.Duration) {
+	t.vacate()
+	t.place = l.PushBack(t)
+	t.since = time.Now()
+	t.keptUntil = t.since.Add(grace)
+}
+
 // vacate frees the ticket's place. The queue's mu is held.
 func (t *Ticket) vacate() {
 	if t.place != nil {
-		t.queue.tickets.Remove(t.place)
+		t.queue.arrived.Remove(t.place) // a list ignores an element of another
+		t.queue.started.Remove(t.place)
 		t.place = nil
 	}
 }

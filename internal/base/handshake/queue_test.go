@@ -77,6 +77,7 @@ func TestDeadlineStartsWithTheTurn(t *testing.T) {
 		require.Zero(t, ticket.Elapsed())
 		q.round(1)
 		require.Zero(t, ticket.Elapsed())
+		time.Sleep(Grace)
 		require.False(t, q.hasRoom())
 	})
 }
@@ -148,5 +149,17 @@ func TestHTTPSRestartsTheDeadlineAndRefusesWithoutAnAlert(t *testing.T) {
 		require.ErrorIs(t, <-first, io.EOF)
 		q.round(1)
 		require.ErrorContains(t, <-second, "remote error", "the server could still write")
+	})
+}
+
+func TestBacklogSlowsTheTurnsWithoutStoppingThem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := manualQueue(10 * runtime.GOMAXPROCS(0))
+		q.Backlog = func() bool { return true }
+		addWaiters(q, 1, q.Limit)
+		q.pace()
+		require.True(t, q.Overloaded())
+		time.Sleep(overloadMemory)
+		require.False(t, q.Overloaded())
 	})
 }

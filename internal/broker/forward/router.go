@@ -35,6 +35,7 @@ type Router struct {
 	leaders LeaderIndex
 	fitness fitness
 	outages outages
+	dials   dialQueues
 
 	links     atomic.Int64
 	forwarded atomic.Uint64
@@ -67,13 +68,11 @@ func (r *Router) dial(ctx context.Context, node uint64, origin *Origin) (nc net.
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, Patience)
-	defer cancel()
 	if node == r.cluster.Self() {
 		var far net.Conn
 		nc, far = net.Pipe()
 		r.options.Serve(far)
-	} else if nc, err = r.cluster.Dial(ctx, node); err != nil {
+	} else if nc, err = r.dials.dial(ctx, r.cluster, node); err != nil {
 		return nil, err
 	}
 	if _, err := nc.Write(attach); err != nil {

@@ -149,6 +149,9 @@ func (s *Session) connect(node uint64) (*leaderLink, error) {
 	<-l.dialed
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if l.nc == nil && errors.Is(l.err, protocol.Throttled) { // the leader is known, so looking for another is useless
+		return nil, l.err
+	}
 	if l.err != nil {
 		return nil, l.broken(l.err)
 	}

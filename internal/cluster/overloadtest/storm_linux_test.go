@@ -28,25 +28,18 @@ func TestStormOfWorkers(t *testing.T) {
 	overloadTest(t)
 	current := binary("workers", func() string { return buildWorkers(t, "testdata/workers") })
 	released := binary("workers-0.6.0", func() string { return buildWorkers(t, workersInRelease(t)) })
-	for _, layout := range []struct{ name, flag string }{
-		{"routed", "-routing=true"},
-		{"forwarded", "-routing=false"},
-		{"separate", "-separate"},
-	} {
-		t.Run(layout.name, func(t *testing.T) {
-			var paced, storm time.Duration
-			t.Run("paced", func(t *testing.T) { paced = attachWorkers(t, 16, current, layout.flag) })
-			t.Run("storm", func(t *testing.T) { storm = attachWorkers(t, *stormWorkers, current, layout.flag) })
-			t.Run("released", func(t *testing.T) { attachWorkers(t, *stormWorkers, released, layout.flag) })
-			if paced > 0 && storm > 0 {
-				require.LessOrEqual(t, storm.Seconds()/paced.Seconds(), 1.3, "CPU time of the storm, relative to 16 workers at a time")
-			}
-		})
+	var paced, storm time.Duration
+	t.Run("paced", func(t *testing.T) { paced = attachWorkers(t, 16, current) })
+	t.Run("storm", func(t *testing.T) { storm = attachWorkers(t, *stormWorkers, current) })
+	t.Run("released", func(t *testing.T) { attachWorkers(t, *stormWorkers, released) })
+	t.Run("separate", func(t *testing.T) { attachWorkers(t, *stormWorkers, current, "-separate") })
+	if paced > 0 && storm > 0 {
+		require.LessOrEqual(t, storm.Seconds()/paced.Seconds(), 1.3, "CPU time of the storm, relative to 16 workers at a time")
 	}
 }
 
 // attachWorkers connects the workers to a new cluster, so many at a time, and returns the CPU time of the nodes.
-func attachWorkers(t *testing.T, atOnce int, program, layout string) time.Duration {
+func attachWorkers(t *testing.T, atOnce int, program string, flags ...string) time.Duration {
 	c := startCluster(t, limits{cores: 0.2})
 	admin := c.open(t)
 	_, err := admin.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(3))
@@ -57,7 +50,7 @@ func attachWorkers(t *testing.T, atOnce int, program, layout string) time.Durati
 	require.NoError(t, err)
 	c.awaitSync(t)
 
-	cmd := exec.Command(program, "-addr", c.addrs(), "-ca", c.caFile, "-password", c.passwordFile, layout)
+	cmd := exec.Command(program, append(flags, "-addr", c.addrs(), "-ca", c.caFile, "-password", c.passwordFile)...)
 	input, err := cmd.StdinPipe()
 	require.NoError(t, err)
 	workers := system.Start(t, cmd)

@@ -11,13 +11,18 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// maxHandshakes bounds the unauthenticated connections. Further ones are closed at once.
-const maxHandshakes = 1024
+const (
+	// maxHandshakes bounds the unauthenticated connections. A further one replaces the oldest.
+	maxHandshakes = 1024
+	// maxHandshakeWait bounds the wait for a turn, so that a handshake that starts can end within handshakeTimeout.
+	maxHandshakeWait = 3 * time.Second
+)
 
 func (n *Net) accept(l net.Listener) {
 	closed := make(chan struct{})
@@ -34,33 +39,32 @@ func (n *Net) accept(l net.Listener) {
 		case err != nil: // such as too many open files
 			n.logRefusal("cannot accept a connection from a node", l.Addr().String(), err)
 			time.Sleep(10 * time.Millisecond)
-		case n.handshaking.Add(1) > maxHandshakes:
-			n.handshaking.Add(-1)
-			n.counts.refused.Add(1)
-			hangUp(nc)
 		default:
-			n.joined.Go(func() { n.serve(nc) })
+			n.handshakes.AwaitRoom(n.life)
+			ticket := n.handshakes.Enter(nc, func() { hangUp(nc) })
+			n.joined.Go(func() { n.serve(nc, ticket) })
 		}
 	}
 }
 
 // serve authenticates an accepted connection and uses it for its purpose.
-func (n *Net) serve(nc net.Conn) {
-	if n.options.TLS != nil {
-		nc = tls.Server(nc, n.options.TLS)
-	}
+func (n *Net) serve(socket net.Conn, ticket *handshake.Ticket) {
 	ctx, cancel := context.WithTimeout(n.life, handshakeTimeout)
 	defer cancel()
-	stop := context.AfterFunc(ctx, func() { hangUp(nc) })
-	remote, err := n.admit(ctx, nc)
+	stop := context.AfterFunc(ctx, func() { hangUp(socket) })
+	var remote hello
+	nc, err := n.encrypt(ticket.Context(ctx), socket)
+	if err == nil {
+		remote, err = n.admit(ctx, nc)
+	}
 	if err == nil && remote.Purpose == forJoin && n.onJoin != nil {
 		_ = answer(nc, nodeop.Join, func(request []byte) ([]byte, error) { return n.onJoin(ctx, remote.Node, request) }) // the joining node reports it
 	}
 	if err == nil && remote.Purpose == forIntroduction && n.onIntroduction != nil {
 		_ = answer(nc, nodeop.Join, func(request []byte) ([]byte, error) { return n.onIntroduction(ctx, remote.Node, request) }) // it is repeated
 	}
-	n.handshaking.Add(-1)
-	if err != nil && !errors.Is(err, io.EOF) && n.life.Err() == nil {
+	ticket.Leave()
+	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, handshake.ErrAbandoned) && n.life.Err() == nil {
 		n.counts.refused.Add(1)
 		n.logRefusal("connection to listen.peer refused", nc.RemoteAddr().String(), err)
 	}
@@ -91,6 +95,15 @@ func (n *Net) serve(nc net.Conn) {
 		}
 	}
 	hangUp(nc)
+}
+
+// encrypt is the acceptor's side of the TLS handshake, if there is one. It returns a connection also with an error.
+func (n *Net) encrypt(ctx context.Context, socket net.Conn) (net.Conn, error) {
+	if n.serverTLS == nil {
+		return socket, nil
+	}
+	encrypted := tls.Server(socket, n.serverTLS)
+	return encrypted, encrypted.HandshakeContext(ctx)
 }
 
 // inbound is a connection that another node dialed.

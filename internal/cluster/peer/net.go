@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -117,15 +118,17 @@ type Net struct {
 
 	onIntroduction Handler
 
+	handshakes handshake.Queue // the accepted connections that are not authenticated
+	serverTLS  *tls.Config     // Options.TLS, with handshakes that wait in that queue
+
 	life   context.Context
 	stop   context.CancelFunc
 	joined sync.WaitGroup
 	counts counters
 
-	links       atomic.Pointer[map[meta.NodeID]*nodeLink] // replaced under mu
-	handshaking atomic.Int32
-	tunnels     atomic.Int32 // connections of other nodes
-	refusalLog  atomic.Int64 // Unix time of the last logged refusal
+	links      atomic.Pointer[map[meta.NodeID]*nodeLink] // replaced under mu
+	tunnels    atomic.Int32                              // connections of other nodes
+	refusalLog atomic.Int64                              // Unix time of the last logged refusal
 
 	admitted atomic.Pointer[time.Time] // when a member first admitted this process
 	cleared  chan struct{}             // closed once this process has looked for an original; it dials no node before
@@ -155,6 +158,11 @@ func New(o Options) *Net {
 	n.life, n.stop = context.WithCancel(context.Background())
 	n.links.Store(&map[meta.NodeID]*nodeLink{})
 	n.cleared, n.options.tenure = make(chan struct{}), n.tenure
+	n.handshakes.Limit = maxHandshakes
+	n.handshakes.MaxWait = maxHandshakeWait
+	if o.TLS != nil {
+		n.serverTLS = handshake.TLS(o.TLS)
+	}
 	if !o.NoTunnel {
 		n.Handle(nodeop.Tunnel, n.offerTunnel)
 	}
@@ -317,7 +325,7 @@ func (n *Net) Stream(ctx context.Context, to meta.NodeID) (net.Conn, error) {
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
 	k.probeDue.Store(true)
-	nc, _, err := k.connect(ctx, s.route, forStream)
+	nc, err := k.openStream(ctx, s)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %v", unreachable(to), err)
 	}

@@ -147,7 +147,11 @@ func (k *nodeLink) locate(ctx context.Context, addrs []string) string {
 
 // connect opens one connection to the process that acts as the node.
 func (k *nodeLink) connect(ctx context.Context, r route, p purpose) (net.Conn, hello, error) {
-	o := k.net.options
+	return k.connectAs(ctx, k.net.options, r, p)
+}
+
+// connectAs is connect with other options.
+func (k *nodeLink) connectAs(ctx context.Context, o Options, r route, p purpose) (net.Conn, hello, error) {
 	if r.via != 0 {
 		o.Dial = func(ctx context.Context, _ string) (net.Conn, error) { return k.net.dialThrough(ctx, r, k.node) }
 	}

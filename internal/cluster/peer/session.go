@@ -2,6 +2,7 @@ package peer
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -37,6 +38,8 @@ type session struct {
 	end   context.CancelCauseFunc
 	lanes [2]*sender
 	calls caller
+
+	streamTLS atomic.Pointer[tls.Config] // has the ticket of an earlier stream; nil = none
 
 	silence [3]silence    // of each connection
 	mutual  atomic.Bool   // the last PONG said that the node's own session works

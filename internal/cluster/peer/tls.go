@@ -11,12 +11,11 @@ import (
 // Host names are not compared, because a node's address may change.
 func MutualTLS(certificate func() (*tls.Certificate, error), authorities func() *x509.CertPool) *tls.Config {
 	return &tls.Config{
-		MinVersion:             tls.VersionTLS13,
-		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return certificate() },
-		GetClientCertificate:   func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate() },
-		ClientAuth:             tls.RequireAnyClientCert,
-		InsecureSkipVerify:     true, // replaced by VerifyConnection
-		SessionTicketsDisabled: true,
+		MinVersion:           tls.VersionTLS13,
+		GetCertificate:       func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return certificate() },
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate() },
+		ClientAuth:           tls.RequireAnyClientCert,
+		InsecureSkipVerify:   true, // replaced by VerifyConnection
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if len(s.PeerCertificates) == 0 {
 				return errors.New("the node presented no certificate")

@@ -23,7 +23,6 @@ var (
 	caFile       = flag.String("ca", "", "certificate of the authority")
 	passwordFile = flag.String("password", "", "file with the password of admin")
 	separate     = flag.Bool("separate", false, "give each worker its own client, as if it were a process")
-	routing      = flag.Bool("routing", true, "connect to the leaders; otherwise one node forwards")
 
 	dials, failures atomic.Int64
 )
@@ -52,7 +51,7 @@ func open() *client.Client {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(authority)
 	c, err := client.Open(context.Background(), *addr, client.TLS(&tls.Config{RootCAs: roots}), client.UserFile("admin", *passwordFile),
-		client.WaitForBroker(time.Hour), client.Dialer(dial), client.Routing(*routing), client.WithHooks(client.Hooks{Disconnected: report}))
+		client.WaitForBroker(time.Hour), client.Dialer(dial), client.Routing(true), client.WithHooks(client.Hooks{Disconnected: report}))
 	check(err)
 	return c
 }

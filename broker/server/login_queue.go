@@ -1,0 +1,88 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/handshake"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// maxLoginWait bounds the wait for a turn. Clients give an attempt 5 s by default, so they get the refusal, and a
+	// login that starts has time to finish.
+	maxLoginWait = 4 * time.Second
+	// slowLoginFactor multiplies Options.Handshake for a client that has sent HELLO, and may be short of CPU for its
+	// password's hash.
+	slowLoginFactor = 24
+)
+
+var errLoginOverload = &protocol.Error{Code: protocol.Throttled, Detail: "the broker is overloaded: too many clients are logging in", Hint: "try again later"}
+
+// queuesLogin reports whether a new connection takes a place in Server.logins. The interfaces in this process have
+// queues of their own.
+func (s *Server) queuesLogin(nc net.Conn) bool {
+	_, local := nc.(*inproc.Conn)
+	o := &s.options
+	return !local && (o.TLS != nil || o.Auth || o.Strangers < o.Connections)
+}
+
+// evictStranger closes a connection that has not logged in, because a newer one needs its place.
+func (c *conn) evictStranger() {
+	c.server.counts.refusedConns.Add(1)
+	c.closeSocket()
+}
+
+// awaitPlainLogin waits for the turn of a connection without TLS. With TLS, the handshake has waited.
+func (c *conn) awaitPlainLogin() error {
+	if c.login == nil || c.server.tls != nil {
+		return nil
+	}
+	err := c.login.Wait(c.server.lifetime)
+	if errors.Is(err, handshake.ErrOverloaded) {
+		return errLoginOverload
+	}
+	return err
+}
+
+// checkLoginTime returns an error if a connection has taken too long to log in. Waiting for its turn does not count.
+func (c *conn) checkLoginTime(now int64) error {
+	s := c.server
+	elapsed := time.Duration(now - c.createdAt)
+	if c.login != nil {
+		elapsed = c.login.Elapsed()
+	}
+	limit := s.options.Handshake
+	sentHello := c.clientName.Load() != nil
+	if s.options.Auth && sentHello && s.hasFreeConnections() {
+		limit *= slowLoginFactor
+	}
+	if elapsed > limit {
+		return fmt.Errorf("server: HELLO or AUTH not completed within %s", limit)
+	}
+	return nil
+}
+
+func (s *Server) hasFreeConnections() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.conns)-s.forwarded < s.limits.Load().Connections
+}
+
+// withholdAddresses removes the nodes' addresses from the routes of a topic while logins are overloaded, for Go
+// consumers up to release 0.6.0. These give up a slow handshake with a leader, attach through this node, and then
+// disconnect to try the leader again, so they would never all be attached. Without an address they stay, and ask
+// again later.
+func (c *conn) withholdAddresses(routes *clusterinfo.Routes) {
+	released := !c.knowsInherit
+	consumer := c.closesAfterGoAway.Load() && !c.mayRest.Load()
+	if released && consumer && routes.Topic != 0 && c.server.logins.Overloaded() {
+		for i := range routes.Nodes {
+			routes.Nodes[i].Client = ""
+		}
+	}
+}

@@ -1,0 +1,112 @@
+package forward
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// maxDialing bounds the links to one node that are in their handshake.
+	maxDialing = 16
+	// maxDialWait bounds the wait for a turn. It is below the default timeout of a client's request.
+	maxDialWait = 8 * time.Second
+)
+
+// dialQueues open links a few at a time, so that a burst of clients does not make all handshakes late. The zero value is
+// ready, and is safe for concurrent use.
+type dialQueues struct {
+	mu     sync.Mutex
+	byNode map[uint64]*dialQueue // only nodes that are being dialed
+}
+
+type dialQueue struct {
+	turns chan struct{} // an element for each running dial
+
+	// guarded by dialQueues.mu
+	dials     int       // waiting or running
+	connected time.Time // when a dial last succeeded
+}
+
+// dial opens a link in its turn. It gives up when no link to the node has opened for Patience, so a node that is only
+// slow is waited for, and one that is cut off is not.
+//
+// Errors: THROTTLED after maxDialWait without a turn; those of Cluster.Dial and of the context.
+func (d *dialQueues) dial(ctx context.Context, c Cluster, node uint64) (nc net.Conn, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	q := d.join(node)
+	defer func() { d.leave(node, err == nil) }()
+	go d.cancelIfStalled(ctx, q, cancel)
+
+	select {
+	case q.turns <- struct{}{}:
+		defer func() { <-q.turns }()
+		nc, err = c.Dial(ctx, node)
+	case <-time.After(maxDialWait):
+		err = &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("the cluster is overloaded: too many clients are waiting to be forwarded to node %016x", node)}
+	case <-ctx.Done():
+	}
+	if nc == nil && ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	return nc, err
+}
+
+// cancelIfStalled runs until ctx ends.
+func (d *dialQueues) cancelIfStalled(ctx context.Context, q *dialQueue, cancel context.CancelCauseFunc) {
+	for left := Patience; left > 0; {
+		if sleep.For(ctx, left) != nil {
+			return
+		}
+		d.mu.Lock()
+		left = time.Until(q.connected.Add(Patience))
+		d.mu.Unlock()
+	}
+	cancel(fmt.Errorf("no connection opened for %s: %w", Patience, context.DeadlineExceeded))
+}
+
+func (d *dialQueues) join(node uint64) *dialQueue {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.byNode == nil {
+		d.byNode = map[uint64]*dialQueue{}
+	}
+	q := d.byNode[node]
+	if q == nil {
+		q = &dialQueue{turns: make(chan struct{}, maxDialing)}
+		d.byNode[node] = q
+	}
+	q.dials++
+	return q
+}
+
+func (d *dialQueues) leave(node uint64, connected bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	q := d.byNode[node]
+	if connected {
+		q.connected = time.Now()
+	}
+	q.dials--
+	if q.dials == 0 {
+		delete(d.byNode, node)
+	}
+}
+
+// Backlog reports whether links wait for their turn at a node that is accepting them.
+func (r *Router) Backlog() bool {
+	r.dials.mu.Lock()
+	defer r.dials.mu.Unlock()
+	for _, q := range r.dials.byNode {
+		if q.dials > maxDialing && time.Since(q.connected) < Patience {
+			return true
+		}
+	}
+	return false
+}
