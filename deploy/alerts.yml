@@ -353,7 +353,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} unauthenticated connections"
-          action: "Run millrace conns to see their addresses. New clients are rejected once limits.strangers is reached."
+          action: "Run millrace conns to see their addresses. At limits.strangers, new clients wait and then replace the oldest of them."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#find-and-disconnect-a-client"
 
       - alert: MillraceQuotaThrottling
