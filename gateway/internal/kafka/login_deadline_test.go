@@ -10,9 +10,37 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	saslscram "github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol/scram"
 )
+
+// beginSCRAM sends the first message of ann's login, and returns the function that completes it.
+func (s *socket) beginSCRAM() (finish func()) {
+	session, first, err := saslscram.Auth{User: "ann", Pass: annsPassword}.AsSha256Mechanism().Authenticate(s.t.Context(), "")
+	require.NoError(s.t, err)
+	s.ask(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: scram.Mechanism})
+	challenge, ok := s.sasl(string(first))
+	require.True(s.t, ok)
+	return func() {
+		_, proof, err := session.Challenge([]byte(challenge))
+		require.NoError(s.t, err)
+		_, ok := s.sasl(string(proof))
+		require.True(s.t, ok)
+	}
+}
+
+func TestSlowLoginFinishesWhileThereIsRoom(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := startGuarded(t, false).socket()
+		testenv.Sleep(2 * crowdedLoginTimeout)
+		finish := s.beginSCRAM()
+		testenv.Sleep(4 * crowdedLoginTimeout)
+		finish()
+	})
+}
 
 func TestOldestLoginMakesRoomAtTheLimitOfConnections(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
@@ -26,6 +54,19 @@ func TestOldestLoginMakesRoomAtTheLimitOfConnections(t *testing.T) {
 		require.True(t, older.closed())
 		require.False(t, newer.closed())
 		require.True(t, e.logsIn(3, "ann", annsPassword))
+	})
+}
+
+func TestSilentLoginMakesRoomForItsHostBeforeOneThatComputes(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		finish := e.socketFrom(1).beginSCRAM()
+		testenv.Sleep(time.Second)
+		for range maxStrangers - 1 {
+			e.socketFrom(1).ask(&kmsg.ApiVersionsRequest{})
+		}
+		require.True(t, e.logsIn(1, "ann", annsPassword))
+		finish()
 	})
 }
 
