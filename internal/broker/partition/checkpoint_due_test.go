@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"errors"
 	"path"
 	"slices"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	checkpoints "github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -82,4 +84,24 @@ func TestNoCheckpointIsSavedWhileASegmentIsMissing(t *testing.T) {
 			require.Zero(t, idleState(p).saved.Index)
 		})
 	}
+}
+
+func TestRetentionKeepsTheWholeLogAfterATakeoverWithDamagedCheckpoints(t *testing.T) {
+	disk := vfs.NewMem()
+	p := openPartitionOn(t, disk)
+	var saved []uint64
+	for _, group := range []string{"a", "b"} {
+		require.NoError(t, p.Commit(t.Context(), group, 0))
+		require.NoError(t, p.SaveCheckpoint(true))
+		saved = append(saved, idleState(p).saved.Index)
+	}
+	for _, index := range saved {
+		f, err := disk.OpenWrite("p/" + checkpoints.Name(index))
+		require.NoError(t, err)
+		_, err = f.WriteAt([]byte("damage"), 40)
+		require.NoError(t, errors.Join(err, f.Close()))
+	}
+	next := New(NewRuntime(p.rt.Config), p.topic, 0, 0)
+	require.NoError(t, next.Open(p.log, p.topic.Settings()))
+	require.EqualValues(t, 1, next.checkpoints.Pin())
 }

@@ -4,6 +4,7 @@ import "github.com/millrace-mq/millrace/internal/base/invariants"
 
 // checkInvariants runs before the lock is released.
 func (st *state) checkInvariants() {
+	invariants.Assert(st.saved.Older <= st.saved.Index, "the older checkpoint is ahead of the newer one")
 	if st.broken != nil {
 		return
 	}

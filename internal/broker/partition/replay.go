@@ -33,6 +33,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	if st.saved.Older, err = log.OlderCheckpoint(); err != nil {
 		return err
 	}
+	st.saved.Older = min(st.saved.Older, index) // both files may be damaged, and then the whole log is needed
 	st.delays.Reset(p.rt.Now())
 	st.cron.Reset()
 	d := p.producers.Lock()
