@@ -1,10 +1,13 @@
 package kafka
 
 import (
+	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/broker/clientmem"
@@ -51,5 +54,21 @@ func TestClientMemoryLimitsThePartitionsOfConnectedClients(t *testing.T) {
 		require.NoError(t, err)
 		_, err = b.Conn.Open(t.Context(), "t", 0)
 		require.ErrorIs(t, err, protocol.Throttled)
+	})
+}
+
+func TestClientMemoryDelaysAProducerUntilThereIsRoom(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("t", 1)
+		clients := e.gateways[0].clients()
+		clients.SetMemoryLimit(0)
+		refused := e.socket()
+		synctest.Wait()
+		_, err := refused.Conn.Read(make([]byte, 1))
+		require.ErrorIs(t, err, syscall.ECONNRESET)
+
+		time.AfterFunc(5*time.Second, func() { clients.SetMemoryLimit(64 << 20) })
+		require.NoError(t, e.franz().ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
 	})
 }

@@ -8,6 +8,8 @@ import (
 	"net"
 	"os"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/tcpreset"
 )
 
 // A probe is a connection from another gateway that ends without a request. The kernel accepts connections also for a
@@ -97,7 +99,9 @@ func (s *Server) turnAway(nc net.Conn) {
 	s.closeAfter(nc, func() {
 		if len(s.gateways.all) > 1 && awaitByte(transportOf(nc), turnedAwayTime) == io.EOF {
 			s.answerProbe(nc)
+			return
 		}
+		tcpreset.OnClose(nc) // see conn.resetOnClose
 	})
 }
 
@@ -105,6 +109,7 @@ func (s *Server) turnAway(nc net.Conn) {
 // such connections are open.
 func (s *Server) closeAfter(nc net.Conn, wait func()) {
 	if s.draining.Err() != nil || !s.turnedAway.tryAcquire() {
+		tcpreset.OnClose(nc)
 		_ = nc.Close() // nothing was written
 		return
 	}
