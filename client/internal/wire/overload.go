@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"net"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -33,20 +33,16 @@ var errOverloaded = &protocol.Error{Code: protocol.Throttled, Detail: "the broke
 // explainTLS adds the likely cause to the error of a TLS handshake.
 func explainTLS(err error) error {
 	_, plain := errors.AsType[tls.RecordHeaderError](err)
-	alert, ok := errors.AsType[*net.OpError](err)
 	switch {
 	case plain:
 		return fmt.Errorf("%w (is TLS off on the broker?)", err)
-	case ok && alert.Op == "remote error" && alert.Err.Error() == alertInternalError.Error():
+	case handshake.IsRefusal(err):
 		return fmt.Errorf("%w (%w)", errOverloaded, err)
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("%w (the broker is overloaded or frozen)", err)
 	}
 	return err
 }
-
-// alertInternalError is how a broker refuses a handshake for which it has no time. TLS has no alert for overload.
-const alertInternalError tls.AlertError = 80
 
 // stage is how far a handshake has come.
 type stage uint8

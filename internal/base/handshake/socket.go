@@ -1,7 +1,6 @@
 package handshake
 
 import (
-	"errors"
 	"net"
 	"syscall"
 )
@@ -28,10 +27,6 @@ func hungUp(conn net.Conn) bool {
 		return true
 	}
 	ended := false
-	err = raw.Control(func(fd uintptr) {
-		var first [1]byte
-		n, _, err := syscall.Recvfrom(int(fd), first[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
-		ended = err == nil && n == 0 || errors.Is(err, syscall.ECONNRESET)
-	})
+	err = raw.Control(func(fd uintptr) { ended = inputEnded(fd) })
 	return ended || err != nil
 }

@@ -1,0 +1,14 @@
+//go:build unix
+
+package handshake
+
+import (
+	"errors"
+	"syscall"
+)
+
+func inputEnded(fd uintptr) bool {
+	var first [1]byte
+	n, _, err := syscall.Recvfrom(int(fd), first[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
+	return err == nil && n == 0 || errors.Is(err, syscall.ECONNRESET)
+}
