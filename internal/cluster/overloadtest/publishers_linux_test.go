@@ -36,7 +36,12 @@ func TestPublishersBeyondCapacity(t *testing.T) {
 	load := newPublishing(t, c)
 	usual := load.latency(t)
 
-	peak := load.rate(10*time.Second, load.keepBusy)
+	// Full buffers make larger batches, so a short burst may store more than steady publishers do.
+	steady := load.rate(10*time.Second, load.keepBusy)
+	burst := load.rate(5*time.Second, func(p *client.Producer, end time.Time) {
+		load.offer(p, end, 3*steady/float64(*publishers))
+	})
+	peak := max(steady, burst)
 	for _, p := range load.producers {
 		require.NoError(t, p.Flush(t.Context()))
 	}
