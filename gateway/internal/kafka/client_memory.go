@@ -13,9 +13,14 @@ func connectionBytes(nc net.Conn) int64 { return clientmem.KafkaConnection + cli
 
 // admitMemory refuses a connection that would leave too little memory to other hosts; mu is held.
 func (s *Server) admitMemory(nc net.Conn, from *origin) error {
-	fitting := s.clients().Room(clientmem.NewClient) / (connectionBytes(nc) + clientmem.Link)
-	if int64(from.conns) >= heldPerFree*fitting {
+	if !s.hasMemory(nc, from) {
 		return s.clients().Refuse()
 	}
 	return nil
+}
+
+// hasMemory reports whether a host may open another connection like nc; mu is held.
+func (s *Server) hasMemory(nc net.Conn, from *origin) bool {
+	fitting := s.clients().Room(clientmem.NewClient) / (connectionBytes(nc) + clientmem.Link)
+	return int64(from.conns) < heldPerFree*fitting
 }

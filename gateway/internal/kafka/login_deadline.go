@@ -41,7 +41,7 @@ func (c *conn) awaitLogin() {
 func yieldConnection(c *conn) error {
 	c.server.mu.Lock()
 	defer c.server.mu.Unlock()
-	if !c.server.hasRoom(c.origin) {
+	if !c.server.hasRoom(c.origin) || !c.server.hasMemory(c.nc, c.origin) {
 		return errLoginCrowded
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	saslscram "github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
@@ -54,6 +55,19 @@ func TestOldestLoginMakesRoomAtTheLimitOfConnections(t *testing.T) {
 		require.True(t, older.closed())
 		require.False(t, newer.closed())
 		require.True(t, e.logsIn(3, "ann", annsPassword))
+	})
+}
+
+func TestSlowLoginMakesRoomAtTheLimitOfMemory(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		silent := e.socket()
+		require.False(t, silent.closed())
+		clients := e.gateways[0].clients()
+		clients.SetMemoryLimit(64 << 20)
+		clients.Add(clients.Room(clientmem.NewClient))
+		testenv.Sleep(crowdedLoginTimeout)
+		require.True(t, silent.closed())
 	})
 }
 
