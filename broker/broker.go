@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
-	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
@@ -59,6 +58,9 @@ type Options struct {
 	StateBytes int64
 
 	GroupExpiry time.Duration // a consumer group that is unused for this long is deleted; 0 = never
+
+	TransactionMaxTimeout  time.Duration // the longest that a producer may ask for; 0 = 1 hour
+	TransactionIDRetention time.Duration // an idle transactional ID is forgotten after this long; 0 = 7 days
 
 	// Progress is called from several goroutines as Open opens partitions. It may be nil.
 	Progress func(done, total int)
@@ -208,12 +210,13 @@ func openIdle(o Options) (*Broker, error) {
 	b.brokerHandle = seam.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(env.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BatchBytes: o.BatchBytes, BacklogBytes: o.BacklogBytes, ClosedProducers: o.ClosedProducers,
-		IDRetention: func() time.Duration { return txncoord.Retention },
+		IDRetention: func() time.Duration { return b.live.Load().TransactionIDRetention },
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held,
 		DiskFull: store.Full, Reserve: store, RaiseFormat: store.RaiseFormat})
 	b.coordinator.open(b.rt.Memory)
 	b.clients = b.newClientBudget()
-	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate, StateBytes: o.StateBytes})
+	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate, StateBytes: o.StateBytes,
+		TransactionMaxTimeout: o.TransactionMaxTimeout, TransactionIDRetention: o.TransactionIDRetention})
 	b.catalog = (standalone{b})
 	if o.Cluster != nil {
 		b.catalog = &clusterNode{Broker: b, cluster: o.Cluster}

@@ -1,6 +1,13 @@
 package broker
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"cmp"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/txncoord"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // Live are the options that can change while the broker runs. They apply to topics created, compactions started and
 // state added afterwards.
@@ -11,6 +18,9 @@ type Live struct {
 	Partitions  int                    // as Options.Partitions
 	CompactRate int64                  // as Options.CompactRate
 	StateBytes  int64                  // as Options.StateBytes
+
+	TransactionMaxTimeout  time.Duration // as Options.TransactionMaxTimeout
+	TransactionIDRetention time.Duration // as Options.TransactionIDRetention
 }
 
 func (l *Live) complete() {
@@ -26,6 +36,8 @@ func (l *Live) complete() {
 	if l.CompactRate == 0 {
 		l.CompactRate = 64 << 20
 	}
+	l.TransactionMaxTimeout = cmp.Or(l.TransactionMaxTimeout, txncall.DefaultMaxTimeout)
+	l.TransactionIDRetention = cmp.Or(l.TransactionIDRetention, txncoord.Retention)
 }
 
 // Reconfigure replaces the live options. Lowering a limit below current use removes nothing.

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
@@ -76,6 +78,15 @@ func (t topicHooks) MayHaveTransactions() bool {
 	return restored && t.Level() >= meta.LevelOpenTransactions
 }
 
+// CheckTransactionTimeout implements seam.Internals.
+func (b internals) CheckTransactionTimeout(timeout time.Duration) error {
+	if limit := b.live.Load().TransactionMaxTimeout; timeout > limit {
+		return &protocol.Error{Code: protocol.BadRequest, Setting: txncall.InvalidTimeout, Hint: "lower it, or raise transactions.max_timeout",
+			Detail: fmt.Sprintf("the transaction timeout %s exceeds the broker's limit of %s", timeout, limit)}
+	}
+	return txncall.CheckTimeout(timeout)
+}
+
 // CallCoordinator implements seam.Internals.
 func (b internals) CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte, error) {
 	if err := txncall.ValidID(c.ID); err != nil {
@@ -109,7 +120,7 @@ func (b internals) ListTransactions(ctx context.Context, m *txncall.List) (*txnc
 // callCoordinator has the leader of partition n of txncall.Topic serve a request.
 func (t *Topic) callCoordinator(ctx context.Context, n uint32, c *txncall.Call) ([]byte, error) {
 	op := opCoordinate
-	if c.Opcode == protocol.OpTxnList || c.Opcode == protocol.OpTxnDescribe {
+	if c.Opcode == protocol.OpTxnList || c.Opcode == protocol.OpTxnDescribe || c.Opcode == txncall.OpInquire {
 		op = opInspectCoordinator
 	}
 	reply, err := t.callLeader(ctx, n, &leaderRequest{Op: op, frames: c.AppendTo(nil)})
@@ -145,6 +156,11 @@ func (p *Partition) coordinate(ctx context.Context, encoded []byte) ([]byte, err
 		return answer(c.Args, func(m *txncall.Describe) (payload, error) { return coordinator.Describe(ctx, c.ID, m) })
 	case protocol.OpTxnForce:
 		return answer(c.Args, func(m *txncall.Force) (payload, error) { return nil, p.forceEnd(ctx, c.ID, m) })
+	case txncall.OpInquire:
+		return answer(c.Args, func(m *txncall.Inquiry) (payload, error) {
+			ends, err := coordinator.WillEnd(ctx, c.ID, txn.Producer(m.Producer), m.In)
+			return &txncall.InquiryReply{WillEnd: ends}, err
+		})
 	}
 	return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("request %s to a transaction coordinator", c.Opcode)}
 }
@@ -329,8 +345,10 @@ func (b *Broker) coordinatorStats() []protocol.Stat {
 			open += running
 		}
 	}
-	c := &b.rt.Counts.Coordinators
+	c, live := &b.rt.Counts.Coordinators, b.live.Load()
 	return []protocol.Stat{
+		{Name: txncall.StatMaxTimeout, Value: uint64(live.TransactionMaxTimeout.Milliseconds())},
+		{Name: txncall.StatIDRetention, Value: uint64(live.TransactionIDRetention.Milliseconds())},
 		{Name: "transactional_ids", Value: uint64(ids)},
 		{Name: "transactional_ids_evicted", Value: c.Evictions.Load()},
 		{Name: "transactional_open", Value: uint64(open)},
@@ -339,4 +357,22 @@ func (b *Broker) coordinatorStats() []protocol.Stat {
 		{Name: "transactional_timeouts", Value: c.Timeouts.Load()},
 		{Name: "transactional_fenced", Value: c.Fenced.Load()},
 	}
+}
+
+// coordinatorWarnings warns if a coordinator that this node leads is near its limit of IDs.
+func (b *Broker) coordinatorWarnings() []health.Warning {
+	t, exists := b.topics.get(txncall.Topic)
+	if !exists {
+		return nil
+	}
+	most := 0
+	for _, p := range t.Partitions() {
+		ids, _ := partition.CoordinatorOf(p.core).Size()
+		most = max(most, ids)
+	}
+	if most < txncoord.CrowdedIDs {
+		return nil
+	}
+	return []health.Warning{{Text: fmt.Sprintf("a transaction coordinator has %d of the %d transactional IDs allowed", most, txncoord.MaxIDs),
+		Advice: "millrace transactions ls shows their users; reuse IDs, or lower transactions.id_retention"}}
 }

@@ -43,7 +43,7 @@ func (b internals) Warnings() []health.Warning {
 		}
 	}
 	list := slices.DeleteFunc([]health.Warning{full, nearGroupLimit, fragile}, func(w health.Warning) bool { return len(w.Topics) == 0 })
-	return slices.Concat(list, b.rt.Groups.Warnings(), b.memoryWarnings(), b.clientWarnings(), b.suspensionWarnings())
+	return slices.Concat(list, b.rt.Groups.Warnings(), b.coordinatorWarnings(), b.memoryWarnings(), b.clientWarnings(), b.suspensionWarnings())
 }
 
 // needsEveryReplica also considers the former replicas, on which a partition depends until its move has finished.

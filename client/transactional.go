@@ -30,7 +30,7 @@ const defaultTransactionTimeout = time.Minute
 
 // TransactionTimeout sets how long after its first message or offset the broker aborts a transaction of a
 // TransactionalProducer. That is also how long a producer that has died can delay the readers of its partitions. The
-// default is 1 minute, and the maximum 1 hour.
+// default is 1 minute, and the broker's transactions.max_timeout allows 1 hour unless it is changed.
 func TransactionTimeout(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
 		c.transactionTimeout = d

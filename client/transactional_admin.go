@@ -46,7 +46,7 @@ func (c *Client) requireCoordinator(ctx context.Context) error {
 }
 
 // Transactions lists the transactional IDs that the user may describe, in no particular order. An ID is forgotten
-// seven days after its last transaction. An error ends the iteration.
+// seven days after its last transaction, by default. An error ends the iteration.
 func (c *Client) Transactions(ctx context.Context) iter.Seq2[TransactionInfo, error] {
 	return func(yield func(TransactionInfo, error) bool) {
 		if err := c.requireCoordinator(ctx); err != nil {

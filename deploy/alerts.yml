@@ -96,6 +96,22 @@ groups:
           action: "millrace health names the target; restore its leader, disk or free space, and the transactions complete"
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#transactions-are-stuck"
 
+      - alert: MillraceTransactionHoldsReaders
+        expr: millrace_transactional_oldest_open_seconds > 900
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: readers and queues have waited for an open transaction for more than 15 minutes"
+          action: "millrace health names the transaction. Restart its producer, or abort it with millrace transactions end."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#an-open-transaction-holds-a-partition"
+
+      - alert: MillraceTransactionInDoubt
+        expr: millrace_transactional_in_doubt > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: a transaction has lost its end, and holds its partitions until an operator ends it"
+          action: "Find it with millrace health and millrace transactions ls --open, and decide it with millrace transactions end --topic."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/repair.md#end-transactions-in-doubt"
+
       - alert: MillraceMaintenanceFails
         expr: millrace_maintenance_failing > 0
         for: 5m

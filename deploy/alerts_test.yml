@@ -579,6 +579,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'millrace_transactional_oldest_open_seconds{instance="a"}', values: 0+60x20}
+      - {series: 'millrace_transactional_oldest_open_seconds{instance="b"}', values: 600x20}
+      - {series: 'millrace_transactional_in_doubt{instance="a"}', values: 0x20}
+      - {series: 'millrace_transactional_in_doubt{instance="b"}', values: 1x20}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertname=~"MillraceTransaction.*", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="MillraceTransactionHoldsReaders", instance="a"}', value: 1}
+          - {labels: '{alertname="MillraceTransactionInDoubt", instance="b"}', value: 1}
+
+  - interval: 1m
+    input_series:
       - {series: 'millrace_maintenance_failing{instance="a"}', values: 2x10}
       - {series: 'millrace_maintenance_failing{instance="b"}', values: 0x7 1x2}
     alert_rule_test:

@@ -436,6 +436,7 @@ func (l *Log) Close() error {
 	l.store.frameMaps.forget(l)
 	l.store.decompressed.forget(l)
 	l.store.blockMaps.forget(l)
+	l.store.blocks.forget(l)
 	all := slices.Concat(*l.segments.Load(), l.inArchive())
 	l.store.files.forget(all...)
 	for _, s := range all {

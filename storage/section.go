@@ -132,6 +132,7 @@ func (l *Log) seekIn(seg *segment, offset uint64, end mark, history bool) (Curso
 		return Cursor{Offset: e.Offset, seg: seg, pos: e.Pos}, nil
 	}
 	h := headerWalker{file: seg.file, pos: e.Pos, limit: seg.limit(end), damage: seg.damaged(), contiguous: !seg.gaps, offset: e.Offset, single: true}
+	h.block = seg.blockKey(e, end)
 	defer h.release()
 	base := e.Offset
 	for h.next() {
@@ -388,11 +389,11 @@ func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int6
 		}
 	}
 	if seg.index.Has(index.Hidden) {
-		here, endOffset, err = seg.visibleEnd(c, here, endOffset, limit)
+		here, endOffset, err = seg.visibleEnd(c, end, here, endOffset, limit)
 	}
 	pos, offset := here, endOffset
 	if err == nil && here > c.pos && (here-c.pos > limit || endOffset > stop) {
-		pos, offset, err = seg.boundary(c, here, endOffset, stop, limit)
+		pos, offset, err = seg.boundary(c, end, here, endOffset, stop, limit)
 	}
 	if err == nil {
 		err = diskwatch.Check(seg.file, c.pos, pos-c.pos)
@@ -411,7 +412,7 @@ func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int6
 // boundary returns the end position and offset of a section at c that limit or stop ends before here. That is the last
 // index entry within limit bytes and not past stop. If there is no such entry after c, it walks the headers to the last
 // frame boundary that fits, and includes at least one frame.
-func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit int64) (int64, uint64, error) {
+func (s *segment) boundary(c *Cursor, view mark, here int64, endOffset, stop uint64, limit int64) (int64, uint64, error) {
 	if limit <= 1 {
 		if pos, offset, ok := s.mappedEnd(c.pos, c.Offset, here); ok {
 			return pos, offset, nil
@@ -429,6 +430,7 @@ func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit 
 		return e.Pos, e.Offset, nil
 	}
 	h := headerWalker{file: s.file, pos: c.pos, limit: here, contiguous: !s.gaps, offset: c.Offset, single: limit <= 1}
+	h.block = s.blockKey(e, view)
 	defer h.release()
 	pos, offset := c.pos, c.Offset
 	for h.next() {
@@ -473,9 +475,10 @@ type headerWalker struct {
 	damage     []Damage // known damage, which is skipped
 	head       *protocol.Header
 	err        error
-	contiguous bool   // check that each frame's offset follows from the previous frame
-	offset     uint64 // expected offset of the next frame
-	single     bool   // the first frame may be the only one needed
+	contiguous bool     // check that each frame's offset follows from the previous frame
+	offset     uint64   // expected offset of the next frame
+	single     bool     // the first frame may be the only one needed
+	block      frameKey // the block in which it starts, if that is to be cached
 
 	buf     *walkBuffer
 	at      int64 // file position of buf.bytes[0]
@@ -508,19 +511,9 @@ func (h *headerWalker) next() bool {
 		h.buf = walkBuffers.Get().(*walkBuffer)
 	}
 	if h.pos < h.at || h.pos+protocol.HeaderSize > h.at+int64(h.have) {
-		n := min(int64(walkBytes), h.limit-h.pos)
-		if h.single && h.have == 0 || h.pos-before > index.BlockBytes {
-			n = min(n, headBytes)
-		}
-		if n < protocol.HeaderSize {
-			h.err = &badFrameError{h.pos, before, fmt.Errorf("%d bytes are too few for a frame", n)}
+		if h.err = h.fill(before); h.err != nil {
 			return false
 		}
-		if _, err := h.file.ReadAt(h.buf.bytes[:n], h.pos); err != nil && !errors.Is(err, io.EOF) {
-			h.err = err
-			return false
-		}
-		h.at, h.have = h.pos, int(n)
 	}
 	h.head = protocol.HeaderOf(h.buf.bytes[h.pos-h.at:])
 	size, err := protocol.SizeStored(h.head[:], protocol.MaxDataFrame)
@@ -534,6 +527,26 @@ func (h *headerWalker) next() bool {
 	}
 	h.offset = h.head.Offset() + uint64(h.head.RecordCount())
 	return true
+}
+
+// fill reads the header at the position, and what follows it. before is the position of the previous frame.
+func (h *headerWalker) fill(before int64) error {
+	n := min(int64(walkBytes), h.limit-h.pos)
+	mayBeLarge := h.single && h.have == 0 || h.pos-before > index.BlockBytes
+	if mayBeLarge {
+		n = min(n, headBytes)
+	}
+	if n < protocol.HeaderSize {
+		return &badFrameError{h.pos, before, fmt.Errorf("%d bytes are too few for a frame", n)}
+	}
+	if filled, err := h.fillFromBlock(!mayBeLarge); filled || err != nil {
+		return err
+	}
+	if _, err := h.file.ReadAt(h.buf.bytes[:n], h.pos); err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	h.at, h.have = h.pos, int(n)
+	return nil
 }
 
 // skipTo makes next continue at the frame at pos, which lies ahead.
@@ -562,6 +575,9 @@ func (h *headerWalker) index() (uint64, error) {
 
 // release returns the buffer to the pool.
 func (h *headerWalker) release() {
+	if h.err != nil && h.block.seg != nil { // the next read may return other bytes
+		h.block.seg.log.store.blocks.put(h.block, nil)
+	}
 	if h.buf != nil {
 		walkBuffers.Put(h.buf)
 		h.buf = nil

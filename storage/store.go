@@ -101,6 +101,7 @@ type Store struct {
 	frameMaps    frameMaps
 	decompressed frameMaps // of compressed frames
 	blockMaps    frameMaps // of index blocks
+	blocks       blockCache
 
 	ticker sync.WaitGroup
 	stop   chan struct{}

@@ -37,6 +37,9 @@ type Config struct {
 	DrainTimeout   time.Duration
 	UpgradeHold    string // a release, or "off"
 
+	TransactionMaxTimeout  time.Duration
+	TransactionIDRetention time.Duration
+
 	origins  map[string]Origin // by key; every key has one
 	warnings []string
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -193,6 +194,12 @@ var keys = slices.Concat([]Key{
 	{Name: "groups.expiry", Kind: KindDuration, Default: "0s", Min: int64(time.Minute), Max: int64(100 * year), Zero: "never",
 		Doc:   "A consumer group is deleted with its offsets after this long without members, readers and commits. A restart or a change of leader starts the time again.",
 		field: func(c *Config) any { return &c.GroupExpiry }},
+	{Name: "transactions.max_timeout", Kind: KindDuration, Default: "1h", Min: int64(time.Second), Max: int64(txncall.MaxTimeout), Reloadable: true,
+		Doc:   "The longest transaction timeout that a producer may ask for when it starts. A producer that dies can delay the readers of its partitions for this long.",
+		field: func(c *Config) any { return &c.TransactionMaxTimeout }},
+	{Name: "transactions.id_retention", Kind: KindDuration, Default: "7d", Min: int64(time.Hour), Max: int64(year), Reloadable: true,
+		Doc:   "A transactional ID is forgotten after this long without a transaction.",
+		field: func(c *Config) any { return &c.TransactionIDRetention }},
 
 	{Name: "limits.connections", Kind: KindInt, Default: "10000", Min: 1, Max: 1_000_000, Unit: "connections", Reloadable: true,
 		Doc:   "Maximum concurrent client connections. Further ones get an error and are closed. The memory limit may allow fewer.",

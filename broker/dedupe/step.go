@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -43,7 +44,7 @@ func (t *Table) judge(f protocol.Frame, at spot, resumes bool) (*stretch, error)
 	case id == 0:
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "producer id is 0; get one with PRODUCER_INIT"}
 	case first != 0 && !resumes:
-		return nil, outOfSequence(id, place{epoch: epoch}, first, "unknown or expired producer: send PRODUCER_INIT and start with sequence 0")
+		return nil, t.unknown(id, epoch, first)
 	case t.fresh >= MaxFresh && len(t.taken) > 0:
 		return nil, ErrRepeats // the next append has room for it
 	case t.fresh >= MaxFresh:
@@ -87,7 +88,17 @@ func (t *Table) judge(f protocol.Frame, at spot, resumes bool) (*stretch, error)
 	return nil, outOfSequence(id, now, first, hint)
 }
 
-func outOfSequence(id uint64, want place, got uint32, hint string) error {
+// unknown is the refusal of an unknown producer that does not start with sequence 0.
+func (t *Table) unknown(id uint64, epoch uint16, first uint32) error {
+	e := outOfSequence(id, place{epoch: epoch}, first, "unknown or expired producer: send PRODUCER_INIT and start with sequence 0")
+	nearlyFull := t.known > t.Limit*3/4 // the only sign of an overflow before the last checkpoint
+	if t.overflowed || nearlyFull {
+		e.Setting = txncall.MaybeEvicted
+	}
+	return e
+}
+
+func outOfSequence(id uint64, want place, got uint32, hint string) *protocol.Error {
 	return &protocol.Error{Code: protocol.OutOfSequence, Detail: fmt.Sprintf("producer %016x, epoch %d: sequence %d, expected %d", id, want.epoch, got, want.next),
 		Actual: uint64(got), From: uint64(want.next), Epoch: uint32(want.epoch), Hint: hint}
 }

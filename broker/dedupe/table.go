@@ -52,7 +52,8 @@ type Table struct {
 	// Keeps, if set, reports the producers that must not be forgotten, because they have an open transaction.
 	Keeps func(id uint64) bool
 
-	closedAt uint64 // the last use of any closed producer; no checkpoint has it, so the others may age an hour less
+	closedAt   uint64 // the last use of any closed producer; no checkpoint has it, so the others may age an hour less
+	overflowed bool   // it has exceeded its Limit; no checkpoint has this either
 
 	byID  map[uint64]*producer
 	last  *producer // that find returned last; nil = none
@@ -244,6 +245,7 @@ func (t *Table) touch(p *producer, at uint64) {
 	}
 	p.prev, p.next = &t.used, t.used.next
 	p.prev.next, p.next.prev = p, p
+	t.overflowed = t.overflowed || t.known > t.Limit
 	for old := t.used.prev; old != p && (t.known > t.Limit || old.at+uint64(Idle) < at); {
 		newer := old.prev
 		if !t.keeps(old) {

@@ -54,6 +54,7 @@ const (
 	seriesOfQueue = 11
 
 	seriesOfBacklog = 4 // of a topic with max_backlog
+	seriesOfHeld    = 2 // of a queue with messages behind a transaction
 )
 
 type topicRow struct {
@@ -78,6 +79,7 @@ type groupRow struct {
 type queueRow struct {
 	name   string
 	counts protocol.QueueCounts
+	held   activity.Held
 	paused uint64
 	oldest int64 // when its oldest ready message was appended, ns since 1970; 0 = there is none
 	used   retention.Used
@@ -115,7 +117,13 @@ func (t *topicRow) queue(name string) *queueRow {
 }
 
 func (t *topicRow) series() int {
-	return seriesOfTopic + seriesOfBacklog*int(min(t.backlog.limit, 1)) + t.schemas + seriesOfGroup*len(t.groups) + seriesOfQueue*len(t.queues)
+	n := seriesOfTopic + seriesOfBacklog*int(min(t.backlog.limit, 1)) + t.schemas + seriesOfGroup*len(t.groups) + seriesOfQueue*len(t.queues)
+	for i := range t.queues {
+		if t.queues[i].held.Messages > 0 {
+			n += seriesOfHeld
+		}
+	}
+	return n
 }
 
 func (d *detail) reset(want wanted) {
@@ -213,9 +221,11 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 		t.batches += f.Batches.Load()
 		t.sentRecords += f.SentRecords.Load()
 		t.sentBytes += f.SentBytes.Load()
+		held := partition.Tracker(partition.Core(p)).Held()
 		delayed, ok := p.EachQueue(d.wait, func(subscription string, c protocol.QueueCounts, oldest int64) {
 			q := t.queue(name(subscription))
 			q.counts.Add(c)
+			q.held.Add(held)
 			q.oldest = earliest(q.oldest, oldest)
 		})
 		partition.Retention(partition.Core(p)).EachUsed(d.wait, func(subscription string, used retention.Used) {

@@ -148,6 +148,8 @@ var sources = map[*metrics.Family]source{
 	metrics.QueueAccepted: perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Uint(q.counts.Accepted, t.name, q.name) }),
 	metrics.QueuePaused:   perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Uint(q.paused, t.name, q.name) }),
 	metrics.QueueOldest:   perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Float(nanos(q.oldest), t.name, q.name) }),
+	metrics.QueueHeld:     perHeldQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Uint(q.held.Messages, t.name, q.name) }),
+	metrics.QueueHeldAge:  perHeldQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Float(q.held.Age.Seconds(), t.name, q.name) }),
 	metrics.QueueRetentionUsed: perQueue(func(sc *scrape, t *topicRow, q *queueRow) {
 		sc.w.Float(q.used.Age, t.name, q.name, "age")
 		sc.w.Float(q.used.Size, t.name, q.name, "size")
@@ -194,4 +196,13 @@ var sources = map[*metrics.Family]source{
 	metrics.DroppedSeries:    {false, func(sc *scrape) { sc.w.Uint(uint64(sc.detail.dropped)) }},
 	metrics.SkippedPartition: {false, func(sc *scrape) { sc.w.Uint(uint64(sc.detail.skipped)) }},
 	metrics.ScrapeSeconds:    {true, func(sc *scrape) { sc.w.Float(time.Since(sc.began).Seconds()) }},
+}
+
+// perHeldQueue is perQueue for the total, and for the queues with messages behind a transaction.
+func perHeldQueue(write func(*scrape, *topicRow, *queueRow)) source {
+	return perQueue(func(sc *scrape, t *topicRow, q *queueRow) {
+		if q.held.Messages > 0 || !sc.detail.want.detail {
+			write(sc, t, q)
+		}
+	})
 }

@@ -44,6 +44,13 @@ func TestHealthzNamesATransactionalIDOnlyWithoutAuthentication(t *testing.T) {
 			_, body := s.get("/healthz")
 			require.Contains(t, body, "readers of orders/0 wait at offset 0")
 			require.Equal(t, !auth, strings.Contains(body, "secret"), body)
+
+			_, err = s.broker.CreateSubscription(t.Context(), "orders", &protocol.SubscriptionSpec{Name: "q"}, 0)
+			require.NoError(t, err)
+			_, body = s.get("/metrics")
+			require.Regexp(t, `millrace_queue_behind_transaction_records\S* 1\n`, body)
+			require.Regexp(t, `millrace_queue_behind_transaction_seconds\S* 60`, body)
+			require.Contains(t, body, "millrace_transactional_oldest_open_seconds 60")
 		})
 	}
 }

@@ -161,6 +161,9 @@ var (
 	QueuePaused   = gauge("millrace_queue_paused", "1 if the queue is paused, else 0.", "topic", "subscription").detailed()
 	QueueOldest   = gauge("millrace_queue_oldest_ready_timestamp_seconds", "Append time of the oldest ready message, in Unix time; 0 = none is ready. Excludes dead letters.", "topic", "subscription").detailed()
 
+	QueueHeld    = gauge("millrace_queue_behind_transaction_records", "Messages in and behind open transactions, which the queue has not accepted yet. With metrics.detail = topic, absent while there are none.", "topic", "subscription").detailed()
+	QueueHeldAge = gauge("millrace_queue_behind_transaction_seconds", "Age of the oldest transaction that holds back those messages.", "topic", "subscription").detailed()
+
 	QueueRetentionUsed = gauge("millrace_queue_retention_used_ratio", "How much of the topic's retention limit (age or size) the oldest unsettled message has used, in the worst partition. From 1 on, retention can remove it; 0 = the limit cannot remove any.", "topic", "subscription", "limit").detailed()
 
 	QueueState     = gauge("millrace_queue_state", "1 for the kind of the queue's diagnosis, such as healthy, no_worker, stalled, failing or falling_behind. Like the next five, it exists only with metrics.detail = topic, and one node of a cluster exports it for the whole queue.", "topic", "subscription", "state").detailed()
@@ -239,8 +242,10 @@ var (
 	_ = counter("millrace_transaction_shares_dropped_total", "Times that a transaction's messages for one partition were dropped because their topic was deleted.").of("transaction_shares_dropped")
 
 	_ = gauge("millrace_transactional_ids", "Transactional IDs of the coordinators that this node leads.").of("transactional_ids")
-	_ = counter("millrace_transactional_ids_evicted_total", "Idle transactional IDs that were forgotten before their seven days, to make room for new ones.").of("transactional_ids_evicted")
+	_ = counter("millrace_transactional_ids_evicted_total", "Idle transactional IDs that were forgotten before transactions.id_retention, to make room for new ones.").of("transactional_ids_evicted")
 	_ = gauge("millrace_transactional_open", "Open transactions of those transactional IDs.").of("transactional_open")
+	_ = gauge("millrace_transactional_oldest_open_seconds", "Age of the oldest open transaction with a message in a partition that this node leads. Readers wait for it.").of("transactional_oldest_open_seconds")
+	_ = gauge("millrace_transactional_in_doubt", "Transactions that only an operator can end, counted once for each of their partitions that this node leads.").of("transactional_in_doubt")
 	_ = counter("millrace_transactional_commits_total", "Transactions of transactional producers that were committed.").of("transactional_commits")
 	_ = counter("millrace_transactional_aborts_total", "Transactions of transactional producers that were aborted, for any reason.").of("transactional_aborts")
 	_ = counter("millrace_transactional_timeouts_total", "Transactions that were aborted after their timeout.").of("transactional_timeouts")

@@ -125,6 +125,9 @@ func printOutcomes(c *cli.Call, results []jobs.Result, dry bool) error {
 		case r.Outcome == jobs.Leased, r.Outcome == jobs.Settled, r.Outcome == jobs.Missing:
 			skipped++
 		}
+		if r.Reason != "" {
+			fmt.Fprintf(c.Stderr, "%s is not a job: %s\n", r.Address, cli.Printable(r.Reason))
+		}
 		out.Add(r.Address.String(), string(r.Outcome))
 	}
 	if failed == nil && skipped > 0 {

@@ -88,7 +88,7 @@ func serverLimits(cfg *config.Config) server.Limits {
 // liveOptions returns the broker options that can be reloaded.
 func liveOptions(cfg *config.Config) broker.Live {
 	l := broker.Live{Topic: topicDefaults(cfg), AutoCreate: cfg.AutoCreate.Match, Topics: cfg.Limits.Topics, Partitions: cfg.Limits.Partitions, CompactRate: cfg.Storage.CompactRate,
-		StateBytes: cfg.Limits.StateBytes}
+		StateBytes: cfg.Limits.StateBytes, TransactionMaxTimeout: cfg.TransactionMaxTimeout, TransactionIDRetention: cfg.TransactionIDRetention}
 	if l.CompactRate == 0 {
 		l.CompactRate = -1
 	}

@@ -247,6 +247,7 @@ func brokerOptions(c *cli.Call, cfg *config.Config, log *slog.Logger, r *running
 	o.Topic, o.AutoCreate, o.Topics, o.Partitions, o.CompactRate = live.Topic, live.AutoCreate, live.Topics, live.Partitions, live.CompactRate
 	o.StateBytes = live.StateBytes
 	o.GroupExpiry = cfg.GroupExpiry
+	o.TransactionMaxTimeout, o.TransactionIDRetention = live.TransactionMaxTimeout, live.TransactionIDRetention
 	if cfg.OnStorageError == "exit" {
 		o.OnStorageError = r.fail
 	}

@@ -27,13 +27,28 @@ func askActivity(ctx context.Context, cl *client.Client, topic, name string) (*a
 	return q, err
 }
 
-// stateOf returns the state of a queue and the number of its workers, as far as the broker's release can tell.
-func stateOf(ctx context.Context, cl *client.Client, topic string, s *protocol.SubscriptionInfo) (state activity.State, workers int, err error) {
+// figuresOf returns the figures of a queue, as far as the broker's release can tell.
+func figuresOf(ctx context.Context, cl *client.Client, topic string, s *protocol.SubscriptionInfo) (activity.Figures, error) {
 	explained, err := askActivity(ctx, cl, topic, s.Spec.Name)
 	if explained == nil {
-		return activity.Unknown, int(s.Consumers), err
+		return activity.Figures{State: activity.Unknown, WorkerCount: int(s.Consumers)}, err
 	}
-	return explained.State, explained.WorkerCount, err
+	return explained.Figures, err
+}
+
+// heldNotes are the lines below a list of queues that name the jobs behind open transactions.
+type heldNotes []string
+
+func (n *heldNotes) add(topic, queue string, held activity.Held) {
+	if held.Messages > 0 {
+		*n = append(*n, fmt.Sprintf("%s of %s: %s", safetext.Escape(queue), topic, held))
+	}
+}
+
+func (n heldNotes) print(c *cli.Call) {
+	for _, line := range n {
+		fmt.Fprintln(c.Stderr, line)
+	}
 }
 
 func printActivity(w io.Writer, q *activity.Queue) {
@@ -49,6 +64,9 @@ func printActivity(w io.Writer, q *activity.Queue) {
 		figures.Add([]string{"  expired per second", plain(q.Expired)})
 	}
 	figures.Add([]string{"  oldest ready job", span(q.OldestReady)})
+	if q.BehindTransaction > 0 {
+		figures.Add([]string{"  behind a transaction", fmt.Sprintf("%d, for up to %s", q.BehindTransaction, span(&q.TransactionAge))})
+	}
 	figures.Add([]string{"  time in handler", span(q.Handler)})
 	figures.Add([]string{"  time to drain", span(q.Drain)})
 	for _, rule := range q.Suspended {

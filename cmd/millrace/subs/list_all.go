@@ -18,12 +18,13 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 		return err
 	}
 	out := c.Rows("topic", "queue", "state", "backlog", "ready", "leased", "retrying", "workers")
+	var notes heldNotes
 	addQueues := func(topic string) error {
 		for s, err := range view.Subscriptions(ctx, cl, topic) {
 			if err != nil {
 				return err
 			}
-			state, workers, err := stateOf(ctx, cl, topic, &s)
+			f, err := figuresOf(ctx, cl, topic, &s)
 			if errors.Is(err, protocol.UnknownSubscription) { // deleted meanwhile
 				continue
 			}
@@ -31,7 +32,8 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 				return err
 			}
 			n := s.Counts
-			out.Add(topic, s.Spec.Name, string(state), n.Ready+n.Leased+n.Retrying, n.Ready, n.Leased, n.Retrying, workers)
+			out.Add(topic, s.Spec.Name, string(f.State), n.Ready+n.Leased+n.Retrying+f.BehindTransaction, n.Ready, n.Leased, n.Retrying, f.WorkerCount)
+			notes.add(topic, s.Spec.Name, f.Held())
 		}
 		return nil
 	}
@@ -48,6 +50,7 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	if err := out.Flush(); err != nil {
 		return err
 	}
+	notes.print(c)
 	status.WarnIfStale(c, view)
 	return status.Omitted(view)
 }

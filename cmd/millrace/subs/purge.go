@@ -21,7 +21,7 @@ var Purge = cli.Command{
 	Summary: "Discard a queue's unsettled messages",
 	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in " +
 		"other queues. A worker's later ack gets LEASE_LOST.\n" +
-		"Delayed messages that are not due yet are kept, and so are messages that arrive after the command has started.\n" +
+		"Delayed messages that are not due yet are kept. So are messages behind an open transaction, and those that arrive after the command has started.\n" +
 		"Purging the parts of a batch starts its callback. Use jobs cancel to end a whole flow.\n" +
 		"Asks for the queue's name on standard input, unless --yes is given. --dry-run shows what would be purged.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
@@ -35,19 +35,24 @@ type purgeFacts struct {
 	Subscription string `json:"subscription"`
 	Purged       uint64 `json:"purged"`
 	DryRun       bool   `json:"dry_run"`
+	Held         uint64 `json:"behind_transaction,omitzero"`
 }
 
-func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info protocol.SubscriptionInfo) error {
+func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error {
 	topic, name := c.Args[0], c.Args[1]
 	n := info.Counts
-	facts := purgeFacts{topic, name, n.Ready + n.Leased + n.Retrying, agree.Dry}
+	facts := purgeFacts{topic, name, n.Ready + n.Leased + n.Retrying, agree.Dry, info.held.Messages}
+	kept := ""
+	if info.held.Messages > 0 {
+		kept = fmt.Sprintf("\nNot purged: %s.", info.held)
+	}
 	later := ""
 	if binding.From(ctx) == nil { // an older broker
 		later = ", and any that arrive before you answer"
 	}
 	warning := confirm.CallbackWarning(ctx, cl, topic, name)
 	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the queue %s of %s (%d ready, %d leased, %d retrying)%s.",
-		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying, later)+warning)
+		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying, later)+warning+kept)
 	if err != nil {
 		return err
 	}
@@ -57,7 +62,7 @@ func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Cons
 		}
 	}
 	return c.Object(facts, func(w io.Writer) {
-		fmt.Fprintf(w, "%s %s from %s of %s\n", agree.Verb("purged", "would purge"), cli.Plural(int(facts.Purged), "message"), name, topic)
+		fmt.Fprintf(w, "%s %s from %s of %s%s\n", agree.Verb("purged", "would purge"), cli.Plural(int(facts.Purged), "message"), name, topic, kept)
 		if agree.Dry && warning != "" {
 			fmt.Fprintln(w, warning)
 		}

@@ -1,6 +1,7 @@
 package subs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -14,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/opentxn"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -54,12 +56,16 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 	if c.Output != cli.OutputCSV {
 		columns = append(columns, "workers", "state")
 	}
+	if c.Output == cli.OutputJSON {
+		columns = append(columns, "behind_transaction")
+	}
+	var notes heldNotes
 	out := c.Rows(withoutKindInText(c, columns)...)
 	for s, err := range view.Subscriptions(ctx, cl, c.Args[0]) {
 		if err != nil {
 			return err
 		}
-		state, workers, err := stateOf(ctx, cl, c.Args[0], &s)
+		f, err := figuresOf(ctx, cl, c.Args[0], &s)
 		if errors.Is(err, protocol.UnknownSubscription) { // deleted meanwhile
 			continue
 		}
@@ -68,12 +74,14 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 		}
 		n := s.Counts
 		row := []any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
-			workers, string(state)}
+			f.WorkerCount, string(f.State), f.BehindTransaction}
+		notes.add(c.Args[0], s.Spec.Name, f.Held())
 		out.Add(withoutKindInText(c, row[:len(columns)])...)
 	}
 	if err := out.Flush(); err != nil {
 		return err
 	}
+	notes.print(c)
 	return warn(ctx, c, cl, view)
 }
 
@@ -263,7 +271,7 @@ var Rm = cli.Command{
 }
 
 // discardFunc asks for consent, and discards messages of the queue that info describes.
-type discardFunc func(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info protocol.SubscriptionInfo) error
+type discardFunc func(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error
 
 // withConsent is the Setup of a command that discards messages with op. It binds op to the queue as it is before the prompt.
 func withConsent(done string, op protocol.Opcode, discard discardFunc) func(*flag.FlagSet) cli.RunFunc {
@@ -276,7 +284,7 @@ func withConsent(done string, op protocol.Opcode, discard discardFunc) func(*fla
 				if err != nil {
 					return err
 				}
-				info, err := cl.DescribeSubscription(ctx, topic, name)
+				info, err := contentOf(ctx, cl, topic, name)
 				if err != nil {
 					return verb.AdviseSubscription(topic, name, err)
 				}
@@ -295,19 +303,39 @@ type unsubscription struct {
 	DryRun       bool   `json:"dry_run"`
 }
 
-func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info protocol.SubscriptionInfo) error {
+// queueContent is a queue with the jobs that wait behind open transactions.
+type queueContent struct {
+	protocol.SubscriptionInfo
+	held activity.Held
+}
+
+func (q *queueContent) unsettled() uint64 {
+	return q.Counts.Ready + q.Counts.Leased + q.Counts.Retrying + q.held.Messages
+}
+
+// contentOf asks for the held jobs first, so that it does not miss those whose transaction ends meanwhile.
+func contentOf(ctx context.Context, cl *client.Client, topic, name string) (queueContent, error) {
+	held, heldErr := opentxn.Held(ctx, cl, topic, name)
+	info, err := cl.DescribeSubscription(ctx, topic, name)
+	return queueContent{info, held}, cmp.Or(err, heldErr)
+}
+
+func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error {
 	topic, name := c.Args[0], c.Args[1]
-	n := info.Counts
-	gone := unsubscription{topic, name, n.Ready + n.Leased + n.Retrying, info.Consumers, agree.Dry}
+	gone := unsubscription{topic, name, info.unsettled(), info.Consumers, agree.Dry}
+	note := ""
+	if info.held.Messages > 0 {
+		note = fmt.Sprintf(" Of those messages, %s.", info.held)
+	}
 	ok, err := agree.Ask(c, name, fmt.Sprintf("This removes the queue %s of %s with %s; it has %s.",
-		name, topic, cli.Plural(int(gone.Unsettled), "unsettled message"), cli.Plural(int(gone.Consumers), "consumer")))
+		name, topic, cli.Plural(int(gone.Unsettled), "unsettled message"), cli.Plural(int(gone.Consumers), "consumer"))+note)
 	if err != nil {
 		return err
 	}
 	if ok {
 		// Messages may have arrived during the prompt. If counting fails, the deletion reports what is wrong.
-		if now, err := cl.DescribeSubscription(ctx, topic, name); err == nil {
-			gone.Unsettled, gone.Consumers = now.Counts.Ready+now.Counts.Leased+now.Counts.Retrying, now.Consumers
+		if now, err := contentOf(ctx, cl, topic, name); err == nil {
+			gone.Unsettled, gone.Consumers = now.unsettled(), now.Consumers
 		}
 		if err := cl.DeleteSubscription(ctx, topic, name); err != nil && !errors.Is(err, protocol.UnknownSubscription) {
 			return err

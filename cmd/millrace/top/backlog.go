@@ -8,7 +8,9 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
+	"github.com/millrace-mq/millrace/internal/api/opentxn"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -34,8 +36,11 @@ type Queue struct {
 	Retrying  uint64 `json:"retrying"`
 	Dead      uint64 `json:"dead"`
 
-	Unreadable int `json:"unreadable,omitempty"` // partitions that the counts leave out
+	Unreadable int    `json:"unreadable,omitempty"` // partitions that the counts leave out
+	Held       uint64 `json:"behind_transaction,omitempty"`
 }
+
+func (q *Queue) backlog() uint64 { return q.Ready + q.Leased + q.Retrying + q.Held }
 
 // groups returns the groups by descending lag. cut reports that not all were queried.
 func groups(ctx context.Context, cl *client.Client) (list []Group, cut bool, err error) {
@@ -102,6 +107,7 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 		if leaderless[topic] > 0 && unreadable == 0 {
 			continue
 		}
+		var held *activity.Held // the same for all queues of the topic
 		for s, err := range view.Subscriptions(ctx, cl, topic) {
 			if errors.Is(err, protocol.UnknownTopic) {
 				break // it was removed since it was listed
@@ -109,10 +115,14 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 			if err != nil {
 				return nil, false, nil, err
 			}
+			if held == nil {
+				found, _ := opentxn.Held(ctx, cl, topic, s.Spec.Name) // the other counts are worth showing without it
+				held = &found
+			}
 			n := s.Counts
-			list = append(list, Queue{topic, s.Spec.Name, uint32(s.Consumers), n.Ready, n.Leased, n.Retrying, n.Dead, unreadable})
+			list = append(list, Queue{topic, s.Spec.Name, uint32(s.Consumers), n.Ready, n.Leased, n.Retrying, n.Dead, unreadable, held.Messages})
 		}
 	}
-	slices.SortStableFunc(list, func(a, b Queue) int { return cmp.Compare(b.Ready+b.Leased+b.Retrying, a.Ready+a.Leased+a.Retrying) })
+	slices.SortStableFunc(list, func(a, b Queue) int { return cmp.Compare(b.backlog(), a.backlog()) })
 	return list, cut, skipped, nil
 }

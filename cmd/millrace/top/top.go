@@ -203,7 +203,11 @@ func (f *Frame) lines(addr string, most int) []string {
 		table.Add([]string{"TOPIC", "QUEUE", "CONSUMERS", "READY", "LEASED", "RETRYING", "DEAD"})
 		for _, q := range f.Queues[:forQueues] {
 			n := func(count uint64) string { return countText(count, q.Unreadable) }
-			table.Add([]string{q.Topic, q.Name, fmt.Sprint(q.Consumers), n(q.Ready), n(q.Leased), n(q.Retrying), n(q.Dead)})
+			ready := n(q.Ready)
+			if q.Held > 0 {
+				ready += fmt.Sprintf(" (+%s behind a transaction)", n(q.Held))
+			}
+			table.Add([]string{q.Topic, q.Name, fmt.Sprint(q.Consumers), ready, n(q.Leased), n(q.Retrying), n(q.Dead)})
 		}
 		list = append(append(list, ""), tableLines(table)...)
 	}

@@ -6,13 +6,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 type describedConfig = kmsg.DescribeConfigsResponseResourceConfig
 
-// brokerConfigs returns the gateway's limits and, to a user who may describe all topics, the defaults of topics.
+// brokerConfigs returns the gateway's limits and, as far as the user may describe them, those of transactions and the
+// defaults of topics.
 func (c *conn) brokerConfigs(ctx context.Context) (configs []describedConfig, err error) {
 	add := func(name string, form configForm, value uint64) {
 		configs = append(configs, describedConfig{Name: name, Value: new(form.format(value)), ConfigType: form.kind, ReadOnly: true,
@@ -32,6 +34,18 @@ func (c *conn) brokerConfigs(ctx context.Context) (configs []describedConfig, er
 	if !c.broker.hasTopicLabels() {
 		return configs, nil
 	}
+	stats, err := c.broker.statsIfAllowed(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range stats {
+		switch s.Name {
+		case txncall.StatMaxTimeout:
+			add("transaction.max.timeout.ms", numberForm, s.Value)
+		case txncall.StatIDRetention:
+			add("transactional.id.expiration.ms", numberForm, s.Value)
+		}
+	}
 	rights, err := c.broker.rights(ctx, access.ResourceTopic, "")
 	if err != nil || !rights.Has(protocol.RightDescribe) {
 		return configs, err
@@ -48,6 +62,17 @@ func (c *conn) brokerConfigs(ctx context.Context) (configs []describedConfig, er
 		}
 	}
 	return configs, nil
+}
+
+// statsIfAllowed returns the figures of the node, or none if the user may not describe the cluster.
+func (b *broker) statsIfAllowed(ctx context.Context) ([]protocol.Stat, error) {
+	rights, err := b.rights(ctx, access.ResourceCluster, "")
+	if err != nil || !rights.Has(protocol.RightDescribe) {
+		return nil, err
+	}
+	var stats protocol.Stats
+	err = b.ask(ctx, protocol.OpStats, 0, "", nil, &stats)
+	return stats.Items, err
 }
 
 // synonyms returns the sources of a config's value, the effective one first.

@@ -78,6 +78,7 @@ func (cur *cursor) subscribe(ctx context.Context, b *broker, inbox *native.Inbox
 	cur.start, cur.ends = partition.Start, txn.Ends{Stable: min(partition.End, reply.End), Visible: reply.End}
 	if cur.isolation == readCommitted {
 		cur.ends.Stable = reply.End
+		b.refreshTogether(ctx, []*cursor{cur}) // for the visible end, which otherwise comes with the first delivery
 	}
 	return nil
 }

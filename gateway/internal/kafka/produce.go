@@ -92,6 +92,7 @@ type batch struct {
 	topicID      uint64 // of Partition
 	appendTime   bool   // its topic has log_append_time
 	oldest       bool   // its producer will send no earlier batch again
+	ownEpoch     bool   // its transaction has an epoch of its own, and so began with sequence 0
 	numbering    numbering
 	from         identity
 	first, count uint32 // its native sequence, and its records

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/runflag"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -148,6 +149,8 @@ func (b *batch) judge() (again bool) {
 		b.err = b.line.failed
 	case e.Code == protocol.OutOfSequence:
 		return b.judgeSequence(e)
+	case e.Code == protocol.BadRequest && e.Setting == txncall.OutsideTransaction:
+		b.err = refuse(kerr.InvalidTxnState, "%v", e)
 	case e.Code == protocol.NoTransaction:
 		b.unadded = true
 		return true
@@ -207,9 +210,11 @@ func (b *batch) judgeStored() (again bool) {
 //	either       first attempt, or the wrong top bit         the answer proves nothing        send with the nearest top bit
 //	client       next of a forgotten producer, new topic ID  the topic was created again      send with RunResume
 //	client       oldest, after a gap that hides no loss      the client gave up the others    send with RunResume
+//	client       next or oldest, table of producers is full  others have displaced it         send with RunResume
 //	client       not oldest, follows a refused batch         it must wait for that batch      that batch's retriable error
 //	client       not oldest, after a gap, new topic ID       the retry will show the oldest   NOT_ENOUGH_REPLICAS
-//	client       unknown producer                            earlier batches may be lost      UNKNOWN_PRODUCER_ID
+//	client       not oldest, table of producers is full      the retry will show the oldest   NOT_ENOUGH_REPLICAS
+//	client       unknown producer, unless ownEpoch           earlier batches may be lost      UNKNOWN_PRODUCER_ID
 //	either       any other                                   a gap, or a forgotten duplicate  OUT_OF_ORDER_SEQUENCE_NUMBER
 func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	expected := uint32(e.From)
@@ -225,6 +230,9 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	gap := int32(b.first-expected) > 0
 	afterRefused := gap && b.line.retry != nil && b.from == b.line.retryFrom && expected == b.line.retrySequence
 	neverStored := afterRefused && expected == 0 && !resumes
+	behind := forgotten && !gap && b.first != expected
+	mayResume := b.numbering == byClient && !b.ownEpoch && !b.duplicate && !resumes && !behind
+	evicted := e.Setting == txncall.MaybeEvicted && mayResume
 	want := nearest(b.first, expected)
 	switch {
 	case b.numbering == byGateway && !b.repeated: // earlier batches may have been stored since this answer
@@ -239,14 +247,17 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	case want != b.first || !b.repeated:
 		b.renumber(want)
 		return true
-	case recreated && b.first == expected, b.oldest && gap && (recreated || neverStored):
+	case recreated && b.first == expected, b.oldest && gap && (recreated || neverStored),
+		evicted && (b.first == expected || b.oldest):
 		b.Flags |= protocol.RunResume
 		return true
 	case afterRefused && !b.oldest:
 		b.err = b.line.retry
 	case recreated && gap: // every client retries after this code, and knows that nothing was stored
 		b.err = refuse(kerr.NotEnoughReplicas, "the topic was created again and earlier batches are missing; retry from the oldest batch")
-	case e.From == 0:
+	case evicted:
+		b.err = refuse(kerr.NotEnoughReplicas, "the partition has forgotten the producer; retry from the oldest batch")
+	case e.From == 0 && !b.ownEpoch:
 		b.err = refuse(kerr.UnknownProducerID, "%v", e)
 	default:
 		b.err = refuse(kerr.OutOfOrderSequenceNumber, "%v", e)

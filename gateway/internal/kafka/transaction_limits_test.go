@@ -7,8 +7,13 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	core "github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -65,4 +70,64 @@ func TestATransactionEndsWhileItsUserIsAboveAQuota(t *testing.T) {
 		require.NoError(t, p.EndTransaction(t.Context(), kgo.TryCommit))
 		require.Len(t, g.settled(), 1)
 	})
+}
+
+func TestAProducerContinuesAfterOthersHaveDisplacedIt(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		topic, err := e.broker.Broker.Topic("orders")
+		require.NoError(t, err)
+		partition.Inspect(partition.Core(topic.Partitions()[0])).Producers(func(table *dedupe.Table) { table.Limit = 1 })
+		s, p := e.socket(), e.rawProducer("nightly", explicit)
+		displace := func(value string) {
+			e.broker.Advance(2 * dedupe.Settle)
+			p.write(value)
+			require.NoError(t, p.finish(true))
+			testenv.Sleep(time.Second)
+			e.broker.Advance(2 * dedupe.Settle)
+		}
+		requireStoredAt(t, 0, s.produce(batchWith("a").numbered(0)))
+		displace("b")
+		requireStoredAt(t, 2, s.produce(batchWith("c").numbered(1)))
+		displace("d")
+		require.Equal(t, kerr.UnknownProducerID.Code, s.produce(batchWith("c").numbered(1)).ErrorCode, "it would be stored twice")
+
+		e.gateways[0].restart()
+		s = e.socket()
+		require.Equal(t, kerr.NotEnoughReplicas.Code, s.produce(batchWith("e").numbered(2)).ErrorCode)
+		require.Equal(t, kerr.NotEnoughReplicas.Code, s.produce(batchWith("f").numbered(3)).ErrorCode)
+		requireStoredAt(t, 4, s.produce(batchWith("e").numbered(2)))
+		requireStoredAt(t, 5, s.produce(batchWith("f").numbered(3)))
+
+		gapped := e.rawProducer("gapped", implicit)
+		gapped.sequence = 1
+		require.Equal(t, kerr.OutOfOrderSequenceNumber, gapped.result(gapped.request("g")))
+	})
+}
+
+func TestTheSettingsOfTransactionsAreBrokerConfigs(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t, brokertest.Options{Broker: func(o *core.Options) { o.TransactionMaxTimeout = 2 * time.Hour }})
+		p := e.rawProducer("flink", explicit)
+		require.NoError(t, p.init(2*time.Hour))
+		require.Equal(t, kerr.InvalidTransactionTimeout, p.init(3*time.Hour))
+		asked := kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: "1",
+			ConfigNames: []string{"transaction.max.timeout.ms", "transactional.id.expiration.ms"}}
+		r := p.ask(&kmsg.DescribeConfigsRequest{Version: 3, Resources: []kmsg.DescribeConfigsRequestResource{asked}})
+		configs := r.(*kmsg.DescribeConfigsResponse).Resources[0].Configs
+		require.Len(t, configs, 2)
+		require.Equal(t, []string{"7200000", "604800000"}, []string{*configs[0].Value, *configs[1].Value})
+	})
+}
+
+func TestTheFirstFetchBehindATransactionHasTheHighWatermark(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			e.createTopic("orders", 1)
+			e.rawProducer("shop", implicit).write("a", "b", "c")
+			requireFetched(t, e.socket().fetch(fetchAt(readCommitted, 0)), 0, 3)
+		})
+	}
 }

@@ -51,6 +51,9 @@ func (c *conn) holdOffsets(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, 
 	case len(all) == 0: // the client goes on to commit the transaction that this request opens
 		err = c.broker.coordinate(ctx, protocol.OpTxnAdd, id, &txncall.Add{Producer: producer}, nil)
 	}
+	if errors.Is(err, protocol.TransactionState) && q.Version >= offsetsAbortableVersion {
+		return refuse(kerr.TransactionAbortable, "%v", err)
+	}
 	if err != nil {
 		return err
 	}

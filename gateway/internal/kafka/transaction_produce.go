@@ -28,6 +28,7 @@ func (p *publication) enterTransaction(b *batch, in *kmsg.RecordBatch) error {
 		return refuse(kerr.InvalidRecord, "the batch is transactional, and has no producer ID")
 	default:
 		b.Flags |= runflag.Transactional
+		b.ownEpoch = p.addsPartitions
 	}
 	return nil
 }

@@ -35,6 +35,7 @@ const (
 
 	// produceAbortableVersion is the version from which Produce knows TRANSACTION_ABORTABLE.
 	produceAbortableVersion = 11
+	offsetsAbortableVersion = 4 // the same for TxnOffsetCommit
 
 	// transactionLevel is the level at which a cluster serves transactional producers.
 	transactionLevel preflight.Level = 5
@@ -54,7 +55,14 @@ func transactionError(err error) *kerr.Error {
 	if own, ok := errors.AsType[*kerr.Error](err); ok || err == nil {
 		return own
 	}
-	switch protocol.AsError(err).Code {
+	e := protocol.AsError(err)
+	switch e.Setting {
+	case txncall.WrongProducer:
+		return kerr.InvalidProducerIDMapping
+	case txncall.InvalidTimeout:
+		return kerr.InvalidTransactionTimeout
+	}
+	switch e.Code {
 	case protocol.Fenced, protocol.TransactionAborted: // Kafka also fences a producer whose transaction has timed out
 		return kerr.InvalidProducerEpoch
 	case protocol.UnknownTransaction:
@@ -85,10 +93,12 @@ func (c *conn) transactionCode(id string, err error, knowsFenced bool) int16 {
 	if !code.Retriable || mayLast(err) {
 		c.warn("refused a request of a Kafka transaction", "transactional_id", id, err)
 	}
+	invalidID := id != "" && txncall.ValidID(id) != nil
+	unsupported := code == kerr.UnsupportedVersion || invalidID
 	switch {
 	case code == kerr.InvalidProducerEpoch && knowsFenced:
 		return kerr.ProducerFenced.Code
-	case code == kerr.UnsupportedVersion && !c.java: // other clients would repeat the request for ever
+	case unsupported && !c.java: // other clients would repeat the request for ever
 		return kerr.TransactionalIDAuthorizationFailed.Code
 	}
 	return code.Code
@@ -195,7 +205,6 @@ func (c *conn) initTransactions(ctx context.Context, q *kmsg.InitProducerIDReque
 	err := txncall.CheckTimeout(m.Timeout)
 	switch {
 	case err != nil:
-		err = refuse(kerr.InvalidTransactionTimeout, "%v", err)
 	case continues != (q.ProducerEpoch != -1), q.ProducerID == 0: // the broker would take 0 for a new process
 		err = refuse(kerr.InvalidRequest, "producer %d with epoch %d is invalid", q.ProducerID, q.ProducerEpoch)
 	default:
@@ -203,6 +212,9 @@ func (c *conn) initTransactions(ctx context.Context, q *kmsg.InitProducerIDReque
 	}
 	if err == nil {
 		err = c.broker.coordinate(ctx, protocol.OpTxnInit, id, &m, &next)
+	}
+	if errors.Is(err, protocol.Fenced) { // here Kafka does not tell a wrong producer ID from a wrong epoch
+		err = refuse(kerr.InvalidProducerEpoch, "%v", err)
 	}
 	r.ProducerID, r.ProducerEpoch = int64(next.ID), int16(next.Epoch)
 	if err != nil {

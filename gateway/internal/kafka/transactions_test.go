@@ -256,13 +256,13 @@ func TestLateAndRepeatedRequestsLeaveOtherTransactionsAlone(t *testing.T) {
 
 		testenv.Sleep(time.Second)
 		refusals := map[dialect][]error{
-			explicit: {kerr.TransactionAbortable, kerr.InvalidTxnState},
+			explicit: {kerr.TransactionAbortable, kerr.TransactionAbortable},
 			implicit: {kerr.InvalidProducerEpoch, kerr.InvalidProducerEpoch},
 		}
 		require.Equal(t, refusals[d], []error{late.result(late.request("late")), late.holdWith(late.offsetRequest("", -1, 1))})
 		p.write("b")
 		if d == implicit {
-			require.NoError(t, late.finish(true))
+			require.Equal(t, kerr.ProducerFenced, late.finish(true))
 		}
 		require.NoError(t, p.finish(false))
 		require.Equal(t, []string{"a"}, e.settled())
@@ -388,10 +388,12 @@ func TestInvalidTransactionalRequestsAreRefused(t *testing.T) {
 		p := e.rawProducer("shop", explicit)
 		require.Equal(t, kerr.InvalidTransactionTimeout, p.init(0))
 		require.Equal(t, kerr.InvalidTransactionTimeout, p.init(time.Hour+time.Millisecond))
-		for _, invalid := range []rawProducer{{id: "shop", producer: -1}, {id: "shop"}, {id: strings.Repeat("x", 256), producer: -1, epoch: -1}} {
+		for _, invalid := range []rawProducer{{id: "shop", producer: -1}, {id: "shop"}} {
 			invalid.ask = p.ask
 			require.Equal(t, kerr.InvalidRequest, invalid.init(time.Minute))
 		}
+		long := rawProducer{ask: p.ask, id: strings.Repeat("x", 256), producer: -1, epoch: -1}
+		require.Equal(t, kerr.TransactionalIDAuthorizationFailed, long.init(time.Minute), "librdkafka repeats after other errors")
 		unknown := *p
 		unknown.id = "unknown"
 		require.Equal(t, kerr.InvalidProducerIDMapping, unknown.finish(true))

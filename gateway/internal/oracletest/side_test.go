@@ -1,6 +1,7 @@
 package oracletest
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -26,18 +27,25 @@ type side struct {
 	t     *testing.T
 	topic string
 	group string
+	dial  dialer
 	conn  net.Conn
 	notes []string
 }
 
 func newSide(t *testing.T, e endpoint, id string) *side {
-	s := &side{endpoint: e, t: t, topic: id, group: id}
+	return dialSide(t, e, id, new(net.Dialer).DialContext)
+}
+
+type dialer func(ctx context.Context, network, addr string) (net.Conn, error)
+
+func dialSide(t *testing.T, e endpoint, id string, dial dialer) *side {
+	s := &side{endpoint: e, t: t, topic: id, group: id, dial: dial}
 	s.reconnect()
 	return s
 }
 
 func (s *side) reconnect() {
-	conn, err := net.Dial("tcp", s.addr)
+	conn, err := s.dial(s.t.Context(), "tcp", s.addr)
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { conn.Close() })
 	s.conn = conn

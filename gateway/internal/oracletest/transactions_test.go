@@ -228,8 +228,12 @@ func (p *transactor) add(partitions ...int32) []code {
 // send publishes without adding the partition.
 func (p *transactor) send(values ...string) code {
 	const transactional = 0x10
+	return p.sendWith(transactional, values...)
+}
+
+func (p *transactor) sendWith(attributes int16, values ...string) code {
 	b := batchOf(values...).from(p.producer, p.epoch, p.sequence)
-	b.header.Attributes = transactional
+	b.header.Attributes = attributes
 	q := &kmsg.ProduceRequest{Version: p.dialect.produce, TransactionID: &p.id, Acks: -1, TimeoutMillis: timeoutMillis,
 		Topics: []kmsg.ProduceRequestTopic{{Topic: p.topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: p.encode(b)}}}}}
 	result := p.final(func() int16 { return p.ask(q).(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode })
@@ -256,6 +260,11 @@ func (p *transactor) hold(member string, generation, partition int32, offset int
 	if p.dialect == explicit {
 		p.must(p.addOffsets())
 	}
+	return p.sendOffset(member, generation, partition, offset)
+}
+
+// sendOffset is hold without adding the group.
+func (p *transactor) sendOffset(member string, generation, partition int32, offset int64) code {
 	q := &kmsg.TxnOffsetCommitRequest{Version: p.dialect.offsets, TransactionalID: p.id, ProducerID: p.producer, ProducerEpoch: p.epoch,
 		Group: p.group, MemberID: member, Generation: generation, Topics: []kmsg.TxnOffsetCommitRequestTopic{{Topic: p.topic,
 			Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Partition: partition, Offset: offset, LeaderEpoch: -1, Metadata: new("text")}}}}}

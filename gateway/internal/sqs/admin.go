@@ -120,7 +120,7 @@ func (x *exchange) matchQueue(name string, c *queueChange, labeled bool) error {
 	if len(c.given) == 0 {
 		return nil
 	}
-	all, _, err := x.describe(name)
+	all, _, err := x.describe(name, 0)
 	if err != nil {
 		return err
 	}

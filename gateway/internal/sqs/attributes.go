@@ -2,12 +2,14 @@ package sqs
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -153,8 +155,11 @@ func retentionOf(settings protocol.TopicSettings) uint64 {
 	return cmp.Or(ttl, retention, maxRetentionSeconds*1000) / 1000 * 1000 // SQS reports whole seconds
 }
 
+const notVisible = "ApproximateNumberOfMessagesNotVisible"
+
 // describe returns all attributes of a queue except the number of delayed messages, and its number of partitions.
-func (x *exchange) describe(name string) (all named[string], partitions int, err error) {
+// held is the result of countHeld.
+func (x *exchange) describe(name string, held uint64) (all named[string], partitions int, err error) {
 	stored, err := x.labelsOf(name)
 	if err != nil {
 		return nil, 0, err
@@ -170,13 +175,13 @@ func (x *exchange) describe(name string) (all named[string], partitions int, err
 	text := func(n uint64) string { return strconv.FormatUint(n, 10) }
 	created := text(stored.Created / uint64(time.Second))
 	all = named[string]{
-		"QueueArn":                              x.arn(name),
-		"CreatedTimestamp":                      created,
-		"LastModifiedTimestamp":                 cmp.Or(stored.Labels[modifiedLabel], created),
-		"ApproximateNumberOfMessages":           text(sub.Counts.Ready),
-		"ApproximateNumberOfMessagesNotVisible": text(sub.Counts.Leased + sub.Counts.Retrying),
-		visibilityTimeout.name:                  text(sub.Spec.Settings.Get(protocol.SettingVisibility) / 1000),
-		retentionPeriod.name:                    text(retentionOf(topic.Settings) / 1000),
+		"QueueArn":                    x.arn(name),
+		"CreatedTimestamp":            created,
+		"LastModifiedTimestamp":       cmp.Or(stored.Labels[modifiedLabel], created),
+		"ApproximateNumberOfMessages": text(sub.Counts.Ready),
+		notVisible:                    text(sub.Counts.Leased + sub.Counts.Retrying + held),
+		visibilityTimeout.name:        text(sub.Spec.Settings.Get(protocol.SettingVisibility) / 1000),
+		retentionPeriod.name:          text(retentionOf(topic.Settings) / 1000),
 	}
 	if policy := x.formatRedrivePolicy(deadLetterTarget(name, &sub.Spec)); policy != "" {
 		all[redrivePolicy] = policy
@@ -214,7 +219,16 @@ func getQueueAttributes(x *exchange, in *getAttributesInput) (out attributesResu
 	if err != nil {
 		return out, err
 	}
-	all, partitions, err := x.describe(name)
+	wanted := func(name string) bool {
+		return slices.Contains(in.AttributeNames, name) || slices.Contains(in.AttributeNames, "All")
+	}
+	var held uint64
+	if wanted(notVisible) { // first, because these messages move to the other counts
+		if held, err = x.countHeld(name); err != nil {
+			return out, err
+		}
+	}
+	all, partitions, err := x.describe(name, held)
 	if err != nil {
 		return out, err
 	}
@@ -222,9 +236,6 @@ func getQueueAttributes(x *exchange, in *getAttributesInput) (out attributesResu
 		if all[asked] == "" && !slices.Contains(unsupportedAttributes, asked) && !slices.Contains([]string{"All", delayed, redrivePolicy, redriveAllowPolicy, ignoredAttribute}, asked) {
 			return out, invalidAttributeName.errorf("Unknown Attribute %.100s.", asked)
 		}
-	}
-	wanted := func(name string) bool {
-		return slices.Contains(in.AttributeNames, name) || slices.Contains(in.AttributeNames, "All")
 	}
 	maps.DeleteFunc(all, func(name, _ string) bool { return !wanted(name) })
 	if wanted(delayed) {
@@ -235,6 +246,16 @@ func getQueueAttributes(x *exchange, in *getAttributesInput) (out attributesResu
 		all[delayed] = strconv.FormatUint(waiting, 10)
 	}
 	return attributesResult{all}, nil
+}
+
+// countHeld returns the number of messages behind open transactions.
+func (x *exchange) countHeld(topic string) (uint64, error) {
+	var q activity.Queue
+	err := x.ask(protocol.OpSubscriptionActivity, 0, topic, &protocol.SubscriptionName{Name: subscription}, &q)
+	if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) { // a release without the request
+		return 0, nil
+	}
+	return q.BehindTransaction, err
 }
 
 // countDelayed returns the number of delayed messages in the first partitions of a topic.

@@ -71,7 +71,7 @@ func actOn(op protocol.Opcode) func(*exchange, *selectionInput) (messageOutcomes
 		}
 		results, err := jobs.Act(a.ctx, a.Client, op, in.Topic, in.Queue, addresses)
 		for _, r := range results {
-			m := messageOutcome{Message: r.Address.String(), Outcome: string(r.Outcome)}
+			m := messageOutcome{Message: r.Address.String(), Outcome: string(r.Outcome), Detail: r.Reason}
 			if r.Outcome == jobs.Done {
 				out.Done++
 			} else if r.Err != nil {

@@ -3,8 +3,8 @@ package httpapi
 import (
 	"cmp"
 
+	"github.com/millrace-mq/millrace/internal/api/opentxn"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
-	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 )
 
@@ -43,14 +43,16 @@ func listOpenTransactions(a admin, in *openTransactionsInput) (openTransactionLi
 		}
 	}
 	holders := make([]*openTransaction, len(info.Partitions))
+	isInDoubt := opentxn.DoubtsIn(a.ctx, a.Client, in.Topic)
 	errs := parallel.Errors(asked, partitionsAskedAtOnce, func(n uint32) error {
 		open, err := txncall.OpenIn(a.ctx, a.Client, txncall.Partition{Topic: in.Topic, Number: n})
 		if err != nil || len(open) == 0 || open[0].First == txncall.NoMessage {
 			return err
 		}
 		t := open[0]
-		holders[n] = &openTransaction{Partition: n, ID: t.ID, Offset: t.First, Began: instant(t.Began), InDoubt: txnstate.InDoubt(t.Producer.Epoch), Others: len(open) - 1}
-		return nil
+		inDoubt, err := isInDoubt(t.Producer)
+		holders[n] = &openTransaction{Partition: n, ID: t.ID, Offset: t.First, Began: instant(t.Began), InDoubt: inDoubt, Others: len(open) - 1}
+		return err
 	})
 	for _, t := range holders {
 		if t != nil {

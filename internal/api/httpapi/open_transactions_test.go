@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -150,5 +152,52 @@ func TestAnUncommittedMessageIsExplainedAndNotCounted(t *testing.T) {
 		require.NoError(t, open.Commit(t.Context()))
 		testenv.Sleep(time.Second)
 		a.ok(status+"3").has("state", "ready").has("error", "")
+	})
+}
+
+func TestJobsBehindTransactionsAreCountedWithoutAbortedOnes(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		a, cl := on[0], c.Client()
+		a.createQueue("t", "q", "")
+		first := begin(t, cl, "first", 0)
+		require.NoError(t, begin(t, cl, "aborted", 0).Abort(t.Context()))
+		a.ok(postMessages+"?partition=0", "plain")
+		begin(t, cl, "second", 1)
+		testenv.Sleep(time.Minute)
+		a.ok("GET"+q).has("behind_transaction", "3").has("counts.ready", "0")
+		a.ok("GET"+q+"/activity").has("behind_transaction", "3").has("drain_seconds", "")
+		a.ok("GET /v1/queues?activity=true").has("queues.*.behind_transaction", "3")
+		a.ok("GET /v1/overview").has("queues.*.behind_transaction", "3")
+		a.ok("POST"+q+"/purge", "{}").has("purged", "0").has("behind_transaction", "3")
+
+		require.NoError(t, first.Commit(t.Context()))
+		testenv.Sleep(time.Second)
+		a.ok("GET"+q).has("behind_transaction", "1").has("counts.ready", "2")
+		for _, action := range []string{"retry", "dead-letter", "purge", "cancel"} {
+			a.ok("POST"+q+"/messages/"+action, `{"messages":["t/0@1"]}`).
+				has("messages.*.outcome", "missing").has("messages.*.detail", "its transaction was aborted")
+		}
+	})
+}
+
+func TestATransactionInDoubtIsShownOnlyWithItsRights(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		root, viewer := s.as("root", password), s.as("viewer", password)
+		root.topic("t", 1)
+		topic, err := s.broker.Broker.Topic("t")
+		require.NoError(t, err)
+		lost := txn.Parcel{Serial: 1, Frames: (&txn.Begin{Producer: txn.Producer{ID: 1}, Owner: "secret"}).Frame()}
+		delivery := txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{lost}}
+		require.NoError(t, partition.Core(topic.Partitions()[0]).Receive(t.Context(), &delivery))
+		testenv.Sleep(time.Minute)
+		hide := func(on access.Resource, name string) {
+			rule := access.Rule{Name: "viewer", Resource: on, Pattern: name, Rights: 1 << protocol.RightDescribe, Deny: true}
+			require.NoError(t, s.admin.PutRule(t.Context(), rule))
+		}
+		viewer.ok("GET /v1/overview").has("transactions_in_doubt.*.id", "secret")
+		hide(access.ResourceTransaction, "secret")
+		viewer.ok("GET /v1/overview").has("transactions_in_doubt.*.id", "").has("transactions_in_doubt.*.topic", "t")
+		hide(access.ResourceTopic, "t")
+		viewer.ok("GET /v1/overview").has("transactions_in_doubt", "")
 	})
 }

@@ -1,10 +1,17 @@
 package httpapi
 
+import "github.com/millrace-mq/millrace/internal/api/opentxn"
+
 type purgeResult struct {
 	Purged uint64 `json:"purged" doc:"The ready, leased and retrying messages that were settled."`
+	Held   uint64 `json:"behind_transaction,omitzero" doc:"Jobs that were kept, because they wait behind an open transaction."`
 }
 
 func purgeQueue(a admin, in *queuePath) (purgeResult, error) {
 	n, err := a.PurgeSubscription(a.ctx, in.Topic, in.Queue)
-	return purgeResult{n}, err
+	if err != nil {
+		return purgeResult{}, err
+	}
+	held, _ := opentxn.Held(a.ctx, a.Client, in.Topic, in.Queue) // an error would hide that the purge has happened
+	return purgeResult{n, held.Messages}, nil
 }

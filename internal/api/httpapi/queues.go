@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/opentxn"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -36,6 +37,7 @@ type queue struct {
 	Paused     bool              `json:"paused"`
 	DeadLetter string            `json:"dead_letter" doc:"The dead-letter topic; - means none."`
 	Counts     queueCounts       `json:"counts"`
+	Held       uint64            `json:"behind_transaction,omitzero" doc:"Jobs in and behind open transactions, which the counts leave out. A list has it only with activity=true."`
 	Settings   map[string]string `json:"settings"`
 	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
 	Activity   *activity.Figures `json:"activity,omitzero" doc:"In a list with activity=true."`
@@ -87,7 +89,7 @@ func (a admin) addQueues(out *queueList, topic, after string, limit uint32, with
 			if with.Activity {
 				explained, err := getQueueActivity(a, &queuePath{topicPath{topic}, q.Name})
 				if err == nil {
-					q.Activity = &explained.Figures
+					q.Activity, q.Held = &explained.Figures, explained.BehindTransaction
 				} else if !errors.Is(err, protocol.UnknownSubscription) { // deleted meanwhile
 					return true, err
 				}
@@ -188,8 +190,11 @@ type getQueueInput struct {
 }
 
 func getQueue(a admin, in *getQueueInput) (queue, error) {
+	held, heldErr := opentxn.Held(a.ctx, a.Client, in.Topic, in.Queue) // first, because these jobs move to the counts
 	info, err := a.available.DescribeSubscription(a.ctx, a.Client, in.Topic, in.Queue)
-	return queueOf(in.Topic, &info), err
+	q := queueOf(in.Topic, &info)
+	q.Held = held.Messages
+	return q, cmp.Or(err, heldErr)
 }
 
 type alterQueueInput struct {

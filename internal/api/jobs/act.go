@@ -30,7 +30,8 @@ const (
 type Result struct {
 	Address protocol.Address
 	Outcome Outcome
-	Err     error // with Failed
+	Err     error  // with Failed
+	Reason  string // with Missing, if the broker has given one
 }
 
 // Act sends MESSAGE_RETRY, MESSAGE_DEAD, MESSAGE_PURGE or MESSAGE_CANCEL for messages of a queue, and returns one result for each
@@ -53,9 +54,12 @@ func Act(ctx context.Context, cl *client.Client, op protocol.Opcode, topic, queu
 				items, failed = ask(ctx, cl, op, topic, &jobwire.Selection{Partition: n, Name: queue, Offsets: offsets})
 			}
 			for i, offset := range offsets {
-				r := Result{protocol.Address{Topic: topic, Partition: n, Offset: offset}, Failed, failed}
+				r := Result{protocol.Address{Topic: topic, Partition: n, Offset: offset}, Failed, failed, ""}
 				if failed == nil {
 					r.Outcome = outcomeOf(items[i])
+				}
+				if r.Outcome == Missing {
+					r.Reason = items[i].Error
 				}
 				results = append(results, r)
 			}

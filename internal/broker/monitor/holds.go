@@ -28,6 +28,7 @@ type holdReport struct {
 	Holds []health.Hold
 
 	Transactions []activity.OpenTransaction `json:",omitempty"`
+	Doubts       []activity.Doubt           `json:",omitempty"`
 }
 
 type receivedHolds struct {
@@ -97,6 +98,7 @@ func (m *Monitor) remoteHolds() (all holdReport) {
 		if now < received.until {
 			all.Holds = append(all.Holds, received.Holds...)
 			all.Transactions = append(all.Transactions, received.Transactions...)
+			all.Doubts = append(all.Doubts, received.Doubts...)
 		} else {
 			delete(m.holds, node)
 		}
@@ -123,8 +125,8 @@ func (m *Monitor) sendHolds(ctx context.Context) {
 	if m.options.Cluster == nil {
 		return
 	}
-	holds, open := m.localHolds(), m.localTransactions()
-	held := len(holds)+len(open) > 0
+	holds, open, doubts := m.localHolds(), m.localTransactions(), m.localDoubts()
+	held := len(holds)+len(open)+len(doubts) > 0
 	if !held && !m.sentHolds {
 		return
 	}
@@ -132,6 +134,7 @@ func (m *Monitor) sendHolds(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, holdReportWait)
 	defer cancel()
 	report := holdReport{Node: m.self(), Holds: holds[:min(len(holds), maxReportedHolds)], Transactions: open[:min(len(open), maxReportedHolds)]}
+	report.Doubts = doubts[:min(len(doubts), maxReportedHolds)]
 	m.askAll(ctx, &query{Holds: &report}) // a node that misses it keeps the last report until that expires
 }
 

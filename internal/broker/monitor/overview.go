@@ -50,6 +50,7 @@ func (m *Monitor) Overview(ctx context.Context, user string, rights Rights) (act
 	o.More = activity.Unlisted{Queues: allQueues.beyond(backlogs), DeadLetters: allDeadLetters.beyond(deadLetters), Groups: allGroups.beyond(lags)}
 	m.listQueues(ctx, &o, slices.Concat(backlogs, deadLetters), rights)
 	m.listGroups(ctx, &o, lags, visible, rights)
+	o.Doubts = m.doubts(visible, rights)
 	o.Unread = m.listUnread(ctx, unread)
 	if visible(access.ResourceCluster, "") {
 		o.Cluster = m.describe(members, replies)

@@ -154,12 +154,13 @@ func (t *topicSampler) read(topic *broker.Topic) {
 	for _, p := range topic.Partitions() {
 		core := partition.Core(p)
 		t.scratch = partition.SampleQueues(core, t.scratch[:0], t.patience.next())
+		held := partition.Tracker(core).HoldingTransaction() != nil
 		for _, q := range t.scratch {
 			sum := t.queues[q.Generation]
 			if q.MayExpire {
 				t.expiring = append(t.expiring, partitionQueue{core, q})
 			}
-			q.Eventful = q.Eventful || sum.Eventful
+			q.Eventful = q.Eventful || sum.Eventful || held
 			q.Counts.Add(sum.Counts)
 			q.Rates.Add(sum.Rates)
 			t.queues[q.Generation] = queueSum{q, sum.partitions + 1}

@@ -28,8 +28,8 @@ func (m *Monitor) Stalls() []activity.NamedQueue {
 	return m.stalls
 }
 
-// RunStalls tells the other nodes of this node's refusals and updates Stalls after each sample, until ctx ends. It is
-// not part of Run, because a diagnosis reads the disk.
+// RunStalls tells the other nodes of this node's refusals, updates Stalls and looks for transactions in doubt after each
+// sample, until ctx ends. It is not part of Run, because a diagnosis reads the disk.
 func (m *Monitor) RunStalls(ctx context.Context) {
 	for {
 		select {
@@ -45,6 +45,7 @@ func (m *Monitor) RunStalls(ctx context.Context) {
 		m.mu.Lock()
 		m.stalls = stalls
 		m.mu.Unlock()
+		m.findOrphans(ctx)
 	}
 }
 

@@ -70,6 +70,10 @@ type Internals interface {
 	TopicsOfGroup(group string) []string
 	// GroupExpiry is how long a consumer group may be unused before it is deleted; 0 = forever.
 	GroupExpiry() time.Duration
+	// CheckTransactionTimeout refuses a timeout that this node's settings do not allow.
+	CheckTransactionTimeout(timeout time.Duration) error
+	// FindOrphans asks the coordinators about the overdue transactions of the partitions that this node leads.
+	FindOrphans(ctx context.Context)
 	// NoteGroupLimit logs err and adds it to the Warnings, if it says that a consumer group has reached a limit.
 	NoteGroupLimit(group string, err error)
 	// Memory returns the node's memory budget.

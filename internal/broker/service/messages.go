@@ -24,6 +24,11 @@ func (c *call) selected(m *jobwire.Selection) (Reply, error) {
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
+	for i, offset := range m.Offsets {
+		if partition.Tracker(partition.Core(p)).CountAborted(offset, offset+1) > 0 { // the queue counts it as acked
+			report.Items[i] = jobwire.Item{State: protocol.StateAny, Error: jobwire.ReasonAborted}
+		}
+	}
 	return Counted{&report, len(report.Items)}, nil
 }
 

@@ -27,7 +27,7 @@ func (c *call) mayDescribeID(transactionalID string) bool {
 }
 
 var _ = serve(protocol.OpTxnInit, func(c *call, m *txncall.Init) (Reply, error) {
-	if err := txncall.CheckTimeout(m.Timeout); err != nil { // before the coordinators are created
+	if err := seam.Of(c.Broker).CheckTransactionTimeout(m.Timeout); err != nil { // before the coordinators are created
 		return nil, err
 	}
 	return c.callCoordinator(m)

@@ -65,6 +65,12 @@ func (e *Entry) wasHeldBy(p txncall.Producer) bool {
 	return p.ID != 0 && p == e.Previous && e.Cause != Interrupted
 }
 
+// mayHaveMissed reports whether p is the previous epoch, and its process may not know the current one. It does once it
+// has opened a transaction.
+func (e *Entry) mayHaveMissed(p txncall.Producer) bool {
+	return e.wasHeldBy(p) && e.State != txncall.Open
+}
+
 // checkHolder refuses a request of any producer but the current one.
 func (e *Entry) checkHolder(p txncall.Producer) error {
 	switch {
@@ -83,8 +89,12 @@ func (e *Entry) checkHolder(p txncall.Producer) error {
 		return &protocol.Error{Code: protocol.TransactionAborted, Hint: "abort it and begin another",
 			Detail: fmt.Sprintf("the transaction of %q was aborted, because one of its topics was deleted and then restored or created again", e.ID)}
 	}
-	return &protocol.Error{Code: protocol.Fenced, Epoch: uint32(e.Producer.Epoch), Hint: "give each running producer a transactional ID of its own",
+	fenced := &protocol.Error{Code: protocol.Fenced, Epoch: uint32(e.Producer.Epoch), Hint: "give each running producer a transactional ID of its own",
 		Detail: fmt.Sprintf("a newer producer or epoch has taken over the transactional ID %q", e.ID)}
+	if p.ID != e.Producer.ID && p.ID != e.Previous.ID {
+		fenced.Setting = txncall.WrongProducer
+	}
+	return fenced
 }
 
 // wrongState is the refusal of a request that does not fit the ID's latest transaction.

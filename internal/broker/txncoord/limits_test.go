@@ -1,19 +1,24 @@
 package txncoord_test
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -93,5 +98,61 @@ func TestTransactionsEndOnAFullDisk(t *testing.T) {
 		topic, err := node.Broker.Topic("r")
 		require.NoError(t, err)
 		c.Await("retention", func() bool { return topic.Partitions()[0].Start() == 1 })
+	})
+}
+
+func TestTimeoutAndRetentionAreSettings(t *testing.T) {
+	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
+		long := client.TransactionTimeout(3 * time.Hour)
+		_, err := c.NewTransactionalProducer(t.Context(), "x", long)
+		require.ErrorContains(t, err, "transactions.max_timeout")
+
+		b.Broker.Reconfigure(broker.Live{TransactionMaxTimeout: 3 * time.Hour, TransactionIDRetention: time.Hour})
+		producer(t, c, "idle")
+		tx := begin(t, producer(t, c, "x", long), "a1")
+		b.Advance(2 * time.Hour)
+		testenv.Sleep(time.Minute)
+		require.NoError(t, tx.Commit(t.Context()))
+		_, err = c.DescribeTransaction(t.Context(), "idle")
+		require.ErrorIs(t, err, protocol.UnknownTransaction)
+	})
+}
+
+func TestAUserLeavesMemoryForTheIDsOfOthers(t *testing.T) {
+	standalone(t, func(t *testing.T, b *brokertest.Broker, _ *client.Client) {
+		node, args := seam.Of(b.Broker), (&txncall.Init{Timeout: time.Minute}).AppendTo(nil)
+		initAs := func(user string, n int) error {
+			_, err := node.CallCoordinator(t.Context(), &txncall.Call{Opcode: protocol.OpTxnInit, ID: fmt.Sprint(user, n), User: user, Args: args})
+			return err
+		}
+		require.NoError(t, initAs("payments", 0))
+		node.Memory().SetLimit(node.Memory().Used() + 256<<10)
+		var err error
+		for n := range 1000 {
+			err = initAs("flink", n)
+		}
+		require.ErrorIs(t, err, protocol.Quota)
+		require.NoError(t, initAs("payments", 1))
+	})
+}
+
+func TestHealthWarnsBeforeACoordinatorRefusesIDs(t *testing.T) {
+	soak.Exhaustive(t)
+	standalone(t, func(t *testing.T, b *brokertest.Broker, _ *client.Client) {
+		node, args := seam.Of(b.Broker), (&txncall.Init{Timeout: time.Minute}).AppendTo(nil)
+		var ids []string
+		for n := 0; len(ids) < txncoord.CrowdedIDs; n++ {
+			if id := fmt.Sprint(n); txncall.CoordinatorOf(id, coordinators) == 0 {
+				ids = append(ids, id)
+			}
+		}
+		initID := func(id string) error {
+			_, err := node.CallCoordinator(t.Context(), &txncall.Call{Opcode: protocol.OpTxnInit, ID: id, User: "flink", Args: args})
+			return err
+		}
+		require.NoError(t, initID(ids[0]))
+		require.Empty(t, node.Warnings())
+		require.NoError(t, errors.Join(parallel.Errors(ids, 256, initID)...))
+		require.Contains(t, fmt.Sprint(node.Warnings()), "24576 of the 32768 transactional IDs")
 	})
 }

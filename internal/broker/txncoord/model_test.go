@@ -308,7 +308,7 @@ func TestModelOfProducersLateRequestsAndRestarts(t *testing.T) {
 			for range 600 {
 				m.step()
 			}
-			m.pass(txncall.MaxTimeout)
+			m.pass(txncall.DefaultMaxTimeout)
 			require.Empty(t, m.open, "a transaction hangs")
 			require.Zero(t, m.table.partitions)
 		})

@@ -54,7 +54,7 @@ func (t *Table) Init(id, user string, m *txncall.Init, in Input) (*Change, error
 	switch {
 	case h == nil:
 		c = &Change{Entry: &Entry{Status: txncall.Status{ID: id, Producer: in.newProducer(), Changed: in.Now}}}
-	case newProcess && m.Instance != 0 && m.Instance == h.Instance, h.wasHeldBy(m.Producer):
+	case newProcess && m.Instance != 0 && m.Instance == h.Instance, h.mayHaveMissed(m.Producer):
 		return nil, nil
 	case newProcess, h.checkHolder(m.Producer) == nil:
 		c = h.finish(txncall.Aborted, in.Now)
@@ -147,7 +147,7 @@ func (t *Table) End(id string, m *txncall.End, in Input) (*Change, error) {
 	if h == nil {
 		return nil, Unknown(id)
 	}
-	if m.RaiseEpoch && h.wasHeldBy(m.Producer) {
+	if m.RaiseEpoch && h.mayHaveMissed(m.Producer) {
 		return nil, h.checkEndedEpoch(m)
 	}
 	if err := h.checkHolder(m.Producer); err != nil {

@@ -66,7 +66,7 @@ func TestNewIDStartsAtEpochZero(t *testing.T) {
 	require.Equal(t, txncall.Producer{ID: txnstate.NewProducerID(84)}, o.producer("a"), "Flink probes for it")
 	require.NoError(t, o.init("a"))
 	require.Equal(t, txncall.Producer{ID: txnstate.NewProducerID(84), Epoch: 1}, o.producer("a"))
-	for _, timeout := range []time.Duration{0, time.Hour + time.Millisecond} {
+	for _, timeout := range []time.Duration{0, txncall.MaxTimeout + time.Millisecond} {
 		require.ErrorIs(t, o.do(o.Init("a", "", &txncall.Init{Timeout: timeout}, o.in())), protocol.BadRequest)
 	}
 }
@@ -221,5 +221,5 @@ func TestLimitsAreThoseOfTheManual(t *testing.T) {
 		documented[l.Name] = l.Value
 	}
 	require.Subset(t, documented, map[string]uint64{"transactional_ids": MaxIDs, "transaction_partitions": MaxPartitions,
-		"transaction_open_partitions": MaxOpenPartitions, "transaction_timeout": uint64(txncall.MaxTimeout.Milliseconds())})
+		"transaction_open_partitions": MaxOpenPartitions, "transaction_timeout": uint64(txncall.DefaultMaxTimeout.Milliseconds())})
 }

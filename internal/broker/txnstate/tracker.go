@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -152,7 +153,7 @@ func ProducerOf(f protocol.Frame) (txn.Producer, bool) {
 
 // Check refuses a run that may not be appended now. A transactional one has passed CheckRun.
 //
-// Errors: protocol.NoTransaction, Quota; BadRequest for another run of a producer with an open transaction.
+// Errors: protocol.NoTransaction, Quota; BadRequest or Fenced for another run of a producer with an open transaction.
 func (tr *Tracker) Check(run *protocol.Run) error {
 	if run.Transactional {
 		return tr.checkTransactional(run)
@@ -160,12 +161,20 @@ func (tr *Tracker) Check(run *protocol.Run) error {
 	for rest := run.Bytes; len(rest) > 0; {
 		var f protocol.Frame
 		f, rest = txn.CutFrame(rest)
-		if id, _, _, ok := f.Producer(); ok && tr.Has(id) {
-			return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("producer %016x has an open transaction, and the run is not part of it", id),
-				Hint: "end the transaction first, or use another producer"}
+		if id, epoch, _, ok := f.Producer(); ok && tr.Has(id) {
+			return tr.refusePlain(txn.Producer{ID: id, Epoch: epoch})
 		}
 	}
 	return nil
+}
+
+// refusePlain is the refusal of a run that is not transactional, although its producer ID has an open transaction.
+func (tr *Tracker) refusePlain(p txn.Producer) error {
+	if newest := OriginalEpoch(tr.open[p.ID][0].Epoch); p.Epoch < newest && !tr.IsOpen(p) {
+		return &protocol.Error{Code: protocol.Fenced, Epoch: uint32(newest), Detail: fmt.Sprintf("producer %016x: epoch %d, the newest is %d", p.ID, p.Epoch, newest)}
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("producer %016x has an open transaction, and the run is not part of it", p.ID),
+		Setting: txncall.OutsideTransaction, Hint: "end the transaction first, or use another producer"}
 }
 
 func (tr *Tracker) checkTransactional(run *protocol.Run) error {

@@ -106,6 +106,9 @@ func (m *trackerModel) produce(rng *rand.Rand, p txn.Producer) {
 	case run.Transactional && of == nil:
 		require.ErrorIs(m, err, protocol.NoTransaction)
 		return
+	case !run.Transactional && of == nil && m.open[otherEpoch] != nil && p.Epoch < otherEpoch.Epoch:
+		require.ErrorIs(m, err, protocol.Fenced)
+		return
 	case !run.Transactional && (of != nil || m.open[otherEpoch] != nil):
 		require.ErrorIs(m, err, protocol.BadRequest)
 		return

@@ -123,6 +123,9 @@ func (e *evidence) diagnose(c Coverage) (State, string) {
 			state = Unusual
 		}
 	}
+	if held := e.heldClause(); e.Held.Messages > 0 && e.Held.Age >= promptWait && !strings.Contains(sentence, held) {
+		sentence += "; " + held
+	}
 	if e.Transaction != nil {
 		sentence += "; " + e.Transaction.String()
 		if !state.NeedsAttention() {
@@ -182,6 +185,8 @@ func (e *evidence) cause() (State, string) {
 		return Failing, waiting(e.awaitingRetry(), "failed job") + " for the next attempt" + e.example(e.Failure)
 	case e.UnreadKeys > 0 && len(e.Suspended) == 0: // with a suspended rule, the reading may never end
 		return Measuring, e.keyProgress()
+	case e.waitsOnlyForTransaction():
+		return Healthy, e.heldClause() // until the transaction is old
 	case e.backlog() == 0 && rates == Rates{} && e.Account.Counts == Counts{}:
 		return Idle, "The queue is empty"
 	case e.backlog() == 0 && rates == Rates{}:
@@ -228,6 +233,17 @@ func (e *evidence) keyProgress() string {
 		effect = "jobs with a key wait, because an unread job may replace them"
 	}
 	return fmt.Sprintf("The queue has read the keys of %d%% of its %s; until it has read all, %s", percent, count(total, "ready job"), effect)
+}
+
+// waitsOnlyForTransaction reports whether the queue would otherwise be called empty, or be said to keep up.
+func (e *evidence) waitsOnlyForTransaction() bool {
+	seemsEmpty := e.backlog() == 0 && e.Rates == Rates{}
+	seemsPrompt := e.Ready == e.Quiet || e.waited() < promptWait
+	return e.Held.Messages > 0 && (seemsEmpty || seemsPrompt && e.Held.Age >= promptWait)
+}
+
+func (e *evidence) heldClause() string {
+	return waiting(e.Held.Messages, "job") + " behind an open transaction"
 }
 
 // justStopped reports whether deliveries were frequent within the last minute, but have ceased. An HTTP worker that has

@@ -13,6 +13,7 @@ type Overview struct {
 	DeadLetters []NamedQueue  `json:"dead_letters" doc:"Up to 10 dead-letter topics, the fullest first."`
 	Groups      []LaggedGroup `json:"groups" doc:"Up to 10 consumer groups that do not keep up, the most urgent first."`
 	Unread      []UnreadTopic `json:"unread_topics,omitempty" doc:"Up to 10 topics that have received messages in the last hour, but have no queue, group or reader, the fullest first."`
+	Doubts      []Doubt       `json:"transactions_in_doubt,omitempty" doc:"Transactions that stay open until an operator ends them, once for each of their topics, as far as the reply has room. Up to 10 s old."`
 	More        Unlisted      `json:"more" doc:"How many more need attention, as of the nodes' last samples."`
 	Unmeasured  int           `json:"nodes_unmeasured" doc:"Nodes that are down or run an older release. What only they lead is missing."`
 	Cluster     *Cluster      `json:"cluster,omitzero" doc:"Absent without the right to describe the cluster."`
@@ -130,6 +131,8 @@ func (m *Overview) AppendTo(dst []byte) []byte {
 		switch text := encode(&fit); {
 		case len(text) <= maxReply:
 			return protocol.AppendStr(dst, text)
+		case len(fit.Doubts) > max(1, len(fit.Problems)):
+			fit.Doubts = fit.Doubts[:len(fit.Doubts)/2]
 		case len(fit.Problems) > 1:
 			fit.Problems = fit.Problems[:len(fit.Problems)/2]
 		case fit.Cluster != nil && len(fit.Cluster.Nodes) > 1:

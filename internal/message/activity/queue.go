@@ -34,6 +34,9 @@ type Figures struct {
 	Leased   uint64 `json:"leased"`
 	Retrying uint64 `json:"retrying"`
 
+	BehindTransaction uint64  `json:"behind_transaction,omitzero" doc:"Jobs in and behind open transactions. They are in no other count until those have ended."`
+	TransactionAge    float64 `json:"behind_transaction_seconds,omitzero" doc:"The age of the oldest of those transactions."`
+
 	Published float64 `json:"published_per_second" doc:"Like the other rates, the mean of the last minute."`
 	Acked     float64 `json:"acked_per_second"`
 	Failed    float64 `json:"failed_per_second" doc:"Attempts that were nacked or rejected, or whose lease expired."`
@@ -101,6 +104,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q := Queue{Workers: []Worker{}, Figures: Figures{Ready: r.Ready, Leased: r.Leased, Retrying: r.Retrying, Partitions: c.Partitions, Measured: r.Partitions,
 		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed), Expired: Round(r.Rates.Expired)}}
 	q.Cancelled, q.Superseded = r.Cancelled, r.Superseded
+	q.BehindTransaction, q.TransactionAge = r.Held.Messages, Round(r.Held.Age.Seconds())
 	q.LastMinute = r.Account.lastMinute()
 	if r.Ready > 0 && !r.DeadLetters {
 		q.OldestReady = new(Round(r.Oldest.Seconds()))
@@ -136,6 +140,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	switch {
 	case r.Partitions < c.Partitions:
 	case q.Refusal != nil && r.backlog() > 0: // the refused jobs may never end
+	case r.Held.Messages > 0 && r.Held.Age >= promptWait: // nobody knows when the transaction ends
 	case q.State == Draining:
 		q.Drain = new(Round(e.drainSeconds()))
 	case q.State == Healthy && e.rateBound(): // a backlog that has only just arrived

@@ -15,6 +15,18 @@ type OpenTransaction struct {
 	InDoubt   bool // its end was lost, so only an operator can end it
 }
 
+// Doubt is a transaction whose end a partition of the topic, or its coordinator, has lost.
+type Doubt struct {
+	Topic      string  `json:"topic"`
+	ID         string  `json:"id,omitzero" doc:"The transactional ID. Absent if the caller may not describe it, or if it was lost."`
+	ProducerID string  `json:"producer_id" doc:"In hexadecimal."`
+	Epoch      uint32  `json:"epoch"`
+	Age        float64 `json:"age_seconds"`
+}
+
+// ProducerText formats a producer ID.
+func ProducerText(id uint64) string { return fmt.Sprintf("%016x", id) }
+
 // Held is the messages in and behind open transactions, which no queue has yet.
 type Held struct {
 	Messages uint64
@@ -25,6 +37,16 @@ type Held struct {
 func (h *Held) Add(o Held) {
 	h.Messages += o.Messages
 	h.Age = max(h.Age, o.Age)
+}
+
+// String is a clause for a diagnosis or a prompt.
+func (h Held) String() string {
+	return fmt.Sprintf("%s behind a transaction that has been open for %s", waiting(h.Messages, "job"), span(h.Age.Seconds()))
+}
+
+// Held returns the jobs behind open transactions.
+func (f *Figures) Held() Held {
+	return Held{f.BehindTransaction, time.Duration(f.TransactionAge * float64(time.Second))}
 }
 
 // HideID removes the transactional ID unless named accepts it. t may be nil.
@@ -46,7 +68,7 @@ func TransactionName(id string) string {
 func (t *OpenTransaction) String() string {
 	name, doubt := TransactionName(string(t.ID)), ""
 	if t.InDoubt {
-		doubt = " and is in doubt after a loss of records"
+		doubt = " and is in doubt after a loss of records, so an operator must end it"
 	}
 	return fmt.Sprintf("readers of %s/%d wait at offset %d for %s, which has been open for %s%s", t.Topic, t.Partition, t.Offset, name, span(t.Age.Seconds()), doubt)
 }

@@ -59,8 +59,11 @@ type Report struct {
 type Item struct {
 	State protocol.MessageState // before the request; StateDead = it waits for its dead letter; StateAny = not in the queue
 	Done  bool                  // the request changed it
-	Error string                // of its last failed attempt; only MESSAGE_INSPECT sets it
+	Error string                // of its last failed attempt, which only MESSAGE_INSPECT reports; or ReasonAborted
 }
+
+// ReasonAborted is the Error of an Item with StateAny whose offset has a message of an aborted transaction.
+const ReasonAborted = "its transaction was aborted"
 
 // AppendTo appends the message to dst.
 func (m *Report) AppendTo(dst []byte) []byte {

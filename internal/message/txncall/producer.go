@@ -38,7 +38,7 @@ func CheckTimeout(timeout time.Duration) error {
 	if timeout >= MinTimeout && timeout <= MaxTimeout {
 		return nil
 	}
-	return &protocol.Error{Code: protocol.BadRequest, Setting: "transaction_timeout",
+	return &protocol.Error{Code: protocol.BadRequest, Setting: InvalidTimeout,
 		Detail: fmt.Sprintf("the transaction timeout %s is not between %s and %s", timeout, MinTimeout, MaxTimeout)}
 }
 

@@ -19,15 +19,31 @@ const Topic = "_millrace.transactions"
 const Feature uint64 = 1 << 48
 
 const (
-	// MinTimeout and MaxTimeout bound how long a transaction may stay open. MaxTimeout is Flink's default.
+	// MinTimeout and MaxTimeout bound how long a transaction may stay open, whatever a broker's settings are.
 	MinTimeout = time.Millisecond
-	MaxTimeout = time.Hour
+	MaxTimeout = 7 * 24 * time.Hour
+	// DefaultMaxTimeout is the default of transactions.max_timeout. Flink asks for that much by default.
+	DefaultMaxTimeout = time.Hour
 	// MaxEpoch is the highest epoch that a producer gets. Kafka's epochs have 15 bits, and fencing this one needs another.
 	MaxEpoch = 1<<15 - 2
 	// MaxItems bounds the partitions of one request or reply, so that it fits a control frame with the longest names.
 	MaxItems = 250
 	// MaxListed bounds the transactional IDs of one reply, for the same reason.
 	MaxListed = 150
+)
+
+// The figures of STATS with a node's settings.
+const (
+	StatMaxTimeout  = "transaction_max_timeout_ms"
+	StatIDRetention = "transactional_id_retention_ms"
+)
+
+// These values of protocol.Error.Setting tell refusals with the same code apart.
+const (
+	InvalidTimeout     = "transaction_timeout"      // BAD_REQUEST
+	OutsideTransaction = "transaction_open"         // BAD_REQUEST: a plain run of a producer whose transaction is open
+	WrongProducer      = "transactional_producer"   // FENCED: the transactional ID has another producer ID
+	MaybeEvicted       = "producers of a partition" // OUT_OF_SEQUENCE: the producer is unknown, and others may have displaced it
 )
 
 // CoordinatorOf returns the partition of Topic that holds a transactional ID. The choice is stored, so it cannot change.

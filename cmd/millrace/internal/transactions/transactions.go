@@ -14,6 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/opentxn"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 )
 
@@ -23,7 +25,8 @@ var Ls = cli.Command{
 	Summary: "List transactional IDs, or the open transactions of a topic",
 	Help: "# Transactional IDs\n" +
 		"Each row has the state of an ID's latest transaction: open, committed, aborted, or empty if there was none. The " +
-		"age is that of an open transaction. An ID is forgotten seven days after its last transaction.\n" +
+		"age is that of an open transaction. An ID is forgotten after transactions.id_retention, by default seven days. " +
+		"A transaction that only you can end has a row of its own, with the state in_doubt.\n" +
 		"# The transactions of a topic\n" +
 		"With --topic, the partitions are asked instead of the coordinators. Readers wait at the lowest offset of each " +
 		"partition. The state in_doubt means that the end of a transaction was lost, and that it stays open until you end it.",
@@ -70,6 +73,18 @@ func factsOf(info *client.TransactionInfo, now time.Time) facts {
 	return f
 }
 
+// factsOfDoubts has one entry for each producer, whatever the number of its topics.
+func factsOfDoubts(doubts []activity.Doubt, now time.Time) (list []facts) {
+	for _, d := range doubts {
+		if slices.ContainsFunc(list, func(f facts) bool { return f.ProducerID == d.ProducerID }) {
+			continue
+		}
+		began := now.Add(-time.Duration(d.Age) * time.Second)
+		list = append(list, facts{ID: d.ID, State: stateInDoubt, Age: int64(d.Age), ProducerID: d.ProducerID, Changed: began.UTC().Format(time.RFC3339)})
+	}
+	return list
+}
+
 func listIDs(ctx context.Context, c *cli.Call, cl *client.Client, openOnly bool) error {
 	var list []facts
 	for info, err := range cl.Transactions(ctx) {
@@ -80,7 +95,12 @@ func listIDs(ctx context.Context, c *cli.Call, cl *client.Client, openOnly bool)
 			list = append(list, factsOf(&info, c.Now()))
 		}
 	}
-	slices.SortFunc(list, func(a, b facts) int { return cmp.Compare(a.ID, b.ID) })
+	doubts, err := opentxn.Doubts(ctx, cl)
+	if err != nil {
+		return err
+	}
+	list = append(list, factsOfDoubts(doubts, c.Now())...)
+	slices.SortStableFunc(list, func(a, b facts) int { return cmp.Compare(a.ID, b.ID) })
 	out := c.Rows("id", "state", "user", "age_seconds", "timeout_seconds", "changed")
 	for _, f := range list {
 		out.Add(f.ID, f.State, f.User, f.Age, f.Timeout, f.Changed)

@@ -48,7 +48,7 @@ func (s site) begin() *client.Transaction {
 func (s site) run(want cli.ExitCode, line string) string {
 	s.Helper()
 	var out bytes.Buffer
-	code := cli.Run(s.Context(), []cli.Command{Ls, Show, End, subs.Create, subs.Show, groups.Show}, append(strings.Fields(line), "--addr", s.addr),
+	code := cli.Run(s.Context(), []cli.Command{Ls, Show, End, subs.Create, subs.Show, subs.Ls, subs.Rm, subs.Purge, groups.Show}, append(strings.Fields(line), "--addr", s.addr),
 		cli.World{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out, Now: time.Now, Dialer: s.dial})
 	require.Equal(s, want, code, out.String())
 	return out.String()
@@ -126,10 +126,16 @@ func TestTransactionIsEndedAfterItsCoordinatorsWereLost(t *testing.T) {
 				s := site{t, b.Client(), b.Addr(), b.Dial}
 				s.begin()
 				b.Restart(false)
+				b.Advance(time.Hour)
+				testenv.Sleep(30 * time.Second)
+				require.Contains(t, notices(t, s.cl), "is in doubt")
+				require.Regexp(t, `billing +in_doubt`, s.run(cli.ExitOK, "transactions ls --open"))
+				require.Regexp(t, `billing +in_doubt`, s.run(cli.ExitOK, "transactions ls --topic orders"))
 				s.run(cli.ExitNotFound, "transactions show billing")
 				s.run(cli.ExitNotFound, "transactions end --topic orders --partition 0 --offset 5 --yes "+flag)
 				s.run(cli.ExitOK, "transactions end --topic orders --partition 0 --offset 0 --yes "+flag)
 				require.Equal(t, want, s.values())
+				require.NotContains(t, s.run(cli.ExitOK, "transactions ls --open"), "billing")
 				require.NotContains(t, s.run(cli.ExitOK, "transactions ls --topic orders"), "billing")
 			})
 		})
@@ -154,5 +160,25 @@ func TestHealthNamesATransactionOnceAfterAFailover(t *testing.T) {
 			}
 		}
 		require.Contains(t, notices(t, clients[0]), "readers of orders/0 wait")
+	})
+}
+
+func TestJobsBehindATransactionAreCounted(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		s := site{t, b.Client(), b.Addr(), b.Dial}
+		s.begin()
+		s.run(cli.ExitOK, "subs create orders workers")
+		testenv.Sleep(10 * time.Second)
+		for line, want := range map[string]string{
+			"ls":                          `workers +healthy +1 +0`,
+			"ls orders":                   "1 job waits behind a transaction that has been open for 10",
+			"ls orders -o json":           `"behind_transaction":1`,
+			"show orders workers":         "\n1 job waits behind an open transaction",
+			"purge orders workers --yes":  "Not purged: 1 job waits",
+			"rm orders workers --dry-run": "1 unsettled message",
+		} {
+			require.Regexp(t, want, s.run(cli.ExitOK, "subs "+line))
+		}
 	})
 }

@@ -2,7 +2,7 @@
 import { path, withQuery } from './api.js';
 import { link } from './dom.js';
 
-export const unsettled = ({ counts }) => counts.ready + counts.leased + counts.retrying;
+export const unsettled = ({ counts, behind_transaction: held = 0 }) => counts.ready + counts.leased + counts.retrying + held;
 
 // The broker keeps the letters of a dead-letter topic in a queue of this name.
 export const holdsDeadLetters = queue => queue.name === 'dead-letters';

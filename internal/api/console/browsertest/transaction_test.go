@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestTopicNamesTheTransactionThatHoldsAPartition(t *testing.T) {
@@ -22,6 +23,13 @@ func TestTopicNamesTheTransactionThatHoldsAPartition(t *testing.T) {
 	require.NoError(t, err)
 
 	b := startBrowser(t, server.url())
+	_, err = c.CreateSubscription(t.Context(), "orders", protocol.SubscriptionSpec{Name: "mailer"}, false)
+	require.NoError(t, err)
+	b.open("/queues")
+	b.see("main tr", "1 behind a transaction")
+	b.click("main a", "mailer")
+	b.see("main", "Behind a transaction")
+
 	b.open("/topics/orders")
 	b.click("main a", "Transactions")
 	b.see("main tr", "1<b>billing</b>open")

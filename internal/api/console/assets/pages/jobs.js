@@ -50,10 +50,11 @@ async function act(view, target, selection, verb) {
 
 async function purgeAll(view, target) {
   const sendBound = await boundAt('purgeQueue', target);
-  const { name, counts } = await view.get(target);
+  const { name, counts, behind_transaction: held } = await view.get(target);
   const result = await ask({
     title: `Purge ${name}`, confirm: 'Purge all', danger: true,
     body: [note(`This discards ${count(counts.ready)} ready, ${count(counts.leased)} leased and ${count(counts.retrying)} retrying messages. They stay in the topic and in other queues.`, 'warn'),
+      held > 0 && note(`It keeps ${plural(held, 'message')} behind an open transaction.`, 'warn'),
       await callbackWarning(view, target),
       field("Type the queue's name to confirm", 'name', { required: true })],
     submit: typed => (typed.name === name ? sendBound('POST', `${target}/purge`, {}) : Promise.reject(new Error('The name does not match.'))),

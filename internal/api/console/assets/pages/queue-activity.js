@@ -65,6 +65,7 @@ export function queueActivity(view, topic, target) {
   return [
     view.live(2, load, ({ q, counts: c }) => [figures(q),
       tiles(['Ready', c.ready], ['Leased', c.leased], ['Retrying', c.retrying, q.retrying && 'warn'],
+        ...(q.behind_transaction ? [['Behind a transaction', count(q.behind_transaction), 'warn'], ['Transaction open for', duration(q.behind_transaction_seconds)]] : []),
         ['Acked', c.acked ?? '–'], ['Dead', link(`${target}/dead-letters`, c.dead ?? '–')], ['Expired', c.expired ?? '–', q.expired_per_second && 'bad'],
         ...(q.cancelled || q.superseded ? [['Of these cancelled', count(q.cancelled)], ['Of these replaced', count(q.superseded)]] : [])),
       columns, workerTable(topic, q)]),

@@ -26,7 +26,8 @@ export function queueList(view, target, query) {
     return { complete, unavailable, total: queues.length, queues: queues.sort((a, b) => unsettled(b) - unsettled(a)).slice(0, shownQueues) };
   };
   const columns = [['Queue', q => queueLink(q)], ['Topic', q => link(path`/topics/${q.topic}`, q.topic), 'wide'],
-    ['State', q => diagnosisBadge(q.activity)], ['Workers', q => atLeast(q.unavailable, count(q.activity?.worker_count)), 'number'], ...countColumns];
+    ['State', q => [diagnosisBadge(q.activity), q.behind_transaction > 0 && muted(` ${count(q.behind_transaction)} behind a transaction`)]],
+    ['Workers', q => atLeast(q.unavailable, count(q.activity?.worker_count)), 'number'], ...countColumns];
   return view.live(5, load, ({ queues, total, complete, unavailable }) => [omitted({ unavailable }), card(plural(total, 'queue'), table(columns, queues, 'There are no queues.'),
     (total > queues.length || !complete) && muted(`The ${queues.length} largest backlogs${complete ? '' : ' among the first queues'}`))], { scans: true });
 }

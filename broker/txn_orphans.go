@@ -1,0 +1,106 @@
+package broker
+
+import (
+	"context"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file finds the transactions that a partition has open and their coordinator has lost. They are reported, and not
+// aborted, because other partitions may have committed them.
+
+// inquiryWait bounds the wait for one coordinator.
+const inquiryWait = 2 * time.Second
+
+// orphanSearch is one pass over the partitions.
+type orphanSearch struct {
+	broker *Broker
+	silent map[uint32]bool // coordinators that have not answered, and are not asked again
+}
+
+// FindOrphans implements seam.Internals.
+func (b internals) FindOrphans(ctx context.Context) {
+	s, now := orphanSearch{b.Broker, map[uint32]bool{}}, b.Now()
+	b.eachOpenTransaction(func(p *Partition, t txnstate.Open) {
+		if t.Deadline < now && !t.InDoubt() && ctx.Err() == nil {
+			s.check(ctx, p, t)
+		}
+	})
+}
+
+// eachOpenTransaction calls f for those of the partitions that this node serves.
+func (b *Broker) eachOpenTransaction(f func(*Partition, txnstate.Open)) {
+	for _, topic := range b.topics.inOrder() {
+		for _, p := range topic.Partitions() {
+			for _, t := range partition.Tracker(p.core).List() {
+				if p.Unavailable() == nil {
+					f(p, t)
+				}
+			}
+		}
+	}
+}
+
+func (s orphanSearch) check(ctx context.Context, p *Partition, t txnstate.Open) {
+	ctx, cancel := context.WithTimeout(ctx, inquiryWait)
+	defer cancel()
+	m := txncall.Inquiry{Producer: txncall.Producer(t.Producer), In: txn.Target{Topic: p.topic.name, ID: p.topic.id, Partition: p.number}}
+	if s.mayEnd(ctx, t.Owner, &m) {
+		return
+	}
+	if _, err := partition.Served(p.core).ReadBarrier(ctx); err != nil { // the end may have gone to a new leader
+		return
+	}
+	if partition.Producers(p.core).MarkOrphaned(t) {
+		s.broker.log.Warn("a transaction is in doubt, because its coordinator has lost it; end it with millrace transactions end --topic",
+			"transactional_id", t.Owner, "topic", p.topic.name, "partition", p.number)
+	}
+}
+
+// mayEnd is false if it is certain that no coordinator will end a transaction. Without an ID, it asks all of them.
+func (s orphanSearch) mayEnd(ctx context.Context, id string, m *txncall.Inquiry) bool {
+	t, err := s.broker.coordinators(ctx, false)
+	if t == nil {
+		return err != nil
+	}
+	coordinators := len(t.Partitions())
+	for n := range uint32(coordinators) {
+		if id != "" && n != txncall.CoordinatorOf(id, coordinators) {
+			continue
+		}
+		if s.silent[n] {
+			return true
+		}
+		var reply txncall.InquiryReply
+		encoded, err := t.callCoordinator(ctx, n, &txncall.Call{Opcode: txncall.OpInquire, ID: id, Args: m.AppendTo(nil)})
+		s.silent[n] = err != nil || reply.Decode(encoded) != nil
+		if s.silent[n] || reply.WillEnd {
+			return true
+		}
+	}
+	return false
+}
+
+// openTransactionStats returns the figures on which the alerts about open transactions rest.
+func (b *Broker) openTransactionStats() []protocol.Stat {
+	var inDoubt uint64
+	var longest time.Duration
+	now := b.Now()
+	b.eachOpenTransaction(func(_ *Partition, t txnstate.Open) {
+		if t.InDoubt() {
+			inDoubt++
+		}
+		if t.First != txnstate.NoMessage {
+			longest = max(longest, time.Duration(now-t.Began))
+		}
+	})
+	return []protocol.Stat{
+		{Name: "transactional_in_doubt", Value: inDoubt},
+		{Name: "transactional_oldest_open_seconds", Value: uint64(longest / time.Second)},
+	}
+}
