@@ -26,6 +26,11 @@ func (v *View) addOperations(rules []access.Rule) {
 			v.operations.scopes[r.Resource].addAs(r, kafkaacl.Covered(r))
 		}
 	}
+	for _, on := range []access.Resource{access.ResourceTopic, access.ResourceCluster} {
+		if v.operations.scopes[on].some&(kafkaacl.Alter|access.KafkaAlterConfigs) != 0 {
+			v.scopes[on].some |= access.RightsOf(protocol.RightAlter) // for Some, a part of the right counts
+		}
+	}
 	if v.createsAnyTopic() {
 		everyTopic := &access.Rule{Match: access.MatchPrefix, Rights: access.KafkaACL | kafkaacl.Create}
 		v.scopes[access.ResourceTopic].add(everyTopic)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/internal/message/kafkaacl"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -37,4 +38,39 @@ func TestTableOfLevel6StaysReadable(t *testing.T) {
 
 	_, err = auth.Decode(bytes.Replace(stored, []byte(`"stored_key": "`), []byte(`"stored_key": "00`), 1))
 	require.ErrorContains(t, err, "keys of 65 and 64 bytes")
+}
+
+// viewWithRules returns the view of a user without roles, who is the subject of all the rules.
+func viewWithRules(t *testing.T, rules ...access.Rule) *auth.View {
+	table, _, err := auth.New([auth.SecretSize]byte{}).PutUser("ann", &access.UserPut{What: access.UserNew}, 1)
+	require.NoError(t, err)
+	for _, r := range rules {
+		r.Name = "ann"
+		table, err = table.PutRule(r)
+		require.NoError(t, err)
+	}
+	return table.View("ann")
+}
+
+func TestNativeDenyOnTheClusterOverridesACLs(t *testing.T) {
+	for _, denied := range []access.Rights{access.AllRights, access.RightsOf(protocol.RightCreate, protocol.RightAlter)} {
+		v := viewWithRules(t,
+			access.Rule{Resource: access.ResourceCluster, Rights: access.KafkaACL | access.KafkaAll},
+			access.Rule{Resource: access.ResourceCluster, Rights: denied, Deny: true})
+		require.False(t, v.Allows(access.ResourceTopic, "orders", protocol.RightCreate), denied)
+		require.Zero(t, v.Operations(access.ResourceCluster, "")&kafkaacl.Alter, denied)
+	}
+}
+
+// The broker fences the late attempts of a request only for users who have some right to change something.
+func TestACLForAPartOfAlterCountsAsSomeRight(t *testing.T) {
+	for _, r := range []access.Rule{
+		{Pattern: "orders", Rights: access.KafkaACL | access.KafkaAlterConfigs},
+		{Pattern: "orders", Rights: access.KafkaACL | kafkaacl.Alter},
+		{Resource: access.ResourceCluster, Rights: access.KafkaACL | kafkaacl.Alter},
+	} {
+		v := viewWithRules(t, r)
+		require.True(t, v.Some(r.Resource, protocol.RightAlter), r.String())
+		require.False(t, v.Allows(r.Resource, r.Pattern, protocol.RightAlter), r.String())
+	}
 }

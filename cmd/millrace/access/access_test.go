@@ -126,3 +126,10 @@ func TestDataDirectoryOfAHeldUpgradeStaysReadable(t *testing.T) {
 		require.Equal(t, upgraded, bytes.Contains(stored, []byte("sha512")))
 	}
 }
+
+func TestNewDataDirectoryStaysReadableForAHeldUpgrade(t *testing.T) {
+	for resource, accepted := range map[string]bool{"transaction:t": true, "certificate:ann": false} {
+		code, _, errs := run(t.TempDir(), "", "acl", "add", "everyone", "write", resource)
+		require.Equal(t, accepted, code == cli.ExitOK, errs)
+	}
+}

@@ -190,7 +190,10 @@ func (o *offline) checkRuleLevel(level meta.Level) error {
 	}
 	node, err := nodefile.Read(o.disk)
 	switch {
-	case errors.Is(err, fs.ErrNotExist): // no broker has used it yet
+	case errors.Is(err, fs.ErrNotExist): // no broker has used it yet, and the first may hold the upgrade
+		if level > meta.LevelOpenTransactions { // release 0.6.0 accepts the rules up to that level here
+			return refusal
+		}
 		return nil
 	case err == nil && meta.Level(node.Level) < level:
 		return refusal

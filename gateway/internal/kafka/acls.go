@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -84,27 +85,35 @@ func ruleKey(r access.Rule) access.Rule {
 // ruleEdits has Kafka's operations to add or remove, by ruleKey.
 type ruleEdits map[access.Rule]access.Rights
 
-// send makes one change for each rule, and returns their errors by ruleKey.
-func (e ruleEdits) send(ctx context.Context, b *broker, remove bool) map[access.Rule]error {
+// send makes one change for each rule, and returns their errors by ruleKey. Changes that take rights away come first. If
+// one of them fails, or has already failed with the error obstacle, no change that gives rights follows.
+func (e ruleEdits) send(ctx context.Context, b *broker, remove bool, obstacle error) map[access.Rule]error {
 	widens := func(r access.Rule) bool { return r.Deny == remove }
-	turn := func(r access.Rule) int {
-		switch {
-		case widens(r): // no user gets more meanwhile than before or afterwards
-			return 1
-		case r.Resource == access.ResourceCluster && remove: // it may be the caller's own right to continue
-			return 2
+	turn := func(r access.Rule) (n int) {
+		if widens(r) {
+			n++
 		}
-		return 0
+		if r.Resource == access.ResourceCluster && remove { // it may be the caller's own right to continue
+			n += 2
+		}
+		return n
 	}
 	keys := slices.SortedFunc(maps.Keys(e), func(a, b access.Rule) int {
 		return cmp.Or(cmp.Compare(turn(a), turn(b)), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Pattern, b.Pattern))
 	})
 	failed := map[access.Rule]error{}
 	for _, key := range keys {
+		if widens(key) && obstacle != nil {
+			failed[key] = fmt.Errorf("not applied, because a change in the same request that takes rights away has failed: %w", obstacle)
+			continue
+		}
 		edit := accesswire.RuleEdit{Remove: remove, Rule: key}
 		edit.Rule.Rights = access.KafkaACL | e[key]
 		if failed[key] = ctx.Err(); failed[key] == nil {
 			failed[key] = b.ask(ctx, protocol.OpACLEdit, 0, "", &edit, nil)
+		}
+		if !widens(key) {
+			obstacle = cmp.Or(obstacle, failed[key])
 		}
 	}
 	return failed
@@ -140,16 +149,19 @@ func (c *conn) describeACLs(ctx context.Context, q *kmsg.DescribeACLsRequest, r 
 
 func (c *conn) createACLs(ctx context.Context, q *kmsg.CreateACLsRequest, r *kmsg.CreateACLsResponse) error {
 	edits := ruleEdits{}
+	var invalidDeny error
 	for i := range q.Creations {
 		if rule, err := ruleOfACL(&q.Creations[i]); err == nil {
 			edits[ruleKey(rule)] |= rule.Rights
+		} else if q.Creations[i].PermissionType == kmsg.ACLPermissionTypeDeny {
+			invalidDeny = err
 		}
 	}
 	var failed map[access.Rule]error
 	refused := c.broker.mayManage(ctx, protocol.OpACLEdit)
 	if refused == nil {
 		c.omitStored(ctx, edits)
-		failed = edits.send(ctx, c.broker, false)
+		failed = edits.send(ctx, c.broker, false, invalidDeny)
 	}
 	for i := range q.Creations {
 		rule, invalid := ruleOfACL(&q.Creations[i])
@@ -205,7 +217,7 @@ func (c *conn) deleteACLs(ctx context.Context, q *kmsg.DeleteACLsRequest, r *kms
 			}
 		}
 	}
-	failed := edits.send(ctx, c.broker, true)
+	failed := edits.send(ctx, c.broker, true, nil)
 	for _, result := range r.Results {
 		for i := range result.MatchingACLs {
 			out := &result.MatchingACLs[i]

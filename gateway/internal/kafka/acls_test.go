@@ -194,6 +194,60 @@ func TestACLsChangeANativeRuleOnlyIfItsMeaningStays(t *testing.T) {
 	})
 }
 
+func TestACLsAllowNothingAfterARefusedDeny(t *testing.T) {
+	for refuser, host := range map[string]string{"gateway": "192.0.2.7", "broker": "*"} {
+		t.Run(refuser, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				e := startSecured(t, "")
+				inexact := access.Rule{Deny: true, Name: "ann", Pattern: "orders", Rights: access.RightsOf(protocol.RightWrite, protocol.RightAdmin)}
+				require.NoError(t, e.native.PutRule(t.Context(), inexact))
+				allow := annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "*")
+				deny := annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")
+				deny.PermissionType, deny.Host = kmsg.ACLPermissionTypeDeny, host
+
+				r, err := (&kmsg.CreateACLsRequest{Creations: []aclBinding{allow, deny}}).RequestWith(t.Context(), e.root)
+				require.NoError(t, err)
+				require.Equal(t, []access.Rule{inexact}, e.users.Table().Rules())
+				require.Equal(t, kerr.InvalidRequest.Code, r.Results[0].ErrorCode)
+				require.Contains(t, *r.Results[0].ErrorMessage, "not applied")
+			})
+		})
+	}
+}
+
+func TestACLsKeepADenyIfAnAllowCannotBeDeleted(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startSecured(t, "")
+		rules := []access.Rule{
+			{Name: "ann", Match: access.MatchPrefix, Rights: access.RightsOf(protocol.RightRead, protocol.RightDescribe)},
+			{Deny: true, Name: "ann", Pattern: "salaries", Rights: access.RightsOf(protocol.RightRead)},
+		}
+		for _, r := range rules {
+			require.NoError(t, e.native.PutRule(t.Context(), r))
+		}
+		matched := e.deleteACLs(e.root, kmsg.ACLOperationRead)
+		require.Equal(t, rules, e.users.Table().Rules())
+		require.Equal(t, kerr.InvalidRequest.Code, matched[1].ErrorCode)
+	})
+}
+
+func TestACLsOfTheClusterLoseTheirDeniesLast(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startSecured(t, "")
+		alter := annMay(kmsg.ACLOperationAlter, kmsg.ACLResourceTypeCluster, clusterResource)
+		require.NoError(t, e.createACL(e.root, alter))
+		alter.PermissionType = kmsg.ACLPermissionTypeDeny
+		require.NoError(t, e.createACL(e.root, alter))
+		e.onRequest = func(string) {
+			if rules := e.users.Table().Rules(); len(rules) == 1 {
+				assert.True(t, rules[0].Deny, "ann can change the rules now")
+			}
+		}
+		e.deleteACLs(e.root, kmsg.ACLOperationAlter)
+		require.Empty(t, e.users.Table().Rules())
+	})
+}
+
 func TestACLsAreFoundWhileOthersAreDeleted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := startSecured(t, "")

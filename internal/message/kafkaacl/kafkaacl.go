@@ -55,6 +55,9 @@ func Covered(r *access.Rule) access.Rights {
 	if operations&access.KafkaAll != 0 {
 		operations = r.Resource.KafkaOperations()
 	}
+	if r.Deny && r.Resource == access.ResourceCluster {
+		operations |= r.Rights & (Create | Alter) // also without the mark, because a deny overrides every allow
+	}
 	implies := Marked(r.Rights) && !r.Deny
 	if implies && operations&(Read|Write|Delete|Alter) != 0 {
 		operations |= Describe
