@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -72,6 +73,34 @@ func TestWaitingWorkersReplaceThoseThatLeave(t *testing.T) {
 		testenv.Sleep(10 * time.Second)
 		a.ok("POST /v1/topics/t/messages", "x")
 		a.readReply(patient).has("messages.*.attempt", "1")
+	})
+}
+
+func TestANewWorkerIsServedWhileTheWatchersWaitForALeader(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		a := on[1]
+		a.ok("POST" + q + "/receive")
+		for range 8 * watchers {
+			a.postToQueue("receive?wait=1m", "")
+		}
+		testenv.Sleep(time.Second)
+		c.Cut(c.Nodes[0], c.Nodes[1])
+		c.Cut(c.Nodes[1], c.Nodes[0])
+		testenv.Sleep(4 * time.Second)
+		for range 3 {
+			testenv.Sleep(37 * time.Millisecond) // between the moments at which watchers give up and are replaced
+			a.ok("POST /v1/topics/t/messages?partition=1", "x")
+			a.ok("POST"+q+"/receive?wait=1s").has("messages.*.attempt", "1")
+		}
+
+		subscriptions := func() uint64 {
+			testenv.Sleep(37 * time.Millisecond)
+			stats := c.Nodes[1].Server.Stats()
+			return stats[slices.IndexFunc(stats, func(s protocol.Stat) bool { return s.Name == "subscriptions" })].Value
+		}
+		before := subscriptions()
+		a.postToQueue("receive?wait=1m", "")
+		require.LessOrEqual(t, subscriptions(), before+1, "one that finds nothing stands by")
 	})
 }
 

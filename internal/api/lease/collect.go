@@ -173,7 +173,7 @@ func (c *collector) fill(ctx context.Context) (contended bool, err error) {
 		case p == nil: // a receive waits for missing leaders only if it has found no message
 			opened := false
 			if opened, err = c.open(ctx, led); !opened && len(c.taken) == 0 && !c.LedOnly {
-				opened, err = c.open(ctx, func(*part) bool { return true })
+				opened, err = c.openLeaderless(ctx)
 			}
 			if !opened {
 				return false, err
@@ -187,6 +187,16 @@ func (c *collector) fill(ctx context.Context) (contended bool, err error) {
 		}
 	}
 	return contended, err
+}
+
+// openLeaderless waits for the missing leaders. A receive that can stand by leaves that to the watchers.
+func (c *collector) openLeaderless(ctx context.Context) (some bool, err error) {
+	missing := slices.ContainsFunc(c.parts, func(p part) bool { return !p.opened })
+	mayStandBy := c.Wait >= longWait && c.failed == nil // a failed partition would end each standBy at once
+	if missing && mayStandBy && c.place.crowded() {
+		return false, errCrowded
+	}
+	return c.open(ctx, func(*part) bool { return true })
 }
 
 // lease takes the turn of a partition in a lane. The only partition of a queue chooses the lane itself.
