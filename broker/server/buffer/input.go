@@ -17,6 +17,8 @@ type Input struct {
 	maxSize    int // bytes; the limit of growth, unless one frame needs more
 	nextSize   int // bytes; size of the next buffer
 	shortReads int // consecutive reads that left most of the buffer free
+
+	oversized bool // buf is outside the budget
 }
 
 // Init sets the pool that provides its memory.
@@ -66,7 +68,7 @@ func (in *Input) Idle() {
 	if size := Rounded(2 * left); len(in.buf) >= 16*left && size < len(in.buf) {
 		if small := in.pool.Take(size); small != nil {
 			copy(small, in.Bytes())
-			in.pool.Give(in.buf)
+			in.release()
 			in.buf, in.pos, in.end = small, 0, left
 		}
 	}
@@ -106,12 +108,38 @@ func (in *Input) Room() bool {
 	}
 	bigger := in.pool.Take(in.Larger())
 	if bigger == nil {
-		return in.end < len(in.buf)
+		return in.end < len(in.buf) || in.growOversized()
 	}
 	copy(bigger, in.Bytes())
-	in.pool.Give(in.buf)
+	in.release()
 	in.buf, in.pos, in.end = bigger, 0, left
 	return true
+}
+
+// growOversized enlarges a full buffer for a frame that the budget could never hold, and reports whether it may.
+func (in *Input) growOversized() bool {
+	size := in.Larger()
+	if !in.oversized {
+		if !in.pool.reserveOversized(len(in.buf) + size) {
+			return false
+		}
+		in.pool.Charge(-int64(len(in.buf)))
+		in.oversized = true
+	}
+	bigger := make([]byte, size)
+	copy(bigger, in.buf)
+	in.buf = bigger
+	return true
+}
+
+// release gives up buf, which the caller replaces.
+func (in *Input) release() {
+	if in.oversized {
+		in.oversized = false
+		in.pool.oversized.Store(false)
+		return
+	}
+	in.pool.Give(in.buf)
 }
 
 // Filled records that a read put n bytes into Space, and adapts the size of the next buffer.
@@ -135,7 +163,7 @@ func (in *Input) Filled(n int) {
 // Drop returns the buffer to the pool.
 func (in *Input) Drop() {
 	if in.buf != nil {
-		in.pool.Give(in.buf)
+		in.release()
 		in.buf, in.pos, in.end = nil, 0, 0
 	}
 }

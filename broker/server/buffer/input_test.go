@@ -1,9 +1,12 @@
 package buffer
 
 import (
+	"runtime/debug"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestInputAdaptsItsSizeToReads(t *testing.T) {
@@ -26,4 +29,27 @@ func TestInputAdaptsItsSizeToReads(t *testing.T) {
 	require.Equal(t, 1<<20, after(10, 8<<20))
 	in.Drop()
 	require.Zero(t, pool.Used())
+}
+
+func TestTheDefaultBudgetOfASmallContainerReadsTheLargestFrame(t *testing.T) {
+	const memoryLimit = 96 << 20
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(memoryLimit))
+	read := func(in *Input, size int) bool {
+		for len(in.Bytes()) < size && in.Room() {
+			in.Filled(len(in.Space()))
+		}
+		return len(in.Bytes()) >= size
+	}
+	pool := New(memoryLimit/4, 0)
+	first, second := &Input{pool: pool}, &Input{pool: pool}
+	first.Space()[0] = 7
+	require.True(t, read(first, protocol.MaxDataFrame))
+	require.EqualValues(t, 7, first.Bytes()[0])
+	require.Zero(t, pool.Used(), "the other connections keep the budget")
+	require.False(t, read(second, 20<<20), "one at a time")
+	first.Drop()
+	require.True(t, read(second, 20<<20))
+	second.Drop()
+	require.Zero(t, pool.Used())
+	require.False(t, read(&Input{pool: New(1<<20, 0)}, 2<<20), "a budget that was set lower")
 }

@@ -7,6 +7,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // classes lists the sizes of pooled buffers, and how many free ones of each are kept: at most 64 MiB in total.
@@ -32,11 +35,14 @@ const outShare = 8
 // stalled readers cannot starve producers, or the reverse.
 //
 // Bounds: only Force and Charge can exceed Limit, and deliveries never exceed OutLimit. Free buffers beyond a class's
-// count are left to the garbage collector.
+// count are left to the garbage collector. One buffer of an Input may be outside the budget; see reserveOversized.
 type Pool struct {
 	// immutable, bytes
 	limit    int64 // for reading and appending
 	outLimit int64 // for delivering
+
+	allowsOversized bool        // immutable
+	oversized       atomic.Bool // an Input has a buffer outside the budget
 
 	// atomic
 	used    atomic.Int64 // bytes in use, counted against limit
@@ -58,6 +64,7 @@ type freeList struct {
 func New(budget, minShare int64) *Pool {
 	share := max(budget/outShare, minShare)
 	b := &Pool{limit: max(budget-share, budget/2), outLimit: share}
+	b.allowsOversized = budget >= memlimit.ForBuffers(protocol.MaxInflight, memlimit.Current())
 	b.freed.L = &b.mu
 	return b
 }
@@ -101,6 +108,14 @@ func (b *Pool) Take(n int) []byte {
 		return nil
 	}
 	return b.make(int(size))
+}
+
+// reserveOversized reports whether the caller may hold n bytes outside the budget, until it clears b.oversized.
+//
+// Under a low memory limit, the default budget is too small for the largest messages that a topic may allow. One
+// connection at a time can still read such a message. A budget that was set below the default has no such exception.
+func (b *Pool) reserveOversized(n int) bool {
+	return b.allowsOversized && int64(n) > b.limit && b.oversized.CompareAndSwap(false, true)
 }
 
 // TakeOut is Take for delivering.

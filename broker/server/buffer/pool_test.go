@@ -25,7 +25,8 @@ func TestPoolReusesBuffersWithinItsBudget(t *testing.T) {
 		b.Give(buf)
 	}
 	require.Zero(t, b.used.Load())
-	require.Same(t, &all[11][0], &b.Take(64 << 10)[0], "free buffers are used again")
+	require.Len(t, b.free[class(64<<10)].list, 1, "a small budget keeps few free buffers")
+	require.Same(t, &all[0][0], &b.Take(64 << 10)[0], "free buffers are used again")
 	require.Nil(t, b.Take(2<<20), "larger than the whole budget")
 	for n, size := range map[int]int{1: 4 << 10, 4097: 16 << 10, 1 << 20: 1 << 20, 5 << 20: 5 << 20} {
 		require.Equal(t, size, Rounded(n))
