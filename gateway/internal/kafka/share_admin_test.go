@@ -433,3 +433,43 @@ func TestShareResetDoesNotCountAbortedRecordsAsSettled(t *testing.T) {
 		require.ErrorIs(t, a.reset(1, 0), kerr.PolicyViolation)
 	})
 }
+
+func TestShareLagIncludesRecordsBehindATransaction(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := startGuarded(t, false)
+		g.createTopic("held", 1)
+		queue, err := g.native.Queue("held", "jobs")
+		require.NoError(t, err)
+		_, err = queue.Ensure(t.Context())
+		require.NoError(t, err)
+		g.allowGroup("jobs")
+		lagWith := func(rights ...protocol.Right) int64 {
+			rule := access.Rule{Name: "ann", Resource: access.ResourceTopic, Pattern: "held", Rights: access.RightsOf(rights...)}
+			require.NoError(t, g.native.PutRule(t.Context(), rule))
+			testenv.Sleep(time.Second)
+			asked := kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: "jobs",
+				Topics: []kmsg.DescribeShareGroupOffsetsRequestGroupTopic{{Topic: "held", Partitions: []int32{0}}}}
+			q := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{asked}}
+			group := g.shareAdmin(withSCRAM("ann", annsPassword)).ask(q).(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0]
+			require.Zero(t, group.ErrorCode)
+			return group.Topics[0].Partitions[0].Lag
+		}
+		begin := func(id string) *client.Transaction {
+			p, err := g.native.NewTransactionalProducer(t.Context(), id)
+			require.NoError(t, err)
+			tx, err := p.Begin(t.Context())
+			require.NoError(t, err)
+			_, err = tx.Send(t.Context(), client.Message{Topic: "held"})
+			require.NoError(t, err)
+			return tx
+		}
+		require.NoError(t, begin("before").Commit(t.Context()))
+		open := begin("open")
+		require.NoError(t, begin("aborted").Abort(t.Context()))
+		require.NoError(t, begin("behind").Commit(t.Context()))
+		require.EqualValues(t, 4, lagWith(protocol.RightDescribe))
+		require.EqualValues(t, 3, lagWith(protocol.RightDescribe, protocol.RightRead))
+		require.NoError(t, open.Abort(t.Context()))
+		require.EqualValues(t, 2, lagWith(protocol.RightDescribe, protocol.RightRead))
+	})
+}

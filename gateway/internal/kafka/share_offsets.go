@@ -45,10 +45,15 @@ func (c *conn) shareOffsets(ctx context.Context, in kmsg.DescribeShareGroupOffse
 	for _, t := range in.Topics {
 		out := kmsg.DescribeShareGroupOffsetsResponseGroupTopic{Topic: t.Topic}
 		var queue protocol.SubscriptionInfo
-		id, err := c.broker.topicID(ctx, t.Topic)
+		var topic protocol.TopicInfo
+		var lags []uint64
+		err := c.broker.ask(ctx, protocol.OpTopicDescribe, 0, t.Topic, nil, &topic)
 		if err == nil {
-			out.TopicID = topicUUID(id)
+			out.TopicID = topicUUID(topic.ID)
 			queue, err = c.broker.showShareQueue(ctx, in.GroupID, t.Topic)
+		}
+		if err == nil {
+			lags, err = c.broker.shareLags(ctx, &topic, queue.Partitions)
 		}
 		switch {
 		case concernsGroup(err):
@@ -59,8 +64,7 @@ func (c *conn) shareOffsets(ctx context.Context, in kmsg.DescribeShareGroupOffse
 		for _, n := range t.Partitions {
 			p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: n, StartOffset: -1, LeaderEpoch: -1, Lag: -1, ErrorCode: errorCode(err)}
 			if err == nil && n >= 0 && int(n) < len(queue.Partitions) {
-				state := queue.Partitions[n]
-				p.StartOffset, p.Lag = int64(state.Floor), int64(unsettled(state.Counts))
+				p.StartOffset, p.Lag = int64(queue.Partitions[n].Floor), int64(lags[n])
 			}
 			out.Partitions = append(out.Partitions, p)
 		}
@@ -71,20 +75,52 @@ func (c *conn) shareOffsets(ctx context.Context, in kmsg.DescribeShareGroupOffse
 
 func unsettled(c protocol.QueueCounts) uint64 { return c.Ready + c.Leased + c.Retrying }
 
+// shareLags returns the lag of each partition of a queue, including the messages in and behind open transactions. The
+// topic must have been described before the queue, so that newer messages cause no further requests.
+func (b *broker) shareLags(ctx context.Context, topic *protocol.TopicInfo, partitions []protocol.SubscriptionPartition) ([]uint64, error) {
+	lags := make([]uint64, len(partitions))
+	for n, p := range partitions {
+		lags[n] = unsettled(p.Counts)
+		if n >= len(topic.Partitions) { // added meanwhile
+			continue
+		}
+		log := topic.Partitions[n]
+		firstHeld := max(log.Start, p.Start+p.Counts.Accepted)
+		if firstHeld >= log.End {
+			continue
+		}
+		aborted, err := b.countAborted(ctx, topic.Name, p.Partition, firstHeld, log.End)
+		if err != nil && !errors.Is(err, protocol.Denied) { // that count needs the right to read, and the lag does not
+			return nil, err
+		}
+		lags[n] += log.End - firstHeld - aborted
+	}
+	return lags, nil
+}
+
 // settledAhead returns the number of settled messages after a partition's first unsettled one. A queue counts aborted
 // messages as acked, but they are left out here, because no reset delivers them.
 func (b *broker) settledAhead(ctx context.Context, topic string, p protocol.SubscriptionPartition) (uint64, error) {
 	end := p.Start + p.Counts.Accepted
 	settled := end - p.Floor - unsettled(p.Counts)
-	if settled == 0 || !b.knowsIsolation() {
-		return settled, nil
+	if settled == 0 {
+		return 0, nil
+	}
+	aborted, err := b.countAborted(ctx, topic, p.Partition, p.Floor, end)
+	return settled - min(settled, aborted), err
+}
+
+// countAborted returns the number of aborted offsets in [from, to).
+func (b *broker) countAborted(ctx context.Context, topic string, partition uint32, from, to uint64) (uint64, error) {
+	if !b.knowsIsolation() {
+		return 0, nil
 	}
 	var page txncall.Producers
-	err := b.ask(ctx, protocol.OpProducerList, 0, topic, &txncall.ListProducers{Partition: p.Partition, OpenOnly: true, CountFrom: p.Floor, CountTo: end}, &page)
+	err := b.ask(ctx, protocol.OpProducerList, 0, topic, &txncall.ListProducers{Partition: partition, OpenOnly: true, CountFrom: from, CountTo: to}, &page)
 	if errors.Is(err, protocol.Unsupported) { // there are no transactions before the upgrade is complete
-		return settled, nil
+		return 0, nil
 	}
-	return settled - min(settled, page.Aborted), err
+	return page.Aborted, err
 }
 
 // mayDiscardShare checks that a group has no members, and that the user may delete its queues.
