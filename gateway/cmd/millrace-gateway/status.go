@@ -34,7 +34,7 @@ func (s *status) handler() http.Handler {
 	return mux
 }
 
-// brokerErr returns why a new client would not be served, or nil.
+// brokerErr returns why the broker cannot serve, or nil.
 func (s *status) brokerErr() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

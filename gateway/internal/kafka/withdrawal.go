@@ -6,7 +6,6 @@ import (
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/base/tcpreset"
 )
@@ -45,9 +44,6 @@ func (s *Server) checkBroker() error {
 	ctx, cancel := context.WithTimeout(s.draining, probeTimeout)
 	defer cancel()
 	err := s.config.Broker.Check(ctx)
-	if errors.Is(err, upstream.ErrOverloaded) { // moving the clients would add their logins to the load
-		return nil
-	}
 	return err
 }
 

@@ -3,7 +3,6 @@ package upstream
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -12,12 +11,11 @@ import (
 // ErrUnfit means that the best node that answers cannot serve requests.
 var ErrUnfit = errors.New("the node that the gateway reaches is cut off from its cluster, or its disk does not respond")
 
-// ErrOverloaded means that the broker serves the clients that it has, and refuses or delays new ones.
-var ErrOverloaded = errors.New("the broker is overloaded")
-
-// Check returns why a new client would not be served by the end of ctx, or nil.
+// Check returns why the broker cannot serve the gateway's clients by the end of ctx, or nil. A broker that only refuses or
+// delays new clients can serve. Moving the others to another gateway would add their logins to its load, and taking all
+// gateways out of a load balancer would keep SQS workers from settling their jobs.
 //
-// Errors: ErrUnfit, ErrOverloaded, and those of Connect.
+// Errors: ErrUnfit, and those of Connect.
 func (b *Broker) Check(ctx context.Context) error {
 	var nodes []*observation
 	for i := range b.traffic {
@@ -34,7 +32,7 @@ func (b *Broker) Check(ctx context.Context) error {
 	// A frozen node also accepts connections, but it sends nothing on the others.
 	queued := ctx.Err() != nil && slices.ContainsFunc(nodes, (*observation).alive)
 	if queued || refusedForLoad(err) {
-		return fmt.Errorf("%w: %v", ErrOverloaded, causeOf(err))
+		return nil
 	}
 	return err
 }
