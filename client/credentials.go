@@ -7,6 +7,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -18,8 +19,8 @@ import (
 // cfg.GetClientCertificate. A nil cfg uses the system's root certificates.
 func TLS(cfg *tls.Config) Option {
 	return func(c *config) error {
-		own := ownTLS(cfg)
-		c.Credentials.TLS = func() (*tls.Config, error) { return own, nil }
+		c.Credentials.TLS = ownTLS(cfg)
+		wire.SetTLSLoader(&c.Credentials, nil)
 		return nil
 	}
 }
@@ -28,10 +29,10 @@ func TLS(cfg *tls.Config) Option {
 // authorities take effect. Calls may be concurrent. An error fails that attempt to connect.
 func TLSFunc(load func() (*tls.Config, error)) Option {
 	return func(c *config) error {
-		c.Credentials.TLS = func() (*tls.Config, error) {
+		wire.SetTLSLoader(&c.Credentials, func() (*tls.Config, error) {
 			cfg, err := load()
 			return ownTLS(cfg), err
-		}
+		})
 		return nil
 	}
 }

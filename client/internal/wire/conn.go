@@ -105,7 +105,7 @@ func (p *Peer) handshake(caller context.Context, addr string, in *Inbox, adverti
 	}
 	advance := func(to stage) { p.load.advance(a, addr, to, time.Now()) }
 	defer advance(stageEnded)
-	if p.TLS != nil {
+	if p.TLS != nil || p.loadTLS != nil {
 		advance(stageQueued)
 		if nc, err = p.encrypt(ctx, nc, addr); err != nil {
 			if errors.Is(err, errOverloaded) {

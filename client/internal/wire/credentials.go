@@ -14,17 +14,25 @@ import (
 // Credentials configure authentication and encryption. The functions are called for each connection, so that
 // changes take effect.
 type Credentials struct {
-	TLS      func() (*tls.Config, error) // nil = plaintext
-	User     string                      // with Password
-	Password func() (string, error)      // nil = none
-	Token    func() (string, error)      // nil = none; takes precedence over Password
+	TLS      *tls.Config            // nil = plaintext
+	User     string                 // with Password
+	Password func() (string, error) // nil = none
+	Token    func() (string, error) // nil = none; takes precedence over Password
+
+	loadTLS func() (*tls.Config, error) // replaces TLS unless it is nil
 }
+
+// SetTLSLoader makes each connection call load in place of using c.TLS. It is no method, because those are public API.
+func SetTLSLoader(c *Credentials, load func() (*tls.Config, error)) { c.loadTLS = load }
 
 // encrypt starts TLS over nc. After an error nc is closed.
 func (p *Peer) encrypt(ctx context.Context, nc net.Conn, addr string) (net.Conn, error) {
-	cfg, err := p.TLS()
-	if err != nil {
-		return nil, errors.Join(err, nc.Close())
+	cfg := p.TLS
+	if p.loadTLS != nil {
+		var err error
+		if cfg, err = p.loadTLS(); err != nil {
+			return nil, errors.Join(err, nc.Close())
+		}
 	}
 	if cfg.ServerName == "" && !cfg.InsecureSkipVerify {
 		cfg = cfg.Clone()

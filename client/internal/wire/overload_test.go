@@ -23,7 +23,7 @@ func TestOverloadedClusterGetsOneAttemptAtATimeWithLongPauses(t *testing.T) {
 		}}
 		var dials atomic.Int32
 		config := Config{DialTimeout: 5 * time.Second, BackoffHigh: 2 * time.Second}
-		config.TLS = func() (*tls.Config, error) { return new(tls.Config), nil }
+		config.TLS = new(tls.Config)
 		config.Dial = func(context.Context, string, string) (net.Conn, error) {
 			dials.Add(1)
 			client, server := net.Pipe()

@@ -135,8 +135,8 @@ func (st *state) restoreCheckpoint(body []byte) (table []byte, err error) {
 		st.noteRemoved(g)
 	}
 	st.newest, st.expires = c.Newest, c.Expires
-	if c.Trim != nil {
-		if err := st.trim.Decode(c.Trim); err != nil {
+	if checkpoint.TrimOf(c) != nil {
+		if err := st.trim.Decode(checkpoint.TrimOf(c)); err != nil {
 			return nil, err
 		}
 	}
@@ -145,7 +145,7 @@ func (st *state) restoreCheckpoint(body []byte) (table []byte, err error) {
 			return nil, err
 		}
 	}
-	if err := st.restorePriorities(c.Sections); err != nil {
+	if err := st.restorePriorities(checkpoint.SectionsOf(c)); err != nil {
 		return nil, err
 	}
 	for _, b := range c.Queues {
@@ -162,7 +162,7 @@ func (st *state) restoreCheckpoint(body []byte) (table []byte, err error) {
 		st.queues[r.Generation] = q
 	}
 	st.assumeNoJobIndexes()
-	if err := checkpoint.RestoreSections(c.Sections, st.sections()); err != nil {
+	if err := checkpoint.RestoreSections(checkpoint.SectionsOf(c), st.sections()); err != nil {
 		return nil, err
 	}
 	if by := st.now - c.At; by < 0 && c.At != 0 { // the clock was set back after the checkpoint

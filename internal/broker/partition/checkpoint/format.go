@@ -51,9 +51,15 @@ type Body struct {
 	Producers []byte // nil = none
 	At        int64  // when it was written, ns since 1970; 0 = unknown
 
-	Trim     []byte // nil = none
-	Sections []StoredSection
+	trim     []byte // nil = none
+	sections []StoredSection
 }
+
+// TrimOf returns the last TRIM record, or nil. It is a function because the fields and methods of Body are public API.
+func TrimOf(b Body) []byte { return b.trim }
+
+// SectionsOf returns the optional sections.
+func SectionsOf(b Body) []StoredSection { return b.sections }
 
 // Queue is one subscription.
 type Queue struct {
@@ -118,12 +124,12 @@ func Read(b []byte) (body Body, err error) {
 		}
 	}
 	if version >= versionTrimmed {
-		body.Trim = c.Part()
+		body.trim = c.Part()
 	}
 	if version >= versionSectioned {
-		body.Sections = c.sections()
-		if len(body.Trim) == 0 {
-			body.Trim = nil
+		body.sections = c.sections()
+		if len(body.trim) == 0 {
+			body.trim = nil
 		}
 	}
 	if c.Bad || len(c.Rest) != 0 {
