@@ -43,8 +43,7 @@ func (s *Server) watchBroker() {
 func (s *Server) checkBroker() error {
 	ctx, cancel := context.WithTimeout(s.draining, probeTimeout)
 	defer cancel()
-	err := s.config.Broker.Check(ctx)
-	return err
+	return s.config.Broker.Check(ctx)
 }
 
 func (s *Server) withdraw(reason error) {
