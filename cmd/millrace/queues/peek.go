@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/opentxn"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -85,7 +86,16 @@ func Peek(ctx context.Context, c *cli.Call, cl *client.Client, o *PeekOptions) e
 	if p.out != nil {
 		err = p.out.Flush()
 	}
+	noteHeld(ctx, c, cl, o.Group)
 	return errors.Join(status.Omitted(view), err)
+}
+
+// noteHeld names the jobs behind open transactions. The list is valid without the note, so an error only omits it.
+func noteHeld(ctx context.Context, c *cli.Call, cl *client.Client, queue string) {
+	held, err := opentxn.Held(ctx, cl, c.Args[0], queue)
+	if err == nil && held.Messages > 0 {
+		c.Notice("Not shown: %s.", held)
+	}
 }
 
 // partitionsOf lists the partitions of a topic, or the one that was chosen.

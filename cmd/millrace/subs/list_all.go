@@ -17,7 +17,11 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	out := c.Rows("topic", "queue", "state", "backlog", "ready", "leased", "retrying", "workers")
+	columns := []string{"topic", "queue", "state", "backlog", "ready", "leased", "retrying", "workers"}
+	if c.Output == cli.OutputJSON {
+		columns = append(columns, "behind_transaction")
+	}
+	out := c.Rows(columns...)
 	var notes heldNotes
 	addQueues := func(topic string) error {
 		for s, err := range view.Subscriptions(ctx, cl, topic) {
@@ -32,7 +36,9 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 				return err
 			}
 			n := s.Counts
-			out.Add(topic, s.Spec.Name, string(f.State), n.Ready+n.Leased+n.Retrying+f.BehindTransaction, n.Ready, n.Leased, n.Retrying, f.WorkerCount)
+			backlog := n.Ready + n.Leased + n.Retrying + f.BehindTransaction
+			row := []any{topic, s.Spec.Name, string(f.State), backlog, n.Ready, n.Leased, n.Retrying, f.WorkerCount, f.BehindTransaction}
+			out.Add(row[:len(columns)]...)
 			notes.add(topic, s.Spec.Name, f.Held())
 		}
 		return nil

@@ -89,6 +89,18 @@ func TestUnusualLinesAreNamedBesideAWorkerThatMayHaveDied(t *testing.T) {
 	require.Regexp(t, `^1 worker that holds 1 job .* may have died; 1 schedule is blocked`, got.Diagnosis)
 }
 
+func TestJobsBehindATransactionAreInTheAccountAndHaveNoTimeToDrain(t *testing.T) {
+	for age, unusual := range map[time.Duration]bool{time.Second: false, time.Minute: true} {
+		got := explainCounts(t, Reading{Held: Held{Messages: 23, Age: age}}, Counts{})
+		require.Nil(t, got.Drain, age)
+		lines := map[string][]Entry{}
+		for _, section := range got.LastMinute.Sections {
+			lines[section.Name] = section.Lines
+		}
+		require.Contains(t, lines["upcoming"], Entry{Name: "behind_transaction", Label: "behind a transaction", Count: 23, Unusual: unusual})
+	}
+}
+
 func TestAccountLeavesOutThePartitionsOfAnOlderRelease(t *testing.T) {
 	var sum Reading
 	sum.Add(&Reading{Partitions: 2, Ready: 5})

@@ -49,7 +49,7 @@ var sections = []struct {
 }
 
 // lastMinute returns nil if no partition keeps an account.
-func (a *Account) lastMinute() *LastMinute {
+func (a *Account) lastMinute(held Held) *LastMinute {
 	if a.Partitions == 0 {
 		return nil
 	}
@@ -69,6 +69,9 @@ func (a *Account) lastMinute() *LastMinute {
 			if spec := &lineSpecs[line]; spec.group == s.group {
 				section.Lines = append(section.Lines, Entry{Name: spec.name, Label: spec.label, Count: c[line], Unusual: c.isUnusual(line)})
 			}
+		}
+		if s.group == upcoming {
+			section.Lines = append(section.Lines, held.entry())
 		}
 		m.Sections = append(m.Sections, section)
 	}

@@ -105,7 +105,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed), Expired: Round(r.Rates.Expired)}}
 	q.Cancelled, q.Superseded = r.Cancelled, r.Superseded
 	q.BehindTransaction, q.TransactionAge = r.Held.Messages, Round(r.Held.Age.Seconds())
-	q.LastMinute = r.Account.lastMinute()
+	q.LastMinute = r.Account.lastMinute(r.Held)
 	if r.Ready > 0 && !r.DeadLetters {
 		q.OldestReady = new(Round(r.Oldest.Seconds()))
 	}
@@ -145,6 +145,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 		q.Drain = new(Round(e.drainSeconds()))
 	case q.State == Healthy && e.rateBound(): // a backlog that has only just arrived
 		q.Drain = new(Round(float64(r.Ready) * secondsPerDay / float64(max(1, r.Rate))))
+	case r.Held.Messages > 0: // 0 would say that no job waits
 	case q.State == Idle || q.State == Healthy:
 		q.Drain = new(0.0)
 	}

@@ -44,6 +44,12 @@ func (h Held) String() string {
 	return fmt.Sprintf("%s behind a transaction that has been open for %s", waiting(h.Messages, "job"), span(h.Age.Seconds()))
 }
 
+// entry is the line of the last minute. A short wait is part of every transaction, so it is not unusual.
+func (h Held) entry() Entry {
+	unusual := h.Messages > 0 && h.Age >= promptWait
+	return Entry{Name: "behind_transaction", Label: "behind a transaction", Count: h.Messages, Unusual: unusual}
+}
+
 // Held returns the jobs behind open transactions.
 func (f *Figures) Held() Held {
 	return Held{f.BehindTransaction, time.Duration(f.TransactionAge * float64(time.Second))}

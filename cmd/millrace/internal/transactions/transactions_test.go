@@ -3,6 +3,7 @@ package transactions
 import (
 	"bytes"
 	"context"
+	"flag"
 	"net"
 	"strings"
 	"testing"
@@ -15,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
+	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/subs"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
@@ -44,11 +46,19 @@ func (s site) begin() *client.Transaction {
 	return tx
 }
 
+// peek is the command of package main, for the queue workers.
+func (s site) peek() cli.Command {
+	run := func(ctx context.Context, c *cli.Call) error {
+		return queues.Peek(ctx, c, s.cl, &queues.PeekOptions{Group: "workers", State: "any"})
+	}
+	return cli.Command{Name: "peek", Args: "TOPIC", MinArgs: 1, MaxArgs: 1, Setup: func(*flag.FlagSet) cli.RunFunc { return run }}
+}
+
 // run returns the output of a command line, which must have that exit code.
 func (s site) run(want cli.ExitCode, line string) string {
 	s.Helper()
 	var out bytes.Buffer
-	code := cli.Run(s.Context(), []cli.Command{Ls, Show, End, subs.Create, subs.Show, subs.Ls, subs.Rm, subs.Purge, groups.Show}, append(strings.Fields(line), "--addr", s.addr),
+	code := cli.Run(s.Context(), []cli.Command{Ls, Show, End, subs.Create, subs.Show, subs.Ls, subs.Rm, subs.Purge, groups.Show, s.peek()}, append(strings.Fields(line), "--addr", s.addr),
 		cli.World{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out, Now: time.Now, Dialer: s.dial})
 	require.Equal(s, want, code, out.String())
 	return out.String()
@@ -173,6 +183,7 @@ func TestJobsBehindATransactionAreCounted(t *testing.T) {
 		for line, want := range map[string]string{
 			"ls":                          `workers +healthy +1 +0`,
 			"ls orders":                   "1 job waits behind a transaction that has been open for 10",
+			"ls -o json":                  `"behind_transaction":1`,
 			"ls orders -o json":           `"behind_transaction":1`,
 			"show orders workers":         "\n1 job waits behind an open transaction",
 			"purge orders workers --yes":  "Not purged: 1 job waits",
@@ -180,5 +191,6 @@ func TestJobsBehindATransactionAreCounted(t *testing.T) {
 		} {
 			require.Regexp(t, want, s.run(cli.ExitOK, "subs "+line))
 		}
+		require.Contains(t, s.run(cli.ExitOK, "peek orders"), "Not shown: 1 job waits behind a transaction")
 	})
 }
