@@ -89,10 +89,10 @@ func TestUnusualLinesAreNamedBesideAWorkerThatMayHaveDied(t *testing.T) {
 	require.Regexp(t, `^1 worker that holds 1 job .* may have died; 1 schedule is blocked`, got.Diagnosis)
 }
 
-func TestJobsBehindATransactionAreInTheAccountAndHaveNoTimeToDrain(t *testing.T) {
+func TestJobsBehindATransactionAreInTheAccount(t *testing.T) {
 	for age, unusual := range map[time.Duration]bool{time.Second: false, time.Minute: true} {
 		got := explainCounts(t, Reading{Held: Held{Messages: 23, Age: age}}, Counts{})
-		require.Nil(t, got.Drain, age)
+		require.Equal(t, unusual, got.Drain == nil, "short transactions leave no gaps in the metric")
 		lines := map[string][]Entry{}
 		for _, section := range got.LastMinute.Sections {
 			lines[section.Name] = section.Lines

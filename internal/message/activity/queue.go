@@ -145,7 +145,6 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 		q.Drain = new(Round(e.drainSeconds()))
 	case q.State == Healthy && e.rateBound(): // a backlog that has only just arrived
 		q.Drain = new(Round(float64(r.Ready) * secondsPerDay / float64(max(1, r.Rate))))
-	case r.Held.Messages > 0: // 0 would say that no job waits
 	case q.State == Idle || q.State == Healthy:
 		q.Drain = new(0.0)
 	}
