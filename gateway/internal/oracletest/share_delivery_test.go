@@ -78,7 +78,6 @@ var shareDeliveryScenarios = []scenario{
 		}
 		s.note(k.settle(ack(1, 2, accept), ack(0, 0, accept)), k.send(k.request(1, ack(0, 0, renew))))
 		for _, change := range []func(*kmsg.ShareFetchRequest){
-			func(q *kmsg.ShareFetchRequest) { q.Topics[0].TopicID[15] ^= 0xFF },
 			func(q *kmsg.ShareFetchRequest) { q.Topics[0].Partitions[0].Partition = 7 },
 			func(q *kmsg.ShareFetchRequest) { q.IsRenewAck = true },
 			func(q *kmsg.ShareFetchRequest) { q.MemberID = new("") },
@@ -90,6 +89,18 @@ var shareDeliveryScenarios = []scenario{
 			s.note(k.send(q))
 		}
 	}},
+	{
+		name: "share delivery: unknown topic ID",
+		run: func(s *side) {
+			k := s.jobs("a")
+			k.take(1)
+			k.epoch = 0
+			q := k.request(1)
+			q.Topics[0].TopicID[15] ^= 0xFF
+			s.note(k.send(q))
+		},
+		row: "a share consumer's fetch of an unknown topic ID", kafka: "[request=UNKNOWN_SERVER_ERROR]", gateway: "[fetch=UNKNOWN_TOPIC_ID]",
+	},
 	{
 		name: "share delivery: offsets outside the records in flight",
 		run: func(s *side) {
