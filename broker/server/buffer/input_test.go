@@ -53,3 +53,9 @@ func TestTheDefaultBudgetOfASmallContainerReadsTheLargestFrame(t *testing.T) {
 	require.Zero(t, pool.Used())
 	require.False(t, read(&Input{pool: New(1<<20, 0)}, 2<<20), "a budget that was set lower")
 }
+
+func TestASmallContainerKeepsTheDefaultRoomForDeliveries(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(192 << 20))
+	require.EqualValues(t, 32<<20, New(48<<20, 0).OutLimit())
+	require.EqualValues(t, 2<<20, New(16<<20, 0).OutLimit(), "an operator has chosen less")
+}

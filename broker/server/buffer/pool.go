@@ -65,6 +65,9 @@ func New(budget, minShare int64) *Pool {
 	share := max(budget/outShare, minShare)
 	b := &Pool{limit: max(budget-share, budget/2), outLimit: share}
 	b.allowsOversized = budget >= memlimit.ForBuffers(protocol.MaxInflight, memlimit.Current())
+	if b.allowsOversized { // a client that cannot decompress gets only the batches that fit here, so this must not shrink
+		b.outLimit = max(share, protocol.MaxInflight/outShare)
+	}
 	b.freed.L = &b.mu
 	return b
 }
