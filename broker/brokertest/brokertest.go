@@ -31,6 +31,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -95,8 +96,9 @@ func Start(t testing.TB, o ...Options) *Broker {
 	if len(o) > 0 {
 		b.options = o[0]
 	}
-	if b.options.Network == nil {
+	if b.options.Network == nil && !b.options.Pipe {
 		b.options.Network = tcp{}
+		b.addr = freeport.Reserve(t)
 	}
 	b.dir = b.options.Dir
 	switch {

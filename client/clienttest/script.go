@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,14 +38,19 @@ type Script struct {
 // Listen starts a Script on a free port of the loopback interface; it ends with the test.
 func Listen(t testing.TB) *Script {
 	t.Helper()
-	return ListenWith(t, func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) })
+	return listenAt(t, freeport.Reserve(t), func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) })
 }
 
 // ListenWith is Listen on another transport, such as an in-memory network in a testing/synctest bubble.
 // It calls listen with "127.0.0.1:0", and Restart calls it with the address of the first listener.
 func ListenWith(t testing.TB, listen func(addr string) (net.Listener, error)) *Script {
 	t.Helper()
-	s := &Script{t: t, listen: listen, addr: "127.0.0.1:0", Hello: protocol.HelloReply{Version: protocol.Version, PingMillis: 60_000,
+	return listenAt(t, "127.0.0.1:0", listen)
+}
+
+func listenAt(t testing.TB, addr string, listen func(addr string) (net.Listener, error)) *Script {
+	t.Helper()
+	s := &Script{t: t, listen: listen, addr: addr, Hello: protocol.HelloReply{Version: protocol.Version, PingMillis: 60_000,
 		MaxFrame: protocol.MaxDataFrame, MaxControl: protocol.MaxControlFrame, MaxRun: protocol.MaxRun, Server: "script"}}
 	s.Restart()
 	t.Cleanup(func() {

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
+	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -49,7 +50,7 @@ func launch(t *testing.T, stdin io.Reader, args ...string) *process {
 // launchBroker starts a broker and waits until it is ready.
 func launchBroker(t *testing.T, dir string, args ...string) *process {
 	t.Helper()
-	return launchBrokerAt(t, "127.0.0.1:0", dir, args...)
+	return launchBrokerAt(t, freeport.Reserve(t), dir, args...)
 }
 
 func launchBrokerAt(t *testing.T, addr, dir string, args ...string) *process {

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -217,7 +218,7 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 		if !clustered { // a cluster's backup has its users
 			require.NoError(t, addAdmin(current, n.dir))
 		}
-		n.start(t, current, "127.0.0.1:0", "")
+		n.start(t, current, freeport.Reserve(t), "")
 		require.Contains(t, first.command(t, current, "cluster status -a "+n.Client, false), want)
 	}
 	if r.Level < nodefile.RefusedLevel {

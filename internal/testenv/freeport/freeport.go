@@ -1,7 +1,8 @@
 // Package freeport chooses ports for programs that need theirs in advance, in tests and benchmarks.
 //
 // A port that the kernel has chosen is not safe for that: once it is released, the kernel may give it to the next
-// listener or outgoing connection. These ports lie below the kernel's ephemeral range.
+// listener or outgoing connection. Next and Addrs return ports below the kernel's ephemeral range, and Reserve keeps
+// its port bound.
 package freeport
 
 import (

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
@@ -29,7 +30,7 @@ func (a addresses) url() string { return "http://" + a.API + "/" }
 
 func startBroker(t testing.TB, dir string, args []string, opts ...client.Option) *broker {
 	b := &broker{t: t, dir: dir, args: args}
-	b.ports.Client, b.ports.API = "127.0.0.1:0", "127.0.0.1:0"
+	b.ports.Client, b.ports.API = freeport.Reserve(t), freeport.Reserve(t)
 	b.start()
 	b.Client = connect(t, b.ports.Client, opts...)
 	return b

@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
@@ -138,7 +139,7 @@ func startNodes(t *testing.T, api string) (nodes []*broker) {
 	require.NoError(t, os.WriteFile(secret, []byte("0123456789abcdef0123456789"), 0o600))
 	for i := range 3 {
 		b := &broker{t: t, dir: t.TempDir(), args: []string{"--cluster.secret_file", secret, "--peer", freeAddr(t), "--join", first}}
-		b.ports.Client, b.ports.API = "127.0.0.1:0", "127.0.0.1:0"
+		b.ports.Client, b.ports.API = freeport.Reserve(t), freeport.Reserve(t)
 		if i == 0 {
 			b.ports.API, b.args = api, []string{"--cluster.secret_file", secret, "--peer", first}
 			p := system.Start(t, exec.Command(system.Binary(t), "cluster", "init", "--data-dir", b.dir))
