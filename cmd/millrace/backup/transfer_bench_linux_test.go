@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// These benchmarks measure the figures of "Transfers" in docs/reference/backup.md. Run them with -benchtime 1x.
+// These benchmarks measure "Backup transfers" in docs/operations/measurements.md. Run them with -benchtime 1x.
 
 var (
 	benchPartitions = flag.Int("backup.partitions", 1, "partitions that share -backup.size")
