@@ -48,7 +48,7 @@ var produceCommand = cli.Command{
 		"groups see every message in log order.\n" +
 		"# Attempts\n" +
 		"--max-attempts replaces the max_attempts of every queue for these messages, whether it is lower or higher. It " +
-		"sets the header x-max-attempts, which brokers up to version 0.5.0 ignore.\n" +
+		"sets the header x-max-attempts.\n" +
 		"# Sending a message only once\n" +
 		"With --id a message is stored once, however often you repeat the command within the topic's id_window (10 " +
 		`minutes by default). A repeat prints the first address and "duplicate". If that message was cancelled, while ` +

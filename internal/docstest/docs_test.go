@@ -232,6 +232,28 @@ func TestDocumentsThatReleasesNameExist(t *testing.T) {
 	}
 }
 
+// TestOldReleasesAreOnOnePage keeps the exceptions for old releases out of the reference and the operators' pages.
+func TestOldReleasesAreOnOnePage(t *testing.T) {
+	mayNameReleases := []string{
+		"docs/reference/releases.md",
+		"docs/reference/config.md",   // the values of upgrade.hold
+		"docs/reference/protocol.md", // a client must work with every release
+		"docs/operations/upgrade.md",
+		"docs/operations/benchmarks.md", // the builds that were measured
+	}
+	release := regexp.MustCompile(`\s0\.[1-9]\.0\b`)
+	for name, text := range documents(t) {
+		dir := filepath.Dir(name)
+		covered := dir == "docs/reference" || dir == "docs/operations"
+		if !covered || slices.Contains(mayNameReleases, name) {
+			continue
+		}
+		if found := release.FindString(text); found != "" {
+			t.Errorf("%s names the release%s: move the note to docs/reference/releases.md", name, found)
+		}
+	}
+}
+
 // TestApplicationPagesHaveNoHistory keeps releases and design records out of the pages that a newcomer reads.
 func TestApplicationPagesHaveNoHistory(t *testing.T) {
 	history := regexp.MustCompile(`\b0\.\d+\.0\b|/decisions/`)
