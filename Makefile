@@ -394,9 +394,11 @@ site: $(SITE_TOOLS)/.installed ## Build the manual as a static site into bin/sit
 	$(SITE_PYTHON) -m unittest discover -q -s site -p '*_test.py'
 	rm -rf bin/site bin/site-source
 	$(SITE_TOOLS)/node_modules/.bin/typedoc --options site/typedoc.json
+	$(SITE_PYTHON) site/go_api.py $(GO) > bin/site-source/go-api.md
 	$(SITE_PYTHON) site/stage_pages.py
 	$(SITE_PYTHON) -m zensical build --config-file bin/site-source/zensical.yml
 	mv bin/site-source/html bin/site
+	$(SITE_PYTHON) site/rank_search.py bin/site
 	$(SITE_PYTHON) site/check_site.py bin/site
 	@echo 'To read it: python3 -m http.server --bind 127.0.0.1 --directory bin/site'
 

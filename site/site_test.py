@@ -4,6 +4,8 @@ from pathlib import Path
 
 import check_site
 import github_markdown
+import go_api
+import rank_search
 import stage_pages
 
 
@@ -54,6 +56,29 @@ class StagingTest(unittest.TestCase):
         self.assertEqual(relink("../CHANGELOG.md#a"), "operations/changelog.md#a")
         self.assertEqual(relink("../go.mod"), stage_pages.REPOSITORY_URL + "/go.mod")
         self.assertRaises(SystemExit, relink, "missing.md")
+
+
+class GoApiTest(unittest.TestCase):
+    def test_declarations_get_headings_and_comments_stay_text(self) -> None:
+        page = go_api.convert(
+            'package p // import "a/p"\n\nPackage p works.\n\nTYPES\n\n'
+            "type T struct {\n\tA int\n\n\tB int\n}\n    T is a *U or <v>.\n\n        t := *u\n\n"
+            "func (t *T) Do()\n    Do does.\n"
+        )
+        self.assertIn("## Package p\n", page)
+        self.assertIn("### p.T\n\n```go\ntype T struct {\n\tA int\n\n\tB int\n}\n```", page)
+        self.assertIn("T is a \\*U or &lt;v&gt;.\n\n    t := *u\n", page)
+        self.assertIn("#### T.Do\n\n```go\nfunc (t *T) Do()\n```\n\nDo does.", page)
+
+
+class SearchTest(unittest.TestCase):
+    def test_guides_precede_generated_entries(self) -> None:
+        for generated in [*stage_pages.API_PAGES.values(), Path("reference/cli.md")]:
+            location = f"{generated.with_suffix('.html')}#retry"
+            self.assertLess(rank_search.rank("applications/queues.html#retry"), rank_search.rank(location))
+
+    def test_an_unknown_search_worker_fails_the_build(self) -> None:
+        self.assertRaises(SystemExit, rank_search.sort_by_rank, "results.sort(compare)")
 
 
 class CheckTest(unittest.TestCase):

@@ -1,6 +1,6 @@
 """Writes the generator's input to bin/site-source: the converted pages, the theme and the navigation.
 
-It runs in the root of the repository, after TypeDoc.
+It runs in the root of the repository, after TypeDoc and go_api.py.
 """
 
 import json
@@ -31,6 +31,7 @@ OTHER_PAGES = {
     Path("internal/README.md"): Path("contributing/internal-packages.md"),
 }
 API_PAGES = {
+    STAGE / "go-api.md": Path("reference/go-api.md"),
     Path("site/python-api.md"): Path("reference/python-api.md"),
     STAGE / "typedoc/README.md": Path("reference/typescript-api.md"),
 }
