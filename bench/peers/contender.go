@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -24,11 +25,18 @@ type contender struct {
 	prepare  func(bytes int64) error
 	lastSize int64 // about the bytes that the last turn wrote
 
+	// CPU time of Kafka in the measured parts of this turn
+	compilerTime, jvmTime time.Duration
+
 	// set by openTopic
 	topic     string
 	producers []*producer
 	handled   int // messages that workers have finished
 	group     *shareGroup
+	arrivals  *arrivals
+	bulk      *contender // the neighbor of a quiet topic
+	bulkRate  float64    // messages per second that it reached in the last turn
+	closers   []func(context.Context) error
 }
 
 // events returns distinct JSON texts that compress about as application logs do. No batch has one twice.
@@ -51,10 +59,7 @@ func events(size int) [][]byte {
 func (c *contender) turn(ctx context.Context) (t Turn, err error) {
 	ctx, cancel := context.WithTimeout(ctx, patience+20*c.window)
 	defer cancel()
-	var compilerBefore, allBefore time.Duration
-	if c.side.jvm {
-		compilerBefore, allBefore = threadTimes(c.server.brokers)
-	}
+	c.compilerTime, c.jvmTime = 0, 0
 	if c.topic == "" {
 		if err := c.openTopic(ctx); err != nil {
 			return t, fmt.Errorf("preparing the topic: %w", err)
@@ -71,14 +76,40 @@ func (c *contender) turn(ctx context.Context) (t Turn, err error) {
 			return t, err
 		}
 	}
-	if c.side.jvm {
-		compiler, all := threadTimes(c.server.brokers)
-		t.Compiling = float64(compiler-compilerBefore) / float64(max(all-allBefore, 1))
-	}
+	t.Compiling = float64(c.compilerTime) / float64(max(c.jvmTime, 1))
 	brokers, gateways, err := c.server.usage()
 	t.BrokerPeak, t.GatewayPeak = brokers.RSSPeak, gateways.RSSPeak
 	return t, err
 }
+
+// warmUpTurn takes a turn that is short even if the row's turns are long.
+func (c *contender) warmUpTurn(ctx context.Context) (Turn, error) {
+	if c.window > longestWarmUpTurn {
+		defer c.setWindow(c.window)
+		c.setWindow(longestWarmUpTurn)
+	}
+	return c.turn(ctx)
+}
+
+func (c *contender) setWindow(window time.Duration) {
+	c.lastSize = int64(float64(c.lastSize) * window.Seconds() / c.window.Seconds())
+	c.window = window
+}
+
+// neighbor returns a contender with the same server and client library. Its topic, once opened, is closed with c's.
+func (c *contender) neighbor(w workload) *contender {
+	n := &contender{workload: w, side: c.side, server: c.server, values: events(w.size), window: c.window, prepare: c.prepare}
+	if _, ok := c.driver.(franz); ok {
+		n.useFranz(c.franz.fsync)
+	} else {
+		n.driver = native{c.server.native, w}
+	}
+	c.onClose(n.closeTopic)
+	return n
+}
+
+// onClose makes closeTopic call f, before the functions that were added earlier.
+func (c *contender) onClose(f func(context.Context) error) { c.closers = append(c.closers, f) }
 
 // openTopic creates a topic and connects the clients.
 func (c *contender) openTopic(ctx context.Context) error {
@@ -108,6 +139,10 @@ func (c *contender) closeTopic(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
+	var err error
+	for _, f := range slices.Backward(c.closers) {
+		err = errors.Join(err, f(ctx))
+	}
 	for _, p := range c.producers {
 		p.close()
 	}
@@ -116,6 +151,11 @@ func (c *contender) closeTopic(ctx context.Context) error {
 	}
 	topic := c.topic
 	c.topic, c.producers, c.group, c.handled = "", nil, nil, 0
+	c.closers, c.bulk = nil, nil
+	return errors.Join(err, c.removeTopic(ctx, topic))
+}
+
+func (c *contender) removeTopic(ctx context.Context, topic string) error {
 	if err := c.driver.remove(ctx, topic); err != nil {
 		return fmt.Errorf("deleting the topic: %w", err)
 	}
@@ -129,17 +169,25 @@ func (c *contender) closeTopic(ctx context.Context) error {
 	})
 }
 
-// send gives producer i n messages. If the client chooses among partitions, each has its own key.
+// send gives producer i n messages.
 func (c *contender) send(ctx context.Context, i, n int) {
-	p := c.producers[i]
 	for range n {
-		p.sent++
-		var key []byte
-		if c.partitions > 1 && !c.wholeBatches {
-			key = strconv.AppendInt(nil, int64(i)<<32+int64(p.sent), 36)
-		}
-		p.send(ctx, key, c.values[p.sent%len(c.values)])
+		key, value := c.nextMessage(i)
+		c.producers[i].send(ctx, key, value)
 	}
+}
+
+// nextMessage counts a message of producer i as sent. If the client chooses among partitions, it has its own key.
+func (c *contender) nextMessage(i int) (key, value []byte) {
+	p := c.producers[i]
+	p.sent++
+	switch {
+	case c.keys > 0:
+		key = strconv.AppendInt(nil, int64(p.sent%c.keys), 36)
+	case c.partitions > 1 && !c.wholeBatches:
+		key = strconv.AppendInt(nil, int64(i)<<32+int64(p.sent), 36)
+	}
+	return key, c.values[p.sent%len(c.values)]
 }
 
 // sent returns the number of messages in the topic.
@@ -173,6 +221,14 @@ func (c *contender) checkCount(ctx context.Context) error {
 
 // timed measures work, which returns its number of messages.
 func (c *contender) timed(work func() (int, error)) (Speed, error) {
+	if c.side.jvm {
+		compilerBefore, allBefore := threadTimes(c.server.brokers)
+		defer func() {
+			compiler, all := threadTimes(c.server.brokers)
+			c.compilerTime += compiler - compilerBefore
+			c.jvmTime += all - allBefore
+		}()
+	}
 	before, err := c.server.cpu()
 	if err != nil {
 		return Speed{}, err

@@ -19,7 +19,7 @@ type driver interface {
 
 // worker is a driver for a server with queues.
 type worker interface {
-	// work runs clients with one handler each until ctx ends. It returns once their acknowledgements are confirmed.
+	// work runs clients until ctx ends. It returns once their acknowledgements are confirmed.
 	work(ctx context.Context, topic string, clients int, handle func()) error
 }
 

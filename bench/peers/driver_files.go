@@ -9,14 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-
-	"golang.org/x/sys/unix"
+	"sync"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 )
 
-// files shows what the machine can do without a broker. Each producer appends its values to a file, with no network,
-// framing or checksum. A reader gets the first file over loopback with sendfile, as in `millrace bench ceiling`.
+// files shows what the machine can do without a broker. Each producer sends its values to a bare server in this process,
+// which has a file for it. A reader gets the first file over loopback with sendfile, as in `millrace bench ceiling`.
 type files struct {
 	dir      string
 	workload workload
@@ -39,19 +38,30 @@ func (f files) producer(_ context.Context, topic string, number int) (*producer,
 	if err != nil {
 		return nil, err
 	}
+	conn, accepted, err := loopbackPair()
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	p := &producer{}
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		defer accepted.Close()
+		defer file.Close() // it is about to be deleted
+		p.failed.set(serveBare(accepted, file, !f.workload.written))
+	})
+	p.close = func() {
+		conn.Close()
+		serving.Wait()
+	}
 	var batch []byte
-	p := &producer{close: func() { file.Close() }} // the file is about to be deleted
 	p.send = func(_ context.Context, _, value []byte) { batch = append(batch, value...) }
 	p.wait = func(context.Context) error {
 		if len(batch) == 0 {
 			return nil
 		}
-		_, err := file.Write(batch)
+		err := sendBare(conn, batch)
 		batch = batch[:0]
-		if err != nil || f.workload.written {
-			return err
-		}
-		return unix.Fdatasync(int(file.Fd()))
+		return cmp.Or(p.failed.get(), err)
 	}
 	return p, nil
 }
@@ -75,20 +85,11 @@ func (f files) read(_ context.Context, topic string, _ int, see func([]byte)) er
 		return err
 	}
 	defer file.Close()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return err
-	}
-	defer listener.Close()
-	from, err := net.Dial("tcp", listener.Addr().String())
+	from, to, err := loopbackPair()
 	if err != nil {
 		return err
 	}
 	defer from.Close()
-	to, err := listener.Accept()
-	if err != nil {
-		return err
-	}
 	sent := make(chan error, 1)
 	go func() {
 		_, err := to.(*net.TCPConn).ReadFrom(file) // which calls sendfile

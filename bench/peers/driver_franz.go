@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 // franz drives Kafka or the gateway with franz-go, which is idempotent and waits for all replicas by default.
@@ -20,6 +21,9 @@ type franz struct {
 func (f franz) open(options ...kgo.Opt) (*kgo.Client, error) {
 	if f.tls != nil {
 		options = append(options, kgo.DialTLSConfig(f.tls))
+	}
+	if f.password != "" {
+		options = append(options, kgo.SASL(scram.Auth{User: user, Pass: f.password}.AsSha256Mechanism()))
 	}
 	// Kafka's nodes learn of a topic after its creation is confirmed.
 	return kgo.NewClient(append(options, kgo.SeedBrokers(f.addr), kgo.MetadataMinAge(50*time.Millisecond), kgo.UnknownTopicRetries(-1),

@@ -16,10 +16,14 @@ type native struct {
 }
 
 func (m native) open(ctx context.Context) (*client.Client, error) {
+	var options []client.Option
 	if m.tls != nil {
-		return client.Open(ctx, m.addr, client.TLS(m.tls))
+		options = append(options, client.TLS(m.tls))
 	}
-	return client.Open(ctx, m.addr)
+	if m.password != "" {
+		options = append(options, client.User(user, m.password))
+	}
+	return client.Open(ctx, m.addr, options...)
 }
 
 func (m native) with(ctx context.Context, f func(*client.Client) error) error {
@@ -32,6 +36,7 @@ func (m native) with(ctx context.Context, f func(*client.Client) error) error {
 
 func (m native) create(ctx context.Context, topic string) error {
 	options := []client.TopicOption{client.TopicPartitions(m.workload.partitions), client.TopicReplicas(m.workload.nodes)}
+	options = append(options, m.workload.topicOptions...)
 	if m.workload.lz4 {
 		options = append(options, client.TopicCompression(protocol.CompressionLZ4))
 	}
@@ -94,11 +99,11 @@ func (m native) work(ctx context.Context, topic string, clients int, handle func
 	return concurrently(clients, func(int) error {
 		// The end of a turn must not make a client fail that is still connecting.
 		return m.with(context.WithoutCancel(ctx), func(c *client.Client) error {
-			q, err := c.Queue(topic, "work")
+			q, err := c.Queue(topic, "work", m.workload.queueOptions...)
 			if err != nil {
 				return err
 			}
-			return q.Work(ctx, 1, func(context.Context, *client.Delivery) error {
+			return q.Work(ctx, max(1, m.workload.handlers), func(context.Context, *client.Delivery) error {
 				handle()
 				return nil
 			})

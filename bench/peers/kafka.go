@@ -46,8 +46,10 @@ func runJava(ctx context.Context, jars string, args ...string) (string, error) {
 // kafkaSettings are the same on every node.
 var kafkaSettings = []string{
 	"controller.listener.names=CONTROLLER",
-	"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT",
+	"inter.broker.listener.name=NODES",
 	"ssl.keystore.type=PEM",
+	"ssl.truststore.type=PEM",
+	"ssl.cipher.suites=TLS_AES_128_GCM_SHA256", // Go's choice, and cheaper than Java's
 	// The kernel sizes the socket buffers, as it does for millrace.
 	"socket.send.buffer.bytes=-1",
 	"socket.receive.buffer.bytes=-1",
@@ -69,8 +71,21 @@ var kafkaSettings = []string{
 	"replica.fetch.backoff.ms=50",
 }
 
+// kafkaSecurity returns the settings of the listeners. Clients without TLS share the listener of the nodes.
+func kafkaSecurity(secure bool) []string {
+	if !secure {
+		return []string{"listener.security.protocol.map=NODES:PLAINTEXT,TLS:SSL,CONTROLLER:PLAINTEXT"}
+	}
+	return []string{
+		"listener.security.protocol.map=NODES:SSL,TLS:SASL_SSL,CONTROLLER:SSL",
+		"sasl.enabled.mechanisms=SCRAM-SHA-256",
+		"listener.name.tls.scram-sha-256.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;",
+	}
+}
+
 // startApacheKafka starts Kafka with its default heap. The first node is also the controller.
-func (r *run) startApacheKafka(ctx context.Context, nodes int) (*server, error) {
+func (r *run) startApacheKafka(ctx context.Context, w workload) (*server, error) {
+	nodes := w.nodes
 	jars := filepath.Join(r.tools, ".kafka", "kafka")
 	versions, err := javaVersions(jars)
 	if err != nil {
@@ -83,22 +98,28 @@ func (r *run) startApacheKafka(ctx context.Context, nodes int) (*server, error) 
 			return err
 		}
 		controller := addrs[0]
+		s.kafkaTLS.tls = r.cert.client
+		if w.secure {
+			s.kafka.tls = r.cert.client
+			s.kafkaTLS.password = r.password
+		}
 		for i := range nodes {
 			s.kafka.addr = addrs[1+2*i]
-			s.kafkaTLS = endpoint{addrs[2+2*i], r.cert.client}
+			s.kafkaTLS.addr = addrs[2+2*i]
 			name, roles := fmt.Sprint("kafka", i), "broker"
-			listeners := "PLAINTEXT://" + s.kafka.addr + ",SSL://" + s.kafkaTLS.addr
+			listeners := "NODES://" + s.kafka.addr + ",TLS://" + s.kafkaTLS.addr
 			if i == 0 {
 				roles += ",controller"
 				listeners += ",CONTROLLER://" + controller
 			}
-			settings := slices.Concat(kafkaSettings, []string{
+			settings := slices.Concat(kafkaSettings, kafkaSecurity(w.secure), []string{
 				fmt.Sprint("node.id=", i),
 				"process.roles=" + roles,
 				"listeners=" + listeners,
 				"controller.quorum.voters=0@" + controller,
 				"log.dirs=" + filepath.Join(s.dir, name, "data"),
 				"ssl.keystore.location=" + r.cert.file,
+				"ssl.truststore.location=" + r.cert.file,
 				fmt.Sprint("min.insync.replicas=", nodes/2+1),
 			})
 			if err := s.launchKafka(ctx, jars, name, settings); err != nil {
@@ -114,7 +135,11 @@ func (s *server) launchKafka(ctx context.Context, jars, name string, settings []
 	if err := os.WriteFile(file, []byte(strings.Join(settings, "\n")), 0o600); err != nil {
 		return err
 	}
-	if _, err := runJava(ctx, jars, "-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAAAAAAAAAAAAABw", "-c", file); err != nil {
+	format := []string{"-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAAAAAAAAAAAAABw", "-c", file}
+	if s.secure() {
+		format = append(format, "--add-scram", fmt.Sprintf("SCRAM-SHA-256=[name=%s,password=%s]", user, s.kafkaTLS.password))
+	}
+	if _, err := runJava(ctx, jars, format...); err != nil {
 		return err
 	}
 	// threadTimes would miss the time of a compiler thread that has ended.

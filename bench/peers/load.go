@@ -17,6 +17,7 @@ type load struct {
 	turn         func(*contender, context.Context) (Turn, error)
 	waits        bool   // a producer waits for the acknowledgements after each step
 	topicPerTurn bool   // for loads that write much
+	latency      bool   // a turn measures latency at a given rate
 	fault        *fault // if set, a turn measures a gap instead of a rate
 }
 
@@ -71,7 +72,7 @@ func (c *contender) writeAndRead(ctx context.Context) (t Turn, err error) {
 	}
 	n := c.sent()
 	t.Read, err = c.timed(func() (int, error) { return n, c.readAll(ctx) })
-	if err != nil {
+	if err != nil || c.nodes > 1 {
 		return t, err
 	}
 	stored, err := c.server.stored(ctx, c.topic)
@@ -124,9 +125,12 @@ func (c *contender) echo(ctx context.Context) (t Turn, err error) {
 // backlogRate is the messages that a backlog has for each second of a turn.
 const backlogRate = 600_000
 
+// backlog returns the number of messages that wait before a turn.
+func (c *contender) backlog() int { return max(1, int(backlogRate*c.window.Seconds())) }
+
 // fill publishes until a backlog waits, and returns its size.
 func (c *contender) fill(ctx context.Context) (int, error) {
-	backlog := max(1, int(backlogRate*c.window.Seconds()))
+	backlog := c.backlog()
 	for missing := backlog - (c.sent() - c.handled); missing > 0; missing -= c.batch {
 		c.send(ctx, 0, min(missing, c.batch))
 		if err := c.producers[0].flush(ctx); err != nil {

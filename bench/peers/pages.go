@@ -5,13 +5,13 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 )
 
 const (
 	readmePage     = "README.md"
 	benchmarksPage = "docs/operations/benchmarks.md"
+	chartFile      = "docs/images/latency.svg"
 )
 
 // savedTable returns a table as Markdown, and its rows, from the results in dir.
@@ -44,9 +44,10 @@ func printReport(out io.Writer, dir string, tables []table) error {
 	return err
 }
 
-// writePages rewrites the published tables in the repository at root, from the results in dir.
+// writePages rewrites the published tables and the chart in the repository at root, from the results in dir.
 func writePages(root, dir string) error {
-	var besideKafka report
+	var all report
+	var readmeChart string
 	for _, t := range allTables() {
 		if t.unpublished {
 			continue
@@ -55,44 +56,22 @@ func writePages(root, dir string) error {
 		if err != nil {
 			return err
 		}
+		if chart := rows.latencyChart(); chart != "" {
+			if err := replaceFile(filepath.Join(root, chartFile), []byte(chart)); err != nil {
+				return err
+			}
+			text = chartLink("../"+strings.TrimPrefix(chartFile, "docs/")) + text
+			readmeChart = chartLink(chartFile)
+		}
 		if err := writeBlock(filepath.Join(root, benchmarksPage), t.name, text); err != nil {
 			return err
 		}
-		if len(rows) > 0 && rows[0].sides[0].jvm {
-			besideKafka = append(besideKafka, rows...)
-		}
+		all = append(all, rows...)
 	}
-	return writeBlock(filepath.Join(root, readmePage), "kafka", besideKafka.summary())
+	return writeBlock(filepath.Join(root, readmePage), "speed", readmeChart+all.summary())
 }
 
-// summary returns the README's table: the main rows, and the one in which millrace is furthest behind.
-func (r report) summary() string {
-	if len(r) == 0 {
-		return "Not measured yet: run `make benchmarks`.\n"
-	}
-	worst, lowest := "", 1.0
-	for _, m := range r {
-		for _, s := range m.sides {
-			for _, of := range []metric{loadRate, readRate} {
-				ratio := median(m.ratios(of, s.name, m.sides[0].name))
-				if s.ours && ratio > 0 && ratio < lowest {
-					worst, lowest = m.name, ratio
-				}
-			}
-		}
-	}
-	shown := slices.DeleteFunc(slices.Clone(r), func(m measuredRow) bool {
-		return m.name != worst && !slices.Contains(readmeRows, m.name)
-	})
-	if len(shown) == 0 {
-		shown = r
-	}
-	text := shown.rates(false)
-	for _, sentence := range r.memory(1) {
-		text += "\n" + sentence + "\n"
-	}
-	return text
-}
+func chartLink(path string) string { return "![" + chartTitle + "](" + path + ")\n\n" }
 
 // writeBlock replaces the text between the markers of a generated block.
 func writeBlock(file, name, block string) error {

@@ -58,6 +58,21 @@ func (m measuredRow) ratios(of metric, side, baseline string) (ratios []float64)
 
 func (m measuredRow) unsteady() bool { return m.result.WarmUp != nil && !m.result.WarmUp.Steady }
 
+// marked adds the mark of the footnote to a text, if the row needs it.
+func (m measuredRow) marked(text string) string {
+	if m.unsteady() {
+		return text + "†"
+	}
+	return text
+}
+
+func (r report) footnote() string {
+	if slices.ContainsFunc(r, measuredRow.unsteady) {
+		return "\n† Kafka was still warming up, so it can be faster than shown.\n"
+	}
+	return ""
+}
+
 // median returns 0 for no values.
 func median(values []float64) float64 {
 	if len(values) == 0 {
@@ -134,8 +149,13 @@ func (r report) table() string {
 	if r[0].load.fault != nil {
 		return w.String() + r.gaps()
 	}
-	w.WriteString(r.rates(true))
-	if notes := slices.Concat(r.stored(), r.memory(1), r.memory(3)); len(notes) > 0 {
+	if r[0].load.latency {
+		w.WriteString(r.latencies())
+	} else {
+		w.WriteString(r.rates())
+	}
+	notes := slices.Concat(r.notes("Bytes stored per message", storedBytes), r.notes("Bulk messages per second", bulkRate), r.memory(1), r.memory(3))
+	if len(notes) > 0 {
 		w.WriteString("\n- " + strings.Join(notes, "\n- ") + "\n")
 	}
 	return w.String()
@@ -144,6 +164,7 @@ func (r report) table() string {
 // origins returns a line for each build and machine from which the rows come.
 func (r report) origins() (lines []string) {
 	var merged []Result
+	var rows [][]string // the texts of the rows of each merged result
 	for _, m := range r {
 		i := slices.IndexFunc(merged, func(other Result) bool {
 			return other.Machine == m.result.Machine && other.Versions[0] == m.result.Versions[0] && other.TurnTime == m.result.TurnTime
@@ -152,48 +173,45 @@ func (r report) origins() (lines []string) {
 			i = len(merged)
 			merged = append(merged, m.result)
 			merged[i].Versions = nil
+			rows = append(rows, nil)
 		}
+		rows[i] = append(rows[i], m.text)
 		merged[i].addVersions(m.result.Versions)
 	}
-	for _, result := range merged {
+	for i, result := range merged {
 		line := result.origin()
 		if result.TurnTime > 0 {
 			line += fmt.Sprintf(" Turns of %v.", result.TurnTime)
+		}
+		if len(merged) > 1 {
+			line += " Rows: " + strings.Join(rows[i], "; ") + "."
 		}
 		lines = append(lines, line)
 	}
 	return lines
 }
 
-// rates returns the baseline's rates and the ratios to it. In detail, it has their ranges and the CPU time.
-func (r report) rates(detail bool) string {
+// rates returns the baseline's rates and the ratios to it, with their ranges and the CPU time.
+func (r report) rates() string {
 	columns := r.columns()
 	header := []string{"load", columns[0].title + ", msg/s"}
 	for _, c := range columns[1:] {
 		header = append(header, c.title)
 	}
-	if detail {
-		header = append(header, "server CPU of each, µs/msg")
-	}
-	lines, footnote := [][]string{header}, ""
+	header = append(header, "server CPU of each, µs/msg")
+	lines := [][]string{header}
 	for _, m := range r {
-		lines = append(lines, m.rateCells(m.text, columns, loadRate, loadCPU, detail))
+		lines = append(lines, m.rateCells(m.text, columns, loadRate, loadCPU))
 		if m.readText != "" {
-			lines = append(lines, m.rateCells(m.readText, columns, readRate, readCPU, detail))
-		}
-		if m.unsteady() {
-			footnote = "\n† Kafka was still warming up, so it can be faster than shown.\n"
+			lines = append(lines, m.rateCells(m.readText, columns, readRate, readCPU))
 		}
 	}
-	return markdown(lines) + footnote
+	return markdown(lines) + r.footnote()
 }
 
-func (m measuredRow) rateCells(text string, columns []side, rate, cpu metric, detail bool) []string {
-	if m.unsteady() {
-		text += "†"
-	}
+func (m measuredRow) rateCells(text string, columns []side, rate, cpu metric) []string {
 	baseline := m.sides[0].name
-	cells := []string{text, figure(median(m.values(rate, baseline)))}
+	cells := []string{m.marked(text), figure(median(m.values(rate, baseline)))}
 	for _, c := range columns[1:] {
 		ratios := m.ratios(rate, m.sideOf(c), baseline)
 		ratio := median(ratios)
@@ -202,16 +220,11 @@ func (m measuredRow) rateCells(text string, columns []side, rate, cpu metric, de
 		if ours {
 			cell = "**" + cell + "**"
 		}
-		if detail {
-			cell += spread(ratios)
-		}
+		cell += spread(ratios)
 		if ours && ratio < 1 {
 			cell += ", slower"
 		}
 		cells = append(cells, cell)
-	}
-	if !detail {
-		return cells
 	}
 	var costs []string
 	for _, c := range columns {
@@ -236,21 +249,6 @@ func (r report) gaps() string {
 		lines = append(lines, cells)
 	}
 	return markdown(lines)
-}
-
-func (r report) stored() (notes []string) {
-	for _, m := range r {
-		var sizes []string
-		for _, s := range m.sides {
-			if size := median(m.values(storedBytes, s.name)); size > 0 {
-				sizes = append(sizes, s.title+" "+figure(size))
-			}
-		}
-		if len(sizes) > 0 {
-			notes = append(notes, fmt.Sprintf("Bytes stored per message, %s: %s.", m.text, strings.Join(sizes, ", ")))
-		}
-	}
-	return notes
 }
 
 // peaks returns the programs in the rows with a number of nodes, and their highest resident memory in MiB.
@@ -307,6 +305,11 @@ func (r report) targets() string {
 			}
 			if m.unsteady() {
 				text += " (not steady)"
+			}
+			if t.p99AtMost > 0 {
+				ratio := median(m.ratios(p99Millis, t.side, t.baseline))
+				lines = append(lines, []string{text + ", p99", figure(ratio), fmt.Sprint("≤ ", t.p99AtMost), verdicts[ratio <= t.p99AtMost]})
+				continue
 			}
 			ratio := median(m.ratios(of, t.side, t.baseline))
 			lines = append(lines, []string{text, figure(ratio), fmt.Sprint("≥ ", t.atLeast), verdicts[ratio >= t.atLeast]})

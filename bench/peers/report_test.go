@@ -1,12 +1,14 @@
 package main
 
 import (
+	"encoding/xml"
 	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 func requireAll(t *testing.T, text string, parts ...string) {
@@ -38,16 +40,28 @@ func TestRatiosAreTakenWithinARound(t *testing.T) {
 	requireAll(t, r.targets(), "| echo: gateway to kafka (not steady) | 0.50 | ≥ 0.7 | **missed** |", "| 120 | ≤ 100 | **missed** |")
 }
 
-func TestTheReadmeShowsTheLargestLoss(t *testing.T) {
-	r := measuredEcho(t)
-	for _, row := range smallTables(t, "singles,batches-12")[0].rows {
-		r = append(r, measuredRow{row, Result{Turns: map[string][]Turn{"kafka": turnsOf(100), "gateway": turnsOf(90)}}})
+func measuredLatencies() (r report) {
+	p99 := func(ms time.Duration) []Turn { return []Turn{{Latency: Latency{P99: ms * time.Millisecond}}} }
+	for _, row := range latencyRows() {
+		r = append(r, measuredRow{row, Result{Turns: map[string][]Turn{"kafka": p99(40), "go": p99(10), "gateway": p99(80)}}})
 	}
-	text := r.summary()
-	requireAll(t, text, "round trips", "single messages")
-	if strings.Contains(text, "batches") {
-		t.Error(text)
+	return r
+}
+
+func TestALowerRateAndAHigherLatencyAreLosses(t *testing.T) {
+	r := measuredLatencies()
+	requireAll(t, r.latencies(), "| **0.25** |", "| **2.00**, slower |")
+	requireAll(t, r.targets(), "| 0.25 | ≤ 0.5 | reached |", "| 2.00 | ≤ 1 | **missed** |")
+	requireAll(t, append(r, measuredEcho(t)...).summary(),
+		"| Kafka: 40.0 ms | **10.0 ms** | 80.0 ms, slower |", "† | Kafka: 200 msg/s | **200 msg/s** | 100 msg/s, slower |", "† Kafka")
+}
+
+func TestTheChartHasAPointForEachSteadyLoad(t *testing.T) {
+	svg := measuredLatencies().latencyChart()
+	if err := xml.Unmarshal([]byte(svg), new(struct{})); err != nil {
+		t.Fatal(err)
 	}
+	requireAll(t, svg, ">10 ms<", ">100 ms<", `points="140.0,108.4 260.0,108.4 440.0,108.4 680.0,108.4"`)
 }
 
 func TestATableNamesEveryBuildThatItsRowsComeFrom(t *testing.T) {
@@ -63,8 +77,8 @@ func TestATableNamesEveryBuildThatItsRowsComeFrom(t *testing.T) {
 
 func TestThePagesShowTheSavedResults(t *testing.T) {
 	root, pages := t.TempDir(), map[string]string{}
-	for _, page := range []string{readmePage, benchmarksPage} {
-		text, err := os.ReadFile(filepath.Join("../..", page))
+	for _, page := range []string{readmePage, benchmarksPage, chartFile} {
+		text, err := readFile(filepath.Join("../..", page))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,6 +90,7 @@ func TestThePagesShowTheSavedResults(t *testing.T) {
 	if err := writePages(root, "../receipts"); err != nil {
 		t.Fatal(err)
 	}
+	requireAll(t, pages[readmePage], ", slower", "| NATS: ")
 	for page, checkedIn := range pages {
 		if text, err := os.ReadFile(filepath.Join(root, page)); err != nil || string(text) != checkedIn {
 			t.Errorf("%s differs from bench/receipts: run make bench-docs (%v)", page, err)

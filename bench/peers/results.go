@@ -32,8 +32,10 @@ type Turn struct {
 	Read        Speed         `json:"read,omitzero"`
 	Stored      float64       `json:"stored_bytes,omitempty"` // per message, without preallocated space; only with Read
 	Gap         time.Duration `json:"gap_ns,omitempty"`       // the longest wait around a fault, instead of Load
-	Compiling   float64       `json:"compiling,omitempty"`    // the share of the JIT compiler in Kafka's CPU time
-	BrokerPeak  int64         `json:"broker_peak_bytes"`      // resident memory since the start, summed over the nodes
+	Latency     Latency       `json:"latency,omitzero"`
+	BulkRate    float64       `json:"bulk_rate,omitempty"` // messages per second beside a quiet topic
+	Compiling   float64       `json:"compiling,omitempty"` // the share of the JIT compiler in Kafka's CPU time
+	BrokerPeak  int64         `json:"broker_peak_bytes"`   // resident memory since the start, summed over the nodes
 	GatewayPeak int64         `json:"gateway_peak_bytes,omitempty"`
 }
 
@@ -43,7 +45,18 @@ type Speed struct {
 	CPU  float64 `json:"cpu_us"` // per message, in all processes of the server
 }
 
+// Latency is percentiles of the time from when a message was due until a consumer had it.
+type Latency struct {
+	P50  time.Duration `json:"p50_ns"`
+	P99  time.Duration `json:"p99_ns"`
+	P999 time.Duration `json:"p999_ns"`
+	Max  time.Duration `json:"max_ns"`
+}
+
 func (t Turn) String() string {
+	if t.Latency.Max > 0 {
+		return fmt.Sprintf("%9.0f msg/s, p50 %6.1f ms, p99 %6.1f ms", t.Load.Rate, p50Millis(t), p99Millis(t))
+	}
 	if t.Gap > 0 {
 		return fmt.Sprintf("gap of %d ms", t.Gap.Milliseconds())
 	}

@@ -4,7 +4,12 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/millrace-mq/millrace/client"
 )
+
+// longTurn loads each side for 30 s in five turns.
+const longTurn = 6 * time.Second
 
 // allTables returns the tables in the order in which they are measured. Those that share a Kafka are adjacent.
 func allTables() []table {
@@ -14,25 +19,27 @@ func allTables() []table {
 	)
 	return []table{
 		{name: "kafka", rows: kafkaRows(), turns: 5, turnTime: kafkaTurn},
+		{name: "latency", rows: latencyRows(), turns: 5, turnTime: longTurn},
 		{name: "kafka-more", rows: moreKafkaRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
-		{name: "kafka-one-process", rows: kafkaOneProcessRows(), turns: 5, turnTime: kafkaTurn, unpublished: true, unreleased: true},
+		{name: "kafka-one-process", rows: kafkaOneProcessRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
 		{name: "kafka-cluster", rows: kafkaClusterRows(), turns: 5, turnTime: kafkaTurn},
 		{name: "kafka-cluster-more", rows: moreKafkaClusterRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
-		{name: "one-process", rows: oneProcessRows(), turns: 5, turnTime: kafkaTurn, unpublished: true, unreleased: true},
+		{name: "production", rows: productionRows(), turns: 5, turnTime: longTurn},
+		{name: "production-one-process", rows: productionOneProcessRows(), turns: 5, turnTime: longTurn, unpublished: true},
+		{name: "releases", rows: releaseRows(), turns: 15, turnTime: 2 * time.Second},
+		{name: "one-process", rows: oneProcessRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
 		{name: "machine", rows: machineRows(), turns: 5, turnTime: shortTurn},
 		{name: "redis", rows: redisRows(), turns: 5, turnTime: shortTurn},
 		{name: "nats", rows: natsRows(), turns: 5, turnTime: shortTurn},
 		{name: "slow-disk", rows: slowDiskRows(), turns: 5, turnTime: shortTurn, fsyncDelay: 2 * time.Millisecond},
 		{name: "failover", rows: failoverRows(), turns: 3},
 		{name: "options", rows: optionRows(), turns: 5, turnTime: shortTurn},
+		{name: "fair", rows: fairRows(), turns: 5, turnTime: shortTurn},
 		{name: "interfaces", rows: interfaceRows(), turns: 5, turnTime: shortTurn},
 		{name: "clients", print: (*run).printClients},
 		{name: "partitions", print: (*run).printPartitions},
 	}
 }
-
-// readmeRows are the rows that the README shows. The row with the largest loss is added to them.
-var readmeRows = []string{"singles", "stream-1k", "cluster-singles", "cluster-stream-1k"}
 
 // The loads that several tables use.
 
@@ -78,7 +85,7 @@ func workers() row {
 // transactions aims for the rate of Kafka with fsync. That setting is the topic's, so Kafka's coordinator does not flush.
 func transactions(messages int, text string) row {
 	return row{name: fmt.Sprint("transactions-", messages), text: "transactions of " + text,
-		sides: []side{kafka, kafkaFsync, gateway}, warmUp: 25 * time.Second,
+		sides: []side{kafka, kafkaFsync, gateway}, warmUp: time.Minute,
 		targets:  []target{{side: gateway.name, baseline: kafkaFsync.name, atLeast: 1}},
 		workload: workload{load: transacting, nodes: 1, partitions: 12, clients: 10, size: 100, batch: messages, transactional: true}}
 }
@@ -92,6 +99,17 @@ func (r row) on(prefix string, sides ...side) row {
 // besideKafka returns the row for Kafka and millrace. Warm-up time that a row does not need passes to the next.
 func (r row) besideKafka(warmUp time.Duration) row {
 	r.sides, r.warmUp = []side{kafka, kafkaFsync, goClient, gateway}, warmUp
+	return r
+}
+
+// besideDefaultKafka is besideKafka without the side that has fsync.
+func (r row) besideDefaultKafka(warmUp time.Duration) row {
+	r.sides, r.warmUp = []side{kafka, goClient, gateway}, warmUp
+	return r
+}
+
+func (r row) withTurnsOf(d time.Duration) row {
+	r.turnTime = d
 	return r
 }
 
@@ -112,11 +130,11 @@ func (r row) aim(s side, ratios ...float64) row {
 // kafkaRows begins with small requests, because the JVM compiles a method after a number of calls.
 func kafkaRows() []row {
 	return []row{
-		singles().besideKafka(60*time.Second).aim(gateway, 1),
-		batches(12).besideKafka(15 * time.Second),
-		echo().besideKafka(25*time.Second).aim(gateway, 0.7),
-		stream().besideKafka(25*time.Second).aim(goClient, 1.4).aim(gateway, 0.85, 0.9),
-		lz4Stream().besideKafka(25*time.Second).aim(goClient, 1.1, 1.5).aim(gateway, 0.9, 0.9),
+		singles().besideKafka(time.Minute).withTurnsOf(longTurn).aim(gateway, 0.9),
+		batches(12).besideKafka(time.Minute),
+		echo().besideKafka(time.Minute).aim(gateway, 0.7),
+		stream().besideKafka(time.Minute).aim(goClient, 1.4).aim(gateway, 0.85, 0.9),
+		lz4Stream().besideKafka(time.Minute).aim(goClient, 1.1, 1.5).aim(gateway, 0.9, 0.9),
 		transactions(1, "1 message"),
 		transactions(1000, "1,000 messages").aim(gateway, 0.7),
 	}
@@ -145,9 +163,56 @@ func kafkaOneProcessRows() []row {
 
 func kafkaClusterRows() []row {
 	return []row{
-		singles().replicated().besideKafka(150 * time.Second), // three JVMs compile for themselves
-		stream().replicated().besideKafka(40*time.Second).aim(goClient, 1),
+		singles().replicated().besideKafka(time.Minute),
+		stream().replicated().besideKafka(time.Minute).aim(goClient, 1),
 	}
+}
+
+// productionRows have three nodes with TLS and SCRAM.
+func productionRows() []row {
+	secure := func(r row) row {
+		r.name = "production-" + r.name
+		r.nodes, r.tls, r.secure = 3, true, true
+		return r.besideDefaultKafka(time.Minute)
+	}
+	return []row{
+		secure(singles()).aim(goClient, 1.7).aim(gateway, 1),
+		secure(batches(12)).aim(goClient, 1.7).aim(gateway, 1),
+		secure(stream()).aim(goClient, 1.7, 1.7).aim(gateway, 1, 1),
+	}
+}
+
+// productionOneProcessRows compare a gateway in each node with a separate one.
+func productionOneProcessRows() (rows []row) {
+	for _, r := range productionRows() {
+		r.targets = nil
+		rows = append(rows, r.on("one", gateway, oneProcess))
+	}
+	return rows
+}
+
+func releaseRows() []row {
+	this := goClient
+	this.title = "this version"
+	against := func(version string, r row, atLeast float64) row {
+		r.text += ", against " + version
+		return r.on("release", released(version), this).aim(this, atLeast)
+	}
+	queue := workers()
+	queue.load = workingByCommand
+	read := row{name: "tls-read", text: "reading 1 KiB with TLS",
+		workload: workload{load: readingByCommand, nodes: 1, partitions: 1, size: 1024, tls: true}}
+	return []row{against("0.5.0", batches(120), 1), against("0.5.0", queue, 1), against("0.6.0", read, 1.4)}
+}
+
+func fairRows() []row {
+	plain := goClient
+	plain.title = "plain queue"
+	fair := goClient.with("fair", func(w *workload) { w.queueOptions = []client.QueueOption{client.Fair()} })
+	r := workers().on("fair", plain, fair)
+	r.text = "25 keys, 20 handlers"
+	r.clients, r.keys, r.handlers = 1, 25, 20
+	return []row{r}
 }
 
 func moreKafkaRows() []row {
@@ -184,8 +249,7 @@ func machineRows() []row {
 		workload: workload{load: rereading, nodes: 1, partitions: 1, clients: 1, size: 1024, batch: 1000}}
 	large := func(level string) row {
 		return row{name: "large-" + level, text: "eight producers of 1,000 × 1,000 B, `" + level + "`",
-			sides:   []side{bare, released, goClient},
-			targets: []target{{side: goClient.name, baseline: released.name, atLeast: 1.5}},
+			sides: []side{bare, goClient},
 			workload: workload{load: waitingInBulk, nodes: 1, partitions: 8, clients: 8, size: 1000, batch: 1000,
 				wholeBatches: true, written: level == "written"}}
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -22,6 +23,9 @@ import (
 // patience limits one step, such as a start or a turn, so that a row that hangs does not hold up the others.
 const patience = time.Minute
 
+// coldStart is the warm-up time that each new JVM gets, beyond that of the rows.
+const coldStart = 90 * time.Second
+
 // run is the state of `peers run`.
 type run struct {
 	options
@@ -29,8 +33,9 @@ type run struct {
 	machine    gauge.Machine
 	version    string // of this build of millrace
 	cert       *certificate
+	password   string                  // of the servers that require a login
 	prepare    func(bytes int64) error // readies the machine for a turn that writes about so much
-	startKafka func(ctx context.Context, nodes int) (*server, error)
+	startKafka func(ctx context.Context, w workload) (*server, error)
 	kafka      *server       // nil if none is running
 	spare      time.Duration // warm-up time that earlier rows did not need
 }
@@ -55,7 +60,7 @@ func measureTables(ctx context.Context, o options, tables []table, out io.Writer
 
 // newRun creates the directory r.dir, which the caller must delete.
 func newRun(o options, log io.Writer) (r *run, err error) {
-	r = &run{options: o, log: log, version: new(maker("millrace")).Version()}
+	r = &run{options: o, log: log, password: rand.Text(), version: new(maker("millrace")).Version()}
 	r.startKafka, r.prepare = r.startApacheKafka, r.touchMemory
 	if r.version == "" {
 		return nil, errors.New("millrace is not beside this program: run make peers-build")
@@ -137,15 +142,17 @@ func (r *run) measureTable(ctx context.Context, t table) error {
 
 func (r *run) scaled(d time.Duration) time.Duration { return time.Duration(float64(d) * r.scale) }
 
-// ensureKafka starts Kafka unless it is running with that many nodes.
-func (r *run) ensureKafka(ctx context.Context, nodes int) (err error) {
-	if r.kafka.nodes() == nodes && r.kafka.checkRunning() == nil {
+// ensureKafka starts Kafka unless it is running as the workload needs it.
+func (r *run) ensureKafka(ctx context.Context, w workload) (err error) {
+	suits := r.kafka.nodes() == w.nodes && r.kafka.secure() == w.secure
+	if suits && r.kafka.checkRunning() == nil {
 		return nil
 	}
 	if err := r.stopKafka(); err != nil {
 		return err
 	}
-	r.kafka, err = r.startKafka(ctx, nodes)
+	r.spare = r.scaled(time.Duration(w.nodes) * coldStart)
+	r.kafka, err = r.startKafka(ctx, w)
 	return err
 }
 
@@ -159,11 +166,10 @@ func (r *run) newResult(row string) Result {
 	return Result{Row: row, Began: time.Now().UTC().Truncate(time.Second), Machine: r.machine, Versions: []string{r.version}}
 }
 
-// measure starts the sides of a row, warms them up and alternates between them. While time is left for the warm-up,
-// it repeats the measurement if Kafka did not stay steady.
+// measure starts the sides of a row, warms them up and alternates between them.
 func (r *run) measure(ctx context.Context, t table, row row) (result Result, err error) {
 	result = r.newResult(row.name)
-	result.TurnTime = r.scaled(t.turnTime)
+	result.TurnTime = r.scaled(cmp.Or(row.turnTime, t.turnTime))
 	var all []*contender
 	defer func() { err = errors.Join(err, r.release(ctx, all)) }()
 	values := events(row.size)
@@ -192,20 +198,25 @@ func (r *run) measure(ctx context.Context, t table, row row) (result Result, err
 	}
 	result.WarmUp = &WarmUp{}
 	r.spare += r.scaled(row.warmUp)
+	if err := r.warmUpKafka(ctx, all, result.WarmUp); err != nil {
+		return result, fmt.Errorf("warm-up: %w", err)
+	}
+	result.Turns, err = r.alternate(ctx, row.name, all, rounds)
+	result.WarmUp.confirm(result.Turns[all[0].side.name])
+	return result, err
+}
+
+// steadyTurn repeats a turn of Kafka in which its compiler was busy, while time is left for the warm-up.
+func (r *run) steadyTurn(ctx context.Context, take turnFunc) (Turn, error) {
 	for {
-		if err := r.warmUpKafka(ctx, all, result.WarmUp); err != nil {
-			return result, fmt.Errorf("warm-up: %w", err)
-		}
 		began := time.Now()
-		if result.Turns, err = r.alternate(ctx, row.name, all, rounds); err != nil {
-			return result, err
-		}
+		turn, err := take(ctx)
 		took := time.Since(began)
-		result.WarmUp.confirm(result.Turns[all[0].side.name])
-		if result.WarmUp.Steady || r.spare < took {
-			return result, nil
+		if err != nil || turn.Compiling < idleCompiler || r.spare < took {
+			return turn, err
 		}
 		r.spare -= took
+		fmt.Fprintf(r.log, "repeating a turn in which Kafka's compiler had %.2f of its CPU\n", turn.Compiling)
 	}
 }
 
@@ -215,7 +226,7 @@ func (r *run) warmUpOthers(ctx context.Context, all []*contender) error {
 		if c.side.jvm {
 			continue
 		}
-		if _, err := c.turn(ctx); err != nil {
+		if _, err := c.warmUpTurn(ctx); err != nil {
 			return fmt.Errorf("%s: %w", c.side.name, err)
 		}
 	}
@@ -227,7 +238,7 @@ func (r *run) warmUpKafka(ctx context.Context, all []*contender, w *WarmUp) erro
 	var withFsync turnFunc
 	for _, c := range all[1:] {
 		if c.side.jvm {
-			withFsync = c.turn
+			withFsync = c.warmUpTurn
 		}
 		if c.group != nil { // the locks of the records that its members have prefetched would expire meanwhile
 			if err := c.closeTopic(ctx); err != nil {
@@ -235,8 +246,10 @@ func (r *run) warmUpKafka(ctx context.Context, all []*contender, w *WarmUp) erro
 			}
 		}
 	}
+	restore := favorCompilers(r.kafka.brokers)
+	defer restore()
 	end := time.Now().Add(r.spare)
-	err := w.extend(ctx, all[0].turn, withFsync, end)
+	err := w.extend(ctx, all[0].warmUpTurn, withFsync, end)
 	r.spare = max(0, time.Until(end))
 	fmt.Fprintf(r.log, "Kafka's warm-up: steady %t, µs %.3g, compiling %.2f\n", w.Steady, w.CPU, w.Compiling)
 	return err
@@ -248,7 +261,7 @@ func (r *run) alternate(ctx context.Context, row string, all []*contender, round
 	order := slices.Clone(all)
 	for range rounds {
 		for _, c := range order {
-			turn, err := c.turn(ctx)
+			turn, err := r.steadyTurn(ctx, c.turn)
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", c.side.name, err)
 			}

@@ -23,7 +23,7 @@ func testRun(t *testing.T) *run {
 	return r
 }
 
-// smallTables returns the rows in a list with few clients, and without the sides that need other programs.
+// smallTables returns the rows in a list with few clients.
 func smallTables(t *testing.T, list string) []table {
 	tables, err := selectTables(list)
 	if err != nil {
@@ -33,7 +33,6 @@ func smallTables(t *testing.T, list string) []table {
 		for i := range table.rows {
 			r := &table.rows[i]
 			r.clients, r.partitions = min(r.clients, 2), min(r.partitions, 2)
-			r.sides = slices.DeleteFunc(r.sides, func(s side) bool { return s.name == released.name })
 		}
 	}
 	return tables
@@ -47,8 +46,8 @@ func TestRunSharesKafkaAndContinuesAfterAFailure(t *testing.T) {
 		t.Fatal(err)
 	}
 	noCluster, starts := errors.New("no cluster"), 0
-	r.startKafka = func(ctx context.Context, nodes int) (*server, error) {
-		if nodes > 1 {
+	r.startKafka = func(ctx context.Context, w workload) (*server, error) {
+		if w.nodes > 1 {
 			return nil, noCluster
 		}
 		starts++
@@ -83,6 +82,72 @@ func TestRunSharesKafkaAndContinuesAfterAFailure(t *testing.T) {
 	if left, err := os.ReadDir(r.dir); err != nil || len(left) != 1 {
 		t.Errorf("more than the certificate is left: %v, %v", left, err)
 	}
+}
+
+// This build stands in for Kafka and for the releases.
+func TestPacedSecureAndReleaseRowsRun(t *testing.T) {
+	r := testRun(t)
+	r.turns, r.tools = 1, t.TempDir()
+	ours, err := filepath.Abs("../../bin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, release := range []string{".release-0.5.0", ".release-0.6.0"} {
+		if err := os.Symlink(ours, filepath.Join(r.tools, release)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	r.startKafka = func(ctx context.Context, w workload) (*server, error) { return r.startOneProcess(ctx, w, "") }
+	tables := smallTables(t, "quiet,production-stream-1k,release-workers,release-tls-read,fair")
+	if err := r.measureAll(t.Context(), tables); err != nil {
+		t.Fatal(err)
+	}
+	var text strings.Builder
+	if err := printReport(&text, r.results, tables); err != nil {
+		t.Fatal(err)
+	}
+	requireAll(t, text.String(), "ratio of p99", "Bulk messages per second", "against 0.6.0", "25 keys")
+	if strings.Contains(text.String(), "–") {
+		t.Errorf("a figure is missing:\n%s", &text)
+	}
+}
+
+func TestAStalledProducerDelaysEveryMessageThatWasDue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := &arrivals{epoch: time.Now(), complete: make(chan struct{}, 1)}
+		p := &producer{wait: func(context.Context) error { return nil }}
+		p.send = func(_ context.Context, _, value []byte) {
+			if p.sent == 500 {
+				time.Sleep(100 * time.Millisecond)
+			}
+			a.see(value)
+		}
+		c := &contender{workload: workload{rate: 1000}, window: time.Second, server: &server{},
+			values: [][]byte{make([]byte, 8)}, producers: []*producer{p}, arrivals: a}
+		turn, err := c.pace(t.Context())
+		want := Latency{P99: 90 * time.Millisecond, P999: 99 * time.Millisecond, Max: 100 * time.Millisecond}
+		if err != nil || turn.Latency != want {
+			t.Error(turn.Latency, err)
+		}
+	})
+}
+
+func TestATurnWithABusyCompilerIsRepeatedWhileTimeIsLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for spare, want := range map[time.Duration]float64{0: 0.5, time.Second: 0.3, time.Minute: 0.05} {
+			shares := []float64{0.5, 0.3, 0.05, 0}
+			r := &run{log: t.Output(), spare: spare}
+			turn, err := r.steadyTurn(t.Context(), func(context.Context) (Turn, error) {
+				time.Sleep(time.Second)
+				turn := Turn{Compiling: shares[0]}
+				shares = shares[1:]
+				return turn, nil
+			})
+			if err != nil || turn.Compiling != want {
+				t.Error(spare, turn.Compiling, err)
+			}
+		}
+	})
 }
 
 func TestAgainstStartsTheOtherBuildAndSavesNothing(t *testing.T) {

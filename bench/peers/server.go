@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -18,14 +19,16 @@ import (
 )
 
 type endpoint struct {
-	addr string
-	tls  *tls.Config // nil without TLS
+	addr     string
+	tls      *tls.Config // nil without TLS
+	password string      // empty without a login
 }
 
 // server is the processes of one side, and their data.
 type server struct {
 	dir                     string
 	programs                string // directory of another build of millrace; empty for ours
+	certFile                string // which commands must trust
 	processes               []*peer.Process
 	brokers, gateways       []int // process IDs
 	native, kafka, kafkaTLS endpoint
@@ -70,6 +73,21 @@ func (s *server) launch(subdirectory, program string, args ...string) (int, erro
 	s.processes = append(s.processes, p)
 	return p.PID(), nil
 }
+
+// runProgram runs one of our programs to its end, and returns its output.
+func runProgram(ctx context.Context, program string, args ...string) ([]byte, error) {
+	var stderr strings.Builder
+	c := exec.CommandContext(ctx, peer.Program(program), args...)
+	c.Stderr = &stderr
+	text, err := c.Output()
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w: %.2000s", c, err, stderr.String())
+	}
+	return text, nil
+}
+
+// secure reports whether Kafka clients must log in.
+func (s *server) secure() bool { return s.kafkaTLS.password != "" }
 
 func (s *server) nodes() int {
 	if s == nil {
@@ -189,13 +207,16 @@ func (s *server) useBuild(programs string) {
 	}
 }
 
-// startOneProcess starts a standalone broker with the gateway in its process.
+// startOneProcess starts a standalone broker or a secure cluster, with a gateway in each process.
 func (r *run) startOneProcess(ctx context.Context, w workload, programs string) (*server, error) {
-	if w.nodes != 1 || w.tls {
-		return nil, errors.New("this side has one node and no TLS")
-	}
 	return startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
 		s.useBuild(programs)
+		if w.secure {
+			return r.startSecureCluster(ctx, s, w.nodes, true)
+		}
+		if w.nodes != 1 || w.tls {
+			return errors.New("this side is a secure cluster, or has one node and no TLS")
+		}
 		p, err := s.serve(ctx, "millrace-gateway", "server", "--data-dir", "data", "--listen", anyPort, "--http", "off", "--kafka", anyPort)
 		if err != nil {
 			return err
@@ -209,44 +230,53 @@ func (r *run) startOneProcess(ctx context.Context, w workload, programs string) 
 func (r *run) startMillrace(ctx context.Context, w workload, withGateway bool, programs string) (*server, error) {
 	return startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
 		s.useBuild(programs)
-		brokerArgs := []string{"dev", "--data", "data", "--listen", anyPort, "--http", "off", "--api", "off"}
-		gatewayArgs := []string{"--kafka", anyPort}
-		if w.nodes > 1 {
-			brokerArgs = append(brokerArgs, "--nodes", strconv.Itoa(w.nodes))
-		}
-		if w.tls {
-			s.native.tls = r.cert.client
-			brokerArgs = append(brokerArgs, "--tls.cert", r.cert.file, "--tls.key", r.cert.file)
-			gatewayArgs = append(gatewayArgs, "--tls-ca", r.cert.file, "--listen-cert", r.cert.file, "--listen-key", r.cert.file)
-		}
-		broker, err := s.serve(ctx, "millrace", brokerArgs...)
-		if err != nil {
+		if err := r.startNodes(ctx, s, w); err != nil || !withGateway {
 			return err
 		}
-		if w.nodes == 1 {
-			broker.Nodes = []ports{broker}
+		args := []string{"--kafka", anyPort, "--addr", s.native.addr}
+		if w.tls {
+			args = append(args, "--tls-ca", r.cert.file, "--listen-cert", r.cert.file, "--listen-key", r.cert.file)
 		}
-		var addrs []string
-		for _, node := range broker.Nodes {
-			addrs = append(addrs, node.Client)
-			s.brokers = append(s.brokers, node.PID)
-		}
-		s.native.addr = strings.Join(addrs, ",")
-		if !withGateway {
-			return nil
-		}
-		gateway, err := s.serve(ctx, "millrace-gateway", append(gatewayArgs, "--addr", s.native.addr)...)
+		gateway, err := s.serve(ctx, "millrace-gateway", args...)
 		if err != nil {
 			return err
 		}
 		s.gateways = []int{gateway.PID}
 		if w.tls {
-			s.kafkaTLS = endpoint{gateway.Kafka, r.cert.client}
+			s.kafkaTLS = endpoint{addr: gateway.Kafka, tls: r.cert.client, password: s.native.password}
 		} else {
 			s.kafka.addr = gateway.Kafka
 		}
 		return nil
 	})
+}
+
+func (r *run) startNodes(ctx context.Context, s *server, w workload) error {
+	if w.secure {
+		return r.startSecureCluster(ctx, s, w.nodes, false)
+	}
+	args := []string{"dev", "--data", "data", "--listen", anyPort, "--http", "off", "--api", "off"}
+	if w.nodes > 1 {
+		args = append(args, "--nodes", strconv.Itoa(w.nodes))
+	}
+	if w.tls {
+		s.native.tls, s.certFile = r.cert.client, r.cert.file
+		args = append(args, "--tls.cert", r.cert.file, "--tls.key", r.cert.file)
+	}
+	broker, err := s.serve(ctx, "millrace", append(args, w.brokerArgs...)...)
+	if err != nil {
+		return err
+	}
+	if w.nodes == 1 {
+		broker.Nodes = []ports{broker}
+	}
+	var addrs []string
+	for _, node := range broker.Nodes {
+		addrs = append(addrs, node.Client)
+		s.brokers = append(s.brokers, node.PID)
+	}
+	s.native.addr = strings.Join(addrs, ",")
+	return nil
 }
 
 // retry calls f until it succeeds, ctx ends or a process exits.

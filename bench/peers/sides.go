@@ -31,8 +31,7 @@ var (
 	goClient   = side{name: "go", title: "Go client", program: theBroker, ours: true, open: (*run).openGoClient}
 	gateway    = side{name: "gateway", title: "gateway", program: theBroker, ours: true, open: (*run).openGateway}
 	oneProcess = side{name: "one-process", title: "one process", ours: true, open: (*run).openOneProcess}
-	released   = side{name: "release", title: "last release", program: "the last release", open: (*run).openRelease}
-	bare       = side{name: "bare", title: "no broker", open: (*run).openBare}
+	bare       = side{name: "bare", title: "bare server", open: (*run).openBare}
 
 	redis           = side{name: "redis", title: "Redis `always`", open: openPeer(maker("redis"), peer.Strongest)}
 	redisEverysec   = side{name: "redis-everysec", title: "Redis `everysec`", open: openPeer(maker("redis"), peer.Default)}
@@ -52,7 +51,7 @@ func (s side) with(title string, adjust func(*workload)) side {
 // openKafka uses the shared Kafka. With fsync, its topics have flush.messages=1.
 func openKafka(fsync bool) func(*run, context.Context, *contender) error {
 	return func(r *run, ctx context.Context, c *contender) error {
-		if err := r.ensureKafka(ctx, c.nodes); err != nil {
+		if err := r.ensureKafka(ctx, c.workload); err != nil {
 			return err
 		}
 		c.server = r.kafka
@@ -94,9 +93,13 @@ func (r *run) openGoClient(ctx context.Context, c *contender) (err error) {
 	return nil
 }
 
-func (r *run) openRelease(ctx context.Context, c *contender) error {
-	c.side.programs = filepath.Join(r.tools, releaseDir)
-	return r.openGoClient(ctx, c)
+// released returns the side of a release that .ci/tools has built.
+func released(version string) side {
+	open := func(r *run, ctx context.Context, c *contender) error {
+		c.side.programs = filepath.Join(r.tools, ".release-"+version)
+		return r.openGoClient(ctx, c)
+	}
+	return side{name: "release", title: "earlier release", open: open}
 }
 
 func (r *run) openBare(ctx context.Context, c *contender) (err error) {

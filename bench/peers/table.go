@@ -4,10 +4,11 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/client"
 )
 
 // table is rows that are shown together. Its name selects it in -rows, and names its results and its place in the manual.
@@ -32,6 +33,7 @@ type row struct {
 	sides    []side // the first is the baseline of the ratios
 	targets  []target
 	warmUp   time.Duration // how long Kafka may take to become steady
+	turnTime time.Duration // if set, it replaces the table's
 	workload
 }
 
@@ -43,22 +45,35 @@ type workload struct {
 	clients    int
 	size       int // bytes of a value
 	batch      int // messages that a producer sends in one step
+	rate       int // messages per second of a paced load
+	keys       int // number of distinct keys; 0 = each message has its own, or none on one partition
+	handlers   int // of each Go client that works a queue; 0 = one
 
 	lz4          bool
 	deflate      bool
 	tls          bool
+	secure       bool // a cluster with TLS on every link, and SCRAM for clients
 	written      bool // acknowledged before fsync
 	wholeBatches bool // a producer builds batches without keys, for a partition of its own
 	smallBatches bool // the Java client's limit of 16 KiB, instead of franz-go's 1 MB
 
 	transactional bool // a Kafka producer commits a transaction after each step
+
+	beside       task     // runs during each turn of a paced load
+	brokerArgs   []string // further flags of `millrace dev`
+	topicOptions []client.TopicOption
+	queueOptions []client.QueueOption
 }
 
-// target is the least ratio of two sides' rates that the project aims for.
+// task starts work that goes on until stop is called.
+type task func(c *contender, ctx context.Context) (stop func() error, err error)
+
+// target is a ratio of two sides that the project aims for.
 type target struct {
 	side, baseline string
-	reading        bool // it applies to reading back
-	atLeast        float64
+	reading        bool    // it applies to reading back
+	atLeast        float64 // of the rates
+	p99AtMost      float64 // for a paced load, instead of atLeast
 }
 
 func (t table) rowNames() (names []string) {
@@ -91,11 +106,11 @@ func selectTables(list string) (selected []table, err error) {
 	return selected, nil
 }
 
-// releaseDir is the directory below -tools that has the programs of the last release.
-const releaseDir = ".release"
-
-// leastAgainstOtherBuild is the ratio below which a row counts as slower than in another build.
-const leastAgainstOtherBuild = 0.95
+// Beyond these ratios, a row counts as slower than in another build.
+const (
+	leastAgainstOtherBuild = 0.95 // of the rates
+	mostAgainstOtherBuild  = 1.05 // of p99
+)
 
 // against returns a table that compares each side of millrace with the same side of the build in the directory programs.
 func (t table) against(programs string) table {
@@ -103,9 +118,6 @@ func (t table) against(programs string) table {
 	for _, r := range t.rows {
 		if r.load.fault != nil {
 			continue // such a row measures a few outages, which cannot show a change of 5 %
-		}
-		if r.transactional && filepath.Base(programs) == releaseDir {
-			continue // 0.5.0 has no transactions
 		}
 		for _, s := range r.sides {
 			if s.ours {
@@ -131,6 +143,9 @@ func (r row) againstOtherBuild(this side, programs string) row {
 	r.text = r.name
 	r.sides = []side{other, this}
 	goal := target{side: this.name, baseline: other.name, atLeast: leastAgainstOtherBuild}
+	if r.load.latency {
+		goal.p99AtMost = mostAgainstOtherBuild
+	}
 	r.targets = []target{goal}
 	if r.readText != "" {
 		r.readText = r.name + ", reading"

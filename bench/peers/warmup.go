@@ -7,12 +7,16 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
 	steadyTurns  = 5   // turns that are averaged
 	idleCompiler = 0.1 // of Kafka's CPU time
 	fsyncEvery   = 6   // turns of a warm-up for each one with fsync
+
+	longestWarmUpTurn = time.Second
 )
 
 // WarmUp records Kafka's turns before a row was measured.
@@ -77,26 +81,64 @@ func (w *WarmUp) extend(ctx context.Context, plain, withFsync turnFunc, end time
 	}
 }
 
-// threadTimes returns the CPU time of the compiler threads of JVMs, and that of all their threads.
-func threadTimes(pids []int) (compiler, all time.Duration) {
+// thread is a thread of a JVM.
+type thread struct {
+	id       int
+	nice     int
+	compiler bool
+	cpu      time.Duration
+}
+
+func threads(pids []int) (all []thread) {
 	for _, pid := range pids {
 		files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid)) // the pattern is valid
 		for _, file := range files {
-			stat, err := os.ReadFile(file)
-			if err != nil {
-				continue // the thread has ended
-			}
-			fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-			var user, system time.Duration
-			if _, err := fmt.Sscan(string(fields[11])+" "+string(fields[12]), &user, &system); err != nil {
-				continue
-			}
-			used := (user + system) * 10 * time.Millisecond
-			all += used
-			if bytes.Contains(stat, []byte(" CompilerThre")) {
-				compiler += used
+			if t, err := readThread(file); err == nil { // otherwise it has ended
+				all = append(all, t)
 			}
 		}
 	}
+	return all
+}
+
+func readThread(statFile string) (t thread, err error) {
+	stat, err := os.ReadFile(statFile)
+	if err != nil {
+		return t, err
+	}
+	id, _, _ := bytes.Cut(stat, []byte(" "))
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	numbers := fmt.Sprintf("%s %s %s %s", id, fields[11], fields[12], fields[16])
+	var userTicks, systemTicks time.Duration
+	_, err = fmt.Sscan(numbers, &t.id, &userTicks, &systemTicks, &t.nice)
+	t.cpu = (userTicks + systemTicks) * 10 * time.Millisecond
+	t.compiler = bytes.Contains(stat, []byte(" CompilerThre"))
+	return t, err
+}
+
+// threadTimes returns the CPU time of the compiler threads of JVMs, and that of all their threads.
+func threadTimes(pids []int) (compiler, all time.Duration) {
+	for _, t := range threads(pids) {
+		all += t.cpu
+		if t.compiler {
+			compiler += t.cpu
+		}
+	}
 	return compiler, all
+}
+
+// favorCompilers raises the priority of the compiler threads of JVMs until restore is called. On few cores they
+// otherwise wait behind the load, and a warm-up takes much longer. It has no effect without CAP_SYS_NICE.
+func favorCompilers(pids []int) (restore func()) {
+	const steps = 10
+	all := threads(pids)
+	raise := func(by int) {
+		for _, t := range all {
+			if t.compiler {
+				_ = unix.Setpriority(unix.PRIO_PROCESS, t.id, t.nice-by)
+			}
+		}
+	}
+	raise(steps)
+	return func() { raise(0) }
 }

@@ -25,7 +25,7 @@ func (p authenticated) Start(level Level, dir string) (*Process, error) {
 		{"user", "add", "app", "--new-password", file},
 		{"acl", "add", "app", "create,write,describe", "topic:" + millraceTopic},
 	} {
-		if out, err := exec.Command(program(p.binary), append(args, "--data-dir", filepath.Join(dir, "data"))...).CombinedOutput(); err != nil {
+		if out, err := exec.Command(Program(p.binary), append(args, "--data-dir", filepath.Join(dir, "data"))...).CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%s: %w: %s", args, err, out)
 		}
 	}

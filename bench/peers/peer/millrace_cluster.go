@@ -36,7 +36,7 @@ func (c *millraceCluster) Start(_ Level, dir string) error {
 		return err
 	}
 	c.clients, c.addr, c.level = clients, strings.Join(clients, ","), protocol.LevelQuorum
-	if out, err := exec.Command(program(c.binary), "cluster", "init", "--data-dir", filepath.Join(c.nodes.dirs[0], "data")).CombinedOutput(); err != nil {
+	if out, err := exec.Command(Program(c.binary), "cluster", "init", "--data-dir", filepath.Join(c.nodes.dirs[0], "data")).CombinedOutput(); err != nil {
 		return fmt.Errorf("cluster init: %w: %s", err, out)
 	}
 	advertised := make([]string, len(peers))

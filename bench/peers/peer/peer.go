@@ -159,7 +159,7 @@ const (
 
 // Missing reports whether a program that a peer needs is not there.
 func (m *Maker) Missing() bool {
-	_, err := exec.LookPath(program(m.Binary))
+	_, err := exec.LookPath(Program(m.Binary))
 	return m.Binary != "" && err != nil
 }
 
@@ -169,7 +169,7 @@ func (m *Maker) Version() string {
 	if m.Ask == nil {
 		return ""
 	}
-	text, err := exec.Command(program(m.Ask[0]), m.Ask[1:]...).Output()
+	text, err := exec.Command(Program(m.Ask[0]), m.Ask[1:]...).Output()
 	number := versionNumber.Find(text)
 	if err != nil || number == nil {
 		return ""
@@ -180,8 +180,8 @@ func (m *Maker) Version() string {
 
 var versionNumber = regexp.MustCompile(`\d+(\.\d+)+(-\w+)?( \([0-9a-f]{12})?`)
 
-// program finds a broker's binary: in the directory PEERS_BIN, beside this program, else on PATH.
-func program(name string) string {
+// Program finds a broker's binary: in the directory PEERS_BIN, beside this program, else on PATH.
+func Program(name string) string {
 	dirs := filepath.SplitList(os.Getenv("PEERS_BIN"))
 	if self, err := os.Executable(); err == nil {
 		dirs = append(dirs, filepath.Dir(self))

@@ -58,7 +58,7 @@ func (p *Process) add(dir string, env []string, name string, args ...string) err
 	if err != nil {
 		return err
 	}
-	c := exec.Command(program(name), args...)
+	c := exec.Command(Program(name), args...)
 	c.Dir, c.Env, c.Stdout, c.Stderr = dir, append(os.Environ(), env...), log, log
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := c.Start(); err != nil {

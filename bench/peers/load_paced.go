@@ -1,0 +1,169 @@
+package main
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// paced sends at the workload's rate, and measures from when each message was due until a consumer has it. A server
+// that blocks the producer therefore also delays the messages that were not sent yet.
+//
+// The topic stays for the whole row, because deleting a large one stalls the disk in the next turn.
+var paced = &load{connect: (*contender).connectPaced, turn: (*contender).pace, latency: true}
+
+// settleShare is the part of a turn's length for which the disk may finish earlier work before the turn.
+const settleShare = 0.05
+
+// arrivals collects the delays of messages whose values begin with their due time.
+type arrivals struct {
+	epoch    time.Time
+	complete chan struct{} // receives when the expected messages have arrived
+	ended    chan struct{} // closed when the consumer has ended, with err
+	err      error
+
+	mu       sync.Mutex
+	expected int
+	delays   []time.Duration
+}
+
+func (a *arrivals) stamp(value []byte, due time.Time) []byte {
+	stamped := slices.Clone(value) // a client may keep it until the acknowledgement
+	binary.BigEndian.PutUint64(stamped, uint64(due.Sub(a.epoch)))
+	return stamped
+}
+
+func (a *arrivals) expect(n int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.expected = n
+	a.delays = slices.Grow(a.delays[:0], n)
+}
+
+func (a *arrivals) see(value []byte) {
+	due := time.Duration(binary.BigEndian.Uint64(value))
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.delays = append(a.delays, time.Since(a.epoch)-due)
+	if len(a.delays) == a.expected {
+		a.complete <- struct{}{}
+	}
+}
+
+func (a *arrivals) await(ctx context.Context) error {
+	select {
+	case <-a.complete:
+		return nil
+	case <-a.ended:
+		return errors.Join(errors.New("the consumer has ended"), a.err)
+	case <-ctx.Done():
+		return fmt.Errorf("waiting for the consumer: %w", ctx.Err())
+	}
+}
+
+func (a *arrivals) latency() Latency {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	slices.Sort(a.delays)
+	perMille := func(n int) time.Duration { return a.delays[(len(a.delays)-1)*n/1000] }
+	return Latency{P50: perMille(500), P99: perMille(990), P999: perMille(999), Max: perMille(1000)}
+}
+
+// connectPaced starts a consumer that runs until the topic is closed, and waits until it has read the first messages.
+func (c *contender) connectPaced(ctx context.Context) error {
+	if err := c.connectProducers(ctx); err != nil {
+		return err
+	}
+	a := &arrivals{epoch: time.Now(), complete: make(chan struct{}, 1), ended: make(chan struct{})}
+	a.expect(c.sent())
+	c.arrivals = a
+	reading, stop := context.WithCancel(context.WithoutCancel(ctx))
+	go func() {
+		defer close(a.ended)
+		a.err = c.driver.read(reading, c.topic, math.MaxInt, a.see)
+	}()
+	c.onClose(func(context.Context) error {
+		stop()
+		<-a.ended
+		return nil
+	})
+	return a.await(ctx)
+}
+
+// awaitDue sleeps until message i of a turn is due, and returns that time.
+func (c *contender) awaitDue(began time.Time, i int) time.Time {
+	due := began.Add(time.Duration(i) * time.Second / time.Duration(c.rate))
+	time.Sleep(time.Until(due))
+	return due
+}
+
+func (c *contender) pace(ctx context.Context) (t Turn, err error) {
+	n := max(1, int(float64(c.rate)*c.window.Seconds()))
+	c.lastSize = int64(n * c.size * c.nodes)
+	c.arrivals.expect(n)
+	time.Sleep(time.Duration(settleShare * float64(c.window)))
+	stop := func() error { return nil }
+	if c.beside != nil {
+		if stop, err = c.beside(c, ctx); err != nil {
+			return t, err
+		}
+	}
+	t.Load, err = c.timed(func() (int, error) { return n, c.sendPaced(ctx, n) })
+	if err := errors.Join(err, stop()); err != nil {
+		return t, err
+	}
+	t.Latency = c.arrivals.latency()
+	t.BulkRate = c.bulkRate
+	return t, nil
+}
+
+// sendPaced returns when n messages are acknowledged and have arrived.
+func (c *contender) sendPaced(ctx context.Context, n int) error {
+	p, began := c.producers[0], time.Now()
+	for i := 0; i < n && ctx.Err() == nil; i++ {
+		due := c.awaitDue(began, i)
+		key, value := c.nextMessage(0)
+		p.send(ctx, key, c.arrivals.stamp(value, due))
+	}
+	if err := p.flush(ctx); err != nil {
+		return err
+	}
+	return c.arrivals.await(ctx)
+}
+
+// besideBulk returns a task in which another client sends to another topic, at the rate of w.
+func besideBulk(w workload) task {
+	return func(c *contender, ctx context.Context) (func() error, error) {
+		if c.bulk == nil {
+			c.bulk = c.neighbor(w)
+			c.onClose(c.bulk.checkCount)
+			if err := c.bulk.openTopic(ctx); err != nil {
+				return nil, err
+			}
+		}
+		var stopped atomic.Bool
+		done := make(chan error, 1)
+		go func() {
+			began, n := time.Now(), 0
+			for n == 0 || !stopped.Load() {
+				c.bulk.send(ctx, 0, w.batch)
+				n += w.batch
+				c.bulk.awaitDue(began, n)
+			}
+			err := c.bulk.producers[0].flush(ctx)
+			c.bulkRate = float64(n) / time.Since(began).Seconds()
+			c.lastSize += int64(n * w.size * w.nodes)
+			done <- err
+		}()
+		return func() error {
+			stopped.Store(true)
+			return <-done
+		}, nil
+	}
+}
