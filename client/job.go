@@ -96,8 +96,8 @@ type JobStatus struct {
 	Ticket    uint64 // 0 unless it was found by its ticket, or by the ID of a delayed message
 
 	// State is delayed, ready, leased or retrying until the job ends; a snoozed job is retrying. It is then acked, dead,
-	// expired or cancelled, or settled if compaction has removed the outcome. A status that follows a flow is waiting
-	// while the parts of a batch run.
+	// expired or cancelled, or settled if it was filtered or compaction has removed the outcome. A status that follows a
+	// flow is waiting while the parts of a batch run.
 	State    protocol.MessageState
 	Attempts int    // deliveries that counted, including a running one
 	Error    string // the first 256 bytes of the last failure, or of the reason why it is dead or expired
@@ -127,6 +127,8 @@ type JobStatus struct {
 	Topic, Queue string // of that step
 
 	Type string // from Parts and Flow only; see HeaderJobType. A part that has continued keeps its own
+
+	Filtered bool // the queue's filter kept it out, so it is settled and has never run; see Match
 }
 
 // Ended reports whether the queue will not deliver the job again. A redrive creates another job; see Job.Follow.

@@ -14,7 +14,7 @@ import (
 
 // QueueOption configures a Queue. Client.Queue returns the errors of all invalid options, joined.
 //
-// Options that describe the subscription (Subscriber, BeginAt, Visibility, MaxAttempts, RetryBackoff,
+// Options that describe the subscription (Subscriber, BeginAt, Match, Visibility, MaxAttempts, RetryBackoff,
 // RetryJitter, Ordered, StrictLanes, LeaseCommitted, DeadExpired, DeadLetters, NoDeadLetters,
 // DisconnectTimeout) apply when it is created. If it exists with other settings, consumers fail with
 // protocol.Exists; see Queue.Ensure.
@@ -129,6 +129,22 @@ func Subscriber() QueueOption {
 func BeginAt(pos protocol.Position) QueueOption {
 	return func(c *queue.Config) error {
 		c.Spec.From = pos
+		return nil
+	}
+}
+
+// Match gives the subscription a filter, so that it takes only the messages with certain values of one header:
+//
+//	client.Match("type=order.refunded,payment.*")
+//
+// Each of up to 64 values is exact, or a prefix that ends in *. Other messages are never delivered, and use no rate, key
+// or attempt. With protocol.NoFilter, Queue.Ensure removes the filter. Every node must be newer than 0.6.0.
+func Match(pattern string) QueueOption {
+	return func(c *queue.Config) error {
+		if pattern == "" {
+			return &protocol.Error{Code: protocol.BadRequest, Detail: "invalid filter: it is empty", Setting: "match", Hint: "use protocol.NoFilter for none"}
+		}
+		c.Spec.Match = pattern
 		return nil
 	}
 }

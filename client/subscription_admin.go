@@ -14,7 +14,7 @@ import (
 // their defaults. It starts at spec.From, whose zero value is protocol.Start. With ifMissing, an existing
 // subscription is returned unchanged. The result is as durable as the topic.
 //
-// Errors: protocol.Exists (with ifMissing, only if the kind, a given setting or the dead-letter topic
+// Errors: protocol.Exists (with ifMissing, only if the kind, a given setting, the filter or the dead-letter topic
 // differs); protocol.UnknownTopic; protocol.UnknownOutcome if the connection ended before the response
 // (with ifMissing, only after retries failed).
 func (c *Client) CreateSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec, ifMissing bool) (protocol.SubscriptionInfo, error) {
@@ -25,7 +25,7 @@ func (c *Client) CreateSubscription(ctx context.Context, topic string, spec prot
 	return c.makeSubscription(ctx, topic, &spec, flags)
 }
 
-// AlterSubscription changes the settings and dead-letter topic that spec gives, and keeps the rest. It
+// AlterSubscription changes the settings, filter and dead-letter topic that spec gives, and keeps the rest. It
 // creates a missing subscription, and is idempotent.
 //
 // Errors: protocol.UnknownTopic, protocol.BadRequest.

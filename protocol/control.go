@@ -37,6 +37,8 @@ const (
 	ControlResult      ControlOpcode = 22
 	ControlBatchCancel ControlOpcode = 23
 	ControlDeadSteps   ControlOpcode = 25
+
+	ControlFilter ControlOpcode = 26
 )
 
 // ControlSpec is one row of the control record table.
@@ -76,6 +78,7 @@ var Controls = []ControlSpec{
 	{ControlBatchCancel, "BATCH_CANCEL", 1, "a batch or a dead step was cancelled", ""},
 	{ControlTxnID, "TXN_ID", 1, "the state of a transactional ID; only as the input of a coordinator's TXN record", ""},
 	{ControlDeadSteps, "DEAD_STEPS", 1, "steps of flows have died, and a redrive may return them", ""},
+	{ControlFilter, "FILTER", 1, "a queue's filter has examined a range of messages", "FilterRecord"},
 }
 
 // String names the control record.

@@ -129,6 +129,7 @@ func FuzzSettleRecord(f *testing.F)          { fuzzMessage(f, "SettleRecord") }
 func FuzzSubscriptionRecord(f *testing.F)    { fuzzMessage(f, "SubscriptionRecord") }
 func FuzzCancelRecord(f *testing.F)          { fuzzMessage(f, "CancelRecord") }
 func FuzzTrimRecord(f *testing.F)            { fuzzMessage(f, "TrimRecord") }
+func FuzzFilterRecord(f *testing.F)          { fuzzMessage(f, "FilterRecord") }
 func FuzzProducerClose(f *testing.F)         { fuzzMessage(f, "ProducerClose") }
 func FuzzProducerInit(f *testing.F)          { fuzzMessage(f, "ProducerInit") }
 func FuzzProducerInitReply(f *testing.F)     { fuzzMessage(f, "ProducerInitReply") }

@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 )
 
 // The limits of version 1. Each is a row of Limits, with its unit and reason.
@@ -69,6 +71,8 @@ var Limits = []LimitSpec{
 	{"reason", MaxReason, "bytes", "the reason of a nack is stored in the log and shown by traces"},
 	{"settle_items", MaxSettleItems, "items", "per SETTLE; the response lists the refused ones"},
 	{"peek_items", MaxPeekItems, "items", "per page"},
+	{"match", match.MaxBytes, "bytes", "of a queue's filter, which is stored with the queue in every partition"},
+	{"match_values", match.MaxValues, "values", "of a queue's filter; each message is compared with all of them"},
 	{"list_subscriptions", MaxListSubscriptions, "items", "per page; fewer if their names are long"},
 	{"subscription_partitions", MaxSubscriptionPartitions, "partitions", "per SubscriptionInfo; request further ones by partition number"},
 	{"schedule_items", MaxScheduleItems, "items", "per page"},

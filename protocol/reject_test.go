@@ -99,7 +99,8 @@ func otherMessages() map[string]message {
 		"SubscriptionList": new(SubscriptionList), "SubscriptionListReply": new(SubscriptionListReply), "ScheduleTicket": new(ScheduleTicket), "ScheduleReply": new(ScheduleReply),
 		"ScheduleList": new(ScheduleList), "ScheduleListReply": new(ScheduleListReply), "Trace": new(Trace), "TraceReply": new(TraceReply), "LeaseRecord": new(LeaseRecord),
 		"SettleRecord": new(SettleRecord), "SubscriptionRecord": new(SubscriptionRecord), "CancelRecord": new(CancelRecord), "TrimRecord": new(TrimRecord),
-		"GroupHeld": new(GroupHeld), "GroupAssigned": new(GroupAssigned), "GroupJoin": new(GroupJoin), "GroupPush": new(GroupPush),
+		"FilterRecord": new(FilterRecord),
+		"GroupHeld":    new(GroupHeld), "GroupAssigned": new(GroupAssigned), "GroupJoin": new(GroupJoin), "GroupPush": new(GroupPush),
 		"GroupHeartbeat": new(GroupHeartbeat), "GroupReleased": new(GroupReleased), "GroupSubscribe": new(GroupSubscribe), "GroupDeleted": new(GroupDeleted), "Commit": new(Commit), "Committed": new(Committed),
 		"CommittedReply": new(CommittedReply), "Seek": new(Seek), "SeekReply": new(SeekReply), "GroupSummary": new(GroupSummary), "GroupListReply": new(GroupListReply),
 		"GroupDescribe": new(GroupDescribe), "GroupInfo": new(GroupInfo), "OwnerRecord": new(OwnerRecord),
@@ -257,7 +258,7 @@ func samples() map[string]message {
 }
 
 func otherSamples() map[string]message {
-	spec := SubscriptionSpec{KindSubscriber, "s", At(1), SubscriptionSettings{{SettingVisibility, 200}}, "d"}
+	spec := SubscriptionSpec{KindSubscriber, "s", At(1), SubscriptionSettings{{SettingVisibility, 200}}, "d", ""}
 	counts := QueueCounts{1, 2, 3, 4, 5, 6, 7}
 	info := SubscriptionInfo{1, 2, 3, counts, spec, true, []SubscriptionPartition{{1, 2, 3, 4, 5, counts}}}
 	return map[string]message{
@@ -271,6 +272,7 @@ func otherSamples() map[string]message {
 		"Trace":             &Trace{1, TraceHeader, 2, "n", "v", At(3), End, 4}, "TraceReply": &TraceReply{true, 1, []TraceEvent{{TraceAcked, 1, 2, 3, 4, 5, 6, "s", "a", "r"}}},
 		"LeaseRecord": &LeaseRecord{1, 2, "h", 3, []Grant{{1, 2, 3, 4}}}, "SettleRecord": &SettleRecord{Generation: 1, Items: []Settled{{SettledDead, 1, 2, 3, 4, 5, "r"}}},
 		"SubscriptionRecord": &SubscriptionRecord{SubscriptionAltered, 1, 2, 3, spec}, "CancelRecord": &CancelRecord{1, 2}, "TrimRecord": &TrimRecord{1, 2, 3},
+		"FilterRecord":  &FilterRecord{1, 2, 3, "a"},
 		"ProducerClose": &ProducerClose{1}, "ProducerInit": &ProducerInit{1, 2, 3}, "ProducerInitReply": &ProducerInitReply{1, 2}, "ProducerRecord": &ProducerRecord{1, 2, 3},
 
 		"Hello": &Hello{1, 1, 2, 3, "client", "1"}, "HelloReply": &HelloReply{1, 2, 3, 4, 5, 6, 7, 8, "c", "s", "v"},

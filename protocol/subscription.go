@@ -136,21 +136,27 @@ type SubscriptionSpec struct {
 	From       Position // the start position, resolved once per partition at creation
 	Settings   SubscriptionSettings
 	DeadLetter string // its dead-letter topic; empty = the topic's name plus DeadLetterSuffix; NoDeadLetter = none
+
+	// Match is its filter: one header with exact values and prefixes, such as "type=order.refunded,payment.*". In a
+	// request, empty leaves the filter of an existing subscription as it is, and NoFilter means none. It is encoded at the
+	// end of deadLetter, after a zero byte; see FeatureFilters.
+	Match string `json:",omitempty"`
 }
 
 func (m *SubscriptionSpec) appendTo(dst []byte) []byte {
 	dst = appendString(append(dst, uint8(m.Kind)), m.Name)
 	dst = m.From.appendTo(dst)
 	dst = TopicSettings(m.Settings).AppendTo(dst)
-	return appendString(dst, m.DeadLetter)
+	return appendString(dst, m.lastString())
 }
 
 func (m *SubscriptionSpec) decode(c *cursor) {
 	*m = SubscriptionSpec{Kind: SubscriptionKind(c.u8()), Name: c.str(), From: c.position(),
-		Settings: SubscriptionSettings(c.settings()), DeadLetter: c.str()}
+		Settings: SubscriptionSettings(c.settings())}
+	m.setLastString(c.str())
 }
 
-// Check refuses invalid names, settings and kinds.
+// Check refuses invalid names, settings, filters and kinds.
 func (m *SubscriptionSpec) Check() error {
 	if m.Kind > KindSubscriber {
 		return &Error{Code: BadRequest, Detail: "queue of unknown " + m.Kind.String()}
@@ -162,6 +168,9 @@ func (m *SubscriptionSpec) Check() error {
 		if err := ValidClientTopic(m.DeadLetter); err != nil {
 			return err
 		}
+	}
+	if err := checkMatch(m.Match); err != nil {
+		return err
 	}
 	return m.Settings.Check()
 }
@@ -236,7 +245,7 @@ type QueueCounts struct {
 	Ready    uint64 // deliverable now
 	Leased   uint64 // held by a consumer
 	Retrying uint64 // waiting for the next attempt, or to be dead-lettered
-	Acked    uint64
+	Acked    uint64 // including those that its filter kept out
 	Dead     uint64
 	Expired  uint64 // removed by their time to live, by retention or by a purge before they were acked
 }
@@ -303,7 +312,7 @@ const (
 
 // Size is the length of the message in bytes.
 func (m *SubscriptionInfo) Size() int {
-	return subscriptionMin + len(m.Spec.Name) + len(m.Spec.DeadLetter) + 10*len(m.Spec.Settings) + subscriptionPartitionSize*len(m.Partitions)
+	return subscriptionMin + len(m.Spec.Name) + len(m.Spec.lastString()) + 10*len(m.Spec.Settings) + subscriptionPartitionSize*len(m.Partitions)
 }
 
 // AppendTo appends the message to dst.
@@ -368,7 +377,7 @@ type SubscriptionListReply struct {
 }
 
 // MaxListSubscriptions is the maximum number of subscriptions in a page. At least 64 fit, even with the longest
-// names and all settings.
+// names and all settings, unless they have long filters.
 const MaxListSubscriptions = 64
 
 // AddIfFits adds an item and reports whether it fit. An item that does not fit starts the next page. Any

@@ -70,10 +70,11 @@ const (
 	TraceRedriven   TraceEventKind = 16 // redriven from the dead-letter topic
 	TraceRetained   TraceEventKind = 17 // retained at least to Until; 0 = forever
 	TraceSnoozed    TraceEventKind = 18 // ready again at Until
+	TraceFiltered   TraceEventKind = 19 // the subscription's filter kept it out
 )
 
 var traceNames = [...]string{"", "PUBLISHED", "REPLICATED", "SCHEDULED", "MOVED", "CANCELLED", "FIRED", "DELIVERED", "EXTENDED", "RELEASED",
-	"NACKED", "LEASE_LOST", "ACKED", "DYING", "DEAD", "EXPIRED", "REDRIVEN", "RETAINED", "SNOOZED"}
+	"NACKED", "LEASE_LOST", "ACKED", "DYING", "DEAD", "EXPIRED", "REDRIVEN", "RETAINED", "SNOOZED", "FILTERED"}
 
 // String names the event.
 func (k TraceEventKind) String() string {

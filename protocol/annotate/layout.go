@@ -270,7 +270,7 @@ var Messages = append([]MessageSpec{
 		{"name", "str", "", "same rules as group names", nil},
 		{"from", "position", "", "the start position, resolved once per partition at creation", nil},
 		{"settings", "settings", "", "queue settings; an omitted setting has its default", nil},
-		{"deadLetter", "str", "", "its dead-letter topic; empty = the topic's name plus .dlq; - = none", nil}}},
+		{"deadLetter", "str", "", "its dead-letter topic; empty = the topic's name plus .dlq; - = none. With the feature filters, a zero byte and the queue's filter may follow; in a request, the filter - means none", nil}}},
 	{"QueueSubscribe", "makes the connection a consumer of a queue in the handle's partition; a missing queue is created unless a flag forbids it", []MessageField{
 		{"subscription", "u32", "", "chosen by the client; unique on the connection, also among those of SUBSCRIBE", nil},
 		{"flags", "u16", "queue flags", "", nil},
@@ -677,6 +677,11 @@ var Messages = append([]MessageSpec{
 	{"CancelRecord", "body of a CANCEL control record", []MessageField{
 		{"index", "u64", "", "of the SCHEDULE record", nil},
 		{"due", "u64", "time", "the new due time; 0 = cancelled", nil}}},
+	{"FilterRecord", "body of a FILTER control record", []MessageField{
+		{"generation", "u32", "", "of the queue", nil},
+		{"base", "u64", "", "the first examined offset", nil},
+		{"records", "u32", "", "", nil},
+		{"passed", "str", "", "one bit for each message, from the lowest bit of the first byte on; 0 or absent = filtered", nil}}},
 	{"TrimRecord", "body of a TRIM control record", []MessageField{
 		{"start", "u64", "", "the first retained offset", nil},
 		{"keep", "u64", "", "segments that end before this index are removed", nil},

@@ -207,6 +207,9 @@ func (c *consumer) subscribe() error {
 		if err != nil {
 			return fmt.Errorf("partition %d: %w", p.number, err)
 		}
+		if err := c.fan.Conn(p.number).CheckFilter(&c.cfg.Spec); err != nil {
+			return err
+		}
 		p.handle = reply.Handle
 	}
 	for i, p := range parts {
@@ -304,7 +307,7 @@ func (c *consumer) startSubscribe(p *queuePart) *wire.Call {
 		m.Spec.From = protocol.Start
 	}
 	if c.omitSettings {
-		m.Spec.Settings, m.Spec.DeadLetter = nil, ""
+		m.Spec.Settings, m.Spec.DeadLetter, m.Spec.Match = nil, "", ""
 	}
 	c.mu.Lock()
 	p.conn, p.sub, p.window = c.fan.Conn(p.number), c.lastSub, c.share()

@@ -67,6 +67,9 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 
 // attempt sends the request at most once. pause is how long the broker asks the client to wait before the next attempt.
 func (r *request) attempt(ctx context.Context, c *Conn) (reply []byte, pause time.Duration, err error) {
+	if err := r.checkFilter(c); err != nil {
+		return nil, 0, err
+	}
 	handle, pause, err := r.bind(ctx, c)
 	if err != nil {
 		return nil, pause, err

@@ -114,6 +114,9 @@ const LevelStepPlacement Level = 6
 // LevelDeadSteps allows DEAD_STEPS records, through which redriven steps return to their flows.
 const LevelDeadSteps Level = 6
 
+// LevelFilters allows queues with a filter, and FILTER records.
+const LevelFilters Level = 6
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 

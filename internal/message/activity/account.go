@@ -33,6 +33,8 @@ const (
 	JobReplaced
 	JobRemoved
 
+	Filtered
+
 	Delayed
 	Duplicate
 	Refused
@@ -51,6 +53,7 @@ const (
 	DelayedBatches
 	BlockedSchedules
 	Callbacks
+	Unexamined
 
 	BacklogBefore
 	LeasedBefore
@@ -98,7 +101,8 @@ var lineSpecs = [Lines]lineSpec{
 	Scheduled: {group: entered, name: "scheduled", label: "from a schedule"},
 	BecameDue: {group: entered, name: "due", label: "after a delay"},
 
-	Delayed: {group: notEntered, name: "delayed", label: "delayed", one: "publish was delayed", many: "publishes were delayed"},
+	Filtered: {group: notEntered, name: "filtered", label: "filtered"},
+	Delayed:  {group: notEntered, name: "delayed", label: "delayed", one: "publish was delayed", many: "publishes were delayed"},
 	Duplicate: {group: notEntered, name: "duplicate", label: "duplicate", one: "publish was a duplicate", many: "publishes were duplicates",
 		attention: threshold{enoughJobs, duplicateShare}},
 	Refused: {group: notEntered, name: "refused", label: "refused", one: "publish was refused", many: "publishes were refused"},
@@ -120,6 +124,7 @@ var lineSpecs = [Lines]lineSpec{
 		one: "schedule is blocked (see millrace cron ls)", many: "schedules are blocked (see millrace cron ls)", attention: threshold{count: 1}},
 	Callbacks: {group: upcoming, name: "callbacks", label: "callbacks that wait for parts",
 		one: "callback waits for the parts of its batch", many: "callbacks wait for the parts of their batches"},
+	Unexamined: {group: upcoming, name: "unexamined", label: "wait for the filter"},
 
 	DeliveryAcked: {group: deliveries, name: "acked", label: "acked"},
 	ResultDropped: {group: deliveries, name: "result_dropped", label: "acked, result dropped", one: "result was dropped", many: "results were dropped",

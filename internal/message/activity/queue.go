@@ -15,6 +15,7 @@ type Queue struct {
 	Figures
 	Cancelled  uint64   `json:"cancelled" doc:"Of the jobs that the queue counts as expired, those that were cancelled."`
 	Superseded uint64   `json:"superseded" doc:"Of the same jobs, those that a newer job of their key replaced."`
+	Filtered   uint64   `json:"filtered,omitzero" doc:"Of the messages that the queue counts as acked, those that its filter kept out."`
 	Workers    []Worker `json:"workers" doc:"At most 100: first those that are present, then by the age of their oldest lease."`
 
 	LastMinute *LastMinute `json:"last_minute,omitzero" doc:"What came in, what waits and why, and how deliveries and jobs ended. Absent if no partition was measured by release 0.6.0 or later."`
@@ -36,6 +37,8 @@ type Figures struct {
 
 	BehindTransaction uint64  `json:"behind_transaction,omitzero" doc:"Jobs in and behind open transactions. They are in no other count until those have ended."`
 	TransactionAge    float64 `json:"behind_transaction_seconds,omitzero" doc:"The age of the oldest of those transactions."`
+
+	Unexamined uint64 `json:"unexamined,omitzero" doc:"Messages that the queue's filter has not examined yet. They are in no other count."`
 
 	Published float64 `json:"published_per_second" doc:"Like the other rates, the mean of the last minute."`
 	Acked     float64 `json:"acked_per_second"`

@@ -145,6 +145,7 @@ type PublicStatus struct {
 	Chained                          bool
 	Topic, Queue                     string
 	Type                             string
+	Filtered                         bool
 }
 
 // Public returns the status as applications see it.
@@ -154,6 +155,9 @@ func (s Status) Public() PublicStatus {
 	p.Progress, p.ResultBytes, p.Continued = s.Progress, int(s.ResultBytes), s.Continued
 	p.Batch, p.Parts, p.PartsEnded, p.BatchCancelled = s.Batch, int(s.Parts), int(s.PartsEnded), s.Cancelled
 	p.Type = s.Type
+	if s.Filtered() {
+		p.Filtered, p.Error = true, ""
+	}
 	if next := &s.Next; next.Placed() {
 		p.ContinuedBy = protocol.Address{Topic: next.Topic, Partition: next.Partition, Offset: next.Offset}
 		p.ContinuedTicket, p.ContinuedIn = next.Ticket, next.Name

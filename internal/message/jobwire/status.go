@@ -68,6 +68,14 @@ func readStatus(f *protocol.Fields) Status {
 		Holder: f.Str(), Error: f.Str(), Result: f.Str(), TopicID: f.U64()}
 }
 
+// ReasonFiltered is the Error of a settled job that the queue's filter kept out. Clients up to 0.6.0 show it as it is.
+const ReasonFiltered = "filtered: it does not match the queue's filter"
+
+// Filtered reports whether the queue's filter kept the job out.
+func (m *Status) Filtered() bool {
+	return m.State == protocol.StateSettled && m.Error == ReasonFiltered
+}
+
 // Ended reports whether a queue will not deliver a job in this state again.
 func Ended(state protocol.MessageState) bool {
 	switch state {

@@ -1,0 +1,73 @@
+package protocol_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/protocol/match"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestAFilterMatchesValuesAndPrefixes(t *testing.T) {
+	for text, values := range map[string]map[string]bool{
+		"type=a.b,pay.*":         {"a.b": true, "a.bc": false, "A.b": false, "pay.": true, "pay.x": true, "pay": false, "": false},
+		"type=*":                 {"": true, "\xff": true},
+		`type=a\,b,\*,\\*,x\= y`: {"a,b": true, "a": false, "*": true, `\z`: true, "x= y": true},
+		`type=\ é\ `:             {" é ": true, "é": false},
+	} {
+		p, err := match.Parse(text)
+		require.NoError(t, err, text)
+		require.Equal(t, "type", p.Header)
+		for value, want := range values {
+			require.Equal(t, want, p.Matches([]byte(value)), "%s: %q", text, value)
+		}
+	}
+	require.True(t, match.Same("t=a,b*,c", "t=c,a,b*,a"))
+	for _, other := range []string{"", "t=a*", "u=a", "t=a,b"} {
+		require.False(t, match.Same("t=a", other), other)
+	}
+}
+
+func TestAnInvalidFilterIsRefusedWithTheReason(t *testing.T) {
+	for text, reason := range map[string]string{
+		"type":    "no =",
+		"=a":      "name is empty",
+		"t=":      "value 1 is empty",
+		"t=a,":    "value 2 is empty",
+		"t=a, b":  "space",
+		"t =a":    "space",
+		"t=a.*.b": "before its end",
+		"t=a,u=b": "second =",
+		"t,u=a":   "one header",
+		"t*=a":    "one header",
+		"t!=a":    "operator !=",
+		`t=a\`:    "backslash",
+		`t=a\.b`:  "backslash",
+		"t=a\n":   "control",
+		"t=\xff":  "UTF-8",
+
+		"t=a" + strings.Repeat(",a", 64): "65 values",
+		"t=" + strings.Repeat("a", 4095): "4097 bytes",
+		strings.Repeat("t", 256) + "=a":  "256 bytes",
+	} {
+		err := (&protocol.SubscriptionSpec{Name: "q", Match: text}).Check()
+		require.ErrorIs(t, err, protocol.BadRequest, text)
+		require.ErrorContains(t, err, reason, text)
+	}
+}
+
+func TestASpecCarriesItsFilter(t *testing.T) {
+	for _, deadLetter := range []string{"", "-", "failed"} {
+		for _, filter := range []string{"", protocol.NoFilter, "t=a" + strings.Repeat(",a", 63)} {
+			sent := protocol.SubscriptionInfo{Spec: protocol.SubscriptionSpec{Name: "q", DeadLetter: deadLetter, Match: filter}}
+			var got protocol.SubscriptionInfo
+			require.NoError(t, got.Decode(sent.AppendTo(nil)))
+			require.NoError(t, got.Spec.Check())
+			require.Equal(t, deadLetter, got.Spec.DeadLetter)
+			require.Equal(t, filter, got.Spec.Match)
+			require.Len(t, sent.AppendTo(nil), sent.Size())
+		}
+	}
+}
