@@ -206,6 +206,7 @@ func (j *sharedJournal) checkpoint() error {
 	if !ok {
 		return nil
 	}
+	s.writeback.forget()
 	if !s.inParallel(s.awakeLogs(), (*Log).flushJournaled) || s.failed.Load() {
 		return nil
 	}

@@ -79,6 +79,9 @@ func (l *Log) journalAppend(pos, size int64, held bool) {
 		}
 		r, l.inJournal = j.add(&s.journaled, pos, l.bufs, int(size))
 	}
+	if l.inJournal {
+		l.store.writeback.appended(s, pos, size)
+	}
 	l.generation = max(l.generation, r.Generation)
 	f := s.file.(*bufferedFile)
 	if held && l.inJournal {

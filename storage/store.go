@@ -109,8 +109,9 @@ type Store struct {
 	scanPointsDue  chan struct{}
 	scanPointBytes atomic.Int64 // StoreOptions.ScanPointBytes; tests change it
 
-	journal sharedJournal
-	pages   pagePool
+	journal   sharedJournal
+	writeback *writeback
+	pages     pagePool
 
 	endsFile vfs.File    // nil = the disk was too full to create it
 	ends     *ends.Table // the parsed content of endsFile
@@ -203,6 +204,7 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	s := &Store{fs: fsys, opts: o, memory: memoryBudget{size: memory}, lock: lock, logs: map[*Log]struct{}{}, awake: map[*Log]struct{}{}, stop: make(chan struct{})}
 	s.scanPointsDue = make(chan struct{}, 1)
 	s.scanPointBytes.Store(cmp.Or(s.opts.ScanPointBytes, scanPointBytes))
+	s.writeback = newWriteback()
 	s.queues.enabled = reserveGrows
 	s.files.limit = o.OpenFiles
 	s.journal = sharedJournal{store: s, after: journalAfter, due: make(chan struct{}, 1), wanted: make(chan struct{}, 1), closed: map[string]redo.Generation{}}
@@ -230,6 +232,9 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	s.ticker.Go(func() { s.journal.maintain(journal) })
 	s.ticker.Go(func() { s.closeIdle(idle) })
 	s.ticker.Go(s.saveScanPoints)
+	if o.ParallelSyncs > 0 {
+		s.ticker.Go(func() { s.writeback.run(s.stop) })
+	}
 	return s, nil
 }
 

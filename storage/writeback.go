@@ -1,0 +1,87 @@
+package storage
+
+import (
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/storage/ahead"
+)
+
+const (
+	// writebackRange is the size of a range. It has whole folios, so that no append changes a page that is being written.
+	writebackRange = 2 * ahead.Folio
+
+	// maxWritebacks bounds each queue. A range that does not fit is left to the checkpoint.
+	maxWritebacks = 256
+)
+
+// writeback passes journaled appends to the disk a range at a time. Otherwise they would stay in the page cache until
+// a checkpoint or a roll, and every flush of the journal would then wait behind all of them.
+//
+// Evenly loaded logs complete their ranges together, so ranges become due at no more than twice the journal's rate.
+//
+// Durability: none. StartWriteback does not wait, so the segment's next flush still gets any write error.
+type writeback struct {
+	journaled    atomic.Int64 // bytes
+	waiting, due chan segmentRange
+}
+
+// segmentRange is writebackRange bytes of a segment.
+type segmentRange struct {
+	seg *segment
+	pos int64
+}
+
+func newWriteback() *writeback {
+	return &writeback{waiting: make(chan segmentRange, maxWritebacks), due: make(chan segmentRange, maxWritebacks)}
+}
+
+// appended records a journaled append. It never waits.
+func (w *writeback) appended(s *segment, pos, size int64) {
+	inFile := pos + size - bufferBytes // later bytes may be in the write buffer
+	if passedMultiple(inFile, size, writebackRange) {
+		end := inFile - inFile%writebackRange
+		offerRange(w.waiting, segmentRange{s, end - writebackRange})
+	}
+	if passedMultiple(w.journaled.Add(size), size, writebackRange/2) {
+		select {
+		case r := <-w.waiting:
+			offerRange(w.due, r)
+		default:
+		}
+	}
+}
+
+// passedMultiple reports whether a total reached a positive multiple of unit with its last addition.
+func passedMultiple(total, added, unit int64) bool { return total >= unit && total%unit < added }
+
+func offerRange(queue chan<- segmentRange, r segmentRange) {
+	select {
+	case queue <- r:
+	default:
+	}
+}
+
+// forget drops the waiting ranges, whose segments the caller is about to flush.
+func (w *writeback) forget() {
+	for range len(w.waiting) {
+		select {
+		case <-w.waiting:
+		default:
+		}
+	}
+}
+
+// run starts the write-back of ranges as they become due.
+func (w *writeback) run(stop <-chan struct{}) {
+	for {
+		select {
+		case <-stop:
+			return
+		case r := <-w.due:
+			if r.seg.sealed.Load() == nil && r.seg.acquireOpen() {
+				_ = r.seg.file.StartWriteback(r.pos, writebackRange) // only a hint: the flush decides
+				r.seg.release()
+			}
+		}
+	}
+}

@@ -1,0 +1,72 @@
+package storage
+
+import (
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func TestJournaledAppendsAreWrittenBackEvenly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const logs, size = 8, 15 << 10 // a round is less than half a range
+		b := newBusyStore(t, logs, StoreOptions{})
+		started := make(chan vfs.Op, maxWritebacks)
+		b.on(func(op vfs.Op) error {
+			if op.Kind == vfs.OpStartWriteback {
+				started <- op
+			}
+			return nil
+		})
+		ends := map[string]int64{}
+		for range 3 * writebackRange / size {
+			b.round(size, true)
+			require.LessOrEqual(t, len(started), 1, "although all logs complete their ranges together")
+			for range len(started) {
+				op := <-started
+				require.Equal(t, ends[op.Name], op.Pos)
+				ends[op.Name] += op.Size
+			}
+		}
+		for _, l := range b.logs {
+			require.EqualValues(t, 2*writebackRange, ends[l.active.path()])
+		}
+		b.requireAll(b.powerCut())
+	})
+}
+
+func TestWritebackNeitherDelaysAppendsNorReplacesTheFlush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBusyStore(t, 2, StoreOptions{})
+		blocked := make(chan error)
+		b.on(func(op vfs.Op) error {
+			if op.Kind == vfs.OpStartWriteback {
+				return <-blocked
+			}
+			if isSegmentFlush(op) {
+				return syscall.EIO
+			}
+			return nil
+		})
+		for range 20 {
+			b.round(30<<10, true)
+		}
+		require.Equal(t, b.logs[0].Written(), b.logs[0].Durable())
+		blocked <- syscall.EIO
+		close(blocked)
+
+		require.NoError(t, b.journal.checkpoint())
+		_, err := b.logs[0].State()
+		require.ErrorIs(t, err, ErrFailed)
+		require.Zero(t, b.Stats().JournalCheckpoints)
+		b.requireAll(b.powerCut())
+	})
+}
+
+func isSegmentFlush(op vfs.Op) bool {
+	return op.Kind == vfs.OpSync && strings.HasSuffix(op.Name, walSuffix)
+}
