@@ -256,6 +256,7 @@ func (b *Broker) startWorkers() {
 		b.rt.Compactor.Run(ctx)
 	}()
 	b.joined.Go(func() { b.rt.RunBackfills(ctx) })
+	b.joined.Go(func() { b.rt.Filters.Run(ctx) })
 	b.joined.Go(func() { b.rt.Relays.Run(ctx, b.relay) })
 	select {
 	case <-swept:

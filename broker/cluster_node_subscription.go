@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"slices"
@@ -33,7 +34,7 @@ func (t *Topic) applySubscriptions(mt *meta.Topic) {
 			s.used.Store(t.broker.Steady())
 			t.subs.add(s)
 		}
-		s.spec = ms.Spec
+		s.setSpec(ms.Spec)
 		if paused := s.spec.Settings.Paused(); s.paused.Swap(paused) && !paused {
 			s.used.Store(t.broker.Steady())
 		}
@@ -169,6 +170,11 @@ func (m *clusterNode) commitChange(ctx context.Context, t *Topic, c meta.Command
 }
 
 func (m *clusterNode) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error {
+	if full.Match == s.spec.Match { // so that it does not undo a concurrent change of the filter
+		full.Match = ""
+	} else {
+		full.Match = cmp.Or(full.Match, protocol.NoFilter)
+	}
 	return m.commitChange(ctx, t, meta.Command{AlterSubscription: &meta.AlterSubscription{Topic: t.id, Generation: s.generation, Spec: full}})
 }
 

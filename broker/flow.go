@@ -3,8 +3,10 @@ package broker
 import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // admitFlow refuses the ending of a job unless it can work. The shares have been admitted.
@@ -21,18 +23,35 @@ func (p *Partition) admitFlow(m *txn.Request) error {
 		if err != nil {
 			return err
 		}
-		if !next.hasSubscription(e.Queue) { // nobody could wait for the chain
+		s := next.findSubscription(e.Queue)
+		if s == nil { // nobody could wait for the chain
 			return partition.NoSubscription(next.name, e.Queue)
+		}
+		if p := s.pattern.Load(); p != nil && !filters.Accepts(p, lastHeaders(m.Shares[e.Share].Frames)) {
+			return flow.Refusal("queue %q of topic %s would never run the step, because its filter does not match the step's header %q", e.Queue, next.name, p.Header)
 		}
 	}
 	return partition.Flows(p.core).Prepare(m, &e)
 }
 
-// hasSubscription takes no lock, which a change of the subscriptions holds while it appends.
-func (t *Topic) hasSubscription(name string) (found bool) {
-	t.subs.byGen.Range(func(_, s any) bool {
-		found = s.(*subscription).name == name
-		return !found
-	})
-	return found
+// lastHeaders returns the headers of the last message in verified frames.
+func lastHeaders(frames []byte) (headers protocol.Headers) {
+	for len(frames) > 0 {
+		var f protocol.Frame
+		f, frames = txn.CutFrame(frames)
+		for it := protocol.Records(f); it.Next(); {
+			headers = it.Record.Headers
+		}
+	}
+	return headers
+}
+
+// findSubscription returns nil if there is none. It takes no lock, which a change of the subscriptions holds while it appends.
+func (t *Topic) findSubscription(name string) *subscription {
+	for _, value := range t.subs.byGen.Range {
+		if s := value.(*subscription); s.name == name {
+			return s
+		}
+	}
+	return nil
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,6 +38,22 @@ type subscription struct {
 
 	used   atomic.Int64 // when a consumer came or left, by Broker.Steady
 	paused atomic.Bool  // a copy of spec.Settings.Paused(), for metrics
+
+	pattern atomic.Pointer[match.Pattern] // of spec.Match, for flows; nil = none
+}
+
+// setSpec changes the definition. The table's mu is held.
+func (s *subscription) setSpec(spec protocol.SubscriptionSpec) {
+	changesFilter := spec.Match != s.spec.Match
+	s.spec = spec
+	if changesFilter {
+		s.publishPattern()
+	}
+}
+
+func (s *subscription) publishPattern() {
+	pattern, _ := match.Parse(s.spec.Match) // nil without a filter
+	s.pattern.Store(pattern)
 }
 
 // subscriptions is a topic's table of subscriptions. A standalone broker builds it from the SUBSCRIPTION records in
@@ -62,6 +79,7 @@ func (l *subscriptions) add(s *subscription) {
 	if l.byName == nil {
 		l.byName = make(map[string]*subscription)
 	}
+	s.publishPattern()
 	l.byName[s.name] = s
 	l.byGen.Store(s.generation, s)
 	l.count.Store(int32(len(l.byName)))
@@ -141,6 +159,11 @@ func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error 
 	if spec.DeadLetter != "" && spec.DeadLetter != s.spec.DeadLetter {
 		return refuse("dead letters", s.spec.DeadLetter, spec.DeadLetter)
 	}
+	if spec.Match != "" && !match.Same(spec.Match, cmp.Or(s.spec.Match, protocol.NoFilter)) {
+		return &protocol.Error{Code: protocol.Exists, Setting: "match",
+			Detail: fmt.Sprintf("queue %s of topic %s exists with %s, but the request has %s", spec.Name, t.name, filterText(s.spec.Match), filterText(spec.Match)),
+			Hint:   fmt.Sprintf("omit the filter, or change it with: millrace queues set %s %s --match FILTER", t.name, spec.Name)}
+	}
 	for _, set := range spec.Settings.WithPaused(false) {
 		if has := s.spec.Settings.Get(set.ID); has != set.Value {
 			row := set.ID.Spec()
@@ -152,6 +175,13 @@ func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error 
 		}
 	}
 	return nil
+}
+
+func filterText(filter string) string {
+	if filter == "" || filter == protocol.NoFilter {
+		return "no filter"
+	}
+	return fmt.Sprintf("the filter %.200q", filter)
 }
 
 // complete validates spec and fills in the defaults.
@@ -171,6 +201,14 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 	}
 	if err := queuesettings.Check(full.Name, full.Settings, t.Settings().TTL); err != nil {
 		return full, err
+	}
+	if full.Match == protocol.NoFilter {
+		full.Match = ""
+	}
+	if full.Match != "" {
+		if err := cmp.Or(queuesettings.CheckFilter(full.Name), t.broker.requireLevel(meta.LevelFilters)); err != nil {
+			return full, err
+		}
 	}
 	// Older versions refuse these settings, so they are stored only while they are in use.
 	full.Settings = slices.DeleteFunc(full.Settings, func(s protocol.Setting) bool { return s.ID >= protocol.SettingRate && s.Value == 0 })
@@ -353,6 +391,7 @@ func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes 
 	next := s.spec
 	next.Settings = queuesettings.Apply(s.spec.Settings, changes.Settings)
 	next.DeadLetter = cmp.Or(changes.DeadLetter, next.DeadLetter)
+	next.Match = cmp.Or(changes.Match, next.Match)
 	next, err := t.complete(&next)
 	if err != nil {
 		return err
@@ -366,7 +405,7 @@ func (standalone) alterSubscription(ctx context.Context, t *Topic, s *subscripti
 	if err := t.record(ctx, t.served(), r); err != nil {
 		return err
 	}
-	s.spec = full
+	s.setSpec(full)
 	return nil
 }
 

@@ -62,5 +62,5 @@ func (t *Topic) mostCommonSpec(generation uint32, has map[*Partition]map[uint32]
 }
 
 func sameSettings(a, b *protocol.SubscriptionSpec) bool {
-	return a.DeadLetter == b.DeadLetter && slices.Equal(a.Settings, b.Settings)
+	return a.DeadLetter == b.DeadLetter && a.Match == b.Match && slices.Equal(a.Settings, b.Settings)
 }

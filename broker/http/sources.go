@@ -174,6 +174,11 @@ var sources = map[*metrics.Family]source{
 	}),
 	metrics.QueueHandler: optionalFigure(func(f *activity.Figures) *float64 { return f.Handler }),
 	metrics.QueueDrain:   optionalFigure(func(f *activity.Figures) *float64 { return f.Drain }),
+	metrics.QueueUnexamined: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
+		if f.Unexamined > 0 {
+			sc.w.Uint(f.Unexamined, topic, queue)
+		}
+	}),
 
 	metrics.GoInfo:        {true, func(sc *scrape) { sc.w.Uint(1, sc.server.options.GoVersion) }},
 	metrics.GoGoroutines:  {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.Goroutines)) }},

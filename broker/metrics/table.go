@@ -166,12 +166,13 @@ var (
 
 	QueueRetentionUsed = gauge("millrace_queue_retention_used_ratio", "How much of the topic's retention limit (age or size) the oldest unsettled message has used, in the worst partition. From 1 on, retention can remove it; 0 = the limit cannot remove any.", "topic", "subscription", "limit").detailed()
 
-	QueueState     = gauge("millrace_queue_state", "1 for the kind of the queue's diagnosis, such as healthy, no_worker, stalled, failing or falling_behind. Like the next five, it exists only with metrics.detail = topic, and one node of a cluster exports it for the whole queue.", "topic", "subscription", "state").detailed()
-	QueueSuspended = gauge("millrace_queue_rule_suspended", "1 for each rule that is suspended, or was in the last 10 s: fair, independent_keys, latest, order or priorities for lack of memory, and key_limit while batches have keys of other partitions. Otherwise absent.", "topic", "subscription", "rule").detailed()
-	QueueRate      = gauge("millrace_queue_records_per_second", "Messages that were published, acked, failed or expired, as the mean of the last minute.", "topic", "subscription", "event").detailed()
-	QueueWorkers   = gauge("millrace_queue_workers", "Workers that are connected, poll or hold a lease, counted by name.", "topic", "subscription").detailed()
-	QueueHandler   = gauge("millrace_queue_handler_seconds", "Mean time from lease to ack or failure in the last minute; absent if workers settled nothing.", "topic", "subscription").detailed()
-	QueueDrain     = gauge("millrace_queue_drain_seconds", "Estimated time until no message waits; absent if the backlog does not shrink.", "topic", "subscription").detailed()
+	QueueState      = gauge("millrace_queue_state", "1 for the kind of the queue's diagnosis, such as healthy, no_worker, stalled, failing or falling_behind. Like the next five, it exists only with metrics.detail = topic, and one node of a cluster exports it for the whole queue.", "topic", "subscription", "state").detailed()
+	QueueSuspended  = gauge("millrace_queue_rule_suspended", "1 for each rule that is suspended, or was in the last 10 s: fair, independent_keys, latest, order or priorities for lack of memory, and key_limit while batches have keys of other partitions. Otherwise absent.", "topic", "subscription", "rule").detailed()
+	QueueRate       = gauge("millrace_queue_records_per_second", "Messages that were published, acked, failed or expired, as the mean of the last minute.", "topic", "subscription", "event").detailed()
+	QueueWorkers    = gauge("millrace_queue_workers", "Workers that are connected, poll or hold a lease, counted by name.", "topic", "subscription").detailed()
+	QueueHandler    = gauge("millrace_queue_handler_seconds", "Mean time from lease to ack or failure in the last minute; absent if workers settled nothing.", "topic", "subscription").detailed()
+	QueueDrain      = gauge("millrace_queue_drain_seconds", "Estimated time until no message waits; absent if the backlog does not shrink.", "topic", "subscription").detailed()
+	QueueUnexamined = gauge("millrace_queue_unexamined_records", "Messages that the queue's filter has not examined yet; absent while there are none.", "topic", "subscription").detailed()
 
 	QueuesStalled = gauge("millrace_queues_stalled_by_refusals", "Queues in which no job finishes because the broker refuses their workers' requests. Each node counts those of the whole cluster.").of("queues_stalled_by_refusals")
 
@@ -185,6 +186,9 @@ var (
 	_               = counter("millrace_queue_purged_total", "Unsettled messages that a purge discarded.").of("messages_purged")
 	_               = counter("millrace_queue_cancelled_total", "Ready, leased or retrying jobs that were cancelled.").of("messages_cancelled")
 	_               = counter("millrace_queue_superseded_total", "Jobs that a newer one of their key replaced, in queues with the setting latest.").of("messages_superseded")
+	_               = counter("millrace_queue_filtered_total", "Messages that a filter kept out of a queue, counted for each queue.").of("messages_filtered")
+	_               = counter("millrace_queue_filter_read_records_total", "Messages that were read for filters. Queues at the same position share a read.").of("filter_read_messages")
+	_               = counter("millrace_queue_filter_read_bytes_total", "Bytes of those messages, after decompression.").of("filter_read_bytes")
 	QueueDead       = counter("millrace_queue_dead_total", "Messages that ran out of attempts or were rejected, in queues that keep dead letters.").of("messages_dead")
 	_               = counter("millrace_queue_discarded_total", "Messages that ran out of attempts or were rejected, in queues that keep no dead letters, such as those of Kafka share groups.").of("messages_discarded")
 	QueueLetters    = counter("millrace_queue_dead_letters_total", "Messages moved to a dead-letter topic.").of("dead_letters")

@@ -75,6 +75,7 @@ type conn struct {
 	knowsKeys     bool   // the client sent protocol.FeatureJobControl
 	knowsBackoff  bool   // the client sent protocol.FeatureBackoffFreesKey
 	knowsInherit  bool   // the client sent protocol.FeatureInheritance
+	knowsFilters  bool   // the client sent protocol.FeatureFilters
 	knowsIDs      bool   // the client sent protocol.FeatureIDs
 	maxFrame      uint32 // largest DATA frame that the client accepts, bytes; 0 = no limit
 

@@ -38,6 +38,7 @@ func doHello(c *conn, r *request) (message, error) {
 	c.knowsKeys = m.Features&protocol.FeatureJobControl != 0
 	c.knowsBackoff = m.Features&protocol.FeatureBackoffFreesKey != 0
 	c.knowsInherit = m.Features&protocol.FeatureInheritance != 0
+	c.knowsFilters = m.Features&protocol.FeatureFilters != 0
 	c.knowsIDs = m.Features&protocol.FeatureIDs != 0
 	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
@@ -87,7 +88,7 @@ func doHello(c *conn, r *request) (message, error) {
 // features are the HELLO features that this server always offers.
 const features = protocol.FeaturePressure | protocol.FeatureProducer | protocol.FeatureDelay | protocol.FeatureExpire | protocol.FeatureLanes | protocol.FeatureQueues | protocol.FeatureGroups | protocol.FeatureLeave | protocol.FeaturePool | protocol.FeatureTransactions | protocol.FeatureIDs | protocol.FeatureMonotonicCommit |
 	protocol.FeatureTopicLabels | protocol.FeatureUserThrottle | protocol.FeaturePartial | protocol.FeatureBind | protocol.FeatureProducerClose | protocol.FeatureAttempts | protocol.FeatureJobControl |
-	txn.FeatureIsolation | flow.Feature | txncall.Feature
+	protocol.FeatureFilters | txn.FeatureIsolation | flow.Feature | txncall.Feature
 
 // doOpen opens a handle on a partition, and creates the topic if policy allows.
 func doOpen(c *conn, r *request) (message, error) {

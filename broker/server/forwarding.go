@@ -144,6 +144,18 @@ func subscriptionOf(r *request) (id uint32, ok bool) {
 	return 0, false
 }
 
+// namesFilter reports whether a request subscribes to a queue, and names its filter.
+func namesFilter(r *request) bool {
+	var m protocol.PoolSubscribe
+	switch r.opcode {
+	case protocol.OpQueueSubscribe:
+		return m.QueueSubscribe.Decode(r.args) == nil && m.Spec.Match != ""
+	case protocol.OpPoolSubscribe:
+		return m.Decode(r.args) == nil && m.Spec.Match != ""
+	}
+	return false
+}
+
 // dispatchInCluster runs an authorized request on a cluster node: locally with do, or on the nodes that it concerns.
 func (c *conn) dispatchInCluster(r *request, do handler) (message, error) {
 	m := c.cluster
@@ -197,6 +209,11 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 	case r.opcode == protocol.OpProducerClose && seam.Of(c.server.broker).Level() < meta.LevelClosedProducers:
 		return nil, nil // it would have no effect, and the leader may not know it
 	case subscribes:
+		if namesFilter(r) { // a leader without filters would blame the dead-letter topic
+			if err := seam.Of(c.server.broker).RequireLevel(meta.LevelFilters); err != nil {
+				return nil, err
+			}
+		}
 		if err := c.maySubscribe(id); err != nil {
 			return nil, err
 		}

@@ -8,24 +8,30 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// withKnownSettings removes from a reply the settings of subscriptions, and the paused flag, whose features the client
-// has not announced. Such a client would refuse to send the settings back.
+// withKnownSettings removes from a reply the settings of subscriptions, the paused flag and the filter, if the client has
+// not announced their features. Such a client would refuse to send them back.
 func (c *conn) withKnownSettings(op protocol.Opcode, reply message) (message, error) {
-	known := func(list protocol.SubscriptionSettings) protocol.SubscriptionSettings {
-		list = list.WithPaused(c.knowsPauses && list.Paused())
-		return slices.DeleteFunc(list, func(s protocol.Setting) bool { return !c.knowsSetting(s.ID) })
+	keepKnown := func(spec *protocol.SubscriptionSpec) {
+		if !c.knowsFilters {
+			spec.Match = ""
+		}
+		if op == protocol.OpSubscriptionShowPartial || op == protocol.OpSubscriptionListPartial { // they list all settings
+			return
+		}
+		list := spec.Settings.WithPaused(c.knowsPauses && spec.Settings.Paused())
+		spec.Settings = slices.DeleteFunc(list, func(s protocol.Setting) bool { return !c.knowsSetting(s.ID) })
 	}
 	switch op {
-	case protocol.OpSubscriptionCreate, protocol.OpSubscriptionShow:
+	case protocol.OpSubscriptionCreate, protocol.OpSubscriptionShow, protocol.OpSubscriptionShowPartial:
 		var info protocol.SubscriptionInfo
 		err := info.Decode(reply.AppendTo(nil))
-		info.Spec.Settings = known(info.Spec.Settings)
+		keepKnown(&info.Spec)
 		return &info, err
-	case protocol.OpSubscriptionList:
+	case protocol.OpSubscriptionList, protocol.OpSubscriptionListPartial:
 		var page protocol.SubscriptionListReply
 		err := page.Decode(reply.AppendTo(nil))
 		for i := range page.Items {
-			page.Items[i].Spec.Settings = known(page.Items[i].Spec.Settings)
+			keepKnown(&page.Items[i].Spec)
 		}
 		return service.Counted{Reply: &page, Items: len(page.Items)}, err
 	}

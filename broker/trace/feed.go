@@ -2,6 +2,7 @@ package trace
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -179,6 +180,21 @@ func (f *Finder) settled(frame protocol.Frame) error {
 				e.Actor = f.holder(offset, it.Lease, name)
 			}
 			f.add(e)
+		}
+	}
+	return nil
+}
+
+// filtered takes the messages that a FILTER record keeps out of a queue.
+func (f *Finder) filtered(frame protocol.Frame) error {
+	var m protocol.FilterRecord
+	if err := m.Decode(frame.Body()); err != nil {
+		return err
+	}
+	for _, offset := range slices.Clone(f.within(m.Base, m.Records)) {
+		if m.Filtered(offset) {
+			f.add(protocol.TraceEvent{Kind: protocol.TraceFiltered, At: frame.Header().Timestamp(), Index: frame.Index(), Offset: offset,
+				Subscription: f.name(m.Generation)})
 		}
 	}
 	return nil

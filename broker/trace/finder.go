@@ -169,6 +169,8 @@ func (f *Finder) Feed(frame protocol.Frame) error {
 		err = f.leased(frame)
 	case protocol.ControlSettle:
 		err = f.settled(frame)
+	case protocol.ControlFilter:
+		err = f.filtered(frame)
 	case protocol.ControlSubscr:
 		err = f.subscription(frame)
 	case protocol.ControlSchedule:

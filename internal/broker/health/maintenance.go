@@ -32,6 +32,7 @@ const (
 	Progress
 	GroupExpiry
 	Backfill
+	Filters
 	tasks
 )
 
@@ -66,6 +67,7 @@ var taskWording = [tasks]struct{ name, effect string }{
 	Progress:          {"recording this node's progress", "a rollback of its directory would go unnoticed"},
 	GroupExpiry:       {"deleting expired groups", "unused groups stay"},
 	Backfill:          {"reading the older messages for a new queue", "that queue delivers nothing"},
+	Filters:           {"examining messages for the filters of queues", "those queues get no new messages"},
 }
 
 func (t Task) memory() time.Duration {

@@ -126,7 +126,7 @@ type CreateSubscription struct {
 type AlterSubscription struct {
 	Topic      uint64                    `json:"topic"`
 	Generation uint32                    `json:"generation"`
-	Spec       protocol.SubscriptionSpec `json:"spec"` // complete
+	Spec       protocol.SubscriptionSpec `json:"spec"` // complete, except that Match is as in a request
 }
 
 // PauseSubscription pauses or resumes a subscription.

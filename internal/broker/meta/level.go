@@ -190,6 +190,14 @@ func QueueLevel(settings protocol.SubscriptionSettings) (level Level) {
 	return level
 }
 
+// specLevel is QueueLevel that includes the filter.
+func specLevel(spec *protocol.SubscriptionSpec) Level {
+	if spec.Match != "" {
+		return max(LevelFilters, QueueLevel(spec.Settings))
+	}
+	return QueueLevel(spec.Settings)
+}
+
 // Level returns the lowest level that can apply a placed command.
 func (c *Command) Level() Level {
 	switch {
@@ -215,9 +223,9 @@ func (c *Command) kindLevel() Level {
 	case c.SetRoster != nil:
 		return LevelGroupCalls
 	case c.CreateSubscription != nil:
-		return QueueLevel(c.CreateSubscription.Spec.Settings)
+		return specLevel(&c.CreateSubscription.Spec)
 	case c.AlterSubscription != nil:
-		return QueueLevel(c.AlterSubscription.Spec.Settings)
+		return specLevel(&c.AlterSubscription.Spec)
 	case c.SetSchema != nil:
 		return SchemaLevel(c.SetSchema.Version)
 	case c.AddLogin != nil, c.RemoveLogin != "":

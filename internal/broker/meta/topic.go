@@ -189,6 +189,11 @@ func (c *AlterSubscription) apply(t *Topic) error {
 	t.Subscriptions = slices.Clone(t.Subscriptions)
 	spec := &t.Subscriptions[i].Spec
 	spec.Settings, spec.DeadLetter = c.Spec.Settings.WithPaused(spec.Settings.Paused()), c.Spec.DeadLetter
+	if c.Spec.Match == protocol.NoFilter {
+		spec.Match = ""
+	} else if c.Spec.Match != "" {
+		spec.Match = c.Spec.Match
+	}
 	return nil
 }
 

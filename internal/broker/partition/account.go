@@ -14,6 +14,7 @@ func (q *queueState) accountLines(window *meter.Interval) (c activity.Counts) {
 	c[activity.DelayedBatches] = uint64(st.delays.Len())
 	_, c[activity.BlockedSchedules] = q.part.cron.Counts()
 	c[activity.Callbacks] = q.flows.Batches.Callbacks()
+	c[activity.Unexamined] = q.unexamined()
 	if q.backfill != nil { // the queue takes no messages yet, so none has entered
 		c[activity.BacklogBefore] = q.counts().Ready
 	}

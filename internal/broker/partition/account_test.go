@@ -27,7 +27,8 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 		"published": activity.Stored, "failed": activity.DeliveryFailed, "lost": activity.LeaseLost, "snoozed": activity.DeliverySnoozed,
 		"released": activity.DeliveryReleased, "withdrawn": activity.JobPurged, "superseded": activity.JobReplaced, "damaged": activity.JobDead,
 		// Counts
-		"records": activity.Stored, "leases": activity.Delivered, "purged": activity.JobPurged, "deadletters": activity.JobDead, "discarded": activity.JobDead,
+		"filtered": activity.Filtered,
+		"records":  activity.Stored, "leases": activity.Delivered, "purged": activity.JobPurged, "deadletters": activity.JobDead, "discarded": activity.JobDead,
 		"scheduled": activity.Delayed, "fired": activity.BecameDue, "cronpublished": activity.Scheduled, "cronskipped": activity.Skipped,
 		"expiredretention": activity.JobRemoved, "expiredtrim": activity.JobRemoved, "compactedrecords": activity.JobRemoved,
 		"duplicates": activity.Duplicate, "idrepeats": activity.Duplicate, "idconflicts": activity.Refused, "idrefusals": activity.Refused,
@@ -36,7 +37,7 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 	}
 	countNoJobs := strings.Fields(`any settled outcomes appends bytes frames sentrecords sentbytes commits commitrecords settles settlerefusals unlaned
 		backfillsteps clockerrors carried carriedbytes carryerrors compactions compactionerrors transactions transactionrepeats relayerrors
-		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals coordinators`)
+		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals coordinators filterreadmessages filterreadbytes`)
 
 	var names []string
 	for _, counters := range []reflect.Type{reflect.TypeFor[protocol.QueueCounts](), reflect.TypeFor[queue.KeyWaits](), reflect.TypeFor[activity.Rates](), reflect.TypeFor[env.Counts]()} {

@@ -46,6 +46,7 @@ func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSamp
 		counts, window := q.counts(), q.meter.Last(meter.PastIntervals, st.now)
 		account := q.accountLines(&window)
 		troubled := account[activity.Refused] > 0 || p.timer.Late() || account.MayNeedAttention() || q.meter.Longest.IsLong(st.now)
+		troubled = troubled || q.readFilter().MayNeedAttention(&account)
 		dst = append(dst, QueueSample{Generation: q.generation, Name: q.spec.Name, Counts: counts, Rates: step.Rates(), Twin: q == st.twins.sqs,
 			Eventful: troubled || counts.Ready+counts.Leased+counts.Retrying > 0 || window.HasLosses(), MayExpire: q.mayExpire()})
 		q.metered().EndInterval(counts)
@@ -90,6 +91,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	}
 	r.Cancelled, r.Superseded = q.machine.Withdrawals()
 	r.Suspended = q.suspendedRules()
+	r.Filter = q.readFilter()
 	r.Transaction, r.Held = p.tracker.HoldingTransaction(), held
 	if unread, long := q.machine.UnreadKeys(); long {
 		r.UnreadKeys, r.Latest = unread, settings.Get(protocol.SettingLatest) != 0

@@ -86,10 +86,10 @@ func (q *queueState) extend(end uint64) {
 	q.meter.Enter(q.machine.Ready() - before) // without those that were redriven to another queue
 }
 
-// counts returns the queue's counts. The messages that wait for its backfill count as ready.
+// counts returns the queue's counts. The messages that wait for its backfill count as ready, unless it has a filter.
 func (q *queueState) counts() protocol.QueueCounts {
 	c := q.machine.Counts()
-	if q.backfill != nil {
+	if q.backfill != nil && !q.filter.Active() {
 		first := q.machine.Start()
 		end := max(first, q.part.Stable().Offset)
 		c.Accepted = end - first
@@ -250,6 +250,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	}
 	q.cover(p.log.Visible())
 	q.trimTo(p.Start())
+	q.startScanner()
 	q.meter.Restart(q.counts(), st.now)
 	st.findTwins()
 	// Until the next checkpoint, recovery would have to read all of this before it could apply the queue's records.

@@ -19,7 +19,7 @@ func (st *state) LongestQueue(end uint64) (longest backlog.Queue, found bool) {
 	for _, q := range st.queues {
 		q.extend(st.part.Visible().Offset)
 		c := q.machine.Counts()
-		n := c.Ready + c.Leased + c.Retrying + end - min(end, q.machine.End())
+		n := c.Ready + c.Leased + c.Retrying + end - min(end, q.machine.End()+q.filter.Unrecorded())
 		if !found || n > longest.Unsettled || n == longest.Unsettled && q.spec.Name < longest.Name {
 			longest = backlog.Queue{Name: q.spec.Name, Unsettled: n, Paused: q.spec.Settings.Paused()}
 		}

@@ -51,6 +51,9 @@ func (st *state) sections() []checkpoint.Section {
 
 		// 25: a failed search for transactions in the archive
 		p.tracker.ArchiveSection(&p.groups),
+
+		// 26: how far the filters of queues have examined the log
+		{Tag: 26, Save: st.saveFilters, Restore: st.restoreFilters},
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/guarded"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -84,6 +85,7 @@ type consumerState struct {
 // Consume adds a consumer to the queue with that generation.
 func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, o ConsumerOptions) (*Consumer, protocol.QueueSubscribeReply, error) {
 	var reply protocol.QueueSubscribeReply
+	p.filters.FindMatches(filters.Numbered(generation)) // a receive that does not wait would take the queue for empty
 	st, err := p.openServedForChange()
 	if err != nil {
 		return nil, reply, p.noteRefused(generation, activity.OfDelivery, err)
@@ -130,6 +132,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 //
 // Errors: protocol.UnknownSubscription if it was removed; those of the log. The consumer has ended then.
 func (h *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Grant, wait uint64, err error) {
+	h.queue.findReplacements()
 	drawn := h.drawTokens(credit, [protocol.Lanes]bool{})
 	defer h.queue.returnTokens(&drawn)
 	st, err := h.lockForLease()
@@ -208,6 +211,9 @@ func (c *consumerState) lease(credit int, drawn *rate.Permit, filter queue.Filte
 	}
 	if q.holdsTooMuch() {
 		credit, limits = 0, queue.MetHoldLimit
+	}
+	if q.waitsForFilter() {
+		credit = 0
 	}
 	q.flows.CancelLateMembers()
 	q.flows.WithdrawCallbacks()

@@ -10,6 +10,7 @@ func (q *queueState) trimTo(start uint64) {
 	if q.backfill != nil { // trimmed when that ends
 		return
 	}
+	q.filter.Advance(start)
 	q.extend(start)
 	before := q.machine.Counts()
 	q.noteChange(jobwire.OffsetsRemoved, q.machine.Floor(), start)

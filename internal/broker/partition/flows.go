@@ -32,6 +32,9 @@ func (p flowHost) WithQueue(name string, read func(q *flows.Queue, alone bool)) 
 }
 
 func (p flowHost) ChangeQueue(ctx context.Context, name string, change func(*flows.Queue) error) (uint64, error) {
+	if err := p.filters.Await(ctx, name, protocol.NoStop); err != nil {
+		return 0, err
+	}
 	q, err := p.openForAction(ctx, protocol.OpMessageCancel, name)
 	if err != nil {
 		return 0, err

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 )
 
@@ -82,7 +83,11 @@ func (p jobHost) WithExpiry(name string, offset uint64, use func(jobs.Queue, tim
 }
 
 func (p jobHost) AwaitBackfill(ctx context.Context, name string) error {
-	return p.awaitBackfill(ctx, name)
+	if err := p.awaitBackfill(ctx, name); err != nil {
+		return err
+	}
+	p.filters.Refresh(filters.Named(name))
+	return nil
 }
 
 func (p jobHost) PositionOf(id string) (idtable.Position, bool) {

@@ -10,7 +10,7 @@ const (
 	QueueMemory     = 3 << 10
 
 	consumerMemory = 512  // of a queue, with its entry among the workers
-	meterMemory    = 1152 // the past intervals of a queue that was active within activity.Window
+	meterMemory    = 1280 // the past intervals of a queue that was active within activity.Window
 )
 
 // keptScratch is the size of the scratch buffers that maintenance leaves to a partition.
@@ -26,6 +26,7 @@ func (st *state) measureSmallState() {
 	for _, q := range st.queues {
 		queues += QueueMemory + consumerMemory*int64(len(q.consumers)+q.meter.Workers.Absent)
 		queues += progressMemory * int64(len(q.progress))
+		queues += q.filter.Memory()
 		if q.meter.HasPast() {
 			queues += meterMemory
 		}

@@ -37,7 +37,7 @@ func (n *notifier) park() {
 			n.queue.waiting.End()
 			return // armed stays set: no more messages will come
 		}
-		if seen.Offset > n.seen.Load() {
+		if seen.Offset > n.seen.Load() && !n.queue.filtered.Load() { // with a filter, the scanner wakes them
 			n.saw(seen.Offset)
 			n.queue.waiting.Wake()
 			n.watching.Wake() // it finds out for all of them whether a higher lane has messages now

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/queue"
@@ -31,6 +32,12 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	}
 	if err := p.tracker.CheckNotHeld(m.Offsets); err != nil {
 		return report, err
+	}
+	if len(m.Offsets) > 0 {
+		last := min(slices.Max(m.Offsets), log.Written().Offset)
+		if err := p.filters.Await(ctx, m.Name, last+1); err != nil {
+			return report, err
+		}
 	}
 	if op == protocol.OpMessageDead {
 		if err := p.jobs.RecallErrors(ctx, m); err != nil {

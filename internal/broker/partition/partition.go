@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/coordinator"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
@@ -62,6 +63,7 @@ type Partition struct {
 	letterReceiver *letters.Receiver
 	jobs           *jobs.Finder
 	flows          *flows.Service
+	filters        *filters.Scanner
 
 	checkpoints *checkpoint.Saver
 	retention   *retention.Service
@@ -114,6 +116,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.delays = delays.New(&p.served, p.appender, delayHost{p})
 	p.jobs = jobs.NewFinder(&p.served, p.delays, jobHost{p})
 	p.flows = flows.New(&p.served, p.appender, p.jobs, flowHost{p})
+	p.filters = rt.Filters.NewScanner(&p.served, &p.tracker, filterHost{p})
 	st.ids = ids.New(&p.served.Scope, &p.idCount)
 	p.transactions = rt.Relays.NewService(&p.served, p.appender, &p.groups, &p.producers, &p.tracker, transactionHost{p})
 	st.transactions = p.transactions.NewState()

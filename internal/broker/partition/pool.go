@@ -127,6 +127,7 @@ type PoolResult struct {
 // Errors: protocol.Fenced, and those of Consumer.Lease.
 func (h *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (PoolResult, error) {
 	c := h.consumer
+	c.queue.findReplacements()
 	drawn := c.drawTokens(h.usableCredit(r), r.skippedLanes())
 	defer c.queue.returnTokens(&drawn)
 	iso := queue.Isolation{Batches: h.batches}

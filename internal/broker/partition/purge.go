@@ -46,6 +46,7 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 		}
 	}
 	end := min(p.Stable().Offset, limit.Offset)
+	err = p.filters.Await(ctx, name, end)
 	for more := true; more && err == nil; {
 		if err = ctx.Err(); err == nil {
 			more, err = p.purgeOnce(ctx, name, end, &done)

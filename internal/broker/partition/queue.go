@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/base/guarded"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
@@ -28,6 +29,8 @@ type queueHandle struct {
 	locked     guarded.Ref[state, queueState]
 
 	rated           atomic.Bool // it has a rate
+	filtered        atomic.Bool // it has a filter
+	filteredLatest  atomic.Bool // it also has the setting latest
 	holdsLetters    atomic.Bool // it is the subscription dead-letters or its twin
 	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages
 
@@ -60,6 +63,7 @@ type queueState struct {
 	changes   jobs.Changes
 	progress  map[uint64]string // by offset, of leased jobs and those that a limit delays
 	flows     flows.Queue
+	filter    filters.Filter
 
 	reported   queue.Memory // what the budget was last told
 	overdrawn  bool         // the last answer of holdsTooMuch
@@ -89,7 +93,7 @@ func (q *queueState) advanceAndExpire(now int64) (seen storage.End) {
 	}
 	if ttl := int64(q.part.topic.Settings().TTL); ttl > 0 && now > ttl && !q.part.log.ClockAhead() {
 		if below, err := q.part.log.SeekTime(now - ttl); err == nil && below > q.below {
-			q.below = min(below, seen.Offset)
+			q.below = min(below, seen.Offset, q.filter.Limit())
 			q.expire(0, q.below, now)
 		}
 	}
@@ -164,12 +168,17 @@ func (q *queueState) next() int64 {
 	return min(q.machine.Next(), q.flows.Due(q.state.now), q.limiter.Next())
 }
 
-// setSpec changes the queue's definition, but not that of its state machine.
+// setSpec changes the queue's definition, but not that of its state machine or its filter.
 func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
 	q.spec = spec
 	q.limiter.SetRate(spec.Settings.Get(protocol.SettingRate))
 	q.rated.Store(q.limiter.PerDay != 0)
+	q.filtered.Store(spec.Match != "")
+	q.filteredLatest.Store(spec.Match != "" && spec.Settings.Get(protocol.SettingLatest) != 0)
 }
 
-// cover gives the queue the committed messages before an end of the log.
-func (q *queueState) cover(end storage.End) { q.part.tracker.Cover(q.machine, end) }
+// cover gives the queue the committed messages before an end of the log, as far as its filter has examined them.
+func (q *queueState) cover(end storage.End) {
+	end.Offset = min(end.Offset, q.filter.Limit())
+	q.part.tracker.Cover(q.machine, end)
+}

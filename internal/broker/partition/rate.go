@@ -126,6 +126,9 @@ func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, me
 	if q.holdsTooMuch() {
 		return ready, queue.MetHoldLimit
 	}
+	if q.waitsForFilter() {
+		return ready, 0
+	}
 	ready, met = q.machine.Leasable(consumer)
 	allowed := uint64(q.allowance())
 	for lane := range ready {

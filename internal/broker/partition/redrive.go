@@ -80,6 +80,7 @@ func (h *queueHandle) currentRedriveSearch() (*redrives.Search, error) {
 	if q.search == nil {
 		if offsets := q.machine.UncheckedRedrives(redrives.SearchedTogether); len(offsets) > 0 {
 			q.search = redrives.NewSearch(q.part.served.AsTarget(), q.machine.Start(), offsets, q.part.tracker.Aborted)
+			q.search.FilterRecords = h.filterRecords
 		}
 	}
 	return q.search, nil

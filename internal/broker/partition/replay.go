@@ -92,8 +92,10 @@ func (st *state) finishReplay() {
 	}
 	for _, q := range st.queues {
 		if q.backfill == nil {
+			q.filter.Advance(p.Start())
 			q.cover(p.log.Visible())
 			q.machine.Trim(p.Start())
+			q.startScanner()
 		} else {
 			p.rt.backfills.Put(p)
 		}
@@ -215,6 +217,10 @@ func (st *state) replay(f protocol.Frame) error {
 			st.mentionOutcomes(q, st.record.Items)
 		}
 		st.record.Items = st.record.Items[:0]
+	case protocol.ControlFilter:
+		if err := st.replayFilter(f); err != nil {
+			return err
+		}
 	case protocol.ControlTxn:
 		input, err := txn.InputOf(f)
 		if err != nil {
@@ -302,6 +308,7 @@ func (st *state) rebuildState() (err error) {
 		if fresh := st.queues[g]; fresh != nil {
 			q.machine, q.below, q.whole = fresh.machine, 0, 0
 			q.backfill = fresh.backfill
+			q.filter = fresh.filter
 			q.flows.Reset(fresh.flows.Batches)
 			q.suspension.last.Stops = 0
 			q.setSpec(fresh.spec)

@@ -160,10 +160,10 @@ func (st *state) Consumers(generation uint32) uint32 {
 	return 0
 }
 
-func (st *state) CatchUp(generation uint32) (complete bool) {
+func (st *state) CatchUp(generation uint32, stop uint64) (complete bool) {
 	q := st.queues[generation]
 	q.extend(st.part.log.Visible().Offset)
-	return q.backfill == nil
+	return q.backfill == nil && q.filter.Limit() >= min(stop, st.part.Stable().Offset)
 }
 
 func (st *state) MayHaveFlows() bool            { return st.transactions.Used() }

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/compaction"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
@@ -25,7 +26,7 @@ import (
 
 // Runtime is the state that all partitions of a broker share: counters, the offset table, and the work lists of
 // the background loops. It starts no goroutine; the broker runs Timers.Run, RunBackfills, DeadLetters.Run, Cron.Run,
-// Relays.Run and Compactor.Run.
+// Relays.Run, Filters.Run and Compactor.Run.
 //
 // Ownership: safe for concurrent use.
 type Runtime struct {
@@ -39,6 +40,7 @@ type Runtime struct {
 	Losses      meter.Losses
 	DeadLetters *letters.Mover
 	Compactor   *compaction.Compactor
+	Filters     *filters.Workers
 
 	backfills  *wait.Pool[*Partition] // partitions that may have a queue to backfill
 	urgent     *wait.Pool[*Partition]
@@ -56,6 +58,7 @@ func NewRuntime(c env.Config) *Runtime {
 		Groups:      commits.Node{Node: node},
 		Timers:      timers.NewScheduler(node),
 		Cron:        recurring.NewPublisher(),
+		Filters:     filters.NewWorkers(),
 		preparing:   make(chan struct{}, MaxPreparations),
 		Relays:      transactions.NewRelays(),
 		backfills:   wait.NewPool[*Partition](),

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/base/guarded"
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -15,6 +16,11 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 	st, err := p.openServed()
 	if err != nil {
 		return 0, err
+	}
+	if r.Action == protocol.SubscriptionAltered && r.Spec.Match != "" {
+		// A replay may have given the queue all that is written, so a first filter can begin only after that.
+		r = new(*r)
+		r.Start = p.log.Written().Offset
 	}
 	index, err := st.appendControl(protocol.ControlSubscr, r.AppendTo(nil))
 	var over *queueState
@@ -28,6 +34,10 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 		st.findTwins()
 	}
 	changed := st.queues[r.Generation]
+	if changed != nil && err == nil {
+		changed.extend(p.log.Visible().Offset) // its filter may have been removed
+		changed.startScanner()
+	}
 	st.UnlockAll()
 	if r.Action == protocol.SubscriptionCreated {
 		p.compaction.QueueCreated()
@@ -62,6 +72,7 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, index uint64)
 		return q
 	case r.Action == protocol.SubscriptionAltered && q != nil:
 		q.setSpec(r.Spec)
+		q.filter.Set(r.Spec.Match, max(r.Start, q.machine.Start()))
 		q.machine.SetConfig(config)
 		q.noteSuspension()
 	case r.Action == protocol.SubscriptionCreated && q == nil:
@@ -81,6 +92,7 @@ func (st *state) newQueue(r *protocol.SubscriptionRecord) *queueState {
 	q.part, q.generation = st.part, r.Generation
 	q.locked = guarded.RefTo(st, q)
 	q.setSpec(r.Spec)
+	q.filter.Set(r.Spec.Match, r.Start)
 	q.flows = st.part.flows.NewQueue(r.Generation, flowOwner{q})
 	q.notifier.queue = &q.queueHandle
 	q.notifier.waiter.Wake = q.notifier.wake
@@ -111,6 +123,7 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 	if p.Unavailable() != nil {
 		return info, false
 	}
+	p.filters.Refresh(filters.Numbered(generation))
 	sweeps := p.sweepQueue(generation)
 	st, err := p.openState()
 	if err != nil {
@@ -147,6 +160,7 @@ func (p *Partition) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error)
 	if err != nil {
 		return reply, err
 	}
+	p.filters.Refresh(filters.Named(m.Name))
 	sweeps := p.sweepQueues(func(q *queueState) bool { return q.spec.Name == m.Name })
 	st, err := p.openState()
 	if err != nil {

@@ -72,6 +72,7 @@ func (q *queueState) neededSweep() sweep {
 		return sweep{}
 	}
 	s := sweep{from: q.machine.Floor(), to: q.part.Stable().Offset, expiries: q.state.expires && !q.part.log.ClockAhead()}
+	s.to = min(s.to, q.filter.Limit())
 	s.sweepEpoch = q.state.sweepEpoch
 	if !s.expiries {
 		s.from, s.to = max(s.from, q.whole), min(s.to, q.part.log.Gaps())

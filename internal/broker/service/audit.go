@@ -23,6 +23,9 @@ import (
 // Audit records a successful request if it changed or destroyed something. Only then is peer called for the client's
 // address. removing is what RemovingSettings returned.
 func (s Session) Audit(r Request, reply Reply, removing []string, peer func() string) {
+	if r.Opcode == protocol.OpSubscriptionCreate {
+		s.auditFilter(r, peer)
+	}
 	kind, audited := gate.Audited(r.Opcode, r.Flags, operator.Changes(r.Opcode, r.Args))
 	if !audited || s.Guard == nil || hadNoEffect(r, reply) {
 		return
@@ -34,6 +37,17 @@ func (s Session) Audit(r Request, reply Reply, removing []string, peer func() st
 		event.Kind = guard.AuditChanged
 	}
 	s.Guard.Audit(event)
+}
+
+// auditFilter records a request that creates a queue with a filter, or sets or removes one. Workers send theirs with
+// protocol.SubscriptionIfMissing whenever they start, which is left out.
+func (s Session) auditFilter(r Request, peer func() string) {
+	var spec protocol.SubscriptionSpec
+	if s.Guard == nil || r.Flags == protocol.SubscriptionIfMissing || spec.Decode(r.Args) != nil || spec.Match == "" {
+		return
+	}
+	on := fmt.Sprintf("%s %s %s", r.Key, spec.Name, spec.Match)
+	s.Guard.Audit(guard.Event{Kind: guard.AuditChanged, User: s.user(), Peer: peer(), What: "SUBSCRIPTION_FILTER", On: Printable(on)})
 }
 
 // removedNothing reports whether a request that can make data unavailable has left all of it in place. It does not

@@ -163,6 +163,8 @@ func (e *evidence) cause() (State, string) {
 		return Paused, "The queue is paused, and " + waiting(e.Ready+e.Retrying, "job")
 	case e.BackfillFails:
 		return Stalled, "The queue is new, and cannot read the topic's older messages; millrace health has the cause"
+	case e.Filter.Failing:
+		return Stalled, e.unexaminedClause() + ", which cannot read or write the log; millrace health has the cause"
 	case e.Backfills > 0:
 		return Measuring, "The queue is new, and is still reading the topic's older messages in " + plural.Count(e.Backfills, "partition")
 	case e.workers == 0 && e.backlog() > 0:
@@ -183,6 +185,8 @@ func (e *evidence) cause() (State, string) {
 		return Failing, sentence
 	case e.awaitingRetry() > e.Ready+e.Leased && rates.Acked == 0:
 		return Failing, waiting(e.awaitingRetry(), "failed job") + " for the next attempt" + e.example(e.Failure)
+	case e.Filter.Behind:
+		return Measuring, e.unexaminedClause() + ", so the backlog may still grow"
 	case e.UnreadKeys > 0 && len(e.Suspended) == 0: // with a suspended rule, the reading may never end
 		return Measuring, e.keyProgress()
 	case e.waitsOnlyForTransaction():

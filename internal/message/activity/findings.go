@@ -47,6 +47,7 @@ func (e *evidence) findings(base State) []explanation {
 	list := []explanation{
 		// turned away
 		{e.refused(), setOf(Refused)},
+		{e.unmatched(), 0},
 		// waits for something other than a worker
 		{e.late(), 0},
 		{e.quiet(), setOf(WaitsForQuiet)},

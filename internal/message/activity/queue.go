@@ -107,6 +107,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q := Queue{Workers: []Worker{}, Figures: Figures{Ready: r.Ready, Leased: r.Leased, Retrying: r.Retrying, Partitions: c.Partitions, Measured: r.Partitions,
 		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed), Expired: Round(r.Rates.Expired)}}
 	q.Cancelled, q.Superseded = r.Cancelled, r.Superseded
+	q.Filtered, q.Unexamined = r.Filter.Filtered, r.Account.Counts[Unexamined]
 	q.BehindTransaction, q.TransactionAge = r.Held.Messages, Round(r.Held.Age.Seconds())
 	q.LastMinute = r.Account.lastMinute(r.Held)
 	if r.Ready > 0 && !r.DeadLetters {
@@ -142,6 +143,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q.Refusal = e.lastRefusal(q.State)
 	switch {
 	case r.Partitions < c.Partitions:
+	case r.Filter.Behind: // the backlog is not known yet
 	case q.Refusal != nil && r.backlog() > 0: // the refused jobs may never end
 	case r.Held.Messages > 0 && r.Held.Age >= promptWait: // nobody knows when the transaction ends
 	case q.State == Draining:

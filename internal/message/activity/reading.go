@@ -111,6 +111,8 @@ type Reading struct {
 	Backfills     int  `json:",omitzero"` // partitions in which a new queue still reads the older messages
 	BackfillFails bool `json:",omitzero"`
 
+	Filter FilterReading `json:",omitzero"`
+
 	UnreadKeys uint64 `json:",omitzero"` // of Ready, those whose keys a fair or latest queue is about to read
 	Latest     bool   `json:",omitzero"` // the setting; only with UnreadKeys
 
@@ -220,6 +222,7 @@ func (r *Reading) Add(o *Reading) {
 	r.Keyless = worse(r.Keyless, o.Keyless)
 	r.Backfills += o.Backfills
 	r.Held.Add(o.Held)
+	r.Filter.add(o.Filter)
 	r.UnreadKeys += o.UnreadKeys
 	r.Latest = r.Latest || o.Latest
 	r.Transaction = older(r.Transaction, o.Transaction)

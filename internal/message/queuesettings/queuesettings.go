@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -66,6 +67,17 @@ func CheckTTL(queue string, s protocol.SubscriptionSettings, ttl time.Duration) 
 		return nil
 	}
 	return refuse(fmt.Sprintf("with quiet = %v in queue %s, messages would expire first: the topic's ttl is %v", quiet, queue, ttl), "shorten quiet, or raise ttl")
+}
+
+// CheckFilter refuses a filter for a queue that must have every message.
+func CheckFilter(queue string) error {
+	switch queue {
+	case DeadLetterQueue:
+		return refuse("a redrive needs every dead letter, so "+queue+" cannot have a filter", "create another queue on the topic")
+	case jobwire.SQSSubscription:
+		return refuse("SQS clients expect every message, so the queue "+queue+" cannot have a filter", "create another queue on the topic")
+	}
+	return nil
 }
 
 func refuse(detail, hint string) error {

@@ -30,6 +30,9 @@ type Counts struct {
 	DeadLetterErrors  atomic.Uint64
 	Discarded         atomic.Uint64 // messages that died in a queue without dead letters
 
+	Filtered                            atomic.Uint64 // messages, once for each queue that has kept them out
+	FilterReadMessages, FilterReadBytes atomic.Uint64 // once for all queues that share a step
+
 	// Times that a consumer got no message because of a limit.
 	HoldLimit, KeyWaitLimit, MaxInFlight, ConsumerInFlight atomic.Uint64
 

@@ -33,7 +33,7 @@ type Host interface {
 	// WithExpiry locks a queue for a call of use, and first ends the job at offset if it has expired. left is the time until
 	// the job's own expiry, or Never.
 	WithExpiry(name string, offset uint64, use func(q Queue, left time.Duration) error) error
-	// AwaitBackfill waits until a new queue has its messages.
+	// AwaitBackfill waits until a new queue has its messages, and lets its filter examine the newest.
 	AwaitBackfill(ctx context.Context, name string) error
 	// PositionOf looks up a message ID.
 	PositionOf(id string) (at idtable.Position, found bool)

@@ -253,7 +253,7 @@ func (j *jobSearch) readQueue(q Queue) (complete bool) {
 		return true
 	}
 	switch j.State {
-	case protocol.StateAny: // stored, and about to become visible or waiting for its transaction
+	case protocol.StateAny: // stored, and about to become visible or waiting for its transaction or the filter
 		j.State, complete = protocol.StateReady, true
 	case protocol.StateReady, protocol.StateLeased, protocol.StateRetrying:
 		items, _ := q.Machine.Peek(protocol.StateAny, j.Offset, 1, nil)
@@ -281,6 +281,11 @@ func (j *jobSearch) setExpiry(left time.Duration, now int64) {
 
 // endsJob applies what f says about the job, and reports whether that is its end. record is scratch space.
 func (j *jobSearch) endsJob(f protocol.Frame, record *protocol.SettleRecord) (ended bool, err error) {
+	if r, isFilter := logread.FilterRecord(f); isFilter && r.Generation == j.generation && r.Filtered(j.Offset) {
+		j.State, j.Error = protocol.StateSettled, jobwire.ReasonFiltered
+		j.At, j.decided = f.Header().Timestamp(), f.Index()
+		return true, nil
+	}
 	settlement := f
 	if f.Opcode() == protocol.ControlTxn {
 		if settlement, err = txn.InputOf(f); err != nil {

@@ -173,6 +173,12 @@ func Settlement(f protocol.Frame, record *protocol.SettleRecord) bool {
 	return f.Opcode() == protocol.ControlSettle && record.Decode(f.Body()) == nil
 }
 
+// FilterRecord decodes a FILTER record, and reports whether f is one.
+func FilterRecord(f protocol.Frame) (r protocol.FilterRecord, ok bool) {
+	ok = f.Opcode() == protocol.ControlFilter && r.Decode(f.Body()) == nil
+	return r, ok
+}
+
 // IsDiskFailure reports whether a read has failed. Damaged and removed messages are no such failure: delivery reports them.
 func IsDiskFailure(err error) bool {
 	if err == nil {

@@ -98,6 +98,14 @@ func (m *Meter) Enter(n uint64) {
 	m.current.lines[activity.Stored] += n - due - scheduled
 }
 
+// KeepOut counts messages that the filter has kept out, after Enter for those that it has let pass.
+func (m *Meter) KeepOut(n uint64) {
+	due := min(n, m.ComingDue)
+	m.ComingDue -= due
+	m.ComingScheduled -= min(n-due, m.ComingScheduled)
+	m.current.lines[activity.Filtered] += n
+}
+
 // countOutcomes adds the items of a SETTLE record to the meter.
 func (q *Queue) countOutcomes(items []protocol.Settled, now int64) {
 	m := q.Meter

@@ -11,11 +11,13 @@ import (
 	"hash/maphash"
 	"math"
 	"slices"
+	"sort"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -35,6 +37,10 @@ var keySeed = maphash.MakeSeed()
 //
 // Ownership: one goroutine at a time.
 type Search struct {
+	// FilterRecords returns the queue's FILTER records about the offsets [from, end), in ascending order. A filtered job
+	// replaces none. It may be nil.
+	FilterRecords func(from, end uint64) ([]protocol.FilterRecord, error)
+
 	first, end uint64 // the offsets that are still to be read
 	window     uint64
 	here       txn.Target
@@ -127,6 +133,9 @@ func (s *Search) Step(log *storage.Log, stepBytes int) error {
 	if bytes > mostBytes {
 		s.window, s.reached = firstSearchWindow, math.MaxInt64
 		return nil
+	}
+	if jobs, err = s.withoutFiltered(jobs, from); err != nil {
+		return err
 	}
 	if bytes > stepBytes {
 		s.window = max(s.window/2, firstSearchWindow)
@@ -226,4 +235,19 @@ func (s *Search) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jo
 		}
 	}
 	return jobs, c.Bytes, nil
+}
+
+// withoutFiltered removes the jobs that the queue's filter has kept out from those in [from, s.end).
+func (s *Search) withoutFiltered(jobs []keyedJob, from uint64) ([]keyedJob, error) {
+	if s.FilterRecords == nil {
+		return jobs, nil
+	}
+	records, err := s.FilterRecords(from, s.end)
+	if logread.IsDiskFailure(err) {
+		return nil, err
+	}
+	return slices.DeleteFunc(jobs, func(job keyedJob) bool {
+		i := sort.Search(len(records), func(i int) bool { return records[i].End() > job.offset })
+		return i < len(records) && records[i].Filtered(job.offset)
+	}), nil
 }

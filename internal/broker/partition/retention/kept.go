@@ -82,6 +82,9 @@ func (k keptOffsets) hasHistoryIn(f protocol.Frame) bool {
 	case protocol.ControlSettle, protocol.ControlTxn:
 		var r protocol.SettleRecord
 		return logread.Settlement(f, &r) && slices.ContainsFunc(r.Items, func(it protocol.Settled) bool { return k.overlaps(it.Base, it.End()) })
+	case protocol.ControlFilter:
+		r, ok := logread.FilterRecord(f)
+		return ok && k.overlaps(r.Base, r.End())
 	case protocol.ControlResult:
 		offset, _ := flow.ResultIn(f)
 		return k.overlaps(offset, offset+1)
@@ -120,7 +123,7 @@ func (r *Service) unsettledBefore(stop uint64) (kept keptOffsets, few bool, err 
 				st.Unlock()
 				break
 			}
-			known := st.CatchUp(generation)
+			known := st.CatchUp(generation, stop)
 			page, from = q.Machine.Peek(protocol.StateAny, from, pageSize, page[:0])
 			st.Unlock()
 			for _, m := range page {

@@ -54,8 +54,8 @@ type Locked interface {
 	Queues() iter.Seq[Queue]
 	Queue(generation uint32) (q Queue, exists bool)
 	Consumers(generation uint32) uint32
-	// CatchUp extends an existing queue to the visible end, and reports whether it knows all its older messages.
-	CatchUp(generation uint32) (complete bool)
+	// CatchUp extends an existing queue to the visible end, and reports whether it knows all its messages before stop.
+	CatchUp(generation uint32, stop uint64) (complete bool)
 	MayHaveFlows() bool
 	// PlaceOf returns the index and append time of the first frame at or after offset.
 	PlaceOf(offset uint64) (index, since uint64, err error)

@@ -13,7 +13,7 @@ import (
 //
 // Ownership: guarded by the partition's lock.
 type Index struct {
-	offsets logindex.Index // LEASE and SETTLE records, and the SUBSCRIPTION records that name later queues
+	offsets logindex.Index // LEASE, SETTLE and FILTER records, and the SUBSCRIPTION records that name later queues
 	tickets logindex.Index // CANCEL records, and copies of SCHEDULE records
 
 	unindexed   uint64 // the records up to this index may be missing from both
@@ -49,6 +49,11 @@ func (x *Index) MentionOutcomes(m *logindex.Mentions, items []protocol.Settled) 
 			m.Add(&x.offsets, traceKey(it.Base), traceKey(it.End()-1))
 		}
 	}
+}
+
+// MentionFilter mentions the messages of a FILTER record that has some.
+func (x *Index) MentionFilter(m *logindex.Mentions, r *protocol.FilterRecord) {
+	m.Add(&x.offsets, traceKey(r.Base), traceKey(r.End()-1))
 }
 
 // MentionTicket mentions the ticket of a CANCEL record.

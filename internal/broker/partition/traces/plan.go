@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -44,13 +45,18 @@ func (p *Plan) AddQueue(generation uint32, start uint64) {
 // endWith applies a frame, and reports whether no later frame can be about the messages.
 func (p *Plan) endWith(f protocol.Frame) bool {
 	if f.Opcode() == protocol.ControlSettle && p.record.Decode(f.Body()) == nil {
-		generation := p.record.Generation
-		p.byQueue[generation] = slices.DeleteFunc(p.byQueue[generation], p.recordEnds)
-		if len(p.byQueue[generation]) == 0 {
-			delete(p.byQueue, generation)
-		}
+		p.removeEnded(p.record.Generation, p.recordEnds)
+	} else if r, isFilter := logread.FilterRecord(f); isFilter {
+		p.removeEnded(r.Generation, r.Filtered)
 	}
 	return len(p.byQueue) == 0 && f.Index() >= p.lastRemoval
+}
+
+func (p *Plan) removeEnded(generation uint32, ended func(offset uint64) bool) {
+	p.byQueue[generation] = slices.DeleteFunc(p.byQueue[generation], ended)
+	if len(p.byQueue[generation]) == 0 {
+		delete(p.byQueue, generation)
+	}
 }
 
 // recordEnds reports whether record is the last one of its queue about the message.

@@ -1,0 +1,174 @@
+package filters
+
+import (
+	"encoding/binary"
+	"iter"
+	"math"
+	"math/bits"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Filter is the filter of one queue in one partition. The zero value lets every message pass.
+//
+//	          in the queue, or filtered    no match    not read
+//	log  ├──────────────────────────────┼───────────┼───────────┤
+//	                                 examined    scanned      stable
+//
+// Ownership: guarded by the partition's lock.
+type Filter struct {
+	text    string
+	pattern *match.Pattern // nil = none; each change and each rebuild makes a new one
+
+	// These follow from the log.
+	examined uint64
+	filtered uint64 // messages, by all patterns that the queue has had
+	missed   uint64 // messages, by this pattern
+	matched  bool   // this pattern has let a message pass
+
+	scanned   uint64
+	announced uint64 // consumers were woken for the messages before this offset
+	lag       lag
+}
+
+// Set changes the pattern to a checked text, or removes it. If there was none, the messages before from pass unexamined.
+func (f *Filter) Set(text string, from uint64) {
+	if text == f.text {
+		return
+	}
+	if f.Active() {
+		from = f.examined
+	}
+	pattern, _ := match.Parse(text) // nil for the empty text
+	*f = Filter{text: text, pattern: pattern, examined: from, scanned: from, filtered: f.filtered}
+}
+
+// Active reports whether there is a pattern.
+func (f *Filter) Active() bool { return f.pattern != nil }
+
+// Limit is the offset up to which the queue may take messages.
+func (f *Filter) Limit() uint64 {
+	if !f.Active() {
+		return math.MaxUint64
+	}
+	return f.examined
+}
+
+// Advance raises Limit, because the messages before end are examined or removed.
+func (f *Filter) Advance(end uint64) {
+	f.examined = max(f.examined, end)
+	f.scanned = max(f.scanned, end)
+}
+
+// Count adds the effect of a FILTER record.
+func (f *Filter) Count(passed, filtered uint64) {
+	f.filtered += filtered
+	f.missed += filtered
+	f.matched = f.matched || passed > 0
+}
+
+// Filtered is the number of messages that were ever kept out of the queue.
+func (f *Filter) Filtered() uint64 { return f.filtered }
+
+// Results returns how many messages the present pattern has kept out, and whether it has let any pass.
+func (f *Filter) Results() (missed uint64, matched bool) { return f.missed, f.matched }
+
+// Unrecorded is the number of messages after Limit that are known not to match.
+func (f *Filter) Unrecorded() uint64 { return f.scanned - f.examined }
+
+// Behind reports whether the last step ended before the stable offset.
+func (f *Filter) Behind() bool { return f.lag.goal != 0 }
+
+// CatchingUp reports whether there may be unread messages, and waiting for all of them would end.
+func (f *Filter) CatchingUp() bool {
+	if !f.Behind() {
+		return f.Active() && !f.lag.reachedEnd
+	}
+	return !f.lag.growing
+}
+
+// Memory estimates the bytes of the text and the pattern.
+func (f *Filter) Memory() int64 {
+	const listBytes = 16 * match.MaxValues
+	if !f.Active() {
+		return 0
+	}
+	return 2*int64(len(f.text)) + listBytes
+}
+
+// lag follows the distance between a filter and the end of the log.
+type lag struct {
+	goal, distance uint64 // the stable offset at the last measurement, and how far that was; 0 = it is not behind
+	growing        bool   // messages arrive at least as fast as they are read
+	reachedEnd     bool   // at least once
+	waited         int    // rounds; see maxWaitRounds
+}
+
+// note follows each step. It measures again whenever the earlier goal is reached.
+func (l *lag) note(scanned, stable uint64) {
+	switch {
+	case scanned >= stable:
+		*l = lag{reachedEnd: true}
+	case scanned >= l.goal:
+		l.growing = l.goal != 0 && stable-scanned >= l.distance
+		l.goal, l.distance = stable, stable-scanned
+	}
+}
+
+// Used reports whether a checkpoint needs the snapshot.
+func (f *Filter) Used() bool { return f.Active() || f.filtered > 0 }
+
+const snapshotSize = 25
+
+// AppendSnapshot appends the state except for the pattern, which is in the queue's definition.
+//
+//	examined u64 | filtered u64 | missed u64 | matched u8
+func (f *Filter) AppendSnapshot(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, f.examined)
+	dst = binary.BigEndian.AppendUint64(dst, f.filtered)
+	dst = binary.BigEndian.AppendUint64(dst, f.missed)
+	if f.matched {
+		return append(dst, 1)
+	}
+	return append(dst, 0)
+}
+
+// Restore reads a snapshot, after Set.
+func (f *Filter) Restore(b []byte) error {
+	if len(b) != snapshotSize {
+		return checkpoint.ErrFormat
+	}
+	fields := protocol.FieldsOf(b)
+	f.Advance(fields.U64())
+	f.filtered = fields.U64()
+	f.missed = fields.U64()
+	f.matched = fields.U8() != 0
+	return nil
+}
+
+// FilteredRanges yields the ranges [base, end) of the messages that a record keeps out, in ascending order.
+func FilteredRanges(r *protocol.FilterRecord) iter.Seq2[uint64, uint64] {
+	return func(yield func(base, end uint64) bool) {
+		base := r.Base
+		for i := range len(r.Passed) {
+			for set := r.Passed[i]; set != 0; set &= set - 1 {
+				passed := min(r.Base+uint64(8*i+bits.TrailingZeros8(set)), r.End())
+				if base < passed && !yield(base, passed) {
+					return
+				}
+				base = passed + 1
+			}
+		}
+		if base < r.End() {
+			yield(base, r.End())
+		}
+	}
+}
+
+// Accepts reports whether a message with these headers matches a pattern.
+func Accepts(p *match.Pattern, headers protocol.Headers) bool {
+	value, found := headers.Get(p.Header)
+	return found && p.Matches(value)
+}

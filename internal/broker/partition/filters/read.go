@@ -1,0 +1,170 @@
+package filters
+
+import (
+	"errors"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	// A step ends with the frame that reaches one of these. The bytes are counted after decompression.
+	stepBytes    = 1 << 20
+	stepMessages = 1 << 14
+	// maxStepMessages ends a step even within a frame, and so bounds a FILTER record.
+	maxStepMessages = 1 << 16
+)
+
+// scan is the part of one queue in a step. It is used without the lock.
+type scan struct {
+	generation uint32
+	pattern    *match.Pattern
+	base       uint64       // Filter.examined when it began
+	from       uint64       // Filter.scanned when it began
+	copies     []flow.Range // see Queue.Copies
+	mayWait    bool         // see maxWaitRounds
+
+	to     uint64 // how far it has read
+	passed []byte // protocol.FilterRecord.Passed
+}
+
+// pass lets those of the messages [from, to) pass that the scan covers.
+func (c *scan) pass(from, to uint64) {
+	for offset := max(from, c.from); offset < to; offset++ {
+		bit := offset - c.base
+		for uint64(len(c.passed)) <= bit/8 {
+			c.passed = append(c.passed, 0)
+		}
+		c.passed[bit/8] |= 1 << (bit % 8)
+	}
+}
+
+// step reads one part of the log for all scans that begin within it.
+type step struct {
+	scans   []scan // ascending by from
+	reached int    // how many of them begin before the end of the current frame
+	at, end uint64 // the next offset, and the one at which it must stop
+	bytes   int64
+	plain   *[]byte // a decompressed frame
+}
+
+var plainFrames = sync.Pool{New: func() any { return new([]byte) }}
+
+// read does one step from the first of the scans, which begins before stable. It returns how many of them have taken part,
+// which is at least one. After an error they have what was read before it.
+func (s *Scanner) read(scans []scan, stable uint64) (int, error) {
+	first := scans[0].from
+	st := step{scans: scans, reached: 1, at: first, end: min(stable, first+maxStepMessages), plain: plainFrames.Get().(*[]byte)}
+	defer plainFrames.Put(st.plain)
+	frames := s.log.Storage.FrameReader()
+	defer frames.Close()
+
+	var err error
+	mostBytes := s.log.Node.Scaled(stepBytes)
+	for err == nil && st.at < min(st.end, first+stepMessages) && st.bytes < mostBytes {
+		err = s.readFrame(&st, frames)
+	}
+	for i := range st.reached {
+		c := &scans[i]
+		c.to = st.at
+		for _, r := range c.copies {
+			c.pass(r.Base, min(r.End, c.to))
+		}
+	}
+	s.log.Node.Counts.FilterReadMessages.Add(st.at - first)
+	s.log.Node.Counts.FilterReadBytes.Add(uint64(st.bytes))
+	return st.reached, err
+}
+
+// readFrame moves a step past its next frame, or past the messages that cannot be read there. Those pass, so that the
+// queue reports them as it does without a filter.
+func (s *Scanner) readFrame(st *step, frames *storage.FrameReader) error {
+	if aborted := s.tracker.NextAborted(st.at); aborted.Base <= st.at { // the queue skips them
+		st.passAll(aborted.End)
+		return nil
+	}
+	f, err := frames.Offset(st.at)
+	if err == nil {
+		st.examine(f)
+		return nil
+	}
+	if gap, compacted := errors.AsType[*storage.GapError](err); compacted {
+		st.advance(gap.Next)
+		return nil
+	}
+	// If another replica has the frame, it would deliver all that has passed here.
+	if !logread.Unreadable(err) || s.log.HandOverUnlessLost(st.at, err) {
+		return s.log.At(err)
+	}
+	end := max(st.at+1, s.log.Storage.Start())
+	if damage, damaged := errors.AsType[*storage.CorruptError](err); damaged {
+		end = max(end, damage.To)
+	}
+	st.passAll(end)
+	return nil
+}
+
+// advance moves the step towards an offset, and returns the scans that cover some of the way.
+func (st *step) advance(to uint64) []scan {
+	st.at = min(to, st.end)
+	for st.reached < len(st.scans) && st.scans[st.reached].from < st.at {
+		st.reached++
+	}
+	return st.scans[:st.reached]
+}
+
+// passAll is advance that lets every message pass.
+func (st *step) passAll(to uint64) {
+	from := st.at
+	scans := st.advance(to)
+	for i := range scans {
+		scans[i].pass(from, st.at)
+	}
+}
+
+// examine compares the messages of a frame with the patterns.
+func (st *step) examine(f protocol.Frame) {
+	from := st.at
+	_, end := f.Span()
+	scans := st.advance(end)
+	if f.Compressed() {
+		if plain, err := protocol.AppendDecompressed((*st.plain)[:0], f); err == nil {
+			*st.plain, f = plain, plain
+		}
+	}
+	st.bytes += int64(len(f))
+
+	prelude := f.Prelude()
+	records := protocol.Records(f)
+	for records.Next() && records.Record.Offset < st.at {
+		compare(scans, &records.Record)
+	}
+	unreadable := prelude.Codec != 0 || records.Err() != nil
+	addressee, addressed := flow.Addressee(&prelude)
+	for i := range scans {
+		if unreadable || addressed && addressee == scans[i].generation {
+			scans[i].pass(from, st.at)
+		}
+	}
+}
+
+// compare lets a message pass in the scans whose patterns it matches.
+func compare(scans []scan, r *protocol.Record) {
+	var header string // most queues of a topic name the same one
+	var value []byte
+	var found bool
+	for i := range scans {
+		c := &scans[i]
+		if c.pattern.Header != header {
+			header = c.pattern.Header
+			value, found = r.Headers.Get(header)
+		}
+		if found && c.pattern.Matches(value) {
+			c.pass(r.Offset, r.Offset+1)
+		}
+	}
+}

@@ -1,0 +1,286 @@
+// Package filters decides which messages enter the queues that have a filter.
+//
+// Such a queue takes messages only up to the Limit of its Filter. The Scanner reads the log from there without the
+// partition's lock, once for all queues at that position, and appends its decisions as FILTER records. They are logged
+// because replay reads no ordinary messages. A FILTER record precedes every lease of its range, so it needs no flush.
+//
+// Workers run the scanners in the background. A request that needs a current queue does steps itself. Steps may therefore
+// run concurrently: the first to finish counts, and the others are discarded.
+package filters
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"slices"
+	"sort"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	// A range without a match is recorded once it has maxUnrecorded messages, or after recordDelay.
+	maxUnrecorded = 4096
+	recordDelay   = time.Second
+	// maxWaitRounds is how long a new filter waits for one that is further behind, so that they can share the rest of the log.
+	maxWaitRounds = 256
+	// patience is how long Await reads.
+	patience = 5 * time.Second
+)
+
+// Host gives a Scanner the partition's state.
+type Host interface {
+	OpenServed() (Locked, error)
+	OpenServedForChange() (Locked, error)
+	// AwaitVisible parks w until the log has passed seen, unless it has or never will.
+	AwaitVisible(w *wait.Waiter, seen storage.End) (parked bool, err error)
+}
+
+// Locked is the partition's state while its lock is held.
+type Locked interface {
+	// FilteredQueues yields the queues that have a pattern and may take messages.
+	FilteredQueues() iter.Seq[Queue]
+	// FilterOf returns nil if the queue was removed.
+	FilterOf(generation uint32) *Filter
+	// LogFilter applies a record, and adds it to the next append.
+	LogFilter(*protocol.FilterRecord)
+	// AppendAndUnlock makes that append, and wakes the consumers of some queues. After an error the state has been rebuilt
+	// without the records.
+	AppendAndUnlock(changed []uint32) error
+	Unlock()
+}
+
+// Queue is a queue whose partition is locked.
+type Queue struct {
+	Generation uint32
+	Name       string
+	Filter     *Filter
+	Copies     flow.Ranges // redriven copies of its steps, which pass although they need not be addressed to it
+}
+
+// Scanner examines the messages of one partition. It is safe for concurrent use.
+type Scanner struct {
+	// immutable
+	log     *served.Log
+	tracker *tracker.Tracker
+	host    Host
+	pending *wait.Pool[*Scanner] // of its worker
+
+	inUse   atomic.Bool // some queue may have a filter; written under the partition's lock
+	failing atomic.Bool // the last round has failed
+	resting bool        // it has failed to change the state; only its worker uses this
+
+	waiter wait.Waiter
+	parked atomic.Bool   // waiter is parked, or about to be
+	seen   atomic.Uint64 // the stable offset of the last round
+}
+
+// Start follows a change after which a queue has messages to examine. The partition is locked.
+func (s *Scanner) Start() {
+	s.inUse.Store(true)
+	s.pending.Put(s)
+}
+
+// Failing reports whether the log cannot be read or written now.
+func (s *Scanner) Failing() bool { return s.failing.Load() }
+
+// plan returns a scan for each filter, ascending by position, and the offset up to which they may read. With a selector,
+// it begins with that queue, and is empty if the queue has no filter.
+func (s *Scanner) plan(first Selector) (scans []scan, stable uint64, err error) {
+	if !s.inUse.Load() {
+		return nil, 0, nil
+	}
+	st, err := s.host.OpenServed()
+	if err != nil {
+		return nil, 0, err
+	}
+	defer st.Unlock()
+	stable = s.tracker.Stable().Offset
+	var selected uint32
+	for q := range st.FilteredQueues() {
+		scans = append(scans, newScan(q))
+		if first != nil && first(q) {
+			selected = q.Generation
+		}
+	}
+	s.inUse.Store(len(scans) > 0)
+	rank := func(c scan) uint32 { // the selected queue precedes the others at its position
+		if c.generation == selected {
+			return 0
+		}
+		return c.generation
+	}
+	slices.SortFunc(scans, func(a, b scan) int { return cmp.Or(cmp.Compare(a.from, b.from), cmp.Compare(rank(a), rank(b))) })
+	for first != nil && len(scans) > 0 && scans[0].generation != selected {
+		scans = scans[1:]
+	}
+	return scans, stable, nil
+}
+
+func newScan(q Queue) scan {
+	f := q.Filter
+	c := scan{generation: q.Generation, pattern: f.pattern, base: f.examined, from: f.scanned, to: f.scanned}
+	c.mayWait = !f.lag.reachedEnd && f.Behind() && f.lag.waited < maxWaitRounds
+	first := sort.Search(len(q.Copies), func(i int) bool { return q.Copies[i].End > c.from })
+	end := sort.Search(len(q.Copies), func(i int) bool { return q.Copies[i].Base >= c.from+maxStepMessages })
+	c.copies = slices.Clone(q.Copies[first:end])
+	return c
+}
+
+// outcome is what remains to do after some scans.
+type outcome struct {
+	unread     bool  // a filter is behind, and can read on
+	unrecorded bool  // a range without a match waits for its record
+	discarded  bool  // a scan was out of date
+	readErr    error // stopped some filters, which does not delay the others
+}
+
+// round does one step for each filter. With recordAll, no range waits for its record.
+func (s *Scanner) round(recordAll bool) (outcome, error) {
+	scans, stable, err := s.plan(nil)
+	if err != nil {
+		return outcome{}, err
+	}
+	s.seen.Store(stable)
+	var readErr error
+	anyWaits := false
+	for i := 0; i < len(scans) && scans[i].from < stable; {
+		if i > 0 && scans[i].mayWait && readErr == nil {
+			anyWaits = true
+			i++
+			continue
+		}
+		n, err := s.read(scans[i:], stable)
+		readErr = cmp.Or(readErr, err)
+		i += n
+	}
+	left, err := s.apply(scans, stable, recordAll)
+	left.unread = left.unread || anyWaits
+	left.readErr = readErr
+	return left, err
+}
+
+// apply gives the queues the results of their scans. It releases the lock after about maxStepMessages.
+func (s *Scanner) apply(scans []scan, stable uint64, recordAll bool) (left outcome, err error) {
+	for len(scans) > 0 {
+		st, err := s.host.OpenServedForChange()
+		if err != nil {
+			return left, err
+		}
+		var changed []uint32
+		var messages uint64
+		for ; len(scans) > 0 && messages < maxStepMessages; scans = scans[1:] {
+			c := &scans[0]
+			f := st.FilterOf(c.generation)
+			if !c.continues(f) {
+				left.discarded = true
+				continue
+			}
+			if c.applyTo(st, f, stable, recordAll) {
+				changed = append(changed, c.generation)
+			}
+			messages += c.to - c.from
+			left.unread = left.unread || f.Behind() && c.to > c.from
+			left.unrecorded = left.unrecorded || f.Unrecorded() > 0
+		}
+		if err := st.AppendAndUnlock(changed); err != nil {
+			return left, err
+		}
+	}
+	return left, nil
+}
+
+// continues reports whether a filter is as it was when the scan began. It is not after a change of the queue, a rebuild,
+// a trim or another step.
+func (c *scan) continues(f *Filter) bool {
+	return f != nil && f.pattern == c.pattern && f.examined == c.base && f.scanned == c.from
+}
+
+// applyTo moves a filter to the end of the scan, and reports whether its queue may have changed for consumers.
+func (c *scan) applyTo(st Locked, f *Filter, stable uint64, recordAll bool) (changed bool) {
+	wasCatchingUp := f.CatchingUp()
+	if c.mayWait && c.to == c.from {
+		f.lag.waited++
+	}
+	f.scanned = c.to
+	f.lag.note(c.to, stable)
+	n := f.Unrecorded()
+	isDue := len(c.passed) > 0 || n >= maxUnrecorded || recordAll && n > 0
+	if isDue {
+		st.LogFilter(&protocol.FilterRecord{Generation: c.generation, Base: c.base, Records: uint32(n), Passed: string(c.passed)})
+	}
+	// The messages from before the first pattern need no record, but may have only now become stable.
+	hasOlder := f.announced < min(c.base, stable)
+	f.announced = max(f.announced, min(f.examined, stable))
+	return isDue || hasOlder || wasCatchingUp != f.CatchingUp()
+}
+
+// Selector chooses one queue.
+type Selector func(Queue) bool
+
+// Named selects a queue by its name.
+func Named(name string) Selector { return func(q Queue) bool { return q.Name == name } }
+
+// Numbered selects a queue by its generation.
+func Numbered(generation uint32) Selector {
+	return func(q Queue) bool { return q.Generation == generation }
+}
+
+// stepFor does one step for a queue, and for those that share it. done says that the queue had no need of it, because it
+// has examined the messages before end.
+func (s *Scanner) stepFor(queue Selector, end uint64, recordAll bool) (left outcome, done bool, err error) {
+	scans, stable, err := s.plan(queue)
+	if len(scans) == 0 || scans[0].base >= min(end, stable) {
+		return left, true, err
+	}
+	n, readErr := 1, error(nil)
+	if scans[0].from < stable {
+		n, readErr = s.read(scans, stable)
+	}
+	left, err = s.apply(scans[:n], stable, recordAll)
+	return left, false, cmp.Or(err, readErr)
+}
+
+// FindMatches gives a queue the matches that were published before the call, unless that takes more than one step.
+func (s *Scanner) FindMatches(queue Selector) { s.refresh(queue, false) }
+
+// Refresh is FindMatches that also records the other messages, for a request that reports counts or statuses.
+func (s *Scanner) Refresh(queue Selector) { s.refresh(queue, true) }
+
+func (s *Scanner) refresh(queue Selector, recordAll bool) {
+	const attempts = 3 // the step that finished first may have begun before the call
+	for range attempts {
+		left, _, err := s.stepFor(queue, protocol.NoStop, recordAll)
+		if err != nil || !left.discarded { // the worker meets the same error, and reports it
+			return
+		}
+	}
+}
+
+// Await returns when a queue has examined the messages before end that are stable now. An action on the others would have
+// no effect, and they would run later.
+//
+// Errors: protocol.Throttled after patience; those of the log and of ctx.
+func (s *Scanner) Await(ctx context.Context, name string, end uint64) error {
+	if !s.inUse.Load() {
+		return nil
+	}
+	end = min(end, s.tracker.Stable().Offset)
+	clock := s.log.Node.Clock
+	for began := clock.Steady(); time.Duration(clock.Steady()-began) < patience; {
+		_, done, err := s.stepFor(Named(name), end, true)
+		if err = cmp.Or(err, ctx.Err()); done || err != nil {
+			return err
+		}
+	}
+	return s.log.At(&protocol.Error{Code: protocol.Throttled, Hint: "try again when it has caught up",
+		Detail: fmt.Sprintf("the filter of queue %s has not examined these messages yet", name)})
+}

@@ -1,0 +1,122 @@
+package filters
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
+)
+
+// workerCount bounds the partitions that are read in the background at one time, and with them the frames in memory.
+const workerCount = 4
+
+// Workers run the scanners of a broker. Each scanner belongs to one worker, whose scanners take turns.
+type Workers struct {
+	pending [workerCount]*wait.Pool[*Scanner]
+	created atomic.Uint32 // scanners
+}
+
+// NewWorkers returns Workers that do not run yet.
+func NewWorkers() *Workers {
+	w := new(Workers)
+	for i := range w.pending {
+		w.pending[i] = wait.NewPool[*Scanner]()
+	}
+	return w
+}
+
+// NewScanner returns the Scanner of a partition. It does nothing until Start.
+func (w *Workers) NewScanner(log *served.Log, t *tracker.Tracker, host Host) *Scanner {
+	s := &Scanner{log: log, tracker: t, host: host, pending: w.pending[w.created.Add(1)%workerCount]}
+	s.waiter.Wake = func() {
+		s.parked.Store(false)
+		s.awaitMessages()
+	}
+	return s
+}
+
+// Run examines messages until ctx ends.
+func (w *Workers) Run(ctx context.Context) {
+	var running sync.WaitGroup
+	for _, pending := range w.pending {
+		running.Go(func() { work(ctx, pending) })
+	}
+	running.Wait()
+}
+
+func work(ctx context.Context, pending *wait.Pool[*Scanner]) {
+	later := wait.NewPool[*Scanner]() // those with an unrecorded range, or an error
+	var due <-chan time.Time
+	for {
+		source := pending
+		select {
+		case <-ctx.Done():
+			return
+		case <-pending.Filled:
+		case <-due:
+			source, due = later, nil
+		}
+		for _, s := range source.Take() {
+			if ctx.Err() != nil {
+				return
+			}
+			if again := s.run(source == later); !again {
+				continue
+			}
+			later.Put(s)
+			if due == nil {
+				due = time.After(recordDelay)
+			}
+		}
+	}
+}
+
+// run does one round and arranges the next. It reports whether another is needed after recordDelay.
+func (s *Scanner) run(delayed bool) (again bool) {
+	if s.resting && !delayed { // each failed append causes a rebuild, which starts the scanner again
+		return true
+	}
+	left, err := s.round(delayed)
+	s.resting = err != nil
+	err = cmp.Or(err, left.readErr)
+	failed := s.log.Failed(s.log.Attempted(health.Filters, err))
+	if wasFailing := s.failing.Swap(failed); failed && !wasFailing {
+		s.log.Node.Log.Warn("the filters of queues cannot examine messages now", "error", err)
+	}
+	switch {
+	case s.resting:
+		return !s.log.Retired()
+	case left.unread || left.discarded:
+		s.pending.Put(s)
+	default:
+		s.awaitMessages()
+	}
+	return left.unrecorded || failed
+}
+
+// awaitMessages requests a round as soon as the stable offset has moved. Control records, such as FILTER, do not move it.
+func (s *Scanner) awaitMessages() {
+	for s.inUse.Load() && !s.log.Retired() && s.parked.CompareAndSwap(false, true) {
+		stable := s.tracker.Stable()
+		if stable.Offset > s.seen.Load() {
+			s.parked.Store(false)
+			s.pending.Put(s)
+			return
+		}
+		parked, err := s.host.AwaitVisible(&s.waiter, stable)
+		if parked {
+			return
+		}
+		s.parked.Store(false)
+		if err != nil { // the partition has too many waiters
+			time.AfterFunc(recordDelay, s.awaitMessages)
+			return
+		}
+	}
+}
