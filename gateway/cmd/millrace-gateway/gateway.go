@@ -58,6 +58,7 @@ type gateway struct {
 	memoryLimit int64 // of the process at its start, in bytes
 
 	local          *inproc.Listener // of a node in this process; nil if there is none
+	nodeID         uint64           // of that node
 	maxConnections int              // of each listener, if its flag allows more; 0 = no further limit
 }
 
@@ -124,6 +125,7 @@ func (g *gateway) useLocalNode() {
 
 // attach lets a node accept the gateway's connections until the node stops.
 func (g *gateway) attach(n *node.Node) {
+	g.nodeID = n.Broker.NodeID()
 	g.upstream.Clients = seam.Of(n.Broker).Clients()
 	g.upstream.Addr = n.Addr                    // for the log
 	go func() { _ = n.Server.Serve(g.local) }() // it fails only when the server closes

@@ -75,6 +75,7 @@ func kafkaFlags(fs *flag.FlagSet) newServer {
 			c.Gateways = addrlist.Split(*list)
 		}
 		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, g.connectionLimit(connections)
+		c.Node = g.nodeID
 		c.Memory = g.addBudget(cmp.Or(c.Memory, kafka.DefaultMemory), cli.Given(fs, "kafka-memory"))
 		return kafka.New(c)
 	}

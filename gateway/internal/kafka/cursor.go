@@ -38,6 +38,7 @@ type cursor struct {
 	topicID   uint64 // read before the subscription started
 	codec     codec  // the consumer's fetchCodec
 	isolation isolation
+	redirect  redirect
 	current   bool // the last refresh found that the subscription can continue
 
 	next     uint64 // the offset after the last response
@@ -95,7 +96,7 @@ func (cur *cursor) stop() {
 	cur.partition.Close()
 	cur.discard()
 	*cur = cursor{key: cur.key, name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID,
-		codec: cur.codec, isolation: cur.isolation, next: cur.next, ends: cur.ends, lastSize: cur.lastSize}
+		codec: cur.codec, isolation: cur.isolation, next: cur.next, ends: cur.ends, lastSize: cur.lastSize, redirect: cur.redirect}
 }
 
 func (cur *cursor) discard() {

@@ -120,6 +120,7 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 		c.refreshWhileWaiting(cursors, maxWaitOf(q))
 	} else {
 		c.refreshCursors(ctx, named)
+		c.redirectCursors(ctx, named)
 		began = time.Now()
 	}
 	if err := c.awaitRecords(ctx, q, cursors, began); err != nil {
@@ -325,8 +326,12 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 
 // refuseFetch reports the error of a cursor, and drops the cursor. A Fetch response has no room for the error's text.
 func (c *conn) refuseFetch(cur *cursor, res *kmsg.FetchResponseTopicPartition) {
-	defer c.consumer.drop(cur)
 	res.ErrorCode, res.HighWatermark, res.LastStableOffset, res.LogStartOffset = readErrorCode(cur.err), -1, -1, -1
+	if cur.err == errRedirected {
+		cur.err = nil // the cursor stays, to remember that the client was told
+		return
+	}
+	defer c.consumer.drop(cur)
 	switch e := protocol.AsError(cur.err); {
 	case e.Code == protocol.OffsetOutOfRange:
 		res.HighWatermark, res.LastStableOffset, res.LogStartOffset = int64(e.To), int64(e.To), int64(e.From)

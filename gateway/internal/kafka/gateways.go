@@ -21,6 +21,8 @@ type node struct {
 	id   int32
 	host string
 	port int32
+
+	member uint64 // its Config.Node, while it can serve; set by conn.nodes
 }
 
 func parseNode(id int32, addr string) (node, error) {
@@ -29,7 +31,7 @@ func parseNode(id int32, addr string) (node, error) {
 	if err != nil || bad != nil || host == "" || n == 0 {
 		return node{}, fmt.Errorf("the advertised Kafka address %q is not HOST:PORT", addr)
 	}
-	return node{id, host, int32(n)}, nil
+	return node{id: id, host: host, port: int32(n)}, nil
 }
 
 // gateways knows which gateways are up. Any of them serves any partition, so their views need not agree.
@@ -44,8 +46,9 @@ type gateway struct {
 	addr    string
 	self    bool
 	down    atomic.Bool
-	unable  atomic.Bool // it has answered that it cannot serve
-	current atomic.Bool // it answered the last probe that reached it, which release 0.4.0 does not
+	unable  atomic.Bool   // it has answered that it cannot serve
+	current atomic.Bool   // it answered the last probe that reached it, which release 0.4.0 does not
+	runsIn  atomic.Uint64 // the node in its last answer to a probe
 }
 
 func newGateways(config Config, log *slog.Logger) (*gateways, error) {
@@ -96,6 +99,7 @@ func (g *gateways) check(ctx context.Context, other *gateway) {
 	if err == nil {
 		other.current.Store(answer != noAnswer)
 		other.unable.Store(answer == answerUnable)
+		other.runsIn.Store(answer.member())
 	}
 	if down := err != nil; ctx.Err() == nil && other.down.Swap(down) != down {
 		g.log.Info("another gateway changed its state", "gateway", other.addr, "up", !down, "error", err)
@@ -139,11 +143,14 @@ type nodes []node
 // nodes returns the gateways that are up, and this one among them.
 func (c *conn) nodes() (up nodes, self node) {
 	for _, g := range c.server.gateways.all {
+		n := g.node
+		n.member = g.runsIn.Load()
 		if g.self {
-			self = g.node
+			n.member = c.server.probeAnswer().member()
+			self = n
 		}
 		if !g.down.Load() {
-			up = append(up, g.node)
+			up = append(up, n)
 		}
 	}
 	if len(up) == 0 {

@@ -88,12 +88,7 @@ func (b *broker) leader(ctx context.Context, name partitionName, age time.Durati
 	if l.as == nil {
 		return b.Conn, true
 	}
-	if l.topic != name.topic || time.Since(l.asked) >= age {
-		l.topic, l.asked = name.topic, time.Now()
-		if b.ask(ctx, protocol.OpRoutes, 0, name.topic, nil, &l.routes) != nil {
-			l.routes = clusterinfo.Routes{} // OPEN reports the error
-		}
-	}
+	b.renewRoutes(ctx, name.topic, age)
 	node := l.routes.Node(l.routes.Leader(uint32(name.partition)))
 	if known = nodeUp(&l.routes, node.ID); !known || node.ID == l.routes.Self || node.Client == "" {
 		return b.Conn, known
@@ -126,6 +121,30 @@ func (b *broker) leader(ctx context.Context, name partitionName, age time.Durati
 	}
 	l.links[node.ID] = link
 	return link, true
+}
+
+// routes returns recent routes of a topic, which are empty after an error.
+func (b *broker) routes(ctx context.Context, topic string) clusterinfo.Routes {
+	select {
+	case b.leaders.lock <- struct{}{}:
+		defer func() { <-b.leaders.lock }()
+	case <-ctx.Done():
+		return clusterinfo.Routes{}
+	}
+	b.renewRoutes(ctx, topic, routesAge)
+	return b.leaders.routes
+}
+
+// renewRoutes makes leaders.routes those of a topic, of at most the given age; the lock is held.
+func (b *broker) renewRoutes(ctx context.Context, topic string, age time.Duration) {
+	l := &b.leaders
+	if l.topic == topic && time.Since(l.asked) < age {
+		return
+	}
+	if b.ask(ctx, protocol.OpRoutes, 0, topic, nil, &l.routes) != nil {
+		l.routes = clusterinfo.Routes{} // OPEN reports the error
+	}
+	l.topic, l.asked = topic, time.Now()
 }
 
 func nodeUp(routes *clusterinfo.Routes, id uint64) bool {

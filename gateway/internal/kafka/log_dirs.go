@@ -25,8 +25,9 @@ func (c *conn) describeLogDirs(ctx context.Context, q *kmsg.DescribeLogDirsReque
 	dir.Dir = "/millrace"
 	err := c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
 		var held []int32
+		routes := c.routesFor(ctx, up, t.Name)
 		for i := range int32(len(t.Partitions)) {
-			if (q.Topics == nil || asked[partitionName{t.Name, i}]) && slices.Contains(up.describe(t.Name, i, t.Partitions[i]).ISR, self.id) {
+			if (q.Topics == nil || asked[partitionName{t.Name, i}]) && slices.Contains(up.describe(t.Name, i, t.Partitions[i], &routes).ISR, self.id) {
 				held = append(held, i)
 			}
 		}

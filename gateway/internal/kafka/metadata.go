@@ -71,12 +71,14 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 			out.AuthorizedOperations, refusal = c.broker.operations(ctx, access.ResourceTopic, t.Name)
 		}
 		out.Topic, out.ErrorCode = new(t.Name), metadataErrorCode(refusal)
+		var routes clusterinfo.Routes
 		if refusal == nil {
 			out.TopicID = topicUUID(t.ID)
+			routes = c.routesFor(ctx, up, t.Name)
 		}
 		out.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(t.Partitions))
 		for i, count := range t.Partitions {
-			out.Partitions[i] = up.describe(t.Name, int32(i), count)
+			out.Partitions[i] = up.describe(t.Name, int32(i), count, &routes)
 		}
 		r.Topics = append(r.Topics, out)
 		return nil
@@ -136,8 +138,11 @@ const firstUnlisted = 1001
 // describe presents the replicas of a partition with the IDs of gateways, since clients must connect only to those. The
 // counts are true, and the IDs name no node (docs/design/gateway.md#replicas-and-lists). The leader comes first, where
 // tools expect the preferred one.
-func (up nodes) describe(topic string, partition int32, count clusterinfo.ReplicaCount) kmsg.MetadataResponseTopicPartition {
-	leader := up.choose(topic, partition)
+func (up nodes) describe(topic string, partition int32, count clusterinfo.ReplicaCount, routes *clusterinfo.Routes) kmsg.MetadataResponseTopicPartition {
+	leader, found := up.inLeader(routes, partition)
+	if !found {
+		leader = up.choose(topic, partition)
+	}
 	ids, first := make([]int32, max(count.Replicas, count.Up, count.InSync)), slices.Index(up, leader)
 	for i := range ids {
 		if i < len(up) {

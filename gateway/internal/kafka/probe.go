@@ -3,10 +3,12 @@ package kafka
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"net"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/tcpreset"
@@ -31,7 +33,19 @@ const (
 	noAnswer     probeAnswer = "" // from release 0.4.0, or through a proxy that does not pass on a half-close
 	answerAble   probeAnswer = "\x01"
 	answerUnable probeAnswer = "\x01\x02"
+	answerInNode probeAnswer = "\x01\x03" // it can serve, and its Config.Node follows
+
+	nodeIDSize = 8 // bytes
 )
+
+// member returns the node that an answer names, or 0.
+func (a probeAnswer) member() uint64 {
+	id, ok := strings.CutPrefix(string(a), string(answerInNode))
+	if !ok || len(id) != nodeIDSize {
+		return 0
+	}
+	return binary.BigEndian.Uint64([]byte(id))
+}
 
 var errNotHeld = errors.New("its address closes new connections at once")
 
@@ -48,9 +62,9 @@ func (g *gateways) probe(ctx context.Context, addr string) (probeAnswer, error) 
 	if err := nc.(halfCloser).CloseWrite(); err != nil {
 		return noAnswer, err
 	}
-	received, err := io.ReadAll(io.LimitReader(nc, int64(len(answerUnable))))
+	received, err := io.ReadAll(io.LimitReader(nc, int64(len(answerInNode)+nodeIDSize)))
 	switch answer := probeAnswer(received); {
-	case answer == answerAble, answer == answerUnable:
+	case answer == answerAble, answer == answerUnable, answer.member() != 0:
 		return answer, nil
 	case err != nil:
 		return noAnswer, cmp.Or(ctx.Err(), err)
@@ -84,13 +98,19 @@ func awaitByte(nc net.Conn, timeout time.Duration) error {
 	return err
 }
 
+func (s *Server) probeAnswer() probeAnswer {
+	switch {
+	case s.unable.Load():
+		return answerUnable
+	case s.config.Node == 0:
+		return answerAble
+	}
+	return probeAnswer(binary.BigEndian.AppendUint64([]byte(answerInNode), s.config.Node))
+}
+
 // answerProbe writes below TLS, because a probe makes no handshake.
 func (s *Server) answerProbe(nc net.Conn) {
-	answer := answerAble
-	if s.unable.Load() {
-		answer = answerUnable
-	}
-	_, _ = transportOf(nc).Write([]byte(answer)) // a port check has closed its connection already
+	_, _ = transportOf(nc).Write([]byte(s.probeAnswer())) // a port check has closed its connection already
 }
 
 // turnAway closes a connection for which there is no room; mu is held. A probe still gets its answer, because the other

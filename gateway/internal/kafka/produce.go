@@ -54,6 +54,7 @@ type line struct {
 	client    protocol.Prelude  // the number that an idempotent producer's next batch should have
 	own       protocol.Prelude  // the same for another producer, once it has had several batches in flight
 	last      arrival
+	redirect  redirect
 	added     identity // the last epoch to whose transaction the gateway has added the partition
 
 	unnumbered    atomic.Bool  // a batch without a number is in flight
@@ -239,6 +240,10 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 	if err = cmp.Or(b.err, err); err != nil {
 		return err
 	}
+	idempotent := in.ProducerID > 0 // another producer may not retry, or not in order
+	if idempotent && p.x.conn.redirectsBatch(ctx, b) {
+		return errRedirected
+	}
 	if err := p.enterTransaction(b, &in); err != nil {
 		return err
 	}
@@ -254,7 +259,7 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 		l.own = numberOf(newProducerID(), 0)
 	}
 	switch {
-	case in.ProducerID > 0:
+	case idempotent:
 		if fresh := numberOf(in.ProducerID, in.ProducerEpoch); fresh.ProducerID != l.client.ProducerID || fresh.ProducerEpoch != l.client.ProducerEpoch {
 			l.client = fresh
 			l.client.FirstSequence = uint32(in.FirstSequence)

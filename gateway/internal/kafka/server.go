@@ -41,6 +41,9 @@ type Config struct {
 	// same list, in any order. Empty = only this one.
 	Gateways []string
 
+	// Node is the ID of the node in this process, whose partitions this gateway should serve. 0 = there is none.
+	Node uint64
+
 	// DialGateway connects to another gateway to see whether it is up. The connection must have CloseWrite. Nil = TCP.
 	DialGateway func(ctx context.Context, addr string) (net.Conn, error)
 

@@ -1,0 +1,98 @@
+package kafka
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+)
+
+// This file sends clients to the gateway in the process of a partition's leader
+// (docs/design/gateway.md#a-gateway-in-each-node).
+
+// redirectInterval is the time between two checks of where a connection's partition is led.
+const redirectInterval = 5 * time.Second
+
+var errRedirected = refuse(kerr.NotLeaderForPartition, "the partition's leader has its own gateway; refresh the metadata")
+
+// routesFor returns the leaders of a topic. They are empty if they are unknown, or make no difference to the choice
+// among the gateways.
+func (c *conn) routesFor(ctx context.Context, up nodes, topic string) clusterinfo.Routes {
+	inNode := func(n node) bool { return n.member != 0 }
+	if len(up) == 1 || !c.broker.clustered() || !slices.ContainsFunc(up, inNode) {
+		return clusterinfo.Routes{}
+	}
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+	defer cancel()
+	return c.broker.routes(ctx, topic)
+}
+
+// inLeader returns the gateway in the process of a partition's leader.
+func (up nodes) inLeader(routes *clusterinfo.Routes, partition int32) (_ node, found bool) {
+	leader := routes.Leader(uint32(partition))
+	i := slices.IndexFunc(up, func(n node) bool { return n.member == leader })
+	if i < 0 || !nodeUp(routes, leader) {
+		return node{}, false
+	}
+	return up[i], true
+}
+
+// redirect decides when a connection is told that another gateway should serve a partition. That takes two checks in a
+// row with the same result, so that elections have ended and all gateways name the new leader. A client that stays is
+// not told again.
+type redirect struct {
+	checked time.Time
+	to      int32 // the ID of the other gateway; 0 = there is none
+	checks  int   // in a row that have found it
+
+	refusing bool // a producer's batch was refused, and has not been sent again on this connection
+}
+
+// observe takes the result of a check, and reports whether to tell the client.
+func (r *redirect) observe(now time.Time, to int32) bool {
+	if to != r.to {
+		*r = redirect{to: to}
+	}
+	r.checked = now
+	r.checks++
+	return to != 0 && r.checks == 2
+}
+
+// redirects checks a partition if that is due, and reports whether to answer with errRedirected.
+func (c *conn) redirects(ctx context.Context, r *redirect, name partitionName) bool {
+	if len(c.server.gateways.all) < 2 || time.Since(r.checked) < redirectInterval {
+		return false
+	}
+	up, self := c.nodes()
+	routes := c.routesFor(ctx, up, name.topic)
+	var to int32
+	if best, found := up.inLeader(&routes, name.partition); found && best != self {
+		to = best.id
+	}
+	return r.observe(time.Now(), to)
+}
+
+// redirectsBatch is redirects for the batch of an idempotent producer. It also refuses the batches that were sent behind
+// a refused one, which would be out of sequence.
+func (c *conn) redirectsBatch(ctx context.Context, b *batch) bool {
+	r := &b.line.redirect
+	if b.oldest {
+		r.refusing = false
+	} else if c.redirects(ctx, r, b.name) {
+		r.refusing = true
+	}
+	return r.refusing
+}
+
+// redirectCursors gives errRedirected to the cursors whose clients should move.
+func (c *conn) redirectCursors(ctx context.Context, cursors []*cursor) {
+	for _, cur := range cursors {
+		if cur.sub != nil && c.redirects(ctx, &cur.redirect, cur.name) {
+			c.consumer.stop(cur)
+			cur.err = errRedirected
+		}
+	}
+}
