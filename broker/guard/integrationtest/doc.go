@@ -1,0 +1,2 @@
+// Package integrationtest tests package guard in running brokers.
+package integrationtest

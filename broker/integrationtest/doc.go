@@ -1,0 +1,2 @@
+// Package integrationtest tests package broker in running brokers.
+package integrationtest

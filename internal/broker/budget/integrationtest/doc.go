@@ -1,0 +1,2 @@
+// Package integrationtest tests package budget in running brokers.
+package integrationtest

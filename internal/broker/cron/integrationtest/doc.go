@@ -1,0 +1,2 @@
+// Package integrationtest tests package cron in running brokers.
+package integrationtest

@@ -1,0 +1,2 @@
+// Package integrationtest tests package forward in running brokers.
+package integrationtest

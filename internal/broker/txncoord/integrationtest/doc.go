@@ -1,0 +1,2 @@
+// Package integrationtest tests package txncoord in running brokers.
+package integrationtest

@@ -1,0 +1,2 @@
+// Package integrationtest tests package txnstate in running brokers.
+package integrationtest

@@ -1,0 +1,2 @@
+// Package integrationtest tests package diskwatch in running brokers.
+package integrationtest
