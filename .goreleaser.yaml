@@ -13,8 +13,15 @@ builds:
     binary: millrace
     targets: [linux_amd64, linux_arm64, darwin_amd64, darwin_arm64, windows_amd64]
     flags: [-trimpath]
-    # .ci/run sets CROSS_GCFLAGS for files that are not published.
-    gcflags: ['all={{ if or (ne .Os .Runtime.Goos) (ne .Arch .Runtime.Goarch) }}{{ envOrDefault "CROSS_GCFLAGS" "" }}{{ end }}']
+    # .ci/run sets CROSS_GCFLAGS for files that are not published. The flag for this machine is the Makefile's,
+    # so that the packages are not compiled again.
+    gcflags:
+      - >-
+        {{ if or (ne .Os .Runtime.Goos) (ne .Arch .Runtime.Goarch) -}}
+        all={{ envOrDefault "CROSS_GCFLAGS" "" }}
+        {{- else -}}
+        github.com/millrace-mq/...=-dwarf=false
+        {{- end }}
     ldflags: ["-s -w {{ .Env.LDFLAGS }}"]
     mod_timestamp: "{{ .Env.SOURCE_DATE_EPOCH }}"
   - <<: *program

@@ -28,8 +28,11 @@ REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 
 # One set of build settings, so that the binary, the tests and the linters share the build cache.
+# Without debug information, and with less garbage collection in the compiler, compiling takes a quarter less time.
+# Stack traces and profiles need no debug information. For a debugger, use plain go build.
+BUILDFLAGS := -trimpath -gcflags=github.com/millrace-mq/...=-dwarf=false '-toolexec=env GOGC=400'
 export CGO_ENABLED := 0
-export GOFLAGS     += -trimpath
+export GOFLAGS     := $(GOFLAGS) $(if $(findstring $(BUILDFLAGS),$(GOFLAGS)),,$(BUILDFLAGS))
 
 .DEFAULT_GOAL := help
 .PHONY: release release-test clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus overload models torture powercuts peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof
@@ -75,18 +78,28 @@ SIM_MODULES = $(patsubst %/internal/sim,%,$(wildcard ./internal/sim gateway/inte
 ORDINARY = $$($(GO) list ./... | grep -v -E '/(internal/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
-LONGEST := ./internal/docstest ./internal/storage/diskwatch ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
+LONGEST := ./internal/docstest ./internal/storage/diskwatch/integrationtest ./cmd/millrace ./storage ./broker/crashtest ./internal/api/httpapi ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
 
+# The seeded runtime needs a second build of every package, so make test uses it only with ALL=yes.
+ifeq ($(ALL),yes)
+TEST_SIMULATION = $(SEEDED) -C $$module $(TESTFLAGS)
+else
+TEST_SIMULATION = $(GO) -C $$module test $(TESTFLAGS) -short
+SKIP_LONG       = -skip "^($$(grep '^Test' '$(CURDIR)/.ci/long.txt' | paste -s -d '|' -))$$"
+endif
+
+# The broker is built first. Otherwise the first test that needs it would compile the same packages as go test.
 # Only this target uses the test cache. The checksums stand for what the child processes of tests read.
 # bin exists in advance, because a new entry in the root would invalidate the results that were already stored.
 test: UNCACHED := $(if $(filter yes,$(CACHE)),,-count=1)
 test: export TEST_SOURCES = $(shell .ci/checksum .)
 test: export TEST_GATEWAY_SOURCES = $(shell .ci/checksum gateway)
-test: ## Run the virtual-time and real-system tests whose inputs have changed (CACHE=no: all)
+test: ## Run the tests whose inputs have changed (CACHE=no: also the others; ALL=yes: also the long ones)
 	@mkdir -p bin
-	$(GOTEST) -parallel 4 $(LONGEST) $(ORDINARY)
-	cd gateway && $(GOTEST) $(ORDINARY)
-	for module in $(SIM_MODULES); do $(SEEDED) -C $$module $(TESTFLAGS) ./internal/sim/...; done
+	$(GO) list -export ./cmd/millrace > /dev/null
+	$(GOTEST) $(SKIP_LONG) -parallel 4 $(LONGEST) $(ORDINARY)
+	cd gateway && $(GOTEST) $(SKIP_LONG) $(ORDINARY)
+	for module in $(SIM_MODULES); do $(TEST_SIMULATION) ./internal/sim/...; done
 
 .PHONY: sim
 sim: TIMEOUT := 3h
@@ -214,7 +227,7 @@ stress: ## Run make test RUNS times beside two busy loops and count the failures
 	mkdir -p bin/stress; failed=0; \
 	for run in $$(seq $(RUNS)); do \
 	  began=$$SECONDS; result=ok; \
-	  $(MAKE) test CACHE=no > bin/stress/$$run.log 2>&1 || { failed=$$((failed + 1)); result="FAILED, see bin/stress/$$run.log"; }; \
+	  $(MAKE) test ALL=yes CACHE=no > bin/stress/$$run.log 2>&1 || { failed=$$((failed + 1)); result="FAILED, see bin/stress/$$run.log"; }; \
 	  echo "run $$run: $$((SECONDS - began)) s, $$result"; \
 	done; \
 	echo "$$failed of $(RUNS) runs failed"; [ "$$failed" -eq 0 ]

@@ -41,7 +41,7 @@ func serveClone(t *testing.T) {
 		"GOPRIVATE":         module,
 		"GOPROXY":           "file://" + run(t, "go", "env", "GOMODCACHE") + "/cache/download," + run(t, "go", "env", "GOPROXY"),
 		"GOMODCACHE":        filepath.Join(dir, "modules"),
-		"GOFLAGS":           "-trimpath -modcacherw",
+		"GOFLAGS":           os.Getenv("GOFLAGS") + " -trimpath -modcacherw",
 		"GOBIN":             filepath.Join(dir, "bin"),
 	} {
 		t.Setenv(name, value)

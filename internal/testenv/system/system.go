@@ -83,7 +83,7 @@ func (p program) build() (string, error) {
 		return "", err
 	}
 	path := filepath.Join(root, "bin", "test", p.tags, p.name)
-	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-tags", p.tags, "-o", path, "./cmd/"+p.name)
+	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-w", "-tags", p.tags, "-o", path, "./cmd/"+p.name)
 	cmd.Dir, cmd.Env = filepath.Join(root, p.module), append(startEnv[:len(startEnv):len(startEnv)], "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%w: %s", err, out)
