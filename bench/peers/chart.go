@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-const chartTitle = "p99 latency from producer to consumer, by offered rate"
+const chartTitle = "p99 latency from producer to consumer"
 
 // The size of the chart and the edges of its plot, in pixels.
 const (
@@ -110,9 +110,9 @@ func (c *chart) drawAxes() {
 	for _, m := range c.rows {
 		c.text(c.x(m.rate), plotBottom+22, "middle", m.marked(fmt.Sprintf("%d,000", m.rate/1000)))
 	}
-	caption := "messages of 1 KiB a second; median and range of the turns"
+	caption := "offered rate, in messages of 1 KiB a second; median and range"
 	if c.rows.footnote() != "" {
-		caption += "; † Kafka was still warming up"
+		caption += "; † Kafka not yet warm"
 	}
 	c.text((plotLeft+plotRight)/2, plotBottom+48, "middle", caption)
 }

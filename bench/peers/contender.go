@@ -57,7 +57,7 @@ func events(size int) [][]byte {
 
 // turn takes one measurement.
 func (c *contender) turn(ctx context.Context) (t Turn, err error) {
-	ctx, cancel := context.WithTimeout(ctx, patience+20*c.window)
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(1+c.nodes)*patience+20*c.window)
 	defer cancel()
 	c.compilerTime, c.jvmTime = 0, 0
 	if c.topic == "" {

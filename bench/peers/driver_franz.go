@@ -25,6 +25,8 @@ func (f franz) open(options ...kgo.Opt) (*kgo.Client, error) {
 	if f.password != "" {
 		options = append(options, kgo.SASL(scram.Auth{User: user, Pass: f.password}.AsSha256Mechanism()))
 	}
+	// Otherwise clients disconnect during the other sides' turns, and log in again during their own.
+	options = append(options, kgo.ConnIdleTimeout(10*time.Minute))
 	// Kafka's nodes learn of a topic after its creation is confirmed.
 	return kgo.NewClient(append(options, kgo.SeedBrokers(f.addr), kgo.MetadataMinAge(50*time.Millisecond), kgo.UnknownTopicRetries(-1),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }))...)

@@ -35,7 +35,10 @@ func (c *contender) connectProducers(ctx context.Context) error {
 	if err := c.addProducers(ctx, c.clients); err != nil {
 		return err
 	}
+	connecting := make(chan struct{}, 4) // with more TLS handshakes at once, those of a cold JVM time out
 	return concurrently(c.clients, func(i int) error {
+		connecting <- struct{}{}
+		defer func() { <-connecting }()
 		c.send(ctx, i, 6*c.partitions)
 		return c.producers[i].flush(ctx)
 	})

@@ -22,6 +22,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 )
 
 func main() {
@@ -44,6 +45,7 @@ type options struct {
 	against string
 	turns   int
 	scale   float64
+	warmUp  time.Duration
 }
 
 func command(ctx context.Context, args []string, out io.Writer) error {
@@ -81,6 +83,7 @@ func parseFlags(verb string, args []string) (o options, err error) {
 		fs.StringVar(&o.against, "against", "", "compare with the millrace and millrace-gateway in `DIR` instead of the peers, and save nothing")
 		fs.IntVar(&o.turns, "turns", 0, "`NUMBER` of measured turns of each side, instead of the table's")
 		fs.Float64Var(&o.scale, "scale", 1, "multiply the length of turns and warm-ups by `FACTOR`")
+		fs.DurationVar(&o.warmUp, "warm-up", 0, "allow each Kafka this `DURATION` of warm-up for all rows together, instead of the limits of the rows")
 	}
 	if err := fs.Parse(args); err != nil {
 		return o, err
@@ -91,8 +94,8 @@ func parseFlags(verb string, args []string) (o options, err error) {
 	if verb != "run" {
 		return o, nil
 	}
-	if o.turns < 0 || !(o.scale > 0) {
-		return o, errors.New("-turns and -scale must be positive")
+	if o.turns < 0 || o.warmUp < 0 || !(o.scale > 0) {
+		return o, errors.New("-turns, -warm-up and -scale must be positive")
 	}
 	for _, path := range []*string{&o.dir, &o.tools, &o.against} {
 		if *path == "" {
@@ -108,7 +111,7 @@ func parseFlags(verb string, args []string) (o options, err error) {
 // args returns the flags of `peers run` that give these options.
 func (o options) args() []string {
 	return []string{"-rows", o.rows, "-results", o.results, "-dir", o.dir, "-tools", o.tools, "-against", o.against,
-		"-turns", fmt.Sprint(o.turns), "-scale", fmt.Sprint(o.scale)}
+		"-turns", fmt.Sprint(o.turns), "-scale", fmt.Sprint(o.scale), "-warm-up", o.warmUp.String()}
 }
 
 func listOfRows() string {

@@ -120,6 +120,7 @@ func TestBadArgumentsAreRefusedBeforeAnythingStarts(t *testing.T) {
 		"walk":                  "usage",
 		"run lz4":               "select rows with -rows",
 		"run -rows lz5":         `unknown table or row "lz5"`,
+		"run -warm-up -1s":      "must be positive",
 		"run -scale 0":          "must be positive",
 		"run -against /missing": "-against",
 	} {

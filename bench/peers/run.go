@@ -151,7 +151,7 @@ func (r *run) ensureKafka(ctx context.Context, w workload) (err error) {
 	if err := r.stopKafka(); err != nil {
 		return err
 	}
-	r.spare = r.scaled(time.Duration(w.nodes) * coldStart)
+	r.spare = cmp.Or(r.warmUp, r.scaled(time.Duration(w.nodes)*coldStart))
 	r.kafka, err = r.startKafka(ctx, w)
 	return err
 }
@@ -186,23 +186,24 @@ func (r *run) measure(ctx context.Context, t table, row row) (result Result, err
 		result.addVersions(c.server.versions)
 	}
 
+	if all[0].side.jvm { // first, so that the other sides are not idle for long before their turns
+		result.WarmUp = &WarmUp{}
+		if r.warmUp == 0 {
+			r.spare += r.scaled(row.warmUp)
+		}
+		if err := r.warmUpKafka(ctx, all, result.WarmUp); err != nil {
+			return result, fmt.Errorf("warm-up: %w", err)
+		}
+	}
 	if row.load.fault == nil {
 		if err := r.warmUpOthers(ctx, all); err != nil {
 			return result, fmt.Errorf("warm-up: %w", err)
 		}
 	}
-	rounds := cmp.Or(r.turns, t.turns)
-	if !all[0].side.jvm {
-		result.Turns, err = r.alternate(ctx, row.name, all, rounds)
-		return result, err
+	result.Turns, err = r.alternate(ctx, row.name, all, cmp.Or(r.turns, t.turns))
+	if result.WarmUp != nil {
+		result.WarmUp.confirm(result.Turns[all[0].side.name])
 	}
-	result.WarmUp = &WarmUp{}
-	r.spare += r.scaled(row.warmUp)
-	if err := r.warmUpKafka(ctx, all, result.WarmUp); err != nil {
-		return result, fmt.Errorf("warm-up: %w", err)
-	}
-	result.Turns, err = r.alternate(ctx, row.name, all, rounds)
-	result.WarmUp.confirm(result.Turns[all[0].side.name])
 	return result, err
 }
 
@@ -239,11 +240,6 @@ func (r *run) warmUpKafka(ctx context.Context, all []*contender, w *WarmUp) erro
 	for _, c := range all[1:] {
 		if c.side.jvm {
 			withFsync = c.warmUpTurn
-		}
-		if c.group != nil { // the locks of the records that its members have prefetched would expire meanwhile
-			if err := c.closeTopic(ctx); err != nil {
-				return fmt.Errorf("%s: %w", c.side.name, err)
-			}
 		}
 	}
 	restore := favorCompilers(r.kafka.brokers)

@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
 
 // user is the name with which clients log in.
@@ -60,15 +63,27 @@ func (r *run) initCluster(ctx context.Context, s *server) error {
 	return err
 }
 
-// awaitNodes waits until each node accepts the login and a topic with a replica on every node.
+// awaitNodes waits until each node accepts the login and has all others in sync. A topic that is created earlier can
+// begin with too few replicas.
 func (s *server) awaitNodes(ctx context.Context, addrs []string) error {
-	const topic = "ready"
-	node := native{s.native, workload{nodes: len(addrs), partitions: 1}}
+	checkSync := func(c *client.Client) error {
+		status, err := clusterinfo.AskStatus(ctx, c, "")
+		if err != nil {
+			return err
+		}
+		replicas := status.Metadata.Replicas
+		behind := slices.ContainsFunc(replicas, func(r clusterinfo.Replica) bool { return !r.State.Current() })
+		if behind || len(replicas) < len(addrs) {
+			return fmt.Errorf("not in sync: %+v", status)
+		}
+		return nil
+	}
+	node := native{endpoint: s.native}
 	for _, addr := range addrs {
 		node.addr = addr
-		if err := s.retry(ctx, func() error { return node.create(ctx, topic) }); err != nil {
+		if err := s.retry(ctx, func() error { return node.with(ctx, checkSync) }); err != nil {
 			return err
 		}
 	}
-	return node.remove(ctx, topic)
+	return nil
 }
