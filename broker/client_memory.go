@@ -12,6 +12,8 @@ import (
 
 func (b internals) Clients() *clientmem.Budget { return b.clients }
 
+func (m *clusterNode) Clients() *clientmem.Budget { return m.clients }
+
 // newClientBudget returns a budget for what the logs of a broker in memory and the state leave of the memory limit.
 func (b *Broker) newClientBudget() *clientmem.Budget {
 	withoutLogs := 2 * budget.Default(memlimit.Current(), b.InMemory())

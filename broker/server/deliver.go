@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"github.com/millrace-mq/millrace/broker/server/buffer"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -341,6 +342,13 @@ func (c *conn) copySection(head []byte, view *plainView, section *storage.Sectio
 		}
 		want = buffer.Busy
 	}
+	if size > buffer.Busy && c.encrypted() {
+		// This buffer is not from the delivery budget, which stalled readers would use up four times as fast.
+		if large := tlsio.Borrow(c.server.clients); large != nil {
+			defer large.Return(c.server.clients)
+			return c.copyThrough(large[:tlsio.BatchBytes], head, view, section, skip, size)
+		}
+	}
 	buf := c.server.buffers.TakeOut(want)
 	for ; buf == nil; buf = c.server.buffers.TakeOut(want) {
 		if !c.server.buffers.AwaitOut(want, c.isClosing) {
@@ -348,6 +356,11 @@ func (c *conn) copySection(head []byte, view *plainView, section *storage.Sectio
 		}
 	}
 	defer c.server.buffers.GiveOut(buf)
+	return c.copyThrough(buf, head, view, section, skip, size)
+}
+
+// copyThrough is copySection with a buffer.
+func (c *conn) copyThrough(buf, head []byte, view *plainView, section *storage.Section, skip, size int64) error {
 	n := copy(buf, head)
 	for {
 		chunk := min(size, int64(len(buf)-n))

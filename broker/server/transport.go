@@ -1,6 +1,7 @@
 package server
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -22,7 +23,13 @@ func (s *Server) wrapTLS(nc net.Conn) net.Conn {
 	if !s.encrypts(nc) {
 		return nc
 	}
-	return poll.TLSServer(nc, s.tls)
+	return poll.TLSServer(nc, s.tls, s.clients)
+}
+
+// encrypted reports whether the connection has TLS.
+func (c *conn) encrypted() bool {
+	_, ok := c.sock.Net().(interface{ ConnectionState() tls.ConnectionState })
+	return ok
 }
 
 // canWriteNow reports whether the connection can be written without waiting for the peer.

@@ -249,6 +249,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.net.Handle(nodeop.Seed, n.serveSeed)
 	accessVersion := max(n.catalog.state.Access().Version, n.founding.Access.Version)
 	n.started.Store(true)
+	n.net.CountBuffersIn(n.host.(seam.MemoryHost).Clients())
 	n.net.Start(l)
 	n.joined.Go(n.reconcile)
 	n.joined.Go(n.watchStanding)

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/poll"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -94,6 +95,9 @@ type Socket struct {
 func (s *Socket) Init(nc net.Conn, o Options) {
 	s.net, s.input, s.clock, s.out, s.sendfileBytes = nc, o.Input, o.Clock, o.Out, o.Sendfile
 	s.copied, s.backlog.slots = o.Copied, o.Wide
+	if polled, ok := nc.(*poll.TLSConn); ok {
+		polled.OnProgress(func() { s.stalled.Store(s.clock.Load()) })
+	}
 	s.tune(o.Log)
 }
 
@@ -101,12 +105,7 @@ func (s *Socket) Init(nc net.Conn, o Options) {
 func (s *Socket) Net() net.Conn { return s.net }
 
 // Under returns the connection below TLS, or the connection itself without TLS.
-func (s *Socket) Under() net.Conn {
-	if hidden, ok := s.net.(interface{ NetConn() net.Conn }); ok {
-		return hidden.NetConn()
-	}
-	return s.net
-}
+func (s *Socket) Under() net.Conn { return tlsio.Socket(s.net) }
 
 // Kernel holds the kernel's counters of a connection, or zeros if they are unavailable. They cost nothing until they
 // are requested. With TLS they count encrypted bytes.
@@ -123,13 +122,20 @@ func (s *Socket) Close() error {
 	}
 	err := s.releaseBacklog()
 	if !s.onDisk.Load() {
-		return errors.Join(err, s.Under().Close())
+		return errors.Join(err, s.hangUp())
 	}
 	err = errors.Join(err, s.shutDown())
 	go func() { // Go's Close interrupts the reader, and then waits for the write's callback
-		_ = s.Under().Close() // no caller is left to tell
+		_ = s.hangUp() // no caller is left to tell
 	}()
 	return err
+}
+
+func (s *Socket) hangUp() error {
+	if polled, ok := s.net.(*poll.TLSConn); ok {
+		return tlsio.HangUp(polled.Conn)
+	}
+	return tlsio.HangUp(s.net)
 }
 
 // SendRange is SendFile for a file whose descriptor is fd. If the file belongs to a broker, its health covers the call.
@@ -175,7 +181,7 @@ func (s *Socket) Write(b []byte) error {
 		return nil
 	}
 	s.stalled.Store(s.clock.Load())
-	n, err := s.net.Write(b)
+	n, err := tlsio.Write(s.net, b)
 	s.stalled.Store(0)
 	s.out.Add(uint64(n))
 	return err
@@ -190,19 +196,24 @@ func (s *Socket) readSpace() (int, error) {
 		}
 		s.input.Idle()
 	}
-	return s.net.Read(s.input.Space())
+	return tlsio.Reader(s.net).Read(s.input.Space())
 }
 
 // readNet reads once through the net.Conn, which needs a buffer while it blocks. If no input is left over, it releases
-// the buffer and reads a single byte. The read after that always uses the full buffer, even if the caller has discarded
+// the buffer and reads a single byte. The read after a lone byte uses the full buffer, even if the caller has discarded
 // the byte: otherwise a refused run would be discarded one byte per read.
 func (s *Socket) readNet() (n int, err error) {
 	s.busy.Store(false)
 	s.probed = !s.probed && s.input.Rest()
 	if s.probed {
-		n, err = s.net.Read(s.first[:])
+		n, err = tlsio.Reader(s.net).Read(s.first[:])
 		s.busy.Store(true)
-		copy(s.input.Space(), s.first[:n])
+		space := s.input.Space()
+		copy(space, s.first[:n])
+		if err == nil { // a forwarding node would otherwise send that byte in a record of its own
+			n += tlsio.ReadReceived(s.net, space[n:])
+			s.probed = n <= len(s.first)
+		}
 	} else {
 		n, err = s.readSpace()
 		s.busy.Store(true)

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -123,7 +124,7 @@ func (p *Peer) handshake(caller context.Context, addr string, in *Inbox, adverti
 		wake: make(chan struct{}, 1), closed: make(chan struct{}), drain: make(chan time.Duration, 1),
 		calls: make(map[uint64]*Call),
 	}
-	c.frames.init(nc, in != nil, p.Poison)
+	c.frames.init(tlsio.Reader(nc), in != nil, p.Poison)
 	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
 	what := "HELLO"
 	if err = c.greet(); err == nil {

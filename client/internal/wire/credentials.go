@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -41,7 +42,7 @@ func (p *Peer) encrypt(ctx context.Context, nc net.Conn, addr string) (net.Conn,
 			cfg.ServerName = host
 		}
 	}
-	encrypted := tls.Client(nc, cfg)
+	encrypted := tlsio.Client(nc, cfg, nil)
 	if err := encrypted.HandshakeContext(ctx); err != nil {
 		return nil, errors.Join(explainTLS(err), nc.Close())
 	}
@@ -51,10 +52,7 @@ func (p *Peer) encrypt(ctx context.Context, nc net.Conn, addr string) (net.Conn,
 // overTCP reports whether nc is a TCP connection, for which the kernel buffers writes even if the peer does not
 // read.
 func overTCP(nc net.Conn) bool {
-	if encrypted, ok := nc.(*tls.Conn); ok {
-		nc = encrypted.NetConn()
-	}
-	_, ok := nc.(*net.TCPConn)
+	_, ok := tlsio.Socket(nc).(*net.TCPConn)
 	return ok
 }
 

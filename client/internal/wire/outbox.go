@@ -3,6 +3,7 @@ package wire
 import (
 	"net"
 
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -82,13 +83,8 @@ func (o *outbox) flush() error {
 	if o.size == 0 {
 		return nil
 	}
-	var err error
-	if len(o.vec) == 1 {
-		_, err = o.nc.Write(o.vec[0])
-	} else {
-		o.bufs = o.vec
-		_, err = o.bufs.WriteTo(o.nc)
-	}
+	o.bufs = o.vec
+	_, err := tlsio.WriteBuffers(o.nc, &o.bufs)
 	clear(o.vec)
 	o.vec, o.scratch, o.tail, o.size = o.vec[:0], o.scratch[:0], 0, 0
 	return err

@@ -248,7 +248,7 @@ func (g *gateway) serveClients() error {
 		}
 		socket := l.counts.of(tcp)
 		if g.clientTLS != nil {
-			socket = l.encrypt(socket, g.clientTLS)
+			socket = l.encrypt(socket, g.clientTLS, g.broker.Clients())
 		}
 		go func() { g.failed <- fmt.Errorf("--%s: %w", l.name, l.server.Serve(socket)) }()
 	}

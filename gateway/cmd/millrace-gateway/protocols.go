@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 )
 
 // protocol is a kind of listener. Its name is that of the flag with its address, of its key in the port file, and of
@@ -27,7 +28,7 @@ type protocol struct {
 	flags func(*flag.FlagSet) newServer
 
 	// encrypt adds TLS to its listener.
-	encrypt func(net.Listener, *tls.Config) net.Listener
+	encrypt func(net.Listener, *tls.Config, tlsio.Budget) net.Listener
 }
 
 // newServer makes the server for the address of a protocol's flag. It may use the gateway's broker, log and insecure,
@@ -45,9 +46,9 @@ var protocols = []protocol{
 	{"sqs", "SQS", "127.0.0.1:9324", sqsFlags, encryptSQS},
 }
 
-func encryptSQS(l net.Listener, config *tls.Config) net.Listener {
+func encryptSQS(l net.Listener, config *tls.Config, buffers tlsio.Budget) net.Listener {
 	const maxWaiting = 1000 // handshakes, as at the broker
-	return httplimit.NewTLSListener(l, config, maxWaiting)
+	return httplimit.NewTLSListener(l, config, maxWaiting, buffers)
 }
 
 // connectionLimit returns the limit of a listener whose flag asks for so many connections.

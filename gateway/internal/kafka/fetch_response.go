@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 )
 
 // This file writes a Fetch response from the memory in which its batches are. kmsg would copy them.
@@ -190,6 +191,6 @@ func (x *exchange) respondFetch(r *kmsg.FetchResponse, records [][][]byte, holds
 
 	c.writing.transfer(size, holds || x.charged > 0)
 	defer c.writing.stop()
-	_, err := out.WriteTo(c.nc)
+	_, err := tlsio.WriteBuffers(c.nc, &out)
 	return err
 }

@@ -148,7 +148,7 @@ func (e *env) encrypt() kgo.Opt {
 	g.kill()
 	l, err := memnet.Listen(g.addr)
 	require.NoError(e.t, err)
-	g.serveOn(NewTLSListener(l, serve))
+	g.serveOn(NewTLSListener(l, serve, nil))
 	return kgo.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) {
 		nc, err := memnet.DialFrom(ctx, netip.MustParseAddr("192.0.2.7"), addr)
 		if err != nil {

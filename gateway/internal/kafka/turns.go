@@ -5,14 +5,15 @@ import (
 	"net"
 
 	"github.com/millrace-mq/millrace/internal/base/handshake"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 )
 
 // The expensive steps of new connections wait until the process has time for them, so that attached clients go first.
 // A connection is in Server.turns only for such a step. The queue has room for all, and login_deadline.go ends slow ones.
 
-// NewTLSListener is tls.NewListener for Server.Serve, whose handshakes wait for their turn.
-func NewTLSListener(l net.Listener, config *tls.Config) net.Listener {
-	return tls.NewListener(l, handshake.TLS(config))
+// NewTLSListener is tlsio.NewListener for Server.Serve, whose handshakes wait for their turn.
+func NewTLSListener(l net.Listener, config *tls.Config, buffers tlsio.Budget) net.Listener {
+	return tlsio.NewListener(l, handshake.TLS(config), buffers)
 }
 
 // shakeHands completes TLS, if the listener has it.

@@ -13,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 )
 
 const (
@@ -171,6 +173,6 @@ func (x *exchange) respond() error {
 	x.count(cap(b))
 	c.writing.transfer(len(b), x.charged > 0)
 	defer c.writing.stop()
-	_, err := c.nc.Write(b)
+	_, err := tlsio.Write(c.nc, b)
 	return err
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
 )
@@ -110,7 +111,7 @@ func (all *gateways) start(index int) (err error) {
 		return err
 	}
 	if all.serverTLS != nil {
-		listener = tls.NewListener(listener, all.serverTLS)
+		listener = tlsio.NewListener(listener, all.serverTLS, nil)
 	}
 	log := slog.New(slog.NewTextHandler(g, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	if g.server, err = all.newServer(g, upstream.New(config), log); err != nil {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
@@ -209,7 +210,7 @@ func (c *Conn) encrypt(ctx context.Context, configure func() (*tls.Config, error
 			return false, err
 		}
 	}
-	encrypted := tls.Client(c.Conn, config)
+	encrypted := tlsio.Client(c.Conn, config, c.clients)
 	c.Conn = encrypted
 	return len(config.Certificates) > 0, explainAlert(encrypted.HandshakeContext(ctx))
 }

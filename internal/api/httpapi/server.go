@@ -136,7 +136,7 @@ func Start(l net.Listener, o Options) *Server {
 	s.http = httplimit.NewServer(s, &s.connections, o.Log)
 	s.http.ConnContext = withPeer
 	if o.TLS != nil {
-		l = httplimit.NewTLSListener(l, o.TLS, o.Strangers)
+		l = httplimit.NewTLSListener(l, o.TLS, o.Strangers, o.Clients)
 	}
 	s.running.Go(func() { s.report(o.Serve(s.broker)) })
 	s.running.Go(func() { s.report(s.http.Serve(l)) })

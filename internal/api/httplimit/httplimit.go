@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/handshake"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -49,10 +50,10 @@ func NewServer(h http.Handler, all *Connections, log *slog.Logger) *http.Server 
 	return s
 }
 
-// NewTLSListener is tls.NewListener whose handshakes wait until the process has time for them. At most strangers wait.
-func NewTLSListener(l net.Listener, config *tls.Config, strangers int) net.Listener {
+// NewTLSListener is tlsio.NewListener whose handshakes wait until the process has time for them. At most strangers wait.
+func NewTLSListener(l net.Listener, config *tls.Config, strangers int, buffers tlsio.Budget) net.Listener {
 	queue := &handshake.Queue{Limit: strangers}
-	return tls.NewListener(l, queue.HTTPS(config, headerTimeout))
+	return tlsio.NewListener(l, queue.HTTPS(config, headerTimeout), buffers)
 }
 
 // Refusal is an error whose HTTP status does not follow from its code.
@@ -101,6 +102,7 @@ type Share struct {
 	allowed  int64 // of Allowance
 	kept     int64 // of Clients
 	holding  holding
+	batch    tlsio.Batch // valid during Transmit
 }
 
 // End returns everything that the request holds.

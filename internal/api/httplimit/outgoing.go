@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -291,10 +292,7 @@ func (x *Share) Transmit(write func(io.Writer) error) error {
 		o.writing[x] = struct{}{}
 	}
 	o.mu.Unlock()
-	err := write(pacedWriter{x})
-	if err == nil {
-		err = http.NewResponseController(x.W).Flush()
-	}
+	err := x.writeAndFlush(write)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	delete(o.writing, x)
@@ -302,6 +300,21 @@ func (x *Share) Transmit(write func(io.Writer) error) error {
 		return os.ErrDeadlineExceeded
 	}
 	return err
+}
+
+// writeAndFlush gathers the TLS records of what write produces.
+func (x *Share) writeAndFlush(write func(io.Writer) error) (err error) {
+	x.batch = tlsio.Begin(x.Conn)
+	defer func() { // net/http survives a panic, so that must not keep the buffer
+		if unsent := x.batch.End(); unsent != nil {
+			_ = tlsio.HangUp(x.Conn) // net/http has not seen the error, and would wait for the next request
+			err = unsent
+		}
+	}()
+	if err := write(pacedWriter{x}); err != nil {
+		return err
+	}
+	return http.NewResponseController(x.W).Flush()
 }
 
 // pacedWriter writes to the client and records its progress.
@@ -312,7 +325,7 @@ func (w pacedWriter) Write(p []byte) (total int, err error) {
 	h := &w.x.holding
 	for total < len(p) && err == nil {
 		var n int
-		n, err = w.x.W.Write(p[total:min(len(p), total+stallBytes-h.written)])
+		n, err = w.x.batch.Write(w.x.W, p[total:min(len(p), total+stallBytes-h.written)])
 		if total, h.written = total+n, h.written+n; h.written == stallBytes {
 			h.written = 0
 			h.progress.Store(time.Now().UnixNano())

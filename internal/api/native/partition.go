@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -208,7 +209,7 @@ func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 		return
 	}
 	defer context.AfterFunc(ctx, func() { l.abandon(ctx.Err()) })()
-	if _, err := out.WriteTo(l.conn); err != nil {
+	if _, err := tlsio.WriteBuffers(l.conn, &out); err != nil {
 		l.fail(err)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/base/tcpreset"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
@@ -207,7 +208,7 @@ func (l *sharedLink) write() {
 		l.out, l.spare = l.spare[:0], nil
 		l.mu.Unlock()
 		if len(out) > 0 {
-			if _, err := l.conn.Write(out); err != nil {
+			if _, err := tlsio.Write(l.conn, out); err != nil {
 				l.fail(err)
 			}
 		}

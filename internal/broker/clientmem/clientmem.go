@@ -42,6 +42,7 @@ type Budget struct {
 
 	memoryLimit atomic.Int64
 	added       atomic.Int64
+	buffers     atomic.Int64 // see Reserve
 	measure     atomic.Pointer[func() int64]
 	refusals    atomic.Uint64
 }
@@ -81,7 +82,7 @@ func (b *Budget) Measure(bytes func() int64) { b.measure.Store(&bytes) }
 
 // Used returns the bytes that clients hold.
 func (b *Budget) Used() int64 {
-	used := b.added.Load()
+	used := b.added.Load() + b.buffers.Load()
 	if measure := b.measure.Load(); measure != nil {
 		used += (*measure)()
 	}

@@ -30,3 +30,17 @@ func TestClientsAndStateShareTheMemoryLimit(t *testing.T) {
 		require.Equal(t, borrowed, b.Borrowed())
 	}
 }
+
+func TestBuffersTakeOnlyMemoryThatClientsDoNotNeed(t *testing.T) {
+	b := New(64<<20, func() int64 { return 0 })
+	share := int(b.Limit() / bufferDivisor)
+	require.True(t, b.Reserve(share))
+	require.False(t, b.Reserve(1))
+	require.EqualValues(t, share, b.Used())
+	b.Release(share)
+	require.Zero(t, b.Used())
+
+	b.Add(b.Limit() / 2)
+	require.False(t, b.Reserve(1))
+	require.False(t, Unlimited().Reserve(maxBufferBytes+1))
+}

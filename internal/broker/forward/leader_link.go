@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/base/tcpreset"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -67,7 +68,7 @@ func (l *leaderLink) flush() {
 	if err == nil {
 		l.probe.ahead.Add(int64(l.queued))
 		l.writing = l.queue
-		_, err = l.writing.WriteTo(l.nc)
+		_, err = tlsio.WriteBuffers(l.nc, &l.writing)
 	}
 	l.write.Unlock()
 	clear(l.queue)
@@ -96,7 +97,7 @@ func (l *leaderLink) start(op protocol.Opcode, flags uint16, handle uint32, key 
 		return flushes
 	}
 	l.probe.ahead.Add(int64(protocol.HeaderSize + len(key) + len(payload)))
-	_, err = l.nc.Write(appendRequest(nil, op, flags, id, handle, key, payload))
+	_, err = tlsio.Write(l.nc, appendRequest(nil, op, flags, id, handle, key, payload))
 	l.write.Unlock()
 	if err != nil {
 		l.fail(err)

@@ -1,15 +1,15 @@
 package poll
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"net"
 	"sync/atomic"
-)
 
-// maxRecord is the most plaintext in one TLS record, in bytes.
-const maxRecord = 16 << 10
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
+)
 
 // TLSConn is the server side of a TLS connection that can also be read and written without waiting. It is a Source.
 // HandshakeContext must succeed first. Write deadlines have no effect.
@@ -24,19 +24,22 @@ type TLSConn struct {
 	encrypted int   // owned by the writer; bytes at the start of the next write that are in transport.unsent already
 }
 
-// TLSServer is tls.Server. It returns a *TLSConn if nc can be used without waiting, and otherwise a *tls.Conn.
-func TLSServer(nc net.Conn, config *tls.Config) net.Conn {
+// TLSServer is tlsio.Server. It returns a *TLSConn if nc can be used without waiting, and otherwise a *tls.Conn.
+func TLSServer(nc net.Conn, config *tls.Config, budget tlsio.Budget) net.Conn {
 	socket, ok := nc.(nonblockingConn)
 	if !ok {
-		return tls.Server(nc, config)
+		return tlsio.Server(nc, config, budget)
 	}
-	c := &TLSConn{transport: tlsTransport{nonblockingConn: socket}}
-	c.Conn = tls.Server(&c.transport, config)
+	c := &TLSConn{transport: tlsTransport{nonblockingConn: socket, progress: func() {}}}
+	c.Conn = tlsio.Server(&c.transport, config, budget)
 	return c
 }
 
 // NetConn returns the connection below TLS.
 func (c *TLSConn) NetConn() net.Conn { return c.transport.nonblockingConn }
+
+// OnProgress sets a function that Write calls when the peer has accepted a part. Call it before the first write.
+func (c *TLSConn) OnProgress(progress func()) { c.transport.progress = progress }
 
 // HandshakeContext is that of tls.Conn.
 func (c *TLSConn) HandshakeContext(ctx context.Context) error {
@@ -57,11 +60,11 @@ func (c *TLSConn) Read(p []byte) (int, error) {
 // that it reads, because tiny records, padding and key updates take time and hardly fill p.
 func (c *TLSConn) ReadNow(p []byte) (int, error) {
 	total := 0
-	c.transport.noWait, c.transport.quota = true, len(p)+maxRecord
+	c.transport.noWait, c.transport.quota = true, len(p)+tlsio.MaxRecord
 	for total < len(p) && c.readErr == nil {
 		n, err := c.Conn.Read(p[total:])
 		total += n
-		if errors.Is(err, noInputError{}) {
+		if errors.Is(err, tlsio.NoInputError{}) {
 			break
 		}
 		c.readErr = err
@@ -88,7 +91,7 @@ func (c *TLSConn) Notify(ready func()) {
 	c.announce()
 }
 
-// announce reports that crypto/tls may hold input, which the socket does not signal.
+// announce reports that crypto/tls or tlsio may hold input, which the socket does not signal.
 func (c *TLSConn) announce() {
 	if ready := c.ready.Load(); ready != nil {
 		(*ready)()
@@ -100,7 +103,7 @@ func (c *TLSConn) announce() {
 func (c *TLSConn) WriteNow(p []byte) (int, error) {
 	sent := 0
 	for sent < len(p) && c.encrypted == 0 {
-		n, err := c.Conn.Write(p[sent:min(sent+maxRecord, len(p))])
+		n, err := c.Conn.Write(p[sent:min(sent+tlsio.MaxRecord, len(p))])
 		if err != nil {
 			return sent, err
 		}
@@ -117,6 +120,12 @@ func (c *TLSConn) WriteNow(p []byte) (int, error) {
 func (c *TLSConn) Write(p []byte) (int, error) {
 	sent := 0
 	for {
+		if c.encrypted == 0 && len(p)-sent > tlsio.MaxRecord {
+			if batch := tlsio.Begin(c.Conn); batch.Gathers() {
+				n, err := batch.Write(c.Conn, p[sent:])
+				return sent + n, cmp.Or(err, batch.End())
+			}
+		}
 		n, err := c.WriteNow(p[sent:])
 		sent += n
 		if err != nil || sent == len(p) {
@@ -125,6 +134,7 @@ func (c *TLSConn) Write(p []byte) (int, error) {
 		if err := c.transport.flush(); err != nil {
 			return sent, err
 		}
+		c.transport.progress()
 		n = min(c.encrypted, len(p)-sent)
 		c.encrypted -= n
 		sent += n

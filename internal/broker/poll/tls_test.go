@@ -23,6 +23,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 )
 
@@ -65,7 +66,7 @@ func withTLS(t *testing.T, version uint16, test func(*testing.T, *tlsPair)) {
 		near, far := connectInMemory(t)
 		require.NoError(t, near.SetReadBuffer(100)) // also the handshake meets a full socket
 		p := &tlsPair{t: t, wire: divertedConn{near, near}}
-		p.server = TLSServer(far, &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}}).(*TLSConn)
+		p.server = TLSServer(far, &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}}, nil).(*TLSConn)
 		p.client = tls.Client(&p.wire, &tls.Config{InsecureSkipVerify: true, MaxVersion: version, KeyLogWriter: &p.keyLog})
 		done := make(chan error)
 		go func() { done <- p.client.Handshake() }()
@@ -257,7 +258,7 @@ func (p *tlsPair) writeAndClose(data []byte) (receive func() []byte) {
 
 func TestTLSContinuesAWriteToAFullSocket(t *testing.T) {
 	// With 65 bytes, only the close alert does not fit.
-	for size, room := range map[int]int{65: 100, 200: 100, 3 * maxRecord: maxRecord + 1000} {
+	for size, room := range map[int]int{65: 100, 200: 100, 3 * tlsio.MaxRecord: tlsio.MaxRecord + 1000} {
 		withEachVersion(t, func(t *testing.T, p *tlsPair) {
 			require.NoError(t, p.wire.SetReadBuffer(room))
 			data := bytes.Repeat([]byte("abcdefg"), size)[:size]
@@ -273,7 +274,7 @@ func TestTLSContinuesAWriteToAFullSocket(t *testing.T) {
 func TestTLSUpdatesKeysWhileAWriteIsBlocked(t *testing.T) {
 	withTLS(t, tls.VersionTLS13, func(t *testing.T, p *tlsPair) {
 		records := append(p.updateKey(), p.seal(dataRecord, "a")...)
-		data := make([]byte, 2*maxRecord)
+		data := make([]byte, 2*tlsio.MaxRecord)
 		receive := p.writeAndClose(data)
 		p.deliverBytewise(records)
 		p.requireInput("a")
@@ -283,12 +284,52 @@ func TestTLSUpdatesKeysWhileAWriteIsBlocked(t *testing.T) {
 
 func TestTLSBoundsUnreadRepliesToKeyUpdates(t *testing.T) {
 	withTLS(t, tls.VersionTLS13, func(t *testing.T, p *tlsPair) {
-		_, err := p.server.WriteNow(make([]byte, maxRecord))
+		_, err := p.server.WriteNow(make([]byte, tlsio.MaxRecord))
 		for err == nil {
 			require.LessOrEqual(t, len(p.server.transport.unsent), maxUnsent)
 			p.deliver(p.updateKey(), p.seal(dataRecord, "a"))
 			_, err = p.poll()
 		}
 		require.Greater(t, len(p.server.transport.unsent), maxUnsent-100, "the connection fails only at the limit")
+	})
+}
+
+func TestTLSBoundsRepliesToKeyUpdatesDuringABatch(t *testing.T) {
+	withTLS(t, tls.VersionTLS13, func(t *testing.T, p *tlsPair) {
+		p.deliver(p.seal(dataRecord, "a"))
+		p.writeAndClose(make([]byte, tlsio.BatchBytes))
+		defer p.wire.Close()
+		var err error
+		for range 2000 {
+			p.deliver(p.updateKey(), p.seal(dataRecord, "a"))
+			if _, err = p.poll(); err != nil {
+				break
+			}
+		}
+		require.Error(t, err)
+	})
+}
+
+func TestTLSAnnouncesWhatWasReadAhead(t *testing.T) {
+	withEachVersion(t, func(t *testing.T, p *tlsPair) {
+		text := strings.Repeat("abcdefg", 10_000)
+		p.deliver(p.encrypt(text))
+		first := make([]byte, len(text)-2*tlsio.MaxRecord)
+		_, err := io.ReadFull(p.server, first)
+		require.NoError(t, err)
+		p.requireInput(text[len(first):])
+	})
+}
+
+func TestTLSReportsProgressWithinABatch(t *testing.T) {
+	withEachVersion(t, func(t *testing.T, p *tlsPair) {
+		var reports atomic.Int32
+		p.server.OnProgress(func() { reports.Add(1) })
+		receive := p.writeAndClose(make([]byte, tlsio.BatchBytes))
+		before := reports.Load()
+		_, err := io.CopyN(io.Discard, p.client, progressBytes+tlsio.MaxRecord)
+		require.NoError(t, err)
+		require.Greater(t, reports.Load(), before)
+		receive()
 	})
 }

@@ -1,17 +1,19 @@
 package poll
 
 import (
-	"errors"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 )
 
 // maxUnsent limits the encrypted bytes that wait for a full socket: one record of data, and replies to key updates.
-const maxUnsent = 2 * maxRecord
+const maxUnsent = 2 * tlsio.MaxRecord
 
-var errUnreadKeyUpdates = errors.New("poll: the TLS peer requests key updates and does not read the replies")
+// progressBytes is the most that WriteBatch waits for before it reports progress.
+const progressBytes = 64 << 10
 
 // nonblockingConn is a connection that can be read and written without waiting.
 type nonblockingConn interface {
@@ -20,21 +22,15 @@ type nonblockingConn interface {
 	WriteNow(p []byte) (int, error)
 }
 
-// noInputError is a temporary net.Error, after which crypto/tls keeps a partial record and can be read again.
-type noInputError struct{}
-
-func (noInputError) Error() string   { return "poll: no input" }
-func (noInputError) Timeout() bool   { return true }
-func (noInputError) Temporary() bool { return true }
-
-// tlsTransport is the connection that crypto/tls uses. After the handshake its Write never waits, because a read of
+// tlsTransport is the socket that tlsio uses. After the handshake its Write never waits, because a read of
 // crypto/tls can write too: an alert, or the reply to a key update.
 type tlsTransport struct {
 	nonblockingConn
 	established atomic.Bool // the handshake is complete
+	progress    func()      // see TLSConn.OnProgress
 
 	// owned by the reader
-	noWait  bool // Read returns noInputError instead of waiting
+	noWait  bool // Read returns tlsio.NoInputError instead of waiting
 	drained bool // the last read emptied the socket, so another without waiting would be a wasted system call
 	quota   int  // encrypted bytes after which Read takes no more without waiting
 
@@ -47,12 +43,13 @@ func (t *tlsTransport) Read(p []byte) (n int, err error) {
 	case !t.noWait:
 		n, err = t.nonblockingConn.Read(p)
 	case !t.drained && t.quota > 0:
+		p = p[:min(len(p), t.quota)]
 		n, err = t.ReadNow(p)
 		t.quota -= n
 	}
 	t.drained = n < len(p)
 	if n == 0 && err == nil {
-		return 0, noInputError{}
+		return 0, tlsio.NoInputError{}
 	}
 	return n, err
 }
@@ -67,13 +64,32 @@ func (t *tlsTransport) Write(p []byte) (sent int, err error) {
 	if len(t.unsent) == 0 {
 		sent, err = t.WriteNow(p)
 	} else if len(t.unsent)+len(p) > maxUnsent {
-		err = errUnreadKeyUpdates
+		err = tlsio.ErrUnreadKeyUpdates
 	}
 	if err != nil {
 		return sent, err
 	}
 	t.unsent = append(t.unsent, p[sent:]...)
 	return len(p), nil
+}
+
+// WriteBatch implements tlsio.BatchWriter.
+func (t *tlsTransport) WriteBatch(records []byte) error {
+	if err := t.flush(); err != nil {
+		return err
+	}
+	for len(records) > 0 {
+		n, err := t.WriteNow(records)
+		if n == 0 && err == nil {
+			n, err = t.nonblockingConn.Write(records[:min(len(records), progressBytes)])
+		}
+		if err != nil {
+			return err
+		}
+		records = records[n:]
+		t.progress()
+	}
+	return nil
 }
 
 func (t *tlsTransport) hasUnsent() bool {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
@@ -160,6 +161,8 @@ type DiskHost interface {
 
 // MemoryHost is implemented by every Host, like DiskHost.
 type MemoryHost interface {
+	// Clients returns the budget for what connections hold.
+	Clients() *clientmem.Budget
 	// MemoryReport describes this node's memory budget, and the partitions that it leads and another node follows.
 	MemoryReport(follower meta.NodeID) budget.Report
 	// ApplyMemoryReports reserves memory for the partitions that this node follows, and keeps those that it leads within

@@ -3,7 +3,6 @@ package peer
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/handshake"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
@@ -102,7 +102,7 @@ func (n *Net) encrypt(ctx context.Context, socket net.Conn) (net.Conn, error) {
 	if n.serverTLS == nil {
 		return socket, nil
 	}
-	encrypted := tls.Server(socket, n.serverTLS)
+	encrypted := tlsio.Server(socket, n.serverTLS, n.options.buffers)
 	return encrypted, encrypted.HandshakeContext(ctx)
 }
 

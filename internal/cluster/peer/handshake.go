@@ -6,7 +6,6 @@ import (
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
-	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,6 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
@@ -128,7 +128,7 @@ func (o *Options) connectWith(ctx context.Context, secret []byte, addr string, p
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	if o.TLS != nil {
-		nc = tls.Client(nc, o.TLS)
+		nc = tlsio.Client(nc, o.TLS, o.buffers)
 	}
 	stop := context.AfterFunc(ctx, func() { hangUp(nc) })
 	remote, err := o.greet(nc, secret, p, to)
@@ -349,8 +349,5 @@ func hangUp(nc net.Conn) {
 	if heard, ok := nc.(heardConn); ok {
 		nc = heard.Conn
 	}
-	if encrypted, ok := nc.(*tls.Conn); ok {
-		nc = encrypted.NetConn()
-	}
-	_ = nc.Close() // nothing that was written has to arrive
+	_ = tlsio.HangUp(nc) // nothing that was written has to arrive
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
@@ -48,7 +49,8 @@ type Options struct {
 
 	NoTunnel bool // for tests: the node takes no part in tunnels, like release 0.3.0
 
-	tenure func() time.Duration
+	tenure  func() time.Duration
+	buffers tlsio.Budget
 }
 
 // Witness lets a node learn what another one remembers of it, before any message from that node arrives. Its methods
@@ -181,6 +183,9 @@ func (n *Net) Watch(f func(node meta.NodeID, up bool)) { n.watchers = append(n.w
 
 // OnStream sets the function that takes ownership of connections opened with Stream.
 func (n *Net) OnStream(f func(from meta.NodeID, nc net.Conn)) { n.onStream = f }
+
+// CountBuffersIn sets the budget for the buffers of TLS. Call it before Start.
+func (n *Net) CountBuffersIn(budget tlsio.Budget) { n.options.buffers = budget }
 
 // OnJoin sets the handler of Join. The requesting node is authenticated but need not be a member.
 func (n *Net) OnJoin(h Handler) { n.onJoin = h }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/server/socket"
+	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -213,7 +214,7 @@ func (s *sender) addFile(f vfs.File, pos, size int64) error {
 // flush writes the collected buffers with one system call where possible.
 func (s *sender) flush() error {
 	s.writing = s.vector
-	n, err := s.writing.WriteTo(s.nc)
+	n, err := tlsio.WriteBuffers(s.nc, &s.writing)
 	s.counts.sent.Add(uint64(n))
 	clear(s.vector)
 	s.vector, s.scratch = s.vector[:0], s.scratch[:0]

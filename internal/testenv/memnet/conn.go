@@ -32,7 +32,11 @@ type Conn struct {
 	writing                     bool // a Write is in progress; concurrent writes do not interleave
 	readDeadline, writeDeadline deadline
 	ready                       func() // see Notify
+	received                    Traffic
 }
+
+// Traffic counts the bytes of one direction, and the reads and writes that have moved some.
+type Traffic struct{ Bytes, Reads, Writes int }
 
 // pairState is the state that both ends share.
 type pairState struct {
@@ -94,6 +98,7 @@ func (c *Conn) read(p []byte) (int, error) {
 		return 0, c.opError("read", syscall.ECONNRESET)
 	case len(p) == 0 || c.unread.Len() > 0:
 		defer c.announce()
+		c.received.Reads++
 		return c.unread.Read(p)
 	}
 	return 0, io.EOF
@@ -149,6 +154,8 @@ func (c *Conn) write(p []byte, wait bool) (n int, err error) {
 			}
 			c.peer.delayArrival()
 			c.peer.unread.Write(p[n : n+fits])
+			c.peer.received.Writes++
+			c.peer.received.Bytes += fits
 			n += fits
 			c.announce()
 		}
@@ -206,6 +213,16 @@ func (c *Conn) Unread() int {
 	defer c.pair.mu.Unlock()
 	return c.unread.Len()
 }
+
+// Received returns the traffic towards this end.
+func (c *Conn) Received() Traffic {
+	c.pair.mu.Lock()
+	defer c.pair.mu.Unlock()
+	return c.received
+}
+
+// Peer returns the other end.
+func (c *Conn) Peer() *Conn { return c.peer }
 
 // SetDeadline implements net.Conn.
 func (c *Conn) SetDeadline(t time.Time) error {
