@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// overdraftFloor is how much of a kind a partition may always hold, so that every queue and producer makes progress.
-const overdraftFloor = 64 << 10
+// OverdraftFloor is how much of a kind a partition may always hold, so that every queue and producer makes progress.
+const OverdraftFloor = 64 << 10
 
 // isStructure reports whether a kind is the partitions, queues or groups of a topic, rather than state of its messages.
 func (k Kind) isStructure() bool { return k == Groups || k == Queues || k == Partitions }
@@ -141,11 +141,11 @@ func (b *Budget) RefusedWithin(d time.Duration) bool {
 // Overdrawn reports whether state of a kind that is never refused has to stop growing in this partition. That is so
 // when the topic has no room, and the kind takes more than a quarter of the node's budget.
 func (a *Account) Overdrawn(kind Kind) bool {
-	return a.Bytes(kind) > overdraftFloor && a.budget.Bytes(kind) > a.budget.Limit()/4 && a.Room() == 0
+	return a.Bytes(kind) > OverdraftFloor && a.budget.Bytes(kind) > a.budget.Limit()/4 && a.Room() == 0
 }
 
 // HalfOverdrawn reports whether an owner that holds so many bytes of a kind should start to free them. Both its bytes and
 // those of the whole kind are then above half of what Overdrawn requires.
 func (a *Account) HalfOverdrawn(kind Kind, held int64) bool {
-	return held > overdraftFloor/2 && a.budget.Bytes(kind) > a.budget.Limit()/8
+	return held > OverdraftFloor/2 && a.budget.Bytes(kind) > a.budget.Limit()/8
 }

@@ -71,7 +71,7 @@ func TestOverdrawnNeedsAFullTopicAndAQuarterOfTheBudget(t *testing.T) {
 	const mib = 1 << 20
 	b := New(16 * mib)
 	large, small := b.Open(1, "a"), b.Open(1, "a")
-	small.Set(Leases, overdraftFloor)
+	small.Set(Leases, OverdraftFloor)
 	large.Set(Leases, 5*mib)
 	require.False(t, large.Overdrawn(Leases), "the topic has room")
 	large.Set(IDs, 20*mib)

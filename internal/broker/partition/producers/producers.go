@@ -143,15 +143,19 @@ func (d *Locked) changed(did bool) {
 }
 
 func (d *Locked) publish() {
-	d.of.size.Store(int64(d.Sequences.Len()))
 	d.of.named.Store(d.Sequences.Named())
-	d.of.log.Memory.Set(budget.Producers, producerMemory*int64(d.Sequences.Len()))
+	if size := int64(d.Sequences.Len()); size != d.of.size.Load() {
+		d.of.size.Store(size)
+		d.of.log.Memory.Set(budget.Producers, producerMemory*size)
+	}
 }
 
 // followBudget limits the table to the size at which producers outgrew the memory budget. A new producer then takes the
 // place of a closed one or replaces the idlest, as it does at protocol.MaxProducers.
 func (d *Locked) followBudget() {
-	overdrawn := d.of.log.Memory.Overdrawn(budget.Producers)
+	// With many partitions, reading the account would be a cache miss in every append.
+	large := producerMemory*d.of.Len() > budget.OverdraftFloor
+	overdrawn := large && d.of.log.Memory.Overdrawn(budget.Producers)
 	if overdrawn == d.overdrawn {
 		return
 	}
