@@ -49,7 +49,7 @@ type conn struct {
 	cluster *clusterConn // nil on a standalone server
 
 	writers       sync.WaitGroup // counts the write loop, an appender in serveInline, and transaction goroutines
-	writeLoopFunc func()         // c.writeLoop or c.writeLoopTLS, cached because a method value allocates
+	writeLoopFunc func()         // c.growAndWriteLoop, cached because a method value allocates
 
 	// owned by the reader
 	restarted     bool            // the reader restarted on a new goroutine after the handshake
@@ -131,10 +131,7 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	c.in.Init(s.buffers)
 	c.out.init(&s.spares)
 	c.sock.Init(nc, socket.Options{Input: &c.in, Clock: &s.tick, Out: &s.counts.bytesOut, Sendfile: &s.counts.sendfileBytes, Copied: &s.counts.copyBytes, Wide: &s.counts.wide, Log: c.log})
-	c.writeLoopFunc = c.writeLoop
-	if _, encrypted := nc.(*poll.TLSConn); encrypted {
-		c.writeLoopFunc = c.writeLoopTLS
-	}
+	c.writeLoopFunc = c.growAndWriteLoop
 	if s.router != nil {
 		c.cluster = &clusterConn{Session: s.router.NewSession(downstream{c}), writeTurn: make(chan struct{}, 1)}
 	}

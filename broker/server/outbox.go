@@ -34,6 +34,7 @@ type outbox struct {
 	unacked        int     // unanswered runs, SETTLEs, COMMIT items and transactions
 	chunks         int     // ackChunks charged to the memory budget
 	owned          bool    // a goroutine owns the write side
+	delivers       bool    // a subscription was ready when the write loop was started; that loop reads it without mu
 	draining       bool    // deliveries have stopped
 	finishing      bool    // send pending, then shut down the write side
 	closed         bool    // nothing more is sent
@@ -114,6 +115,7 @@ func (c *conn) startWriteLoop() {
 	c.out.owned = true
 	c.writers.Add(1)
 	c.server.counts.writeLoops.Add(1)
+	c.out.delivers = c.out.readyHead != nil
 	go c.writeLoopFunc()
 }
 

@@ -50,21 +50,6 @@ func (c *conn) writeNow(b []byte) (int, error) {
 	return n, err
 }
 
-// writeLoopTLS is writeLoop for a TLS connection. A write of crypto/tls outgrows the smallest stack of a new goroutine,
-// and moving a stack is cheapest while it has few frames. Decision 320 has the measurement.
-func (c *conn) writeLoopTLS() {
-	growStack(0)
-	c.writeLoop()
-}
-
-// growStack uses 2 KiB of stack. Its argument and result keep the compiler from removing the array.
-//
-//go:noinline
-func growStack(i int) byte {
-	var frame [2 << 10]byte
-	return frame[i]
-}
-
 // transportHandshake handles the steps before the protocol's first byte: a listed proxy's header, and the TLS
 // handshake. The watchdog limits its duration.
 func (c *conn) transportHandshake() error {
