@@ -52,7 +52,7 @@ func TestClientsWithTLSAndSCRAMFollowTheLeader(t *testing.T) {
 			g.kill()
 			l, err := memnet.Listen(g.addr)
 			require.NoError(t, err)
-			g.serveOn(NewTLSListener(l, serve))
+			g.serveOn(NewTLSListener(l, serve, nil))
 		}
 		encrypted := kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
 			nc, err := memnet.Dial(ctx, network, addr)

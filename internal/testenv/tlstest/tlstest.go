@@ -12,9 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 )
 
@@ -30,9 +27,13 @@ func Config(t testing.TB) *tls.Config {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	template := &x509.Certificate{DNSNames: []string{"broker.test"}, NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	require.NoError(t, err)
+	if err != nil {
+		t.Fatal(err)
+	}
 	certificate, err := x509.ParseCertificate(der)
-	require.NoError(t, err)
+	if err != nil {
+		t.Fatal(err)
+	}
 	trusted := x509.NewCertPool()
 	trusted.AddCert(certificate)
 	return &tls.Config{
@@ -78,9 +79,11 @@ func (l *Links) RequireLargeCalls(t testing.TB, directions int) {
 			continue
 		}
 		found++
-		t.Logf("from %s to %s: %+v", end.RemoteAddr(), end.LocalAddr(), in)
-		assert.Less(t, in.Writes, in.Bytes/minBytesPerCall, "writes")
-		assert.Less(t, in.Reads, in.Bytes/minBytesPerCall, "reads")
+		if most := in.Bytes / minBytesPerCall; max(in.Reads, in.Writes) > most {
+			t.Errorf("from %s to %s: %+v, want at most %d reads and writes each", end.RemoteAddr(), end.LocalAddr(), in, most)
+		}
 	}
-	require.Equal(t, directions, found)
+	if found != directions {
+		t.Fatalf("%d directions carried the transfer, want %d", found, directions)
+	}
 }
