@@ -42,7 +42,7 @@ func (w *backups) startClients(ctx context.Context) (err error) {
 	settings.Set("visibility", "2s")
 	settings.Set("max_attempts", "0")
 	settings.Set("backoff_max", "1s")
-	spec := protocol.SubscriptionSpec{Name: backupQueue, Settings: settings.List}
+	spec := protocol.SubscriptionSpec{Name: backupQueue, Settings: settings.List, Match: w.match()}
 	if _, err := w.admin.CreateSubscription(ctx, backupTopic, spec, true); err != nil {
 		return err
 	}
@@ -65,6 +65,21 @@ func (w *backups) startClients(ctx context.Context) (err error) {
 // hasIDs reports whether each job has its key as its ID.
 func (w *backups) hasIDs() bool { return w.Choices.On("backup.ids", 60) }
 
+// match returns the queue's filter, which wants every job; empty = none.
+func (w *backups) match() string {
+	if w.HeldBefore("0.7.0") {
+		return ""
+	}
+	return workload.Pick(w.Choices, "backup.match", 30, "", "kind=job")
+}
+
+func (w *backups) jobHeaders() []client.Header {
+	if w.match() == "" {
+		return nil
+	}
+	return []client.Header{{Name: "kind", Value: []byte("job")}}
+}
+
 func (w *backups) publish(ctx context.Context, rng *rand.Rand) model.Call {
 	job := new(model.OriginalJob)
 	m := client.Message{Topic: backupTopic, Value: make([]byte, rng.IntN(workload.OneOf(rng, 100, 100, 12<<10)))}
@@ -78,6 +93,7 @@ func (w *backups) publish(ctx context.Context, rng *rand.Rand) model.Call {
 	m.Key = []byte(strconv.Itoa(len(w.original.Jobs)))
 	w.original.Jobs = append(w.original.Jobs, job)
 	w.mu.Unlock()
+	m.Headers = w.jobHeaders()
 	if w.hasIDs() {
 		m.ID = string(m.Key)
 	}

@@ -118,6 +118,7 @@ func (w *backups) consume(ctx context.Context, p *workload.Process, topic string
 			return errors.Join(err, fmt.Errorf("a job is due at %v", delayed.Next))
 		}
 		info, err := p.DescribeSubscription(ctx, topic, backupQueue)
+		w.Require(err != nil || info.Spec.Match == w.match(), "backup/filter", "the queue of %s has the filter %q", c.Name, info.Spec.Match)
 		if counts := info.Counts; err == nil && counts.Ready+counts.Leased+counts.Retrying > 0 {
 			err = fmt.Errorf("the queue has %+v", counts)
 		}

@@ -44,7 +44,8 @@ func (w *backups) transact(ctx context.Context, rng *rand.Rand, tx *client.Trans
 		numbers = append(numbers, number)
 		w.original.Jobs = append(w.original.Jobs, &model.OriginalJob{Publish: model.Call{Outcome: model.Refused}, Transaction: numbers[:1]})
 		w.mu.Unlock()
-		_ = tx.Async(client.Message{Topic: backupTopic, Key: []byte(strconv.Itoa(number)), Value: []byte("job")}, nil) // Commit reports it
+		job := client.Message{Topic: backupTopic, Key: []byte(strconv.Itoa(number)), Value: []byte("job"), Headers: w.jobHeaders()}
+		_ = tx.Async(job, nil) // Commit reports it
 		workload.Sleep(ctx, workload.Between(rng, 0, 200*time.Millisecond))
 	}
 	if rng.IntN(4) == 0 {

@@ -48,6 +48,7 @@ var rarePaths = []string{
 	"counter transactional_commits", "counter transactional_aborts", "counter transactional_timeouts", "counter transactional_fenced",
 	"delayed marker", "failure at a transaction's first run", "failure at a transaction's decision", "failure at a transaction's marker",
 	"late message of a transaction", "late end of a transaction", "handover with a pending offset",
+	"event FILTERED", "account not_entered.filtered",
 	"read at the uncommitted level",
 }
 
@@ -77,7 +78,7 @@ func runRareSettings(t *testing.T, reached map[string]int) {
 	t.Run("rare settings", func(t *testing.T) {
 		result := sim.Run(t, sim.Options{Seed: 402, Workloads: suite.Workloads[:1],
 			With:    []string{"jobs", "work.key_in_flight", "work.backoff_frees_key", "work.settle_NACKED"},
-			Without: []string{"faults", "nodes", "upgrade_hold", "work.ordered", "work.fair", "work.latest"}})
+			Without: []string{"faults", "nodes", "upgrade_hold", "work.ordered", "work.fair", "work.latest", "work.match", "work.filter_changes"}})
 		assert.Empty(t, result.Violations)
 		reached["setting backoff_frees_key"] += result.Reached["setting backoff_frees_key"]
 	})

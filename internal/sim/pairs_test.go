@@ -55,6 +55,9 @@ func TestEveryFeatureMeetsEverySettingLimitAndAction(t *testing.T) {
 		if seed%2 == 0 {
 			o.With = append(o.With, "flows.ids")
 		}
+		if seed%4 != 0 {
+			o.With = append(o.With, "flows.steps.match")
+		}
 		var missing []string
 		for _, c := range workload.Circumstances() {
 			pairs := missingPairs(c, reached)

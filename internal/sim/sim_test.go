@@ -51,7 +51,7 @@ func TestSuspendedRules(t *testing.T) {
 	reach := func(with, without []string, rules ...string) {
 		o := sim.Options{Seed: seedWithoutMemoryForPriorities, Workloads: suite.Workloads[:1]}
 		o.With = append(with, "jobs", "backlog_bytes", "jobs.floods", "jobs.priorities")
-		o.Without = append(without, "faults", "upgrade_hold", "work.ordered", "jobs.second_queue")
+		o.Without = append(without, "faults", "upgrade_hold", "work.ordered", "jobs.second_queue", "work.match", "work.filter_changes")
 		result := sim.Run(t, o)
 		require.Empty(t, result.Violations)
 		for _, rule := range rules {

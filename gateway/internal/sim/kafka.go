@@ -20,8 +20,9 @@ import (
 // kafkaWorkload is a topic with idempotent producers, a reader of all partitions, and consumer groups.
 type kafkaWorkload struct {
 	topic
-	history rules.Stream
-	groups  []*consumerGroup
+	history  rules.Stream
+	groups   []*consumerGroup
+	filtered *filteredQueue // nil = none
 
 	alwaysConverts bool // the topic's settings rule out unchanged batches for the whole run
 }
@@ -53,6 +54,11 @@ func (w *kafkaWorkload) Start(ctx context.Context) error {
 	}
 	if w.On("kafka.consumer_group", 55) {
 		w.startGroup("consumer", workload.Pick(w.Choices, "kafka.protocol", 30, "consumer", "mixed"))
+	}
+	if !w.HeldBefore("0.7.0") && w.On("kafka.filtered_queue", 40) {
+		if err := w.startFilteredQueue(ctx); err != nil {
+			return err
+		}
 	}
 	w.startConversionChanges()
 	w.gateways.startFaults()
@@ -172,7 +178,7 @@ func (w *kafkaWorkload) requireAllRead(ctx context.Context) error {
 			return err
 		}
 	}
-	return nil
+	return w.requireMatchesDelivered()
 }
 
 // Check implements Workload.

@@ -6,6 +6,7 @@ import "time"
 type LateQueue struct {
 	Name    string
 	Created time.Duration // before the request that created it
+	Filter  Filter
 
 	FirstLeases map[uint64]uint64 // by offset: the log index of the first delivery, according to the trace
 }
@@ -13,7 +14,8 @@ type LateQueue struct {
 // Backfill is the history of a topic with one partition, from which nothing is removed.
 type Backfill struct {
 	Sends  []*Send
-	Ranks  map[int]int // the priority of each send, by number; 0 is the highest
+	Ranks  map[int]int      // the priority of each send, by number; 0 is the highest
+	Events map[int][]string // the values of the header that filters match, by number
 	Queues []*LateQueue
 
 	ShortOfMemory bool // priorities may be suspended
@@ -27,6 +29,10 @@ func (h *Backfill) Check() (v Verdict) {
 				continue
 			}
 			lease, delivered := q.FirstLeases[m.Offset]
+			if !q.Filter.Matches(h.Events[m.Number]) {
+				v.Require(!delivered, "filter/other", "queue %s has delivered message %d, which does not match", q.Name, m.Number)
+				continue
+			}
 			v.Require(delivered, "backfill/complete", "queue %s has not delivered message %d at %v", q.Name, m.Number, m.Address)
 			if delivered && m.DoneBefore(q.Created) && !h.ShortOfMemory {
 				h.checkNotOvertaken(&v, q, m, lease)

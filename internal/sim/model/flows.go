@@ -70,6 +70,7 @@ type FlowStatus struct {
 	OfPart      bool // a running callback sees dead until the whole chain of a copy has ended
 	ResultLost  bool
 	KilledByBug bool
+	Filtered    bool
 }
 
 // Flow is a first job and what was asked about it.
@@ -103,7 +104,12 @@ type Flows struct {
 	FlowSettings
 	Flows      []*Flow
 	Conditions Conditions
+
+	Filters Filters // of the queue in which flows start; each wants their first jobs
+	Others  []*OtherEvent
 }
+
+func (h *Flows) mayHaveLostData() bool { return h.Volatile && len(h.Conditions.Outages) > 0 }
 
 // StateWaiting is the state of a flow whose next job is not stored yet.
 const StateWaiting State = "waiting"
@@ -112,7 +118,7 @@ const StateWaiting State = "waiting"
 const StateUnknown State = "unknown job"
 
 func (s FlowStatus) ended() bool {
-	return slices.Contains([]State{StateAcked, StateDead, StateExpired, StateCancelled, StateUnknown, "settled"}, s.State)
+	return slices.Contains([]State{StateAcked, StateDead, StateExpired, StateCancelled, StateUnknown, StateSettled}, s.State)
 }
 
 // flowCheck judges one flow.
@@ -124,11 +130,13 @@ type flowCheck struct {
 
 // Check applies the rules of docs/applications/flows.md, after all work has ended.
 func (h *Flows) Check() (v Verdict) {
+	for _, e := range h.Others {
+		h.checkOtherEvent(&v, e)
+	}
 	for _, f := range h.Flows {
 		c := flowCheck{h, &v, f}
 		c.checkAborted()
-		mayHaveLostData := h.Volatile && len(h.Conditions.Outages) > 0
-		if mayHaveLostData || f.Publish.MayRepeat || f.First.leadsTo((*FlowJob).mayBeRedrivenTwice) {
+		if h.mayHaveLostData() || f.Publish.MayRepeat || f.First.leadsTo((*FlowJob).mayBeRedrivenTwice) {
 			continue
 		}
 		if f.Publish.Outcome == Done {
@@ -265,7 +273,7 @@ func (c flowCheck) fits(j *FlowJob, cancels []Call, s FlowStatus) bool {
 		return winner == nil && c.mayExpire(j, s.End)
 	case StateWaiting:
 		return j.Next != nil && j.mayHaveSettled(s.End) && (j.Ending == Continues || !j.Next.startedBefore(s.Start) || c.flow.wasRedriven())
-	case "settled", StateUnknown:
+	case StateSettled, StateUnknown:
 		return false
 	}
 	reported := func(r *FlowRun) bool { return r.Attempt == s.Attempts && slices.Contains(r.Progress, s.Progress) }

@@ -54,6 +54,7 @@ func (c flowCheck) checkStart(j *FlowJob, r *FlowRun) {
 // checkHandle judges an answer about the first job. With retain, the handle lasts as long as the flow.
 func (c flowCheck) checkHandle(s FlowStatus) {
 	first := c.flow.First
+	c.Require(!s.Filtered, "filter/match", "at %v, a job of flow %s was filtered", s.End, first.Name)
 	if !c.Forgets || !s.mayBeRemoved() {
 		c.checkStatus(first, nil, s, "flow/status")
 		return
@@ -63,7 +64,7 @@ func (c flowCheck) checkHandle(s FlowStatus) {
 
 // mayBeRemoved reports whether the removal of a job can explain the answer.
 func (s FlowStatus) mayBeRemoved() bool {
-	return s.ResultLost || slices.Contains([]State{StateUnknown, StateExpired, "settled"}, s.State)
+	return s.ResultLost || slices.Contains([]State{StateUnknown, StateExpired, StateSettled}, s.State)
 }
 
 // mayBeReplaced reports whether latest may have replaced a job, because a flow that is no older has its key.

@@ -26,6 +26,7 @@ type Publish struct {
 	HasID    bool
 	Key      string        // empty = none
 	Type     string        // empty = none
+	Events   []string      // the values of the header that filters match
 	Priority int           // 0 is the highest
 	Due      time.Duration // 0 = not delayed
 	TTL      time.Duration // its own, or else the topic's; 0 = none
@@ -96,7 +97,8 @@ type HeldRequests struct {
 type Queue struct {
 	Name string
 	QueueSettings
-	Slots int // how many jobs all workers together can hold
+	Slots   int // how many jobs all workers together can hold
+	Filters Filters
 
 	Deliveries []*Delivery
 	Actions    []*Action
@@ -175,11 +177,12 @@ const (
 	StateDead      State = "dead"
 	StateExpired   State = "expired"
 	StateCancelled State = "cancelled"
+	StateSettled   State = "settled" // it was filtered, or its outcome is no longer known
 )
 
 // Ended reports whether a job stays in the state.
 func (s State) Ended() bool {
-	return s == StateAcked || s == StateDead || s == StateExpired || s == StateCancelled
+	return s == StateAcked || s == StateDead || s == StateExpired || s == StateCancelled || s == StateSettled
 }
 
 // Status is an answer about one job.
@@ -194,13 +197,15 @@ type Status struct {
 	Attempts     int
 	Result       string
 	SupersededBy uint64
+	Filtered     bool
 }
 
 // Counts are the counters of a queue.
 type Counts struct{ Accepted, Unsettled, Acked, Dead, Expired int }
 
-// Withdrawn counts the jobs that were cancelled or replaced, which also count as expired.
-type Withdrawn struct{ Cancelled, Replaced int }
+// Withdrawn counts the jobs that were cancelled or replaced, which also count as expired, and the messages that were
+// filtered, which also count as acked.
+type Withdrawn struct{ Cancelled, Replaced, Filtered int }
 
 // Letter is a dead letter.
 type Letter struct {
@@ -225,6 +230,7 @@ const (
 	Dead      EventKind = "DEAD"
 	Expired   EventKind = "EXPIRED"
 	Cancelled EventKind = "CANCELLED"
+	Filtered  EventKind = "FILTERED"
 )
 
 // Event is one event of a trace.
@@ -255,6 +261,7 @@ func (t *JobTopic) Check() (v Verdict) {
 		if v.Failed() { // the replay has stopped early
 			return v
 		}
+		r.checkFiltered()
 		r.checkSuspensions()
 		r.checkRate()
 		r.checkFairness()

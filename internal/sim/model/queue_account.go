@@ -1,6 +1,9 @@
 package model
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Account is the last minute of a queue, as one diagnosis reported it.
 type Account struct {
@@ -29,8 +32,12 @@ func (r *replay) checkAccounts() {
 	for _, d := range r.Diagnoses {
 		r.checkBalances(d)
 		// A new leader starts a new account, and a deposed one may have counted what was never committed.
-		if !r.topic.OutageBefore(d.End) {
-			r.checkAccountAgainstHistory(d)
+		if r.topic.OutageBefore(d.End) {
+			continue
+		}
+		r.checkAccountAgainstHistory(d)
+		if r.Filters.Ever() {
+			r.checkBacklog(d)
 		}
 	}
 }
@@ -93,6 +100,7 @@ func (r *replay) checkAccountAgainstHistory(d Diagnosis) {
 	agrees("deliveries", a.Leases.Added, r.traced(Delivered))
 	agreesOn("deliveries.failed", r.traced(Nacked))
 	agreesOn("deliveries.lease_lost", r.traced(LeaseLost))
+	agreesOn("not_entered.filtered", r.traced(Filtered))
 	agreesOn("left.acked", r.traced(Acked))
 	agreesOn("left.dead", r.traced(Dead))
 	agreesOn("left.cancelled", r.traced(Cancelled))
@@ -103,9 +111,9 @@ func (r *replay) checkAccountAgainstHistory(d Diagnosis) {
 func happened(at time.Duration) Call { return Call{Start: at, End: at, Outcome: Done} }
 
 func (r *replay) arrivals() (calls []Call) {
-	for _, m := range r.topic.Stored {
-		if m.OnlyFor == "" || m.OnlyFor == r.Name {
-			calls = append(calls, happened(m.At))
+	for _, j := range slices.Concat(r.partitions...) {
+		if j.OnlyFor == "" || j.OnlyFor == r.Name {
+			calls = append(calls, r.entry(j))
 		}
 	}
 	return calls

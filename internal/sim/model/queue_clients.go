@@ -84,9 +84,10 @@ func (r *replay) checkStatus(s Status) {
 		r.require(!stale && !s.Waited, "queue/status", j, "its status at %v was %s", s.End, s.State)
 		return
 	}
+	r.require(s.Filtered == (j.state == StateSettled), "filter/status", j, "its status was %+v", s)
 	want := s
 	want.State, want.Result, want.SupersededBy = j.state, j.result, j.supersededBy
-	if j.state == StateAcked || j.state == StateDead {
+	if j.state == StateAcked || j.state == StateDead || s.Filtered {
 		want.Attempts = j.attempts
 	}
 	r.require(s == want, "queue/status", j, "its status was %+v instead of %+v", s, want)
@@ -107,8 +108,11 @@ func (r *replay) checkTotals() {
 	for _, input := range r.Outputs {
 		outputs[input]++
 	}
-	var want Counts
-	var withdrawn Withdrawn
+	for _, j := range r.filtered {
+		r.require(letters[j.Address] == 0, "filter/unused", j, "it has a dead letter")
+	}
+	want := Counts{Accepted: len(r.filtered), Acked: len(r.filtered)}
+	withdrawn := Withdrawn{Filtered: len(r.filtered)}
 	for _, j := range slices.Concat(r.partitions...) {
 		want.Accepted++
 		wantLetters, wantOutputs := 0, 0

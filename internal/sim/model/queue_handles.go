@@ -44,8 +44,8 @@ func (r *replay) leadsTo(from, to *job, moves Moves) bool {
 
 // copiesOf returns the copies that a redrive may have made of a job. One that is interrupted and repeated makes several.
 func (r *replay) copiesOf(j *job) (copies []*job) {
-	for _, other := range r.partitions[j.Partition] {
-		if other.Number == j.Number && other.Redrives == j.Redrives+1 {
+	for _, other := range slices.Concat(r.partitions[j.Partition], r.filtered) {
+		if other.Partition == j.Partition && other.Number == j.Number && other.Redrives == j.Redrives+1 {
 			copies = append(copies, other)
 		}
 	}

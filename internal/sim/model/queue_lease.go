@@ -76,6 +76,9 @@ func (r *replay) checkLastAttempt(j *job, e Event) {
 
 // visibleBefore reports whether the queue certainly had the job before t.
 func (r *replay) visibleBefore(j *job, t time.Duration) bool {
+	if entry := r.entry(j); entry.End > entry.Start && entry.End+r.topic.Slack >= t {
+		return false
+	}
 	if j.Redriven || j.publish.Due != 0 { // no client was told when
 		return r.topic.Calm(t) && j.At+r.topic.Slack+timerResolution < t
 	}
@@ -212,6 +215,7 @@ func (r *replay) checkReplacement(j *job, e Event) {
 	newer := r.jobs[Address{j.Partition, j.supersededBy}]
 	sameKey := newer != nil && newer.publish.Key == j.publish.Key && j.publish.Key != ""
 	r.require(r.Latest && sameKey && (replaces(newer, j) || r.replacesOriginal(newer, j)), "queue/latest", j, "it cannot be replaced by %v", newer)
+	r.require(!slices.Contains(r.filtered, newer), "filter/unused", j, "it was replaced by %v, which was filtered", newer)
 	waiting := j.state == StateReady || j.state == StateRetrying && e.At+r.topic.Slack >= j.readyAt
 	r.require(waiting, "queue/latest", j, "it was replaced while it was %s", j.state)
 }

@@ -44,7 +44,8 @@ type replay struct {
 
 	jobs       map[Address]*job
 	originals  map[int]*job // by number
-	partitions [][]*job     // by offset
+	partitions [][]*job     // by offset, without the filtered ones
+	filtered   []*job
 	deliveries map[Address][]*Delivery
 	applied    map[*Settlement]bool // found in the trace
 	effects    map[actionTarget]bool
@@ -60,6 +61,7 @@ type actionTarget struct {
 func newReplay(t *JobTopic, q *Queue, v *Verdict) *replay {
 	r := &replay{Queue: q, topic: t, verdict: v, jobs: map[Address]*job{}, originals: map[int]*job{},
 		deliveries: map[Address][]*Delivery{}, applied: map[*Settlement]bool{}, effects: map[actionTarget]bool{}, reclaims: map[Event]bool{}}
+	filtered := filteredInTrace(q.Trace)
 	for _, m := range t.Stored {
 		j := &job{Message: m, publish: t.Publishes[m.Number], state: StateReady}
 		if m.OnlyFor != "" && m.OnlyFor != q.Name {
@@ -71,7 +73,11 @@ func newReplay(t *JobTopic, q *Queue, v *Verdict) *replay {
 		for len(r.partitions) <= int(m.Partition) {
 			r.partitions = append(r.partitions, nil)
 		}
-		r.partitions[m.Partition] = append(r.partitions[m.Partition], j)
+		if filtered[m.Address] {
+			r.filtered = append(r.filtered, j)
+		} else {
+			r.partitions[m.Partition] = append(r.partitions[m.Partition], j)
+		}
 		r.jobs[m.Address] = j
 	}
 	for _, d := range q.Deliveries {
@@ -116,6 +122,9 @@ func (r *replay) run() {
 		j := r.jobs[e.Address]
 		j.events = append(j.events, e)
 		r.require(!j.state.Ended(), "queue/ended", j, "it was %s already", j.state)
+		if len(j.events) == 1 {
+			r.checkVerdict(j, e)
+		}
 		r.apply(j, e)
 		if r.verdict.Failed() {
 			return
@@ -178,6 +187,8 @@ func (r *replay) apply(j *job, e Event) {
 	case Cancelled:
 		r.requireAction(j, e, Cancel)
 		j.end(StateCancelled, e)
+	case Filtered:
+		j.end(StateSettled, e)
 	}
 }
 

@@ -23,6 +23,7 @@ const (
 	Changes        Action = "changes"
 	MorePartitions Action = "more_partitions"
 	SecondQueue    Action = "second_queue"
+	FilterChanges  Action = "filter_changes"
 	Pauses         Action = "pauses"
 	Schemas        Action = "schemas"
 	Purges         Action = "purges"
@@ -49,6 +50,7 @@ func actionCatalog() []actionEntry {
 		{Changes, neutral, 35, 2 * time.Second, (*Target).changeAny},
 		{MorePartitions, ordinary, 20, 5 * time.Second, (*Target).addPartition},
 		{SecondQueue, ordinary, 30, 3 * time.Second, (*Target).toggleSecondQueue},
+		{FilterChanges, ordinary, 12, 2 * time.Second, (*Target).changeFilter},
 		{Pauses, ordinary, 15, 4 * time.Second, (*Target).pause},
 		{Schemas, ordinary, 10, 4 * time.Second, (*Target).setSchema},
 		{Purges, lossy, 10, 6 * time.Second, (*Target).purge},

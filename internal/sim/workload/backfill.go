@@ -25,10 +25,11 @@ type backfill struct {
 	numberedTopic
 	history  model.Backfill
 	producer *client.Producer
+	filtered bool // most queues have a filter
 }
 
 func newBackfill(e *Env) Workload {
-	return &backfill{numberedTopic: numberedTopic{Env: e}, history: model.Backfill{Ranks: map[int]int{}}}
+	return &backfill{numberedTopic: numberedTopic{Env: e}, history: model.Backfill{Ranks: map[int]int{}, Events: map[int][]string{}}}
 }
 
 // Start implements Workload.
@@ -46,6 +47,7 @@ func (w *backfill) Start(ctx context.Context) error {
 	if w.producer, err = process.NewProducer(client.DeliveryTimeout(2 * time.Minute)); err != nil {
 		return err
 	}
+	w.filtered = w.On("backfill.filters", 40)
 	producer := &model.Producer{Label: process.Name}
 	w.Repeat("backfill producer", 60*time.Millisecond, func(_ context.Context, rng *rand.Rand) {
 		if w.isFull() || len(w.history.Ranks) >= maxReports {
@@ -56,6 +58,11 @@ func (w *backfill) Start(ctx context.Context) error {
 		m := client.Message{Key: []byte(reportKey), Value: randomValue(rng, 500), Lane: lanes[rank]}
 		s := w.number(producer, &m)
 		w.history.Ranks[s.Number] = rank
+		if w.filtered {
+			events := anyEvents(rng)
+			w.history.Events[s.Number] = events
+			m.Headers = append(m.Headers, eventHeaders(events...)...)
+		}
 		w.publish(w.producer, s, m)
 	})
 	w.Repeat("backfill queues", 3*time.Second, func(ctx context.Context, _ *rand.Rand) {
@@ -74,7 +81,11 @@ func (w *backfill) addQueue(ctx context.Context) {
 	s.Set("visibility", "2s")
 	s.Set("max_attempts", "0")
 	s.Set("backoff_max", "1s")
-	spec := protocol.SubscriptionSpec{Name: late.Name, From: protocol.Start, Settings: s.List, DeadLetter: protocol.NoDeadLetter}
+	if w.filtered {
+		s.MaybeFilter(75)
+		late.Filter = s.Filter
+	}
+	spec := protocol.SubscriptionSpec{Name: late.Name, From: protocol.Start, Settings: s.List, DeadLetter: protocol.NoDeadLetter, Match: patternOf(s.Filter)}
 	_, err := w.admin.CreateSubscription(ctx, w.topic, spec, true)
 	w.Note(w.admin.Name, "creates queue %s, error %v", late.Name, err)
 	if err != nil { // the next attempt has the same name

@@ -1,6 +1,10 @@
 package workload
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/sim/model"
+)
 
 // effect says how far a setting or an action changes the rules of a model.
 type effect uint8
@@ -74,6 +78,11 @@ func catalog() []catalogEntry {
 		{"inherit_key", ordinary, 30, yes},
 		{"inherit_priority", ordinary, 20, yes},
 	}
+}
+
+// filterCatalog returns the filters of queues. All of them want wantedEvent.
+func filterCatalog() []model.Filter {
+	return []model.Filter{{wantedEvent}, {"order.*"}, {"payment.*", wantedEvent, "order"}, {"*"}}
 }
 
 // valuesOf returns the values of a setting that the run can afford. It panics if the catalog lacks the setting.

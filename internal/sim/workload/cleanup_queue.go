@@ -62,7 +62,7 @@ func (w *cleanup) startQueues(ctx context.Context) error {
 }
 
 func (w *cleanup) createQueue(ctx context.Context, name string, s *Settings, letters string) error {
-	spec := protocol.SubscriptionSpec{Name: name, From: protocol.Start, Settings: s.List, DeadLetter: letters}
+	spec := protocol.SubscriptionSpec{Name: name, From: protocol.Start, Settings: s.List, DeadLetter: letters, Match: s.maybeMatchAll()}
 	_, err := w.admin.CreateSubscription(ctx, w.topic, spec, true)
 	return err
 }

@@ -34,6 +34,7 @@ type flows struct {
 	typed     bool // each job has a type of its own, so that latest replaces none
 	redrives  bool // handlers have bugs, and an operator redrives their jobs
 	scheduled bool
+	filtered  bool // one of the queues may have a filter
 
 	mu       sync.Mutex // guards what follows, and all jobs
 	history  model.Flows
@@ -71,6 +72,7 @@ func (w *flows) Start(ctx context.Context) (err error) {
 	if err := w.createTargets(ctx); err != nil {
 		return err
 	}
+	w.filtered = w.near.mayFilter() || w.far.mayFilter()
 	if w.handle, err = w.admin.Queue(flowsTopic, flowQueue, client.NoCreate()); err != nil {
 		return err
 	}
@@ -103,7 +105,9 @@ func (w *flows) createTarget(ctx context.Context, name string) (*Target, error) 
 	queue.Set("backoff_min", "100ms")
 	queue.Set("backoff_max", "1s")
 	queue.Set("max_attempts", "0")
-	_, err := w.admin.CreateSubscription(ctx, name, protocol.SubscriptionSpec{Name: flowQueue, From: protocol.Start, Settings: queue.List}, true)
+	queue.MaybeFilter(25)
+	spec := protocol.SubscriptionSpec{Name: flowQueue, From: protocol.Start, Settings: queue.List, Match: patternOf(queue.Filter)}
+	_, err := w.admin.CreateSubscription(ctx, name, spec, true)
 	t := NewTarget(w.admin, topic).WithQueue(flowQueue, queue)
 	t.name = name // the two topics undergo different actions
 	return t, err
@@ -221,6 +225,7 @@ func (w *flows) Check(ctx context.Context) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.history.FlowSettings = w.settingsSoFar()
+	w.history.Filters = w.near.filters()
 	w.history.Conditions = w.Conditions()
 	w.Report(w.history.Check())
 	return nil

@@ -46,7 +46,7 @@ func (w *flows) recentFlow(rng *rand.Rand) *startedFlow {
 }
 
 func flowStatusOf(call model.Call, s client.JobStatus) model.FlowStatus {
-	return model.FlowStatus{Call: call, State: model.State(s.State.String()), Attempts: s.Attempts, Result: digestOf(s.Result),
+	return model.FlowStatus{Call: call, State: model.State(s.State.String()), Attempts: s.Attempts, Result: digestOf(s.Result), Filtered: s.Filtered,
 		KilledByBug: s.State == protocol.StateDead && strings.HasSuffix(s.Error, bugReason), ResultLost: s.ResultError != "", Progress: s.Progress}
 }
 

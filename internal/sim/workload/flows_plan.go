@@ -40,6 +40,7 @@ func (w *flows) plan(rng *rand.Rand, name string, at planning) *plannedJob {
 	j.hasBug = w.redrives && rng.IntN(8) == 0
 	w.jobs[name] = j
 	at.far = w.planMessage(rng, j, at)
+	w.passFilter(&j.template, at)
 	j.Key = at.key
 	if j.template.Key != nil {
 		j.Key = string(j.template.Key)

@@ -28,6 +28,9 @@ func (w *flows) startSources(ctx context.Context) error {
 			Sleep(ctx, time.Millisecond) // the model orders publishes by their times
 		}
 	})
+	if w.near.mayFilter() {
+		w.Repeat("other events", 300*time.Millisecond, func(ctx context.Context, rng *rand.Rand) { w.publishOtherEvent(ctx, rng, producer) })
+	}
 	if w.On("flows.transactions", 40) {
 		for _, id := range []string{"flow-txn-0", "flow-txn-1"} {
 			w.Repeat(id, 2*time.Second, func(ctx context.Context, rng *rand.Rand) {
@@ -38,7 +41,11 @@ func (w *flows) startSources(ctx context.Context) error {
 	if w.scheduled = w.On("flows.schedule", 30); !w.scheduled {
 		return nil
 	}
-	_, err = w.admin.PutCron(ctx, client.Cron{Topic: flowsTopic, Name: scheduleName, Every: 2 * time.Second, Value: jobValue(scheduleName, 0)})
+	schedule := client.Cron{Topic: flowsTopic, Name: scheduleName, Every: 2 * time.Second, Value: jobValue(scheduleName, 0)}
+	if w.filtered {
+		schedule.Headers = eventHeaders(wantedEvent)
+	}
+	_, err = w.admin.PutCron(ctx, schedule)
 	if isNoRoom(err) {
 		return nil
 	}
@@ -55,7 +62,7 @@ func (w *flows) stopSchedule(ctx context.Context) error {
 func (w *flows) needsFlows() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return len(w.jobs) < maxFlowJobs
+	return len(w.jobs)-len(w.history.Others) < maxFlowJobs
 }
 
 // newFlow plans a flow whose first job is published now.
@@ -124,6 +131,10 @@ func (w *flows) publishInTransaction(ctx context.Context, rng *rand.Rand, id str
 		started = append(started, f)
 		acks = append(acks, ack)
 		Sleep(ctx, Between(rng, 0, 300*time.Millisecond))
+	}
+	if err == nil && w.near.mayFilter() {
+		_, m := w.newOtherEvent(rng)
+		_, err = tx.Send(ctx, m)
 	}
 	outcome := model.Refused
 	if err == nil {

@@ -80,7 +80,7 @@ func (w *jobs) Start(ctx context.Context) (err error) {
 func (w *jobs) createQueue(ctx context.Context, name string) (err error) {
 	s := w.chooseQueueSettings(name)
 	q := &jobQueue{Queue: &model.Queue{Name: name, QueueSettings: rulesOf(s)}, letters: name + ".letters", outputs: name + ".outputs"}
-	spec := protocol.SubscriptionSpec{Name: name, From: protocol.Start, Settings: s.List, DeadLetter: q.letters}
+	spec := protocol.SubscriptionSpec{Name: name, From: protocol.Start, Settings: s.List, DeadLetter: q.letters, Match: patternOf(s.Filter)}
 	if w.On(name+".no_dead_letters", 15) {
 		spec.DeadLetter, q.DeadLetters = protocol.NoDeadLetter, false
 	}
@@ -140,6 +140,7 @@ func (w *jobs) chooseQueueSettings(name string) *Settings {
 	s.Maybe("strict_lanes", 30)
 	s.Maybe("dead_expired", 40)
 	s.Maybe("rate", 30)
+	s.MaybeFilter(20)
 	ordered := s.Maybe("ordered", 20)
 	if w.HeldBefore("0.5.0") {
 		return s

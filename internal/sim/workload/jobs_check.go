@@ -22,6 +22,7 @@ func (w *jobs) Check(ctx context.Context) error {
 	}
 	for _, q := range w.queues {
 		q.Pauses = q.target.pauses
+		q.Filters = q.target.filters()
 		for _, call := range q.target.Calls(Purges) {
 			w.recordAction(q, &model.Action{Call: call, Kind: model.PurgeAll})
 		}
@@ -144,7 +145,7 @@ func (w *jobs) readWithdrawn(ctx context.Context, q *jobQueue) error {
 		return nil
 	}
 	answer, _, err := w.askActivity(ctx, q)
-	q.Withdrawn = &model.Withdrawn{Cancelled: int(answer.Cancelled), Replaced: int(answer.Superseded)}
+	q.Withdrawn = &model.Withdrawn{Cancelled: int(answer.Cancelled), Replaced: int(answer.Superseded), Filtered: int(answer.Filtered)}
 	return err
 }
 

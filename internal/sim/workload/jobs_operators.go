@@ -25,7 +25,7 @@ func (w *jobs) startOperators(q *jobQueue) {
 	maybe("waits", 40, 500*time.Millisecond, w.waitForJob)
 	maybe("handles", 60, 400*time.Millisecond, w.followSaved)
 	maybe("actions", 30, 400*time.Millisecond, w.actOnJob)
-	q.target.Operate(Pauses, Purges)
+	q.target.Operate(Pauses, Purges, FilterChanges)
 	maybe("listings", 30, time.Second, w.list)
 	if !w.HeldBefore("0.5.0") {
 		maybe("cancels", 45, 400*time.Millisecond, w.cancel)
@@ -67,7 +67,7 @@ func (w *jobs) observe(q *jobQueue, verb string, j *sentJob, ask func() (client.
 
 func statusOf(call model.Call, number int, s client.JobStatus) model.Status {
 	return model.Status{Call: call, Number: number, State: model.State(s.State.String()), Attempts: s.Attempts, Result: s.Result, SupersededBy: s.SupersededBy,
-		Address: model.Address{Partition: s.Partition, Offset: s.Offset}, HasOffset: s.Offset != client.NoOffset}
+		Address: model.Address{Partition: s.Partition, Offset: s.Offset}, HasOffset: s.Offset != client.NoOffset, Filtered: s.Filtered}
 }
 
 func (w *jobs) recordStatus(q *jobQueue, s model.Status) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -36,7 +37,7 @@ type jobStyle struct {
 	keys                             int
 	padding                          int // most bytes of a value
 	keyless, priorities, delays, ttl bool
-	ids, timedIDs, types             bool
+	ids, timedIDs, types, events     bool
 }
 
 func (w *jobs) startProducers(ctx context.Context) error {
@@ -49,6 +50,7 @@ func (w *jobs) startProducers(ctx context.Context) error {
 		ttl:        w.On("jobs.own_ttl", 15),
 		timedIDs:   !w.HeldBefore("0.5.0") && w.On("jobs.timed_ids", 50),
 		types:      w.On("jobs.types", 40),
+		events:     slices.ContainsFunc(w.queues, func(q *jobQueue) bool { return q.target.mayFilter() }),
 	}
 	for i := range Pick(w.Choices, "jobs.producers", 40, 1, 2) {
 		name := fmt.Sprint("producer-", i)
@@ -92,7 +94,7 @@ func (w *jobs) publish(rng *rand.Rand, producer int, style jobStyle, key int) {
 		return
 	}
 	actor := fmt.Sprint("producer-", producer)
-	w.Note(actor, "publishes job %d: key %q, priority %d, due %v, ttl %v", j.Number, j.Key, j.Priority, j.Due, j.TTL)
+	w.Note(actor, "publishes job %d: key %q, priority %d, due %v, ttl %v, events %q", j.Number, j.Key, j.Priority, j.Due, j.TTL, j.Events)
 	done := func(ack client.Ack, err error) {
 		w.Note(actor, "job %d is %v, error %v", j.Number, ack, err)
 		w.countPublish(j.Number, err)
@@ -142,6 +144,10 @@ func (w *jobs) newJob(rng *rand.Rand, producer int, style jobStyle, key int) *se
 	if style.types {
 		p.Type = OneOf(rng, "", "mail", "mail", "index")
 		m.Headers = append(m.Headers, client.Header{Name: client.HeaderJobType, Value: []byte(p.Type)})
+	}
+	if style.events {
+		p.Events = anyEvents(rng)
+		m.Headers = append(m.Headers, eventHeaders(p.Events...)...)
 	}
 	hasTimedID := style.ids && style.timedIDs
 	if hasTimedID {

@@ -14,26 +14,27 @@ type Feature string
 
 // The features.
 const (
-	PlainJob     Feature = "job"
-	KeyedJob     Feature = "key"
-	JobWithID    Feature = "id"
-	DelayedJob   Feature = "delay"
-	Priority     Feature = "priority"
-	Retry        Feature = "retry"
-	DeadLetter   Feature = "dead"
-	Chain        Feature = "chain"
-	Batch        Feature = "batch"
-	LargeResult  Feature = "result"
-	CommittedTxn Feature = "commit"
-	AbortedTxn   Feature = "abort"
-	Schedule     Feature = "schedule"
-	StreamReader Feature = "reader"
+	PlainJob      Feature = "job"
+	KeyedJob      Feature = "key"
+	JobWithID     Feature = "id"
+	DelayedJob    Feature = "delay"
+	Priority      Feature = "priority"
+	Retry         Feature = "retry"
+	DeadLetter    Feature = "dead"
+	Chain         Feature = "chain"
+	Batch         Feature = "batch"
+	LargeResult   Feature = "result"
+	CommittedTxn  Feature = "commit"
+	AbortedTxn    Feature = "abort"
+	Schedule      Feature = "schedule"
+	StreamReader  Feature = "reader"
+	FilteredEvent Feature = "filtered"
 )
 
 // Features returns all features.
 func Features() []Feature {
 	return []Feature{PlainJob, KeyedJob, JobWithID, DelayedJob, Priority, Retry, DeadLetter, Chain, Batch, LargeResult,
-		CommittedTxn, AbortedTxn, Schedule, StreamReader}
+		CommittedTxn, AbortedTxn, Schedule, StreamReader, FilteredEvent}
 }
 
 // Circumstance is a setting that differs from its default, a tiny limit, or an operator's action.
@@ -50,6 +51,7 @@ func Circumstances() (all []Circumstance) {
 	for _, spec := range protocol.QueueSettings {
 		all = append(all, Circumstance{spec.Name, flowQueueChoices + "." + spec.Name})
 	}
+	all = append(all, Circumstance{matchSetting, flowQueueChoices + "." + matchSetting})
 	for _, limit := range append(slices.Sorted(maps.Keys(limitCatalog())), StateBytes) {
 		all = append(all, Circumstance{string(limit), string(limit)})
 	}
@@ -84,6 +86,9 @@ func (t *Target) Used(f Feature) {
 		if value != t.defaultOf(name) {
 			t.env.Reach(Pair(f, name))
 		}
+	}
+	if len(t.filter) > 0 {
+		t.env.Reach(Pair(f, matchSetting))
 	}
 	for limit := range limitCatalog() {
 		if t.env.Limit(limit) != 0 {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/setting"
+	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -16,6 +17,8 @@ type Settings struct {
 	owner string // begins the names of its choices
 	table []protocol.SettingSpec
 	List  []protocol.Setting
+
+	Filter model.Filter // of a queue; nil = none
 }
 
 // TopicSettings returns the settings of a topic. The seed has chosen those that change no rule.

@@ -33,6 +33,9 @@ type Target struct {
 	pauses      []model.Period
 	mayBePaused bool
 	lastUse     map[Feature]time.Duration
+
+	filter        model.Filter // the confirmed one
+	filterChanges []model.FilterChange
 }
 
 // NewTarget returns the target of a topic that exists.
@@ -50,6 +53,7 @@ func (t *Target) WithQueue(name string, queue *Settings) *Target {
 	t.name = queue.owner
 	t.queueName = name
 	t.queue = queue
+	t.filter = queue.Filter
 	t.addSettings(queue)
 	return t
 }

@@ -119,7 +119,7 @@ func (w *transactions) startQueues(ctx context.Context) error {
 		s.Set("visibility", "2s")
 		s.Set("max_attempts", "0")
 		s.Set("backoff_max", "1s")
-		spec := protocol.SubscriptionSpec{Name: bookingQueue, From: protocol.Start, Settings: s.List, DeadLetter: protocol.NoDeadLetter}
+		spec := protocol.SubscriptionSpec{Name: bookingQueue, From: protocol.Start, Settings: s.List, DeadLetter: protocol.NoDeadLetter, Match: s.maybeMatchAll()}
 		delay := Pick(w.Choices, "transactions.late_queues", 30, 0, 3*time.Second, 7*time.Second)
 		reading := w.newReading(&model.TxnReading{Reader: process.Name, Topic: t.name, Unordered: true})
 		w.locked(func() { w.following[process.Name] = reading })

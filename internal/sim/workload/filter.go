@@ -1,0 +1,105 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/sim/model"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// matchSetting names the filter among a queue's settings and choices. It is a text, so the protocol's table lacks it.
+	matchSetting = "match"
+	// eventHeader is the header that filters match.
+	eventHeader = "event"
+	// wantedEvent matches every filter of the catalog.
+	wantedEvent = "order.placed"
+)
+
+// MaybeFilter gives a queue a filter of the catalog for the given percentage of seeds.
+func (s *Settings) MaybeFilter(percent int) {
+	if !s.env.HeldBefore("0.7.0") {
+		s.Filter = Pick(s.env.Choices, s.owner+"."+matchSetting, percent, nil, filterCatalog()...)
+	}
+}
+
+// maybeMatchAll returns, in some seeds, a pattern that every numbered message matches. The queue's rules stay the same.
+func (s *Settings) maybeMatchAll() string {
+	if s.env.HeldBefore("0.7.0") {
+		return ""
+	}
+	return Pick(s.env.Choices, s.owner+"."+matchSetting, 25, "", numberHeader+"=*")
+}
+
+// patternOf writes a filter as on the command line; empty = none.
+func patternOf(f model.Filter) string {
+	if len(f) == 0 {
+		return ""
+	}
+	return eventHeader + "=" + strings.Join(f, ",")
+}
+
+// anyEvents returns the values of eventHeader for a message. Several of them nearly match a filter.
+func anyEvents(rng *rand.Rand) []string {
+	one := func() string {
+		return OneOf(rng, wantedEvent, wantedEvent, wantedEvent, "order.placed.late", "order.refunded", "order", "Order.placed", "payment.", "")
+	}
+	switch rng.IntN(8) {
+	case 0:
+		return nil
+	case 1:
+		return []string{one(), one()}
+	}
+	return []string{one()}
+}
+
+func eventHeaders(events ...string) (headers []client.Header) {
+	for _, event := range events {
+		headers = append(headers, client.Header{Name: eventHeader, Value: []byte(event)})
+	}
+	return headers
+}
+
+// mayFilter reports whether the queue has a filter, or may get one.
+func (t *Target) mayFilter() bool { return len(t.queue.Filter) > 0 || t.Undergoes(FilterChanges) }
+
+// filters returns the history of the queue's filter so far.
+func (t *Target) filters() model.Filters {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return model.Filters{Initial: t.queue.Filter, Changes: slices.Clone(t.filterChanges)}
+}
+
+// changeFilter sets, replaces or removes the filter. It also tries while the upgrade is held, because the hold may end.
+func (t *Target) changeFilter(ctx context.Context, rng *rand.Rand) (err error) {
+	e := t.env
+	var change model.FilterChange
+	spec := protocol.SubscriptionSpec{Name: t.queueName, Match: protocol.NoFilter}
+	if rng.IntN(3) > 0 {
+		change.Filter = OneOf(rng, filterCatalog()...)
+		spec.Match = patternOf(change.Filter)
+	}
+	change.Call, err = e.Call(func() error {
+		_, err := t.admin.AlterSubscription(ctx, t.topic.owner, spec)
+		return err
+	})
+	e.Note(t.admin.Name, "sets match=%s in %s %s, error %v", spec.Match, t.topic.owner, t.queueName, err)
+	if err != nil && !errors.Is(err, protocol.Unsupported) {
+		change.Outcome = model.Unknown // partitions fail independently
+	}
+	held := e.HeldBefore("0.7.0") && !e.Conditions().Had("end_hold")
+	e.Require(err != nil || change.Filter == nil || !held, "filter/hold", "queue %s got a filter while the upgrade is held", t.queueName)
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.filterChanges = append(t.filterChanges, change)
+	if err == nil {
+		t.filter = change.Filter
+	}
+	return err
+}
