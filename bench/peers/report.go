@@ -306,6 +306,11 @@ func (r report) targets() string {
 			if m.unsteady() {
 				text += " (not steady)"
 			}
+			if t.cpuAtMost > 0 {
+				ratio := median(m.ratios(loadCPU, t.side, t.baseline))
+				lines = append(lines, []string{text + ", CPU", figure(ratio), fmt.Sprint("≤ ", t.cpuAtMost), verdicts[ratio <= t.cpuAtMost]})
+				continue
+			}
 			if t.p99AtMost > 0 {
 				ratio := median(m.ratios(p99Millis, t.side, t.baseline))
 				lines = append(lines, []string{text + ", p99", figure(ratio), fmt.Sprint("≤ ", t.p99AtMost), verdicts[ratio <= t.p99AtMost]})

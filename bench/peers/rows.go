@@ -35,6 +35,8 @@ func allTables() []table {
 		{name: "failover", rows: failoverRows(), turns: 3},
 		{name: "options", rows: optionRows(), turns: 5, turnTime: shortTurn},
 		{name: "fair", rows: fairRows(), turns: 5, turnTime: shortTurn},
+		{name: "filter-cost", rows: filterCostRows(), turns: 5, turnTime: time.Second},
+		{name: "filter-nats", rows: filterNATSRows(), turns: 5, turnTime: time.Second},
 		{name: "interfaces", rows: interfaceRows(), turns: 5, turnTime: shortTurn},
 		{name: "clients", print: (*run).printClients},
 		{name: "partitions", print: (*run).printPartitions},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -59,6 +60,8 @@ type workload struct {
 
 	transactional bool // a Kafka producer commits a transaction after each step
 
+	selection selection // of the load selecting
+
 	beside       task     // runs during each turn of a paced load
 	brokerArgs   []string // further flags of `millrace dev`
 	topicOptions []client.TopicOption
@@ -74,6 +77,7 @@ type target struct {
 	reading        bool    // it applies to reading back
 	atLeast        float64 // of the rates
 	p99AtMost      float64 // for a paced load, instead of atLeast
+	cpuAtMost      float64 // of the servers' CPU per message, instead of atLeast
 }
 
 func (t table) rowNames() (names []string) {
@@ -118,6 +122,9 @@ func (t table) against(programs string) table {
 	for _, r := range t.rows {
 		if r.load.fault != nil {
 			continue // such a row measures a few outages, which cannot show a change of 5 %
+		}
+		if r.load == selecting && filepath.Base(programs) == ".release-0.6.0" {
+			continue // that release has no filters
 		}
 		for _, s := range r.sides {
 			if s.ours {
