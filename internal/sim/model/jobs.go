@@ -256,6 +256,7 @@ func (t *JobTopic) Check() (v Verdict) {
 		return v
 	}
 	for _, q := range t.Queues {
+		q.Trace = t.ownTrace(q)
 		r := newReplay(t, q, &v)
 		r.run()
 		if v.Failed() { // the replay has stopped early

@@ -11,6 +11,16 @@ import (
 // filteredWithin is how long a partition may wait for a match before it records the messages that it has filtered.
 const filteredWithin = time.Second
 
+// ownTrace returns a queue's trace without the verdicts of its filter on jobs that were redriven to another queue. It skips
+// those in any case, and does not count them as filtered.
+func (t *JobTopic) ownTrace(q *Queue) []Event {
+	foreign := map[Address]bool{}
+	for _, m := range t.Stored {
+		foreign[m.Address] = m.OnlyFor != "" && m.OnlyFor != q.Name
+	}
+	return slices.DeleteFunc(q.Trace, func(e Event) bool { return e.Kind == Filtered && foreign[e.Address] })
+}
+
 // filteredInTrace returns the messages that a queue has filtered.
 func filteredInTrace(trace []Event) map[Address]bool {
 	filtered := map[Address]bool{}
