@@ -200,6 +200,11 @@ type Status struct {
 	Filtered     bool
 }
 
+// String describes the answer. Without it, a Status would print as its Address.
+func (s Status) String() string {
+	return fmt.Sprintf("%s at %v attempts=%d result=%q superseded=%d filtered=%t", s.State, s.Address, s.Attempts, s.Result, s.SupersededBy, s.Filtered)
+}
+
 // Counts are the counters of a queue.
 type Counts struct{ Accepted, Unsettled, Acked, Dead, Expired int }
 
