@@ -130,14 +130,14 @@ func (h *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (PoolResult,
 	c.queue.findReplacements()
 	drawn := c.drawTokens(h.usableCredit(r), r.skippedLanes())
 	defer c.queue.returnTokens(&drawn)
-	iso := queue.Isolation{Batches: h.batches}
-	result, err := h.request(r, &drawn, &iso, dst)
-	if !iso.Met {
+	quarantine := queue.Isolation{Batches: h.batches}
+	result, err := h.request(r, &drawn, &quarantine, dst)
+	if !quarantine.Met {
 		return result, err
 	}
-	done := c.checkSuspects(&iso)
+	done := c.checkSuspects(&quarantine)
 	defer done()
-	return h.request(r, &drawn, &iso, dst)
+	return h.request(r, &drawn, &quarantine, dst)
 }
 
 // idleOnly reports whether every message is treated like a last attempt, which clients request only for an idle worker.
@@ -153,8 +153,8 @@ func (h *PoolConsumer) usableCredit(r PoolRequest) int {
 	return r.Credit
 }
 
-// request is one pass of Request. If the first message is a suspect and iso is not checked yet, it only updates iso.
-func (h *PoolConsumer) request(r PoolRequest, drawn *rate.Permit, iso *queue.Isolation, dst []protocol.Grant) (result PoolResult, err error) {
+// request is one pass of Request. If the first message is a suspect and quarantine is not checked yet, it only updates quarantine.
+func (h *PoolConsumer) request(r PoolRequest, drawn *rate.Permit, quarantine *queue.Isolation, dst []protocol.Grant) (result PoolResult, err error) {
 	st, err := h.consumer.lockForLease()
 	if err != nil {
 		return result, err
@@ -164,14 +164,14 @@ func (h *PoolConsumer) request(r PoolRequest, drawn *rate.Permit, iso *queue.Iso
 	q := c.queue
 	pc.stopWaiting(r)
 	seen := q.advanceAndExpire(st.now)
-	filter := pc.prepareFilter(r, iso)
+	filter := pc.prepareFilter(r, quarantine)
 	var met queue.Outcome
 	result.Grants, result.Wait, met, err = c.lease(pc.usableCredit(r), drawn, filter, dst)
 	leased := len(result.Grants) > len(dst)
 
-	metUncheckedSuspect := c.isolates() && q.isolation.Met && !iso.Checked
+	metUncheckedSuspect := c.quarantines() && q.suspects.Met && !quarantine.Checked
 	if metUncheckedSuspect && !leased && err == nil {
-		*iso = q.isolation
+		*quarantine = q.suspects
 		st.closeReader()
 		st.unlock(q)
 		return result, nil
@@ -201,18 +201,18 @@ func (pc *poolState) stopWaiting(r PoolRequest) {
 	}
 }
 
-// prepareFilter returns the filter for the messages that r accepts. The filter points to the queue's copy of iso, which
+// prepareFilter returns the filter for the messages that r accepts. The filter points to the queue's copy of quarantine, which
 // the lease updates.
-func (pc *poolState) prepareFilter(r PoolRequest, iso *queue.Isolation) queue.Filter {
+func (pc *poolState) prepareFilter(r PoolRequest, quarantine *queue.Isolation) queue.Filter {
 	filter := queue.Filter{
 		Prefetch:   r.Flags&protocol.CreditPrefetch != 0,
 		NoSuspects: r.Flags&protocol.CreditSuspect == 0,
 		Skip:       r.skippedLanes(),
 	}
-	if pc.consumer.isolates() {
+	if pc.consumer.quarantines() {
 		q := pc.consumer.queue
-		q.isolation = *iso
-		filter.Isolation = &q.isolation
+		q.suspects = *quarantine
+		filter.Isolation = &q.suspects
 	}
 	return filter
 }

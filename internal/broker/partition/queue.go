@@ -56,7 +56,7 @@ type queueState struct {
 	uncounted uint64         // messages that were removed with their segments and are not in Counts yet
 	meter     meter.Meter
 	limiter   rate.Limiter
-	isolation queue.Isolation // scratch, so that a request allocates nothing
+	suspects  queue.Isolation // scratch, so that a request allocates nothing
 	claims    []claim         // at most one for each consumer
 	checked   expiryCheck
 	worked    logindex.Index // where the log has the failures and the end of each offset

@@ -1,4 +1,4 @@
-// Package queuepeers carries the requests between the partitions of a queue: for its rate, and for the isolation of jobs
+// Package queuepeers carries the requests between the partitions of a queue: for its rate, and for the quarantine of jobs
 // that may kill their workers. It has no state; the rules are in package partition.
 package queuepeers
 

@@ -11,7 +11,7 @@ const (
 	minPostponement = 20 * time.Millisecond
 	maxPostponement = time.Second
 	// maxPresumed is the size of the history up to which failures of unknown cause count as lost leases. A snapshot
-	// has no causes, and isolating every retry after a mass failure would take too long. Last attempts are exempt.
+	// has no causes, and quarantining every retry after a mass failure would take too long. Last attempts are exempt.
 	maxPresumed = 64
 	// exposedPatience is how long suspects and exposed messages wait for each other. Without a limit, a steady flow of
 	// one kind would starve the other.
@@ -36,7 +36,9 @@ func (s Suspects) Plus(o Suspects) Suspects {
 		NearLimit: s.NearLimit + o.NearLimit, AtLimit: s.AtLimit + o.AtLimit}
 }
 
-// Isolation keeps a suspect on its last attempt from sharing a worker with any other suspect, and exposed messages
+// Isolation is the quarantine of jobs that may have killed their worker. It has nothing to do with transactions.
+//
+// It keeps a suspect on its last attempt from sharing a worker with any other suspect, and exposed messages
 // from sharing one with suspects. It also makes a lease call smaller if it has a message that is near its limit, and
 // gives a retry on its last attempt a call of its own.
 //
@@ -101,8 +103,8 @@ func (q *Queue) classify(offset uint64, failures uint16) Suspects {
 
 // admit reports whether p may be passed to grantPiece, and may shorten p. A refusal ends the call.
 func (q *Queue) admit(g *leaseCall, p *piece) bool {
-	iso := g.filter.Isolation
-	if iso == nil || p.attempts == 0 {
+	quarantine := g.filter.Isolation
+	if quarantine == nil || p.attempts == 0 {
 		return q.passesFilter(g, p)
 	}
 	wanted := q.classify(p.base, p.attempts)
@@ -111,7 +113,7 @@ func (q *Queue) admit(g *leaseCall, p *piece) bool {
 			p.end = offset
 		}
 	}
-	if iso.Batches {
+	if quarantine.Batches {
 		wanted = wanted.Plus(q.countNearLimit(p.attempts, 1))
 	}
 	if wanted == (Suspects{}) {
@@ -121,17 +123,17 @@ func (q *Queue) admit(g *leaseCall, p *piece) bool {
 		return true // grantPiece postpones it
 	}
 	passes := q.passesFilter(g, p)
-	if !iso.Checked && (passes || wanted.All > 0) {
-		iso.Met = true
+	if !quarantine.Checked && (passes || wanted.All > 0) {
+		quarantine.Met = true
 		if passes {
-			iso.Wanted = wanted
+			quarantine.Wanted = wanted
 		}
 	}
-	if !iso.Checked || !passes || wanted != iso.Wanted {
+	if !quarantine.Checked || !passes || wanted != quarantine.Wanted {
 		g.left = 0
 		return false
 	}
-	if sharesLastAttempt(wanted, iso.Held) { // nothing is postponed: the worker is busy, and others may take p
+	if sharesLastAttempt(wanted, quarantine.Held) { // nothing is postponed: the worker is busy, and others may take p
 		g.left = 0
 		g.met |= MetLastAttempt | MetSuspect
 		return false
@@ -145,11 +147,11 @@ func (q *Queue) admit(g *leaseCall, p *piece) bool {
 
 // conflicts reports whether p must not join what the worker holds.
 func (q *Queue) conflicts(g *leaseCall, p *piece) bool {
-	iso := g.filter.Isolation
-	if iso == nil || iso.Held.All+iso.Held.Exposed == 0 {
+	quarantine := g.filter.Isolation
+	if quarantine == nil || quarantine.Held.All+quarantine.Held.Exposed == 0 {
 		return false
 	}
-	own, held := q.classify(p.base, p.attempts), iso.Held
+	own, held := q.classify(p.base, p.attempts), quarantine.Held
 	if own.Last > 0 && held.All > 0 || own.All > 0 && held.Last > 0 {
 		return true
 	}

@@ -17,9 +17,9 @@ type claim struct {
 	wanted   queue.Suspects
 }
 
-// isolates reports whether the consumer's suspects are kept apart. Those of SQS clients are not: they have no names of
+// quarantines reports whether the consumer's suspects are kept apart. Those of SQS clients are not: they have no names of
 // their own, and letting a lease expire is their only way to fail a job.
-func (h *Consumer) isolates() bool { return !activity.IsSQS(h.options.Holder) }
+func (h *Consumer) quarantines() bool { return !activity.IsSQS(h.options.Holder) }
 
 // endsInPID matches the default names of workers.
 var endsInPID = regexp.MustCompile(`:\d+$`)
@@ -33,20 +33,20 @@ func (h *Consumer) process() uint64 {
 	return h.options.Consumer
 }
 
-// checkSuspects completes iso. The caller calls done after its lease.
-func (h *Consumer) checkSuspects(iso *queue.Isolation) (done func()) {
+// checkSuspects completes quarantine. The caller calls done after its lease.
+func (h *Consumer) checkSuspects(quarantine *queue.Isolation) (done func()) {
 	p := h.queue.part
-	own := claim{h.options.Holder, h.process(), iso.Wanted}
-	if iso.Batches { // a share consumer has one number for each gateway
+	own := claim{h.options.Holder, h.process(), quarantine.Wanted}
+	if quarantine.Batches { // a share consumer has one number for each gateway
 		own.consumer = 0
 	}
 	st := p.lockState()
 	q := h.queue.locked.In(st)
-	iso.Checked, iso.Held = true, q.suspectsOf(own.holder, own.consumer)
+	quarantine.Checked, quarantine.Held = true, q.suspectsOf(own.holder, own.consumer)
 	q.claims = append(q.claims, own)
 	st.Unlock()
-	if peers := p.rt.queuePeers.Load(); peers != nil && iso.Held.Last == 0 {
-		iso.Held = iso.Held.Plus((*peers).Suspects(seam.SuspectQuery{QueuePlace: q.place(), Holder: []byte(own.holder), Consumer: own.consumer}))
+	if peers := p.rt.queuePeers.Load(); peers != nil && quarantine.Held.Last == 0 {
+		quarantine.Held = quarantine.Held.Plus((*peers).Suspects(seam.SuspectQuery{QueuePlace: q.place(), Holder: []byte(own.holder), Consumer: own.consumer}))
 	}
 	return func() {
 		st := p.lockState()
