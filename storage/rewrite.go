@@ -116,11 +116,7 @@ type successor struct {
 	index *index.Builder
 	buf   []byte
 	pos   int64 // file position of buf[0]
-	begun int64 // write-back has been started up to here
 }
-
-// writebackBytes is the step in which write-back is started, so that the final fsync is short.
-const writebackBytes = 8 << 20
 
 // create creates the file that will replace s. Its id is first reserved in the manifest, so that recovery does not
 // mistake the unlisted file for a segment newer than the manifest.
@@ -195,9 +191,8 @@ func (n *successor) flush() error {
 	m, err := n.file.WriteAt(n.buf, n.pos)
 	n.pos += int64(m)
 	n.buf = n.buf[:0]
-	if err == nil && n.pos-n.begun >= writebackBytes {
-		err = n.file.StartWriteback(n.begun, n.pos-n.begun)
-		n.begun = n.pos
+	if err == nil && m >= window.Step { // at once, so that the flushes of publishes never wait behind more than one step
+		err = n.file.StartWriteback(n.pos-int64(m), int64(m))
 	}
 	return err
 }

@@ -358,7 +358,11 @@ func (s *segment) remove() error {
 	if s.file != nil {
 		err = s.closeFiles()
 	}
-	err = errors.Join(err, s.log.fs.Remove(s.walName()), ignoreMissing(s.log.fs.Remove(s.idxName())))
+	var size int64
+	if end := s.sealed.Load(); end != nil {
+		size = end.size
+	}
+	err = errors.Join(err, s.log.store.reclaim.remove(s.log.fs, s.walName(), size), ignoreMissing(s.log.fs.Remove(s.idxName())))
 	s.removed = err == nil
 	return err
 }

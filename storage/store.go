@@ -92,6 +92,7 @@ type Store struct {
 	clean    bool
 	sync     *syncer
 	prealloc *preallocator
+	reclaim  *reclaimer
 	files    fileCache
 
 	reserve *reserveFS // the same as fs; nil without HoldReserve
@@ -205,6 +206,7 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	s.scanPointsDue = make(chan struct{}, 1)
 	s.scanPointBytes.Store(cmp.Or(s.opts.ScanPointBytes, scanPointBytes))
 	s.writeback = newWriteback()
+	s.reclaim = newReclaimer(s)
 	s.queues.enabled = reserveGrows
 	s.files.limit = o.OpenFiles
 	s.journal = sharedJournal{store: s, after: journalAfter, due: make(chan struct{}, 1), wanted: make(chan struct{}, 1), closed: map[string]redo.Generation{}}
@@ -232,6 +234,7 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	s.ticker.Go(func() { s.journal.maintain(journal) })
 	s.ticker.Go(func() { s.closeIdle(idle) })
 	s.ticker.Go(s.saveScanPoints)
+	s.ticker.Go(s.reclaim.run)
 	if o.ParallelSyncs > 0 {
 		s.ticker.Go(func() { s.writeback.run(s.stop) })
 	}

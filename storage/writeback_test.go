@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/storage/window"
 )
 
 func TestJournaledAppendsAreWrittenBackEvenly(t *testing.T) {
@@ -64,6 +65,24 @@ func TestWritebackNeitherDelaysAppendsNorReplacesTheFlush(t *testing.T) {
 		require.ErrorIs(t, err, ErrFailed)
 		require.Zero(t, b.Stats().JournalCheckpoints)
 		b.requireAll(b.powerCut())
+	})
+}
+
+func TestCompactionWritesBackEachStep(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBusyStore(t, 1, StoreOptions{})
+		l := b.logs[0]
+		old := l.active
+		require.NoError(t, l.Seal())
+		c := compaction{log: l, list: []*segment{old}}
+		out, err := c.create(old)
+		require.NoError(t, err)
+		var calls vfs.Counter
+		b.on(calls.Decide)
+		out.buf = make([]byte, window.Step)
+		require.NoError(t, out.flush())
+		require.Equal(t, 1, calls.N(vfs.OpStartWriteback))
+		require.NoError(t, out.discard())
 	})
 }
 

@@ -1,0 +1,8 @@
+//go:build !linux
+
+package storage
+
+import "github.com/millrace-mq/millrace/storage/vfs"
+
+// isLastReference returns false: only Linux tells whether another process has a file open.
+func isLastReference(vfs.File) bool { return false }
