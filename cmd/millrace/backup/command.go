@@ -204,9 +204,10 @@ func (r *Report) print(w io.Writer, what string) {
 
 // backupOptions specify what is copied.
 type backupOptions struct {
-	topics []string // empty = all
-	rate   int64    // bytes per second; 0 = no limit
-	allow  bool     // damage
+	dataDir string   // empty for a cluster
+	topics  []string // empty = all
+	rate    int64    // bytes per second; 0 = no limit
+	allow   bool     // damage
 
 	noUsers  bool // of a cluster
 	survivor bool // the directory is a member's
@@ -237,6 +238,7 @@ func backup(ctx context.Context, c *cli.Call, o *backupOptions) (err error) {
 		}
 		return follow(ctx, c, pathSource(dir, c.Now), directoryName(dir), o)
 	}
+	o.dataDir = dir
 	work := backupStandalone
 	if o.survivor {
 		work = backupSurvivor
@@ -272,6 +274,7 @@ func writeArchive(ctx context.Context, c *cli.Call, file string, m *cutSnapshot,
 	p := c.StartProgress("backup", "bytes", m.total())
 	defer p.Finish()
 	err := write(c, file, func(w io.Writer) error {
+		w = spreadIfShared(w, o.dataDir)
 		cp := copier{snapshot: m.snapshot, allow: o.allow, report: report, w: newWriter(w, m.head.Created, pace.New(float64(o.rate), c.Now), p.Add)}
 		return cp.copy(ctx, m.head)
 	})

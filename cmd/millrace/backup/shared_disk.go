@@ -1,0 +1,34 @@
+package backup
+
+import (
+	"io"
+	"os"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/storage/spread"
+)
+
+// spreadIfShared returns a writer that flushes in steps if w is a file on the file system of dataDir, and otherwise w.
+// One flush of a whole archive would delay the broker's flushes for seconds.
+func spreadIfShared(w io.Writer, dataDir string) io.Writer {
+	f, isFile := safetext.Raw(w).(*os.File)
+	if !isFile {
+		return w
+	}
+	fileInfo, err := f.Stat()
+	if err != nil || !fileInfo.Mode().IsRegular() {
+		return w
+	}
+	dirInfo, err := os.Stat(dataDir)
+	if err != nil {
+		return w
+	}
+	file, _ := platform.InodeOf(fileInfo)
+	dir, known := platform.InodeOf(dirInfo)
+	if !known || file.Device != dir.Device {
+		return w
+	}
+	return &spread.Writer{File: f, Now: func() int64 { return time.Now().UnixNano() }}
+}
