@@ -28,6 +28,7 @@ func allTables() []table {
 		{name: "production-one-process", rows: productionOneProcessRows(), turns: 5, turnTime: longTurn, unpublished: true},
 		{name: "releases", rows: releaseRows(), turns: 15, turnTime: 2 * time.Second},
 		{name: "one-process", rows: oneProcessRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
+		{name: "background", rows: backgroundRows(), turns: 5, turnTime: longTurn},
 		{name: "machine", rows: machineRows(), turns: 5, turnTime: shortTurn},
 		{name: "redis", rows: redisRows(), turns: 5, turnTime: shortTurn},
 		{name: "nats", rows: natsRows(), turns: 5, turnTime: shortTurn},
