@@ -52,6 +52,8 @@ func TestAuditLogRecordsWhatHappened(t *testing.T) {
 			{protocol.OpSubscriptionPurge, "t", &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "missing"}, ""},
 			{protocol.OpSubscriptionPurge, "t", &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "q"}, `what=SUBSCRIPTION_PURGE on="t q"`},
 			{protocol.OpSubscriptionDelete, "t", &protocol.SubscriptionName{Name: "q"}, `what=SUBSCRIPTION_DELETE on="t q"`},
+			{protocol.OpSubscriptionCreate, "t", &protocol.SubscriptionSpec{Name: "all"}, ""},
+			{protocol.OpSubscriptionCreate, "t", &protocol.SubscriptionSpec{Name: "q", Match: "type=a"}, `what=SUBSCRIPTION_FILTER on="t q type=a"`},
 			{protocol.OpCronPut, "t", &cronwire.Spec{Name: "c", Expression: "@daily"}, `what=CRON_PUT on="t c"`},
 			{protocol.OpCronPause, "t", &cronwire.Pause{Name: "c", Paused: true}, `what=CRON_PAUSE on="t c"`},
 			{protocol.OpCronPause, "t", &cronwire.Pause{Name: "c"}, `what=CRON_RESUME on="t c"`},

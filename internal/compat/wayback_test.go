@@ -36,6 +36,7 @@ var gatedCommands = []struct {
 	{meta.LevelJobControl, "subs set held workers fair=yes retain=yes"},
 	{meta.LevelBackoffFreesKey, "subs set held workers key_in_flight=2 backoff_frees_key=yes"},
 	{meta.LevelInheritance, "subs set held workers inherit_key=yes inherit_priority=yes"},
+	{meta.LevelFilters, "subs set held workers --match type=a"},
 	{meta.LevelRestores, "topics restore held held.tar --as again"},
 }
 

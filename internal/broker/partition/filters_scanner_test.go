@@ -166,6 +166,7 @@ func TestAFilterRetriesAfterDiskErrors(t *testing.T) {
 		s.sendEvents("x", "a")
 		testenv.Sleep(3 * time.Second)
 		require.Equal(s, activity.Stalled, s.queueActivity().State)
+		require.EqualValues(s, 2, s.queueActivity().Unexamined)
 		s.failReads.Store(false)
 		testenv.Sleep(3 * time.Second)
 		require.EqualValues(s, 1, ran.Load())

@@ -3,6 +3,7 @@ package partition_test
 import (
 	"context"
 	"flag"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -123,15 +126,53 @@ func TestAWorkerCreatesItsQueueWithItsFilter(t *testing.T) {
 }
 
 func TestFiltersAreRefusedWhereTheyCannotWork(t *testing.T) {
-	for _, nodes := range []int{1} {
-		onChunkSite(t, nodes, "0.6.0", func(s *chunkSite) {
-			s.queue()
-			for name, want := range map[string]error{"q": protocol.Unsupported, "new": protocol.Unsupported, "sqs": protocol.BadRequest, "dead-letters": protocol.BadRequest} {
-				_, err := s.cl.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: name, Match: "type=a"})
-				require.ErrorIs(s, err, want, name)
-			}
-			s.sendEvents("x")
-			require.Equal(s, []string{"x"}, s.received())
+	refuses := func(t *testing.T, c *client.Client) {
+		ensuredQueue(t, c, "t", "q")
+		for name, want := range map[string]error{"q": protocol.Unsupported, "new": protocol.Unsupported, "sqs": protocol.BadRequest, "dead-letters": protocol.BadRequest} {
+			_, err := c.AlterSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: name, Match: "type=a"})
+			require.ErrorIs(t, err, want, name)
+		}
+		q, err := c.Queue("t", "new", client.Match("type=a"))
+		require.NoError(t, err)
+		require.ErrorIs(t, q.Work(t.Context(), 1, succeeding), protocol.Unsupported)
+	}
+	onChunkSite(t, 1, "0.6.0", func(s *chunkSite) { refuses(s.T, s.cl) })
+	testenv.Run(t, func(t *testing.T) {
+		held := clustertest.Start(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
+			o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelFilters-1
+		}})
+		refuses(t, held.Client())
+	})
+}
+
+func TestSparseMatchesAreCutFromCompressedFrames(t *testing.T) {
+	onChunkSite(t, 1, "", func(s *chunkSite) {
+		const messages, oneOf, size = 5000, 50, 200
+		_, err := s.cl.AlterTopic(s.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingCompress, Value: 1}})
+		require.NoError(s, err)
+		for i := range messages {
+			m := event(strconv.Itoa(i % oneOf))
+			m.Value = make([]byte, size)
+			require.NoError(s, s.producer.Async(m, nil))
+		}
+		require.NoError(s, s.producer.Flush(s.Context()))
+		s.queue(client.Match("type=7"))
+		require.Len(s, s.received(), messages/oneOf)
+		sent := s.part().Flow().SentBytes.Load()
+		s.Logf("%d bytes were sent for each match", sent*oneOf/messages)
+		require.Less(s, sent, uint64(2*size*messages/oneOf))
+	})
+}
+
+func TestOnlyARedriveToOneQueueBypassesItsFilter(t *testing.T) {
+	for onlyFailed, want := range map[bool]int{false: 0, true: 1} {
+		onFlowSite(t, 1, client.Match("type=a"), func(s flowSite) {
+			s.enqueue("a", event("a"))
+			s.take("a", "a", dying)
+			ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b"))
+			_, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{OnlyFailed: onlyFailed})
+			require.NoError(s, err)
+			require.Len(s, s.drain("a"), want)
 		})
 	}
 }

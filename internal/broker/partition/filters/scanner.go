@@ -92,37 +92,50 @@ func (s *Scanner) Start() {
 // Failing reports whether the log cannot be read or written now.
 func (s *Scanner) Failing() bool { return s.failing.Load() }
 
-// plan returns a scan for each filter, ascending by position, and the offset up to which they may read. With a selector,
-// it begins with that queue, and is empty if the queue has no filter.
-func (s *Scanner) plan(first Selector) (scans []scan, stable uint64, err error) {
-	if !s.inUse.Load() {
-		return nil, 0, nil
+// plan returns a scan for each filter, ascending by position, and the offset up to which they may read.
+func (s *Scanner) plan() (scans []scan, stable uint64, err error) {
+	st, err := s.host.OpenServed()
+	if err != nil {
+		return nil, 0, err
 	}
+	defer st.Unlock()
+	for q := range st.FilteredQueues() {
+		scans = append(scans, newScan(q))
+	}
+	s.inUse.Store(len(scans) > 0)
+	slices.SortFunc(scans, byPosition)
+	return scans, s.tracker.Stable().Offset, nil
+}
+
+// planFor is plan for one queue, followed by those that may share its step. It is empty if the queue has no filter, or has
+// examined the stable messages before end.
+func (s *Scanner) planFor(queue Selector, end uint64) (scans []scan, stable uint64, err error) {
 	st, err := s.host.OpenServed()
 	if err != nil {
 		return nil, 0, err
 	}
 	defer st.Unlock()
 	stable = s.tracker.Stable().Offset
-	var selected uint32
 	for q := range st.FilteredQueues() {
-		scans = append(scans, newScan(q))
-		if first != nil && first(q) {
-			selected = q.Generation
+		if queue.selects(q) && q.Filter.examined < min(end, stable) {
+			scans = append(scans, newScan(q))
+			break
 		}
 	}
-	s.inUse.Store(len(scans) > 0)
-	rank := func(c scan) uint32 { // the selected queue precedes the others at its position
-		if c.generation == selected {
-			return 0
+	if len(scans) == 0 {
+		return nil, 0, nil
+	}
+	for q := range st.FilteredQueues() {
+		if q.Generation != scans[0].generation && q.Filter.scanned >= scans[0].from {
+			scans = append(scans, newScan(q))
 		}
-		return c.generation
 	}
-	slices.SortFunc(scans, func(a, b scan) int { return cmp.Or(cmp.Compare(a.from, b.from), cmp.Compare(rank(a), rank(b))) })
-	for first != nil && len(scans) > 0 && scans[0].generation != selected {
-		scans = scans[1:]
-	}
+	slices.SortFunc(scans[1:], byPosition)
 	return scans, stable, nil
+}
+
+func byPosition(a, b scan) int {
+	return cmp.Or(cmp.Compare(a.from, b.from), cmp.Compare(a.generation, b.generation))
 }
 
 func newScan(q Queue) scan {
@@ -145,7 +158,7 @@ type outcome struct {
 
 // round does one step for each filter. With recordAll, no range waits for its record.
 func (s *Scanner) round(recordAll bool) (outcome, error) {
-	scans, stable, err := s.plan(nil)
+	scans, stable, err := s.plan()
 	if err != nil {
 		return outcome{}, err
 	}
@@ -224,21 +237,24 @@ func (c *scan) applyTo(st Locked, f *Filter, stable uint64, recordAll bool) (cha
 }
 
 // Selector chooses one queue.
-type Selector func(Queue) bool
+type Selector struct {
+	name       string
+	generation uint32
+}
 
 // Named selects a queue by its name.
-func Named(name string) Selector { return func(q Queue) bool { return q.Name == name } }
+func Named(name string) Selector { return Selector{name: name} }
 
 // Numbered selects a queue by its generation.
-func Numbered(generation uint32) Selector {
-	return func(q Queue) bool { return q.Generation == generation }
-}
+func Numbered(generation uint32) Selector { return Selector{generation: generation} }
+
+func (s Selector) selects(q Queue) bool { return q.Name == s.name || q.Generation == s.generation }
 
 // stepFor does one step for a queue, and for those that share it. done says that the queue had no need of it, because it
 // has examined the messages before end.
 func (s *Scanner) stepFor(queue Selector, end uint64, recordAll bool) (left outcome, done bool, err error) {
-	scans, stable, err := s.plan(queue)
-	if len(scans) == 0 || scans[0].base >= min(end, stable) {
+	scans, stable, err := s.planFor(queue, end)
+	if len(scans) == 0 {
 		return left, true, err
 	}
 	n, readErr := 1, error(nil)
@@ -256,6 +272,9 @@ func (s *Scanner) FindMatches(queue Selector) { s.refresh(queue, false) }
 func (s *Scanner) Refresh(queue Selector) { s.refresh(queue, true) }
 
 func (s *Scanner) refresh(queue Selector, recordAll bool) {
+	if !s.inUse.Load() {
+		return
+	}
 	const attempts = 3 // the step that finished first may have begun before the call
 	for range attempts {
 		left, _, err := s.stepFor(queue, protocol.NoStop, recordAll)

@@ -1,0 +1,98 @@
+package server_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/clienttest"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/wiretest"
+)
+
+func TestAClientWithoutFiltersNeitherSeesNorRemovesOne(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := b.Client()
+		_, err := c.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"}, false)
+		require.NoError(t, err)
+
+		old := connect(t, b)
+		for op, args := range map[protocol.Opcode]message{
+			protocol.OpSubscriptionShow:        &protocol.SubscriptionName{Name: "q"},
+			protocol.OpSubscriptionShowPartial: &protocol.SubscriptionName{Name: "q"},
+			protocol.OpSubscriptionList:        &protocol.SubscriptionList{},
+			protocol.OpSubscriptionListPartial: &protocol.SubscriptionList{},
+		} {
+			require.NotContains(t, string(old.must(old.call(op, 0, 0, "t", args))), "type=a", op)
+		}
+		change := &protocol.SubscriptionSpec{Name: "q", DeadLetter: "failed"}
+		require.NotContains(t, string(old.must(old.call(protocol.OpSubscriptionCreate, protocol.SubscriptionAlter, 0, "t", change))), "type=a")
+
+		info, err := c.DescribeSubscription(t.Context(), "t", "q")
+		require.NoError(t, err)
+		require.Equal(t, "type=a", info.Spec.Match)
+	})
+}
+
+func TestAFilterPassesFramesWithAnUnknownCodec(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		p := connect(t, b)
+		handle := p.open("t", 0).Handle
+		p.publish(handle, protocol.LevelDurable, "without headers")
+		p.write(run(protocol.LevelDurable, handle, 2, wiretest.Frame(protocol.Prelude{Layout: protocol.LayoutOpaque, Codec: 5}, "", []byte("encoded"), 3)))
+		_, refused := p.ack(handle)
+		require.Nil(t, refused)
+
+		info, err := b.Client().CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"}, false)
+		require.NoError(t, err)
+		require.Equal(t, protocol.QueueCounts{Accepted: 4, Ready: 3, Acked: 1}, info.Counts)
+	})
+}
+
+func TestTheClientSendsNoFilterToABrokerWithoutFilters(t *testing.T) {
+	old, err := clienttest.StartMemory(clienttest.MemoryOptions{})
+	require.NoError(t, err)
+	defer old.Close()
+	c, err := client.Open(t.Context(), old.Addr())
+	require.NoError(t, err)
+	defer c.Close()
+	q, err := c.Queue("t", "q", client.Match("type=a"))
+	require.NoError(t, err)
+	_, err = q.Ensure(t.Context())
+	require.ErrorContains(t, err, "has no filters")
+	err = q.Work(t.Context(), 1, func(context.Context, *client.Delivery) error { return nil })
+	require.ErrorContains(t, err, "has no filters")
+}
+
+func TestAFilterExaminesAHugeFrameInSeveralSteps(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const messages = 70_000
+		b := testenv.Start(t)
+		p := connect(t, b)
+		wanted, err := protocol.Headers(nil).Append("type", []byte("a"))
+		require.NoError(t, err)
+		var frame protocol.Batch
+		for range messages / 2 {
+			require.NoError(t, errors.Join(frame.Add(nil, nil, nil), frame.Add(nil, nil, wanted)))
+		}
+		handle := p.open("t", 0).Handle
+		p.write(run(protocol.LevelDurable, handle, 1, frame.Seal()))
+		_, refused := p.ack(handle)
+		require.Nil(t, refused)
+
+		c := b.Client()
+		_, err = c.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"}, false)
+		require.NoError(t, err)
+		synctest.Wait()
+		info, err := c.DescribeSubscription(t.Context(), "t", "q")
+		require.NoError(t, err)
+		require.Equal(t, protocol.QueueCounts{Accepted: messages, Ready: messages / 2, Acked: messages / 2}, info.Counts)
+	})
+}
