@@ -137,6 +137,26 @@ func TestCancelAndPurgeExamineTheirRange(t *testing.T) {
 	})
 }
 
+func TestAWaitEndsWhenItsJobIsFiltered(t *testing.T) {
+	onScannerSite(t, 1, nil, func(s *scannerSite) {
+		q := s.queue(client.Match("type=a"))
+		resume := s.stallAt("x")
+		defer resume()
+		s.sendFiller(10)
+		job := s.send(event("x")).Job()
+		var filtered atomic.Bool
+		go func() {
+			status, err := q.Wait(s.Context(), job)
+			filtered.Store(err == nil && status.Filtered)
+		}()
+		testenv.Sleep(time.Second)
+		require.False(s, filtered.Load())
+		resume()
+		testenv.Sleep(2 * time.Second)
+		require.True(s, filtered.Load())
+	})
+}
+
 func TestLatestWaitsForTheFilter(t *testing.T) {
 	onScannerSite(t, 1, nil, func(s *scannerSite) {
 		q := s.queue(client.Match("type=v*"), client.Latest())

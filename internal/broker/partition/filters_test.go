@@ -169,7 +169,7 @@ func TestOnlyARedriveToOneQueueBypassesItsFilter(t *testing.T) {
 		onFlowSite(t, 1, client.Match("type=a"), func(s flowSite) {
 			s.enqueue("a", event("a"))
 			s.take("a", "a", dying)
-			ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b"))
+			s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b"))
 			_, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{OnlyFailed: onlyFailed})
 			require.NoError(s, err)
 			require.Len(s, s.drain("a"), want)
