@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -19,6 +20,9 @@ const (
 	minGarbage      = 4 << 20          // bytes of growth for which an idle gateway collects
 	releaseInterval = 30 * time.Second // it also collects this often, because pooled buffers survive one collection
 	runtimeOverhead = 32 << 20         // bytes that count against Go's limit besides the heap and the stacks
+
+	maxBallast   = 16 << 20 // bytes; see manageMemory
+	ballastShare = 32       // it takes at most this part of the memory limit
 )
 
 // memoryUse is a sample of the Go runtime's memory, in bytes.
@@ -45,12 +49,22 @@ func (m memoryUse) limit(budget, ceiling int64) int64 {
 
 // releaseDue reports whether the gateway is idle and has memory to return. released was sampled age ago, after it last did.
 func (m memoryUse) releaseDue(previous, released memoryUse, age time.Duration) bool {
-	idle := m.allocated-previous.allocated < idleAllocation
-	return idle && (m.resident-released.resident > max(minGarbage, m.needed/25) || age >= releaseInterval)
+	allocated := m.allocated - previous.allocated
+	if allocated >= idleAllocation {
+		return false
+	}
+	grown := m.resident-released.resident > max(minGarbage, m.needed/25)
+	regrows := allocated > m.needed/4 // a steady load on a small heap would be interrupted in every interval
+	return grown && !regrows || age >= releaseInterval
 }
 
 // manageMemory bounds the garbage of the process until ctx ends. budget is the largest of the listeners'.
 func manageMemory(ctx context.Context, budget, ceiling int64) {
+	// With its few MiB of live memory, a busy gateway would collect many times a second. The ballast allows that much more
+	// garbage, and is not resident because it is never written.
+	ballast := make([]byte, min(maxBallast, ceiling/ballastShare))
+	defer runtime.KeepAlive(ballast)
+
 	previous := readMemoryUse()
 	released, releasedAt := previous, time.Now()
 	for {

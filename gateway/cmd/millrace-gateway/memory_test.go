@@ -27,6 +27,13 @@ func TestMemoryIsReturnedOnlyWhileIdle(t *testing.T) {
 	require.False(t, now.releaseDue(before, before, releaseInterval))
 }
 
+func TestSteadyLoadOnASmallHeapForcesNoCollection(t *testing.T) {
+	before := memoryUse{needed: maxBallast}
+	now := memoryUse{needed: maxBallast, resident: idleAllocation / 2, allocated: idleAllocation / 2}
+	require.False(t, now.releaseDue(before, before, time.Second))
+	require.True(t, now.releaseDue(now, before, time.Second), "the load has ended")
+}
+
 func TestMemoryDefaultsFollowTheContainer(t *testing.T) {
 	const usual, limit = 256 << 20, 192 << 20
 	require.EqualValues(t, limit, memoryUse{needed: limit}.limit(usual, limit))

@@ -87,8 +87,11 @@ func (p *publication) complete(ctx context.Context, batches []*batch) {
 				p.settle(b)
 			}
 		}
+		if len(again) == 0 {
+			break
+		}
 		batches = again
-		if len(again) > 0 && !p.patience.pause(repeats) {
+		if !p.patience.pause(repeats) {
 			for _, b := range again {
 				b.giveUp()
 				p.settle(b)
