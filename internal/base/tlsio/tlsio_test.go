@@ -130,6 +130,7 @@ func TestReaderReturnsSeveralRecordsAndCloseDropsTheRest(t *testing.T) {
 		require.Equal(t, 50_000, n)
 		require.NotZero(t, p.used.Load())
 		require.NoError(t, tlsio.HangUp(p.server))
+		require.Zero(t, p.used.Load())
 		_, err = io.ReadAll(p.server)
 		require.ErrorIs(t, err, net.ErrClosed)
 	})
@@ -170,5 +171,35 @@ func TestCloseInterruptsAConcurrentWrite(t *testing.T) {
 		require.NotZero(t, p.used.Load())
 		require.NoError(t, p.client.Close())
 		require.ErrorIs(t, <-done, net.ErrClosed)
+	})
+}
+
+// closingSocket stays readable, like a socket whose Close has not taken effect yet.
+type closingSocket struct{ net.Conn }
+
+func (closingSocket) Close() error { return nil }
+
+func TestAReadThatOverlapsCloseKeepsNoBufferAndIsTheLast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		var memory budget
+		transport := tlsio.Server(closingSocket{far}, nil, &memory).NetConn()
+		record := append([]byte{23, 3, 3, tlsio.MaxRecord >> 8, 0}, pattern(tlsio.MaxRecord)...)
+		const first = tlsio.MaxRecord - 100
+		go io.ReadFull(transport, make([]byte, first+1))
+		_, err := near.Write(record[:first])
+		require.NoError(t, err)
+		synctest.Wait()
+		require.NotZero(t, memory.used.Load())
+
+		require.NoError(t, transport.Close())
+		_, err = near.Write(record[first:])
+		require.NoError(t, err)
+		synctest.Wait()
+		require.Zero(t, memory.used.Load())
+
+		require.NoError(t, near.Close())
+		_, err = transport.Read(record)
+		require.ErrorIs(t, err, net.ErrClosed, "it would otherwise continue after the dropped bytes")
 	})
 }
