@@ -326,7 +326,8 @@ func (w pacedWriter) Write(p []byte) (total int, err error) {
 	for total < len(p) && err == nil {
 		var n int
 		n, err = w.x.batch.Write(w.x.W, p[total:min(len(p), total+stallBytes-h.written)])
-		if total, h.written = total+n, h.written+n; h.written == stallBytes {
+		if total, h.written = total+n, h.written+n; h.written == stallBytes && err == nil {
+			err = w.x.batch.Flush() // gathered bytes are not progress
 			h.written = 0
 			h.progress.Store(time.Now().UnixNano())
 		}

@@ -100,6 +100,18 @@ func (b Batch) Write(w io.Writer, p []byte) (int, error) {
 	return total, nil
 }
 
+// Flush sends the records that were gathered so far.
+func (b Batch) Flush() error {
+	if !b.Gathers() {
+		return nil
+	}
+	out := &b.t.out
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	b.t.flush()
+	return out.err
+}
+
 // End sends the remaining records, and returns the buffer.
 func (b Batch) End() error {
 	if !b.Gathers() {
