@@ -32,6 +32,10 @@ func clampedMillis(d time.Duration) uint32 { return uint32(min(max(0, millis(d))
 // without using an attempt. Use it for a message that the handler did not start.
 func Release(err error) error { return queue.Verdict(protocol.SettleRelease, 0, err) }
 
+// IsPostponed reports whether a handler's error comes from Snooze or Release. A HandlerInterceptor uses it to tell
+// these from failures.
+func IsPostponed(err error) bool { return queue.IsPostponed(err) }
+
 // ErrHandlersHung ends a Work whose handlers ignore their contexts. They are still running, so the program should exit.
 var ErrHandlersHung = queue.ErrHung
 

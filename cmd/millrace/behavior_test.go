@@ -34,6 +34,7 @@ func TestBehaviorOnTheCommandLine(t *testing.T) {
 		return string(text), []string{"produce", behavior.Topic, "--input", "json"}
 	}
 	behavior.Run(t, behavior.Interface{
+		Column: "command line",
 		Driver: d,
 		Status: statusOnTheCommandLine,
 		Lacks: map[behavior.Feature]string{
@@ -168,8 +169,13 @@ func (d cliDriver) Work(ctx context.Context, e behavior.Endpoint, w behavior.Wor
 	if err != nil {
 		return err
 	}
-	args := []string{"consume", behavior.Topic, "--queue", w.Queue, "--no-create", "--workers", fmt.Sprint(w.Slots),
+	args := []string{"consume", behavior.Topic, "--queue", w.Queue, "--workers", fmt.Sprint(w.Slots),
 		"--drain-timeout", w.Drain.String(), "--exec", fmt.Sprintf(jobScript, dir)}
+	if w.Match == "" {
+		args = append(args, "--no-create")
+	} else {
+		args = append(args, "--match", w.Match)
+	}
 	if w.NoExtend {
 		args = append(args, "--exec-limit", "1ms")
 	}

@@ -196,6 +196,18 @@ func TestSeekMovesAnActiveGroup(t *testing.T) {
 	})
 }
 
+func TestSeekWarnsThatAQueueDoesNotMove(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "queues", "create", "t", "mailer")
+		got := talk(b, "", "groups", "seek", "mailer", "t", "--to", "start", "--yes", "-q")
+		require.Equal(t, cli.ExitOK, got.code, got.stderr)
+		require.Contains(t, got.stderr, "not the queue mailer")
+		require.Contains(t, got.stderr, "millrace queues create t NAME --from POSITION")
+		require.NotContains(t, talk(b, "", "groups", "seek", "g", "t", "--to", "start", "--yes").stderr, "warning")
+	})
+}
+
 func TestInvalidSeeksAreRefusedWithAdvice(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

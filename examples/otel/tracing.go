@@ -47,7 +47,7 @@ func traceHandlers(tracer trace.Tracer) client.HandlerInterceptor {
 			defer span.End()
 
 			err := next(ctx, d)
-			if err != nil {
+			if err != nil && !client.IsPostponed(err) {
 				span.SetStatus(codes.Error, err.Error())
 			}
 			return err

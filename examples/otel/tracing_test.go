@@ -72,6 +72,21 @@ func TestTraceSurvivesADelayARetryAndAForward(t *testing.T) {
 	})
 }
 
+func TestOnlyFailuresAreErrors(t *testing.T) {
+	busy := errors.New("busy")
+	for outcome, want := range map[error]codes.Code{
+		client.Snooze(time.Second, busy):  codes.Unset,
+		client.Release(busy):              codes.Unset,
+		client.RetryIn(time.Second, busy): codes.Error,
+		client.Dead(busy):                 codes.Error,
+	} {
+		tracer, recorder := newTracer()
+		handle := traceHandlers(tracer)(func(context.Context, *client.Delivery) error { return outcome })
+		require.Same(t, outcome, handle(t.Context(), &client.Delivery{Record: client.Record{Topic: "orders"}}))
+		require.Equal(t, want, only(t, recorder, "process orders").Status().Code)
+	}
+}
+
 func TestMessageWithoutAValidContextStartsANewTrace(t *testing.T) {
 	for _, headers := range [][]client.Header{nil, {{Name: "traceparent", Value: []byte("\xff garbage")}}} {
 		synctest.Test(t, func(t *testing.T) {

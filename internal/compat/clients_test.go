@@ -142,3 +142,48 @@ func TestSDKsOfTheReleasePassTheirTestsOnTodaysBroker(t *testing.T) {
 		}
 	}
 }
+
+// releasedWorkers change a setting of the queue q, and print its first job.
+var releasedWorkers = map[string]string{
+	"python": `PYTHONPATH=client/python "$PYTHON" -B - <<'END'
+import threading
+import millrace
+
+def handle(job):
+    print(job.text())
+    stop.set()
+
+client, stop = millrace.Client(), threading.Event()
+client.ensure_queue("t", "q", max_attempts=3)
+for event in "placed", "paid":
+    client.publish("t", event, headers={"type": event})
+client.work("t", "q", handle, stop=stop)
+END`,
+	"typescript": `cd client/typescript
+"$ROOT/client/typescript/node_modules/.bin/tsc" --noCheck --module nodenext --target es2022 src/index.ts
+"$NODE" --input-type=module - <<'END'
+import { Client } from './src/index.js';
+
+const client = new Client(), stop = new AbortController();
+await client.ensureQueue('t', 'q', { max_attempts: 3 });
+for (const type of ['placed', 'paid']) await client.publish('t', type, { headers: { type } });
+await client.work('t', 'q', job => {
+  console.log(job.text());
+  stop.abort();
+}, { signal: stop.signal });
+END`,
+}
+
+func TestSDKWorkersOfTheReleaseKeepAFilter(t *testing.T) {
+	binary := system.Binary(t)
+	for language, script := range releasedWorkers {
+		t.Run(language, func(t *testing.T) {
+			dir := checkOutClients(t, newest)
+			broker, err := launch(binary, dir, append(apiFlags, "--auth", "off")...)
+			require.NoError(t, err)
+			defer func() { require.NoError(t, broker.stop()) }()
+			shell(t, dir, `"$MILLRACE" queues create t q --match type=paid`, "MILLRACE="+binary, "MILLRACE_ADDR="+broker.Client)
+			require.Equal(t, "paid\n", shell(t, dir, script, "MILLRACE_URL=http://"+broker.API))
+		})
+	}
+}

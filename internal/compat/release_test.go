@@ -106,6 +106,7 @@ func testReleasedPrograms(t *testing.T, r Release, bin string) {
 	})
 	inParallel(t, "today's client on the release's broker", func(t *testing.T) { followReleasedBroker(t, filepath.Join(bin, "millrace")) })
 	inParallel(t, "LZ4 frames", func(t *testing.T) { readLZ4WithRelease(t, filepath.Join(bin, "millrace")) })
+	inParallel(t, "filters", func(t *testing.T) { workFilteredQueueWithRelease(t, filepath.Join(bin, "millrace")) })
 	inParallel(t, "transactions", func(t *testing.T) { readCommittedWithRelease(t, filepath.Join(bin, "millrace")) })
 	inParallel(t, "Go client", func(t *testing.T) {
 		dir := t.TempDir()

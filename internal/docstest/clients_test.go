@@ -111,30 +111,57 @@ func TestManualFlowsInTypeScript(t *testing.T) {
 	runTypeScript(t, strings.Join(blocks(page, "ts"), "\n"), strings.Join(blocks(page, "ts worker"), "\n"))
 }
 
-// runTypeScript compiles a program and its worker, runs them, and checks the output.
-func runTypeScript(t *testing.T, program, worker string) {
-	node := system.Tool(t, "node")
-	tools := absolutePath(t, "client/typescript/node_modules")
-	require.NotEmpty(t, expectedOutput(program))
+const events = "docs/applications/events.md"
 
-	// A package can import itself by its name, so the client is compiled with the recipes and need not be installed.
+func TestManualEventsInTypeScript(t *testing.T) {
+	t.Parallel()
+	page := documents(t)[events]
+	runTypeScript(t, strings.Join(blocks(page, "ts"), "\n"), blocks(page, "ts worker")...)
+}
+
+func TestManualTraceLeadsFromPythonToTypeScript(t *testing.T) {
+	t.Parallel()
+	python := system.Tool(t, absolutePath(t, "bin/tools/.django/bin/python3")) // it has OpenTelemetry
+	source := absolutePath(t, "client/python")
+	page := documents(t)[events]
+	workers := compileTypeScript(t, blocks(page, "ts traced"))
+	program := []string{python, "-B", "-c", blocks(page, "python traced")[0]}
+	env := []string{"PYTHONPATH=" + source + ":" + source + "/examples"}
+	require.Equal(t, "True\n", runExample(t, env, program, workers...))
+}
+
+// runTypeScript compiles a program and its workers, runs them, and checks the output.
+func runTypeScript(t *testing.T, program string, workers ...string) {
+	require.NotEmpty(t, expectedOutput(program))
+	commands := compileTypeScript(t, append([]string{program}, workers...))
+	require.Equal(t, expectedOutput(program), runExample(t, nil, commands[0], commands[1:]...))
+}
+
+// compileTypeScript returns the command that runs each program. A program may import the client's examples.
+func compileTypeScript(t *testing.T, programs []string) (commands [][]string) {
+	node := system.Tool(t, "node")
+	source := absolutePath(t, "client/typescript")
+
+	// A package can import itself by its name, so the client is compiled with the programs and need not be installed.
+	const manifest = `{"name": "millrace-client", "type": "module", "exports": "./src/index.js"}`
 	dir := t.TempDir()
-	require.NoError(t, os.CopyFS(filepath.Join(dir, "src"), os.DirFS(absolutePath(t, "client/typescript/src"))))
-	for name, text := range map[string]string{
-		"package.json": `{"name": "millrace-client", "type": "module", "exports": "./src/index.js"}`,
-		"recipes.ts":   program,
-		"worker.ts":    worker,
-	} {
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
-	}
-	compile := exec.Command(system.Tool(t, tools+"/.bin/tsc"), "--strict", "--skipLibCheck", "--module", "nodenext",
-		"--lib", "es2023", "--typeRoots", tools+"/@types", "--types", "node", "recipes.ts", "worker.ts")
+	require.NoError(t, os.WriteFile(dir+"/package.json", []byte(manifest), 0o600))
+	require.NoError(t, os.CopyFS(dir+"/src", os.DirFS(source+"/src")))
+	require.NoError(t, os.CopyFS(dir, os.DirFS(source+"/examples")))
+	require.NoError(t, os.Symlink(source+"/node_modules", dir+"/node_modules"))
+
+	compile := exec.Command(system.Tool(t, source+"/node_modules/.bin/tsc"), "--strict", "--skipLibCheck",
+		"--module", "nodenext", "--lib", "es2023", "--types", "node")
 	compile.Dir = dir
+	for i, program := range programs {
+		name := fmt.Sprint(dir, "/program", i)
+		require.NoError(t, os.WriteFile(name+".ts", []byte(program), 0o600))
+		compile.Args = append(compile.Args, name+".ts")
+		commands = append(commands, []string{node, name + ".js"})
+	}
 	report, err := compile.CombinedOutput()
 	require.NoError(t, err, "%s", report)
-
-	out := runExample(t, nil, []string{node, dir + "/recipes.js"}, []string{node, dir + "/worker.js"})
-	require.Equal(t, expectedOutput(program), out)
+	return commands
 }
 
 // goRecipes is the program around the Go recipes.

@@ -28,6 +28,12 @@ func Verdict(verb protocol.SettleVerb, millis uint32, err error) error {
 	return &verdict{verb: verb, millis: millis, err: err}
 }
 
+// IsPostponed reports whether a handler's error snoozes or releases its message.
+func IsPostponed(err error) bool {
+	v, ok := errors.AsType[*verdict](err)
+	return ok && (v.verb == protocol.SettleSnooze || v.verb == protocol.SettleRelease)
+}
+
 // Error returns the text of the wrapped error, or the verb if there is none.
 func (v *verdict) Error() string {
 	if v.err == nil {

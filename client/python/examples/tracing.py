@@ -1,5 +1,5 @@
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from opentelemetry import propagate, trace
 
@@ -19,5 +19,7 @@ class Tracing(millrace.Hook):
     @contextmanager
     def job(self, job: millrace.Job) -> Iterator[None]:
         parent = propagate.extract({name: value for name, value in job.headers.items() if isinstance(value, str)})
-        with tracer.start_as_current_span(f"process {job.topic}", parent, trace.SpanKind.CONSUMER):
+        span = tracer.start_as_current_span(f"process {job.topic}", parent, trace.SpanKind.CONSUMER)
+        # These two are not failures, so they are hidden from the span. The worker still gets them.
+        with span, suppress(millrace.Snooze, millrace.Release):
             yield

@@ -172,11 +172,12 @@ class AsyncClient:
         drain_timeout: Duration = 30,
         extend_for: Duration = 600,
         create: bool = True,
+        match: str | None = None,
         name: str | None = None,
         stop: asyncio.Event | None = None,
     ) -> None:
         """Runs jobs until `stop` is set, or without it until SIGTERM or SIGINT, and then drains."""
-        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name)
+        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name, match)
         loop = asyncio.get_running_loop()
         hook = self._client._hook
         runner = Pool(handler, hook, concurrency, processes) if processes else LocalRunner(handler, hook, Mailbox(loop))

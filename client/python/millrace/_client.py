@@ -133,13 +133,15 @@ class Client:
         *,
         start: str = "start",
         dead_letter: str | None = None,
+        match: str | None = None,
         **settings: Duration | int | bool,
     ) -> None:
         """Creates the queue, or changes the given settings, such as visibility="2m" or max_attempts=10.
 
         `dead_letter` is the topic for dead jobs, or "-" to discard them.
+        `match` is a filter, such as "type=order.refunded,payment.*", or "-" to remove it.
         """
-        body = {"settings": encode_settings(settings), "dead_letter": dead_letter}
+        body = {"settings": encode_settings(settings), "dead_letter": dead_letter, "match": match}
         http = self._session().http
         try:
             response = http.send(
@@ -262,11 +264,12 @@ class Client:
         drain_timeout: Duration = 30,
         extend_for: Duration = 600,
         create: bool = True,
+        match: str | None = None,
         name: str | None = None,
         stop: threading.Event | None = None,
     ) -> None:
         """Runs jobs until `stop` is set, or without it until SIGTERM or SIGINT, and then drains."""
-        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name)
+        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name, match)
         hook = self._hook
         runner = Pool(handler, hook, concurrency, processes) if processes else LocalRunner(handler, hook)
         ended = threading.Event()

@@ -25,7 +25,7 @@ TEST_URL = "MILLRACE_TEST_URL"  # set by the pytest fixture; in the environment,
 
 
 class TaskFailed(Exception):
-    """The task is dead, cancelled or expired."""
+    """The task is dead, cancelled, expired or filtered."""
 
 
 class ResultUnavailable(ValueError):
@@ -116,6 +116,8 @@ def new_id() -> str:
 
 def result_of(status: Status) -> Any:
     """Returns the result of a task that has ended. None is stored as null, so a missing result is a lost one."""
+    if status.filtered:
+        raise TaskFailed("the task did not run, because it does not match the filter of its queue")
     if status.state != "acked":
         raise TaskFailed(f"the task is {status.state}: {status.error or ''}".removesuffix(": "))
     if status.result is None:

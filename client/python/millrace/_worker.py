@@ -56,12 +56,14 @@ class Options:
         extend_for: Duration,
         create: bool,
         name: str | None,
+        match: str | None,
     ) -> None:
         self.concurrency = concurrency
         self.timeout = seconds(timeout or 0) or math.inf
         self.drain_timeout = seconds(drain_timeout)
         self.extend_for = seconds(extend_for)
         self.create = create
+        self.match = match
         self.name = name or default_name()
         if concurrency < 1 or min(self.timeout, self.drain_timeout, self.extend_for) < 0:
             raise ValueError("concurrency must be positive; timeout, drain_timeout and extend_for must not be negative")
@@ -346,7 +348,7 @@ class Worker:
 
     def _receive(self) -> None:
         pauses = backoff()
-        create = self._options.create
+        setup: Fields = {"create": self._options.create, "match": self._options.match}
         while True:
             with self._lock:
                 while not (room := self._room()):
@@ -355,14 +357,14 @@ class Worker:
                     self._has_room.wait()
                 self._requested += room
                 self._receives += 1
-            body = {"max": room, "wait": f"{RECEIVE_WAIT}s", "consumer": self._options.name, "create": create}
+            body = {"max": room, "wait": f"{RECEIVE_WAIT}s", "consumer": self._options.name, **setup}
             request = Request("POST", self._path + "/receive", body, wait=RECEIVE_WAIT)
             sent_at = time.monotonic()
             answer: Fields = {}
             try:
                 answer = parse(self._transport.send_once(request).body)
                 pauses = backoff()
-                create = False  # recreating a deleted queue would run all jobs of the topic again
+                setup = {"create": False}  # recreating a deleted queue would run all jobs of the topic again
             except MillraceError as error:
                 if not error.retriable:
                     raise

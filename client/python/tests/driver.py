@@ -158,8 +158,9 @@ class Call(socketserver.StreamRequestHandler):
                     self.send(cancelled=n)
             return finish(end.result())
 
+        options["create"] = "match" in options
         threading.Thread(target=listen, daemon=True).start()
-        client.work("t", handler=coroutine if "async" in sys.argv else plain, create=False, stop=stop, **options)
+        client.work("t", handler=coroutine if "async" in sys.argv else plain, stop=stop, **options)
 
 
 socketserver.ThreadingTCPServer.request_queue_size = 128

@@ -32,6 +32,11 @@ class Blocking(unittest.TestCase):
         self.assertEqual((m.text(), m.key, m.priority), ('{"é":[1,null]}', b"\xff", "low"))
         self.assertEqual(m.headers, {"x-message-id": '"é"', "a:b": "é", "c": b"\xfe"})
 
+    def test_ensure_queue_sets_keeps_and_removes_a_filter(self) -> None:
+        for match, expected in ("type=a", "type=a"), (None, "type=a"), ("type=b*", "type=b*"), ("-", None):
+            self.client.ensure_queue(self.topic, "q", match=match)
+            self.assertEqual(self.client.request("GET", f"/v1/topics/{self.topic}/queues/q").get("match"), expected)
+
     def test_uuids_dates_and_decimals(self) -> None:
         id = UUID(int=7)
         self.client.ensure_queue(self.topic, "q")

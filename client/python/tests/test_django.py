@@ -119,6 +119,18 @@ def test_a_failed_step_fails_its_flow(tasks: Any) -> None:
     assert "which is not millrace's" in finish(tasks.start_with.enqueue("other backend")).errors[0].traceback
 
 
+def test_a_filtered_task_fails(tasks: Any) -> None:
+    task = tasks.square.using(queue_name="idle")
+    with working(default_task_backend, "idle"):  # creates the queue with its settings
+        assert task.wait_result(task.enqueue(1).id, 60).status == "SUCCESSFUL"
+    Client().ensure_queue("site.idle", "workers", match="region=eu")
+    try:
+        result = task.wait_result(task.enqueue(2).id, 60)
+    finally:
+        Client().ensure_queue("site.idle", "workers", match="-")
+    assert result.status == "FAILED" and "does not match the filter" in result.errors[0].traceback
+
+
 def test_one_redrive_repairs_a_batch(tasks: Any) -> None:
     id = tasks.import_rows.enqueue().id
     with working(default_task_backend, "idle"):

@@ -83,6 +83,14 @@ def test_results() -> None:
             repeat.enqueue("x", 2**20).result(60)
 
 
+def test_filtered_task_fails(millrace_client: Client) -> None:
+    millrace_client.ensure_queue("tasks.default", "workers", match="region=eu")
+    with working(app):
+        assert add.using(headers={"region": "eu"}).enqueue(1).result(60) == 1
+        with pytest.raises(TaskFailed, match="does not match the filter"):
+            add.enqueue(2).result(60)
+
+
 def test_bad_calls_store_nothing(millrace_client: Client) -> None:
     # mypy reports a needless ignore, so these also show that it checks the calls.
     with pytest.raises(TypeError, match="missing"):
@@ -271,3 +279,16 @@ def test_opentelemetry() -> None:
         "process tasks.default": ("send tasks.default", False),
         "query": ("process tasks.default", True),
     }
+
+    exporter.clear()
+    postponements = [millrace.Snooze(0.01), millrace.Release()]
+
+    @traced.task
+    def postpone() -> None:
+        if postponements:
+            raise postponements.pop()
+
+    with working(traced):
+        postpone.enqueue().result(60)
+    runs = [span for span in exporter.get_finished_spans() if span.name == "process tasks.default"]
+    assert [span.status.is_ok for span in runs] == [True, True, True]

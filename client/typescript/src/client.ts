@@ -31,6 +31,8 @@ export interface QueueOptions extends Abortable {
   start?: string;
   /** The topic for dead jobs, or '-' to discard them. */
   deadLetter?: string;
+  /** A filter, such as 'type=order.refunded,payment.*', or '-' to remove it. */
+  match?: string;
 }
 
 export interface ScheduleOptions extends Content, Abortable {
@@ -111,10 +113,10 @@ export class Client {
     topic: string,
     queue: string,
     settings: Record<string, string | number | boolean> = {},
-    { start, deadLetter, signal, ...rest }: QueueOptions = {},
+    { start, deadLetter, match, signal, ...rest }: QueueOptions = {},
   ): Promise<void> {
     refuseUnknown(rest);
-    const fields = { settings: encodeSettings(settings), dead_letter: deadLetter };
+    const fields = { settings: encodeSettings(settings), dead_letter: deadLetter, match };
     const change: Request = { method: 'PATCH', path: topicPath(topic, 'queues', queue), body: fields, signal };
     let answer;
     try {

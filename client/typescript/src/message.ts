@@ -101,6 +101,8 @@ export interface Status extends Position {
   continued?: boolean;
   /** A step of a flow has led from the given job to this one. */
   chained?: boolean;
+  /** It is settled because it does not match the queue's filter, and has not run. */
+  filtered?: boolean;
   /** Of the batch that its handler returned. */
   parts?: { total: number; ended: number };
   /** Of one of `job.parts`: its header x-job-type. */
@@ -242,6 +244,7 @@ export function decodeStatus(s: StatusJSON): Status {
   if (s.progress) status.progress = s.progress;
   if (s.continued) status.continued = true;
   if (s.chained) status.chained = true;
+  if (s.filtered) status.filtered = true;
   if (s.type) status.type = s.type;
   if (s.parts) status.parts = s.parts;
   return status;

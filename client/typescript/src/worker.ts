@@ -33,6 +33,8 @@ export interface WorkOptions {
   extendForMs?: number;
   /** Create a missing topic and queue. Default: true. */
   create?: boolean;
+  /** The filter of a new queue, such as 'type=order.*'. An existing queue must have this filter at the start. */
+  match?: string;
   /** The worker's name in traces. Default: program@host:pid. */
   name?: string;
   /** Stops the worker, instead of SIGTERM and SIGINT. */
@@ -56,7 +58,8 @@ export class Worker {
   readonly #abandoned = new Set<Lease>();
   /** Slots for which a request is under way. */
   #reserved = 0;
-  #create: boolean;
+  /** What a receive says about the queue. */
+  #setup: Pick<WorkOptions, 'create' | 'match'>;
   #receiving = false;
   #receiveWaitMs = MIN_RECEIVE_WAIT_MS;
   #receiveFailures = 0;
@@ -71,7 +74,7 @@ export class Worker {
     private readonly http: Transport,
     private readonly path: string,
     handler: (job: ActiveJob) => unknown,
-    { concurrency = 1, timeoutMs, drainTimeoutMs = 30_000, extendForMs, create = true, name, ...rest }: Omit<WorkOptions, 'signal'>,
+    { concurrency = 1, timeoutMs, drainTimeoutMs = 30_000, extendForMs, create = true, match, name, ...rest }: Omit<WorkOptions, 'signal'>,
   ) {
     refuseUnknown(rest);
     if (typeof handler !== 'function' || isGeneratorFunction(handler)) throw new TypeError('the handler must be a function, and not a generator');
@@ -80,7 +83,7 @@ export class Worker {
     }
     this.#concurrency = concurrency;
     this.#drainTimeoutMs = Math.min(drainTimeoutMs, MAX_TIMER_MS);
-    this.#create = create;
+    this.#setup = { create, match };
     this.#name = name ?? `${basename(process.argv[1] ?? 'node').slice(0, 30)}@${hostname().slice(0, 64)}:${process.pid}`;
     this.#settler = new Settler(http, path, () => this.#wake(), () => this.#reserved > 0);
     const { hook } = http;
@@ -165,7 +168,7 @@ export class Worker {
   async #receive(max: number): Promise<void> {
     const askedAt = performance.now();
     const waitMs = this.#receiveWaitMs;
-    const body = { max, wait: `${waitMs}ms`, consumer: this.#name, create: this.#create };
+    const body = { max, wait: `${waitMs}ms`, consumer: this.#name, ...this.#setup };
     this.#receiveWaitMs = Math.min(2 * waitMs, MAX_RECEIVE_WAIT_MS);
     this.#receiving = true;
     this.#reserved += max;
@@ -173,7 +176,7 @@ export class Worker {
       const { text } = await this.http.sendOnce({ method: 'POST', path: `${this.path}/receive`, body, waitMs });
       this.#start(JSON.parse(text) as Received, askedAt);
       this.#receiveFailures = 0;
-      this.#create = false; // recreating a deleted queue would run all jobs of the topic again
+      this.#setup = { create: false }; // recreating a deleted queue would run all jobs of the topic again
     } catch (error) {
       if (retriable(error)) {
         this.http.logger.warn(`millrace: cannot receive jobs, retrying: ${String(error)}`);

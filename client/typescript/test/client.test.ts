@@ -9,6 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Client, type Hook, type Job, Snooze } from 'millrace-client';
 
 import './flows.test.js';
+import './tracing.test.js';
 import './transport.test.js';
 
 const warnings: string[] = [];
@@ -38,6 +39,15 @@ await test('ensureQueue changes only the given settings', async () => {
   await client.ensureQueue('ensure', 'eu/a b', { max_attempts: 3 });
   const { settings } = (await client.request('GET', '/v1/topics/ensure/queues/eu%2Fa%20b')) as { settings: Record<string, string> };
   assert.deepEqual([settings.max_attempts, settings.ordered], ['3', 'yes']);
+});
+
+await test('ensureQueue sets, keeps and removes a filter', async () => {
+  const steps = [['type=a', 'type=a'], [undefined, 'type=a'], ['type=b*', 'type=b*'], ['-', undefined]];
+  for (const [index, [match, expected]] of steps.entries()) {
+    await client.ensureQueue('filter', 'q', { max_attempts: index + 1 }, { match });
+    const queue = (await client.request('GET', '/v1/topics/filter/queues/q')) as { match?: string };
+    assert.equal(queue.match, expected);
+  }
 });
 
 await test('the cursor of a deleted topic is refused', async () => {

@@ -6,7 +6,7 @@ import { createInterface, type Interface } from 'node:readline';
 import type { ActiveJob, Content, Message, MessageOptions, Method, Position, Status } from 'millrace-client';
 import { Batch, BatchError, Client, Dead, Release, RetryIn, Snooze, Then } from 'millrace-client';
 
-interface WorkArgs { queue: string; concurrency: number; drain_timeout: number; extend_for: number; timeout: number }
+interface WorkArgs { queue: string; concurrency: number; drain_timeout: number; extend_for: number; timeout: number; match?: string }
 interface PublishArgs { bytes?: string; text?: string; options: Content & { delay?: number; ttl?: number; job_timeout?: number; max_attempts?: number } }
 interface End { job: number; verb: string; text: string; seconds: number; steps?: string[]; topic?: string }
 type Send = (event: object) => void;
@@ -79,7 +79,8 @@ function work(client: Client, args: WorkArgs, lines: Interface, send: Send): Pro
     drainTimeoutMs: args.drain_timeout * 1000,
     extendForMs: args.extend_for * 1000,
     timeoutMs: args.timeout * 1000,
-    create: false,
+    create: args.match !== undefined,
+    match: args.match,
     signal: stop.signal,
   });
 }

@@ -14,8 +14,11 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/matchflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -27,6 +30,7 @@ type queueOptions struct {
 	snooze    time.Duration // 0 = exitTempFail fails the attempt
 	result    bool
 	settings  *verb.Settings
+	match     matchflag.Value
 	noAck     bool
 	noCreate  bool
 }
@@ -42,13 +46,14 @@ func (q *queueOptions) register(fs *flag.FlagSet) {
 		spec := id.Spec()
 		q.settings.Flag(fs, spec, "for a new queue; default: ")
 	}
+	q.match.Register(fs)
 	fs.BoolVar(&q.noAck, "no-ack", false, "print messages and release them without acknowledging")
 	fs.BoolVar(&q.noCreate, "no-create", false, "fail if the queue does not exist")
 }
 
 // spec is the group that the flags describe.
 func (q *queueOptions) spec(o *consumeOptions, now time.Time) (s protocol.SubscriptionSpec, err error) {
-	s = protocol.SubscriptionSpec{Name: q.group, From: protocol.Start, Settings: protocol.SubscriptionSettings(q.settings.List)}
+	s = protocol.SubscriptionSpec{Name: q.group, From: protocol.Start, Match: q.match.String(), Settings: protocol.SubscriptionSettings(q.settings.List)}
 	if o.from != "" {
 		if s.From, err = protocol.ParsePosition(o.from, now); err != nil {
 			return s, cli.Usagef("consume: --from: %w", err)
@@ -75,6 +80,12 @@ func (q *queueOptions) options(o *consumeOptions, now time.Time) (opts []client.
 		case protocol.SettingMaxAttempts:
 			opts = append(opts, client.MaxAttempts(int(s.Value)))
 		}
+	}
+	if spec.Match != "" {
+		if err := spec.Check(); err != nil {
+			return nil, cli.WithCode(cli.ExitUsage, err)
+		}
+		opts = append(opts, client.Match(spec.Match))
 	}
 	if o.partition.Given {
 		opts = append(opts, client.QueuePartition(o.partition.Number))
@@ -177,8 +188,7 @@ func (w *worker) window(ctx context.Context) (int, error) {
 		}
 		return int(window), nil
 	}
-	topic, group := w.c.Args[0], w.o.queue.group
-	info, err := w.client.DescribeSubscription(ctx, topic, group)
+	info, err := w.describeExamined(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -187,6 +197,35 @@ func (w *worker) window(ctx context.Context) (int, error) {
 		w.most = int64(ready)
 	}
 	return min(int(w.most)*max(1, len(info.Partitions)), 100*maxKept), nil // an older broker gives each partition its share
+}
+
+// lookAtFilter is the polling interval of --no-ack while a filter examines a backlog.
+const lookAtFilter = 50 * time.Millisecond
+
+// describeExamined describes the queue when its filter has found enough for --no-ack, or has examined the messages that
+// exist now. Until then, the number of ready messages is too low.
+func (w *worker) describeExamined(ctx context.Context) (protocol.SubscriptionInfo, error) {
+	topic, group := w.c.Args[0], w.o.queue.group
+	enough := uint64(min(cmp.Or(w.most, maxKept), maxKept))
+	goal := uint64(math.MaxUint64) // of accepted messages
+	for {
+		info, err := w.client.DescribeSubscription(ctx, topic, group)
+		if err != nil || info.Spec.Match == "" || info.Counts.Ready >= enough || info.Counts.Accepted >= goal {
+			return info, err
+		}
+		var now activity.Queue
+		if err := w.client.Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: group}, &now); err != nil {
+			return info, err
+		}
+		// Describing it again includes what was examined between the two requests.
+		if info, err = w.client.DescribeSubscription(ctx, topic, group); err != nil || now.Unexamined == 0 {
+			return info, err
+		}
+		goal = min(goal, info.Counts.Accepted+now.Unexamined)
+		if err := sleep.For(ctx, lookAtFilter); err != nil {
+			return info, err
+		}
+	}
 }
 
 // worker is one run of consume with --queue.

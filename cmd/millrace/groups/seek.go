@@ -33,6 +33,9 @@ var Seek = cli.Command{
 		"# Running groups\n" +
 		"In a running group, the owners lose the partitions and get them back at the new offsets, and batches in " +
 		"progress can no longer be committed.\n" +
+		"# Queues\n" +
+		"A queue cannot seek, and the command warns if the topic has a queue named GROUP. To replay messages for " +
+		"workers, create a new queue with queues create --from.\n" +
 		"# Confirmation\n" +
 		"It shows the old and new offsets and asks for the group's name on standard input, unless --yes is given. " +
 		"--dry-run only shows them.\n" +
@@ -106,6 +109,7 @@ func seek(ctx context.Context, c *cli.Call, cl *client.Client, group, topic stri
 	if err != nil {
 		return err
 	}
+	warnOfQueue(ctx, c, cl, topic, group)
 	ok, err := agree.Ask(c, group, preview(&info, topic, moves))
 	if err != nil {
 		return err
@@ -120,6 +124,16 @@ func seek(ctx context.Context, c *cli.Call, cl *client.Client, group, topic stri
 	}
 	c.Notice("%s", agree.Verb("moved", "would be moved"))
 	return nil
+}
+
+// warnOfQueue warns if the topic has a queue with the group's name, because the user probably means that queue.
+func warnOfQueue(ctx context.Context, c *cli.Call, cl *client.Client, topic, name string) {
+	if _, err := cl.DescribeSubscription(ctx, topic, name); err != nil {
+		return // there is none, or the user may not see it
+	}
+	fmt.Fprintf(c.Stderr, "millrace: warning: this moves only the group %[1]s, not the queue %[1]s. "+
+		"To replay messages for its workers, create a new queue: millrace queues create %[2]s NAME --from POSITION\n",
+		cli.Printable(name), topic)
 }
 
 // preview says what a seek will do.

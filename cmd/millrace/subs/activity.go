@@ -36,16 +36,28 @@ func figuresOf(ctx context.Context, cl *client.Client, topic string, s *protocol
 	return explained.Figures, err
 }
 
-// heldNotes are the lines below a list of queues that name the jobs behind open transactions.
-type heldNotes []string
+// listNotes are the lines below a list of queues that name their filters, and the jobs behind open transactions.
+type listNotes []string
 
-func (n *heldNotes) add(topic, queue string, held activity.Held) {
+func (n *listNotes) add(topic, queue string, held activity.Held) {
 	if held.Messages > 0 {
 		*n = append(*n, fmt.Sprintf("%s of %s: %s", safetext.Escape(queue), topic, held))
 	}
 }
 
-func (n heldNotes) print(c *cli.Call) {
+// addFilter names a queue's filter, except in JSON, whose rows have it.
+func (n *listNotes) addFilter(c *cli.Call, topic string, spec *protocol.SubscriptionSpec, unexamined uint64) {
+	if spec.Match == "" || c.Output == cli.OutputJSON || c.Quiet {
+		return
+	}
+	line := fmt.Sprintf("%s of %s takes only %s", safetext.Escape(spec.Name), topic, cli.Printable(spec.Match))
+	if unexamined > 0 {
+		line += fmt.Sprintf(", and has %s to examine", cli.Plural(int(unexamined), "message"))
+	}
+	*n = append(*n, line)
+}
+
+func (n listNotes) print(c *cli.Call) {
 	for _, line := range n {
 		fmt.Fprintln(c.Stderr, line)
 	}
@@ -66,6 +78,9 @@ func printActivity(w io.Writer, q *activity.Queue) {
 	figures.Add([]string{"  oldest ready job", span(q.OldestReady)})
 	if q.BehindTransaction > 0 {
 		figures.Add([]string{"  behind a transaction", fmt.Sprintf("%d, for up to %s", q.BehindTransaction, span(&q.TransactionAge))})
+	}
+	if q.Unexamined > 0 {
+		figures.Add([]string{"  wait for the filter", fmt.Sprint(q.Unexamined)})
 	}
 	figures.Add([]string{"  time in handler", span(q.Handler)})
 	figures.Add([]string{"  time to drain", span(q.Drain)})

@@ -19,10 +19,10 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	}
 	columns := []string{"topic", "queue", "state", "backlog", "ready", "leased", "retrying", "workers"}
 	if c.Output == cli.OutputJSON {
-		columns = append(columns, "behind_transaction")
+		columns = append(columns, "behind_transaction", "match", "unexamined")
 	}
 	out := c.Rows(columns...)
-	var notes heldNotes
+	var notes listNotes
 	addQueues := func(topic string) error {
 		for s, err := range view.Subscriptions(ctx, cl, topic) {
 			if err != nil {
@@ -37,9 +37,10 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 			}
 			n := s.Counts
 			backlog := n.Ready + n.Leased + n.Retrying + f.BehindTransaction
-			row := []any{topic, s.Spec.Name, string(f.State), backlog, n.Ready, n.Leased, n.Retrying, f.WorkerCount, f.BehindTransaction}
+			row := []any{topic, s.Spec.Name, string(f.State), backlog, n.Ready, n.Leased, n.Retrying, f.WorkerCount, f.BehindTransaction, s.Spec.Match, f.Unexamined}
 			out.Add(row[:len(columns)]...)
 			notes.add(topic, s.Spec.Name, f.Held())
+			notes.addFilter(c, topic, &s.Spec, f.Unexamined)
 		}
 		return nil
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/matchflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
@@ -20,12 +21,15 @@ var Create = cli.Command{
 	Args:    "TOPIC QUEUE [NAME=VALUE ...]",
 	MinArgs: 2, MaxArgs: -1,
 	Summary: "Create a queue on a topic",
-	Help: "Settings are given as --NAME VALUE, --set NAME=VALUE or NAME=VALUE: millrace queues create emails mailer --visibility 1m " +
+	Help: "# Settings\n" +
+		"Settings are given as --NAME VALUE, --set NAME=VALUE or NAME=VALUE: millrace queues create emails mailer --visibility 1m " +
 		"max_attempts=10. Omitted settings take their defaults. The queue starts at the start of the topic, or at --from " +
-		"(millrace help positions), which is resolved once in each partition. Prints the queue as queues show does.",
+		"(millrace help positions), which is resolved once in each partition. Prints the queue as queues show does.\n" +
+		matchflag.Help,
 	Prepare: `millrace topics create emails`,
 	Examples: "millrace queues create emails mailer --visibility 1m --max-attempts 10 # gets existing and new messages\n" +
-		"millrace queues create emails audit --from end --if-missing # gets only new messages",
+		"millrace queues create emails audit --from end --if-missing # gets only new messages\n" +
+		"millrace queues create emails billing --match 'type=invoice,payment.*' # gets only messages with such a header",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		settings := verb.SettingFlags(fs, protocol.QueueSettings, "default")
 		settings.Later = true
@@ -34,6 +38,7 @@ var Create = cli.Command{
 		fs.StringVar(&o.from, "from", "start", "`POSITION` to start at")
 		o.kind = cli.ChoiceVar(fs, "kind", "group", "`KIND` to report in JSON, group or subscriber; it does not change how the queue behaves", "subscriber")
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them (default TOPIC"+protocol.DeadLetterSuffix+")")
+		o.match.Register(fs)
 		missing := fs.Bool("if-missing", false, "succeed if it already exists with the given settings")
 		return func(ctx context.Context, c *cli.Call) error {
 			spec, err := o.spec("queues create", c)
@@ -61,6 +66,7 @@ type subscriptionOptions struct {
 	from     string
 	kind     *string
 	dead     string
+	match    matchflag.Value
 }
 
 const (
@@ -74,7 +80,7 @@ func (o *subscriptionOptions) spec(name string, c *cli.Call) (protocol.Subscript
 		return protocol.SubscriptionSpec{}, err
 	}
 	o.settings.Warn(c)
-	spec := protocol.SubscriptionSpec{Name: c.Args[1], DeadLetter: o.dead, Settings: protocol.SubscriptionSettings(o.settings.List)}
+	spec := protocol.SubscriptionSpec{Name: c.Args[1], DeadLetter: o.dead, Match: o.match.String(), Settings: protocol.SubscriptionSettings(o.settings.List)}
 	if o.dead == noDeadLetters {
 		spec.DeadLetter = protocol.NoDeadLetter
 	}
@@ -102,7 +108,8 @@ var Set = cli.Command{
 	Summary: "Change settings of a queue",
 	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace queues set emails mailer max_attempts=10. Prints " +
 		"the old and new values. Running consumers continue with the new settings, and existing leases keep their deadlines. " +
-		"A consumer that starts with a different value is refused, so update or remove the setting in your programs too.",
+		"A consumer that starts with a different value is refused, so update or remove the setting in your programs too. " +
+		"A new --match applies to messages that the queue has not examined yet; filtered messages do not come back.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: "millrace queues set emails mailer max_attempts=10 backoff_max=5m # prints the old and new values",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -110,13 +117,14 @@ var Set = cli.Command{
 		o.settings.Later = true
 		o.settings.Texts = map[string]*string{deadLettersName: &o.dead}
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them")
+		o.match.Register(fs)
 		dry := fs.Bool("dry-run", false, "show what would change, and do nothing")
 		return func(ctx context.Context, c *cli.Call) error {
 			spec, err := o.spec("queues set", c)
 			if err != nil {
 				return err
 			}
-			if len(spec.Settings) == 0 && spec.DeadLetter == "" {
+			if len(spec.Settings) == 0 && spec.DeadLetter == "" && spec.Match == "" {
 				return cli.Usagef("queues set: no setting to change; give NAME=VALUE")
 			}
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
@@ -150,6 +158,7 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 		if spec.DeadLetter != "" {
 			after.Spec.DeadLetter = spec.DeadLetter
 		}
+		after.Spec.Match = cmp.Or(spec.Match, before.Spec.Match)
 	} else {
 		spec.Kind, spec.From = before.Spec.Kind, before.Spec.From
 		if spec.DeadLetter == "" {
@@ -167,5 +176,16 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 	if was, is := deadLettersOf(c.Args[0], &before.Spec), deadLettersOf(c.Args[0], &after.Spec); was != is {
 		out.Add(deadLettersName, cmp.Or(was, noDeadLetters), cmp.Or(is, noDeadLetters))
 	}
+	if spec.Match != "" {
+		out.Add(matchflag.Name, filterText(before.Spec.Match), filterText(after.Spec.Match))
+	}
 	return out.Flush()
+}
+
+// filterText writes a filter as --match takes it.
+func filterText(match string) string {
+	if match == "" || match == protocol.NoFilter {
+		return matchflag.None
+	}
+	return match
 }

@@ -57,9 +57,9 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 		columns = append(columns, "workers", "state")
 	}
 	if c.Output == cli.OutputJSON {
-		columns = append(columns, "behind_transaction")
+		columns = append(columns, "behind_transaction", "match", "unexamined")
 	}
-	var notes heldNotes
+	var notes listNotes
 	out := c.Rows(withoutKindInText(c, columns)...)
 	for s, err := range view.Subscriptions(ctx, cl, c.Args[0]) {
 		if err != nil {
@@ -74,8 +74,9 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 		}
 		n := s.Counts
 		row := []any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
-			f.WorkerCount, string(f.State), f.BehindTransaction}
+			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined}
 		notes.add(c.Args[0], s.Spec.Name, f.Held())
+		notes.addFilter(c, c.Args[0], &s.Spec, f.Unexamined)
 		out.Add(withoutKindInText(c, row[:len(columns)])...)
 	}
 	if err := out.Flush(); err != nil {
@@ -112,7 +113,7 @@ var Show = cli.Command{
 	Summary: "Show a queue's diagnosis, last minute, workers, counters and settings",
 	Help: "# JSON output\n" +
 		"With -o json: " +
-		`{"accepted","ready","leased","retrying","acked","dead","expired","topic","subscription","kind","generation","created","consumers","paused","dead_letters","settings":{…},"partitions":[{"partition","consumers","start","floor","end","accepted",…}],"activity":{…}}.` + "\n" +
+		`{"accepted","ready","leased","retrying","acked","dead","expired","topic","subscription","kind","generation","created","consumers","paused","dead_letters","match","settings":{…},"partitions":[{"partition","consumers","start","floor","end","accepted",…}],"activity":{…}}.` + "\n" +
 		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates, last_minute and " +
 		"workers. accepted is always the sum of the six others. Below floor everything is settled.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
@@ -163,6 +164,7 @@ type subscriptionFacts struct {
 	Consumers    uint32              `json:"consumers"`
 	Paused       bool                `json:"paused"`
 	DeadLetters  string              `json:"dead_letters"` // topic; empty = none
+	Match        string              `json:"match"`        // empty = no filter
 	Settings     map[string]uint64   `json:"settings"`     // times in milliseconds
 	Partitions   []subscriptionPlace `json:"partitions"`
 	Activity     *activity.Queue     `json:"activity,omitempty"`
@@ -193,7 +195,7 @@ func deadLettersOf(topic string, spec *protocol.SubscriptionSpec) string {
 func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscriptionFacts {
 	f := subscriptionFacts{queueFacts: queueFacts(info.Counts), Topic: topic, Subscription: info.Spec.Name, Kind: info.Spec.Kind.String(),
 		Generation: info.Generation, Created: queues.TimeText(info.Created), Consumers: info.Consumers, DeadLetters: deadLettersOf(topic, &info.Spec),
-		Paused: info.Spec.Settings.Paused(), Settings: map[string]uint64{}, Partitions: []subscriptionPlace{}}
+		Paused: info.Spec.Settings.Paused(), Match: info.Spec.Match, Settings: map[string]uint64{}, Partitions: []subscriptionPlace{}}
 	for i := range protocol.QueueSettings {
 		spec := &protocol.QueueSettings[i]
 		f.Settings[spec.Name] = info.Spec.Settings.Get(spec.ID)
@@ -220,8 +222,8 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		if len(unavailable) > 0 {
 			fmt.Fprintf(w, "without %s: ", partial.Name(unavailable))
 		}
-		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %d acked + %d dead + %d expired%s\n\n",
-			n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, withdrawnText(explained))
+		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %d acked%s + %d dead + %d expired%s\n\n",
+			n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, filteredText(facts.Match, explained), n.Dead, n.Expired, withdrawnText(explained))
 		if explained != nil {
 			printActivity(w, explained)
 		}
@@ -235,10 +237,22 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 			dead = "none"
 		}
 		settings.Add([]string{"  dead letters", dead})
+		settings.Add([]string{"  match", filterText(facts.Match)})
 		fmt.Fprintf(w, "%s\n", settings)
 		inner := &cli.Call{World: cli.World{Stdout: w}}
 		_ = placeRows(inner, facts.Partitions) // w keeps its error
 	})
+}
+
+// filteredText names the acked messages that the filter kept out, if there are any. q may be nil.
+func filteredText(match string, q *activity.Queue) string {
+	if q == nil && match != "" {
+		return " or filtered"
+	}
+	if q == nil || q.Filtered == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (of which %d filtered)", q.Filtered)
 }
 
 // withdrawnText names the expired jobs that were cancelled or replaced, if there are any. q may be nil.

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/matchflag"
 	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/protocol"
@@ -31,6 +32,7 @@ type Settings struct {
 	Texts map[string]*string     // settings outside the table, with unparsed values
 	bad   []error                // the flag errors that Later has deferred
 
+	flags       *flag.FlagSet     // of the command; nil unless SettingFlags made the collection
 	rateWarning string            // says that the rate was rounded; empty if it was not
 	setTexts    map[string]string // what Set stored in Texts
 }
@@ -75,6 +77,9 @@ func (v *Settings) Set(text string) error {
 		return fmt.Errorf("%q is not NAME=VALUE", text)
 	}
 	name = strings.ReplaceAll(strings.TrimSpace(name), "-", "_")
+	if name == matchflag.Name && v.flags != nil && v.flags.Lookup(name) != nil {
+		return v.flags.Set(name, value)
+	}
 	if text := v.Texts[name]; text != nil {
 		if *text != "" {
 			return fmt.Errorf("%s is given twice", name)
@@ -137,6 +142,7 @@ func TopicSettingFlags(fs *flag.FlagSet) *Settings {
 // what says whose the defaults are.
 func SettingFlags(fs *flag.FlagSet, table []protocol.SettingSpec, what string) *Settings {
 	all := NewSettings(table)
+	all.flags = fs
 	fs.Var(all, "set", "a setting as `NAME=VALUE`; repeatable")
 	for i := range table {
 		all.Flag(fs, &table[i], what+": ")

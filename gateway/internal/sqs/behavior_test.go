@@ -29,6 +29,7 @@ import (
 func TestBehaviorOverSQS(t *testing.T) {
 	text := func(value string) bool { return value != "" && utf8.ValidString(value) }
 	behavior.Run(t, behavior.Interface{
+		Column: "SQS",
 		Driver: driver{},
 		Queue:  "sqs",
 		Serve: func(n *node.Node, l net.Listener) {
@@ -53,6 +54,7 @@ func TestBehaviorOverSQS(t *testing.T) {
 		Lacks: map[behavior.Feature]string{
 			behavior.Streams:    "SQS has only queues",
 			behavior.Outages:    "that is up to the program",
+			behavior.Matching:   "a queue has no such attribute",
 			behavior.Snoozing:   "every receive counts",
 			behavior.Statuses:   "SQS has no such action",
 			behavior.Priorities: "a send has no such parameter",

@@ -67,8 +67,9 @@ type jobStatus struct {
 	Partition   uint32  `json:"partition"`
 	Offset      *uint64 `json:"offset,omitzero" doc:"Absent while it is delayed, or if it was cancelled then."`
 	Ticket      uint64  `json:"ticket,omitzero" doc:"If it was found by its ticket, or by the ID of a delayed message."`
-	State       string  `json:"state" enum:"delayed,ready,leased,retrying,acked,dead,expired,cancelled,settled,waiting" doc:"A snoozed job is retrying. waiting: the flow that was followed waits for the parts of a batch. settled: it has ended, and compaction has removed the outcome."`
+	State       string  `json:"state" enum:"delayed,ready,leased,retrying,acked,dead,expired,cancelled,settled,waiting" doc:"A snoozed job is retrying. waiting: the flow that was followed waits for the parts of a batch. settled: it was filtered, or it has ended and compaction has removed the outcome."`
 	Ended       bool    `json:"ended" doc:"The queue will not deliver it again."`
+	Filtered    bool    `json:"filtered,omitzero" doc:"It is settled because it does not match the queue's filter, and has not run."`
 	Attempts    uint16  `json:"attempts" doc:"Deliveries that counted, including a running one."`
 	Error       string  `json:"error,omitzero" doc:"Of the last failed attempt, or why it is dead or expired; cut to 256 bytes."`
 	NextAttempt instant `json:"next_attempt,omitzero" doc:"While it is delayed or retrying."`
@@ -115,7 +116,7 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 	out := jobStatus{Topic: cmp.Or(s.Topic, topic), Queue: cmp.Or(s.Queue, queue), Partition: s.Partition, Offset: known(s.Offset), Ticket: s.Ticket, State: s.State.String(),
 		Ended: s.Ended(), Attempts: uint16(s.Attempts), Error: s.Error, NextAttempt: at(s.NextAttempt), Holder: s.Holder,
 		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID), SupersededBy: s.SupersededBy,
-		Progress: s.Progress, ResultBytes: max(s.ResultBytes, len(s.Result)), Continued: s.Continued, Chained: s.Chained, Type: s.Type}
+		Progress: s.Progress, ResultBytes: max(s.ResultBytes, len(s.Result)), Continued: s.Continued, Chained: s.Chained, Type: s.Type, Filtered: s.Filtered}
 	if next := s.ContinuedBy; next.Topic != "" {
 		out.ContinuedBy = &nextJob{Topic: next.Topic, Queue: s.ContinuedIn, Partition: next.Partition, Offset: known(next.Offset), Ticket: s.ContinuedTicket}
 	}

@@ -19,7 +19,7 @@ type queueCounts struct {
 	Ready    uint64 `json:"ready"`
 	Leased   uint64 `json:"leased"`
 	Retrying uint64 `json:"retrying"`
-	Acked    uint64 `json:"acked"`
+	Acked    uint64 `json:"acked" doc:"Including messages that the queue's filter kept out."`
 	Dead     uint64 `json:"dead" doc:"Including dead letters that were redriven or dropped since."`
 	Expired  uint64 `json:"expired"`
 }
@@ -36,6 +36,7 @@ type queue struct {
 	Consumers  uint32            `json:"consumers" doc:"Connected consumers, and receives that wait or whose messages are still leased."`
 	Paused     bool              `json:"paused"`
 	DeadLetter string            `json:"dead_letter" doc:"The dead-letter topic; - means none."`
+	Match      string            `json:"match,omitzero" doc:"The filter, if the queue has one."`
 	Counts     queueCounts       `json:"counts"`
 	Held       uint64            `json:"behind_transaction,omitzero" doc:"Jobs in and behind open transactions, which the counts leave out. A list has it only with activity=true."`
 	Settings   map[string]string `json:"settings"`
@@ -56,7 +57,8 @@ type queuePartition struct {
 
 func queueOf(topic string, info *protocol.SubscriptionInfo) queue {
 	q := queue{Topic: topic, Name: info.Spec.Name, binaryName: binaryNameOf(info.Spec.Name), Kind: info.Spec.Kind.String(), Created: instant(info.Created), Consumers: info.Consumers,
-		Paused: info.Spec.Settings.Paused(), DeadLetter: info.Spec.DeadLetter, Counts: countsOf(info.Counts), Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
+		Paused: info.Spec.Settings.Paused(), DeadLetter: info.Spec.DeadLetter, Match: info.Spec.Match,
+		Counts: countsOf(info.Counts), Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
 	for _, p := range info.Partitions {
 		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, countsOf(p.Counts)})
 	}
@@ -145,11 +147,14 @@ func listAllQueues(a admin, in *listAllQueuesInput) (out queueList, err error) {
 type queueSettings struct {
 	Settings   settings `json:"settings" doc:"For example {\"visibility\":\"1m\",\"max_attempts\":3}. See /v1/settings."`
 	DeadLetter string   `json:"dead_letter" doc:"The dead-letter topic. With -, dead messages are only counted. Default: the topic's name and .dlq."`
+	Match      *string  `json:"match" doc:"The filter: one header with exact values and prefixes, such as type=order.refunded,payment.*. With -, the queue takes every message."`
 }
 
 func (in *queueSettings) spec(name string) (protocol.SubscriptionSpec, error) {
 	list, err := in.Settings.parse(protocol.QueueSettings)
-	return protocol.SubscriptionSpec{Name: name, Settings: protocol.SubscriptionSettings(list), DeadLetter: in.DeadLetter}, err
+	filter, badFilter := filterOf(in.Match)
+	spec := protocol.SubscriptionSpec{Name: name, Settings: protocol.SubscriptionSettings(list), DeadLetter: in.DeadLetter, Match: filter}
+	return spec, cmp.Or(err, badFilter)
 }
 
 // applied describes the queue that has received these settings.

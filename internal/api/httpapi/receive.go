@@ -17,6 +17,7 @@ type receiveInput struct {
 	Visibility duration `query:"visibility" json:"visibility" doc:"How long the messages stay leased, at most 12h. Default: the queue's setting."`
 	Consumer   string   `query:"consumer" json:"consumer" doc:"The worker's name in traces and dead letters. Default: its address."`
 	Create     bool     `query:"create" json:"create" default:"true" doc:"Create a missing topic, and a missing queue, which starts at the beginning of the topic."`
+	Match      *string  `query:"match" json:"match" doc:"The filter of a new queue, such as type=order.*. If the queue has a different one, the receive fails with EXISTS. The check needs the right describe and takes time, so send it only with a worker's first receive."`
 }
 
 type leasedMessage struct {
@@ -65,6 +66,12 @@ func (p queuePath) name() lease.Queue { return lease.Queue{Topic: p.Topic, Name:
 func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 	if err := cmp.Or(in.Wait.atMost("wait", maxWait), in.Visibility.atMost("visibility", maxVisibility)); err != nil {
 		return received{}, err
+	}
+	if in.Match != nil {
+		if _, err := withClient(requireFilter)(x, in); err != nil {
+			return received{}, err
+		}
+		in.Create = false // a queue that is deleted now must not return without its filter
 	}
 	x.share.BeginWait()
 	until := time.Now().Add(x.waitTime(in.Wait))

@@ -33,7 +33,7 @@ type traceEvents struct {
 }
 
 type traceEvent struct {
-	Event     string  `json:"event" doc:"PUBLISHED, REPLICATED, SCHEDULED, MOVED, CANCELLED, FIRED, DELIVERED, EXTENDED, RELEASED, SNOOZED, NACKED, LEASE_LOST, ACKED, DYING, DEAD, EXPIRED, REDRIVEN or RETAINED."`
+	Event     string  `json:"event" doc:"PUBLISHED, REPLICATED, SCHEDULED, MOVED, CANCELLED, FIRED, FILTERED, DELIVERED, EXTENDED, RELEASED, SNOOZED, NACKED, LEASE_LOST, ACKED, DYING, DEAD, EXPIRED, REDRIVEN or RETAINED."`
 	Partition uint32  `json:"partition"`
 	Offset    *uint64 `json:"offset,omitzero" doc:"Absent while a delayed message has none."`
 	At        instant `json:"at,omitzero"`

@@ -23,6 +23,9 @@ import (
 type Interface struct {
 	Driver Driver
 
+	// Column is the heading of the interface in docs/applications/interfaces.md, whose table must agree with Lacks.
+	Column string
+
 	// Serve adds the interface's listener to a node, each time that the node starts. nil = the native protocol.
 	Serve func(*node.Node, net.Listener)
 
@@ -53,7 +56,8 @@ type Driver interface {
 	// Publish stores one message. It gives up on a full topic within 15 s.
 	Publish(ctx context.Context, e Endpoint, m Message) (Receipt, error)
 
-	// Work runs a worker until ctx ends and it has drained, and then returns nil. It creates no queue.
+	// Work runs a worker until ctx ends and it has drained, and then returns nil. It creates its queue only
+	// with Worker.Match.
 	Work(ctx context.Context, e Endpoint, w Worker) error
 
 	// Follow reads the topic from its start, across outages, until ctx ends, and then returns nil.
@@ -112,6 +116,8 @@ const (
 	SharedRate Feature = "one rate for all partitions" // 0.4.0 divides it among them
 	FreedKeys  Feature = "freeing a key in backoff"    // backoff_frees_key, which 0.5.0 lacks
 	Inheriting Feature = "steps that inherit"          // inherit_key and inherit_priority, which 0.6.0 lacks
+	Filters    Feature = "filters"                     // they see Message.Header; 0.6.0 lacks them
+	Matching   Feature = "working with a filter"       // Worker.Match, and a filter on the driver's queue
 	Outages    Feature = "outlasting outages"          // the worker repeats its requests, and reclaims its jobs
 )
 
@@ -156,6 +162,7 @@ type Route struct {
 // Worker describes one worker process.
 type Worker struct {
 	Queue    string
+	Match    string        // the filter with which the worker creates its queue
 	Slots    int           // jobs at a time
 	NoExtend bool          // leases are not extended while their jobs run
 	Drain    time.Duration // how long running jobs may take after a stop; then they are cut short
@@ -231,6 +238,7 @@ type Lookup struct {
 type Status struct {
 	State         string
 	Ended         bool
+	Filtered      bool
 	Attempts      int
 	Error, Result string
 	NextAttempt   time.Time `json:"next_attempt"`

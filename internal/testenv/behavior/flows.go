@@ -12,6 +12,17 @@ import (
 
 // flowCases cover chains, batches, large results, progress and the attempts of one job.
 var flowCases = []testCase{
+	{"the steps of a job pass the filter of its queue", []Feature{Queues, Statuses, Flows, Filters}, func(s *scene) {
+		s.queue("q", "match=h=paid")
+		first := s.publishEvents("paid")[0]
+		s.work(Worker{Start: steps{
+			"paid":  {Then: []string{"split"}},
+			"split": {Batch: &Batch{Parts: []string{"part"}, Callback: "join"}},
+		}.start})
+		s.status(Lookup{Receipt: first, Wait: patience}, "acked", 1)
+		s.ran("paid#1", "split#1", "part#1", "join#1")
+	}},
+
 	{"one handle leads through a chain, a restart and a redrive", []Feature{Queues, Statuses, Rejecting, Redriving, Flows}, func(s *scene) {
 		s.queue("q")
 		job := Lookup{Receipt: s.publish(Message{Value: "a"}), Wait: time.Minute}

@@ -21,7 +21,7 @@ func TestBehaviorInGo(t *testing.T) {
 			})
 		}}
 	}
-	Run(t, Interface{Driver: goDriver{}, Status: statusInGo, Handlers: true, Flows: true, Routes: []Route{
+	Run(t, Interface{Column: "Go", Driver: goDriver{}, Status: statusInGo, Handlers: true, Flows: true, Routes: []Route{
 		producing("Async", func(_ context.Context, _ *client.Client, p *client.Producer, m client.Message) error {
 			return p.Async(m, nil)
 		}),
@@ -83,7 +83,12 @@ func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, 
 }
 
 func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
-	options := []client.QueueOption{client.NoCreate(), client.DrainTimeout(w.Drain)}
+	options := []client.QueueOption{client.DrainTimeout(w.Drain)}
+	if w.Match == "" {
+		options = append(options, client.NoCreate())
+	} else {
+		options = append(options, client.Match(w.Match))
+	}
 	if w.Timeout > 0 || w.Abandons {
 		options = append(options, client.HandlerTimeout(cmp.Or(w.Timeout, 24*time.Hour)))
 	}
@@ -269,5 +274,5 @@ func statusInGo(ctx context.Context, e Endpoint, l Lookup) (Status, error) {
 		}
 		return err
 	})
-	return Status{s.State.String(), s.Ended(), s.Attempts, s.Error, s.Result, s.NextAttempt, s.Progress}, err
+	return Status{s.State.String(), s.Ended(), s.Filtered, s.Attempts, s.Error, s.Result, s.NextAttempt, s.Progress}, err
 }

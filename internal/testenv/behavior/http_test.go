@@ -48,7 +48,7 @@ func TestBehaviorOverHTTP(t *testing.T) {
 			Route{Name: r.name + "-text", Accepts: utf8.ValidString, Send: send(r.text, func(v string) string { return v })},
 			Route{Name: r.name + "-base64", Send: send(r.base64, func(v string) string { return base64.StdEncoding.EncodeToString([]byte(v)) })})
 	}
-	Run(t, Interface{Driver: httpDriver{}, Status: statusOverHTTP, Routes: routes, Flows: true,
+	Run(t, Interface{Column: "HTTP", Driver: httpDriver{}, Status: statusOverHTTP, Routes: routes, Flows: true,
 		Lacks: map[Feature]string{Outages: "that is up to the program; the Python and TypeScript clients do it"},
 		Serve: func(n *node.Node, l net.Listener) { api.Serve(n, l) }})
 }
@@ -212,10 +212,15 @@ func (httpDriver) Work(ctx context.Context, e Endpoint, w Worker) (failed error)
 			Messages   []leased
 			Visibility float64 `json:"visibility_seconds"`
 		}
-		if err := post(topicPath+"/queues/"+w.Queue+"/receive", fields{"max": w.Slots - running, "wait": "20s", "create": false}).call(ctx, e, &got); passing(err) {
+		body := fields{"max": w.Slots - running, "wait": "20s", "create": w.Match != ""}
+		if w.Match != "" {
+			body["match"] = w.Match
+		}
+		if err := post(topicPath+"/queues/"+w.Queue+"/receive", body).call(ctx, e, &got); passing(err) {
 			pause(ctx)
 		} else {
 			failed = err
+			w.Match = "" // the queue exists now, and its filter may change
 		}
 		for _, m := range got.Messages {
 			running++

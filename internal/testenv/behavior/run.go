@@ -17,7 +17,7 @@ type testCase struct {
 }
 
 func (in Interface) cases() []testCase {
-	cases := slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases, controlCases, handleCases, outageCases)
+	cases := slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases, controlCases, handleCases, outageCases, filterCases)
 	if in.Flows {
 		cases = append(cases, flowCases...)
 	}
@@ -41,6 +41,7 @@ type layout struct{ nodes, partitions int }
 // Run runs the cases through an interface, as subtests named CASE/nodes=N,partitions=P. `make test` runs every case in
 // three layouts, and every fourth on three nodes with one partition. -short runs a quarter of that.
 func Run(t *testing.T, in Interface) {
+	t.Run("the manual's table", in.checkManual)
 	layouts := []struct {
 		layout
 		step int

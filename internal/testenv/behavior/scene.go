@@ -116,7 +116,7 @@ func (s *scene) named(queue string) string {
 	return queue
 }
 
-func (s *scene) has(f Feature) bool { return s.in.Lacks[f] == "" }
+func (s *scene) has(f Feature) bool { return !s.in.lacks(f) }
 
 // queue creates a queue with settings of the form NAME=VALUE.
 func (s *scene) queue(name string, settings ...string) {
@@ -137,6 +137,10 @@ func (s *scene) spec(name string, settings []string) protocol.SubscriptionSpec {
 	spec := protocol.SubscriptionSpec{Name: s.named(name), From: protocol.Start}
 	for _, text := range settings {
 		key, value, _ := strings.Cut(text, "=")
+		if key == "match" {
+			spec.Match = value
+			continue
+		}
 		parsed, err := setting.Parse(protocol.QueueSettingByName(key), value)
 		s.ok(err)
 		spec.Settings = append(spec.Settings, parsed)

@@ -45,7 +45,8 @@ type ending struct {
 }
 
 func (d sdkDriver) asInterface() Interface {
-	in := Interface{Driver: d, Status: d.status, Handlers: true, Flows: true, Lacks: map[Feature]string{SetLease: "the worker extends leases by itself"}}
+	in := Interface{Column: "Python, TypeScript", Driver: d, Status: d.status, Handlers: true, Flows: true,
+		Lacks: map[Feature]string{SetLease: "the worker extends leases by itself"}}
 	for _, method := range []string{"publish", "schedule"} {
 		in.Routes = append(in.Routes,
 			Route{Name: method + "-bytes", Send: func(ctx context.Context, e Endpoint, key, value string) error {
@@ -162,6 +163,9 @@ func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 		relays.Addrs[i] = l.Addr().String()
 	}
 	args := fields{"queue": w.Queue, "concurrency": w.Slots, "drain_timeout": w.Drain.Seconds(), "extend_for": 600, "timeout": w.Timeout.Seconds()}
+	if w.Match != "" {
+		args["match"] = w.Match
+	}
 	if w.NoExtend {
 		args["extend_for"] = 0
 	}

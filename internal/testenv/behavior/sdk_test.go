@@ -47,11 +47,13 @@ VERSION=1.2.3-rc.1 "$ROOT/deploy/release/packages.sh" .
 "$PYTHON" -m venv --without-pip venv
 "$PYTHON" -c 'import sysconfig; print(sysconfig.get_path("purelib"))' > "$(echo venv/lib/*/site-packages)/tools.pth"
 venv/bin/python3 -m pip install --no-index --disable-pip-version-check millrace_client-1.2.3rc1-py3-none-any.whl
-cp "$ROOT"/client/python/{examples,tests}/*.py "$ROOT"/client/typescript/{examples,test}/*.ts .
+cp "$ROOT"/client/python/{examples,tests}/*.py .
+cp -r "$ROOT"/client/typescript/{examples,test} .
 echo '{"type": "module"}' > package.json
 npm install --offline --no-audit --no-fund ./millrace-client-1.2.3-rc.1.tgz
 tools="$ROOT/client/typescript/node_modules"
-"$tools/.bin/tsc" --strict --skipLibCheck --module nodenext --lib es2023 --typeRoots "$tools/@types" --types node *.ts
+ln -s "$tools/@opentelemetry" node_modules
+"$tools/.bin/tsc" --strict --skipLibCheck --module nodenext --lib es2023 --typeRoots "$tools/@types" --types node {examples,test}/*.ts
 `
 
 func TestSDK(t *testing.T) {
@@ -63,7 +65,7 @@ func TestSDK(t *testing.T) {
 	output(t, cmd)
 	sdks := []sdk{
 		{"python", dir, dir + "/venv/bin/python3", "mailer.py", "driver.py", "test_client.py", root + "/client/python/examples/mailer.py", []string{"plain", "async"}},
-		{"typescript", dir, node, "mailer.js", "driver.js", "client.test.js", root + "/client/typescript/examples/mailer.ts", []string{"async"}},
+		{"typescript", dir, node, "examples/mailer.js", "test/driver.js", "test/client.test.js", root + "/client/typescript/examples/mailer.ts", []string{"async"}},
 	}
 	// The first group keeps the processors busy, which would delay the jobs of the second.
 	t.Run("programs", func(t *testing.T) {
@@ -114,7 +116,7 @@ func lackedBy(release releases.Release) (features []Feature) {
 		features = append(features, Following, Flows, FreedKeys)
 	}
 	if release.Level < meta.LevelInheritance {
-		features = append(features, Inheriting)
+		features = append(features, Inheriting, Filters)
 	}
 	return features
 }
@@ -160,6 +162,7 @@ func (k sdk) testBehavior(t *testing.T, firstLayout int) {
 	layouts := []layout{{3, 4}, {1, 4}, {1, 1}}
 	for h, handler := range k.handlers {
 		in := k.startDriver(t, handler)
+		in.checkManual(t)
 		for i, c := range slices.Concat(in.cases(), faultCases, batchCases, flowFaultCases) {
 			for j, l := range layouts {
 				if !soak.Enabled() && (i%len(k.handlers) != h || (firstLayout+i)%len(layouts) != j) {

@@ -140,7 +140,7 @@ func (o *flowOptions) partRows(of *flowRow, unfinishedFirst bool) (rows []flowRo
 
 func printFlowRows(c *cli.Call, rows []flowRow) error {
 	out := c.Rows("step", "part", "message", "queue", "type", "state", "ended", "attempts", "progress", "error", "result", "result_bytes",
-		"parent", "continued_by", "parts", "part_states", "batch_cancelled", "flow_cancelled")
+		"parent", "continued_by", "parts", "part_states", "batch_cancelled", "flow_cancelled", "filtered")
 	for _, r := range rows {
 		s, states := r.Status, map[string]int{}
 		if r.Batch != nil {
@@ -149,7 +149,7 @@ func printFlowRows(c *cli.Call, rows []flowRow) error {
 			}
 		}
 		out.Add(r.step, r.part, r.name(), r.Queue, r.Type, s.State.String(), s.Ended(), s.Attempts, s.Progress, s.Error, s.Result, resultBytes(s),
-			r.Parent, NextJob(s), s.Parts, states, s.BatchCancelled, r.FlowCancelled)
+			r.Parent, NextJob(s), s.Parts, states, s.BatchCancelled, r.FlowCancelled, s.Filtered)
 	}
 	return out.Flush()
 }
@@ -166,7 +166,7 @@ func flowText(rows []flowRow) string {
 		} else {
 			number += "." + strconv.Itoa(r.part)
 		}
-		table.Add([]string{number, r.name(), r.Queue, cmp.Or(excerpt.FirstLine(r.Type, maxDetail), "-"), r.Status.State.String(), strconv.Itoa(r.Status.Attempts), r.detail()})
+		table.Add([]string{number, r.name(), r.Queue, cmp.Or(excerpt.FirstLine(r.Type, maxDetail), "-"), stateText(r.Status), strconv.Itoa(r.Status.Attempts), r.detail()})
 	}
 	if s := last.Status; s.Continued && NextJob(s) == "" {
 		state, detail := protocol.StateWaiting, "the successor is not stored yet"

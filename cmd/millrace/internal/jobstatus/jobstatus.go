@@ -29,7 +29,8 @@ var Command = cli.Command{
 		"version 7. Without --partition, --id also takes the ID of a Python task's handle or of a Django result.\n" +
 		"# States\n" +
 		"A job that has not ended is delayed, ready, leased or retrying. It ends as acked, dead, expired or cancelled. " +
-		"If compaction has removed the outcome, the state is settled.\n" +
+		"If compaction has removed the outcome, the state is settled. So it is if the job does not match the queue's " +
+		"filter, and the status then says filtered.\n" +
 		"# Flows and progress\n" +
 		"A job that returned successors or a batch is acked, and its status names the next job. --follow and --wait " +
 		"answer for the current step of the flow instead. While the parts of a batch run, that state is waiting. jobs flow " +
@@ -41,7 +42,7 @@ var Command = cli.Command{
 		"# Output and exit codes\n" +
 		"With -o json: " +
 		`{"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to","superseded_by",` +
-		`"progress","result_bytes","continued","continued_by","continued_in","batch","parts","parts_ended","batch_cancelled","chained"}. ` +
+		`"progress","result_bytes","continued","continued_by","continued_in","batch","parts","parts_ended","batch_cancelled","chained","filtered"}. ` +
 		"chained means that the status is that of a later step.\n" +
 		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its " +
 		"state at the end is not acked.",
@@ -201,7 +202,7 @@ func (o *statusOptions) status(ctx context.Context, c *cli.Call, t target) error
 	case o.wait != 0 && !s.Ended():
 		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("the job has not ended within %s", o.wait))
 	case mustSucceed && s.State != protocol.StateAcked:
-		return fmt.Errorf("the job is %s", s.State)
+		return fmt.Errorf("the job is %s", stateText(s))
 	case !o.resultOnly:
 		return nil
 	case s.ResultError != "":
@@ -243,7 +244,7 @@ func cancel(ctx context.Context, c *cli.Call, t target) error {
 		err = show(c, t.of(s), s, "")
 	}
 	if err == nil && s.State != protocol.StateCancelled {
-		return fmt.Errorf("the job was already %s", s.State)
+		return fmt.Errorf("the job was already %s", stateText(s))
 	}
 	return err
 }

@@ -44,10 +44,10 @@ func show(c *cli.Call, at place, s client.JobStatus, redrivenTo string) error {
 		return err
 	}
 	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id", "result_error", "redriven_to", "superseded_by",
-		"progress", "result_bytes", "continued", "continued_by", "continued_in", "batch", "parts", "parts_ended", "batch_cancelled", "chained")
+		"progress", "result_bytes", "continued", "continued_by", "continued_in", "batch", "parts", "parts_ended", "batch_cancelled", "chained", "filtered")
 	rows.Add(at.name(s), at.queue, s.State.String(), s.Ended(), s.Attempts, s.Error, timeText(s.NextAttempt), s.Holder, timeText(s.LeaseUntil), timeText(s.EndedAt), s.Result,
 		fmt.Sprintf("%016x", s.TopicID), s.ResultError, redrivenTo, s.SupersededBy,
-		s.Progress, resultBytes(s), s.Continued, NextJob(s), s.ContinuedIn, s.Batch, s.Parts, s.PartsEnded, s.BatchCancelled, s.Chained)
+		s.Progress, resultBytes(s), s.Continued, NextJob(s), s.ContinuedIn, s.Batch, s.Parts, s.PartsEnded, s.BatchCancelled, s.Chained, s.Filtered)
 	return rows.Flush()
 }
 
@@ -63,7 +63,7 @@ func printResult(c *cli.Call, result string) error {
 // Text describes a status in lines for people.
 func Text(queue string, s client.JobStatus) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "in %s: %s, %s\n", cli.Printable(queue), s.State, cli.Plural(s.Attempts, "attempt"))
+	fmt.Fprintf(&b, "in %s: %s, %s\n", cli.Printable(queue), stateText(s), cli.Plural(s.Attempts, "attempt"))
 	progress := s.Progress
 	if s.Batch { // the line of the batch says the same
 		progress = ""
@@ -84,6 +84,14 @@ func Text(queue string, s client.JobStatus) string {
 		b.WriteString(factLine(fact[0], fact[1]))
 	}
 	return b.String()
+}
+
+// stateText is the state for people.
+func stateText(s client.JobStatus) string {
+	if s.Filtered {
+		return s.State.String() + " (filtered)"
+	}
+	return s.State.String()
 }
 
 func largeResultText(s client.JobStatus) string {

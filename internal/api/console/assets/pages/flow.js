@@ -111,7 +111,7 @@ function stepItem(step, previous, number, page) {
   const movesQueue = previous && previous.status.queue !== job.queue;
   const remarks = [role(previous), movesQueue && `in ${job.queue}`, job.attempts > 1 && plural(job.attempts, 'attempt')];
   return h(`li.${stateTones[job.state] ?? ''}`, {},
-    h('div.step', {}, h('b', {}, `${number}.`, step.type && ` ${step.type}`), jobLink(job), stateBadge(job.state),
+    h('div.step', {}, h('b', {}, `${number}.`, step.type && ` ${step.type}`), jobLink(job), stateBadge(job.filtered ? 'filtered' : job.state),
       step.flow_cancelled && badge('flow cancelled', 'warn'), muted(remarks.filter(Boolean).join(' · '))),
     outcome(job), step.batch && batchSummary(step, page));
 }

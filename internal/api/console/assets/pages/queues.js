@@ -1,6 +1,6 @@
 // The list of queues, and one queue with its tabs.
 import { boundAt, getAll, path, send } from '../api.js';
-import { actions, ask, badge, button, card, field, heading, link, muted, note, stack, table, tabs } from '../dom.js';
+import { actions, ask, badge, button, card, field, h, heading, link, muted, note, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
 import { holdsDeadLetters, queueLink, unsettled } from '../queue.js';
@@ -10,6 +10,7 @@ import { jobLookup } from './job.js';
 import { jobList } from './jobs.js';
 import { openFlowList } from './open-flows.js';
 import { diagnosisBadge, queueActivity } from './queue-activity.js';
+import { filterCard } from './queue-filter.js';
 import { settingsTable } from './settings.js';
 
 const shownQueues = 200;
@@ -25,7 +26,7 @@ export function queueList(view, target, query) {
     const queues = items.filter(q => !holdsDeadLetters(q) && `${q.topic}/${q.name}`.toLowerCase().includes(text));
     return { complete, unavailable, total: queues.length, queues: queues.sort((a, b) => unsettled(b) - unsettled(a)).slice(0, shownQueues) };
   };
-  const columns = [['Queue', q => queueLink(q)], ['Topic', q => link(path`/topics/${q.topic}`, q.topic), 'wide'],
+  const columns = [['Queue', q => [queueLink(q), q.match && h('span', { title: q.match }, ' ', badge('filter'))]], ['Topic', q => link(path`/topics/${q.topic}`, q.topic), 'wide'],
     ['State', q => [diagnosisBadge(q.activity), q.behind_transaction > 0 && muted(` ${count(q.behind_transaction)} behind a transaction`)]],
     ['Workers', q => atLeast(q.unavailable, count(q.activity?.worker_count)), 'number'], ...countColumns];
   return view.live(5, load, ({ queues, total, complete, unavailable }) => [omitted({ unavailable }), card(plural(total, 'queue'), table(columns, queues, 'There are no queues.'),
@@ -56,6 +57,8 @@ function pauseSwitch(view, target, denied) {
     (paused ? actions(badge('paused', 'warn'), button('Resume', change('resume'), { denied })) : button('Pause', change('pause'), { denied })));
 }
 
+const queueSettings = async (view, target, denied) => [filterCard(view, target, denied), await settingsTable(view, 'queue', target, denied)];
+
 export async function queuePage(view, topic, name, tab = '') {
   const target = path`/topics/${topic}/queues/${name}`;
   const lacks = await view.rights({ topic, group: name });
@@ -67,7 +70,7 @@ export async function queuePage(view, topic, name, tab = '') {
     ['partitions', 'Partitions', () => view.live(3, () => view.get(target, { partial: true }), q => [omitted(q), card('', table(partitions, q.partitions ?? []))])],
     ['delayed', 'Delayed', () => delayedList(view, topic, lacks)],
     ['dead-letters', 'Dead letters', () => deadLetterList(view, topic, lacks, name)],
-    ['settings', 'Settings', () => settingsTable(view, 'queue', target, lacks('group', 'create'))],
+    ['settings', 'Settings', () => queueSettings(view, target, lacks('group', 'create'))],
   ];
   const body = await (views.find(([id]) => id === tab) ?? views[0])[2]();
   return [

@@ -14,7 +14,7 @@ const events = {
   CANCELLED: ['Cancelled', 'bad'], FIRED: ['Due', 'accent'], DELIVERED: ['Delivered', 'violet', 'lease until'], EXTENDED: ['Lease extended', '', 'until'],
   RELEASED: ['Released'], NACKED: ['Failed', 'warn', 'next attempt'], LEASE_LOST: ['Lease lost', 'warn', 'next attempt'], ACKED: ['Acked', 'good'],
   DYING: ['Given up', 'bad'], DEAD: ['Dead-lettered', 'bad'], EXPIRED: ['Expired', 'bad'], REDRIVEN: ['Redriven', 'good'], RETAINED: ['Retained', '', 'until'],
-  SNOOZED: ['Snoozed', 'violet', 'until'],
+  SNOOZED: ['Snoozed', 'violet', 'until'], FILTERED: ['Filtered'],
 };
 
 const fates = { redriven: ['Redriven', 'good'], dropped: ['Dead letter dropped', ''], settled: ['Dead letter settled', ''] };

@@ -1,0 +1,48 @@
+// Package matchflag is the flag --match, which gives the filter of a queue.
+package matchflag
+
+import (
+	"errors"
+	"flag"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Name is the name of the flag and of the setting.
+const Name = "match"
+
+// None is how the command line writes that a queue has no filter.
+const None = "none"
+
+// Help is the section about filters in the help of a command.
+const Help = "# Filters\n" +
+	"With --match 'type=order.refunded,payment.*', the queue takes only the messages whose header type has one of " +
+	"these values. A final * makes a value a prefix. Other messages are not delivered, and count as acked."
+
+// Value is the filter as protocol.SubscriptionSpec.Match takes it. It is empty if the flag was not given.
+type Value struct{ text string }
+
+// Register adds the flag.
+func (v *Value) Register(fs *flag.FlagSet) {
+	fs.Var(v, Name, "the queue's filter, `HEADER=VALUE,...`; none = take every message")
+}
+
+// Set refuses an empty or a second filter, because the queue would then take other messages than the user meant.
+func (v *Value) Set(text string) error {
+	switch {
+	case v.text != "":
+		return errors.New("match is given twice; a filter has one header, with its values separated by commas")
+	case text == "":
+		return errors.New("match is empty; give HEADER=VALUE, or none")
+	case text == None:
+		text = protocol.NoFilter
+	}
+	v.text = text
+	return nil
+}
+
+// String returns the filter.
+func (v *Value) String() string { return v.text }
+
+// RefusesRepeats implements repeatedflag.Refuser.
+func (v *Value) RefusesRepeats() {}

@@ -1,0 +1,30 @@
+// The filter of a queue.
+import { boundAt } from '../api.js';
+import { ask, button, card, field, h, mono, muted, note, notify } from '../dom.js';
+
+const noFilter = '-';
+
+async function changeFilter(view, target, match) {
+  const sendBound = await boundAt('alterQueue', target);
+  const help = 'One header and its values. A final * makes a value a prefix. Leave it empty to take every message.';
+  const done = await ask({
+    title: 'Edit the filter', confirm: 'Save',
+    body: [
+      field('Filter', 'match', { value: match, placeholder: 'type=order.refunded,payment.*', help }),
+      note('This queue never delivers a message that it has filtered, even if you change the filter back. A worker that starts with a different filter is refused.', 'warn'),
+    ],
+    submit: form => sendBound('PATCH', target, { match: form.match || noFilter }),
+  });
+  if (!done) return;
+  notify(done.match ? 'The filter is saved.' : 'The queue has no filter now.');
+  view.refresh();
+}
+
+// filterCard shows the filter of the queue at target.
+export function filterCard(view, target, denied) {
+  const load = async () => ({ match: (await view.get(target, { partial: true })).match });
+  return view.live(10, load, ({ match }) => {
+    const text = match ? ['The queue takes only ', mono(match)] : muted('The queue takes every message.');
+    return card('Filter', h('div.pad', {}, text), button('Edit filter', () => changeFilter(view, target, match), { denied }));
+  });
+}

@@ -1,0 +1,41 @@
+package httpapi_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestFilterIsCreatedKeptChangedAndRemoved(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","match":"type=a*"}`).has("match", "type=a*")
+		a.ok("PATCH"+q, `{"settings":{"max_attempts":2}}`).has("match", "type=a*")
+		for _, bad := range []string{"", "type", "type=a*b"} {
+			a.do("PATCH"+q, `{"settings":{"max_attempts":3},"match":"`+bad+`"}`).problem(400, "BAD_REQUEST", "")
+		}
+		a.ok("GET /v1/queues").has("queues.0.match", "type=a*").has("queues.0.settings.max_attempts", "2")
+
+		a.ok("POST /v1/topics/t/messages?header=type:b", "event")
+		a.ok("GET"+q+"/job?offset=0&wait=1m").has("filtered", "true")
+		a.ok("GET"+q+"/activity").has("filtered", "1")
+		require.Contains(t, a.fields("GET /v1/topics/t/trace?offset=0", "events.*.event"), "FILTERED")
+
+		a.ok("PATCH"+q, `{"match":"type=b"}`).has("match", "type=b")
+		require.NotContains(t, a.ok("PATCH"+q, `{"match":"-"}`).body, `"match"`)
+	})
+}
+
+func TestReceiveCreatesOrChecksAFilter(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		const receive = "POST" + q + "/receive"
+		a.do(receive, `{"match":""}`).problem(400, "BAD_REQUEST", "HEADER=VALUE")
+		a.do(receive, `{"match":"type=a,b","create":false}`).problem(404, "UNKNOWN_TOPIC", "")
+		a.ok(receive, `{"match":"type=a,b"}`)
+		a.ok(receive + "?match=type=b,a&create=false")
+		a.do(receive, `{"match":"-"}`).problem(409, "EXISTS", "type=a,b")
+
+		a.ok("PATCH"+q, `{"match":"-"}`)
+		a.ok(receive, `{"match":"-"}`)
+		a.do(receive, `{"match":"type=a"}`).problem(409, "EXISTS", "type=a")
+	})
+}
