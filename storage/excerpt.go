@@ -248,6 +248,10 @@ func (s *Section) Excerpt(from, to uint64, buf []byte) (protocol.Frame, error) {
 	if err != nil {
 		return nil, &CorruptError{Path: s.seg.path(), Pos: s.pos, From: from, To: to, Err: err}
 	}
-	log.store.frameMaps.add(key, buf)
+	// The matches of a filter span most of a frame. A map would save such readers little, and costs another pass.
+	spansMost := 4*(to-from) > 3*uint64(protocol.Frame(buf).Header().RecordCount())
+	if !spansMost {
+		log.store.frameMaps.add(key, buf)
+	}
 	return buf, nil
 }

@@ -198,3 +198,15 @@ func TestFrameMapsAreDroppedWhenTheLogCloses(t *testing.T) {
 	require.Empty(t, maps.oldest)
 	require.Zero(t, maps.memory)
 }
+
+func TestOnlyANarrowExcerptLeavesAMap(t *testing.T) {
+	l := newBatchLog(t, 1)
+	f, err := l.excerpt(t, 10, batchRecords-10)
+	require.NoError(t, err)
+	requireExcerpt(t, f, 10, batchRecords-10)
+	require.Empty(t, l.store.frameMaps.byKey)
+
+	_, err = l.excerpt(t, 10, 20)
+	require.NoError(t, err)
+	require.Len(t, l.store.frameMaps.byKey, 1)
+}
