@@ -81,6 +81,20 @@ func (p *Partition) reconcile(synced bool) (err error) {
 	return err
 }
 
+// FilterOutdated implements partition.Topic. A change is acknowledged even if a partition's leader has missed it, and a node
+// that starts can lead before it has caught up with the metadata.
+func (t topicHooks) FilterOutdated(generation uint32, filter string) bool {
+	m, inCluster := t.broker.catalog.(*clusterNode)
+	if !inCluster {
+		return false
+	}
+	if node, ok := m.cluster.(interface{ CaughtUp() bool }); ok && !node.CaughtUp() {
+		return true
+	}
+	s := t.subscriptionOf(generation)
+	return s != nil && *s.filter.Load() != filter
+}
+
 // finishReconciling is the part of maintenance that does what reconcile left.
 func (p *Partition) finishReconciling(ctx context.Context) error {
 	if !p.unreconciled.Load() {

@@ -39,6 +39,7 @@ type subscription struct {
 	used   atomic.Int64 // when a consumer came or left, by Broker.Steady
 	paused atomic.Bool  // a copy of spec.Settings.Paused(), for metrics
 
+	filter  atomic.Pointer[string]        // a copy of spec.Match, for the partitions
 	pattern atomic.Pointer[match.Pattern] // of spec.Match, for flows; nil = none
 }
 
@@ -54,6 +55,7 @@ func (s *subscription) setSpec(spec protocol.SubscriptionSpec) {
 func (s *subscription) publishPattern() {
 	pattern, _ := match.Parse(s.spec.Match) // nil without a filter
 	s.pattern.Store(pattern)
+	s.filter.Store(new(s.spec.Match))
 }
 
 // subscriptions is a topic's table of subscriptions. A standalone broker builds it from the SUBSCRIPTION records in

@@ -44,6 +44,10 @@ func (st *state) FilterOf(generation uint32) *filters.Filter {
 	return nil
 }
 
+func (st *state) FilterOutdated(generation uint32) bool {
+	return st.part.topic.FilterOutdated(generation, st.queues[generation].spec.Match)
+}
+
 func (st *state) LogFilter(r *protocol.FilterRecord) {
 	q := st.queues[r.Generation]
 	q.extend(r.Base)

@@ -81,6 +81,8 @@ type Topic interface {
 	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]flowwalk.Hop, error)
 	// AppendOccurrences calls Partition.AppendOccurrences on partition n of this topic.
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
+	// FilterOutdated reports whether the cluster's metadata may have another filter for a subscription. It takes no lock.
+	FilterOutdated(generation uint32, filter string) bool
 	// CompleteSubscriptions gives p the subscriptions that it missed while it was read-only.
 	CompleteSubscriptions(p *Partition) error
 }

@@ -27,6 +27,7 @@ type scan struct {
 	from       uint64       // Filter.scanned when it began
 	copies     []flow.Range // see Queue.Copies
 	mayWait    bool         // see maxWaitRounds
+	outdated   bool         // see Locked.FilterOutdated
 
 	to     uint64 // how far it has read
 	passed []byte // protocol.FilterRecord.Passed

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -34,6 +35,8 @@ const (
 	maxWaitRounds = 256
 	// patience is how long Await reads.
 	patience = 5 * time.Second
+	// outdatedPoll is how often Await looks at an outdated filter.
+	outdatedPoll = 10 * time.Millisecond
 )
 
 // Host gives a Scanner the partition's state.
@@ -50,6 +53,9 @@ type Locked interface {
 	FilteredQueues() iter.Seq[Queue]
 	// FilterOf returns nil if the queue was removed.
 	FilterOf(generation uint32) *Filter
+	// FilterOutdated reports whether the cluster's metadata may have another filter for an existing queue than the log.
+	// Such a queue examines nothing, because it could drop messages that an acknowledged change asks for.
+	FilterOutdated(generation uint32) bool
 	// LogFilter applies a record, and adds it to the next append.
 	LogFilter(*protocol.FilterRecord)
 	// AppendAndUnlock makes that append, and wakes the consumers of some queues. After an error the state has been rebuilt
@@ -92,18 +98,26 @@ func (s *Scanner) Start() {
 // Failing reports whether the log cannot be read or written now.
 func (s *Scanner) Failing() bool { return s.failing.Load() }
 
-// plan returns a scan for each filter, ascending by position, and the offset up to which they may read.
+// plan returns a scan for each filter, and the offset up to which they may read. The scans ascend by position, except
+// that the outdated ones are last.
 func (s *Scanner) plan() (scans []scan, stable uint64, err error) {
 	st, err := s.host.OpenServed()
 	if err != nil {
 		return nil, 0, err
 	}
 	defer st.Unlock()
+	var outdated []scan
 	for q := range st.FilteredQueues() {
-		scans = append(scans, newScan(q))
+		if c := newScan(st, q); c.outdated {
+			outdated = append(outdated, c)
+		} else {
+			scans = append(scans, c)
+		}
 	}
-	s.inUse.Store(len(scans) > 0)
 	slices.SortFunc(scans, byPosition)
+	slices.SortFunc(outdated, byPosition)
+	scans = append(scans, outdated...)
+	s.inUse.Store(len(scans) > 0)
 	return scans, s.tracker.Stable().Offset, nil
 }
 
@@ -118,7 +132,7 @@ func (s *Scanner) planFor(queue Selector, end uint64) (scans []scan, stable uint
 	stable = s.tracker.Stable().Offset
 	for q := range st.FilteredQueues() {
 		if queue.selects(q) && q.Filter.examined < min(end, stable) {
-			scans = append(scans, newScan(q))
+			scans = append(scans, newScan(st, q))
 			break
 		}
 	}
@@ -126,8 +140,9 @@ func (s *Scanner) planFor(queue Selector, end uint64) (scans []scan, stable uint
 		return nil, 0, nil
 	}
 	for q := range st.FilteredQueues() {
-		if q.Generation != scans[0].generation && q.Filter.scanned >= scans[0].from {
-			scans = append(scans, newScan(q))
+		isAhead := q.Generation != scans[0].generation && q.Filter.scanned >= scans[0].from
+		if isAhead && !st.FilterOutdated(q.Generation) {
+			scans = append(scans, newScan(st, q))
 		}
 	}
 	slices.SortFunc(scans[1:], byPosition)
@@ -138,9 +153,10 @@ func byPosition(a, b scan) int {
 	return cmp.Or(cmp.Compare(a.from, b.from), cmp.Compare(a.generation, b.generation))
 }
 
-func newScan(q Queue) scan {
+func newScan(st Locked, q Queue) scan {
 	f := q.Filter
 	c := scan{generation: q.Generation, pattern: f.pattern, base: f.examined, from: f.scanned, to: f.scanned}
+	c.outdated = st.FilterOutdated(q.Generation)
 	c.mayWait = !f.lag.reachedEnd && f.Behind() && f.lag.waited < maxWaitRounds
 	first := sort.Search(len(q.Copies), func(i int) bool { return q.Copies[i].End > c.from })
 	end := sort.Search(len(q.Copies), func(i int) bool { return q.Copies[i].Base >= c.from+maxStepMessages })
@@ -153,6 +169,7 @@ type outcome struct {
 	unread     bool  // a filter is behind, and can read on
 	unrecorded bool  // a range without a match waits for its record
 	discarded  bool  // a scan was out of date
+	outdated   bool  // a filter has read nothing; see Locked.FilterOutdated
 	readErr    error // stopped some filters, which does not delay the others
 }
 
@@ -165,13 +182,17 @@ func (s *Scanner) round(recordAll bool) (outcome, error) {
 	s.seen.Store(stable)
 	var readErr error
 	anyWaits := false
-	for i := 0; i < len(scans) && scans[i].from < stable; {
+	readers := len(scans)
+	for readers > 0 && scans[readers-1].outdated {
+		readers--
+	}
+	for i := 0; i < readers && scans[i].from < stable; {
 		if i > 0 && scans[i].mayWait && readErr == nil {
 			anyWaits = true
 			i++
 			continue
 		}
-		n, err := s.read(scans[i:], stable)
+		n, err := s.read(scans[i:readers], stable)
 		readErr = cmp.Or(readErr, err)
 		i += n
 	}
@@ -202,6 +223,7 @@ func (s *Scanner) apply(scans []scan, stable uint64, recordAll bool) (left outco
 			}
 			messages += c.to - c.from
 			left.unread = left.unread || f.Behind() && c.to > c.from
+			left.outdated = left.outdated || c.outdated
 			left.unrecorded = left.unrecorded || f.Unrecorded() > 0
 		}
 		if err := st.AppendAndUnlock(changed); err != nil {
@@ -258,7 +280,7 @@ func (s *Scanner) stepFor(queue Selector, end uint64, recordAll bool) (left outc
 		return left, true, err
 	}
 	n, readErr := 1, error(nil)
-	if scans[0].from < stable {
+	if scans[0].from < stable && !scans[0].outdated {
 		n, readErr = s.read(scans, stable)
 	}
 	left, err = s.apply(scans[:n], stable, recordAll)
@@ -295,7 +317,10 @@ func (s *Scanner) Await(ctx context.Context, name string, end uint64) error {
 	end = min(end, s.tracker.Stable().Offset)
 	clock := s.log.Node.Clock
 	for began := clock.Steady(); time.Duration(clock.Steady()-began) < patience; {
-		_, done, err := s.stepFor(Named(name), end, true)
+		left, done, err := s.stepFor(Named(name), end, true)
+		if left.outdated && err == nil {
+			err = sleep.For(ctx, outdatedPoll)
+		}
 		if err = cmp.Or(err, ctx.Err()); done || err != nil {
 			return err
 		}

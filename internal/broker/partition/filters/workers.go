@@ -51,7 +51,7 @@ func (w *Workers) Run(ctx context.Context) {
 }
 
 func work(ctx context.Context, pending *wait.Pool[*Scanner]) {
-	later := wait.NewPool[*Scanner]() // those with an unrecorded range, or an error
+	later := wait.NewPool[*Scanner]() // those with an unrecorded range, an outdated filter or an error
 	var due <-chan time.Time
 	for {
 		source := pending
@@ -97,7 +97,7 @@ func (s *Scanner) run(delayed bool) (again bool) {
 	default:
 		s.awaitMessages()
 	}
-	return left.unrecorded || failed
+	return left.unrecorded || left.outdated || failed
 }
 
 // awaitMessages requests a round as soon as the stable offset has moved. Control records, such as FILTER, do not move it.
