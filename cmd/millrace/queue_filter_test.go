@@ -2,12 +2,17 @@ package main
 
 import (
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 func TestFilterIsShownChangedAndRemoved(t *testing.T) {
@@ -37,13 +42,29 @@ func TestFilterIsShownChangedAndRemoved(t *testing.T) {
 	})
 }
 
-func TestNoAckFindsAMatchBehindALongBacklog(t *testing.T) {
+func TestNoAckWaitsForTheFilter(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
-		unwanted := strings.Repeat("x", 500_000) + "\n"
-		must(t, b, strings.Repeat(unwanted, 40), "produce", "t", "-", "--raw", "-q")
-		must(t, b, "", "produce", "t", "wanted", "-H", "type=a")
-		require.Equal(t, "wanted\n", must(t, b, "", "consume", "t", "--queue", "q", "--match", "type=a", "--no-ack"))
+		var unreadable atomic.Bool
+		failReads := func(_ *clustertest.Node, op vfs.Op) error {
+			if unreadable.Load() && op.Kind == vfs.OpRead {
+				return syscall.EMFILE
+			}
+			return nil
+		}
+		node := clustertest.New(t, clustertest.Options{Standalone: true, Fault: failReads}).NewNode()
+		node.Start()
+		start := func(line string) *runningLine {
+			return startOnMemnet(t.Context(), node.Addr, nil, strings.Fields(line)...)
+		}
+		require.Equal(t, cli.ExitOK, <-start("queues create t q --match type=a").code)
+
+		unreadable.Store(true)
+		require.Equal(t, cli.ExitOK, <-start("produce t wanted -H type=a").code)
+		run := start("consume t --queue q --no-ack")
+		testenv.Sleep(time.Second)
+		unreadable.Store(false)
+		require.Equal(t, cli.ExitOK, <-run.code, "%s", &run.Stderr)
+		require.Equal(t, "wanted\n", run.Stdout.String())
 	})
 }
 
