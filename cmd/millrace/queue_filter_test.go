@@ -42,7 +42,7 @@ func TestFilterIsShownChangedAndRemoved(t *testing.T) {
 	})
 }
 
-func TestNoAckWaitsForTheFilter(t *testing.T) {
+func TestUnexaminedMessagesAreNamedAndAwaited(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var unreadable atomic.Bool
 		failReads := func(_ *clustertest.Node, op vfs.Op) error {
@@ -60,6 +60,11 @@ func TestNoAckWaitsForTheFilter(t *testing.T) {
 
 		unreadable.Store(true)
 		require.Equal(t, cli.ExitOK, <-start("produce t wanted -H type=a").code)
+		for _, line := range []string{"queues purge t q --dry-run", "queues rm t q --dry-run"} {
+			preview := start(line)
+			require.Equal(t, cli.ExitOK, <-preview.code, "%s", &preview.Stderr)
+			require.Contains(t, preview.Stdout.String(), "1 message left to examine", line)
+		}
 		run := start("consume t --queue q --no-ack")
 		testenv.Sleep(time.Second)
 		unreadable.Store(false)

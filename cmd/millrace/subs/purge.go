@@ -36,12 +36,13 @@ type purgeFacts struct {
 	Purged       uint64 `json:"purged"`
 	DryRun       bool   `json:"dry_run"`
 	Held         uint64 `json:"behind_transaction,omitzero"`
+	Unexamined   uint64 `json:"unexamined,omitzero"`
 }
 
 func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error {
 	topic, name := c.Args[0], c.Args[1]
 	n := info.Counts
-	facts := purgeFacts{topic, name, n.Ready + n.Leased + n.Retrying, agree.Dry, info.held.Messages}
+	facts := purgeFacts{topic, name, n.Ready + n.Leased + n.Retrying, agree.Dry, info.held.Messages, info.unexamined}
 	kept := ""
 	if info.held.Messages > 0 {
 		kept = fmt.Sprintf("\nNot purged: %s.", info.held)
@@ -50,7 +51,7 @@ func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Cons
 	if binding.From(ctx) == nil { // an older broker
 		later = ", and any that arrive before you answer"
 	}
-	warning := confirm.CallbackWarning(ctx, cl, topic, name)
+	warning := confirm.CallbackWarning(ctx, cl, topic, name) + info.filterWarning()
 	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the queue %s of %s (%d ready, %d leased, %d retrying)%s.",
 		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying, later)+warning+kept)
 	if err != nil {
@@ -60,6 +61,7 @@ func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Cons
 		if facts.Purged, err = cl.PurgeSubscription(ctx, topic, name); err != nil {
 			return err
 		}
+		facts.Unexamined = 0 // a purge examines them first
 	}
 	return c.Object(facts, func(w io.Writer) {
 		fmt.Fprintf(w, "%s %s from %s of %s%s\n", agree.Verb("purged", "would purge"), cli.Plural(int(facts.Purged), "message"), name, topic, kept)

@@ -315,12 +315,22 @@ type unsubscription struct {
 	Unsettled    uint64 `json:"unsettled"`
 	Consumers    uint32 `json:"consumers"`
 	DryRun       bool   `json:"dry_run"`
+	Unexamined   uint64 `json:"unexamined,omitzero"`
 }
 
-// queueContent is a queue with the jobs that wait behind open transactions.
+// queueContent is a queue with the jobs that wait behind open transactions, or for its filter.
 type queueContent struct {
 	protocol.SubscriptionInfo
-	held activity.Held
+	held       activity.Held
+	unexamined uint64
+}
+
+// filterWarning names the messages that the counts leave out, although a purge or deletion affects them.
+func (q *queueContent) filterWarning() string {
+	if q.unexamined == 0 {
+		return ""
+	}
+	return fmt.Sprintf("\nThe filter has %s left to examine. The matches among them are discarded too.", cli.Plural(int(q.unexamined), "message"))
 }
 
 func (q *queueContent) unsettled() uint64 {
@@ -331,31 +341,38 @@ func (q *queueContent) unsettled() uint64 {
 func contentOf(ctx context.Context, cl *client.Client, topic, name string) (queueContent, error) {
 	held, heldErr := opentxn.Held(ctx, cl, topic, name)
 	info, err := cl.DescribeSubscription(ctx, topic, name)
-	return queueContent{info, held}, cmp.Or(err, heldErr)
+	if err = cmp.Or(err, heldErr); err != nil || info.Spec.Match == "" {
+		return queueContent{info, held, 0}, err
+	}
+	figures, figuresErr := figuresOf(ctx, cl, topic, &info)
+	info, err = cl.DescribeSubscription(ctx, topic, name) // again, for the matches that were found meanwhile
+	return queueContent{info, held, figures.Unexamined}, cmp.Or(err, figuresErr)
 }
 
 func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error {
 	topic, name := c.Args[0], c.Args[1]
-	gone := unsubscription{topic, name, info.unsettled(), info.Consumers, agree.Dry}
+	gone := unsubscription{topic, name, info.unsettled(), info.Consumers, agree.Dry, info.unexamined}
 	note := ""
 	if info.held.Messages > 0 {
 		note = fmt.Sprintf(" Of those messages, %s.", info.held)
 	}
 	ok, err := agree.Ask(c, name, fmt.Sprintf("This removes the queue %s of %s with %s; it has %s.",
-		name, topic, cli.Plural(int(gone.Unsettled), "unsettled message"), cli.Plural(int(gone.Consumers), "consumer"))+note)
+		name, topic, cli.Plural(int(gone.Unsettled), "unsettled message"), cli.Plural(int(gone.Consumers), "consumer"))+note+info.filterWarning())
 	if err != nil {
 		return err
 	}
 	if ok {
 		// Messages may have arrived during the prompt. If counting fails, the deletion reports what is wrong.
 		if now, err := contentOf(ctx, cl, topic, name); err == nil {
-			gone.Unsettled, gone.Consumers = now.unsettled(), now.Consumers
+			info = now
+			gone.Unsettled, gone.Consumers, gone.Unexamined = now.unsettled(), now.Consumers, now.unexamined
 		}
 		if err := cl.DeleteSubscription(ctx, topic, name); err != nil && !errors.Is(err, protocol.UnknownSubscription) {
 			return err
 		}
 	}
 	return c.Object(gone, func(w io.Writer) {
-		fmt.Fprintf(w, "%s %s of %s: %s forgotten\n", agree.Verb("removed", "would remove"), name, topic, cli.Plural(int(gone.Unsettled), "unsettled message"))
+		fmt.Fprintf(w, "%s %s of %s: %s forgotten%s\n", agree.Verb("removed", "would remove"), name, topic,
+			cli.Plural(int(gone.Unsettled), "unsettled message"), info.filterWarning())
 	})
 }

@@ -25,3 +25,6 @@ export const jobName = job => `${job.topic}/${job.partition}${job.offset === und
 export const jobHref = (job, query) => withQuery('/job', { queue: job.queue, address: jobName(job), topic_id: job.topic_id, ...query });
 
 export const jobLink = job => link(jobHref(job), jobName(job));
+
+// filterWarning is for actions that discard a backlog, whose counts leave out what a filter has not examined.
+export const filterWarning = match => (match ? ' Matches that its filter has not examined yet are discarded too.' : '');

@@ -4,7 +4,7 @@ import { ask, badge, button, card, field, h, mono, note, notify, table } from '.
 import { address, count, plural, relative, time } from '../format.js';
 import { content, laneBadge, preview, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
-import { stateTones } from '../queue.js';
+import { filterWarning, stateTones } from '../queue.js';
 import { Selection } from '../selection.js';
 
 // Each action has a label, the right on the queue that it needs, its result, and the effect that the user must confirm.
@@ -50,10 +50,10 @@ async function act(view, target, selection, verb) {
 
 async function purgeAll(view, target) {
   const sendBound = await boundAt('purgeQueue', target);
-  const { name, counts, behind_transaction: held } = await view.get(target);
+  const { name, counts, match, behind_transaction: held } = await view.get(target);
   const result = await ask({
     title: `Purge ${name}`, confirm: 'Purge all', danger: true,
-    body: [note(`This discards ${count(counts.ready)} ready, ${count(counts.leased)} leased and ${count(counts.retrying)} retrying messages. They stay in the topic and in other queues.`, 'warn'),
+    body: [note(`This discards ${count(counts.ready)} ready, ${count(counts.leased)} leased and ${count(counts.retrying)} retrying messages.${filterWarning(match)} They stay in the topic and in other queues.`, 'warn'),
       held > 0 && note(`It keeps ${plural(held, 'message')} behind an open transaction.`, 'warn'),
       await callbackWarning(view, target),
       field("Type the queue's name to confirm", 'name', { required: true })],

@@ -3,7 +3,7 @@ import { boundAt, getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, h, heading, link, muted, note, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
-import { holdsDeadLetters, queueLink, unsettled } from '../queue.js';
+import { filterWarning, holdsDeadLetters, queueLink, unsettled } from '../queue.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { jobLookup } from './job.js';
@@ -41,7 +41,7 @@ async function deleteQueue(view, target) {
   const queue = await view.get(target);
   const done = await ask({
     title: `Delete the queue ${queue.name}`, confirm: 'Delete', danger: true,
-    body: note(`This discards its backlog of ${plural(unsettled(queue), 'message')} and stops ${plural(queue.consumers, 'consumer')}. The messages stay in the topic, so a worker that creates the queue again may receive all of them.`, 'warn'),
+    body: note(`This discards its backlog of ${plural(unsettled(queue), 'message')} and stops ${plural(queue.consumers, 'consumer')}.${filterWarning(queue.match)} The messages stay in the topic, so a worker that creates the queue again may receive all of them.`, 'warn'),
     submit: () => sendBound('DELETE', target),
   });
   if (done) view.go('/queues');
