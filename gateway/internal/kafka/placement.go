@@ -48,7 +48,7 @@ type redirect struct {
 	to      int32 // the ID of the other gateway; 0 = there is none
 	checks  int   // in a row that have found it
 
-	refusing bool // a producer's batch was refused, and has not been sent again on this connection
+	refusing identity // its batch was refused, and has not been sent again on this connection; zero = none
 }
 
 // observe takes the result of a check, and reports whether to tell the client.
@@ -76,16 +76,20 @@ func (c *conn) redirects(ctx context.Context, r *redirect, name partitionName) b
 }
 
 // redirectsBatch is redirects for the batch of an idempotent producer. It also refuses the batches that were sent behind
-// a refused one, which would be out of sequence.
-func (c *conn) redirectsBatch(ctx context.Context, b *batch) bool {
+// a refused one, which would be out of sequence. A producer that gives them up continues with another identity.
+func (c *conn) redirectsBatch(ctx context.Context, b *batch, from identity) bool {
 	r := &b.line.redirect
 	if b.oldest {
-		r.refusing = false
+		r.refusing = identity{}
 	} else if c.redirects(ctx, r, b.name) {
-		r.refusing = true
+		r.refusing = from
 	}
-	return r.refusing
+	return r.refusing == from
 }
+
+// followsLeaders reports whether clients come to this gateway from others that still serve them. Java's producer does
+// not wait for the batches that it has sent there, so its next ones can overtake them.
+func (s *Server) followsLeaders() bool { return s.config.Node != 0 && len(s.gateways.all) > 1 }
 
 // redirectCursors gives errRedirected to the cursors whose clients should move.
 func (c *conn) redirectCursors(ctx context.Context, cursors []*cursor) {

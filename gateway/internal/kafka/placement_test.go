@@ -89,13 +89,49 @@ func TestClientsWithTLSAndSCRAMFollowTheLeader(t *testing.T) {
 	})
 }
 
+// startLedBySecondNode starts a gateway in each node, and creates orders with one partition.
+func startLedBySecondNode(t *testing.T) *env {
+	e := startCluster(t, 0)
+	e.embedGateways()
+	e.createTopic("orders", 1)
+	e.cluster.Transfer("orders", 0, e.cluster.Nodes[1])
+	testenv.Sleep(2 * probeInterval)
+	return e
+}
+
+func TestBatchThatOvertakesThoseAtAnotherGatewayIsRetried(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startLedBySecondNode(t)
+		previous, next := e.socket(), e.socketTo(e.gateways[1])
+		for _, sequence := range []int32{0, 2} { // the partition does not know the producer at first
+			early := batchWith("b").numbered(sequence + 1)
+			require.Equal(t, kerr.NotEnoughReplicas.Code, next.produce(early).ErrorCode)
+			requireStoredAt(t, int64(sequence), previous.produce(batchWith("a").numbered(sequence)))
+			requireStoredAt(t, int64(sequence+1), next.produce(early))
+		}
+
+		afterGap := batchWith("c").numbered(9)
+		require.Equal(t, kerr.NotEnoughReplicas.Code, next.produce(afterGap).ErrorCode)
+		require.Equal(t, kerr.OutOfOrderSequenceNumber.Code, next.produce(afterGap).ErrorCode)
+	})
+}
+
+func TestProducerThatGivesUpARedirectedBatchIsServed(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		producer := startLedBySecondNode(t).socket()
+		requireStoredAt(t, 0, producer.produce(batchWith("a").numbered(0)))
+		testenv.Sleep(redirectInterval)
+		require.Equal(t, kerr.NotLeaderForPartition.Code, producer.produce(batchWith("b").numbered(1)).ErrorCode)
+
+		inNextEpoch := batchWith("c").numbered(0)
+		inNextEpoch.ProducerEpoch++
+		requireStoredAt(t, 1, producer.produce(inNextEpoch))
+	})
+}
+
 func TestClientThatIgnoresARedirectIsServed(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := startCluster(t, 0)
-		e.embedGateways()
-		e.createTopic("orders", 1)
-		e.cluster.Transfer("orders", 0, e.cluster.Nodes[1])
-		testenv.Sleep(2 * probeInterval)
+		e := startLedBySecondNode(t)
 		idempotent, other, consumer := e.socket(), e.socket(), e.socket()
 		requireServed := func(sequence int32) {
 			offset := 2 * int64(sequence)

@@ -93,6 +93,7 @@ type batch struct {
 	topicID      uint64 // of Partition
 	appendTime   bool   // its topic has log_append_time
 	oldest       bool   // its producer will send no earlier batch again
+	mayOvertake  bool   // earlier batches may still be in flight at another gateway
 	ownEpoch     bool   // its transaction has an epoch of its own, and so began with sequence 0
 	numbering    numbering
 	from         identity
@@ -241,7 +242,7 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 		return err
 	}
 	idempotent := in.ProducerID > 0 // another producer may not retry, or not in order
-	if idempotent && p.x.conn.redirectsBatch(ctx, b) {
+	if idempotent && p.x.conn.redirectsBatch(ctx, b, producerOf(&in)) {
 		return errRedirected
 	}
 	if err := p.enterTransaction(b, &in); err != nil {
@@ -266,6 +267,7 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 		}
 		l.client.FirstSequence = nearest(uint32(in.FirstSequence), l.client.FirstSequence)
 		b.numbering, number = byClient, &l.client
+		b.mayOvertake = !b.oldest && p.x.conn.server.followsLeaders()
 	case l.own.ProducerID != 0:
 		b.numbering, number = byGateway, &l.own
 	}

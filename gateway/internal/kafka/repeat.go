@@ -217,6 +217,7 @@ func (b *batch) judgeStored() (again bool) {
 //	client       not oldest, follows a refused batch         it must wait for that batch      that batch's retriable error
 //	client       not oldest, after a gap, new topic ID       the retry will show the oldest   NOT_ENOUGH_REPLICAS
 //	client       not oldest, table of producers is full      the retry will show the oldest   NOT_ENOUGH_REPLICAS
+//	client       after a gap, with mayOvertake               the retry will show the oldest   NOT_ENOUGH_REPLICAS
 //	client       unknown producer, unless ownEpoch           earlier batches may be lost      UNKNOWN_PRODUCER_ID
 //	either       any other                                   a gap, or a forgotten duplicate  OUT_OF_ORDER_SEQUENCE_NUMBER
 func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
@@ -260,6 +261,8 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 		b.err = refuse(kerr.NotEnoughReplicas, "the topic was created again and earlier batches are missing; retry from the oldest batch")
 	case evicted:
 		b.err = refuse(kerr.NotEnoughReplicas, "the partition has forgotten the producer; retry from the oldest batch")
+	case gap && b.mayOvertake:
+		b.err = refuse(kerr.NotEnoughReplicas, "earlier batches may be in flight at another gateway; retry from the oldest batch")
 	case e.From == 0 && !b.ownEpoch:
 		b.err = refuse(kerr.UnknownProducerID, "%v", e)
 	default:
