@@ -232,6 +232,7 @@ func (c *simCluster) brokers() workload.Brokers {
 	for _, n := range c.nodes {
 		b.Addrs = append(b.Addrs, n.Addr)
 		b.InMemory = append(b.InMemory, n.DialInMemory)
+		b.NodeIDs = append(b.NodeIDs, n.Broker.NodeID())
 	}
 	if c.security.client != nil {
 		b.TLS = c.security.client

@@ -21,11 +21,12 @@ import (
 // gateways are the gateways of one workload.
 type gateways struct {
 	*network
-	name      string // of the workload
-	addrs     []string
-	newServer newServer
-	running   context.Context // ends with the run
-	processes []*gateway      // the latest at each address; only the loop of the faults changes it
+	name       string // of the workload
+	addrs      []string
+	inEachNode bool // the gateway at each address runs in the node with the same index
+	newServer  newServer
+	running    context.Context // ends with the run
+	processes  []*gateway      // the latest at each address; only the loop of the faults changes it
 
 	// beforeWrite may hold what a gateway sends to a node; nil = nothing is held. It is set before the first client starts.
 	beforeWrite func(*workload.DelayingConn, []byte)
@@ -45,6 +46,7 @@ type gateway struct {
 	*host
 	addr   string
 	peers  []string // the addresses of all gateways
+	node   uint64   // the ID that it tells its peers; 0 = none
 	server server
 	ended  chan struct{}
 
@@ -53,14 +55,20 @@ type gateway struct {
 	stranded bool // it reaches no node
 }
 
-// startGateways starts one or two gateways, at ports from the given one, and their faults.
+// startGateways starts one or two gateways, or one in each node, at ports from the given one.
 func startGateways(e *workload.Env, name string, port int, newServer newServer) (*gateways, error) {
 	n, err := newNetwork(e, name)
 	if err != nil {
 		return nil, err
 	}
 	all := &gateways{network: n, name: name, newServer: newServer, running: lifetime(e)}
-	for i := range workload.Pick(e.Choices, name+".gateways", 60, 1, 2) {
+	count := workload.Pick(e.Choices, name+".gateways", 60, 1, 2)
+	all.inEachNode = len(e.NodeIDs) > 1 && e.On(name+".in_each_node", 25)
+	if all.inEachNode {
+		count = len(e.NodeIDs)
+		e.Reach("gateway in each node")
+	}
+	for i := range count {
 		all.addrs = append(all.addrs, fmt.Sprint("127.0.0.1:", port+i))
 	}
 	all.processes = make([]*gateway, len(all.addrs))
@@ -91,6 +99,10 @@ func (all *gateways) start(index int) (err error) {
 	g := &gateway{addr: all.addrs[index], peers: all.addrs, ended: make(chan struct{})}
 	g.host = all.newHost(all.running, fmt.Sprint(all.name, "-gw-", index))
 	first := e.Rand(g.name).IntN(len(e.Addrs))
+	if all.inEachNode {
+		first = index
+		g.node = e.NodeIDs[index]
+	}
 	config := upstream.Config{
 		Addr: strings.Join(slices.Concat(e.Addrs[first:], e.Addrs[:first]), ","),
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -98,7 +110,7 @@ func (all *gateways) start(index int) (err error) {
 		},
 		NoRouting: e.On(all.name+".no_routing", 20),
 	}
-	if e.On(all.name+".in_process", 25) {
+	if all.inEachNode || e.On(all.name+".in_process", 25) {
 		config.Local = func(ctx context.Context, from *inproc.Origin) (net.Conn, error) {
 			return g.dialInMemory(ctx, first, from)
 		}

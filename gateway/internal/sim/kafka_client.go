@@ -16,7 +16,7 @@ import (
 )
 
 func newKafkaServer(g *gateway, broker *upstream.Broker, log *slog.Logger) (server, error) {
-	return kafka.New(kafka.Config{Broker: broker, Advertise: g.addr, Gateways: g.peers, DialGateway: g.dialTCP, Log: log})
+	return kafka.New(kafka.Config{Broker: broker, Advertise: g.addr, Gateways: g.peers, Node: g.node, DialGateway: g.dialTCP, Log: log})
 }
 
 // kafkaClient is a process with a franz-go client.

@@ -1,4 +1,4 @@
-// Package sim adds Kafka and SQS clients to the simulation of the broker's module. Each workload runs one or two real
+// Package sim adds Kafka and SQS clients to the simulation of the broker's module. Each workload runs real
 // gateways in front of the simulated nodes, and makes them and its clients fail. Package model judges what the clients
 // were told.
 //

@@ -17,7 +17,7 @@ var suite = sim.Suite{Workloads: Workloads(), Seeds: 12, Command: "make sim-gate
 
 // requiredPaths are what the default seeds must reach.
 var requiredPaths = []string{
-	"TLS to a gateway", "login through a gateway", "gateway in a node's process",
+	"TLS to a gateway", "login through a gateway", "gateway in a node's process", "gateway in each node",
 	"fault kill_gateway", "fault stop_gateway", "fault disconnect_broker", "fault isolate_process",
 
 	"codec none", "codec gzip", "codec snappy", "codec lz4", "codec zstd", "offset lookup",

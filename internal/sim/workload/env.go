@@ -74,6 +74,9 @@ type Brokers struct {
 	// InMemory connects to each node of Addrs as a gateway in its process does; nil if the nodes are other processes.
 	InMemory []func(context.Context, *inproc.Origin) (net.Conn, error)
 
+	// NodeIDs has the ID with which each node of Addrs began; nil if the nodes are other processes.
+	NodeIDs []uint64
+
 	// DelayMarker delays the next END record of a transactional ID in a partition; nil if the nodes are other processes.
 	DelayMarker func(id, topic string, partition uint32, d time.Duration)
 
