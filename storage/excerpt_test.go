@@ -210,3 +210,21 @@ func TestOnlyANarrowExcerptLeavesAMap(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, l.store.frameMaps.byKey, 1)
 }
+
+func TestResetReaderReusesItsBufferForAnotherLog(t *testing.T) {
+	var r FrameReader
+	defer r.Close()
+	r.Reset(newBatchLog(t, 3).Log)
+	first, err := r.Offset(2 * batchRecords)
+	require.NoError(t, err)
+	require.Greater(t, len(first), frameWindow)
+
+	r.Reset(nil)
+	r.Reset(newBatchLog(t, 1).Log)
+	second, err := r.Offset(0)
+	require.NoError(t, err)
+	requireExcerpt(t, second, 0, batchRecords)
+	require.Same(t, &first[0], &second[0])
+	_, err = r.Offset(batchRecords)
+	require.ErrorAs(t, err, new(*RangeError))
+}

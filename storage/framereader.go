@@ -86,6 +86,14 @@ func (r *FrameReader) Close() {
 	r.seg, r.buf, r.big, r.excerpt = nil, r.buf[:0], nil, r.excerpt[:0]
 }
 
+// Reset closes the reader and makes it a reader of l that reuses its buffers, so earlier frames become invalid. It also
+// works on a zero FrameReader. Pass nil to keep an idle reader without keeping its log in memory.
+func (r *FrameReader) Reset(l *Log) {
+	big := r.big
+	r.Close()
+	*r = FrameReader{log: l, buf: r.buf, big: big}
+}
+
 // Read returns the frame with that index, verified.
 //
 // Ownership: it is valid until the next call. Errors: ErrNoFrame for an index before the start, after the written

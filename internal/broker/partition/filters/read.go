@@ -53,21 +53,28 @@ type step struct {
 	plain   *[]byte // a decompressed frame
 }
 
-var plainFrames = sync.Pool{New: func() any { return new([]byte) }}
+// buffers is the memory that steps reuse.
+type buffers struct {
+	frames storage.FrameReader
+	plain  []byte
+}
+
+var idleBuffers = sync.Pool{New: func() any { return new(buffers) }}
 
 // read does one step from the first of the scans, which begins before stable. It returns how many of them have taken part,
 // which is at least one. After an error they have what was read before it.
 func (s *Scanner) read(scans []scan, stable uint64) (int, error) {
-	first := scans[0].from
-	st := step{scans: scans, reached: 1, at: first, end: min(stable, first+maxStepMessages), plain: plainFrames.Get().(*[]byte)}
-	defer plainFrames.Put(st.plain)
-	frames := s.log.Storage.FrameReader()
-	defer frames.Close()
+	b := idleBuffers.Get().(*buffers)
+	defer idleBuffers.Put(b)
+	b.frames.Reset(s.log.Storage)
+	defer b.frames.Reset(nil)
 
+	first := scans[0].from
+	st := step{scans: scans, reached: 1, at: first, end: min(stable, first+maxStepMessages), plain: &b.plain}
 	var err error
 	mostBytes := s.log.Node.Scaled(stepBytes)
 	for err == nil && st.at < min(st.end, first+stepMessages) && st.bytes < mostBytes {
-		err = s.readFrame(&st, frames)
+		err = s.readFrame(&st, &b.frames)
 	}
 	for i := range st.reached {
 		c := &scans[i]
