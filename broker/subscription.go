@@ -163,8 +163,8 @@ func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error 
 	}
 	if spec.Match != "" && !match.Same(spec.Match, cmp.Or(s.spec.Match, protocol.NoFilter)) {
 		return &protocol.Error{Code: protocol.Exists, Setting: "match",
-			Detail: fmt.Sprintf("queue %s of topic %s exists with %s, but the request has %s", spec.Name, t.name, filterText(s.spec.Match), filterText(spec.Match)),
-			Hint:   fmt.Sprintf("omit the filter, or change it with: millrace queues set %s %s --match FILTER", t.name, spec.Name)}
+			Detail: fmt.Sprintf("queue %s of topic %s exists with %s, but the request asks for %s", spec.Name, t.name, filterText(s.spec.Match), filterText(spec.Match)),
+			Hint:   fmt.Sprintf("leave match out to accept the queue as it is, or change it with: millrace queues set %s %s --match FILTER", t.name, spec.Name)}
 	}
 	for _, set := range spec.Settings.WithPaused(false) {
 		if has := s.spec.Settings.Get(set.ID); has != set.Value {

@@ -92,6 +92,8 @@ type RedriveStats struct {
 // A step of a flow returns to its flow and its queue, and callbacks are moved after the other letters of their partition.
 // Steps of cancelled flows are skipped, unless Into names another topic.
 //
+// Without OnlyFailed or Into, a letter that does not match the filter of the queue that failed it is an error and stays.
+//
 // A letter is acked only after its copy is durable, so none is lost. When ctx ends, Redrive waits up to 3 s
 // for the copies that it has sent, and acks their letters. After a crash between the two, the next Redrive
 // publishes the letter again. Letters that arrive meanwhile, or that another consumer holds, are left
@@ -335,6 +337,9 @@ func (r *redrive) check(ctx context.Context, rec *Record) (topic string, err err
 	m, err := r.message(ctx, rec)
 	if err == nil {
 		_, err = r.addressee(ctx, m.Topic, rec)
+	}
+	if err == nil {
+		err = r.checkQueueFilter(ctx, &m, rec)
 	}
 	if err != nil {
 		return "", err

@@ -27,10 +27,14 @@ func TestFilterIsShownChangedAndRemoved(t *testing.T) {
 		require.Equal(t, cli.ExitRuntime, waited.code)
 		require.Contains(t, waited.stdout, "settled (filtered)")
 		require.Contains(t, waited.stderr, "settled (filtered)")
-		require.Regexp(t, `FILTERED +q +it does not match`, output("trace t/0@0"))
+		require.Regexp(t, `FILTERED +q +it did not match`, output("trace t/0@0"))
 		require.Contains(t, output("queues show t q"), "1 ready + 0 leased + 0 retrying + 1 acked (of which 1 filtered)")
 		require.Contains(t, talk(b, "", "queues", "ls").stderr, "q of t takes only type=a,b*")
 		require.Equal(t, "wanted\n", output("consume t --queue q --no-ack"))
+
+		refused := talk(b, "", strings.Fields("consume t --queue q --match none")...)
+		require.Regexp(t, `(?s)asks for no filter.*leave match out`, refused.stderr)
+		require.Contains(t, talk(b, "", strings.Fields("queues set t q --match type=c --dry-run")...).stderr, "already filtered stay out")
 
 		output("queues set t q max_attempts=2")
 		require.Regexp(t, `match +type=a,b\* +none\n`, output("queues set t q --match none --dry-run"))
@@ -56,6 +60,7 @@ func TestUnexaminedMessagesAreNamedAndAwaited(t *testing.T) {
 		start := func(line string) *runningLine {
 			return startOnMemnet(t.Context(), node.Addr, nil, strings.Fields(line)...)
 		}
+		require.Equal(t, cli.ExitOK, <-start("topics create t max_backlog=1").code)
 		require.Equal(t, cli.ExitOK, <-start("queues create t q --match type=a").code)
 
 		unreadable.Store(true)
@@ -65,6 +70,13 @@ func TestUnexaminedMessagesAreNamedAndAwaited(t *testing.T) {
 			require.Equal(t, cli.ExitOK, <-preview.code, "%s", &preview.Stderr)
 			require.Contains(t, preview.Stdout.String(), "1 message left to examine", line)
 		}
+		refused := start("produce t more")
+		require.NotEqual(t, cli.ExitOK, <-refused.code)
+		require.Contains(t, refused.Stderr.String(), "queue q has 1 message that its filter has not examined yet")
+		created := start("queues create t second --match type=a")
+		require.Equal(t, cli.ExitOK, <-created.code, "%s", &created.Stderr)
+		require.Contains(t, created.Stderr.String(), "counts may be incomplete")
+
 		run := start("consume t --queue q --no-ack")
 		testenv.Sleep(time.Second)
 		unreadable.Store(false)

@@ -117,7 +117,7 @@ def new_id() -> str:
 def result_of(status: Status) -> Any:
     """Returns the result of a task that has ended. None is stored as null, so a missing result is a lost one."""
     if status.filtered:
-        raise TaskFailed("the task did not run, because it does not match the filter of its queue")
+        raise TaskFailed("the task did not run, because it did not match the filter of its queue")
     if status.state != "acked":
         raise TaskFailed(f"the task is {status.state}: {status.error or ''}".removesuffix(": "))
     if status.result is None:

@@ -271,7 +271,7 @@ class Status:
     parts: int | None = None  # of the batch that its handler returned
     parts_ended: int | None = None
     type: str | None = None  # of one of `job.parts`: its header x-job-type, which for a task is its name
-    filtered: bool = False  # it is settled because it does not match the queue's filter, and has not run
+    filtered: bool = False  # it is settled because it did not match the queue's filter, and has not run
 
     @classmethod
     def _decode(cls, s: Fields) -> Self:

@@ -128,7 +128,7 @@ def test_a_filtered_task_fails(tasks: Any) -> None:
         result = task.wait_result(task.enqueue(2).id, 60)
     finally:
         Client().ensure_queue("site.idle", "workers", match="-")
-    assert result.status == "FAILED" and "does not match the filter" in result.errors[0].traceback
+    assert result.status == "FAILED" and "did not match the filter" in result.errors[0].traceback
 
 
 def test_one_redrive_repairs_a_batch(tasks: Any) -> None:

@@ -87,7 +87,7 @@ def test_filtered_task_fails(millrace_client: Client) -> None:
     millrace_client.ensure_queue("tasks.default", "workers", match="region=eu")
     with working(app):
         assert add.using(headers={"region": "eu"}).enqueue(1).result(60) == 1
-        with pytest.raises(TaskFailed, match="does not match the filter"):
+        with pytest.raises(TaskFailed, match="did not match the filter"):
             add.enqueue(2).result(60)
 
 

@@ -101,7 +101,7 @@ export interface Status extends Position {
   continued?: boolean;
   /** A step of a flow has led from the given job to this one. */
   chained?: boolean;
-  /** It is settled because it does not match the queue's filter, and has not run. */
+  /** It is settled because it did not match the queue's filter, and has not run. */
   filtered?: boolean;
   /** Of the batch that its handler returned. */
   parts?: { total: number; ended: number };

@@ -143,7 +143,7 @@ func (t *timeline) note(e *protocol.TraceEvent) string {
 	case protocol.TraceSnoozed:
 		say("the attempt does not count")
 	case protocol.TraceFiltered:
-		say("it does not match the queue's filter")
+		say("it did not match the queue's filter")
 	case protocol.TraceRedriven:
 		say("back from the dead letters")
 	case protocol.TraceRetained:

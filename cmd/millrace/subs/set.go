@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/matchflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -54,7 +55,7 @@ var Create = cli.Command{
 				if errors.Is(before, protocol.UnknownTopic) {
 					c.Notice("created topic %s", c.Args[0])
 				}
-				return printSubscription(c, c.Args[0], info, nil)
+				return printCreated(ctx, c, cl, info)
 			})
 		}
 	},
@@ -179,13 +180,37 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 	if spec.Match != "" {
 		out.Add(matchflag.Name, filterText(before.Spec.Match), filterText(after.Spec.Match))
 	}
-	return out.Flush()
+	if err := out.Flush(); err != nil {
+		return err
+	}
+	if before.Spec.Match != "" && !match.Same(before.Spec.Match, after.Spec.Match) {
+		c.Notice("messages that were already filtered stay out of %s; to get them, create another queue", spec.Name)
+	}
+	return nil
 }
 
 // filterText writes a filter as --match takes it.
-func filterText(match string) string {
-	if match == "" || match == protocol.NoFilter {
+func filterText(filter string) string {
+	if filter == "" || filter == protocol.NoFilter {
 		return matchflag.None
 	}
-	return match
+	return filter
+}
+
+// printCreated shows a new queue, and says so if its filter has not caught up.
+func printCreated(ctx context.Context, c *cli.Call, cl *client.Client, info protocol.SubscriptionInfo) error {
+	topic := c.Args[0]
+	content := queueContent{SubscriptionInfo: info}
+	if info.Spec.Match != "" {
+		if now, err := contentOf(ctx, cl, topic, info.Spec.Name); err == nil { // the queue was created in any case
+			content = now
+		}
+	}
+	if err := printSubscription(c, topic, content.SubscriptionInfo, nil); err != nil {
+		return err
+	}
+	if content.unexamined > 0 {
+		c.Notice("these counts may be incomplete, because the filter is still examining messages; see: millrace queues show %s %s", topic, info.Spec.Name)
+	}
+	return nil
 }

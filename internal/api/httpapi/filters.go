@@ -11,10 +11,18 @@ import (
 
 // filterOf reads the field match. It refuses an empty one, with which a new queue would silently take every message.
 func filterOf(field *string) (string, error) {
-	if field != nil && *field == "" {
+	if field != nil && (*field == "" || *field == "none") { // only the command line takes none
 		return "", badRequest(`"match": give HEADER=VALUE, or %q for no filter`, protocol.NoFilter)
 	}
 	return valueOr(field, ""), nil
+}
+
+// parseForQueue is parse with a hint for match, which the command line takes as a setting.
+func (m settings) parseForQueue() (protocol.TopicSettings, error) {
+	if _, misplaced := m["match"]; misplaced {
+		return nil, badRequest(`"match" goes beside "settings", not in it: give "match":"HEADER=VALUE", or %q for no filter`, protocol.NoFilter)
+	}
+	return m.parse(protocol.QueueSettings)
 }
 
 // requireFilter creates the queue of a receive with its filter, or checks the filter of the existing queue.

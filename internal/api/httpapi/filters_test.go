@@ -13,6 +13,8 @@ func TestFilterIsCreatedKeptChangedAndRemoved(t *testing.T) {
 		for _, bad := range []string{"", "type", "type=a*b"} {
 			a.do("PATCH"+q, `{"settings":{"max_attempts":3},"match":"`+bad+`"}`).problem(400, "BAD_REQUEST", "")
 		}
+		a.do("PATCH"+q, `{"match":"none"}`).problem(400, "BAD_REQUEST", "for no filter")
+		a.do("PATCH"+q, `{"settings":{"match":"type=b"}}`).problem(400, "BAD_REQUEST", "goes beside")
 		a.ok("GET /v1/queues").has("queues.0.match", "type=a*").has("queues.0.settings.max_attempts", "2")
 
 		a.ok("POST /v1/topics/t/messages?header=type:b", "event")
@@ -37,5 +39,18 @@ func TestReceiveCreatesOrChecksAFilter(t *testing.T) {
 		a.ok("PATCH"+q, `{"match":"-"}`)
 		a.ok(receive, `{"match":"-"}`)
 		a.do(receive, `{"match":"type=a"}`).problem(409, "EXISTS", "type=a")
+	})
+}
+
+func TestFilteredMessagesCountInTheShareOfRefusedPublishes(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.ok("POST /v1/topics", `{"name":"t","settings":{"max_backlog":3}}`)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","match":"type=a"}`)
+		a.ok("POST /v1/topics/t/queues", `{"name":"full"}`)
+		for range 3 {
+			a.ok("POST /v1/topics/t/messages", "event")
+		}
+		a.do("POST /v1/topics/t/messages", "event").problem(429, "THROTTLED", "queue full")
+		require.Contains(t, a.diagnosisOfQueue(), "25% of the publishes are refused")
 	})
 }

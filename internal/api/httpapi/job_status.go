@@ -69,7 +69,7 @@ type jobStatus struct {
 	Ticket      uint64  `json:"ticket,omitzero" doc:"If it was found by its ticket, or by the ID of a delayed message."`
 	State       string  `json:"state" enum:"delayed,ready,leased,retrying,acked,dead,expired,cancelled,settled,waiting" doc:"A snoozed job is retrying. waiting: the flow that was followed waits for the parts of a batch. settled: it was filtered, or it has ended and compaction has removed the outcome."`
 	Ended       bool    `json:"ended" doc:"The queue will not deliver it again."`
-	Filtered    bool    `json:"filtered,omitzero" doc:"It is settled because it does not match the queue's filter, and has not run."`
+	Filtered    bool    `json:"filtered,omitzero" doc:"It is settled because it did not match the queue's filter, and has not run."`
 	Attempts    uint16  `json:"attempts" doc:"Deliveries that counted, including a running one."`
 	Error       string  `json:"error,omitzero" doc:"Of the last failed attempt, or why it is dead or expired; cut to 256 bytes."`
 	NextAttempt instant `json:"next_attempt,omitzero" doc:"While it is delayed or retrying."`

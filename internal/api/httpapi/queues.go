@@ -151,7 +151,7 @@ type queueSettings struct {
 }
 
 func (in *queueSettings) spec(name string) (protocol.SubscriptionSpec, error) {
-	list, err := in.Settings.parse(protocol.QueueSettings)
+	list, err := in.Settings.parseForQueue()
 	filter, badFilter := filterOf(in.Match)
 	spec := protocol.SubscriptionSpec{Name: name, Settings: protocol.SubscriptionSettings(list), DeadLetter: in.DeadLetter, Match: filter}
 	return spec, cmp.Or(err, badFilter)

@@ -19,9 +19,13 @@ func (st *state) LongestQueue(end uint64) (longest backlog.Queue, found bool) {
 	for _, q := range st.queues {
 		q.extend(st.part.Visible().Offset)
 		c := q.machine.Counts()
-		n := c.Ready + c.Leased + c.Retrying + end - min(end, q.machine.End()+q.filter.Unrecorded())
+		ahead := end - min(end, q.machine.End()+q.filter.Unrecorded())
+		n := c.Ready + c.Leased + c.Retrying + ahead
 		if !found || n > longest.Unsettled || n == longest.Unsettled && q.spec.Name < longest.Name {
 			longest = backlog.Queue{Name: q.spec.Name, Unsettled: n, Paused: q.spec.Settings.Paused()}
+			if q.filter.Active() {
+				longest.Unread = ahead
+			}
 		}
 		found = true
 	}

@@ -165,14 +165,22 @@ func TestSparseMatchesAreCutFromCompressedFrames(t *testing.T) {
 }
 
 func TestOnlyARedriveToOneQueueBypassesItsFilter(t *testing.T) {
-	for onlyFailed, want := range map[bool]int{false: 0, true: 1} {
+	for _, c := range []struct {
+		options   client.RedriveOptions
+		delivered int
+	}{{client.RedriveOptions{Into: "a"}, 0}, {client.RedriveOptions{OnlyFailed: true}, 1}} {
 		onFlowSite(t, 1, client.Match("type=a"), func(s flowSite) {
 			s.enqueue("a", event("a"))
 			s.take("a", "a", dying)
 			s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b"))
-			_, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{OnlyFailed: onlyFailed})
+			for _, plain := range []client.RedriveOptions{{DryRun: true}, {}, {Atomic: true}} {
+				_, err := s.cl.Redrive(s.Context(), "dead", plain)
+				require.ErrorContains(s, err, "--only-failed")
+			}
+			stats, err := s.cl.Redrive(s.Context(), "dead", c.options)
 			require.NoError(s, err)
-			require.Len(s, s.drain("a"), want)
+			require.EqualValues(s, 1, stats.Redriven)
+			require.Len(s, s.drain("a"), c.delivered)
 		})
 	}
 }
@@ -271,6 +279,11 @@ func TestTheDiagnosisSaysThatNothingMatches(t *testing.T) {
 		require.Equal(s, activity.Unusual, a.State)
 		require.Contains(s, a.Diagnosis, "50 messages and none has matched")
 		require.EqualValues(s, 50, a.LastMinute.Count(activity.Filtered))
+
+		testenv.Sleep(2 * activity.Window)
+		a = s.queueActivity()
+		require.Equal(s, activity.Idle, a.State)
+		require.Contains(s, a.Diagnosis, "50 messages and none has matched")
 
 		s.sendEvents("a")
 		testenv.Sleep(3 * time.Second)

@@ -192,6 +192,9 @@ func (e *evidence) cause() (State, string) {
 	case e.waitsOnlyForTransaction():
 		return Healthy, e.heldClause() // until the transaction is old
 	case e.backlog() == 0 && rates == Rates{} && e.Account.Counts == Counts{}:
+		if e.Filter.neverMatched() {
+			return Idle, "The queue is empty; " + e.unmatchedClause()
+		}
 		return Idle, "The queue is empty"
 	case e.backlog() == 0 && rates == Rates{}:
 		return Healthy, "No job has entered the queue"

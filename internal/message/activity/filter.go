@@ -17,9 +17,12 @@ func (f *FilterReading) add(o FilterReading) {
 	f.Failing = f.Failing || o.Failing
 }
 
+// neverMatched reports whether the present filter has kept out all of one or more messages.
+func (f FilterReading) neverMatched() bool { return f.Missed > 0 && !f.Matched }
+
 // matchesNothing reports whether messages arrive, and the filter has never let one pass.
 func (f FilterReading) matchesNothing(c *Counts) bool {
-	return c[Filtered] > 0 && f.Missed > 0 && !f.Matched
+	return c[Filtered] > 0 && f.neverMatched()
 }
 
 // MayNeedAttention reports whether the filter, with the account of its partitions, can change a diagnosis.
@@ -32,8 +35,11 @@ func (e *evidence) unmatched() finding {
 	if !e.Filter.matchesNothing(&e.Account.Counts) {
 		return finding{}
 	}
-	return finding{state: Unusual, jobs: float64(e.Account.Counts[Filtered]), significant: true,
-		clause: "the filter has examined " + count(e.Filter.Missed, "message") + " and none has matched (check its header and values)"}
+	return finding{state: Unusual, jobs: float64(e.Account.Counts[Filtered]), significant: true, clause: e.unmatchedClause()}
+}
+
+func (e *evidence) unmatchedClause() string {
+	return "the filter has examined " + count(e.Filter.Missed, "message") + " and none has matched (check its header and values)"
 }
 
 func (e *evidence) unexaminedClause() string {

@@ -96,12 +96,14 @@ func (e *evidence) refused() finding {
 		return finding{}
 	}
 	n := float64(r.Messages)
-	share := n / (n + wholeJobs(e.totals().Published))
+	stored := wholeJobs(e.totals().Published) + float64(e.Account.Counts[Filtered])
+	share := n / (n + stored)
 	clause := percent(share) + " of the publishes are refused, last with " + r.Code
 	if e.Readable && r.Detail != "" {
 		clause += " " + r.Detail
 	}
-	if r.BacklogFull && e.workers > 0 && e.LastFinish.Time >= Interval {
+	onlyFilters := e.Account.Counts[Filtered] > 0 && e.backlog() == 0
+	if r.BacklogFull && e.workers > 0 && !onlyFilters && e.LastFinish.Time >= Interval {
 		clause += "; " + OwnTopicAdvice
 	}
 	return finding{Refusing, n, share >= lossShare, clause, nil}

@@ -69,7 +69,7 @@ func readStatus(f *protocol.Fields) Status {
 }
 
 // ReasonFiltered is the Error of a settled job that the queue's filter kept out. Clients up to 0.6.0 show it as it is.
-const ReasonFiltered = "filtered: it does not match the queue's filter"
+const ReasonFiltered = "filtered: it did not match the queue's filter"
 
 // Filtered reports whether the queue's filter kept the job out.
 func (m *Status) Filtered() bool {

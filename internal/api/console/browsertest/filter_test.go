@@ -29,7 +29,7 @@ func TestQueueFilter(t *testing.T) {
 	b.screenshot("filter")
 	b.open("/trace?topic=t&offset=0")
 	b.see(".timeline li", "Filtered in q")
-	b.see("main", "does not match the queue's filter")
+	b.see("main", "did not match the queue's filter")
 	b.open("/queues")
 	b.see("main td", "filter")
 

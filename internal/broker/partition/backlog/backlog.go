@@ -35,7 +35,24 @@ type Locked interface {
 type Queue struct {
 	Name      string
 	Unsettled uint64
+	Unread    uint64 // those of Unsettled that its filter has not read yet
 	Paused    bool
+}
+
+// blame says why the queue makes its partition full, and what helps.
+func (q Queue) blame() (cause, remedy string) {
+	if q.Unread > q.Unsettled/2 { // workers would not help
+		cause = fmt.Sprintf("queue %s has %s that its filter has not examined yet", q.Name, plural.Count(q.Unread, "message"))
+		if jobs := q.Unsettled - q.Unread; jobs > 0 {
+			cause += ", and " + plural.Count(jobs, "unsettled message")
+		}
+		return cause, "publish more slowly"
+	}
+	cause = fmt.Sprintf("queue %s has %s", q.Name, plural.Count(q.Unsettled, "unsettled message"))
+	if q.Paused {
+		return cause + " and is paused", "resume it"
+	}
+	return cause, "add workers"
 }
 
 // Limiter applies max_backlog to one partition. It is safe for concurrent use.
@@ -61,8 +78,8 @@ func (l *Limiter) Measure(st Locked) protocol.Backlog {
 	return b
 }
 
-// measure is Measure that also reports whether the longest queue is paused.
-func (l *Limiter) measure(st Locked) (b protocol.Backlog, paused bool) {
+// measure is Measure that also returns the longest queue.
+func (l *Limiter) measure(st Locked) (b protocol.Backlog, longest Queue) {
 	end, start := l.log.Written().Offset, l.log.Start()
 	q, readers := st.LongestQueue(end)
 	b.Largest, b.Subscription = q.Unsettled, q.Name
@@ -81,7 +98,7 @@ func (l *Limiter) measure(st Locked) (b protocol.Backlog, paused bool) {
 	if b.Share > 0 && b.Largest >= b.Share {
 		b.Full = 1
 	}
-	return b, q.Paused
+	return b, q
 }
 
 // Capped reports whether the topic limits its backlog.
@@ -90,7 +107,7 @@ func (l *Limiter) Capped() bool { return l.log.Topic.Settings().MaxBacklog > 0 }
 // room returns how many more messages make the partition full. If it is full, it returns 0 and the refusal for
 // a publisher.
 func (l *Limiter) room(st Locked) (room uint64, refusal error) {
-	b, paused := l.measure(st)
+	b, longest := l.measure(st)
 	switch {
 	case b.Share == 0:
 		return math.MaxUint64, nil
@@ -103,11 +120,8 @@ func (l *Limiter) room(st Locked) (room uint64, refusal error) {
 	forReaders := loopAdvice // the publisher may be the reader that it waits for
 	switch {
 	case b.Subscription != "":
-		cause, hint = fmt.Sprintf("queue %s has %s", b.Subscription, plural.Count(b.Largest, "unsettled message")), "add workers"
+		cause, hint = longest.blame()
 		forReaders = activity.OwnTopicAdvice
-		if paused {
-			cause, hint = cause+" and is paused", "resume it"
-		}
 	case b.Group != "":
 		cause, hint = fmt.Sprintf("group %s has %s", b.Group, plural.Count(b.Largest, "uncommitted message")), "delete the group if it is unused"
 	}

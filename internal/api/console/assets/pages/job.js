@@ -28,7 +28,7 @@ function continuation({ continued, continued_by: next, parts }) {
 
 export function statusCard(view, job, ...extras) {
   return card(['Now in ', link(queuePath(job), job.queue)], h('div.pad', {}, facts([
-    ['State', badge(job.state, stateTones[job.state])], ['Filtered', job.filtered && "It does not match the queue's filter, and has not run."],
+    ['State', badge(job.state, stateTones[job.state])], ['Filtered', job.filtered && "It did not match the queue's filter, and has not run."],
     ['Progress', job.progress && mono(job.progress)],
     ['Attempts', count(job.attempts)], ['Next attempt', job.next_attempt && time(job.next_attempt)],
     ['Worker', job.holder], ['Leased until', job.lease_until && time(job.lease_until)], ['Ended', job.ended_at && time(job.ended_at)],
