@@ -388,50 +388,6 @@ func TestQueueReleasesARedeliveryOfItsRunningJob(t *testing.T) {
 	}
 }
 
-// An outage can delay a delivery beyond its lease without ending the connection. The next attempt then follows at once.
-func TestQueueReclaimsARunningJobThatArrivedExpired(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		conn, m, r := consume(t, listenScript(t))
-		conn.Lease(m.Subscription, []protocol.Grant{grant(7, 0, 1, 1)}, clienttest.Stored(0, "a"))
-		running := r.delivery(t)
-		conn.Lease(m.Subscription, []protocol.Grant{grant(9, 0, 2, 2)}, clienttest.Stored(0, "a", "b"))
-		require.Equal(t, "b", string(r.delivery(t).Value), "only the retry of another job starts")
-
-		said := conn.Settle(protocol.SettleRefusal{Item: 1, Status: protocol.LeaseLost})
-		require.Len(t, said.Items, 2)
-		require.Equal(t, protocol.SettleItem{Verb: protocol.SettleRelease, Lease: 9, Records: 1}, said.Items[0])
-		require.Equal(t, protocol.SettleExtend, said.Items[1].Verb)
-		require.Equal(t, reclaim.Lease(7, 0), conn.Settle().Items[0].Lease)
-
-		acked := during(t, func() error { return running.Ack(context.Background()) })
-		require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleAck, Lease: reclaim.Lease(7, 0), Records: 1}}, conn.Settle().Items)
-		require.NoError(t, acked())
-	})
-}
-
-func TestWorkStartsOnlyTheLaterAttemptOfAWaitingJob(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		started := make(chan string, 3)
-		goOn := make(chan struct{})
-		w := work(t, listenScript(t), 1, func(_ context.Context, d *client.Delivery) error {
-			started <- fmt.Sprintf("%s, attempt %d", d.Value, d.Attempt)
-			<-goOn
-			return nil
-		}, client.Prefetch(3))
-		w.conn.Lease(w.sub, []protocol.Grant{grant(7, 0, 1, 1), grant(8, 1, 1, 1)}, clienttest.Stored(0, "a", "b"))
-		require.Equal(t, "a, attempt 1", <-started)
-		w.conn.Lease(w.sub, []protocol.Grant{grant(9, 1, 1, 2)}, clienttest.Stored(1, "b"))
-		said := w.conn.Settle(protocol.SettleRefusal{Status: protocol.LeaseLost})
-		close(goOn)
-		require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleRelease, Lease: 8, Base: 1, Records: 1}}, said.Items)
-		require.Equal(t, "b, attempt 2", <-started)
-		for acks := 0; acks < 2; {
-			acks += len(w.conn.Settle().Items)
-		}
-		w.ends(t)
-	})
-}
-
 func TestQueueReleasesLeasedMessagesThatNeverArrived(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)

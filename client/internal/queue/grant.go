@@ -249,11 +249,7 @@ func (c *consumer) publish(r *grantRun) {
 		return
 	}
 	c.mu.Lock()
-	var running map[address]bool
-	if slices.ContainsFunc(r.fresh, func(d *Delivery) bool { return d.Attempt > 1 }) {
-		c.doubtRedelivered(r.fresh)
-		running = c.runningInDoubt()
-	}
+	running := c.runningInDoubt(r.fresh)
 	for _, d := range r.fresh {
 		c.hold(d)
 		if c.unsubscribed || running[address{d.lease.part, d.base}] {

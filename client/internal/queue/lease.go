@@ -30,7 +30,7 @@ type lease struct {
 	extending  bool
 	lost       bool
 
-	interrupted bool // a connection was lost, or one of its messages arrived again, since the broker last confirmed it
+	interrupted bool // a connection was lost since the broker last confirmed it
 	refused     bool // the broker refused its last automatic extension
 }
 

@@ -1,7 +1,6 @@
 package queue
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
@@ -109,51 +108,18 @@ func confirmLeases(ctx context.Context, list []*Delivery) {
 	}
 }
 
-// doubtRedelivered handles the held deliveries of which fresh has a later attempt. Their leases can look valid, because a
-// deadline counts from the arrival, and an outage may have delayed that. The caller holds mu, and calls send afterwards.
-func (c *consumer) doubtRedelivered(fresh []*Delivery) {
-	now := c.now()
-	var doubted []*lease
-	for _, d := range slices.Backward(c.held) { // backwards, because a release may remove the delivery
-		if !d.redeliveredIn(fresh) {
-			continue
-		}
-		l := d.lease
-		looksValid := l.replaces == 0 && !l.inDoubt(now)
-		switch {
-		case d.state == unseen:
-			c.releaseDelivery(d)
-		case d.state == seen && d.kept(now) && looksValid:
-			l.interrupted = true
-			doubted = append(doubted, l)
-		}
-	}
-	if len(doubted) == 0 || c.sendConn == nil { // without sendConn, activate requests the extensions
-		return
-	}
-	c.renew(now, false)
-	for _, l := range doubted {
-		if !l.extending {
-			c.requestExtension(l, now) // its refusal starts the reclaim
-		}
-	}
-}
-
-// redeliveredIn reports whether the deliveries of one run, which ascend by offset, include a later attempt of d. The
-// caller holds mu.
-func (d *Delivery) redeliveredIn(fresh []*Delivery) bool {
-	i, found := slices.BinarySearchFunc(fresh, d.base, func(f *Delivery, base uint64) int { return cmp.Compare(f.base, base) })
-	return found && fresh[i].lease.part == d.lease.part && fresh[i].Attempt > d.Attempt
-}
-
 // address names a message.
 type address struct {
 	part   *queuePart
 	offset uint64
 }
 
-// runningInDoubt returns the messages that may arrive again although the application has them. The caller holds mu.
-func (c *consumer) runningInDoubt() (running map[address]bool) {
+// runningInDoubt returns the messages that may arrive again although the application has them, if fresh has any
+// redelivery. The caller holds mu.
+func (c *consumer) runningInDoubt(fresh []*Delivery) (running map[address]bool) {
+	if !slices.ContainsFunc(fresh, func(d *Delivery) bool { return d.Attempt > 1 }) {
+		return nil
+	}
 	now := c.now()
 	for _, d := range c.held {
 		// The response to a reclaim can overtake the redelivery that the broker has taken back for it.
