@@ -65,7 +65,7 @@ func (c *contender) turn(ctx context.Context) (t Turn, err error) {
 			return t, fmt.Errorf("preparing the topic: %w", err)
 		}
 	}
-	if err := c.prepare(c.lastSize); err != nil {
+	if err := c.prepareMachine(); err != nil {
 		return t, err
 	}
 	if t, err = c.load.turn(c, ctx); err != nil {
@@ -80,6 +80,21 @@ func (c *contender) turn(ctx context.Context) (t Turn, err error) {
 	brokers, gateways, err := c.server.usage()
 	t.BrokerPeak, t.GatewayPeak = brokers.RSSPeak, gateways.RSSPeak
 	return t, err
+}
+
+// pageReturnDelay is the time after which Linux in a virtual machine returns freed pages to its host. The disk can stand
+// still for 0.3 s meanwhile, which would count only against the servers that flush.
+const pageReturnDelay = 2 * time.Second
+
+// prepareMachine has memory touched and freed only for a turn that ends before the pages are returned.
+func (c *contender) prepareMachine() error {
+	if c.window < pageReturnDelay {
+		return c.prepare(c.lastSize)
+	}
+	if c.load.topicPerTurn { // the last turn has deleted one
+		time.Sleep(pageReturnDelay + time.Second)
+	}
+	return c.prepare(0)
 }
 
 // warmUpTurn takes a turn that is short even if the row's turns are long.

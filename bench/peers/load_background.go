@@ -33,7 +33,9 @@ func (t backgroundTask) start(c *contender, ctx context.Context) (stop func() er
 	}
 	work, err := t(ctx, b)
 	if err == nil {
-		err = c.prepare(c.lastSize) // again, because the task has written much
+		err = c.prepareMachine() // again, because the task has written much
+		// It may also have evicted files from the page cache.
+		time.Sleep(min(c.window/2, pageReturnDelay+time.Second))
 	}
 	if err != nil {
 		return nil, errors.Join(err, b.client.Close())

@@ -105,7 +105,6 @@ func (c *contender) awaitDue(began time.Time, i int) time.Time {
 
 func (c *contender) pace(ctx context.Context) (t Turn, err error) {
 	n := max(1, int(float64(c.rate)*c.window.Seconds()))
-	c.lastSize = int64(n * c.size * c.nodes)
 	c.arrivals.expect(n)
 	time.Sleep(time.Duration(settleShare * float64(c.window)))
 	stop := func() error { return nil }
@@ -158,7 +157,6 @@ func besideBulk(w workload) task {
 			}
 			err := c.bulk.producers[0].flush(ctx)
 			c.bulkRate = float64(n) / time.Since(began).Seconds()
-			c.lastSize += int64(n * w.size * w.nodes)
 			done <- err
 		}()
 		return func() error {

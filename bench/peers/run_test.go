@@ -261,3 +261,16 @@ func TestUnreadableResultsAreNotOverwritten(t *testing.T) {
 		t.Error("the file was replaced")
 	}
 }
+
+func TestOnlyShortTurnsHaveMemoryFreedBeforeThem(t *testing.T) {
+	for window, want := range map[time.Duration]int64{time.Second: 1000, longTurn: 0} {
+		var touched []int64
+		c := &contender{workload: workload{load: paced}, window: window, lastSize: 1000}
+		c.prepare = func(bytes int64) error {
+			touched = append(touched, bytes)
+			return nil
+		}
+		require.NoError(t, c.prepareMachine())
+		require.Equal(t, []int64{want}, touched)
+	}
+}
