@@ -388,6 +388,57 @@ func TestQueueReleasesARedeliveryOfItsRunningJob(t *testing.T) {
 	}
 }
 
+// An outage can delay a delivery beyond its lease without ending the connection. The next attempt then follows at once.
+func TestWorkCancelsARunningJobThatArrivedExpired(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		started := make(chan context.Context, 2)
+		goOn := make(chan struct{})
+		w := work(t, listenScript(t), 2, func(ctx context.Context, _ *client.Delivery) error {
+			started <- ctx
+			select {
+			case <-goOn:
+			case <-ctx.Done():
+			}
+			return ctx.Err()
+		})
+		w.conn.Lease(w.sub, []protocol.Grant{grant(7, 0, 1, 1)}, clienttest.Stored(0, "a"))
+		first := <-started
+		w.conn.Lease(w.sub, []protocol.Grant{grant(9, 0, 1, 2)}, clienttest.Stored(0, "a"))
+		second := <-started
+		testenv.Sleep(time.Millisecond)
+		firstErr, secondErr := context.Cause(first), second.Err()
+		w.conn.Settle(protocol.SettleRefusal{Status: protocol.LeaseLost}) // the failure of the first handler
+		close(goOn)
+		require.ErrorIs(t, firstErr, protocol.LeaseLost)
+		require.NoError(t, secondErr)
+		require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleAck, Lease: 9, Records: 1}}, w.conn.Settle().Items)
+		w.ends(t)
+	})
+}
+
+func TestWorkStartsOnlyTheLaterAttemptOfAWaitingJob(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		started := make(chan string, 3)
+		goOn := make(chan struct{})
+		w := work(t, listenScript(t), 1, func(_ context.Context, d *client.Delivery) error {
+			started <- fmt.Sprintf("%s, attempt %d", d.Value, d.Attempt)
+			<-goOn
+			return nil
+		}, client.Prefetch(3))
+		w.conn.Lease(w.sub, []protocol.Grant{grant(7, 0, 1, 1), grant(8, 1, 1, 1)}, clienttest.Stored(0, "a", "b"))
+		require.Equal(t, "a, attempt 1", <-started)
+		w.conn.Lease(w.sub, []protocol.Grant{grant(9, 1, 1, 2)}, clienttest.Stored(1, "b"))
+		said := w.conn.Settle(protocol.SettleRefusal{Status: protocol.LeaseLost})
+		close(goOn)
+		require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleRelease, Lease: 8, Base: 1, Records: 1}}, said.Items)
+		require.Equal(t, "b, attempt 2", <-started)
+		for acks := 0; acks < 2; {
+			acks += len(w.conn.Settle().Items)
+		}
+		w.ends(t)
+	})
+}
+
 func TestQueueReleasesLeasedMessagesThatNeverArrived(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)

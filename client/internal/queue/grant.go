@@ -249,7 +249,11 @@ func (c *consumer) publish(r *grantRun) {
 		return
 	}
 	c.mu.Lock()
-	running := c.runningInDoubt(r.fresh)
+	var running map[address]bool
+	if slices.ContainsFunc(r.fresh, func(d *Delivery) bool { return d.Attempt > 1 }) {
+		running = c.runningInDoubt()
+		c.dropEarlierAttempts(r.fresh, running)
+	}
 	for _, d := range r.fresh {
 		c.hold(d)
 		if c.unsubscribed || running[address{d.lease.part, d.base}] {

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -161,6 +162,34 @@ func (c *consumer) expire(d *Delivery) {
 	l.part.unsettled += int64(d.n) // until the nack is answered
 	c.enqueue(&settle{part: l.part, verb: protocol.SettleNack, lease: l.id, base: d.base, records: d.n, millis: protocol.BackoffMillis, reason: "lease lost"})
 	c.free(d)
+}
+
+// dropEarlierAttempts gives up the deliveries of which fresh has a later attempt, except those that will be reclaimed.
+// Their leases can look valid, because a deadline counts from the arrival, and an outage may have delayed that. The same
+// happens when a test advances the broker's clock and waits for the retry, so the later attempt is the one that runs.
+// The caller holds mu, and calls send afterwards.
+func (c *consumer) dropEarlierAttempts(fresh []*Delivery, reclaimed map[address]bool) {
+	for _, d := range slices.Backward(c.held) { // backwards, because deliveries are removed
+		if !d.redeliveredIn(fresh) || reclaimed[address{d.lease.part, d.base}] {
+			continue
+		}
+		switch d.state {
+		case unseen:
+			c.releaseDelivery(d)
+		case seen:
+			d.expired = true
+			c.callbacks = append(c.callbacks, callback{d: d, err: errNotExtended(d.lease), cancel: d.cancel})
+			c.free(d)
+			wire.Signal(c.wake)
+		}
+	}
+}
+
+// redeliveredIn reports whether the deliveries of one run, which ascend by offset, include a later attempt of d. The
+// caller holds mu.
+func (d *Delivery) redeliveredIn(fresh []*Delivery) bool {
+	i, found := slices.BinarySearchFunc(fresh, d.base, func(f *Delivery, base uint64) int { return cmp.Compare(f.base, base) })
+	return found && fresh[i].lease.part == d.lease.part && fresh[i].Attempt > d.Attempt
 }
 
 // lost reports whether the consumer has given the delivery up. The caller holds the consumer's mu.

@@ -114,12 +114,8 @@ type address struct {
 	offset uint64
 }
 
-// runningInDoubt returns the messages that may arrive again although the application has them, if fresh has any
-// redelivery. The caller holds mu.
-func (c *consumer) runningInDoubt(fresh []*Delivery) (running map[address]bool) {
-	if !slices.ContainsFunc(fresh, func(d *Delivery) bool { return d.Attempt > 1 }) {
-		return nil
-	}
+// runningInDoubt returns the messages that may arrive again although the application has them. The caller holds mu.
+func (c *consumer) runningInDoubt() (running map[address]bool) {
 	now := c.now()
 	for _, d := range c.held {
 		// The response to a reclaim can overtake the redelivery that the broker has taken back for it.

@@ -71,6 +71,11 @@ func (r *replay) explainsLoss(j *job, d *Delivery) bool {
 	return slices.ContainsFunc(j.events, func(e Event) bool {
 		taken := e.Kind == Delivered && e.Worker != d.Worker && e.Attempt > d.Attempt
 		ended := e.Kind == Dying || e.Kind == Dead || e.Kind == Expired || e.Kind == Cancelled
-		return (taken || ended) && e.At <= end
+		return (taken || ended || r.arrivedTooLate(d, e)) && e.At <= end
 	})
+}
+
+// arrivedTooLate reports whether e ended the lease of d before the worker's first extension was due.
+func (r *replay) arrivedTooLate(d *Delivery, e Event) bool {
+	return e.Kind == LeaseLost && e.Attempt == d.Attempt && e.At <= d.At+r.Visibility/2
 }
