@@ -91,6 +91,8 @@ endif
 # The broker is built first. Otherwise the first test that needs it would compile the same packages as go test.
 # Only this target uses the test cache. The checksums stand for what the child processes of tests read.
 # bin exists in advance, because a new entry in the root would invalidate the results that were already stored.
+# Tests have small heaps, so the default GOGC would spend a quarter of their time on garbage collection.
+test: export GOGC := 400
 test: UNCACHED := $(if $(filter yes,$(CACHE)),,-count=1)
 test: export TEST_SOURCES = $(shell .ci/checksum .)
 test: export TEST_GATEWAY_SOURCES = $(shell .ci/checksum gateway)

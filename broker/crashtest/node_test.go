@@ -39,8 +39,14 @@ const (
 	group = "workers"
 )
 
-// program returns the broker, built with the crash points.
-func program(t testing.TB) string { return system.Binary(t, "faults") }
+// launchBroker starts a broker that exits at the crash point, if there is one. Only that needs a second build.
+func launchBroker(t testing.TB, fault string, args ...string) *system.Process {
+	t.Helper()
+	if fault == "" {
+		return launch(t, nil, system.Binary(t), args...)
+	}
+	return launch(t, []string{"MILLRACE_FAULT=" + fault}, system.Binary(t, "faults"), args...)
+}
 
 func TestMain(m *testing.M) {
 	if os.Getenv(workerVariable) != "" {
@@ -92,7 +98,7 @@ func (n *node) live(fault string) {
 	n.t.Helper()
 	file := filepath.Join(n.t.TempDir(), "ports")
 	args := append([]string{"server", "--data-dir", n.dir, "--listen", n.addr, "--port-file", file}, n.args...)
-	n.Process = launch(n.t, []string{"MILLRACE_FAULT=" + fault}, program(n.t), args...)
+	n.Process = launchBroker(n.t, fault, args...)
 	var ports struct{ Client string }
 	n.ReadPorts(n.t, file, &ports)                    // the broker may reach its crash point before it is ready
 	if ports.Client != "" && ports.Client != n.addr { // that of the first life stays, and clients may be dialling it

@@ -5,9 +5,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/base/invariants"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+func init() { invariants.Enable() }
 
 func TestBrokenRulesPanicInTests(t *testing.T) {
 	for violation, breakRule := range map[string]func(st *state){

@@ -149,9 +149,6 @@ func TestADuplicateOfAStagedBatchIsWrittenBeforeItIsAnswered(t *testing.T) {
 	})
 }
 
-// ValidationLimit is the size of the budget that p's validations count against.
-func ValidationLimit(p *Partition) int64 { return p.rt.Validation.Limit() }
-
 // bodyOf encodes a checkpoint.
 func bodyOf(st *state) []byte {
 	d := st.part.producers.Lock()

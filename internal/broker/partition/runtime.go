@@ -86,3 +86,6 @@ type Topic interface {
 	// CompleteSubscriptions gives p the subscriptions that it missed while it was read-only.
 	CompleteSubscriptions(p *Partition) error
 }
+
+// ValidationLimit is the size of the budget that p's validations count against.
+func ValidationLimit(p *Partition) int64 { return p.rt.Validation.Limit() }

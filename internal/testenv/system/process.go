@@ -67,13 +67,15 @@ func Start(t testing.TB, cmd *exec.Cmd) *Process {
 }
 
 // Launch starts cmd and collects its output, unless cmd sends that elsewhere. The process gets the
-// test's environment without the MILLRACE_ variables, followed by cmd.Env. The caller must end it.
+// test's environment without GOGC and the MILLRACE_ variables, followed by cmd.Env. The caller must end it.
 func Launch(t testing.TB, cmd *exec.Cmd) *Process {
 	t.Helper()
 	Test(t)
 	DependOnSources()
 	p := &Process{Cmd: cmd, exited: make(chan struct{})}
-	inherited := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "MILLRACE_") })
+	inherited := slices.DeleteFunc(os.Environ(), func(v string) bool {
+		return strings.HasPrefix(v, "MILLRACE_") || strings.HasPrefix(v, "GOGC=")
+	})
 	cmd.Env = append(inherited, cmd.Env...)
 	if cmd.Stdout == nil {
 		cmd.Stdout = &p.Stdout

@@ -1,0 +1,2 @@
+// Package integrationtest tests package partition in running brokers.
+package integrationtest

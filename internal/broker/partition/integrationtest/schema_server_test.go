@@ -1,0 +1,23 @@
+package integrationtest
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+func TestValidationUsesTheServersBudget(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.InflightBytes = 800 << 20 }})
+		_, err := b.Client().CreateTopic(t.Context(), "t", nil, false)
+		require.NoError(t, err)
+		topic, err := b.Broker.Topic("t")
+		require.NoError(t, err)
+		require.EqualValues(t, 700<<20, partition.ValidationLimit(partition.Core(topic.Partitions()[0])))
+	})
+}
