@@ -93,3 +93,30 @@ func TestDeletedFilesShrinkOnlyWhileThatHarmsNobody(t *testing.T) {
 		})
 	}
 }
+
+func TestDeletedFilesWaitOnlyWithinTheLimits(t *testing.T) {
+	const gib = 1 << 30
+	for name, c := range map[string]struct{ size, waiting int64 }{
+		"small files":            {reclaimFrom - 1, 0},
+		"descriptors":            {reclaimFrom, maxReclaims + 1}, // one has left the queue
+		"half of the free space": {20 * gib, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newBusyStore(t, 1, StoreOptions{})
+				b.disk.SetSpace(100*gib, 200*gib)
+				b.checkSpace()
+				began := time.Now()
+				for range 2 * maxReclaims {
+					f, err := b.fs.Create("old")
+					require.NoError(t, err)
+					require.NoError(t, f.Close())
+					require.NoError(t, b.reclaim.remove(b.fs, "old", c.size))
+					synctest.Wait()
+				}
+				require.Equal(t, began, time.Now(), "a deletion waited for the queue")
+				require.Equal(t, c.waiting*c.size, b.reclaim.bytes.Load())
+			})
+		})
+	}
+}
