@@ -46,6 +46,15 @@ func deleteSegment(ctx context.Context, b *background) (func() error, error) {
 	}, err
 }
 
+// deleteUncachedSegment is the usual case of retention, which deletes the oldest data.
+func deleteUncachedSegment(ctx context.Context, b *background) (func() error, error) {
+	work, err := deleteSegment(ctx, b)
+	if err != nil {
+		return nil, err
+	}
+	return work, b.evict()
+}
+
 func compactTopic(ctx context.Context, b *background) (func() error, error) {
 	messages, err := b.fill(ctx, 128<<20, client.TopicCleanup(protocol.CleanupCompact))
 	if err != nil {

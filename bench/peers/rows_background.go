@@ -7,7 +7,8 @@ func backgroundRows() []row {
 	three.nodes = 3
 	return []row{
 		one.besideTask("rolls", "every partition starts a segment", rollSegments),
-		one.besideTask("retention", "a segment of 1 GiB is deleted", deleteSegment),
+		one.besideTask("retention", "a cached segment of 1 GiB is deleted", deleteSegment),
+		one.besideTask("retention-uncached", "a segment of 1 GiB that is not cached is deleted", deleteUncachedSegment),
 		one.besideTask("compaction", "128 MiB are compacted", compactTopic),
 		one.besideTask("checkpoints", "checkpoints of 300,000 message IDs", saveCheckpoints),
 		one.besideTask("backup", "a backup of 512 MiB to the same disk", backUpTopic),
