@@ -65,17 +65,28 @@ func (r *replay) explainsLoss(j *job, d *Delivery) bool {
 	end := d.Settlement.End + r.topic.Slack
 	mayBeForgotten := r.topic.OutageBefore(end) || r.topic.UpgradeHeld
 	placeMayBeTaken := r.KeyInFlight > 0 || min(r.MaxInFlight, r.ConsumerInFlight) < defaultInFlight
-	if mayBeForgotten || placeMayBeTaken || d.Settlement.Atomic || r.applied[d.Settlement] {
+	if mayBeForgotten || placeMayBeTaken || d.Settlement.Atomic || r.applied[d.Settlement] || r.arrivedTooLate(j, d) {
 		return true
 	}
 	return slices.ContainsFunc(j.events, func(e Event) bool {
 		taken := e.Kind == Delivered && e.Worker != d.Worker && e.Attempt > d.Attempt
 		ended := e.Kind == Dying || e.Kind == Dead || e.Kind == Expired || e.Kind == Cancelled
-		return (taken || ended || r.arrivedTooLate(d, e)) && e.At <= end
+		return (taken || ended) && e.At <= end
 	})
 }
 
-// arrivedTooLate reports whether e ended the lease of d before the worker's first extension was due.
-func (r *replay) arrivedTooLate(d *Delivery, e Event) bool {
-	return e.Kind == LeaseLost && e.Attempt == d.Attempt && e.At <= d.At+r.Visibility/2
+// arrivedTooLate reports whether the lease of d ran out before its worker could doubt it. A worker counts from the arrival,
+// and doubts a lease after three quarters of the visibility timeout.
+func (r *replay) arrivedTooLate(j *job, d *Delivery) bool {
+	var granted *Event
+	for _, e := range j.events {
+		switch {
+		case e.Kind == Delivered && e.Worker == d.Worker && e.Attempt == d.Attempt:
+			granted = &e
+		case e.Kind == LeaseLost && granted != nil:
+			ranOut := e.At >= granted.Until
+			return ranOut && e.At < d.At+r.Visibility*3/4
+		}
+	}
+	return false
 }
