@@ -52,7 +52,11 @@ func deleteUncachedSegment(ctx context.Context, b *background) (func() error, er
 	if err != nil {
 		return nil, err
 	}
-	return work, b.evict()
+	if err := b.evict(); err != nil {
+		return nil, err
+	}
+	// A virtual machine may keep freed pages until it has 1 GiB of them. It must return these before the turn.
+	return work, b.measured.prepare(int64(b.scaled(1 << 30)))
 }
 
 func compactTopic(ctx context.Context, b *background) (func() error, error) {
