@@ -1,7 +1,7 @@
 // Package crashtest tests the guarantees of queues against broker and consumer processes that exit at named crash
 // points, are killed by signals, or are suspended.
 //
-// The broker is built with the tag faults, and MILLRACE_FAULT names its crash point. It then exits with code 86; any
+// For a crash point, the broker is built with the tag faults, and MILLRACE_FAULT names it. It then exits with code 86; any
 // other code fails the test, because the crash point was not reached. A crash is not a power cut: the kernel keeps
 // what was written. The tests of storage and broker simulate power cuts.
 package crashtest

@@ -269,6 +269,7 @@ func TestTimePassesWhileGoroutinesWaitForLocks(t *testing.T) {
 }
 
 func TestGarbageIsCollectedDuringARun(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(100))
 	seeded.Run(t, 1, func(t *testing.T) {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)

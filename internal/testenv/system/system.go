@@ -136,7 +136,7 @@ func Isolated(t *testing.T, test func(t *testing.T)) {
 		t.Fatal(err)
 	}
 	cmd := exec.CommandContext(t.Context(), self, args...)
-	cmd.Dir, cmd.Env = startDir, append(os.Environ(), variable+"="+t.Name())
+	cmd.Dir, cmd.Env = startDir, append(os.Environ(), variable+"="+t.Name(), "GOGC=100") // many of these tests measure memory
 	out, err := cmd.CombinedOutput()
 	switch {
 	case err == nil && bytes.Contains(out, []byte("--- SKIP: "+t.Name()+" ")):
