@@ -156,3 +156,22 @@ func TestClientThatIgnoresARedirectIsServed(t *testing.T) {
 		require.NotContains(t, []int32{inLeader, -1, 0}, other.metadata()[0].Partitions[0].Leader)
 	})
 }
+
+func TestRedirectedClientsKeepTheirConnectionsWhenThatLeaderDies(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startLedBySecondNode(t)
+		producer, consumer := e.socket(), e.socket()
+		requireStoredAt(t, 0, producer.produce(batchWith("a").numbered(0)))
+		require.NotEmpty(t, consumer.fetch(fetchFrom(0)).Records)
+		require.NoError(t, consumer.fetch(fetchFrom(1)).Err)
+		testenv.Sleep(redirectInterval)
+		require.Equal(t, kerr.NotLeaderForPartition.Code, producer.produce(batchWith("b").numbered(1)).ErrorCode)
+		require.ErrorIs(t, consumer.fetch(fetchFrom(1)).Err, kerr.NotLeaderForPartition)
+
+		testenv.Sleep(10 * time.Second)
+		e.cluster.Nodes[1].Kill()
+		testenv.Sleep(10 * time.Second)
+		require.NoError(t, consumer.fetch(fetchFrom(1)).Err)
+		requireStoredAt(t, 1, producer.produce(batchWith("b").numbered(1)))
+	})
+}

@@ -243,6 +243,10 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 	}
 	idempotent := in.ProducerID > 0 // another producer may not retry, or not in order
 	if idempotent && p.x.conn.redirectsBatch(ctx, b, producerOf(&in)) {
+		// While the partition is open, a failure of its leader would close the client's connection to this gateway.
+		p.x.conn.unanswered.Wait()
+		b.line.partition.Close()
+		b.line.partition = nil
 		return errRedirected
 	}
 	if err := p.enterTransaction(b, &in); err != nil {
@@ -373,7 +377,7 @@ func (p *producer) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), closeNoticeWait)
 	defer cancel()
 	for _, l := range p.lines {
-		if l.ownIsDone() {
+		if l.partition != nil && l.ownIsDone() {
 			_ = l.partition.CloseProducer(ctx, l.own.ProducerID) // otherwise it is forgotten later
 		}
 		l.partition.Close()

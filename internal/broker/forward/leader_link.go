@@ -37,11 +37,17 @@ type leaderLink struct {
 	answered uint64 // flushes of which everything is known to be answered
 	settles  int    // unanswered SETTLE requests
 	retiring bool
+	fencing  bool // see fenceUnused
 }
 
 // needed reports whether the client would miss the link. The session's mu is held.
 func (l *leaderLink) needed() bool {
-	return len(l.handles) > 0 || l.session.coordinator == l || l.flushes != l.answered
+	return l.inUse() || l.flushes != l.answered
+}
+
+// inUse reports whether the client has a handle or a group on the link. The session's mu is held.
+func (l *leaderLink) inUse() bool {
+	return len(l.handles) > 0 || l.session.coordinator == l
 }
 
 // forward queues a frame of the client for the next flush.

@@ -36,6 +36,8 @@ func (s *Session) Review(now time.Time, changed bool) (soon bool) {
 			s.recheck = true
 		case changed:
 			s.retireMoved(l)
+		default:
+			s.fenceUnused(l)
 		}
 		soon = soon || s.recheck || l.probe.pinged
 	}
@@ -86,6 +88,24 @@ func (s *Session) retireMoved(l *leaderLink) {
 			s.forget(h)
 		}
 		l.answered, l.retiring = flushes, false
+	})
+}
+
+// fenceUnused finds out when everything on a link without handles has been answered. The client then keeps its
+// connection if that node fails. mu is held.
+func (s *Session) fenceUnused(l *leaderLink) {
+	if l.inUse() || !l.needed() || l.fencing {
+		return
+	}
+	l.fencing = true
+	s.spawn(func() {
+		_, flushes, err := l.call(s.life, nodeop.Fence, 0, "", nil)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		l.fencing = false
+		if err == nil { // otherwise the link or the session has ended
+			l.answered = max(l.answered, flushes)
+		}
 	})
 }
 
