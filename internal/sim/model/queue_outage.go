@@ -78,15 +78,19 @@ func (r *replay) explainsLoss(j *job, d *Delivery) bool {
 // arrivedTooLate reports whether the lease of d ran out before its worker could doubt it. A worker counts from the arrival,
 // and doubts a lease after three quarters of the visibility timeout.
 func (r *replay) arrivedTooLate(j *job, d *Delivery) bool {
-	var granted *Event
+	var held, tooLate bool
+	var deadline time.Duration
 	for _, e := range j.events {
 		switch {
-		case e.Kind == Delivered && e.Worker == d.Worker && e.Attempt == d.Attempt:
-			granted = &e
-		case e.Kind == LeaseLost && granted != nil:
-			ranOut := e.At >= granted.Until
-			return ranOut && e.At < d.At+r.Visibility*3/4
+		case e.Kind == Delivered && e.Worker == d.Worker && e.Attempt == d.Attempt: // also a reclaim
+			held, tooLate = true, false
+			deadline = e.Until
+		case e.Kind == Extended && held:
+			deadline = e.Until
+		case e.Kind == LeaseLost && held:
+			held = false
+			tooLate = deadline <= e.At && e.At < d.At+r.Visibility*3/4
 		}
 	}
-	return false
+	return tooLate
 }

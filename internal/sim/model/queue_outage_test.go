@@ -9,22 +9,25 @@ import (
 
 func TestOnlyALateDeliveryExcusesALostJob(t *testing.T) {
 	const visibility = 8 * time.Second
+	granted := Event{Kind: Delivered, Worker: "w", Attempt: 1, Until: visibility}
+	extended := Event{Kind: Extended, Until: 2 * visibility}
+	lost := Event{Kind: LeaseLost, At: visibility}
+	disconnected := Event{Kind: LeaseLost, At: reconnectGrace}
 	for name, c := range map[string]struct {
-		arrived, lost time.Duration
-		excused       bool
+		arrived time.Duration
+		events  []Event
+		excused bool
 	}{
-		"after the end of its lease":     {9 * time.Second, visibility, true},
-		"too late for an extension":      {3 * time.Second, visibility, true},
-		"in time":                        {time.Second, visibility, false},
-		"the connection ended the lease": {0, reconnectGrace, false},
-		"started late, but extended":     {5 * time.Second, 12 * time.Second, false},
+		"after the end of its lease":     {9 * time.Second, []Event{granted, lost}, true},
+		"too late for an extension":      {3 * time.Second, []Event{granted, lost}, true},
+		"in time":                        {time.Second, []Event{granted, lost}, false},
+		"the connection ended the lease": {0, []Event{granted, disconnected}, false},
+		"started late, but extended":     {5 * time.Second, []Event{granted, extended, lost}, false},
+		"late, but reclaimed":            {5 * time.Second, []Event{granted, lost, granted}, false},
 	} {
 		r := &replay{Queue: &Queue{}}
 		r.Visibility = visibility
-		j := &job{events: []Event{
-			{Kind: Delivered, Worker: "w", Attempt: 1, Until: visibility},
-			{Kind: LeaseLost, At: c.lost},
-		}}
-		assert.Equal(t, c.excused, r.arrivedTooLate(j, &Delivery{Worker: "w", Attempt: 1, At: c.arrived}), name)
+		d := &Delivery{Worker: "w", Attempt: 1, At: c.arrived}
+		assert.Equal(t, c.excused, r.arrivedTooLate(&job{events: c.events}, d), name)
 	}
 }
