@@ -377,7 +377,7 @@ func (p *producer) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), closeNoticeWait)
 	defer cancel()
 	for _, l := range p.lines {
-		if l.partition != nil && l.ownIsDone() {
+		if l.ownIsDone() {
 			_ = l.partition.CloseProducer(ctx, l.own.ProducerID) // otherwise it is forgotten later
 		}
 		l.partition.Close()
