@@ -68,7 +68,7 @@ func (s *Stream) mayBeLost(m *Send) bool {
 	case s.Standalone:
 		return m.Reached == LevelWritten && s.mayLoseWrites()
 	}
-	// An orderly change of leader loses nothing. A disconnect is none: followers take it for a crash, and elect another.
+	// An orderly change of leader loses nothing. After a disconnect, the followers may elect another without a hand-over.
 	orderly := []string{"transfer", "move", "add_node", "remove_node"}
 	return slices.ContainsFunc(s.Faults, func(name string) bool { return !slices.Contains(orderly, name) })
 }
