@@ -270,7 +270,8 @@ func TestOnlyShortTurnsHaveMemoryFreedBeforeThem(t *testing.T) {
 			touched = append(touched, bytes)
 			return nil
 		}
-		require.NoError(t, c.prepareMachine())
-		require.Equal(t, []int64{want}, touched)
+		if err := c.prepareMachine(); err != nil || len(touched) != 1 || touched[0] != want {
+			t.Errorf("a turn of %v: touched %v bytes instead of %d, error %v", window, touched, want, err)
+		}
 	}
 }
