@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/format/redo"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -58,14 +59,16 @@ func (p *pagePool) used() int64 {
 }
 
 // bufferedFile is the file of an unsealed segment. Its last bytes may be buffered in memory. Every call that could
-// observe them writes them first, so readers and sendfile see an ordinary file.
+// observe them first passes them to the kernel, so readers and sendfile see an ordinary file. Call drain before
+// reading through another descriptor.
 //
 // Ownership: add requires the log's append lock; the other methods are safe for concurrent use.
 type bufferedFile struct {
 	vfs.File
-	pool *pagePool
-	from atomic.Int64 // file position of the first buffered byte, or emptyBuffer; changed under mu
-	lost atomic.Bool  // Close dropped bytes
+	pool    *pagePool
+	journal *sharedJournal
+	from    atomic.Int64 // file position of the first buffered byte, or emptyBuffer; changed under mu
+	lost    atomic.Bool  // Close dropped bytes
 
 	// set under the append lock
 	record      atomic.Uint64 // redo.Seq of the last buffered append that was journaled
@@ -76,8 +79,8 @@ type bufferedFile struct {
 	size  int
 }
 
-func newBufferedFile(f vfs.File, pool *pagePool) *bufferedFile {
-	b := &bufferedFile{File: f, pool: pool}
+func newBufferedFile(f vfs.File, s *Store) *bufferedFile {
+	b := &bufferedFile{File: f, pool: &s.pages, journal: &s.journal}
 	b.from.Store(emptyBuffer)
 	return b
 }
@@ -133,35 +136,55 @@ func (f *bufferedFile) empty() {
 	f.from.Store(emptyBuffer)
 }
 
-// ReadAt does not fail because the buffer cannot be written. The next flush tries that again, and reports the error.
-func (f *bufferedFile) ReadAt(p []byte, pos int64) (int, error) {
-	reachesBuffer := pos+int64(len(p)) > f.from.Load()
-	if reachesBuffer && f.drain() != nil {
-		return f.readThroughBuffer(p, pos)
+// writeOut passes the buffered appends to the kernel, so that they survive the process. If the journal has all of them,
+// they stay in the buffer: one write of the journal serves all logs.
+func (f *bufferedFile) writeOut() error {
+	from := f.from.Load()
+	if from == emptyBuffer {
+		return nil
 	}
-	return f.File.ReadAt(p, pos)
+	seq := redo.Seq(f.record.Load()) // also 0 while an append is between bufferAppend and journalAppend
+	journaled := seq != 0 && from >= f.unjournaled.Load()
+	if journaled && f.journal.write(seq) == nil {
+		return nil
+	}
+	return f.drain()
 }
 
-// readThroughBuffer reads the file as it will be once the buffer is written.
-func (f *bufferedFile) readThroughBuffer(p []byte, pos int64) (n int, err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	from := f.from.Load()
-	if pos < from {
-		written := min(from-pos, int64(len(p)))
-		if n, err = f.File.ReadAt(p[:written], pos); err != nil {
+// ReadAt reads the file as it will be once the buffer is written.
+func (f *bufferedFile) ReadAt(p []byte, pos int64) (int, error) {
+	if pos+int64(len(p)) <= f.from.Load() {
+		return f.File.ReadAt(p, pos)
+	}
+	_ = f.writeOut() // the next flush tries that again, and reports the error
+	start, end := f.copyBuffered(p, pos)
+	if start > 0 {
+		if n, err := f.File.ReadAt(p[:start], pos); err != nil {
 			return n, err
 		}
 	}
-	for n < len(p) {
-		at := pos + int64(n) - from
-		if at >= int64(f.size) {
-			rest, err := f.File.ReadAt(p[n:], pos+int64(n))
-			return n + rest, err
-		}
-		n += copy(p[n:], f.pages[at/pageBytes][at%pageBytes:])
+	if end == len(p) {
+		return end, nil
 	}
-	return n, nil
+	n, err := f.File.ReadAt(p[end:], pos+int64(end))
+	return end + n, err
+}
+
+// copyBuffered fills p[start:end], which is the buffered part of a read at pos. The caller reads the rest without mu,
+// so that appends do not wait for the disk.
+func (f *bufferedFile) copyBuffered(p []byte, pos int64) (start, end int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	from := f.from.Load()
+	start = int(min(max(from-pos, 0), int64(len(p))))
+	for end = start; end < len(p); {
+		at := pos + int64(end) - from
+		if at >= int64(f.size) {
+			break
+		}
+		end += copy(p[end:], f.pages[at/pageBytes][at%pageBytes:])
+	}
+	return start, end
 }
 
 // Fd returns no descriptor if the buffer cannot be drained. The caller then falls back to ReadAt.

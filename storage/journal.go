@@ -190,7 +190,7 @@ func (j *sharedJournal) maintain(passed <-chan time.Duration) {
 func (s *Store) drainBuffers() {
 	for _, l := range s.awakeLogs() {
 		if f := l.buffer.Load(); f != nil {
-			_ = f.drain() // the bytes stay, and the next append, read or flush reports it
+			_ = f.drain() // the bytes stay, and the next append or flush reports it
 		}
 	}
 }

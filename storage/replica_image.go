@@ -180,15 +180,17 @@ func (m *Image) Files(epoch uint32) ([]ImageFile, error) {
 	return list, err
 }
 
-// flush drains the write buffer of the frames before the cut, by reading their last byte.
+// flush drains the write buffer of the frames before the cut, because the image has its own descriptors.
 func (m *Image) flush() error {
 	s := m.end.seg
 	if m.end.pos == 0 || !s.acquireOpen() {
 		return nil
 	}
 	defer s.release()
-	_, err := s.file.ReadAt(make([]byte, 1), m.end.pos-1)
-	return err
+	if f, buffered := s.file.(*bufferedFile); buffered {
+		return f.drain()
+	}
+	return nil
 }
 
 func sealedImageFile(name, kind string, body []byte) ImageFile {

@@ -212,7 +212,7 @@ func (s *segment) open() error {
 		return errors.Join(fmt.Errorf("storage: index of %s: %w", s.path(), err), f.Close())
 	}
 	if end == nil {
-		f = newBufferedFile(f, &s.log.store.pages)
+		f = newBufferedFile(f, s.log.store)
 	}
 	s.setFiles(f, x)
 	return nil

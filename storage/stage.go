@@ -33,14 +33,8 @@ func (l *Log) WriteStaged() error {
 	if f == nil {
 		return nil
 	}
-	if from := f.from.Load(); from != emptyBuffer {
-		seq := redo.Seq(f.record.Load()) // also 0 while an append is between bufferAppend and journalAppend
-		if seq != 0 && from >= f.unjournaled.Load() && l.store.journal.write(seq) == nil {
-			return nil
-		}
-		if err := f.drain(); err != nil {
-			return l.fail(fmt.Errorf("write: %w", err))
-		}
+	if err := f.writeOut(); err != nil {
+		return l.fail(fmt.Errorf("write: %w", err))
 	}
 	if f.lost.Load() {
 		_, err := l.State()

@@ -243,7 +243,7 @@ func (l *Log) createSegment() error {
 	if err != nil {
 		return errors.Join(err, f.Close(), l.fs.Remove(s.walName()))
 	}
-	s.setFiles(newBufferedFile(f, &l.store.pages), x)
+	s.setFiles(newBufferedFile(f, l.store), x)
 	if err := l.fs.SyncDir("."); err != nil { // the next attempt creates the files again
 		return errors.Join(err, s.remove())
 	}

@@ -251,24 +251,34 @@ func (c *conn) sendSection(head []byte, section *storage.Section, skip, size int
 
 // sendFrom continues sendSection after the bytes that copyNow sent.
 func (c *conn) sendFrom(sent int, head []byte, section *storage.Section, skip, size int64) error {
-	fd, ok := section.File().Fd()
-	if !ok || !c.sock.Direct() {
+	done := int64(max(0, sent-len(head)))
+	head = head[min(sent, len(head)):]
+	skip, size = skip+done, size-done
+	fd, ok := c.sendfileSource(section)
+	if !ok {
 		return c.copySection(head, new(plainView), section, skip, size)
 	}
-	if sent < len(head) {
-		if err := c.sock.WriteMore(head[sent:]); err != nil {
+	if len(head) > 0 {
+		if err := c.sock.WriteMore(head); err != nil {
 			return err
 		}
-		sent = len(head)
 	}
-	done := int64(sent - len(head))
-	return c.sock.SendRange(section.File(), fd, section.Pos()+skip+done, size-done)
+	return c.sock.SendRange(section.File(), fd, section.Pos()+skip, size)
+}
+
+// sendfileSource returns the descriptor of the section's file, if sendfile can be used. Asking for it writes the
+// segment's write buffer, which a copy does not need.
+func (c *conn) sendfileSource(section *storage.Section) (fd uintptr, ok bool) {
+	if !c.sock.Direct() {
+		return 0, false
+	}
+	return section.File().Fd()
 }
 
 // copyNow writes as much of head and the section's range as the socket accepts without blocking, and returns that
-// count. It writes nothing if the range is long, no buffer is free, or the remainder could not be sent with sendfile.
+// count. It writes nothing if the range is long, no buffer is free, or the socket is not direct.
 func (c *conn) copyNow(head []byte, section *storage.Section, skip, size int64) (sent int, err error) {
-	if _, file := section.File().Fd(); !file || !c.sock.Direct() || size >= copyBelow || int64(len(head))+size > copyBuffer {
+	if !c.sock.Direct() || size >= copyBelow || int64(len(head))+size > copyBuffer {
 		return 0, nil
 	}
 	buf := c.server.buffers.TakeOut(copyBuffer)

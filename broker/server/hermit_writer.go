@@ -230,7 +230,7 @@ func (w *legacyWriter) sendLarge() error {
 
 // sendRange sends head and then size bytes of the section, starting at pos.
 func (w *legacyWriter) sendRange(head []byte, pos, size int64) error {
-	if _, file := w.section.File().Fd(); file && w.conn.sock.Direct() && !w.view.differs() {
+	if _, file := w.conn.sendfileSource(w.section); file && !w.view.differs() {
 		return w.conn.sendSection(head, w.section, pos, size)
 	}
 	buf := w.ownBuffer()

@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -80,6 +81,23 @@ func TestDeliveryToASlowConsumerDelaysNoOther(t *testing.T) {
 		p.publish(o.Handle, protocol.LevelTopic, "next")
 		require.Equal(t, []string{"next"}, values(c.deliver()))
 	})
+}
+
+// A file in memory has no descriptor, like one whose write buffer cannot be written.
+func TestPartlySentRunContinuesWithoutSendfile(t *testing.T) {
+	system.Test(t)
+	const subscriptions = 200 // their runs fill the socket several times
+	b := brokertest.Start(t, brokertest.Options{Memory: true})
+	producer, consumer := connect(t, b), tiny(t, b)
+	out, in := producer.open("t", 0), consumer.open("t", 0)
+	for id := range uint32(subscriptions) {
+		consumer.subscribe(in.Handle, 1+id, protocol.Subscribe{From: protocol.Start, Credit: 1 << 20})
+	}
+	value := strings.Repeat("abcdefg", 1400)
+	producer.publish(out.Handle, protocol.LevelTopic, value)
+	for range subscriptions {
+		require.Equal(t, []string{value}, values(consumer.deliver()))
+	}
 }
 
 func values(d delivery) (list []string) {
