@@ -25,7 +25,6 @@ func allTables() []table {
 		{name: "kafka-cluster", rows: kafkaClusterRows(), turns: 5, turnTime: kafkaTurn},
 		{name: "kafka-cluster-more", rows: moreKafkaClusterRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
 		{name: "production", rows: productionRows(), turns: 5, turnTime: longTurn},
-		{name: "production-one-process", rows: productionOneProcessRows(), turns: 5, turnTime: longTurn, unpublished: true},
 		{name: "releases", rows: releaseRows(), turns: 15, turnTime: 2 * time.Second},
 		{name: "one-process", rows: oneProcessRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
 		{name: "background", rows: backgroundRows(), turns: 5, turnTime: longTurn},
@@ -173,25 +172,20 @@ func kafkaClusterRows() []row {
 
 // productionRows have three nodes with TLS and SCRAM.
 func productionRows() []row {
+	inEachNode := oneProcess
+	inEachNode.title = "gateway in each node"
 	secure := func(r row) row {
 		r.name = "production-" + r.name
 		r.nodes, r.tls, r.secure = 3, true, true
-		return r.besideDefaultKafka(time.Minute)
+		r = r.besideDefaultKafka(time.Minute)
+		r.sides = append(r.sides, inEachNode)
+		return r
 	}
 	return []row{
-		secure(singles()).aim(goClient, 1.7).aim(gateway, 1),
-		secure(batches(12)).aim(goClient, 1.7).aim(gateway, 1),
-		secure(stream()).aim(goClient, 1.7, 1.7).aim(gateway, 1, 1),
+		secure(singles()).aim(goClient, 1.7).aim(gateway, 1).aim(inEachNode, 1),
+		secure(batches(12)).aim(goClient, 1.7).aim(gateway, 1).aim(inEachNode, 1),
+		secure(stream()).aim(goClient, 1.7, 1.7).aim(gateway, 1, 1).aim(inEachNode, 1, 1),
 	}
-}
-
-// productionOneProcessRows compare a gateway in each node with a separate one.
-func productionOneProcessRows() (rows []row) {
-	for _, r := range productionRows() {
-		r.targets = nil
-		rows = append(rows, r.on("one", gateway, oneProcess))
-	}
-	return rows
 }
 
 func releaseRows() []row {
