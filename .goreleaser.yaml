@@ -20,7 +20,7 @@ builds:
         {{ if or (ne .Os .Runtime.Goos) (ne .Arch .Runtime.Goarch) -}}
         all={{ envOrDefault "CROSS_GCFLAGS" "" }}
         {{- else -}}
-        github.com/millrace-mq/...=-dwarf=false
+        all=-dwarf=false
         {{- end }}
     ldflags: ["-s -w {{ .Env.LDFLAGS }}"]
     mod_timestamp: "{{ .Env.SOURCE_DATE_EPOCH }}"

@@ -30,7 +30,12 @@ LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 # One set of build settings, so that the binary, the tests and the linters share the build cache.
 # Without debug information, and with less garbage collection in the compiler, compiling takes a quarter less time.
 # Stack traces and profiles need no debug information. For a debugger, use plain go build.
-BUILDFLAGS := -trimpath -gcflags=github.com/millrace-mq/...=-dwarf=false '-toolexec=env GOGC=400'
+# The packages in TEST_ONLY are in neither program, and compile a third faster without inlining.
+GCFLAGS    := -gcflags=all=-dwarf=false
+TEST_ONLY  := $(addprefix github.com/millrace-mq/...,/testenv/... /sim/... /integrationtest /brokertest /docstest /oracletest) \
+              $(addprefix github.com/,IBM/sarama segmentio/... jcmturner/... aws/aws-sdk-go-v2/service/sqs/...) \
+              $(addprefix github.com/twmb/franz-go/pkg/,kgo kfake kadm)
+BUILDFLAGS := -trimpath $(GCFLAGS) $(foreach p,$(TEST_ONLY),'-gcflags=$(p)=-dwarf=false -l') '-toolexec=env GOGC=400'
 export CGO_ENABLED := 0
 export GOFLAGS     := $(GOFLAGS) $(if $(findstring $(BUILDFLAGS),$(GOFLAGS)),,$(BUILDFLAGS))
 
@@ -353,11 +358,11 @@ house: ## Check the source rules (layers, dependencies, pure packages, ignored e
 	$(GO) test -count=1 -vet=off ./internal/housetest
 
 bench: ## Run the Go benchmarks
-	$(GO) test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
+	$(GO) test $(GCFLAGS) -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
 
 .PHONY: state-figures
 state-figures: ## Measure memory and costs at the usual size and at ten times that (a quiet machine; ulimit -n 65536)
-	$(GO) test -p 1 -run '^$$' -bench '^BenchmarkScale' -benchtime 1x -timeout 2h ./broker/... ./internal/...
+	$(GO) test $(GCFLAGS) -p 1 -run '^$$' -bench '^BenchmarkScale' -benchtime 1x -timeout 2h ./broker/... ./internal/...
 
 check: fmt vet lint test race compat ## All of fmt, vet, lint, test, race and compat
 
@@ -367,8 +372,9 @@ figures: build-broker ## Measure millrace alone, and the limits of this machine 
 .PHONY: benchmarks bench-against bench-docs bench-tools bin/peers
 
 # bench/peers is a module of its own: the clients of other brokers are no dependencies of this one.
+# GCFLAGS overrides TEST_ONLY, so that those clients run at their full speed.
 bin/peers:
-	cd bench/peers && $(GO) build -o ../../bin/ .
+	cd bench/peers && $(GO) build $(GCFLAGS) -o ../../bin/ .
 
 peers-build: build bin/peers ## Build bin/peers, which compares brokers
 
