@@ -77,23 +77,28 @@ GOTEST    = $(GO) test $(TESTFLAGS)
 
 # The simulation runs with a changed Go runtime, in which a seed replays. This command takes the arguments of go test.
 SEEDED      = $(GO) run ./internal/sim/seeded/gotest
-SIM_MODULES = $(patsubst %/internal/sim,%,$(wildcard ./internal/sim gateway/internal/sim))
+SIM_MODULES = . gateway
 
-# The packages of the current module that make test runs with the ordinary runtime. EXCEPT names one more tree to leave out.
-ORDINARY = $$($(GO) list ./... | grep -v -E '/(internal/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
+# make test runs in the gateway's workspace, which has both modules. One go command for both leaves no core idle.
+IN_WORKSPACE = $(GO) -C gateway
+
+# The packages that make test runs with the ordinary runtime. EXCEPT names one more tree to leave out.
+ORDINARY = $$($(IN_WORKSPACE) list work | grep -v -E '/(internal/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
-LONGEST := ./internal/docstest ./internal/storage/diskwatch/integrationtest ./cmd/millrace ./storage ./broker/crashtest ./internal/api/httpapi ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
+LONGEST := $(addprefix ../,internal/docstest internal/storage/diskwatch/integrationtest cmd/millrace storage broker/crashtest \
+             internal/api/httpapi internal/cluster gateway/internal/kafka gateway/cmd/millrace-gateway gateway/internal/sqs \
+             cmd/millrace/backup broker/server broker/simtest client internal/cluster/replica broker)
 
 # The seeded runtime needs a second build of every package, so make test uses it only with ALL=yes.
 ifeq ($(ALL),yes)
-TEST_SIMULATION = $(SEEDED) -C $$module $(TESTFLAGS)
+TEST_SIMULATION = for module in $(SIM_MODULES); do $(SEEDED) -C $$module $(TESTFLAGS) ./internal/sim/...; done
 else
-TEST_SIMULATION = $(GO) -C $$module test $(TESTFLAGS) -short
+TEST_SIMULATION = $(IN_WORKSPACE) test $(TESTFLAGS) -short ./internal/sim/... ../internal/sim/...
 SKIP_LONG       = -skip "^($$(grep '^Test' '$(CURDIR)/.ci/long.txt' | paste -s -d '|' -))$$"
 endif
 
-# The broker is built first. Otherwise the first test that needs it would compile the same packages as go test.
+# The programs are built first. Otherwise the first test that needs one would compile the same packages as go test.
 # Only this target uses the test cache. The checksums stand for what the child processes of tests read.
 # bin exists in advance, because a new entry in the root would invalidate the results that were already stored.
 # Tests have small heaps, so the default GOGC would spend a quarter of their time on garbage collection.
@@ -103,10 +108,9 @@ test: export TEST_SOURCES = $(shell .ci/checksum .)
 test: export TEST_GATEWAY_SOURCES = $(shell .ci/checksum gateway)
 test: ## Run the tests whose inputs have changed (CACHE=no: also the others; ALL=yes: also the long ones)
 	@mkdir -p bin
-	$(GO) list -export ./cmd/millrace > /dev/null
-	$(GOTEST) $(SKIP_LONG) -parallel 4 $(LONGEST) $(ORDINARY)
-	cd gateway && $(GOTEST) $(SKIP_LONG) $(ORDINARY)
-	for module in $(SIM_MODULES); do $(TEST_SIMULATION) ./internal/sim/...; done
+	$(IN_WORKSPACE) list -export ../cmd/millrace ./cmd/millrace-gateway > /dev/null
+	$(IN_WORKSPACE) test $(TESTFLAGS) $(SKIP_LONG) -parallel 4 $(LONGEST) $(ORDINARY)
+	$(TEST_SIMULATION)
 
 .PHONY: sim
 sim: TIMEOUT := 3h
