@@ -79,15 +79,6 @@ func pwritev(fd int, iov []unix.Iovec, pos int64) (int, error) {
 	}
 }
 
-// datasync does not use retry, whose closure would be allocated.
-func (f *osFile) datasync() error {
-	for {
-		if err := unix.Fdatasync(f.fd); err != unix.EINTR {
-			return err
-		}
-	}
-}
-
 func (f *osFile) allocate(pos, n int64) error {
 	if n == 0 {
 		return nil
