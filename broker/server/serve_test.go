@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -51,6 +52,37 @@ func TestDeliveryUsesSendfileForLargeRunsAndCopiesSmallOnes(t *testing.T) {
 	}
 	requireSettled(t, func() bool { return stat(b, "bytes_sendfile") == uint64(total) })
 	require.Equal(t, uint64(small.size), stat(b, "bytes_copied"), "nothing large was copied")
+}
+
+func TestShortDeliveryLeavesItsFramesInTheWriteBuffer(t *testing.T) {
+	options := brokertest.Options{Memory: true, Broker: func(o *broker.Options) {
+		o.JournalBytes = 1 << 20
+		o.WriteBehindInterval = time.Hour // no timer drains the buffers
+	}}
+	check := func(t *testing.T, b *brokertest.Broker) {
+		p := connect(t, b)
+		first, second := p.open("first", 0).Handle, p.open("second", 0).Handle
+		var sent uint64
+		for ; stat(b, "buffered_bytes") == 0; sent++ { // until the journal is in use
+			require.Less(t, sent, uint64(10_000))
+			p.write(append(run(protocol.LevelTopic, first, 0, sized(1, 10)), run(protocol.LevelTopic, second, 0, sized(1, 10))...))
+			p.frame()
+			p.frame()
+		}
+		buffered := stat(b, "buffered_bytes")
+		for i, handle := range []uint32{first, second} {
+			p.subscribe(handle, uint32(1+i), protocol.Subscribe{From: protocol.At(sent - 1), Credit: 1 << 20})
+			require.Len(t, p.deliver().frames, 1)
+		}
+		require.Equal(t, buffered, stat(b, "buffered_bytes"))
+	}
+	t.Run("direct socket", func(t *testing.T) {
+		system.Test(t)
+		check(t, brokertest.Start(t, options))
+	})
+	t.Run("other connection", func(t *testing.T) {
+		testenv.Run(t, func(t *testing.T) { check(t, testenv.Start(t, options)) })
+	})
 }
 
 // tiny is a connection whose buffers hold little, so that the broker's writes block soon.

@@ -38,8 +38,8 @@ func (c testCase) skipIfLacking(t *testing.T, in Interface) {
 // layout is where a case runs.
 type layout struct{ nodes, partitions int }
 
-// Run runs the cases through an interface, as subtests named CASE/nodes=N,partitions=P. `make test` runs every case in
-// three layouts, and every fourth on three nodes with one partition. -short runs a quarter of that.
+// Run runs the cases through an interface, as subtests named CASE/nodes=N,partitions=P. Every case runs in three
+// layouts, and every fourth on three nodes with one partition. -short runs a quarter of that.
 func Run(t *testing.T, in Interface) {
 	t.Run("the manual's table", in.checkManual)
 	layouts := []struct {
