@@ -32,8 +32,10 @@ func allTables() []table {
 		{name: "redis", rows: redisRows(), turns: 5, turnTime: shortTurn},
 		{name: "nats", rows: natsRows(), turns: 5, turnTime: shortTurn},
 		{name: "slow-disk", rows: slowDiskRows(), turns: 5, turnTime: shortTurn, fsyncDelay: 2 * time.Millisecond},
+		{name: "slow-disk-latency", rows: slowDiskLatencyRows(), turns: 5, turnTime: longTurn, fsyncDelay: 2 * time.Millisecond, unpublished: true},
 		{name: "failover", rows: failoverRows(), turns: 3},
 		{name: "options", rows: optionRows(), turns: 5, turnTime: shortTurn},
+		{name: "tls-latency", rows: tlsLatencyRows(), turns: 5, turnTime: longTurn},
 		{name: "fair", rows: fairRows(), turns: 5, turnTime: shortTurn},
 		{name: "filter-cost", rows: filterCostRows(), turns: 5, turnTime: time.Second},
 		{name: "filter-nats", rows: filterNATSRows(), turns: 5, turnTime: time.Second},
@@ -293,10 +295,15 @@ func failoverRows() []row {
 	}
 }
 
-func optionRows() []row {
-	plain := goClient
+// tlsSides returns the Go client without and with TLS.
+func tlsSides() (plain, withTLS side) {
+	plain = goClient
 	plain.title = "default options"
-	withTLS := goClient.with("TLS", func(w *workload) { w.tls = true })
+	return plain, goClient.with("TLS", func(w *workload) { w.tls = true })
+}
+
+func optionRows() []row {
+	plain, withTLS := tlsSides()
 	withLZ4 := goClient.with("LZ4", func(w *workload) { w.lz4 = true })
 	withDeflate := goClient.with("DEFLATE", func(w *workload) { w.deflate = true })
 	return []row{

@@ -38,3 +38,13 @@ func latencyRows() []row {
 		quiet().besideDefaultKafka(time.Minute).aimP99(goClient, 0.45).aimP99(gateway, 1),
 	}
 }
+
+func tlsLatencyRows() []row {
+	plain, withTLS := tlsSides()
+	return []row{steady(headlineRate).on("tls", plain, withTLS)}
+}
+
+// slowDiskLatencyRows are meant for comparing two builds.
+func slowDiskLatencyRows() []row {
+	return []row{steady(headlineRate).on("slow", goClient, gateway)}
+}
