@@ -66,8 +66,10 @@ func TestShortDeliveryLeavesItsFramesInTheWriteBuffer(t *testing.T) {
 		for ; stat(b, "buffered_bytes") == 0; sent++ { // until the journal is in use
 			require.Less(t, sent, uint64(10_000))
 			p.write(append(run(protocol.LevelTopic, first, 0, sized(1, 10)), run(protocol.LevelTopic, second, 0, sized(1, 10))...))
-			p.frame()
-			p.frame()
+			for range 2 {
+				ack, _ := p.frame()
+				require.Equal(t, protocol.OK, ack.AckStatus())
+			}
 		}
 		buffered := stat(b, "buffered_bytes")
 		for i, handle := range []uint32{first, second} {

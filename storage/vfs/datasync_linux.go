@@ -1,27 +1,40 @@
 package vfs
 
 import (
+	"runtime"
 	"sync/atomic"
 	"syscall"
 	_ "unsafe" // for go:linkname
 )
 
-// runningFlushes counts the fdatasync calls of the whole process, because they share one Go scheduler.
-var runningFlushes atomic.Int32
+// flushes serves the whole process, whose files share one Go scheduler.
+var flushes = flusher{
+	maxHolding: int32(max(1, runtime.GOMAXPROCS(0)/2)),
+	holding:    fdatasyncHolding,
+	releasing:  fdatasyncReleasing,
+}
 
-// datasync flushes the file without keeping other goroutines from running.
+// flusher limits how many of the Go scheduler's processors wait in fdatasync.
 //
-// A goroutine in a system call keeps its processor (the runtime's P) until the runtime's monitor takes it away, which
-// can take milliseconds. Concurrent flushes can hold all processors, and then no socket is read. So a flush that overlaps
-// another releases its processor at once. A single flush does not, because waking a thread would lower the rate.
-func (f *osFile) datasync() error {
-	call := fdatasyncHolding
-	if runningFlushes.Add(1) > 1 {
-		call = fdatasyncReleasing
+// A goroutine in a system call keeps its processor until the runtime's monitor takes it away, which can take
+// milliseconds. If flushes hold all processors, no socket is read. Releasing the processor at once often wakes a thread,
+// which lowers the rate of single messages, so only the flushes beyond maxHolding do that.
+type flusher struct {
+	running            atomic.Int32
+	maxHolding         int32
+	holding, releasing func(fd uintptr) syscall.Errno
+}
+
+func (f *osFile) datasync() error { return flushes.flush(uintptr(f.fd)) }
+
+func (f *flusher) flush(fd uintptr) error {
+	call := f.holding
+	if f.running.Add(1) > f.maxHolding {
+		call = f.releasing
 	}
-	defer runningFlushes.Add(-1)
+	defer f.running.Add(-1)
 	for {
-		switch errno := call(uintptr(f.fd)); errno {
+		switch errno := call(fd); errno {
 		case 0:
 			return nil
 		case syscall.EINTR:
@@ -37,7 +50,8 @@ func fdatasyncHolding(fd uintptr) syscall.Errno {
 }
 
 // fdatasyncReleasing has the steps of syscall.Syscall, but tells the runtime that the call will block. Code that runs
-// without a processor must not grow the stack or call the race detector.
+// without a processor must not grow the stack or call the race detector. It must not branch either, because that adds a
+// counter in builds with coverage.
 //
 //go:nosplit
 //go:norace

@@ -12,24 +12,43 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+func TestOnlyFlushesBeyondTheLimitReleaseTheirProcessor(t *testing.T) {
+	var calls []string
+	f := flusher{maxHolding: 2}
+	f.holding = func(fd uintptr) syscall.Errno {
+		calls = append(calls, "holding")
+		require.LessOrEqual(t, len(calls), 2)
+		require.NoError(t, f.flush(fd)) // overlaps this one
+		return 0
+	}
+	f.releasing = func(uintptr) syscall.Errno {
+		calls = append(calls, "releasing")
+		return 0
+	}
+	require.NoError(t, f.flush(0))
+	require.Equal(t, []string{"holding", "holding", "releasing"}, calls)
+	require.Zero(t, f.running.Load())
+}
+
 func TestOverlappingFlushesReportTheirOwnResults(t *testing.T) {
+	const badDescriptor = ^uintptr(0)
 	file, err := os.Create(filepath.Join(t.TempDir(), "segment"))
 	require.NoError(t, err)
 	defer file.Close()
-	good, bad := &osFile{fd: int(file.Fd())}, &osFile{fd: -1}
-	require.ErrorIs(t, bad.datasync(), syscall.EBADF)
+	require.ErrorIs(t, flushes.flush(badDescriptor), syscall.EBADF)
 
-	runningFlushes.Add(1) // every flush overlaps this one
+	alwaysReleasing := flusher{releasing: flushes.releasing}
 	var group sync.WaitGroup
 	for range 8 {
 		group.Go(func() {
 			for range 10 {
-				assert.NoError(t, good.datasync())
-				assert.ErrorIs(t, bad.datasync(), syscall.EBADF)
-				runtime.GC() // scans the stacks of the other flushes
+				_, err := file.WriteString("x")
+				assert.NoError(t, err)
+				assert.NoError(t, alwaysReleasing.flush(file.Fd()))
+				assert.ErrorIs(t, alwaysReleasing.flush(badDescriptor), syscall.EBADF)
+				runtime.GC() // may scan the stacks of the other flushes
 			}
 		})
 	}
 	group.Wait()
-	require.Zero(t, runningFlushes.Add(-1))
 }
