@@ -8,11 +8,7 @@ import (
 )
 
 // flushes serves the whole process, whose files share one Go scheduler.
-var flushes = flusher{
-	maxHolding: int32(max(1, runtime.GOMAXPROCS(0)/2)),
-	holding:    fdatasyncHolding,
-	releasing:  fdatasyncReleasing,
-}
+var flushes = newFlusher(runtime.GOMAXPROCS(0))
 
 // flusher limits how many of the Go scheduler's processors wait in fdatasync.
 //
@@ -23,6 +19,11 @@ type flusher struct {
 	running            atomic.Int32
 	maxHolding         int32
 	holding, releasing func(fd uintptr) syscall.Errno
+}
+
+// newFlusher lets flushes hold half of the processors, because the server runs that many publish loops that flush.
+func newFlusher(processors int) *flusher {
+	return &flusher{maxHolding: int32(max(1, processors/2)), holding: fdatasyncHolding, releasing: fdatasyncReleasing}
 }
 
 func (f *osFile) datasync() error { return flushes.flush(uintptr(f.fd)) }
