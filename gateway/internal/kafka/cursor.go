@@ -58,6 +58,8 @@ type cursor struct {
 	lastSize int               // bytes of the last delivery
 
 	err error // it follows the queue
+
+	droppedAt time.Time // since when it has waited for records that were dropped for lack of memory; zero = it does not
 }
 
 // subscribe starts the subscription without credit.
@@ -96,7 +98,8 @@ func (cur *cursor) stop() {
 	cur.partition.Close()
 	cur.discard()
 	*cur = cursor{key: cur.key, name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID,
-		codec: cur.codec, isolation: cur.isolation, next: cur.next, ends: cur.ends, lastSize: cur.lastSize, redirect: cur.redirect}
+		codec: cur.codec, isolation: cur.isolation, next: cur.next, ends: cur.ends, lastSize: cur.lastSize, redirect: cur.redirect,
+		droppedAt: cur.droppedAt}
 }
 
 func (cur *cursor) discard() {
@@ -156,6 +159,7 @@ func (cur *cursor) accept(d native.Delivery) {
 		cur.err = d.Err
 	case d.Frames == nil:
 		cur.err = errNoMemory
+		cur.markDropped()
 	default:
 		cur.err = d.EachFrame(func(f protocol.Frame) (bool, error) {
 			base, end := f.Span()

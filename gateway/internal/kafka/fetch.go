@@ -123,7 +123,11 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 		c.redirectCursors(ctx, named)
 		began = time.Now()
 	}
-	if err := c.awaitRecords(ctx, q, cursors, began); err != nil {
+	if err := c.readStarved(ctx, cursors); err != nil {
+		return err
+	}
+	wait := fetchWait{began: began, minBytes: int(q.MinBytes), forNew: maxWaitOf(q), forStored: subscribeTimeout}
+	if err := c.awaitRecords(ctx, cursors, wait); err != nil {
 		return err
 	}
 	if converters(cursors) > 1 { // serveCursors would use one core
@@ -133,7 +137,7 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 		return err
 	}
 	if k.memory.endLoan() { // the request's reservation ends with its response
-		k.dropAll()
+		k.dropReadAhead()
 	}
 	c.request.release()
 	k.accept(k.inbox.Take())
@@ -215,8 +219,16 @@ func maxWaitOf(q *kmsg.FetchRequest) time.Duration {
 	return min(time.Duration(q.MaxWaitMillis)*time.Millisecond, requestTimeout)
 }
 
+// fetchWait says what awaitRecords waits for.
+type fetchWait struct {
+	began     time.Time
+	minBytes  int
+	forNew    time.Duration // until minBytes have arrived
+	forStored time.Duration // until the first of the records that a partition already has arrives
+}
+
 // awaitRecords returns when the cursors have enough for a response, one has an error, or the client's wait is over.
-func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors []*cursor, began time.Time) error {
+func (c *conn) awaitRecords(ctx context.Context, cursors []*cursor, w fetchWait) error {
 	k := c.consumer
 	timer := time.NewTimer(requestTimeout)
 	defer timer.Stop()
@@ -232,14 +244,14 @@ func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors [
 			starting = starting || cur.starting != nil
 			coming = coming || cur.err == nil && cur.received < cur.end()
 		}
-		wait := maxWaitOf(q)
+		wait := w.forNew
 		switch {
 		case queued == 0 && (coming || starting && !failed): // a Fetch returns stored records however short its wait is
-			wait = max(wait, subscribeTimeout)
-		case failed || queued >= min(int(q.MinBytes), minShare):
+			wait = max(wait, w.forStored)
+		case failed || queued >= min(w.minBytes, minShare):
 			return nil
 		}
-		if wait -= time.Since(began); wait <= 0 {
+		if wait -= time.Since(w.began); wait <= 0 {
 			return nil
 		}
 		timer.Reset(wait)
@@ -305,6 +317,9 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 			cur, res, at := cursors[0], &r.Topics[i].Partitions[j], out.size
 			cursors = cursors[1:]
 			cur.take(out, min(at+cur.limit, limit))
+			if out.size > at && cur.err == nil {
+				cur.droppedAt = time.Time{}
+			}
 			records = append(records, out.cut())
 			res.Default()
 			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.ends.Visible), int64(cur.ends.Stable)

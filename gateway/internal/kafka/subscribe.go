@@ -34,22 +34,23 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 		c.refreshCursors(ctx, late)
 	}
 	var due []*cursor
-	starved, empty := false, true
+	needsLoan, empty := false, true
 	for _, cur := range cursors {
 		empty = empty && cur.queued == 0
 	}
 	for _, cur := range cursors {
 		revoked := cur.sub != nil && errors.Is(cur.err, protocol.Denied) // before this Fetch, so the right may be back
+		yields := cur.err == errNoMemory && !empty && !cur.starved()     // serving the queues first may free the memory
 		// After a change of leader the queue is read again, because no subscription would report a revoked right.
-		if revoked || cur.interrupted() && (empty || cur.err != errNoMemory) {
-			starved = starved || cur.err == errNoMemory
+		if revoked || cur.interrupted() && !yields {
+			needsLoan = needsLoan || cur.err == errNoMemory
 			k.stop(cur)
 		}
 		if cur.err == nil && cur.sub == nil && cur.starting == nil {
 			due = append(due, cur)
 		}
 	}
-	if starved {
+	if needsLoan {
 		k.dropOmitted(true)
 		if err := k.memory.borrow(c.ctx, c.request); err != nil {
 			return err

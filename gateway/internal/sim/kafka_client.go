@@ -16,7 +16,8 @@ import (
 )
 
 func newKafkaServer(g *gateway, broker *upstream.Broker, log *slog.Logger) (server, error) {
-	return kafka.New(kafka.Config{Broker: broker, Advertise: g.addr, Gateways: g.peers, Node: g.node, DialGateway: g.dialTCP, Log: log})
+	return kafka.New(kafka.Config{Broker: broker, Advertise: g.addr, Gateways: g.peers, Node: g.node, DialGateway: g.dialTCP, Log: log,
+		Memory: workload.Pick[int64](g.network.env.Choices, "gateway.kafka_memory", 15, kafka.DefaultMemory, 256<<10, 1<<20)})
 }
 
 // kafkaClient is a process with a franz-go client.
