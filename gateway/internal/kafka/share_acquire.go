@@ -22,9 +22,10 @@ type acquisition struct {
 	*shareSession
 	request *exchange
 
-	missing int // records that the response still takes
-	bytes   int // that it takes in all
-	room    int // bytes that it still takes; its first batch may be larger
+	missing int  // records that the response still takes
+	bytes   int  // that it takes in all
+	room    int  // bytes that it still takes; its first batch may be larger
+	starved bool // a delivery was dropped for lack of memory
 
 	alone     bool // the response has a record that must be its only one
 	retries   bool // it has records that were delivered before

@@ -63,7 +63,6 @@ type shareSession struct {
 	bySub      map[*native.Subscription]*sharePartition
 	kept       int // bytes from conn.keep
 	reviewed   time.Time
-	starved    bool // a delivery was dropped for lack of memory, so the next round needs a loan, also in a later request
 }
 
 // shareTopic is a queue that a session consumes.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -284,22 +285,47 @@ func (r *reader) subscribeAndScan(limit int) error {
 	})
 }
 
-// scanPartitions divides limit among the partitions that have unread messages. Those with the fewest come first, and
-// leave the rest of their quota to the others.
+// scanPartitions divides limit among the partitions that have unread messages. After the one that leads, those with the
+// fewest come first, and leave the rest of their quota to the others.
 func (r *reader) scanPartitions(ctx context.Context, subs []*native.Subscription, intakes []*httplimit.Intake, limit int) error {
 	unread := slices.DeleteFunc(slices.Clone(subs), func(s *native.Subscription) bool { return r.backlog(s) == 0 })
 	slices.SortStableFunc(unread, func(a, b *native.Subscription) int { return cmp.Compare(r.backlog(a), r.backlog(b)) })
+	if continues := r.events || r.in.Cursor != ""; continues && len(unread) > 1 {
+		lead := r.chooseLead(len(unread))
+		unread = slices.Concat(unread[lead:lead+1], unread[:lead], unread[lead+1:])
+	}
 	r.more = false
 	for i, s := range unread {
 		p := &r.parts[s.Slot]
 		partitionsLeft := len(unread) - i
 		p.quota = (limit - r.count + partitionsLeft - 1) / partitionsLeft // rounded up
+		if i == 0 {                                                       // it also gets what the others cannot use
+			p.quota = max(p.quota, limit-r.count-r.demand(unread[1:], p.quota))
+		}
 		if err := r.scanPart(ctx, s, intakes[s.Slot], p); err != nil {
 			return err
 		}
 		r.more = r.more || r.backlog(s) > 0
 	}
 	return nil
+}
+
+// chooseLead returns which of n partitions is read first. Only that one is certain to find room in the response, so a
+// fixed order would let a busy partition starve the others. Requests share no state, so the choice depends on the cursor.
+func (r *reader) chooseLead(n int) int {
+	var progress uint64
+	for i := range r.parts {
+		progress += r.parts[i].next.Value
+	}
+	return rand.New(rand.NewPCG(progress, 0)).IntN(n)
+}
+
+// demand returns how many messages the partitions can supply with the given quota each.
+func (r *reader) demand(subs []*native.Subscription, quota int) (n int) {
+	for _, s := range subs {
+		n += int(min(r.backlog(s), uint64(quota)))
+	}
+	return n
 }
 
 // backlog returns the number of offsets between a partition's cursor and the end of the read.
