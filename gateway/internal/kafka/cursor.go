@@ -368,10 +368,10 @@ func (m *readAhead) used() int {
 	return m.kept + m.lent
 }
 
-// borrow makes the loan large enough for a delivery that was dropped.
+// borrow makes the loan large enough for a delivery that was dropped, and for small ones that arrive before it.
 func (m *readAhead) borrow(ctx context.Context, x *exchange) error {
 	m.mu.Lock()
-	n := max(m.dropped, protocol.MaxDeliver) - m.loan
+	n := max(m.dropped, protocol.MaxDeliver) + minShare - m.loan
 	m.dropped = 0
 	m.mu.Unlock()
 	if n <= 0 {

@@ -123,17 +123,18 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 		c.redirectCursors(ctx, named)
 		began = time.Now()
 	}
-	if err := c.readStarved(ctx, cursors); err != nil {
+	first, err := c.readStarved(ctx, cursors)
+	if err != nil {
 		return err
 	}
-	wait := fetchWait{began: began, minBytes: int(q.MinBytes), forNew: maxWaitOf(q), forStored: subscribeTimeout}
-	if err := c.awaitRecords(ctx, cursors, wait); err != nil {
+	wait := fetchWait{began: began, minBytes: int(q.MinBytes), maxWait: maxWaitOf(q)}
+	if err := c.awaitRecords(ctx, cursors, wait, k.grant); err != nil {
 		return err
 	}
 	if converters(cursors) > 1 { // serveCursors would use one core
 		k.convert(cursors)
 	}
-	if err := c.serveCursors(q, r, cursors); err != nil {
+	if err := c.serveCursors(q, r, cursors, first); err != nil {
 		return err
 	}
 	if k.memory.endLoan() { // the request's reservation ends with its response
@@ -221,14 +222,13 @@ func maxWaitOf(q *kmsg.FetchRequest) time.Duration {
 
 // fetchWait says what awaitRecords waits for.
 type fetchWait struct {
-	began     time.Time
-	minBytes  int
-	forNew    time.Duration // until minBytes have arrived
-	forStored time.Duration // until the first of the records that a partition already has arrives
+	began    time.Time
+	minBytes int
+	maxWait  time.Duration
 }
 
 // awaitRecords returns when the cursors have enough for a response, one has an error, or the client's wait is over.
-func (c *conn) awaitRecords(ctx context.Context, cursors []*cursor, w fetchWait) error {
+func (c *conn) awaitRecords(ctx context.Context, cursors []*cursor, w fetchWait, grant func([]*cursor)) error {
 	k := c.consumer
 	timer := time.NewTimer(requestTimeout)
 	defer timer.Stop()
@@ -237,17 +237,17 @@ func (c *conn) awaitRecords(ctx context.Context, cursors []*cursor, w fetchWait)
 		if err := c.subscribe(ctx, cursors); err != nil {
 			return err
 		}
-		k.grant(cursors)
+		grant(cursors)
 		queued, failed, coming, starting := 0, false, false, false
 		for _, cur := range cursors {
 			queued, failed = queued+cur.expanded, failed || cur.err != nil
 			starting = starting || cur.starting != nil
 			coming = coming || cur.err == nil && cur.received < cur.end()
 		}
-		wait := w.forNew
+		wait := w.maxWait
 		switch {
 		case queued == 0 && (coming || starting && !failed): // a Fetch returns stored records however short its wait is
-			wait = max(wait, w.forStored)
+			wait = max(wait, subscribeTimeout)
 		case failed || queued >= min(w.minBytes, minShare):
 			return nil
 		}
@@ -288,7 +288,7 @@ func (k *consumer) grant(cursors []*cursor) {
 }
 
 // serveCursors writes the response from what has arrived.
-func (c *conn) serveCursors(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor) error {
+func (c *conn) serveCursors(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor, first int) error {
 	size := 0
 	for _, cur := range cursors {
 		size += cur.unconverted()
@@ -302,25 +302,34 @@ func (c *conn) serveCursors(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors
 		}
 		out.made = b.bytes
 	}
-	records := c.fill(q, r, cursors, &out)
+	records := takeAll(cursors, first, min(int(q.MaxBytes), window), &out)
+	c.fill(q, r, cursors, records)
 	return c.request.respondFetch(r, records, out.size > allowance)
 }
 
-// fill completes the response, except for the batches of each partition, which it returns.
-func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor, out *fetchedBatches) (records [][][]byte) {
-	limit := min(int(q.MaxBytes), window)
-	records = make([][][]byte, 0, len(cursors))
+// takeAll returns the batches of each cursor for a response of limit bytes. It begins at the index first.
+func takeAll(cursors []*cursor, first, limit int, out *fetchedBatches) (records [][][]byte) {
+	records = make([][][]byte, len(cursors))
+	for i := range cursors {
+		at := (first + i) % len(cursors)
+		cur := cursors[at]
+		cur.take(out, min(out.size+cur.limit, limit))
+		records[at] = out.cut()
+		if len(records[at]) > 0 && cur.err == nil {
+			cur.droppedAt = time.Time{}
+		}
+	}
+	return records
+}
+
+// fill completes the response, except for the batches of each partition.
+func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor, records [][][]byte) {
 	r.Topics = make([]kmsg.FetchResponseTopic, len(q.Topics))
 	for i, t := range q.Topics {
 		r.Topics[i] = kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: make([]kmsg.FetchResponseTopicPartition, len(t.Partitions))}
 		for j, p := range t.Partitions {
-			cur, res, at := cursors[0], &r.Topics[i].Partitions[j], out.size
-			cursors = cursors[1:]
-			cur.take(out, min(at+cur.limit, limit))
-			if out.size > at && cur.err == nil {
-				cur.droppedAt = time.Time{}
-			}
-			records = append(records, out.cut())
+			cur, res, empty := cursors[0], &r.Topics[i].Partitions[j], len(records[0]) == 0
+			cursors, records = cursors[1:], records[1:]
 			res.Default()
 			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.ends.Visible), int64(cur.ends.Stable)
 			if cur.partition != nil {
@@ -329,14 +338,13 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 			if cur.starting != nil { // its end is unknown
 				res.ErrorCode, res.HighWatermark, res.LastStableOffset = kerr.NotLeaderForPartition.Code, -1, -1
 			}
-			if out.size == at && cur.queued == 0 && cur.err != nil && !cur.interrupted() {
+			if empty && cur.queued == 0 && cur.err != nil && !cur.interrupted() {
 				c.refuseFetch(cur, res)
 			}
 			c.request.responseSize += 64
 		}
 		c.request.responseSize += 64 + len(t.Topic)
 	}
-	return records
 }
 
 // refuseFetch reports the error of a cursor, and drops the cursor. A Fetch response has no room for the error's text.

@@ -33,21 +33,30 @@ func (k *consumer) dropReadAhead() {
 	k.accept(k.inbox.Take())
 }
 
-// readStarved waits for the records of the cursor that has been starved the longest. Otherwise the others could use the
-// loan, or complete the response, before its delivery arrives.
-func (c *conn) readStarved(ctx context.Context, cursors []*cursor) error {
+// readStarved waits for the records of the cursor that has been starved the longest, and returns its index, or else 0.
+// The response must take those first. Otherwise the other cursors could use up the loan or the response.
+func (c *conn) readStarved(ctx context.Context, cursors []*cursor) (first int, err error) {
 	var oldest *cursor
-	for _, cur := range cursors {
+	for i, cur := range cursors {
 		if cur.starved() && (oldest == nil || cur.droppedAt.Before(oldest.droppedAt)) {
-			oldest = cur
+			first, oldest = i, cur
 		}
 	}
 	if oldest == nil {
-		return nil
+		return 0, nil
 	}
-	oldest.droppedAt = time.Time{} // if it has no leader, it delays only this Fetch
-	k := c.consumer
-	defer func(turn int) { k.turn = turn }(k.turn) // it is an index into all the cursors
-	wait := fetchWait{began: time.Now(), minBytes: 1, forStored: c.broker.waitForLeaders(leaderWait)}
-	return c.awaitRecords(ctx, []*cursor{oldest}, wait)
+	oldest.droppedAt = time.Now() // it has had its turn, whatever the result
+	alone := []*cursor{oldest}
+	if err := c.subscribe(ctx, alone); err != nil {
+		return 0, err
+	}
+	if oldest.sub == nil { // it may have no leader
+		return 0, nil
+	}
+	grant := func([]*cursor) {
+		if oldest.sub != nil {
+			oldest.grant(minShare) // more would not fit in the loan
+		}
+	}
+	return first, c.awaitRecords(ctx, alone, fetchWait{began: time.Now(), minBytes: 1}, grant)
 }

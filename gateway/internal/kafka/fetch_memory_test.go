@@ -9,7 +9,12 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
+
+func (e *env) publishTo(partition, size int) {
+	e.publish(client.Message{Partition: client.Partition(uint32(partition)), Value: make([]byte, size)})
+}
 
 // advance fetches from the offsets and moves them on. It returns the partitions that had records.
 func (s *socket) advance(offsets []int64) (served []int) {
@@ -31,7 +36,7 @@ func (s *socket) advance(offsets []int64) (served []int) {
 func (e *env) readBesideBusyPartition(s *socket, partitions int) []int64 {
 	offsets := make([]int64, partitions)
 	for range 3 {
-		e.publish(client.Message{Partition: client.Partition(0), Value: []byte("small")})
+		e.publishTo(0, 10)
 		testenv.Sleep(time.Second)
 		s.advance(offsets)
 	}
@@ -47,8 +52,8 @@ func TestFetchResumesPartitionsBesideABusyOneAfterMemoryWasFull(t *testing.T) {
 
 		memory := &e.gateways[0].memory
 		memory.add(DefaultMemory)
-		for _, p := range []uint32{1, 2, 3} {
-			e.publish(client.Message{Partition: client.Partition(p), Value: []byte("dropped")})
+		for _, p := range []int{1, 2, 3} {
+			e.publishTo(p, 10)
 		}
 		synctest.Wait()
 		memory.add(-DefaultMemory)
@@ -65,7 +70,7 @@ func TestFetchServesAMessageTooLargeToReadAheadBesideABusyPartition(t *testing.T
 		s := e.socket()
 		s.fetch(fetchFrom(0, 0))
 
-		e.publish(client.Message{Partition: client.Partition(1), Value: make([]byte, 300<<10)})
+		e.publishTo(1, 300<<10)
 		require.Equal(t, []int64{3, 1}, e.readBesideBusyPartition(s, 2))
 
 		testenv.Sleep(cursorIdle)
@@ -73,25 +78,106 @@ func TestFetchServesAMessageTooLargeToReadAheadBesideABusyPartition(t *testing.T
 	})
 }
 
-func TestShareFetchServesAMessageTooLargeToReadAheadBesideABusyPartition(t *testing.T) {
+func TestFetchServesAStarvedBatchBeyondItsLimitsFirst(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
-		e.limitMemory(512 << 10)
-		e.createTopic("orders", 2)
-		e.ensureWorkers()
-		k := e.taker()
-		require.Empty(t, k.take(10))
-
-		e.publish(client.Message{Partition: client.Partition(1), Value: make([]byte, 300<<10)})
-		taken := 0
-		for range 2 {
-			e.publish(client.Message{Partition: client.Partition(0), Value: []byte("small")})
-			testenv.Sleep(time.Second)
-			k.take(10)
-			taken += len(k.values)
-		}
-		require.Equal(t, 3, taken)
+		s := e.withStarvedPartition()
+		q := fetchFrom(1, 0)
+		q.MaxBytes = 100 << 10
+		s.send(q)
+		require.Len(t, s.fetched(q)[1].Records, 1)
 	})
+}
+
+// withStarvedPartition returns a consumer at the offsets 1 and 0. A small message of partition 0 is read ahead, and a
+// large one of partition 1 was dropped.
+func (e *env) withStarvedPartition() *socket {
+	e.limitMemory(512 << 10)
+	e.createTopic("orders", 2)
+	s, offsets := e.socket(), make([]int64, 2)
+	s.advance(offsets)
+	e.publishTo(0, 10)
+	e.publishTo(1, 600<<10)
+	synctest.Wait()
+	require.Equal(e.t, []int{0}, s.advance(offsets), "what is queued does not wait for memory")
+	e.publishTo(0, 10)
+	testenv.Sleep(memoryWait)
+	return s
+}
+
+func TestFetchServesAStarvedPartitionAfterALongWaitForMemory(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		s, q := e.withStarvedPartition(), fetchFrom(1, 0)
+		memory := &e.gateways[0].memory
+		memory.add(DefaultMemory)
+		s.send(q)
+		testenv.Sleep(subscribeTimeout + time.Second)
+		memory.add(-DefaultMemory)
+		require.Len(t, s.fetched(q)[1].Records, 1)
+	})
+}
+
+func TestShareFetchServesLargeMessagesBesideABusyPartition(t *testing.T) {
+	for memory, maxBytes := range map[int64]int32{512 << 10: window, DefaultMemory: 100 << 10} {
+		testenv.Run(t, func(t *testing.T) {
+			e := start(t)
+			e.limitMemory(memory)
+			e.createTopic("orders", 3)
+			e.ensureWorkers()
+			k := e.taker()
+			require.Empty(t, k.take(10))
+
+			served := map[int]bool{}
+			sizes := []int{10, 600 << 10, 700 << 10}
+			for range 2 * len(sizes) {
+				for p, size := range sizes {
+					e.publishTo(p, size)
+				}
+				testenv.Sleep(time.Second)
+				q := k.request(10)
+				q.MaxBytes = maxBytes
+				require.NotContains(t, k.result(k.ask(q)), "#2")
+				for _, value := range k.values {
+					served[len(value)] = true
+				}
+			}
+			require.Len(t, served, len(sizes), "with %d bytes", memory)
+		})
+	}
+}
+
+func TestShareFetchServesAPassedOverMessageNextUnlessPrioritiesAreStrict(t *testing.T) {
+	const large, urgent = 600 << 10, 20
+	for want, options := range map[int][]client.QueueOption{large: nil, urgent: {client.StrictLanes()}} {
+		testenv.Run(t, func(t *testing.T) {
+			e := start(t)
+			e.limitMemory(512 << 10)
+			e.createTopic("orders", 2)
+			e.ensureWorkers(options...)
+			k := e.taker()
+			require.Empty(t, k.take(10))
+			e.publishTo(0, 10)
+			e.publishTo(1, large)
+			testenv.Sleep(time.Second)
+			require.Equal(t, "0-0#1", k.take(10))
+
+			e.publish(client.Message{Partition: client.Partition(0), Lane: client.Critical, Value: make([]byte, urgent)})
+			testenv.Sleep(time.Second)
+			k.take(1)
+			require.Equal(t, want, len(k.values[0]))
+		})
+	}
+}
+
+func TestLoanHasRoomForSmallDeliveriesBeforeTheDroppedOne(t *testing.T) {
+	k, _ := withCompressedBacklogs(t, 0, 0, 0)
+	k.memory.conn.server.memory.limit = 0
+	require.NoError(t, k.memory.borrow(t.Context(), &exchange{conn: k.memory.conn}))
+	for _, size := range []int{10, protocol.MaxDeliver} {
+		frames, _ := k.memory.allocate(size)
+		require.Equal(t, size, len(frames))
+	}
 }
 
 // Each Fetch serves the partition that has waited the longest, even if the client never changes their order.
@@ -103,9 +189,7 @@ func TestFetchServesEveryBusyPartitionAtAnyMemory(t *testing.T) {
 			e := start(t)
 			e.limitMemory(memory)
 			e.createTopic("orders", partitions)
-			refill := func(p int) {
-				e.publish(client.Message{Partition: client.Partition(uint32(p)), Value: make([]byte, sizes[p%len(sizes)])})
-			}
+			refill := func(p int) { e.publishTo(p, sizes[p%len(sizes)]) }
 			for p := range partitions {
 				refill(p)
 			}

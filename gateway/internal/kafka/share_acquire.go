@@ -111,7 +111,7 @@ func (a *acquisition) advance(ctx context.Context) bool {
 	}
 	a.starved = false
 	full := a.missing <= 0 || a.room <= 0 || a.nearLimit
-	if !full && !a.askForSuspect() {
+	if !full && !a.askForSuspect() && !a.askPassedOver() {
 		records, bytes := a.missing, a.room
 		for i := range a.topics { // each request begins with another topic
 			t := a.topics[(a.fetches+uint64(i))%uint64(len(a.topics))]
@@ -153,16 +153,20 @@ func (a *acquisition) offers(p *sharePartition, lane protocol.Lane) bool {
 	return p.wanted && p.ready[lane] > 0 && (a.taken == 0 || a.short[p] <= 0 || p.topic.strict)
 }
 
+// presentLanes returns the lanes in which a partition of the topic offers messages.
+func (a *acquisition) presentLanes(t *shareTopic) (present [protocol.Lanes]bool) {
+	for _, p := range t.partitions {
+		for l := range protocol.Lanes {
+			present[l] = present[l] || a.offers(p, l)
+		}
+	}
+	return present
+}
+
 // askTopic requests at most limit records of a queue, in the order of its priorities, and returns their number.
 func (a *acquisition) askTopic(t *shareTopic, limit int) (asked int) {
 	for asked < limit {
-		var present [protocol.Lanes]bool
-		for _, p := range t.partitions {
-			for l := range protocol.Lanes {
-				present[l] = present[l] || a.offers(p, l)
-			}
-		}
-		lane, alone := t.lanes.Pick(present, t.strict)
+		lane, alone := t.lanes.Pick(a.presentLanes(t), t.strict)
 		if lane == protocol.Lanes {
 			break
 		}

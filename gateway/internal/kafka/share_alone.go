@@ -76,6 +76,9 @@ func (a *acquisition) noteAnswer(p *sharePartition, flags uint8) {
 		a.yields = false
 		return
 	}
+	if !a.starved { // another member has taken the record
+		p.passedOver = 0
+	}
 	if p.askedAlone() && flags&protocol.PoolSuspect != 0 { // the member holds other records, perhaps through another gateway
 		a.yields = true
 	}

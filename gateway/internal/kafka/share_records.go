@@ -36,6 +36,7 @@ func (a *acquisition) take(p *sharePartition, d *native.Delivery) (surplus []pro
 	a.short[p] -= records
 	if d.Frames == nil {
 		a.starved = true
+		a.passOver(p)
 		p.topic.recordSize = max(p.topic.recordSize, d.Size/max(records, 1))
 		return grants
 	}
@@ -113,6 +114,7 @@ func (a *acquisition) takeFrame(p *sharePartition, f protocol.Frame, grants []pr
 			longer = longer[:from+compressBatch(longer[from:], a.conn.codec)]
 		}
 		if a.taken > 0 && len(longer)-from > a.room {
+			a.passOver(p)
 			a.missing = 0
 			break
 		}
@@ -145,6 +147,7 @@ func (a *acquisition) makeRoom(n int) (err error) {
 func (a *acquisition) add(p *sharePartition, lease uint64, b acquiredBatch) {
 	p.hold(lockedRange{b.base, b.end, lease, a.requests, time.Since(a.began)})
 	a.results[p].batches = append(a.results[p].batches, b)
+	p.passedOver = 0
 	a.retries = a.retries || b.attempt > 1
 	a.taken += int(b.end - b.base)
 	a.missing -= int(b.end - b.base)
