@@ -59,7 +59,7 @@ type cursor struct {
 
 	err error // it follows the queue
 
-	droppedAt time.Time // since when it has waited for records that were dropped for lack of memory; zero = it does not
+	waitingSince time.Time // since when its records have been dropped or displaced for lack of memory; zero = they have not
 }
 
 // subscribe starts the subscription without credit.
@@ -99,7 +99,7 @@ func (cur *cursor) stop() {
 	cur.discard()
 	*cur = cursor{key: cur.key, name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID,
 		codec: cur.codec, isolation: cur.isolation, next: cur.next, ends: cur.ends, lastSize: cur.lastSize, redirect: cur.redirect,
-		droppedAt: cur.droppedAt}
+		waitingSince: cur.waitingSince}
 }
 
 func (cur *cursor) discard() {
@@ -159,7 +159,7 @@ func (cur *cursor) accept(d native.Delivery) {
 		cur.err = d.Err
 	case d.Frames == nil:
 		cur.err = errNoMemory
-		cur.markDropped()
+		cur.markWaiting()
 	default:
 		cur.err = d.EachFrame(func(f protocol.Frame) (bool, error) {
 			base, end := f.Span()
@@ -384,6 +384,13 @@ func (m *readAhead) borrow(ctx context.Context, x *exchange) error {
 	defer m.mu.Unlock()
 	m.loan += n
 	return nil
+}
+
+// usesLoan reports whether a delivery is held for which the budget had no room.
+func (m *readAhead) usesLoan() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.lent > 0
 }
 
 // endLoan reports whether a part of the loan is still in use.

@@ -315,8 +315,11 @@ func takeAll(cursors []*cursor, first, limit int, out *fetchedBatches) (records 
 		cur := cursors[at]
 		cur.take(out, min(out.size+cur.limit, limit))
 		records[at] = out.cut()
-		if len(records[at]) > 0 && cur.err == nil {
-			cur.droppedAt = time.Time{}
+		switch served := len(records[at]) > 0; {
+		case served && cur.err == nil:
+			cur.waitingSince = time.Time{}
+		case !served && cur.queued > 0 && at < first: // the client's order might have served it
+			cur.markWaiting()
 		}
 	}
 	return records

@@ -10,15 +10,15 @@ import (
 // memoryWait is how long a partition whose records were dropped yields to the other partitions of its consumer.
 const memoryWait = 250 * time.Millisecond
 
-func (cur *cursor) markDropped() {
-	if cur.droppedAt.IsZero() {
-		cur.droppedAt = time.Now()
+func (cur *cursor) markWaiting() {
+	if cur.waitingSince.IsZero() {
+		cur.waitingSince = time.Now()
 	}
 }
 
-// starved reports whether the cursor has nothing to serve, and has yielded for long enough.
+// starved reports whether the cursor has yielded for long enough.
 func (cur *cursor) starved() bool {
-	return !cur.droppedAt.IsZero() && cur.queued == 0 && time.Since(cur.droppedAt) >= memoryWait
+	return !cur.waitingSince.IsZero() && time.Since(cur.waitingSince) >= memoryWait
 }
 
 // dropReadAhead frees all deliveries. The cursors of the current Fetch stay, to remember how long they have waited.
@@ -26,7 +26,7 @@ func (k *consumer) dropReadAhead() {
 	k.dropOmitted(true)
 	for _, cur := range k.cursors {
 		if cur.next < cur.end() {
-			cur.markDropped()
+			cur.markWaiting()
 		}
 		k.stop(cur)
 	}
@@ -38,14 +38,14 @@ func (k *consumer) dropReadAhead() {
 func (c *conn) readStarved(ctx context.Context, cursors []*cursor) (first int, err error) {
 	var oldest *cursor
 	for i, cur := range cursors {
-		if cur.starved() && (oldest == nil || cur.droppedAt.Before(oldest.droppedAt)) {
+		if cur.starved() && (oldest == nil || cur.waitingSince.Before(oldest.waitingSince)) {
 			first, oldest = i, cur
 		}
 	}
 	if oldest == nil {
 		return 0, nil
 	}
-	oldest.droppedAt = time.Now() // it has had its turn, whatever the result
+	oldest.waitingSince = time.Now() // it has had its turn, whatever the result
 	alone := []*cursor{oldest}
 	if err := c.subscribe(ctx, alone); err != nil {
 		return 0, err

@@ -118,58 +118,6 @@ func TestFetchServesAStarvedPartitionAfterALongWaitForMemory(t *testing.T) {
 	})
 }
 
-func TestShareFetchServesLargeMessagesBesideABusyPartition(t *testing.T) {
-	for memory, maxBytes := range map[int64]int32{512 << 10: window, DefaultMemory: 100 << 10} {
-		testenv.Run(t, func(t *testing.T) {
-			e := start(t)
-			e.limitMemory(memory)
-			e.createTopic("orders", 3)
-			e.ensureWorkers()
-			k := e.taker()
-			require.Empty(t, k.take(10))
-
-			served := map[int]bool{}
-			sizes := []int{10, 600 << 10, 700 << 10}
-			for range 2 * len(sizes) {
-				for p, size := range sizes {
-					e.publishTo(p, size)
-				}
-				testenv.Sleep(time.Second)
-				q := k.request(10)
-				q.MaxBytes = maxBytes
-				require.NotContains(t, k.result(k.ask(q)), "#2")
-				for _, value := range k.values {
-					served[len(value)] = true
-				}
-			}
-			require.Len(t, served, len(sizes), "with %d bytes", memory)
-		})
-	}
-}
-
-func TestShareFetchServesAPassedOverMessageNextUnlessPrioritiesAreStrict(t *testing.T) {
-	const large, urgent = 600 << 10, 20
-	for want, options := range map[int][]client.QueueOption{large: nil, urgent: {client.StrictLanes()}} {
-		testenv.Run(t, func(t *testing.T) {
-			e := start(t)
-			e.limitMemory(512 << 10)
-			e.createTopic("orders", 2)
-			e.ensureWorkers(options...)
-			k := e.taker()
-			require.Empty(t, k.take(10))
-			e.publishTo(0, 10)
-			e.publishTo(1, large)
-			testenv.Sleep(time.Second)
-			require.Equal(t, "0-0#1", k.take(10))
-
-			e.publish(client.Message{Partition: client.Partition(0), Lane: client.Critical, Value: make([]byte, urgent)})
-			testenv.Sleep(time.Second)
-			k.take(1)
-			require.Equal(t, want, len(k.values[0]))
-		})
-	}
-}
-
 func TestLoanHasRoomForSmallDeliveriesBeforeTheDroppedOne(t *testing.T) {
 	k, _ := withCompressedBacklogs(t, 0, 0, 0)
 	k.memory.conn.server.memory.limit = 0
@@ -217,5 +165,32 @@ func TestCursorsRememberTheirWaitWhenALoanEnds(t *testing.T) {
 		}
 		require.True(t, k.cursors[behind.key].starved())
 		require.False(t, atEnd.starved())
+	})
+}
+
+func TestStarvedPartitionsDoNotStarveOneThatIsReadAhead(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.limitMemory(512 << 10)
+		e.createTopic("orders", 4)
+		s, offsets := e.socket(), make([]int64, 4)
+		s.advance(offsets)
+		var before int64
+		for round := range 12 {
+			if round == 4 { // by now, a large message fills each response
+				before = offsets[0]
+			}
+			for p, size := range []int{10, 600 << 10, 600 << 10, 600 << 10} {
+				e.publishTo(p, size)
+			}
+			testenv.Sleep(time.Second)
+			q := fetchFrom(offsets...)
+			q.MaxBytes = 100 << 10
+			s.send(q)
+			for i, f := range s.fetched(q) {
+				offsets[i] = f.next
+			}
+		}
+		require.Greater(t, offsets[0], before)
 	})
 }

@@ -21,6 +21,7 @@ const (
 type acquisition struct {
 	*shareSession
 	request *exchange
+	first   *sharePartition // it was passed over, and begins the response; may be nil
 
 	missing int  // records that the response still takes
 	bytes   int  // that it takes in all
@@ -50,7 +51,7 @@ func (s *shareSession) acquire(ctx context.Context, records, bytes int, wait tim
 		a.missing /= 2
 	}
 	s.resolveTopics(ctx)
-	s.fetches++
+	a.first = s.beginTurn()
 	defer a.remember()
 	began, timer := time.Now(), time.NewTimer(maxShareWait)
 	defer timer.Stop()
@@ -114,7 +115,7 @@ func (a *acquisition) advance(ctx context.Context) bool {
 	if !full && !a.askForSuspect() && !a.askPassedOver() {
 		records, bytes := a.missing, a.room
 		for i := range a.topics { // each request begins with another topic
-			t := a.topics[(a.fetches+uint64(i))%uint64(len(a.topics))]
+			t := a.topics[(a.topicTurn+uint64(i))%uint64(len(a.topics))]
 			n := a.askTopic(t, min(records, a.fitting(t, bytes)))
 			records -= n
 			bytes -= n * t.recordSize

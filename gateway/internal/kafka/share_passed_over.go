@@ -14,34 +14,49 @@ import (
 func (a *acquisition) passOver(p *sharePartition) {
 	served := a.results[p] != nil && len(a.results[p].batches) > 0
 	if !served {
-		p.passedOver = cmp.Or(p.passedOver, a.fetches)
+		p.passedOver = cmp.Or(p.passedOver, a.requests)
 	}
 }
 
-// askPassedOver begins an empty response with the partition that was passed over first, and reports whether it did.
+// beginTurn returns the partition that was passed over first, or nil if the next topic begins the response. The latter
+// happens in at least every second response, so that large records do not starve the other partitions either.
+func (s *shareSession) beginTurn() (first *sharePartition) {
+	for _, p := range s.partitions {
+		due := p.passedOver != 0 && p.wanted && !s.outOfTurn
+		if due && (first == nil || p.passedOver < first.passedOver) {
+			first = p
+		}
+	}
+	s.outOfTurn = first != nil
+	if !s.outOfTurn {
+		s.topicTurn++
+	}
+	return first
+}
+
+// askPassedOver asks only a.first for one record if the response still waits for that, and reports whether it did.
 func (a *acquisition) askPassedOver() bool {
-	if a.taken > 0 {
+	p := a.first
+	if p == nil || p.passedOver == 0 || p.asking || a.taken > 0 {
 		return false
 	}
-	var next *sharePartition
-	for _, p := range a.partitions {
-		waits := p.passedOver != 0 && p.wanted && !p.asking
-		if waits && (next == nil || p.passedOver < next.passedOver) {
-			next = p
-		}
+	flags := p.flags &^ protocol.CreditSuspect // the lane in which it was met
+	if p.topic.strict {
+		flags = a.skipOutrankedLanes(p.topic)
 	}
-	if next == nil {
-		return false
-	}
-	flags := next.flags &^ protocol.CreditSuspect // the lane in which it was met
-	if next.topic.strict {
-		for lane, present := range a.presentLanes(next.topic) {
-			if present {
-				flags = lanes.Only(protocol.Lane(lane))
-				break
-			}
-		}
-	}
-	a.ask(next, 1, flags)
+	a.ask(p, 1, flags)
 	return true
+}
+
+// skipOutrankedLanes returns credit flags that skip the lanes below the highest that offers messages. Higher ones are
+// not skipped, because a record that was just given back may not be reported yet.
+func (a *acquisition) skipOutrankedLanes(t *shareTopic) uint32 {
+	skipped := lanes.Only(protocol.LaneCritical)
+	for lane, present := range a.presentLanes(t) {
+		skipped &= lanes.Only(protocol.Lane(lane))
+		if present {
+			break
+		}
+	}
+	return skipped
 }

@@ -56,7 +56,8 @@ type shareSession struct {
 	mu         sync.Mutex // held during a request
 	epoch      int32      // of the next request
 	requests   uint64
-	fetches    uint64 // requests that asked for records
+	topicTurn  uint64 // chooses the topic that is asked first
+	outOfTurn  bool   // the last response began with a partition that had been passed over
 	inHand     lastResponse
 	topics     []*shareTopic
 	partitions map[sharePartitionID]*sharePartition
