@@ -418,7 +418,7 @@ func (a *audit) queue(p *broker.Partition) {
 		return
 	}
 	require.True(a.t, info.Counts.Balanced(), "%s: %+v", a.note, info.Counts)
-	require.Equal(a.t, p.Visible().Offset, info.Counts.Accepted, a.note)
+	require.Equal(a.t, p.Visible().Offset-a.known.queueStart, info.Counts.Accepted, a.note)
 	c, err := consume(p, 99)
 	require.NoError(a.t, err, a.note)
 	defer c.Close()

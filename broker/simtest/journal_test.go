@@ -12,22 +12,23 @@ import (
 type kind uint8
 
 const (
-	factSent      kind = iota // value may be in topic from now on
-	factRefused               // value is not there: the broker said that nothing happened
-	factWritten               // value is at offset, as far as a killed process goes
-	factDurable               // value is at offset, also after a power cut
-	factDelayed               // value waits for its time, durably: it fires once, not before due
-	factCalling               // a client cancels value
-	factCalledOff             // value never fires
-	factSettling              // a client acks offset, or declares it dead
-	factAcked                 // offset is acked, durably
-	factDead                  // offset is to become a dead letter, durably
-	factCommitted             // the group's position in topic is offset, durably
-	factQueue                 // the subscription is there
-	factMade                  // topic is there
-	factDeleting              // topic may be gone
-	factDeleted               // topic is gone
-	factKept                  // what lies below offset was removed by nobody yet
+	factSent       kind = iota // value may be in topic from now on
+	factRefused                // value is not there: the broker said that nothing happened
+	factWritten                // value is at offset, as far as a killed process goes
+	factDurable                // value is at offset, also after a power cut
+	factDelayed                // value waits for its time, durably: it fires once, not before due
+	factCalling                // a client cancels value
+	factCalledOff              // value never fires
+	factSettling               // a client acks offset, or declares it dead
+	factAcked                  // offset is acked, durably
+	factDead                   // offset is to become a dead letter, durably
+	factCommitted              // the group's position in topic is offset, durably
+	factQueueStart             // the subscription is about to be created at the offset
+	factQueue                  // the subscription is there
+	factMade                   // topic is there
+	factDeleting               // topic may be gone
+	factDeleted                // topic is gone
+	factKept                   // what lies below offset was removed by nobody yet
 )
 
 // fact is one thing that the clients of a world know.
@@ -86,21 +87,22 @@ type version struct {
 
 // known is a prefix of a journal, digested.
 type known struct {
-	facts     int
-	sent      map[string]map[string]bool // values by topic
-	values    map[string]string          // all that were sent, each by itself: see text
-	refused   map[string]bool
-	written   map[string][]string // values by topic and offset
-	durable   map[string]uint64   // the durable end, by topic
-	at        map[string]map[uint64]string
-	delays    map[string]*delay
-	settling  map[uint64]bool
-	acked     map[uint64]bool
-	dead      map[uint64]bool
-	committed map[string]uint64
-	queue     bool
-	topics    map[string]kind
-	latest    map[string]version // of each key of the table
+	facts      int
+	sent       map[string]map[string]bool // values by topic
+	values     map[string]string          // all that were sent, each by itself: see text
+	refused    map[string]bool
+	written    map[string][]string // values by topic and offset
+	durable    map[string]uint64   // the durable end, by topic
+	at         map[string]map[uint64]string
+	delays     map[string]*delay
+	settling   map[uint64]bool
+	acked      map[uint64]bool
+	dead       map[uint64]bool
+	committed  map[string]uint64
+	queue      bool
+	queueStart uint64 // retention may have removed messages before the queue was created
+	topics     map[string]kind
+	latest     map[string]version // of each key of the table
 }
 
 func newKnown() *known {
@@ -155,6 +157,10 @@ func (k *known) learn(f fact) {
 		k.dead[f.offset] = true
 	case factCommitted:
 		k.committed[f.topic+"/"+f.key] = f.offset
+	case factQueueStart:
+		if !k.queue { // one that was acknowledged must keep its start
+			k.queueStart = f.offset
+		}
 	case factQueue:
 		k.queue = true
 	case factMade, factDeleting, factDeleted:

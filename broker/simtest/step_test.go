@@ -68,6 +68,9 @@ func (w *world) lease() {
 		return
 	}
 	if w.w == nil {
+		if _, err := p.Topic().Subscription(&protocol.SubscriptionName{Name: workers}); err != nil {
+			w.j.note(fact{kind: factQueueStart, offset: p.Start()})
+		}
 		c, err := consume(p, 1)
 		if !w.fine(err) {
 			return
