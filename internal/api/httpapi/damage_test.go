@@ -2,12 +2,15 @@ package httpapi_test
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -29,5 +32,31 @@ func TestReceiveSurvivesDamageOnTheLeader(t *testing.T) {
 		leased := on[1].ok("POST" + q + "/receive?wait=10s")
 		on[1].ok("POST"+q+"/ack", leased.receipts()).has("count", "1")
 		require.NotEqual(t, leader.Index, c.Leader("t", 0).Index)
+	})
+}
+
+func TestPagesContinueBesideADamagedPartition(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		a := serve(t, testenv.Start(t, brokertest.Options{Dir: dir}))
+		a.topic("t", 2)
+		a.ok(postMessages+"?partition=1", strings.Repeat("a", 3000))
+		testenv.Sleep(3 * time.Second) // until the frame has left the write buffer
+		segments, err := filepath.Glob(filepath.Join(dir, "*", "*", "1", "*.wal"))
+		require.NoError(t, err)
+		require.Len(t, segments, 1)
+		f, err := os.OpenFile(segments[0], os.O_WRONLY, 0)
+		require.NoError(t, err)
+		_, err = f.WriteAt([]byte("X"), 2500)
+		require.NoError(t, errors.Join(err, f.Close()))
+
+		cursor := "0.0"
+		for range 10 {
+			a.ok(postMessages+"?partition=0", "sound")
+			page := a.ok(getMessages + "?cursor=" + cursor)
+			page.has("*.value", "sound")
+			cursor = page.Header.Get("Millrace-Cursor")
+		}
+		a.do(getMessages+"?cursor="+cursor).has("code", "CORRUPT")
 	})
 }

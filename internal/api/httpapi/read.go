@@ -295,6 +295,7 @@ func (r *reader) scanPartitions(ctx context.Context, subs []*native.Subscription
 		unread = slices.Concat(unread[lead:lead+1], unread[:lead], unread[lead+1:])
 	}
 	r.more = false
+	var damage error // reported last, so that the order does not decide which partitions can be read
 	for i, s := range unread {
 		p := &r.parts[s.Slot]
 		partitionsLeft := len(unread) - i
@@ -302,12 +303,15 @@ func (r *reader) scanPartitions(ctx context.Context, subs []*native.Subscription
 		if i == 0 {                                                       // it also gets what the others cannot use
 			p.quota = max(p.quota, limit-r.count-r.demand(unread[1:], p.quota))
 		}
-		if err := r.scanPart(ctx, s, intakes[s.Slot], p); err != nil {
+		switch err := r.scanPart(ctx, s, intakes[s.Slot], p); {
+		case errors.Is(err, protocol.Corrupt):
+			damage = cmp.Or(damage, err)
+		case err != nil:
 			return err
 		}
 		r.more = r.more || r.backlog(s) > 0
 	}
-	return nil
+	return damage
 }
 
 // chooseLead returns which of n partitions is read first. Only that one is certain to find room in the response, so a
