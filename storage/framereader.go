@@ -183,7 +183,7 @@ func (r *FrameReader) Head(offset uint64) (end uint64, p protocol.Prelude, err e
 	return end, f.Prelude(), nil
 }
 
-// read returns the frame of s with the index or offset v.
+// read returns the frame of s with the index or offset v. After errGone, the caller looks up s and end again.
 func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (protocol.Frame, error) {
 	if r.seg != s || r.end.truncations != end.truncations {
 		if err := r.move(s); err != nil {
@@ -199,6 +199,10 @@ func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (pro
 	if err != nil && !lost && isCorrupt(err) { // a frame before the target is damaged; an index lookup may get past it
 		r.restart()
 		f, err = r.find(by, v)
+	}
+	// A read by index reaches up to the written end, so its window can include bytes that were truncated meanwhile.
+	if err != nil && by == index.ByIndex && r.log.writtenMark().truncations != end.truncations {
+		err = errGone
 	}
 	for r.recordDamage(err) {
 		r.restart()

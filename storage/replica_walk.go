@@ -31,9 +31,10 @@ func (r *Replica) Walk(from, to uint64, visit func(protocol.Frame) bool) (last u
 	l := r.log
 	frames := l.FrameReader()
 	defer frames.Close()
+	end := l.writtenMark()
 	for err = errGone; errors.Is(err, errGone); { // compaction replaced the segment
 		s := l.segmentForIndex(from)
-		if s == nil || from < s.firstIndex || from > l.Written().Index {
+		if s == nil || from < s.firstIndex || from > end.Index {
 			return 0, 0, ErrNoFrame
 		}
 		err = frames.move(s)
@@ -41,7 +42,7 @@ func (r *Replica) Walk(from, to uint64, visit func(protocol.Frame) bool) (last u
 	if err != nil {
 		return 0, 0, err
 	}
-	s, end := frames.seg, l.writtenMark()
+	s := frames.seg
 	if sealed := s.sealed.Load(); sealed != nil {
 		to = min(to, sealed.Index)
 	}
@@ -51,6 +52,9 @@ func (r *Replica) Walk(from, to uint64, visit func(protocol.Frame) bool) (last u
 	}
 	for last = from; ; last++ {
 		f, err := frames.read(s, end, index.ByIndex, last)
+		if errors.Is(err, errGone) { // later frames were truncated
+			return r.Walk(last, to, visit)
+		}
 		if err != nil {
 			return 0, 0, err
 		}

@@ -243,6 +243,9 @@ func (s *segment) limit(end mark) int64 {
 	if e := s.sealed.Load(); e != nil && s.firstIndex <= end.Index {
 		return e.size
 	}
+	if end.seg != nil && end.seg.id == s.id { // a truncation has reopened the segment since the mark was taken
+		return end.pos
+	}
 	return 0
 }
 

@@ -129,13 +129,18 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 	} else {
 		again = s
 	}
-	l.segments.Store(&kept)
 	l.deleting = append(l.deleting, list[n+1:]...)
 	if l.replica != nil {
 		l.replica.truncatingTo = m.Index
 	}
 	l.manifest.CutTo = &m.pos
-	if err := l.writeManifest(); err != nil {
+	err := l.writeManifestOf(kept, 0)
+	if m.pos < again.scanPointAt.Load() {
+		again.scanPointAt.Store(0)
+	}
+	m.seg = again
+	l.publishTruncation(kept, m, s) // also after an error, because the manifest may have changed
+	if err != nil {
 		return l.fail(err)
 	}
 	for _, gone := range list[n+1:] {
@@ -148,26 +153,10 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 			return l.fail(err)
 		}
 	}
-	if m.pos < again.scanPointAt.Load() {
-		again.scanPointAt.Store(0)
-	}
-	m.seg = again
-	l.endMu.Lock()
-	l.truncations++
-	m.truncations = l.truncations
-	l.written = m
-	l.journaled, l.bypassed, l.stored = 0, m.Index, 0 // only the flush below makes the remaining frames durable
-	if l.synced.Index > m.Index {
-		l.synced = m
-	}
-	if l.replica != nil {
-		l.replica.truncated(m, s)
-	}
-	l.endMu.Unlock()
 	if err := l.openActive(); err != nil {
 		return l.fail(err)
 	}
-	err := again.space.Cut(m.pos, false, func() error {
+	err = again.space.Cut(m.pos, false, func() error {
 		if err := again.file.Truncate(m.pos); err != nil {
 			return err
 		}
@@ -188,6 +177,24 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 	l.synced = l.written
 	l.endMu.Unlock()
 	return nil
+}
+
+// publishTruncation shows readers the remaining segments together with their new end, which was in the segment old. The
+// last segment has no other record of its size, so it would look empty if it were published earlier.
+func (l *Log) publishTruncation(kept []*segment, end mark, old *segment) {
+	l.endMu.Lock()
+	defer l.endMu.Unlock()
+	l.segments.Store(&kept)
+	l.truncations++
+	end.truncations = l.truncations
+	l.written = end
+	l.journaled, l.bypassed, l.stored = 0, end.Index, 0 // only the truncation's flush makes the remaining frames durable
+	if l.synced.Index > end.Index {
+		l.synced = end
+	}
+	if l.replica != nil {
+		l.replica.truncated(end, old)
+	}
 }
 
 // finishTruncation completes a truncation of s, the last segment, that a crash interrupted.

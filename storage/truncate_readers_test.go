@@ -1,0 +1,110 @@
+package storage
+
+import (
+	"path"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// A former leader truncates its log while its committed frames are scrubbed, compared or applied.
+
+const committedFrames = 3
+
+// withUncommittedTail runs a test with a tail in the segment of the committed frames, and with one that has sealed it.
+func withUncommittedTail(t *testing.T, test func(t *testing.T, b *busyStore, r *testReplica)) {
+	for name, frames := range map[string]int{"one segment": 10, "several segments": 600} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newBusyStore(t, 2, StoreOptions{})
+				replica, _, err := b.OpenReplica("p", LogOptions{SegmentBytes: 64 << 10}, func() {})
+				require.NoError(t, err)
+				r := &testReplica{replica, t, b.disk}
+				r.lead(1, frames)
+				synctest.Wait()
+				b.drainBuffers()
+				r.SetCommitted(committedFrames)
+				test(t, b, r)
+				require.EqualValues(t, committedFrames, r.log.Written().Index)
+				require.Zero(t, r.log.Damaged())
+			})
+		})
+	}
+}
+
+// committedReads are the ways to read the committed frames. Each returns the last index that it saw.
+var committedReads = map[string]func(r *testReplica) (last uint64, err error){
+	"Read": func(r *testReplica) (last uint64, err error) {
+		frames := r.log.FrameReader()
+		defer frames.Close()
+		for err == nil && last < committedFrames {
+			last++
+			_, err = frames.Read(last)
+		}
+		return last, err
+	},
+	"Walk": func(r *testReplica) (last uint64, err error) {
+		_, _, err = r.Walk(1, committedFrames, func(f protocol.Frame) bool {
+			last++
+			return f.Index() == last
+		})
+		return last, err
+	},
+}
+
+func TestCommittedFramesAreReadableDuringATruncation(t *testing.T) {
+	for _, read := range committedReads {
+		withUncommittedTail(t, func(t *testing.T, b *busyStore, r *testReplica) {
+			reads := 0
+			b.on(func(op vfs.Op) error {
+				if strings.HasPrefix(path.Base(op.Name), manifestName) {
+					reads++
+					last, err := read(r)
+					require.NoError(t, err)
+					require.EqualValues(t, committedFrames, last)
+				}
+				return nil
+			})
+			defer b.on(func(vfs.Op) error { return nil })
+			require.NoError(t, r.log.TruncateFrom(committedFrames+1))
+			require.Positive(t, reads)
+		})
+	}
+}
+
+func TestTruncationDuringAReadIsNoDamage(t *testing.T) {
+	for _, read := range committedReads {
+		withUncommittedTail(t, func(t *testing.T, b *busyStore, r *testReplica) {
+			_, err := read(r) // opens the segment
+			require.NoError(t, err)
+			var truncated atomic.Bool
+			b.on(func(op vfs.Op) error {
+				if op.Kind == vfs.OpRead && !truncated.Swap(true) {
+					return r.log.TruncateFrom(committedFrames + 1)
+				}
+				return nil
+			})
+			last, err := read(r)
+			require.NoError(t, err)
+			require.EqualValues(t, committedFrames, last)
+		})
+	}
+}
+
+func TestVisibleEndFromBeforeATruncationCoversItsFrames(t *testing.T) {
+	withUncommittedTail(t, func(t *testing.T, _ *busyStore, r *testReplica) {
+		end := r.log.visibleMark()
+		require.NoError(t, r.log.TruncateFrom(committedFrames+1))
+		frames := r.log.FrameReader()
+		defer frames.Close()
+		_, err := frames.read(r.log.segmentForIndex(1), end, index.ByOffset, 0)
+		require.NoError(t, err)
+	})
+}
