@@ -40,6 +40,8 @@ type scriptedNode struct {
 	lagging bool     // it applies metadata only when it syncs or proposes
 	hung    bool     // it applies no metadata
 	backlog []func() // guarded by c.mu
+
+	losesDeletionReply bool
 }
 
 // scriptedGroup is the replicas of one partition.
@@ -71,7 +73,11 @@ func (n *scriptedNode) Coordinates() bool  { return n == n.c.nodes[0] }
 
 func (n *scriptedNode) MarksRelays() bool { return true }
 
-func (n *scriptedNode) HasTopic(uint64) bool { return true } // these tests run no transaction
+func (n *scriptedNode) HasTopic(id uint64) bool {
+	n.c.mu.Lock()
+	defer n.c.mu.Unlock()
+	return n.c.groups[meta.PartitionID{Topic: id}] != nil
+}
 
 func (n *scriptedNode) Sync(context.Context) error {
 	n.c.mu.Lock()
@@ -124,7 +130,7 @@ func (n *scriptedNode) Propose(_ context.Context, command meta.Command) error {
 			c.startGroup(t, uint32(i))
 		}
 	}
-	if n.hung {
+	if n.hung || n.losesDeletionReply && change.Deleted != nil {
 		return &protocol.Error{Code: protocol.UnknownOutcome}
 	}
 	return nil

@@ -437,3 +437,12 @@ func TestATransferRebuildsNothingAndKeepsTheCounters(t *testing.T) {
 		require.EqualValues(t, 2, p.topic.Partitions()[0].Flow().Records.Load())
 	})
 }
+
+func TestADeletionWhoseReplyIsLostIsNotReportedAsRefused(t *testing.T) {
+	scripted(t, func(t *testing.T, c *scriptedCluster) {
+		c.create("t")
+		c.nodes[0].losesDeletionReply = true
+		require.Equal(t, protocol.UnknownOutcome, CodeOf(c.nodes[0].DeleteTopic("t")).Code)
+		require.ErrorIs(t, c.nodes[0].DeleteTopic("t"), ErrUnknownTopic)
+	})
+}

@@ -167,7 +167,11 @@ func (m *clusterNode) deleteTopic(name string, force bool, scope *binding.Scope)
 
 // halfDeleted is the error of a deletion that failed after the topic was marked.
 func (m *clusterNode) halfDeleted(t *Topic, err error) error {
-	if !m.cluster.HasTopic(t.id) { // through another request
+	gone := !m.cluster.HasTopic(t.id)
+	if gone && errors.Is(err, protocol.UnknownOutcome) { // a refusal would say that this request had no effect
+		return atTopic(t.name, &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the topic is deleted, by this request or by another"})
+	}
+	if gone { // through another request
 		return atTopic(t.name, ErrUnknownTopic)
 	}
 	e := *CodeOf(err)
