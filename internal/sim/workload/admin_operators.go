@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -105,8 +106,10 @@ func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, w
 		o.Reach(o.name + " request with an unknown outcome")
 	}
 	answered := err == nil || slices.ContainsFunc(o.expected, func(e error) bool { return errors.Is(err, e) })
+	// A change of a queue that another operator deletes right afterwards can be neither described nor refused.
+	overtaken := errors.Is(err, protocol.UnknownOutcome) && strings.Contains(err.Error(), protocol.UnknownSubscription.String())
 	mayFail := timeout < patientTimeout || p == o.proxied || ctx.Err() != nil || o.Conditions().FirstFault <= call.End
-	o.Require(answered || mayFail, model.Rule(o.name+"/available"), "%s fails without a fault: %v", what, err)
+	o.Require(answered || overtaken || mayFail, model.Rule(o.name+"/available"), "%s fails without a fault: %v", what, err)
 	return call, err
 }
 
