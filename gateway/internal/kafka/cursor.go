@@ -386,11 +386,13 @@ func (m *readAhead) borrow(ctx context.Context, x *exchange) error {
 	return nil
 }
 
-// usesLoan reports whether a delivery is held for which the budget had no room.
-func (m *readAhead) usesLoan() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.lent > 0
+// hasRoom reports whether the budget has room to read a window ahead.
+func (m *readAhead) hasRoom() bool {
+	if !m.conn.keep(window) {
+		return false
+	}
+	m.conn.unkeep(window)
+	return true
 }
 
 // endLoan reports whether a part of the loan is still in use.

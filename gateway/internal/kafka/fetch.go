@@ -318,7 +318,7 @@ func takeAll(cursors []*cursor, first, limit int, out *fetchedBatches) (records 
 		switch served := len(records[at]) > 0; {
 		case served && cur.err == nil:
 			cur.waitingSince = time.Time{}
-		case !served && cur.queued > 0 && at < first: // the client's order might have served it
+		case !served && cur.queued > 0 && first != 0: // the client's order might have served it
 			cur.markWaiting()
 		}
 	}

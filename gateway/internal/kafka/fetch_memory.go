@@ -45,7 +45,8 @@ func (c *conn) readStarved(ctx context.Context, cursors []*cursor) (first int, e
 	if oldest == nil {
 		return 0, nil
 	}
-	oldest.waitingSince = time.Now() // it has had its turn, whatever the result
+	oldest.waitingSince = time.Now()  // it has had its turn, whatever the result
+	defer c.consumer.memory.endLoan() // other deliveries in it would outlast the response, and be read again
 	alone := []*cursor{oldest}
 	if err := c.subscribe(ctx, alone); err != nil {
 		return 0, err

@@ -40,11 +40,11 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 	}
 	for _, cur := range cursors {
 		revoked := cur.sub != nil && errors.Is(cur.err, protocol.Denied) // before this Fetch, so the right may be back
-		overdue := cur.starved() && cur.queued == 0 && !k.memory.usesLoan()
+		overdue := cur.starved() && cur.queued == 0 && k.memory.hasRoom()
 		yields := cur.err == errNoMemory && !empty && !overdue // serving the queues first may free the memory
 		// After a change of leader the queue is read again, because no subscription would report a revoked right.
 		if revoked || cur.interrupted() && !yields {
-			needsLoan = needsLoan || cur.err == errNoMemory
+			needsLoan = needsLoan || cur.err == errNoMemory && empty
 			k.stop(cur)
 		}
 		if cur.err == nil && cur.sub == nil && cur.starting == nil {
