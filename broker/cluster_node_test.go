@@ -442,7 +442,7 @@ func TestADeletionWhoseReplyIsLostIsNotReportedAsRefused(t *testing.T) {
 	scripted(t, func(t *testing.T, c *scriptedCluster) {
 		c.create("t")
 		c.nodes[0].losesDeletionReply = true
-		require.Equal(t, protocol.UnknownOutcome, CodeOf(c.nodes[0].DeleteTopic("t")).Code)
-		require.ErrorIs(t, c.nodes[0].DeleteTopic("t"), ErrUnknownTopic)
+		require.Equal(t, protocol.UnknownOutcome, CodeOf(c.nodes[0].Delete("t")).Code)
+		require.ErrorIs(t, c.nodes[0].Delete("t"), ErrUnknownTopic)
 	})
 }

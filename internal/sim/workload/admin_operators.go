@@ -107,7 +107,7 @@ func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, w
 	}
 	answered := err == nil || slices.ContainsFunc(o.expected, func(e error) bool { return errors.Is(err, e) })
 	// A change of a queue that another operator deletes right afterwards can be neither described nor refused.
-	overtaken := errors.Is(err, protocol.UnknownOutcome) && strings.Contains(err.Error(), protocol.UnknownSubscription.String())
+	overtaken := o.name == "admin" && errors.Is(err, protocol.UnknownOutcome) && strings.Contains(err.Error(), protocol.UnknownSubscription.Name())
 	mayFail := timeout < patientTimeout || p == o.proxied || ctx.Err() != nil || o.Conditions().FirstFault <= call.End
 	o.Require(answered || overtaken || mayFail, model.Rule(o.name+"/available"), "%s fails without a fault: %v", what, err)
 	return call, err
