@@ -119,12 +119,12 @@ func (r *FrameReader) Read(want uint64) (protocol.Frame, error) {
 // visible end; *GapError if compaction removed the frame; *CorruptError for damage; those of the disk.
 func (r *FrameReader) Offset(offset uint64) (protocol.Frame, error) {
 	for {
-		end := r.log.visibleMark()
+		end, list := r.log.visibleSegments(false)
 		if offset < r.log.Start() || offset >= end.Offset {
 			return nil, r.log.outOfRange(offset)
 		}
-		seg := segmentForOffset(*r.log.segments.Load(), offset)
-		if seg == nil {
+		seg := segmentForOffset(list, offset)
+		if seg == nil || seg.restoring(end) {
 			return nil, r.log.outOfRange(offset)
 		}
 		f, err := r.read(seg, end, index.ByOffset, offset)
@@ -201,7 +201,7 @@ func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (pro
 		f, err = r.find(by, v)
 	}
 	// A read by index reaches up to the written end, so its window can include bytes that were truncated meanwhile.
-	if err != nil && by == index.ByIndex && r.log.writtenMark().truncations != end.truncations {
+	if err != nil && by == index.ByIndex && r.log.truncatedSince(end) {
 		err = errGone
 	}
 	for r.recordDamage(err) {

@@ -59,6 +59,9 @@ func (h History) Replay(producers bool, f func(protocol.Frame) error, gap func()
 		err = r.run(s.limit(end))
 		r.w.Release()
 		s.release()
+		if h.log.truncatedSince(end) {
+			return errTruncated
+		}
 		if err != nil {
 			return err
 		}
@@ -94,6 +97,9 @@ func (l *Log) replay(from uint64, marks uint32, intact bool, f func(protocol.Fra
 			}
 			r.w.Release()
 			s.release()
+			if l.truncatedSince(end) {
+				return errTruncated
+			}
 			if err != nil {
 				return err
 			}

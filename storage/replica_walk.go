@@ -22,8 +22,9 @@ func (r *Replica) Start() uint64 {
 }
 
 // Walk passes the verified frames from index from to index to, which must be committed, to visit. It stops at the end
-// of the segment, or after a frame for which visit returns false, and returns the last index that it covered. If the
-// segment is compacted, compacted is its size, which identifies its version among the replicas; otherwise it is 0.
+// of the segment, at a concurrent truncation, or after a frame for which visit returns false, and returns the last index
+// that it covered. If the segment is compacted, compacted is its size, which identifies its version among the replicas;
+// otherwise it is 0.
 //
 // Ownership: a frame is valid during the call of visit. Errors: ErrNoFrame before Start; *CorruptError; those of the
 // disk.
@@ -52,8 +53,11 @@ func (r *Replica) Walk(from, to uint64, visit func(protocol.Frame) bool) (last u
 	}
 	for last = from; ; last++ {
 		f, err := frames.read(s, end, index.ByIndex, last)
-		if errors.Is(err, errGone) { // later frames were truncated
-			return r.Walk(last, to, visit)
+		if errors.Is(err, errGone) { // later frames were truncated, or a snapshot has replaced the segment
+			if last > from {
+				return last - 1, 0, nil
+			}
+			return r.Walk(from, to, visit)
 		}
 		if err != nil {
 			return 0, 0, err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"slices"
 	"sort"
 	"sync"
 
@@ -67,7 +68,7 @@ func (l *Log) Seek(offset uint64) (Cursor, error) { return l.seek(offset, false)
 
 func (l *Log) seek(offset uint64, history bool) (Cursor, error) {
 	for {
-		end, list := l.visibleMark(), l.list(history)
+		end, list := l.visibleSegments(history)
 		start := l.Start()
 		if history {
 			start = l.startOf(list)
@@ -81,6 +82,9 @@ func (l *Log) seek(offset uint64, history bool) (Cursor, error) {
 		seg := segmentForOffset(list, offset)
 		if seg == nil {
 			return Cursor{}, fmt.Errorf("storage: %s: no segment holds offset %d", l.dir, offset)
+		}
+		if seg.restoring(end) {
+			return Cursor{}, l.rangeError(offset, seg.base)
 		}
 		c, err := l.seekIn(seg, offset, end, history)
 		c.history = history
@@ -184,7 +188,7 @@ func (l *Log) atTime(ns int64, history bool) (uint64, error) {
 }
 
 func (l *Log) seekTime(ts uint64, history bool) (uint64, error) {
-	end, list := l.visibleMark(), l.list(history)
+	end, list := l.visibleSegments(history)
 	start := l.Start()
 	if history {
 		start = l.startOf(list)
@@ -235,16 +239,30 @@ func (l *Log) seekTime(ts uint64, history bool) (uint64, error) {
 	return seg.sealed.Load().Offset, nil
 }
 
+// in reports whether the mark lies in the file of s. A truncation reopens a sealed segment as another value.
+func (m mark) in(s *segment) bool { return m.seg != nil && m.seg.id == s.id }
+
+// visibleSegments returns the visible end and the segments, both from the same side of any truncation.
+func (l *Log) visibleSegments(history bool) (mark, []*segment) {
+	for {
+		before := l.segments.Load()
+		end, list := l.visibleMark(), l.list(history)
+		if l.segments.Load() == before {
+			return end, list
+		}
+	}
+}
+
+// restoring reports whether s belongs to a snapshot that has replaced the frames up to end, but is not visible yet.
+func (s *segment) restoring(end mark) bool { return s.log.replica != nil && s.firstIndex > end.Index }
+
 // limit returns the position up to which s is readable, for a reader whose view of the log ends at end.
 func (s *segment) limit(end mark) int64 {
-	if s == end.seg {
+	if end.in(s) {
 		return end.pos
 	}
 	if e := s.sealed.Load(); e != nil && s.firstIndex <= end.Index {
 		return e.size
-	}
-	if end.seg != nil && end.seg.id == s.id { // a truncation has reopened the segment since the mark was taken
-		return end.pos
 	}
 	return 0
 }
@@ -279,9 +297,15 @@ func (l *Log) Next(c *Cursor, stop uint64, limit int64) (Section, error) {
 			continue
 		}
 		here := c.seg.limit(end)
+		if c.pos >= here && c.Offset < end.Offset && l.truncatedUnder(c) {
+			if err := l.reseek(c); err != nil {
+				return Section{}, err
+			}
+			continue
+		}
 		if c.pos >= here {
 			next := l.nextSegment(c)
-			if c.seg == end.seg || next == nil || next.firstIndex > end.Index+1 {
+			if end.in(c.seg) || next == nil || next.firstIndex > end.Index+1 {
 				return Section{}, nil
 			}
 			if e := c.seg.sealed.Load(); !c.history && (e == nil || next.firstIndex != e.Index+1) {
@@ -321,13 +345,25 @@ func (c *Cursor) skipEmptyDamage() bool {
 	return false
 }
 
-// reseek moves c, whose segment was dropped, to the same offset in the segment's compacted replacement.
+// truncatedUnder reports whether a replica has reopened the segment of c, or removed it while it was empty. The offset
+// of c is committed, so it is still valid.
+func (l *Log) truncatedUnder(c *Cursor) bool {
+	if l.replica == nil || c.history { // the history prefers archived copies
+		return false
+	}
+	now := l.segmentForIndex(c.seg.firstIndex)
+	covered := now != nil && now != c.seg && !now.gaps && now.firstIndex <= c.seg.firstIndex
+	return covered && !slices.Contains(*l.segments.Load(), c.seg) // an empty segment shares its first index with the next
+}
+
+// reseek moves c, whose segment was dropped, to the same offset in the segment's replacement.
 //
-// Errors: *RangeError if the segment was removed or truncated instead; those of Seek.
+// Errors: *RangeError if the segment was removed, or truncated in a log that is no replica; those of Seek.
 func (l *Log) reseek(c *Cursor) error {
-	if c.history {
-		at, err := l.seek(c.Offset, true)
+	if c.history || l.truncatedUnder(c) {
+		at, err := l.seek(c.Offset, c.history)
 		if err == nil {
+			at.gaps = c.gaps
 			*c = at
 		}
 		return err
@@ -383,7 +419,7 @@ func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int6
 		return Section{}, err
 	}
 	endOffset := end.Offset
-	if e := seg.sealed.Load(); e != nil && seg != end.seg {
+	if e := seg.sealed.Load(); e != nil && !end.in(seg) {
 		endOffset = e.Offset
 	}
 	for _, d := range seg.damaged() {

@@ -9,6 +9,14 @@ import (
 	"github.com/millrace-mq/millrace/storage/index"
 )
 
+// errTruncated ends a replay whose frames may have changed. Only a former leader's replay can meet a truncation.
+var errTruncated = errors.New("storage: the log was truncated during the replay")
+
+// truncatedSince reports whether frames were removed or replaced since the written end was at the mark.
+func (l *Log) truncatedSince(written mark) bool {
+	return l.writtenMark().truncations != written.truncations
+}
+
 // TruncateFrom removes the frames from index on, so that others can replace them. Use it only for a suffix that was
 // never committed: pages that were sent to readers could otherwise change. It does nothing if the log ends before
 // index.

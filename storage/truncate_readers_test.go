@@ -1,12 +1,14 @@
 package storage
 
 import (
+	"math"
 	"path"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -106,5 +108,99 @@ func TestVisibleEndFromBeforeATruncationCoversItsFrames(t *testing.T) {
 		defer frames.Close()
 		_, err := frames.read(r.log.segmentForIndex(1), end, index.ByOffset, 0)
 		require.NoError(t, err)
+	})
+}
+
+// readToEnd returns the offset at which a cursor finds nothing more.
+func (r *testReplica) readToEnd(c Cursor) uint64 {
+	for {
+		section, err := r.log.Next(&c, protocol.NoStop, 1<<20)
+		require.NoError(r.t, err)
+		if section.Size == 0 {
+			return c.Offset
+		}
+		section.Release()
+	}
+}
+
+func TestCursorGetsExactlyTheCommittedFramesAcrossATruncation(t *testing.T) {
+	withUncommittedTail(t, func(t *testing.T, b *busyStore, r *testReplica) {
+		c, err := r.log.Seek(0)
+		require.NoError(t, err)
+		committed := r.log.Visible().Offset
+		b.on(func(op vfs.Op) error {
+			if op.Kind == vfs.OpRemove && path.Ext(op.Name) == walSuffix {
+				assert.Equal(t, committed, r.readToEnd(c))
+			}
+			return nil
+		})
+		defer b.on(func(vfs.Op) error { return nil })
+		require.NoError(t, r.log.TruncateFrom(committedFrames+1))
+		require.Equal(t, committed, r.readToEnd(c))
+	})
+}
+
+func TestCursorsContinueInASegmentThatTheLeaderHasNotSealed(t *testing.T) {
+	leader, follower := openTestReplica(t, vfs.NewMem(), 1<<20), openTestReplica(t, vfs.NewMem(), 1<<20)
+	replicate := func() {
+		leader.lead(1, 2)
+		follower.follow(leader)
+		follower.SetCommitted(math.MaxUint64)
+	}
+	replicate()
+	inSealed, err := follower.log.Seek(follower.log.Visible().Offset)
+	require.NoError(t, err)
+	follower.log.mu.Lock()
+	require.NoError(t, follower.log.roll())
+	follower.log.mu.Unlock()
+	inEmpty := Cursor{Offset: inSealed.Offset, seg: follower.log.writtenMark().seg}
+
+	replicate()
+	for _, c := range []Cursor{inSealed, inEmpty} {
+		assert.Equal(t, leader.log.Written().Offset, follower.readToEnd(c))
+	}
+}
+
+func TestReplayThatATruncationOvertakesFails(t *testing.T) {
+	withUncommittedTail(t, func(t *testing.T, _ *busyStore, r *testReplica) {
+		_, err := appendControl(r.log, protocol.AppendControl(nil, protocol.ControlNoop, nil, nil), false)
+		require.NoError(t, err)
+		err = r.log.Replay(0, func(protocol.Frame) error { return r.log.TruncateFrom(committedFrames + 1) })
+		require.ErrorIs(t, err, errTruncated)
+	})
+}
+
+func TestOffsetsThatASnapshotRemovesAreOutOfRangeDuringItsRestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBusyStore(t, 2, StoreOptions{})
+		replica, _, err := b.OpenReplica("p", LogOptions{}, func() {})
+		require.NoError(t, err)
+		leader, follower := openTestReplica(t, vfs.NewMem(), 1500), &testReplica{replica, t, b.disk}
+		leader.lead(1, 1)
+		follower.follow(leader)
+		follower.SetCommitted(1)
+		leader.lead(1, 25)
+		leader.SetCommitted(math.MaxUint64)
+		_, err = leader.log.Retain(0, 1, 30)
+		require.NoError(t, err)
+		_, err = follower.Stage(leader.Serve)
+		require.NoError(t, err)
+
+		reads := 0
+		b.on(func(op vfs.Op) error {
+			if strings.HasPrefix(path.Base(op.Name), manifestName) && follower.Start() > 1 {
+				reads++
+				frames := follower.log.FrameReader()
+				defer frames.Close()
+				_, err := frames.Offset(0)
+				assert.ErrorAs(t, err, new(*RangeError))
+				_, err = follower.log.Seek(0)
+				assert.ErrorAs(t, err, new(*RangeError))
+			}
+			return nil
+		})
+		defer b.on(func(vfs.Op) error { return nil })
+		require.NoError(t, follower.Restore())
+		require.Positive(t, reads)
 	})
 }
