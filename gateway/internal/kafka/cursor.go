@@ -388,11 +388,13 @@ func (m *readAhead) borrow(ctx context.Context, x *exchange) error {
 
 // hasRoom reports whether the budget has room to read a window ahead.
 func (m *readAhead) hasRoom() bool {
-	if !m.conn.keep(window) {
+	if m.used()+window > maxReadAhead {
 		return false
 	}
-	m.conn.unkeep(window)
-	return true
+	b := &m.conn.server.memory
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mayKeep(window)
 }
 
 // endLoan reports whether a part of the loan is still in use.

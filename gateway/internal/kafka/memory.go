@@ -79,13 +79,16 @@ func (b *budget) state() (used, waiting int) {
 	return b.used, len(b.waiting)
 }
 
+// mayKeep reports whether keep would get n bytes; mu is held.
+func (b *budget) mayKeep(n int) bool { return b.used+n <= b.limit && b.kept+n <= b.limit/2 }
+
 // keep takes n bytes for something that outlives a request, such as the read-ahead of a consumer, or reports false. It
 // never waits. All connections together keep at most half of the budget. The end of the connection returns the bytes.
 func (c *conn) keep(n int) bool {
 	b := &c.server.memory
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.used+n > b.limit || b.kept+n > b.limit/2 {
+	if !b.mayKeep(n) {
 		return false
 	}
 	b.used, b.kept, c.kept = b.used+n, b.kept+n, c.kept+n

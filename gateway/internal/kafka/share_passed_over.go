@@ -22,7 +22,7 @@ func (a *acquisition) passOver(p *sharePartition) {
 // happens in at least every second response, so that large records do not starve the other partitions either.
 func (s *shareSession) beginTurn() (first *sharePartition) {
 	for _, p := range s.partitions {
-		due := p.passedOver != 0 && p.wanted && !s.outOfTurn
+		due := p.passedOver != 0 && p.wanted && !p.asking && !s.outOfTurn
 		if due && (first == nil || p.passedOver < first.passedOver) {
 			first = p
 		}
