@@ -187,7 +187,7 @@ func (l *Log) Visible() End { return l.visibleMark().End }
 func (l *Log) Newest() int64 { return int64(l.writtenMark().ts) }
 
 // LastBegin is the index of the newest TXN_BEGIN record that was appended since the log was opened, or 0. It is set before
-// the record is visible, and stays if the record is truncated.
+// the record is visible, and stays if the record is truncated. The end of a restored snapshot counts as such a record.
 func (l *Log) LastBegin() uint64 { return l.lastBegin.Load() }
 
 func (l *Log) writtenMark() mark {

@@ -428,6 +428,7 @@ func (r *Replica) Restore() error {
 	old := *l.segments.Load()
 	l.active.release()
 	l.active = nil
+	l.lastBegin.Store(files.End.Index) // the snapshot may have one anywhere
 	l.segments.Store(&list)
 	l.deleting = append(l.deleting, slices.DeleteFunc(slices.Clone(old), l.isArchived)...)
 	l.clean.Store(min(files.Clean, files.End.Offset))

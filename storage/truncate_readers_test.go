@@ -201,6 +201,7 @@ func TestOffsetsThatASnapshotRemovesAreOutOfRangeDuringItsRestore(t *testing.T) 
 		})
 		defer b.on(func(vfs.Op) error { return nil })
 		require.NoError(t, follower.Restore())
+		require.Equal(t, follower.Committed(), follower.log.LastBegin(), "a cursor that continues could meet a transaction")
 		require.Positive(t, reads)
 	})
 }
