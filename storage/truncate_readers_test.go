@@ -170,6 +170,15 @@ func TestReplayThatATruncationOvertakesFails(t *testing.T) {
 	})
 }
 
+func TestReplayOfTheHistoryThatATruncationOvertakesFails(t *testing.T) {
+	withUncommittedTail(t, func(t *testing.T, _ *busyStore, r *testReplica) {
+		_, err := appendControl(r.log, protocol.AppendControl(nil, protocol.ControlNoop, nil, nil), false)
+		require.NoError(t, err)
+		truncate := func(protocol.Frame) error { return r.log.TruncateFrom(committedFrames + 1) }
+		require.ErrorIs(t, r.log.History().Replay(false, truncate, func() {}), errTruncated)
+	})
+}
+
 func TestOffsetsThatASnapshotRemovesAreOutOfRangeDuringItsRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 2, StoreOptions{})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestShareFetchServesLargeMessagesBesideABusyPartition(t *testing.T) {
@@ -110,4 +111,18 @@ func TestPassedOverMessagesLeaveOtherTopicsTheirTurns(t *testing.T) {
 			require.True(t, served)
 		}
 	})
+}
+
+func TestPassedOverPartitionMayDeliverALaneThatIsNotReportedYet(t *testing.T) {
+	p := &sharePartition{wanted: true}
+	p.ready[protocol.LaneNormal] = 1
+	skipped := new(acquisition).skipOutrankedLanes(&shareTopic{partitions: []*sharePartition{p}})
+	require.EqualValues(t, protocol.CreditSkip<<protocol.LaneLow|protocol.CreditSkip<<protocol.LaneBackground, skipped)
+}
+
+func TestSilentPartitionLeavesItsTurnToTheNextThatWasPassedOver(t *testing.T) {
+	silent := &sharePartition{wanted: true, poolState: poolState{passedOver: 1, asking: true}}
+	next := &sharePartition{wanted: true, poolState: poolState{passedOver: 2}}
+	s := shareSession{partitions: map[sharePartitionID]*sharePartition{{number: 0}: silent, {number: 1}: next}}
+	require.Same(t, next, s.beginTurn())
 }
