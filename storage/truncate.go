@@ -133,6 +133,7 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 	again := &segment{log: l, id: s.id, base: s.base, firstIndex: s.firstIndex, firstTS: s.firstTS}
 	if e := s.sealed.Load(); e != nil {
 		again.firstTS, again.indexStale = e.firstTS, true // the index of a sealed segment may not have been compared with its frames
+		again.space.Found(e.size)                         // before the preallocator can see it, which would start at position 0
 		kept = append(list[:n:n], again)
 	} else {
 		again = s

@@ -1,0 +1,66 @@
+package storage
+
+import (
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// These tests delay a reader or a background task across a truncation, a snapshot or Close.
+
+// openReplica opens the replica in the directory "p" of the store.
+func (b *busyStore) openReplica(o LogOptions) *testReplica {
+	b.t.Helper()
+	replica, _, err := b.OpenReplica("p", o, func() {})
+	require.NoError(b.t, err)
+	return &testReplica{replica, b.t, b.disk}
+}
+
+func TestLatePreallocationLeavesAReopenedSegmentIntact(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const committed = 100
+		b := newBusyStore(t, 1, StoreOptions{JournalBytes: -1})
+		r := b.openReplica(LogOptions{SegmentBytes: 64 << 10, Durable: true})
+		r.lead(1, committed)
+		r.SetCommitted(committed)
+		want := r.contents()
+		synctest.Wait()
+
+		// The preallocator is busy with another log until the truncation has opened the sealed segment for writing.
+		free := make(chan struct{})
+		release := sync.OnceFunc(func() { close(free) })
+		defer release()
+		var truncating atomic.Bool
+		b.on(func(op vfs.Op) error {
+			switch {
+			case strings.HasPrefix(op.Name, "other/") && op.Kind == vfs.OpStartWriteback:
+				<-free
+			case truncating.Load() && op.Kind == vfs.OpOpenWrite && strings.HasSuffix(op.Name, walSuffix):
+				release()
+			case truncating.Load() && op.Kind == vfs.OpRead:
+				runtime.Gosched()
+			}
+			return nil
+		})
+		other, _, err := b.OpenLog("other", LogOptions{Durable: true})
+		require.NoError(t, err)
+		appendRun(t, other, runOf(t, 1, 1, 10, 0))
+		synctest.Wait()
+		r.lead(1, 600)
+		require.Positive(t, r.log.Sealed())
+
+		truncating.Store(true)
+		require.NoError(t, r.log.TruncateFrom(committed+1))
+		release()
+		synctest.Wait()
+		require.Equal(t, want, r.contents())
+		require.Zero(t, r.log.Damaged())
+	})
+}
