@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -21,6 +22,17 @@ func (b *busyStore) openReplica(o LogOptions) *testReplica {
 	replica, _, err := b.OpenReplica("p", o, func() {})
 	require.NoError(b.t, err)
 	return &testReplica{replica, b.t, b.disk}
+}
+
+// firstSection returns the section at the start of the log.
+func (r *testReplica) firstSection() Section {
+	r.t.Helper()
+	c, err := r.log.Seek(r.log.Start())
+	require.NoError(r.t, err)
+	section, err := r.log.Next(&c, protocol.NoStop, 1<<20)
+	require.NoError(r.t, err)
+	require.Positive(r.t, section.Size)
+	return section
 }
 
 func TestLatePreallocationLeavesAReopenedSegmentIntact(t *testing.T) {
@@ -62,5 +74,18 @@ func TestLatePreallocationLeavesAReopenedSegmentIntact(t *testing.T) {
 		synctest.Wait()
 		require.Equal(t, want, r.contents())
 		require.Zero(t, r.log.Damaged())
+	})
+}
+
+func TestLastReaderClosesASegmentThatATruncationHasReopened(t *testing.T) {
+	withUncommittedTail(t, func(t *testing.T, b *busyStore, r *testReplica) {
+		section := r.firstSection()
+		file := section.File()
+		require.NoError(t, r.log.TruncateFrom(committedFrames+1))
+		_, err := file.ReadAt(make([]byte, section.Size), section.Pos())
+		require.NoError(t, err)
+		section.Release()
+		require.NoError(t, r.log.Close())
+		require.EqualValues(t, len(b.logs), b.Stats().OpenSegments, "only those of the other logs")
 	})
 }

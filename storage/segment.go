@@ -298,11 +298,12 @@ func (s *segment) release() {
 	}
 	idle := s.refs == 0 && s.file != nil
 	remove := s.refs == 0 && s.dropped && !s.keepFiles
+	retired := s.keepFiles
 	s.mu.Unlock()
 	switch {
 	case remove:
 		s.log.store.noteError(s.remove())
-	case idle && s.log.shut.Load(): // the last reader of a closed log
+	case idle && (retired || s.log.shut.Load()): // no list has it, so nothing else would close it
 		s.log.store.noteError(s.closeIfIdle())
 	case idle:
 		s.log.store.files.idle(s)
