@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"math"
 	"runtime"
 	"strings"
 	"sync"
@@ -87,5 +88,31 @@ func TestLastReaderClosesASegmentThatATruncationHasReopened(t *testing.T) {
 		section.Release()
 		require.NoError(t, r.log.Close())
 		require.EqualValues(t, len(b.logs), b.Stats().OpenSegments, "only those of the other logs")
+	})
+}
+
+func TestLateReaderOfAClosedReplicaLeavesItsSuccessorAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBusyStore(t, 1, StoreOptions{})
+		open := func() *testReplica {
+			r := b.openReplica(LogOptions{SegmentBytes: 8 << 10})
+			r.lead(1, 100)
+			r.SetCommitted(math.MaxUint64)
+			return r
+		}
+		old := open()
+		section := old.firstSection()
+		removed, err := old.log.Retain(0, 1, math.MaxUint64)
+		require.NoError(t, err)
+		require.Positive(t, removed)
+		require.NoError(t, old.log.Close())
+		require.NoError(t, b.RemoveReplica("p"))
+
+		successor := open()
+		want := successor.contents()
+		section.Release()
+		require.NoError(t, successor.log.Close())
+		successor = b.openReplica(LogOptions{})
+		require.Equal(t, want, successor.contents())
 	})
 }

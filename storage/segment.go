@@ -301,7 +301,7 @@ func (s *segment) release() {
 	retired := s.keepFiles
 	s.mu.Unlock()
 	switch {
-	case remove:
+	case remove && !s.log.shut.Load(): // the name may belong to another log by now; recovery finishes the deletion
 		s.log.store.noteError(s.remove())
 	case idle && (retired || s.log.shut.Load()): // no list has it, so nothing else would close it
 		s.log.store.noteError(s.closeIfIdle())
