@@ -18,19 +18,9 @@ import (
 func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 	const expired = 2*ids.ExpiryStep + 1
 	lastExpired := strconv.Itoa(expired - 1)
-	publish := func(t *testing.T, p *Partition, id string) Receipt {
-		var batch protocol.Batch
-		batch.Prelude.MarkIDs(1)
-		headers, err := protocol.Headers(nil).Append(protocol.IDHeader, []byte(id))
-		require.NoError(t, err)
-		require.NoError(t, batch.Add(nil, nil, headers))
-		run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)
-		require.NoError(t, err)
-		return p.AppendOnce([]storage.Entry{{Run: run}}, false, nil)[0]
-	}
 	for name, request := range map[string]func(t *testing.T, p *Partition){
 		"publish": func(t *testing.T, p *Partition) {
-			receipt := publish(t, p, lastExpired)
+			receipt := p.AppendOnce([]storage.Entry{batchWithID(t, protocol.Prelude{}, lastExpired)}, false, nil)[0]
 			require.NoError(t, receipt.Err, "expired IDs do not count against max_ids")
 			require.Empty(t, receipt.Parts, "it is no duplicate")
 		},
