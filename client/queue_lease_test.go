@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -82,5 +83,35 @@ func TestAutoExtendKeepsOnlyTheDeliveriesInUse(t *testing.T) {
 		require.NoError(t, again.Ack(t.Context()))
 		testenv.Sleep(5 * time.Minute)
 		require.NoError(t, a.Ack(t.Context()))
+	})
+}
+
+func TestALaterAttemptReplacesOnlyTheDeliveryOfItsOwnPartition(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := listenScript(t)
+		_, c := dial(t, s)
+		r := startConsuming(t, s, queue(t, c, client.Prefetch(4)))
+		conn := s.Greet()
+		for range 3 { // one for the number of partitions, and one for each
+			conn.Open(2)
+		}
+		var subscriptions [2]uint32
+		for i := range subscriptions {
+			subscriptions[i] = conn.Consume(protocol.QueueSubscribeReply{Generation: 1, VisibilityMillis: visible}).Subscription
+		}
+		var first [2]*client.Delivery
+		for partition, subscription := range subscriptions {
+			conn.Lease(subscription, []protocol.Grant{grant(7, 0, 1, 1)}, clienttest.Stored(0, "a"))
+			first[partition] = r.delivery(t)
+			require.EqualValues(t, partition, first[partition].Partition)
+		}
+
+		conn.Lease(subscriptions[1], []protocol.Grant{grant(8, 0, 1, 2)}, clienttest.Stored(0, "a"))
+		require.EqualValues(t, 2, r.delivery(t).Attempt)
+
+		require.ErrorIs(t, first[1].Extend(t.Context(), 0), protocol.LeaseLost)
+		extended := during(t, func() error { return first[0].Extend(t.Context(), 0) })
+		require.Equal(t, protocol.SettleExtend, conn.Settle().Items[0].Verb)
+		require.NoError(t, extended())
 	})
 }
