@@ -31,33 +31,49 @@ func (g *Group) ready(frames []byte) {
 			g.applied = commit
 			g.stepLocal(appliedMessage(commit))
 		}
-		rd := node.Ready()
-		var store *pb.Message
-		if n := len(rd.Messages); n > 0 && rd.Messages[n-1].GetType() == pb.MsgStorageAppend {
-			store, rd.Messages = rd.Messages[n-1], rd.Messages[:n-1]
-			if err := g.store(store, frames); err != nil {
-				g.restart(err)
-				return
-			}
-		}
-		for _, p := range store.GetResponses() {
-			if p.GetType() == pb.MsgStorageAppendResp {
-				g.stepLocal(p)
-			} else {
-				g.gate(p)
-			}
-		}
-		for _, p := range rd.Messages {
-			if p.GetType() == pb.MsgVote {
-				g.gate(p) // or two other votes could elect this replica for a term that it then forgets
-			} else {
-				g.send(p)
-			}
-		}
-		if n := len(rd.ReadStates); n > 0 && g.lead != nil {
-			g.lead.confirmed = max(g.lead.confirmed, binary.BigEndian.Uint64(rd.ReadStates[n-1].RequestCtx))
+		if err := g.carryOut(node.Ready(), frames); err != nil {
+			g.restart(err)
+			return
 		}
 		g.commit(g.applied)
+	}
+}
+
+// carryOut handles one Ready. It stores first, whatever the order of the messages, because a gate waits only for what
+// was written before it.
+func (g *Group) carryOut(rd raft.Ready, frames []byte) error {
+	if i := slices.IndexFunc(rd.Messages, isStorageAppend); i >= 0 {
+		if err := g.store(rd.Messages[i], frames); err != nil {
+			return err
+		}
+		g.respond(rd.Messages[i].GetResponses())
+	}
+	for _, p := range rd.Messages {
+		switch p.GetType() {
+		case pb.MsgStorageAppend:
+		case pb.MsgVote:
+			g.gate(p) // or two other votes could elect this replica for a term that it then forgets
+		default:
+			g.send(p)
+		}
+	}
+	if n := len(rd.ReadStates); n > 0 && g.lead != nil {
+		g.lead.confirmed = max(g.lead.confirmed, binary.BigEndian.Uint64(rd.ReadStates[n-1].RequestCtx))
+	}
+	return nil
+}
+
+func isStorageAppend(p *pb.Message) bool { return p.GetType() == pb.MsgStorageAppend }
+
+// respond delivers the responses to a write. Raft expects all of them after the flush, but MsgStorageAppendResp only
+// makes it drop its copy of the entries, so that one does not wait.
+func (g *Group) respond(responses []*pb.Message) {
+	for _, p := range responses {
+		if p.GetType() == pb.MsgStorageAppendResp {
+			g.stepLocal(p)
+		} else {
+			g.gate(p)
+		}
 	}
 }
 
