@@ -189,6 +189,9 @@ func (c *simCluster) idle(periods int) {
 	}
 }
 
+// longestIdleThreshold is the longest time after its last append for which a log stays open.
+const longestIdleThreshold = 640 * time.Second
+
 // checkIdle requires that nodes without clients stop writing, and gain no files or memory.
 func (r *run) checkIdle() {
 	const maxHeapGrowth = 256 << 10
@@ -199,8 +202,11 @@ func (r *run) checkIdle() {
 	before := c.footprint()
 	c.idle(2)
 	after := c.footprint()
-	// A log that was busy is closed later, which writes once more.
-	for tries := 0; tries < 3 && after.changes != before.changes; tries++ {
+	// Closing an idle log writes once more. A log that retention has reopened several times is closed late, and skipping
+	// the clocks does not shorten that wait.
+	allClosed := r.Now() + longestIdleThreshold
+	for windowStart := r.Now(); after.changes != before.changes && windowStart <= allClosed; {
+		windowStart = r.Now()
 		before = after
 		c.idle(2)
 		after = c.footprint()
