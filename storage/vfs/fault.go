@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 	"sync/atomic"
+	"syscall"
 )
 
 // OpKind is what an operation does.
@@ -90,6 +91,23 @@ func (s ShortWrite) Unwrap() error {
 		return io.ErrShortWrite
 	}
 	return s.Err
+}
+
+// FailedWriteback is an error that a decide function returns to make the device fail the writes that a StartWriteback
+// starts. On a Mem, the call succeeds as it does on Linux, and a later Sync fails with Err. Otherwise it is an ordinary
+// failure.
+type FailedWriteback struct {
+	Err error // nil means syscall.EIO
+}
+
+func (w FailedWriteback) Error() string { return fmt.Sprintf("write-back: %v", w.Unwrap()) }
+
+// Unwrap returns what the writes fail with.
+func (w FailedWriteback) Unwrap() error {
+	if w.Err == nil {
+		return syscall.EIO
+	}
+	return w.Err
 }
 
 // Fault wraps fsys and calls decide before every operation. If decide returns an error, the operation fails with it

@@ -93,10 +93,24 @@ func (f *faultFile) Allocate(pos, n int64) error {
 }
 
 func (f *faultFile) StartWriteback(pos, n int64) error {
-	if err := f.check(OpStartWriteback, pos, n); err != nil {
-		return err
+	err := f.check(OpStartWriteback, pos, n)
+	if err == nil {
+		return f.File.StartWriteback(pos, n)
 	}
-	return f.File.StartWriteback(pos, n)
+	if failed, ok := errors.AsType[FailedWriteback](err); ok {
+		return f.failWriteback(pos, n, failed.Unwrap())
+	}
+	return err
+}
+
+// failWriteback has an underlying Mem file fail its write-back. Any other file can only return the cause.
+func (f *faultFile) failWriteback(pos, n int64, cause error) error {
+	if m, ok := f.File.(interface {
+		failWriteback(_, _ int64, _ error) error
+	}); ok {
+		return m.failWriteback(pos, n, cause)
+	}
+	return pathError(OpStartWriteback.String(), f.name, cause)
 }
 
 func (f *faultFile) DropCache() error {

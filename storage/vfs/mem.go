@@ -26,11 +26,12 @@ import (
 //     only the target directory was synced, the old name may remain too. If the creation of a directory is lost, so is
 //     everything below it, synced or not, except that a durable file moved into it stays where it was.
 //
-// SyncAll and StartWriteback change none of this.
+// SyncAll and StartWriteback make nothing durable.
 //
 // Synced data is never lost, and the image is itself fully durable. When Fault fails a Sync, the unsynced bytes are
 // lost permanently, as with a kernel that marks the pages clean: they stay readable, a later Sync does not make them
-// durable unless they are written again, and DropCache replaces them with the disk's content.
+// durable unless they are written again, and DropCache replaces them with the disk's content. A
+// FailedWriteback loses the unsynced bytes of its range in the same way, and the next Sync of each handle reports it.
 //
 // Not covered: intermediate versions of a sector written more than once between
 // two syncs; bytes that are neither the old nor the new ones; decay of synced
@@ -54,6 +55,7 @@ func NewMem() *Mem {
 
 func newMem(d *memDisk) *Mem {
 	d.locks = make(map[*memNode]bool)
+	d.references = make(map[referenceID]reference)
 	return &Mem{memTree{disk: d, base: d.root}}
 }
 
@@ -81,12 +83,16 @@ type memDisk struct {
 	locks       map[*memNode]bool
 	free, total uint64
 	pool        *pagePool // holds the content of files; nil unless the disk is volatile
+
+	references    map[referenceID]reference // empty if the disk is volatile
+	lastReference referenceID
 }
 
 // handle opens a file.
 func (d *memDisk) handle(n *memNode, path string, writable bool) File {
-	f := &memFile{disk: d, node: n, path: path, writable: writable}
+	f := &memFile{disk: d, node: n, path: path, writable: writable, knownErrors: n.writeErrors.known()}
 	if d.pool == nil {
+		f.reference = d.refer(n, path)
 		return f
 	}
 	n.paged.handles++

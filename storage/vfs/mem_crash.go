@@ -225,6 +225,7 @@ func (c *clone) node(n *memNode) *memNode {
 	made.synced, made.syncedFrozen = n.freeze(len(n.synced)), true
 	made.dirty, made.lost = slices.Clone(n.dirty), slices.Clone(n.lost)
 	made.low, made.high = n.low, n.high
+	made.writeErrors = n.writeErrors
 	return made
 }
 

@@ -14,13 +14,15 @@ const maxMemFile = math.MaxInt32
 // memFile is an open file of a Mem.
 type memFile struct {
 	// immutable
-	disk     *memDisk
-	node     *memNode
-	path     string
-	writable bool
+	disk      *memDisk
+	node      *memNode
+	path      string
+	writable  bool
+	reference referenceID
 
 	// guarded by disk.mu
-	closed bool
+	closed      bool
+	knownErrors int // of node.writeErrors
 }
 
 func (f *memFile) err(op string, err error) error { return pathError(op, f.path, err) }
@@ -52,6 +54,7 @@ func (f *memFile) Close() error {
 	}
 	defer f.disk.mu.Unlock()
 	f.closed = true
+	delete(f.disk.references, f.reference)
 	return nil
 }
 
@@ -104,6 +107,10 @@ func (f *memFile) Sync() error {
 	if err := f.enter("sync", 0, 0, false); err != nil {
 		return err
 	}
+	if err := f.takeWriteError(); err != nil {
+		f.disk.mu.Unlock()
+		return f.err("sync", err)
+	}
 	f.node.sync()
 	f.disk.mu.Unlock()
 	f.disk.synced("Sync", f.path)
@@ -154,8 +161,6 @@ func (f *memFile) hint(op string, pos, n int64) error {
 	return nil
 }
 
-func (f *memFile) StartWriteback(pos, n int64) error { return f.hint("writeback", pos, n) }
-
 // DropCache replaces the bytes that a failed Sync lost with the disk's content.
 func (f *memFile) DropCache() error {
 	if err := f.enter("dropcache", 0, 0, false); err != nil {
@@ -178,7 +183,7 @@ func (f *memFile) Map(size int64, _ bool) (Mapping, error) {
 	if size == 0 || size > int64(len(f.node.data)) {
 		return nil, f.err("map", fs.ErrInvalid)
 	}
-	return &memMapping{disk: f.disk, node: f.node, mem: bytes.Clone(f.node.data[:size])}, nil
+	return &memMapping{disk: f.disk, node: f.node, reference: f.disk.refer(f.node, f.path), mem: bytes.Clone(f.node.data[:size])}, nil
 }
 
 // memPage is the size of a page of a Mem, in bytes.
@@ -187,8 +192,9 @@ const memPage = 4 << 10
 // memMapping is a mapping of a file: a copy of its content.
 type memMapping struct {
 	// immutable
-	disk *memDisk
-	node *memNode
+	disk      *memDisk
+	node      *memNode
+	reference referenceID
 
 	mem []byte // guarded by disk.mu, but not its bytes; nil once closed
 }
@@ -219,5 +225,6 @@ func (m *memMapping) Close() error {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
 	m.mem = nil
+	delete(m.disk.references, m.reference)
 	return nil
 }

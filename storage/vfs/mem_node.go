@@ -36,6 +36,8 @@ type memNode struct {
 	low    int       // the least size since the last Sync
 	high   int       // the greatest size since the last Sync
 
+	writeErrors writeErrors
+
 	dataFrozen   bool // then data has no capacity beyond its length: see thaw
 	syncedFrozen bool // see freeze
 

@@ -86,9 +86,12 @@ func (f *osFile) allocate(pos, n int64) error {
 	return retry(func() error { return unix.Fallocate(f.fd, 0, pos, n) })
 }
 
+// syncFileRange is a variable so that a test can see its flags.
+var syncFileRange = unix.SyncFileRange
+
 func (f *osFile) writeback(pos, n int64) error {
 	return hint(retry(func() error {
-		return unix.SyncFileRange(f.fd, pos, n, unix.SYNC_FILE_RANGE_WRITE)
+		return syncFileRange(f.fd, pos, n, int(startWritebackFlags))
 	}))
 }
 

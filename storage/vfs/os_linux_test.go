@@ -75,6 +75,27 @@ func TestOSShortWriteReportsItsBytes(t *testing.T) {
 	require.Equal(t, byte(1), read(t, f, 100+512, 1)[0])
 }
 
+// The tests of write-back on a Mem say something about Linux only if both get the same flags.
+func TestOSWritebackPassesTheFlagsThatAMemInterprets(t *testing.T) {
+	require.EqualValues(t, unix.SYNC_FILE_RANGE_WAIT_BEFORE, waitBefore)
+	require.EqualValues(t, unix.SYNC_FILE_RANGE_WRITE, startWrite)
+	require.EqualValues(t, unix.SYNC_FILE_RANGE_WAIT_AFTER, waitAfter)
+
+	var passed []writebackFlags
+	original := syncFileRange
+	defer func() { syncFileRange = original }()
+	syncFileRange = func(fd int, pos, n int64, flags int) error {
+		passed = append(passed, writebackFlags(flags))
+		return original(fd, pos, n, flags)
+	}
+	fsys, _ := openOS(t)
+	f, err := fsys.Create("f")
+	require.NoError(t, err)
+	defer f.Close()
+	require.NoError(t, f.StartWriteback(0, 0))
+	require.Equal(t, []writebackFlags{startWritebackFlags}, passed)
+}
+
 func TestOSIgnoresUnsupportedHints(t *testing.T) {
 	require.NoError(t, hint(syscall.ENOSYS))
 	require.NoError(t, hint(syscall.EOPNOTSUPP))

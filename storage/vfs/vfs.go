@@ -134,9 +134,9 @@ type File interface {
 	// as zeros, and existing ones are kept. *Errors*: NoSpace identifies a full disk; some blocks may remain allocated.
 	Allocate(pos, n int64) error
 
-	// StartWriteback hints that the range should go to the disk now. It
-	// promises nothing and reports no durability. *Bounds*: n = 0 means to the
-	// end of the file.
+	// StartWriteback hints that the range should go to the disk now. It does not wait for the writes to end, but it can
+	// block for long while the device's queue is full. *Durability*: none. If a write fails later, the next Sync
+	// reports that. *Bounds*: n = 0 means to the end of the file.
 	StartWriteback(pos, n int64) error
 
 	// DropCache hints that clean cached pages of the file are not needed, so
