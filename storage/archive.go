@@ -37,15 +37,12 @@ const (
 // limit are removed.
 const maxArchived = 100_000
 
-// inArchive returns the archive's segments. A caller that needs both lists must load l.segments first, because a
-// segment enters the archive before it leaves the log.
-func (l *Log) inArchive() []*segment { return *l.archived.Load() }
-
 // isArchived reports whether the archive has s.
-func (l *Log) isArchived(s *segment) bool {
-	list := l.inArchive()
-	i := sort.Search(len(list), func(i int) bool { return list[i].firstIndex >= s.firstIndex })
-	return i < len(list) && list[i] == s
+func (l *Log) isArchived(s *segment) bool { return positionOf(l.inArchive(), s) >= 0 }
+
+// archivedOf returns the segments of list that the archive has.
+func (l *Log) archivedOf(list []*segment) []*segment {
+	return slices.DeleteFunc(slices.Clone(list), func(s *segment) bool { return !l.isArchived(s) })
 }
 
 // overlapsArchive reports whether the archive holds any part of the index range of s.
@@ -58,10 +55,7 @@ func (l *Log) overlapsArchive(s *segment) bool {
 // Archived returns the bytes of frames in the archive and the number of its segments.
 func (l *Log) Archived() (bytes int64, segments int) {
 	list := l.inArchive()
-	for _, s := range list {
-		bytes += s.sealed.Load().size
-	}
-	return bytes, len(list)
+	return sizeOfSealed(list), len(list)
 }
 
 // writeArchive writes ARCHIVE with the segments of list, and only then shows them to readers; mu is held.
@@ -89,7 +83,7 @@ func (l *Log) writeArchive(list []*segment) error {
 	if err := WriteSealed(l.fs, archiveName, "archive", version, append(body, '\n')); err != nil {
 		return err
 	}
-	l.archived.Store(&list)
+	l.publishArchive(list)
 	return nil
 }
 
@@ -100,36 +94,29 @@ func idsOf(list []*segment) (ids []uint64) {
 	return ids
 }
 
-// listInArchive is step 1: it adds to ARCHIVE the segments of list that should be archived, and returns them; mu is
-// held. The caller then drops them from MANIFEST and calls moveToArchive.
-func (l *Log) listInArchive(list []*segment) (saved []*segment, err error) {
-	o := l.opts.Load()
-	now := l.now()
+// listInArchive is step 1: it adds to ARCHIVE the segments of list that should be archived; mu is held. The caller then
+// drops them from MANIFEST and calls moveToArchive.
+func (l *Log) listInArchive(list []*segment) error {
 	old := l.inArchive()
 	next := slices.Clone(old)
 	for _, s := range list {
-		e := s.sealed.Load()
-		if l.isArchived(s) { // step 2 failed
-			saved = append(saved, s)
-			continue
+		if l.needsArchiving(s) && !l.overlapsArchive(s) { // it is listed already if step 2 failed
+			next = slices.Insert(next, startingAfter(next, s.firstIndex), s)
 		}
-		if !o.Archive || s.archived || e.size == 0 || l.olderThan(e, now, o.ArchiveAge) || l.overlapsArchive(s) {
-			continue
-		}
-		saved = append(saved, s)
-		at := sort.Search(len(next), func(i int) bool { return next[i].firstIndex > s.firstIndex })
-		next = slices.Insert(next, at, s)
 	}
 	if len(next) == len(old) {
-		return saved, nil
+		return nil
 	}
 	if err := vfs.MakeDir(l.fs, archiveDir); err != nil {
-		return nil, err
+		return err
 	}
-	if err := l.writeArchive(next); err != nil { // MANIFEST still lists them, so either version of ARCHIVE is safe
-		return nil, err
-	}
-	return saved, nil
+	return l.writeArchive(next) // MANIFEST still lists them, so after an error either version of ARCHIVE is safe
+}
+
+// needsArchiving reports whether the settings keep the sealed segment s once the log removes or rewrites it.
+func (l *Log) needsArchiving(s *segment) bool {
+	o, end := l.opts.Load(), s.sealed.Load()
+	return o.Archive && !s.archived && end.size > 0 && !l.olderThan(end, l.now(), o.ArchiveAge)
 }
 
 // olderThan reports whether the newest frame before e is older than age. It is false while removal by age is paused.
@@ -231,10 +218,7 @@ func (l *Log) dropArchived(n int) (int, error) {
 		return 0, err
 	}
 	l.unmoved = slices.DeleteFunc(l.unmoved, func(s *segment) bool { return slices.Contains(old[:n], s) })
-	var err error
-	for _, s := range old[:n] {
-		err = errors.Join(err, s.drop())
-	}
+	err := dropAll(old[:n])
 	l.store.count.unarchived.Add(uint64(n))
 	if err != nil {
 		err = fmt.Errorf("storage: remove archived segments of %s: %w", l.dir, err)

@@ -37,7 +37,7 @@ func (k *keyedLog) survived(t *testing.T, img *vfs.Mem, c *clock, start, end uin
 			require.NotContains(t, rep.SetAside, path.Base(s.walName()), note)
 		}
 		var now []segmentEntry
-		for _, s := range append(append([]*segment{}, *l.segments.Load()...), l.inArchive()...) {
+		for _, s := range append(append([]*segment{}, l.segments()...), l.inArchive()...) {
 			now = append(now, entryOf(s))
 		}
 		if round == 1 {

@@ -68,7 +68,7 @@ func (k *keyedLog) history(t testing.TB, l *Log, from, end uint64, limit int64, 
 func noOrphans(t testing.TB, fsys vfs.FS, l *Log, note string) {
 	t.Helper()
 	named := map[string]bool{}
-	for _, s := range append(append([]*segment{}, *l.segments.Load()...), l.inArchive()...) {
+	for _, s := range append(append([]*segment{}, l.segments()...), l.inArchive()...) {
 		named[s.walName()], named[s.idxName()] = true, true
 		_, err := fsys.Stat(testDir + "/" + s.walName())
 		require.NoError(t, err, note)
@@ -136,7 +136,7 @@ func TestHistoryHoldsEveryPublishedMessage(t *testing.T) {
 			k.history(t, l, rng.Uint64N(end+1), end, 4000, note)
 		}
 		noOrphans(t, m, l, fmt.Sprint("seed ", seed))
-		kept, archived := *l.segments.Load(), l.inArchive()
+		kept, archived := l.segments(), l.inArchive()
 		require.Greater(t, len(archived), 5)
 		require.Greater(t, kept[0].base, uint64(0))
 		gaps := 0
@@ -478,7 +478,7 @@ func TestHistoryReaderContinuesInTheLogAfterItsSegmentIsRemoved(t *testing.T) {
 		}
 		held, err := next()
 		require.NoError(t, err)
-		name := held.seg.walName()
+		name := held.files.owner.walName()
 		require.Contains(t, name, archiveDir)
 		o := LogOptions{SegmentBytes: 12 << 10, Archive: true, ArchiveBytes: 1}
 		first := o
@@ -545,7 +545,7 @@ func TestArchivedSegmentsHoldNoFilesOpen(t *testing.T) {
 		open := func() (n int) {
 			for _, s := range l.inArchive() {
 				s.mu.Lock()
-				if s.file != nil {
+				if s.descriptors != nil {
 					n++
 				}
 				s.mu.Unlock()

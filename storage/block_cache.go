@@ -44,7 +44,7 @@ func (c *blockCache) get(key frameKey, dst []byte) int {
 func (c *blockCache) put(key frameKey, bytes []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if key.seg.log.shut.Load() {
+	if key.log().shut.Load() {
 		return
 	}
 	b := c.byKey[key]
@@ -77,7 +77,7 @@ func (c *blockCache) forget(l *Log) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.oldest = slices.DeleteFunc(c.oldest, func(b *cachedBlock) bool {
-		if b.key.seg.log != l {
+		if b.key.log() != l {
 			return false
 		}
 		delete(c.byKey, b.key)
@@ -85,22 +85,22 @@ func (c *blockCache) forget(l *Log) {
 	})
 }
 
-// blockKey names the block at an index entry for a reader's view of the log. It is zero if the segment needs no cache.
-func (s *segment) blockKey(e index.Entry, view mark) frameKey {
+// blockKey names the block at an index entry. It is zero if the segment needs no cache.
+func (s openSegment) blockKey(e index.Entry) frameKey {
 	if !s.index.Has(index.Hidden) {
 		return frameKey{}
 	}
-	return frameKey{s, e.Pos, view.truncations}
+	return frameKey{s.descriptors, e.Pos}
 }
 
 // fillFromBlock fills the buffer with h.block, and reports whether it then has the header at the position. It reads what
 // the cache lacks only if mayRead is set.
 func (h *headerWalker) fillFromBlock(mayRead bool) (filled bool, err error) {
 	needed := h.pos + protocol.HeaderSize - h.block.pos
-	if h.block.seg == nil || h.pos < h.block.pos || needed > walkBytes {
+	if h.block.files == nil || h.pos < h.block.pos || needed > walkBytes {
 		return false, nil
 	}
-	cache := &h.block.seg.log.store.blocks
+	cache := &h.block.log().store.blocks
 	buf := h.buf.bytes[:min(walkBytes, h.limit-h.block.pos)]
 	h.at, h.have = h.block.pos, cache.get(h.block, buf)
 	if int64(h.have) < needed && mayRead {

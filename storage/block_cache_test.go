@@ -26,7 +26,7 @@ func TestCachedBlocksFollowAppendsAndTruncations(t *testing.T) {
 	grow(scheduled, plain, plain)
 
 	for pos := range int64(2 * cachedBlocks) {
-		s.blocks.put(frameKey{seg: l.active, pos: pos}, nil)
+		s.blocks.put(frameKey{files: l.active.descriptors, pos: pos}, nil)
 	}
 	require.Len(t, s.blocks.byKey, cachedBlocks)
 	require.NoError(t, l.Close())

@@ -37,7 +37,7 @@ func (r *FrameReader) seekInBlock(want uint64, limit int64) error {
 
 // frameStarts returns where the frames of the block at the position begin, relative to it; nil if a header is damaged.
 func (r *FrameReader) frameStarts() ([]uint16, error) {
-	key, maps := frameKey{r.seg, r.pos, r.end.truncations}, &r.log.store.blockMaps
+	key, maps := frameKey{r.seg.descriptors, r.pos}, &r.log.store.blockMaps
 	if m := maps.get(key); m != nil {
 		return m.starts, nil
 	}

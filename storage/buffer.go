@@ -74,9 +74,10 @@ type bufferedFile struct {
 	record      atomic.Uint64 // redo.Seq of the last buffered append that was journaled
 	unjournaled atomic.Int64  // end position of the last buffered append that was not
 
-	mu    sync.Mutex // held across the write
-	pages [][]byte
-	size  int
+	mu     sync.Mutex // held across the write
+	pages  [][]byte
+	size   int
+	frozen bool // the buffer is no longer written
 }
 
 func newBufferedFile(f vfs.File, s *Store) *bufferedFile {
@@ -122,11 +123,23 @@ func (f *bufferedFile) drain() error {
 	if f.size == 0 {
 		return nil
 	}
+	if f.frozen {
+		return ErrClosed
+	}
 	if _, err := f.File.WritevAt(f.pages, f.from.Load()); err != nil {
 		return err
 	}
 	f.empty()
 	return nil
+}
+
+// freeze is the last drain. If it fails, the bytes stay readable, but no reader writes them to a file that has changed.
+func (f *bufferedFile) freeze() error {
+	err := f.drain()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.frozen = true
+	return err
 }
 
 // empty returns the pages to the pool; mu is held.

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,7 +70,7 @@ func (l *Log) Dirty(pin uint64) (dirty, sealed int64) {
 	clean := l.clean.Load()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, s := range *l.segments.Load() {
+	for _, s := range l.segments() {
 		if e := s.sealed.Load(); e != nil && e.Index < pin {
 			sealed += e.size
 			if e.Offset > clean || s.cleanSince == 0 && e.size >= fewControlBytes {
@@ -86,12 +87,9 @@ func (l *Log) Ripe(now int64, grace time.Duration, pin uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c := compaction{log: l, o: CompactOptions{Now: now, DeleteRetention: grace, Pin: pin}}
-	return slices.ContainsFunc(*l.segments.Load(), func(s *segment) bool {
-		if !c.hasExpiredTombstones(s) {
-			return false
-		}
-		end := s.sealed.Load()
-		return end.Offset > s.base || end.size >= fewControlBytes
+	return slices.ContainsFunc(l.segments(), func(s *segment) bool {
+		in := inputOf(s)
+		return in.end != nil && c.hasExpiredTombstones(in) && (in.end.Offset > s.base || in.end.size >= fewControlBytes)
 	})
 }
 
@@ -134,6 +132,9 @@ func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, err
 			break
 		}
 	}
+	if isGone(err) { // the log was truncated, and the next call compacts the range again
+		err = nil
+	}
 	if vfs.NoSpace(err) {
 		err = fmt.Errorf("%w: %w", l.store.errNoSpace(), err)
 	}
@@ -158,27 +159,38 @@ type compaction struct {
 	paced  window.Pace // for Rate
 
 	// state of the current round
-	list        []*segment         // the segments to compact
-	r           latest.Range       // their range
-	truncations uint64             // Log.truncations when the round began
-	tombstones  map[*segment]int64 // tombstone counts of the segments that are not rewritten
-	damaged     bool               // a damaged or missing segment was skipped
-	done        int64              // bytes
-	total       int64
+	view       view
+	list       []input            // the segments to compact
+	r          latest.Range       // their range
+	tombstones map[*segment]int64 // tombstone counts of the segments that are not rewritten
+	damaged    bool               // a damaged or missing segment was skipped
+	done       int64              // bytes
+	total      int64
 }
+
+// input is a sealed segment as a round found it. Its fields hide those that the append lock guards.
+type input struct {
+	*segment
+	end        *sealedEnd
+	tombstones int64
+	cleanSince uint64
+}
+
+// inputOf returns s as it is now; the append lock is held.
+func inputOf(s *segment) input { return input{s, s.sealed.Load(), s.tombstones, s.cleanSince} }
 
 // round compacts one window. full reports that the key map filled up, so another round is needed.
 func (c *compaction) round(ctx context.Context) (full bool, err error) {
 	if err := c.begin(); err != nil || len(c.list) == 0 {
 		return false, err
 	}
-	if c.r.Clean >= c.r.End && !slices.ContainsFunc(c.list, func(s *segment) bool { return s.cleanSince == 0 || c.hasExpiredTombstones(s) }) {
+	if c.r.Clean >= c.r.End && !slices.ContainsFunc(c.list, func(s input) bool { return s.cleanSince == 0 || c.hasExpiredTombstones(s) }) {
 		return false, nil
 	}
 	c.report.Rounds++
 	c.judge.Begin(c.r, c.o.MapBytes)
 	for _, s := range c.list {
-		if full || s.sealed.Load().Offset <= c.r.Clean {
+		if full || s.end.Offset <= c.r.Clean {
 			continue
 		}
 		err := c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
@@ -205,49 +217,69 @@ func (c *compaction) round(ctx context.Context) (full bool, err error) {
 
 // begin starts a round by selecting the sealed segments before the pin.
 func (c *compaction) begin() error {
-	l := c.log
-	l.mu.Lock()
-	err := l.checkWritable()
-	l.endMu.Lock()
-	written, synced := l.written.seg, l.synced.seg
-	c.truncations = l.truncations
-	l.endMu.Unlock()
-	list := *l.segments.Load()
-	l.mu.Unlock()
-	c.list, c.damaged, c.done, c.total, c.r = c.list[:0], false, 0, 0, latest.Range{Clean: l.clean.Load()}
-	for _, s := range list {
-		e := s.sealed.Load()
-		if err != nil || e == nil || s == written || s == synced || s.firstIndex >= c.o.Pin || e.Index >= l.compactable() {
+	if err := c.selectSegments(); err != nil {
+		return err
+	}
+	c.damaged, c.done, c.total, c.r = false, 0, 0, latest.Range{Clean: c.log.clean.Load()}
+	for i, s := range c.list {
+		end, err := c.endBeforePin(s)
+		if err != nil { // gone or damaged: the range ends before it
+			c.list = c.list[:i]
 			break
 		}
-		end := e.End
-		if e.Index >= c.o.Pin { // the pin lies in this segment
-			if s.verifyAtIndex(c.o.Pin) != nil {
-				break
-			}
-			m, err := l.markBefore(s, c.o.Pin)
-			if err != nil { // gone or damaged: the range ends before it
-				break
-			}
-			end = m.End
-		}
-		c.list = append(c.list, s)
 		c.r.End, c.r.Index = end.Offset, end.Index
-		c.total += e.size
-		if e.Offset > c.r.Clean {
-			c.total += e.size
+		c.total += s.end.size
+		if s.end.Offset > c.r.Clean {
+			c.total += s.end.size
 		}
 	}
-	return err
+	return nil
+}
+
+// selectSegments takes a view, and lists its sealed segments that begin before the pin.
+func (c *compaction) selectSegments() error {
+	l := c.log
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.checkWritable(); err != nil {
+		return err
+	}
+	c.view, c.list = l.view(), c.list[:0]
+	l.endMu.Lock()
+	synced := l.synced.seg
+	l.endMu.Unlock()
+	compactable := l.compactable()
+	for _, seg := range c.view.segments {
+		s := inputOf(seg)
+		holdsEnd := s.end == nil || seg == c.view.written.seg || seg == synced
+		if holdsEnd || s.firstIndex >= c.o.Pin || s.end.Index >= compactable {
+			break
+		}
+		c.list = append(c.list, s)
+	}
+	return nil
+}
+
+// endBeforePin returns the end of s, or the position of the pin if that lies in s.
+func (c *compaction) endBeforePin(in input) (End, error) {
+	if in.end.Index < c.o.Pin {
+		return in.end.End, nil
+	}
+	s, err := c.view.acquire(in.segment)
+	if err != nil {
+		return End{}, err
+	}
+	defer s.release()
+	m, err := s.verifiedMarkBefore(c.o.Pin)
+	return m.End, err
 }
 
 // hasExpiredTombstones reports whether s has tombstones that may be removed.
-func (c *compaction) hasExpiredTombstones(s *segment) bool { return s.tombstones > 0 && c.graceOver(s) }
+func (c *compaction) hasExpiredTombstones(s input) bool { return s.tombstones > 0 && c.graceOver(s) }
 
-// graceOver reports whether DeleteRetention has passed for the tombstones of s. The fields that it reads are changed
-// only by compaction, of which one runs at a time.
-func (c *compaction) graceOver(s *segment) bool {
-	return s.cleanSince > 0 && s.sealed.Load().Index < c.o.Pin && uint64(c.o.Now) > s.cleanSince &&
+// graceOver reports whether DeleteRetention has passed for the tombstones of s.
+func (c *compaction) graceOver(s input) bool {
+	return s.cleanSince > 0 && s.end.Index < c.o.Pin && uint64(c.o.Now) > s.cleanSince &&
 		time.Duration(uint64(c.o.Now)-s.cleanSince) > c.o.DeleteRetention && !c.agePaused && !c.log.store.agePaused()
 }
 
@@ -255,7 +287,7 @@ func (c *compaction) graceOver(s *segment) bool {
 // missing or removed. It returns other errors unchanged.
 func (c *compaction) ignoreSegmentError(err error) error {
 	switch {
-	case errors.Is(err, errGone):
+	case isGone(err) && !c.view.outdated():
 		return nil
 	case isCorrupt(err) || errors.Is(err, fs.ErrNotExist):
 		c.damaged, c.judge.Blind = true, true // the unreadable part may hold values that later tombstones supersede
@@ -267,12 +299,13 @@ func (c *compaction) ignoreSegmentError(err error) error {
 // walk calls f for each verified frame of s, until f returns false.
 //
 // Errors: *CorruptError at the first damage; those of f, the disk, the context and Wait.
-func (c *compaction) walk(ctx context.Context, s *segment, f func(protocol.Frame) (bool, error)) error {
-	if err := s.acquire(); err != nil {
+func (c *compaction) walk(ctx context.Context, in input, f func(protocol.Frame) (bool, error)) error {
+	s, err := c.view.acquire(in.segment)
+	if err != nil {
 		return err
 	}
 	defer s.release()
-	size := s.sealed.Load().size
+	size := s.end.size
 	if err := s.verifyRange(0, size); err != nil {
 		return err
 	}
@@ -286,9 +319,9 @@ func (c *compaction) walk(ctx context.Context, s *segment, f func(protocol.Frame
 			return err
 		}
 		if why != nil {
-			err := &CorruptError{Path: s.path(), Pos: pos, From: s.base, To: s.sealed.Load().Offset, Err: why}
-			c.log.store.noteError(err)
-			return err
+			bad := &CorruptError{Path: s.path(), Pos: pos, From: s.base, To: s.end.Offset, Err: why}
+			s.recordBadFrame(bad)
+			return cmp.Or(s.checkCurrent(), error(bad))
 		}
 		more, err := f(frame)
 		if err != nil {
@@ -333,15 +366,10 @@ func (c *compaction) finish() error {
 	l := c.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closed {
-		return ErrClosed
+	if err := c.view.checkWritable(); err != nil {
+		return err
 	}
-	l.endMu.Lock()
-	same := l.truncations == c.truncations
-	l.endMu.Unlock()
-	if same { // otherwise the log was truncated, and the next call compacts the range again
-		l.clean.Store(max(l.clean.Load(), c.judge.To()))
-	}
+	l.clean.Store(max(l.clean.Load(), c.judge.To()))
 	since := uint64(max(0, c.o.Now, l.store.opts.Now()))
 	if c.damaged {
 		c.report.Damaged++
@@ -351,7 +379,7 @@ func (c *compaction) finish() error {
 	if never { // this also marks segments that only begin before upto
 		since = neverClean
 	}
-	for _, s := range *l.segments.Load() {
+	for _, s := range l.segments() {
 		if n, ok := c.tombstones[s]; ok {
 			s.tombstones = n
 		}

@@ -26,7 +26,7 @@ func BenchmarkCompact(b *testing.B) {
 				rng := rand.New(rand.NewPCG(1, 1))
 				var batch protocol.Batch
 				value := make([]byte, c.value)
-				for l.writtenMark().seg == nil || len(*l.segments.Load()) < 3 {
+				for l.writtenMark().seg == nil || len(l.segments()) < 3 {
 					var run protocol.Run
 					for range max(1, 1000/c.batch) {
 						batch.Reset()

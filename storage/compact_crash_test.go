@@ -177,7 +177,7 @@ func TestCompactedSegmentDetectsAnyFlippedBit(t *testing.T) {
 	compact(t, l, CompactOptions{})
 	want := recordsOf(t, rawFrames(t, l))
 	var seg *segment
-	for _, s := range *l.segments.Load() {
+	for _, s := range l.segments() {
 		if s.gaps && s.sealed.Load().size < 2000 && s.sealed.Load().size > 600 {
 			seg = s
 		}
@@ -219,15 +219,13 @@ func TestCompactionGapsAreValidOnlyInMarkedSegments(t *testing.T) {
 	k := newKeyedLog(4, 10)
 	k.fill(t, l, 200)
 	compact(t, l, CompactOptions{})
-	seg := (*l.segments.Load())[1]
+	seg := l.segments()[1]
 	frames := rawFrames(t, l)
 	i := slices.IndexFunc(frames, func(f protocol.Frame) bool { return f.Index() >= seg.firstIndex }) + 1
 	require.Less(t, frames[i].Index(), seg.sealed.Load().Index)
-	at, err := l.markBefore(seg, frames[i].Index())
-	require.NoError(t, err)
+	at := markBefore(t, l, frames[i].Index())
 	name, size, cut := seg.path(), seg.sealed.Load().size, int64(len(frames[i]))
-	last, err := l.markBefore(seg, seg.sealed.Load().Index)
-	require.NoError(t, err)
+	last := markBefore(t, l, seg.sealed.Load().Index)
 	require.NoError(t, l.Close())
 	require.NoError(t, s.Close())
 	manifest := testDir + "/" + manifestName
@@ -264,9 +262,8 @@ func TestCompactionGapsAreValidOnlyInMarkedSegments(t *testing.T) {
 		require.NoError(t, err)
 		require.NotEmpty(t, r.Damage, what)
 		s, l, _ := testLog(t, img, c, smallSegments)
-		for _, s := range *l.segments.Load() {
-			require.NoError(t, s.acquire())
-			s.release()
+		for _, s := range l.segments() {
+			acquired(t, s).release()
 		}
 		require.Positive(t, l.Damaged(), what)
 		require.NoError(t, l.Close())
@@ -375,7 +372,7 @@ func readAgain(t *testing.T, l *Log, limit int64, stop, done chan struct{}) {
 		for last := uint64(0); ; {
 			s, err := l.Next(&c, protocol.NoStop, limit)
 			var out *RangeError
-			if errors.As(err, &out) && c.Offset < (*l.segments.Load())[0].base { // retention
+			if errors.As(err, &out) && c.Offset < l.segments()[0].base { // retention
 				break
 			}
 			if err != nil || s.Size == 0 {

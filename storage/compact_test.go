@@ -112,8 +112,8 @@ func (k *keyedLog) fill(t testing.TB, l *Log, n int) {
 func rawFrames(t testing.TB, l *Log) (all []protocol.Frame) {
 	t.Helper()
 	end := l.writtenMark()
-	for _, s := range *l.segments.Load() {
-		require.NoError(t, s.acquire())
+	for _, seg := range l.segments() {
+		s := acquired(t, seg)
 		b := make([]byte, s.limit(end))
 		if len(b) > 0 {
 			_, err := s.file.ReadAt(b, 0)
@@ -189,7 +189,7 @@ func (k *keyedLog) check(t testing.TB, l *Log, note string) map[uint64]keyed {
 	for _, f := range frames {
 		index[f.Index()] = true
 	}
-	first := (*l.segments.Load())[0].firstIndex
+	first := l.segments()[0].firstIndex
 	for _, list := range [][]uint64{k.control, k.fired} {
 		for _, i := range list {
 			require.Equal(t, i >= first, index[i], "%s: index %d", note, i)
@@ -449,7 +449,7 @@ func TestTombstonesAreKeptAfterUnreadableFrames(t *testing.T) {
 		for range 120 {
 			put(protocol.Prelude{}, "filler", make([]byte, 500))
 		}
-		name := (*l.segments.Load())[0].path()
+		name := l.segments()[0].path()
 		if what == "damage" || what == "healed" {
 			flip(t, m, name, 100, 1)
 		}
@@ -459,6 +459,8 @@ func TestTombstonesAreKeptAfterUnreadableFrames(t *testing.T) {
 			require.Equal(t, what == "damage" || what == "healed" && i == 0, r.Damaged > 0, what)
 			if what == "healed" && i == 0 {
 				flip(t, m, name, 100, 1)
+				require.Equal(t, 1, l.Damaged())
+				l.segments()[0].damage.Store(nil) // as its verification after a restart would
 			}
 			pass(now, passed, 25*time.Hour)
 			put(protocol.Prelude{}, "filler", make([]byte, 500))
@@ -558,7 +560,7 @@ func TestTruncationRefusesCompactedRanges(t *testing.T) {
 	k := newKeyedLog(9, 50)
 	k.fill(t, l, 300)
 	compact(t, l, CompactOptions{})
-	list := *l.segments.Load()
+	list := l.segments()
 	last := list[len(list)-1]
 	require.Error(t, l.TruncateFrom(last.firstIndex-1), "it is settled")
 	k.check(t, l, "refused")

@@ -42,12 +42,12 @@ func TestExcerptCacheOfDecompressedFramesStaysWithinItsBudget(t *testing.T) {
 	f, ok := protocol.AppendCompressed(nil, b.Seal())
 	require.True(t, ok)
 	var maps frameMaps
-	seg := &segment{log: new(Log)}
+	files := &descriptors{owner: &segment{log: new(Log)}}
 	const fit = decompressedBudget / protocol.MaxDecompressed
 	for pos := range int64(fit + 1) {
-		_, err := maps.addCompressed(frameKey{seg: seg, pos: pos}, f)
+		_, err := maps.addCompressed(frameKey{files: files, pos: pos}, f)
 		require.NoError(t, err)
 	}
 	require.Len(t, maps.byKey, fit-1)
-	require.Nil(t, maps.get(frameKey{seg: seg, pos: 0}))
+	require.Nil(t, maps.get(frameKey{files: files, pos: 0}))
 }

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -20,13 +21,12 @@ func (e *badFrameError) Error() string { return fmt.Sprintf("storage: at %d: %v"
 
 func (e *badFrameError) Unwrap() error { return e.why }
 
-// recordDamage turns a badFrameError into recorded damage, and returns other errors unchanged. s is acquired, and end
-// is the reader's view of the log. It scans from the index entry before the previous frame to the entry after the bad
-// position, and records every range that is not an intact frame, so that all readers can find the intact frames around
-// it.
+// recordDamage turns a badFrameError into recorded damage, and returns other errors unchanged. It scans from the index
+// entry before the previous frame to the entry after the bad position, and records every range that is not an intact
+// frame, so that all readers can find the intact frames around it.
 //
-// Errors: *CorruptError, whose damage is now recorded; those of the disk.
-func (s *segment) recordDamage(err error, end mark) error {
+// Errors: *CorruptError, whose damage is now recorded; those of setDamage and the disk.
+func (s openSegment) recordDamage(err error) error {
 	odd, ok := errors.AsType[*badFrameError](err)
 	if !ok || s.damageAt(odd.pos) != nil {
 		return err
@@ -44,13 +44,7 @@ func (s *segment) recordDamage(err error, end mark) error {
 	if known := s.damageAt(odd.pos); known != nil { // the lookups have verified it
 		return known
 	}
-	to := index.Entry{Pos: s.limit(end), Offset: end.Offset}
-	if e := s.sealed.Load(); e != nil {
-		to.Offset = e.Offset
-	}
-	if next, none := s.index.At(at + 1); none == nil && next.Pos < to.Pos {
-		to = next
-	}
+	to := s.entryAfter(at)
 	sc := s.scannerFrom(s.file, from, to.Pos)
 	if serr := sc.Run(); serr != nil {
 		return errors.Join(err, serr)
@@ -59,8 +53,11 @@ func (s *segment) recordDamage(err error, end mark) error {
 	if n := len(found); sc.Last.Pos < to.Pos && (n == 0 || found[n-1].EndPos != to.Pos) {
 		found = append(found, Damage{Segment: s.id, Pos: sc.Last.Pos, EndPos: to.Pos, From: sc.Last.Offset, To: to.Offset, Kind: odd.why.Error()})
 	}
-	if len(found) == 0 || !s.replaceDamage(from.Pos, to.Pos, found) {
+	if len(found) == 0 {
 		return err
+	}
+	if changed, refused := s.replaceDamage(from.Pos, to.Pos, found); !changed {
+		return cmp.Or(refused, err)
 	}
 	d := found[0] // the last damage at or before the bad position, such as a wrong length that led there
 	for _, f := range found {
@@ -68,11 +65,13 @@ func (s *segment) recordDamage(err error, end mark) error {
 			d = f
 		}
 	}
-	if known := s.damageAt(d.Pos); known != nil {
-		s.log.store.noteError(known)
-		return known
-	}
-	return err
+	return cmp.Or(s.damageAt(d.Pos), err)
+}
+
+// recordBadFrame is recordDamage for a frame that has failed its check. It reports whether that found new damage. The
+// header of such a frame cannot be trusted, so the extent comes from the intact frames around it.
+func (s openSegment) recordBadFrame(bad *CorruptError) bool {
+	return isCorrupt(s.recordDamage(&badFrameError{bad.Pos, bad.Pos, bad.Err}))
 }
 
 // damageOf converts the holes of a scan to damage. A hole at the tail extends to the given end and offset.
@@ -88,7 +87,7 @@ func (s *segment) damageOf(sc *scan.Scan, end int64, offset uint64) (found []Dam
 }
 
 // replaceDamage replaces the known damage in [from, to) with found, and reports whether anything changed.
-func (s *segment) replaceDamage(from, to int64, found []Damage) bool {
+func (s openSegment) replaceDamage(from, to int64, found []Damage) (changed bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.damaged()
@@ -99,6 +98,63 @@ func (s *segment) replaceDamage(from, to int64, found []Damage) bool {
 		}
 	}
 	slices.SortFunc(all, func(a, b Damage) int { return int(a.Pos - b.Pos) })
+	if err := s.setDamage(all); err != nil {
+		return false, err
+	}
+	return !slices.Equal(all, known), nil
+}
+
+// setDamage records all damage of s, and logs the first that is new; mu is held. Readers have no other way to do either.
+// A truncation starts its generation under mu and changes the file afterwards, so what a current reader has found is real.
+//
+// Errors: errGone if the reader's view is outdated; ErrClosed.
+func (s openSegment) setDamage(all []Damage) error {
+	if err := s.checkCurrent(); err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(all, func(d Damage) bool { return s.damageAt(d.Pos) == nil }); i >= 0 {
+		s.log.store.noteError(s.errorOf(all[i]))
+	}
 	s.damage.Store(&all)
-	return !slices.Equal(all, known)
+	return nil
+}
+
+// verify scans a whole segment and records its damage, so that readers get an error instead of damaged bytes; mu is
+// held. It returns the index built from the intact frames.
+func (s openSegment) verify() (*index.Index, error) {
+	size, err := s.file.Size()
+	if err != nil {
+		return nil, err
+	}
+	end, b := s.end, index.NewBuilder(s.place())
+	sc := s.scanner(s.file, min(size, end.size))
+	sc.Entries = b.Frame
+	if err := sc.Run(); err != nil {
+		return nil, err
+	}
+	found := s.damageOf(sc, end.size, end.Offset)
+	endsEarly := sc.Last.Index != end.Index || sc.Last.Pos != end.size
+	if n := len(found); endsEarly && (n == 0 || found[n-1].EndPos != end.size) {
+		found = append(found, Damage{Segment: s.id, Pos: sc.Last.Pos, EndPos: end.size, From: sc.Last.Offset, To: end.Offset,
+			Kind: fmt.Sprintf("file has %d bytes of %d", size, end.size)})
+	}
+	if err := s.setDamage(found); err != nil {
+		return nil, err
+	}
+	s.verified = true
+	return b.Built(), nil
+}
+
+// damageAt returns the damage that covers pos.
+func (s *segment) damageAt(pos int64) error {
+	for _, d := range s.damaged() {
+		if pos >= d.Pos && pos < d.EndPos {
+			return s.errorOf(d)
+		}
+	}
+	return nil
+}
+
+func (s *segment) errorOf(d Damage) *CorruptError {
+	return &CorruptError{Path: s.path(), Pos: d.Pos, From: d.From, To: d.To, Err: errors.New(d.Kind)}
 }

@@ -28,12 +28,12 @@ func TestDamageToAHeaderOfAnOpenLogIsReportedToReaders(t *testing.T) {
 					want := readAll(t, l, 0, 1<<20)
 					back := 0
 					if where == sealed {
-						for appendRun(t, l, runOf(t, 1, 1, 30<<10, 0)); len(*l.segments.Load()) < 2; {
+						for appendRun(t, l, runOf(t, 1, 1, 30<<10, 0)); len(l.segments()) < 2; {
 							appendRun(t, l, runOf(t, 1, 1, 30<<10, 0))
 						}
 						require.NoError(t, l.Sync(t.Context()))
 						want = readAll(t, l, 0, 1<<20)
-						back = len(*l.segments.Load()) - 1
+						back = len(l.segments()) - 1
 					}
 					var at []int64
 					for _, p := range places {

@@ -31,8 +31,11 @@ var (
 	// ErrBusy means that the log is already being compacted.
 	ErrBusy = errors.New("storage: compaction in progress")
 
+	// errGone means that a view is outdated, or that one of its segments was removed. A new view resolves it.
 	errGone = errors.New("storage: segment removed")
 )
+
+func isGone(err error) bool { return errors.Is(err, errGone) }
 
 // Types that describe a position in a log.
 type (

@@ -27,13 +27,14 @@ const (
 	decompressedBudget = 32 << 20
 )
 
-// frameKey identifies a frame by its position. The truncation count ensures that a key is never reused for another
-// frame.
+// frameKey identifies a frame by its position. A truncated file gets new descriptors, so a key is never reused for
+// another frame.
 type frameKey struct {
-	seg         *segment
-	pos         int64
-	truncations uint64
+	files *descriptors
+	pos   int64
 }
+
+func (k frameKey) log() *Log { return k.files.owner.log }
 
 // frameMap locates the records of one verified frame. It is immutable.
 type frameMap struct {
@@ -105,7 +106,7 @@ func (m *frameMap) excerpt(from, to uint64, buf []byte) protocol.Frame {
 	body := f[bodyAt : len(f)-protocol.TailSize]
 	if m.plain != nil {
 		copy(body, m.plain.Body()[first.start:])
-	} else if n, _ := m.key.seg.file.ReadAt(body, m.body+int64(first.start)); n < len(body) {
+	} else if n, _ := m.key.files.file.ReadAt(body, m.body+int64(first.start)); n < len(body) {
 		return nil
 	}
 	for i, b := range blocks[:len(blocks)-1] {
@@ -168,7 +169,7 @@ func (c *frameMaps) insert(m *frameMap, budget int) {
 	if c.byKey == nil {
 		c.byKey = make(map[frameKey]*frameMap)
 	}
-	log := key.seg.log
+	log := key.log()
 	log.hasFrameMaps.Store(true) // before shut is read: either Close sees this, or this sees Close
 	if c.byKey[key] != nil || log.shut.Load() {
 		return
@@ -189,7 +190,7 @@ func (c *frameMaps) forget(l *Log) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.oldest = slices.DeleteFunc(c.oldest, func(m *frameMap) bool {
-		if m.key.seg.log != l {
+		if m.key.log() != l {
 			return false
 		}
 		c.memory -= m.memory()
@@ -200,12 +201,12 @@ func (c *frameMaps) forget(l *Log) {
 
 // mappedEnd returns the end of the frame at pos without reading its header. ok is false unless the frame has a map,
 // starts with offset, and ends at or before the position limit.
-func (s *segment) mappedEnd(pos int64, offset uint64, limit int64) (endPos int64, endOffset uint64, ok bool) {
+func (s openSegment) mappedEnd(pos int64, offset uint64, limit int64) (endPos int64, endOffset uint64, ok bool) {
 	log := s.log
 	if !log.hasFrameMaps.Load() {
 		return 0, 0, false
 	}
-	m := log.store.frameMaps.get(frameKey{s, pos, log.visibleMark().truncations})
+	m := log.store.frameMaps.get(frameKey{s.descriptors, pos})
 	if m == nil || m.stamp.Offset != offset {
 		return 0, 0, false
 	}
@@ -221,8 +222,8 @@ func (s *segment) mappedEnd(pos int64, offset uint64, limit int64) (endPos int64
 //
 // Errors: *CorruptError if the frame is damaged; those of the disk.
 func (s *Section) Excerpt(from, to uint64, buf []byte) (protocol.Frame, error) {
-	log := s.seg.log
-	key := frameKey{s.seg, s.pos, log.visibleMark().truncations}
+	key := frameKey{s.files, s.pos}
+	log := key.log()
 	if m := log.store.frameMaps.get(key); m != nil {
 		if f := m.excerpt(from, to, buf); f != nil {
 			return f, nil
@@ -232,8 +233,8 @@ func (s *Section) Excerpt(from, to uint64, buf []byte) (protocol.Frame, error) {
 		return m.excerpt(from, to, buf), nil
 	}
 	buf = buf[:s.Size:s.Size]
-	if n, err := s.seg.file.ReadAt(buf, s.pos); n < len(buf) {
-		return nil, fmt.Errorf("storage: %s: read %d of %d bytes at %d: %w", s.seg.path(), n, len(buf), s.pos, err)
+	if n, err := s.files.file.ReadAt(buf, s.pos); n < len(buf) {
+		return nil, fmt.Errorf("storage: %s: read %d of %d bytes at %d: %w", s.files.owner.path(), n, len(buf), s.pos, err)
 	}
 	n, err := protocol.CheckStored(buf, protocol.MaxDataFrame)
 	if err == nil && n != len(buf) {
@@ -246,7 +247,7 @@ func (s *Section) Excerpt(from, to uint64, buf []byte) (protocol.Frame, error) {
 		}
 	}
 	if err != nil {
-		return nil, &CorruptError{Path: s.seg.path(), Pos: s.pos, From: from, To: to, Err: err}
+		return nil, &CorruptError{Path: s.files.owner.path(), Pos: s.pos, From: from, To: to, Err: err}
 	}
 	// The matches of a filter span most of a frame. A map would save such readers little, and costs another pass.
 	spansMost := 4*(to-from) > 3*uint64(protocol.Frame(buf).Header().RecordCount())

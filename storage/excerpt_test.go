@@ -128,9 +128,11 @@ func TestMappedFrameIsLocatedWithoutARead(t *testing.T) {
 	require.Equal(t, wantEnd, end)
 	require.Zero(t, l.read.Load())
 
-	_, _, ok := start.seg.mappedEnd(start.pos, start.Offset, end.pos-1)
+	seg := acquired(t, start.seg)
+	defer seg.release()
+	_, _, ok := seg.mappedEnd(start.pos, start.Offset, end.pos-1)
 	require.False(t, ok, "the reader cannot see all of the frame")
-	_, _, ok = start.seg.mappedEnd(start.pos, start.Offset-1, end.pos)
+	_, _, ok = seg.mappedEnd(start.pos, start.Offset-1, end.pos)
 	require.False(t, ok, "compaction left a gap before the frame")
 }
 
@@ -167,15 +169,15 @@ func TestFrameMapsStayWithinTheirBudget(t *testing.T) {
 	f, err := newBatchLog(t, 1).ReadFrame(1, nil)
 	require.NoError(t, err)
 	var maps frameMaps
-	seg := &segment{log: new(Log)}
+	files := &descriptors{owner: &segment{log: new(Log)}}
 	n := int64(frameMapBudget/newFrameMap(frameKey{}, f).memory() + 10)
 	for pos := range n {
-		maps.add(frameKey{seg: seg, pos: pos}, f)
+		maps.add(frameKey{files: files, pos: pos}, f)
 	}
 	require.LessOrEqual(t, maps.memory, frameMapBudget)
 	require.Len(t, maps.byKey, int(n-10))
-	require.Nil(t, maps.get(frameKey{seg: seg, pos: 0}))
-	require.NotNil(t, maps.get(frameKey{seg: seg, pos: n - 1}))
+	require.Nil(t, maps.get(frameKey{files: files, pos: 0}))
+	require.NotNil(t, maps.get(frameKey{files: files, pos: n - 1}))
 }
 
 // A map points to its log, and through the log's callbacks to all that its owner holds.

@@ -1,12 +1,12 @@
 package storage
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"sort"
 	"sync"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -29,9 +29,9 @@ const frameWindow = 64 << 10
 // file that retention removes meanwhile still takes disk space. Bounds: 64 KiB of memory, or the last frame if that
 // is larger.
 type FrameReader struct {
-	log *Log
-	seg *segment // acquired; nil = none, and the position below is invalid
-	end mark     // how far the current call may read
+	log   *Log
+	seg   openSegment // zero = none, and the position below is invalid
+	limit int64       // how far the current call may read in it
 
 	// the position: a frame of seg
 	pos         int64
@@ -80,10 +80,10 @@ func (l *Log) ReadFrame(index uint64, buf []byte) (protocol.Frame, error) {
 
 // Close releases the reader's segment. The reader can be used again.
 func (r *FrameReader) Close() {
-	if r.seg != nil {
+	if r.seg.segment != nil {
 		r.seg.release()
 	}
-	r.seg, r.buf, r.big, r.excerpt = nil, r.buf[:0], nil, r.excerpt[:0]
+	r.seg, r.buf, r.big, r.excerpt = openSegment{}, r.buf[:0], nil, r.excerpt[:0]
 }
 
 // Reset closes the reader and makes it a reader of l that reuses its buffers, so earlier frames become invalid. It also
@@ -99,17 +99,13 @@ func (r *FrameReader) Reset(l *Log) {
 // Ownership: it is valid until the next call. Errors: ErrNoFrame for an index before the start, after the written
 // end, or removed by compaction; *CorruptError for damage; those of the disk.
 func (r *FrameReader) Read(want uint64) (protocol.Frame, error) {
-	for {
-		end, list := r.log.writtenMark(), *r.log.segments.Load()
-		i := sort.Search(len(list), func(i int) bool { return list[i].firstIndex > want })
-		if i == 0 || want > end.Index {
-			return nil, fmt.Errorf("%w: index %d of %s, which ends at %d", ErrNoFrame, want, r.log.dir, end.Index)
+	return withView(r.log, func(v view) (protocol.Frame, error) {
+		i := startingAfter(v.segments, want)
+		if i == 0 || want > v.written.Index {
+			return nil, fmt.Errorf("%w: index %d of %s, which ends at %d", ErrNoFrame, want, r.log.dir, v.written.Index)
 		}
-		f, err := r.read(list[i-1], end, index.ByIndex, want)
-		if !errors.Is(err, errGone) {
-			return f, err
-		}
-	}
+		return r.read(v, v.segments[i-1], index.ByIndex, want)
+	})
 }
 
 // Offset returns the verified frame that covers that offset. In a compacted frame, the record itself may have been
@@ -118,26 +114,18 @@ func (r *FrameReader) Read(want uint64) (protocol.Frame, error) {
 // Ownership: it is valid until the next call. Errors: *RangeError for an offset before the start, or at or after the
 // visible end; *GapError if compaction removed the frame; *CorruptError for damage; those of the disk.
 func (r *FrameReader) Offset(offset uint64) (protocol.Frame, error) {
-	for {
-		end, list := r.log.visibleSegments(false)
-		if offset < r.log.Start() || offset >= end.Offset {
-			return nil, r.log.outOfRange(offset)
+	return withView(r.log, func(v view) (protocol.Frame, error) {
+		if offset < v.start(false) || offset >= v.visible.Offset {
+			return nil, v.rangeError(offset, false)
 		}
-		seg := segmentForOffset(list, offset)
-		if seg == nil || seg.restoring(end) {
-			return nil, r.log.outOfRange(offset)
-		}
-		f, err := r.read(seg, end, index.ByOffset, offset)
-		if !errors.Is(err, errGone) {
-			return f, err
-		}
-	}
+		return r.read(v, segmentForOffset(v.segments, offset), index.ByOffset, offset)
+	})
 }
 
 // Excerpt is Offset for a caller that needs one record. The frame that it returns is verified and holds that
 // record, but may be only a small part of the stored frame. It is never Compressed, and must not be changed.
 func (r *FrameReader) Excerpt(offset uint64) (protocol.Frame, error) {
-	if len(r.excerpt) > 0 && offset >= r.log.Start() && r.end.truncations == r.log.visibleMark().truncations {
+	if len(r.excerpt) > 0 && offset >= r.log.Start() && r.seg.checkCurrent() == nil {
 		if base, end := r.excerpt.Span(); base <= offset && offset < end {
 			return r.excerpt, nil
 		}
@@ -148,7 +136,7 @@ func (r *FrameReader) Excerpt(offset uint64) (protocol.Frame, error) {
 	if err != nil || !f.Compressed() {
 		return f, err
 	}
-	key, maps := frameKey{r.seg, r.pos, r.end.truncations}, &r.log.store.decompressed
+	key, maps := frameKey{r.seg.descriptors, r.pos}, &r.log.store.decompressed
 	m := maps.get(key)
 	if m == nil {
 		if m, err = maps.addCompressed(key, f); err != nil {
@@ -183,43 +171,42 @@ func (r *FrameReader) Head(offset uint64) (end uint64, p protocol.Prelude, err e
 	return end, f.Prelude(), nil
 }
 
-// read returns the frame of s with the index or offset v. After errGone, the caller looks up s and end again.
-func (r *FrameReader) read(s *segment, end mark, by index.Column, v uint64) (protocol.Frame, error) {
-	if r.seg != s || r.end.truncations != end.truncations {
-		if err := r.move(s); err != nil {
+// read returns the frame of s with that index or offset. A read by offset ends at the visible end of the view.
+func (r *FrameReader) read(v view, s *segment, by index.Column, key uint64) (protocol.Frame, error) {
+	if r.seg.segment != s || r.seg.generation != v.generation {
+		if err := r.move(v, s); err != nil {
 			return nil, err
 		}
 	}
-	r.end = end
-	if r.key(by) > v {
+	r.seg.end, r.seg.sealed = v.endOf(s)
+	r.limit = s.limit(v.visible)
+	if by == index.ByIndex {
+		r.limit = s.limit(v.written)
+	}
+	if r.key(by) > key {
 		r.restart()
 	}
 	lost := r.needsLookup
-	f, err := r.find(by, v)
+	f, err := r.find(by, key)
 	if err != nil && !lost && isCorrupt(err) { // a frame before the target is damaged; an index lookup may get past it
 		r.restart()
-		f, err = r.find(by, v)
-	}
-	// A read by index reaches up to the written end, so its window can include bytes that were truncated meanwhile.
-	if err != nil && by == index.ByIndex && r.log.truncatedSince(end) {
-		err = errGone
+		f, err = r.find(by, key)
 	}
 	for r.recordDamage(err) {
 		r.restart()
-		f, err = r.find(by, v)
+		f, err = r.find(by, key)
 	}
 	if err != nil {
 		r.restart()
-		return nil, err
+		return nil, cmp.Or(r.seg.checkCurrent(), err)
 	}
 	return f, nil
 }
 
-// recordDamage records the damage that err reports, and reports whether it was new. The header of a damaged frame
-// cannot be trusted, so the extent comes from the intact frames around it.
+// recordDamage records the damage that err reports, and reports whether it was new.
 func (r *FrameReader) recordDamage(err error) bool {
 	bad, ok := errors.AsType[*CorruptError](err)
-	return ok && isCorrupt(r.seg.recordDamage(&badFrameError{bad.Pos, bad.Pos, bad.Err}, r.end))
+	return ok && r.seg.recordBadFrame(bad)
 }
 
 func isCorrupt(err error) bool {
@@ -234,17 +221,16 @@ func (r *FrameReader) restart() {
 }
 
 // move releases the current segment and acquires s.
-func (r *FrameReader) move(s *segment) error {
+func (r *FrameReader) move(v view, s *segment) (err error) {
 	big := r.big
 	r.Close()
 	r.big = big
-	if err := s.acquire(); err != nil {
+	if r.seg, err = v.acquire(s); err != nil {
 		if errors.Is(err, fs.ErrNotExist) && s.damageAt(0) != nil { // recovery already recorded the missing file as damage
 			return s.damageAt(0)
 		}
 		return err
 	}
-	r.seg = s
 	r.restart()
 	return nil
 }
@@ -260,7 +246,7 @@ func (r *FrameReader) key(by index.Column) uint64 {
 
 // find advances to the frame with the index or offset v.
 func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
-	limit := r.seg.limit(r.end)
+	limit := r.limit
 	for {
 		if r.needsLookup || r.pos < r.at || r.pos+protocol.HeaderSize > r.at+int64(len(r.buf)) {
 			e, at, err := r.seg.floor(by, v)
@@ -369,7 +355,7 @@ func (r *FrameReader) readPart(n int, limit int64, next, offset uint64) (protoco
 	if r.extent == headOnly {
 		return r.bytes(headBytes, limit) // enough for Span and Prelude
 	}
-	key, maps := frameKey{r.seg, r.pos, r.end.truncations}, &r.log.store.frameMaps
+	key, maps := frameKey{r.seg.descriptors, r.pos}, &r.log.store.frameMaps
 	if m := maps.get(key); m != nil {
 		if r.excerpt = m.excerpt(offset, offset+1, r.excerpt); r.excerpt != nil {
 			return r.excerpt, nil
@@ -404,7 +390,7 @@ func (r *FrameReader) frame(n int, limit int64, next uint64, by index.Column, v 
 	case by == index.ByIndex && f.Index() != v:
 		return nil, r.corrupt(next, fmt.Errorf("found %v, expected index %d", f, v))
 	case by == index.ByOffset && base > v:
-		return nil, r.log.outOfRange(v) // the frame that held v was removed
+		return nil, r.log.view().rangeError(v, false) // the frame that held v was removed
 	case by == index.ByOffset && end <= v:
 		return nil, r.corrupt(next, fmt.Errorf("found %v, expected offset %d", f, v))
 	}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"math/rand/v2"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -73,11 +72,11 @@ func TestFrameReaderFindsIndexesAndOffsetsInAnyOrder(t *testing.T) {
 			f, err := r.Read(1)
 			requireFrame(t, all[0].frame, f, err)
 			r.Close()
-			for _, s := range *l.segments.Load() { // who prepares its space may hold one that was sealed meanwhile
+			for _, s := range l.segments() { // who prepares its space may hold one that was sealed meanwhile
 				require.Eventually(t, func() bool {
 					s.mu.Lock()
 					defer s.mu.Unlock()
-					return s.refs == 0 || s.sealed.Load() == nil
+					return s.readers == 0 || s.sealed.Load() == nil
 				}, 10*time.Second, time.Millisecond, "a segment is still held")
 			}
 		}
@@ -205,12 +204,13 @@ func TestFrameReaderReportsDamageAndReadsTheRest(t *testing.T) {
 			s, l, _ := testLog(t, m, c, o)
 			all := fill(t, l, rng, kindsOf(rng, 1200, [9]int{plain: 5, opaque: 1, commit: 1, scheduled: 1}))
 			end := l.Written()
-			at, err := l.markBefore(l.segmentWith(t, all[hit].frame.Index()), all[hit].frame.Index())
+			at := markBefore(t, l, all[hit].frame.Index())
+			seg := acquired(t, at.seg)
+			name := seg.path()
+			_, ordinal, err := seg.floor(index.ByIndex, all[hit].frame.Index())
 			require.NoError(t, err)
-			name := at.seg.path()
-			e, _, err := at.seg.floor(index.ByIndex, all[hit].frame.Index())
-			require.NoError(t, err)
-			next, _ := at.seg.index.At(func() int { _, i, _ := at.seg.floor(index.ByIndex, e.Index); return i + 1 }())
+			next, _ := seg.index.At(ordinal + 1)
+			seg.release()
 			flip(t, m, name, at.pos+field, 2)
 			for _, known := range []bool{false, true} {
 				if known {
@@ -264,15 +264,6 @@ func TestFrameReaderReportsDamageAndReadsTheRest(t *testing.T) {
 	}
 }
 
-// segmentWith returns the segment that has the frame.
-func (l *Log) segmentWith(t testing.TB, index uint64) *segment {
-	t.Helper()
-	list := slices.Clone(*l.segments.Load())
-	slices.Reverse(list)
-	i := slices.IndexFunc(list, func(s *segment) bool { return s.firstIndex <= index })
-	require.GreaterOrEqual(t, i, 0)
-	return list[i]
-}
 
 func TestFrameReaderAllocatesNothing(t *testing.T) {
 	if raceEnabled {

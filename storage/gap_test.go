@@ -52,7 +52,7 @@ func TestCompactionDirtyBytesExcludePinnedSegments(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 64 << 10})
 	k := newKeyedLog(1, 20)
 	k.fill(t, l, 800)
-	list := *l.segments.Load()
+	list := l.segments()
 	dirty, sealed := l.Dirty(list[1].firstIndex)
 	require.Equal(t, list[0].sealed.Load().size, dirty)
 	require.Equal(t, dirty, sealed)
@@ -144,7 +144,7 @@ func TestGapIsReportedWithTheNextMessageAfterASegmentOfControlRecords(t *testing
 	noop()
 	c.ns.Add(int64(time.Minute))
 	k.fill(t, l, 200)
-	list := *l.segments.Load()
+	list := l.segments()
 	compact(t, l, CompactOptions{Pin: list[1].firstIndex})
 
 	cursor, err := l.Seek(l.Start())

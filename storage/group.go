@@ -32,8 +32,9 @@ type groupFlusher struct {
 
 // flushTarget is one log of a group flush, and the end that the flush makes durable.
 type flushTarget struct {
-	log *Log
-	end mark
+	log        *Log
+	end        mark
+	generation uint64 // of end
 }
 
 func newGroupFlusher(s *Store) *groupFlusher {
@@ -161,8 +162,8 @@ func (g *groupFlusher) endTurn() {
 func (g *groupFlusher) flush(all []flushTarget) []flushTarget {
 	s, group := g.store, all[:0]
 	for _, m := range all {
-		if end, ok := m.log.beginSharedFlush(); ok {
-			group = append(group, flushTarget{m.log, end})
+		if target, ok := m.log.beginSharedFlush(); ok {
+			group = append(group, target)
 		}
 	}
 	if len(group) == 0 {
@@ -186,7 +187,7 @@ func (g *groupFlusher) flush(all []flushTarget) []flushTarget {
 	}
 	var frames uint64
 	for _, m := range group {
-		frames += m.log.advanceDurable(m.end)
+		frames += m.advanceDurable()
 	}
 	s.flushedFrames(frames, s.opts.Now()-start)
 	return group
@@ -194,9 +195,9 @@ func (g *groupFlusher) flush(all []flushTarget) []flushTarget {
 
 // beginSharedFlush returns the end that a flush of the journal will make durable. If frames bypassed the journal, it
 // schedules a flush of the segment instead.
-func (l *Log) beginSharedFlush() (end mark, ok bool) {
+func (l *Log) beginSharedFlush() (target flushTarget, ok bool) {
 	l.endMu.Lock()
-	end, ok = l.written, l.journalSuffices()
+	target, ok = flushTarget{l, l.written, l.files.Load().generation}, l.journalSuffices()
 	own := l.bypassed > l.synced.Index
 	if ok {
 		l.unsynced = 0
@@ -205,15 +206,16 @@ func (l *Log) beginSharedFlush() (end mark, ok bool) {
 	if own {
 		l.store.sync.want(l, true)
 	}
-	return end, ok
+	return target, ok
 }
 
-// advanceDurable publishes m as the durable end, and returns how many frames that adds.
-func (l *Log) advanceDurable(m mark) (frames uint64) {
+// advanceDurable publishes the target as its log's durable end, unless it is outdated. It returns how many frames that adds.
+func (t flushTarget) advanceDurable() (frames uint64) {
+	l := t.log
 	l.endMu.Lock()
 	defer l.endMu.Unlock()
-	if l.failed == nil && m.truncations == l.truncations && m.Index > l.synced.Index {
-		frames, l.synced = m.Index-l.synced.Index, m
+	if l.failed == nil && t.generation == l.files.Load().generation && t.end.Index > l.synced.Index {
+		frames, l.synced = t.end.Index-l.synced.Index, t.end
 	}
 	return frames
 }

@@ -21,7 +21,7 @@ import "github.com/millrace-mq/millrace/storage/index"
 // must examine c's new position.
 //
 // Bounds: two lookups in the index, the flags of limit bytes, the headers of one block.
-func (s *segment) visibleEnd(c *Cursor, view mark, here int64, endOffset uint64, limit int64) (int64, uint64, error) {
+func (s openSegment) visibleEnd(c *Cursor, here int64, endOffset uint64, limit int64) (int64, uint64, error) {
 	want := here
 	if limit < here-c.pos {
 		want = c.pos + max(limit, 1)
@@ -42,12 +42,12 @@ func (s *segment) visibleEnd(c *Cursor, view mark, here int64, endOffset uint64,
 		c.pos = min(last.Pos, here)
 		return c.pos, c.Offset, nil
 	}
-	return s.skipHidden(c, s.blockKey(e, view), min(end, here))
+	return s.skipHidden(c, s.blockKey(e), min(end, here))
 }
 
 // skipHidden advances c past the control records at c. It returns the position and offset of the next hidden record, or
 // of limit.
-func (s *segment) skipHidden(c *Cursor, block frameKey, limit int64) (int64, uint64, error) {
+func (s openSegment) skipHidden(c *Cursor, block frameKey, limit int64) (int64, uint64, error) {
 	h := headerWalker{file: s.file, pos: c.pos, limit: limit, contiguous: !s.gaps, offset: c.Offset, block: block}
 	defer h.release()
 	pos, offset := c.pos, c.Offset

@@ -88,7 +88,7 @@ func requireStream(t testing.TB, l *Log, all []made, from, stop uint64, limit in
 	require.Equal(t, messages(all, from, stop), s.got, "from %d to %d, limit %d", from, stop, limit)
 	if stop == protocol.NoStop {
 		require.Equal(t, l.Visible().Offset, s.c.Offset)
-		require.GreaterOrEqual(t, s.c.pos, s.c.seg.limit(l.visibleMark()), "the reader is not at the end")
+		require.GreaterOrEqual(t, s.c.pos, s.c.seg.limit(l.view().visible), "the reader is not at the end")
 	}
 }
 

@@ -1,13 +1,10 @@
 package storage
 
 import (
-	"errors"
 	"fmt"
 	"math"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/index"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // HistorySegment names one version of a segment in a History. It keeps no file open.
@@ -15,12 +12,13 @@ type HistorySegment struct{ seg *segment }
 
 // Archived returns the segment of a section, and whether it is one that only the archive has.
 func (s *Section) Archived() (HistorySegment, bool) {
-	if s.seg == nil {
+	if s.files == nil {
 		return HistorySegment{}, false
 	}
-	s.seg.mu.Lock()
-	defer s.seg.mu.Unlock()
-	return HistorySegment{s.seg}, s.seg.archiveOnly
+	seg := s.files.owner
+	seg.mu.Lock()
+	defer seg.mu.Unlock()
+	return HistorySegment{seg}, seg.archiveOnly
 }
 
 // Rewritten reports whether compaction or a repair wrote the segment.
@@ -38,8 +36,16 @@ func (h HistorySegment) Cleaned() bool {
 
 // Next returns the following segment, or the zero value after the last. gap means that records are missing in between.
 func (h HistorySegment) Next() (next HistorySegment, gap bool) {
-	s := nextInHistory(h.seg.log.list(true), h.seg)
-	return HistorySegment{s}, s != nil && s.firstIndex != h.seg.sealed.Load().Index+1
+	end, list := h.seg.sealed.Load(), h.seg.log.files.Load().history
+	if end == nil {
+		return HistorySegment{}, false
+	}
+	i := max(startingAfter(list, end.Index), positionOf(list, h.seg)+1) // the segment may be empty, or no longer listed
+	if i == len(list) {
+		// Unless it is the last, a merged segment has replaced it together with its successors.
+		return HistorySegment{}, i > 0 && list[i-1] != h.seg
+	}
+	return HistorySegment{list[i]}, list[i].firstIndex != end.Index+1
 }
 
 // DamageAfter returns the offsets of the first known damage that ends after an offset, or math.MaxUint64. They are
@@ -56,37 +62,19 @@ func (h HistorySegment) DamageAfter(offset uint64) (from, to uint64) {
 
 // Replay is Log.Replay for the segment, or with producers Log.ReplayProducers. It begins at or before an offset.
 //
-// Errors: ErrNoFrame if the segment was removed or replaced, or has damage that is known only now; *CorruptError if that
-// could not be recorded; those of f and the disk.
+// Errors: ErrNoFrame if the segment was removed or replaced, if the log was truncated meanwhile, or for damage that is known
+// only now; *CorruptError if that could not be recorded; those of f and the disk.
 func (h HistorySegment) Replay(offset uint64, producers bool, f func(protocol.Frame) error) error {
-	s := h.seg
-	if err := s.acquireFor(true); errors.Is(err, errGone) {
-		return fmt.Errorf("%w: %s was removed", ErrNoFrame, s.path())
-	} else if err != nil {
+	v := h.seg.log.view()
+	r := replay{view: v, offset: offset, marks: marksOf(producers), f: f}
+	err := r.segment(h.seg)
+	switch {
+	case isGone(err):
+		return fmt.Errorf("%w: %s was removed or truncated", ErrNoFrame, h.seg.path())
+	case r.damage == nil:
 		return err
+	case h.seg.damageAt(r.damage.Pos) == nil:
+		return r.damage
 	}
-	defer s.release()
-	r := replay{seg: s, marks: index.Marked, f: f, w: window.New(s.file, 0)}
-	defer r.w.Release()
-	if producers {
-		r.marks |= index.Producer
-	}
-	if offset > s.base {
-		e, _, err := s.floor(index.ByOffset, offset)
-		if err != nil {
-			return err
-		}
-		r.from = max(e.Index, 1) - 1
-	}
-	end := s.log.writtenMark()
-	err := r.run(s.limit(end))
-	damage, found := errors.AsType[*CorruptError](r.damage)
-	if !found {
-		return err
-	}
-	err = s.recordDamage(&badFrameError{pos: damage.Pos, before: damage.Pos, why: damage.Err}, end)
-	if s.damageAt(damage.Pos) == nil {
-		return err
-	}
-	return fmt.Errorf("%w: %s is damaged", ErrNoFrame, s.path())
+	return fmt.Errorf("%w: %s is damaged", ErrNoFrame, h.seg.path())
 }

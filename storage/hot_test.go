@@ -97,8 +97,7 @@ func benchScan(b *testing.B, frames, n int) {
 		require.NoError(b, err)
 	}
 	m := l.writtenMark()
-	require.NoError(b, m.seg.acquire())
-	defer m.seg.release()
+	defer acquired(b, m.seg).release()
 	b.SetBytes(m.pos)
 	for b.Loop() {
 		sc := scan.New(m.seg.file, m.pos, 0, 1)

@@ -104,9 +104,8 @@ func (l *Log) makeIdle(now time.Duration) {
 	s.mu.Lock()
 	delete(s.awake, l) // a reader that opens a file from now on puts it back
 	s.mu.Unlock()
-	for _, seg := range slices.Concat(*l.segments.Load(), l.inArchive()) {
-		s.noteError(seg.closeIfIdle())
-		if seg.isOpen() {
+	for _, seg := range slices.Concat(l.segments(), l.inArchive()) {
+		if !seg.closeIfIdle() {
 			s.wake(l)
 		}
 	}
@@ -123,15 +122,16 @@ func (l *Log) markClean() error {
 	if err := l.openActive(); err != nil {
 		return err
 	}
-	if err := l.flushTail(false); err != nil {
+	if err := l.flushTail(); err != nil {
 		if lacksDescriptors(err) {
+			l.active.space.Resume()
 			return err
 		}
 		return l.fail(err)
 	}
 	err := l.writeClosed() // even after an error the manifest may be on disk, so the next append rewrites it
-	l.active.release()
-	l.active, l.idleEnd = nil, l.writtenMark()
+	l.releaseActive()
+	l.idleEnd = l.writtenMark()
 	l.buffer.Store(nil)
 	return err
 }

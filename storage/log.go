@@ -47,7 +47,7 @@ type Log struct {
 	// immutable
 	store *Store
 	dir   string // relative to the store's directory
-	fs    vfs.FS // rooted at dir
+	fs    vfs.FS // rooted at dir; closed with the log
 
 	replica *Replica // nil = the log is not replicated
 
@@ -57,37 +57,32 @@ type Log struct {
 	maxKafkaSegmentBytes int64
 
 	// atomic
-	opts           atomic.Pointer[LogOptions]
-	segmentBytes   atomic.Int64
-	queueBytes     atomic.Int64                 // about its size if hasQueues, otherwise 0
-	durable        atomic.Bool                  // LogOptions.Durable
-	segments       atomic.Pointer[[]*segment]   // ascending; replaced under mu
-	archived       atomic.Pointer[[]*segment]   // the archive's segments, ascending; replaced under mu
-	historyCache   atomic.Pointer[historyCache] // both lists merged; built on demand
-	preallocQueued atomic.Bool
-	shut           atomic.Bool // the log is closed: each segment's last reader closes its files
-	term           atomic.Uint32
-	epoch          atomic.Uint32
-	start          atomic.Uint64 // first offset kept
-	gaps           atomic.Uint64 // end offset of the last segment in which frames may be missing
-	lastBegin      atomic.Uint64 // see LastBegin
-	clean          atomic.Uint64 // offset up to which the log was compacted; changed under mu
-	compacting     atomic.Bool
-	flushing       atomic.Int64 // start time of the running flush, ns; 0 = none
-	dropped        atomic.Int64 // bytes of segments that were removed
-	acquired       atomic.Bool  // a segment was acquired since isIdle last ran
-	hasFrameMaps   atomic.Bool  // the store may cache frame maps of this log
+	opts         atomic.Pointer[LogOptions]
+	segmentBytes atomic.Int64
+	queueBytes   atomic.Int64            // about its size if hasQueues, otherwise 0
+	durable      atomic.Bool             // LogOptions.Durable
+	files        atomic.Pointer[fileSet] // replaced under mu, and also under endMu if an end changes with it
+	shut         atomic.Bool             // the log is closed: no segment can be acquired
+	term         atomic.Uint32
+	epoch        atomic.Uint32
+	gaps         atomic.Uint64 // end offset of the last segment in which frames may be missing
+	lastBegin    atomic.Uint64 // see LastBegin
+	clean        atomic.Uint64 // offset up to which the log was compacted; changed under mu
+	compacting   atomic.Bool
+	flushing     atomic.Int64 // start time of the running flush, ns; 0 = none
+	dropped      atomic.Int64 // bytes of segments that were removed
+	acquired     atomic.Bool  // a segment was acquired since isIdle last ran
+	hasFrameMaps atomic.Bool  // the store may cache frame maps of this log
 
 	knownCheckpoints atomic.Pointer[[]uint64]     // the checkpoints that recovery found, newest first; nil once they have changed
 	buffer           atomic.Pointer[bufferedFile] // the file in which an append was last buffered; set under mu
 
-	endMu       sync.Mutex // guards the ends and the fields below; held only briefly
-	written     mark
-	synced      mark // durable end
-	failed      error
-	unsynced    int64  // bytes appended since the last flush began
-	truncations uint64 // incremented by each truncation, which invalidates the marks of flushes that began earlier
-	readOnly    string // why appends are refused; empty = they are not
+	endMu    sync.Mutex // guards the ends and the fields below; held only briefly
+	written  mark
+	synced   mark // durable end
+	failed   error
+	unsynced int64  // bytes appended since the last flush began
+	readOnly string // why appends are refused; empty = they are not
 
 	// guarded by endMu: indexes of the last frame that was journaled, of the last one that bypassed the journal, and of
 	// the last one that a flush of the segment covered
@@ -168,7 +163,7 @@ func (l *Log) Dir() string { return l.dir }
 func (l *Log) Epoch() uint32 { return l.epoch.Load() }
 
 // Start is the first offset that is kept.
-func (l *Log) Start() uint64 { return l.start.Load() }
+func (l *Log) Start() uint64 { return l.files.Load().start(false) }
 
 // Written is the end of what was appended.
 func (l *Log) Written() End { return l.writtenMark().End }
@@ -181,7 +176,11 @@ func (l *Log) Durable() End {
 }
 
 // Visible is the end that readers see: Durable or Written, by LogOptions.Durable; the committed end of a Replica.
-func (l *Log) Visible() End { return l.visibleMark().End }
+func (l *Log) Visible() End {
+	l.endMu.Lock()
+	defer l.endMu.Unlock()
+	return l.visibleLocked().End
+}
 
 // Newest is the append time of the newest frame, ns since 1970; 0 = none.
 func (l *Log) Newest() int64 { return int64(l.writtenMark().ts) }
@@ -196,9 +195,8 @@ func (l *Log) writtenMark() mark {
 	return l.written
 }
 
-func (l *Log) visibleMark() mark {
-	l.endMu.Lock()
-	defer l.endMu.Unlock()
+// visibleLocked returns the end that readers see; endMu is held.
+func (l *Log) visibleLocked() mark {
 	if l.replica != nil {
 		return l.replica.visible
 	}
@@ -210,24 +208,19 @@ func (l *Log) visibleMark() mark {
 
 // Size returns the bytes of frames kept and the number of segments.
 func (l *Log) Size() (bytes int64, segments int) {
-	end := l.writtenMark()
-	list := *l.segments.Load()
-	for _, s := range list {
-		if e := s.sealed.Load(); e != nil {
-			bytes += e.size
-		} else if s == end.seg {
-			bytes += end.pos
-		}
+	v := l.view()
+	for _, s := range v.segments {
+		bytes += v.sizeOf(s)
 	}
-	return bytes, len(list)
+	return bytes, len(v.segments)
 }
 
 // SizeAround returns the bytes of the segment that holds offset, and those of all later segments. It does no I/O.
 func (l *Log) SizeAround(offset uint64) (segment, later int64) {
-	list := *l.segments.Load()
-	for i := len(list) - 1; i >= 0; i-- {
-		segment, later = l.segmentEnd(list[i]).size, later+segment
-		if list[i].base <= offset {
+	v := l.view()
+	for _, s := range slices.Backward(v.segments) {
+		segment, later = v.sizeOf(s), later+segment
+		if s.base <= offset {
 			break
 		}
 	}
@@ -236,7 +229,7 @@ func (l *Log) SizeAround(offset uint64) (segment, later int64) {
 
 // Damaged is the number of known damaged ranges.
 func (l *Log) Damaged() (n int) {
-	for _, s := range *l.segments.Load() {
+	for _, s := range l.segments() {
 		n += len(s.damaged())
 	}
 	return n
@@ -312,23 +305,24 @@ func (l *Log) flushOnce() error {
 	if !due {
 		return nil
 	}
-	if err := m.seg.acquire(); err != nil {
-		if errors.Is(err, errGone) { // retention or truncation removed the segment, so nothing is left to flush
-			return nil
-		}
+	s, err := l.view().acquire(m.seg)             // flushMu keeps the generation from changing
+	if isGone(err) || errors.Is(err, ErrClosed) { // nothing is left to flush
+		return nil
+	}
+	if err != nil {
 		return l.finishFlush(m, err)
 	}
 	start := l.store.opts.Now()
 	l.flushing.Store(max(1, start))
-	err := m.seg.file.Sync()
+	err = s.file.Sync()
 	l.flushing.Store(0)
 	l.store.count.syncs.Add(1)
 	if err == nil && frames > 0 {
 		took := l.store.opts.Now() - start
-		m.seg.space.Flushed(time.Duration(took))
+		s.space.Flushed(time.Duration(took))
 		l.store.flushedFrames(frames, took)
 	}
-	m.seg.release()
+	s.release()
 	return l.finishFlush(m, err)
 }
 
@@ -341,7 +335,7 @@ func (l *Log) finishFlush(m mark, err error) error {
 	l.recordEnd(m.End) // before anything is acknowledged
 	l.endMu.Lock()
 	defer l.endMu.Unlock()
-	if l.failed == nil && m.truncations == l.truncations {
+	if l.failed == nil {
 		l.stored = m.Index
 		if m.Index > l.synced.Index {
 			l.synced = m
@@ -403,7 +397,8 @@ func (l *Log) flushAndReport() error {
 }
 
 // Close makes everything durable, records a clean close and closes the log's files. A failed log is closed without
-// that record.
+// that record. Sections stay readable until they are released. Other reads may fail with ErrClosed, and nothing in the
+// directory is opened, written or removed any more.
 //
 // Errors: the first failure; the log is closed anyway.
 func (l *Log) Close() error {
@@ -427,21 +422,24 @@ func (l *Log) Close() error {
 	}
 	err = cmp.Or(err, l.leaveJournal())
 	l.store.journal.noteClosed(l)
-	if l.active != nil {
-		l.active.release()
-		l.active = nil
-	}
+	l.releaseActive()
 	l.shut.Store(true)
 	l.store.unregister(l)
 	l.store.frameMaps.forget(l)
 	l.store.decompressed.forget(l)
 	l.store.blockMaps.forget(l)
 	l.store.blocks.forget(l)
-	all := slices.Concat(*l.segments.Load(), l.inArchive())
-	l.store.files.forget(all...)
+	return errors.Join(err, l.closeFiles())
+}
+
+// closeFiles closes the log's directory and its segments. Readers close those that they still hold.
+func (l *Log) closeFiles() error {
+	err := l.fs.Close()
+	all := slices.Concat(l.segments(), l.inArchive())
 	for _, s := range all {
-		err = errors.Join(err, s.closeIfIdle())
+		err = errors.Join(err, s.detach())
 	}
+	l.store.files.forget(all...)
 	return err
 }
 
@@ -454,22 +452,17 @@ func (l *Log) unclean() bool {
 // sealCleanly truncates the preallocated space, makes the index durable and records the end in the manifest, so that
 // the next start need not scan.
 func (l *Log) sealCleanly() error {
-	if err := l.flushTail(true); err != nil {
+	if err := l.flushTail(); err != nil {
 		return err
 	}
 	return l.writeClosed()
 }
 
-// flushTail truncates the active segment's preallocated space, and makes the segment and its index durable. With seal,
-// no more space is preallocated.
-func (l *Log) flushTail(seal bool) error {
+// flushTail truncates the active segment's preallocated space, and makes the segment and its index durable. No more
+// space is preallocated.
+func (l *Log) flushTail() error {
 	end := l.writtenMark()
-	err := l.active.space.Cut(end.pos, seal, func() error {
-		if err := l.active.file.Truncate(end.pos); err != nil {
-			return err
-		}
-		return l.active.file.Sync()
-	})
+	err := l.active.space.Cut(end.pos, true, func() error { return truncateDurably(l.active.file, end.pos) })
 	if err == nil { // the next start trusts the index's flags
 		err = l.syncIndex(end.pos)
 	}
@@ -485,7 +478,7 @@ func (l *Log) writeClosed() error {
 
 // Sealed is the index of the last frame in a sealed segment, 0 when none is sealed.
 func (l *Log) Sealed() uint64 {
-	list := *l.segments.Load()
+	list := l.segments()
 	for i := len(list) - 1; i >= 0; i-- {
 		if e := list[i].sealed.Load(); e != nil {
 			return e.Index

@@ -75,6 +75,24 @@ func appendRun(t testing.TB, l *Log, r protocol.Run) uint64 {
 	return e[0].Base
 }
 
+// acquired opens a segment in the present view. The caller releases it.
+func acquired(t testing.TB, s *segment) openSegment {
+	t.Helper()
+	open, err := s.log.view().acquire(s)
+	require.NoError(t, err)
+	return open
+}
+
+// markBefore returns the position of the frame with that index.
+func markBefore(t testing.TB, l *Log, index uint64) mark {
+	t.Helper()
+	s := acquired(t, l.view().segmentForIndex(index))
+	defer s.release()
+	m, err := s.markBefore(index)
+	require.NoError(t, err)
+	return m
+}
+
 // appendControl appends one control record and returns its index.
 func appendControl(l *Log, frame []byte, sync bool) (uint64, error) {
 	end, err := l.AppendMixed([]Entry{{Run: protocol.Run{Bytes: frame, Frames: 1}}}, sync)

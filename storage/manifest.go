@@ -32,8 +32,7 @@ const minHeadroom = 1 << 20
 
 // headroom is how far a new ceiling lies beyond the end: twice the offsets of the last two segments, so that a
 // steady log writes its manifest only when it starts a segment.
-func (l *Log) headroom(end uint64) uint64 {
-	list := *l.segments.Load()
+func headroom(list []*segment, end uint64) uint64 {
 	if len(list) == 0 {
 		return minHeadroom
 	}
@@ -52,42 +51,62 @@ func (l *Log) makeHeadroom(records uint64) error {
 	if l.Written().Offset+records <= l.ceiling {
 		return nil
 	}
-	return l.writeManifestFor(records)
+	return l.saveManifest(l.draftOf(l.files.Load()), records)
 }
 
-// writeManifest writes the manifest of the present segment list; mu is held.
-func (l *Log) writeManifest() error { return l.writeManifestFor(0) }
+// draft is the state that a manifest records. A change saves its draft before it publishes it.
+type draft struct {
+	files   *fileSet
+	end     uint64            // the next offset
+	replica *manifest.Replica // nil = the log is not open as a replica
 
-// writeManifestFor is writeManifest with a ceiling that leaves room for the given number of new records.
-func (l *Log) writeManifestFor(records uint64) error {
-	return l.writeManifestOf(*l.segments.Load(), records)
+	reopened *segment // a truncation makes it the active segment; nil = none
 }
 
-// writeManifestOf is writeManifestFor with a segment list that readers do not see yet.
-func (l *Log) writeManifestOf(segments []*segment, records uint64) error {
+// draftOf returns the present state with other files; mu is held.
+func (l *Log) draftOf(files *fileSet) draft {
+	d := draft{files: files, end: l.Written().Offset}
+	if l.replica != nil {
+		d.replica = l.replica.saved(files, l.Durable().Index)
+	}
+	return d
+}
+
+// writeManifest writes the manifest of the present state; mu is held.
+func (l *Log) writeManifest() error { return l.writeManifestOf(l.files.Load()) }
+
+// writeManifestOf is writeManifest with files that readers do not see yet.
+func (l *Log) writeManifestOf(files *fileSet) error { return l.saveManifest(l.draftOf(files), 0) }
+
+// saveManifest writes the manifest of d, with a ceiling that leaves room for the given number of new records.
+func (l *Log) saveManifest(d draft, records uint64) error {
 	m := &l.manifest
 	m.Ceiling = max(m.Ceiling, l.ceiling)
-	switch end := l.Written().Offset; {
+	switch room := headroom(d.files.segments, d.end); {
 	case m.Closed != nil:
 		m.Ceiling = 0
-	case m.Ceiling < end+records+l.headroom(end)/2: // otherwise it stays, so that a second recovery changes nothing
-		m.Ceiling = end + records + l.headroom(end)
+	case m.Ceiling < d.end+records+room/2: // otherwise it stays, so that a second recovery changes nothing
+		m.Ceiling = d.end + records + room
 	}
 	m.Epoch, m.Clean = l.epoch.Load(), l.clean.Load()
 	if term := l.term.Load(); term > max(m.Term, 1) {
 		m.Term = term
 	}
-	if l.replica != nil {
-		m.Replica = l.replica.saved()
+	if d.replica != nil {
+		m.Replica = d.replica
 	}
 	m.Segments = m.Segments[:0]
 	m.Damage = m.Damage[:0]
 	version := Version
-	for _, s := range segments {
+	for _, s := range d.files.segments {
 		if s.gaps {
 			version = manifestVersion
 		}
-		m.Segments = append(m.Segments, ownEntryOf(s))
+		e := ownEntryOf(s)
+		if s == d.reopened {
+			e = segmentEntry{ID: s.id, Base: s.base, FirstIndex: s.firstIndex}
+		}
+		m.Segments = append(m.Segments, e)
 		m.Damage = append(m.Damage, s.damaged()...)
 	}
 	removed := make(map[*segment]bool) // sampled first: the manifest's directory sync makes only earlier deletions durable
@@ -104,6 +123,19 @@ func (l *Log) writeManifestOf(segments []*segment, records uint64) error {
 		l.deleting = slices.DeleteFunc(l.deleting, func(s *segment) bool { return removed[s] })
 	}
 	return err
+}
+
+// saveRemoving is saveManifest for a draft that removes segments. It records those that the archive does not keep, so that
+// recovery can finish their deletion, and returns them. The caller drops them once it has published the draft.
+func (l *Log) saveRemoving(d draft, removed []*segment) (gone []*segment, err error) {
+	gone = slices.DeleteFunc(slices.Clone(removed), l.isArchived)
+	before := l.deleting
+	l.deleting = slices.Concat(before, gone)
+	if err := l.saveManifest(d, 0); err != nil {
+		l.deleting = before
+		return nil, err
+	}
+	return gone, nil
 }
 
 // readManifest reads MANIFEST, or else MANIFEST.prev. found is false if neither is usable, as in a new directory. why

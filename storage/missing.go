@@ -31,7 +31,7 @@ func (l *Log) replaceMissing() error {
 		}
 		h.finish = h.finish[1:]
 	}
-	list := slices.Clone(*l.segments.Load())
+	list := slices.Clone(l.segments())
 	for _, s := range h.segments {
 		filler, err := l.placeholderSegment(s)
 		if err != nil {
@@ -42,22 +42,19 @@ func (l *Log) replaceMissing() error {
 	if err := l.fs.SyncDir("."); err != nil {
 		return err
 	}
-	if err := l.writeManifestOf(list, 0); err != nil {
+	next := l.withSegments(list)
+	if err := l.writeManifestOf(next); err != nil {
 		return err
 	}
 	l.gaps.Store(max(l.gaps.Load(), h.segments[len(h.segments)-1].sealed.Load().Offset))
-	l.segments.Store(&list)
+	l.files.Store(next)
 	l.flushMu.Lock()
 	l.takeSlot()
 	l.flushMu.Unlock()
 	l.endMu.Lock()
 	l.readOnly, l.missing = "", nil
 	l.endMu.Unlock()
-	var err error
-	for _, s := range h.segments {
-		err = errors.Join(err, s.retire(), ignoreMissing(l.fs.Remove(s.idxName())))
-	}
-	return err
+	return dropAll(h.segments)
 }
 
 // placeholderSegment writes a compacted segment that covers the range of s with one frame and no message. Recovery

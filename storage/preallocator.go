@@ -1,19 +1,21 @@
 package storage
 
 import (
+	"slices"
 	"sync"
 
 	"github.com/millrace-mq/millrace/storage/ahead"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// preallocator preallocates space for active segments in the background, one at a time.
+// preallocator preallocates space for active segments in the background, one at a time. A congested disk can hold it
+// up, as it starts the write-back of its zeros. Appends then extend their files themselves.
 type preallocator struct {
 	store *Store
 
 	mu     sync.Mutex // guards queue and closed
 	work   *sync.Cond
-	queue  []*Log
+	queue  []*segment
 	closed bool
 
 	worker sync.WaitGroup
@@ -26,13 +28,13 @@ func newPreallocator(s *Store) *preallocator {
 	return z
 }
 
-// want queues l for another preallocation step. l.preallocQueued keeps it from being queued twice.
-func (z *preallocator) want(l *Log) {
-	if z.store.opts.ParallelSyncs < 0 || !l.preallocQueued.CompareAndSwap(false, true) {
+// want queues a step for s, which has just been appended to, so its Space knows where its frames end.
+func (z *preallocator) want(s *segment) {
+	if z.store.opts.ParallelSyncs < 0 || !s.preallocQueued.CompareAndSwap(false, true) {
 		return
 	}
 	z.mu.Lock()
-	z.queue = append(z.queue, l)
+	z.queue = append(z.queue, s)
 	z.work.Signal()
 	z.mu.Unlock()
 }
@@ -47,11 +49,11 @@ func (z *preallocator) run() {
 			z.mu.Unlock()
 			return
 		}
-		l := z.queue[0]
-		z.queue = z.queue[:copy(z.queue, z.queue[1:])]
+		s := z.queue[0]
+		z.queue = slices.Delete(z.queue, 0, 1)
 		z.mu.Unlock()
-		l.preallocQueued.Store(false)
-		if err := l.preallocate(); err != nil && !vfs.NoSpace(err) {
+		s.preallocQueued.Store(false)
+		if err := s.log.view().preallocate(s); err != nil && !vfs.NoSpace(err) {
 			z.store.noteError(err)
 		}
 	}
@@ -65,19 +67,19 @@ func (z *preallocator) close() {
 	z.worker.Wait()
 }
 
-// preallocate takes one preallocation step in the active segment. The caller ignores a full disk, which an append
-// reports if it is affected.
-func (l *Log) preallocate() error {
-	end := l.writtenMark()
-	seg := end.seg
-	if seg == nil || seg.sealed.Load() != nil {
+// preallocate takes one preallocation step in seg, if it is still the last segment. The caller ignores a full disk, which
+// an append reports if it is affected.
+func (v view) preallocate(seg *segment) error {
+	if seg != v.written.seg {
 		return nil
 	}
-	if !seg.acquireOpen() {
+	s, ok := v.acquireOpen(seg)
+	if !ok {
 		return nil
 	}
-	defer seg.release()
-	zeroed, err := seg.space.Step(seg.file, ahead.Appends{Pos: end.pos, Now: l.store.opts.Now(), Limit: l.segmentBytes.Load(),
+	defer s.release()
+	l := v.log
+	zeroed, err := s.space.Step(s.file, ahead.Appends{Pos: v.written.pos, Now: l.store.opts.Now(), Limit: l.segmentBytes.Load(),
 		Spare: l.store.spare(), Durable: l.durable.Load() && !l.store.journal.inUse() && !l.copiesInBulk()})
 	l.store.count.zeroed.Add(uint64(zeroed))
 	return err

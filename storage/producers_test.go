@@ -48,7 +48,7 @@ func TestReplayIncludesProducerFramesOnlyOnRequest(t *testing.T) {
 		require.NoError(t, l.Replay(0, func(f protocol.Frame) error { seen++; return nil }))
 		require.Equal(t, frames/every+1, seen)
 		blocks := 0
-		for _, seg := range *l.segments.Load() {
+		for _, seg := range l.segments() {
 			for pos := int64(0); ; {
 				_, end, ok, err := seg.index.Flagged(index.Marked, pos, 128<<10)
 				require.NoError(t, err)

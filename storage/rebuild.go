@@ -11,24 +11,24 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// rebuildIndex builds the index of s from the first size bytes of its log file; s.mu is held. It follows headers
-// without verifying checksums, because bytes below a published end were verified when they were appended. Damage is
+// rebuildIndex builds the index of s from its log file; mu is held. verified means that verify has just run. Damage is
 // recorded and skipped.
-func rebuildIndex(s *segment, f vfs.File, size int64) (*index.Index, error) {
-	b, err := buildIndex(s, f, size)
-	if _, odd := errors.AsType[*badFrameError](err); odd { // damage that is not recorded yet
-		if _, err = s.verify(f, s.log.segmentEnd(s)); err == nil {
-			b, err = buildIndex(s, f, size)
+func (s openSegment) rebuildIndex(verified bool) (*index.Index, error) {
+	if !verified { // index and log file disagree, and the log file may be the damaged one
+		if _, err := s.verify(); err != nil {
+			return nil, err
 		}
 	}
+	b, err := extendIndex(s.segment, s.file, nil, s.end.size)
 	if err != nil {
 		return nil, err
 	}
-	return b.Map(size, s.sealed.Load() == nil), nil
-}
-
-func buildIndex(s *segment, f vfs.File, size int64) (*index.Builder, error) {
-	return extendIndex(s, f, nil, size)
+	x := b.Map(s.end.size, !s.sealed)
+	s.unverified.Store(nil)
+	s.scanPointAt.Store(0)
+	s.trustIndex(x)
+	s.log.store.count.indexRebuilds.Add(1)
+	return x, nil
 }
 
 // builderBefore returns a builder that continues at the last of the given entries.
@@ -42,7 +42,8 @@ func (s *segment) builderBefore(kept []index.Entry) (*index.Builder, error) {
 	return b, nil
 }
 
-// extendIndex builds an index from its first entries, which precede any known damage, and the frames up to size.
+// extendIndex builds an index from its first entries, which precede any known damage, and the frames up to size. It
+// follows their headers without verifying checksums.
 func extendIndex(s *segment, f vfs.File, kept []index.Entry, size int64) (*index.Builder, error) {
 	b, err := s.builderBefore(kept)
 	if err != nil {
@@ -123,11 +124,11 @@ func checkIndexAgainst(f vfs.File, x *index.Index, size int64, damage []Damage) 
 
 // floor is Index.Floor for readers, which do not hold the append lock. It verifies the entry's block and the frame after
 // it, whose headers the caller may then follow.
-func (s *segment) floor(c index.Column, v uint64) (index.Entry, int, error) {
+func (s openSegment) floor(c index.Column, v uint64) (index.Entry, int, error) {
 	if s.unverified.Load() != nil {
 		e, at, err := s.lookup(c, v)
 		if err == nil {
-			err = s.verifyRange(e.Pos, s.entryAfter(at, s.log.segmentEnd(s)).Pos+1)
+			err = s.verifyRange(e.Pos, s.entryAfter(at).Pos+1)
 		}
 		if err != nil || s.unverified.Load() != nil { // otherwise the index may have been replaced
 			return e, at, err
@@ -137,7 +138,7 @@ func (s *segment) floor(c index.Column, v uint64) (index.Entry, int, error) {
 }
 
 // lookup is Index.Floor. If the index's pages are inaccessible, it rebuilds the index and repeats the lookup.
-func (s *segment) lookup(c index.Column, v uint64) (index.Entry, int, error) {
+func (s openSegment) lookup(c index.Column, v uint64) (index.Entry, int, error) {
 	e, at, err := s.index.Floor(c, v)
 	if at >= 0 {
 		s.log.store.count.indexHits.Add(1)
@@ -147,56 +148,46 @@ func (s *segment) lookup(c index.Column, v uint64) (index.Entry, int, error) {
 	if !errors.Is(err, index.ErrFault) {
 		return e, at, err
 	}
-	if err := s.log.reindex(s, err); err != nil {
+	if err := s.replaceUnreadableIndex(err); err != nil {
 		return index.Entry{}, 0, err
 	}
 	return s.index.Floor(c, v)
 }
 
 // flagged is Index.Flagged for readers, with the same retry as lookup.
-func (s *segment) flagged(flag uint32, from, to int64) (index.Entry, int64, bool, error) {
+func (s openSegment) flagged(flag uint32, from, to int64) (index.Entry, int64, bool, error) {
 	e, end, ok, err := s.index.Flagged(flag, from, to)
 	if !errors.Is(err, index.ErrFault) {
 		return e, end, ok, err
 	}
-	if err := s.log.reindex(s, err); err != nil {
+	if err := s.replaceUnreadableIndex(err); err != nil {
 		return index.Entry{}, 0, false, err
 	}
 	return s.index.Flagged(flag, from, to)
 }
 
-// reindex replaces an index whose mapped pages are inaccessible with one in memory. It takes the append lock.
-func (l *Log) reindex(s *segment, why error) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// replaceUnreadableIndex replaces an index whose mapped pages are inaccessible. It takes the append lock.
+func (s openSegment) replaceUnreadableIndex(why error) error {
+	s.log.mu.Lock()
+	defer s.log.mu.Unlock()
+	if err := s.checkCurrent(); err != nil {
+		return err
+	}
 	if err := index.Guard(func() { s.index.Touch() }); err == nil {
 		return nil // another goroutine has replaced it
 	}
-	return l.reindexLocked(s, l.segmentEnd(s).size, why)
+	return s.reindex(s.log.view().sizeOf(s.segment), why)
 }
 
-// reindexLocked replaces the index of s with one built in memory from its first size bytes; mu is held.
-func (l *Log) reindexLocked(s *segment, size int64, why error) error {
-	l.store.noteError(fmt.Errorf("storage: index of %s is rebuilt: %w", s.path(), why))
-	l.store.count.indexRebuilds.Add(1)
-	b, err := buildIndex(s, s.file, size)
+// reindex replaces the index with one built in memory from the first size bytes; the append lock is held.
+func (d *descriptors) reindex(size int64, why error) error {
+	store := d.owner.log.store
+	store.noteError(fmt.Errorf("storage: index of %s is rebuilt: %w", d.owner.path(), why))
+	store.count.indexRebuilds.Add(1)
+	b, err := extendIndex(d.owner, d.file, nil, size)
 	if err != nil {
 		return err
 	}
-	s.index.Replace(b.Built())
+	d.index.Replace(b.Built())
 	return nil
-}
-
-// segmentEnd returns where the frames of s end, whether s is sealed or active.
-func (l *Log) segmentEnd(s *segment) *sealedEnd {
-	if end := s.sealed.Load(); end != nil {
-		return end
-	}
-	if w := l.writtenMark(); w.seg == s {
-		return &sealedEnd{End: w.End, size: w.pos}
-	}
-	if end := s.sealed.Load(); end != nil { // sealed between the two looks
-		return end
-	}
-	return &sealedEnd{}
 }

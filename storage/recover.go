@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/storage/logdir"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/scan"
@@ -34,23 +35,19 @@ func (s *Store) OpenLog(dir string, o LogOptions) (*Log, Report, error) {
 			return nil, Report{}, err
 		}
 	}
-	l := &Log{store: s, dir: dir, fs: vfs.Folder(s.fs, dir), maxSegments: maxSegments, maxSegmentBytes: MaxSegmentBytes, maxKafkaSegmentBytes: maxKafkaSegmentBytes}
+	l := &Log{store: s, dir: dir, fs: logdir.Open(s.fs, dir, ErrClosed), maxSegments: maxSegments, maxSegmentBytes: MaxSegmentBytes, maxKafkaSegmentBytes: maxKafkaSegmentBytes}
 	l.SetOptions(o)
 	l.term.Store(1)
-	l.segments.Store(&[]*segment{})
-	l.archived.Store(&[]*segment{})
+	l.files.Store(newFileSet(0, nil, nil))
 	r := recovery{log: l}
 	err := r.run()
 	if err == nil {
 		err = s.register(l)
 	}
 	if err != nil {
-		for _, seg := range slices.Concat(*l.segments.Load(), l.inArchive()) {
-			err = errors.Join(err, seg.closeIfIdle())
-		}
-		return nil, r.report, fmt.Errorf("storage: open %s: %w", dir, err)
+		return nil, r.report, fmt.Errorf("storage: open %s: %w", dir, errors.Join(err, l.closeFiles()))
 	}
-	for _, seg := range *l.segments.Load() {
+	for _, seg := range l.segments() {
 		if e := seg.sealed.Load(); e != nil && seg.gaps {
 			l.gaps.Store(e.Offset)
 		}
@@ -65,13 +62,14 @@ func (s *Store) OpenLog(dir string, o LogOptions) (*Log, Report, error) {
 
 // recovery is the state of one call of OpenLog.
 type recovery struct {
-	log    *Log
-	report Report
-	files  map[string]int64    // sizes of the files in the log's directory
-	byBase map[uint64][]string // log files by base offset; built when one is missing
-	found  bool                // there was a manifest
-	dirty  bool                // the manifest must be rewritten
-	cutTo  *int64              // Manifest.CutTo as it was read
+	log      *Log
+	report   Report
+	segments []*segment          // of the log, until load has found all of them
+	files    map[string]int64    // sizes of the files in the log's directory
+	byBase   map[uint64][]string // log files by base offset; built when one is missing
+	found    bool                // there was a manifest
+	dirty    bool                // the manifest must be rewritten
+	cutTo    *int64              // Manifest.CutTo as it was read
 
 	reasons int             // number of reasons why the log is read-only
 	missing missingSegments // the reasons that a trim can clear
@@ -128,9 +126,6 @@ func (r *recovery) run() error {
 	}
 	if end := l.store.ends.Of(l.dir); end.Index > l.written.Index {
 		r.readOnly("offsets up to %d were durable (index %d), the log ends at offset %d", end.Offset, end.Index, l.written.Offset)
-	}
-	if list := *l.segments.Load(); len(list) > 0 {
-		l.start.Store(list[0].base)
 	}
 	if l.readOnly != "" { // change nothing, so that the next start finds the same state
 		if r.reasons == len(r.missing.segments) && r.missing.segments[r.reasons-1] != l.written.seg {
@@ -201,14 +196,16 @@ func (r *recovery) load() error {
 			r.damage(s, d)
 		}
 	}
-	l.segments.Store(&list)
+	r.segments = list
 	if !r.found {
 		r.lastIndexFile()
 	}
 	if err := r.restoreArchive(); err != nil {
 		return err
 	}
-	return r.resolveUnlisted()
+	err := r.resolveUnlisted()
+	l.files.Store(l.withSegments(r.segments))
+	return err
 }
 
 // lastIndexFile makes a log without a manifest read-only if an index file shows that a later segment is missing. A lone
@@ -255,7 +252,7 @@ func (r *recovery) recordShortFile(s *segment, size int64) (err error) {
 func (r *recovery) resolveUnlisted() error {
 	l := r.log
 	named := map[string]bool{}
-	list := *l.segments.Load()
+	list := r.segments
 	for _, s := range list {
 		named[s.walName()] = true
 	}
@@ -309,7 +306,7 @@ func (r *recovery) resolveUnlisted() error {
 
 // leftover reports whether a file with that base is an unfinished replacement of a segment that is still in the log.
 func (r *recovery) leftover(base uint64) bool {
-	list := *r.log.segments.Load()
+	list := r.segments
 	_, found := slices.BinarySearchFunc(list, base, func(s *segment, base uint64) int { return cmp.Compare(s.base, base) })
 	return found && base < list[len(list)-1].base
 }
@@ -318,7 +315,7 @@ func (r *recovery) leftover(base uint64) bool {
 // last intact frame.
 func (r *recovery) adopt(base, id uint64) (bool, error) {
 	l := r.log
-	list := *l.segments.Load()
+	list := r.segments
 	s := &segment{log: l, id: id, base: base, firstIndex: 1}
 	f, err := l.fs.Open(s.walName())
 	if err != nil {
@@ -359,8 +356,7 @@ func (r *recovery) adopt(base, id uint64) (bool, error) {
 		r.readOnly("%s is damaged at its start, and no manifest gives its position", s.walName())
 		return false, nil
 	}
-	list = append(list, s) // no copy: the list is not shared yet, and may be very long
-	l.segments.Store(&list)
+	r.segments = append(list, s)
 	return true, nil
 }
 
@@ -424,7 +420,7 @@ func (r *recovery) writeIndex(s *segment, b *index.Builder) {
 // findEnd finds the end of the log: in the last segment, or after it if it is sealed.
 func (r *recovery) findEnd() error {
 	l := r.log
-	list := *l.segments.Load()
+	list := l.segments()
 	if len(list) == 0 {
 		r.report.Clean = true
 		return nil

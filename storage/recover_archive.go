@@ -54,7 +54,7 @@ func (r *recovery) restoreArchive() error {
 	l := r.log
 	dirty := r.archiveWhy != ""
 	kept := map[uint64]bool{}
-	for _, s := range *l.segments.Load() {
+	for _, s := range r.segments {
 		kept[s.id] = true
 	}
 	var list, moving []*segment
@@ -88,7 +88,7 @@ func (r *recovery) restoreArchive() error {
 			r.damageArchived(list[i], d)
 		}
 	}
-	l.archived.Store(&list)
+	l.publishArchive(list)
 	if l.readOnly != "" { // change nothing, so that the next start finds the same state
 		return nil
 	}
@@ -117,7 +117,7 @@ func (r *recovery) finishDeletions() error {
 	for _, id := range slices.Concat(r.log.manifest.Removing, r.archive.Removing) {
 		going[id] = true
 	}
-	for _, s := range *r.log.segments.Load() {
+	for _, s := range r.segments {
 		delete(going, s.id)
 	}
 	remove := func(files map[string]int64, dir string, named func(id uint64) bool) error {
@@ -149,7 +149,7 @@ func (r *recovery) finishDeletions() error {
 		return r.log.fs.SyncDir(dir)
 	}
 	kept, archived := map[uint64]bool{}, map[uint64]bool{}
-	for _, s := range *r.log.segments.Load() {
+	for _, s := range r.segments {
 		kept[s.id] = true
 	}
 	for _, e := range r.archive.Segments {
@@ -187,7 +187,7 @@ func (r *recovery) strayArchived() (adopted bool, err error) {
 		}
 		next := append(slices.Clone(r.log.inArchive()), s)
 		slices.SortFunc(next, func(a, b *segment) int { return cmp.Compare(a.firstIndex, b.firstIndex) })
-		r.log.archived.Store(&next)
+		r.log.publishArchive(next)
 		r.archived[id], adopted = true, true
 	}
 	return adopted, nil
@@ -216,7 +216,7 @@ func (r *recovery) adoptArchived(base, id uint64, size int64) (s *segment, err e
 	}
 	s.gaps = uint64(sc.Frames) != sc.Last.Index+1-s.firstIndex || uint64(sc.Records) != sc.Last.Offset-base
 	s.sealed.Store(&sealedEnd{End: End{sc.Last.Offset, sc.Last.Index}, size: size, firstTS: sc.First, lastTS: sc.Last.TS})
-	for _, other := range *r.log.segments.Load() {
+	for _, other := range r.segments {
 		if other.id == id { // the directory was copied while the segment was being moved
 			return nil, nil
 		}

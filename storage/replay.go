@@ -4,12 +4,14 @@ import (
 	"encoding/binary"
 	"errors"
 	"io/fs"
-	"sort"
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/window"
 )
+
+// errTruncated ends a replay whose frames may have changed. Only a former leader's replay can meet a truncation.
+var errTruncated = errors.New("storage: the log was truncated during the replay")
 
 // Replay calls f, in index order, for every control record and every message frame with one of protocol.FlagsMarked
 // whose index is above from. It does not read blocks that the index shows to hold neither. It stops at the written
@@ -17,138 +19,136 @@ import (
 //
 // Ownership: the frame is valid during the call. Errors: those of f and the disk; damaged frames are skipped.
 func (l *Log) Replay(from uint64, f func(protocol.Frame) error) error {
-	return l.replay(from, index.Marked, false, f)
+	return l.replay(from, marksOf(false), false, f)
 }
 
 // ReplayProducers is Replay that also calls f for message frames with producer fields. With idempotent producers,
 // that is nearly every frame after from.
 func (l *Log) ReplayProducers(from uint64, f func(protocol.Frame) error) error {
-	return l.replay(from, index.Marked|index.Producer, false, f)
+	return l.replay(from, marksOf(true), false, f)
 }
 
 // ReplayIntact is ReplayProducers that returns a *CorruptError if damage may have hidden a frame from f.
 func (l *Log) ReplayIntact(from uint64, f func(protocol.Frame) error) error {
-	return l.replay(from, index.Marked|index.Producer, true, f)
+	return l.replay(from, marksOf(true), true, f)
 }
 
 // Replay is Log.Replay for the whole history, or with producers Log.ReplayProducers. It calls gap between two segments if
 // records are missing there, or if the first is damaged. The log must not be compacted meanwhile.
 func (h History) Replay(producers bool, f func(protocol.Frame) error, gap func()) error {
-	marks := index.Marked
-	if producers {
-		marks |= index.Producer
-	}
-	end := h.log.writtenMark()
+	v := h.log.view()
 	var next uint64 // the index after the previous segment; 0 = it was not read whole
-	for _, s := range h.log.list(true) {
-		if s.firstIndex > end.Index {
-			break
-		}
+	for _, s := range v.history[:startingAfter(v.history, v.written.Index)] {
 		if s.firstIndex != next {
 			gap()
 		}
 		next = 0
-		err := s.acquireFor(true)
-		if errors.Is(err, errGone) || errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		r := replay{seg: s, marks: marks, f: f, w: window.New(s.file, 0)}
-		err = r.run(s.limit(end))
-		r.w.Release()
-		s.release()
-		if h.log.truncatedSince(end) {
+		r := replay{view: v, marks: marksOf(producers), f: f}
+		switch err := r.segment(s); {
+		case v.outdated():
 			return errTruncated
-		}
-		if err != nil {
+		case r.unavailable(err):
+		case err != nil:
 			return err
-		}
-		if e := s.sealed.Load(); e != nil && r.skipped() == nil {
-			next = e.Index + 1
+		case r.skipped() == nil:
+			next = r.seg.end.Index + 1
 		}
 	}
 	return nil
+}
+
+// marksOf returns the index flags of the blocks and frames that a replay reads.
+func marksOf(producers bool) uint32 {
+	if producers {
+		return index.Marked | index.Producer
+	}
+	return index.Marked
 }
 
 // Rewritten reports whether the segment that holds an index was written by compaction, a repair or a cluster's recovery. A
 // NOOP record there may stand for one that is gone.
 func (l *Log) Rewritten(index uint64) bool {
-	s := l.segmentForIndex(index)
+	s := l.files.Load().segmentForIndex(index)
 	return s != nil && s.gaps
 }
 
 // replay is Replay for the blocks and frames that have one of the index flags in marks.
 func (l *Log) replay(from uint64, marks uint32, intact bool, f func(protocol.Frame) error) error {
-	end := l.writtenMark()
-	for done := from; done < end.Index; {
-		s := l.segmentForIndex(done + 1)
-		if s == nil || s.firstIndex > end.Index {
-			return nil
+	v := l.view()
+	for done := from; done < v.written.Index; {
+		s := l.files.Load().segmentForIndex(done + 1) // compaction may have replaced that of v
+		if s == nil || s.firstIndex > v.written.Index {
+			break
 		}
-		if err := s.acquire(); errors.Is(err, errGone) { // removed, or replaced by compaction
+		r := replay{view: v, from: done, marks: marks, f: f}
+		switch err := r.segment(s); {
+		case v.outdated():
+			return errTruncated
+		case isGone(err):
 			continue
-		} else if err == nil {
-			r := replay{seg: s, from: from, marks: marks, f: f, w: window.New(s.file, 0)}
-			err = r.run(s.limit(end))
-			if intact && r.skipped() != nil { // also the likely cause of an error of f
-				err = r.skipped()
-			}
-			r.w.Release()
-			s.release()
-			if l.truncatedSince(end) {
-				return errTruncated
-			}
-			if err != nil {
-				return err
-			}
-		} else if !errors.Is(err, fs.ErrNotExist) { // a missing file was already reported by recovery
+		case r.unavailable(err): // recovery has reported the missing file
+		case intact && r.skipped() != nil: // also the likely cause of an error of f
+			return r.skipped()
+		case err != nil:
 			return err
 		}
-		e := s.sealed.Load()
-		if e == nil {
-			return nil
-		}
-		done = e.Index
+		end, _ := v.endOf(s)
+		done = max(end.Index, done+1)
+	}
+	if v.outdated() {
+		return errTruncated
 	}
 	return nil
 }
 
-// segmentForIndex returns the segment that holds index, or else the first later one; nil if there is none.
-func (l *Log) segmentForIndex(index uint64) *segment {
-	list := *l.segments.Load()
-	i := sort.Search(len(list), func(i int) bool {
-		e := list[i].sealed.Load()
-		return e == nil || e.Index >= index
-	})
-	if i == len(list) {
-		return nil
-	}
-	return list[i]
-}
-
 // replay walks the marked blocks of one segment.
 type replay struct {
-	seg   *segment
-	from  uint64 // indexes up to this one are skipped
-	marks uint32 // flags of the blocks that are read
-	f     func(protocol.Frame) error
-	w     *window.Window // its Size is the end of the last read; see prepare
+	view   view
+	seg    openSegment // zero until it is acquired
+	from   uint64      // indexes up to this one are skipped
+	offset uint64      // the blocks before that of this offset are skipped
+	marks  uint32      // flags of the blocks that are read
+	f      func(protocol.Frame) error
+	w      *window.Window // its Size is the end of the last read; see prepare
 
 	marked int64 // the end of the current range of marked blocks; nothing after it is read
 	ahead  int64 // the size of the last read
 
-	start  int64 // position of the first block
-	damage error // found by this walk
+	start  int64         // position of the first block
+	damage *CorruptError // found by this walk
+}
+
+// segment replays s up to the written end of the view.
+//
+// Errors: errGone if s was removed, or if the view is outdated by the end; those of f and the disk.
+func (r *replay) segment(s *segment) (err error) {
+	if r.seg, err = r.view.acquire(s); err != nil {
+		return err
+	}
+	defer r.seg.release()
+	r.w = window.New(r.seg.file, 0)
+	defer r.w.Release()
+	err = r.run(s.limit(r.view.written))
+	if r.view.outdated() {
+		return errGone
+	}
+	return err
+}
+
+// unavailable reports whether the result of segment means that it was removed, or that its file is missing.
+func (r *replay) unavailable(err error) bool {
+	return r.seg.segment == nil && (isGone(err) || errors.Is(err, fs.ErrNotExist))
 }
 
 // skipped returns damage in the replayed part of the segment. A rebuilt index has no flags for damaged frames, so
 // known damage counts in any block.
-func (r *replay) skipped() error {
+func (r *replay) skipped() *CorruptError {
+	if r.seg.segment == nil {
+		return nil
+	}
 	for _, d := range r.seg.damaged() {
 		if d.EndPos > r.start {
-			return &CorruptError{Path: r.seg.path(), Pos: d.Pos, From: d.From, To: d.To, Err: errors.New(d.Kind)}
+			return r.seg.errorOf(d)
 		}
 	}
 	return r.damage
@@ -156,12 +156,16 @@ func (r *replay) skipped() error {
 
 // run replays the marked blocks before limit.
 func (r *replay) run(limit int64) error {
-	e, _, err := r.seg.floor(index.ByIndex, r.from)
+	by, key := index.ByIndex, r.from
+	if r.offset > r.seg.base {
+		by, key = index.ByOffset, r.offset
+	}
+	e, _, err := r.seg.floor(by, key)
 	if err != nil {
 		return err
 	}
 	r.start = e.Pos
-	if r.seg.sealed.Load() != nil && r.seg.indexSum.Load() == 0 { // a lost flag would hide a record
+	if r.seg.sealed && r.seg.indexSum.Load() == 0 { // a lost flag would hide a record
 		if err := r.seg.verifyRange(e.Pos, limit); err != nil {
 			return err
 		}
@@ -225,8 +229,7 @@ func (r *replay) block(e index.Entry, to int64) error {
 			return err
 		}
 		if why != nil { // new damage; the rest of the block is unreachable
-			r.damaged(pos, offset, why)
-			return nil
+			return r.damaged(pos, offset, why)
 		}
 		if wanted {
 			r.prepare(pos, int(h.FrameSize()))
@@ -292,16 +295,17 @@ func (r *replay) frame(pos int64, offset uint64) error {
 		return err
 	}
 	if why != nil {
-		r.damaged(pos, offset, why)
-		return nil
+		return r.damaged(pos, offset, why)
 	}
-	if frame.Index() <= r.from {
+	if frame.Index() <= r.from || frame.Index() > r.view.written.Index { // a merged segment can reach beyond both
 		return nil
 	}
 	return r.f(frame)
 }
 
-func (r *replay) damaged(pos int64, offset uint64, why error) {
+// damaged records the damage at pos, which the replay skips.
+func (r *replay) damaged(pos int64, offset uint64, why error) error {
 	r.damage = &CorruptError{Path: r.seg.path(), Pos: pos, From: offset, To: offset, Err: why}
-	r.seg.log.store.noteError(r.damage)
+	r.seg.recordBadFrame(r.damage)
+	return r.seg.checkCurrent()
 }

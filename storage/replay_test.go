@@ -219,12 +219,14 @@ func TestReplayContinuesAfterDamage(t *testing.T) {
 				require.NoError(t, s.Close())
 				s, l, _ = testLog(t, m, c, LogOptions{SegmentBytes: 200 << 10})
 			} else {
-				flip(t, m, walOf(t, m, len(*l.segments.Load())-1), pos+field, 3)
+				flip(t, m, walOf(t, m, len(l.segments())-1), pos+field, 3)
 			}
 			got := replayed(t, l, 0)
 			want := slices.Delete(slices.Clone(all), hit, hit+1)
 			if !seen && field != 40 { // the rest of its block is out of reach
-				e, end, _, err := (*l.segments.Load())[0].flagged(index.Marked, pos, pos+1)
+				seg := acquired(t, l.segments()[0])
+				e, end, _, err := seg.flagged(index.Marked, pos, pos+1)
+				seg.release()
 				require.NoError(t, err)
 				require.LessOrEqual(t, e.Pos, pos)
 				last := uint64(0)
@@ -350,7 +352,7 @@ func TestRetentionKeepsSegmentsFromThePinnedIndexOn(t *testing.T) {
 	for i := range 60 {
 		appendRun(t, l, runOf(t, 2, 5, 500, uint64(i)))
 	}
-	list := *l.segments.Load()
+	list := l.segments()
 	pinned := list[2].firstIndex + 3
 	n, err := l.Retain(0, 1, 0)
 	require.NoError(t, err)

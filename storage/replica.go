@@ -6,13 +6,10 @@ import (
 	"math"
 	"path"
 	"slices"
-	"sort"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/ahead"
-	"github.com/millrace-mq/millrace/storage/index"
 )
 
 // Replica is the replication layer's handle on a log that is one of several copies. It adds a commit index, a list
@@ -40,18 +37,9 @@ type Replica struct {
 	ends    []mark      // ends of the appends after visible, ascending
 	terms   []termStart // ascending
 
-	first        atomic.Pointer[firstIndex]
-	truncatingTo uint64 // guarded by log.mu: the last index that a truncation in progress keeps; otherwise the maximum
-
 	incoming        atomic.Uint64                 // index of a copied checkpoint that is not installed yet; 0 = none
 	checkCheckpoint func(checkpoint []byte) error // see CheckCheckpoints
 	staged          *listing                      // the snapshot that Stage completed
-}
-
-// firstIndex caches Replica.First for one segment list.
-type firstIndex struct {
-	list  *[]*segment
-	index uint64
 }
 
 // OpenReplica is OpenLog for a replicated log. A log written by a standalone broker needs no conversion. onFlush is
@@ -63,7 +51,7 @@ func (s *Store) OpenReplica(dir string, o LogOptions, onFlush func()) (*Replica,
 	if err != nil {
 		return nil, report, err
 	}
-	r := &Replica{log: l, onFlush: onFlush, truncatingTo: math.MaxUint64}
+	r := &Replica{log: l, onFlush: onFlush}
 	r.hold.Store(math.MaxUint64 - 1)
 	if err := r.load(); err != nil {
 		return nil, report, fmt.Errorf("storage: open %s: %w", dir, errors.Join(err, l.Close()))
@@ -86,7 +74,7 @@ func (r *Replica) load() error {
 	}
 	l.mu.Lock() // excludes the goroutine that closes idle logs
 	l.endMu.Lock()
-	list := *l.segments.Load()
+	list := l.segments()
 	for _, s := range list {
 		if e := s.sealed.Load(); e != nil {
 			s.cold.Store(true)
@@ -169,23 +157,7 @@ func (l *Log) compactable() uint64 {
 }
 
 // First returns the index from which the log has every frame: after removed and compacted segments.
-func (r *Replica) First() uint64 {
-	list := r.log.segments.Load()
-	if f := r.first.Load(); f != nil && f.list == list {
-		return f.index
-	}
-	first := uint64(1)
-	if len(*list) > 0 {
-		first = (*list)[0].firstIndex
-	}
-	for _, s := range *list {
-		if s.gaps {
-			first = s.sealed.Load().Index + 1
-		}
-	}
-	r.first.Store(&firstIndex{list, first})
-	return first
-}
+func (r *Replica) First() uint64 { return r.log.files.Load().first }
 
 // AtBoundary reports whether the log ends with a sealed segment or an empty one after it. Followers learn of that
 // boundary only from the next frame.
@@ -202,19 +174,12 @@ func (r *Replica) appended(from uint64, next mark, term uint32) {
 	}
 }
 
-// truncated discards the terms and ends after m, whose segment replaces old; mu and endMu are held.
-func (r *Replica) truncated(m mark, old *segment) {
-	r.terms, r.truncatingTo = r.terms[:r.termsUpTo(m.Index)], math.MaxUint64
+// truncated discards the terms and ends after m; mu and endMu are held.
+func (r *Replica) truncated(m mark) {
+	r.terms = r.terms[:r.termsUpTo(m.Index)]
 	r.ends = append(slices.DeleteFunc(r.ends, func(e mark) bool { return e.Index >= m.Index }), m)
-	for i := range r.ends {
-		if r.ends[i].seg == old {
-			r.ends[i].seg = m.seg
-		}
-	}
 	if r.visible.Index == m.Index {
 		r.visible = m
-	} else if r.visible.seg == old {
-		r.visible.seg = m.seg
 	}
 }
 
@@ -351,7 +316,8 @@ func (r *Replica) nextRun(b []byte) (size int, records uint64, err error) {
 // alignSegment makes the active segment the one that f has on the leader; mu is held.
 func (r *Replica) alignSegment(f protocol.Frame) error {
 	l := r.log
-	end, list := l.writtenMark(), *l.segments.Load()
+	v := l.view()
+	end, list := v.written, v.segments
 	switch {
 	case startsSegment(f) && end.pos > 0:
 		return l.refused(l.roll())
@@ -362,111 +328,10 @@ func (r *Replica) alignSegment(f protocol.Frame) error {
 	if n < 0 || list[n].gaps {
 		return fmt.Errorf("storage: %s: %v continues a segment that was removed or compacted", l.dir, f)
 	}
-	e := list[n].sealed.Load()
-	return l.truncateTo(list, n, mark{End: e.End, pos: e.size, ts: e.lastTS})
-}
-
-// Estimate returns the last index, and the size, of about limit bytes of frames from index from on. It goes by the
-// average frame size of their segment and does no I/O.
-func (r *Replica) Estimate(from uint64, limit int64) (last uint64, size int64) {
-	s := r.log.segmentForIndex(from)
-	if s == nil {
-		return from, 0
-	}
-	end := r.log.segmentEnd(s)
-	if end.Index < max(from, s.firstIndex) {
-		return from, 0
-	}
-	average := max(1, end.size/int64(end.Index-s.firstIndex+1))
-	last = min(end.Index, from+uint64(max(1, limit/average))-1)
-	return last, int64(last-from+1) * average
-}
-
-// Cold reports whether reading the frame at index would first open its segment, which takes seconds if its index
-// must be rebuilt.
-func (r *Replica) Cold(index uint64) bool {
-	s := r.log.segmentForIndex(index)
-	return s != nil && s.cold.Load()
-}
-
-// Range returns the frames from index from to index to, or as many of them as lie in one segment and take about limit
-// bytes, and the index of the last one. Unlike Log.Next it includes hidden and uncommitted frames.
-//
-// Ownership: as for any Section, except that a truncation changes the bytes of uncommitted frames.
-// Errors: ErrNoFrame before First or after the written end; *CorruptError; those of the disk.
-func (r *Replica) Range(from, to uint64, limit int64) (Section, uint64, error) {
-	l := r.log
-	s := l.segmentForIndex(from)
-	if s == nil || s.gaps || from < s.firstIndex || from > to || to > l.Written().Index {
-		return Section{}, 0, fmt.Errorf("%w: indexes %d to %d of %s", ErrNoFrame, from, to, l.dir)
-	}
-	if err := s.acquire(); errors.Is(err, errGone) {
-		return Section{}, 0, fmt.Errorf("%w: index %d of %s was removed", ErrNoFrame, from, l.dir)
-	} else if err != nil {
-		return Section{}, 0, err
-	}
-	s.cold.Store(false)
-	section, last, err := r.rangeIn(s, from, min(to, l.segmentEnd(s).Index), limit)
+	s, err := v.acquire(list[n])
 	if err != nil {
-		s.release()
+		return l.refused(err)
 	}
-	return section, last, err
-}
-
-// rangeIn is Range within s, which is acquired.
-func (r *Replica) rangeIn(s *segment, from, to uint64, limit int64) (Section, uint64, error) {
-	start, err := r.positionAfter(s, from-1)
-	if err != nil {
-		return Section{}, 0, err
-	}
-	end, err := r.positionAfter(s, to)
-	if err != nil {
-		return Section{}, 0, err
-	}
-	if end-start > limit {
-		e, at, err := s.floor(index.ByPos, uint64(start+limit))
-		if err == nil && e.Pos <= start && at+1 < s.index.Len() { // the first frame alone exceeds the limit
-			e, err = s.index.At(at + 1)
-		}
-		if err != nil {
-			return Section{}, 0, err
-		}
-		if e.Pos > start && e.Pos < end {
-			end, to = e.Pos, e.Index-1
-		}
-	}
-	if err := s.verifyRange(start, end); err != nil {
-		return Section{}, 0, err
-	}
-	for _, d := range s.damaged() {
-		if d.Pos < end && d.EndPos > start {
-			return Section{}, 0, s.damageAt(d.Pos)
-		}
-	}
-	// A read that fails while it is sent ends the connection to the follower, which all partitions share.
-	if err := diskwatch.Check(s.file, start, end-start); err != nil {
-		return Section{}, 0, err
-	}
-	return Section{Size: end - start, pos: start, seg: s}, to, nil
-}
-
-// positionAfter returns where the frame at index ends in s. The ends of recent appends need no read.
-func (r *Replica) positionAfter(s *segment, index uint64) (int64, error) {
-	if index < s.firstIndex {
-		return 0, nil
-	}
-	r.log.endMu.Lock()
-	m := r.visible
-	if i := sort.Search(len(r.ends), func(i int) bool { return r.ends[i].Index >= index }); i < len(r.ends) && r.ends[i].Index == index {
-		m = r.ends[i]
-	}
-	r.log.endMu.Unlock()
-	if m.Index == index && m.seg == s {
-		return m.pos, nil
-	}
-	if err := s.verifyAtIndex(index + 1); err != nil {
-		return 0, err
-	}
-	m, err := r.log.markBefore(s, index+1)
-	return m.pos, s.recordDamage(err, r.log.writtenMark())
+	defer s.release()
+	return l.truncateTo(s, mark{End: s.end.End, seg: s.segment, pos: s.end.size, ts: s.end.lastTS})
 }

@@ -155,7 +155,7 @@ func (r *Replica) wants(o *remoteSegment) (replaced *segment, ok bool) {
 	if i := sort.Search(len(list), func(i int) bool { return list[i].sealed.Load().Index >= o.FirstIndex }); i < len(list) && list[i].firstIndex <= o.EndIndex {
 		return list[i], list[i].archiveOnly && o.betterThan(list[i])
 	}
-	s := l.segmentForIndex(o.FirstIndex)
+	s := l.files.Load().segmentForIndex(o.FirstIndex)
 	if s == nil || s.firstIndex > o.EndIndex || o.EndIndex >= r.firstOpen() {
 		return nil, true
 	}
@@ -207,14 +207,7 @@ func (r *Replica) addToArchive(batch []remoteSegment) error {
 	r.log.mu.Lock()
 	added, err := r.enterArchive(batch)
 	r.log.mu.Unlock()
-	for _, s := range added {
-		if failed := s.acquireFor(true); failed == nil {
-			s.release()
-		} else if !errors.Is(failed, errGone) {
-			err = errors.Join(err, failed)
-		}
-	}
-	return err
+	return errors.Join(err, r.log.buildIndexes(added))
 }
 
 // enterArchive assigns ids and file names to copied segments, and adds them to ARCHIVE; mu is held. Until then MANIFEST
@@ -271,8 +264,6 @@ func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err err
 	}
 	l.deleting = slices.DeleteFunc(l.deleting, func(s *segment) bool { return slices.Contains(added, s) })
 	l.unmoved = slices.DeleteFunc(l.unmoved, func(s *segment) bool { return slices.Contains(replaced, s) })
-	for _, s := range replaced {
-		l.store.noteError(ignoreMissing(s.drop()))
-	}
+	l.store.noteError(dropAll(replaced))
 	return added, l.writeManifest()
 }

@@ -72,13 +72,12 @@ func (l *Log) archivedChunk(id uint64, pos int64) ([]byte, error) {
 // include. The reply is empty if there is none.
 func (l *Log) checkArchived(id uint64) ([]byte, error) {
 	return l.useArchived(id, func(s *segment) ([]byte, error) {
-		end := s.sealed.Load()
 		f, err := l.fs.Open(s.walName())
+		own := l.view().segmentWith(&descriptors{owner: s, file: f}) // verification needs no index
 		if errors.Is(err, fs.ErrNotExist) {
-			s.damage.Store(&[]Damage{{Segment: s.id, EndPos: end.size, From: s.base, To: end.Offset, Kind: "file is missing"}})
-			err = nil
+			err = own.setDamage([]Damage{{Segment: s.id, EndPos: own.end.size, From: s.base, To: own.end.Offset, Kind: "file is missing"}})
 		} else if err == nil {
-			_, err = s.verify(f, end)
+			_, err = own.verify()
 			err = errors.Join(err, f.Close())
 		}
 		if err != nil || len(s.damaged()) == 0 {
@@ -112,6 +111,6 @@ func (r *Replica) ArchiveIn(dir string) (ask func(request []byte) (reply []byte,
 		s.moved.Store(true)
 		list = append(list, s)
 	}
-	l.archived.Store(&list)
+	l.files.Store(newFileSet(0, nil, list))
 	return (&Replica{log: l}).Serve, nil
 }

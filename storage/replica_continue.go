@@ -55,33 +55,17 @@ func (r *Replica) ContinueAlone(term uint32) error {
 	if err := sealed.WriteFile(l.fs, partName(&e), noop); err != nil {
 		return err
 	}
-	moved, err := r.moveIn([]segmentEntry{e}, 0)
+	moved, err := r.moveIn([]segmentEntry{e}, 1)
 	if err != nil {
 		return err
 	}
-	gap, empty, old := moved[0], l.active, *l.segments.Load()
-	if err := gap.acquire(); err != nil { // builds its index
-		return err
-	}
-	gap.release()
-	list := append(slices.Clone(old[:len(old)-1]), gap)
-
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	empty.release()
-	l.active = nil
-	l.segments.Store(&list)
-	l.deleting = append(l.deleting, empty)
+	old := l.segments()
 	l.gaps.Store(end.Offset)
 	l.SetTerm(term)
-	l.endMu.Lock()
-	l.written = mark{End: End{end.Offset, stamp.Index}, seg: gap, pos: e.Size, ts: stamp.Timestamp, truncations: l.truncations}
-	l.synced = l.written
-	r.terms, r.ends = append(r.terms, termStart{Index: stamp.Index, Term: term}), nil
-	r.commit, r.visible = stamp.Index, l.written
-	l.endMu.Unlock()
-	if err := l.createSegment(); err != nil {
-		return l.fail(err)
+	terms := append(r.saved(l.files.Load(), end.Index).Terms, termStart{Index: stamp.Index, Term: term})
+	after := mark{End: End{end.Offset, stamp.Index}, ts: stamp.Timestamp}
+	if err := l.replaceTail(slices.Concat(old[:len(old)-1], moved), after, terms); err != nil {
+		return err
 	}
-	return errors.Join(empty.drop(), l.fs.Remove(incomingDir))
+	return errors.Join(l.buildIndexes(moved), l.fs.Remove(incomingDir))
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
-	"slices"
 
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
@@ -252,7 +251,7 @@ func (r *Replica) mirrorRemovals(files *listing, commit uint64) error {
 	if err == nil {
 		r.noteTrim(files.Trimmed)
 		keep, trimmed := min(files.start(), commit), r.trimmed.Load()
-		_, err = l.dropFront(leading(*l.segments.Load(), func(e End) bool { return e.Index < keep }), true)
+		_, err = l.dropFront(leading(l.segments(), func(e End) bool { return e.Index < keep }), true)
 		if err == nil && trimmed > 0 {
 			_, err = l.dropArchived(leading(l.inArchive(), func(e End) bool { return e.Offset <= trimmed }))
 		}
@@ -288,7 +287,8 @@ func (r *Replica) mirrorCompaction(ask func([]byte) ([]byte, error), files *list
 		if e.EndIndex >= commit {
 			return nil
 		}
-		old := l.segmentForIndex(e.FirstIndex)
+		v := l.view()
+		old := v.segmentForIndex(e.FirstIndex)
 		if old.firstIndex > e.EndIndex || !e.Gaps {
 			continue
 		}
@@ -303,37 +303,42 @@ func (r *Replica) mirrorCompaction(ask func([]byte) ([]byte, error), files *list
 		if err := r.fetchSegment(ask, e); err != nil {
 			return err
 		}
-		if err := r.adopt(old, e, min(files.Clean, e.EndOffset)); err != nil {
+		if err := r.adopt(v, []*segment{old}, []manifest.Segment{*e}, min(files.Clean, e.EndOffset)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// adopt replaces old with the copy of e. The log is then compacted up to offset clean.
-func (r *Replica) adopt(old *segment, e *manifest.Segment, clean uint64) error {
+// adopt replaces adjacent segments of a view with the copies of entries. The log is then compacted up to offset clean.
+func (r *Replica) adopt(v view, old []*segment, entries []manifest.Segment, clean uint64) error {
 	l := r.log
 	l.mu.Lock()
-	list, err := r.moveIn([]manifest.Segment{*e}, 0)
+	list, err := r.moveIn(entries, 0)
 	l.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	if ok, err := l.replace(old, list[0]); !ok {
+	if err := v.replace(old, list); err != nil {
 		return err
 	}
 	l.mu.Lock()
-	list[0].cleanSince = e.CleanSince
 	l.clean.Store(max(l.clean.Load(), clean))
 	err = l.writeManifest()
 	l.mu.Unlock()
-	if err != nil {
-		return err
+	return errors.Join(err, l.buildIndexes(list))
+}
+
+// buildIndexes opens copied segments once, so that their first reader need not build their indexes.
+func (l *Log) buildIndexes(list []*segment) error {
+	for _, seg := range list {
+		s, err := l.view().acquire(seg)
+		if err == nil {
+			s.release()
+		} else if !isGone(err) {
+			return err
+		}
 	}
-	if err := list[0].acquire(); err != nil { // builds its index
-		return err
-	}
-	list[0].release()
 	return nil
 }
 
@@ -420,42 +425,12 @@ func (r *Replica) Restore() error {
 	if err != nil {
 		return l.refused(err)
 	}
-	l.flushMu.Lock()
-	defer l.flushMu.Unlock()
-	if err := l.lowerEnd(files.End); err != nil {
-		return l.fail(err)
-	}
-	old := *l.segments.Load()
-	l.active.release()
-	l.active = nil
 	l.lastBegin.Store(files.End.Index) // the snapshot may have one anywhere
-	l.segments.Store(&list)
-	l.deleting = append(l.deleting, slices.DeleteFunc(slices.Clone(old), l.isArchived)...)
-	l.clean.Store(min(files.Clean, files.End.Offset))
-	l.SetTerm(files.Term)
-	r.noteTrim(files.Trimmed)
-	l.endMu.Lock()
-	l.truncations++
-	l.written = mark{End: files.End, truncations: l.truncations}
-	l.synced = l.written
-	l.journaled, l.bypassed, l.stored = 0, 0, 0
-	r.terms, r.ends = []termStart{{Index: files.End.Index, Term: files.Term}}, nil
-	l.endMu.Unlock()
-	l.manifest.NextSegment-- // the spare id
-	if err := l.createSegment(); err != nil {
-		return l.fail(fmt.Errorf("restore a snapshot: %w", err))
-	}
-	l.start.Store((*l.segments.Load())[0].base)
+	l.clean.Store(files.Clean)
 	if len(list) > 0 {
 		l.gaps.Store(files.End.Offset)
 	}
-	l.endMu.Lock()
-	r.commit, r.visible = files.End.Index, l.written
-	l.endMu.Unlock()
-	for _, s := range old {
-		if !l.isArchived(s) {
-			l.store.noteError(s.drop())
-		}
-	}
-	return nil
+	l.SetTerm(files.Term)
+	r.noteTrim(files.Trimmed)
+	return l.replaceTail(list, mark{End: files.End}, []termStart{{Index: files.End.Index, Term: files.Term}})
 }

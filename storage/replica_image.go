@@ -25,7 +25,9 @@ type Image struct {
 	segments []*segment // held, with their files in the same order at the end of files
 	manifest manifest.Manifest
 	archive  manifest.Archive
-	end      mark
+	cut      view
+
+	generation uint64 // of the segments
 }
 
 // ImageFile is a file of an Image: either Data, or the first Size bytes of File.
@@ -88,11 +90,11 @@ func (m *Image) holdSegments(limit int) (err error) {
 	l := m.replica.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	list, archived := *l.segments.Load(), l.inArchive()
+	list, archived := l.segments(), l.inArchive()
 	if err := m.checkRoom(len(list)+len(archived), limit); err != nil {
 		return err
 	}
-	m.manifest.Clean = l.clean.Load()
+	m.manifest.Clean, m.generation = l.clean.Load(), l.files.Load().generation
 	for _, s := range archived {
 		if !slices.Contains(list, s) {
 			m.archive.Segments, m.archive.Damage = append(m.archive.Segments, entryOf(s)), append(m.archive.Damage, s.damaged()...)
@@ -127,14 +129,15 @@ func (m *Image) holdSegment(s *segment) error {
 func (m *Image) Len() int { return len(m.files) }
 
 // Cut makes the written end the end of the image. It does no I/O.
-func (m *Image) Cut() { m.end = m.replica.log.writtenMark() }
+func (m *Image) Cut() { m.cut = m.replica.log.view() }
 
 // Files returns the files of a log that ends at the cut and has the given epoch. The caller has made sure that the
-// cut is committed, and that the log was not truncated since Image. Call it once.
+// cut is committed. Call it once.
 //
-// Errors: those of the disk; one if a segment that began after Image has been removed or compacted already.
+// Errors: those of the disk; ErrClosed; one if the log was truncated since Image, or if a segment that began after Image
+// has been removed or compacted already.
 func (m *Image) Files(epoch uint32) ([]ImageFile, error) {
-	l, end := m.replica.log, m.end
+	l, end := m.replica.log, m.cut.written
 	if end.seg == nil || len(m.segments) == 0 {
 		return nil, fmt.Errorf("storage: %s: an image of an empty log", l.dir)
 	}
@@ -143,11 +146,14 @@ func (m *Image) Files(epoch uint32) ([]ImageFile, error) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if err := l.checkCurrent(m.generation); err != nil {
+		return nil, fmt.Errorf("storage: %s: %w", l.dir, err)
+	}
 	for last := m.segments[len(m.segments)-1]; last.firstIndex < end.seg.firstIndex; last = m.segments[len(m.segments)-1] {
 		e := last.sealed.Load()
 		var next *segment
 		if e != nil {
-			next = l.segmentForIndex(e.Index + 1)
+			next = l.files.Load().segmentForIndex(e.Index + 1)
 		}
 		if next == nil || next.firstIndex != e.Index+1 || next.gaps {
 			return nil, fmt.Errorf("storage: %s: %w", l.dir, errGone)
@@ -168,9 +174,7 @@ func (m *Image) Files(epoch uint32) ([]ImageFile, error) {
 		files[i].Size = e.Size
 		c.Segments, c.Damage = append(c.Segments, e), append(c.Damage, s.damaged()...)
 	}
-	c.Epoch, c.Term, c.NextSegment, c.Replica = epoch, m.replica.TermAt(end.Index), l.manifest.NextSegment, m.replica.saved()
-	c.Replica.UpTo = min(c.Replica.UpTo, end.Index)
-	c.Replica.Terms = slices.DeleteFunc(c.Replica.Terms, func(t termStart) bool { return t.Index > end.Index })
+	c.Epoch, c.Term, c.NextSegment, c.Replica = epoch, m.replica.TermAt(end.Index), l.manifest.NextSegment, m.replica.saved(l.files.Load(), min(l.Durable().Index, end.Index))
 	body, err := json.Marshal(c)
 	list := append(slices.Clip(m.files), sealedImageFile(manifestName, manifest.Kind, body))
 	if err == nil && len(m.archive.Segments) > 0 {
@@ -182,8 +186,8 @@ func (m *Image) Files(epoch uint32) ([]ImageFile, error) {
 
 // flush drains the write buffer of the frames before the cut, because the image has its own descriptors.
 func (m *Image) flush() error {
-	s := m.end.seg
-	if m.end.pos == 0 || !s.acquireOpen() {
+	s, ok := m.cut.acquireOpen(m.cut.written.seg)
+	if !ok {
 		return nil
 	}
 	defer s.release()

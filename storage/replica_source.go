@@ -83,19 +83,7 @@ func (r *Replica) Serve(request []byte) ([]byte, error) {
 		reader := checkpointfile.ChunkReader{Log: l.fs}
 		return reader.Read(file)
 	case requestSegment:
-		list := *l.segments.Load()
-		i := slices.IndexFunc(list, func(s *segment) bool { return s.id == file && s.sealed.Load() != nil })
-		if i < 0 {
-			return nil, fmt.Errorf("storage: %s: %w", l.dir, errGone)
-		}
-		if err := list[i].acquire(); err != nil {
-			return nil, err
-		}
-		defer list[i].release()
-		if err := list[i].verifyRange(pos, pos+chunkBytes); err != nil { // records damage
-			return nil, err
-		}
-		return readChunk(list[i].file, pos, list[i].sealed.Load().size)
+		return l.view().segmentChunk(file, pos)
 	case requestArchive:
 		return r.listArchive(file)
 	case requestArchived:
@@ -104,6 +92,23 @@ func (r *Replica) Serve(request []byte) ([]byte, error) {
 		return l.checkArchived(file)
 	}
 	return nil, fmt.Errorf("storage: %s: unknown file request %d", l.dir, request[0])
+}
+
+// segmentChunk answers requestSegment.
+func (v view) segmentChunk(id uint64, pos int64) ([]byte, error) {
+	i := slices.IndexFunc(v.segments, func(s *segment) bool { return s.id == id && s.sealed.Load() != nil })
+	if i < 0 {
+		return nil, fmt.Errorf("storage: %s: %w", v.log.dir, errGone)
+	}
+	s, err := v.acquire(v.segments[i])
+	if err != nil {
+		return nil, err
+	}
+	defer s.release()
+	if err := s.verifyRange(pos, pos+chunkBytes); err != nil { // records damage
+		return nil, err
+	}
+	return readChunk(s.file, pos, s.end.size)
 }
 
 func readChunk(f vfs.File, pos, size int64) ([]byte, error) {
@@ -126,7 +131,7 @@ func (r *Replica) list() (*listing, error) {
 	}
 	first := r.First()
 	files := &listing{End: End{Index: first - 1}, Term: r.TermAt(first - 1), Clean: l.clean.Load(), Trimmed: r.trimmed.Load()}
-	for _, s := range *l.segments.Load() {
+	for _, s := range l.segments() {
 		if s.firstIndex >= first {
 			files.End.Offset = s.base
 			break

@@ -26,14 +26,13 @@ func (r *Replica) termsUpTo(index uint64) int {
 	return sort.Search(len(r.terms), func(i int) bool { return r.terms[i].Index > index })
 }
 
-// saved returns the replica's part of the manifest. It lists the terms of durable frames only, because a power loss can
-// remove the others and another leader can reuse their indexes.
-func (r *Replica) saved() *manifest.Replica {
+// saved returns the replica's part of a manifest, with the terms up to an index. That must be durable, because a power
+// loss can remove later frames and another leader can reuse their indexes.
+func (r *Replica) saved(files *fileSet, upTo uint64) *manifest.Replica {
 	r.log.endMu.Lock()
 	defer r.log.endMu.Unlock()
-	upTo := min(r.log.synced.Index, r.truncatingTo)
 	terms := r.terms[:r.termsUpTo(upTo)]
-	terms = terms[max(0, r.termsUpTo(min(upTo, r.First()-1))-1):]
+	terms = terms[max(0, r.termsUpTo(min(upTo, files.first-1))-1):]
 	return &manifest.Replica{Terms: slices.Clone(terms), UpTo: upTo, Trimmed: r.trimmed.Load()}
 }
 

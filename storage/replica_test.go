@@ -66,7 +66,7 @@ func (r *testReplica) follow(leader *testReplica) {
 
 // contents describes every frame without the fields that differ between replicas, and checks TermAt.
 func (r *testReplica) contents() (all []string) {
-	list := *r.log.segments.Load()
+	list := r.log.segments()
 	for i := list[0].firstIndex; i <= r.log.Written().Index; i++ {
 		f, err := r.log.ReadFrame(i, nil)
 		if i < r.First() && errors.Is(err, ErrNoFrame) {

@@ -15,7 +15,7 @@ import (
 
 // Start returns the first index that retention and trims have not removed.
 func (r *Replica) Start() uint64 {
-	if list := *r.log.segments.Load(); len(list) > 0 {
+	if list := r.log.segments(); len(list) > 0 {
 		return list[0].firstIndex
 	}
 	return 1
@@ -29,47 +29,52 @@ func (r *Replica) Start() uint64 {
 // Ownership: a frame is valid during the call of visit. Errors: ErrNoFrame before Start; *CorruptError; those of the
 // disk.
 func (r *Replica) Walk(from, to uint64, visit func(protocol.Frame) bool) (last uint64, compacted int64, err error) {
-	l := r.log
-	frames := l.FrameReader()
+	frames := r.log.FrameReader()
 	defer frames.Close()
-	end := l.writtenMark()
-	for err = errGone; errors.Is(err, errGone); { // compaction replaced the segment
-		s := l.segmentForIndex(from)
-		if s == nil || from < s.firstIndex || from > end.Index {
-			return 0, 0, ErrNoFrame
-		}
-		err = frames.move(s)
+	var visited uint64 // index of the last frame; 0 = none
+	track := func(f protocol.Frame) bool {
+		visited = f.Index()
+		return visit(f)
 	}
-	if err != nil {
-		return 0, 0, err
-	}
-	s := frames.seg
-	if sealed := s.sealed.Load(); sealed != nil {
-		to = min(to, sealed.Index)
-	}
-	if s.gaps {
-		last, err = walkCompacted(s, from, to, visit)
-		return last, s.sealed.Load().size, err
-	}
-	for last = from; ; last++ {
-		f, err := frames.read(s, end, index.ByIndex, last)
-		if errors.Is(err, errGone) { // later frames were truncated, or a snapshot has replaced the segment
-			if last > from {
-				return last - 1, 0, nil
-			}
-			return r.Walk(from, to, visit)
-		}
-		if err != nil {
+	for {
+		last, compacted, err = frames.walk(r.log.view(), from, to, track)
+		switch {
+		case err == nil:
+			return last, compacted, nil
+		case !isGone(err):
 			return 0, 0, err
-		}
-		if !visit(f) || last >= to {
-			return last, 0, nil
+		case visited > 0:
+			return visited, compacted, nil
 		}
 	}
 }
 
-// walkCompacted is Walk in a compacted segment, which is acquired.
-func walkCompacted(s *segment, from, to uint64, visit func(protocol.Frame) bool) (last uint64, err error) {
+// walk is Replica.Walk in a view.
+func (r *FrameReader) walk(v view, from, to uint64, visit func(protocol.Frame) bool) (last uint64, compacted int64, err error) {
+	s := v.segmentForIndex(from)
+	if s == nil || from < s.firstIndex || from > v.written.Index {
+		return 0, 0, ErrNoFrame
+	}
+	if err := r.move(v, s); err != nil {
+		return 0, 0, err
+	}
+	if r.seg.sealed {
+		to = min(to, r.seg.end.Index)
+	}
+	if s.gaps {
+		last, err = walkCompacted(r.seg, from, to, visit)
+		return last, r.seg.end.size, err
+	}
+	for last = from; ; last++ {
+		f, err := r.read(v, s, index.ByIndex, last)
+		if err != nil || !visit(f) || last >= to {
+			return last, 0, err
+		}
+	}
+}
+
+// walkCompacted is Walk in a compacted segment.
+func walkCompacted(s openSegment, from, to uint64, visit func(protocol.Frame) bool) (last uint64, err error) {
 	start, at, err := s.floor(index.ByIndex, from)
 	if err != nil {
 		return 0, err
@@ -77,7 +82,7 @@ func walkCompacted(s *segment, from, to uint64, visit func(protocol.Frame) bool)
 	if at < 0 {
 		start.Pos = 0
 	}
-	end := s.sealed.Load()
+	end := s.end
 	w := window.New(s.file, end.size)
 	defer w.Release()
 	for pos := start.Pos; pos < end.size; {

@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -53,10 +54,8 @@ func (l *Log) OverdueKeeping(age time.Duration, bytes, least int64) (end End, si
 
 // overdue returns the number, end and total size of the segments that the retention limits would remove.
 func (l *Log) overdue(age time.Duration, bytes, least int64, keep uint64) (n int, last End, size int64) {
-	list, total, now := *l.segments.Load(), int64(0), l.now()
-	for _, s := range list {
-		total += l.segmentEnd(s).size
-	}
+	list, now := l.segments(), l.now()
+	total, _ := l.Size()
 	for ; n < len(list)-1; n++ {
 		end := list[n].sealed.Load()
 		if end == nil || end.Index >= keep {
@@ -111,7 +110,7 @@ func (l *Log) Seal() error {
 func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t.Start = l.start.Load()
+	t.Start = l.Start()
 	before := t.Start
 	if err = l.checkWritable(); errors.Is(err, ErrReadOnly) && l.missing.before(offset) {
 		err = nil
@@ -126,7 +125,7 @@ func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 		keep = l.removable(keep)
 		l.replica.noteTrim(min(offset, l.Visible().Offset))
 	}
-	list := *l.segments.Load()
+	list := l.segments()
 	for len(list) > t.Segments+1 {
 		e := list[t.Segments].sealed.Load()
 		if e.Offset > offset || e.Index >= keep {
@@ -183,7 +182,7 @@ func (l *Log) rollAged(now uint64, age time.Duration) error {
 	}
 	// A roll leads to checkpoints, and so to control records. If those were sealed in turn, an idle log would grow forever.
 	hasMessages := end.Offset > end.seg.base
-	if limit := l.opts.Load().SegmentAge; limit > 0 && hasMessages && (age <= 0 || limit < age) && len(*l.segments.Load()) < l.maxSegments {
+	if limit := l.opts.Load().SegmentAge; limit > 0 && hasMessages && (age <= 0 || limit < age) && len(l.segments()) < l.maxSegments {
 		age = limit
 	}
 	first := end.seg.firstTS
@@ -202,41 +201,29 @@ func (l *Log) Dropped() int64 { return l.dropped.Load() }
 // dropFront removes the first n segments, which are sealed, but never the last segment; mu is held. With save it
 // archives them, if the log has an archive.
 func (l *Log) dropFront(n int, save bool) (removed int, err error) {
-	old := *l.segments.Load()
+	old := l.segments()
 	n = min(n, len(old)-1)
 	if n <= 0 {
 		return 0, nil
 	}
 	if save {
-		if _, err := l.listInArchive(old[:n]); err != nil {
+		if err := l.listInArchive(old[:n]); err != nil {
 			return 0, err
 		}
 	}
-	var saved, gone []*segment
-	for _, s := range old[:n] {
-		if l.isArchived(s) {
-			saved = append(saved, s)
-		} else {
-			gone = append(gone, s)
-		}
-	}
-	kept, going := old[n:len(old):len(old)], l.deleting
-	l.deleting = append(going[:len(going):len(going)], gone...)
-	if err := l.writeManifestOf(kept, 0); err != nil {
-		l.deleting = going
+	next := l.withSegments(slices.Clip(old[n:]))
+	gone, err := l.saveRemoving(l.draftOf(next), old[:n])
+	if err != nil {
 		return 0, err
 	}
-	l.start.Store(kept[0].base) // first, or seek would take the removed offsets for a hole and skip them
-	l.segments.Store(&kept)
+	l.files.Store(next)
 	for _, s := range old[:n] {
 		if e := s.sealed.Load(); e != nil {
 			l.dropped.Add(e.size)
 		}
 	}
-	l.moveToArchive(saved)
-	for _, s := range gone {
-		err = errors.Join(err, s.drop())
-	}
+	l.moveToArchive(l.archivedOf(old[:n]))
+	err = dropAll(gone)
 	l.store.count.removed.Add(uint64(n))
 	if l.store.full.Load() {
 		l.store.checkSpace() // so that the next append is not refused

@@ -156,7 +156,7 @@ func TestReaderOutlivesTheRemovalOfItsSegment(t *testing.T) {
 		_, err = s.File().ReadAt(after, s.Pos())
 		require.NoError(t, err, "the file is there as long as it is held")
 		require.Equal(t, before, after)
-		name := s.seg.walName()
+		name := s.files.owner.walName()
 		s.Release()
 		requireGoes(t, m, testDir+"/"+name, "and goes with its last reader")
 		_, err = l.Next(&c, protocol.NoStop, 1<<20)

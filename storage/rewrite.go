@@ -14,8 +14,8 @@ import (
 )
 
 // compactSegment rewrites s without its superseded records, if it has any.
-func (c *compaction) compactSegment(ctx context.Context, s *segment) error {
-	c.judge.Segment(s.sealed.Load().Index, c.graceOver(s))
+func (c *compaction) compactSegment(ctx context.Context, s input) error {
+	c.judge.Segment(s.end.Index, c.graceOver(s))
 	kept, changed := int64(0), false // kept counts the bytes before the first change
 	err := c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
 		before := c.judge.Tally
@@ -30,7 +30,7 @@ func (c *compaction) compactSegment(ctx context.Context, s *segment) error {
 		return c.ignoreSegmentError(err)
 	}
 	if !changed {
-		c.tombstones[s] = c.judge.Tally.Waiting
+		c.tombstones[s.segment] = c.judge.Tally.Waiting
 		return nil
 	}
 
@@ -63,7 +63,7 @@ func (c *compaction) latestPart(f protocol.Frame) (part protocol.Frame, changed 
 
 // rewrite writes the surviving records of s to a new file, which then replaces s. The first kept bytes were already
 // examined, and are copied unchanged. A frame whose surviving records exceed the allowed growth stays whole.
-func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64, allowed growth) error {
+func (c *compaction) rewrite(ctx context.Context, s input, kept int64, allowed growth) error {
 	out, err := c.create(s)
 	if err != nil {
 		return err
@@ -84,22 +84,14 @@ func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64, allowe
 		}
 		return true, out.add(part)
 	})
-	if err == nil {
-		err = out.finish(s.sealed.Load())
-	}
-	c.out = out.buf
-	if err != nil {
-		c.log.store.noteError(out.discard())
-		return err
-	}
 	cut := c.judge.Tally
 	out.seg.tombstones = cut.Waiting
 	out.seg.removals = s.removals + cut.Records + cut.Frames + cut.Controls
-	if ok, err := c.log.replace(s, out.seg); !ok {
+	if err := c.install(out, err); err != nil {
 		return err
 	}
 	c.report.Rewritten++
-	c.report.Before += s.sealed.Load().size
+	c.report.Before += s.end.size
 	c.report.After += out.pos
 	c.report.Records += cut.Records
 	c.report.Tombstones += cut.Tombstones
@@ -108,64 +100,78 @@ func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64, allowe
 	return nil
 }
 
-// successor is the new file that will replace a compacted segment.
+// successor is the new file that will replace one segment, or several adjacent ones.
 type successor struct {
-	seg   *segment
-	old   *segment
-	file  vfs.File // nil = closed
-	index *index.Builder
-	buf   []byte
-	pos   int64 // file position of buf[0]
+	seg     *segment
+	old     []input
+	oldSize int64    // of all of them
+	file    vfs.File // nil = closed
+	index   *index.Builder
+	buf     []byte
+	pos     int64 // file position of buf[0]
 }
 
-// create creates the file that will replace s. Its id is first reserved in the manifest, so that recovery does not
+// create creates the file that will replace old. Its id is first reserved in the manifest, so that recovery does not
 // mistake the unlisted file for a segment newer than the manifest.
-func (c *compaction) create(s *segment) (*successor, error) {
-	l := c.log
-	if err := s.requireSpace(max(s.sealed.Load().size, s.outgrewDiskAt)); err != nil {
+func (c *compaction) create(old ...input) (*successor, error) {
+	first := old[0]
+	n := &successor{old: old, buf: c.out[:0]}
+	n.seg = &segment{log: c.log, base: first.base, firstIndex: first.firstIndex, firstTS: first.end.firstTS, gaps: true, verified: true}
+	for _, s := range old {
+		n.oldSize += s.end.size
+		n.seg.cleanSince = max(n.seg.cleanSince, s.cleanSince)
+	}
+	if err := first.requireSpace(max(n.oldSize, first.outgrewDiskAt)); err != nil {
 		return nil, err
 	}
-	if err := c.reserveID(); err != nil {
+	var err error
+	if n.seg.id, err = c.reserveID(); err != nil {
 		return nil, err
 	}
-	n := &segment{log: l, id: c.ids.next, base: s.base, firstIndex: s.firstIndex, firstTS: s.firstTS, gaps: true, verified: true}
-	c.ids.next++
-	f, err := l.fs.Create(n.walName())
-	if err != nil {
-		return nil, err
-	}
-	return &successor{seg: n, old: s, file: f, index: index.NewBuilder(n.place()), buf: c.out[:0]}, nil
+	n.index = index.NewBuilder(n.seg.place())
+	n.file, err = c.log.fs.Create(n.seg.walName())
+	return n, err
 }
 
-// reserveID ensures that an id is reserved for a new file. Once it has written the manifest, it deletes the files of
-// the segments in Log.maybeListed.
-func (c *compaction) reserveID() error {
-	l := c.log
-	if c.ids.next < c.ids.end {
-		return nil
+// install completes n and lets it replace its segments. If filling it has failed with err, it removes n instead.
+func (c *compaction) install(n *successor, err error) error {
+	if err == nil {
+		err = n.finish()
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed {
-		return ErrClosed
-	}
-	c.ids.next = l.manifest.NextSegment
-	c.ids.end = c.ids.next + uint64(len(c.list))
-	l.manifest.NextSegment = c.ids.end
-	going := l.deleting
-	l.deleting = append(going[:len(going):len(going)], l.maybeListed...)
-	if err := l.writeManifest(); err != nil {
-		c.ids.end, l.deleting = c.ids.next, going
+	c.out = n.buf
+	if err != nil {
+		c.log.store.noteError(n.discard())
 		return err
 	}
-	for _, s := range l.maybeListed {
-		s.mu.Lock()
-		s.keepFiles = false
-		s.mu.Unlock()
-		l.store.noteError(s.drop())
+	var old []*segment
+	for _, s := range n.old {
+		old = append(old, s.segment)
 	}
-	l.maybeListed = nil
-	return nil
+	return c.view.replace(old, []*segment{n.seg})
+}
+
+// reserveID returns an id for a new file that the manifest has reserved. Whenever it writes the manifest, it deletes the
+// files of the segments in Log.maybeListed.
+func (c *compaction) reserveID() (uint64, error) {
+	if c.ids.next == c.ids.end {
+		l := c.log
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if err := c.view.checkWritable(); err != nil {
+			return 0, err
+		}
+		first := l.manifest.NextSegment
+		l.manifest.NextSegment += uint64(len(c.list))
+		gone, err := l.saveRemoving(l.draftOf(l.files.Load()), l.maybeListed)
+		if err != nil {
+			return 0, err
+		}
+		l.store.noteError(dropAll(gone))
+		l.maybeListed = nil
+		c.ids.next, c.ids.end = first, l.manifest.NextSegment
+	}
+	c.ids.next++
+	return c.ids.next - 1, nil
 }
 
 // add appends a frame.
@@ -198,7 +204,7 @@ func (n *successor) flush() error {
 }
 
 // finish makes the file, its index and their directory entries durable.
-func (n *successor) finish(old *sealedEnd) error {
+func (n *successor) finish() error {
 	err := n.flush()
 	if err == nil {
 		err = n.file.Sync()
@@ -211,7 +217,8 @@ func (n *successor) finish(old *sealedEnd) error {
 	if err == nil {
 		err = n.seg.log.fs.SyncDir(".")
 	}
-	n.seg.sealed.Store(&sealedEnd{End: old.End, size: n.pos, firstTS: old.firstTS, lastTS: old.lastTS})
+	last := n.old[len(n.old)-1].end
+	n.seg.sealed.Store(&sealedEnd{End: last.End, size: n.pos, firstTS: n.seg.firstTS, lastTS: last.lastTS})
 	n.seg.trustIndex(n.index.Built())
 	return err
 }
@@ -225,40 +232,52 @@ func (n *successor) discard() error {
 	return errors.Join(err, n.seg.remove())
 }
 
-// replace replaces the segment old with by. It returns false after an error, or if old is no longer in the log.
-func (l *Log) replace(old, by *segment) (bool, error) {
+// replace replaces adjacent segments of the view with compacted ones that end at the same frame. After an error, the
+// files of those are removed, now or later.
+//
+// Errors: errGone if the view is outdated, or one of old is no longer in the log; those of Append.
+func (v view) replace(old, by []*segment) error {
+	l := v.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	list := *l.segments.Load()
-	i := slices.Index(list, old)
-	if err := l.checkWritable(); err != nil || i < 0 {
-		l.store.noteError(by.remove())
-		return false, err
+	list := l.segments()
+	at := positionOf(list, old[0])
+	err := v.checkWritable()
+	if err == nil && (at < 0 || !slices.Equal(old, list[at:min(at+len(old), len(list))])) {
+		err = errGone
 	}
-	saved, err := l.listInArchive(list[i : i+1])
+	if err == nil {
+		err = l.listInArchive(old)
+	}
 	if err != nil {
-		return false, errors.Join(err, by.remove())
+		l.store.noteError(dropAll(by))
+		return err
 	}
-	by.cleanSince, by.archived = old.cleanSince, old.archived || len(saved) > 0
-	next := slices.Clone(list)
-	next[i] = by
-	going := l.deleting
-	if len(saved) == 0 {
-		l.deleting = append(going[:len(going):len(going)], old)
+	saved := l.archivedOf(old)
+	archived := len(saved) > 0 || slices.ContainsFunc(old, func(s *segment) bool { return s.archived })
+	for _, s := range by {
+		s.archived = archived
 	}
-	if err := l.writeManifestOf(next, 0); err != nil { // the manifest may be on disk anyway, so both files stay
-		l.maybeListed, l.deleting = append(l.maybeListed, by), going
-		return false, errors.Join(err, by.retire())
+	next := l.withSegments(slices.Concat(list[:at], by, list[at+len(old):]))
+	gone, err := l.saveRemoving(l.draftOf(next), old)
+	if err != nil { // the manifest may be on disk anyway, so all files stay
+		l.maybeListed = append(l.maybeListed, by...)
+		return err
 	}
-	l.gaps.Store(max(l.gaps.Load(), by.sealed.Load().Offset))
-	l.segments.Store(&next) // only now, or a crash would bring back records that readers have seen removed
+	l.gaps.Store(max(l.gaps.Load(), by[len(by)-1].sealed.Load().Offset))
+	l.files.Store(next) // only now, or a crash would bring back records that readers have seen removed
 	l.moveToArchive(saved)
-	l.store.count.compacted.Add(1)
-	l.store.count.compactedBytes.Add(uint64(max(0, old.sealed.Load().size-by.sealed.Load().size)))
-	if len(saved) == 0 {
-		l.store.noteError(old.drop())
+	l.store.count.compacted.Add(uint64(len(by)))
+	l.store.count.compactedBytes.Add(uint64(max(0, sizeOfSealed(old)-sizeOfSealed(by))))
+	l.store.noteError(dropAll(gone))
+	return nil
+}
+
+func sizeOfSealed(list []*segment) (bytes int64) {
+	for _, s := range list {
+		bytes += s.sealed.Load().size
 	}
-	return true, nil
+	return bytes
 }
 
 // findSuccessor looks for the compacted replacement of s, whose own file is missing because the manifest that lists s is

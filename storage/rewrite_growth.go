@@ -25,8 +25,8 @@ type growth int64
 const unlimitedGrowth growth = math.MaxInt64 / 2
 
 // growthAllowed returns the growth with which a rewrite of s is certain to fit an index.
-func (c *compaction) growthAllowed(s *segment) growth {
-	return growth(max(0, c.log.maxSegmentBytes-s.sealed.Load().size))
+func (c *compaction) growthAllowed(s input) growth {
+	return growth(max(0, c.log.maxSegmentBytes-s.end.size))
 }
 
 // take reports whether part, which may be nil, can replace f. If so, it accounts for the difference.
@@ -56,12 +56,12 @@ func (s *segment) requireSpace(bytes int64) error {
 // so that the next compaction does not fill the disk again before more space is free.
 func (n *successor) requireSpace() error {
 	size := n.pos + int64(len(n.buf))
-	if size <= n.old.sealed.Load().size {
+	if size <= n.oldSize {
 		return nil
 	}
-	err := n.old.requireSpace(int64(len(n.buf)))
+	err := n.old[0].requireSpace(int64(len(n.buf)))
 	if errors.Is(err, ErrNoSpace) {
-		n.old.outgrewDiskAt = size
+		n.old[0].outgrewDiskAt = size
 	}
 	return err
 }

@@ -47,7 +47,7 @@ func growingLog(t *testing.T, disk vfs.FS, c *clock) (l *Log, size int64) {
 	return l, firstSegmentSize(l)
 }
 
-func firstSegmentSize(l *Log) int64 { return (*l.segments.Load())[0].sealed.Load().size }
+func firstSegmentSize(l *Log) int64 { return l.segments()[0].sealed.Load().size }
 
 // valuesLeft counts the values of "k", and those of all other keys.
 func valuesLeft(t *testing.T, l *Log) (ofK, others int) {
@@ -149,14 +149,14 @@ func TestASegmentWithKafkaFramesIsSealedWithRoomToGrow(t *testing.T) {
 	for range 3 {
 		appendKey(t, l, "plain", make([]byte, 4000))
 	}
-	require.Len(t, *l.segments.Load(), 1)
+	require.Len(t, l.segments(), 1)
 
 	require.NoError(t, l.Seal())
 	for range growingBatches {
 		appendGrowingBatch(t, l)
 	}
 	require.NoError(t, l.Seal())
-	for _, s := range (*l.segments.Load())[1:] {
+	for _, s := range l.segments()[1:] {
 		if end := s.sealed.Load(); end != nil {
 			require.LessOrEqual(t, end.size, l.maxKafkaSegmentBytes)
 		}

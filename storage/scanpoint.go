@@ -107,7 +107,10 @@ func (l *Log) saveScanPoint() (err error) {
 	if err := w.file.Sync(); err != nil || !w.created {
 		return err
 	}
-	return ignoreMissing(l.fs.SyncDir(".")) // the log may have been deleted meanwhile
+	if err := l.fs.SyncDir("."); !errors.Is(err, ErrClosed) {
+		return err
+	}
+	return nil
 }
 
 // scanPointWriter has its own descriptors, so that the log can be closed or deleted while it writes.
@@ -122,8 +125,11 @@ func (w *scanPointWriter) prepare(l *Log) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	end, due := l.dueScanPoint()
-	s := end.seg
-	if !due || l.closed || !s.acquireOpen() {
+	if !due {
+		return nil
+	}
+	s, ok := l.view().acquireOpen(end.seg)
+	if !ok {
 		return nil
 	}
 	defer s.release()

@@ -51,7 +51,7 @@ func TestPreallocationPaddingSurvivesPowerLoss(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for i := range 40 {
 		appendRun(t, l, runOf(t, 1, 3, 10_000, uint64(i)))
-		require.NoError(t, l.preallocate())
+		require.NoError(t, l.view().preallocate(l.active))
 		if i%15 == 14 {
 			require.NoError(t, l.Sync(t.Context()))
 		}
@@ -93,7 +93,7 @@ func TestPreallocationLeavesTheReserveAlone(t *testing.T) {
 		appendRun(t, l, runOf(t, 2, 5, 1000, uint64(i)))
 	}
 	end := l.writtenMark()
-	require.NoError(t, l.preallocate())
+	require.NoError(t, l.view().preallocate(l.active))
 	size, err := end.seg.file.Size()
 	require.NoError(t, err)
 	require.LessOrEqual(t, size-end.pos, int64(2<<20), "steps are an eighth of what is spare")

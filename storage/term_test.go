@@ -18,7 +18,7 @@ func TestTermSurvivesReopening(t *testing.T) {
 		l.manifest.Term = 0
 		body, err := json.Marshal(l.manifest)
 		require.NoError(t, err)
-		require.NoError(t, WriteSealed(l.fs, manifestName, "manifest", Version, body))
+		require.NoError(t, WriteSealed(vfs.Folder(l.store.fs, l.dir), manifestName, "manifest", Version, body))
 	}
 	for name, end := range map[string]func(*testing.T, *Log){
 		"killed":                func(*testing.T, *Log) {},

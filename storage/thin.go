@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"errors"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -15,36 +14,35 @@ func (c *compaction) thin(ctx context.Context) error {
 	}
 	c.report.Rounds++
 	for _, s := range c.list {
-		if s.sealed.Load().Index >= c.o.Pin {
+		if s.end.Index >= c.o.Pin {
 			break
 		}
-		replaced, err := c.thinSegment(ctx, s)
-		if err = c.ignoreSegmentError(err); c.damaged {
-			c.report.Damaged++
-		}
-		if err != nil || !replaced {
+		if err := c.thinSegment(ctx, s); err != nil {
+			if err = c.ignoreSegmentError(err); c.damaged {
+				c.report.Damaged++
+			}
 			return err
 		}
 	}
 	return nil
 }
 
-// thinSegment rewrites s unless all of it is needed. done reports that the log has nothing else of it any more.
-func (c *compaction) thinSegment(ctx context.Context, s *segment) (done bool, err error) {
-	end := s.sealed.Load()
+// thinSegment rewrites s unless all of it is needed.
+func (c *compaction) thinSegment(ctx context.Context, s input) error {
+	end := s.end
 	changed, allowed := false, c.growthAllowed(s)
-	err = c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
+	err := c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
 		var part protocol.Frame
 		part, changed = c.neededPart(f, end.Index)
 		changed = changed && allowed.take(f, part)
 		return !changed, nil
 	})
 	if err != nil || !changed {
-		return err == nil, err
+		return err
 	}
 	out, err := c.create(s)
 	if err != nil {
-		return false, err
+		return err
 	}
 	var removed, frames int64 // messages; frames that are removed or replaced by a placeholder
 	allowed = c.growthAllowed(s)
@@ -63,22 +61,15 @@ func (c *compaction) thinSegment(ctx context.Context, s *segment) (done bool, er
 		removed -= int64(part.Live())
 		return true, out.add(part)
 	})
-	if err == nil {
-		err = out.finish(end)
-	}
-	c.out = out.buf
-	if err != nil {
-		return false, errors.Join(err, out.discard())
-	}
 	out.seg.removals = s.removals + removed + frames
-	if ok, err := c.log.replace(s, out.seg); !ok {
-		return false, err
+	if err := c.install(out, err); err != nil {
+		return err
 	}
 	c.report.Rewritten++
 	c.report.Before += end.size
 	c.report.After += out.pos
 	c.report.Records += removed
-	return true, nil
+	return nil
 }
 
 // neededPart returns what stays of a frame, or nil. The frame with the index last ends its segment, so it leaves at least

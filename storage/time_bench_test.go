@@ -67,7 +67,7 @@ func wideLog(b *testing.B) (l *Log, filled []int64) {
 	require.NoError(b, WriteSealed(vfs.Folder(fsys, testDir), manifestName, "manifest", Version, body))
 	store, l, rep := testLog(b, fsys, newClock(), LogOptions{})
 	require.False(b, rep.ReadOnly, rep.String())
-	for _, s := range *l.segments.Load() {
+	for _, s := range l.segments() {
 		s.verified = true // it is not what is measured, and the holes are no frames
 	}
 	b.Cleanup(func() { require.NoError(b, l.Close()); require.NoError(b, store.Close()) })

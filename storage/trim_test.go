@@ -16,7 +16,7 @@ func TestTrimRemovesWholeSegmentsBeforeAnOffset(t *testing.T) {
 		appendRun(t, l, runOf(t, 2, 5, 500, uint64(i)))
 	}
 	require.NoError(t, l.Sync(context.Background()))
-	list := *l.segments.Load()
+	list := l.segments()
 	require.Greater(t, len(list), 3)
 	before, _ := l.Size()
 	middle := list[2].base + 3

@@ -5,17 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
-
-// errTruncated ends a replay whose frames may have changed. Only a former leader's replay can meet a truncation.
-var errTruncated = errors.New("storage: the log was truncated during the replay")
-
-// truncatedSince reports whether frames were removed or replaced since the written end was at the mark.
-func (l *Log) truncatedSince(written mark) bool {
-	return l.writtenMark().truncations != written.truncations
-}
 
 // TruncateFrom removes the frames from index on, so that others can replace them. Use it only for a suffix that was
 // never committed: pages that were sent to readers could otherwise change. It does nothing if the log ends before
@@ -24,8 +19,8 @@ func (l *Log) truncatedSince(written mark) bool {
 // Durability: the removal is durable when it returns nil, before anything overwrites it, so a crash cannot leave a
 // stale suffix after new frames. Errors: ErrFailed if the removal could not be completed.
 func (l *Log) TruncateFrom(index uint64) error {
-	if s := l.segmentForIndex(index); s != nil && index <= l.Written().Index && !l.shut.Load() {
-		if err := s.verifyAtIndex(index); err != nil {
+	if v := l.view(); index <= v.written.Index && !l.shut.Load() {
+		if err := v.verifyAtIndex(index); err != nil && !isGone(err) {
 			return l.refused(err)
 		}
 	}
@@ -34,7 +29,7 @@ func (l *Log) TruncateFrom(index uint64) error {
 	if err := l.checkWritable(); err != nil {
 		return err
 	}
-	list := *l.segments.Load()
+	list := l.segments()
 	if index > l.writtenMark().Index || len(list) == 0 {
 		return nil
 	}
@@ -50,31 +45,35 @@ func (l *Log) TruncateFrom(index uint64) error {
 	if err := l.openActive(); err != nil {
 		return l.refused(err)
 	}
-	list = *l.segments.Load()
-	n := len(list) - 1
-	for list[n].firstIndex > index {
-		n--
-	}
-	if list[n].gaps && index > list[n].firstIndex { // only committed frames are compacted
-		return fmt.Errorf("storage: %s: truncate from index %d, compacted up to %d", l.dir, index, list[n].sealed.Load().Index)
-	}
-	at, err := l.markBefore(list[n], index)
+	v := l.view()
+	n := startingAfter(v.segments, index) - 1
+	s, err := v.acquire(v.segments[n])
 	if err != nil {
 		return err
 	}
-	return l.truncateTo(list, n, at)
+	defer s.release()
+	if s.gaps && (index > s.firstIndex || l.replica != nil) { // only committed frames are compacted
+		return fmt.Errorf("storage: %s: truncate from index %d, compacted up to %d", l.dir, index, s.end.Index)
+	}
+	at, err := s.markBefore(index)
+	if err != nil {
+		return err
+	}
+	if at.ts == 0 && n > 0 { // the frame before lies in an earlier segment
+		at.ts = v.segments[n-1].sealed.Load().lastTS
+	}
+	if s.gaps { // its file cannot take appends
+		return l.truncateBefore(n, at)
+	}
+	return l.truncateTo(s, at)
 }
 
 // markBefore returns the mark before the frame with index want or, if compaction removed that frame, before the next
 // one.
 //
 // Errors: *CorruptError if that position lies inside known damage; those of the disk.
-func (l *Log) markBefore(s *segment, want uint64) (m mark, err error) {
-	if err := s.acquire(); err != nil {
-		return m, err
-	}
-	defer s.release()
-	m = mark{End: End{s.base, s.firstIndex - 1}, seg: s}
+func (s openSegment) markBefore(want uint64) (m mark, err error) {
+	m = mark{End: End{s.base, s.firstIndex - 1}, seg: s.segment}
 	e, at, err := s.index.Floor(index.ByIndex, want-1)
 	if err != nil {
 		return m, err
@@ -82,7 +81,7 @@ func (l *Log) markBefore(s *segment, want uint64) (m mark, err error) {
 	if at >= 0 {
 		m.Offset, m.Index, m.pos = e.Offset, e.Index-1, e.Pos
 	}
-	h := headerWalker{file: s.file, pos: m.pos, limit: l.segmentEnd(s).size, damage: s.damaged()}
+	h := headerWalker{file: s.file, pos: m.pos, limit: s.end.size, damage: s.damaged()}
 	defer h.release()
 	for m.Index+1 < want && h.next() {
 		i, afterDamage := m.Index+1, h.pos != m.pos
@@ -110,77 +109,61 @@ func (l *Log) markBefore(s *segment, want uint64) (m mark, err error) {
 	return m, h.err
 }
 
-// truncateTo makes list[n] the active segment and truncates it at m, after deleting all later segments; mu is held.
-func (l *Log) truncateTo(list []*segment, n int, m mark) error {
+// verifyAtIndex verifies what markBefore reads to find the frame with that index. The append lock is not held.
+func (v view) verifyAtIndex(want uint64) error {
+	seg := v.segmentForIndex(want)
+	if seg == nil {
+		return nil
+	}
+	s, err := v.acquire(seg)
+	if err != nil {
+		return err
+	}
+	defer s.release()
+	_, _, err = s.floor(index.ByIndex, want-1)
+	return err
+}
+
+// verifiedMarkBefore is markBefore for a caller that does not hold the append lock.
+func (s openSegment) verifiedMarkBefore(want uint64) (mark, error) {
+	if _, _, err := s.floor(index.ByIndex, want-1); err != nil {
+		return mark{}, err
+	}
+	return s.markBefore(want)
+}
+
+// truncateTo makes s the active segment and truncates it at m, after removing all later segments; mu is held.
+//
+// The manifest makes the truncation durable, and readers then get the shorter view. Only after that does the file change.
+func (l *Log) truncateTo(s openSegment, m mark) error {
 	if err := l.leaveJournal(); err != nil {
 		return err
 	}
-	s := list[n]
-	if m.ts == 0 && m.Index > 0 { // the frame before lies in an earlier segment
-		if n > 0 {
-			m.ts = list[n-1].sealed.Load().lastTS
-		}
-	}
 	l.flushMu.Lock() // keeps a flush from recording an end that is about to be removed
 	defer l.flushMu.Unlock()
-	if err := l.lowerEnd(m.End); err != nil {
+	if err := l.giveUpTail(m.End); err != nil {
 		return l.fail(err)
 	}
-	l.active.release()
-	l.active = nil
-	l.clean.Store(min(l.clean.Load(), m.Offset))
-	kept := list[: n+1 : n+1]
-	again := &segment{log: l, id: s.id, base: s.base, firstIndex: s.firstIndex, firstTS: s.firstTS}
-	if e := s.sealed.Load(); e != nil {
-		again.firstTS, again.indexStale = e.firstTS, true // the index of a sealed segment may not have been compared with its frames
-		again.space.Found(e.size)                         // before the preallocator can see it, which would start at position 0
-		kept = append(list[:n:n], again)
-	} else {
-		again = s
-	}
-	l.deleting = append(l.deleting, list[n+1:]...)
+	list := l.segments()
+	n := positionOf(list, s.segment) + 1
+	next := l.nextGeneration(list[:n:n])
+	d := l.draftOf(next)
+	d.reopened = s.segment
 	if l.replica != nil {
-		l.replica.truncatingTo = m.Index
+		d.replica = l.replica.saved(next, min(l.Durable().Index, m.Index))
 	}
 	l.manifest.CutTo = &m.pos
-	err := l.writeManifestOf(kept, 0)
-	if m.pos < again.scanPointAt.Load() {
-		again.scanPointAt.Store(0)
-	}
-	m.seg = again
-	l.publishTruncation(kept, m, s) // also after an error, because the manifest may have changed
-	if err != nil {
-		return l.fail(err)
-	}
-	for _, gone := range list[n+1:] {
-		if err := gone.drop(); err != nil {
-			return l.fail(err)
-		}
-	}
-	if again != s { // sealed files are open for reading only
-		if err := s.retire(); err != nil {
-			return l.fail(err)
-		}
-	}
-	if err := l.openActive(); err != nil {
-		return l.fail(err)
-	}
-	err = again.space.Cut(m.pos, false, func() error {
-		if err := again.file.Truncate(m.pos); err != nil {
-			return err
-		}
-		return again.file.Sync()
-	})
-	if err == nil {
-		again.replaceDamage(m.pos, math.MaxInt64, nil) // or it would apply to the frames that are appended there
-		err = l.cutActiveIndex(m.pos)
-	}
+	gone, err := l.saveRemoving(d, list[n:])
 	l.manifest.CutTo = nil
+	if err != nil {
+		return l.fail(err)
+	}
+	err = errors.Join(l.publishTruncation(next, s, m), dropAll(gone))
 	if err == nil {
-		err = l.writeManifest()
+		err = l.cutFile(s.segment, m.pos)
 	}
 	if err != nil {
-		return l.fail(fmt.Errorf("truncate %s at %d: %w", again.path(), m.pos, err))
+		return l.fail(fmt.Errorf("truncate %s at %d: %w", s.path(), m.pos, err))
 	}
 	l.endMu.Lock()
 	l.synced = l.written
@@ -188,22 +171,141 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 	return nil
 }
 
-// publishTruncation shows readers the remaining segments together with their new end, which was in the segment old. The
-// last segment has no other record of its size, so it would look empty if it were published earlier.
-func (l *Log) publishTruncation(kept []*segment, end mark, old *segment) {
+// giveUpTail prepares the removal of the frames after end; mu and flushMu are held.
+func (l *Log) giveUpTail(end End) error {
+	if err := l.active.file.(*bufferedFile).drain(); err != nil { // it may hold frames that stay
+		return err
+	}
+	l.releaseActive()
+	l.clean.Store(min(l.clean.Load(), end.Offset))
+	return l.lowerEnd(end)
+}
+
+// publishTruncation shows readers the files that remain, and reopens s as the active segment that ends at m. It gets new
+// descriptors and a new index, so the lookups of outdated readers see no change.
+func (l *Log) publishTruncation(next *fileSet, s openSegment, m mark) error {
+	s.mu.Lock() // no reader acquires s, or records what it has found in it, halfway through
+	defer s.mu.Unlock()
+	kept := s.entriesBefore(m.pos)
+	s.space.Pause()
+
 	l.endMu.Lock()
-	defer l.endMu.Unlock()
-	l.segments.Store(&kept)
-	l.truncations++
-	end.truncations = l.truncations
-	l.written = end
-	l.journaled, l.bypassed, l.stored = 0, end.Index, 0 // only the truncation's flush makes the remaining frames durable
-	if l.synced.Index > end.Index {
-		l.synced = end
+	l.files.Store(next)
+	s.segment.sealed.Store(nil)
+	l.written = m
+	l.journaled, l.bypassed, l.stored = 0, m.Index, 0 // only the truncation's flush makes the remaining frames durable
+	if l.synced.Index >= m.Index {
+		l.synced = m
 	}
 	if l.replica != nil {
-		l.replica.truncated(end, old)
+		l.replica.truncated(m)
 	}
+	l.endMu.Unlock()
+
+	s.forgetFrom(m.pos)
+	if err := s.detachLocked(); err != nil {
+		return err
+	}
+	s.indexStale = true
+	return l.view().open(s.segment, kept)
+}
+
+// entriesBefore returns the index entries before pos; nil if no index can be continued from them.
+func (s openSegment) entriesBefore(pos int64) (entries []index.Entry) {
+	if len(s.damaged()) > 0 || index.Guard(func() { entries = s.place().Decode(s.index.Bytes()) }) != nil {
+		return nil
+	}
+	return slices.DeleteFunc(entries, func(e index.Entry) bool { return e.Pos >= pos })
+}
+
+// forgetFrom discards what is known about the bytes from pos on, and about s as a whole. Otherwise it would apply to the
+// frames that are appended there. mu and the append lock are held.
+func (s openSegment) forgetFrom(pos int64) {
+	left := slices.DeleteFunc(slices.Clone(s.damaged()), func(d Damage) bool { return d.Pos >= pos })
+	s.damage.Store(&left)
+	s.removeUnverified(byteRange{pos, math.MaxInt64})
+	s.indexSum.Store(0)
+	s.scanPointAt.Store(0)
+	s.cold.Store(false)
+	s.tombstones, s.cleanSince = 0, 0
+	if s.sealed {
+		s.firstTS = s.end.firstTS
+	}
+}
+
+// cutFile durably truncates the file of the last segment at pos, and makes that segment the active one.
+func (l *Log) cutFile(seg *segment, pos int64) error {
+	s, err := l.view().acquire(seg)
+	if err != nil {
+		return err
+	}
+	defer s.release()
+	if err := s.space.Cut(pos, true, func() error { return truncateDurably(s.file, pos) }); err != nil {
+		return err
+	}
+	if err := l.writeManifest(); err != nil {
+		return err
+	}
+	return l.openActive()
+}
+
+func truncateDurably(f vfs.File, size int64) error {
+	if err := f.Truncate(size); err != nil {
+		return err
+	}
+	return f.Sync()
+}
+
+// truncateBefore removes the segments from position n on, which begin at m; mu is held.
+func (l *Log) truncateBefore(n int, m mark) error {
+	if err := l.leaveJournal(); err != nil {
+		return err
+	}
+	l.manifest.NextSegment++
+	if err := l.writeManifest(); err != nil {
+		return l.refused(err)
+	}
+	return l.replaceTail(l.segments()[:n], m, nil)
+}
+
+// replaceTail makes the log consist of sealed segments, which end at m, and a new active one; mu is held. The manifest
+// has reserved its last id for that, so that recovery does not adopt the file. For a replica, terms replace the known
+// ones, and everything up to m is committed.
+//
+// Durability: after a crash the log is the old one or the new one; the new one once it returns nil.
+func (l *Log) replaceTail(sealed []*segment, m mark, terms []termStart) error {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	if err := l.giveUpTail(m.End); err != nil {
+		return l.fail(err)
+	}
+	tail, err := l.newSegment(l.manifest.NextSegment-1, m.End)
+	if err != nil {
+		return l.fail(err)
+	}
+	d := draft{files: l.nextGeneration(append(slices.Clip(sealed), tail)), end: m.Offset}
+	if l.replica != nil {
+		d.replica = &manifest.Replica{Terms: slices.Clone(terms), UpTo: m.Index, Trimmed: l.replica.trimmed.Load()}
+	}
+	removed := slices.DeleteFunc(slices.Clone(l.segments()), func(s *segment) bool { return positionOf(sealed, s) >= 0 })
+	gone, err := l.saveRemoving(d, removed)
+	if err != nil {
+		return l.fail(errors.Join(err, tail.detach()))
+	}
+	l.activate(tail)
+	m.seg, m.pos = tail, 0
+
+	l.endMu.Lock()
+	l.files.Store(d.files)
+	l.written, l.synced = m, m
+	l.journaled, l.bypassed, l.stored = 0, 0, 0
+	if r := l.replica; r != nil {
+		r.terms, r.ends, r.commit, r.visible = terms, nil, m.Index, m
+	}
+	l.endMu.Unlock()
+
+	l.store.noteError(dropAll(gone))
+	return nil
 }
 
 // finishTruncation completes a truncation of s, the last segment, that a crash interrupted.
@@ -217,24 +319,6 @@ func (r *recovery) finishTruncation(s *segment) (err error) {
 	if err != nil {
 		return err
 	}
-	if err = f.Truncate(*size); err == nil {
-		r.files[s.walName()], err = *size, f.Sync()
-	}
-	return errors.Join(err, f.Close())
-}
-
-// cutActiveIndex drops the index entries from pos on.
-func (l *Log) cutActiveIndex(pos int64) error {
-	x := l.active.index
-	at := -1
-	var err error
-	if pos > 0 {
-		_, at, err = x.Floor(index.ByPos, uint64(pos-1))
-	}
-	if err = errors.Join(err, x.Cut(at+1)); err != nil {
-		return err
-	}
-	last, _, err := x.Floor(index.ByPos, math.MaxUint32)
-	l.active.lastEntry = last.Pos
-	return err
+	r.files[s.walName()] = *size
+	return errors.Join(truncateDurably(f, *size), f.Close())
 }

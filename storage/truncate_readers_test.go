@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -100,16 +99,6 @@ func TestTruncationDuringAReadIsNoDamage(t *testing.T) {
 	}
 }
 
-func TestVisibleEndFromBeforeATruncationCoversItsFrames(t *testing.T) {
-	withUncommittedTail(t, func(t *testing.T, _ *busyStore, r *testReplica) {
-		end := r.log.visibleMark()
-		require.NoError(t, r.log.TruncateFrom(committedFrames+1))
-		frames := r.log.FrameReader()
-		defer frames.Close()
-		_, err := frames.read(r.log.segmentForIndex(1), end, index.ByOffset, 0)
-		require.NoError(t, err)
-	})
-}
 
 // readToEnd returns the offset at which a cursor finds nothing more.
 func (r *testReplica) readToEnd(c Cursor) uint64 {
@@ -179,7 +168,7 @@ func TestReplayOfTheHistoryThatATruncationOvertakesFails(t *testing.T) {
 	})
 }
 
-func TestOffsetsThatASnapshotRemovesAreOutOfRangeDuringItsRestore(t *testing.T) {
+func TestReadersSeeTheOldLogUntilASnapshotIsComplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 2, StoreOptions{})
 		replica, _, err := b.OpenReplica("p", LogOptions{}, func() {})
@@ -197,14 +186,14 @@ func TestOffsetsThatASnapshotRemovesAreOutOfRangeDuringItsRestore(t *testing.T) 
 
 		reads := 0
 		b.on(func(op vfs.Op) error {
-			if strings.HasPrefix(path.Base(op.Name), manifestName) && follower.Start() > 1 {
+			if strings.HasPrefix(path.Base(op.Name), manifestName) {
 				reads++
 				frames := follower.log.FrameReader()
 				defer frames.Close()
 				_, err := frames.Offset(0)
-				assert.ErrorAs(t, err, new(*RangeError))
-				_, err = follower.log.Seek(0)
-				assert.ErrorAs(t, err, new(*RangeError))
+				assert.NoError(t, err)
+				assert.EqualValues(t, 1, follower.Start())
+				assert.EqualValues(t, 1, follower.log.Written().Index)
 			}
 			return nil
 		})
@@ -212,5 +201,7 @@ func TestOffsetsThatASnapshotRemovesAreOutOfRangeDuringItsRestore(t *testing.T) 
 		require.NoError(t, follower.Restore())
 		require.Equal(t, follower.Committed(), follower.log.LastBegin(), "a cursor that continues could meet a transaction")
 		require.Positive(t, reads)
+		_, err = follower.log.Seek(0)
+		require.ErrorAs(t, err, new(*RangeError))
 	})
 }

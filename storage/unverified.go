@@ -3,7 +3,6 @@ package storage
 import (
 	"errors"
 	"io"
-	"slices"
 	"sort"
 
 	"github.com/cespare/xxhash/v2"
@@ -51,25 +50,20 @@ func (s *segment) nextUnverified(pos int64) (byteRange, bool) {
 }
 
 // verifyRange verifies the frames that overlap [from, to), unless that has been done. Afterwards their damage is
-// recorded and their index entries are right. s is acquired, and the append lock is not held.
+// recorded and their index entries are right. The append lock is not held.
 //
-// Errors: errGone if s was removed while it was active; those of the disk.
-func (s *segment) verifyRange(from, to int64) error {
+// Errors: those of setDamage and the disk.
+func (s openSegment) verifyRange(from, to int64) error {
 	for {
 		r, ok := s.nextUnverified(from)
 		if !ok || r.from >= to {
 			return nil
 		}
-		end := s.log.segmentEnd(s)
-		if s.removedWhileActive() {
-			return errGone
+		if err := s.checkCurrent(); err != nil {
+			return err
 		}
-		if r.from >= end.size { // truncated since
-			s.markVerified(r)
-			continue
-		}
-		r.to = min(r.to, end.size, max(to, r.from+verifyStep))
-		intact, err := s.verifyBlocks(r, end)
+		r.to = min(r.to, max(to, r.from+verifyStep))
+		intact, err := s.verifyBlocks(r)
 		if errors.Is(err, index.ErrOdd) || errors.Is(err, index.ErrFault) || errors.Is(err, io.EOF) {
 			return s.verifyWhole()
 		}
@@ -80,18 +74,8 @@ func (s *segment) verifyRange(from, to int64) error {
 	}
 }
 
-// removedWhileActive reports whether a snapshot or a truncation removed s before it was sealed. Its end is then unknown,
-// so it cannot be verified.
-func (s *segment) removedWhileActive() bool {
-	if s.sealed.Load() != nil || s.log.writtenMark().seg == s {
-		return false
-	}
-	list := s.log.segments.Load()
-	return list != nil && !slices.Contains(*list, s)
-}
-
 // verifyForSection verifies what a section of about limit bytes at pos needs, and returns the limit that it may use.
-func (s *segment) verifyForSection(pos, limit int64) (int64, error) {
+func (s openSegment) verifyForSection(pos, limit int64) (int64, error) {
 	r, ok := s.nextUnverified(pos)
 	if !ok {
 		return limit, nil
@@ -100,20 +84,10 @@ func (s *segment) verifyForSection(pos, limit int64) (int64, error) {
 	return limit, s.verifyRange(pos, pos+max(limit, 1))
 }
 
-// verifyAtIndex verifies what markBefore reads to find the frame with that index. The append lock is not held.
-func (s *segment) verifyAtIndex(want uint64) error {
-	if err := s.acquire(); err != nil {
-		return err
-	}
-	defer s.release()
-	_, _, err := s.floor(index.ByIndex, want-1)
-	return err
-}
-
 // intactUpToResult reports whether e's block, which ends at to, has intact frames and then a RESULT record. A replay
 // skips that record, so it can leave its verification to the reader of the result. After false, verifyRange finds any
 // damage or failure of the disk.
-func (s *segment) intactUpToResult(e index.Entry, to int64) bool {
+func (s openSegment) intactUpToResult(e index.Entry, to int64) bool {
 	const firstRead = 1 << 10
 	w := window.New(s.file, min(to, e.Pos+firstRead))
 	defer w.Release()
@@ -144,7 +118,7 @@ func (s *segment) intactUpToResult(e index.Entry, to int64) bool {
 // verifyBlocks verifies the blocks that overlap r, and returns their range.
 //
 // Errors: index.ErrOdd if a frame is damaged or the index disagrees with the frames; those of the index and the disk.
-func (s *segment) verifyBlocks(r byteRange, end *sealedEnd) (byteRange, error) {
+func (s openSegment) verifyBlocks(r byteRange) (byteRange, error) {
 	first, at, err := s.index.Floor(index.ByPos, uint64(r.from))
 	if err != nil {
 		return r, err
@@ -156,7 +130,7 @@ func (s *segment) verifyBlocks(r byteRange, end *sealedEnd) (byteRange, error) {
 	if err != nil {
 		return r, err
 	}
-	next := s.entryAfter(last, end)
+	next := s.entryAfter(last)
 	sc := s.scannerFrom(s.file, first, next.Pos)
 	var block index.Entry
 	sc.Entries = func(frame index.Entry) (err error) {
@@ -185,9 +159,10 @@ func (s *segment) verifyBlocks(r byteRange, end *sealedEnd) (byteRange, error) {
 	return byteRange{first.Pos, next.Pos}, nil
 }
 
-// entryAfter returns the index entry after the one with that ordinal or, if there is none before end, the entry that a
-// frame at end would have.
-func (s *segment) entryAfter(ordinal int, end *sealedEnd) index.Entry {
+// entryAfter returns the index entry after the one with that ordinal or, if there is none before the end, the entry that a
+// frame at the end would have.
+func (s openSegment) entryAfter(ordinal int) index.Entry {
+	end := s.end
 	if ordinal+1 < s.index.Len() {
 		if e, err := s.index.At(ordinal + 1); err == nil && e.Pos < end.size {
 			return e
@@ -201,13 +176,20 @@ func sameFrame(a, b index.Entry) bool {
 	return a == b
 }
 
-// markVerified removes r from the unverified ranges.
-func (s *segment) markVerified(r byteRange) {
+// markVerified records that r is intact.
+func (s openSegment) markVerified(r byteRange) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.checkCurrent() == nil && s.removeUnverified(r) {
+		s.trustIndex(s.index)
+	}
+}
+
+// removeUnverified removes r from the unverified ranges, and reports whether it was the last; mu is held.
+func (s *segment) removeUnverified(r byteRange) (last bool) {
 	old := s.unverified.Load()
 	if old == nil {
-		return
+		return false
 	}
 	left := make([]byteRange, 0, len(*old)+1)
 	for _, u := range *old {
@@ -220,27 +202,28 @@ func (s *segment) markVerified(r byteRange) {
 	}
 	if len(left) > 0 {
 		s.unverified.Store(&left)
-		return
+		return false
 	}
 	s.unverified.Store(nil)
-	s.trustIndex(s.index)
+	return true
 }
 
 // verifyWhole scans s, records its damage, and replaces its index if only that is wrong.
-func (s *segment) verifyWhole() error {
-	if s.sealed.Load() == nil { // appends and truncations would change its end and its index
+func (s openSegment) verifyWhole() error {
+	if !s.sealed { // appends would change its end and its index
 		s.log.mu.Lock()
 		defer s.log.mu.Unlock()
+		s.end, s.sealed = s.log.view().endOf(s.segment)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if err := s.checkCurrent(); err != nil {
+		return err
+	}
 	if s.unverified.Load() == nil { // another reader was first
 		return nil
 	}
-	if s.removedWhileActive() {
-		return errGone
-	}
-	seen, err := s.verify(s.file, s.log.segmentEnd(s))
+	seen, err := s.verify()
 	if err != nil {
 		return err
 	}

@@ -53,7 +53,7 @@ func TestServingASegmentRecordsUnreadDamage(t *testing.T) {
 	o := newOldLog(t, "sealed")
 	flip(t, o.disk, o.wal, o.middle+2000, 1)
 	r, _ := o.replica(t)
-	_, err := r.Serve(fileRequest(requestSegment, r.log.segmentForIndex(1).id, o.middle))
+	_, err := r.Serve(fileRequest(requestSegment, r.log.view().segmentForIndex(1).id, o.middle))
 	require.NoError(t, err)
 	require.Equal(t, 1, r.log.Damaged())
 }
@@ -62,8 +62,8 @@ func TestCompactionVisitsNoFrameOfASegmentWithUnreadDamage(t *testing.T) {
 	o := newOldLog(t, "sealed")
 	flip(t, o.disk, o.wal, o.middle+2000, 1)
 	l, _, _ := o.open(t, o.disk)
-	c := compaction{log: l}
-	err := c.walk(t.Context(), l.segmentForIndex(1), func(protocol.Frame) (bool, error) { return false, index.ErrOdd })
+	c := compaction{log: l, view: l.view()}
+	err := c.walk(t.Context(), inputOf(l.segments()[0]), func(protocol.Frame) (bool, error) { return false, index.ErrOdd })
 	require.True(t, isCorrupt(err), "%v", err)
 	require.Equal(t, 1, l.Damaged())
 }
@@ -78,9 +78,8 @@ func TestAStaleIndexChecksumCostsOneRebuild(t *testing.T) {
 	small.indexSum.Store(1)
 	before := l.store.Stats().IndexRebuilds
 	for range 2 {
-		require.NoError(t, small.closeIfIdle())
-		require.NoError(t, small.acquire())
-		small.release()
+		require.True(t, small.closeIfIdle())
+		acquired(t, small).release()
 	}
 	require.Equal(t, before+1, l.store.Stats().IndexRebuilds)
 }
@@ -100,9 +99,8 @@ func TestARemovedActiveSegmentDoesNotPassAsVerified(t *testing.T) {
 	o := newOldLog(t, "sealed")
 	l, _, _ := o.open(t, o.disk)
 	durably(t, l, 3)
-	s, size := l.active, l.writtenMark().pos
+	s, size := acquired(t, l.active), l.writtenMark().pos
 	s.deferVerification(size)
-	require.NoError(t, s.acquire())
 	defer s.release()
 	require.NoError(t, l.TruncateFrom(oldMiddleIndex))
 	require.ErrorIs(t, s.verifyRange(0, size), errGone)

@@ -63,7 +63,7 @@ func newOldLog(t *testing.T, how string) *oldLog {
 		l.manifest.Segments[0].IndexSum = 0
 		body, err := json.Marshal(&l.manifest)
 		require.NoError(t, err)
-		require.NoError(t, WriteSealed(l.fs, manifest.Name, manifest.Kind, Version, body))
+		require.NoError(t, WriteSealed(vfs.Folder(o.disk, l.dir), manifest.Name, manifest.Kind, Version, body))
 	}
 	o.disk = kill(t, o.disk)
 	return o

@@ -19,7 +19,8 @@ const (
 //
 // Evenly loaded logs complete their ranges together, so ranges become due at no more than twice the journal's rate.
 //
-// Durability: none. StartWriteback does not wait, so the segment's next flush still gets any write error.
+// Durability: none. StartWriteback can block while the disk is congested, but does not wait for the result, so the
+// segment's next flush still gets any write error.
 type writeback struct {
 	journaled    atomic.Int64 // bytes
 	waiting, due chan segmentRange
@@ -78,10 +79,19 @@ func (w *writeback) run(stop <-chan struct{}) {
 		case <-stop:
 			return
 		case r := <-w.due:
-			if r.seg.sealed.Load() == nil && r.seg.acquireOpen() {
-				_ = r.seg.file.StartWriteback(r.pos, writebackRange) // only a hint: the flush decides
-				r.seg.release()
-			}
+			r.start()
 		}
+	}
+}
+
+// start starts the write-back of a range, unless its segment has been sealed or closed since.
+func (r segmentRange) start() {
+	s, ok := r.seg.log.view().acquireOpen(r.seg)
+	if !ok {
+		return
+	}
+	defer s.release()
+	if !s.sealed {
+		_ = s.file.StartWriteback(r.pos, writebackRange) // only a hint: the flush decides
 	}
 }

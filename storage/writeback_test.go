@@ -74,8 +74,8 @@ func TestCompactionWritesBackEachStep(t *testing.T) {
 		l := b.logs[0]
 		old := l.active
 		require.NoError(t, l.Seal())
-		c := compaction{log: l, list: []*segment{old}}
-		out, err := c.create(old)
+		c := compaction{log: l, view: l.view(), list: []input{inputOf(old)}}
+		out, err := c.create(c.list...)
 		require.NoError(t, err)
 		var calls vfs.Counter
 		b.on(calls.Decide)

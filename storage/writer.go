@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
+	"slices"
 	"syscall"
 	"time"
 
@@ -170,7 +171,7 @@ const maxSegments = 100_000
 
 // atSegmentLimit reports whether the log has too many segments to roll. It warns once per segment.
 func (l *Log) atSegmentLimit() bool {
-	n := len(*l.segments.Load())
+	n := len(l.segments())
 	if n < l.maxSegments {
 		return false
 	}
@@ -214,7 +215,7 @@ func (l *Log) openActive() error {
 	if end.seg == nil || end.seg.sealed.Load() != nil {
 		return l.createSegment()
 	}
-	if err := end.seg.acquire(); err != nil {
+	if _, err := l.view().acquire(end.seg); err != nil {
 		return err
 	}
 	if last, at, err := end.seg.index.Floor(index.ByPos, math.MaxUint32); err == nil && at >= 0 {
@@ -227,45 +228,66 @@ func (l *Log) openActive() error {
 		}
 	}
 	l.active = end.seg
+	l.active.space.Resume()
 	return nil
+}
+
+// releaseActive gives up the active segment, if there is one. Nothing is preallocated in it afterwards.
+func (l *Log) releaseActive() {
+	if l.active != nil {
+		l.active.space.Pause()
+		l.active.release()
+		l.active = nil
+	}
 }
 
 // createSegment starts a new active segment at the written end. The files are made durable before the manifest lists
 // them; otherwise a power loss could leave a log with a missing segment. Recovery handles files that no manifest lists.
 func (l *Log) createSegment() error {
-	end := l.writtenMark()
-	s := &segment{log: l, id: l.manifest.NextSegment, base: end.Offset, firstIndex: end.Index + 1, verified: true}
-	f, err := l.createWal(s.walName())
+	s, err := l.newSegment(l.manifest.NextSegment, l.Written())
 	if err != nil {
 		return err
 	}
-	x, err := s.place().Create()
-	if err != nil {
-		return errors.Join(err, f.Close(), l.fs.Remove(s.walName()))
-	}
-	s.setFiles(newBufferedFile(f, l.store), x)
-	if err := l.fs.SyncDir("."); err != nil { // the next attempt creates the files again
-		return errors.Join(err, s.remove())
-	}
-	s.refs = 1
-	old := *l.segments.Load()
-	list := append(old[:len(old):len(old)], s)
-	l.segments.Store(&list)
+	next := l.withSegments(append(slices.Clip(l.segments()), s))
 	l.manifest.NextSegment++
-	if err := l.writeManifest(); err != nil { // the manifest may be on disk anyway, so the files stay
+	if err := l.writeManifestOf(next); err != nil { // the manifest may be on disk anyway, so the files stay
 		l.manifest.NextSegment-- // the next attempt reuses them
-		l.segments.Store(&old)
-		s.release()
-		return errors.Join(err, s.retire())
+		return errors.Join(err, s.detach())
 	}
-	l.active = s
+	l.activate(s)
 	l.endMu.Lock()
+	defer l.endMu.Unlock()
+	l.files.Store(next)
 	l.written.seg, l.written.pos = s, 0
 	if l.synced.Index == l.written.Index {
 		l.synced.seg, l.synced.pos = s, 0
 	}
-	l.endMu.Unlock()
 	return nil
+}
+
+// newSegment durably creates the files of an empty segment that follows end, and leaves them open.
+func (l *Log) newSegment(id uint64, end End) (*segment, error) {
+	s := &segment{log: l, id: id, base: end.Offset, firstIndex: end.Index + 1, verified: true}
+	f, err := l.createWal(s.walName())
+	if err != nil {
+		return nil, err
+	}
+	x, err := s.place().Create()
+	if err != nil {
+		return nil, errors.Join(err, f.Close(), l.fs.Remove(s.walName()))
+	}
+	s.attach(newBufferedFile(f, l.store), x)
+	if err := l.fs.SyncDir("."); err != nil { // the next attempt creates the files again
+		return nil, errors.Join(err, s.drop())
+	}
+	return s, nil
+}
+
+// activate makes a new segment the active one, before it is published.
+func (l *Log) activate(s *segment) {
+	l.releaseActive()
+	s.readers, s.refs = 1, 1
+	l.active = s
 }
 
 // createWal creates the log file of a new segment, or reuses the one that a failed attempt left, which never held a
@@ -305,11 +327,9 @@ func (l *Log) roll() error {
 	}
 	s.seal(end)
 	if err := l.createSegment(); err != nil {
-		l.active = nil // the next append creates it
-		s.release()
+		l.releaseActive() // the next append creates it
 		return err
 	}
-	s.release()
 	l.store.count.rolled.Add(1)
 	if l.replica != nil {
 		l.replica.onFlush()
@@ -401,7 +421,7 @@ func (l *Log) write(end mark, size int64) error {
 	}
 	l.journalAppend(end.pos, size, held)
 	if due {
-		l.store.prealloc.want(l)
+		l.store.prealloc.want(s)
 	}
 	return nil
 }
@@ -418,12 +438,7 @@ func (l *Log) writeFile(end mark, pad []byte) error {
 	if err == nil {
 		return nil
 	}
-	cut := s.space.Cut(end.pos, false, func() error {
-		if err := s.file.Truncate(end.pos); err != nil {
-			return err
-		}
-		return s.file.Sync()
-	})
+	cut := s.space.Cut(end.pos, false, func() error { return truncateDurably(s.file, end.pos) })
 	if cut != nil {
 		return l.fail(fmt.Errorf("write: %w; truncate: %w", err, cut))
 	}
@@ -452,7 +467,7 @@ func (l *Log) addEntries(size int64) error {
 	if err == nil {
 		return nil
 	}
-	if err = l.reindexLocked(s, size, err); err != nil {
+	if err = s.reindex(size, err); err != nil {
 		return l.fail(fmt.Errorf("index of %s: %w", s.path(), err))
 	}
 	return nil
@@ -463,7 +478,7 @@ func (l *Log) addEntries(size int64) error {
 func (l *Log) syncIndex(size int64) error {
 	s := l.active
 	if err := s.index.Write(); err != nil {
-		if err := l.reindexLocked(s, size, err); err != nil {
+		if err := s.reindex(size, err); err != nil {
 			return err
 		}
 	}

@@ -63,6 +63,7 @@ type Space struct {
 	end     int64      // end of the preallocated space; appends beyond it advance it
 	filled  int64      // end of the bytes written so far, frames or zeros; at most end
 	step    int64      // bytes of the next step
+	cuts    uint64     // a step that began before a Cut does not continue after it
 	sealed  bool       // nothing more is preallocated
 	sparing bool       // the disk's bandwidth matters more than CPU time, so little is padded
 
@@ -112,14 +113,29 @@ func (s *Space) Covers(end int64) bool {
 }
 
 // Cut discards the space after pos. It calls truncate to truncate the file there, and no zeros are written
-// meanwhile. With seal, none are written afterwards either.
+// meanwhile. With seal, none are written afterwards either, until Resume.
 //
 // Errors: that of truncate.
 func (s *Space) Cut(pos int64, seal bool, truncate func() error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.end, s.filled, s.sealed = pos, pos, s.sealed || seal
+	s.cuts++
 	return truncate()
+}
+
+// Pause waits for a running write, and preallocates nothing more until Resume.
+func (s *Space) Pause() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sealed = true
+}
+
+// Resume allows preallocation again.
+func (s *Space) Resume() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sealed = false
 }
 
 // Appends describes a file's appends for Step.
@@ -137,6 +153,10 @@ type Appends struct {
 // continues after the preallocated space.
 func (s *Space) Step(f vfs.File, a Appends) (zeroed int64, err error) {
 	s.mu.Lock()
+	if s.sealed {
+		s.mu.Unlock()
+		return 0, nil
+	}
 	large := s.largeFlushes(a.Pos, a.Now)
 	rate := s.rate(a.Pos, a.Now)
 	s.sparing = large && a.Durable && rate <= zeroRate
@@ -144,10 +164,10 @@ func (s *Space) Step(f vfs.File, a Appends) (zeroed int64, err error) {
 	if allocate {
 		largest = max(largestStep, int64(min(rate, largestFast))&^(Folio-1))
 	}
-	from := s.end
+	from, cuts := s.end, s.cuts
 	to := min(from+min(max(s.step, firstStep), largest, a.Spare), a.Limit)
 	s.step = max(firstStep, to-from) * 2
-	if allocate && !s.sealed && to > from {
+	if allocate && to > from {
 		if err = f.Allocate(from, to-from); err == nil {
 			s.end = to
 		}
@@ -156,7 +176,7 @@ func (s *Space) Step(f vfs.File, a Appends) (zeroed int64, err error) {
 	}
 	s.mu.Unlock()
 	for {
-		n, err := s.zero(f, to)
+		n, err := s.zero(f, to, cuts)
 		if n == 0 {
 			return zeroed, errors.Join(err, f.StartWriteback(from, max(0, to-from)))
 		}
@@ -191,11 +211,11 @@ func (s *Space) rate(pos, now int64) float64 {
 
 // zero writes zeros up to the next folio boundary, but not past to. It returns 0 if there is nothing to write or the
 // write failed.
-func (s *Space) zero(f vfs.File, to int64) (int64, error) {
+func (s *Space) zero(f vfs.File, to int64, cuts uint64) (int64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := min(Folio-s.end%Folio, to-s.end)
-	if s.sealed || n <= 0 {
+	if s.sealed || s.cuts != cuts || n <= 0 {
 		return 0, nil
 	}
 	if _, err := f.WriteAt(zeros[:n], s.end); err != nil {

@@ -109,3 +109,33 @@ func TestPreallocationNeverOverwritesAppends(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, -1, bytes.IndexByte(all, 0))
 }
+
+func TestPausedSpaceWritesNothingUntilItIsResumed(t *testing.T) {
+	f, err := vfs.NewMem().Create("f")
+	require.NoError(t, err)
+	for _, durable := range []bool{false, true} {
+		var s Space
+		step := func() {
+			_, err := s.Step(f, Appends{Limit: 1 << 30, Spare: 1 << 30, Durable: durable})
+			require.NoError(t, err)
+		}
+		s.Pause()
+		step()
+		require.False(t, s.Covers(1))
+		s.Resume()
+		step()
+		require.True(t, s.Covers(firstStep))
+	}
+}
+
+// Otherwise a step near the end of a large file would fill all that a truncation has removed.
+func TestStepEndsAtACut(t *testing.T) {
+	f, err := vfs.NewMem().Create("f")
+	require.NoError(t, err)
+	var s Space
+	before := s.cuts
+	require.NoError(t, s.Cut(5, false, func() error { return nil }))
+	n, err := s.zero(f, 1<<20, before)
+	require.NoError(t, err)
+	require.Zero(t, n)
+}

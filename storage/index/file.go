@@ -69,6 +69,9 @@ func (x *Index) Sync() error {
 	return x.place.FS.SyncDir(path.Dir(x.place.Name))
 }
 
+// Freeze makes Close leave the file as it is, because another index may own it by then. Lookups still work.
+func (x *Index) Freeze() { x.writable = false }
+
 // Close unmaps and closes the index. A writable index is written and truncated to its entries, so that the file
 // equals one built from scratch. Durability: none. Errors: those of the disk.
 func (x *Index) Close() error {

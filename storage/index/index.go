@@ -129,8 +129,9 @@ var ErrFault = errors.New("mapped page cannot be accessed")
 // page, after a disk failure or an external truncation, gives an error instead of crashing the process.
 type Index struct {
 	// immutable
-	place    Place
-	writable bool
+	place Place
+
+	writable bool // cleared by Freeze
 
 	// atomic, published by Add
 	view  atomic.Pointer[[]byte] // header and room for entries

@@ -1,0 +1,148 @@
+package storage
+
+import (
+	"errors"
+	"io/fs"
+	"sort"
+
+	"github.com/millrace-mq/millrace/storage/index"
+)
+
+// Seek places a cursor on the frame that holds offset, or after the last visible frame if offset is the visible end.
+//
+// Errors: *RangeError; those of the disk.
+func (l *Log) Seek(offset uint64) (Cursor, error) { return l.seek(offset, false) }
+
+func (l *Log) seek(offset uint64, history bool) (Cursor, error) {
+	return withView(l, func(v view) (Cursor, error) { return v.seek(offset, history) })
+}
+
+func (v view) seek(offset uint64, history bool) (c Cursor, err error) {
+	switch {
+	case offset < v.start(history) || offset > v.visible.Offset:
+		return Cursor{}, v.rangeError(offset, history)
+	case offset == v.visible.Offset:
+		c = Cursor{Offset: offset, seg: v.visible.seg, pos: v.visible.pos}
+	default:
+		c, err = v.seekIn(segmentForOffset(v.list(history), offset), offset)
+	}
+	c.generation, c.history = v.generation, history
+	return c, err
+}
+
+func (v view) rangeError(offset uint64, history bool) error {
+	end, epoch := v.visible.Offset, v.log.Epoch()
+	return &RangeError{Offset: offset, Start: v.start(history), End: end, Epoch: epoch, Lost: offset > end && epoch > 0}
+}
+
+// seekIn finds the frame of seg that holds offset, with one index lookup and at most one block of headers.
+func (v view) seekIn(seg *segment, offset uint64) (Cursor, error) {
+	if c, ok := seg.damagedAt(offset); ok { // the file may be missing altogether
+		return c, nil
+	}
+	s, err := v.acquire(seg)
+	if err != nil {
+		return Cursor{}, err
+	}
+	defer s.release()
+	e, at, err := s.floor(index.ByOffset, offset)
+	if err != nil {
+		return Cursor{}, err
+	}
+	if at < 0 {
+		e = index.Entry{Offset: s.base, Index: s.firstIndex}
+	}
+	if c, ok := s.damagedAt(offset); ok { // found by the lookup
+		return c, nil
+	}
+	limit := s.limit(v.visible)
+	if _, endOffset, ok := s.mappedEnd(e.Pos, e.Offset, limit); ok && offset < endOffset {
+		return Cursor{Offset: e.Offset, seg: seg, pos: e.Pos}, nil
+	}
+	h := headerWalker{file: s.file, pos: e.Pos, limit: limit, damage: s.damaged(), contiguous: !s.gaps, offset: e.Offset, single: true}
+	h.block = s.blockKey(e)
+	defer h.release()
+	base := e.Offset
+	for h.next() {
+		base = h.head.Offset()
+		if base+uint64(h.head.RecordCount()) > offset {
+			return Cursor{Offset: base, seg: seg, pos: h.pos}, nil
+		}
+		base += uint64(h.head.RecordCount())
+	}
+	err = s.recordDamage(h.err)
+	if isCorrupt(err) { // the damage is now recorded, so the retry skips it
+		return v.seekIn(seg, offset)
+	}
+	return Cursor{Offset: base, seg: seg, pos: h.pos}, err
+}
+
+// damagedAt returns a cursor at the damage that covers offset.
+func (s *segment) damagedAt(offset uint64) (Cursor, bool) {
+	for _, d := range s.damaged() {
+		if offset >= d.From && offset < d.To {
+			return Cursor{Offset: d.From, seg: s, pos: d.Pos}, true
+		}
+	}
+	return Cursor{}, false
+}
+
+// SeekTime returns the offset of the first frame that was appended at ns or later, the visible
+// end when there is none.
+func (l *Log) SeekTime(ns int64) (uint64, error) { return l.seekTime(ns, false) }
+
+func (l *Log) seekTime(ns int64, history bool) (uint64, error) {
+	for {
+		offset, err := withView(l, func(v view) (uint64, error) { return v.seekTime(uint64(max(0, ns)), history) })
+		if !isCorrupt(err) { // damage is now recorded, so the retry skips it
+			return offset, err
+		}
+	}
+}
+
+func (v view) seekTime(ts uint64, history bool) (uint64, error) {
+	end, list, start := v.visible, v.list(history), v.start(history)
+	i := sort.Search(len(list), func(i int) bool {
+		e := list[i].sealed.Load()
+		return e == nil || e.lastTS >= ts
+	})
+	if i == len(list) || end.seg == nil || list[i].firstIndex > end.Index {
+		return end.Offset, nil
+	}
+	seg, err := v.acquire(list[i])
+	if errors.Is(err, fs.ErrNotExist) {
+		return max(list[i].base, start), nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	defer seg.release()
+	var e index.Entry
+	if ts > 0 {
+		var at int
+		var err error
+		if e, at, err = seg.floor(index.ByTime, ts-1); err != nil || at < 0 {
+			return max(seg.base, start), err
+		}
+	}
+	h := headerWalker{file: seg.file, pos: e.Pos, limit: seg.limit(end), damage: seg.damaged()}
+	defer h.release()
+	for h.next() {
+		if h.head.Timestamp() < ts {
+			continue
+		}
+		if h.head.RecordCount() > 0 {
+			return max(h.head.Offset(), start), nil
+		}
+		// Nothing but control records lies between here and the last entry with this offset.
+		if e, _, err := seg.floor(index.ByOffset, h.head.Offset()); err != nil {
+			return 0, err
+		} else if e.Pos > h.pos {
+			h.skipTo(e.Pos)
+		}
+	}
+	if seg.segment == end.seg || h.err != nil {
+		return end.Offset, seg.recordDamage(h.err)
+	}
+	return seg.end.Offset, nil
+}

@@ -1,0 +1,241 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// descriptors are the open files of a segment. A segment has at most one pair that can be acquired or written. A pair that
+// it has detached only serves the readers that still hold it, and the last of them closes it.
+type descriptors struct {
+	owner *segment
+	file  vfs.File
+	index *index.Index
+	refs  int // guarded by owner.mu
+}
+
+// openSegment is a segment that was acquired through a view, with its end in that view. It must be released once.
+type openSegment struct {
+	*segment
+	*descriptors
+	generation uint64
+	end        sealedEnd
+	sealed     bool // hides the segment's own state, which a truncation can change
+}
+
+// acquire opens the files of s if need be, and keeps them open until release.
+//
+// Errors: errGone if s was removed or the view is outdated; ErrClosed; those of the disk.
+func (v view) acquire(s *segment) (openSegment, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.dropped {
+		return openSegment{}, errGone
+	}
+	if err := v.log.checkCurrent(v.generation); err != nil {
+		return openSegment{}, err
+	}
+	if s.descriptors == nil {
+		now := v.log.view() // s may have grown since v, but cannot while it is closed
+		if now.generation != v.generation {
+			return openSegment{}, errGone
+		}
+		if err := now.open(s, nil); err != nil {
+			return openSegment{}, err
+		}
+	}
+	if !v.log.acquired.Load() {
+		v.log.acquired.Store(true)
+	}
+	return v.hold(s), nil
+}
+
+// acquireOpen is acquire for background work. It fails if the files are not open, and does not count as a read.
+func (v view) acquireOpen(s *segment) (_ openSegment, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.descriptors == nil || v.log.checkCurrent(v.generation) != nil {
+		return openSegment{}, false
+	}
+	return v.hold(s), true
+}
+
+// hold adds a reference to the open files of s; s.mu is held.
+func (v view) hold(s *segment) openSegment {
+	s.readers++
+	s.refs++
+	return v.segmentWith(s.descriptors)
+}
+
+// segmentWith returns the segment of d as the view has it.
+func (v view) segmentWith(d *descriptors) openSegment {
+	end, sealed := v.endOf(d.owner)
+	return openSegment{d.owner, d, v.generation, end, sealed}
+}
+
+// checkCurrent is that of Log, for the view through which s was acquired.
+func (s openSegment) checkCurrent() error { return s.log.checkCurrent(s.generation) }
+
+// release drops a reference. The last one closes detached files, and deletes those of a dropped segment.
+func (d *descriptors) release() {
+	s, store := d.owner, d.owner.log.store
+	s.mu.Lock()
+	if d.refs == 0 {
+		panic("storage: segment released more often than acquired")
+	}
+	d.refs--
+	s.readers--
+	attached := d == s.descriptors
+	idle := attached && d.refs == 0
+	var err error
+	if !attached && d.refs == 0 {
+		err = d.close()
+	}
+	remove := s.dropped && s.readers == 0
+	s.mu.Unlock()
+	store.noteError(err)
+	if remove {
+		store.noteError(s.remove())
+	}
+	if idle {
+		store.files.idle(s)
+	}
+}
+
+// close closes files that have no references.
+func (d *descriptors) close() error {
+	err := errors.Join(d.index.Close(), d.file.Close())
+	d.file, d.index = nil, nil // keys of the store's caches still point to d
+	d.owner.log.store.count.openSegments.Add(-1)
+	return err
+}
+
+// attach installs open files; mu is held, or s is not shared yet.
+func (s *segment) attach(f vfs.File, x *index.Index) {
+	s.descriptors = &descriptors{owner: s, file: f, index: x}
+	s.log.store.count.openSegments.Add(1)
+	s.log.store.wake(s.log)
+}
+
+// detachLocked gives up the open files; mu is held. If readers still hold them, they stay open but write nothing more.
+func (s *segment) detachLocked() (err error) {
+	d := s.descriptors
+	if d == nil {
+		return nil
+	}
+	s.descriptors = nil
+	s.indexStale = d.index.InMemory()
+	if d.refs == 0 {
+		err = d.close()
+		s.indexStale = s.indexStale || err != nil
+		return err
+	}
+	d.index.Freeze()
+	if f, buffered := d.file.(*bufferedFile); buffered {
+		err = f.freeze()
+	}
+	return err
+}
+
+func (s *segment) detach() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.detachLocked()
+}
+
+// closeIfIdle closes the files if they have no references, and reports whether they are closed.
+func (s *segment) closeIfIdle() (closed bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.descriptors != nil && s.refs > 0 {
+		return false
+	}
+	s.log.store.noteError(s.detachLocked())
+	return true
+}
+
+// open opens the files of s in the present view; s.mu is held. A missing or inconsistent index is rebuilt from the log
+// file. Unless kept is nil, the index is built from those entries and the frames after them.
+func (v view) open(s *segment, kept []index.Entry) error {
+	opening := v.segmentWith(&descriptors{owner: s})
+	open := s.log.fs.OpenWrite
+	if opening.sealed {
+		open = s.log.fs.Open
+	}
+	f, err := open(s.walName())
+	if err != nil {
+		return err
+	}
+	opening.file = f
+	x, err := opening.openIndex(kept)
+	if err != nil {
+		return errors.Join(err, f.Close())
+	}
+	if !opening.sealed {
+		f = newBufferedFile(f, s.log.store)
+	}
+	s.attach(f, x)
+	return nil
+}
+
+// openIndex returns an index that agrees with the log file; mu is held.
+func (s openSegment) openIndex(kept []index.Entry) (x *index.Index, err error) {
+	if kept != nil {
+		if b, err := extendIndex(s.segment, s.file, kept, s.end.size); err == nil {
+			return b.Map(s.end.size, !s.sealed), nil
+		}
+	}
+	var seen *index.Index // built from the frames, if they were all read
+	if s.sealed && !s.verified {
+		if s.end.size > verifySection && len(s.damaged()) == 0 {
+			s.deferVerification(s.end.size)
+			s.verified = true
+		} else if seen, err = s.verify(); err != nil {
+			return nil, err
+		}
+	}
+	if x, err = s.openStoredIndex(seen); err == nil {
+		return x, nil
+	}
+	if x, err = s.rebuildIndex(seen != nil); err != nil {
+		return nil, fmt.Errorf("storage: index of %s: %w", s.path(), err)
+	}
+	return x, nil
+}
+
+// openStoredIndex opens the index file, and compares it with the log file and with seen, which may be nil.
+func (s openSegment) openStoredIndex(seen *index.Index) (*index.Index, error) {
+	if s.indexStale {
+		return nil, index.ErrOdd
+	}
+	x, err := s.place().Open(s.end.size, !s.sealed)
+	if err != nil {
+		return nil, err
+	}
+	err = errors.Join(s.checkIndexSum(x), checkIndexAgainst(s.file, x, s.end.size, s.damaged()))
+	if err == nil && seen != nil && len(s.damaged()) == 0 {
+		err = x.Same(seen)
+	}
+	if err != nil {
+		return nil, errors.Join(err, x.Close())
+	}
+	return x, nil
+}
+
+// checkIndexSum compares x with the checksum in the manifest or the scan point, if there is one.
+func (s openSegment) checkIndexSum(x *index.Index) error {
+	sum, entries := s.indexSum.Load(), x.Len()
+	if !s.sealed {
+		if p, ok := s.readScanPoint(s.file, s.end.size); ok {
+			sum, entries = p.IndexSum, int(p.Entries)
+			s.scanPointAt.Store(int64(p.Pos))
+		}
+	}
+	if sum != 0 && sumOfIndex(x, entries) != sum {
+		return fmt.Errorf("%w: wrong checksum", index.ErrOdd)
+	}
+	return nil
+}

@@ -1,0 +1,185 @@
+package storage
+
+import (
+	"slices"
+	"sort"
+)
+
+// Readers and background tasks work on a view of the log, and take no lock that appends need for long. Four rules keep
+// them safe:
+//
+//  1. A change is published when it is complete and durable. Its segments and its ends appear in one step.
+//  2. Appends, retention and compaction change no byte that a view covers. A truncation or a snapshot can, so it starts
+//     a new generation first. Views of earlier generations are outdated.
+//  3. An outdated view cannot open a segment, replace one or record damage. What it has read is discarded, and the read
+//     is repeated with a new view.
+//  4. A view keeps no file open, because a stalled reader would then hold the disk space of the whole log. A reader
+//     acquires one segment at a time, and takes a new view if that segment has been removed.
+
+// fileSet lists the segments of a log. It is immutable, and all lists ascend.
+type fileSet struct {
+	generation uint64
+	segments   []*segment // all but the last are sealed
+	archived   []*segment
+	history    []*segment // both lists as one; see History
+	first      uint64     // see Replica.First
+}
+
+func newFileSet(generation uint64, segments, archived []*segment) *fileSet {
+	return &fileSet{generation, segments, archived, historyOf(segments, archived), firstComplete(segments)}
+}
+
+// firstComplete returns the index from which the segments have every frame.
+func firstComplete(segments []*segment) uint64 {
+	for _, s := range slices.Backward(segments) {
+		if s.gaps {
+			return s.sealed.Load().Index + 1
+		}
+	}
+	if len(segments) == 0 {
+		return 1
+	}
+	return segments[0].firstIndex
+}
+
+// list returns the segments of the log, or of its History.
+func (f *fileSet) list(history bool) []*segment {
+	if history {
+		return f.history
+	}
+	return f.segments
+}
+
+// start is the first offset of the log, or of its History.
+func (f *fileSet) start(history bool) uint64 {
+	if list := f.list(history); len(list) > 0 {
+		return list[0].base
+	}
+	return 0
+}
+
+// segmentForIndex returns the segment that holds index, or else the first later one; nil if there is none.
+func (f *fileSet) segmentForIndex(index uint64) *segment {
+	if len(f.segments) == 0 {
+		return nil
+	}
+	s := f.segments[max(0, startingAfter(f.segments, index)-1)]
+	if end := s.sealed.Load(); end != nil && end.Index < index {
+		return nil
+	}
+	return s
+}
+
+// segmentForOffset returns the last segment whose base is at most offset, or else the first. The list is not empty.
+func segmentForOffset(list []*segment, offset uint64) *segment {
+	i := sort.Search(len(list), func(i int) bool { return list[i].base > offset })
+	return list[max(0, i-1)]
+}
+
+// startingAfter returns the position of the first segment that begins after index, or the length of the list.
+func startingAfter(list []*segment, index uint64) int {
+	return sort.Search(len(list), func(i int) bool { return list[i].firstIndex > index })
+}
+
+// positionOf returns the position of s in the list, or -1.
+func positionOf(list []*segment, s *segment) int {
+	if s == nil {
+		return -1
+	}
+	// An empty segment shares its first index with the next.
+	for i := startingAfter(list, s.firstIndex) - 1; i >= 0 && list[i].firstIndex == s.firstIndex; i-- {
+		if list[i] == s {
+			return i
+		}
+	}
+	return -1
+}
+
+// view is a log at one instant: its segments, and the ends that belong to them.
+type view struct {
+	*fileSet
+	log     *Log
+	written mark
+	visible mark // see Log.Visible
+}
+
+// view returns the present view. It allocates nothing.
+func (l *Log) view() view {
+	l.endMu.Lock()
+	defer l.endMu.Unlock()
+	return view{l.files.Load(), l, l.written, l.visibleLocked()}
+}
+
+// segments returns the present segments, for a caller that holds mu or needs no ends.
+func (l *Log) segments() []*segment { return l.files.Load().segments }
+
+// inArchive is segments for the archive.
+func (l *Log) inArchive() []*segment { return l.files.Load().archived }
+
+// withSegments returns the present file set with other segments; mu is held.
+func (l *Log) withSegments(segments []*segment) *fileSet {
+	f := l.files.Load()
+	return newFileSet(f.generation, segments, f.archived)
+}
+
+// nextGeneration is withSegments for a change that removes or replaces the end of the log.
+func (l *Log) nextGeneration(segments []*segment) *fileSet {
+	f := l.files.Load()
+	return newFileSet(f.generation+1, segments, f.archived)
+}
+
+// publishArchive shows readers other archived segments; mu is held.
+func (l *Log) publishArchive(archived []*segment) {
+	f := l.files.Load()
+	l.files.Store(newFileSet(f.generation, f.segments, archived))
+}
+
+// checkCurrent returns ErrClosed if the log is closed, and errGone if a generation is outdated.
+func (l *Log) checkCurrent(generation uint64) error {
+	if l.shut.Load() {
+		return ErrClosed
+	}
+	if l.files.Load().generation != generation {
+		return errGone
+	}
+	return nil
+}
+
+// checkWritable returns the reason why the holder of the view may not change the log, or nil; mu is held.
+func (v view) checkWritable() error {
+	if err := v.log.checkWritable(); err != nil {
+		return err
+	}
+	return v.log.checkCurrent(v.generation)
+}
+
+// outdated reports whether a truncation or a snapshot has followed the view.
+func (v view) outdated() bool { return v.log.files.Load().generation != v.generation }
+
+// endOf returns where the frames of s end, whether s is sealed or active.
+func (v view) endOf(s *segment) (end sealedEnd, sealed bool) {
+	if e := s.sealed.Load(); e != nil {
+		return *e, true
+	}
+	if s == v.written.seg {
+		return sealedEnd{End: v.written.End, size: v.written.pos}, false
+	}
+	return sealedEnd{}, false // the view is outdated
+}
+
+// sizeOf returns the bytes of frames in s.
+func (v view) sizeOf(s *segment) int64 {
+	end, _ := v.endOf(s)
+	return end.size
+}
+
+// withView calls read until its view has stayed current and its segments were still there.
+func withView[T any](l *Log, read func(view) (T, error)) (T, error) {
+	for {
+		v := l.view()
+		result, err := read(v)
+		if !v.outdated() && !isGone(err) {
+			return result, err
+		}
+	}
+}
