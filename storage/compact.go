@@ -24,6 +24,13 @@ type CompactOptions struct {
 	Pin             uint64        // frames from this index on are kept and supersede nothing, such as unsettled ones or those after a checkpoint; default: none
 	Rate            int64         // input bytes per second; default: no limit
 
+	// Merge joins adjacent small segments afterwards, up to LogOptions.SegmentBytes or 64 MiB. Their tombstones may then stay
+	// an eighth of DeleteRetention longer. A follower of release 0.7.0 or earlier cannot copy the result.
+	Merge bool
+	// MergeSpan limits the time between the first and the last frame of a merged segment, because retention removes only
+	// whole segments; default: no limit.
+	MergeSpan time.Duration
+
 	// Spent reports whether a control record, or the ticket of a released frame, is no longer needed. Those are removed
 	// like tombstones.
 	Spent func(protocol.Frame) bool
@@ -131,6 +138,9 @@ func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, err
 		if full, err = c.round(ctx); !full {
 			break
 		}
+	}
+	if err == nil && o.Merge {
+		err = c.merge(ctx)
 	}
 	if isGone(err) { // the log was truncated, and the next call compacts the range again
 		err = nil

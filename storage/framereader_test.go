@@ -264,7 +264,6 @@ func TestFrameReaderReportsDamageAndReadsTheRest(t *testing.T) {
 	}
 }
 
-
 func TestFrameReaderAllocatesNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("pools forget under the race detector")

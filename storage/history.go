@@ -39,9 +39,24 @@ func historyOf(kept, archived []*segment) []*segment {
 		for len(archived) > 0 && archived[0].sealed.Load().Index < s.firstIndex {
 			list, archived = append(list, archived[0]), archived[1:]
 		}
-		if len(archived) == 0 || archived[0].firstIndex > end {
-			list = append(list, s)
+		overlapping := archived[:startingAfter(archived, end)]
+		if len(overlapping) == 0 || s.gaps && coverInPart(overlapping, s) {
+			list, archived = append(list, s), archived[len(overlapping):]
 		}
 	}
 	return append(list, archived...)
+}
+
+// coverInPart reports whether archived segments lie within the sealed segment s, but lack some of it. That happens on a
+// follower whose archive removes them later than the leader's, which has merged the range by then.
+func coverInPart(archived []*segment, s *segment) bool {
+	end := s.sealed.Load().Index
+	if archived[0].firstIndex < s.firstIndex || archived[len(archived)-1].sealed.Load().Index > end {
+		return false
+	}
+	var covered uint64
+	for _, a := range archived {
+		covered += a.sealed.Load().Index + 1 - a.firstIndex
+	}
+	return covered < end+1-s.firstIndex
 }

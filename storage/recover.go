@@ -64,12 +64,11 @@ func (s *Store) OpenLog(dir string, o LogOptions) (*Log, Report, error) {
 type recovery struct {
 	log      *Log
 	report   Report
-	segments []*segment          // of the log, until load has found all of them
-	files    map[string]int64    // sizes of the files in the log's directory
-	byBase   map[uint64][]string // log files by base offset; built when one is missing
-	found    bool                // there was a manifest
-	dirty    bool                // the manifest must be rewritten
-	cutTo    *int64              // Manifest.CutTo as it was read
+	segments []*segment       // of the log, until load has found all of them
+	files    map[string]int64 // sizes of the files in the log's directory
+	found    bool             // there was a manifest
+	dirty    bool             // the manifest must be rewritten
+	cutTo    *int64           // Manifest.CutTo as it was read
 
 	reasons int             // number of reasons why the log is read-only
 	missing missingSegments // the reasons that a trim can clear
@@ -154,20 +153,15 @@ func (r *recovery) ignoreNoSpace(err error) error {
 // load builds the segment list from the manifest, adopts newer files and quarantines other unlisted ones.
 func (r *recovery) load() error {
 	l := r.log
+	if err := r.findSuccessors(); err != nil {
+		return err
+	}
 	var list []*segment
 	for _, e := range l.manifest.Segments {
 		s := l.segmentOf(&e)
 		size, ok := r.files[s.walName()]
 		switch {
 		case !ok && e.Sealed:
-			next, err := r.findSuccessor(s, s.sealed.Load())
-			if err != nil {
-				return err
-			}
-			if next != nil {
-				s, r.dirty = next, true
-				break
-			}
 			if len(list) == 0 && r.archived[e.ID] { // retention has archived it since
 				r.dirty = true
 				continue

@@ -276,59 +276,6 @@ func leading(list []*segment, ok func(End) bool) (n int) {
 	return n
 }
 
-// mirrorCompaction replaces segments with the leader's compacted versions, unless this log was compacted further.
-func (r *Replica) mirrorCompaction(ask func([]byte) ([]byte, error), files *listing, commit uint64) error {
-	l := r.log
-	if files.Clean < l.clean.Load() {
-		return nil
-	}
-	for i := range files.Segments {
-		e := &files.Segments[i]
-		if e.EndIndex >= commit {
-			return nil
-		}
-		v := l.view()
-		old := v.segmentForIndex(e.FirstIndex)
-		if old.firstIndex > e.EndIndex || !e.Gaps {
-			continue
-		}
-		end := old.sealed.Load()
-		if end == nil || old.firstIndex != e.FirstIndex || end.Index != e.EndIndex {
-			return fmt.Errorf("storage: %s: the leader's segment of indexes %d to %d has other boundaries here", l.dir, e.FirstIndex, e.EndIndex)
-		}
-		sameRemovals := e.Removals == 0 || e.Removals == old.removals
-		if old.gaps && end.size == e.Size && sameRemovals {
-			continue
-		}
-		if err := r.fetchSegment(ask, e); err != nil {
-			return err
-		}
-		if err := r.adopt(v, []*segment{old}, []manifest.Segment{*e}, min(files.Clean, e.EndOffset)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// adopt replaces adjacent segments of a view with the copies of entries. The log is then compacted up to offset clean.
-func (r *Replica) adopt(v view, old []*segment, entries []manifest.Segment, clean uint64) error {
-	l := r.log
-	l.mu.Lock()
-	list, err := r.moveIn(entries, 0)
-	l.mu.Unlock()
-	if err != nil {
-		return err
-	}
-	if err := v.replace(old, list); err != nil {
-		return err
-	}
-	l.mu.Lock()
-	l.clean.Store(max(l.clean.Load(), clean))
-	err = l.writeManifest()
-	l.mu.Unlock()
-	return errors.Join(err, l.buildIndexes(list))
-}
-
 // buildIndexes opens copied segments once, so that their first reader need not build their indexes.
 func (l *Log) buildIndexes(list []*segment) error {
 	for _, seg := range list {

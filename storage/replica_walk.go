@@ -23,12 +23,23 @@ func (r *Replica) Start() uint64 {
 
 // Walk passes the verified frames from index from to index to, which must be committed, to visit. It stops at the end
 // of the segment, at a concurrent truncation, or after a frame for which visit returns false, and returns the last index
-// that it covered. If the segment is compacted, compacted is its size, which identifies its version among the replicas;
-// otherwise it is 0.
+// that it covered. If the segment is compacted, compacted is its size; otherwise it is 0.
 //
 // Ownership: a frame is valid during the call of visit. Errors: ErrNoFrame before Start; *CorruptError; those of the
 // disk.
 func (r *Replica) Walk(from, to uint64, visit func(protocol.Frame) bool) (last uint64, compacted int64, err error) {
+	last, version, err := r.WalkVersion(from, to, visit)
+	return last, version.Size, err
+}
+
+// SegmentVersion identifies the content of a compacted segment among the replicas. It is zero for any other segment.
+type SegmentVersion struct {
+	First, Last    uint64 // indexes
+	Size, Removals int64  // see manifest.Segment
+}
+
+// WalkVersion is Walk with the whole version of the segment. Merged segments of other ranges often have the same size.
+func (r *Replica) WalkVersion(from, to uint64, visit func(protocol.Frame) bool) (last uint64, version SegmentVersion, err error) {
 	frames := r.log.FrameReader()
 	defer frames.Close()
 	var visited uint64 // index of the last frame; 0 = none
@@ -37,38 +48,38 @@ func (r *Replica) Walk(from, to uint64, visit func(protocol.Frame) bool) (last u
 		return visit(f)
 	}
 	for {
-		last, compacted, err = frames.walk(r.log.view(), from, to, track)
+		last, version, err = frames.walk(r.log.view(), from, to, track)
 		switch {
 		case err == nil:
-			return last, compacted, nil
+			return last, version, nil
 		case !isGone(err):
-			return 0, 0, err
+			return 0, SegmentVersion{}, err
 		case visited > 0:
-			return visited, compacted, nil
+			return visited, version, nil
 		}
 	}
 }
 
-// walk is Replica.Walk in a view.
-func (r *FrameReader) walk(v view, from, to uint64, visit func(protocol.Frame) bool) (last uint64, compacted int64, err error) {
+// walk is Replica.WalkVersion in a view.
+func (r *FrameReader) walk(v view, from, to uint64, visit func(protocol.Frame) bool) (last uint64, version SegmentVersion, err error) {
 	s := v.segmentForIndex(from)
 	if s == nil || from < s.firstIndex || from > v.written.Index {
-		return 0, 0, ErrNoFrame
+		return 0, version, ErrNoFrame
 	}
 	if err := r.move(v, s); err != nil {
-		return 0, 0, err
+		return 0, version, err
 	}
 	if r.seg.sealed {
 		to = min(to, r.seg.end.Index)
 	}
 	if s.gaps {
 		last, err = walkCompacted(r.seg, from, to, visit)
-		return last, r.seg.end.size, err
+		return last, SegmentVersion{s.firstIndex, r.seg.end.Index, r.seg.end.size, s.removals}, err
 	}
 	for last = from; ; last++ {
 		f, err := r.read(v, s, index.ByIndex, last)
 		if err != nil || !visit(f) || last >= to {
-			return last, 0, err
+			return last, version, err
 		}
 	}
 }

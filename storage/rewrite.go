@@ -232,8 +232,8 @@ func (n *successor) discard() error {
 	return errors.Join(err, n.seg.remove())
 }
 
-// replace replaces adjacent segments of the view with compacted ones that end at the same frame. After an error, the
-// files of those are removed, now or later.
+// replace replaces adjacent segments of the view with compacted ones that end at the same frame. Only the first
+// segment of the log can get another beginning. After an error, the files of by are removed, now or later.
 //
 // Errors: errGone if the view is outdated, or one of old is no longer in the log; those of Append.
 func (v view) replace(old, by []*segment) error {
@@ -243,7 +243,8 @@ func (v view) replace(old, by []*segment) error {
 	list := l.segments()
 	at := positionOf(list, old[0])
 	err := v.checkWritable()
-	if err == nil && (at < 0 || !slices.Equal(old, list[at:min(at+len(old), len(list))])) {
+	present := at >= 0 && slices.Equal(old, list[at:min(at+len(old), len(list))])
+	if err == nil && (!present || at > 0 && by[0].firstIndex != old[0].firstIndex) {
 		err = errGone
 	}
 	if err == nil {
@@ -278,38 +279,4 @@ func sizeOfSealed(list []*segment) (bytes int64) {
 		bytes += s.sealed.Load().size
 	}
 	return bytes
-}
-
-// findSuccessor looks for the compacted replacement of s, whose own file is missing because the manifest that lists s is
-// outdated. A file qualifies only if it consists entirely of intact frames and ends with the last frame of s.
-func (r *recovery) findSuccessor(s *segment, end *sealedEnd) (found *segment, err error) {
-	if r.byBase == nil { // built once, because very many files may be missing
-		r.byBase = make(map[uint64][]string, len(r.files))
-		for name := range r.files {
-			if base, _, ok := parseStem(name, walSuffix); ok {
-				r.byBase[base] = append(r.byBase[base], name)
-			}
-		}
-	}
-	for _, name := range r.byBase[s.base] {
-		base, id, _ := parseStem(name, walSuffix)
-		if id <= s.id || found != nil && id < found.id {
-			continue
-		}
-		size := r.files[name]
-		n := &segment{log: s.log, id: id, base: base, firstIndex: s.firstIndex, firstTS: s.firstTS, gaps: true, tombstones: s.tombstones, archived: s.archived || r.archived[s.id]}
-		n.sealed.Store(&sealedEnd{End: end.End, size: size, firstTS: end.firstTS, lastTS: end.lastTS})
-		f, err := s.log.fs.Open(name)
-		if err != nil {
-			return nil, err
-		}
-		sc := n.scanner(f, size)
-		if err := errors.Join(sc.Run(), f.Close()); err != nil {
-			return nil, err
-		}
-		if sc.Last.Index == end.Index && sc.Last.Offset == end.Offset && sc.Pos == size && len(sc.Holes) == 0 {
-			found = n
-		}
-	}
-	return found, nil
 }

@@ -99,7 +99,6 @@ func TestTruncationDuringAReadIsNoDamage(t *testing.T) {
 	}
 }
 
-
 // readToEnd returns the offset at which a cursor finds nothing more.
 func (r *testReplica) readToEnd(c Cursor) uint64 {
 	for {

@@ -27,6 +27,8 @@ type Report struct {
 	Controls   int64 // control records removed or replaced by a placeholder
 	Damaged    int   // rounds that skipped a damaged segment
 	Blind      bool  // tombstones are kept, because earlier frames have keys that cannot be read or removed
+
+	Merged int // segments that became part of another
 }
 
 // Tally counts what the verdicts on one segment remove or defer.
