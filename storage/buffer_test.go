@@ -85,3 +85,25 @@ func TestImageHasTheAppendsInTheWriteBuffer(t *testing.T) {
 		require.Equal(t, r.bytesOf(1, 3, 1<<20), got)
 	})
 }
+
+func TestStagedAppendsThatTheJournalLacksSurviveAKill(t *testing.T) {
+	for _, journaled := range [][]bool{{false}, {true, false}, {false, true}} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBusyStore(t, 2, StoreOptions{})
+			l := b.logs[0]
+			b.drainBuffers()
+			for _, use := range journaled {
+				b.journal.switches.Store(0)
+				if use {
+					b.journal.switches.Store(journalAfter)
+				}
+				_, err := l.Stage([]Entry{{Run: runOf(t, 1, 1, 100, l.Written().Offset)}}, false)
+				require.NoError(t, err)
+				require.Equal(t, use, l.inJournal)
+			}
+			require.Positive(t, b.pages.used())
+			require.NoError(t, l.WriteStaged())
+			b.requireAll(b.disk.CrashClean())
+		})
+	}
+}

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"math/rand/v2"
 	"strings"
 	"syscall"
 	"testing"
@@ -66,6 +67,29 @@ func TestWritebackNeitherDelaysAppendsNorReplacesTheFlush(t *testing.T) {
 		require.Zero(t, b.Stats().JournalCheckpoints)
 		b.requireAll(b.powerCut())
 	})
+}
+
+func TestWrittenBackFramesStillNeedTheirFlush(t *testing.T) {
+	for _, journalIsFlushed := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBusyStore(t, 2, StoreOptions{})
+			var calls vfs.Counter
+			b.on(calls.Decide)
+			durable := []End{b.logs[0].Durable(), b.logs[1].Durable()}
+			for calls.N(vfs.OpStartWriteback) == 0 {
+				b.round(30<<10, journalIsFlushed)
+			}
+			if !journalIsFlushed {
+				require.Equal(t, durable, []End{b.logs[0].Durable(), b.logs[1].Durable()})
+			}
+
+			require.NoError(t, b.journal.checkpoint()) // the segments now have the only copy
+			require.EqualValues(t, 1, b.Stats().JournalCheckpoints)
+			for seed := range uint64(4) {
+				b.requireAll(b.disk.Crash(rand.New(rand.NewPCG(seed, 1))))
+			}
+		})
+	}
 }
 
 func TestCompactionWritesBackEachStep(t *testing.T) {
