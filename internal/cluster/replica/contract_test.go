@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"encoding/binary"
 	"math"
 	"slices"
 	"testing"
@@ -15,44 +14,6 @@ import (
 
 // These tests cover the departures from Raft's contract that docs/contributing/replication.md lists, and the order of
 // the messages in a Ready, which the contract leaves open.
-
-// script runs steps on a simulated group, and requires that no invariant breaks, during them or in the recovery.
-func script(t *testing.T, size int, steps func(*sim)) {
-	t.Helper()
-	_, broken := simulate(t, 1, size, 0, steps)
-	require.Empty(t, broken)
-}
-
-// exchange is drain without flushes and jobs. It returns the messages that were sent.
-func (s *sim) exchange() (sent []message) {
-	for busy := true; busy; {
-		busy = false
-		for _, n := range s.nodes {
-			busy = n.run() || busy
-		}
-		for len(s.packets) > 0 {
-			m, _, err := decodeMessage(s.packets[0].m.Head)
-			must(err)
-			sent = append(sent, m)
-			s.deliver(0, false, false)
-			busy = true
-		}
-	}
-	return sent
-}
-
-// trimAll commits a few segments on the leader h, and removes all but the last of them.
-func (s *sim) trimAll(h *simHost) {
-	for range 4 {
-		h.publish(3000)
-		s.drain(nil)
-	}
-	h.append(control(controlTrim, binary.BigEndian.AppendUint64(nil, h.log.Visible().Offset)), true)
-	s.drain(nil)
-	h.catchUp()
-	must(h.maintain())
-	s.drain(nil)
-}
 
 func progressOf(leader *Group, id uint64) tracker.Progress { return leader.raft.Status().Progress[id] }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"path"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -41,6 +42,7 @@ type testNode struct {
 	net   *peer.Net
 	sent  atomic.Int64
 	stall atomic.Pointer[chan struct{}] // flushes wait until it is closed
+	fail  atomic.Pointer[error]         // the flushes of partition 0 return it
 	mute  atomic.Bool                   // drops frames, while heartbeats pass
 
 	mu      sync.Mutex
@@ -118,6 +120,9 @@ func (c *testCluster) start(id int, mem *vfs.Mem) *testNode {
 	disk := vfs.Fault(mem, func(op vfs.Op) error {
 		if stall := n.stall.Load(); stall != nil && op.Kind == vfs.OpSync {
 			<-*stall
+		}
+		if err := n.fail.Load(); err != nil && op.Kind == vfs.OpSync && path.Dir(op.Name) == "p0" {
+			return *err
 		}
 		return nil
 	})

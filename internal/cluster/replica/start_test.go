@@ -1,0 +1,75 @@
+package replica
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestARestartedReplicaShowsWhatWasCommittedWithoutALeader(t *testing.T) {
+	script(t, 3, func(s *sim) {
+		s.serving(1, nil).publish(10)
+		s.drain(nil)
+		s.goQuiet()
+		n := s.nodes[2]
+		n.stopReplica()
+		n.startReplica()
+		require.EqualValues(t, 1, n.g.Log().Visible().Offset)
+	})
+}
+
+func TestALogThatEndsBeforeItsCommitIndexIsDamaged(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *testCluster) {
+		publish(t, c.node(1).writer(0), 10)
+		pass(time.Second)
+		n := c.node(3)
+		require.NoError(t, n.group(0).Stop())
+		state, _ := n.state.load(partition(0))
+		state.Commit++
+		_, err := n.state.save(state, nil)
+		require.NoError(t, err)
+
+		g, err := n.Start(n.config(0))
+		require.NoError(t, err)
+		require.ErrorIs(t, g.Status().Err, ErrDamaged)
+		require.True(t, g.Status().Stopped)
+	})
+}
+
+func TestStartRefusesAWrongConfiguration(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *testCluster) {
+		n := c.node(3)
+		_, err := n.Start(n.config(0))
+		require.ErrorContains(t, err, "already running")
+
+		require.NoError(t, n.group(0).Stop())
+		replaced := n.config(0)
+		replaced.Self--
+		_, err = n.Start(replaced)
+		require.ErrorContains(t, err, "replica 12 was replaced by 13")
+
+		twice := n.config(1)
+		twice.Members = []meta.Replica{{ID: 13, Node: 3}, {ID: 14, Node: 3}}
+		_, err = n.Start(twice)
+		require.ErrorContains(t, err, "must be distinct")
+	})
+}
+
+func TestReconfigureRefusesAWrongRequest(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *testCluster) {
+		for name, voters := range map[string][]meta.Replica{
+			"no voter":             nil,
+			"an ID twice":          {{ID: 11, Node: 1}, {ID: 14, Node: 2}, {ID: 14, Node: 3}},
+			"a node twice":         {{ID: 11, Node: 1}, {ID: 14, Node: 1}},
+			"a replica that moves": {{ID: 11, Node: 1}, {ID: 12, Node: 3}},
+		} {
+			require.ErrorIs(t, c.node(1).group(0).Reconfigure(t.Context(), voters, nil), protocol.BadRequest, name)
+		}
+		require.ErrorIs(t, c.node(2).group(0).Reconfigure(t.Context(), threeMembers[:2], nil), protocol.NotLeader)
+		require.Len(t, c.node(1).group(0).Status().Members, 3)
+	})
+}
