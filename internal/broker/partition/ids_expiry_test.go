@@ -20,7 +20,7 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 	lastExpired := strconv.Itoa(expired - 1)
 	for name, request := range map[string]func(t *testing.T, p *Partition){
 		"publish": func(t *testing.T, p *Partition) {
-			receipt := p.AppendOnce([]storage.Entry{batchWithID(t, protocol.Prelude{}, lastExpired)}, false, nil)[0]
+			receipt := p.AppendOnce([]storage.Entry{batchWithIDs(t, protocol.Prelude{}, lastExpired)}, false, nil)[0]
 			require.NoError(t, receipt.Err, "expired IDs do not count against max_ids")
 			require.Empty(t, receipt.Parts, "it is no duplicate")
 		},

@@ -1,6 +1,7 @@
 package commits
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -57,4 +58,23 @@ func TestPendingOffsetsAreLimited(t *testing.T) {
 	require.ErrorIs(t, err, protocol.TooLarge)
 	require.NoError(t, b.EndTransaction(&txn.End{Producer: txn.Producer{ID: 1}}, b.log.Append))
 	require.Zero(t, b.pending.bytes)
+}
+
+func TestAPendingOffsetIsAnsweredWhenItsFlushEnds(t *testing.T) {
+	for _, failure := range []error{nil, errors.New("the disk has failed")} {
+		b := ready()
+		index, err := b.appendPending(pendingAt("g", 5))
+		require.NoError(t, err)
+		result := make(chan error, 1)
+		b.notifyDurable(index, result)
+		require.Empty(t, result)
+
+		if b.log.failed = failure; failure == nil {
+			b.log.flush()
+		} else {
+			b.log.parked.Wake(index)
+		}
+		require.Len(t, result, 1)
+		require.Equal(t, failure, <-result)
+	}
 }
