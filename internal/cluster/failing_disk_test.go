@@ -84,6 +84,7 @@ func TestUnreadableReplicasAreKeptWithoutASoundMajority(t *testing.T) {
 		storeOrders(t, c)
 		fillSegments(t, c.Client(), "orders", "ab") // without its active segment, a replica cannot append
 		want := read(t, c.Client(), "orders")
+		testenv.Sleep(time.Second) // the last commit may not have needed the replica that stays sound
 		bad[0].Store(true)
 		bad[1].Store(true)
 		compareReplicas(t, c.Client(), "orders")
