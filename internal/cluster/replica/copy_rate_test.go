@@ -94,3 +94,19 @@ func TestOnlyAnAdaptiveNodeAsksForReportsOfCongestion(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []byte{0, 0, 0, 0, 0, 0x10, 0, 0}, reply)
 }
+
+func TestThroughputIsThatOfTheCopyInProgress(t *testing.T) {
+	var meter throughput
+	now := time.Unix(1e9, 0)
+	for _, rate := range []int{100 * mib, 10 * mib} {
+		meter.add(now, rate/100)
+		require.Zero(t, meter.perSecond(now), "it has just begun")
+		for range 500 {
+			now = now.Add(10 * time.Millisecond)
+			meter.add(now, rate/100)
+		}
+		require.InEpsilon(t, rate, meter.perSecond(now), 0.01)
+		now = now.Add(copyPause + time.Second)
+		require.Zero(t, meter.perSecond(now))
+	}
+}

@@ -59,3 +59,31 @@ func TestALeaderWithoutAMajorityStepsDown(t *testing.T) {
 		require.NotEqual(t, raft.StateLeader, g.role)
 	})
 }
+
+func TestVotersOnUnfitNodesCampaignLast(t *testing.T) {
+	script(t, 5, func(s *sim) {
+		s.serving(1, nil)
+		s.isolate(4)
+		s.pass(1, nil)
+		var ranks []int
+		for _, n := range []*simNode{s.nodes[1], s.nodes[2], s.nodes[4]} {
+			n.node.PeerUnfit(2, WrongClock)
+			ranks = append(ranks, n.g.rank(11))
+		}
+		require.Equal(t, []int{2, 0, 1}, ranks)
+	})
+}
+
+func TestOfTwoEqualPreVotesOnlyThatOfTheLowerIDIsGranted(t *testing.T) {
+	script(t, 3, func(s *sim) {
+		s.serving(1, nil)
+		s.isolate(1)
+		for _, n := range s.nodes[1:3] {
+			n.g.leaderLost(false)
+			n.g.preVote()
+		}
+		s.drain(nil)
+		require.Same(t, s.nodes[1], s.leader())
+		require.Zero(t, s.nodes[2].node.Stats().Elections)
+	})
+}

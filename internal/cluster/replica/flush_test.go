@@ -108,3 +108,38 @@ func TestTruncationDropsTheWaitingAcknowledgementsOfRemovedFrames(t *testing.T) 
 	}
 	require.Equal(t, []*pb.Message{firstAck, vote}, waiting)
 }
+
+func TestAHungDiskDoesNotLetTheWaitingMessagesGrow(t *testing.T) {
+	g := &Group{n: &Node{}}
+	for index := range uint64(2 * maxMailbox) {
+		g.gate(&pb.Message{Index: &index})
+	}
+	require.Len(t, g.gated, maxMailbox)
+	require.EqualValues(t, 2*maxMailbox-1, g.gated[maxMailbox-1].message.GetIndex(), "the newest is kept")
+}
+
+func TestOneFlushSendsOneAcknowledgement(t *testing.T) {
+	script(t, 3, func(s *sim) {
+		h := s.serving(1, nil)
+		for range 3 {
+			h.publish(10)
+			h.n.flushLog()
+			s.exchange()
+		}
+		follower := s.nodes[1]
+		require.Len(t, follower.g.gated, 3)
+		follower.flushLog()
+		require.Equal(t, []kind{kindAppendReply}, follower.takeSent())
+	})
+}
+
+func TestACopyIsNeverSetAsideOverAnEarlierOne(t *testing.T) {
+	disk := vfs.NewMem()
+	store := openStoreOn(t, disk)
+	for _, want := range []string{"damaged/1", "damaged/1.1", "damaged/1.2"} {
+		require.NoError(t, errors.Join(vfs.MakeDir(disk, "t/0"), sealed.WriteFile(disk, "t/0/segment")))
+		require.NoError(t, setAside(store, "t/0", "damaged/1"))
+		_, err := disk.Stat(want + "/segment")
+		require.NoError(t, err)
+	}
+}

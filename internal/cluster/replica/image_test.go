@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -69,4 +70,24 @@ func TestImageIncludesSegmentsThatBeganBeforeTheCut(t *testing.T) {
 		require.Contains(t, string(files[3].Data), `"end_offset":2`)
 		require.NotContains(t, string(files[3].Data), `"end_offset":3`)
 	})
+}
+
+func TestOnlyTheLeaderThatTookAnImageRecordsItsDamage(t *testing.T) {
+	for name, deposed := range map[string]bool{"leader": false, "deposed": true} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(t *testing.T, c *testCluster) {
+				g := c.node(1).group(0)
+				image, err := g.Image(t.Context(), 100)
+				require.NoError(t, err)
+				defer image.Close()
+				if deposed {
+					require.NoError(t, g.Transfer(t.Context(), 2))
+				}
+				require.Equal(t, !deposed, image.MarkDamaged(t.Context(), errors.New("a wrong checksum")))
+				pass(time.Second)
+				require.Equal(t, !deposed, errors.Is(g.Status().Err, ErrDamaged))
+				c.leaderAmong(0, 2, 3)
+			})
+		})
+	}
 }

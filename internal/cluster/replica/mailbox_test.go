@@ -69,3 +69,29 @@ func TestHandledMessagesHoldNoMemory(t *testing.T) {
 		require.Zero(t, n.node.inbox.used, "node %d", n.id)
 	}
 }
+
+func TestAnInvalidMessageIsReportedAndOneForAnotherReplicaIsIgnored(t *testing.T) {
+	n, g := idleMailbox()
+	reports := 0
+	n.cfg = Config{OnError: func(error) { reports++ }, NodeName: func(meta.NodeID) string { return "one" }}
+	for _, m := range []message{
+		{kind: kinds, term: 2, from: 11, to: 12},
+		{kind: kindHello, from: 11, to: 12},
+		{kind: kindHello, term: 2, from: 12, to: 12},
+		{kind: kindHello, term: 2, from: 11, to: 13}, // valid, but for a replica that this one has replaced
+	} {
+		m.group = simGroup
+		n.Receive(1, m.appendTo(nil), nil)
+	}
+	n.Receive(1, headOf(kindHello)[:headSize-1], nil)
+	require.Empty(t, g.mail.messages)
+	require.Equal(t, 4, reports)
+	require.EqualValues(t, 4, n.Stats().DroppedMessages)
+}
+
+func TestAFrameLargerThanThePoolsIsReceived(t *testing.T) {
+	n, g := idleMailbox()
+	n.Receive(1, headOf(kindAppend), make([]byte, 1<<len(bufferPools)))
+	require.Len(t, g.mail.messages[0].body.b, 1<<len(bufferPools))
+	n.discard(&g.mail.messages[0])
+}

@@ -37,7 +37,6 @@ type Config struct {
 	AdaptiveCopy    bool          // CopyRate is only the least, and is raised while that causes no congestion
 
 	NodeName func(meta.NodeID) string // names nodes in traces; default: the id in hexadecimal
-	OnChange func(Status)             // role, term, leader, Serving, Quorum, membership or Err changed; must not block
 	OnError  func(error)              // failures that no caller waits for; must not block
 
 	// OnCopy, if not nil, is told the result of each attempt to copy the files of a leader that can be reached. It

@@ -91,7 +91,7 @@ func (g *Group) snapshotAt(index uint64, term uint32) *pb.Snapshot {
 // raftPanic is the text of a broken invariant of Raft.
 type raftPanic string
 
-// raftLogger drops Raft's log; Config.OnChange reports what operators need.
+// raftLogger drops Raft's log; Status and Config.OnError report what operators need.
 type raftLogger struct{}
 
 func (raftLogger) Debug(...any)              {}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 func TestARestartedReplicaShowsWhatWasCommittedWithoutALeader(t *testing.T) {
@@ -71,5 +72,38 @@ func TestReconfigureRefusesAWrongRequest(t *testing.T) {
 		}
 		require.ErrorIs(t, c.node(2).group(0).Reconfigure(t.Context(), threeMembers[:2], nil), protocol.NotLeader)
 		require.Len(t, c.node(1).group(0).Status().Members, 3)
+	})
+}
+
+func TestReadmitRestoresOnlyTheStateOfALogThatHasNone(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *testCluster) {
+		n, self := c.node(3), meta.Replica{ID: 20, Node: 3}
+		require.NoError(t, n.Readmit(partition(0), self, "p0"))
+		require.EqualValues(t, 13, n.StoredID(partition(0)))
+		require.NoError(t, n.Readmit(partition(1), self, "p1"))
+		require.Zero(t, n.StoredID(partition(1)))
+		require.NoError(t, vfs.MakeDir(n.mem, "p1"))
+		require.NoError(t, n.Readmit(partition(1), self, "p1"))
+		require.EqualValues(t, 20, n.StoredID(partition(1)))
+	})
+}
+
+func TestASuspendedNodeStopsEveryReplicaThatIsNotTrusted(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *testCluster) {
+		n := c.node(3)
+		stopped := func(cfg GroupConfig) bool {
+			g, err := n.Start(cfg)
+			require.NoError(t, err)
+			pass(time.Millisecond)
+			return g.Status().Stopped
+		}
+		n.Suspend("its disk was rolled back")
+		require.True(t, stopped(n.config(1)))
+		require.ErrorContains(t, n.group(0).Status().Err, "rolled back")
+		trusted := n.config(2)
+		trusted.Trusted = true
+		require.False(t, stopped(trusted))
+		n.Resume()
+		require.False(t, stopped(n.config(3)))
 	})
 }

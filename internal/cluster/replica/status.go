@@ -68,7 +68,7 @@ func (g *Group) Status() Status {
 	return s
 }
 
-// publish updates the status and reports changes.
+// publish updates the status, and the node's list of unhealthy groups.
 func (g *Group) publish() {
 	members := g.state.Members
 	s := Status{ID: g.cfg.ID, Self: g.self, Term: g.state.Term, Leader: g.nodeOf(g.leader), Quorum: g.hasQuorum(members), Quiet: g.timing.quiet,
@@ -83,18 +83,14 @@ func (g *Group) publish() {
 	}
 	g.mu.Lock()
 	old := g.status
-	changed := s.Role != old.Role || s.Term != old.Term || s.Leader != old.Leader || s.Serving != old.Serving || s.Quorum != old.Quorum ||
-		s.Err != old.Err || len(old.Members) != len(members.Voters)+len(members.Learners)
 	s.Members = old.Members[:0]
 	for r := range members.all() {
-		i := len(s.Members)
-		m := Member{Replica: r, Learner: i >= len(members.Voters), Reachable: g.n.reachable(r.Node)}
+		m := Member{Replica: r, Learner: len(s.Members) >= len(members.Voters), Reachable: g.n.reachable(r.Node)}
 		if g.lead != nil {
 			if f := g.lead.follower(r.ID); f != nil {
 				m.Match, m.Copying, m.Behind, m.Reachable = f.match, f.copying, !f.pace.inSync, r.ID == g.self || g.responsive(f)
 			}
 		}
-		changed = changed || old.Members[i].Replica != r || old.Members[i].Learner != m.Learner
 		s.Members = append(s.Members, m)
 	}
 	g.status, g.published = s, nil
@@ -104,8 +100,5 @@ func (g *Group) publish() {
 	g.mu.Unlock()
 	if s.Err != old.Err || s.Rebuilding != old.Rebuilding {
 		g.n.unhealthy.set(g, s.Err != nil || s.Rebuilding)
-	}
-	if changed && g.n.cfg.OnChange != nil {
-		g.n.cfg.OnChange(g.Status())
 	}
 }

@@ -43,3 +43,23 @@ func TestALeaderAnnouncesItsFilesBeforeItGoesQuiet(t *testing.T) {
 		require.Equal(t, filesVersion{n.g.state.Term, n.g.lead.filesVersion}, s.nodes[1].g.files.announced)
 	})
 }
+
+func TestAFollowerThatAcknowledgesAppendsGetsNoHeartbeat(t *testing.T) {
+	script(t, 3, func(s *sim) {
+		h := s.serving(1, nil)
+		heartbeats := map[uint64]int{}
+		framesForThree := func(_ *packet, m message) bool {
+			if m.kind == kindHeartbeat {
+				heartbeats[m.to]++
+			}
+			return m.kind == kindAppend && m.to == 13
+		}
+		for range 2 * heartbeatTicks {
+			h.publish(10)
+			s.drain(framesForThree)
+			s.pass(1, framesForThree)
+		}
+		require.Zero(t, heartbeats[12])
+		require.Contains(t, []int{1, 2}, heartbeats[13])
+	})
+}
