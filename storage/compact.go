@@ -330,8 +330,7 @@ func (c *compaction) walk(ctx context.Context, in input, f func(protocol.Frame) 
 		}
 		if why != nil {
 			bad := &CorruptError{Path: s.path(), Pos: pos, From: s.base, To: s.end.Offset, Err: why}
-			s.recordBadFrame(bad)
-			return cmp.Or(s.checkCurrent(), error(bad))
+			return cmp.Or(s.skipBadFrame(bad), error(bad))
 		}
 		more, err := f(frame)
 		if err != nil {

@@ -74,6 +74,18 @@ func (s openSegment) recordBadFrame(bad *CorruptError) bool {
 	return isCorrupt(s.recordDamage(&badFrameError{bad.Pos, bad.Pos, bad.Err}))
 }
 
+// skipBadFrame is recordBadFrame for a reader that goes on without the frame. That is logged even if the scan fails, or
+// reads other bytes.
+//
+// Errors: those of logDamage.
+func (s openSegment) skipBadFrame(bad *CorruptError) error {
+	s.recordBadFrame(bad)
+	if s.damageAt(bad.Pos) != nil {
+		return nil
+	}
+	return s.logDamage(bad)
+}
+
 // damageOf converts the holes of a scan to damage. A hole at the tail extends to the given end and offset.
 func (s *segment) damageOf(sc *scan.Scan, end int64, offset uint64) (found []Damage) {
 	for _, h := range sc.Holes {
@@ -104,19 +116,31 @@ func (s openSegment) replaceDamage(from, to int64, found []Damage) (changed bool
 	return !slices.Equal(all, known), nil
 }
 
-// setDamage records all damage of s, and logs the first that is new; mu is held. Readers have no other way to do either.
-// A truncation starts its generation under mu and changes the file afterwards, so what a current reader has found is real.
+// setDamage records all damage of s, and logs the first that is new; mu is held.
 //
-// Errors: errGone if the reader's view is outdated; ErrClosed.
+// Errors: those of logDamage; nothing is recorded then.
 func (s openSegment) setDamage(all []Damage) error {
-	if err := s.checkCurrent(); err != nil {
-		return err
-	}
+	var news *CorruptError
 	if i := slices.IndexFunc(all, func(d Damage) bool { return s.damageAt(d.Pos) == nil }); i >= 0 {
-		s.log.store.noteError(s.errorOf(all[i]))
+		news = s.errorOf(all[i])
+	}
+	if err := s.logDamage(news); err != nil {
+		return err
 	}
 	s.damage.Store(&all)
 	return nil
+}
+
+// logDamage logs bad, which may be nil. All damage that readers find passes here. A truncation starts its generation
+// before it changes the file, so what a reader has found is real if its view is still current.
+//
+// Errors: errGone if the view is outdated; ErrClosed.
+func (s openSegment) logDamage(bad *CorruptError) error {
+	err := s.checkCurrent()
+	if err == nil && bad != nil {
+		s.log.store.noteError(bad)
+	}
+	return err
 }
 
 // verify scans a whole segment and records its damage, so that readers get an error instead of damaged bytes; mu is

@@ -306,6 +306,5 @@ func (r *replay) frame(pos int64, offset uint64) error {
 // damaged records the damage at pos, which the replay skips.
 func (r *replay) damaged(pos int64, offset uint64, why error) error {
 	r.damage = &CorruptError{Path: r.seg.path(), Pos: pos, From: offset, To: offset, Err: why}
-	r.seg.recordBadFrame(r.damage)
-	return r.seg.checkCurrent()
+	return r.seg.skipBadFrame(r.damage)
 }

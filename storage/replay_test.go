@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -406,5 +407,31 @@ func TestAppendMixedIsOneWriteAndMayUseTheReserve(t *testing.T) {
 	require.Len(t, got, 3)
 	for i, f := range got {
 		require.Equal(t, uint64(i+2), f.Index())
+	}
+}
+
+func TestReplayLogsASkippedRecordThatTheScanCannotConfirm(t *testing.T) {
+	m := vfs.NewMem()
+	var readsLeft atomic.Int64
+	var logged []error
+	s, err := tryStore(t, vfs.Fault(m, func(op vfs.Op) error {
+		if op.Kind == vfs.OpRead && readsLeft.Add(-1) == 0 {
+			return syscall.EIO
+		}
+		return nil
+	}), StoreOptions{Now: newClock().now, OnError: func(err error) { logged = append(logged, err) }})
+	require.NoError(t, err)
+	l, _, err := s.OpenLog(testDir, LogOptions{})
+	require.NoError(t, err)
+	for range 3 {
+		_, err := appendControl(l, protocol.AppendControl(nil, protocol.ControlOffset, []byte("group"), nil), false)
+		require.NoError(t, err)
+	}
+	flip(t, m, walOf(t, m, 0), protocol.HeaderSize+1, 1)
+	readsLeft.Store(2)
+	for damaged := range 2 { // the second replay can scan
+		require.Len(t, replayed(t, l, 0), 2)
+		require.Len(t, logged, damaged+1)
+		require.Equal(t, damaged, l.Damaged())
 	}
 }
