@@ -280,7 +280,7 @@ func (c *compaction) endBeforePin(in input) (End, error) {
 		return End{}, err
 	}
 	defer s.release()
-	m, err := s.verifiedMarkBefore(c.o.Pin)
+	m, err := s.markBefore(c.o.Pin)
 	return m.End, err
 }
 

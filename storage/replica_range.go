@@ -115,6 +115,6 @@ func (r *Replica) positionAfter(s openSegment, index uint64) (int64, error) {
 	if m.Index == index && m.seg == s.segment {
 		return m.pos, nil
 	}
-	m, err := s.verifiedMarkBefore(index + 1)
+	m, err := s.markBefore(index + 1)
 	return m.pos, s.recordDamage(err)
 }

@@ -19,48 +19,52 @@ import (
 // Durability: the removal is durable when it returns nil, before anything overwrites it, so a crash cannot leave a
 // stale suffix after new frames. Errors: ErrFailed if the removal could not be completed.
 func (l *Log) TruncateFrom(index uint64) error {
-	if v := l.view(); index <= v.written.Index && !l.shut.Load() {
-		if err := v.verifyAtIndex(index); err != nil && !isGone(err) {
-			return l.refused(err)
+	for {
+		if err := l.view().truncateFrom(index); !isGone(err) {
+			return err
 		}
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err := l.checkWritable(); err != nil {
-		return err
+}
+
+// truncateFrom is TruncateFrom in a view. It finds the position first, because that may verify frames.
+func (v view) truncateFrom(index uint64) error {
+	l := v.log
+	if _, err := l.State(); err != nil || l.shut.Load() {
+		return cmp.Or(err, ErrClosed)
 	}
-	list := l.segments()
-	if index > l.writtenMark().Index || len(list) == 0 {
+	if index > v.written.Index || len(v.segments) == 0 {
 		return nil
 	}
-	if l.replica != nil && index <= l.replica.Committed() {
-		return fmt.Errorf("storage: %s: truncate from index %d, committed up to %d", l.dir, index, l.replica.Committed())
+	n := startingAfter(v.segments, index) - 1
+	if n < 0 {
+		return fmt.Errorf("storage: %s: truncate from index %d, the log begins at %d", l.dir, index, v.segments[0].firstIndex)
 	}
-	if index < list[0].firstIndex {
-		return fmt.Errorf("storage: %s: truncate from index %d, the log begins at %d", l.dir, index, list[0].firstIndex)
+	s, err := v.acquire(v.segments[n])
+	if err != nil {
+		return l.refused(err)
 	}
-	if a := l.inArchive(); len(a) > 0 && a[len(a)-1].sealed.Load().Index >= index { // only committed frames are archived
-		return fmt.Errorf("storage: %s: truncate from index %d, archived up to %d", l.dir, index, a[len(a)-1].sealed.Load().Index)
+	defer s.release()
+	at, err := s.markBefore(index)
+	if err != nil {
+		return cmp.Or(s.checkCurrent(), l.refused(err))
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := v.checkWritable(); err != nil {
+		return err
+	}
+	if n = positionOf(l.segments(), s.segment); n < 0 {
+		return errGone
+	}
+	if err := l.checkUncommitted(s, index); err != nil {
+		return fmt.Errorf("storage: %s: truncate from index %d, %w", l.dir, index, err)
 	}
 	if err := l.openActive(); err != nil {
 		return l.refused(err)
 	}
-	v := l.view()
-	n := startingAfter(v.segments, index) - 1
-	s, err := v.acquire(v.segments[n])
-	if err != nil {
-		return err
-	}
-	defer s.release()
-	if s.gaps && (index > s.firstIndex || l.replica != nil) { // only committed frames are compacted
-		return fmt.Errorf("storage: %s: truncate from index %d, compacted up to %d", l.dir, index, s.end.Index)
-	}
-	at, err := s.markBefore(index)
-	if err != nil {
-		return err
-	}
 	if at.ts == 0 && n > 0 { // the frame before lies in an earlier segment
-		at.ts = v.segments[n-1].sealed.Load().lastTS
+		at.ts = l.segments()[n-1].sealed.Load().lastTS
 	}
 	if s.gaps { // its file cannot take appends
 		return l.truncateBefore(n, at)
@@ -68,13 +72,28 @@ func (l *Log) TruncateFrom(index uint64) error {
 	return l.truncateTo(s, at)
 }
 
+// checkUncommitted fails if the frame with that index, which is in s, is known to be committed. Only such frames are
+// archived or compacted.
+func (l *Log) checkUncommitted(s openSegment, index uint64) error {
+	archive := l.inArchive()
+	switch {
+	case l.replica != nil && index <= l.replica.Committed():
+		return fmt.Errorf("committed up to %d", l.replica.Committed())
+	case len(archive) > 0 && lastIndexOf(archive) >= index:
+		return fmt.Errorf("archived up to %d", lastIndexOf(archive))
+	case s.gaps && (index > s.firstIndex || l.replica != nil):
+		return fmt.Errorf("compacted up to %d", s.end.Index)
+	}
+	return nil
+}
+
 // markBefore returns the mark before the frame with index want or, if compaction removed that frame, before the next
-// one.
+// one. The append lock is not held.
 //
 // Errors: *CorruptError if that position lies inside known damage; those of the disk.
 func (s openSegment) markBefore(want uint64) (m mark, err error) {
 	m = mark{End: End{s.base, s.firstIndex - 1}, seg: s.segment}
-	e, at, err := s.index.Floor(index.ByIndex, want-1)
+	e, at, err := s.floor(index.ByIndex, want-1)
 	if err != nil {
 		return m, err
 	}
@@ -109,29 +128,6 @@ func (s openSegment) markBefore(want uint64) (m mark, err error) {
 	return m, h.err
 }
 
-// verifyAtIndex verifies what markBefore reads to find the frame with that index. The append lock is not held.
-func (v view) verifyAtIndex(want uint64) error {
-	seg := v.segmentForIndex(want)
-	if seg == nil {
-		return nil
-	}
-	s, err := v.acquire(seg)
-	if err != nil {
-		return err
-	}
-	defer s.release()
-	_, _, err = s.floor(index.ByIndex, want-1)
-	return err
-}
-
-// verifiedMarkBefore is markBefore for a caller that does not hold the append lock.
-func (s openSegment) verifiedMarkBefore(want uint64) (mark, error) {
-	if _, _, err := s.floor(index.ByIndex, want-1); err != nil {
-		return mark{}, err
-	}
-	return s.markBefore(want)
-}
-
 // truncateTo makes s the active segment and truncates it at m, after removing all later segments; mu is held.
 //
 // The manifest makes the truncation durable, and readers then get the shorter view. Only after that does the file change.
@@ -160,7 +156,13 @@ func (l *Log) truncateTo(s openSegment, m mark) error {
 	}
 	err = errors.Join(l.publishTruncation(next, s, m), dropAll(gone))
 	if err == nil {
-		err = l.cutFile(s.segment, m.pos)
+		err = l.openActive()
+	}
+	if err == nil {
+		err = s.space.Cut(m.pos, false, func() error { return truncateDurably(l.active.file, m.pos) })
+	}
+	if err == nil {
+		err = l.writeManifest()
 	}
 	if err != nil {
 		return l.fail(fmt.Errorf("truncate %s at %d: %w", s.path(), m.pos, err))
@@ -186,8 +188,8 @@ func (l *Log) giveUpTail(end End) error {
 func (l *Log) publishTruncation(next *fileSet, s openSegment, m mark) error {
 	s.mu.Lock() // no reader acquires s, or records what it has found in it, halfway through
 	defer s.mu.Unlock()
+	s.end, s.sealed = l.view().endOf(s.segment) // it may have been sealed since it was acquired
 	kept := s.entriesBefore(m.pos)
-	s.space.Pause()
 
 	l.endMu.Lock()
 	l.files.Store(next)
@@ -212,7 +214,9 @@ func (l *Log) publishTruncation(next *fileSet, s openSegment, m mark) error {
 
 // entriesBefore returns the index entries before pos; nil if no index can be continued from them.
 func (s openSegment) entriesBefore(pos int64) (entries []index.Entry) {
-	if len(s.damaged()) > 0 || index.Guard(func() { entries = s.place().Decode(s.index.Bytes()) }) != nil {
+	// The flags of an active segment's index are trusted, and nothing has checked those of an older release's sealed one.
+	unchecked := s.sealed && s.indexSum.Load() == 0 && s.unverified.Load() != nil
+	if unchecked || len(s.damaged()) > 0 || index.Guard(func() { entries = s.place().Decode(s.index.Bytes()) }) != nil {
 		return nil
 	}
 	return slices.DeleteFunc(entries, func(e index.Entry) bool { return e.Pos >= pos })
@@ -231,22 +235,6 @@ func (s openSegment) forgetFrom(pos int64) {
 	if s.sealed {
 		s.firstTS = s.end.firstTS
 	}
-}
-
-// cutFile durably truncates the file of the last segment at pos, and makes that segment the active one.
-func (l *Log) cutFile(seg *segment, pos int64) error {
-	s, err := l.view().acquire(seg)
-	if err != nil {
-		return err
-	}
-	defer s.release()
-	if err := s.space.Cut(pos, true, func() error { return truncateDurably(s.file, pos) }); err != nil {
-		return err
-	}
-	if err := l.writeManifest(); err != nil {
-		return err
-	}
-	return l.openActive()
 }
 
 func truncateDurably(f vfs.File, size int64) error {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // oldMiddleIndex is the index of the message at oldMiddle, which follows the control record.
@@ -105,4 +106,15 @@ func TestARemovedActiveSegmentDoesNotPassAsVerified(t *testing.T) {
 	require.NoError(t, l.TruncateFrom(oldMiddleIndex))
 	require.ErrorIs(t, s.verifyRange(0, size), errGone)
 	require.ErrorIs(t, s.verifyWhole(), errGone)
+}
+
+func TestTruncationRebuildsAnIndexThatNothingHasChecked(t *testing.T) {
+	o := newOldLog(t, "sealed by 0.4.0")
+	edit(t, o.disk, o.idx, func(f vfs.File) {
+		_, err := f.WriteAt(make([]byte, 4), index.Size(o.control)+index.EntrySize-4) // the flags of the control record's block
+		require.NoError(t, err)
+	})
+	l, _, _ := o.open(t, o.disk)
+	require.NoError(t, l.TruncateFrom(l.Written().Index))
+	require.Equal(t, 1, countReplayed(t, l))
 }

@@ -81,6 +81,15 @@ func startingAfter(list []*segment, index uint64) int {
 	return sort.Search(len(list), func(i int) bool { return list[i].firstIndex > index })
 }
 
+// lastIndexOf returns the index at which the last of some segments ends; its first index if it is active or empty.
+func lastIndexOf(list []*segment) uint64 {
+	s := list[len(list)-1]
+	if end := s.sealed.Load(); end != nil {
+		return max(s.firstIndex, end.Index)
+	}
+	return s.firstIndex
+}
+
 // positionOf returns the position of s in the list, or -1.
 func positionOf(list []*segment, s *segment) int {
 	if s == nil {
