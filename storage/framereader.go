@@ -97,7 +97,7 @@ func (r *FrameReader) Reset(l *Log) {
 // Read returns the frame with that index, verified.
 //
 // Ownership: it is valid until the next call. Errors: ErrNoFrame for an index before the start, after the written
-// end, or removed by compaction; *CorruptError for damage; those of the disk.
+// end, or removed by compaction; *CorruptError for damage; ErrClosed; those of the disk.
 func (r *FrameReader) Read(want uint64) (protocol.Frame, error) {
 	return withView(r.log, func(v view) (protocol.Frame, error) {
 		i := startingAfter(v.segments, want)
@@ -112,7 +112,7 @@ func (r *FrameReader) Read(want uint64) (protocol.Frame, error) {
 // removed.
 //
 // Ownership: it is valid until the next call. Errors: *RangeError for an offset before the start, or at or after the
-// visible end; *GapError if compaction removed the frame; *CorruptError for damage; those of the disk.
+// visible end; *GapError if compaction removed the frame; *CorruptError for damage; ErrClosed; those of the disk.
 func (r *FrameReader) Offset(offset uint64) (protocol.Frame, error) {
 	return withView(r.log, func(v view) (protocol.Frame, error) {
 		if offset < v.start(false) || offset >= v.visible.Offset {

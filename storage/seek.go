@@ -10,7 +10,7 @@ import (
 
 // Seek places a cursor on the frame that holds offset, or after the last visible frame if offset is the visible end.
 //
-// Errors: *RangeError; those of the disk.
+// Errors: *RangeError; ErrClosed; those of the disk.
 func (l *Log) Seek(offset uint64) (Cursor, error) { return l.seek(offset, false) }
 
 func (l *Log) seek(offset uint64, history bool) (Cursor, error) {

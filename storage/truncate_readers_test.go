@@ -204,3 +204,31 @@ func TestReadersSeeTheOldLogUntilASnapshotIsComplete(t *testing.T) {
 		require.ErrorAs(t, err, new(*RangeError))
 	})
 }
+
+func TestCursorBeforeTheFirstSegmentGetsItsControlRecords(t *testing.T) {
+	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{})
+	c, err := l.Seek(0)
+	require.NoError(t, err)
+	for range 2 { // the log was empty; then retention has removed all that the cursor has read
+		_, err = appendControl(l, protocol.AppendControl(nil, protocol.ControlOffset, []byte("group"), nil), false)
+		require.NoError(t, err)
+		putKey(t, l, "a", nil)
+		section, err := l.Next(&c, protocol.NoStop, 1<<20)
+		require.NoError(t, err)
+		require.Len(t, framesOf(t, section), 2)
+		require.NoError(t, l.Seal())
+		_, err = l.Retain(0, 1, math.MaxUint64)
+		require.NoError(t, err)
+	}
+}
+
+func TestCursorOfAStandaloneLogDoesNotContinueInReplacedFrames(t *testing.T) {
+	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{})
+	putSealed(t, l, "a", "b", "c")
+	c, err := l.Seek(2)
+	require.NoError(t, err)
+	require.NoError(t, l.TruncateFrom(2))
+	putSealed(t, l, "x", "y", "z")
+	_, err = l.Next(&c, protocol.NoStop, 1<<20)
+	require.ErrorAs(t, err, new(*RangeError))
+}

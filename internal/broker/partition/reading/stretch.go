@@ -167,13 +167,6 @@ func (s Stretch) NextCommitted(c *storage.Cursor, stop uint64, size int64) (stor
 	}
 	limit := min(stop, stable, aborted.Base)
 	section, err := s.nextChecked(c, limit, size)
-	if gone, ok := errors.AsType[*storage.RangeError](err); ok && gone.Start == c.Offset {
-		// It waited at the stable offset, ahead of control records that were removed since.
-		if again, failed := s.Seek(c.Offset); failed == nil {
-			*c = again
-			section, err = s.nextChecked(c, limit, size)
-		}
-	}
 	if err == nil && section.Size == 0 && c.Offset >= aborted.Base { // it has moved over a gap
 		return s.NextCommitted(c, stop, size)
 	}
