@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -45,11 +46,43 @@ func (l *Log) archivedOf(list []*segment) []*segment {
 	return slices.DeleteFunc(slices.Clone(list), func(s *segment) bool { return !l.isArchived(s) })
 }
 
-// overlapsArchive reports whether the archive holds any part of the index range of s.
-func (l *Log) overlapsArchive(s *segment) bool {
+// archivedWithin returns the archived segments that have any index from first to last.
+func (l *Log) archivedWithin(first, last uint64) []*segment {
 	list := l.inArchive()
-	i := sort.Search(len(list), func(i int) bool { return list[i].sealed.Load().Index >= s.firstIndex })
-	return i < len(list) && list[i].firstIndex <= s.sealed.Load().Index
+	list = list[:startingAfter(list, last)]
+	return list[sort.Search(len(list), func(i int) bool { return list[i].sealed.Load().Index >= first }):]
+}
+
+// extendsArchive reports whether a segment with the indexes from first to last has any that the archive lacks, and can
+// enter it. A merged segment then replaces those of its parts that are there.
+func (l *Log) extendsArchive(first, last uint64) (replaced []*segment, ok bool) {
+	parts := l.archivedWithin(first, last)
+	if len(parts) == 0 {
+		return nil, true
+	}
+	contained := parts[0].firstIndex >= first && lastIndexOf(parts) <= last
+	return parts, contained && !covers(parts, first, last)
+}
+
+// changeArchive adds segments to ARCHIVE, and removes others with their files; mu is held. After an error, either
+// version of ARCHIVE may be on disk.
+func (l *Log) changeArchive(added, removed []*segment) error {
+	byIndex := func(a, b *segment) int { return cmp.Compare(a.firstIndex, b.firstIndex) }
+	removed = slices.SortedFunc(slices.Values(removed), byIndex)
+	isRemoved := func(s *segment) bool { return positionOf(removed, s) >= 0 }
+	next := slices.DeleteFunc(slices.Concat(l.inArchive(), added), isRemoved)
+	slices.SortFunc(next, byIndex)
+	before := l.archiveDeleting
+	l.archiveDeleting = slices.Concat(before, removed)
+	if err := l.writeArchive(next); err != nil {
+		l.archiveDeleting = before
+		return err
+	}
+	l.unmoved = slices.DeleteFunc(l.unmoved, isRemoved)
+	if err := dropAll(removed); err != nil {
+		l.store.noteError(fmt.Errorf("storage: remove archived segments of %s: %w", l.dir, err))
+	}
+	return nil
 }
 
 // Archived returns the bytes of frames in the archive and the number of its segments.
@@ -97,20 +130,19 @@ func idsOf(list []*segment) (ids []uint64) {
 // listInArchive is step 1: it adds to ARCHIVE the segments of list that should be archived; mu is held. The caller then
 // drops them from MANIFEST and calls moveToArchive.
 func (l *Log) listInArchive(list []*segment) error {
-	old := l.inArchive()
-	next := slices.Clone(old)
-	for _, s := range list {
-		if l.needsArchiving(s) && !l.overlapsArchive(s) { // it is listed already if step 2 failed
-			next = slices.Insert(next, startingAfter(next, s.firstIndex), s)
+	var added, replaced []*segment
+	for _, s := range list { // one whose step 2 has failed is listed already
+		if parts, ok := l.extendsArchive(s.firstIndex, s.sealed.Load().Index); ok && l.needsArchiving(s) {
+			added, replaced = append(added, s), append(replaced, parts...)
 		}
 	}
-	if len(next) == len(old) {
+	if len(added) == 0 {
 		return nil
 	}
 	if err := vfs.MakeDir(l.fs, archiveDir); err != nil {
 		return err
 	}
-	return l.writeArchive(next) // MANIFEST still lists them, so after an error either version of ARCHIVE is safe
+	return l.changeArchive(added, replaced) // MANIFEST still lists them, so after an error either version is safe
 }
 
 // needsArchiving reports whether the settings keep the sealed segment s once the log removes or rewrites it.
@@ -210,20 +242,11 @@ func (l *Log) dropArchived(n int) (int, error) {
 	if n == 0 {
 		return 0, nil
 	}
-	kept := old[n:len(old):len(old)]
-	before := l.archiveDeleting
-	l.archiveDeleting = append(before[:len(before):len(before)], old[:n]...)
-	if err := l.writeArchive(kept); err != nil {
-		l.archiveDeleting = before
+	if err := l.changeArchive(nil, old[:n]); err != nil {
 		return 0, err
 	}
-	l.unmoved = slices.DeleteFunc(l.unmoved, func(s *segment) bool { return slices.Contains(old[:n], s) })
-	err := dropAll(old[:n])
 	l.store.count.unarchived.Add(uint64(n))
-	if err != nil {
-		err = fmt.Errorf("storage: remove archived segments of %s: %w", l.dir, err)
-	}
-	return n, err
+	return n, nil
 }
 
 // readArchive reads ARCHIVE, or else ARCHIVE.prev. why is the reason if a version was damaged.

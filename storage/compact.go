@@ -255,6 +255,7 @@ func (c *compaction) selectSegments() error {
 		return err
 	}
 	c.view, c.list = l.view(), c.list[:0]
+	c.ids.next = c.ids.end // recovery expects a successor to have a higher id than all that it replaces
 	l.endMu.Lock()
 	synced := l.synced.seg
 	l.endMu.Unlock()

@@ -25,38 +25,46 @@ func (h History) Seek(offset uint64) (Cursor, error) { return h.log.seek(offset,
 // SeekTime is Log.SeekTime.
 func (h History) SeekTime(ns int64) (uint64, error) { return h.log.seekTime(ns, true) }
 
-// historyOf returns the segments of a History.
+// historyOf returns the segments of a History. Merging can give the archive and the log different boundaries, so it
+// decides for each run of segments that overlap, and takes the archived ones if they lack nothing of the others.
 func historyOf(kept, archived []*segment) []*segment {
 	if len(archived) == 0 {
 		return kept
 	}
 	list := make([]*segment, 0, len(kept)+len(archived))
-	for _, s := range kept {
-		end := s.firstIndex // for an empty or active segment
-		if e := s.sealed.Load(); e != nil {
-			end = max(end, e.Index)
-		}
-		for len(archived) > 0 && archived[0].sealed.Load().Index < s.firstIndex {
+	for len(kept) > 0 {
+		for len(archived) > 0 && lastIndexOf(archived[:1]) < kept[0].firstIndex {
 			list, archived = append(list, archived[0]), archived[1:]
 		}
-		overlapping := archived[:startingAfter(archived, end)]
-		if len(overlapping) == 0 || s.gaps && coverInPart(overlapping, s) {
-			list, archived = append(list, s), archived[len(overlapping):]
+		n, m := overlappingRuns(kept, archived)
+		if covers(archived[:m], kept[0].firstIndex, lastIndexOf(kept[:n])) {
+			list = append(list, archived[:m]...)
+		} else {
+			list = append(list, kept[:n]...)
 		}
+		kept, archived = kept[n:], archived[m:]
 	}
 	return append(list, archived...)
 }
 
-// coverInPart reports whether archived segments lie within the sealed segment s, but lack some of it. That happens on a
-// follower whose archive removes them later than the leader's, which has merged the range by then.
-func coverInPart(archived []*segment, s *segment) bool {
-	end := s.sealed.Load().Index
-	if archived[0].firstIndex < s.firstIndex || archived[len(archived)-1].sealed.Load().Index > end {
-		return false
+// overlappingRuns returns how many of the first segments of each list are joined to kept[0] by overlaps.
+func overlappingRuns(kept, archived []*segment) (n, m int) {
+	for reached := 1; reached > n; {
+		n = reached
+		if m = startingAfter(archived, lastIndexOf(kept[:n])); m > 0 {
+			reached = startingAfter(kept, lastIndexOf(archived[:m]))
+		}
 	}
-	var covered uint64
-	for _, a := range archived {
-		covered += a.sealed.Load().Index + 1 - a.firstIndex
+	return n, m
+}
+
+// covers reports whether sealed segments have every index from first to last.
+func covers(list []*segment, first, last uint64) bool {
+	for _, s := range list {
+		if s.firstIndex > first {
+			break
+		}
+		first = s.sealed.Load().Index + 1
 	}
-	return covered < end+1-s.firstIndex
+	return first > last
 }

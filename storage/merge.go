@@ -89,7 +89,7 @@ func (c *compaction) mayMerge(s input) bool {
 	if s.end.Index >= c.o.Pin || len(s.damaged()) > 0 || c.view.outdated() {
 		return false
 	}
-	return !c.log.needsArchiving(s.segment) && !c.log.overlapsArchive(s.segment)
+	return !c.log.needsArchiving(s.segment) && len(c.log.archivedWithin(s.firstIndex, s.end.Index)) == 0
 }
 
 // continues reports whether next can follow the run in one segment.

@@ -388,3 +388,88 @@ func TestWalkTellsMergedSegmentsOfOneSizeApart(t *testing.T) {
 	require.Equal(t, SegmentVersion{First: 1, Last: 2, Size: version(b).Size, Removals: 1}, version(a))
 	require.NotEqual(t, version(a), version(b))
 }
+
+var allIndexes = []uint64{1, 2, 3, 4, 5, 6, 7}
+
+// archiveBefore turns the archive on, and lets retention move the segments before an index into it.
+func (r *testReplica) archiveBefore(index uint64) {
+	r.log.SetOptions(LogOptions{Archive: true})
+	_, err := r.log.Retain(0, 1, index)
+	require.NoError(r.t, err)
+}
+
+func TestHistoryKeepsWhatOnlyTheLogHasWhateverTheBoundaries(t *testing.T) {
+	leader, follower := mergingReplicas(t, "a", "b", "c", "d", "e", "f")
+	leader.mergeRange(1, 3)
+	leader.mergeRange(4, 6)
+	follower.mergeRange(2, 5)
+	follower.log.SetOptions(LogOptions{Archive: true})
+	follower.mirror(leader)
+	require.Equal(t, allIndexes, follower.historyIndexes())
+
+	size, _ := follower.log.Archived()
+	follower.log.SetOptions(LogOptions{Archive: true, ArchiveBytes: size - 1})
+	_, err := follower.log.RetainArchive()
+	require.NoError(t, err)
+	require.Equal(t, allIndexes, follower.historyIndexes())
+}
+
+func TestMergedSegmentReplacesThoseOfItsPartsThatAreArchived(t *testing.T) {
+	leader, follower := mergingReplicas(t, "a", "b", "c")
+	follower.archiveBefore(3)
+	putSealed(t, leader.log, "d", "e")
+	leader.lead(1, 1)
+	leader.SetCommitted(math.MaxUint64)
+	leader.mergeRange(1, 6)
+	_, err := follower.Stage(leader.Serve)
+	require.NoError(t, err)
+	require.NoError(t, follower.Restore())
+	follower.follow(leader)
+	follower.SetCommitted(math.MaxUint64)
+
+	follower.archiveBefore(math.MaxUint64)
+	require.Len(t, follower.log.inArchive(), 1)
+	require.Equal(t, allIndexes, follower.historyIndexes())
+}
+
+func TestArchivesWithOtherBoundariesAreCopied(t *testing.T) {
+	for name, prepare := range map[string]func(source, target *testReplica){
+		"the source has merged": func(source, target *testReplica) {
+			source.mergeRange(1, 4)
+			_, err := target.log.Retain(0, 1, 3)
+			require.NoError(t, err)
+			target.archiveBefore(5)
+		},
+		"the target has merged": func(_, target *testReplica) {
+			compact(t, target.log, merging)
+		},
+	} {
+		source, target := mergingReplicas(t, "a", "a", "a", "d", "e", "f")
+		prepare(source, target)
+		source.archiveBefore(7)
+		target.copyArchive(source.Serve)
+		require.Equal(t, allIndexes, target.historyIndexes(), name)
+		lack, err := target.ArchiveLack(source.Serve)
+		require.NoError(t, err)
+		require.Zero(t, lack, name)
+	}
+}
+
+func TestPreviousManifestFindsAMergeOfSegmentsThatWereSealedDuringTheCompaction(t *testing.T) {
+	m, c := vfs.NewMem(), newClock()
+	_, l, _ := testLog(t, m, c, LogOptions{Durable: true})
+	putSealed(t, l, "a", "a", "b", "c")
+	o := merging
+	o.Progress = func(_, _ int64) {
+		if l.store.Stats().Compacted > 0 && l.Written().Index == 4 {
+			putSealed(t, l, "x", "y")
+		}
+	}
+	compact(t, l, o)
+	require.Equal(t, []uint64{4, 6}, boundaries(l))
+
+	image := m.CrashClean()
+	require.NoError(t, image.Remove(testDir+"/"+manifestName))
+	_, _, report := testLog(t, image, c, LogOptions{Durable: true})
+	require.False(t, report.ReadOnly, report.String())
+}

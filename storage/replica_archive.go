@@ -1,13 +1,11 @@
 package storage
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"path"
 	"slices"
-	"sort"
 
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -132,7 +130,7 @@ func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]remoteSegment, er
 			continue
 		}
 		for ; len(own) > 0 && own[len(own)-1].firstIndex >= o.FirstIndex; own = own[:len(own)-1] {
-			if s := own[len(own)-1]; s != replaced {
+			if s := own[len(own)-1]; !slices.Contains(replaced, s) {
 				total, count = total+s.sealed.Load().size, count+1
 			}
 		}
@@ -144,23 +142,26 @@ func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]remoteSegment, er
 	return wanted, nil
 }
 
-// wants reports whether o adds to the history, and which archived segment it replaces, if any; mu is held.
-func (r *Replica) wants(o *remoteSegment) (replaced *segment, ok bool) {
+// wants reports whether o adds to the history, and which archived segments it replaces; mu is held.
+func (r *Replica) wants(o *remoteSegment) (replaced []*segment, ok bool) {
 	l := r.log
 	options := l.opts.Load()
 	if o.EndOffset <= r.trimmed.Load() && r.trimmed.Load() > 0 || l.olderThan(&sealedEnd{lastTS: o.LastTS}, l.now(), options.ArchiveAge) {
 		return nil, false
 	}
-	list := l.inArchive()
-	if i := sort.Search(len(list), func(i int) bool { return list[i].sealed.Load().Index >= o.FirstIndex }); i < len(list) && list[i].firstIndex <= o.EndIndex {
-		return list[i], list[i].archiveOnly && o.betterThan(list[i])
+	replaced, extends := l.extendsArchive(o.FirstIndex, o.EndIndex)
+	if len(replaced) > 0 {
+		improves := extends && len(o.damage) == 0 || o.betterThan(replaced[0])
+		stillInLog := slices.ContainsFunc(replaced, func(s *segment) bool { return !s.archiveOnly })
+		return replaced, improves && !stillInLog
 	}
 	s := l.files.Load().segmentForIndex(o.FirstIndex)
 	if s == nil || s.firstIndex > o.EndIndex || o.EndIndex >= r.firstOpen() {
 		return nil, true
 	}
 	if end := s.sealed.Load(); end == nil || s.firstIndex != o.FirstIndex || end.Index != o.EndIndex {
-		return nil, false // a recovery has continued the log without these frames
+		// One of them was merged, unless a recovery has continued the log without these frames.
+		return nil, (o.Gaps || s.gaps) && !s.repaired() && len(o.damage) == 0
 	}
 	archivesOwn := options.Archive && !s.archived
 	return nil, o.betterThan(s) || !archivesOwn && len(o.damage) == 0
@@ -228,9 +229,7 @@ func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err err
 			}
 			continue
 		}
-		if old != nil {
-			replaced = append(replaced, old)
-		}
+		replaced = append(replaced, old...)
 		e, damage := o.segmentEntry, slices.Clone(o.damage)
 		e.ID = l.manifest.NextSegment
 		l.manifest.NextSegment++
@@ -254,16 +253,9 @@ func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err err
 	if err != nil {
 		return nil, err
 	}
-	next := slices.DeleteFunc(slices.Concat(l.inArchive(), added), func(s *segment) bool { return slices.Contains(replaced, s) })
-	slices.SortFunc(next, func(a, b *segment) int { return cmp.Compare(a.firstIndex, b.firstIndex) })
-	leaving := l.archiveDeleting
-	l.archiveDeleting = slices.Concat(leaving, replaced)
-	if err := l.writeArchive(next); err != nil { // ARCHIVE may be on disk anyway, so the files stay until the next start
-		l.archiveDeleting = leaving
+	if err := l.changeArchive(added, replaced); err != nil { // the files stay until the next start
 		return nil, err
 	}
 	l.deleting = slices.DeleteFunc(l.deleting, func(s *segment) bool { return slices.Contains(added, s) })
-	l.unmoved = slices.DeleteFunc(l.unmoved, func(s *segment) bool { return slices.Contains(replaced, s) })
-	l.store.noteError(dropAll(replaced))
 	return added, l.writeManifest()
 }
