@@ -32,9 +32,6 @@ func (s openSegment) recordDamage(err error) error {
 		return err
 	}
 	from, at, ferr := s.floor(index.ByPos, uint64(odd.before))
-	if at < 0 {
-		from = index.Entry{Offset: s.base, Index: s.firstIndex}
-	}
 	if ferr == nil {
 		_, at, ferr = s.floor(index.ByPos, uint64(odd.pos))
 	}

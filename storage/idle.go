@@ -116,7 +116,7 @@ func (l *Log) markClean() error {
 	if l.active == nil && !l.unclean() {
 		return nil
 	}
-	if err := l.syncLocked(); err != nil {
+	if err := l.flushAndReport(); err != nil {
 		return err
 	}
 	if err := l.openActive(); err != nil {

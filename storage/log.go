@@ -361,8 +361,8 @@ func (l *Log) reportDurable() {
 //
 // Errors: ErrFailed, ErrClosed, the context's.
 func (l *Log) Sync(ctx context.Context) error {
-	l.mu.Lock()
-	closed, end := l.closed, l.Written().Index
+	l.mu.Lock() // waits for a running append
+	closed := l.closed
 	l.mu.Unlock()
 	if closed {
 		return ErrClosed
@@ -370,19 +370,8 @@ func (l *Log) Sync(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := l.flushAndReport(); err != nil || l.Durable().Index >= end {
-		return err
-	}
-	l.mu.Lock() // a truncation has invalidated the flush
-	defer l.mu.Unlock()
-	if l.closed {
-		return ErrClosed
-	}
-	return l.syncLocked()
+	return l.flushAndReport()
 }
-
-// syncLocked flushes on the caller's goroutine; mu is held, so the written end cannot move.
-func (l *Log) syncLocked() error { return l.flushAndReport() }
 
 // flushAndReport flushes on the caller's goroutine, which may hold locks.
 func (l *Log) flushAndReport() error {
@@ -409,7 +398,7 @@ func (l *Log) Close() error {
 	if l.closed {
 		return ErrClosed
 	}
-	err := l.syncLocked()
+	err := l.flushAndReport()
 	if state, _ := l.State(); err == nil && state == protocol.PartitionOK && l.active == nil && l.unclean() {
 		err = l.openActive() // recovered and not appended to: the next start need not scan it again
 	}

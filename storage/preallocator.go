@@ -67,12 +67,9 @@ func (z *preallocator) close() {
 	z.worker.Wait()
 }
 
-// preallocate takes one preallocation step in seg, if it is still the last segment. The caller ignores a full disk, which
-// an append reports if it is affected.
+// preallocate takes one preallocation step in seg, whose Space is paused unless it is active. The caller ignores a full
+// disk, which an append reports if it is affected.
 func (v view) preallocate(seg *segment) error {
-	if seg != v.written.seg {
-		return nil
-	}
 	s, ok := v.acquireOpen(seg)
 	if !ok {
 		return nil

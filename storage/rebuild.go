@@ -123,7 +123,7 @@ func checkIndexAgainst(f vfs.File, x *index.Index, size int64, damage []Damage) 
 }
 
 // floor is Index.Floor for readers, which do not hold the append lock. It verifies the entry's block and the frame after
-// it, whose headers the caller may then follow.
+// it, whose headers the caller may then follow. Without such an entry, it returns the start of s and the ordinal -1.
 func (s openSegment) floor(c index.Column, v uint64) (index.Entry, int, error) {
 	if s.unverified.Load() != nil {
 		e, at, err := s.lookup(c, v)
@@ -143,6 +143,7 @@ func (s openSegment) lookup(c index.Column, v uint64) (index.Entry, int, error) 
 	if at >= 0 {
 		s.log.store.count.indexHits.Add(1)
 	} else {
+		e = s.lastOf(nil)
 		s.log.store.count.indexMisses.Add(1)
 	}
 	if !errors.Is(err, index.ErrFault) {
@@ -151,7 +152,7 @@ func (s openSegment) lookup(c index.Column, v uint64) (index.Entry, int, error) 
 	if err := s.replaceUnreadableIndex(err); err != nil {
 		return index.Entry{}, 0, err
 	}
-	return s.index.Floor(c, v)
+	return s.lookup(c, v)
 }
 
 // flagged is Index.Flagged for readers, with the same retry as lookup.

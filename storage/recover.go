@@ -478,15 +478,12 @@ func (r *recovery) scanTail(s *segment) error {
 	}
 	if torn != nil {
 		err := r.quarantineTail(s, sc, *torn)
-		if err == nil {
-			err = r.cutIndex(s, torn.Pos)
-		}
 		if vfs.NoSpace(err) {
 			r.readOnly("the disk is full: cannot quarantine %d bytes after the last valid frame", r.report.TornBytes)
 			r.report.TornBytes, r.report.TornFrames = 0, 0
 			return nil
 		}
-		if err == nil && r.report.TornFrames > 0 { // the block flags include those of the removed frames
+		if err == nil && r.report.TornFrames > 0 { // the index includes the removed frames
 			err = r.reindex(s, scanned.kept, keep.pos)
 		}
 		if err != nil {
@@ -585,18 +582,4 @@ func (r *recovery) quarantineTail(s *segment, sc *scan.Scan, h scan.Hole) (err e
 	left := slices.DeleteFunc(slices.Clone(s.damaged()), func(d Damage) bool { return d.Pos >= h.Pos })
 	s.damage.Store(&left)
 	return nil
-}
-
-// cutIndex drops the entries of the rebuilt index from pos on.
-func (r *recovery) cutIndex(s *segment, pos int64) error {
-	x, err := s.place().Open(r.files[s.walName()], true)
-	if err != nil { // it could not be written; the first reader builds it
-		r.log.store.noteError(ignoreMissing(r.log.fs.Remove(s.idxName())))
-		return nil
-	}
-	at := -1
-	if pos > 0 {
-		_, at, err = x.Floor(index.ByPos, uint64(pos-1))
-	}
-	return errors.Join(err, x.Cut(at+1), x.Close())
 }

@@ -86,12 +86,9 @@ func (r *FrameReader) walk(v view, from, to uint64, visit func(protocol.Frame) b
 
 // walkCompacted is Walk in a compacted segment.
 func walkCompacted(s openSegment, from, to uint64, visit func(protocol.Frame) bool) (last uint64, err error) {
-	start, at, err := s.floor(index.ByIndex, from)
+	start, _, err := s.floor(index.ByIndex, from)
 	if err != nil {
 		return 0, err
-	}
-	if at < 0 {
-		start.Pos = 0
 	}
 	end := s.end
 	w := window.New(s.file, end.size)

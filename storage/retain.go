@@ -126,17 +126,9 @@ func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 		l.replica.noteTrim(min(offset, l.Visible().Offset))
 	}
 	list := l.segments()
-	for len(list) > t.Segments+1 {
-		e := list[t.Segments].sealed.Load()
-		if e.Offset > offset || e.Index >= keep {
-			break
-		}
-		t.Segments++
-		t.Bytes += e.size
-		t.Index = e.Index
-	}
-	if t.Segments > 0 {
-		t.Start = list[t.Segments].base
+	t.Segments = leading(list[:max(0, len(list)-1)], func(e End) bool { return e.Offset <= offset && e.Index < keep })
+	if removed := list[:t.Segments]; len(removed) > 0 {
+		t.Start, t.Bytes, t.Index = list[t.Segments].base, sizeOfSealed(removed), removed[t.Segments-1].sealed.Load().Index
 	}
 	if !look {
 		t.Segments, err = l.dropFront(t.Segments, false)
@@ -145,8 +137,8 @@ func (l *Log) Trim(offset, keep uint64, look bool) (t Trimmed, err error) {
 		t.Start, t.Segments, t.Bytes, t.Index = end.Offset, t.Segments+1, t.Bytes+end.pos, end.Index
 	}
 	archive, n := l.inArchive(), 0
-	for err == nil && n < len(archive) && archive[n].sealed.Load().Offset <= offset {
-		n++
+	if err == nil {
+		n = leading(archive, func(e End) bool { return e.Offset <= offset })
 	}
 	if !look && err == nil {
 		n, err = l.dropArchived(n)
@@ -217,11 +209,7 @@ func (l *Log) dropFront(n int, save bool) (removed int, err error) {
 		return 0, err
 	}
 	l.files.Store(next)
-	for _, s := range old[:n] {
-		if e := s.sealed.Load(); e != nil {
-			l.dropped.Add(e.size)
-		}
-	}
+	l.dropped.Add(sizeOfSealed(old[:n]))
 	l.moveToArchive(l.archivedOf(old[:n]))
 	err = dropAll(gone)
 	l.store.count.removed.Add(uint64(n))

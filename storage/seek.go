@@ -45,12 +45,9 @@ func (v view) seekIn(seg *segment, offset uint64) (Cursor, error) {
 		return Cursor{}, err
 	}
 	defer s.release()
-	e, at, err := s.floor(index.ByOffset, offset)
+	e, _, err := s.floor(index.ByOffset, offset)
 	if err != nil {
 		return Cursor{}, err
-	}
-	if at < 0 {
-		e = index.Entry{Offset: s.base, Index: s.firstIndex}
 	}
 	if c, ok := s.damagedAt(offset); ok { // found by the lookup
 		return c, nil

@@ -115,7 +115,7 @@ func (l *Log) leaveJournal() error {
 	if j == nil || !j.Holds(l.generation) {
 		return nil
 	}
-	if err := l.syncLocked(); err != nil {
+	if err := l.flushAndReport(); err != nil {
 		return err
 	}
 	if err := l.store.journal.failIfFatal(l, j.Forget(l.dir)); err != nil {

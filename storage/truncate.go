@@ -92,14 +92,11 @@ func (l *Log) checkUncommitted(s openSegment, index uint64) error {
 //
 // Errors: *CorruptError if that position lies inside known damage; those of the disk.
 func (s openSegment) markBefore(want uint64) (m mark, err error) {
-	m = mark{End: End{s.base, s.firstIndex - 1}, seg: s.segment}
-	e, at, err := s.floor(index.ByIndex, want-1)
+	e, _, err := s.floor(index.ByIndex, want-1)
 	if err != nil {
 		return m, err
 	}
-	if at >= 0 {
-		m.Offset, m.Index, m.pos = e.Offset, e.Index-1, e.Pos
-	}
+	m = mark{End: End{e.Offset, e.Index - 1}, seg: s.segment, pos: e.Pos}
 	h := headerWalker{file: s.file, pos: m.pos, limit: s.end.size, damage: s.damaged()}
 	defer h.release()
 	for m.Index+1 < want && h.next() {

@@ -128,10 +128,7 @@ func (l *Log) put(entries []Entry, end mark, size int64, how stamping, sync bool
 // prepareTail makes the active segment ready for size more bytes, rolling it if necessary, and returns the position at
 // which to write them.
 func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
-	if l.closed {
-		return mark{}, ErrClosed
-	}
-	if _, err := l.State(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return mark{}, err
 	}
 	if err := l.openActive(); err != nil {
@@ -310,7 +307,7 @@ func (l *Log) createWal(name string) (vfs.File, error) {
 func (l *Log) roll() error {
 	defer l.prepared(l.store.opts.Now())
 	s, end := l.active, l.writtenMark()
-	flushes := []func() error{l.syncLocked, func() error { return l.syncIndex(end.pos) }}
+	flushes := []func() error{l.flushAndReport, func() error { return l.syncIndex(end.pos) }}
 	errs := parallel.Errors(flushes, l.store.opts.ParallelSyncs, func(flush func() error) error { return flush() })
 	if errs[0] != nil {
 		return errs[0]
