@@ -61,7 +61,13 @@ func TestTheHoldOfAStandaloneBrokerMovesForwardButNotBack(t *testing.T) {
 	for _, run := range []struct {
 		hold, heldAt string
 		level        meta.Level
-	}{{"0.3.0", "0.3.0", 2}, {"0.4.0", "0.4.0", 3}, {"0.3.0", "0.4.0", 3}, {"0.5.0", "0.5.0", 4}, {"0.4.0", "0.5.0", 4}, {"0.6.0", "0.6.0", 5}, {"0.5.0", "0.6.0", 5}} {
+	}{
+		{"0.3.0", "0.3.0", 2},
+		{"0.4.0", "0.4.0", 3}, {"0.3.0", "0.4.0", 3},
+		{"0.5.0", "0.5.0", 4}, {"0.4.0", "0.5.0", 4},
+		{"0.6.0", "0.6.0", 5}, {"0.5.0", "0.6.0", 5},
+		{"0.7.0", "0.7.0", 6}, {"0.6.0", "0.7.0", 6},
+	} {
 		b, err := broker.Open(broker.Options{FS: disk, Now: func() int64 { return 1 }, Upkeep: -1, UpgradeHold: run.hold})
 		require.NoError(t, err)
 		require.NoError(t, seam.Of(b).RequireLevel(run.level))

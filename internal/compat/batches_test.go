@@ -28,18 +28,20 @@ func requireKafkaHeaders(t *testing.T, offset uint64, got protocol.Headers) {
 }
 
 func TestStoredKafkaBatchesOpenWhole(t *testing.T) {
-	eachArchive(t, "0.6.0", "batches", func(t *testing.T, dir string) { requireKafkaBatches(t, dir, 5) })
+	eachArchiveWithRelease(t, "0.6.0", "batches", func(t *testing.T, r Release, dir string) {
+		requireKafkaBatches(t, dir, formatsOf(r).node, formatsOf(r).node)
+	})
 	testenv.Run(t, func(t *testing.T) {
 		dir := unpack(t, "batches")
 		afterStop(t, dir)
-		requireKafkaBatches(t, dir, 1)
+		requireKafkaBatches(t, dir, 1, 5)
 	})
 }
 
-func requireKafkaBatches(t *testing.T, dir string, format int) {
+func requireKafkaBatches(t *testing.T, dir string, format, restoredFormat int) {
 	stored, restored := filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))
 	requireSound(t, stored, format)
-	requireSound(t, restored, 5)
+	requireSound(t, restored, restoredFormat)
 	for _, data := range []string{stored, restored} {
 		layouts := storedLayouts(t, data)
 		require.Contains(t, layouts, protocol.LayoutLZ4Sparse)

@@ -176,9 +176,10 @@ END`,
 
 func TestSDKWorkersOfTheReleaseKeepAFilter(t *testing.T) {
 	binary := system.Binary(t)
+	lastWithoutFilters := releasesSince("0.6.0")[0]
 	for language, script := range releasedWorkers {
 		t.Run(language, func(t *testing.T) {
-			dir := checkOutClients(t, newest)
+			dir := checkOutClients(t, lastWithoutFilters)
 			broker, err := launch(binary, dir, append(apiFlags, "--auth", "off")...)
 			require.NoError(t, err)
 			defer func() { require.NoError(t, broker.stop()) }()

@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -35,7 +36,8 @@ type fixture struct {
 	killed   bool // otherwise stopped
 	features bool // featureclient ran twice
 	since030 bool // so did since030 of the script
-	since060 bool // its backup has format 4
+
+	formats formats // of its release
 }
 
 var (
@@ -54,7 +56,7 @@ var (
 func fixturesSince030(names ...string) (list []fixture) {
 	for _, r := range releasesSince("0.3.0") {
 		for _, name := range names {
-			f := fixture{name: r.Version + "/" + name, format: 4, killed: name != "clean", features: true, since030: true, since060: r.Since("0.6.0")}
+			f := fixture{name: r.Version + "/" + name, format: 4, killed: name != "clean", features: true, since030: true, formats: formatsOf(r)}
 			if name != "cluster" {
 				f.format = standaloneFormat(r, 4)
 			}
@@ -64,14 +66,26 @@ func fixturesSince030(names ...string) (list []fixture) {
 	return list
 }
 
-// standaloneFormat returns the format of NODE that a release gives to a standalone broker or a restored directory.
-// Before 0.6.0, it was the oldest one that the features in use allowed.
-func standaloneFormat(r Release, ofFeatures int) int {
-	if r.Since("0.6.0") {
-		return 5
-	}
-	return ofFeatures
+// formats are those that a release writes once its upgrade is complete.
+type formats struct {
+	node    int // of NODE in a standalone broker's or a restored directory
+	cluster int // of CLUSTER
+	backup  int
 }
+
+// formatsOf returns zeros for a release before 0.6.0, which wrote the oldest formats that the features in use allowed.
+func formatsOf(r Release) formats {
+	switch {
+	case r.Since("0.7.0"):
+		return formats{node: 6, cluster: 4, backup: 5}
+	case r.Since("0.6.0"):
+		return formats{node: 5, cluster: 3, backup: 4}
+	}
+	return formats{}
+}
+
+// standaloneFormat returns the format of NODE that a release gives to a standalone broker or a restored directory.
+func standaloneFormat(r Release, ofFeatures int) int { return cmp.Or(formatsOf(r).node, ofFeatures) }
 
 // eachArchive runs a test on an unpacked archive of each release since a version, just after it was written.
 func eachArchive(t *testing.T, since, name string, test func(t *testing.T, dir string)) {
@@ -420,8 +434,8 @@ func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 func TestBackupsOfTheReleaseRestore(t *testing.T) {
 	for _, f := range backupFixtures {
 		format, nodeFormat := 2, 4
-		if f.since060 {
-			format, nodeFormat = 4, 5
+		if f.formats != (formats{}) {
+			format, nodeFormat = f.formats.backup, f.formats.node
 		} else if slices.Contains(clusterFixtures, f) {
 			format = 3
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// workFilteredQueueWithRelease uses a filtered queue with a released command, which knows no filters.
+// workFilteredQueueWithRelease uses a filtered queue with a released command. Before 0.7.0, that knows no filters.
 func workFilteredQueueWithRelease(t *testing.T, old string) {
 	dir, today := t.TempDir(), system.Binary(t)
 	broker, err := startServer(today, dir)

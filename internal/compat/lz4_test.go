@@ -22,8 +22,8 @@ func paddedNumbers(from, to int) (values []string) {
 	return values
 }
 
-// storedLayouts returns the layout of each frame in a data directory.
-func storedLayouts(t *testing.T, data string) (layouts []protocol.Layout) {
+// storedFrames returns the frames in the segments of a data directory's topics.
+func storedFrames(t *testing.T, data string) (frames []protocol.Frame) {
 	segments, err := filepath.Glob(filepath.Join(data, "topics", "*", "*", "*.wal"))
 	require.NoError(t, err)
 	for _, name := range segments {
@@ -32,8 +32,16 @@ func storedLayouts(t *testing.T, data string) (layouts []protocol.Layout) {
 		for len(rest) > 0 && rest[0] != 0 {
 			n, err := protocol.CheckStored(rest, protocol.MaxDataFrame)
 			require.NoError(t, err)
-			layouts, rest = append(layouts, protocol.Frame(rest[:n]).Prelude().Layout), rest[n:]
+			frames, rest = append(frames, protocol.Frame(rest[:n])), rest[n:]
 		}
+	}
+	return frames
+}
+
+// storedLayouts returns the layout of each frame in a data directory.
+func storedLayouts(t *testing.T, data string) (layouts []protocol.Layout) {
+	for _, f := range storedFrames(t, data) {
+		layouts = append(layouts, f.Prelude().Layout)
 	}
 	return layouts
 }

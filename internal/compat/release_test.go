@@ -67,9 +67,7 @@ func buildRelease(t *testing.T, r Release) string {
 	if r.Since("0.2.0") {
 		args = append(args, "featureclient")
 	}
-	if r.Since("0.6.0") {
-		args = append(args, "flowclient")
-	}
+	args = append(args, unfinishedClients(r)...)
 	out, err := exec.CommandContext(t.Context(), filepath.Join("testdata", "build-release.sh"), args...).CombinedOutput()
 	require.NoError(t, err, "%s\nThis gate needs git, tar and the commit %s; in a shallow clone run git fetch --unshallow.", out, r.Commit)
 	return filepath.Join(tree, "bin")
@@ -117,9 +115,7 @@ func testReleasedPrograms(t *testing.T, r Release, bin string) {
 		if r.Since("0.2.0") {
 			runFeatureClient(t, bin, dir, broker.Client)
 		}
-		if r.Since("0.6.0") {
-			runFlowClient(t, bin, dir, broker.Client, "1")
-		}
+		leaveUnfinished(t, r, bin, dir, broker.Client, "1")
 	})
 	old := filepath.Join(bin, "millrace")
 	upgrades := r == newest || soak.Enabled()

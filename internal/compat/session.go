@@ -206,6 +206,31 @@ var onlineSince060 = []string{
 	"acl add teller write transaction:teller -o json",
 }
 
+// onlineSince070 follows requestsSince070, with what 0.7.0 added.
+var onlineSince070 = []string{
+	"queues create payments refunds --match type=refund.* --inherit-key --inherit-priority -o json",
+	"produce payments paid -H type:paid -o json",
+	"produce payments refund -H type:refund.full --id refund -o json",
+	"jobs status refunds payments/0@0 -o json",
+	"trace payments/0@0 -o json",
+	"queues show payments refunds -o json",
+	"queues ls payments -o json",
+	"consume payments --queue refunds --match type=other -n 1 -o json",
+	"jobs dead-letter refunds payments --id refund -o json",
+	"queues set payments refunds --match type!=paid -o json",
+	"queues set payments refunds --match none -o json",
+
+	"jobs flows printers prints -o json",
+	"jobs cancel printers prints/0@0 -o json",
+	"jobs flow printers prints/0@0 -o json",
+	"dlq ls prints -o json",
+	"dlq redrive prints --yes -o json",
+
+	"acl add teller kafka:read,describe-configs topic:payments -o json",
+	"acl check teller describe topic:payments -o json",
+	"acl add teller write certificate:shop -o json",
+}
+
 // onMemberSince040 follows onMember.
 var onMemberSince040 = []string{
 	"topics restore replicated cluster.tar -o json",
@@ -322,6 +347,11 @@ func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
 	}
 	if r.Since("0.6.0") {
 		if err := s.flowsAndTransactions(broker, cli); err != nil {
+			return err
+		}
+	}
+	if r.Since("0.7.0") {
+		if err := errors.Join(s.requests(broker.API, requestsSince070), s.commands(cli, onlineSince070)); err != nil {
 			return err
 		}
 	}

@@ -155,6 +155,26 @@ var requestsSince060 = []string{
 	`GET /topics/transfers/open-transactions`,
 }
 
+// requestsSince070 uses the route and the fields that 0.7.0 added. It leaves an open batch with a dead part.
+var requestsSince070 = []string{
+	`POST /topics {"name":"payments"}`,
+	`POST /topics {"name":"prints"}`,
+	`POST /topics {"name":"prints.dlq"}`,
+	`POST /topics/prints/queues {"name":"printers","match":"type=order","settings":{"inherit_key":true}}`,
+	`POST /topics/prints/messages?key=tenant&header=type:order poster`,
+	`POST /topics/prints/messages?header=type:other ignored`,
+	`GET /topics/prints/queues/printers/job?partition=0&offset=1`,
+	`POST /topics/prints/queues/printers/receive {"match":"type=other"}`,
+	`POST /topics/prints/queues/printers/receive {"max":1,"wait":"30s","match":"type=order"}`,
+	`POST /topics/prints/queues/printers/ack {"receipts":["RECEIPT"],"batch":{"parts":[{"value":"a"},{"value":"b"}],"callback":{"value":"frame"}}}`,
+	`POST /topics/prints/queues/printers/receive {"max":1,"wait":"30s"}`,
+	`POST /topics/prints/queues/printers/dead {"receipts":["RECEIPT"],"reason":"smudged"}`,
+	`GET /topics/prints/queues/printers/job?partition=0&offset=2&wait=30s`,
+	`GET /topics/prints/queues/printers/job/parts?partition=0&offset=0&unfinished_first=true`,
+	`GET /topics/prints/queues/printers/flows`,
+	`PATCH /topics/prints/queues/printers {"match":"type=order,reprint"}`,
+}
+
 // memberRequests are the routes that need a cluster. NODE stands for the member's client address.
 var memberRequests = []string{`GET /cluster`, `POST /cluster/transfer {"topic":"replicated","partition":0,"to":"NODE"}`}
 

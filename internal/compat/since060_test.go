@@ -76,11 +76,11 @@ func requireUnfinishedFiles(t *testing.T, data string, format int) {
 }
 
 func TestUnfinishedWorkOfTheReleaseContinues(t *testing.T) {
-	eachArchive(t, "0.6.0", "unfinished", func(t *testing.T, dir string) {
-		requireUnfinishedFiles(t, filepath.Join(dir, "data"), 5)
+	eachArchiveWithRelease(t, "0.6.0", "unfinished", func(t *testing.T, r Release, dir string) {
+		requireUnfinishedFiles(t, filepath.Join(dir, "data"), formatsOf(r).node)
 		b := openFixture(t, dir)
 		for _, round := range storedRounds {
-			unfinished{t, b.Client(admin), round}.finish()
+			unfinished{t, r, b.Client(admin), round}.finish()
 			requireTeller(t, b.Client, round)
 		}
 		require.Empty(t, b.Broker.Health().Findings)
@@ -88,31 +88,34 @@ func TestUnfinishedWorkOfTheReleaseContinues(t *testing.T) {
 }
 
 func TestOpenTransactionsOfTheReleaseTimeOut(t *testing.T) {
-	eachArchive(t, "0.6.0", "unfinished", func(t *testing.T, dir string) {
+	eachArchiveWithRelease(t, "0.6.0", "unfinished", func(t *testing.T, r Release, dir string) {
 		b := openFixture(t, dir)
 		b.Restart(true) // on what today's broker has written
 		b.Advance(time.Hour)
 		for _, round := range storedRounds {
-			u := unfinished{t, b.Client(admin), round}
+			u := unfinished{t, r, b.Client(admin), round}
 			u.finishTransfers("committed", "behind")
 			u.requireTransactions(map[string]string{"open": "aborted", "abandoned": "aborted"})
 			u.finishFlows()
+			if u.hasFilters() {
+				u.finishFiltered(false)
+			}
 		}
 	})
 }
 
 func TestUnfinishedWorkOfTheReleaseContinuesInACluster(t *testing.T) {
-	eachArchive(t, "0.6.0", "unfinished-cluster", func(t *testing.T, dir string) {
-		for name, format := range map[string]int{"data": 5, "data2": 4, "data3": 4} { // the first was standalone
+	eachArchiveWithRelease(t, "0.6.0", "unfinished-cluster", func(t *testing.T, r Release, dir string) {
+		for name, format := range map[string]int{"data": formatsOf(r).node, "data2": 4, "data3": 4} { // the first was standalone
 			data := filepath.Join(dir, name)
 			requireUnfinishedFiles(t, data, format)
-			require.Regexp(t, "^millrace cluster 3 ", firstLine(t, data, "CLUSTER"))
+			require.Regexp(t, fmt.Sprintf("^millrace cluster %d ", formatsOf(r).cluster), firstLine(t, data, "CLUSTER"))
 		}
 		c := openCluster(t, dir)
 		c.Nodes[0].Kill()
 		c.Settle()
 		for _, round := range storedRounds {
-			unfinished{t, c.Client(admin), round}.finish()
+			unfinished{t, r, c.Client(admin), round}.finish()
 			requireTeller(t, c.Client, round)
 		}
 	})
@@ -122,16 +125,16 @@ func TestBackupsOfUnfinishedWorkRestore(t *testing.T) {
 	for _, archive := range []string{"unfinished", "unfinished-cluster"} {
 		for source, rounds := range map[string][]string{"backup.tar": storedRounds, "data.store": storedRounds, "data.store --at 1/1": storedRounds[:1]} {
 			t.Run(archive+"/"+source, func(t *testing.T) {
-				eachArchive(t, "0.6.0", archive, func(t *testing.T, dir string) {
-					requireBackupFormat(t, filepath.Join(dir, "backup.tar"), 4)
+				eachArchiveWithRelease(t, "0.6.0", archive, func(t *testing.T, r Release, dir string) {
+					requireBackupFormat(t, filepath.Join(dir, "backup.tar"), formatsOf(r).backup)
 					args := strings.Fields(source)
 					data := restore(t, filepath.Join(dir, args[0]), args[1:]...)
-					requireSound(t, data, 5)
+					requireSound(t, data, formatsOf(r).node)
 					requireChunks(t, data, "topics/reports-0.*/0")
 					require.Len(t, glob(t, data, "topics", "transfers-*"), len(rounds))
 					c := testenv.Start(t, brokertest.Options{Dir: data}).Client()
 					for _, round := range rounds {
-						unfinished{t, c, round}.finishRestored()
+						unfinished{t, r, c, round}.finishRestored()
 					}
 				})
 			})
@@ -146,12 +149,12 @@ const (
 )
 
 func TestChunkedCheckpointsOfTheReleaseOpenWhole(t *testing.T) {
-	eachArchive(t, "0.6.0", "chunks", func(t *testing.T, dir string) {
+	eachArchiveWithRelease(t, "0.6.0", "chunks", func(t *testing.T, r Release, dir string) {
 		data := filepath.Join(dir, "data")
 		for _, log := range []string{"topics/ids.*/0", "topics/delays.*/0", "meta"} {
 			requireChunks(t, data, log)
 		}
-		requireSound(t, data, 5)
+		requireSound(t, data, formatsOf(r).node)
 		testenv.Sleep(2 * time.Hour) // the delays are due
 		cluster := clustertest.New(t, clustertest.Options{})
 		cluster.NewNodeWith(data).Start()

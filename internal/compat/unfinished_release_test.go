@@ -16,6 +16,7 @@ import (
 // release without transactional producers and flows.
 type carriedWork struct {
 	t       *testing.T
+	release Release
 	c       *client.Client
 	node    *nodeProcess // its directory has the password
 	old     string       // the release's binary
@@ -28,7 +29,7 @@ type carriedWork struct {
 const carriedTopic = "carried"
 
 func carryWork(t *testing.T, r Release, old string, node *nodeProcess, c *client.Client) *carriedWork {
-	w := &carriedWork{t: t, c: c, node: node, old: old, enabled: r.Since("0.6.0")}
+	w := &carriedWork{t: t, release: r, c: c, node: node, old: old, enabled: r.Since("0.6.0")}
 	if w.enabled {
 		p, err := c.NewTransactionalProducer(t.Context(), "carrier", client.TransactionTimeout(time.Hour))
 		require.NoError(t, err)
@@ -38,12 +39,12 @@ func carryWork(t *testing.T, r Release, old string, node *nodeProcess, c *client
 	return w
 }
 
-// leave runs a round of the release's flowclient, and adds a user with a rule.
+// leave runs a round of the release's flowclient and filterclient, and adds a user with a rule.
 func (w *carriedWork) leave(round string) {
 	if !w.enabled {
 		return
 	}
-	runFlowClient(w.t, filepath.Dir(w.old), w.node.dir, w.node.Client, round)
+	leaveUnfinished(w.t, w.release, filepath.Dir(w.old), w.node.dir, w.node.Client, round)
 	w.node.command(w.t, w.old, "user add teller-"+round+" --new-password password", true)
 	w.node.command(w.t, w.old, "acl add teller-"+round+" write transaction:"+round, true)
 	_, err := w.tx.Send(w.t.Context(), client.Message{Topic: carriedTopic, Value: []byte(round)})
@@ -56,7 +57,7 @@ func (w *carriedWork) finish(round string) {
 	if !w.enabled {
 		return
 	}
-	unfinished{w.t, w.c, round}.finish()
+	unfinished{w.t, w.release, w.c, round}.finish()
 	w.node.command(w.t, w.old, "acl check teller-"+round+" write transaction:"+round, true)
 }
 
@@ -80,14 +81,27 @@ func (w *carriedWork) finishBackup(source, round string) {
 	restored.start(w.t, w.old, "127.0.0.1:0", "")
 	c, err := client.Open(w.t.Context(), restored.Client)
 	require.NoError(w.t, err)
-	unfinished{w.t, c, round}.finishRestored()
+	unfinished{w.t, w.release, c, round}.finishRestored()
 	require.NoError(w.t, c.Close())
 	require.NoError(w.t, restored.stop())
 }
 
-// runFlowClient runs a round of testdata/flowclient.
-func runFlowClient(t *testing.T, bin, dir, addr, round string) {
-	got, err := run(filepath.Join(bin, "flowclient"), dir, nil, "", addr, adminPassword, round)
-	require.NoError(t, err)
-	require.Zero(t, got.exit, got.stderr)
+// unfinishedClients returns the programs in testdata with which a release leaves unfinished work.
+func unfinishedClients(r Release) (names []string) {
+	if r.Since("0.6.0") {
+		names = append(names, "flowclient")
+	}
+	if r.Since("0.7.0") {
+		names = append(names, "filterclient")
+	}
+	return names
+}
+
+// leaveUnfinished runs a round of those programs, which are in the directory bin.
+func leaveUnfinished(t *testing.T, r Release, bin, dir, addr, round string) {
+	for _, name := range unfinishedClients(r) {
+		got, err := run(filepath.Join(bin, name), dir, nil, "", addr, adminPassword, round)
+		require.NoError(t, err)
+		require.Zero(t, got.exit, got.stderr)
+	}
 }

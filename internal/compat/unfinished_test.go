@@ -15,11 +15,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// unfinished is the work that one round of testdata/flowclient has left. Its methods run in virtual or in real time.
+// unfinished is the work that one round of a release's testdata/flowclient and filterclient has left. Its methods run in
+// virtual or in real time.
 type unfinished struct {
-	t     *testing.T
-	c     *client.Client
-	round string
+	t       *testing.T
+	release Release
+	c       *client.Client
+	round   string
 }
 
 // The jobs that flowclient leaves in the topic albums.
@@ -39,6 +41,11 @@ func (u unfinished) finish() {
 	u.finishTransfers("committed", "open", "behind")
 	u.finishFlows()
 	u.requireSchedules()
+	if u.hasFilters() {
+		u.commit("cashier")
+		u.finishFiltered(true)
+		u.finishDeadSteps()
+	}
 }
 
 // finishRestored is finish after a restore, which aborts the open transactions.
@@ -46,6 +53,10 @@ func (u unfinished) finishRestored() {
 	u.finishTransfers("committed", "behind")
 	u.finishFlows()
 	u.requireSchedules()
+	if u.hasFilters() {
+		u.finishFiltered(false)
+		u.finishDeadSteps()
+	}
 }
 
 func (u unfinished) requireTransactions(states map[string]string) {

@@ -33,7 +33,8 @@ const (
 // upgrade replaces the brokers of a release one at a time, behind a gateway of each version. Before and after each
 // step, each gateway continues a Kafka group, a share group if the release has them, and deletes an SQS message where
 // the other one left off. A held upgrade and the way back come first: franz-go sends commit metadata, which release
-// 0.3.0 could not read. If the release has transactions, each gateway has one open during every step.
+// 0.3.0 could not read. If the release has transactions, each gateway has one open during every step. If it has
+// Kafka's ACLs, each gateway adds a user at every step, whom the other one logs in after the next.
 func upgrade(t *testing.T, r compat.Release, old, current programs, size int) {
 	nodes := startBrokers(t, old.broker, size)
 	released, todays := connect(t, old.gateway, nodes), connect(t, current.gateway, nodes)
@@ -60,7 +61,17 @@ func upgrade(t *testing.T, r compat.Release, old, current programs, size int) {
 		readerOf[todays.startTransactions("todays")] = released
 	}
 	var unread []string
+	var addedFor map[clients]string // the user that the other gateway has added
 	takeTurns := func(step int) {
+		if r.Since("0.7.0") {
+			for g, user := range addedFor {
+				g.requireUser(user)
+			}
+			addedFor = map[clients]string{
+				todays:   released.addUser(fmt.Sprint("released-", step)),
+				released: todays.addUser(fmt.Sprint("todays-", step)),
+			}
+		}
 		for transactions, reader := range readerOf {
 			transactions.step(reader)
 		}

@@ -60,18 +60,33 @@ func TestShareGroupOfTheReleaseOpensWhole(t *testing.T) {
 		for _, source := range []string{"data", "data.tar", "member", "member.tar"} {
 			t.Run(r.Version+"/"+source, func(t *testing.T) {
 				testenv.Run(t, func(t *testing.T) {
-					dir := t.TempDir()
-					require.NoError(t, compat.Unpack("../../../internal/compat/testdata/"+r.Version+"/share.tar.gz", dir))
-					text, err := os.ReadFile(filepath.Join(dir, "stopped"))
-					require.NoError(t, err)
-					stopped, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(text)))
-					require.NoError(t, err)
-					testenv.Sleep(time.Until(stopped) + time.Second)
+					dir := unpackStored(t, r, "share")
 					requireStoredShareGroup(t, startOnStored(t, filepath.Join(dir, source)))
 				})
 			})
 		}
 	}
+}
+
+// unpackStored returns the directory of a release's archive, and sets the time to one second after it was written.
+func unpackStored(t *testing.T, r compat.Release, archive string) string {
+	dir := t.TempDir()
+	require.NoError(t, compat.Unpack("../../../internal/compat/testdata/"+r.Version+"/"+archive+".tar.gz", dir))
+	text, err := os.ReadFile(filepath.Join(dir, "stopped"))
+	require.NoError(t, err)
+	stopped, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(text)))
+	require.NoError(t, err)
+	testenv.Sleep(time.Until(stopped) + time.Second)
+	return dir
+}
+
+// restoreStored restores a backup into a new data directory, and returns that.
+func restoreStored(t *testing.T, archive string) string {
+	data := filepath.Join(t.TempDir(), "data")
+	var out strings.Builder
+	world := cli.World{Stdout: &out, Stderr: &out, Now: time.Now}
+	require.Zero(t, cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", archive, data}, world), out.String())
+	return data
 }
 
 // startOnStored serves the directory of a standalone broker, that of a cluster's only member, or a backup.
@@ -83,11 +98,7 @@ func startOnStored(t *testing.T, source string) *env {
 		c.Settle()
 		return inFrontOf(t, c, 1)
 	case filepath.Ext(source) == ".tar":
-		data := filepath.Join(t.TempDir(), "data")
-		var out strings.Builder
-		world := cli.World{Stdout: &out, Stderr: &out, Now: time.Now}
-		require.Zero(t, cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", source, data}, world), out.String())
-		source = data
+		source = restoreStored(t, source)
 	}
 	return start(t, brokertest.Options{Dir: source})
 }

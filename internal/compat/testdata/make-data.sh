@@ -535,9 +535,12 @@ store_points() {
 	[ "$members" -eq 0 ] || m backup "$dirs" survivor.tar --survivor
 }
 
-# unfinished_round NUMBER: runs flowclient, and adds a user who may use one transactional ID.
+# unfinished_round NUMBER: runs flowclient and filterclient, and adds a user who may use one transactional ID.
 unfinished_round() {
 	"$work/bin/flowclient" "$MILLRACE_ADDR" admin-fixture-password "$1"
+	if since 0.7.0; then
+		"$work/bin/filterclient" "$MILLRACE_ADDR" admin-fixture-password "$1"
+	fi
 	m user add "teller-$1" --new-password app.password
 	m acl add "teller-$1" write "transaction:till-$1"
 	settle
@@ -557,6 +560,9 @@ store_unfinished() {
 		dirs="data data2 data3"
 	fi
 	start
+	if since 0.7.0 && [ "$members" -gt 0 ]; then
+		snapshots # they have the filters of round 0
+	fi
 	dirs=data follow 1/1 "$@"
 	unfinished_round 1
 	dirs=data follow 1/2 "$@"
@@ -588,6 +594,70 @@ post_batch() {
 	split -l 1000 --filter "curl -fsS -H Content-Type:application/x-ndjson --data-binary @- http://$(port data api)/v1/topics/$1/batch" >/dev/null
 }
 
+# store_unexamined DIR MEMBERS SIGNAL: stops a broker while a new filter reads a backlog of 200 MB. Every 500th of its
+# 2,000 messages matches. The test fails if the filter has reached the last one; run this again then.
+store_unexamined() {
+	local dirs=$1 members=$2 signal=$3 filler
+	filler=$(printf %0100000d 0)
+	[ "$members" -eq 0 ] || m cluster init --data-dir "$dirs"
+	start
+	m topics create backlog compression=lz4
+	for n in 1 2 3 4; do
+		for _ in $(seq 499); do echo "$filler"; done | m produce backlog -H type:other
+		m produce backlog "match-$n" -H type:wanted
+	done
+	m queues create backlog q --from start --match type=wanted
+	stop "$signal"
+}
+
+# logins_round NUMBER: adds a user with millrace, and one with Kafka's API who has only keys for SCRAM-SHA-512. It gives
+# both of them ACLs, and lets a gateway log the first one in by its certificate.
+logins_round() {
+	m topics create "orders-$1.eu"
+	m topics create "orders-$1.secret"
+	m user add "both-$1" --new-password app.password
+	m user add "gateway-$1"
+	m acl add "gateway-$1" write "certificate:both-$1"
+	kafka_script .confluent "$1" <<'PY'
+import sys
+from confluent_kafka.admin import (AclBinding, AclOperation, AclPermissionType, AdminClient, ResourcePatternType, ResourceType,
+                                   ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion)
+
+n = sys.argv[2]
+admin = AdminClient({"bootstrap.servers": sys.argv[1], "log_level": 3, "security.protocol": "SASL_PLAINTEXT",
+                     "sasl.mechanism": "SCRAM-SHA-256", "sasl.username": "admin", "sasl.password": "admin-fixture-password"})
+keys = UserScramCredentialUpsertion(f"kafka-{n}", ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 8192), b"kafka-fixture-password")
+admin.alter_user_scram_credentials([keys])[f"kafka-{n}"].result()
+
+ALLOW, DENY = AclPermissionType.ALLOW, AclPermissionType.DENY
+LITERAL, PREFIXED = ResourcePatternType.LITERAL, ResourcePatternType.PREFIXED
+acls = [AclBinding(resource, name, pattern, f"User:{user}-{n}", "*", operation, permission)
+        for user, permission, operation, resource, pattern, name in [
+            ("kafka", ALLOW, AclOperation.WRITE, ResourceType.TOPIC, PREFIXED, f"orders-{n}."),
+            ("kafka", ALLOW, AclOperation.DESCRIBE_CONFIGS, ResourceType.TOPIC, PREFIXED, f"orders-{n}."),
+            ("kafka", DENY, AclOperation.WRITE, ResourceType.TOPIC, LITERAL, f"orders-{n}.secret"),
+            ("kafka", ALLOW, AclOperation.READ, ResourceType.GROUP, LITERAL, "billing"),
+            ("kafka", ALLOW, AclOperation.IDEMPOTENT_WRITE, ResourceType.BROKER, LITERAL, "kafka-cluster"),
+            ("both", ALLOW, AclOperation.ALL, ResourceType.TOPIC, LITERAL, f"orders-{n}.eu"),
+            ("both", ALLOW, AclOperation.ALTER_CONFIGS, ResourceType.GROUP, PREFIXED, "bill"),
+            ("both", ALLOW, AclOperation.WRITE, ResourceType.TRANSACTIONAL_ID, LITERAL, "till")]]
+for done in admin.create_acls(acls).values():
+    done.result()
+PY
+	if [ "$1" = 0 ] && [ "$members" -gt 0 ]; then
+		snapshots
+	fi
+}
+
+# store_logins: stores keys for SCRAM-SHA-512 and Kafka's ACLs in a standalone broker, and in the only member of a cluster.
+store_logins() {
+	prepare
+	m user add admin --role admin --new-password admin.password --data-dir member
+	in_two_rounds logins_round data 0 backup data
+	rm data.tar # only the backup of a cluster includes the users
+	in_two_rounds logins_round member 1 cluster backup
+}
+
 # archive NAME: writes NAME.tar.gz.
 archive() {
 	local kind=$1 dirs=data members=0 auth=off
@@ -615,6 +685,12 @@ archive() {
 	*/chunks) store_chunks ;;
 	*/unfinished) store_unfinished 0 backup data ;;
 	*/unfinished-cluster) store_unfinished 3 cluster backup ;;
+	*/unexamined)
+		store_unexamined data 0 TERM
+		store_unexamined member 1 KILL
+		m backup data data.tar
+		;;
+	*/logins) store_logins ;;
 	*/scan-point) store_scan_point ;;
 	*/keys | */share)
 		in_two_rounds "${kind}_round" data 0 backup data
@@ -658,6 +734,10 @@ fi
 if since 0.6.0; then
 	archives+=(batches chunks task-flows unfinished unfinished-cluster)
 	programs+=(flowclient)
+fi
+if since 0.7.0; then
+	archives+=(logins unexamined)
+	programs+=(filterclient)
 fi
 [ $# -eq 0 ] || archives=("$@")
 
