@@ -3,6 +3,7 @@ package broker
 import (
 	"cmp"
 
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
@@ -27,12 +28,13 @@ func levelToRecord(o *Options) (meta.Level, error) {
 	return cmp.Or(hold, meta.CurrentLevel), err
 }
 
-// reserveBytes returns storage.StoreOptions.Reserve. A held upgrade keeps the reserve of release 0.6.0, because the
-// automatic one would refuse publishes on a nearly full disk on which that release accepts them.
+// reserveBytes returns storage.StoreOptions.Reserve. A hold at release 0.6.0 or an older one keeps their fixed reserve,
+// because the automatic one would refuse publishes on a nearly full disk on which they accept them.
 func reserveBytes(o *Options) int64 {
-	const reserveOf060 = 16 << 20
+	const levelOf060, reserveOf060 = 5, 16 << 20
+	release, held := releases.Find(o.UpgradeHold)
 	onDisk := vfs.VolatileSize(o.FS) == 0
-	if o.UpgradeHold != "" && onDisk {
+	if held && release.Level <= levelOf060 && onDisk {
 		return cmp.Or(o.ReserveBytes, reserveOf060)
 	}
 	return o.ReserveBytes
