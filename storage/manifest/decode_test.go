@@ -1,0 +1,58 @@
+package manifest
+
+import (
+	"encoding/json"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/storage/sealed"
+)
+
+// twoSegments returns the JSON of a valid manifest or archive after a change to its segments.
+func twoSegments(t *testing.T, change func(first, second *Segment)) []byte {
+	m := Manifest{NextSegment: 2, Segments: []Segment{
+		{ID: 0, Base: 10, FirstIndex: 5, Sealed: true, Size: 100, EndOffset: 20, EndIndex: 8},
+		{ID: 1, Base: 20, FirstIndex: 9, Sealed: true, Size: 100, EndOffset: 30, EndIndex: 12},
+	}}
+	change(&m.Segments[0], &m.Segments[1])
+	body, err := json.Marshal(&m)
+	require.NoError(t, err)
+	return body
+}
+
+func TestDecodeRefusesImpossibleSegments(t *testing.T) {
+	for name, c := range map[string]struct {
+		change            func(first, second *Segment)
+		manifest, archive bool // whether each accepts it
+	}{
+		"unchanged":           {func(_, _ *Segment) {}, true, true},
+		"unassigned id":       {func(_, s *Segment) { s.ID = 2 }, false, true},
+		"open first segment":  {func(s, _ *Segment) { s.Sealed = false }, false, false},
+		"open last segment":   {func(_, s *Segment) { s.Sealed = false }, true, false},
+		"negative size":       {func(s, _ *Segment) { s.Size = -1 }, false, false},
+		"offsets descend":     {func(_, s *Segment) { s.EndOffset = 19 }, false, false},
+		"indexes descend":     {func(_, s *Segment) { s.EndIndex = 7 }, false, false},
+		"no frames":           {func(_, s *Segment) { s.EndIndex = 8 }, true, false},
+		"index 0":             {func(s, _ *Segment) { s.FirstIndex = 0 }, false, false},
+		"offsets overlap":     {func(_, s *Segment) { s.Base = 19 }, false, false},
+		"indexes overlap":     {func(_, s *Segment) { s.FirstIndex = 8 }, false, false},
+		"offsets are missing": {func(_, s *Segment) { s.Base = 21 }, true, true},
+		"indexes are missing": {func(_, s *Segment) { s.FirstIndex = 10 }, false, true},
+	} {
+		body := twoSegments(t, c.change)
+		require.Equal(t, c.manifest, new(Manifest).Decode(body) == nil, "manifest: %s", name)
+		require.Equal(t, c.archive, new(Archive).Decode(body) == nil, "archive: %s", name)
+	}
+}
+
+func TestDecodeKeepsNothingOfAnEarlierContent(t *testing.T) {
+	m, a := Manifest{Epoch: 1, Closed: new(Closed)}, Archive{Removing: []uint64{1}}
+	require.NoError(t, m.Decode([]byte("{}")))
+	require.NoError(t, a.Decode([]byte("{}")))
+	require.Zero(t, m)
+	require.Zero(t, a)
+	var refused *sealed.Error
+	require.ErrorAs(t, m.Decode([]byte("{")), &refused)
+	require.ErrorAs(t, a.Decode([]byte("{")), &refused)
+}
