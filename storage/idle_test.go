@@ -99,6 +99,17 @@ func TestFailedFlushOfAnIdleLogStopsIt(t *testing.T) {
 	}
 }
 
+func TestLogThatCannotBecomeIdleWaitsBeforeItTriesAgain(t *testing.T) {
+	inIdlingStore(t, func(t *testing.T, b *busyStore, _ *Log) {
+		b.failOn(vfs.OpTruncate, walSuffix, syscall.EMFILE)
+		elapse(idleAfter * 3 / 2)
+		require.EqualValues(t, 1, b.Stats().Errors)
+		b.failNothing()
+		elapse(idleAfter)
+		require.True(t, b.opensClean())
+	})
+}
+
 func TestRecoveredLogBecomesCleanWithoutAnAppend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stored := newStoredLog(t, false)
