@@ -243,7 +243,7 @@ func (c *checker) end(e *segmentEntry, name string, size int64, sc *scan.Scan) {
 	if size < want {
 		c.r.damaged(path.Join(c.dir, name), sc.Last.Pos, sc.Last.Offset, c.endOffset(e), fmt.Sprintf("file has %d bytes of %d", size, want))
 	} else if sc.Last.Index != index && (len(sc.Holes) == 0 || !sc.Holes[len(sc.Holes)-1].Tail) {
-		c.r.damaged(path.Join(c.dir, name), sc.Last.Pos, sc.Last.Offset, e.EndOffset, fmt.Sprintf("ends at index %d, the manifest says %d", sc.Last.Index, index))
+		c.r.damaged(path.Join(c.dir, name), sc.Last.Pos, sc.Last.Offset, c.endOffset(e), fmt.Sprintf("ends at index %d, the manifest says %d", sc.Last.Index, index))
 	}
 }
 

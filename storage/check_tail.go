@@ -39,7 +39,7 @@ func (c *checker) readDurable(root vfs.FS) (err error) {
 
 // tail reports damage that would make the log read-only at startup although the manifest's segments are intact: a newer
 // file does not follow them, or the log ends before an end that was durable. Restoring older copies of files can cause
-// either.
+// either. It also reports damage in the frames that are newer than the manifest.
 func (c *checker) tail() error {
 	if !c.r.OK() {
 		return nil
@@ -57,6 +57,7 @@ func (c *checker) tail() error {
 			if err != nil {
 				return err
 			}
+			c.committedHoles(name, sc, closed.Index)
 		}
 		end, pos = End{sc.Last.Offset, sc.Last.Index}, sc.Last.Pos
 	}
@@ -74,6 +75,7 @@ func (c *checker) tail() error {
 			c.r.damaged(path.Join(c.dir, file), 0, end.Offset, e.Base, fmt.Sprintf("does not follow %s, which ends at offset %d, index %d", name, end.Offset, end.Index))
 			return nil
 		}
+		c.committedHoles(file, sc, end.Index)
 		if sc.Frames > 0 {
 			end, name, pos, placed = End{sc.Last.Offset, sc.Last.Index}, file, sc.Last.Pos, true
 		}
@@ -82,6 +84,16 @@ func (c *checker) tail() error {
 		c.r.damaged(path.Join(c.dir, name), pos, end.Offset, c.proven.Offset, fmt.Sprintf("ends at index %d, but index %d was durable", end.Index, c.proven.Index))
 	}
 	return nil
+}
+
+// committedHoles reports the damage between committed frames that the manifest does not know. They follow index after.
+func (c *checker) committedHoles(name string, sc *scan.Scan, after uint64) {
+	settled := max(sc.Settled, c.proven.Index)
+	for _, h := range sc.Holes {
+		if !h.Tail && max(h.Before.Index, after) < settled {
+			c.r.damaged(path.Join(c.dir, name), h.Pos, h.Before.Offset, h.Next, h.Why.Error())
+		}
+	}
 }
 
 // scanWhole scans the file of an unsealed segment to its end. first is the position of its first intact frame.

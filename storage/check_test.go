@@ -298,3 +298,33 @@ func TestCheckReadsFramesThatOnlyTheJournalHas(t *testing.T) {
 		require.EqualValues(t, b.logs[0].Written().Index, report.Frames)
 	})
 }
+
+func TestCheckGivesTheEndOfZerosInAClosedLog(t *testing.T) {
+	s := newStoredLog(t, true)
+	s.zeroLastFrame(2)
+	require.EqualValues(t, 12, s.check().Damage[0].To)
+}
+
+func TestCheckFindsDamageAfterAnOlderCleanClose(t *testing.T) {
+	s := newStoredLog(t, true)
+	older := s.read(inLogDir(manifestName))
+	l, _ := s.open()
+	durably(t, l, 3)
+	s.Mem = s.CrashClean()
+	s.put(inLogDir(manifestName), older)
+	s.damageFrame(2, 5)
+	checked := s.check()
+	_, report := s.open()
+	require.Len(t, report.Damage, 1)
+	require.False(t, checked.OK(), "%+v", checked)
+}
+
+func TestCheckFindsDamageInAFileNewerThanTheManifest(t *testing.T) {
+	s := newStoredLog(t, false)
+	s.restoreEarlyManifest()
+	s.damageFrame(1, 1)
+	checked := s.check()
+	_, report := s.open()
+	require.Len(t, report.Damage, 1)
+	require.False(t, checked.OK(), "%+v", checked)
+}
