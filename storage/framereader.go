@@ -288,7 +288,7 @@ func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 		h := protocol.HeaderOf(b)
 		base, next := h.Offset(), h.Offset()+uint64(h.RecordCount())
 		if r.seg.gaps {
-			if err := r.crossGap(n, limit, base); err != nil {
+			if err := r.crossGap(n, base); err != nil {
 				return nil, err
 			}
 		}
@@ -308,14 +308,14 @@ func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 
 // crossGap reads the position's index and offset from the frame of n bytes there. In a compacted segment they do not
 // follow from the previous frame.
-func (r *FrameReader) crossGap(n int, limit int64, base uint64) error {
+func (r *FrameReader) crossGap(n int, base uint64) error {
 	index, err := uint64(0), error(nil)
 	if tail := r.pos + int64(n) - protocol.TailSize - r.at; tail+8 <= int64(len(r.buf)) {
 		index = binary.BigEndian.Uint64(r.buf[tail:])
 	} else {
 		index, err = indexAt(r.seg.file, r.pos, r.pos+int64(n))
 	}
-	if err != nil || index < r.index || base < r.offset || r.pos+int64(n) > limit {
+	if err != nil || index < r.index || base < r.offset {
 		return errors.Join(err, r.corrupt(r.offset, fmt.Errorf("frame has index %d, offset %d; expected %d, %d", index, base, r.index, r.offset)))
 	}
 	r.index, r.offset = index, base

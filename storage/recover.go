@@ -231,9 +231,6 @@ func (r *recovery) recordShortFile(s *segment, size int64) (err error) {
 	}
 	end := s.sealed.Load()
 	pos := sc.Last.Pos
-	if len(sc.Holes) > 0 && !sc.Holes[len(sc.Holes)-1].Tail {
-		pos = sc.Pos
-	}
 	r.damage(s, Damage{Segment: s.id, Pos: pos, EndPos: end.size, From: sc.Last.Offset, To: end.Offset,
 		Kind: fmt.Sprintf("file has %d bytes of %d", size, end.size)})
 	r.dirty = true
@@ -346,7 +343,7 @@ func (r *recovery) adopt(base, id uint64) (bool, error) {
 			r.readOnly("%s does not follow %s, which ends at offset %d, index %d", s.walName(), last.walName(), end.Offset, end.Index)
 			return false, nil
 		}
-	} else if frame == nil && size > 0 || base > 0 && frame == nil {
+	} else if frame == nil && (size > 0 || base > 0) {
 		r.readOnly("%s is damaged at its start, and no manifest gives its position", s.walName())
 		return false, nil
 	}
