@@ -46,6 +46,7 @@ func TestTheDelayOfAcknowledgementsSteersTheReceiversCopyRate(t *testing.T) {
 		}
 		require.Greater(t, copyFor(time.Second, time.Millisecond), uint64(least*3/2))
 		require.EqualValues(t, least, copyFor(time.Second, 3*maxQueueDelay))
+		require.Greater(t, copyFor(time.Second, time.Millisecond), uint64(least*3/2), "congestion is reported once")
 	})
 }
 

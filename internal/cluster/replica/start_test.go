@@ -107,3 +107,17 @@ func TestASuspendedNodeStopsEveryReplicaThatIsNotTrusted(t *testing.T) {
 		require.False(t, stopped(n.config(3)))
 	})
 }
+
+func TestAReplicaThatCannotStartReportsWhy(t *testing.T) {
+	script(t, 1, func(s *sim) {
+		n := s.nodes[1]
+		reports := n.reports()
+		require.NoError(t, n.node.Condemn(simGroup, 20, "its disk was rolled back"))
+		_, err := n.node.Start(GroupConfig{ID: simGroup, Dir: "p", Self: 20})
+		require.NoError(t, err)
+		n.node.queue.pop().run()
+		require.Len(t, *reports, 1)
+		require.ErrorIs(t, (*reports)[0], ErrDamaged)
+		require.ErrorContains(t, (*reports)[0], "rolled back")
+	})
+}

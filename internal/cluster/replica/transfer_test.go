@@ -61,3 +61,19 @@ func TestAGroupServesAgainAfterTheTargetOfATransferDidNotCampaign(t *testing.T) 
 		require.True(t, s.leader().g.Status().Serving)
 	})
 }
+
+func TestAnUnfitLeaderSoonRepeatsATransferWhoseTargetWasBehind(t *testing.T) {
+	script(t, 3, func(s *sim) {
+		h := s.serving(1, nil)
+		frames := func(p *packet, m message) bool { return p.to == 2 && m.kind == kindAppend }
+		h.publish(10)
+		s.drain(frames)
+		h.life.node.PeerUnfit(3, WrongClock)
+		h.life.node.SetUnfit(WrongClock, true)
+		s.pass(transferTicks+1, frames)
+		require.Nil(t, h.life.g.transfer, "the first attempt has failed")
+
+		s.pass(transferTicks+1, nil)
+		require.Same(t, s.nodes[1], s.leader())
+	})
+}
