@@ -26,8 +26,8 @@ func publishKeys(t *testing.T, p *Partition, size int, keys ...string) {
 }
 
 // createQueue creates the queue q of generation 1, which begins at the first message.
-func createQueue(t *testing.T, p *Partition) {
-	spec := protocol.SubscriptionSpec{Name: "q", DeadLetter: protocol.NoDeadLetter}
+func createQueue(t *testing.T, p *Partition, settings ...protocol.Setting) {
+	spec := protocol.SubscriptionSpec{Name: "q", DeadLetter: protocol.NoDeadLetter, Settings: settings}
 	_, err := p.ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1, Spec: spec})
 	require.NoError(t, err)
 }

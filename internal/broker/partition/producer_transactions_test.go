@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
@@ -284,5 +285,23 @@ func TestAbortedMessagesAreNeitherCountedNorListedNorTraced(t *testing.T) {
 		require.Len(c, page.Items, 2)
 		require.EqualValues(c, 3, page.Items[1].Offset)
 		require.EqualValues(c, 4, page.Next)
+	})
+}
+
+func TestOnlyTransactionsAreRefusedWhileTheyOverdrawTheBudget(t *testing.T) {
+	withCoordinated(t, func(c *coordinated) {
+		p := producerNumber(0)
+		c.begin(p)
+		c.send(p)
+		for n := uint64(1); c.p.memory.Bytes(budget.OpenTransactions) <= budget.OverdraftFloor; n++ {
+			require.Less(c, n, uint64(2000), "open transactions take no memory")
+			c.begin(producerNumber(n))
+		}
+		c.p.rt.Memory.SetLimit(budget.OverdraftFloor)
+		require.ErrorIs(c, c.trySend(p), protocol.Quota)
+		c.sendPlain()
+
+		c.p.rt.Memory.SetLimit(budget.Unlimited)
+		c.send(p)
 	})
 }

@@ -239,6 +239,21 @@ func TestChangedDelaysAreRestoredAndTheirChunksLeave(t *testing.T) {
 	})
 }
 
+func TestRestoredChunksOfIDsKeepTheirAgeInTheNextCheckpoint(t *testing.T) {
+	onChunkSite(t, 1, "", func(s *chunkSite) {
+		s.addIDs(500)
+		for range 2 {
+			testenv.Sleep(25 * time.Minute)
+			s.save()
+			s.trim()
+			s.restart()
+			require.Equal(s, 500, s.part().RememberedIDs())
+		}
+		testenv.Sleep(15 * time.Minute)
+		require.Zero(s, s.publishIDs(0, 500), "their window has passed")
+	})
+}
+
 func TestChunksOfIDsLeaveWithTheirWindow(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
 		s.addIDs(500)

@@ -344,3 +344,15 @@ func TestAnAtomicRedriveKeepsTheOriginOfAStep(t *testing.T) {
 		})
 	})
 }
+
+func TestTheStepsOfAJobWhoseQueueWasDeletedAreRefused(t *testing.T) {
+	onFlowSite(t, 1, client.Retain(), func(s flowSite) {
+		s.enqueue("a", step("first"))
+		s.take("a", "first", func(ctx context.Context, d *client.Delivery) error {
+			require.NoError(s, s.cl.DeleteSubscription(ctx, "a", "q"))
+			require.ErrorIs(s, d.Then(ctx, step("second")), protocol.UnknownSubscription)
+			return nil
+		})
+		require.Equal(s, []string{"first"}, s.values("a"))
+	})
+}
