@@ -184,9 +184,6 @@ func (l *Log) moveToArchive(list []*segment) {
 
 // move moves the files of s into the archive's directory; s.mu is held. Open descriptors stay valid.
 func (s *segment) move() error {
-	if s.moved.Load() {
-		return nil
-	}
 	from, idx := s.walName(), s.idxName()
 	if err := ignoreMissing(s.log.fs.Rename(idx, path.Join(archiveDir, idx))); err != nil { // the index moves first and may be missing, so that a retry works
 		return err

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"path"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -50,4 +51,22 @@ func TestArchiveRetriesASegmentWhoseIndexCannotBeMoved(t *testing.T) {
 		require.Contains(t, inside(), stem(s.base, s.id)+idxSuffix, fmt.Sprint(inside()))
 	}
 	require.NotEmpty(t, l.inArchive())
+}
+
+func TestFailedMoveIntoTheArchiveIsLogged(t *testing.T) {
+	var logged []error
+	s, err := tryStore(t, vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpRename && strings.HasSuffix(op.Name, walSuffix) {
+			return syscall.EIO
+		}
+		return nil
+	}), StoreOptions{Now: newClock().now, OnError: func(err error) { logged = append(logged, err) }})
+	require.NoError(t, err)
+	l, _, err := s.OpenLog(testDir, LogOptions{Archive: true})
+	require.NoError(t, err)
+	putSealed(t, l, "a")
+	_, err = l.Retain(0, 1, ^uint64(0))
+	require.NoError(t, err)
+	require.Len(t, logged, 1)
+	require.ErrorIs(t, logged[0], syscall.EIO)
 }

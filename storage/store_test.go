@@ -113,3 +113,11 @@ func TestPreallocationUsesTheCurrentFreeSpace(t *testing.T) {
 		require.Equal(t, beyond/8, s.spare())
 	}
 }
+
+func TestClosingTheStoreFlushesWhatWaitsForWriteBehind(t *testing.T) {
+	s, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{})
+	appendRun(t, l, runOf(t, 1, 1, 10, 1))
+	require.Zero(t, l.Durable())
+	require.Error(t, s.Close(), "its log is still open")
+	require.Equal(t, l.Written(), l.Durable())
+}

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -117,4 +118,32 @@ func TestTruncationRebuildsAnIndexThatNothingHasChecked(t *testing.T) {
 	l, _, _ := o.open(t, o.disk)
 	require.NoError(t, l.TruncateFrom(l.Written().Index))
 	require.Equal(t, 1, countReplayed(t, l))
+}
+
+func TestTruncatedSegmentNeedsNoRebuildOfItsIndex(t *testing.T) {
+	o := newOldLog(t, "sealed")
+	l, _, _ := o.open(t, o.disk)
+	require.NoError(t, l.TruncateFrom(oldMiddleIndex))
+	durably(t, l, 3)
+	require.NoError(t, l.markClean())
+	require.NoError(t, l.segments()[0].detach())
+	require.Len(t, readAll(t, l, 0, 1<<20), int(l.Written().Offset))
+	require.Zero(t, l.store.Stats().IndexRebuilds)
+}
+
+func TestCompactedSegmentIsVerifiedInParts(t *testing.T) {
+	m, c := vfs.NewMem(), newClock()
+	_, l, _ := testLog(t, m, c, LogOptions{})
+	for i := range 200 { // every second frame is superseded
+		putKey(t, l, fmt.Sprint(i/2), make([]byte, 20<<10))
+	}
+	require.NoError(t, l.Seal())
+	size := compact(t, l, CompactOptions{}).After
+	require.NoError(t, l.Close())
+
+	disk, _, read := countReads(kill(t, m))
+	_, l, _ = testLog(t, disk, c, LogOptions{})
+	_, err := l.ReadFrame(2, nil)
+	require.NoError(t, err)
+	require.Less(t, read.Load(), size/2)
 }
