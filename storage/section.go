@@ -118,16 +118,14 @@ func (v view) next(c *Cursor, stop uint64, limit int64) (Section, error) {
 //
 // Errors: those of Seek; *RangeError if a log that is no replica has truncated the segment away.
 func (v view) reseek(c *Cursor) error {
-	list := v.list(c.history)
-	truncatedAway := c.seg != nil && c.generation != v.generation && positionOf(list, c.seg) < 0
-	if truncatedAway && v.log.replica == nil { // on a replica, the offset is committed
+	if c.seg != nil && c.seg.truncated.Load() && v.log.replica == nil { // on a replica, the offset is committed
 		return v.rangeError(c.Offset, c.history)
 	}
 	at, err := v.seek(c.Offset, c.history)
 	if err != nil {
 		return err
 	}
-	if first := list[0]; c.Offset == first.base && (c.seg == nil || c.seg.firstIndex < first.firstIndex) {
+	if first := v.list(c.history)[0]; c.Offset == first.base && (c.seg == nil || c.seg.firstIndex < first.firstIndex) {
 		at.seg, at.pos, at.Offset = first, 0, first.base // the control records before the first message are new to c
 	}
 	at.gaps = c.gaps || c.seg != nil && c.seg.gaps || at.Offset > c.Offset

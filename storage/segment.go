@@ -75,9 +75,10 @@ type segment struct {
 
 	archived bool // its range is or was in the archive, in a fuller version
 
-	cold  atomic.Bool // of a replica: sealed before the log was opened, and Replica.Range has not opened it yet
-	moved atomic.Bool // its files are in the archive's directory
-	space ahead.Space
+	cold      atomic.Bool // of a replica: sealed before the log was opened, and Replica.Range has not opened it yet
+	truncated atomic.Bool // a truncation or a snapshot has removed it
+	moved     atomic.Bool // its files are in the archive's directory
+	space     ahead.Space
 }
 
 // segmentOf builds a segment from its entry in MANIFEST or ARCHIVE.

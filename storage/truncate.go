@@ -12,6 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
+var errNoSuchIndex = errors.New("no frame with index")
+
 // TruncateFrom removes the frames from index on, so that others can replace them. Use it only for a suffix that was
 // never committed: pages that were sent to readers could otherwise change. It does nothing if the log ends before
 // index.
@@ -45,6 +47,9 @@ func (v view) truncateFrom(index uint64) error {
 	}
 	defer s.release()
 	at, err := s.markBefore(index)
+	if isCorrupt(err) || errors.Is(err, errNoSuchIndex) { // the log is at fault, and not the disk
+		return cmp.Or(s.checkCurrent(), err)
+	}
 	if err != nil {
 		return cmp.Or(s.checkCurrent(), l.refused(err))
 	}
@@ -120,7 +125,7 @@ func (s openSegment) markBefore(want uint64) (m mark, err error) {
 		m.pos, m.ts = h.end(), h.head.Timestamp()
 	}
 	if h.err == nil && m.Index+1 != want && !s.gaps {
-		h.err = cmp.Or(s.damageAt(m.pos), fmt.Errorf("storage: %s: no frame with index %d", s.path(), want))
+		h.err = cmp.Or(s.damageAt(m.pos), fmt.Errorf("storage: %s: %w %d", s.path(), errNoSuchIndex, want))
 	}
 	return m, h.err
 }
@@ -151,6 +156,7 @@ func (l *Log) truncateTo(s openSegment, m mark) error {
 	if err != nil {
 		return l.fail(err)
 	}
+	markTruncated(gone)
 	err = errors.Join(l.publishTruncation(next, s, m), dropAll(gone))
 	if err == nil {
 		err = l.openActive()
@@ -168,6 +174,12 @@ func (l *Log) truncateTo(s openSegment, m mark) error {
 	l.synced = l.written
 	l.endMu.Unlock()
 	return nil
+}
+
+func markTruncated(list []*segment) {
+	for _, s := range list {
+		s.truncated.Store(true)
+	}
 }
 
 // giveUpTail prepares the removal of the frames after end; mu and flushMu are held.
@@ -277,6 +289,7 @@ func (l *Log) replaceTail(sealed []*segment, m mark, terms []termStart) error {
 	if err != nil {
 		return l.fail(errors.Join(err, tail.detach()))
 	}
+	markTruncated(gone)
 	l.activate(tail)
 	m.seg, m.pos = tail, 0
 

@@ -232,3 +232,15 @@ func TestCursorOfAStandaloneLogDoesNotContinueInReplacedFrames(t *testing.T) {
 	_, err = l.Next(&c, protocol.NoStop, 1<<20)
 	require.ErrorAs(t, err, new(*RangeError))
 }
+
+func TestCursorOfAStandaloneLogSurvivesATruncationElsewhere(t *testing.T) {
+	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{})
+	putSealed(t, l, "a", "a", "b")
+	c, err := l.Seek(0)
+	require.NoError(t, err)
+	require.NoError(t, l.TruncateFrom(3))
+	require.Positive(t, compact(t, l, CompactOptions{}).Rewritten)
+	section, err := l.Next(&c, protocol.NoStop, 1<<20)
+	require.NoError(t, err)
+	require.NotEmpty(t, framesOf(t, section))
+}

@@ -147,3 +147,16 @@ func TestCompactedSegmentIsVerifiedInParts(t *testing.T) {
 	require.NoError(t, err)
 	require.Less(t, read.Load(), size/2)
 }
+
+// The replication layer takes ErrRefused for a failing disk, and would move the node's leaders away.
+func TestTruncationInsideDamageDoesNotBlameTheDisk(t *testing.T) {
+	o := newOldLog(t, "sealed")
+	edit(t, o.disk, o.wal, func(f vfs.File) {
+		_, err := f.WriteAt(make([]byte, 200<<10), o.middle-100<<10)
+		require.NoError(t, err)
+	})
+	l, _, _ := o.open(t, o.disk)
+	err := l.TruncateFrom(oldMiddleIndex)
+	require.True(t, isCorrupt(err), "%v", err)
+	require.NotErrorIs(t, err, ErrRefused)
+}
