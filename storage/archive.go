@@ -53,17 +53,6 @@ func (l *Log) archivedWithin(first, last uint64) []*segment {
 	return list[sort.Search(len(list), func(i int) bool { return list[i].sealed.Load().Index >= first }):]
 }
 
-// extendsArchive reports whether a segment with the indexes from first to last has any that the archive lacks, and can
-// enter it. A merged segment then replaces those of its parts that are there.
-func (l *Log) extendsArchive(first, last uint64) (replaced []*segment, ok bool) {
-	parts := l.archivedWithin(first, last)
-	if len(parts) == 0 {
-		return nil, true
-	}
-	contained := parts[0].firstIndex >= first && lastIndexOf(parts) <= last
-	return parts, contained && !covers(parts, first, last)
-}
-
 // changeArchive adds segments to ARCHIVE, and removes others with their files; mu is held. After an error, either
 // version of ARCHIVE may be on disk.
 func (l *Log) changeArchive(added, removed []*segment) error {
@@ -130,10 +119,16 @@ func idsOf(list []*segment) (ids []uint64) {
 // listInArchive is step 1: it adds to ARCHIVE the segments of list that should be archived; mu is held. The caller then
 // drops them from MANIFEST and calls moveToArchive.
 func (l *Log) listInArchive(list []*segment) error {
-	var added, replaced []*segment
-	for _, s := range list { // one whose step 2 has failed is listed already
-		if parts, ok := l.extendsArchive(s.firstIndex, s.sealed.Load().Index); ok && l.needsArchiving(s) {
-			added, replaced = append(added, s), append(replaced, parts...)
+	var added []*segment
+	for _, s := range list {
+		switch {
+		case !l.needsArchiving(s):
+		case len(l.archivedWithin(s.firstIndex, s.sealed.Load().Index)) == 0:
+			added = append(added, s)
+		case l.replica != nil: // s is listed already if step 2 has failed, and then has no slices
+			if err := l.replica.archiveSlices(s); err != nil {
+				return err
+			}
 		}
 	}
 	if len(added) == 0 {
@@ -142,7 +137,7 @@ func (l *Log) listInArchive(list []*segment) error {
 	if err := vfs.MakeDir(l.fs, archiveDir); err != nil {
 		return err
 	}
-	return l.changeArchive(added, replaced) // MANIFEST still lists them, so after an error either version is safe
+	return l.changeArchive(added, nil) // MANIFEST still lists them, so after an error either version is safe
 }
 
 // needsArchiving reports whether the settings keep the sealed segment s once the log removes or rewrites it.

@@ -107,12 +107,12 @@ func (r *recovery) entriesCoveredBy(file segmentEntry) (from, to int, err error)
 // successorEntry describes a file that replaces the segments of old.
 func (r *recovery) successorEntry(file segmentEntry, old []segmentEntry) segmentEntry {
 	first, last := old[0], old[len(old)-1]
-	file.Sealed, file.Gaps = true, true
+	file.Sealed, file.Gaps, file.Archived = true, true, true
 	file.FirstIndex, file.FirstTS = first.FirstIndex, first.FirstTS
 	file.EndIndex, file.EndOffset, file.LastTS = last.EndIndex, last.EndOffset, last.LastTS
 	for _, e := range old {
 		file.Tombstones += e.Tombstones
-		file.Archived = file.Archived || e.Archived || r.archived[e.ID]
+		file.Archived = file.Archived && (e.Archived || r.archived[e.ID])
 	}
 	return file
 }

@@ -28,18 +28,29 @@ func (o *remoteSegment) part() string {
 	return path.Join(archiveDir, path.Base(partName(&o.segmentEntry)))
 }
 
-// betterThan reports whether o is a more complete version of s. Versions with different boundaries are not comparable.
-func (o *remoteSegment) betterThan(s *segment) bool {
+// archiveCopy is a segment whose file is ready to enter the archive.
+type archiveCopy struct {
+	remoteSegment
+	file string
+}
+
+// hasRangeOf reports whether o and s are versions of the same segment.
+func (o *remoteSegment) hasRangeOf(s *segment) bool {
 	end := s.sealed.Load()
+	return end != nil && s.firstIndex == o.FirstIndex && end.Index == o.EndIndex
+}
+
+// betterThan reports whether o is more complete than s, which has its range.
+func (o *remoteSegment) betterThan(s *segment) bool {
 	switch {
-	case end == nil || s.firstIndex != o.FirstIndex || end.Index != o.EndIndex || len(o.damage) > 0:
+	case len(o.damage) > 0:
 		return false
 	case len(s.damaged()) > 0:
 		return s.gaps || !o.Gaps
 	case s.removals > 0 && o.Removals > 0 && s.removals != o.Removals:
 		return o.Removals < s.removals
 	}
-	return s.gaps && (!o.Gaps || o.Size > end.size)
+	return s.gaps && (!o.Gaps || o.Size > s.sealed.Load().size)
 }
 
 // ArchiveLack returns the size of the segments that CopyArchive has yet to copy from another replica.
@@ -130,7 +141,7 @@ func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]remoteSegment, er
 			continue
 		}
 		for ; len(own) > 0 && own[len(own)-1].firstIndex >= o.FirstIndex; own = own[:len(own)-1] {
-			if s := own[len(own)-1]; !slices.Contains(replaced, s) {
+			if s := own[len(own)-1]; s != replaced {
 				total, count = total+s.sealed.Load().size, count+1
 			}
 		}
@@ -142,29 +153,40 @@ func (r *Replica) lacking(ask func([]byte) ([]byte, error)) ([]remoteSegment, er
 	return wanted, nil
 }
 
-// wants reports whether o adds to the history, and which archived segments it replaces; mu is held.
-func (r *Replica) wants(o *remoteSegment) (replaced []*segment, ok bool) {
+// expired reports whether a trim or the archive's age limit removes a segment.
+func (r *Replica) expired(e *segmentEntry) bool {
+	l, trimmed := r.log, r.trimmed.Load()
+	return trimmed > 0 && e.EndOffset <= trimmed || l.olderThan(&sealedEnd{lastTS: e.LastTS}, l.now(), l.opts.Load().ArchiveAge)
+}
+
+// wants reports whether o adds to the history, whole or in slices, and which archived segment it replaces, if any; mu is
+// held.
+func (r *Replica) wants(o *remoteSegment) (replaced *segment, ok bool) {
 	l := r.log
-	options := l.opts.Load()
-	if o.EndOffset <= r.trimmed.Load() && r.trimmed.Load() > 0 || l.olderThan(&sealedEnd{lastTS: o.LastTS}, l.now(), options.ArchiveAge) {
+	if r.expired(&o.segmentEntry) {
 		return nil, false
 	}
-	replaced, extends := l.extendsArchive(o.FirstIndex, o.EndIndex)
-	if len(replaced) > 0 {
-		improves := extends && len(o.damage) == 0 || o.betterThan(replaced[0])
-		stillInLog := slices.ContainsFunc(replaced, func(s *segment) bool { return !s.archiveOnly })
-		return replaced, improves && !stillInLog
+	archived := l.archivedWithin(o.FirstIndex, o.EndIndex)
+	if len(archived) > 0 && o.hasRangeOf(archived[0]) {
+		return archived[0], archived[0].archiveOnly && o.betterThan(archived[0])
 	}
-	s := l.files.Load().segmentForIndex(o.FirstIndex)
-	if s == nil || s.firstIndex > o.EndIndex || o.EndIndex >= r.firstOpen() {
+	if len(archived) == 0 && o.EndIndex >= r.firstOpen() {
 		return nil, true
 	}
-	if end := s.sealed.Load(); end == nil || s.firstIndex != o.FirstIndex || end.Index != o.EndIndex {
-		// One of them was merged, unless a recovery has continued the log without these frames.
-		return nil, (o.Gaps || s.gaps) && !s.repaired() && len(o.damage) == 0
+	kept := l.segments()
+	kept = kept[max(0, startingAfter(kept, o.FirstIndex)-1):startingAfter(kept, o.EndIndex)]
+	if len(archived) == 0 && len(kept) == 0 {
+		return nil, true
 	}
-	archivesOwn := options.Archive && !s.archived
-	return nil, o.betterThan(s) || !archivesOwn && len(o.damage) == 0
+	if len(archived) == 0 && o.hasRangeOf(kept[0]) {
+		archivesOwn := l.opts.Load().Archive && !kept[0].archived
+		return nil, o.betterThan(kept[0]) || !archivesOwn && len(o.damage) == 0
+	}
+	// The boundaries differ. Either one side has merged, or a recovery has continued the log without some of these frames.
+	merged := o.Gaps || len(archived) == 0 && kept[0].gaps
+	recovered := slices.ContainsFunc(slices.Concat(archived, kept), (*segment).repaired)
+	lacked := len(archived) == 0 || len(r.missingSlices(o.segmentEntry)) > 0
+	return nil, merged && !recovered && lacked && len(o.damage) == 0
 }
 
 // copyBatch copies segments and adds them to the archive. If one fails, it adds those before it. relist means that the
@@ -211,26 +233,42 @@ func (r *Replica) addToArchive(batch []remoteSegment) error {
 	return errors.Join(err, r.log.buildIndexes(added))
 }
 
-// enterArchive assigns ids and file names to copied segments, and adds them to ARCHIVE; mu is held. Until then MANIFEST
-// lists them as being removed, so that recovery deletes their files.
+// enterArchive adds what is still wanted of the copied segments to the archive; mu is held.
 func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err error) {
 	l := r.log
 	if err := l.checkWritable(); err != nil || len(batch) == 0 {
 		return nil, err
 	}
+	var copies []archiveCopy
 	var replaced []*segment
-	var parts []string
-	for i := range batch {
-		o := &batch[i]
-		old, ok := r.wants(o)
-		if !ok { // the archive changed during the copy
-			if err := l.fs.Remove(o.part()); err != nil {
-				return nil, err
-			}
-			continue
+	for _, o := range batch {
+		var parts []archiveCopy
+		old, ok := r.wants(&o) // the archive may have changed during the copy
+		if ok {
+			parts, err = r.writeSlices(o.part(), o.segmentEntry)
 		}
-		replaced = append(replaced, old...)
-		e, damage := o.segmentEntry, slices.Clone(o.damage)
+		if err == nil && ok && len(parts) == 0 {
+			parts = []archiveCopy{{o, o.part()}}
+		} else if err == nil {
+			err = l.fs.Remove(o.part())
+		}
+		if err != nil {
+			return nil, err
+		}
+		copies = append(copies, parts...)
+		if ok && old != nil {
+			replaced = append(replaced, old)
+		}
+	}
+	return r.addCopies(copies, replaced)
+}
+
+// addCopies assigns ids and file names to segments, and adds them to ARCHIVE in place of others; mu is held. Until then
+// MANIFEST lists them as being removed, so that recovery deletes their files.
+func (r *Replica) addCopies(copies []archiveCopy, replaced []*segment) (added []*segment, err error) {
+	l := r.log
+	for _, c := range copies {
+		e, damage := c.segmentEntry, slices.Clone(c.damage)
 		e.ID = l.manifest.NextSegment
 		l.manifest.NextSegment++
 		for i := range damage {
@@ -240,12 +278,12 @@ func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err err
 		s.archiveOnly, s.verified = true, len(damage) == 0
 		s.moved.Store(true)
 		s.damage.Store(&damage)
-		added, parts = append(added, s), append(parts, o.part())
+		added = append(added, s)
 	}
 	l.deleting = slices.Concat(l.deleting, added)
 	err = l.writeManifest()
 	for i := 0; err == nil && i < len(added); i++ {
-		err = l.fs.Rename(parts[i], added[i].walName())
+		err = l.fs.Rename(copies[i].file, added[i].walName())
 	}
 	if err == nil {
 		err = l.fs.SyncDir(archiveDir)

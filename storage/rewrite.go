@@ -255,9 +255,9 @@ func (v view) replace(old, by []*segment) error {
 		return err
 	}
 	saved := l.archivedOf(old)
-	archived := len(saved) > 0 || slices.ContainsFunc(old, func(s *segment) bool { return s.archived })
+	unarchived := slices.ContainsFunc(old, func(s *segment) bool { return !s.archived && !l.isArchived(s) })
 	for _, s := range by {
-		s.archived = archived
+		s.archived = !unarchived
 	}
 	next := l.withSegments(slices.Concat(list[:at], by, list[at+len(old):]))
 	gone, err := l.saveRemoving(l.draftOf(next), old)

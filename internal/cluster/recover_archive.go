@@ -29,6 +29,19 @@ func (s *survivor) readArchive(dir string) ([]manifest.Segment, error) {
 	return a.Segments, err
 }
 
+// worthGathering returns the segments of list, up to index end, that may have messages which those of have lack. A compacted
+// version of a range is smaller. Merged segments have other ranges, so their sizes say nothing.
+func worthGathering(list, have []manifest.Segment, end uint64) []manifest.Segment {
+	type indexes struct{ first, last uint64 }
+	sizes := map[indexes]int64{}
+	for _, s := range have {
+		sizes[indexes{s.FirstIndex, s.EndIndex}] = s.Size
+	}
+	return slices.DeleteFunc(list, func(s manifest.Segment) bool {
+		return s.Size <= sizes[indexes{s.FirstIndex, s.EndIndex}] || s.EndIndex > end
+	})
+}
+
 // gatherArchives copies the archived segments that the kept copy of a partition lacks from the other survivors to
 // replica.AsideDir, where the node adopts them after its start.
 func (p *recoveryPlan) gatherArchives(ctx context.Context, part placed, kept logCopy) error {
@@ -36,17 +49,13 @@ func (p *recoveryPlan) gatherArchives(ctx context.Context, part placed, kept log
 	if err != nil {
 		return err
 	}
-	sizes := map[uint64]int64{} // by first index; a compacted version is smaller
-	for _, s := range have {
-		sizes[s.FirstIndex] = s.Size
-	}
 	disk := p.survivors[0].Disk
 	for _, other := range slices.DeleteFunc(slices.Clone(p.survivors), func(s *survivor) bool { return s == kept.at }) {
 		list, err := other.readArchive(part.dir())
 		if err != nil {
 			return err
 		}
-		list = slices.DeleteFunc(list, func(s manifest.Segment) bool { return s.Size <= sizes[s.FirstIndex] || s.EndIndex > kept.end.Index })
+		list = worthGathering(list, have, kept.end.Index)
 		if len(list) == 0 {
 			continue
 		}
