@@ -306,3 +306,18 @@ func TestReplicaRemovalLeavesRoomForAnEmptyLog(t *testing.T) {
 	require.NoError(t, openStore(t, image, newClock()).RemoveReplica("p"))
 	require.Zero(t, openTestReplica(t, image.CrashClean(), 0).log.Written())
 }
+
+func TestTermsOfTruncatedFramesDoNotOutliveAnInterruptedTruncation(t *testing.T) {
+	leader, former := openTestReplica(t, vfs.NewMem(), 0), openTestReplica(t, vfs.NewMem(), 0)
+	leader.lead(1, 3)
+	former.follow(leader)
+	former.lead(2, 3)
+	require.NoError(t, former.log.Sync(t.Context()))
+	leader.lead(3, 3)
+	for _, image := range former.crashImages(func() { require.NoError(t, former.log.TruncateFrom(4)) }) {
+		again := openTestReplica(t, image, 0)
+		again.follow(leader)
+		require.NoError(t, again.log.Sync(t.Context()))
+		require.Equal(t, leader.contents(), openTestReplica(t, image.CrashClean(), 0).contents())
+	}
+}
