@@ -241,21 +241,33 @@ func (l *partition) scan(ctx context.Context, s *segment) (*source, error) {
 func (l *partition) layOut(ctx context.Context) error {
 	var open []*segment // those whose end no manifest gives, in order
 	used := map[uint64]bool{}
-	for _, e := range l.manifest.Segments {
-		s := &segment{Segment: e, dir: "."}
+	outdated := slices.ContainsFunc(l.manifest.Segments, l.lacksFile)
+	for rest := l.manifest.Segments; len(rest) > 0; {
+		var next successor
 		var err error
-		if s.source, err = l.scan(ctx, s); err != nil {
-			return err
-		}
-		if !e.Sealed {
-			open = append(open, s)
-			break
-		}
-		if s.source == nil {
-			if err := l.findSuccessor(ctx, s); err != nil {
+		if outdated {
+			if next, err = l.findSuccessor(ctx, rest); err != nil {
 				return err
 			}
 		}
+		if next.replaces > 1 {
+			l.note(next.source.name, "is merged from several segments, and the manifest does not say so", "write the manifest again")
+		}
+		if next.outgrowsManifest {
+			break
+		}
+		s := next.segment
+		if s == nil {
+			s = &segment{Segment: rest[0], dir: "."}
+			if s.source, err = l.scan(ctx, s); err != nil {
+				return err
+			}
+		}
+		if !s.Sealed {
+			open = append(open, s)
+			break
+		}
+		rest = rest[max(next.replaces, 1):]
 		used[s.ID] = true
 		if s.source == nil && len(l.segments) == 0 && l.files[path.Join(archiveDir, s.name(walSuffix))] {
 			continue // retention archived it after this manifest was written
@@ -267,36 +279,10 @@ func (l *partition) layOut(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return l.layOutOpen(append(open, newer...), len(open) == 1)
+	return l.layOutOpen(append(open, l.withoutLeftovers(newer)...), len(open) == 1)
 }
 
 func (l *partition) push(s *segment) { l.segments, l.end = append(l.segments, s), s.end() }
-
-// findSuccessor gives s, whose file is missing, the file that compaction put in its place, if there is one.
-func (l *partition) findSuccessor(ctx context.Context, s *segment) error {
-	if l.wals == nil { // very many may be missing
-		l.wals = map[uint64][]uint64{}
-		for _, e := range l.named(walSuffix) {
-			l.wals[e.Base] = append(l.wals[e.Base], e.ID)
-		}
-	}
-	for _, id := range l.wals[s.Base] {
-		if id <= s.ID {
-			continue
-		}
-		next := *s
-		next.ID, next.Gaps, next.Size = id, true, math.MaxInt64
-		src, err := l.scan(ctx, &next)
-		if err != nil {
-			return err
-		}
-		next.source, next.Size = src, src.size
-		if src.fills(&next.Segment) {
-			*s = next
-		}
-	}
-	return nil
-}
 
 // salvage plans to rewrite a sealed segment whose file is missing or damaged.
 func (l *partition) salvage(s *segment) {
