@@ -23,6 +23,10 @@ func TestCompareFramesAllowsForRemovalAndCompaction(t *testing.T) {
 		}
 		return a
 	}
+	in := func(first, last uint64, a *answer) *answer {
+		a.Segment = indexRange{first, last}
+		return a
+	}
 	removed := func() *answer { return &answer{client: "A", digestReply: digestReply{Last: 2, Removed: true}} }
 	differs := func(index uint64, versions ...[]string) *clusterinfo.Difference {
 		return &clusterinfo.Difference{Index: index, Versions: versions}
@@ -37,6 +41,9 @@ func TestCompareFramesAllowsForRemovalAndCompaction(t *testing.T) {
 		"kept on one":        {[]*answer{removed(), digest("B", 0, "abc")}, 2, clusterinfo.Comparison{}},
 		"compacted on one":   {[]*answer{digest("A", 7, "-*cd"), digest("B", 0, "abcd")}, 4, clusterinfo.Comparison{Frames: 2, Skipped: 2}},
 		"compacted on all":   {[]*answer{digest("A", 7, "-*c-"), digest("B", 7, "-*c-")}, 4, clusterinfo.Comparison{Frames: 2}},
+		"other boundaries":   {[]*answer{in(1, 9, digest("A", 7, "-b")), in(1, 2, digest("B", 7, "ab"))}, 2, clusterinfo.Comparison{Frames: 1, Skipped: 1}},
+		"same boundaries":    {[]*answer{in(1, 2, digest("A", 7, "a-")), in(1, 2, digest("B", 7, "-b"))}, 2, clusterinfo.Comparison{Difference: differs(1, []string{"A"}, []string{"B"})}},
+		"older release":      {[]*answer{in(1, 2, digest("A", 7, "-*")), digest("B", 7, "-*")}, 2, clusterinfo.Comparison{Frames: 1}},
 		"changed survivor":   {[]*answer{digest("A", 7, "-x"), digest("B", 0, "ab")}, 2, clusterinfo.Comparison{Skipped: 1, Difference: differs(2, []string{"A"}, []string{"B"})}},
 		"different survivor": {[]*answer{digest("A", 7, "a-"), digest("B", 7, "-b"), digest("C", 7, "-b")}, 2, clusterinfo.Comparison{Difference: differs(1, []string{"B", "C"}, []string{"A"})}},
 	} {

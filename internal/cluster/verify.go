@@ -52,9 +52,23 @@ type digestReply struct {
 	Commit      uint64            `json:"commit"`
 	Last        uint64            `json:"last,omitempty"`
 	Removed     bool              `json:"removed,omitempty"`
-	Compacted   int64             `json:"compacted,omitempty"`
+	Compacted   int64             `json:"compacted,omitempty"` // size of the segment, if it is compacted
+	Segment     indexRange        `json:"segment,omitzero"`    // of that segment; releases up to 0.7.0 omit it
 	Frames      frameSums         `json:"frames,omitempty"`
 	Checkpoints map[uint64]uint64 `json:"checkpoints,omitempty"`
+}
+
+// indexRange is the first and the last index of a segment.
+type indexRange struct {
+	First uint64 `json:"first"`
+	Last  uint64 `json:"last"`
+}
+
+// sameVersion reports whether two digests are of the same version of a segment. Merged segments can have equal sizes and
+// other boundaries. Nothing is merged while a replica omits its boundaries.
+func (r *digestReply) sameVersion(other *digestReply) bool {
+	omitted := r.Segment == indexRange{} || other.Segment == indexRange{}
+	return r.Compacted == other.Compacted && (omitted || r.Segment == other.Segment)
 }
 
 // frameSums is a list of (index u64 | sum u64 | size u32) by rising index; see replica.FrameSum.
@@ -96,7 +110,8 @@ func (n *Node) serveDigest(ctx context.Context, _ meta.NodeID, request []byte) (
 	} else if q.From != 0 && q.From <= s.Commit {
 		var d replica.Digest
 		d, err = unlessBlocked(ctx, g, func() (replica.Digest, error) { return g.Digest(q.From, min(q.To, s.Commit)) })
-		r.Last, r.Removed, r.Compacted = d.Last, d.Removed, d.Compacted
+		r.Last, r.Removed, r.Compacted = d.Last, d.Removed, d.Compacted.Size
+		r.Segment = indexRange{d.Compacted.First, d.Compacted.Last}
 		for _, f := range d.Frames {
 			r.Frames = r.Frames.with(f)
 		}
@@ -250,7 +265,7 @@ func compareFrames(c *clusterinfo.Comparison, answers []*answer) (last uint64) {
 	holders := slices.DeleteFunc(slices.Clone(answers), func(a *answer) bool { return a.Removed })
 	frames := make([]replica.FrameSum, len(holders)) // the zero value is a missing frame
 	canCompare := func(i, j int) bool {
-		return holders[i].Compacted == holders[j].Compacted || frames[i].Size != 0 && frames[i].Size == frames[j].Size
+		return holders[i].sameVersion(&holders[j].digestReply) || frames[i].Size != 0 && frames[i].Size == frames[j].Size
 	}
 	for len(holders) > 1 {
 		index := last + 1

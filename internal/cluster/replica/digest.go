@@ -18,9 +18,9 @@ const (
 
 // Digest describes a replica's committed frames in a range of indexes, for comparison with other replicas.
 type Digest struct {
-	Last      uint64 // the range ends here
-	Removed   bool   // retention or a trim has removed the range
-	Compacted int64  // version of the compacted segment that holds the range; 0 = not compacted
+	Last      uint64                 // the range ends here
+	Removed   bool                   // retention or a trim has removed the range
+	Compacted storage.SegmentVersion // of the compacted segment that holds the range; zero = not compacted
 	Frames    []FrameSum
 }
 
@@ -39,7 +39,7 @@ func (g *Group) Digest(from, to uint64) (d Digest, err error) {
 		return d, fmt.Errorf("indexes %d to %d are not committed here", from, to)
 	}
 	size, hash := 0, xxhash.New()
-	d.Last, d.Compacted, err = g.replica.Walk(from, to, func(f protocol.Frame) bool {
+	d.Last, d.Compacted, err = g.replica.WalkVersion(from, to, func(f protocol.Frame) bool {
 		hash.Reset()
 		_, _ = hash.Write(f[:len(f)-perReplicaBytes]) // a hash takes every write
 		sum := FrameSum{Index: f.Index(), Sum: hash.Sum64()}
