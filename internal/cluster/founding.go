@@ -24,11 +24,11 @@ import (
 
 // The CLUSTER file is a sealed file whose body is a founding as JSON. It is written before NODE names the
 // cluster, and again when the node's metadata is rebuilt, when the cluster's level changes, or by a recovery, which
-// gives it version 2. It has version 3 once the data may depend on metadata level 5, and version 4 from level 6.
+// gives it version 2. It has version 3 once the data may depend on metadata level 5, 4 from level 6, and 5 from level 7.
 const (
 	foundingFile    = "CLUSTER"
 	foundingKind    = "cluster"
-	foundingVersion = 4
+	foundingVersion = 5
 )
 
 // founding is what a member needs before it has any of the metadata log.
@@ -87,6 +87,9 @@ func writeFounding(disk vfs.FS, f *founding) error {
 	}
 	if f.Reached >= nodefile.RefusedLevel {
 		version = 4
+	}
+	if f.Reached >= meta.LevelMerging {
+		version = 5
 	}
 	for i := 0; i < 2 && err == nil; i++ {
 		err = storage.WriteSealed(disk, foundingFile, foundingKind, version, body)

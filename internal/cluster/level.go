@@ -88,9 +88,10 @@ func (n *Node) checkLevel(level meta.Level, absent absence) error {
 // minLevel is the level below which other nodes are refused. One that joins, or that missed the end of the upgrade, has
 // nothing in its directory that keeps an older release from starting, and would copy and deliver aborted messages.
 // The metadata does not show whether the logs have steps that 0.6.0 would misread, so a new node is refused in any case.
+// The same goes for merged segments, which 0.7.0 cannot follow.
 func (n *Node) minLevel(joining bool) (level meta.Level) {
-	if joining && n.upgrade.highest() >= meta.LevelStepPlacement {
-		return meta.LevelStepPlacement
+	if highest := n.upgrade.highest(); joining && highest >= meta.LevelStepPlacement {
+		return min(highest, meta.LevelMerging)
 	}
 	n.read(func(s *meta.State) {
 		if s.Topic(txncall.Topic) != nil {

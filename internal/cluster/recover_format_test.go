@@ -40,6 +40,23 @@ func TestFoundingAfterTheUpgradeFrom050IsRead(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNewer, "release 0.5.0 would deliver aborted messages")
 }
 
+func TestFoundingOfLevel7IsReadAndKeepsRelease070Out(t *testing.T) {
+	disk, err := vfs.OS(system.DependOnFixture(t, "testdata/level7"))
+	require.NoError(t, err)
+	defer disk.Close()
+	_, f, err := readIdentity(disk)
+	require.NoError(t, err)
+	require.Equal(t, meta.LevelMerging, f.Reached)
+
+	for level, want := range map[meta.Level]error{6: nil, 7: storage.ErrNewer} {
+		written := vfs.NewMem()
+		f.Reached = level
+		require.NoError(t, writeFounding(written, f))
+		_, _, err = storage.ReadSealed(written, foundingFile, foundingKind, 4)
+		require.ErrorIs(t, err, want)
+	}
+}
+
 func TestFoundingOfLevel6IsReadAndKeepsRelease060Out(t *testing.T) {
 	disk, err := vfs.OS(system.DependOnFixture(t, "testdata/level6"))
 	require.NoError(t, err)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -42,13 +43,22 @@ func TestRelease050IsKeptOutOnceTheUpgradeIsComplete(t *testing.T) {
 	})
 }
 
-func TestRelease060JoinsOnlyUntilTheUpgradeIsComplete(t *testing.T) {
-	for members, admitted := range map[peer.Build]bool{{Level: 6, Hold: 5}: true, newBuild: false} {
-		next := members
+func TestAnOlderReleaseJoinsOnlyUntilTheUpgradeIsComplete(t *testing.T) {
+	for _, test := range []struct {
+		members  peer.Build
+		joining  meta.Level
+		admitted bool
+	}{
+		{peer.Build{Level: 6, Hold: 5}, 5, true},
+		{peer.Build{Level: 6}, 5, false},
+		{peer.Build{Level: 7, Hold: 6}, 6, true},
+		{peer.Build{Level: 7}, 6, false},
+	} {
+		next := test.members
 		run(t, func(t *testing.T, c *clustertest.Cluster) {
-			next = peer.Build{Level: 5}
+			next = peer.Build{Level: test.joining}
 			err := c.NewNode().TryStart()
-			if admitted {
+			if test.admitted {
 				require.NoError(t, err)
 			} else {
 				require.ErrorContains(t, err, "cannot read the data of this cluster")

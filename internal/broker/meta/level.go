@@ -117,6 +117,9 @@ const LevelDeadSteps Level = 6
 // LevelFilters allows queues with a filter, and FILTER records.
 const LevelFilters Level = 6
 
+// LevelMerging allows compaction to merge segments. Release 0.7.0 reads the result, but as a follower it cannot adopt it.
+const LevelMerging Level = 7
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 
