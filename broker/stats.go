@@ -127,6 +127,7 @@ func (b *Broker) storageStats() []protocol.Stat {
 		{Name: "compaction_errors", Value: c.CompactionErrors.Load()},
 		{Name: "compaction_records", Value: c.CompactedRecords.Load()},
 		{Name: "segments_compacted", Value: s.Compacted},
+		{Name: "segments_merged", Value: c.MergedSegments.Load()},
 		{Name: "bytes_compacted", Value: s.CompactedBytes},
 		{Name: "segments_archived", Value: s.Archived},
 		{Name: "bytes_archived", Value: s.ArchivedBytes},

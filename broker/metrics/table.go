@@ -142,6 +142,8 @@ var (
 	CompactionRecords = counter("millrace_compaction_records_removed_total", "Records removed by compaction.").of("compaction_records")
 	RetentionBytes    = counter("millrace_retention_deleted_bytes_total", "Bytes of segments removed by retention, for age or size.", "reason")
 
+	_ = counter("millrace_compaction_merged_segments_total", "Segments that compaction removed by merging them with their neighbors.").of("segments_merged")
+
 	RetentionHeld   = gauge("millrace_retention_held_partitions", "Partitions in which retention is held up.").of("retention_held_partitions")
 	HeldBytes       = gauge("millrace_retention_held_bytes", "Bytes that retention would remove if it were not held up.").of("retention_held_bytes")
 	RetentionEnded  = counter("millrace_retention_expired_messages_total", "Unsettled messages removed by retention.").of("messages_expired_retention")

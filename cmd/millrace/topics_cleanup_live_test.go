@@ -94,7 +94,7 @@ func TestCompactedTopicShowsTheLatestOfEachKey(t *testing.T) {
 			}
 			return err
 		}))
-		require.Greater(t, dumped, 4)
+		require.Equal(t, 4, dumped, "the merged segment and the active one, with their indexes")
 	})
 }
 

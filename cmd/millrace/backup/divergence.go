@@ -57,7 +57,7 @@ func divergence(m *cutSnapshot, chain *chainWriter) (dir string, _ error) {
 	return "", nil
 }
 
-// isLostBy compares the end with a partition. All replicas agree on the boundaries of segments.
+// isLostBy compares the end with a partition. All replicas agree on the boundaries of segments that are not compacted.
 func (e storedEnd) isLostBy(m *cutSnapshot, p *partition, seen version) (bool, error) {
 	segments := p.manifest.Segments
 	after := slices.IndexFunc(segments, func(s backupfile.Segment) bool { return s.FirstIndex > e.firstIndex })

@@ -36,7 +36,7 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 		"holdlimit": activity.WaitsForWorker, "keywaitlimit": activity.WaitsForWorker, "maxinflight": activity.WaitsForWorker, "consumerinflight": activity.WaitsForWorker,
 	}
 	countNoJobs := strings.Fields(`any settled outcomes appends bytes frames sentrecords sentbytes commits commitrecords settles settlerefusals unlaned
-		backfillsteps clockerrors carried carriedbytes carryerrors compactions compactionerrors transactions transactionrepeats relayerrors
+		backfillsteps clockerrors carried carriedbytes carryerrors compactions compactionerrors mergedsegments transactions transactionrepeats relayerrors
 		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals coordinators filterreadmessages filterreadbytes`)
 
 	var names []string

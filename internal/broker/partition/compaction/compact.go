@@ -31,6 +31,7 @@ func (c *Service) compact(ctx context.Context) {
 	ended := ctx.Err() != nil // cancelled by End, Hold or Drop
 	node.Meters.Compacted(r.Read, r.After, node.Now()-began)
 	node.Counts.CompactedRecords.Add(uint64(r.Records))
+	node.Counts.MergedSegments.Add(uint64(r.Merged))
 	if c.runs.Ended(r, err) {
 		c.Request(false)
 	}
@@ -47,11 +48,11 @@ func (c *Service) compact(ctx context.Context) {
 	if r.Damaged > 0 {
 		node.Log.Error("damaged segments are not compacted", "topic", c.served.Topic.Name(), "partition", c.served.Number)
 	}
-	if r.Rewritten > 0 {
+	if r.Rewritten > 0 || r.Merged > 0 {
 		c.served.Replication().FilesChanged()
 		c.host.ForgetSweeps()
 		node.Log.Info("compacted", "topic", c.served.Topic.Name(), "partition", c.served.Number, "segments", r.Rewritten, "records", r.Records,
-			"bytes_before", r.Before, "bytes_after", r.After)
+			"bytes_before", r.Before, "bytes_after", r.After, "merged", r.Merged)
 	}
 }
 
@@ -92,9 +93,22 @@ func (c *Service) compactLog(ctx context.Context) (r storage.CompactReport, err 
 		return r, err
 	}
 	pin = min(pin, c.followersPin())
-	rate := max(0, c.served.Node.CompactRate())
-	return log.Compact(ctx, storage.CompactOptions{DeleteRetention: max(c.served.Topic.Settings().DeleteRetention, 1), Pin: pin, Rate: rate, Wait: sleep.For, Spent: spent.Record,
-		Aborted: c.tracker.Aborted, MapBytes: mapBytes(c.served.Node.Memory.Limit())})
+	settings, merges := c.served.Topic.Settings(), c.merges()
+	r, err = log.Compact(ctx, storage.CompactOptions{
+		DeleteRetention: max(settings.DeleteRetention, 1),
+		Pin:             pin,
+		Spent:           spent.Record,
+		Aborted:         c.tracker.Aborted,
+		MapBytes:        mapBytes(c.served.Node.Memory.Limit()),
+		Merge:           merges,
+		MergeSpan:       mergeSpan(settings),
+		Rate:            max(0, c.served.Node.CompactRate()),
+		Wait:            sleep.For,
+	})
+	if err == nil && merges {
+		c.noteMergeAttempt(pin, r)
+	}
+	return r, err
 }
 
 // mapBytes is the memory for the keys of a compaction. Only one runs at a time and it needs the memory only

@@ -58,7 +58,7 @@ func (c *Service) dirtyEnough(s *catalog.Settings, overdue bool) bool {
 	if err != nil {
 		return false // the damage is reported when the message is delivered
 	}
-	return c.dueBefore(s, overdue, pin)
+	return c.dueBefore(s, overdue, pin) || c.mergeDue(s, min(pin, c.followersPin()))
 }
 
 // dueBefore reports whether the segments before pin need a compaction.

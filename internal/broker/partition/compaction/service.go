@@ -49,6 +49,8 @@ type Service struct {
 	lastPurge  atomic.Int64 // steady time at which requestPurge last acted; 0 = never
 	thinnedAt  atomic.Int64 // when the last thinning began, ns since 1970
 	thinning   atomic.Bool  // the compaction that runs, or is about to, is a thinning
+
+	lastMerge atomic.Pointer[mergeAttempt] // nil = there was none
 }
 
 // NewService returns the Service of a partition.

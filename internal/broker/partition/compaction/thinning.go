@@ -63,5 +63,10 @@ func (c *Service) thinLog(ctx context.Context) (r storage.CompactReport, err err
 		Pin:    min(kept.Pin, c.checkpoints.RecoveryPin(), c.followersPin()),
 		Needed: kept.HasMessageIn,
 		Spent:  func(f protocol.Frame) bool { return spent.Record(f) && !kept.HasHistoryIn(f) },
-		Rate:   max(0, c.served.Node.CompactRate()), Wait: sleep.For})
+		Rate:   max(0, c.served.Node.CompactRate()),
+		Wait:   sleep.For,
+
+		Merge:           c.merges(),                                        // without a MergeSpan, because all of these segments are past the retention
+		DeleteRetention: max(c.served.Topic.Settings().DeleteRetention, 1), // for the tombstones of an earlier compaction by key
+	})
 }

@@ -49,6 +49,7 @@ type Counts struct {
 	Compactions      atomic.Uint64 // that succeeded
 	CompactionErrors atomic.Uint64
 	CompactedRecords atomic.Uint64
+	MergedSegments   atomic.Uint64
 
 	Transactions, TransactionRepeats atomic.Uint64
 	RelayErrors                      atomic.Uint64 // failed attempts to deliver shares

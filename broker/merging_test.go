@@ -1,0 +1,114 @@
+package broker
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func segmentsOf(p *Partition) int {
+	_, segments := p.core.Log().Size()
+	return segments
+}
+
+// sealedPuts gives the table segments of one batch each, and compacts it.
+func (k *table) sealedPuts(t *testing.T, segments int) {
+	for range segments {
+		k.fill(t, 1)
+		require.NoError(t, k.p.core.Log().Seal())
+	}
+	compactNow(t, k.p)
+}
+
+// runsInMaintenance returns how many compactions five rounds of maintenance cause.
+func runsInMaintenance(t *testing.T, b *Broker, p *Partition) int {
+	before := p.Cleanup().Runs
+	for range 5 {
+		tend(b)
+		b.Compact(t.Context())
+	}
+	return int(p.Cleanup().Runs - before)
+}
+
+func TestIdleTopicIsMergedByOneCompactionAfterTheUpgrade(t *testing.T) {
+	const segments = 300
+	var c clock
+	o := at(vfs.NewMem(), &c)
+	o.Upkeep, o.UpgradeHold = -1, "0.7.0"
+	b := open(t, o)
+	k := compacted(t, b, 1)
+	k.sealedPuts(t, segments)
+	require.Zero(t, runsInMaintenance(t, b, k.p))
+	require.Greater(t, segmentsOf(k.p), segments, "the upgrade is held")
+	before := k.check(t)
+	require.NoError(t, b.Close())
+
+	o.UpgradeHold = ""
+	b = open(t, o)
+	k.p = obtain(t, b, "t")
+	had := segmentsOf(k.p)
+	require.Equal(t, 1, runsInMaintenance(t, b, k.p))
+	require.Less(t, segmentsOf(k.p), 5)
+	require.Equal(t, before, k.check(t))
+	require.Contains(t, b.Stats(), protocol.Stat{Name: "segments_merged", Value: uint64(had - segmentsOf(k.p))})
+}
+
+func TestSegmentsThatCannotBeMergedCauseNoSeriesOfCompactions(t *testing.T) {
+	var c clock
+	o := at(vfs.NewMem(), &c)
+	o.Upkeep = -1
+	b := open(t, o)
+	k := compacted(t, b, 1, protocol.Setting{ID: protocol.SettingArchive, Value: 1})
+	k.sealedPuts(t, 60)
+	require.Greater(t, segmentsOf(k.p), 50, "the archive has their originals")
+	require.Zero(t, runsInMaintenance(t, b, k.p))
+	require.NoError(t, b.Close())
+
+	b = open(t, o)
+	p := obtain(t, b, "t")
+	for _, want := range []int{1, 1, 0, 0} { // after the start, and when the grace periods are over
+		require.Equal(t, want, runsInMaintenance(t, b, p))
+		c.ns.Add(25 * hour)
+	}
+}
+
+func TestMergingDelaysRetentionByAtMostAnEighth(t *testing.T) {
+	const retention, hours = 16, 40
+	var c clock
+	o := at(vfs.NewMem(), &c)
+	o.Upkeep = -1
+	b := open(t, o)
+	_, err := b.Create("t", protocol.TopicSettings{
+		{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact | protocol.CleanupDelete)},
+		{ID: protocol.SettingRetention, Value: uint64((retention * time.Hour).Milliseconds())},
+		{ID: protocol.SettingDeleteRetention, Value: uint64((1000 * time.Hour).Milliseconds())},
+	})
+	require.NoError(t, err)
+	p := obtain(t, b, "t")
+	for i := range hours {
+		publish(t, p, fmt.Sprint(i)) // without a key, so only retention removes it
+		compactNow(t, p)
+		c.ns.Add(hour)
+		tend(b)
+		require.LessOrEqual(t, len(contents(t, p)), retention+retention/8)
+		require.GreaterOrEqual(t, len(contents(t, p)), min(i+1, retention-1))
+	}
+	require.Less(t, segmentsOf(p), retention*3/4)
+}
+
+func TestThinnedSegmentsAreMergedUnlessTheUpgradeIsHeld(t *testing.T) {
+	for hold, merged := range map[string]bool{"": true, "0.7.0": false} {
+		synctest.Test(t, func(t *testing.T) {
+			k := newSnoozedAmongFinished(t, hold)
+			k.age(t)
+			require.Equal(t, []string{"snoozed"}, contents(t, k.p))
+			require.Equal(t, merged, segmentsOf(k.p) < 5, "%d segments", segmentsOf(k.p))
+		})
+	}
+}
