@@ -7,8 +7,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // scheduleHours delays a message for each number of hours, with that number as its key. It returns their tickets.
@@ -85,4 +87,22 @@ func TestADelayedMessageCanBeReadAfterItWasCancelled(t *testing.T) {
 		_, err := p.delays.Read(t.Context(), &jobwire.DelayedRead{Index: index})
 		require.ErrorIs(t, err, protocol.UnknownJob, index)
 	}
+}
+
+func TestADamagedDelayedMessageIsLostAloneAndNotCountedAsFired(t *testing.T) {
+	disk := vfs.NewMem()
+	p := openPartitionOn(t, disk)
+	tickets := scheduleHours(t, p, 1, 2, 3)
+	damageFrame(t, p, disk, tickets[1])
+
+	for more := true; more; {
+		var err error
+		more, err = p.delays.Fire(int64(4*time.Hour), new(schedule.Pace))
+		require.NoError(t, err)
+	}
+
+	require.EqualValues(t, 2, p.log.Written().Offset)
+	require.EqualValues(t, 2, p.rt.Counts.Fired.Load())
+	require.EqualValues(t, 1, p.rt.Counts.ScheduleLost.Load())
+	require.Zero(t, idleState(p).delays.Len())
 }

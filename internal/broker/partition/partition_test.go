@@ -1,8 +1,11 @@
 package partition
 
 import (
+	"bytes"
 	"encoding/binary"
+	"errors"
 	"log/slog"
+	"path"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -162,4 +165,28 @@ func bodyOf(st *state) []byte {
 func idleState(p *Partition) *state {
 	defer p.state.Unlock()
 	return p.state.Lock()
+}
+
+// damageFrame flushes the log of p, and overwrites a part of the frame at an index.
+func damageFrame(t *testing.T, p *Partition, disk vfs.FS, index uint64) {
+	require.NoError(t, p.log.Sync(t.Context()))
+	frame, err := p.log.ReadFrame(index, nil)
+	require.NoError(t, err)
+	files, err := disk.ReadDir("p")
+	require.NoError(t, err)
+	for _, file := range files {
+		if path.Ext(file.Name) != ".wal" {
+			continue
+		}
+		f, err := disk.OpenWrite(path.Join("p", file.Name))
+		require.NoError(t, err)
+		content := make([]byte, file.Size)
+		_, err = f.ReadAt(content, 0)
+		require.NoError(t, err)
+		if at := bytes.Index(content, frame); at >= 0 {
+			_, err = f.WriteAt([]byte("damage"), int64(at+protocol.HeaderSize+2))
+			require.NoError(t, errors.Join(err, f.Sync()))
+		}
+		require.NoError(t, f.Close())
+	}
 }

@@ -1,10 +1,7 @@
 package partition
 
 import (
-	"bytes"
 	"math"
-	"path"
-	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -105,28 +102,8 @@ func (c *coordinated) hold(p txn.Producer, group string, offset uint64) error {
 // lose damages the frame at an index, in a sealed segment, and crashes.
 func (c *coordinated) lose(index uint64) {
 	require.NoError(c, c.p.log.Seal())
-	require.NoError(c, c.p.log.Sync(c.Context()))
-	frame, err := c.p.log.ReadFrame(index, nil)
-	require.NoError(c, err)
-	disk := c.disk.CrashClean()
-	files, err := disk.ReadDir("p")
-	require.NoError(c, err)
-	for _, file := range files {
-		if !strings.HasSuffix(file.Name, ".wal") {
-			continue
-		}
-		f, err := disk.OpenWrite(path.Join("p", file.Name))
-		require.NoError(c, err)
-		content := make([]byte, file.Size)
-		_, err = f.ReadAt(content, 0)
-		require.NoError(c, err)
-		if at := bytes.Index(content, frame); at >= 0 {
-			_, err = f.WriteAt([]byte("damage"), int64(at+protocol.HeaderSize+2))
-			require.NoError(c, err)
-		}
-		require.NoError(c, f.Close())
-	}
-	c.open(disk)
+	damageFrame(c.T, c.p, c.disk, index)
+	c.crash()
 }
 
 func TestALostMarkerLeavesTheMessagesOfItsTransactionHidden(t *testing.T) {
