@@ -82,7 +82,7 @@ func joined(parts []manifest.Segment, id uint64, size int64) manifest.Segment {
 		e.EndOffset, e.EndIndex, e.LastTS = p.EndOffset, p.EndIndex, max(e.LastTS, p.LastTS)
 		e.Tombstones += p.Tombstones
 		e.Removals += p.Removals
-		e.Archived = e.Archived || p.Archived
+		e.Archived = e.Archived && p.Archived
 		e.CleanSince = max(e.CleanSince, p.CleanSince)
 	}
 	neverExpires := e.CleanSince == math.MaxUint64
