@@ -140,6 +140,23 @@ func TestRarePathsAndKnownFaultsAreReached(t *testing.T) {
 	}
 }
 
+func TestCleanupReachesMerges(t *testing.T) {
+	if !seeded.Active() || testing.Short() {
+		t.Skip("needs seeds that replay")
+	}
+	cleanup := slices.DeleteFunc(workload.Native(), func(k workload.Kind) bool { return k.Name != "cleanup" })
+	o := sim.Options{Workloads: cleanup, With: []string{"cleanup", "states.cleanup", "states.segment_age"}, Without: []string{"faults", "upgrade_hold"}}
+	const mostSeeds = 10
+	for o.Seed = 1; o.Seed <= mostSeeds; o.Seed++ {
+		result := sim.Run(t, o)
+		require.Empty(t, result.Violations, "seed %d", o.Seed)
+		if result.Reached["counter segments_merged"] > 0 {
+			return
+		}
+	}
+	t.Error("no seed has merged segments")
+}
+
 // Few of the fixed seeds make backups, so the faults of a backup get a seed each.
 func TestFaultsOfABackupAreReached(t *testing.T) {
 	if !seeded.Active() || testing.Short() {
