@@ -247,3 +247,5 @@ func (w *backups) Check(ctx context.Context) error {
 	}
 	return w.deleteTopic(ctx, backupTopic)
 }
+
+func (w *backups) useCluster(c *simCluster) { w.cluster = c }

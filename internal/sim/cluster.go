@@ -1,10 +1,12 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -45,6 +47,8 @@ type simCluster struct {
 	exits    chan exit
 
 	transactions *txnFaults
+	heldBefore   bool // disk calls have been held
+	ended        []endedProcess
 
 	slowScrub, slowCopy bool          // a node that starts does that at slowRate
 	networkLatency      time.Duration // the longest
@@ -56,6 +60,7 @@ type simCluster struct {
 type node struct {
 	*clustertest.Node
 	disk    *disk
+	harm    harm
 	life    int    // counts its starts
 	hold    string // its upgrade.hold
 	retired bool   // it was removed from the cluster
@@ -93,6 +98,7 @@ func newCluster(r *run, logged bool) *simCluster {
 	c.Cluster = clustertest.New(r.t, clustertest.Options{
 		Standalone: c.size == standalone,
 		Log:        log,
+		Handler:    func(n *clustertest.Node) slog.Handler { return damageWatch{r, c.nodes[n.Index]} },
 		Latency:    c.chooseLatency(),
 		Broker:     c.configureBroker,
 		Server:     c.configureServer,
@@ -105,6 +111,7 @@ func newCluster(r *run, logged bool) *simCluster {
 func (c *simCluster) decideDiskCall(of *clustertest.Node, op vfs.Op) error {
 	n := c.nodes[of.Index]
 	c.transactions.onDiskCall(n, op)
+	c.countOvertaking(n, op)
 	return n.disk.decide(op)
 }
 
@@ -126,7 +133,7 @@ func (c *simCluster) chooseLatency() func() time.Duration {
 
 func (c *simCluster) configureBroker(o *broker.Options) {
 	choices := c.run.Choices
-	o.JournalBytes = choices.Limit(workload.JournalBytes)
+	o.JournalBytes = cmp.Or(choices.Limit(workload.JournalBytes), c.run.journalBytes)
 	o.WriteBehind = workload.Pick[int64](choices, "write_behind", 30, 0, 64<<10)
 	o.ScanPointBytes = workload.Pick[int64](choices, "scan_point_bytes", 60, 0, 16<<10)
 	o.CheckpointBytes = choices.Limit(workload.CheckpointBytes)
@@ -164,7 +171,7 @@ func (c *simCluster) configureMember(n *clustertest.Node, o *cluster.Options) {
 	o.Balance = workload.Pick(choices, "balance", 30, cluster.BalanceAll, cluster.BalanceLeaders, cluster.BalanceOff)
 	o.SnapshotBytes = workload.Pick(choices, "snapshot_bytes", 50, 0, 1)
 	o.Fail = c.exitOf(c.starting)
-	if c.enabled(damage) {
+	if c.scrubsOften() {
 		o.ScrubInterval = 4 * time.Second
 	}
 	if c.slowScrub {
@@ -177,6 +184,8 @@ func (c *simCluster) configureMember(n *clustertest.Node, o *cluster.Options) {
 		o.Zone = fmt.Sprint("zone-", n.Index%3)
 	}
 }
+
+func (c *simCluster) scrubsOften() bool { return c.enabled(damage) || c.run.On("frequent_scrub", 5) }
 
 // adaptiveCopy reports whether the nodes copy as they do when cluster.copy_rate is not set.
 func (c *simCluster) adaptiveCopy() bool { return c.run.On("adaptive_copy", 60) }
@@ -267,7 +276,10 @@ func (c *simCluster) restart(n *node) {
 		seam.Of(n.Broker).BeforeRelay(c.transactions.beforeRelay)
 	}
 	if err == nil && c.size == standalone {
-		c.directory.mount(n.Disk)
+		c.directory.mount(vfs.Fault(n.Disk, func(op vfs.Op) error {
+			n.disk.holds.delay(op)
+			return nil
+		}))
 	}
 	c.run.Note(n.String(), "starts, error %v", err)
 	c.run.Require(err == nil || n.disk.isFailing(), "node/start", "%v does not start: %v", n, err)
@@ -280,7 +292,15 @@ func (c *simCluster) end(n *node, crash func()) {
 	}
 	c.countStatsOf(n)
 	c.directory.unmount()
+	if n.disk.holds.isHolding() {
+		c.run.Reach("close during a held call")
+	}
+	disk := n.Disk
 	crash()
+	if n.Disk == disk { // after an orderly stop too, the next process inherits no handle
+		n.Disk = disk.CrashClean()
+	}
+	c.noteEnded(n, disk)
 	n.life++
 }
 
@@ -292,7 +312,11 @@ func (c *simCluster) cutAllPower(rng *rand.Rand) {
 	}
 	for _, n := range c.members() {
 		c.countStatsOf(n)
+		disk, wasRunning := n.Disk, n.Running()
 		n.PowerCut(rng)
+		if wasRunning {
+			c.noteEnded(n, disk)
+		}
 		n.life++
 	}
 }
@@ -407,7 +431,7 @@ func (c *simCluster) countStats() {
 
 func (c *simCluster) countStatsOf(n *node) {
 	// The counters take locks, which a call to a stalled disk may hold.
-	if !n.Running() || n.disk.isFailing() {
+	if !n.Running() || n.disk.isFailing() || n.disk.holds.isHolding() {
 		return
 	}
 	stats := n.Broker.Stats()
@@ -417,6 +441,7 @@ func (c *simCluster) countStatsOf(n *node) {
 	for _, s := range stats {
 		if s.Value > 0 {
 			c.run.Reach("counter " + s.Name)
+			c.judgeCounter(n, s.Name)
 		}
 	}
 }

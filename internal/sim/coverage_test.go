@@ -186,6 +186,41 @@ func TestFaultsOfABackupAreReached(t *testing.T) {
 	}
 }
 
+// Few of the fixed seeds delay a task across a change of its log, so each kind of change gets the choices that lead to it.
+func TestDelaysAcrossChangesOfALogAreReached(t *testing.T) {
+	if !seeded.Active() || testing.Short() {
+		t.Skip("needs seeds that replay")
+	}
+	kinds := slices.DeleteFunc(workload.Native(), func(kind workload.Kind) bool { return kind.Name != "cleanup" })
+	for _, c := range []struct {
+		fault                string
+		with, without, paths []string
+	}{
+		{
+			fault: "isolate", with: []string{"frequent_failovers", "stalled_readers", "states.retention"}, without: []string{"file_races.journal", "states.cleanup"},
+			paths: []string{"truncation during a held call", "deletion during a held call", "snapshot during a held call", "stalled reader"},
+		},
+		{fault: "move", without: []string{"frequent_failovers"}, paths: []string{"rebuild during a held call"}},
+		{
+			fault: "writeback_error", with: []string{"file_races.journal"}, without: []string{"frequent_failovers"},
+			paths: []string{"paced write-back", "failed write-back", "close during a held call"},
+		},
+	} {
+		t.Run(c.fault, func(t *testing.T) {
+			o := sim.Options{Workloads: kinds}
+			o.With = append(c.with, "file_races", "faults", "held_calls", c.fault)
+			o.Without = slices.Concat(c.without, faultsExcept(c.fault))
+			const mostSeeds = 60
+			for o.Seed = 1; o.Seed <= mostSeeds && len(c.paths) > 0; o.Seed++ {
+				result := sim.Run(t, o)
+				require.Empty(t, result.Violations, "seed %d", o.Seed)
+				c.paths = slices.DeleteFunc(c.paths, func(path string) bool { return result.Reached[path] > 0 })
+			}
+			require.Empty(t, c.paths, "no seed has reached them")
+		})
+	}
+}
+
 func TestModelSharesNoCodeWithTheProduct(t *testing.T) {
 	rules, err := build.ImportDir("model", 0)
 	require.NoError(t, err)

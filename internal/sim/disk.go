@@ -2,6 +2,7 @@ package sim
 
 import (
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"path"
 	"slices"
@@ -21,6 +22,10 @@ import (
 
 // diskSize is the capacity that a disk reports.
 const diskSize = 1 << 40
+
+// pacedRange is the size of the ranges in which a store writes journaled appends back. Other write-back is seldom aligned
+// to it.
+const pacedRange = 256 << 10
 
 // The causes with which a disk ends its node in the middle of an operation.
 var (
@@ -42,13 +47,16 @@ type disk struct {
 	report  func(model.Verdict)
 	owner   string
 	latency time.Duration // of the slowest flush
+	holds   *holds
 
-	mu     sync.Mutex
-	rng    *rand.Rand
-	fault  *diskFault // nil = none
-	failed bool       // a call has ever failed
-	used   diskUsage
-	files  model.StateFiles
+	mu       sync.Mutex
+	rng      *rand.Rand
+	fault    *diskFault // nil = none
+	failed   bool       // a call has ever failed
+	blocked  bool       // a call has ever been stalled or held
+	used     diskUsage
+	segments map[string]int // how many were created, by the directory of their partition
+	files    model.StateFiles
 }
 
 // diskFault affects calls of some kinds, after a number of them have succeeded.
@@ -70,6 +78,8 @@ type diskUsage struct {
 
 func newDisk(r *run, owner string) *disk {
 	d := &disk{history: r.History, report: r.Report, owner: owner, rng: r.Rand(owner + " disk")}
+	d.holds = newHolds(r.History, owner)
+	d.segments = map[string]int{}
 	if seeded.Active() { // with the ordinary runtime, a sleep under a lock stops virtual time
 		d.latency = workload.Pick(r.Choices, "disk_latency", 50, 0, time.Millisecond, 10*time.Millisecond)
 	}
@@ -82,6 +92,7 @@ func (d *disk) decide(op vfs.Op) error {
 	if delay > 0 {
 		time.Sleep(delay)
 	}
+	d.holds.delay(op)
 	if fault == nil {
 		return nil
 	}
@@ -105,6 +116,8 @@ func (d *disk) observe(op vfs.Op) (delay time.Duration, fault *diskFault) {
 	switch {
 	case op.Kind == vfs.OpRead:
 		d.used.bytesRead += op.Size
+	case op.Kind == vfs.OpStartWriteback && op.Size == pacedRange && op.Pos%pacedRange == 0:
+		d.history.Reach("paced write-back")
 	case slices.Contains(syncCalls, op.Kind):
 		delay = workload.Between(d.rng, 0, d.latency)
 	case slices.Contains(writeCalls, op.Kind), slices.Contains(nameCalls, op.Kind):
@@ -129,6 +142,10 @@ func (d *disk) observe(op vfs.Op) (delay time.Duration, fault *diskFault) {
 // countFile counts the writing of files that only some runs have.
 func (d *disk) countFile(op vfs.Op) {
 	switch {
+	case op.Kind == vfs.OpCreate && path.Ext(op.Name) == ".wal":
+		if dir, ok := partitionOf(op.Name); ok {
+			d.segments[dir]++
+		}
 	case op.Kind == vfs.OpWrite && path.Base(op.Name) == "SCANPOINT":
 		d.history.Reach("scan point")
 	case path.Ext(op.To) == checkpointfile.ChunkSuffix:
@@ -176,6 +193,31 @@ func (d *disk) hasFailed() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.failed
+}
+
+// noteBlocked records that calls may take longer than a node waits for a read.
+func (d *disk) noteBlocked() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.blocked = true
+}
+
+func (d *disk) hasBlocked() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.blocked
+}
+
+// busiestLog returns the directory of the partition that has got the most segments; empty = none.
+func (d *disk) busiestLog() (busiest string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, dir := range slices.Sorted(maps.Keys(d.segments)) {
+		if d.segments[dir] > d.segments[busiest] {
+			busiest = dir
+		}
+	}
+	return busiest
 }
 
 func (d *disk) usage() diskUsage {

@@ -27,6 +27,8 @@ type fault struct {
 	alone bool
 	// A fault that blocks a disk call needs the seeded runtime.
 	blocks bool
+	// victim returns the node that fails in place of a random one; nil = that one.
+	victim func(c *simCluster, random *node) *node
 	inject func(c *simCluster, n *node, rng *rand.Rand)
 }
 
@@ -54,6 +56,7 @@ func allFaults() []fault {
 		{name: "disk_full", percent: 20, inject: fillDisk},
 		{name: "write_error", percent: 15, inject: failCalls(writeCalls, nameCalls)},
 		{name: "flush_error", percent: 15, inject: failCalls(syncCalls)},
+		{name: "writeback_error", percent: 8, inject: failWriteback},
 		{name: "read_error", percent: 10, inject: failCalls(readCalls)},
 		{name: "disk_stall", percent: 12, blocks: true, inject: stallDisk},
 		{name: "clock_drift", percent: 10, inject: driftClock},
@@ -91,11 +94,14 @@ func (r *run) injectFaults() {
 	c.pass(workload.Between(r.Rand("first fault"), 0, 6*time.Second))
 	c.transactions.setActive(true)
 	defer c.transactions.setActive(false)
+	defer c.releaseCalls()
 	for step := 0; r.Now() < end && !r.Failed(); step++ {
 		rng := r.Rand(fmt.Sprint("fault ", step))
 		faults := allFaults()
 		rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
-		if f, ok := c.transactions.choose(); ok {
+		if f, ok := c.chooseFailover(r.Rand(fmt.Sprint("failover ", step))); ok {
+			r.injectFault(f, rng)
+		} else if f, ok := c.transactions.choose(); ok {
 			r.injectFault(f, rng)
 		} else if i := slices.IndexFunc(faults, func(f fault) bool { return c.enabled(f.name) }); i >= 0 {
 			r.injectFault(faults[i], rng)
@@ -106,19 +112,33 @@ func (r *run) injectFaults() {
 
 func (r *run) injectFault(f fault, rng *rand.Rand) {
 	c := r.cluster
-	if f.alone && !r.Phase("heal before "+f.name, c.recover) {
-		return
+	if f.alone {
+		c.releaseCalls()
+		if !r.Phase("heal before "+f.name, c.recover) {
+			return
+		}
 	}
 	if len(c.running()) == 0 {
 		c.heal()
 		return
 	}
 	n := workload.OneOf(rng, c.running()...)
+	if f.victim != nil {
+		n = f.victim(c, n)
+	}
+	r.BeginOutage(f.name)
+	if causesRebuild := f.name == damage || f.name == diskLoss; !f.alone || causesRebuild {
+		c.delayTasks(n)
+	}
+	if !n.Running() { // an earlier fault has ended it meanwhile
+		c.heal()
+		return
+	}
 	r.Note("fault", "%s of %v", f.name, n)
 	r.Reach("fault " + f.name)
-	r.BeginOutage(f.name)
 	f.inject(c, n, rng)
 	c.pass(workload.Between(rng, 0, workload.OneOf(rng, 500*time.Millisecond, 3*time.Second, 6*time.Second)))
+	c.verifyDisks() // before retention removes the evidence
 	overlaps := rng.IntN(3) == 0
 	switch {
 	case f.alone:
@@ -274,9 +294,23 @@ func failCalls(kinds ...[]vfs.OpKind) func(*simCluster, *node, *rand.Rand) {
 	}
 }
 
+// failWriteback lets the device fail the writes that a node starts early. Only its next flush of that file is told, which
+// can be much later, so the node is then stopped. Its machine restarts too, which drops the pages that were not written.
+func failWriteback(c *simCluster, n *node, rng *rand.Rand) {
+	n.disk.inject(diskFault{kinds: []vfs.OpKind{vfs.OpStartWriteback}, effect: func(vfs.Op) error {
+		c.run.Reach("failed write-back")
+		return vfs.FailedWriteback{}
+	}})
+	c.pass(3 * time.Second)
+	stop(c, n, rng)
+	c.run.BeginOutage("power_cut")
+	n.Disk = n.Disk.Crash(rng)
+}
+
 func stallDisk(c *simCluster, n *node, rng *rand.Rand) {
 	duration := workload.Between(rng, time.Second, 6*time.Second)
 	c.run.AddSlack(duration)
+	n.disk.noteBlocked()
 	until := time.Now().Add(duration)
 	n.disk.inject(diskFault{kinds: workload.OneOf(rng, syncCalls, syncCalls, writeCalls, readCalls), effect: func(vfs.Op) error {
 		time.Sleep(time.Until(until))

@@ -133,6 +133,7 @@ func (r *run) checkReplacement(ctx context.Context) error {
 	c.slowCopy = true
 	defer func() { c.slowCopy = false }()
 	c.end(n, n.Kill)
+	n.harm.loseFiles()
 	n.Disk = vfs.NewMem()
 	c.restart(n)
 	var samples []copySample

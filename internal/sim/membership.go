@@ -144,6 +144,7 @@ func loseDisk(c *simCluster, n *node, rng *rand.Rand) {
 	older := n.Disk.CrashClean()
 	c.pass(3 * time.Second) // a rollback is noticed only if it loses more than an election timeout
 	c.end(n, n.Kill)
+	n.harm.loseFiles()
 	dirs := []string{"raft", "meta"}
 	for _, segment := range segmentsOf(n.Disk) {
 		dirs = append(dirs, path.Dir(segment))
@@ -176,6 +177,7 @@ func damageSegment(c *simCluster, n *node, rng *rand.Rand) {
 		return
 	}
 	name := workload.OneOf(rng, segments...)
+	n.harm.damage(path.Dir(name))
 	err := invertByte(n.Disk, name, protocol.HeaderSize+4)
 	c.run.Note(n.String(), "%s is damaged, error %v", name, err)
 	c.pass(10 * time.Second)

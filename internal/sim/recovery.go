@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"path"
 	"slices"
 	"strings"
 	"syscall"
@@ -48,7 +49,7 @@ func (r *run) checkRecovery(ctx context.Context) error {
 	publish()
 	c.end(n, n.Kill)
 	if history.Damaged = r.On("recovery.damage", 50); history.Damaged {
-		if err := damageFirstMessage(n.Disk); err != nil {
+		if err := damageFirstMessage(n); err != nil {
 			return err
 		}
 	}
@@ -59,10 +60,11 @@ func (r *run) checkRecovery(ctx context.Context) error {
 	return err
 }
 
-func damageFirstMessage(disk vfs.FS) error {
-	segments := segmentsOf(disk)
+func damageFirstMessage(n *node) error {
+	segments := segmentsOf(n.Disk)
 	i := slices.IndexFunc(segments, func(name string) bool { return strings.Contains(name, recoveryTopic) })
-	return invertByte(disk, segments[i], protocol.HeaderSize+4)
+	n.harm.damage(path.Dir(segments[i]))
+	return invertByte(n.Disk, segments[i], protocol.HeaderSize+4)
 }
 
 func readRecovered(ctx context.Context, p *workload.Process, history *model.Recovery) error {

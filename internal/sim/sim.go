@@ -47,6 +47,8 @@ type run struct {
 	t       *testing.T
 	cluster *simCluster
 	env     *workload.Env
+
+	journalBytes int64 // if the seed does not make that limit tiny; 0 = the default
 }
 
 // Run runs one seed.
@@ -54,9 +56,13 @@ func Run(t *testing.T, o Options) (result Result) {
 	t.Helper()
 	seeded.Run(t, o.Seed, func(t *testing.T) {
 		r := &run{Choices: workload.NewChoices(o.Seed, o.With, o.Without), History: workload.NewHistory(), t: t}
+		r.favorFileRaces()
 		r.cluster = newCluster(r, o.NodeLog)
 		defer func() { result = r.result() }()
 		r.execute(o.Workloads)
+		if !r.Failed() {
+			r.Phase("verify the files", r.cluster.checkFiles)
+		}
 	})
 	namesOfProcess.add(o, result.Asked)
 	return result
@@ -101,7 +107,7 @@ func (r *run) execute(kinds []workload.Kind) {
 	if !r.Phase("measure replays", r.checkReplay) {
 		return
 	}
-	scrubsOften := r.cluster.enabled(damage) // its reads would count against the requests
+	scrubsOften := r.cluster.scrubsOften() // its reads would count against the requests
 	if r.On("request_cost", 4) && !scrubsOften {
 		r.Reach("request cost")
 		if !r.Phase("measure requests", r.checkRequestCost) {
@@ -118,6 +124,26 @@ func (r *run) execute(kinds []workload.Kind) {
 	r.env.Close()
 	if r.On("idle", 5) {
 		r.checkIdle()
+	}
+}
+
+// favorFileRaces brings together what a race for the files of a log needs. Drawn independently, those choices would meet
+// in too few seeds.
+func (r *run) favorFileRaces() {
+	if !r.On("file_races", 15) {
+		return
+	}
+	r.Favor(95, "nodes", "faults", "cleanup", "cleanup.large_values", "held_calls")
+	r.Favor(80, "frequent_failovers", "stalled_readers", "cleanup.watcher")
+	r.Favor(30, "frequent_scrub", damage, "writeback_error")
+
+	// Zeros are written ahead only without the journal, and paced write-back needs a journal that is not tiny.
+	r.Exclude(string(workload.JournalBytes))
+	r.journalBytes = -1
+	if r.On("file_races.journal", 30) {
+		r.journalBytes = 2 << 20
+		r.Favor(90, "cleanup.large_segments", "states.partitions")
+		r.Exclude("states.segment_age")
 	}
 }
 
@@ -151,6 +177,9 @@ func (r *run) shareBudget(kinds []workload.Kind) (sharing []workload.Kind) {
 	return sharing
 }
 
+// diskUser is a workload that needs the disks of the nodes.
+type diskUser interface{ useCluster(*simCluster) }
+
 // chooseWorkloads selects at least one, unless all are turned off.
 func (r *run) chooseWorkloads(kinds []workload.Kind) *workload.Load {
 	load := workload.NewLoad(r.env)
@@ -166,8 +195,8 @@ func (r *run) chooseWorkloads(kinds []workload.Kind) *workload.Load {
 		}
 		if r.On(kind.Name, percent) {
 			w := kind.New(r.env)
-			if b, needsDisks := w.(*backups); needsDisks {
-				b.cluster = r.cluster
+			if u, needsDisks := w.(diskUser); needsDisks {
+				u.useCluster(r.cluster)
 			}
 			load.Add(kind.Name, w)
 		}

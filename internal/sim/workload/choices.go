@@ -11,11 +11,12 @@ import (
 )
 
 // Choices are the features, settings and faults that a seed selects. Each depends only on the seed and its own name, so
-// adding or turning off one choice leaves the others as they were.
+// adding or turning off one choice leaves the others as they were. Favor and Exclude are the exceptions.
 type Choices struct {
 	seed          uint64
 	with, without []string
 	fixed         map[string]string // if not nil, only these are on; the seed picks a value that is empty
+	favored       map[string]int    // the least percentages; see Favor
 
 	mu     sync.Mutex
 	chosen map[string]string // the values that differ from the plain one; empty for a switch
@@ -24,7 +25,7 @@ type Choices struct {
 
 // NewChoices returns the choices of a seed. Those in with are turned on, and those in without get their plain value.
 func NewChoices(seed uint64, with, without []string) *Choices {
-	return &Choices{seed: seed, with: with, without: without, chosen: map[string]string{}, asked: map[string]bool{}}
+	return &Choices{seed: seed, with: with, without: without, chosen: map[string]string{}, asked: map[string]bool{}, favored: map[string]int{}}
 }
 
 // fixedChoices returns choices of which only the listed ones are on. An entry is "name" or "name=value", and replaces
@@ -47,7 +48,23 @@ func (c *Choices) Rand(name string) *rand.Rand {
 }
 
 // Drawn is On for a caller that does not use the feature: it ignores what is turned off, and records nothing.
-func (c *Choices) Drawn(name string, percent int) bool { return c.Rand(name).IntN(100) < percent }
+func (c *Choices) Drawn(name string, percent int) bool {
+	return c.Rand(name).IntN(100) < max(percent, c.favored[name])
+}
+
+// Favor raises the percentage of the named choices in this run. It must precede all other goroutines of the run.
+func (c *Choices) Favor(percent int, names ...string) {
+	for _, name := range names {
+		c.favored[name] = percent
+	}
+}
+
+// Exclude turns a choice off in this run, unless it was turned on by name. It must precede all other goroutines of the run.
+func (c *Choices) Exclude(name string) {
+	if !slices.Contains(c.with, name) {
+		c.without = append(slices.Clip(c.without), name)
+	}
+}
 
 // On reports whether a feature is on, which it is for the given percentage of seeds.
 func (c *Choices) On(name string, percent int) bool {

@@ -17,6 +17,8 @@ const (
 	segmentBytes = 64 << 10
 	// longestValue makes a few dozen messages fill a segment.
 	longestValue = 3000
+	// longestLargeValue makes the messages of a second fill several segments.
+	longestLargeValue = 20 << 10
 )
 
 // cleanup is a topic that removes messages by compaction, retention and trims, while it is written and consumed.
@@ -48,6 +50,7 @@ func (w *cleanup) Start(ctx context.Context) (err error) {
 	if w.scanner, err = w.Connect(ctx, "scanner"); err != nil {
 		return err
 	}
+	w.scanner.mayStall()
 	fromFollowers := w.On("cleanup.from_follower", 40)
 	w.operate("cleanup.scans", 100, 700*time.Millisecond, func(ctx context.Context, rng *rand.Rand) {
 		scan := &model.Scan{Partition: w.anyPartition(rng), Archive: w.history.Archive && rng.IntN(3) == 0}
@@ -60,12 +63,20 @@ func (w *cleanup) Start(ctx context.Context) (err error) {
 			w.Note(w.admin.Name, "compacts: %+v, error %v", items, err)
 		})
 	}
+	if w.On("cleanup.watcher", 15) {
+		if err := w.startWatcher(ctx); err != nil {
+			return err
+		}
+	}
 	return w.startProducer(ctx)
 }
 
 func (w *cleanup) chooseSettings() {
 	s := w.settings
 	s.Set("segment_bytes", "64KiB")
+	if w.hasLargeValues() && w.On("cleanup.large_segments", 30) { // only those are written back while they grow
+		s.Set("segment_bytes", "1MiB")
+	}
 	s.Maybe("partitions", 40, "2")
 	s.Maybe("segment_age", 50)
 	if w.thinning = !w.HeldBefore("0.5.0") && w.On("cleanup.thinning", 20); w.thinning {
@@ -107,6 +118,8 @@ func (w *cleanup) chooseSettings() {
 	}
 }
 
+func (w *cleanup) hasLargeValues() bool { return w.On("cleanup.large_values", 10) }
+
 func (w *cleanup) anyPartition(rng *rand.Rand) uint32 {
 	return uint32(rng.IntN(w.settings.Get("partitions")))
 }
@@ -122,9 +135,13 @@ func (w *cleanup) startProducer(ctx context.Context) error {
 	history := &model.Producer{Label: process.Name}
 	keys := Pick(w.Choices, "cleanup.keys", 50, 10, 3, 60)
 	delays := w.On("cleanup.delays", 40)
+	longest := longestValue
+	if w.hasLargeValues() {
+		longest = longestLargeValue
+	}
 	w.Repeat("cleanup producer", 120*time.Millisecond, func(_ context.Context, rng *rand.Rand) {
 		for n := OneOf(rng, 1, 1, 2, 5); n > 0 && !w.isFull(); n-- {
-			m := client.Message{Key: fmt.Append(nil, "k", rng.IntN(keys)), Value: randomValue(rng, rng.IntN(longestValue))}
+			m := client.Message{Key: fmt.Append(nil, "k", rng.IntN(keys)), Value: randomValue(rng, rng.IntN(longest))}
 			switch choice := rng.IntN(30); {
 			case choice < 4:
 				m.Value = nil
@@ -331,7 +348,7 @@ func (w *cleanup) requireWithinSizes(ctx context.Context) error {
 	}
 	for i, p := range info.Partitions {
 		// A segment stays if less than half of the limit follows it. The producer's batches fit in a segment.
-		if h.Deletes && h.RetentionBytes > 0 && p.Bytes > uint64(h.RetentionBytes+segmentBytes) && p.Segments > 2 {
+		if h.Deletes && h.RetentionBytes > 0 && p.Bytes > uint64(h.RetentionBytes+w.settings.Get("segment_bytes")) && p.Segments > 2 {
 			return fmt.Errorf("partition %d has %d bytes in %d segments", i, p.Bytes, p.Segments)
 		}
 	}

@@ -53,6 +53,7 @@ func (w *cleanup) startQueues(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	process.mayStall()
 	q, err := process.Queue(w.topic, indexQueue, client.NoCreate())
 	if err != nil {
 		return err

@@ -98,6 +98,9 @@ type Env struct {
 	patient   bool         // producers never give up, and wait for answers instead of stopping at a number of messages
 	confirmed atomic.Int64 // publishes
 
+	readersMu sync.Mutex
+	readers   []*Process // that StallReaders affects
+
 	running    context.Context // ends with Close
 	stop       context.CancelFunc
 	goroutines sync.WaitGroup

@@ -27,6 +27,7 @@ type Process struct {
 	conns            []*DelayingConn
 	dials            int // that have succeeded
 	unreachableUntil time.Time
+	stalledUntil     time.Time
 }
 
 // Connect starts a process, and waits until it reaches a node. It prefers a random node, and may route to leaders.
@@ -77,7 +78,7 @@ func (p *Process) dial(ctx context.Context, network, addr string) (net.Conn, err
 		_ = conn.Close() // nothing was written
 		return nil, net.ErrClosed
 	}
-	delaying := &DelayingConn{Conn: conn, BeforeWrite: p.beforeWrite}
+	delaying := &DelayingConn{Conn: conn, BeforeWrite: p.beforeWrite, beforeRead: p.awaitEndOfStall}
 	p.conns = append(p.conns, delaying)
 	p.dials++
 	return delaying, nil

@@ -112,6 +112,7 @@ func (w *streams) startReader(ctx context.Context, name string) error {
 	if w.On("streams."+name+".from_follower", 50) {
 		options = append(options, client.FromFollower())
 	}
+	process.mayStall()
 	r := &streamReader{Process: process}
 	w.readers = append(w.readers, r)
 	w.Go(func(ctx context.Context) {

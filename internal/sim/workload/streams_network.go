@@ -15,6 +15,8 @@ type DelayingConn struct {
 	net.Conn
 	BeforeWrite func(c *DelayingConn, b []byte) // it may call Hold
 
+	beforeRead func() // nil = nothing
+
 	writes atomic.Int64 // through a slowProxy
 
 	mu      sync.Mutex
@@ -43,6 +45,9 @@ func (c *DelayingConn) Write(b []byte) (int, error) {
 
 // Read implements net.Conn.
 func (c *DelayingConn) Read(b []byte) (n int, err error) {
+	if c.beforeRead != nil {
+		c.beforeRead()
+	}
 	if !c.isClosed() {
 		n, err = c.Conn.Read(b)
 	}

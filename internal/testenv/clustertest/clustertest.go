@@ -56,6 +56,8 @@ type Options struct {
 	Log      io.Writer                     // nil = nowhere; t.Output() shows the nodes' logs
 	NoTunnel bool                          // nodes do not tunnel around a Cut, like those of release 0.3.0
 
+	Handler func(*Node) slog.Handler // also gets the log of a node; called each time it starts
+
 	Latency    func() time.Duration // of each write to a connection; nil = none
 	Standalone bool                 // with New: a node is a standalone broker, and has no Member
 }
@@ -170,6 +172,9 @@ func (n *Node) TryStart() (err error) {
 	log := slog.New(slog.DiscardHandler)
 	if c.options.Log != nil {
 		log = slog.New(slog.NewTextHandler(c.options.Log, &slog.HandlerOptions{Level: slog.LevelDebug})).With("at", n.Index)
+	}
+	if c.options.Handler != nil {
+		log = slog.New(slog.NewMultiHandler(log.Handler(), c.options.Handler(n)))
 	}
 	for i, addr := range []*string{&n.Addr, &n.Peer} {
 		n.listeners[i], err = c.fabric.Listen(n.Index, *addr)
