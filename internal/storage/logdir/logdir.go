@@ -6,7 +6,6 @@ package logdir
 
 import (
 	"io"
-	"io/fs"
 	"sync"
 
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -41,7 +40,7 @@ func use[T any](d *directory, name string, call func(name string) (T, error)) (r
 	d.mu.Lock()
 	if d.closed {
 		d.mu.Unlock()
-		return result, &fs.PathError{Op: "access", Path: name, Err: d.errClosed}
+		return result, d.errClosed // no *fs.PathError, which callers take for a failure of the disk
 	}
 	d.running.Add(1)
 	d.mu.Unlock()

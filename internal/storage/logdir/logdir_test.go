@@ -24,7 +24,7 @@ func TestNoCallWithANameReachesTheDiskAfterClose(t *testing.T) {
 		errorOf(d.Open("a")), errorOf(d.OpenWrite("a")), errorOf(d.Create("a")), errorOf(d.ReadDir(".")), errorOf(d.Stat("a")),
 		errorOf(d.Sub("a")), errorOf(d.Lock("a", "")), d.MkdirAll("a"), d.Remove("a"), d.RemoveAll("a"), d.SyncDir("."), d.Rename("a", "b"),
 	} {
-		assert.ErrorIs(t, err, errClosed, "call %d", i)
+		assert.Same(t, errClosed, err, "call %d", i)
 	}
 }
 
