@@ -72,11 +72,13 @@ func (l *Log) Compacted() uint64 { return l.clean.Load() }
 const fewControlBytes = 4 << 10
 
 // Dirty returns the bytes of sealed segments that were never compacted, and the bytes of all sealed segments. The
-// caller compacts when the ratio is high. Segments with a frame at or after pin are not counted.
+// caller compacts when the ratio is high. Segments with a frame at or after pin are not counted. If a follower is
+// compacted further than this log, all bytes count as dirty until the next compaction, because it cannot go back.
 func (l *Log) Dirty(pin uint64) (dirty, sealed int64) {
 	clean := l.clean.Load()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	outrun := l.replica != nil && l.replica.outrun
 	for _, s := range l.segments() {
 		if e := s.sealed.Load(); e != nil && e.Index < pin {
 			sealed += e.size
@@ -84,6 +86,9 @@ func (l *Log) Dirty(pin uint64) (dirty, sealed int64) {
 				dirty += e.size
 			}
 		}
+	}
+	if outrun && dirty > 0 {
+		return sealed, sealed
 	}
 	return dirty, sealed
 }
@@ -142,16 +147,19 @@ func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, err
 	if err == nil && o.Merge {
 		err = c.merge(ctx)
 	}
-	if isGone(err) { // the log was truncated, and the next call compacts the range again
-		err = nil
+	return c.report, c.explain(err)
+}
+
+// explain returns the error for the caller of a compaction that has ended with err.
+func (c *compaction) explain(err error) error {
+	l := c.log
+	if err == nil || isGone(err) { // the log was truncated, and the next call compacts the range again
+		return nil
 	}
 	if vfs.NoSpace(err) {
 		err = fmt.Errorf("%w: %w", l.store.errNoSpace(), err)
 	}
-	if err != nil {
-		err = fmt.Errorf("storage: compact %s: %w", l.dir, err)
-	}
-	return c.report, err
+	return fmt.Errorf("storage: compact %s: %w", l.dir, err)
 }
 
 // compaction is the state of one call of Compact.
@@ -380,6 +388,9 @@ func (c *compaction) finish() error {
 		return err
 	}
 	l.clean.Store(max(l.clean.Load(), c.judge.To()))
+	if l.replica != nil {
+		l.replica.outrun = false
+	}
 	since := uint64(max(0, c.o.Now, l.store.opts.Now()))
 	if c.damaged {
 		c.report.Damaged++

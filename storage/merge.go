@@ -128,7 +128,7 @@ func (c *compaction) mergeRun(ctx context.Context, run []input) error {
 	if !run[0].repaired() {
 		out.seg.removals++ // it is another version, and no repair even if nothing was ever removed
 	}
-	if err := c.install(out, err); err != nil {
+	if err := c.install(err, out); err != nil {
 		return err
 	}
 	c.report.Merged += len(run) - 1

@@ -407,3 +407,67 @@ func TestPreviousManifestFindsAMergeOfSegmentsThatWereSealedDuringTheCompaction(
 	_, _, report := testLog(t, image, c, LogOptions{Durable: true})
 	require.False(t, report.ReadOnly, report.String())
 }
+
+func TestSplitLetsATrimRemovePartOfAMergedSegment(t *testing.T) {
+	leader, follower := mergingReplicas(t, "a", "b", "c", "d", "e", "f")
+	compact(t, leader.log, merging)
+	follower.mirror(leader)
+	want := leader.contents()
+	for _, offset := range []uint64{0, 6, 7} {
+		split, err := leader.log.Split(t.Context(), offset)
+		require.NoError(t, err)
+		require.False(t, split, "offset %d is a boundary, or not compacted", offset)
+	}
+	require.NoError(t, leader.log.Sync(t.Context()))
+	images := leader.crashImages(func() {
+		split, err := leader.log.Split(t.Context(), 4)
+		require.NoError(t, err)
+		require.True(t, split)
+	})
+	onlyPrevious := leader.mem.CrashClean()
+	require.NoError(t, onlyPrevious.Remove("p/"+manifestName))
+	for _, image := range append(images, onlyPrevious) {
+		require.Equal(t, want, openTestReplica(t, image, 0).contents())
+	}
+	require.Equal(t, []uint64{4, 6}, boundaries(leader.log))
+
+	trimmed, err := leader.log.Trim(4, math.MaxUint64, false)
+	require.NoError(t, err)
+	require.EqualValues(t, 4, trimmed.Start)
+	follower.mirror(leader)
+	require.Equal(t, want[4:], follower.contents())
+	require.False(t, leader.log.segments()[0].repaired())
+}
+
+func TestSplitKeepsABatchWholeAndWaitsForCompaction(t *testing.T) {
+	r := openTestReplica(t, vfs.NewMem(), 0)
+	r.lead(1, 3) // two messages in each frame
+	require.NoError(t, r.log.Seal())
+	r.lead(1, 1)
+	r.SetCommitted(math.MaxUint64)
+	compact(t, r.log, CompactOptions{Progress: func(_, _ int64) {
+		_, err := r.log.Split(t.Context(), 5)
+		require.ErrorIs(t, err, ErrBusy)
+	}})
+	split, err := r.log.Split(t.Context(), 5)
+	require.NoError(t, err)
+	require.False(t, split, "only the last frame is left, and it holds the offset")
+}
+
+func TestLeaderThatMissedACompactionIsDirtyOnce(t *testing.T) {
+	former, leader := mergingReplicas(t, "a", "b", "c", "d", "e", "e")
+	compact(t, former.log, CompactOptions{Pin: 5, Merge: true})
+	leader.mirror(former)
+	compact(t, former.log, merging)
+	dirty, sealed := leader.log.Dirty(math.MaxUint64)
+	require.Less(t, dirty, sealed/2)
+
+	former.mirror(leader)
+	dirty, _ = leader.log.Dirty(math.MaxUint64)
+	require.Equal(t, sealed, dirty)
+
+	compact(t, leader.log, CompactOptions{Pin: 6}) // it cannot get as far, and must not try for ever
+	former.mirror(leader)
+	dirty, sealed = leader.log.Dirty(math.MaxUint64)
+	require.Less(t, dirty, sealed/2)
+}

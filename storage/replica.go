@@ -37,6 +37,10 @@ type Replica struct {
 	ends    []mark      // ends of the appends after visible, ascending
 	terms   []termStart // ascending
 
+	// guarded by log.mu
+	followersClean uint64 // the furthest that a follower has said it is compacted
+	outrun         bool   // that was further than this log, and no compaction has followed
+
 	incoming        atomic.Uint64                 // index of a copied checkpoint that is not installed yet; 0 = none
 	checkCheckpoint func(checkpoint []byte) error // see CheckCheckpoints
 	staged          *listing                      // the snapshot that Stage completed

@@ -67,7 +67,7 @@ func (r *Replica) CheckCheckpoints(check func(body []byte) error) { r.checkCheck
 // fetchListing gets the other replica's listing, and its checkpoint if that is newer than any here.
 func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, error) {
 	l := r.log
-	reply, err := ask(fileRequest(requestListing, 0, 0))
+	reply, err := ask(fileRequest(requestListing, l.clean.Load(), 0))
 	if err != nil {
 		return nil, err
 	}

@@ -17,7 +17,7 @@ import (
 // A request between replicas is kind u8 | file u64 | position u64. file is a checkpoint's index, or the ID of a
 // segment or a chunk.
 const (
-	requestListing byte = iota + 1
+	requestListing byte = iota + 1 // file is how far the sender is compacted; 0 up to release 0.7.0
 	requestCheckpoint
 	requestSegment
 	requestArchive       // file is the first index to list
@@ -63,7 +63,7 @@ func (r *Replica) Serve(request []byte) ([]byte, error) {
 	file, pos := binary.BigEndian.Uint64(request[1:]), int64(binary.BigEndian.Uint64(request[9:]))
 	switch request[0] {
 	case requestListing:
-		files, err := r.list()
+		files, err := r.list(file)
 		if err != nil {
 			return nil, err
 		}
@@ -121,13 +121,16 @@ func readChunk(f vfs.File, pos, size int64) ([]byte, error) {
 }
 
 // list builds the log's listing. The append lock keeps segments from being removed, so the checkpoint covers all that
-// are gone.
-func (r *Replica) list() (*listing, error) {
+// are gone. clean is how far the replica that asks is compacted.
+func (r *Replica) list(clean uint64) (*listing, error) {
 	l := r.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
 		return nil, ErrClosed
+	}
+	if clean > max(r.followersClean, l.clean.Load()) { // this replica had missed a compaction when it began to lead
+		r.followersClean, r.outrun = clean, true
 	}
 	first := r.First()
 	files := &listing{End: End{Index: first - 1}, Term: r.TermAt(first - 1), Clean: l.clean.Load(), Trimmed: r.trimmed.Load()}

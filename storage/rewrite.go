@@ -87,7 +87,7 @@ func (c *compaction) rewrite(ctx context.Context, s input, kept int64, allowed g
 	cut := c.judge.Tally
 	out.seg.tombstones = cut.Waiting
 	out.seg.removals = s.removals + cut.Records + cut.Frames + cut.Controls
-	if err := c.install(out, err); err != nil {
+	if err := c.install(err, out); err != nil {
 		return err
 	}
 	c.report.Rewritten++
@@ -104,8 +104,9 @@ func (c *compaction) rewrite(ctx context.Context, s input, kept int64, allowed g
 type successor struct {
 	seg     *segment
 	old     []input
-	oldSize int64    // of all of them
-	file    vfs.File // nil = closed
+	end     sealedEnd // without the size
+	oldSize int64     // of all of them
+	file    vfs.File  // nil = closed
 	index   *index.Builder
 	buf     []byte
 	pos     int64 // file position of buf[0]
@@ -114,9 +115,17 @@ type successor struct {
 // create creates the file that will replace old. Its id is first reserved in the manifest, so that recovery does not
 // mistake the unlisted file for a segment newer than the manifest.
 func (c *compaction) create(old ...input) (*successor, error) {
+	first, last := old[0], old[len(old)-1]
+	end := sealedEnd{End: last.end.End, firstTS: first.end.firstTS, lastTS: last.end.lastTS}
+	return c.createRange(old, End{first.base, first.firstIndex - 1}, end)
+}
+
+// createRange is create for the frames of old that follow after, up to end.
+func (c *compaction) createRange(old []input, after End, end sealedEnd) (*successor, error) {
 	first := old[0]
-	n := &successor{old: old, buf: c.out[:0]}
-	n.seg = &segment{log: c.log, base: first.base, firstIndex: first.firstIndex, firstTS: first.end.firstTS, gaps: true, verified: true}
+	n := &successor{old: old, end: end, buf: c.out[:0]}
+	c.out = nil // until install returns it
+	n.seg = &segment{log: c.log, base: after.Offset, firstIndex: after.Index + 1, firstTS: end.firstTS, gaps: true, verified: true}
 	for _, s := range old {
 		n.oldSize += s.end.size
 		n.seg.cleanSince = max(n.seg.cleanSince, s.cleanSince)
@@ -133,21 +142,26 @@ func (c *compaction) create(old ...input) (*successor, error) {
 	return n, err
 }
 
-// install completes n and lets it replace its segments. If filling it has failed with err, it removes n instead.
-func (c *compaction) install(n *successor, err error) error {
-	if err == nil {
-		err = n.finish()
+// install completes successors of the same segments, and lets them replace those. If filling them has failed with err, it
+// removes them instead.
+func (c *compaction) install(err error, successors ...*successor) error {
+	var old, by []*segment
+	for _, n := range successors {
+		if err == nil {
+			err = n.finish()
+		}
+		c.out, by = n.buf, append(by, n.seg)
 	}
-	c.out = n.buf
 	if err != nil {
-		c.log.store.noteError(n.discard())
+		for _, n := range successors {
+			c.log.store.noteError(n.discard())
+		}
 		return err
 	}
-	var old []*segment
-	for _, s := range n.old {
+	for _, s := range successors[0].old {
 		old = append(old, s.segment)
 	}
-	return c.view.replace(old, []*segment{n.seg})
+	return c.view.replace(old, by)
 }
 
 // reserveID returns an id for a new file that the manifest has reserved. Whenever it writes the manifest, it deletes the
@@ -217,8 +231,9 @@ func (n *successor) finish() error {
 	if err == nil {
 		err = n.seg.log.fs.SyncDir(".")
 	}
-	last := n.old[len(n.old)-1].end
-	n.seg.sealed.Store(&sealedEnd{End: last.End, size: n.pos, firstTS: n.seg.firstTS, lastTS: last.lastTS})
+	end := n.end
+	end.size = n.pos
+	n.seg.sealed.Store(&end)
 	n.seg.trustIndex(n.index.Built())
 	return err
 }

@@ -62,7 +62,7 @@ func (c *compaction) thinSegment(ctx context.Context, s input) error {
 		return true, out.add(part)
 	})
 	out.seg.removals = s.removals + removed + frames
-	if err := c.install(out, err); err != nil {
+	if err := c.install(err, out); err != nil {
 		return err
 	}
 	c.report.Rewritten++

@@ -239,11 +239,55 @@ func TestLeaderWithOtherBoundariesIsFollowed(t *testing.T) {
 		k.update(10)
 		k.requireOnEveryNode()
 		require.Len(t, slices.Compact(k.segments()), 1)
-	}, clustertest.Options{Fault: func(n *clustertest.Node, op vfs.Op) error {
+	}, clustertest.Options{Fault: failCopiesTo(&lagging)})
+}
+
+// failCopiesTo keeps a node from copying compacted segments.
+func failCopiesTo(lagging *atomic.Pointer[clustertest.Node]) func(*clustertest.Node, vfs.Op) error {
+	return func(n *clustertest.Node, op vfs.Op) error {
 		copiesSegment := strings.HasSuffix(op.Name, ".part") && !strings.HasSuffix(op.Name, ".state.part")
 		if n == lagging.Load() && copiesSegment {
 			return syscall.EACCES
 		}
 		return nil
-	}})
+	}
+}
+
+func TestTrimRemovesOldMessagesFromAMergedSegment(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		k := newTable(t, c)
+		const year = 365 * 24 * time.Hour
+		k.alter(setting(protocol.SettingDeleteRetention, uint64(year.Milliseconds()))) // all rounds can then be merged
+		k.update(3)
+		const secondRound = 7 // only the first has the key "1"
+		for _, preview := range []bool{true, false} {
+			trimmed, err := k.cl.TrimTopic(t.Context(), "table", 0, protocol.At(secondRound), preview)
+			require.NoError(t, err)
+			require.EqualValues(t, secondRound, trimmed[0].Start)
+			testenv.Sleep(11 * time.Second) // maintenance runs
+		}
+		delete(k.want, "1")
+		k.requireOnEveryNode()
+	})
+}
+
+func TestLeaderThatMissedACompactionRepeatsIt(t *testing.T) {
+	var lagging atomic.Pointer[clustertest.Node]
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		k := newTable(t, c)
+		k.update(6)
+		k.alter(setting(protocol.SettingMinDirty, 99))
+		late := c.Others(c.Leader("table", 0))[0]
+		lagging.Store(late)
+		k.update(1)
+		_, err := k.cl.CompactTopic(t.Context(), "table", 0)
+		require.NoError(t, err)
+		testenv.Sleep(11 * time.Second)
+
+		c.Transfer("table", 0, late)
+		lagging.Store(nil)
+		testenv.Sleep(time.Minute)
+		result, _ := compareReplicas(t, k.cl, "table")
+		require.Equal(t, clusterinfo.Equal, result.Verdict, "%+v", result)
+	}, clustertest.Options{Fault: failCopiesTo(&lagging)})
 }

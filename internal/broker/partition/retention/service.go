@@ -43,6 +43,8 @@ type Host interface {
 	CompleteSubscriptions() error
 	// FlowHops looks up where some jobs lead, on their own partition.
 	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]flowwalk.Hop, error)
+	// HoldCompaction cancels a running compaction, and keeps others from starting until release is called.
+	HoldCompaction() (release func())
 	Cleanup() protocol.CleanupItem // describes the partition
 }
 

@@ -7,6 +7,7 @@ import (
 	"math"
 	"sort"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
@@ -35,7 +36,11 @@ func (r *Service) Trim(to protocol.Position, end binding.End, look bool) (it pro
 		offset = log.Written().Offset
 	}
 	offset = min(offset, end.Limit(to))
-	if !look {
+	if r.mayBeInMergedSegment(offset) {
+		defer r.host.HoldCompaction()() // it would merge the parts again
+		err = r.splitAt(offset)
+	}
+	if !look && err == nil {
 		err = r.trimHoles(offset)
 	}
 	if !look && err == nil && (to.Kind == protocol.PositionEnd || offset >= log.Written().Offset) {
@@ -90,6 +95,23 @@ func (r *Service) Trim(to protocol.Position, end binding.End, look bool) (it pro
 		it.Bytes -= min(it.Bytes, uint64(done.Bytes-done.ArchivedBytes))
 	}
 	return it, nil
+}
+
+// mayBeInMergedSegment reports whether offset lies among the compacted segments of a log that may merge them.
+func (r *Service) mayBeInMergedSegment(offset uint64) bool {
+	log := r.served.Storage
+	state, _ := log.State()
+	return state == protocol.PartitionOK && log.Start() < offset && offset < log.Gaps() && r.served.Allows(meta.LevelMerging)
+}
+
+// splitAt makes offset the boundary of a compacted segment. Otherwise merging would keep old messages beside new ones,
+// where no trim could remove them. No reader notices it, so a preview does it too, and then reports what the trim removes.
+func (r *Service) splitAt(offset uint64) error {
+	err := r.served.ChangeFiles(func() (bool, error) { return r.served.Storage.Split(context.Background(), offset) })
+	if errors.Is(err, storage.ErrNoSpace) { // removing whole segments may free some
+		return nil
+	}
+	return err
 }
 
 // trimOffset resolves the position of a trim. The result also applies to the archives of the other replicas, so it is
