@@ -173,6 +173,20 @@ func TestIndexWriteFailureDoesNotStopAppends(t *testing.T) {
 	require.Len(t, readAll(t, l, 0, 100<<10), 400)
 }
 
+func TestIndexThatCouldNotBeWrittenDoesNotStayOpenAfterItsDeletion(t *testing.T) {
+	m := vfs.NewMem()
+	disk, refuse := refusingIndex(m, vfs.OpWrite)
+	_, l, _ := testLog(t, disk, newClock(), LogOptions{})
+	appendRun(t, l, runOf(t, 1, 1, 10, 0))
+	refuse.Store(true)
+	require.Error(t, l.Seal(), "the next segment gets no index")
+	refuse.Store(false)
+	require.Len(t, readAll(t, l, 0, 1<<20), 1)
+	l.store.prealloc.close() // it may still hold the segment
+	_, deleted := m.OpenFiles()
+	require.Empty(t, deleted)
+}
+
 // refusingIndex is a disk that fails such operations on an index while refuse is set.
 func refusingIndex(m *vfs.Mem, kinds ...vfs.OpKind) (disk vfs.FS, refuse *atomic.Bool) {
 	refuse = new(atomic.Bool)

@@ -231,10 +231,16 @@ func (l *Log) openActive() error {
 
 // releaseActive gives up the active segment, if there is one. Nothing is preallocated in it afterwards.
 func (l *Log) releaseActive() {
-	if l.active != nil {
-		l.active.space.Pause()
-		l.active.release()
-		l.active = nil
+	s := l.active
+	if s == nil {
+		return
+	}
+	indexDeleted := s.index.InMemory()
+	s.space.Pause()
+	s.release()
+	l.active = nil
+	if indexDeleted { // regular readers would keep the segment open, and with it the deleted file
+		l.store.noteError(s.detach())
 	}
 }
 
