@@ -86,3 +86,18 @@ func TestCloseAmidWorkIsTheEnd(t *testing.T) {
 		require.NoDirExists(t, dir)
 	}
 }
+
+// An append that meets the closed log fails, and the queues cannot be rebuilt from that log any more.
+func TestRebuildFromAClosedLogMeansShuttingDown(t *testing.T) {
+	p := obtain(t, open(t, options(vfs.NewMem())), "t")
+	c, _, err := p.Consume(t.Context(), group("g"), ConsumerOptions{Create: true, Consumer: 1, Holder: "w", Wake: func() {}})
+	require.NoError(t, err)
+	defer c.Close()
+	_, err = p.Append(entry(t, "v"), false)
+	require.NoError(t, err)
+	require.NoError(t, p.core.Log().Close())
+	for range 2 {
+		_, _, err = c.Lease(1, nil)
+		require.Equal(t, protocol.ShuttingDown, CodeOf(err).Code, "%v", err)
+	}
+}

@@ -1,12 +1,14 @@
 package partition
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/base/invariants"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // The functions of this file are the only source of a *state, and that is the only way to a *queueState, *consumerState
@@ -51,6 +53,9 @@ func (p *Partition) openState() (*state, error) {
 	}
 	if err := st.rebuildState(); err != nil {
 		p.state.Unlock()
+		if errors.Is(err, storage.ErrClosed) { // the partition is closing, and nothing is wrong with it
+			return nil, p.served.At(err)
+		}
 		return nil, p.served.At(fmt.Errorf("%w: cannot rebuild its queues: %w", code.ErrUnavailable, err))
 	}
 	p.rt.Log.Info("partition state rebuilt", "topic", p.topic.Name(), "partition", p.number)
