@@ -113,3 +113,21 @@ func TestSuccessorOfAnArchivedSegmentIsNotArchivedAgain(t *testing.T) {
 	retainBefore(t, l, 4)
 	require.False(t, slices.ContainsFunc(l.inArchive(), func(s *segment) bool { return s.gaps }))
 }
+
+func TestRecoverySavesTheSuccessorsThatItFinds(t *testing.T) {
+	disk := vfs.NewMem()
+	s, l, _ := testLog(t, disk, newClock(), LogOptions{})
+	putSegments(t, l, "a a b c", "d")
+	require.NoError(t, l.Close()) // a clean close leaves recovery no other reason to write the manifest
+	l, _, err := s.OpenLog(testDir, LogOptions{})
+	require.NoError(t, err)
+	outdate := saveManifestOf(t, l)
+	require.Positive(t, compact(t, l, CompactOptions{}).Rewritten)
+
+	disk = disk.CrashClean()
+	outdate(disk)
+	testLog(t, disk, newClock(), LogOptions{})
+	report, err := Check(disk.CrashClean(), testDir, nil)
+	require.NoError(t, err)
+	require.True(t, report.OK(), "%+v", report.Damage)
+}
