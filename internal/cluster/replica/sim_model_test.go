@@ -101,8 +101,8 @@ type pendingBarrier struct {
 // Lead implements Host.
 func (h *simHost) Lead(_ meta.PartitionID, log *storage.Log, w seam.Writer) error {
 	s := h.n.s
-	if h.life.image != nil {
-		return nil
+	if h.life.image != nil || h.n.leadFault != nil {
+		return h.n.leadFault
 	}
 	s.check(h.w == nil, 4, "Lead without Resign")
 	s.count["takeovers"]++
@@ -284,6 +284,9 @@ func (s *sim) checkSent(n *simNode, head []byte) {
 
 // checkStart looks at a replica that was just opened.
 func (s *sim) checkStart(n *simNode) {
+	if n.damaged {
+		return
+	}
 	g := n.g
 	s.check(g.failure == nil && g.log.Damaged() == 0, 5, "replica %d after a restart: %v", g.self, g.failure)
 	for key := range s.votes {
@@ -314,6 +317,9 @@ func (n *simNode) durableState() (state savedState) {
 // checkNode looks at a replica after it ran.
 func (s *sim) checkNode(n *simNode) {
 	g := n.g
+	if n.damaged && g.failure != nil {
+		return
+	}
 	s.check(g.failure == nil || n.sick && !errors.Is(g.failure, ErrDamaged), 5, "replica %d failed: %v", g.self, g.failure)
 	if l := g.lead; l != nil {
 		s.check(s.leaders[l.term] == 0 || s.leaders[l.term] == g.self, 1, "replicas %d and %d lead term %d", s.leaders[l.term], g.self, l.term)
@@ -357,7 +363,7 @@ func (s *sim) checkCommitted(g *Group, f protocol.Frame) {
 	s.frames = append(s.frames, c)
 	holders := 0
 	for _, n := range s.nodes {
-		if n.g != nil && n.g.log.Durable().Index >= index && n.g.replica.TermAt(index) == f.Term() {
+		if n.g != nil && n.g.log != nil && n.g.log.Durable().Index >= index && n.g.replica.TermAt(index) == f.Term() {
 			holders++
 		}
 	}

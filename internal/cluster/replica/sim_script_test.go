@@ -55,17 +55,8 @@ func (n *simNode) tell(m message, body []byte) (kinds []kind) {
 
 // takeSent runs a node with its flushes, and returns the kinds of what it sends. Those messages are lost.
 func (n *simNode) takeSent() (kinds []kind) {
-	for n.run() {
-		n.flushLog()
-		n.flushState()
-	}
-	for _, p := range n.s.packets {
-		m, _, err := decodeMessage(p.m.Head)
-		must(err)
+	for _, m := range n.takeMessages() {
 		kinds = append(kinds, m.kind)
-	}
-	for len(n.s.packets) > 0 {
-		n.s.deliver(0, false, true)
 	}
 	return kinds
 }

@@ -45,6 +45,12 @@ type simNode struct {
 	replica uint64 // id of the replica that it should run; 0 = none
 	members []meta.Replica
 
+	// set by scripts
+	configure func(*GroupConfig) // before the replica starts
+	diskFault func(vfs.Op) error
+	leadFault error // returned by Lead
+	damaged   bool  // the script damages its files, so its replica may fail
+
 	*simLife
 	applicable, start uint64 // highest seen
 }
@@ -137,6 +143,9 @@ func (n *simNode) boot() {
 		if (op.Kind == vfs.OpWritev || op.Kind == vfs.OpCreate) && life.full {
 			return syscall.ENOSPC
 		}
+		if n.diskFault != nil {
+			return n.diskFault(op)
+		}
 		return nil
 	})
 	var err error
@@ -157,6 +166,9 @@ func (n *simNode) startReplica() {
 	cfg := GroupConfig{ID: simGroup, Dir: "p", Log: storage.LogOptions{SegmentBytes: 4 << 10}, Self: n.replica, Members: n.members, Host: &n.host}
 	if len(n.s.nodes)%4 == 0 && n.id%2 == 0 {
 		cfg.OnCommit = func(uint64) {}
+	}
+	if n.configure != nil {
+		n.configure(&cfg)
 	}
 	var err error
 	n.g, err = n.node.Start(cfg)
