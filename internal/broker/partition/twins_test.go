@@ -1,0 +1,103 @@
+package partition
+
+import (
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	lettersGeneration = 1
+	sqsGeneration     = 2
+)
+
+// addTwins makes the partition a dead-letter topic that is also an SQS queue, with three letters.
+func (r *running) addTwins(sqs protocol.SubscriptionSpec) {
+	sqs.Name = jobwire.SQSSubscription
+	r.addQueue(lettersGeneration, protocol.SubscriptionSpec{Name: queuesettings.DeadLetterQueue})
+	r.addQueue(sqsGeneration, sqs)
+	r.publish("a", "a", "b")
+}
+
+func (r *running) requireInBothTwins(offsets ...int) {
+	r.Helper()
+	require.Equal(r, offsets, r.unsettled(queuesettings.DeadLetterQueue))
+	require.Equal(r, offsets, r.unsettled(jobwire.SQSSubscription))
+}
+
+func TestALetterThatOneTwinRemovesLeavesBoth(t *testing.T) {
+	for generation, name := range map[uint32]string{lettersGeneration: queuesettings.DeadLetterQueue, sqsGeneration: jobwire.SQSSubscription} {
+		t.Run(name, func(t *testing.T) {
+			withInterruptions(t, func(r *running, interrupt func(*running)) {
+				r.addTwins(protocol.SubscriptionSpec{})
+				interrupt(r)
+				r.requireInBothTwins(0, 1, 2)
+				w := r.join(generation, ConsumerOptions{})
+				require.True(r, HoldsLetters(w.Consumer))
+				w.finish(protocol.SettleAck, "")
+				r.requireInBothTwins(1, 2)
+				w.finish(protocol.SettleNack, "failed")
+				r.requireInBothTwins(1, 2)
+				r.act(protocol.OpMessagePurge, name, 1)
+				interrupt(r)
+				r.requireInBothTwins(2)
+			})
+		})
+	}
+}
+
+func TestDroppingALeasedLetterFreesItsKeyForSQSConsumers(t *testing.T) {
+	withRunning(t, func(r *running) {
+		r.addTwins(protocol.SubscriptionSpec{Settings: protocol.SubscriptionSettings{{ID: protocol.SettingOrdered, Value: 1}}})
+		w := r.join(sqsGeneration, ConsumerOptions{})
+		w.take()
+		w.take()
+		w.idle()
+		r.act(protocol.OpMessagePurge, queuesettings.DeadLetterQueue, 0)
+		require.Positive(r, w.woken.Load())
+		require.EqualValues(r, 1, w.take().Base)
+	})
+}
+
+func TestALetterThatFailsInSQSStaysUnlessItMovesToAnotherTopic(t *testing.T) {
+	for deadLetter, left := range map[string][]int{protocol.NoDeadLetter: {0, 1, 2}, "next": {1, 2}} {
+		withInterruptions(t, func(r *running, interrupt func(*running)) {
+			r.addTwins(protocol.SubscriptionSpec{DeadLetter: deadLetter})
+			r.join(sqsGeneration, ConsumerOptions{}).finish(protocol.SettleDead, "failed")
+			interrupt(r)
+			require.Equal(r, []int{1, 2}, r.unsettled(jobwire.SQSSubscription))
+			require.Equal(r, left, r.unsettled(queuesettings.DeadLetterQueue))
+		})
+	}
+}
+
+func TestTwinsCatchUpAfterAHeldUpgrade(t *testing.T) {
+	withInterruptions(t, func(r *running, interrupt func(*running)) {
+		r.topic.heldFor = meta.LevelSharedLetters
+		r.addTwins(protocol.SubscriptionSpec{})
+		r.join(sqsGeneration, ConsumerOptions{}).finish(protocol.SettleAck, "")
+		r.act(protocol.OpMessagePurge, queuesettings.DeadLetterQueue, 2)
+		require.Equal(r, []int{0, 1}, r.unsettled(queuesettings.DeadLetterQueue))
+		require.Equal(r, []int{1, 2}, r.unsettled(jobwire.SQSSubscription))
+
+		interrupt(r)
+		r.topic.heldFor = math.MaxInt8
+		r.requireInBothTwins(1)
+	})
+}
+
+func TestALetterThatATransactionRedrivesLeavesBothTwins(t *testing.T) {
+	withRunning(t, func(r *running) {
+		r.addTwins(protocol.SubscriptionSpec{})
+		r.requireInBothTwins(0, 1, 2)
+		g := r.join(lettersGeneration, ConsumerOptions{}).take()
+		require.NoError(r, r.p.Transact(r.Context(), r.forward(1, acking(queuesettings.DeadLetterQueue, g)), nil))
+		r.requireInBothTwins(1, 2)
+	})
+}
