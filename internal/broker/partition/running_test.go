@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
+	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -40,6 +41,8 @@ type running struct {
 	topic *runningTopic
 	stop  func() // ends the background loops
 
+	checkpointBytes int64 // env.Config.CheckpointBytes of the next start
+
 	clockStep atomic.Int64          // how far the clock has been set
 	outage    atomic.Pointer[error] // the answer to shares and occurrences that it sends; nil = they arrive
 	peer      *running              // receives its shares and dead letters
@@ -51,10 +54,12 @@ type runningTopic struct {
 	r       *running
 	id      uint64
 	heldFor meta.Level // the first feature that an upgrade holds back
+	schema  *schema.Schema
 }
 
 func (t *runningTopic) ID() uint64                           { return t.id }
 func (t *runningTopic) Name() string                         { return fmt.Sprint("topic", t.id) }
+func (t *runningTopic) Schema() *schema.Schema               { return t.schema }
 func (*runningTopic) PartitionCount() uint32                 { return 1 }
 func (*runningTopic) MayHaveTransactions() bool              { return true }
 func (*runningTopic) ShareMark(uint32) string                { return "" }
@@ -142,10 +147,11 @@ func (r *running) open() error {
 	store, err := storage.OpenStore(r.disk, storage.StoreOptions{Now: r.now})
 	require.NoError(r, err)
 	rt := NewRuntime(env.Config{Now: r.now, Clock: wall.New(r.now, steady), Time: seam.OwnClock(r.now, steady), Log: slog.New(slog.DiscardHandler),
-		RaiseFormat: func() error { return nil },
-		CompactRate: func() int64 { return -1 },
-		IDRetention: func() time.Duration { return idRetention },
-		Held:        func() (partitions, bytes uint64) { return 0, 0 }})
+		CheckpointBytes: r.checkpointBytes,
+		RaiseFormat:     func() error { return nil },
+		CompactRate:     func() int64 { return -1 },
+		IDRetention:     func() time.Duration { return idRetention },
+		Held:            func() (partitions, bytes uint64) { return 0, 0 }})
 	p := New(rt, r.topic, 0, 0)
 	log, _, err := store.OpenLog("p", p.LogOptions(&r.topic.settings))
 	require.NoError(r, err)
