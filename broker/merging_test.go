@@ -2,6 +2,8 @@ package broker
 
 import (
 	"fmt"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -111,4 +113,35 @@ func TestThinnedSegmentsAreMergedUnlessTheUpgradeIsHeld(t *testing.T) {
 			require.Equal(t, merged, segmentsOf(k.p) < 5, "%d segments", segmentsOf(k.p))
 		})
 	}
+}
+
+func TestTrimWaitsForTheSplitOfAPreview(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c clock
+		var splitting atomic.Bool
+		resume, results := make(chan struct{}), make(chan error, 2)
+		o := at(vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
+			if op.Kind == vfs.OpCreate && strings.HasSuffix(op.Name, ".wal") && splitting.Swap(false) {
+				<-resume
+			}
+			return nil
+		}), &c)
+		o.Upkeep, o.CompactRate = -1, -1
+		k := compacted(t, open(t, o), 1)
+		k.sealedPuts(t, 10)
+		offsets := left(t, k.p)
+		middle := offsets[len(offsets)/2]
+		splitting.Store(true)
+		for _, preview := range []bool{true, false} {
+			go func() {
+				_, err := k.p.Trim(protocol.At(middle), preview)
+				results <- err
+			}()
+			synctest.Wait()
+		}
+		close(resume)
+		require.NoError(t, <-results)
+		require.NoError(t, <-results)
+		require.Greater(t, k.p.core.Log().Start(), offsets[0])
+	})
 }

@@ -471,3 +471,32 @@ func TestLeaderThatMissedACompactionIsDirtyOnce(t *testing.T) {
 	dirty, sealed = leader.log.Dirty(math.MaxUint64)
 	require.Less(t, dirty, sealed/2)
 }
+
+func TestFollowerThatHasOnlyTheOriginalAdoptsASplit(t *testing.T) {
+	leader, follower := mergingReplicas(t)
+	leader.lead(1, 1)
+	for _, key := range []string{"a", "b", "c"} {
+		putKey(t, leader.log, key, []byte("value"))
+	}
+	require.NoError(t, leader.log.Seal())
+	leader.lead(1, 1)
+	follower.follow(leader)
+	leader.SetCommitted(math.MaxUint64)
+	follower.SetCommitted(math.MaxUint64)
+	compact(t, leader.log, merging)
+	split, err := leader.log.Split(t.Context(), 5)
+	require.NoError(t, err)
+	require.True(t, split)
+	follower.mirror(leader)
+	require.Equal(t, []uint64{3, 5}, boundaries(follower.log))
+}
+
+func TestRepeatedSplitsDoNotMultiplyTheCountOfRemovals(t *testing.T) {
+	r, _ := mergingReplicas(t, "a", "b", "c", "d", "e", "f")
+	for range 10 {
+		compact(t, r.log, merging)
+		_, err := r.log.Split(t.Context(), 3)
+		require.NoError(t, err)
+	}
+	require.Less(t, r.log.segments()[1].removals, int64(30))
+}

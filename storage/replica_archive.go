@@ -244,10 +244,11 @@ func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err err
 	for _, o := range batch {
 		var parts []archiveCopy
 		old, ok := r.wants(&o) // the archive may have changed during the copy
-		if ok {
+		whole := old != nil || len(l.archivedWithin(o.FirstIndex, o.EndIndex)) == 0
+		if ok && !whole {
 			parts, err = r.writeSlices(o.part(), o.segmentEntry)
 		}
-		if err == nil && ok && len(parts) == 0 {
+		if ok && whole {
 			parts = []archiveCopy{{o, o.part()}}
 		} else if err == nil {
 			err = l.fs.Remove(o.part())

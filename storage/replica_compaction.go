@@ -54,7 +54,7 @@ func alignedRuns(theirs []segmentEntry, ours []*segment, commit uint64) (n, m in
 			return n, m, nil
 		case end != nil && end.Index < e.EndIndex && m < len(ours):
 			m++
-		case end != nil && end.Index > e.EndIndex && s.gaps:
+		case end != nil && end.Index > e.EndIndex && (s.gaps || e.Gaps): // this log has merged, or the leader has split
 			n++
 		default:
 			return 0, 0, fmt.Errorf("the leader's segment of indexes %d to %d has other boundaries here", e.FirstIndex, e.EndIndex)

@@ -63,6 +63,7 @@ func (c *compaction) split(ctx context.Context, s input, at sealedEnd) error {
 	if err != nil {
 		return errors.Join(err, first.discard())
 	}
+	first.seg.removals = min(s.removals, 1) // a merge adds the counts, and 0 would mean a repair
 	err = c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
 		if f.Index() <= at.Index {
 			return true, first.add(f)

@@ -97,16 +97,21 @@ func (r *Service) Trim(to protocol.Position, end binding.End, look bool) (it pro
 	return it, nil
 }
 
-// mayBeInMergedSegment reports whether offset lies among the compacted segments of a log that may merge them.
+// mayBeInMergedSegment reports whether offset lies inside one of the compacted segments of a log that may merge them.
 func (r *Service) mayBeInMergedSegment(offset uint64) bool {
 	log := r.served.Storage
-	state, _ := log.State()
-	return state == protocol.PartitionOK && log.Start() < offset && offset < log.Gaps() && r.served.Allows(meta.LevelMerging)
+	if state, _ := log.State(); state != protocol.PartitionOK || offset >= log.Gaps() || !r.served.Allows(meta.LevelMerging) {
+		return false
+	}
+	front, err := log.Trim(offset, math.MaxUint64, true)
+	return err == nil && front.Start < offset
 }
 
 // splitAt makes offset the boundary of a compacted segment. Otherwise merging would keep old messages beside new ones,
 // where no trim could remove them. No reader notices it, so a preview does it too, and then reports what the trim removes.
 func (r *Service) splitAt(offset uint64) error {
+	r.turn.Lock() // another trim may be splitting
+	defer r.turn.Unlock()
 	err := r.served.ChangeFiles(func() (bool, error) { return r.served.Storage.Split(context.Background(), offset) })
 	if errors.Is(err, storage.ErrNoSpace) { // removing whole segments may free some
 		return nil
