@@ -84,6 +84,9 @@ func (w damageWatch) Handle(_ context.Context, record slog.Record) error {
 	if mentions("down or damaged") { // of another node, whose own log says which
 		return nil
 	}
+	if mentions("is not being rebuilt") { // it follows a report that has the cause
+		return nil
+	}
 	w.run.Reach("reported damage")
 	n := w.node
 	failedRead := mentions(syscall.EIO.Error()) && n.disk.hasFailed()
