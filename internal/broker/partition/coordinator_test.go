@@ -277,5 +277,6 @@ func TestIdleTransactionalIDsMakeRoomInAFullBudget(t *testing.T) {
 		require.EqualValues(r, 1, r.p.rt.Counts.Coordinators.Evictions.Load())
 		require.NoError(r, addThree())
 		require.Greater(r, r.p.rt.Counts.Coordinators.Evictions.Load(), uint64(1))
+		require.LessOrEqual(r, r.p.rt.Counts.Coordinators.Evictions.Load(), uint64(4), "no more IDs go than the partitions need")
 	})
 }
