@@ -92,6 +92,7 @@ func TestLastReaderClosesASegmentThatATruncationHasReopened(t *testing.T) {
 		require.NoError(t, err)
 		section.Release()
 		require.NoError(t, r.log.Close())
+		synctest.Wait() // the preallocator or a flush may be the last to hold a segment
 		require.EqualValues(t, len(b.logs), b.Stats().OpenSegments, "only those of the other logs")
 	})
 }
@@ -279,6 +280,7 @@ func changeDuringRead(t *testing.T, read readerKind, change logChange, segmentBy
 	if !r.log.shut.Load() {
 		require.NoError(t, r.log.Close())
 	}
+	synctest.Wait() // the preallocator or a flush may be the last to hold a segment
 	require.EqualValues(t, len(b.logs), b.Stats().OpenSegments, "only those of the other log")
 	return reached
 }
