@@ -1,0 +1,103 @@
+package protocol
+
+import (
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/protocol/match"
+)
+
+// SubscriptionSpec is the definition of a subscription.
+//
+//	kind u8 | name str | from position | settings | deadLetter str
+type SubscriptionSpec struct {
+	Kind       SubscriptionKind
+	Name       string
+	From       Position // the start position, resolved once per partition at creation
+	Settings   SubscriptionSettings
+	DeadLetter string // its dead-letter topic; empty = the topic's name plus DeadLetterSuffix; NoDeadLetter = none
+
+	// Match is its filter: one header with exact values and prefixes, such as "type=order.refunded,payment.*". In a
+	// request, empty leaves the filter of an existing subscription as it is, and NoFilter means none. It is encoded at the
+	// end of deadLetter, after a zero byte; see FeatureFilters.
+	Match string `json:",omitempty"`
+}
+
+func (m *SubscriptionSpec) appendTo(dst []byte) []byte {
+	dst = appendString(append(dst, uint8(m.Kind)), m.Name)
+	dst = m.From.appendTo(dst)
+	dst = TopicSettings(m.Settings).AppendTo(dst)
+	return appendString(dst, m.lastString())
+}
+
+func (m *SubscriptionSpec) decode(c *cursor) {
+	*m = SubscriptionSpec{Kind: SubscriptionKind(c.u8()), Name: c.str(), From: c.position(),
+		Settings: SubscriptionSettings(c.settings())}
+	m.setLastString(c.str())
+}
+
+// Check refuses invalid names, settings, filters and kinds.
+func (m *SubscriptionSpec) Check() error {
+	if m.Kind > KindSubscriber {
+		return &Error{Code: BadRequest, Detail: "queue of unknown " + m.Kind.String()}
+	}
+	if err := ValidGroup(m.Name); err != nil {
+		return err
+	}
+	if m.DeadLetter != "" && m.DeadLetter != NoDeadLetter {
+		if err := ValidClientTopic(m.DeadLetter); err != nil {
+			return err
+		}
+	}
+	if err := checkMatch(m.Match); err != nil {
+		return err
+	}
+	return m.Settings.Check()
+}
+
+// AppendTo appends the message to dst.
+func (m *SubscriptionSpec) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *SubscriptionSpec) Decode(src []byte) error {
+	c := cursor{b: src}
+	m.decode(&c)
+	return c.done("SUBSCRIPTION_CREATE")
+}
+
+// FeatureFilters in HELLO means that its sender knows SubscriptionSpec.Match. Neither side sends a filter to a peer
+// without it.
+const FeatureFilters uint64 = 1 << 39
+
+// NoFilter as SubscriptionSpec.Match in a request means that the subscription takes every message. It removes a filter.
+const NoFilter = "-"
+
+// matchSeparator precedes the filter in the last string of a SubscriptionSpec. No topic's name contains it, so a broker
+// that does not know filters refuses the request instead of creating a queue without one.
+const matchSeparator = "\x00"
+
+// lastString returns the dead-letter topic and the filter as they are encoded.
+func (m *SubscriptionSpec) lastString() string {
+	if m.Match == "" {
+		return m.DeadLetter
+	}
+	return m.DeadLetter + matchSeparator + m.Match
+}
+
+// setLastString is the inverse of lastString.
+func (m *SubscriptionSpec) setLastString(s string) {
+	m.DeadLetter, m.Match, _ = strings.Cut(s, matchSeparator)
+	if m.Match == "" {
+		m.DeadLetter = s // so that Check refuses a separator without a filter
+	}
+}
+
+func checkMatch(text string) error {
+	if text == "" || text == NoFilter {
+		return nil
+	}
+	if _, err := match.Parse(text); err != nil {
+		return &Error{Code: BadRequest, Detail: "invalid filter: " + err.Error(), Setting: "match",
+			Hint: "name one header and its exact values or prefixes, as in type=order.refunded,payment.*"}
+	}
+	return nil
+}
