@@ -1,4 +1,5 @@
 // Package access implements the commands for users, passwords, tokens and access rules.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package access

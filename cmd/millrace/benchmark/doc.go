@@ -1,4 +1,5 @@
 // Package benchmark implements the bench commands: loads, scenarios and the limits of the machine.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package benchmark

@@ -1,6 +1,7 @@
 // Package bundle implements debug bundle, which collects what a bug report needs in one file.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package bundle
 
 import (

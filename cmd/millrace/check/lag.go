@@ -1,7 +1,8 @@
 // Package check implements the commands for monitoring systems, which print one line and exit as monitoring plugins
 // do.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package check
 
 import (

@@ -1,6 +1,7 @@
 // Package generate writes shell completions and manual pages from the table of commands.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package generate
 
 import (

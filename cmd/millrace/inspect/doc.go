@@ -1,5 +1,6 @@
 // Package inspect reads the files of a data directory without a broker: Dump
 // explains one file, Verify checks all of them. Neither changes what is stored.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package inspect

@@ -1,6 +1,7 @@
 // Package journal adds to a broker's log a level that can be changed temporarily, and a buffer of recent lines.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package journal
 
 import (

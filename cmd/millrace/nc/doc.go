@@ -1,5 +1,6 @@
 // Package nc implements the wire-level commands: they decode, build, record and replay frames, and send malformed
 // ones. Package annotate explains the frames, and the subpackages hold the supporting code.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package nc

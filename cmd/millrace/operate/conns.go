@@ -1,6 +1,7 @@
 // Package operate implements the operator's commands: connections, drain, configuration and log.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package operate
 
 import (

@@ -1,4 +1,5 @@
 // Package replay implements the replay command, an ordinary client that copies messages from one topic to another.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package replay

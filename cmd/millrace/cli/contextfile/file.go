@@ -1,12 +1,13 @@
 // Package contextfile stores contexts: named broker addresses with their credentials.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // A file is one JSON object,
 //
 //	{"current":"prod","previous":"dev","contexts":{"prod":{"addr":"h:7654","token_file":"/…"},"dev":{"addr":"h:7654"}}}
 //
 // Secrets are in separate files, which it names. Only its owner may read it.
+//
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package contextfile
 
 import (

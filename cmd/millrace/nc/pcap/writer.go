@@ -1,10 +1,11 @@
 // Package pcap writes conversations as files of captured packets, which Wireshark opens, and reads
 // the conversations in such files. It writes the classic format, and reads that and pcapng.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	file   : head 24 | packet | packet | …
 //	packet : seconds u32 | micros or nanos u32 | kept u32 | size u32 | bytes, kept
+//
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package pcap
 
 import (

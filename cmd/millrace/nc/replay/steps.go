@@ -1,12 +1,13 @@
 // Package replay sends the clients' half of a recorded session to a broker, and compares what it answers with
 // what was recorded.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // Frames are sent in the recorded order, each after the responses that preceded it have arrived. Values that the broker
 // chose and clients repeated (handles, leases, tickets, producer ids, leased offsets) are replaced by the current ones,
 // and times are shifted by the age of the recording. Answers are compared field by field; the mask table of package
 // annotate lists the fields that may differ.
+//
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package replay
 
 import (

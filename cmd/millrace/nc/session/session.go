@@ -1,8 +1,6 @@
 // Package session is the format of recorded sessions, .mrs: what went over connections between clients and a
 // broker, when, and in which direction.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	file  : head | chunk | chunk | …
 //	head  : "MRS1" | version u16 = 1 | size u32 | JSON, size bytes | check u64
 //	chunk : kind u8 | connection u32 | delta u64 ns | size u32 | bytes, size | check u64
@@ -12,6 +10,9 @@
 //
 // Integers are big-endian. delta counts from the time in the header and never decreases. The chained checksum detects a
 // missing or misplaced chunk. A chunk holds one read of a socket, so frames may begin and end anywhere.
+//
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package session
 
 import (

@@ -1,6 +1,7 @@
 // Package stream splits network streams, log files and hexadecimal text into frames, and resynchronizes after damage.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
+// Applications use [github.com/millrace-mq/millrace/client].
 package stream
 
 import (
