@@ -30,7 +30,10 @@ func (m *Message) SetHeader(name string, value []byte) {
 // PartitionRef is a choice of partition; the zero value leaves it to the producer.
 type PartitionRef struct{ n uint32 } // number + 1; 0 = none chosen
 
-// Partition chooses partition n.
+// Partition chooses partition n for a message that is published.
+//
+// To consume one partition, use [OfPartition] for a read and [QueuePartition] for a queue. [TopicPartitions] sets
+// how many partitions a topic has.
 func Partition(n uint32) PartitionRef { return PartitionRef{n + 1} }
 
 // Message is what a producer sends. A nil Key means no key, and a nil Value is a tombstone.

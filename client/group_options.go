@@ -47,6 +47,8 @@ func newGroupConfig(name string, topics []string, opts []GroupOption) (group.Con
 // protocol.Start; any other position is committed as soon as it is resolved, so that later messages are
 // not skipped. Partitions that are added later, and topics that are created again while the group has
 // members, are always read from their start.
+//
+// [From] sets the start of a read, and [BeginAt] that of a new queue.
 func InitialPosition(pos protocol.Position) GroupOption {
 	return func(c *group.Config) error {
 		c.From = pos

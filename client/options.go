@@ -76,6 +76,9 @@ func positive[T int | time.Duration](what string, v T) error {
 }
 
 // Name sets the client's name in the broker's logs, at most 200 bytes.
+//
+// [ProducerName] names a producer so that it fences its predecessors, [Instance] names a static member of a group,
+// and [Holder] names a consumer in leases and traces.
 func Name(name string) Option {
 	return func(c *config) error {
 		if len(name) > protocol.MaxName {
@@ -140,6 +143,9 @@ func SilenceTimeout(d time.Duration) Option {
 // Backoff sets the range of the jittered exponential delay between retries. The default is 20 ms to 2 s,
 // and the maximum is 1 h. After a broker has refused a TLS handshake because of overload, the next
 // connection waits for one to eight times high.
+//
+// This delay applies to the client's own connections and requests. [RetryBackoff] sets the delay before a queue
+// delivers a failed job again.
 func Backoff(low, high time.Duration) Option {
 	return func(c *config) error {
 		c.BackoffLow, c.BackoffHigh = low, high
@@ -242,6 +248,8 @@ func newProducerConfig(opts []ProducerOption) (producerConfig, error) {
 // partition, earlier producers with the name get protocol.Fenced there. Use it when only one instance may
 // publish and the previous one might still be alive. By default a producer has no name and fences no
 // other. The broker remembers up to 10,000 producers per partition, each for 7 idle days.
+//
+// [Name] only labels the client in the broker's logs.
 func ProducerName(name string) ProducerOption {
 	return func(c *producerConfig) error {
 		c.name = name
@@ -352,6 +360,8 @@ func DeliveryTimeout(d time.Duration) ProducerOption {
 // MaxInFlight limits the unacknowledged runs of batches per partition. The default is 16, which at 64 to
 // 256 KiB each covers the round trip of a fast network. Idempotent producers, the default, use at most 5,
 // because the broker remembers that many. Messages that arrive meanwhile make the next runs larger.
+//
+// This option is for producers. For queues, see [Prefetch] and [KeyInFlight].
 func MaxInFlight(runs int) ProducerOption {
 	return func(c *producerConfig) error {
 		c.maxInFlight = runs
@@ -398,6 +408,8 @@ func newReadConfig(topic string, opts []ReadOption) (*reader.Config, error) {
 }
 
 // From starts at a position, resolved in each partition; default protocol.Start.
+//
+// [BeginAt] sets the start of a new queue, and [InitialPosition] that of a new group.
 func From(pos protocol.Position) ReadOption {
 	return func(c *reader.Config) error {
 		c.From = pos
@@ -416,6 +428,8 @@ func Until(pos protocol.Position) ReadOption {
 }
 
 // OfPartition reads one partition instead of the whole topic.
+//
+// [QueuePartition] does the same for a queue, and [Partition] chooses where a message is published.
 func OfPartition(n uint32) ReadOption {
 	return func(c *reader.Config) error {
 		c.Partition, c.One = n, true

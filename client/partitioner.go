@@ -7,6 +7,8 @@ import (
 
 // TopicKeyHash sets the hash by which every interface chooses the partition of a key. Changing it moves keys to other
 // partitions, and running producers follow within 5 s.
+//
+// [KeyHash] overrides it for one producer.
 func TopicKeyHash(h protocol.KeyHash) TopicOption {
 	return topicValue(protocol.SettingKeyHash, uint64(h))
 }
@@ -16,6 +18,8 @@ func TopicKeyHash(h protocol.KeyHash) TopicOption {
 // order. hash is called concurrently, and must not keep the key.
 //
 // Murmur2 agrees with most Kafka clients, and crc32.ChecksumIEEE with librdkafka for keys that are not empty.
+//
+// This option affects one producer. [TopicKeyHash] sets the hash for all producers of a topic.
 func KeyHash(hash func(key []byte) uint32) ProducerOption {
 	return func(c *producerConfig) error {
 		c.keyHash = &hash

@@ -126,6 +126,8 @@ func Subscriber() QueueOption {
 
 // BeginAt sets where a new subscription starts, resolved once in each partition. The default is
 // protocol.Start.
+//
+// [From] sets the start of a read, and [InitialPosition] that of a new group.
 func BeginAt(pos protocol.Position) QueueOption {
 	return func(c *queue.Config) error {
 		c.Spec.From = pos
@@ -177,6 +179,8 @@ func Rate(n int, period time.Duration) QueueOption {
 
 // RetryBackoff sets the delay after a nack: low before the second delivery, doubling each time up to high.
 // The default is 1 s to 60 s, and the maximum is 24 h.
+//
+// [Backoff] sets the delay before the client repeats a connection attempt or a request.
 func RetryBackoff(low, high time.Duration) QueueOption {
 	return func(c *queue.Config) error {
 		return errors.Join(durationSetting(protocol.SettingBackoffMin, low)(c), durationSetting(protocol.SettingBackoffMax, high)(c))
@@ -207,6 +211,8 @@ func Quiet(d time.Duration) QueueOption { return durationSetting(protocol.Settin
 
 // Retain counts the topic's retention from the end of each job, so that it spares unsettled messages and recent results.
 // The topic's size limit and times to live still apply.
+//
+// [TopicRetention] sets the retention itself.
 func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
 
 // BackoffFreesKey lets other messages of a key run while one waits for a retry or is snoozed. It needs KeyInFlight and
@@ -299,6 +305,8 @@ func Prefetch(n int) QueueOption {
 }
 
 // QueuePartition consumes one partition instead of the whole topic.
+//
+// [OfPartition] does the same for a read, and [Partition] chooses where a message is published.
 func QueuePartition(n uint32) QueueOption {
 	return func(c *queue.Config) error {
 		c.Partition, c.One = n, true

@@ -81,6 +81,8 @@ func topicSwitch(id protocol.SettingID, on bool) TopicOption {
 
 // TopicPartitions sets the number of partitions. It can be raised but not lowered, and raising it moves keys
 // to other partitions.
+//
+// [Partition] chooses one of them for a message.
 func TopicPartitions(n int) TopicOption { return topicCount(protocol.SettingPartitions, int64(n)) }
 
 // TopicReplicas sets the number of copies of each partition in a cluster.
@@ -157,6 +159,8 @@ func TopicCompression(c protocol.Compression) TopicOption {
 
 // TopicCompress makes producers compress their batches with DEFLATE. Running producers follow a change within 5 s.
 // While it is on, the broker refuses consumers that cannot decompress.
+//
+// [TopicCompression] selects LZ4, which is faster.
 func TopicCompress(on bool) TopicOption { return topicSwitch(protocol.SettingCompress, on) }
 
 // TopicConvertKafka makes the gateway store the batches of Kafka producers as native frames instead of unchanged. That
