@@ -68,7 +68,7 @@ func (k *backlogWithPriorities) begin(t *testing.T) (*Consumer, *bells) {
 
 // diagnosis explains the queue "new".
 func (k *backlogWithPriorities) diagnosis() activity.Queue {
-	r := partition.ReadQueue(k.p.core, k.p.topic.subs.byName["new"].generation, partition.ForState, func() bool { return true })
+	r := k.p.core.ReadQueue(k.p.topic.subs.byName["new"].generation, partition.ForState, func() bool { return true })
 	var sum activity.Reading
 	sum.Add(&r)
 	return activity.Explain(&sum, activity.Coverage{Partitions: 1}, activity.Subject{Topic: "t"})
@@ -138,7 +138,7 @@ func TestBackfillStartsAgainAfterARestart(t *testing.T) {
 			synctest.Wait()
 			k.begin(t)
 			put(t, k.p, inLane(t, protocol.LaneHigh, "meanwhile"))
-			require.NoError(t, k.p.core.SaveCheckpoint(true))
+			require.NoError(t, k.p.core.Checkpoints().Save(true))
 			saved := k.p.internals().Checkpoint == k.p.core.Log().Written().Index
 			require.Equal(t, hold == "", saved, "release 0.5.0 would not continue the backfill")
 			k.restart(t)
@@ -151,7 +151,7 @@ func TestReplayCompletesABackfillBeforeTheLeasesOfItsQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newBacklogWithPriorities(t, "")
 		k.requireFirst(t, criticalOffset)
-		require.NoError(t, partition.Inspect(k.p.core).Rebuild())
+		require.NoError(t, k.p.core.Inspect().Rebuild())
 		put(t, k.p, entry(t, "normal"))
 		k.requireFirst(t, 2*criticalOffset+1, 0)
 	})
@@ -162,7 +162,7 @@ func TestBackfillSurvivesReadErrorsAndRequestsWaitForIt(t *testing.T) {
 		k := newBacklogWithPriorities(t, "")
 		k.begin(t)
 		k.badReads.Store(true)
-		_, err := partition.Purge(t.Context(), k.p.core, "new", false)
+		_, err := k.p.core.Purge(t.Context(), "new", false)
 		require.ErrorIs(t, err, syscall.EIO)
 		k.badReads.Store(false)
 		page, err := k.p.core.Peek(&protocol.Peek{Name: "new", State: protocol.StateAny, Limit: 1})
@@ -179,7 +179,7 @@ func TestFirstLeaseOfANewQueueFindsItsJobs(t *testing.T) {
 		require.Equal(t, []uint64{criticalOffset}, offsets(lease(t, w, 1)))
 
 		w, _ = consume(t, k.p, strict("rebuilt"), 3)
-		require.NoError(t, partition.Inspect(k.p.core).Rebuild()) // which must not empty the queue again
+		require.NoError(t, k.p.core.Inspect().Rebuild()) // which must not empty the queue again
 		require.Equal(t, []uint64{criticalOffset}, offsets(lease(t, w, 1)))
 	})
 }
@@ -214,7 +214,7 @@ func TestFailingBackfillAndItsPostponedCheckpointsAreReported(t *testing.T) {
 		k := newBacklogWithPriorities(t, "0.5.0")
 		k.begin(t)
 		k.badReads.Store(true)
-		require.NoError(t, k.p.core.SaveCheckpoint(true))
+		require.NoError(t, k.p.core.Checkpoints().Save(true))
 		k.pass(35)
 		require.Contains(t, k.problems(), "reading the older messages for a new queue has failed")
 		require.Contains(t, k.problems(), "which release 0.5.0 could not continue")

@@ -15,7 +15,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/modeltest"
 	"github.com/millrace-mq/millrace/broker/schedule"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -52,7 +51,7 @@ func scheduleOne(t testing.TB, p *Partition, due int64, value string) uint64 {
 	t.Helper()
 	ticket, end, err := p.Schedule(delayed(t, due, value), true)
 	require.NoError(t, err)
-	require.NoError(t, p.core.WaitDurable(context.Background(), end.Index))
+	require.NoError(t, p.core.Served().WaitDurable(context.Background(), end.Index))
 	return ticket
 }
 
@@ -513,7 +512,7 @@ func TestWhatChangesBetweenReadingAndCarryingIsLeftAlone(t *testing.T) {
 			tickets = append(tickets, scheduleOne(t, p, start+int64(i+1)*second, fmt.Sprint("v", i)))
 		}
 		k := delays.Carrier{Log: p.core.Log(), Last: p.core.Log().Written().Index}
-		k.Owner = &meddled{CarrierOwner: partition.Inspect(p.core).Relocation(), at: 2, meddle: func() { // behind the reading
+		k.Owner = &meddled{CarrierOwner: p.core.Inspect().Relocation(), at: 2, meddle: func() { // behind the reading
 			ok, err := p.CancelScheduled(ctx, tickets[1])
 			require.NoError(t, err)
 			require.True(t, ok)
@@ -532,7 +531,7 @@ func TestWhatChangesBetweenReadingAndCarryingIsLeftAlone(t *testing.T) {
 		b = open(t, at(disk, &c))
 		p = obtain(t, b, "t")
 		for i, want := range map[uint64]int64{tickets[2]: 3, tickets[3]: 99, tickets[4]: 5} {
-			require.NoError(t, partition.Inspect(p.core).Relocation().View(func(book *schedule.Book) error {
+			require.NoError(t, p.core.Inspect().Relocation().View(func(book *schedule.Book) error {
 				ticket, _, here := book.Get(i)
 				require.True(t, here)
 				require.Equal(t, start+want*second, ticket.Due)

@@ -155,7 +155,7 @@ func (t *Topic) successor(n uint32) *Partition {
 // placeholder returns a partition that refuses everything with why.
 func (t *Topic) placeholder(n uint32, why error) *Partition {
 	p := t.successor(n)
-	p.core.Refuse(why)
+	p.core.Served().Refuse(why)
 	p.core.Retire(why)
 	p.reserve = t.broker.rt.Memory.OpenReserve(t.id, t.name)
 	return p
@@ -226,7 +226,7 @@ func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer)
 		return err
 	}
 	loaded()
-	p.core.FenceOwners(t.epochs)
+	p.core.Groups().FenceOwners(t.epochs)
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
 	for _, s := range t.subs.byName { // their consumers were connected to another node until now
@@ -250,7 +250,7 @@ func (t *Topic) resign(n uint32, why error) {
 	p.reserve.SetSizes(t.Partitions()[n].lastSizes()) // the next leader reports only after it has loaded the state
 	old := t.replace(p)
 	t.subs.mu.Unlock()
-	if old.core.Replicated() {
+	if old.core.Served().Replicated() {
 		old.core.Reject(why)
 		old.core.Resign()
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
@@ -28,17 +27,17 @@ const (
 	opIdle          leaderOp = "idle"           // how long subscription Generation has had no consumer
 	opOwnerEpoch    leaderOp = "owner_epoch"    // before a deletion: the highest owner epoch of any group, and HoldTransactions
 	opEnd           leaderOp = "end"            // the committed end offset
-	opFindLetters   leaderOp = "find_letters"   // partition.Partition.FindLetters
-	opAppendLetters leaderOp = "append_letters" // partition.Partition.AppendLetters
+	opFindLetters   leaderOp = "find_letters"   // letters.Receiver.Find
+	opAppendLetters leaderOp = "append_letters" // letters.Receiver.Append
 	opLetterFate    leaderOp = "letter_fate"    // jobs.Finder.FindLetterFate. Release 0.5.0 answers UNSUPPORTED
 	opFlowHops      leaderOp = "flow_hops"      // jobs.Finder.FindHops. Release 0.6.0 answers UNSUPPORTED
 
-	opAppendOccurrences leaderOp = "append_occurrences" // partition.Partition.AppendOccurrences
+	opAppendOccurrences leaderOp = "append_occurrences" // recurring.Service.AppendOccurrences
 
-	opTransact leaderOp = "transact" // partition.Partition.Transact; safe to repeat only with a session
+	opTransact leaderOp = "transact" // transactions.Service.Transact; safe to repeat only with a session
 	opAdmit    leaderOp = "admit"    // partition.AdmitsFrom
-	opReceive  leaderOp = "receive"  // partition.Partition.Receive
-	opRelease  leaderOp = "release"  // partition.Partition.ReleaseTransactions
+	opReceive  leaderOp = "receive"  // transactions.Service.Receive
+	opRelease  leaderOp = "release"  // transactions.Service.Release
 
 	opCoordinate         leaderOp = "coordinate"          // a txncall.Call that can change its transactional ID
 	opInspectCoordinator leaderOp = "inspect_coordinator" // one that only reads
@@ -154,7 +153,7 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	}
 	switch r.Op {
 	case opResolve:
-		if _, err = partition.Served(p.core).ReadBarrier(ctx); err == nil {
+		if _, err = p.core.Served().ReadBarrier(ctx); err == nil {
 			reply.Offset, err = p.Resolve(r.Position)
 		}
 	case opReconcile:
@@ -168,9 +167,9 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 		reply.Idle = p.idleFor(r.Generation)
 	case opOwnerEpoch:
 		if reply.Waiting = p.holdTransactions(ctx); reply.Waiting == nil && r.Confirm {
-			_, err = partition.Served(p.core).ReadBarrier(ctx) // only the leadership matters, so full followers do not prevent a deletion
+			_, err = p.core.Served().ReadBarrier(ctx) // only the leadership matters, so full followers do not prevent a deletion
 		}
-		reply.OwnerEpoch = p.core.HighestOwnerEpoch()
+		reply.OwnerEpoch = p.core.Groups().Spent()
 	case opTransact, opAdmit, opReceive, opRelease:
 		err = p.serveTransaction(ctx, r)
 	case opCoordinate, opInspectCoordinator:
@@ -178,20 +177,20 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	case opHoldOffset:
 		err = p.holdOffset(ctx, r.frames)
 	case opAppendOccurrences:
-		err = p.core.AppendOccurrences(ctx, r.frames)
+		err = p.core.Cron().AppendOccurrences(ctx, r.frames)
 	case opEnd:
 		reply.Offset = p.Visible().Offset
 	case opFindLetters:
-		reply.Found, err = p.core.FindLetters(ctx, &r.Letters)
+		reply.Found, err = p.core.LetterReceiver().Find(ctx, &r.Letters)
 	case opLetterFate:
-		reply.Fate, err = partition.Jobs(p.core).FindLetterFate(ctx, r.Death)
+		reply.Fate, err = p.core.Jobs().FindLetterFate(ctx, r.Death)
 	case opFlowHops:
-		reply.Hops, err = partition.Jobs(p.core).FindHops(ctx, r.Jobs)
+		reply.Hops, err = p.core.Jobs().FindHops(ctx, r.Jobs)
 	case opAppendLetters:
 		if len(t.Partitions()) != r.Partitions { // a later leader of the source may have chosen another partition
 			return reply, &protocol.Error{Code: protocol.Fenced, Detail: "topic " + t.name + " has gained partitions"}
 		}
-		reply.Appended, err = p.core.AppendLetters(ctx, &r.Letters, r.frames)
+		reply.Appended, err = p.core.LetterReceiver().Append(ctx, &r.Letters, r.frames)
 	default:
 		err = &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("request %q to a partition's leader", r.Op)}
 	}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
 // Only the leader of a partition holds its state, but any follower may become the leader. Each placeholder therefore
@@ -32,7 +31,7 @@ func (m *clusterNode) MemoryReport(follower meta.NodeID) budget.Report {
 		if _, follows := placed.On(follower); !follows || p.reserve != nil {
 			continue
 		}
-		sizes := partition.Memory(p.core).Sizes()
+		sizes := p.core.Memory().Sizes()
 		if p.Gone() == nil { // checked afterwards, because the end of a term empties the account
 			r.Led = append(r.Led, budget.Led{Topic: p.topic.id, Partition: p.number, Sizes: sizes})
 		}
@@ -53,7 +52,7 @@ func (m *clusterNode) ApplyMemoryReports(self meta.NodeID, reports map[meta.Node
 
 	for p, placed := range m.placements() {
 		if p.reserve == nil {
-			partition.Memory(p.core).SetFollowersFree(leastFree(placed, reports))
+			p.core.Memory().SetFollowersFree(leastFree(placed, reports))
 		} else if _, follows := placed.On(self); !follows { // its replica has moved to another node
 			p.reserve.SetSizes(budget.Sizes{})
 		}
@@ -94,12 +93,12 @@ func (p *Partition) lastSizes() budget.Sizes {
 	if p.reserve != nil {
 		return p.reserve.LastSizes()
 	}
-	return partition.Memory(p.core).LastSizes()
+	return p.core.Memory().LastSizes()
 }
 
 // takeOverReserve keeps the memory of a placeholder reserved for p, until loaded is called or p is retired.
 func (p *Partition) takeOverReserve(placeholder *Partition) (loaded func()) {
-	memory := partition.Memory(p.core)
+	memory := p.core.Memory()
 	memory.Expect(placeholder.lastSizes())
 	placeholder.releaseReserve()
 	return func() { memory.Expect(budget.Sizes{}) }

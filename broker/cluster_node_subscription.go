@@ -48,7 +48,7 @@ func (p *Partition) reconcile(synced bool) (err error) {
 	if _, alone := p.topic.broker.catalog.(standalone); alone {
 		return p.reconcileWithTable()
 	}
-	if !p.core.Replicated() {
+	if !p.core.Served().Replicated() {
 		return nil
 	}
 	mt, left := p.topic.meta.Load(), false

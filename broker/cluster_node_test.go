@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/protocol"
@@ -63,7 +62,7 @@ func TestAResignedPartitionRefusesAndConfirmsNothingMore(t *testing.T) {
 		g.failOver(0, 0) // the same node is elected again
 		publish(t, g.leader(), "a", "b")
 		publish(t, g.leader(), "c")
-		require.ErrorIs(t, old.core.WaitDurable(context.Background(), end.Index), protocol.UnknownOutcome, "another frame is committed at its index")
+		require.ErrorIs(t, old.core.Served().WaitDurable(context.Background(), end.Index), protocol.UnknownOutcome, "another frame is committed at its index")
 		require.ErrorIs(t, <-commit, protocol.UnknownOutcome)
 		require.Greater(t, woken.n.Load(), before)
 		_, err = old.Append(entry(t, "late"), true)
@@ -103,7 +102,7 @@ func TestACheckpointWaitsForTheCommitOfWhatItHolds(t *testing.T) {
 			g.hold(true)
 			g.leader().StartCommit(protocol.GroupOffset{Group: "readers", Offset: 1}, make(waitingCommit, 1), 0)
 			saved := make(chan error, 1)
-			go func() { saved <- g.leader().core.SaveCheckpoint(true) }()
+			go func() { saved <- g.leader().core.Checkpoints().Save(true) }()
 			synctest.Wait()
 			require.Empty(t, saved)
 			return saved
@@ -126,7 +125,7 @@ func TestALeaderSavesACheckpointEvery64MiB(t *testing.T) {
 		p := c.create("t").leader()
 		for range 2 {
 			before := p.internals().Checkpoint
-			partition.Inspect(p.core).Grow(64<<20 - 1000)
+			p.core.Inspect().Grow(64<<20 - 1000)
 			publish(t, p, "a")
 			synctest.Wait()
 			require.Equal(t, before, p.internals().Checkpoint)

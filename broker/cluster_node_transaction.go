@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -67,8 +66,8 @@ func (p *Partition) serveTransaction(ctx context.Context, r *leaderRequest) erro
 		}
 		return p.receive(ctx, &d)
 	case opAdmit:
-		return partition.AdmitsFrom(p.core, r.Share, r.Source)
+		return p.core.Admits(r.Share, r.Source)
 	}
-	p.core.ReleaseTransactions()
+	p.core.Transactions().Release()
 	return nil
 }

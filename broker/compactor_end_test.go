@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -38,7 +37,7 @@ func TestCompactionThatIsTurnedOffTakesNothing(t *testing.T) {
 	require.Equal(t, protocol.CleanupIdle, k.p.Cleanup().State, "it has ended when Alter returns")
 	require.Equal(t, before, left(t, k.p))
 	require.ErrorIs(t, k.p.CompactSoon(), protocol.BadRequest)
-	partition.Inspect(k.p.core).QueueCompaction() // maintenance had looked at the settings before
+	k.p.core.Inspect().QueueCompaction() // maintenance had looked at the settings before
 	until(t, "its turn passes", func() bool { return k.p.Cleanup().State == protocol.CleanupIdle })
 	require.Equal(t, before, left(t, k.p))
 	require.Zero(t, b.rt.Counts.CompactionErrors.Load(), "that was no failure")

@@ -4,20 +4,19 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/cron"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/internal/broker/partition/released"
 )
 
-// Cron returns the partition that stores the topic's recurring schedules, for the broker's own request handlers.
-// Applications use the client's PutCron.
+// Cron returns the partition that stores the topic's recurring schedules. Applications use the client's PutCron.
 //
 // Errors: those of Partition.
-func (t *Topic) Cron() (*partition.Partition, error) {
+func (t *Topic) Cron() (*released.Partition, error) {
 	p, err := t.Partition(recurring.Partition)
 	if err != nil {
 		return nil, err
 	}
-	return p.core, nil
+	return p.released, nil
 }
 
 // PublishCron publishes the occurrences of recurring schedules that Tick has fired, and reports whether there were
@@ -36,7 +35,7 @@ func (t topicHooks) AppendOccurrences(ctx context.Context, n uint32, frames []by
 func (b *Broker) cronCounts() (schedules, blocked uint64) {
 	for _, t := range b.Topics() {
 		if parts := t.Partitions(); len(parts) > 0 {
-			s, n := parts[recurring.Partition].core.CronCounts()
+			s, n := parts[recurring.Partition].core.Cron().Counts()
 			schedules, blocked = schedules+s, blocked+n
 		}
 	}

@@ -119,16 +119,16 @@ func (l localLetters) ID() uint64      { return l.id }
 func (l localLetters) Partitions() int { return len(l.parts) }
 
 func (l localLetters) End(_ context.Context, n uint32) (uint64, error) {
-	return reading.Uncommitted(l.parts[n].core.Stretch(false)).Resolve(protocol.End)
+	return reading.Uncommitted(l.parts[n].core.Reader().Stretch(false)).Resolve(protocol.End)
 }
 
 func (l localLetters) Find(ctx context.Context, n uint32, q *letters.LetterQuery) ([]uint64, error) {
 	if r := l.from.restored; r != nil && int(q.Source.Partition) < len(r.DyingEnds) {
 		q.Restored, q.RestoredEnd = r.At, r.DyingEnds[q.Source.Partition]
 	}
-	return l.parts[n].core.FindLetters(ctx, q)
+	return l.parts[n].core.LetterReceiver().Find(ctx, q)
 }
 
 func (l localLetters) Append(ctx context.Context, n uint32, q *letters.LetterQuery, frames []byte) (bool, error) {
-	return l.parts[n].core.AppendLetters(ctx, q, frames)
+	return l.parts[n].core.LetterReceiver().Append(ctx, q, frames)
 }

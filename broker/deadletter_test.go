@@ -12,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -128,7 +127,7 @@ func TestSearchOfTheDeadLettersWaitsForWhatIsWritten(t *testing.T) {
 		dead := obtain(t, b, "t.dlq")
 		_, err := b.CreateSubscription(context.Background(), "t.dlq", group(queuesettings.DeadLetterQueue), 0)
 		require.NoError(t, err)
-		require.NoError(t, partition.Inspect(p.core).Rebuild()) // as at a start
+		require.NoError(t, p.core.Inspect().Rebuild()) // as at a start
 		_, err = dead.Append(entry(t, "busy"), false)
 		require.NoError(t, err)
 		require.Less(t, dead.Visible().Offset, dead.core.Log().Written().Offset)

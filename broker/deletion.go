@@ -72,7 +72,7 @@ func (m *clusterNode) marksRelays() bool {
 func (p *Partition) holdTransactions(ctx context.Context) *txn.Target {
 	ctx, cancel := context.WithTimeout(ctx, deletionWait)
 	defer cancel()
-	return p.core.HoldTransactions(ctx)
+	return p.core.Transactions().Hold(ctx)
 }
 
 // holdTransactions prepares the deletion of a standalone broker's topic.
@@ -90,7 +90,7 @@ func (b standalone) holdTransactions(name string, force bool, scope *binding.Sco
 	var waiting *txn.Target
 	var silent error
 	for _, p := range t.Partitions() {
-		waiting = cmp.Or(waiting, p.core.HoldTransactions(ctx))
+		waiting = cmp.Or(waiting, p.core.Transactions().Hold(ctx))
 		if err := p.Unavailable(); silent == nil && errors.Is(err, ErrUnavailable) {
 			silent = err
 		}
@@ -98,7 +98,7 @@ func (b standalone) holdTransactions(name string, force bool, scope *binding.Sco
 	err := t.checkRelayed(waiting, silent, force)
 	if err != nil {
 		for _, p := range t.Partitions() {
-			p.core.ReleaseTransactions()
+			p.core.Transactions().Release()
 		}
 	}
 	return err

@@ -31,7 +31,7 @@ func (p *Partition) admitFlow(m *txn.Request) error {
 			return flow.Refusal("queue %q of topic %s would never run the step, because its filter does not match the step's header %q", e.Queue, next.name, p.Header)
 		}
 	}
-	return partition.Flows(p.core).Prepare(m, &e)
+	return p.core.Flows().Prepare(m, &e)
 }
 
 // lastHeaders returns the headers of the last message in verified frames.

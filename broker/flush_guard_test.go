@@ -65,7 +65,7 @@ func TestDurableRepeatFlushesTheFirstCopy(t *testing.T) {
 			require.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			require.NoError(t, p.core.AppendOccurrences(ctx, nil))
+			require.NoError(t, p.core.Cron().AppendOccurrences(ctx, nil))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -22,7 +22,7 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 	}
 	totals := make(map[string]*total)
 	for _, p := range parts {
-		for _, e := range p.core.Groups() {
+		for _, e := range p.core.Groups().Entries() {
 			if totals[e.Group()] == nil && p.Knows(e.Group()) {
 				totals[e.Group()] = new(total)
 			}

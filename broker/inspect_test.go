@@ -11,17 +11,17 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-func (p *Partition) internals() partition.Internals { return partition.Inspect(p.core).Internals() }
+func (p *Partition) internals() partition.Internals { return p.core.Inspect().Internals() }
 
 // table is the partition's producers as a checkpoint has them.
 func (p *Partition) table() (hex string) {
-	partition.Inspect(p.core).Producers(func(d *dedupe.Table) { hex = fmt.Sprintf("%x", d.AppendSnapshot(nil)) })
+	p.core.Inspect().Producers(func(d *dedupe.Table) { hex = fmt.Sprintf("%x", d.AppendSnapshot(nil)) })
 	return hex
 }
 
 // knowsProducer reports whether a PRODUCER_INIT without a claim would find an epoch.
 func (p *Partition) knowsProducer(id uint64) (known bool) {
-	partition.Inspect(p.core).Producers(func(d *dedupe.Table) {
+	p.core.Inspect().Producers(func(d *dedupe.Table) {
 		epoch, _, err := d.Begin(protocol.ProducerInit{ProducerID: id})
 		known = err != nil || epoch > 1
 	})

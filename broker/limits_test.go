@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -72,7 +73,7 @@ func TestAFullLeaderOfRelease060DoesNotStopTheJobsOfItsTopic(t *testing.T) {
 		c.intercept(func(request []byte, serve func() ([]byte, error)) ([]byte, error) {
 			var r leaderRequest
 			if json.NewDecoder(bytes.NewReader(request)).Decode(&r) == nil && r.Op == opAdmit {
-				return nil, c.group("t", 1).leader().core.CheckBacklog() // it ignores the source
+				return nil, c.group("t", 1).leader().core.BacklogLimiter().CheckShare(backlog.ShareSource{}) // it ignores the source
 			}
 			return serve()
 		})

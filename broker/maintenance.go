@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/health"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
 // firstSweepWait is how long Open waits for the first round of maintenance. A longer one continues afterwards.
@@ -73,8 +72,8 @@ func (p *Partition) maintain(ctx context.Context, checkIdle bool) {
 	if index := p.Visible().Index; p.checkedIndex.Swap(index) != index || checkIdle {
 		p.checkDirectory()
 	}
-	reconciling := partition.Served(p.core).Attempted(health.Subscriptions, p.finishReconciling(ctx))
-	if err := errors.Join(reconciling, p.core.Maintain(ctx)); p.core.Failed(err) && ctx.Err() == nil {
+	reconciling := p.core.Served().Attempted(health.Subscriptions, p.finishReconciling(ctx))
+	if err := errors.Join(reconciling, p.core.Maintain(ctx)); p.core.Served().Failed(err) && ctx.Err() == nil {
 		p.topic.broker.log.Error("maintenance failed", "topic", p.topic.name, "partition", p.number, "error", err)
 	}
 }

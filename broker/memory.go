@@ -133,7 +133,7 @@ func (b *Broker) suspensionWarnings() (list []health.Warning) {
 	for _, t := range b.topics.inOrder() {
 		var suspended []partition.SuspendedRule
 		for _, p := range t.Partitions() {
-			suspended = append(suspended, partition.SuspendedRules(p.core)...)
+			suspended = append(suspended, p.core.SuspendedRules()...)
 		}
 		slices.SortFunc(suspended, func(x, y partition.SuspendedRule) int {
 			return cmp.Or(cmp.Compare(x.Queue, y.Queue), cmp.Compare(x.Rule, y.Rule))

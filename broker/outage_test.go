@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -18,7 +17,7 @@ func TestALeaseOutlastsAFreezeOfTheBroker(t *testing.T) {
 		worker, _ := consume(t, p, oneEach("q"), 1)
 		require.Len(t, lease(t, worker, 1), 1)
 		synctest.Wait()
-		core := partition.Inspect(p.core)
+		core := p.core.Inspect()
 		require.NoError(t, core.Step(func() {
 			c.ns.Add(60 * second)
 			core.Thaw()

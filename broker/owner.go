@@ -32,7 +32,7 @@ func (b internals) TopicsOfGroup(group string) (names []string) {
 func (t *Topic) spent() uint32 {
 	spent := t.epochs
 	for _, p := range t.Partitions() {
-		spent = max(spent, p.core.HighestOwnerEpoch())
+		spent = max(spent, p.core.Groups().Spent())
 		if p.core.Log() == nil {
 			spent = max(spent, catalog.SpentUnread(t.epochs))
 		}
@@ -59,10 +59,10 @@ func (t *Topic) ForgetGroupIn(ctx context.Context, group string, in []*Partition
 			}
 			continue
 		}
-		index, err := p.core.ForgetGroup(group)
+		index, err := p.core.Groups().Forget(group)
 		if err == nil && index != 0 {
 			partitions++
-			err = p.core.WaitDurable(ctx, index)
+			err = p.core.Served().WaitDurable(ctx, index)
 		}
 		if err != nil {
 			return partitions, err
@@ -102,7 +102,7 @@ func (t *Topic) SeekGroup(ctx context.Context, group string, items []protocol.Of
 	}
 	indexes := make([]uint64, len(items))
 	for i, p := range parts {
-		index, before, err := p.core.Reposition(&protocol.OwnerRecord{Group: group}, &moved[i].After)
+		index, before, err := p.core.Groups().Reposition(&protocol.OwnerRecord{Group: group}, &moved[i].After)
 		if err != nil && i > 0 { // the partitions before it have moved
 			err = outcomes.Unknown(err)
 		}
@@ -112,7 +112,7 @@ func (t *Topic) SeekGroup(ctx context.Context, group string, items []protocol.Of
 		indexes[i], moved[i].Before = index, before.Committed
 	}
 	for i, p := range parts {
-		if err := p.core.WaitDurable(ctx, indexes[i]); err != nil {
+		if err := p.core.Served().WaitDurable(ctx, indexes[i]); err != nil {
 			return nil, err
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
+	"github.com/millrace-mq/millrace/internal/broker/partition/released"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -24,8 +26,9 @@ type Partition struct {
 	topic      *Topic
 	number     uint32
 	dir        string // below the data directory
-	core       *partition.Partition
-	coreHandle // of core
+	core       *partition.Core
+	coreHandle                     // of core
+	released   *released.Partition // of core, for Topic.Cron
 
 	reserve *budget.Account // in a cluster: memory for the state that another node holds; nil unless it is a placeholder
 
@@ -61,11 +64,11 @@ type (
 func (p *Partition) Topic() *Topic { return p.topic }
 
 // Replicated reports whether this node serves the partition as its leader in a cluster.
-func (p *Partition) Replicated() bool { return p.core.Replicated() }
+func (p *Partition) Replicated() bool { return p.core.Served().Replicated() }
 
 // Barrier returns when an answer from the partition's memory is safe to send: this node was still the leader after
 // the call began, and everything written before it is committed. On a standalone broker it returns at once.
-func (p *Partition) Barrier(ctx context.Context) error { return p.core.Barrier(ctx) }
+func (p *Partition) Barrier(ctx context.Context) error { return p.core.Served().Barrier(ctx) }
 
 // Consume adds a consumer to the subscription that spec names. It waits until a new one has read the older messages, and
 // fails with protocol.Throttled if that has taken more than 5 s.
@@ -88,7 +91,7 @@ func (p *Partition) Consume(ctx context.Context, spec *protocol.SubscriptionSpec
 			return nil, protocol.QueueSubscribeReply{}, err
 		}
 	}
-	if _, err := partition.AwaitNewQueue(ctx, p.core, spec.Name); err != nil { // a consumer would take the queue for empty
+	if _, err := p.core.AwaitNewQueue(ctx, spec.Name); err != nil { // a consumer would take the queue for empty
 		return nil, protocol.QueueSubscribeReply{}, err
 	}
 	c, reply, err := p.core.Consume(s.generation, spec, o)
@@ -100,35 +103,35 @@ func (p *Partition) Consume(ctx context.Context, spec *protocol.SubscriptionSpec
 func (p *Partition) Number() uint32 { return p.core.Number() }
 
 // Gone returns why the partition is no longer served (it was deleted or closed, or has another leader), or nil.
-func (p *Partition) Gone() error { return p.core.Gone() }
+func (p *Partition) Gone() error { return p.core.Served().Gone() }
 
 // Unavailable returns why the partition cannot be used, or nil.
-func (p *Partition) Unavailable() error { return p.core.Unavailable() }
+func (p *Partition) Unavailable() error { return p.core.Served().Unavailable() }
 
 // Trouble returns why the partition accepts no appends, or nil.
-func (p *Partition) Trouble() error { return p.core.Trouble() }
+func (p *Partition) Trouble() error { return p.core.Served().Trouble() }
 
 // Unwritable returns why the partition accepts no appends until an operator acts: it is not served, its log is
 // read-only, or its disk failed. A full disk does not count.
-func (p *Partition) Unwritable() error { return p.core.Unwritable() }
+func (p *Partition) Unwritable() error { return p.core.Served().Unwritable() }
 
 // Damaged is the number of known damaged ranges in the log.
-func (p *Partition) Damaged() int { return p.core.Damaged() }
+func (p *Partition) Damaged() int { return p.core.Served().Damaged() }
 
 // Info describes the partition.
-func (p *Partition) Info() protocol.PartitionInfo { return p.core.Info() }
+func (p *Partition) Info() protocol.PartitionInfo { return p.core.Served().Info() }
 
 // Flow counts what passed through the partition since it was opened.
 func (p *Partition) Flow() *metrics.Flow { return p.core.Flow() }
 
 // Start is the first offset that is kept.
-func (p *Partition) Start() uint64 { return p.core.Start() }
+func (p *Partition) Start() uint64 { return p.core.Served().Start() }
 
 // Visible is the end that consumers see.
-func (p *Partition) Visible() storage.End { return p.core.Visible() }
+func (p *Partition) Visible() storage.End { return p.core.Served().Visible() }
 
 // Epoch rises whenever the log has lost a suffix.
-func (p *Partition) Epoch() uint32 { return p.core.Epoch() }
+func (p *Partition) Epoch() uint32 { return p.core.Served().Epoch() }
 
 // Append appends verified runs, all or none, sets each entry's Base and wakes readers. If batches have producer
 // fields or a schema it behaves like AppendOnce and returns the first refusal.
@@ -152,7 +155,7 @@ func (p *Partition) AppendOnce(entries []storage.Entry, sync bool, receipts []Re
 
 // WakeTail wakes the readers of a partition whose records are visible when written. With serve, which requires
 // that the caller holds no lock, a single waiting reader is served on the caller's goroutine.
-func (p *Partition) WakeTail(serve bool) { p.core.WakeTail(serve) }
+func (p *Partition) WakeTail(serve bool) { p.core.Served().WakeTail(serve) }
 
 // InitProducer starts a new epoch of a producer; batches of older epochs are refused from then on. The claim orders
 // competing callers: the holder of the latest one may repeat the call and gets the same epoch.
@@ -160,16 +163,16 @@ func (p *Partition) WakeTail(serve bool) { p.core.WakeTail(serve) }
 // Durability: durable when it returns nil. Errors: protocol.Fenced if a later claim, or without a claim any other
 // caller, has started an epoch; protocol.Quota if no epoch is left; those of the log and ctx.
 func (p *Partition) InitProducer(ctx context.Context, m protocol.ProducerInit) (epoch uint16, err error) {
-	return p.core.InitProducer(ctx, m)
+	return p.core.Producers().Init(ctx, m)
 }
 
 // DurableIndex is the index up to which the log is durable; on a cluster, committed. An error says why it will not
 // advance any more; the index is valid even then.
-func (p *Partition) DurableIndex() (uint64, error) { return p.core.DurableIndex() }
+func (p *Partition) DurableIndex() (uint64, error) { return p.core.Served().DurableIndex() }
 
 // AwaitDurable parks w until DurableIndex reaches index. It does not park w if that has happened or never will.
 func (p *Partition) AwaitDurable(w *Waiter, index uint64) (parked bool, err error) {
-	return p.core.AwaitDurable(w, index)
+	return p.core.Served().AwaitDurable(w, index)
 }
 
 // AwaitVisible parks w until the visible end passes seen. It does not park w if that has happened or never will.
@@ -178,31 +181,35 @@ func (p *Partition) AwaitVisible(w *Waiter, seen storage.End) (parked bool, err 
 }
 
 // LeaveDurable undoes AwaitDurable. True means that Wake will not be called.
-func (p *Partition) LeaveDurable(w *Waiter) bool { return p.core.LeaveDurable(w) }
+func (p *Partition) LeaveDurable(w *Waiter) bool { return p.core.Served().LeaveDurable(w) }
 
 // LeaveVisible undoes AwaitVisible. True means that Wake will not be called.
-func (p *Partition) LeaveVisible(w *Waiter) bool { return p.core.LeaveVisible(w) }
+func (p *Partition) LeaveVisible(w *Waiter) bool { return p.core.Served().LeaveVisible(w) }
 
 // Waiters is the number of parked waiters.
-func (p *Partition) Waiters() int { return p.core.Waiters() }
+func (p *Partition) Waiters() int { return p.core.Served().Waiters() }
 
 // Stretch returns the range that a reader reads: the log, or with history the archive and the log.
-func (p *Partition) Stretch(history bool) Stretch { return p.core.Stretch(history) }
+func (p *Partition) Stretch(history bool) Stretch { return p.core.Reader().Stretch(history) }
 
 // Resolve turns a position into an offset.
 //
 // Errors: *storage.RangeError for an offset before the start or after the visible end.
-func (p *Partition) Resolve(pos protocol.Position) (uint64, error) { return p.core.Resolve(pos) }
+func (p *Partition) Resolve(pos protocol.Position) (uint64, error) {
+	return p.core.Reader().Stretch(false).Resolve(pos)
+}
 
 // ResolveStop is Resolve for the position where a reader stops, which may lie outside the log.
 func (p *Partition) ResolveStop(pos protocol.Position) (uint64, error) {
-	return p.core.ResolveStop(pos)
+	return p.core.Reader().Stretch(false).ResolveStop(pos)
 }
 
 // Seek returns a cursor whose first section holds offset.
 //
 // Errors: *storage.RangeError, *storage.CorruptError.
-func (p *Partition) Seek(offset uint64) (storage.Cursor, error) { return p.core.Seek(offset) }
+func (p *Partition) Seek(offset uint64) (storage.Cursor, error) {
+	return p.core.Reader().Stretch(false).Seek(offset)
+}
 
 // Next returns the whole frames at c, about size bytes but at least one frame, and advances c. An empty section
 // means that nothing is visible there yet.
@@ -210,11 +217,13 @@ func (p *Partition) Seek(offset uint64) (storage.Cursor, error) { return p.core.
 // Ownership: the caller releases the section. Errors: *storage.CorruptError, *storage.RangeError if retention
 // overtook the cursor, ErrDeleted, ErrClosed.
 func (p *Partition) Next(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
-	return p.core.Next(c, stop, size)
+	return p.core.Reader().Next(c, stop, size)
 }
 
 // Verify checks the frame that holds offset, so that Next reports damage there instead of returning the bytes.
-func (p *Partition) Verify(offset uint64) { p.core.Verify(offset) }
+func (p *Partition) Verify(offset uint64) {
+	_ = p.core.Reader().Verify(offset) // whatever is wrong, Seek or Next reports it
+}
 
 // Sending counts records of [from, to) that are about to be written to a socket. It does not allocate.
 func (p *Partition) Sending(from, to, records uint64, bytes int64) {
@@ -248,7 +257,7 @@ func (p *Partition) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
 //
 // Durability: durable when it returns true. Errors: those of the log; the batch is unchanged.
 func (p *Partition) CancelScheduled(ctx context.Context, index uint64) (bool, error) {
-	return p.core.CancelScheduled(ctx, index)
+	return p.core.Delays().Cancel(ctx, index)
 }
 
 // MoveScheduled changes when a delayed batch is due, in ns since 1970; a past time means now. It returns false if
@@ -256,12 +265,12 @@ func (p *Partition) CancelScheduled(ctx context.Context, index uint64) (bool, er
 //
 // Durability: durable when it returns true. Errors: protocol.TooLarge beyond protocol.MaxDelay; those of the log.
 func (p *Partition) MoveScheduled(ctx context.Context, index uint64, due int64) (bool, error) {
-	return p.core.MoveScheduled(ctx, index, due)
+	return p.core.Delays().Move(ctx, index, due)
 }
 
 // Scheduled summarizes the delayed batches and lists one page of them.
 func (p *Partition) Scheduled(m *protocol.ScheduleList) (protocol.ScheduleListReply, error) {
-	return p.core.Scheduled(m)
+	return p.core.Delays().List(m)
 }
 
 // Peek lists a subscription's unsettled messages. It changes nothing, except that it records expiries.
@@ -278,30 +287,34 @@ func (p *Partition) EachQueue(wait func() bool, f func(subscription string, c pr
 }
 
 // Committed returns the next offset that group wants to read; ok is false if it never committed.
-func (p *Partition) Committed(group string) (at uint64, ok bool) { return p.core.Committed(group) }
+func (p *Partition) Committed(group string) (at uint64, ok bool) {
+	return p.core.Groups().Committed(group)
+}
 
 // GroupState returns a group's position and owner in the partition. group must satisfy protocol.ValidGroup.
-func (p *Partition) GroupState(group string) offset.State { return p.core.GroupState(group) }
+func (p *Partition) GroupState(group string) offset.State { return p.core.Groups().State(group) }
 
 // GroupEpoch is a group's newest owner epoch or, if it has none, the epoch that its first owner must exceed.
-func (p *Partition) GroupEpoch(group string) uint32 { return p.core.GroupEpoch(group) }
+func (p *Partition) GroupEpoch(group string) uint32 { return p.core.Groups().Epoch(group) }
 
 // GroupLag measures how far a committed offset is from the end, in records and in time.
 //
 // Errors: those of Unavailable.
 func (p *Partition) GroupLag(committed uint64) (commits.Lag, error) {
-	return p.core.GroupLag(committed)
+	return p.core.Groups().Lag(committed)
 }
 
 // EachGroup is Topic.EachGroup for the groups that committed in this partition.
-func (p *Partition) EachGroup(f func(group string, lag uint64, since int64)) { p.core.EachGroup(f) }
+func (p *Partition) EachGroup(f func(group string, lag uint64, since int64)) {
+	p.core.Groups().EachGroup(f)
+}
 
 // Knows reports whether a group has committed in or owned the partition.
-func (p *Partition) Knows(group string) bool { return p.core.Knows(group) }
+func (p *Partition) Knows(group string) bool { return p.core.Groups().Knows(group) }
 
 // Commit is StartCommit for a group without an owner, and waits for the result or the end of ctx.
 func (p *Partition) Commit(ctx context.Context, group string, offset uint64) error {
-	return p.core.Commit(ctx, group, offset)
+	return p.core.Groups().Commit(ctx, group, offset)
 }
 
 // StartCommit stores the next offset that a group wants to read, under an owner epoch.
@@ -310,12 +323,12 @@ func (p *Partition) Commit(ctx context.Context, group string, offset uint64) err
 // Errors, passed to Committed: protocol.Fenced unless the epoch is the newest (0 without an owner),
 // ErrCommitBeyondEnd, protocol.Quota, those of the log.
 func (p *Partition) StartCommit(g protocol.GroupOffset, to Committer, item int) {
-	p.core.StartCommit(g, commits.AnyOffset, to, item)
+	p.core.Groups().StartCommit(g, commits.AnyOffset, to, item)
 }
 
 // StartMonotonicCommit is StartCommit, except that an offset below the group's position leaves the position as it is.
 func (p *Partition) StartMonotonicCommit(g protocol.GroupOffset, to Committer, item int) {
-	p.core.StartCommit(g, commits.Monotonic, to, item)
+	p.core.Groups().StartCommit(g, commits.Monotonic, to, item)
 }
 
 // Claim registers a reader for a group under an owner epoch. fence is called when the owner changes, with no lock
@@ -323,33 +336,37 @@ func (p *Partition) StartMonotonicCommit(g protocol.GroupOffset, to Committer, i
 //
 // Errors: protocol.Fenced unless epoch is the newest (0 without an owner); those of Unavailable.
 func (p *Partition) Claim(group string, epoch uint32, fence func(error)) (*Claim, error) {
-	return p.core.Claim(group, epoch, fence)
+	return p.core.Groups().Claim(group, epoch, fence)
 }
 
 // Own appends an OWNER record, which fences the readers and commits of the group's other epochs.
 //
 // Durability: that of index. Errors: protocol.Fenced, with the newest epoch, unless the record is newer or repeats
 // the newest; protocol.Quota; those of the log.
-func (p *Partition) Own(r *protocol.OwnerRecord) (index uint64, err error) { return p.core.Own(r) }
+func (p *Partition) Own(r *protocol.OwnerRecord) (index uint64, err error) {
+	index, _, err = p.core.Groups().Reposition(r, nil)
+	return index, err
+}
 
 // OwnFrom is Own, and sets the group's position in the same append.
 func (p *Partition) OwnFrom(r *protocol.OwnerRecord, to uint64) (index uint64, err error) {
-	return p.core.OwnFrom(r, to)
+	index, _, err = p.core.Groups().Reposition(r, &to)
+	return index, err
 }
 
 // Owners lists the groups in which a member owns the partition.
-func (p *Partition) Owners() []protocol.OwnerRecord { return p.core.Owners() }
+func (p *Partition) Owners() []protocol.OwnerRecord { return p.core.Groups().Owners() }
 
 // Held reports what keeps retention from removing segments, or nil.
 func (p *Partition) Held() *protocol.PartitionHold { return p.core.Held() }
 
 // Cleanup describes the partition's size and its last compaction.
-func (p *Partition) Cleanup() protocol.CleanupItem { return p.core.Cleanup() }
+func (p *Partition) Cleanup() protocol.CleanupItem { return p.core.Compaction().Cleanup() }
 
 // CompactSoon queues a compaction that covers everything written before the call.
 //
 // Errors: protocol.BadRequest if the topic's cleanup policy lacks compact; those of Unavailable.
-func (p *Partition) CompactSoon() error { return p.core.CompactSoon() }
+func (p *Partition) CompactSoon() error { return p.core.Compaction().Soon() }
 
 // Trim removes the segments before the one that holds a position, regardless of retention, and reports what it
 // removed. Unsettled messages in them count as expired. It stops at a segment whose delayed messages cannot be
@@ -357,5 +374,5 @@ func (p *Partition) CompactSoon() error { return p.core.CompactSoon() }
 //
 // Durability: removed messages do not return. Errors: those of Resolve and storage.Log.Trim.
 func (p *Partition) Trim(to protocol.Position, look bool) (protocol.CleanupItem, error) {
-	return p.core.Trim(to, look)
+	return p.core.Retention().Trim(to, binding.Unlimited, look)
 }

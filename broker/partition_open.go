@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/released"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/manifest"
@@ -26,11 +27,12 @@ func newPartition(t *Topic, n uint32) *Partition {
 func (p *Partition) newCore() {
 	p.core = partition.New(p.topic.broker.rt, topicHooks{p.topic}, p.number, p.topic.epochs)
 	p.coreHandle = partition.HandleOf(p.core)
+	p.released = released.New(p.core)
 }
 
 // open opens and recovers the log of a standalone partition, and rebuilds its state.
 func (p *Partition) open(store *storage.Store, s *Settings) error {
-	log, report, err := store.OpenLog(p.dir, p.core.LogOptions(s))
+	log, report, err := store.OpenLog(p.dir, p.core.Served().LogOptions(s))
 	if err != nil {
 		return err
 	}
@@ -40,7 +42,7 @@ func (p *Partition) open(store *storage.Store, s *Settings) error {
 		return p.open(store, s)
 	}
 	if err == nil {
-		p.core.FenceOwners(p.topic.epochs)
+		p.core.Groups().FenceOwners(p.topic.epochs)
 	}
 	return err
 }

@@ -57,13 +57,13 @@ func TestResentAfterAPowerCutIsThereOnce(t *testing.T) {
 		runs := []storage.Entry{resent(t, i), plainly(t, 8, 0, uint32(i/2), 1), resent(t, i+1)}
 		for _, r := range p.AppendOnce(runs, true, nil) {
 			require.NoError(t, r.Err)
-			require.NoError(t, p.core.WaitDurable(context.Background(), r.Index))
+			require.NoError(t, p.core.Served().WaitDurable(context.Background(), r.Index))
 		}
 		mu.Lock()
 		now.acked = append(now.acked, runs[0].Base, runs[2].Base)
 		mu.Unlock()
 		if i%10 == 0 {
-			require.NoError(t, p.core.SaveCheckpoint(true))
+			require.NoError(t, p.core.Checkpoints().Save(true))
 		}
 	}
 	require.NoError(t, b.Close())
@@ -84,7 +84,7 @@ func (im *image) resend(t *testing.T) {
 		e := []storage.Entry{resent(t, i)}
 		r := p.AppendOnce(e, true, nil)[0]
 		require.NoError(t, r.Err, "batch %d of %d, %d acknowledged", i, im.offers, len(im.acked))
-		require.NoError(t, p.core.WaitDurable(context.Background(), r.Index))
+		require.NoError(t, p.core.Served().WaitDurable(context.Background(), r.Index))
 		offsets[i] = e[0].Base
 		if r.Parts != nil {
 			require.Len(t, r.Parts, 1)
@@ -150,7 +150,7 @@ func TestAWrittenDuplicateIsMadeDurableWhereThatIsAsked(t *testing.T) {
 	require.EqualValues(t, 1, r.Index)
 	ctx, done := context.WithTimeout(context.Background(), 2*time.Minute) // for who breaks it
 	defer done()
-	require.NoError(t, p.core.WaitDurable(ctx, r.Index))
+	require.NoError(t, p.core.Served().WaitDurable(ctx, r.Index))
 }
 
 func TestDuplicatesOfConcurrentConnectionsAreThereOnce(t *testing.T) {
@@ -180,7 +180,7 @@ func TestDuplicatesOfConcurrentConnectionsAreThereOnce(t *testing.T) {
 		})
 		joined.Go(func() {
 			for range batches {
-				if err := p.core.SaveCheckpoint(true); err != nil {
+				if err := p.core.Checkpoints().Save(true); err != nil {
 					panic(err)
 				}
 			}
@@ -260,7 +260,7 @@ func (l *life) step(id uint64) {
 		l.full.Store(false)
 		require.Equal(l, table, l.p.table())
 	case 2:
-		require.NoError(l, l.p.core.SaveCheckpoint(true))
+		require.NoError(l, l.p.core.Checkpoints().Save(true))
 	case 3:
 		l.restart()
 	default:

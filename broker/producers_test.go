@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/dedupe"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -83,7 +82,7 @@ func send(t testing.TB, p *Partition, runs ...storage.Entry) (list []string) {
 	for i, r := range receipts {
 		list = append(list, told(runs[i], r))
 		if r.Err == nil {
-			require.NoError(t, p.core.WaitDurable(context.Background(), r.Index))
+			require.NoError(t, p.core.Served().WaitDurable(context.Background(), r.Index))
 		}
 	}
 	return list
@@ -178,7 +177,7 @@ func TestSequencesWrapAround(t *testing.T) {
 	p := obtain(t, b, "t")
 	const end = 1<<32 - 1
 	send(t, p, plainly(t, 7, 0, 0, 1))
-	partition.Inspect(p.core).Producers(func(d *dedupe.Table) {
+	p.core.Inspect().Producers(func(d *dedupe.Table) {
 		saved := d.AppendSnapshot(nil)
 		binary.BigEndian.PutUint32(saved[32:], end-2) // four thousand million records later
 		*d = dedupe.Table{Limit: protocol.MaxProducers}
@@ -259,7 +258,7 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 	var c clock
 	b := open(t, at(disk, &c))
 	p := obtain(t, b, "t")
-	partition.Inspect(p.core).Producers(func(d *dedupe.Table) { d.Limit = 3 })
+	p.core.Inspect().Producers(func(d *dedupe.Table) { d.Limit = 3 })
 	for id := uint64(1); id <= 3; id++ {
 		send(t, p, plainly(t, id, 0, 0, 1))
 	}
@@ -268,7 +267,7 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 	c.ns.Add(int64(dedupe.Settle) + 1)
 	send(t, p, plainly(t, 4, 0, 0, 1))
 	require.Equal(t, []string{"OUT_OF_SEQUENCE from 0", "[3+1*]", "[2+1*]", "[4+1*]"}, send(t, p, plainly(t, 2, 0, 1, 1), plainly(t, 1, 0, 1, 1), plainly(t, 3, 0, 0, 1), plainly(t, 4, 0, 0, 1)))
-	require.Equal(t, 3, p.core.Producers())
+	require.Equal(t, 3, p.core.Producers().Len())
 	require.EqualValues(t, 3, b.producers())
 	require.EqualValues(t, 1, b.rt.Counts.ProducersForgotten.Load())
 	next := uint32(2)
@@ -277,11 +276,11 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 		send(t, p, plainly(t, 1, 0, next, 1))
 		next++
 	}
-	require.Equal(t, 3, p.core.Producers())
+	require.Equal(t, 3, p.core.Producers().Len())
 	c.ns.Add(2)
 	send(t, p, plainly(t, 1, 0, next, 1), plainly(t, 1, 0, next+1, 1))
 	send(t, p, plainly(t, 5, 0, 0, 1))
-	require.Equal(t, 2, p.core.Producers(), "idle for seven days")
+	require.Equal(t, 2, p.core.Producers().Len(), "idle for seven days")
 	many := make([]storage.Entry, 0, 10)
 	for id := uint64(10); id < 20; id++ {
 		many = append(many, plainly(t, id, 0, 0, 1))
@@ -291,7 +290,7 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 	for _, s := range send(t, p, many...) {
 		require.NotContains(t, s, "OUT")
 	}
-	require.Equal(t, 3, p.core.Producers())
+	require.Equal(t, 3, p.core.Producers().Len())
 	table := p.table()
 	require.NoError(t, b.Close())
 	p = obtain(t, open(t, at(disk, &c)), "t")
@@ -383,10 +382,10 @@ func TestAViewsRebuildLeavesTheProducers(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
 	p := obtain(t, b, "t")
 	send(t, p, plainly(t, 7, 0, 0, 3))
-	require.NoError(t, p.core.SaveCheckpoint(true))
+	require.NoError(t, p.core.Checkpoints().Save(true))
 	send(t, p, plainly(t, 7, 0, 3, 3))
 	table := p.table()
-	require.NoError(t, partition.Inspect(p.core).Rebuild())
+	require.NoError(t, p.core.Inspect().Rebuild())
 	require.Equal(t, table, p.table())
 }
 

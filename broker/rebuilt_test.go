@@ -63,7 +63,7 @@ func TestQueuesThatCannotBeBuiltDecideAndSaveNothing(t *testing.T) {
 			publish(t, p, "d") // messages are taken as ever
 			b.Tick()
 			require.True(t, p.internals().Dirty)
-			require.NoError(t, p.core.SaveCheckpoint(true))
+			require.NoError(t, p.core.Checkpoints().Save(true))
 			require.Zero(t, p.internals().Pin, "retention is blocked")
 			require.Equal(t, saved, p.internals().Checkpoint)
 			s.mute.Store(false)
@@ -89,7 +89,7 @@ func TestQueuesThatAreBuiltAnewLeaveCommitsAlone(t *testing.T) {
 	publish(t, p, "a", "b", "c")
 	ctx := context.Background()
 	require.NoError(t, p.Commit(ctx, "g", 3))
-	require.NoError(t, p.core.SaveCheckpoint(true))
+	require.NoError(t, p.core.Checkpoints().Save(true))
 	w, _ := consume(t, p, group("q"), 1)
 	e := b.rt.Offsets.Partition(p.topic.id, p.number).Obtain("g", commits.MaxGroups)
 	e.Commit(1, 0) // and its record is on its way

@@ -122,7 +122,7 @@ func TestInterruptedRemovalIsFinishedAtTheStart(t *testing.T) {
 		for _, p := range b.Topics()[0].Partitions() {
 			live, _, _ := p.core.Subscriptions()
 			require.Len(t, live, 1)
-			require.NoError(t, p.core.SaveCheckpoint(true))
+			require.NoError(t, p.core.Checkpoints().Save(true))
 		}
 		require.NoError(t, b.Close())
 	}
@@ -223,7 +223,7 @@ func TestPartitionThatWasDownLosesWhatWasRemovedMeanwhile(t *testing.T) {
 	})))
 	require.NoError(t, b.DeleteSubscription(context.Background(), "t", "g"))
 	p := obtain(t, b, "t")
-	require.NoError(t, p.core.SaveCheckpoint(true))
+	require.NoError(t, p.core.Checkpoints().Save(true))
 	require.NoError(t, b.Close())
 	require.Equal(t, map[string]uint64{"stays": 6}, readyOf(t, open(t, options(disk))))
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/restorewire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -141,14 +140,14 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 	}
 	var targets []string
 	for n, p := range t.Partitions() {
-		mt.Partitions[n].Restored, mt.Partitions[n].RestoredEnd = s.broker.Now(), partition.DyingEnd(p.core)
-		messages, err := partition.Reader(p.core).CountMessages()
+		mt.Partitions[n].Restored, mt.Partitions[n].RestoredEnd = s.broker.Now(), p.core.DyingEnd()
+		messages, err := p.core.Reader().CountMessages()
 		if err != nil {
 			return err
 		}
 		s.result.Records += int64(messages)
-		s.result.Pending += p.core.PendingTransactions()
-		for _, to := range partition.Transactions(p.core).PendingTargets() {
+		s.result.Pending += p.core.Transactions().Pending()
+		for _, to := range p.core.Transactions().PendingTargets() {
 			targets = append(targets, fmt.Sprintf("%s/%d", to.Topic, to.Partition))
 		}
 	}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/plural"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -35,7 +34,7 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 	outcomes := transactions.Outcomes{}
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			anyOpen := len(partition.Tracker(p.core).List()) > 0
+			anyOpen := len(p.core.Tracker().List()) > 0
 			if !p.restoredIntact() {
 				if anyOpen {
 					notes = append(notes, fmt.Sprintf("%s/%d is damaged and has open transactions: after the repair, end them with millrace transactions end", t.name, p.number))
@@ -46,19 +45,19 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 			if !anyOpen {
 				continue
 			}
-			if err := partition.Transactions(p.core).RelayRestored(ctx, formerIDs[t.id], coordinators); err != nil {
+			if err := p.core.Transactions().RelayRestored(ctx, formerIDs[t.id], coordinators); err != nil {
 				return nil, err
 			}
-			outcomes.Want(partition.Transactions(p.core))
+			outcomes.Want(p.core.Transactions())
 		}
 	}
 	for _, p := range intact {
-		if err := errors.Join(ctx.Err(), outcomes.Search(partition.Transactions(p.core))); err != nil {
+		if err := errors.Join(ctx.Err(), outcomes.Search(p.core.Transactions())); err != nil {
 			return nil, err
 		}
 	}
 	for _, p := range intact {
-		aborted, inDoubt, err := outcomes.End(ctx, partition.Transactions(p.core))
+		aborted, inDoubt, err := outcomes.End(ctx, p.core.Transactions())
 		if err != nil {
 			return nil, err
 		}
@@ -73,7 +72,9 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 	return notes, nil
 }
 
-func (p *Partition) restoredIntact() bool { return p.Unavailable() == nil && p.core.Trouble() == nil }
+func (p *Partition) restoredIntact() bool {
+	return p.Unavailable() == nil && p.core.Served().Trouble() == nil
+}
 
 // restoredCoordinators returns the partitions of txncall.Topic that can be read.
 func (b *Broker) restoredCoordinators() (list []*transactions.Service) {
@@ -83,7 +84,7 @@ func (b *Broker) restoredCoordinators() (list []*transactions.Service) {
 	}
 	for _, p := range t.Partitions() {
 		if p.Unavailable() == nil {
-			list = append(list, partition.Transactions(p.core))
+			list = append(list, p.core.Transactions())
 		}
 	}
 	return list
@@ -116,7 +117,7 @@ func (b *Broker) fenceRestoredProducers(ctx context.Context) (notes []string, er
 			complete = false
 			continue
 		}
-		n, err := partition.CoordinatorOf(p.core).FenceRestored(ctx)
+		n, err := p.core.Coordinator().FenceRestored(ctx)
 		if err != nil {
 			return nil, err
 		}

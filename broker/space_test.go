@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -107,7 +106,7 @@ func TestExpiredWorkIsForeseenAndLoggedOnceAMinute(t *testing.T) {
 	p := small(t, b, time.Hour, 256<<10)
 	consume(t, p, group("g"), 1)
 	used := func() (u retention.Used) {
-		partition.Retention(p.core).EachUsed(anyhow, func(_ string, got retention.Used) { u = got })
+		p.core.Retention().EachUsed(anyhow, func(_ string, got retention.Used) { u = got })
 		return u
 	}
 	warnings := func() (list []string) {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -226,7 +225,7 @@ func TestWhatACheckpointDoesNotHoldYetStays(t *testing.T) {
 	k := compacted(t, b, 60)
 	ticket := scheduleOne(t, k.p, c.ns.Load()+hour, "later")
 	k.fill(t, 100)
-	spent, err := partition.Inspect(k.p.core).Spent()
+	spent, err := k.p.core.Inspect().Spent()
 	require.NoError(t, err)
 	f, err := k.p.core.Log().ReadFrame(ticket, nil)
 	require.NoError(t, err)
@@ -234,7 +233,7 @@ func TestWhatACheckpointDoesNotHoldYetStays(t *testing.T) {
 	c.ns.Add(2 * hour)
 	until(t, "fired", func() bool { b.Tick(); return len(waiting(t, k.p)) == 0 })
 	require.False(t, spent.Record(f), "it waited then")
-	later, err := partition.Inspect(k.p.core).Spent()
+	later, err := k.p.core.Inspect().Spent()
 	require.NoError(t, err)
 	require.True(t, later.Record(f))
 	later.Upto = ticket - 1
@@ -253,7 +252,7 @@ func TestOfTheNewestPositionOneRecordStays(t *testing.T) {
 	}
 	start(k.p, to, 6, "h", 0, 2)
 	to.wait(t, 1)
-	spent, err := partition.Inspect(k.p.core).Spent()
+	spent, err := k.p.core.Inspect().Spent()
 	require.NoError(t, err)
 	for range 2 { // asked again it says the same
 		var stay []string

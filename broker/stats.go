@@ -158,7 +158,7 @@ func (b *Broker) storageStats() []protocol.Stat {
 func (b *Broker) producers() (n uint64) {
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			n += uint64(p.core.Producers())
+			n += uint64(p.core.Producers().Len())
 		}
 	}
 	return n

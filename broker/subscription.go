@@ -267,7 +267,7 @@ func (b standalone) createSubscription(ctx context.Context, t *Topic, full proto
 		return &protocol.Error{Code: protocol.Quota, Detail: "queues of topic " + t.name, Actual: uint64(n) + 1, Limit: meta.MaxSubscriptions, Setting: "subscriptions"}
 	}
 	for _, p := range t.Partitions() { // until the new queue pins what it sees
-		defer p.core.HoldCompaction()()
+		defer p.core.Compaction().Hold()()
 	}
 	s := &subscription{name: full.Name, created: uint64(b.Now()), spec: full}
 	for _, p := range t.Partitions() {
@@ -306,7 +306,7 @@ func (t *Topic) record(ctx context.Context, starts map[*Partition]uint64, r prot
 	indexes, err := t.write(starts, r)
 	errs := []error{err}
 	for p, index := range indexes {
-		errs = append(errs, p.core.WaitDurable(ctx, index))
+		errs = append(errs, p.core.Served().WaitDurable(ctx, index))
 	}
 	if err = errors.Join(errs...); err != nil {
 		t.markUnreconciled()
@@ -554,7 +554,7 @@ func (t *Topic) loadSubscriptions(ctx context.Context) error {
 }
 
 // CompleteSubscriptions gives a partition that was read-only the subscriptions that it lacks.
-func (t topicHooks) CompleteSubscriptions(p *partition.Partition) error {
+func (t topicHooks) CompleteSubscriptions(p *partition.Core) error {
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
 	for _, s := range t.subs.byName {
@@ -567,7 +567,7 @@ func (t topicHooks) CompleteSubscriptions(p *partition.Partition) error {
 		}
 		index, err := p.ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: s.generation, At: s.created, Start: start, Spec: s.spec})
 		if err == nil {
-			err = p.WaitDurable(context.Background(), index)
+			err = p.Served().WaitDurable(context.Background(), index)
 		}
 		if err != nil {
 			return err

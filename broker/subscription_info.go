@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -31,7 +30,7 @@ func (t *Topic) describe(s *subscription, parts int) protocol.SubscriptionInfo {
 // awaitExactCounts gives a new queue time to read the older messages, and reports whether it was reading. mu is not held.
 func (t *Topic) awaitExactCounts(ctx context.Context, name string) (wasReading bool) {
 	for _, p := range t.Partitions() {
-		found, err := partition.AwaitNewQueue(ctx, p.core, name)
+		found, err := p.core.AwaitNewQueue(ctx, name)
 		wasReading = wasReading || found
 		if err != nil { // until it has finished, all its messages count as ready
 			break

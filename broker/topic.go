@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
@@ -88,7 +87,7 @@ func (t *Topic) Info() protocol.TopicInfo {
 	info := protocol.TopicInfo{Name: t.name, ID: t.id, Settings: t.Settings().List()}
 	for _, p := range t.Partitions() {
 		info.Partitions = append(info.Partitions, p.Info())
-		for h := range partition.Holds(p.core) {
+		for h := range p.core.Holds() {
 			if len(info.Holds) < protocol.MaxHolds {
 				info.Holds = append(info.Holds, h.PartitionHold)
 			}

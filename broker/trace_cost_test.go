@@ -7,7 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -114,7 +113,7 @@ func TestTraceFindsEventsThatAreFarApart(t *testing.T) {
 		want := []string{"SCHEDULED", "MOVED", "FIRED", "DELIVERED g", "RELEASED g", "DELIVERED g", "ACKED g", "DELIVERED later"}
 		byTicket := protocol.Trace{Kind: protocol.TraceTicket, Offset: ticket}
 		require.Equal(t, want, traceKinds(t, p, byTicket))
-		require.NoError(t, partition.Inspect(p.core).Rebuild())
+		require.NoError(t, p.core.Inspect().Rebuild())
 		require.Equal(t, want, traceKinds(t, p, byTicket))
 
 		crashed := o

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
@@ -49,7 +48,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 		refusal = p.topic.broker.catalog.sync(ctx) // with the id of a topic that was just created again, a share would be dropped
 	}
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
-		source := partition.BacklogLimiter(p.core).AsSource(&m.Input, m.Shares[i].Target.Topic)
+		source := p.core.BacklogLimiter().AsSource(&m.Input, m.Shares[i].Target.Topic)
 		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i], source)
 		if e, ok := errors.AsType[*protocol.Error](refusal); ok && e.Code == protocol.SchemaViolation {
 			e.Actual = uint64(i)
@@ -66,7 +65,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	if relays && refusal == nil {
 		refusal = p.topic.mayRelay()
 	}
-	return p.core.Transact(ctx, m, refusal)
+	return p.core.Transactions().Transact(ctx, m, refusal)
 }
 
 // admitShare refuses a share that its target would refuse as a run, and sets the id of the target.
@@ -89,7 +88,7 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.Sh
 	case err != nil:
 		return err
 	case !remote:
-		return partition.AdmitsFrom(p.core, run, source)
+		return p.core.Admits(run, source)
 	case run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0 && !source.SameTopic: // only its leader knows whether there is room
 		ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 		defer cancel()
@@ -130,8 +129,8 @@ func (b standalone) relay(ctx context.Context, to txn.Target, d *txn.Delivery) e
 
 // receive stores the shares of decided transactions.
 func (p *Partition) receive(ctx context.Context, d *txn.Delivery) error {
-	p.core.PruneMarks(func(ids map[uint64]bool) map[uint64]bool { return p.topic.broker.catalog.deletedTopics(ctx, ids) })
-	return p.core.Receive(ctx, d)
+	p.core.Transactions().PruneMarks(func(ids map[uint64]bool) map[uint64]bool { return p.topic.broker.catalog.deletedTopics(ctx, ids) })
+	return p.core.Transactions().Receive(ctx, d)
 }
 
 func (b standalone) deletedTopics(_ context.Context, ids map[uint64]bool) map[uint64]bool {
@@ -147,7 +146,7 @@ func (b standalone) deletedTopics(_ context.Context, ids map[uint64]bool) map[ui
 func (b *Broker) pendingTransactions() (n uint64) {
 	for _, t := range b.topics.inOrder() {
 		for _, p := range t.Partitions() {
-			n += p.core.PendingTransactions()
+			n += p.core.Transactions().Pending()
 		}
 	}
 	return n

@@ -33,7 +33,7 @@ func put(t testing.TB, p *Partition, entries []storage.Entry) {
 	t.Helper()
 	end, err := p.Append(entries, true)
 	require.NoError(t, err)
-	require.NoError(t, p.core.WaitDurable(context.Background(), end.Index))
+	require.NoError(t, p.core.Served().WaitDurable(context.Background(), end.Index))
 }
 
 // oneEach lets a consumer hold one message, for a second, without a pause behind it.
@@ -153,7 +153,7 @@ func TestARefusedRecordOfOneQueueKeepsNobodyOfAnotherAsleep(t *testing.T) {
 			require.Empty(t, lease(t, waits, 1))
 			rung = append(rung, r)
 		}
-		err := partition.Inspect(p.core).Step(func() {
+		err := p.core.Inspect().Step(func() {
 			writes.Store(0)
 			c.ns.Add(2 * second)
 		})

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
@@ -142,7 +141,7 @@ func (p *Partition) coordinate(ctx context.Context, encoded []byte) ([]byte, err
 	if err := c.Decode(encoded); err != nil {
 		return nil, err
 	}
-	coordinator := partition.CoordinatorOf(p.core)
+	coordinator := p.core.Coordinator()
 	switch c.Opcode {
 	case protocol.OpTxnInit:
 		return answer(c.Args, func(m *txncall.Init) (payload, error) { return coordinator.Init(ctx, c.ID, c.User, m) })
@@ -197,13 +196,13 @@ func (p *Partition) addPartitions(ctx context.Context, id string, m *txncall.Add
 		}
 		targets[i] = txn.Target{Topic: t.name, ID: t.id, Partition: name.Number}
 	}
-	return partition.CoordinatorOf(p.core).Add(ctx, id, m, targets)
+	return p.core.Coordinator().Add(ctx, id, m, targets)
 }
 
 // endTransaction serves TXN_END. A transaction cannot commit once another topic has the name of one of its topics, as after
 // a restore, because readers would find only a part of its messages.
 func (p *Partition) endTransaction(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
-	coordinator := partition.CoordinatorOf(p.core)
+	coordinator := p.core.Coordinator()
 	if !m.Commit {
 		return coordinator.End(ctx, id, m)
 	}
@@ -255,7 +254,7 @@ func (b *Broker) topicOf(ctx context.Context, name txncall.Partition) (*Topic, e
 
 // listTransactions serves TXN_LIST.
 func (p *Partition) listTransactions(ctx context.Context, m *txncall.List) (*txncall.Listing, error) {
-	items, more, err := partition.CoordinatorOf(p.core).List(ctx, m)
+	items, more, err := p.core.Coordinator().List(ctx, m)
 	if more {
 		return &txncall.Listing{More: true, Coordinator: p.number, After: items[len(items)-1].ID, Items: items}, err
 	}
@@ -265,7 +264,7 @@ func (p *Partition) listTransactions(ctx context.Context, m *txncall.List) (*txn
 
 // forceEnd serves TXN_FORCE.
 func (p *Partition) forceEnd(ctx context.Context, id string, m *txncall.Force) error {
-	b, coordinator := p.topic.broker, partition.CoordinatorOf(p.core)
+	b, coordinator := p.topic.broker, p.core.Coordinator()
 	if !m.InPartition() {
 		return coordinator.Abort(ctx, id, m)
 	}
@@ -331,7 +330,7 @@ func (p *Partition) holdOffset(ctx context.Context, encoded []byte) error {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a partition's leader takes one offset of a transaction at a time"}
 	}
 	it := m.Items[0]
-	return partition.Groups(p.core).HoldOffset(ctx, txn.Pending{Producer: txn.Producer(m.Producer), Metadata: it.Metadata,
+	return p.core.Groups().HoldOffset(ctx, txn.Pending{Producer: txn.Producer(m.Producer), Metadata: it.Metadata,
 		GroupOffset: protocol.GroupOffset{Group: m.Group, Offset: it.Offset, Epoch: it.OwnerEpoch}})
 }
 
@@ -340,7 +339,7 @@ func (b *Broker) coordinatorStats() []protocol.Stat {
 	var ids, open int
 	if t, ok := b.topics.get(txncall.Topic); ok {
 		for _, p := range t.Partitions() {
-			known, running := partition.CoordinatorOf(p.core).Size()
+			known, running := p.core.Coordinator().Size()
 			ids += known
 			open += running
 		}
@@ -367,7 +366,7 @@ func (b *Broker) coordinatorWarnings() []health.Warning {
 	}
 	most := 0
 	for _, p := range t.Partitions() {
-		ids, _ := partition.CoordinatorOf(p.core).Size()
+		ids, _ := p.core.Coordinator().Size()
 		most = max(most, ids)
 	}
 	if most < txncoord.CrowdedIDs {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
@@ -37,7 +36,7 @@ func (b internals) FindOrphans(ctx context.Context) {
 func (b *Broker) eachOpenTransaction(f func(*Partition, txnstate.Open)) {
 	for _, topic := range b.topics.inOrder() {
 		for _, p := range topic.Partitions() {
-			for _, t := range partition.Tracker(p.core).List() {
+			for _, t := range p.core.Tracker().List() {
 				if p.Unavailable() == nil {
 					f(p, t)
 				}
@@ -53,10 +52,10 @@ func (s orphanSearch) check(ctx context.Context, p *Partition, t txnstate.Open) 
 	if s.mayEnd(ctx, t.Owner, &m) {
 		return
 	}
-	if _, err := partition.Served(p.core).ReadBarrier(ctx); err != nil { // the end may have gone to a new leader
+	if _, err := p.core.Served().ReadBarrier(ctx); err != nil { // the end may have gone to a new leader
 		return
 	}
-	if partition.Producers(p.core).MarkOrphaned(t) {
+	if p.core.Producers().MarkOrphaned(t) {
 		s.broker.log.Warn("a transaction is in doubt, because its coordinator has lost it; end it with millrace transactions end --topic",
 			"transactional_id", t.Owner, "topic", p.topic.name, "partition", p.number)
 	}

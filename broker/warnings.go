@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 )
 
@@ -31,7 +30,7 @@ func (b internals) Warnings() []health.Warning {
 	for _, t := range b.topics.inOrder() {
 		groups := 0
 		for _, p := range t.Partitions() {
-			groups = max(groups, partition.Groups(p.core).Count())
+			groups = max(groups, p.core.Groups().Count())
 		}
 		if groups >= commits.MaxGroups {
 			full.Topics = append(full.Topics, t.name)

@@ -102,7 +102,7 @@ func forgetIdle(ctx context.Context, t *broker.Topic, in []*broker.Partition, na
 		if p.Unavailable() != nil { // a later search finds the group there
 			continue
 		}
-		known, err := partition.Groups(partition.Core(p)).Expire(ctx, name, minIdle)
+		known, err := partition.Of(p).Groups().Expire(ctx, name, minIdle)
 		if err != nil {
 			return partitions, err
 		}

@@ -202,18 +202,18 @@ func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (repl
 	name, results := string(c.Name), make([]groupcall.Offset, len(parts))
 	if c.Verb == verbOffsets {
 		for i, p := range parts {
-			if err := partition.Groups(partition.Core(p)).CheckStable(name); err != nil && c.Stable {
+			if err := partition.Of(p).Groups().CheckStable(name); err != nil && c.Stable {
 				results[i] = failed(err)
 				continue
 			}
-			at, metadata := partition.Groups(partition.Core(p)).CommittedWithMetadata(name)
+			at, metadata := partition.Of(p).Groups().CommittedWithMetadata(name)
 			results[i] = groupcall.Offset{Offset: at, Metadata: []byte(metadata)}
 		}
 		return reply{Offsets: results}, nil
 	}
 	var idle partition.IdleLogs
 	for _, p := range parts {
-		idle.Add(partition.Core(p))
+		idle.Add(partition.Of(p))
 	}
 	idle.Open()
 	done := make(commitResults, len(parts))
@@ -221,7 +221,7 @@ func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (repl
 		if owner := parts[i].GroupState(name).Owner; c.Unowned && owner.Member == 0 {
 			o.Epoch = owner.Epoch
 		}
-		partition.Groups(partition.Core(parts[i])).StartCommitWithMetadata(protocol.GroupOffset{Group: name, Offset: o.Offset, Epoch: o.Epoch}, string(o.Metadata), done, i)
+		partition.Of(parts[i]).Groups().StartCommitWithMetadata(protocol.GroupOffset{Group: name, Offset: o.Offset, Epoch: o.Epoch}, string(o.Metadata), done, i)
 	}
 	for range parts {
 		select {

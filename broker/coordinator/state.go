@@ -32,8 +32,8 @@ var unknown = state{Committed: offset.None}
 func stateOf(p *broker.Partition, group string) state {
 	s := p.GroupState(group)
 	return state{Committed: s.Committed, Epoch: s.Owner.Epoch, Member: s.Owner.Member, Instance: []byte(s.Owner.Instance), Spent: p.GroupEpoch(group),
-		Full: partition.Groups(partition.Core(p)).Refuses(group), NoMemory: !partition.Groups(partition.Core(p)).FitsMemory(group),
-		Idle: partition.Groups(partition.Core(p)).Idle(group)}
+		Full: partition.Of(p).Groups().Refuses(group), NoMemory: !partition.Of(p).Groups().FitsMemory(group),
+		Idle: partition.Of(p).Groups().Idle(group)}
 }
 
 // knows reports whether the group has committed in the partition or owned it.

@@ -221,14 +221,14 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 		t.batches += f.Batches.Load()
 		t.sentRecords += f.SentRecords.Load()
 		t.sentBytes += f.SentBytes.Load()
-		held := partition.Tracker(partition.Core(p)).Held()
+		held := partition.Of(p).Tracker().Held()
 		delayed, ok := p.EachQueue(d.wait, func(subscription string, c protocol.QueueCounts, oldest int64) {
 			q := t.queue(name(subscription))
 			q.counts.Add(c)
 			q.held.Add(held)
 			q.oldest = earliest(q.oldest, oldest)
 		})
-		partition.Retention(partition.Core(p)).EachUsed(d.wait, func(subscription string, used retention.Used) {
+		partition.Of(p).Retention().EachUsed(d.wait, func(subscription string, used retention.Used) {
 			q := t.queue(name(subscription))
 			q.used.Age, q.used.Size = max(q.used.Age, used.Age), max(q.used.Size, used.Size)
 		})
@@ -241,7 +241,7 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 	t.backlog.add(topic, d.wait)
 	for _, p := range topic.Partitions() {
 		t.violations += p.Flow().SchemaViolations.Load()
-		if partition.HasSchema(partition.Core(p)) {
+		if partition.Of(p).HasSchema() {
 			t.schemas = 1
 		}
 	}

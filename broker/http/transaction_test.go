@@ -29,9 +29,9 @@ func TestHealthzNamesATransactionalIDOnlyWithoutAuthentication(t *testing.T) {
 
 			topic, err := s.broker.Create("orders", nil)
 			require.NoError(t, err)
-			p, producer := partition.Core(topic.Partitions()[0]), txn.Producer{ID: 1}
+			p, producer := partition.Of(topic.Partitions()[0]), txn.Producer{ID: 1}
 			begin := txn.Parcel{Serial: 1, Frames: (&txn.Begin{Producer: producer, Owner: "secret"}).Frame()}
-			require.NoError(t, p.Receive(t.Context(), &txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{begin}}))
+			require.NoError(t, p.Transactions().Receive(t.Context(), &txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{begin}}))
 			batch := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: producer.ID}}
 			require.NoError(t, batch.Add(nil, []byte("open"), nil))
 			run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)

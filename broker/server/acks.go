@@ -204,13 +204,13 @@ func (d *handle) sendDue() {
 
 // due reports whether a may be sent, given the partition's durable index.
 func (d *handle) due(a *ack, durable uint64) bool {
-	return a.target <= durable || a.local && a.target <= partition.Core(d.part).FlushedIndex()
+	return a.target <= durable || a.local && a.target <= partition.Of(d.part).LeaderAcks().FlushedIndex()
 }
 
 // await registers the handle's waiter, which is woken when a may be due.
 func (d *handle) await(a *ack) (parked bool, err error) {
 	if a.local {
-		return partition.Core(d.part).AwaitFlushed(&d.waiter, a.target)
+		return partition.Of(d.part).LeaderAcks().AwaitFlushed(&d.waiter, a.target)
 	}
 	return d.part.AwaitDurable(&d.waiter, a.target)
 }

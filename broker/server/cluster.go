@@ -122,7 +122,7 @@ func (c *conn) readBarrier(p *broker.Partition) (blocked bool, err error) {
 }
 
 func readBarrier(ctx context.Context, p *broker.Partition) (blocked bool, err error) {
-	if blocked, err = partition.Served(partition.Core(p)).ReadBarrier(ctx); err != nil {
+	if blocked, err = partition.Of(p).Served().ReadBarrier(ctx); err != nil {
 		err = errLeaderChanged
 	}
 	return blocked, err
@@ -153,7 +153,7 @@ func (b *runBatch) reviewOutcomes() {
 			b.unconfirmed = b.unconfirmed || needsBarrier(done.Err)
 		}
 	}
-	b.ahead = partition.Core(b.part).AcksAhead()
+	b.ahead = partition.Of(b.part).LeaderAcks().AcksAhead()
 }
 
 // confirmRuns precedes the acks of the current read. It closes the connection if one could be wrong because of a leader

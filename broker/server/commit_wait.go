@@ -45,7 +45,7 @@ func (w *commitWait) begin(p *pass) bool {
 	}
 	for _, b := range p.batches {
 		committed, err := b.part.DurableIndex()
-		if err == nil && committed >= partition.Core(b.part).Log().Written().Index {
+		if err == nil && committed >= partition.Of(b.part).Log().Written().Index {
 			w.batches = append(w.batches, b)
 		}
 	}

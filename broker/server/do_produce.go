@@ -160,7 +160,7 @@ func (c *conn) addRun(r *producedRun) {
 	c.runBytes += max(len(r.run.Bytes), int(r.run.Decompressed))
 	c.appendDue = c.appendDue || len(c.runs) >= maxRuns
 	switch {
-	case c.appendDue, c.runBytes > maxLoopRead, partition.HasSchema(partition.Core(r.handle.part)):
+	case c.appendDue, c.runBytes > maxLoopRead, partition.Of(r.handle.part).HasSchema():
 		c.loop.seen |= otherTraffic
 	case r.refused != nil:
 	case c.cluster != nil && r.handle.part.Topic().Settings().ReplicaAck == protocol.ReplicaAckLeader:
@@ -294,7 +294,7 @@ func (d *handle) queueAck(o *outbox, r *producedRun) {
 		r.refused = broker.CodeOf(done.Err)
 	}
 	d.conn.server.countRefusedRun(r.refused.Code)
-	partition.Intake(partition.Core(d.part)).NoteRefusal(uint64(r.run.Records), r.refused)
+	partition.Of(d.part).Intake().NoteRefusal(uint64(r.run.Records), r.refused)
 	d.acks.add(o, d, ack{sequence: r.sequence, refused: r.refused})
 }
 
@@ -326,7 +326,7 @@ func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done
 		}
 		if part.Conflict {
 			a.flags |= protocol.AckConflict
-			partition.Intake(partition.Core(d.part)).NoteRefusal(uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
+			partition.Of(d.part).Intake().NoteRefusal(uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
 		}
 		if part.Cancelled {
 			a.flags |= protocol.AckCancelled

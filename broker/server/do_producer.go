@@ -46,5 +46,5 @@ func doProducerClose(c *conn, r *request) (message, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, partition.Producers(partition.Core(d.part)).Close(m.ProducerID)
+	return nil, partition.Of(d.part).Producers().Close(m.ProducerID)
 }

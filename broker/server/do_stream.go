@@ -109,7 +109,7 @@ func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked
 	reply.Stop = protocol.NoStop
 	// A former leader would stop too early, and an offset that was acknowledged ahead of its commit is not visible yet.
 	blocked := false
-	if m.HasTo || partition.Core(p).MayBeAhead() {
+	if m.HasTo || partition.Of(p).LeaderAcks().MayBeAhead() {
 		blocked, err = barrier()
 	}
 	if blocked && m.From.Kind == protocol.PositionOffset && m.From.Value > p.Visible().Offset {

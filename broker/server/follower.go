@@ -79,16 +79,16 @@ func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byt
 				continue
 			}
 			var ok bool
-			if state.Index, ok = partition.FollowerMayServe(partition.Core(p), state.Reply.Start); !ok {
+			if state.Index, ok = partition.Of(p).FollowerMayServe(state.Reply.Start); !ok {
 				continue
 			}
-			log := partition.Core(p).Log()
+			log := partition.Of(p).Log()
 			if replicas, ok := s.options.Cluster.(forward.Replicas); ok && state.Reply.Start < log.Gaps() {
 				state.Compacted = new(forward.CompactedOf(log, replicas.Compacted(name.ID, name.Partition)))
 			}
 		}
 		state.Start, state.End = p.Start(), p.Visible().Offset
-		state.Led = p.Gone() == nil && !partition.Tracker(partition.Core(p)).RecentlyTransactional()
+		state.Led = p.Gone() == nil && !partition.Of(p).Tracker().RecentlyTransactional()
 	}
 	return states, nil
 }

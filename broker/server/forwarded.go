@@ -230,7 +230,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 			return result, err
 		}
 	case protocol.OpTrace, protocol.OpPeek, protocol.OpDeadLetterList, protocol.OpSeek: // they may name a message that was just acknowledged
-		ahead := slices.DeleteFunc(slices.Clone(led), func(p *broker.Partition) bool { return !partition.Core(p).MayBeAhead() })
+		ahead := slices.DeleteFunc(slices.Clone(led), func(p *broker.Partition) bool { return !partition.Of(p).LeaderAcks().MayBeAhead() })
 		if err := forward.Concurrently(ahead, confirm); err != nil {
 			return result, err
 		}

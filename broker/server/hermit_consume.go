@@ -61,7 +61,7 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 	if err := c.mayReadLegacy(p.Topic(), group); err != nil {
 		return err
 	}
-	defer partition.Groups(partition.Core(p)).Hold(group)()
+	defer partition.Of(p).Groups().Hold(group)()
 	from, err := c.legacyStart(p, group, resume)
 	if err != nil {
 		return err

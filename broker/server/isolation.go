@@ -13,7 +13,7 @@ import (
 // none, so its two ends are the same.
 
 func stretchOf(p *broker.Partition, history, uncommitted bool) reading.Stretch {
-	stretch := partition.Core(p).Stretch(history)
+	stretch := partition.Of(p).Reader().Stretch(history)
 	if uncommitted {
 		return reading.Uncommitted(stretch)
 	}
@@ -32,7 +32,7 @@ func (s *subscription) readable() storage.End {
 	case s.uncommitted:
 		return s.part.Visible()
 	}
-	return partition.Core(s.part).Stable()
+	return partition.Of(s.part).Tracker().Stable()
 }
 
 // watermark is the end that the client is told.
@@ -66,7 +66,7 @@ func (c *conn) sendAborted(s *subscription) error {
 	if s.cursor.Offset >= s.stop || s.oneShot {
 		flags |= protocol.DeliverDone
 	}
-	newest := uint64(partition.Core(s.part).Log().Newest())
+	newest := uint64(partition.Of(s.part).Log().Newest())
 	c.queueRun(s, flags, end, txn.AppendAborted(nil, min(s.cursor.Offset, s.stop), newest))
 	return nil
 }
@@ -76,7 +76,7 @@ func (c *conn) sendAborted(s *subscription) error {
 //
 // Errors: those of commits.Groups.OwnerStart and of Seek.
 func (s *subscription) skipProcessed(m *protocol.GroupSubscribe, reply *protocol.SubscribeReply) error {
-	start, err := partition.Groups(partition.Core(s.part)).OwnerStart(m.Group, m.Epoch)
+	start, err := partition.Of(s.part).Groups().OwnerStart(m.Group, m.Epoch)
 	if err != nil || start == 0 {
 		return err
 	}

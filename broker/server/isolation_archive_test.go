@@ -56,7 +56,7 @@ func TestIsolationArchiveOfALateReplicaHidesForgottenAborts(t *testing.T) {
 				s.commit(second)
 				s.begin(first)
 				for range 4 {
-					require.NoError(s, s.part().CompactSoon())
+					require.NoError(s, s.part().Compaction().Soon())
 					s.maintain()
 					s.commit(first) // which must not count for its aborted messages
 					s.begin(first)
@@ -90,7 +90,7 @@ func TestIsolationArchiveServesCompactedTransactionsWithoutTheirMarkers(t *testi
 	onTxnSite(t, 1, func(s *txnSite) {
 		compact := func() {
 			for range 3 {
-				require.NoError(s, s.part().CompactSoon())
+				require.NoError(s, s.part().Compaction().Soon())
 				s.maintain()
 			}
 		}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	core "github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -34,7 +33,7 @@ func storeTransactions(s *txnSite) {
 	s.begin(bob)
 	s.write(bob, "bob")
 	require.NoError(s, s.hold(bob, 1, 0, "of bob"))
-	require.NoError(s, s.part().SaveCheckpoint(true))
+	require.NoError(s, s.part().Checkpoints().Save(true))
 	s.aborted("aborted")
 	s.begin(carol)
 	s.write(carol, "carol")
@@ -94,7 +93,7 @@ func TestIsolationStoredTransactionsOpenWhole(t *testing.T) {
 		s.reconnect()
 		s.serial, s.sequences[bob] = 100, 1
 
-		open := core.Tracker(s.part()).List()
+		open := s.part().Tracker().List()
 		require.Len(t, open, 2)
 		require.Equal(t, []string{"owner-2", "owner-3"}, []string{open[0].Owner, open[1].Owner})
 		require.Equal(t, []string{"0:plain"}, s.read())

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	core "github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -65,9 +64,9 @@ func TestLastCountsMessagesForQueuesAndTrims(t *testing.T) {
 		require.NoError(s, err)
 		require.EqualValues(s, 3, start)
 
-		shown := binding.End{Known: true, Offset: s.part().Visible().Offset}
+		shown := binding.End{Known: true, Offset: s.part().Served().Visible().Offset}
 		s.publish("d", "e") // after the confirmation was shown
-		_, err = core.Retention(s.part()).Trim(protocol.Last(2), shown, false)
+		_, err = s.part().Retention().Trim(protocol.Last(2), shown, false)
 		require.NoError(s, err)
 		require.Equal(s, []string{"3:b", "6:c", "9:d", "10:e"}, s.read())
 	})
@@ -76,14 +75,14 @@ func TestLastCountsMessagesForQueuesAndTrims(t *testing.T) {
 func TestLastCountsTheGapsOfCompaction(t *testing.T) {
 	onEachTxnSite(t, func(s *txnSite) {
 		s.publish("a", "b", "b", "b", "c")
-		require.NoError(s, s.part().CompactSoon())
+		require.NoError(s, s.part().Compaction().Soon())
 		s.maintain()
 		s.aborted("x", "y")
 		require.Equal(s, []string{"0:a", "3:b", "4:c"}, s.read())
 		require.EqualValues(s, 2, s.offsets(0, protocol.Last(3)).Offset)
 		require.Equal(s, []string{"3:b", "4:c"}, s.read(client.From(protocol.Last(3))))
 
-		messages, err := core.Reader(s.part()).CountMessages()
+		messages, err := s.part().Reader().CountMessages()
 		require.NoError(s, err)
 		require.EqualValues(s, 3, messages)
 	}, client.TopicCleanup(protocol.CleanupCompact))

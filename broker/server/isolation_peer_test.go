@@ -87,12 +87,12 @@ func (s *txnSite) leader() *clustertest.Node {
 	return s.cluster.Leader("t", 0)
 }
 
-func (s *txnSite) part() (part *core.Partition) {
+func (s *txnSite) part() (part *core.Core) {
 	s.cluster.Await("the partition", func() bool {
 		topic, err := s.leader().Broker.Topic("t")
 		require.NoError(s, err)
-		part = core.Core(topic.Partitions()[0])
-		return part.Unavailable() == nil
+		part = core.Of(topic.Partitions()[0])
+		return part.Served().Unavailable() == nil
 	})
 	return part
 }
@@ -133,7 +133,7 @@ func (s *txnSite) deliver(markers ...protocol.Frame) *txn.Delivery {
 		s.serial++
 		d.Parcels = append(d.Parcels, txn.Parcel{Serial: s.serial, Frames: f})
 	}
-	require.NoError(s, s.part().Receive(s.Context(), d))
+	require.NoError(s, s.part().Transactions().Receive(s.Context(), d))
 	return d
 }
 
@@ -265,7 +265,7 @@ func (s *txnSite) offsets(flags uint16, pos protocol.Position) protocol.Partitio
 
 // hold writes a pending offset of group g.
 func (s *txnSite) hold(p txn.Producer, offset uint64, ownerEpoch uint32, metadata string) error {
-	return core.Groups(s.part()).HoldOffset(s.Context(), txn.Pending{Producer: p, GroupOffset: protocol.GroupOffset{Group: "g", Offset: offset, Epoch: ownerEpoch}, Metadata: metadata})
+	return s.part().Groups().HoldOffset(s.Context(), txn.Pending{Producer: p, GroupOffset: protocol.GroupOffset{Group: "g", Offset: offset, Epoch: ownerEpoch}, Metadata: metadata})
 }
 
 // position returns the offset of group g with its metadata, or the name of the error, as a reader that requires a stable
@@ -275,6 +275,6 @@ func (s *txnSite) position() string {
 	if h.Status() != protocol.OK {
 		return h.Status().Name()
 	}
-	at, metadata := core.Groups(s.part()).CommittedWithMetadata("g")
+	at, metadata := s.part().Groups().CommittedWithMetadata("g")
 	return fmt.Sprint(int64(at), metadata)
 }

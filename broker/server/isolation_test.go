@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
-	core "github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
@@ -122,16 +121,16 @@ func TestIsolationRefusesRunsOutsideTheirTransaction(t *testing.T) {
 		s.crash()
 		require.Equal(s, protocol.Fenced, s.try(alice, "zombie"))
 		s.write(next, "new")
-		states := core.Producers(s.part()).States()
+		states := s.part().Producers().States()
 		require.Len(s, states, 1)
 		require.Equal(s, next, states[0].Producer)
 		require.EqualValues(s, 1, states[0].NextSequence)
 		require.Equal(s, "owner-1", states[0].Transaction.Owner)
 		require.EqualValues(s, 1, states[0].Transaction.First)
-		require.Positive(s, core.Memory(s.part()).Bytes(budget.OpenTransactions))
+		require.Positive(s, s.part().Memory().Bytes(budget.OpenTransactions))
 
-		require.ErrorIs(s, core.Transactions(s.part()).EndTransaction(s.Context(), txn.End{Producer: bob}), protocol.NoTransaction)
-		require.NoError(s, core.Transactions(s.part()).EndTransaction(s.Context(), txn.End{Producer: next, Commit: true}))
+		require.ErrorIs(s, s.part().Transactions().EndTransaction(s.Context(), txn.End{Producer: bob}), protocol.NoTransaction)
+		require.NoError(s, s.part().Transactions().EndTransaction(s.Context(), txn.End{Producer: next, Commit: true}))
 		require.Equal(s, []string{"0:a", "1:new"}, s.read())
 	}, client.TopicDurability(protocol.LevelWritten))
 }
@@ -152,8 +151,8 @@ func TestIsolationRepeatedMarkersDoNotTouchTheNextTransaction(t *testing.T) {
 		late := s.deliver(endOf(alice, false), beginOf(alice))
 		s.write(alice, "second")
 		for range 2 {
-			require.NoError(s, s.part().Receive(s.Context(), late))
-			require.Len(s, core.Tracker(s.part()).List(), 1)
+			require.NoError(s, s.part().Transactions().Receive(s.Context(), late))
+			require.Len(s, s.part().Tracker().List(), 1)
 			s.crash()
 		}
 		s.commit(alice)
@@ -220,7 +219,7 @@ func TestIsolationGroupAndHermitMQPassAbortedMessages(t *testing.T) {
 		}
 
 		values, leave := s.consume()
-		s.cluster.Await("the commit of the aborted tail", func() bool { return s.part().GroupState("g").Committed == 7 })
+		s.cluster.Await("the commit of the aborted tail", func() bool { return s.part().Groups().State("g").Committed == 7 })
 		leave()
 		require.Len(s, values, 2)
 
@@ -256,7 +255,7 @@ func TestIsolationSearchesSkipAbortedAndOpenMessages(t *testing.T) {
 		require.EqualValues(s, 0, s.offsets(txn.OffsetsUncommitted, start).Offset)
 		require.EqualValues(s, 2, s.offsets(0, late).Offset)
 		require.EqualValues(s, 3, s.offsets(txn.OffsetsUncommitted, late).Offset)
-		page, err := core.Reader(s.part()).RecordTimes(&recordtime.Request{To: 2})
+		page, err := s.part().Reader().RecordTimes(&recordtime.Request{To: 2})
 		require.NoError(s, err)
 		require.Len(s, page.Items, 1)
 
@@ -270,7 +269,7 @@ func TestIsolationSearchesSkipAbortedAndOpenMessages(t *testing.T) {
 			_, err = s.part().Trace(s.Context(), &protocol.Trace{Kind: protocol.TraceOffset, Offset: offset})
 			require.ErrorContains(s, err, why)
 		}
-		lag, err := s.part().GroupLag(0)
+		lag, err := s.part().Groups().Lag(0)
 		require.NoError(s, err)
 		require.EqualValues(s, 4, lag.Records)
 	})
@@ -312,7 +311,7 @@ func TestIsolationFollowerLeavesTransactionsToTheLeader(t *testing.T) {
 func TestIsolationCompactionStopsAtOpenAndRemovesAbortedMessages(t *testing.T) {
 	onEachTxnSite(t, func(s *txnSite) {
 		compact := func() {
-			require.NoError(s, s.part().CompactSoon())
+			require.NoError(s, s.part().Compaction().Soon())
 			s.maintain()
 		}
 		s.publish("a1", "b1", "c1")
@@ -351,7 +350,7 @@ func TestIsolationRetentionStopsAtAnOpenTransactionAndATrimDoesNot(t *testing.T)
 		s.write(alice, "open")
 		s.publish("waiting")
 		age()
-		require.EqualValues(s, 1, s.part().Start())
+		require.EqualValues(s, 1, s.part().Served().Start())
 		held := s.part().Held()
 		require.NotNil(s, held)
 		require.Equal(s, protocol.HeldByTransaction, held.By)
@@ -382,7 +381,7 @@ func TestIsolationArchiveHidesAbortedMessages(t *testing.T) {
 			s.cluster.Advance(2 * time.Hour)
 			s.maintain()
 		}
-		require.EqualValues(s, 12, s.part().Start())
+		require.EqualValues(s, 12, s.part().Served().Start())
 		s.crash()
 		require.Equal(s, want, s.stored(protocol.SubscribeHistory))
 	}, client.TopicRetention(time.Hour), client.TopicSegmentAge(time.Hour), client.TopicArchive(true))
@@ -396,17 +395,17 @@ func TestIsolationManyAbortedRangesAreRewrittenAndForgotten(t *testing.T) {
 			s.publish("a")
 			want = append(want, fmt.Sprint(2*i+1, ":a"))
 		}
-		before := core.Memory(s.part()).Bytes(budget.OpenTransactions)
+		before := s.part().Memory().Bytes(budget.OpenTransactions)
 		for _, n := range s.cluster.Others(s.leader()) {
 			s.blocksCopies.Store(n, true)
 		}
 		s.maintain()
 		require.Equal(s, want, s.stored(txn.SubscribeUncommitted))
-		require.Less(s, core.Memory(s.part()).Bytes(budget.OpenTransactions), before/4)
+		require.Less(s, s.part().Memory().Bytes(budget.OpenTransactions), before/4)
 
 		s.publish("b")
 		want = append(want, "40:b")
-		require.NoError(s, s.part().SaveCheckpoint(true))
+		require.NoError(s, s.part().Checkpoints().Save(true))
 		testenv.Sleep(20 * time.Second)
 		s.crash()
 		if len(s.cluster.Nodes) > 1 {
@@ -425,7 +424,7 @@ func TestIsolationPendingOffsets(t *testing.T) {
 			require.Equal(s, want, s.position())
 			s.crash()
 			require.Equal(s, want, s.position(), "from the log")
-			require.NoError(s, s.part().SaveCheckpoint(true))
+			require.NoError(s, s.part().Checkpoints().Save(true))
 			testenv.Sleep(time.Second)
 			s.crash()
 			require.Equal(s, want, s.position(), "from a checkpoint")
@@ -486,11 +485,11 @@ func TestIsolationPendingOffsets(t *testing.T) {
 func TestIsolationNewOwnerWaitsForThePendingOffset(t *testing.T) {
 	onTxnSite(t, 1, func(s *txnSite) {
 		s.publish("a", "b", "c")
-		_, err := s.part().Own(&protocol.OwnerRecord{Group: "g", Member: 1, Epoch: 1})
+		_, _, err := s.part().Groups().Reposition(&protocol.OwnerRecord{Group: "g", Member: 1, Epoch: 1}, nil)
 		require.NoError(s, err)
 		s.begin(alice)
 		require.NoError(s, s.hold(alice, 2, 1, ""))
-		_, err = s.part().OwnFrom(&protocol.OwnerRecord{Group: "g", Member: 2, Epoch: 2}, 0)
+		_, _, err = s.part().Groups().Reposition(&protocol.OwnerRecord{Group: "g", Member: 2, Epoch: 2}, new(uint64(0)))
 		require.NoError(s, err)
 		require.ErrorIs(s, s.hold(alice, 3, 1, ""), protocol.Fenced)
 

@@ -212,7 +212,7 @@ func (p *pass) unconfirmed() bool {
 // appendLogs appends the logs of the batches that need a flush.
 func appendLogs(logs []*storage.Log, batches []*runBatch) []*storage.Log {
 	for _, b := range batches {
-		if log := partition.Core(b.part).Log(); log != nil && b.sync {
+		if log := partition.Of(b.part).Log(); log != nil && b.sync {
 			logs = append(logs, log)
 		}
 	}

@@ -20,7 +20,7 @@ type preparation struct {
 }
 
 func needsPreparation(part *broker.Partition, g storage.Growth, now int64) bool {
-	log := partition.Core(part).Log()
+	log := partition.Of(part).Log()
 	return log != nil && log.NeedsPreparation(g, now)
 }
 
@@ -70,7 +70,7 @@ func (p *pass) expectRuns(c *conn, like *producedRun, now int64) {
 		if d.part == nil || d.part.Topic() != like.batch.part.Topic() || p.find(d.part) != nil {
 			continue
 		}
-		if needsPreparation(d.part, g, now) && (interrupted || !partition.LogIdle(partition.Core(d.part))) {
+		if needsPreparation(d.part, g, now) && (interrupted || !partition.Of(d.part).LogIdle()) {
 			p.preparations = append(p.preparations, preparation{part: d.part, growth: g})
 		}
 	}
@@ -86,9 +86,9 @@ func (p *pass) storeAll() {
 
 func (p *pass) prepare(r preparation) {
 	if r.batch != nil {
-		partition.Preparing(partition.Core(r.batch.part), func() { p.appendBatch(r.batch) })
+		partition.Of(r.batch.part).Preparing(func() { p.appendBatch(r.batch) })
 	} else {
-		partition.Prepare(partition.Core(r.part), r.growth)
+		partition.Of(r.part).Prepare(r.growth)
 	}
 }
 
@@ -97,7 +97,7 @@ func prepareCommit(t *broker.Topic, m *protocol.Commit) {
 	var idle partition.IdleLogs
 	for _, it := range m.Items {
 		if p, err := t.Partition(it.Partition); err == nil {
-			idle.Add(partition.Core(p))
+			idle.Add(partition.Of(p))
 		}
 	}
 	idle.Open()
@@ -107,7 +107,7 @@ func prepareCommit(t *broker.Topic, m *protocol.Commit) {
 func (c *conn) prepareSettles() {
 	var idle partition.IdleLogs
 	for _, s := range c.settling {
-		idle.Add(partition.Core(s.part))
+		idle.Add(partition.Of(s.part))
 	}
 	idle.Open()
 }
@@ -124,7 +124,7 @@ func (c *conn) prepareLeases(s *subscription) {
 	var idle partition.IdleLogs
 	for _, other := range subs {
 		if len(idle) < partition.MaxPreparations && other.queue != nil && partition.LeaseOpensLog(other.queue.consumer) {
-			idle.Add(partition.Core(other.part))
+			idle.Add(partition.Of(other.part))
 		}
 	}
 	idle.Open()

@@ -46,12 +46,12 @@ var errCompacted = errors.New("server: compaction has removed a message since it
 //
 // Ownership: the caller releases r.section. Errors: errCompacted; those of Partition.Seek and Next.
 func (s *subscription) nextRun(r *queueRun) error {
-	core, unsent := partition.Core(s.part), s.queue.unsent()
+	core, unsent := partition.Of(s.part), s.queue.unsent()
 	err := s.findRun(r)
 	switch {
-	case err != nil && partition.NoticeCompacted(core, unsent, protocol.NoStop):
+	case err != nil && core.NoticeCompacted(unsent, protocol.NoStop):
 		return errCompacted
-	case err == nil && r.section.Gaps() && partition.NoticeCompacted(core, unsent[:r.grants], r.end):
+	case err == nil && r.section.Gaps() && core.NoticeCompacted(unsent[:r.grants], r.end):
 		r.section.Release()
 		return errCompacted
 	}

@@ -227,7 +227,7 @@ func TestDelayedMessageDamagedOnEveryReplicaCanBeCancelled(t *testing.T) {
 		create(t, c.Client(), "orders", 1)
 		ack := sendMessage(t, c.Client(), client.Message{Topic: "orders", Value: []byte(markedValue), Delay: 20 * time.Second})
 		sendMessage(t, c.Client(), client.Message{Topic: "orders", Delay: 21 * time.Second})
-		require.NoError(t, partition.Core(partitionOn(t, c.Leader("orders", 0))).SaveCheckpoint(true)) // or a takeover would skip it
+		require.NoError(t, partition.Of(partitionOn(t, c.Leader("orders", 0))).Checkpoints().Save(true)) // or a takeover would skip it
 		damageEverywhere(t, c)
 		testenv.Sleep(40 * time.Second)
 		require.Contains(t, log.String(), fmt.Sprint("millrace delay cancel ", ack))

@@ -262,7 +262,7 @@ func TestAFollowerServesAPartitionThatStartsInsideABatch(t *testing.T) {
 		require.NoError(t, producerOf(t, leader.Client()).SendAtomic(t.Context(), messages...))
 		topic, err := leader.Broker.Topic("t")
 		require.NoError(t, err)
-		require.NoError(t, partition.Retention(partition.Core(topic.Partitions()[0])).HideBefore(t.Context(), 2))
+		require.NoError(t, partition.Of(topic.Partitions()[0]).Retention().HideBefore(t.Context(), 2))
 
 		r := tailFollower(t, follower.Client(), client.Until(protocol.End))
 		r.expect("2", "3")

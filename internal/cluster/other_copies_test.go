@@ -119,7 +119,7 @@ func TestSearchForLettersDoesNotSkipATruncatedFile(t *testing.T) {
 		require.NoError(t, f.Truncate(10))
 		require.NoError(t, f.Close())
 
-		_, err = partition.Core(p).FindLetters(t.Context(), &letters.LetterQuery{Offsets: []uint64{0}})
+		_, err = partition.Of(p).LetterReceiver().Find(t.Context(), &letters.LetterQuery{Offsets: []uint64{0}})
 		require.ErrorContains(t, err, "file ends")
 	})
 }

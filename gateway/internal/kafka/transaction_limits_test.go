@@ -78,7 +78,7 @@ func TestAProducerContinuesAfterOthersHaveDisplacedIt(t *testing.T) {
 		e.createTopic("orders", 1)
 		topic, err := e.broker.Broker.Topic("orders")
 		require.NoError(t, err)
-		partition.Inspect(partition.Core(topic.Partitions()[0])).Producers(func(table *dedupe.Table) { table.Limit = 1 })
+		partition.Of(topic.Partitions()[0]).Inspect().Producers(func(table *dedupe.Table) { table.Limit = 1 })
 		s, p := e.socket(), e.rawProducer("nightly", explicit)
 		displace := func(value string) {
 			e.broker.Advance(2 * dedupe.Settle)

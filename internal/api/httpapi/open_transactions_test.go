@@ -188,7 +188,7 @@ func TestATransactionInDoubtIsShownOnlyWithItsRights(t *testing.T) {
 		require.NoError(t, err)
 		lost := txn.Parcel{Serial: 1, Frames: (&txn.Begin{Producer: txn.Producer{ID: 1}, Owner: "secret"}).Frame()}
 		delivery := txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{lost}}
-		require.NoError(t, partition.Core(topic.Partitions()[0]).Receive(t.Context(), &delivery))
+		require.NoError(t, partition.Of(topic.Partitions()[0]).Transactions().Receive(t.Context(), &delivery))
 		testenv.Sleep(time.Minute)
 		hide := func(on access.Resource, name string) {
 			rule := access.Rule{Name: "viewer", Resource: on, Pattern: name, Rights: 1 << protocol.RightDescribe, Deny: true}

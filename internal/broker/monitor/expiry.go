@@ -10,7 +10,7 @@ import (
 
 // partitionQueue is a queue in one partition.
 type partitionQueue struct {
-	part   *partition.Partition
+	part   *partition.Core
 	sample partition.QueueSample
 }
 
@@ -24,7 +24,7 @@ func (m *Monitor) RunExpiry(ctx context.Context) {
 		case list := <-m.expiring:
 			for _, q := range list {
 				began := time.Now()
-				partition.ExpireWaiting(q.part, &q.sample)
+				q.part.ExpireWaiting(&q.sample)
 				if sleep.For(ctx, min(19*time.Since(began), time.Second)) != nil { // about 5% of a processor
 					return
 				}

@@ -45,7 +45,7 @@ func (m *Monitor) Holds() []health.Hold {
 func (m *Monitor) localHolds() (holds []health.Hold) {
 	for _, t := range m.options.Broker.Topics() {
 		for _, p := range t.Partitions() {
-			for h := range partition.Holds(partition.Core(p)) {
+			for h := range partition.Of(p).Holds() {
 				if h.Lasting {
 					holds = append(holds, health.Hold{Topic: t.Name(), Name: []byte(h.Subscription),
 						Transaction: h.By.IsTransaction(), Compaction: h.By.IsCompaction(), Flow: h.By == protocol.HeldByFlow,
@@ -81,7 +81,7 @@ func distinctTransactions(list []activity.OpenTransaction) []activity.OpenTransa
 func (m *Monitor) localTransactions() (list []activity.OpenTransaction) {
 	for _, t := range m.options.Broker.Topics() {
 		for _, p := range t.Partitions() {
-			if open := partition.Tracker(partition.Core(p)).HoldingTransaction(); open != nil {
+			if open := partition.Of(p).Tracker().HoldingTransaction(); open != nil {
 				list = append(list, *open)
 			}
 		}

@@ -74,7 +74,7 @@ func (g progress) since(firstSeen int64) progress {
 // oldest returns the age of the first uncommitted message. If that is not read, the samples give an estimate.
 func (g progress) oldest(p *broker.Partition, detail partition.Detail) time.Duration {
 	if detail == partition.InFull {
-		if lag, err := partition.Core(p).GroupLag(g.next); err == nil && lag.Millis != protocol.LagUnknownMillis {
+		if lag, err := partition.Of(p).Groups().Lag(g.next); err == nil && lag.Millis != protocol.LagUnknownMillis {
 			return time.Duration(lag.Millis) * time.Millisecond
 		}
 	}
@@ -92,7 +92,7 @@ func (g progress) reading(p *broker.Partition, detail partition.Detail) *activit
 	quiet, seconds := time.Duration(g.now.at-g.moved), max(time.Duration(g.now.at-g.older.at), time.Second).Seconds()
 	r := &activity.GroupReading{Partitions: 1, Lag: g.now.end - min(g.now.end, g.next), Active: g.owned || g.ownerless && quiet < activity.CommitGap,
 		Flow: activity.Flow{Published: float64(g.now.end-min(g.now.end, g.older.end)) / seconds, Committed: float64(g.now.read-g.older.read) / seconds}}
-	r.Transaction = partition.Tracker(partition.Core(p)).HoldingTransaction()
+	r.Transaction = partition.Of(p).Tracker().HoldingTransaction()
 	if g.committed != offset.None {
 		r.Removed = g.next - g.committed
 		r.Losing = r.Removed > 0 && r.Lag > 0 // without a message to read, the group has no reason to commit

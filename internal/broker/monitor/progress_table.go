@@ -66,7 +66,7 @@ func (t progressTable) noteGroup(before progressTable, id groupTopic, now int64)
 func (t progressTable) advance(before progressTable, group string, p *broker.Partition, now int64) progress {
 	place := placeOf(p)
 	current := before.of(group, p).advanced(p, group, now)
-	id, known := groupPartition{group, place}, partition.Core(p).Knows(group)
+	id, known := groupPartition{group, place}, partition.Of(p).Groups().Knows(group)
 	_, hadOwn := before.own[id] // after its offset is deleted, a group's pause counts from the deletion
 	if known || hadOwn {
 		t.own[id] = current.rotated()

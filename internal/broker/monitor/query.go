@@ -117,7 +117,7 @@ func (m *Monitor) read(q *queuePart, p *patience) (sum activity.Reading) {
 	parts := t.Partitions()
 	for _, n := range q.Partitions {
 		if int(n) < len(parts) {
-			sum.Add(new(partition.ReadQueue(partition.Core(parts[n]), q.ID.Generation, partition.InFull, p.next())))
+			sum.Add(new(partition.Of(parts[n]).ReadQueue(q.ID.Generation, partition.InFull, p.next())))
 		}
 	}
 	return sum

@@ -30,7 +30,7 @@ func (m *Monitor) NoteRefusal(topic string, messages uint64, why *protocol.Error
 	node, p := m.refusalKeeper(topic)
 	switch {
 	case node == m.self():
-		partition.Intake(partition.Core(p)).NoteRefusal(messages, why)
+		partition.Of(p).Intake().NoteRefusal(messages, why)
 	case node != 0 && meter.IsRefusal(why.Code):
 		name := p.Topic().Name() // topic may share memory with a request
 		m.mu.Lock()

@@ -152,9 +152,9 @@ func (t *topicSampler) read(topic *broker.Topic) {
 	clear(t.queues)
 	clear(t.groups)
 	for _, p := range topic.Partitions() {
-		core := partition.Core(p)
-		t.scratch = partition.SampleQueues(core, t.scratch[:0], t.patience.next())
-		held := partition.Tracker(core).HoldingTransaction() != nil
+		core := partition.Of(p)
+		t.scratch = core.SampleQueues(t.scratch[:0], t.patience.next())
+		held := core.Tracker().HoldingTransaction() != nil
 		for _, q := range t.scratch {
 			sum := t.queues[q.Generation]
 			if q.MayExpire {
@@ -166,8 +166,8 @@ func (t *topicSampler) read(topic *broker.Topic) {
 			t.queues[q.Generation] = queueSum{q, sum.partitions + 1}
 		}
 		if p.Unavailable() == nil {
-			for _, e := range core.Groups() {
-				if core.Knows(e.Group()) {
+			for _, e := range core.Groups().Entries() {
+				if core.Groups().Knows(e.Group()) {
 					t.groups[e.Group()] = true
 				}
 			}
@@ -184,7 +184,7 @@ func (t *topicSampler) rankQueues(topic *broker.Topic, refused *refusals.Table) 
 		case q.Name != queuesettings.DeadLetterQueue:
 			var sum activity.Reading
 			for _, p := range topic.Partitions() {
-				sum.Add(new(partition.ReadQueue(partition.Core(p), generation, partition.ForState, t.patience.next())))
+				sum.Add(new(partition.Of(p).ReadQueue(generation, partition.ForState, t.patience.next())))
 			}
 			last, _ := refused.Last(refusals.Queue(r.ID))
 			own := activity.Explain(&sum, activity.Coverage{Partitions: q.partitions}, activity.Subject{Refusal: last})

@@ -30,7 +30,7 @@ type topicUse struct {
 func (u topicUse) advanced(t *broker.Topic, grouped bool, now int64) topicUse {
 	var appended, sent uint64
 	for _, p := range t.Partitions() {
-		flow := partition.Core(p).Flow()
+		flow := partition.Of(p).Flow()
 		appended += flow.Records.Load()
 		sent += flow.SentRecords.Load()
 	}

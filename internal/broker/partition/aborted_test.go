@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -18,7 +19,7 @@ func (r *running) endInPeer(commit bool) {
 
 // readCommitted returns the offsets that a reader of committed messages gets, one frame at a time.
 func (r *running) readCommitted() (offsets []int) {
-	stretch := r.p.Stretch(false)
+	stretch := r.p.reader.Stretch(false)
 	c, err := stretch.Seek(stretch.Start())
 	require.NoError(r, err)
 	for {
@@ -63,7 +64,7 @@ func TestReadersAndQueuesGetOnlyCommittedMessages(t *testing.T) {
 		require.EqualValues(r, 1, target.p.tracker.CountAborted(2, 6))
 		require.EqualValues(r, 2, target.p.tracker.Held().Messages)
 		for position, want := range map[protocol.Position]uint64{protocol.End: 3, protocol.Last(1): 2, protocol.Last(2): 0} {
-			offset, err := target.p.Resolve(position)
+			offset, err := target.p.reader.Stretch(false).Resolve(position)
 			require.NoError(r, err)
 			require.Equal(r, want, offset, position)
 		}
@@ -77,7 +78,7 @@ func TestReadersAndQueuesGetOnlyCommittedMessages(t *testing.T) {
 func TestAFollowerServesOnlyWhereNoTransactionMatters(t *testing.T) {
 	withRunning(t, func(r *running) {
 		mayServe := func(from uint64) bool {
-			_, ok := FollowerMayServe(r.peer.p, from)
+			_, ok := r.peer.p.FollowerMayServe(from)
 			return ok
 		}
 		require.True(r, mayServe(0))
@@ -120,16 +121,16 @@ func TestATrimToTheLastMessagesCountsOnlyCommittedOnes(t *testing.T) {
 		p := r.openTransaction("id")
 		require.NoError(r, target.p.log.Seal())
 		target.publish("new")
-		_, err := target.p.Trim(protocol.Last(1), false)
+		_, err := target.p.retention.Trim(protocol.Last(1), binding.Unlimited, false)
 		require.NoError(r, err)
-		require.Zero(r, target.p.Start(), "messages that may be aborted are not among the last")
+		require.Zero(r, target.p.served.Start(), "messages that may be aborted are not among the last")
 
 		require.NoError(r, r.endTransaction("id", p, true))
-		it, err := target.p.Trim(protocol.Last(1), false)
+		it, err := target.p.retention.Trim(protocol.Last(1), binding.Unlimited, false)
 		require.NoError(r, err)
 		require.EqualValues(r, 2, it.Start)
 		require.Equal(r, []int{2}, target.readCommitted())
-		_, err = target.p.Seek(1)
+		_, err = target.p.reader.Stretch(false).Seek(1)
 		require.Error(r, err)
 	})
 }

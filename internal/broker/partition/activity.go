@@ -22,7 +22,7 @@ type QueueSample struct {
 
 // SampleQueues ends the current interval of each queue's meter, and appends the queues to dst. It reads nothing from the
 // disk. It calls wait instead of blocking on the state's lock.
-func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSample {
+func (p *Core) SampleQueues(dst []QueueSample, wait func() bool) []QueueSample {
 	log, err := p.served.Ready()
 	if err != nil {
 		return dst
@@ -66,7 +66,7 @@ const (
 
 // ReadQueue returns the activity of a queue, with no partitions if it cannot be read. It calls wait instead of blocking
 // on the state's lock.
-func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool) (r activity.Reading) {
+func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r activity.Reading) {
 	held := p.tracker.Held() // first, so that a job whose transaction ends meanwhile is not missed
 	log, err := p.served.Ready()
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 )
 
 // publishKeys stores a message of some size for each key, and waits until they are visible.
-func publishKeys(t *testing.T, p *Partition, size int, keys ...string) {
+func publishKeys(t *testing.T, p *Core, size int, keys ...string) {
 	for _, key := range keys {
 		var batch protocol.Batch
 		require.NoError(t, batch.Add([]byte(key), make([]byte, size), nil))
@@ -26,14 +26,14 @@ func publishKeys(t *testing.T, p *Partition, size int, keys ...string) {
 }
 
 // createQueue creates the queue q of generation 1, which begins at the first message.
-func createQueue(t *testing.T, p *Partition, settings ...protocol.Setting) {
+func createQueue(t *testing.T, p *Core, settings ...protocol.Setting) {
 	spec := protocol.SubscriptionSpec{Name: "q", DeadLetter: protocol.NoDeadLetter, Settings: settings}
 	_, err := p.ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1, Spec: spec})
 	require.NoError(t, err)
 }
 
-func readQueue(p *Partition) activity.Reading {
-	return ReadQueue(p, 1, InFull, func() bool { return true })
+func readQueue(p *Core) activity.Reading {
+	return p.ReadQueue(1, InFull, func() bool { return true })
 }
 
 func TestTheAccountCountsEachWaitingMessageUnderOneReason(t *testing.T) {

@@ -2,17 +2,21 @@ package partition
 
 import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // This file has the entry points of publishing. publish.go has its stages.
 
+// Receipt is the result of appending one run.
+type Receipt = producers.Receipt
+
 // Append appends verified runs, all or none, and wakes readers.
-func (p *Partition) Append(entries []storage.Entry, sync bool) (storage.End, error) {
-	defer p.WakeTail(false)
+func (p *Core) Append(entries []storage.Entry, sync bool) (storage.End, error) {
+	defer p.served.WakeTail(false)
 	b := publication{part: p, sync: sync}
-	if b.isPlain(entries) && !HasSchema(p) {
+	if b.isPlain(entries) && !p.HasSchema() {
 		return b.storePlain(entries)
 	}
 	for _, r := range b.publish(entries, nil) {
@@ -24,18 +28,18 @@ func (p *Partition) Append(entries []storage.Entry, sync bool) (storage.End, err
 }
 
 // AppendOnce appends verified runs in one write, skipping duplicate batches, and adds a receipt for each run.
-func (p *Partition) AppendOnce(entries []storage.Entry, sync bool, receipts []Receipt) []Receipt {
+func (p *Core) AppendOnce(entries []storage.Entry, sync bool, receipts []Receipt) []Receipt {
 	return publication{part: p, sync: sync}.publish(entries, receipts)
 }
 
 // StageOnce is AppendOnce that may leave the write to WriteStaged.
-func (p *Partition) StageOnce(entries []storage.Entry, sync bool, receipts []Receipt) []Receipt {
+func (p *Core) StageOnce(entries []storage.Entry, sync bool, receipts []Receipt) []Receipt {
 	return publication{part: p, sync: sync, staged: true}.publish(entries, receipts)
 }
 
 // ScheduleOnce appends a run of delayed batches as SCHEDULE records, skipping duplicates. A batch's ticket is the
 // index of its record.
-func (p *Partition) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
+func (p *Core) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
 	b := publication{part: p, kind: appender.Delayed, sync: sync, violations: p.schema.Check(e.Run.Bytes)}
 	entries := [1]storage.Entry{*e}
 	receipts := b.store(entries[:], make([]Receipt, 0, 1))
@@ -44,7 +48,7 @@ func (p *Partition) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
 }
 
 // Schedule is ScheduleOnce with the receipt unpacked.
-func (p *Partition) Schedule(run protocol.Run, sync bool) (ticket uint64, end storage.End, err error) {
+func (p *Core) Schedule(run protocol.Run, sync bool) (ticket uint64, end storage.End, err error) {
 	e := storage.Entry{Run: run}
 	r := p.ScheduleOnce(&e, sync)
 	if r.Err != nil {
@@ -54,7 +58,7 @@ func (p *Partition) Schedule(run protocol.Run, sync bool) (ticket uint64, end st
 }
 
 // WriteStaged returns nil when the kernel has everything that was appended before the call.
-func (p *Partition) WriteStaged() error {
+func (p *Core) WriteStaged() error {
 	if p.log == nil {
 		return nil
 	}
@@ -73,4 +77,4 @@ func flagsOf(entries []storage.Entry) (flags uint8) {
 }
 
 // HasSchema reports whether the partition's topic has a schema.
-func HasSchema(p *Partition) bool { return p.topic.Schema() != nil }
+func (p *Core) HasSchema() bool { return p.topic.Schema() != nil }

@@ -21,7 +21,7 @@ func TestOffsetCommitsAloneCauseACheckpoint(t *testing.T) {
 	_, err := p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, true)
 	require.NoError(t, err)
 	for i := range uint64(20) {
-		require.NoError(t, p.Commit(t.Context(), strings.Repeat("g", protocol.MaxGroup), i%2))
+		require.NoError(t, p.groups.Commit(t.Context(), strings.Repeat("g", protocol.MaxGroup), i%2))
 	}
 	p.rt.MaintainUrgent(t.Context())
 	index, _, err := p.Log().LoadCheckpoint()

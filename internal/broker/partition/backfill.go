@@ -82,7 +82,7 @@ func (q *queueState) extend(end uint64) {
 		return
 	}
 	before := q.machine.Ready()
-	q.cover(storage.End{Offset: end, Index: q.part.Visible().Index})
+	q.cover(storage.End{Offset: end, Index: q.part.served.Visible().Index})
 	q.meter.Enter(q.machine.Ready() - before) // without those that were redriven to another queue
 }
 
@@ -91,9 +91,9 @@ func (q *queueState) counts() protocol.QueueCounts {
 	c := q.machine.Counts()
 	if q.backfill != nil && !q.filter.Active() {
 		first := q.machine.Start()
-		end := max(first, q.part.Stable().Offset)
+		end := max(first, q.part.tracker.Stable().Offset)
 		c.Accepted = end - first
-		c.Expired = max(first, q.part.Start()) - first
+		c.Expired = max(first, q.part.served.Start()) - first
 		c.Ready = c.Accepted - min(c.Accepted, c.Expired)
 	}
 	return c
@@ -150,7 +150,7 @@ type marksRead struct {
 }
 
 // readMarks reads one step of the frames with indexes in (after, last]. It needs no lock.
-func (p *Partition) readMarks(generation uint32, after, last uint64) (marksRead, error) {
+func (p *Core) readMarks(generation uint32, after, last uint64) (marksRead, error) {
 	read := marksRead{last: last}
 	if after >= last {
 		return read, nil
@@ -209,14 +209,14 @@ func (st *state) oldestBackfill() (oldest *queueState) {
 }
 
 // attemptBackfill is stepBackfill that records the result for health and for diagnoses.
-func (p *Partition) attemptBackfill() (more bool, err error) {
+func (p *Core) attemptBackfill() (more bool, err error) {
 	more, err = p.stepBackfill()
 	p.backfillFails.Store(err != nil)
 	return more, p.served.Attempted(health.Backfill, err)
 }
 
 // stepBackfill does one step for one queue, and reports whether there was any. It reads without the state's lock.
-func (p *Partition) stepBackfill() (more bool, err error) {
+func (p *Core) stepBackfill() (more bool, err error) {
 	st, err := p.openServed()
 	if err != nil {
 		return true, err
@@ -249,7 +249,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 		return true, nil
 	}
 	q.cover(p.log.Visible())
-	q.trimTo(p.Start())
+	q.trimTo(p.served.Start())
 	q.startScanner()
 	q.meter.Restart(q.counts(), st.now)
 	st.findTwins()
@@ -265,7 +265,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 // Their partitions take turns.
 func (rt *Runtime) RunBackfills(ctx context.Context) {
 	var retry <-chan time.Time
-	var failed []*Partition
+	var failed []*Core
 	for {
 		select {
 		case <-ctx.Done():
@@ -280,12 +280,12 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 				return
 			}
 			more, err := p.attemptBackfill()
-			stepKeyReading(p)
-			searching, searchErr := stepRedriveSearches(p)
-			if p.Failed(err) {
+			p.stepKeyReading()
+			searching, searchErr := p.stepRedriveSearches()
+			if p.served.Failed(err) {
 				rt.Log.Warn("a new queue cannot read its backlog now", "error", p.served.At(err))
 				failed = append(failed, p)
-			} else if p.Failed(searchErr) {
+			} else if p.served.Failed(searchErr) {
 				rt.Log.Warn("a queue cannot check now whether redriven jobs were replaced", "error", p.served.At(searchErr))
 				failed = append(failed, p)
 			} else if (more || searching) && !p.served.Retired() {
@@ -303,7 +303,7 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 
 // AwaitNewQueue is awaitBackfill for requests that are repeated, or sent for many partitions at once. A request blocks
 // its connection, so these wait only during the first backfillPatience of the backfill. It reports whether there was one.
-func AwaitNewQueue(ctx context.Context, p *Partition, name string) (found bool, err error) {
+func (p *Core) AwaitNewQueue(ctx context.Context, name string) (found bool, err error) {
 	if _, err := p.served.Ready(); err != nil {
 		return false, nil // the request itself reports that
 	}
@@ -315,7 +315,7 @@ func AwaitNewQueue(ctx context.Context, p *Partition, name string) (found bool, 
 }
 
 // backfillAge returns for how long the named queue's backfill has run.
-func (p *Partition) backfillAge(name string) (age time.Duration, running bool) {
+func (p *Core) backfillAge(name string) (age time.Duration, running bool) {
 	st := p.lockState()
 	defer st.Unlock()
 	q := st.queueNamed(name)
@@ -328,11 +328,11 @@ func (p *Partition) backfillAge(name string) (age time.Duration, running bool) {
 // awaitBackfill waits until the named queue has its messages.
 //
 // Errors: protocol.Throttled after backfillPatience; those of the log and of ctx.
-func (p *Partition) awaitBackfill(ctx context.Context, name string) error {
+func (p *Core) awaitBackfill(ctx context.Context, name string) error {
 	return p.awaitBackfillFor(ctx, name, backfillPatience)
 }
 
-func (p *Partition) awaitBackfillFor(ctx context.Context, name string, patience time.Duration) error {
+func (p *Core) awaitBackfillFor(ctx context.Context, name string, patience time.Duration) error {
 	const poll = 10 * time.Millisecond
 	for waited := time.Duration(0); ; waited += poll {
 		_, running := p.backfillAge(name)
@@ -347,7 +347,7 @@ func (p *Partition) awaitBackfillFor(ctx context.Context, name string, patience 
 		case !running:
 			return nil
 		case p.served.Retired():
-			return p.Gone()
+			return p.served.Gone()
 		case waited >= patience:
 			return p.served.At(newqueue.Refusal(name))
 		}

@@ -5,11 +5,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// BacklogLimiter returns what applies max_backlog to the partition.
-func BacklogLimiter(p *Partition) *backlog.Limiter { return p.backlog }
-
 // backlogHost is the backlog.Host of a partition. Its backlog.Locked is the state.
-type backlogHost struct{ p *Partition }
+type backlogHost struct{ p *Core }
 
 func (h backlogHost) Lock() backlog.Locked { return h.p.lockState() }
 
@@ -17,7 +14,7 @@ func (st *state) Standstill() *backlog.Standstill { return &st.standstill }
 
 func (st *state) LongestQueue(end uint64) (longest backlog.Queue, found bool) {
 	for _, q := range st.queues {
-		q.extend(st.part.Visible().Offset)
+		q.extend(st.part.served.Visible().Offset)
 		c := q.machine.Counts()
 		ahead := end - min(end, q.machine.End()+q.filter.Unrecorded())
 		n := c.Ready + c.Leased + c.Retrying + ahead
@@ -34,8 +31,8 @@ func (st *state) LongestQueue(end uint64) (longest backlog.Queue, found bool) {
 
 // Backlog measures the partition's backlog. It calls wait instead of blocking on the state's lock, unless wait is nil. ok is
 // false if the partition is not served here, or wait gave up.
-func (p *Partition) Backlog(wait func() bool) (b protocol.Backlog, ok bool) {
-	if p.Unavailable() != nil {
+func (p *Core) Backlog(wait func() bool) (b protocol.Backlog, ok bool) {
+	if p.served.Unavailable() != nil {
 		return b, false
 	}
 	st := p.tryLockState(wait)
@@ -48,7 +45,7 @@ func (p *Partition) Backlog(wait func() bool) (b protocol.Backlog, ok bool) {
 
 // expireBacklog records the expiries in the queues of a full partition. Without consumers nothing else would, and
 // expired messages would keep it full.
-func expireBacklog(p *Partition) {
+func (p *Core) expireBacklog() {
 	if !p.backlog.Capped() {
 		return
 	}
@@ -58,6 +55,3 @@ func expireBacklog(p *Partition) {
 		}
 	}
 }
-
-// CheckBacklog is backlog.Limiter.CheckShare for a publisher.
-func (p *Partition) CheckBacklog() error { return p.backlog.CheckShare(backlog.ShareSource{}) }

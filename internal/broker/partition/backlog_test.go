@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -13,13 +14,13 @@ func TestTheBacklogIsThatOfTheSlowestGroupOrQueue(t *testing.T) {
 	withRunning(t, func(r *running) {
 		r.publish("a", "b", "c")
 		require.ErrorContains(r, r.store(batchOf(r.T, protocol.Prelude{})), "start a consumer")
-		require.NoError(r, r.p.Commit(r.Context(), "fast", 3))
-		require.NoError(r, r.p.Commit(r.Context(), "slow", 1))
+		require.NoError(r, r.p.groups.Commit(r.Context(), "fast", 3))
+		require.NoError(r, r.p.groups.Commit(r.Context(), "slow", 1))
 		r.publish("d")
 		require.ErrorContains(r, r.store(batchOf(r.T, protocol.Prelude{})), "group slow has 3")
 
-		require.NoError(r, r.p.Commit(r.Context(), "slow", 4))
-		require.NoError(r, r.p.CheckBacklog())
+		require.NoError(r, r.p.groups.Commit(r.Context(), "slow", 4))
+		require.NoError(r, r.p.BacklogLimiter().CheckShare(backlog.ShareSource{}))
 		r.addQueue(1, protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{}.WithPaused(true)})
 		require.ErrorContains(r, r.store(batchOf(r.T, protocol.Prelude{})), "queue q has 4 unsettled messages and is paused")
 		require.Equal(r, 4, r.end())

@@ -7,13 +7,13 @@ import (
 )
 
 // End returns an end that covers every acknowledged message, and below which no later message can be stored.
-func End(ctx context.Context, p *Partition) (binding.End, error) {
+func (p *Core) End(ctx context.Context) (binding.End, error) {
 	log, err := p.served.Ready()
 	if err != nil {
 		return binding.End{}, err
 	}
 	end := log.Written()
-	if p.Replicated() { // another leader can replace what is not committed
+	if p.served.Replicated() { // another leader can replace what is not committed
 		if _, err := p.served.ReadBarrier(ctx); err != nil {
 			return binding.End{}, err
 		}

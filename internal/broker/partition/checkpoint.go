@@ -11,11 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// SaveCheckpoint is checkpoint.Saver.Save.
-func (p *Partition) SaveCheckpoint(force bool) error { return p.checkpoints.Save(force) }
-
 // checkpointHost is the checkpoint.Host of a partition. Its checkpoint.Locked is the state.
-type checkpointHost struct{ p *Partition }
+type checkpointHost struct{ p *Core }
 
 func (h checkpointHost) Lock() checkpoint.Locked { return h.p.lockState() }
 func (h checkpointHost) ExpireIDs()              { h.p.expireIDs() }

@@ -69,12 +69,12 @@ func TestNoCheckpointIsSavedWhileASegmentIsMissing(t *testing.T) {
 	files, err := disk.ReadDir("p")
 	require.NoError(t, err)
 	first := slices.IndexFunc(files, func(e vfs.Entry) bool { return path.Ext(e.Name) == ".wal" })
-	for name, save := range map[string]func(*testing.T, *Partition){
-		"after a long replay": func(t *testing.T, p *Partition) {
+	for name, save := range map[string]func(*testing.T, *Core){
+		"after a long replay": func(t *testing.T, p *Core) {
 			p.appender.CountReplay(checkpoint.RestartBytes)
 			p.rt.MaintainUrgent(t.Context())
 		},
-		"at shutdown": func(t *testing.T, p *Partition) { require.NoError(t, p.Close(storage.ErrClosed)) },
+		"at shutdown": func(t *testing.T, p *Core) { require.NoError(t, p.Close(storage.ErrClosed)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			crashed := disk.CrashClean()
@@ -91,8 +91,8 @@ func TestRetentionKeepsTheWholeLogAfterATakeoverWithDamagedCheckpoints(t *testin
 	p := openPartitionOn(t, disk)
 	var saved []uint64
 	for _, group := range []string{"a", "b"} {
-		require.NoError(t, p.Commit(t.Context(), group, 0))
-		require.NoError(t, p.SaveCheckpoint(true))
+		require.NoError(t, p.groups.Commit(t.Context(), group, 0))
+		require.NoError(t, p.checkpoints.Save(true))
 		saved = append(saved, idleState(p).saved.Index)
 	}
 	for _, index := range saved {

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -15,9 +16,9 @@ import (
 // commitAndSave commits an offset and saves a checkpoint. A bad one has a valid checksum, but cannot be restored.
 func (r *running) commitAndSave(offset uint64, bad bool) {
 	r.publish("a")
-	require.NoError(r, r.p.Commit(r.Context(), "g", offset))
+	require.NoError(r, r.p.groups.Commit(r.Context(), "g", offset))
 	if !bad {
-		require.NoError(r, r.p.SaveCheckpoint(true))
+		require.NoError(r, r.p.checkpoints.Save(true))
 		return
 	}
 	st := r.p.lockState()
@@ -45,7 +46,7 @@ func TestTheOlderCheckpointReplacesOneThatCannotBeRestored(t *testing.T) {
 
 		require.ErrorIs(r, r.open(), checkpoint.ErrFellBack)
 		require.NoError(r, r.open())
-		committed, _ := r.p.Committed("g")
+		committed, _ := r.p.groups.Committed("g")
 		require.EqualValues(r, 2, committed)
 		require.Empty(r, r.checkpointFaults())
 	})
@@ -54,7 +55,7 @@ func TestTheOlderCheckpointReplacesOneThatCannotBeRestored(t *testing.T) {
 func TestAPartitionIsRefusedIfNothingReplacesItsBadCheckpoints(t *testing.T) {
 	withRunning(t, func(r *running) {
 		r.commitAndSave(1, false)
-		_, err := r.p.Trim(protocol.End, false)
+		_, err := r.p.retention.Trim(protocol.End, binding.Unlimited, false)
 		require.NoError(r, err)
 		r.commitAndSave(2, true)
 		r.commitAndSave(3, true)

@@ -1,21 +1,9 @@
 package partition
 
-import (
-	"github.com/millrace-mq/millrace/internal/broker/partition/compaction"
-	"github.com/millrace-mq/millrace/protocol"
-)
-
-// Cleanup is compaction.Service.Cleanup.
-func (p *Partition) Cleanup() protocol.CleanupItem { return p.compaction.Cleanup() }
-
-// CompactSoon is compaction.Service.Soon.
-func (p *Partition) CompactSoon() error { return p.compaction.Soon() }
-
-// HoldCompaction is compaction.Service.Hold.
-func (p *Partition) HoldCompaction() (release func()) { return p.compaction.Hold() }
+import "github.com/millrace-mq/millrace/internal/broker/partition/compaction"
 
 // compactionHost is the compaction.Host of a partition. Its compaction.Locked is the state.
-type compactionHost struct{ *Partition }
+type compactionHost struct{ *Core }
 
 func (p compactionHost) Lock() compaction.Locked          { return p.lockState() }
 func (p compactionHost) Open() (compaction.Locked, error) { return p.openState() }
@@ -32,7 +20,7 @@ func (p compactionHost) ForgetRemoved() {
 	}
 	defer st.UnlockAll()
 	for _, q := range st.queues { // or they would count the gaps as lost messages
-		q.extend(p.Visible().Offset)
+		q.extend(p.served.Visible().Offset)
 	}
 	st.saved.Dirty = true
 	d := p.producers.Lock()

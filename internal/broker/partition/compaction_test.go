@@ -15,10 +15,10 @@ import (
 var compactedTopic = protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}
 
 func (r *running) compact() {
-	runs := r.p.Cleanup().Runs
-	require.NoError(r, r.p.CompactSoon())
+	runs := r.p.compaction.Cleanup().Runs
+	require.NoError(r, r.p.compaction.Soon())
 	synctest.Wait()
-	it := r.p.Cleanup()
+	it := r.p.compaction.Cleanup()
 	require.Equal(r, protocol.OK, it.Status)
 	require.Greater(r, it.Runs, runs)
 }
@@ -48,7 +48,7 @@ func TestCompactionKeepsOnlyTheRecordsOfCurrentSchedulesAndOwners(t *testing.T) 
 			spec.Expression = "0 0 1 7 *" // not during this test
 			spec.HasKey, spec.Key, spec.Value = true, "key", fmt.Sprint(epoch)
 			r.putSchedule(spec)
-			_, err := r.p.Own(&protocol.OwnerRecord{Group: "g", Member: 1, Epoch: epoch})
+			_, _, err := r.p.groups.Reposition(&protocol.OwnerRecord{Group: "g", Member: 1, Epoch: epoch}, nil)
 			require.NoError(r, err)
 		}
 		r.publish("a", "a")
@@ -57,7 +57,7 @@ func TestCompactionKeepsOnlyTheRecordsOfCurrentSchedulesAndOwners(t *testing.T) 
 		require.Equal(r, 1, r.countRecords(protocol.ControlOwner))
 		r.crash()
 		require.Equal(r, "3", r.schedule("s").Spec.Value)
-		require.EqualValues(r, 3, r.p.GroupEpoch("g"))
+		require.EqualValues(r, 3, r.p.groups.Epoch("g"))
 	}, compactedTopic)
 }
 
@@ -79,7 +79,7 @@ func TestCompactionRemovesAbortedMessagesAndTheMarkersOfEndedTransactions(t *tes
 		r.crash()
 		require.Zero(r, r.countRecords(protocol.ControlTxnBegin))
 		require.Equal(r, 2, r.countMessages(), "an aborted message replaces no other")
-		require.EqualValues(r, 3, r.p.Stable().Offset)
+		require.EqualValues(r, 3, r.p.tracker.Stable().Offset)
 	}, compactedTopic)
 }
 
@@ -98,10 +98,10 @@ func TestCountsAndTracesPassOverCompactedMessages(t *testing.T) {
 
 func TestCompactionDoesNotStartWhileItIsHeldOrInAPlainTopic(t *testing.T) {
 	withRunning(t, func(r *running) {
-		require.ErrorIs(r, r.peer.p.CompactSoon(), protocol.BadRequest)
+		require.ErrorIs(r, r.peer.p.compaction.Soon(), protocol.BadRequest)
 		r.publish("a", "a", "b")
-		release := r.p.HoldCompaction()
-		require.NoError(r, r.p.CompactSoon())
+		release := r.p.compaction.Hold()
+		require.NoError(r, r.p.compaction.Soon())
 		synctest.Wait()
 		require.Equal(r, 3, r.countMessages())
 		release()

@@ -83,7 +83,7 @@ type consumerState struct {
 }
 
 // Consume adds a consumer to the queue with that generation.
-func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, o ConsumerOptions) (*Consumer, protocol.QueueSubscribeReply, error) {
+func (p *Core) Consume(generation uint32, spec *protocol.SubscriptionSpec, o ConsumerOptions) (*Consumer, protocol.QueueSubscribeReply, error) {
 	var reply protocol.QueueSubscribeReply
 	p.filters.FindMatches(filters.Numbered(generation)) // a receive that does not wait would take the queue for empty
 	st, err := p.openServedForChange()
@@ -124,7 +124,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 		return nil, reply, err
 	}
 	return &c.Consumer, protocol.QueueSubscribeReply{Generation: q.generation, VisibilityMillis: uint32(q.spec.Settings.Get(protocol.SettingVisibility)),
-		Resumed: uint32(n), End: p.Stretch(false).End(), Epoch: p.Epoch()}, nil
+		Resumed: uint32(n), End: p.reader.Stretch(false).End(), Epoch: p.served.Epoch()}, nil
 }
 
 // Lease leases at most credit messages and appends the grants to dst. If there are none, Wake is called when there may
@@ -233,7 +233,7 @@ func (c *consumerState) lease(credit int, drawn *rate.Permit, filter queue.Filte
 	q.requestKeyReading()
 	limited := q.limiter.PerDay != 0
 	// With a rate, a leader that is cut off must not keep delivering beside its successor.
-	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1 || limited && p.Replicated()
+	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1 || limited && p.served.Replicated()
 	if len(st.leases.Grants) > 0 {
 		st.collectLeases()
 		if c.lengthen {
@@ -390,7 +390,7 @@ func (h *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	}
 	recoverable := p.served.Recoverable(why)
 	if recoverable {
-		p.Verify(corrupt.From) // slicing a frame does not record its damage
+		_ = p.reader.Verify(corrupt.From) // for its effect: slicing a frame does not record its damage
 	}
 	if outside != nil {
 		if err := h.queue.catchUpWithTrim(); err != nil {

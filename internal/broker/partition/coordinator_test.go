@@ -59,7 +59,7 @@ func (r *running) outcomes() (list []string) {
 		switch {
 		case r.p.tracker.Aborted(offset):
 			list = append(list, "aborted")
-		case offset >= r.p.Stable().Offset:
+		case offset >= r.p.tracker.Stable().Offset:
 			list = append(list, "held")
 		default:
 			list = append(list, "committed")

@@ -15,7 +15,7 @@ const notDelivered = "not delivered: "
 
 // replayState replays the log after index. It fails at damage if another replica may have the frames, because the next
 // checkpoint would take the skipped records from every replica. Otherwise it uses lenient, so that one of them leads.
-func (p *Partition) replayState(index uint64, lenient func(uint64, func(protocol.Frame) error) error, f func(protocol.Frame) error) error {
+func (p *Core) replayState(index uint64, lenient func(uint64, func(protocol.Frame) error) error, f func(protocol.Frame) error) error {
 	if p.served.NeedsIntactLog(index) {
 		return p.log.ReplayIntact(index, f)
 	}
@@ -24,8 +24,8 @@ func (p *Partition) replayState(index uint64, lenient func(uint64, func(protocol
 
 // releaseDamaged turns the nacks of recoverable damage into releases, which use no attempt. Frames leave by sendfile,
 // so a consumer can be the first to see damage. Reading the frame records it, and the next delivery hands over.
-func (p *Partition) releaseDamaged(items []protocol.SettleItem) {
-	if !p.Replicated() {
+func (p *Core) releaseDamaged(items []protocol.SettleItem) {
+	if !p.served.Replicated() {
 		return
 	}
 	for i := range items {

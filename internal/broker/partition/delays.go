@@ -1,8 +1,6 @@
 package partition
 
 import (
-	"context"
-
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
@@ -13,16 +11,13 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Delays returns the partition's delayed messages.
-func Delays(p *Partition) *delays.Service { return p.delays }
-
 // delayHost is the delays.Host of a partition. Its delays.Locked is the state.
-type delayHost struct{ p *Partition }
+type delayHost struct{ p *Core }
 
 func (h delayHost) Lock() delays.Locked                         { return h.p.lockState() }
 func (h delayHost) OpenServed() (delays.Locked, error)          { return h.p.openServed() }
 func (h delayHost) OpenServedForChange() (delays.Locked, error) { return h.p.openServedForChange() }
-func (h delayHost) Relocation() delays.CarrierOwner             { return &relocation{Partition: h.p} }
+func (h delayHost) Relocation() delays.CarrierOwner             { return &relocation{Core: h.p} }
 
 func (st *state) Delays() *delays.Queue { return &st.delays }
 func (st *state) IDs() *ids.Window      { return st.ids }
@@ -54,29 +49,9 @@ func (st *state) ApplyDue(run protocol.Run) {
 	}
 }
 
-// CancelScheduled is delays.Service.Cancel.
-func (p *Partition) CancelScheduled(ctx context.Context, index uint64) (bool, error) {
-	return p.delays.Cancel(ctx, index)
-}
-
-// CancelAndFreeIDs is delays.Service.CancelAndFreeIDs.
-func (p *Partition) CancelAndFreeIDs(ctx context.Context, index uint64) (bool, error) {
-	return p.delays.CancelAndFreeIDs(ctx, index)
-}
-
-// MoveScheduled is delays.Service.Move.
-func (p *Partition) MoveScheduled(ctx context.Context, index uint64, due int64) (bool, error) {
-	return p.delays.Move(ctx, index, due)
-}
-
-// Scheduled is delays.Service.List.
-func (p *Partition) Scheduled(m *protocol.ScheduleList) (protocol.ScheduleListReply, error) {
-	return p.delays.List(m)
-}
-
 // relocation is the partition's delays.CarrierOwner.
 type relocation struct {
-	*Partition
+	*Core
 	viewed *state // during View
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -13,7 +14,7 @@ import (
 func TestAMovedMessageFiresAtItsNewTime(t *testing.T) {
 	withInterruptions(t, func(r *running, interrupt func(*running)) {
 		move := func(ticket uint64, delay time.Duration) (bool, error) {
-			return r.p.MoveScheduled(r.Context(), ticket, r.now()+int64(delay))
+			return r.p.delays.Move(r.Context(), ticket, r.now()+int64(delay))
 		}
 		ticket := r.delayWithIDs(time.Second, "a")
 		_, err := move(ticket, 2*protocol.MaxDelay)
@@ -58,9 +59,9 @@ func TestADelayedMessageOutlastsATrimOfItsRecord(t *testing.T) {
 	withInterruptions(t, func(r *running, interrupt func(*running)) {
 		ticket := r.delayWithIDs(10*time.Second, "a")
 		publishKeys(r.T, r.p, 1000, "trimmed") // a trim relocates less than it frees
-		_, err := r.p.Trim(protocol.End, false)
+		_, err := r.p.retention.Trim(protocol.End, binding.Unlimited, false)
 		require.NoError(r, err)
-		require.EqualValues(r, 1, r.p.Start())
+		require.EqualValues(r, 1, r.p.served.Start())
 		interrupt(r)
 		r.pass(11 * time.Second)
 		require.Equal(r, 2, r.end())

@@ -14,7 +14,7 @@ import (
 )
 
 // scheduleHours delays a message for each number of hours, with that number as its key. It returns their tickets.
-func scheduleHours(t *testing.T, p *Partition, hours ...int) (tickets []uint64) {
+func scheduleHours(t *testing.T, p *Core, hours ...int) (tickets []uint64) {
 	for _, n := range hours {
 		batch := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Duration(n) * time.Hour)}}
 		require.NoError(t, batch.Add(fmt.Append(nil, n), []byte("value"), nil))
@@ -52,14 +52,14 @@ func TestDelayedMessagesArePeekedInPagesByTheirDueTime(t *testing.T) {
 func TestDelayedMessagesAreListedByTheirTickets(t *testing.T) {
 	p := openPartition(t)
 	tickets := scheduleHours(t, p, 5, 1, 4)
-	reply, err := p.Scheduled(&protocol.ScheduleList{Limit: 2})
+	reply, err := p.delays.List(&protocol.ScheduleList{Limit: 2})
 	require.NoError(t, err)
 	require.True(t, reply.More)
 	require.Len(t, reply.Items, 2)
 	second := reply.Items[1]
 	require.Equal(t, protocol.ScheduleItem{Index: tickets[1], Due: uint64(time.Hour), Size: second.Size, Records: 1, Lane: protocol.LaneNormal, HasKey: true, Key: "1"}, second)
 
-	_, err = p.Scheduled(&protocol.ScheduleList{Flags: 1 << 15})
+	_, err = p.delays.List(&protocol.ScheduleList{Flags: 1 << 15})
 	require.ErrorIs(t, err, protocol.Unsupported)
 }
 
@@ -77,7 +77,7 @@ func TestADelayedMessageCanBeReadAfterItWasCancelled(t *testing.T) {
 	require.EqualValues(t, len(waiting.Value), waiting.Size)
 	require.Contains(t, waiting.Value, "value")
 
-	cancelled, err := p.CancelScheduled(t.Context(), ticket)
+	cancelled, err := p.delays.Cancel(t.Context(), ticket)
 	require.NoError(t, err)
 	require.True(t, cancelled)
 	waiting.Due = 0

@@ -19,7 +19,7 @@ import (
 )
 
 // filterHost is the filters.Host of a partition. Its filters.Locked is the state.
-type filterHost struct{ *Partition }
+type filterHost struct{ *Core }
 
 func (p filterHost) OpenServed() (filters.Locked, error)          { return p.openServed() }
 func (p filterHost) OpenServedForChange() (filters.Locked, error) { return p.openServedForChange() }
@@ -51,7 +51,7 @@ func (st *state) FilterOutdated(generation uint32) bool {
 func (st *state) LogFilter(r *protocol.FilterRecord) {
 	q := st.queues[r.Generation]
 	q.extend(r.Base)
-	passed, filtered := q.applyFilter(r, st.part.Visible().Index)
+	passed, filtered := q.applyFilter(r, st.part.served.Visible().Index)
 	q.meter.Enter(passed)
 	q.meter.KeepOut(filtered)
 	st.part.rt.Counts.Filtered.Add(filtered)
@@ -68,7 +68,7 @@ func (st *state) AppendAndUnlock(changed []uint32) error {
 	var ready []*queueHandle
 	for _, generation := range changed {
 		q := st.queues[generation]
-		q.extend(st.part.Visible().Offset)
+		q.extend(st.part.served.Visible().Offset)
 		touched = append(touched, q)
 		if q.machine.Ready() > 0 {
 			ready = append(ready, &q.queueHandle)
@@ -149,7 +149,7 @@ func (q *queueState) unexamined() uint64 {
 	if !q.filter.Active() {
 		return 0
 	}
-	stable := q.part.Stable().Offset
+	stable := q.part.tracker.Stable().Offset
 	return stable - min(stable, q.machine.End())
 }
 

@@ -11,11 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Flows returns what runs the partition's flows.
-func Flows(p *Partition) *flows.Service { return p.flows }
-
 // flowHost implements flows.Host.
-type flowHost struct{ *Partition }
+type flowHost struct{ *Core }
 
 func (p flowHost) WithQueue(name string, read func(q *flows.Queue, alone bool)) error {
 	st, err := p.openServed()
@@ -49,7 +46,7 @@ func (p flowHost) ChangeQueue(ctx context.Context, name string, change func(*flo
 	if err := cmp.Or(err, failed); err != nil {
 		return 0, err
 	}
-	p.WakeTail(false)
+	p.served.WakeTail(false)
 	q.refresh(ready)
 	return index, nil
 }

@@ -35,18 +35,18 @@ func (t watchedTopic) AppendOccurrences(context.Context, uint32, []byte) error {
 // The log is flushed only on request, and a flush takes virtual time. A step that requests no flush times out, and one
 // that does not wait overtakes it.
 func TestStepsReturnWithTheLogFlushed(t *testing.T) {
-	for name, step := range map[string]func(context.Context, *Partition) error{
-		"close":      func(_ context.Context, p *Partition) error { return p.Close(code.ErrDeleted) },
-		"exact trim": func(ctx context.Context, p *Partition) error { return p.retention.HideBefore(ctx, 1) },
-		"repeat transaction": func(ctx context.Context, p *Partition) error {
+	for name, step := range map[string]func(context.Context, *Core) error{
+		"close":      func(_ context.Context, p *Core) error { return p.Close(code.ErrDeleted) },
+		"exact trim": func(ctx context.Context, p *Core) error { return p.retention.HideBefore(ctx, 1) },
+		"repeat transaction": func(ctx context.Context, p *Core) error {
 			return p.served.AwaitCommit(ctx, p.served.Written().Index)
 		},
-		"cancel delayed": func(ctx context.Context, p *Partition) error {
+		"cancel delayed": func(ctx context.Context, p *Core) error {
 			return p.cancelDelayed(ctx, "q", math.MaxUint64, new(Purged))
 		},
 		"mark dead":  markFirstDead,
 		"job status": statusOfCancelledJob(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run),
-		"send occurrences": func(ctx context.Context, p *Partition) error {
+		"send occurrences": func(ctx context.Context, p *Core) error {
 			p.topic = watchedTopic{p.topic, p.log}
 			return p.cron.Send(ctx, 0, nil, p.served.Written().Index)
 		},
@@ -64,7 +64,7 @@ func TestStepsReturnWithTheLogFlushed(t *testing.T) {
 }
 
 // openUnflushed returns a partition of a written topic, with the queue q and one message that is not flushed.
-func openUnflushed(t *testing.T) *Partition {
+func openUnflushed(t *testing.T) *Core {
 	disk := vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
 		if op.Kind == vfs.OpSync {
 			time.Sleep(time.Millisecond)
@@ -86,7 +86,7 @@ func openUnflushed(t *testing.T) *Partition {
 }
 
 // markFirstDead lets the first message of q die, and records that its dead letter is committed.
-func markFirstDead(ctx context.Context, p *Partition) error {
+func markFirstDead(ctx context.Context, p *Core) error {
 	st := p.lockState()
 	q := st.queueNamed("q")
 	config := queue.ConfigOf(nil, true)
@@ -101,8 +101,8 @@ func markFirstDead(ctx context.Context, p *Partition) error {
 }
 
 // statusOfCancelledJob asks for the status while the cancellation is being flushed, as on a durable topic.
-func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Partition) error {
-	return func(ctx context.Context, p *Partition) error {
+func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Core) error {
+	return func(ctx context.Context, p *Core) error {
 		durable := *p.topic.Settings()
 		durable.Floor = protocol.LevelDurable
 		p.served.Open(p.log, appender.Standalone(p.log), &durable) // the log itself still flushes only on request

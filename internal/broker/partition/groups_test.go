@@ -15,7 +15,7 @@ func TestAGroupExpiresOnlyAfterATimeWithoutCommitsAndReaders(t *testing.T) {
 		groups := &r.p.groups
 		expire := func() (bool, error) { return groups.Expire(r.Context(), "g", time.Minute) }
 		r.pass(time.Second)
-		require.NoError(r, r.p.Commit(r.Context(), "g", 0))
+		require.NoError(r, r.p.groups.Commit(r.Context(), "g", 0))
 		r.pass(time.Second)
 		require.Equal(r, time.Second, groups.Idle("g"))
 
@@ -39,7 +39,7 @@ func TestAGroupExpiresOnlyAfterATimeWithoutCommitsAndReaders(t *testing.T) {
 			r.requireDurable()
 		}
 		r.crash()
-		require.False(r, r.p.Knows("g"))
+		require.False(r, r.p.groups.Knows("g"))
 	})
 }
 
@@ -70,7 +70,7 @@ func TestTheLagOfAGroupBeginsAtTheFirstMessageThatCompactionLeft(t *testing.T) {
 			r.pass(time.Second)
 		}
 		lagOf := func(committed uint64) commits.Lag {
-			lag, err := r.p.GroupLag(committed)
+			lag, err := r.p.groups.Lag(committed)
 			require.NoError(r, err)
 			return lag
 		}

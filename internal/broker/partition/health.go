@@ -43,7 +43,7 @@ func Remedy(reason error) string {
 }
 
 // AppendFindings appends what is wrong with the partition.
-func (p *Partition) AppendFindings(list []health.Finding) []health.Finding {
+func (p *Core) AppendFindings(list []health.Finding) []health.Finding {
 	add := func(kind health.Kind, reason error) {
 		list = append(list, Finding(kind, p.topic.Name(), p.number, reason))
 	}

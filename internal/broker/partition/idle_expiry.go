@@ -28,7 +28,7 @@ func (q *queueState) mayExpire() bool {
 }
 
 // ExpireWaiting applies the time to live to a queue. After a failure, the next sample reports the queue again.
-func ExpireWaiting(p *Partition, sample *QueueSample) {
+func (p *Core) ExpireWaiting(sample *QueueSample) {
 	log, err := p.served.Ready()
 	if err != nil {
 		return

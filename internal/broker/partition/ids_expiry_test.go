@@ -18,14 +18,14 @@ import (
 func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 	const expired = 2*ids.ExpiryStep + 1
 	lastExpired := strconv.Itoa(expired - 1)
-	for name, request := range map[string]func(t *testing.T, p *Partition){
-		"publish": func(t *testing.T, p *Partition) {
+	for name, request := range map[string]func(t *testing.T, p *Core){
+		"publish": func(t *testing.T, p *Core) {
 			receipt := p.AppendOnce([]storage.Entry{batchWithIDs(t, protocol.Prelude{}, lastExpired)}, false, nil)[0]
 			require.NoError(t, receipt.Err, "expired IDs do not count against max_ids")
 			require.Empty(t, receipt.Parts, "it is no duplicate")
 		},
-		"checkpoint": func(t *testing.T, p *Partition) { require.NoError(t, p.SaveCheckpoint(true)) },
-		"status": func(t *testing.T, p *Partition) {
+		"checkpoint": func(t *testing.T, p *Core) { require.NoError(t, p.checkpoints.Save(true)) },
+		"status": func(t *testing.T, p *Core) {
 			st := idleState(p)
 			st.queues[1] = st.newQueue(&protocol.SubscriptionRecord{Generation: 1})
 			q, err := jobHost{p}.LockQueue("")

@@ -20,16 +20,16 @@ func (r *running) storesID(id string) bool {
 func TestTheIDOfACancelledDelayedMessageStaysUnlessItIsFreed(t *testing.T) {
 	withInterruptions(t, func(r *running, interrupt func(*running)) {
 		r.delayWithIDs(time.Hour, "waiting")
-		_, err := r.p.CancelScheduled(r.Context(), r.delayWithIDs(time.Hour, "cancelled"))
+		_, err := r.p.delays.Cancel(r.Context(), r.delayWithIDs(time.Hour, "cancelled"))
 		require.NoError(r, err)
-		_, err = r.p.CancelAndFreeIDs(r.Context(), r.delayWithIDs(time.Hour, "freed"))
+		_, err = r.p.delays.CancelAndFreeIDs(r.Context(), r.delayWithIDs(time.Hour, "freed"))
 		require.NoError(r, err)
 		later := r.delayWithIDs(time.Hour, "freed later")
-		_, err = r.p.CancelScheduled(r.Context(), later)
+		_, err = r.p.delays.Cancel(r.Context(), later)
 		require.NoError(r, err)
 		interrupt(r)
 
-		freed, err := r.p.CancelAndFreeIDs(r.Context(), later)
+		freed, err := r.p.delays.CancelAndFreeIDs(r.Context(), later)
 		require.NoError(r, err)
 		require.True(r, freed)
 		for id, want := range map[string]bool{"waiting": false, "cancelled": false, "freed": true, "freed later": true} {

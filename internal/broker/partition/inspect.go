@@ -11,10 +11,10 @@ import (
 
 // Inspector exposes a partition's private state to the tests of package broker, which run whole brokers. Product
 // code does not use it.
-type Inspector struct{ p *Partition }
+type Inspector struct{ p *Core }
 
 // Inspect returns an Inspector for p.
-func Inspect(p *Partition) Inspector { return Inspector{p} }
+func (p *Core) Inspect() Inspector { return Inspector{p} }
 
 // Internals is a snapshot of private state.
 type Internals struct {
@@ -50,7 +50,7 @@ func (i Inspector) Producers(f func(*dedupe.Table)) {
 }
 
 // Relocation returns the CarrierOwner that retention uses.
-func (i Inspector) Relocation() delays.CarrierOwner { return &relocation{Partition: i.p} }
+func (i Inspector) Relocation() delays.CarrierOwner { return &relocation{Core: i.p} }
 
 // Spent returns what a compaction starting now would use.
 func (i Inspector) Spent() (*compaction.Spent, error) { return i.p.compaction.Spent() }
@@ -79,8 +79,8 @@ func (i Inspector) Step(before func()) error {
 	return i.p.timer.StepNow()
 }
 
-// Of returns the partition that c consumes.
-func Of(c *Consumer) *Partition { return c.queue.part }
+// OfConsumer returns the partition that c consumes.
+func OfConsumer(c *Consumer) *Core { return c.queue.part }
 
 // Grow counts bytes as appended without writing them.
 func (i Inspector) Grow(bytes uint64) { i.p.appender.CountReplay(bytes) }

@@ -189,7 +189,7 @@ func TestALookupFindsTheCopyOfATransactionUnlessItIsAmbiguous(t *testing.T) {
 			redrive.Shares[0].Frames = batch.Seal()
 
 			r.peer.beginOutage(protocol.NoQuorum)
-			require.NoError(r, r.peer.p.Transact(r.Context(), redrive, nil))
+			require.NoError(r, r.peer.p.transactions.Transact(r.Context(), redrive, nil))
 			require.Equal(r, protocol.NoQuorum, r.lookUp(jobwire.Redrives, atOffset(0)).Code, "the copy is on its way")
 			r.peer.endOutage()
 			found := r.lookUp(jobwire.Redrives, atOffset(0))

@@ -9,13 +9,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/storage"
 )
 
-// Jobs returns what looks up the partition's jobs.
-func Jobs(p *Partition) *jobs.Finder { return p.jobs }
-
 // jobHost implements jobs.Host.
-type jobHost struct{ *Partition }
+type jobHost struct{ *Core }
 
 // lockNamed locks the state with open, and returns a queue. After an error the lock is not held.
 func (p jobHost) lockNamed(name string, open func() (*state, error)) (jobQueue, error) {
@@ -96,6 +94,7 @@ func (p jobHost) PositionOf(id string) (idtable.Position, bool) {
 	return st.ids.Table.Lookup([]byte(id))
 }
 
+func (p jobHost) Stable() storage.End        { return p.tracker.Stable() }
 func (p jobHost) Aborted(offset uint64) bool { return p.tracker.Aborted(offset) }
 
 func (p jobHost) Relaying(serial uint64) bool {

@@ -9,7 +9,7 @@ func (q *queueState) requestKeyReading() {
 }
 
 // stepKeyReading reads the next keys of each queue that has unread ones, and requests the step after that.
-func stepKeyReading(p *Partition) {
+func (p *Core) stepKeyReading() {
 	for _, q := range p.listQueues() {
 		_ = q.readMoreKeys() // the next lease meets the same error and reports it, or requests another step
 	}

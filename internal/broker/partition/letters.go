@@ -15,18 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// FindLetters is letters.Receiver.Find.
-func (p *Partition) FindLetters(ctx context.Context, q *letters.LetterQuery) (found []uint64, err error) {
-	return p.letterReceiver.Find(ctx, q)
-}
-
-// AppendLetters is letters.Receiver.Append.
-func (p *Partition) AppendLetters(ctx context.Context, q *letters.LetterQuery, frames []byte) (appended bool, err error) {
-	return p.letterReceiver.Append(ctx, q, frames)
-}
-
 // DyingEnd returns the offset after the last message that waits for its dead letter, or 0 if none does.
-func DyingEnd(p *Partition) (end uint64) {
+func (p *Core) DyingEnd() (end uint64) {
 	st := p.lockState()
 	defer st.Unlock()
 	for _, q := range st.queues {
@@ -51,7 +41,7 @@ func (q *queueState) deadLetterMark() uint64 {
 }
 
 // letterHost implements letters.SenderHost and letters.ReceiverHost.
-type letterHost struct{ *Partition }
+type letterHost struct{ *Core }
 
 func (p letterHost) Generations() (list []uint32) {
 	for _, q := range p.listQueues() {
@@ -140,5 +130,5 @@ func (p letterHost) Settled(offset uint64) bool {
 }
 
 func (p letterHost) Store(run protocol.Run) (storage.End, error) {
-	return (&publication{part: p.Partition, kind: appender.Letters, sync: true}).storePlain([]storage.Entry{{Run: run}})
+	return (&publication{part: p.Core, kind: appender.Letters, sync: true}).storePlain([]storage.Entry{{Run: run}})
 }

@@ -22,7 +22,7 @@ import (
 // The lock is held across appends, but never across a wait for a commit or a socket.
 
 // lockState locks the state and reads the clock.
-func (p *Partition) lockState() *state {
+func (p *Core) lockState() *state {
 	st := p.state.Lock()
 	st.readClock()
 	return st
@@ -30,7 +30,7 @@ func (p *Partition) lockState() *state {
 
 // tryLockState is lockState that calls wait, unless that is nil, instead of blocking, because an append may hold the lock
 // while the disk hangs. It returns nil if wait gives up.
-func (p *Partition) tryLockState(wait func() bool) *state {
+func (p *Core) tryLockState(wait func() bool) *state {
 	if wait == nil {
 		return p.lockState()
 	}
@@ -46,7 +46,7 @@ func (p *Partition) tryLockState(wait func() bool) *state {
 }
 
 // openState is lockState that first retries a failed rebuild. After an error the lock is not held.
-func (p *Partition) openState() (*state, error) {
+func (p *Core) openState() (*state, error) {
 	st := p.lockState()
 	if st.broken == nil {
 		return st, nil
@@ -63,8 +63,8 @@ func (p *Partition) openState() (*state, error) {
 }
 
 // openServed is openState that refuses if the partition is not served.
-func (p *Partition) openServed() (*state, error) {
-	if err := p.Unavailable(); err != nil {
+func (p *Core) openServed() (*state, error) {
+	if err := p.served.Unavailable(); err != nil {
 		return nil, err
 	}
 	return p.openState()
@@ -72,7 +72,7 @@ func (p *Partition) openServed() (*state, error) {
 
 // openStateForChange is openState for callers that change a queue before appending its record. After a failed append
 // it tries a NOOP first, so that a failing disk does not cause a rebuild for every request.
-func (p *Partition) openStateForChange() (*state, error) {
+func (p *Core) openStateForChange() (*state, error) {
 	st, err := p.openState()
 	if err != nil {
 		return nil, err
@@ -85,15 +85,15 @@ func (p *Partition) openStateForChange() (*state, error) {
 }
 
 // openServedForChange is openStateForChange that refuses if the partition is not served.
-func (p *Partition) openServedForChange() (*state, error) {
-	if err := p.Unavailable(); err != nil {
+func (p *Core) openServedForChange() (*state, error) {
+	if err := p.served.Unavailable(); err != nil {
 		return nil, err
 	}
 	return p.openStateForChange()
 }
 
 // openStateForIDs is openState for callers that look IDs up. When it returns, the table has no expired ID.
-func (p *Partition) openStateForIDs() (*state, error) {
+func (p *Core) openStateForIDs() (*state, error) {
 	for {
 		st, err := p.openState()
 		if err != nil || !st.ids.ExpireSome() {
@@ -104,7 +104,7 @@ func (p *Partition) openStateForIDs() (*state, error) {
 }
 
 // listQueues returns the handles of the queues.
-func (p *Partition) listQueues() []*queueHandle {
+func (p *Core) listQueues() []*queueHandle {
 	st := p.state.Lock()
 	defer p.state.Unlock()
 	list := make([]*queueHandle, 0, len(st.queues))

@@ -9,7 +9,7 @@ import (
 )
 
 // Maintain saves a checkpoint if one is due, applies retention, and queues a compaction if one is due.
-func (p *Partition) Maintain(ctx context.Context) error {
+func (p *Core) Maintain(ctx context.Context) error {
 	s := p.topic.Settings()
 	log, err := p.served.Ready()
 	if err != nil {
@@ -25,7 +25,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	p.transactions.LogDone()
 	p.producers.TrimTracker(s)
 	p.coordinator.ExpireIDs()
-	expireBacklog(p)
+	p.expireBacklog()
 	if err := p.served.Attempted(health.Trim, p.retention.CompleteTrim(ctx)); err != nil {
 		return err
 	}
@@ -38,9 +38,9 @@ func (p *Partition) Maintain(ctx context.Context) error {
 }
 
 // shrink releases the memory of idle queues and expired message IDs.
-func (p *Partition) shrink() {
+func (p *Core) shrink() {
 	p.expireIDs()
-	forgetDeadSteps(p)
+	p.forgetDeadSteps()
 	st := p.lockState()
 	defer st.Unlock()
 	st.releaseMemory()
@@ -60,7 +60,7 @@ func (rt *Runtime) MaintainUrgent(ctx context.Context) {
 		if p.served.MayLackRecords() {
 			continue
 		}
-		if err := errors.Join(p.checkpoints.SaveUrgent(), p.retention.CompleteTrim(ctx)); p.Failed(err) && ctx.Err() == nil {
+		if err := errors.Join(p.checkpoints.SaveUrgent(), p.retention.CompleteTrim(ctx)); p.served.Failed(err) && ctx.Err() == nil {
 			rt.Log.Error("maintenance failed", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}
 	}

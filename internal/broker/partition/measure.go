@@ -8,7 +8,7 @@ import (
 )
 
 // Sending counts records that are about to be sent. It takes no lock unless a fired batch is unsent.
-func (p *Partition) Sending(from, to, records uint64, bytes int64) {
+func (p *Core) Sending(from, to, records uint64, bytes int64) {
 	c := &p.rt.Counts
 	c.SentRecords.Add(records)
 	c.SentBytes.Add(uint64(bytes))
@@ -18,7 +18,7 @@ func (p *Partition) Sending(from, to, records uint64, bytes int64) {
 }
 
 // Flow counts what passed through the partition since it was opened.
-func (p *Partition) Flow() *metrics.Flow { return p.appender.Flow }
+func (p *Core) Flow() *metrics.Flow { return p.appender.Flow }
 
 // oldestReady is the append time of the oldest ready message; 0 if there is none, or for dead letters.
 func (q *queueState) oldestReady() int64 {
@@ -29,7 +29,7 @@ func (q *queueState) oldestReady() int64 {
 }
 
 // EachQueue calls f with each queue's counts. It calls wait instead of blocking on the state's lock.
-func (p *Partition) EachQueue(wait func() bool, f func(subscription string, c protocol.QueueCounts, oldest int64)) (delayed int, ok bool) {
+func (p *Core) EachQueue(wait func() bool, f func(subscription string, c protocol.QueueCounts, oldest int64)) (delayed int, ok bool) {
 	log, err := p.served.Ready()
 	if err != nil {
 		return 0, true

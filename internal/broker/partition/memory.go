@@ -16,9 +16,6 @@ const (
 // keptScratch is the size of the scratch buffers that maintenance leaves to a partition.
 const keptScratch = 4 << 10
 
-// Memory returns the partition's account in the memory budget.
-func Memory(p *Partition) *budget.Account { return p.memory }
-
 // measureSmallState reports the state that grows slowly, and is therefore not reported at each change.
 func (st *state) measureSmallState() {
 	p := st.part

@@ -36,7 +36,7 @@ func TestJobIndexesBecomeCoarserWhenTheyOverdrawTheBudget(t *testing.T) {
 const overdrawnProducers = 500
 
 // overdrawProducers returns a partition whose producers, with IDs from 1, have just sent and exceed the budget.
-func overdrawProducers(t *testing.T) *Partition {
+func overdrawProducers(t *testing.T) *Core {
 	p := openPartition(t)
 	for id := range uint64(overdrawnProducers) {
 		require.NoError(t, sendFirst(t, p, id+1))
@@ -46,7 +46,7 @@ func overdrawProducers(t *testing.T) *Partition {
 }
 
 // sendFirst appends the first batch of a producer.
-func sendFirst(t *testing.T, p *Partition, id uint64) error {
+func sendFirst(t *testing.T, p *Core, id uint64) error {
 	return p.AppendOnce([]storage.Entry{batchOf(t, protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: id})}, false, nil)[0].Err
 }
 
@@ -64,16 +64,16 @@ func TestAClosedProducerFreesItsPlaceInAnOverdraft(t *testing.T) {
 func TestANamedProducerDoesNotEvictAnActiveOne(t *testing.T) {
 	p := overdrawProducers(t)
 	named := protocol.ProducerInit{ProducerID: 1001, Claim: 1}
-	_, err := p.InitProducer(t.Context(), named)
+	_, err := p.producers.Init(t.Context(), named)
 	require.ErrorIs(t, err, protocol.Throttled)
 	require.NoError(t, sendFirst(t, p, 1))
 	require.EqualValues(t, overdrawnProducers, p.log.Written().Offset, "the retry was recognized")
-	_, err = p.InitProducer(t.Context(), protocol.ProducerInit{ProducerID: 2, Claim: 1})
+	_, err = p.producers.Init(t.Context(), protocol.ProducerInit{ProducerID: 2, Claim: 1})
 	require.NoError(t, err, "a known producer needs no new place")
 
 	later := p.rt.Now() + int64(dedupe.Settle)
 	p.rt.Now = func() int64 { return later }
-	_, err = p.InitProducer(t.Context(), named)
+	_, err = p.producers.Init(t.Context(), named)
 	require.NoError(t, err)
-	require.Equal(t, overdrawnProducers, p.Producers())
+	require.Equal(t, overdrawnProducers, p.producers.Len())
 }

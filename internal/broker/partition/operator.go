@@ -19,7 +19,7 @@ import (
 
 // Act executes MESSAGE_RETRY, MESSAGE_DEAD, MESSAGE_PURGE or MESSAGE_CANCEL and waits for the commit. Only the last
 // changes leased messages. The records are those that a queue writes by itself, with the user in their reason.
-func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selection, user string) (report jobwire.Report, err error) {
+func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection, user string) (report jobwire.Report, err error) {
 	log, err := p.served.Ready()
 	if err == nil {
 		err = p.awaitBackfill(ctx, m.Name)
@@ -27,7 +27,7 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	if err != nil {
 		return report, err
 	}
-	if p.Replicated() && p.Barrier(ctx) != nil { // a former leader would report states that are out of date
+	if p.served.Replicated() && p.served.Barrier(ctx) != nil { // a former leader would report states that are out of date
 		return report, seam.ErrNotLeader
 	}
 	if err := p.tracker.CheckNotHeld(m.Offsets); err != nil {
@@ -114,12 +114,12 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 		return report, nil
 	}
 	log.RequestSync()
-	return report, p.WaitDurable(ctx, index)
+	return report, p.served.WaitDurable(ctx, index)
 }
 
 // openForAction takes the state's lock and brings a queue up to date. A job that an operator ends has then replaced the older
 // ones of its key. Reading the keys of a long backlog releases the lock between its steps.
-func (p *Partition) openForAction(ctx context.Context, op protocol.Opcode, name string) (*queueState, error) {
+func (p *Core) openForAction(ctx context.Context, op protocol.Opcode, name string) (*queueState, error) {
 	for {
 		st, err := p.openStateForChange()
 		if err != nil {

@@ -70,7 +70,7 @@ func TestTheLastErrorOfAJobIsReportedAndGoesIntoItsLetter(t *testing.T) {
 func TestAnActionThatCannotApplyIsRefused(t *testing.T) {
 	withRunning(t, func(r *running) {
 		act := func(op protocol.Opcode, queue string) error {
-			_, err := Act(r.Context(), r.peer.p, op, &jobwire.Selection{Name: queue, Offsets: []uint64{0}}, "")
+			_, err := r.peer.p.Act(r.Context(), op, &jobwire.Selection{Name: queue, Offsets: []uint64{0}}, "")
 			return err
 		}
 		r.peer.addQueue(1, protocol.SubscriptionSpec{Name: "q"})
@@ -91,10 +91,10 @@ func TestAPurgeCancelsDelayedMessagesOnlyIfAsked(t *testing.T) {
 			r.delayWithIDs(time.Minute, fmt.Sprint(delayed))
 			before := r.end()
 			unsettled := len(r.unsettled("q"))
-			done, err := Purge(r.Context(), r.p, "q", delayed)
+			done, err := r.p.Purge(r.Context(), "q", delayed)
 			require.NoError(r, err)
 			require.EqualValues(r, unsettled, done.Messages)
-			require.NoError(r, r.p.WaitDurable(r.Context(), done.Index))
+			require.NoError(r, r.p.served.WaitDurable(r.Context(), done.Index))
 			interrupt(r)
 			require.Empty(r, r.unsettled("q"))
 			r.pass(2 * time.Minute)

@@ -36,13 +36,13 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Partition is the state of one partition, built from its log. A standalone broker opens it once. A cluster member
+// Core is the state of one partition, built from its log. A standalone broker opens it once. A cluster member
 // creates a new one for each term in which it leads.
 //
 // Exported methods that broker.Partition also has are documented there in full.
 //
 // Ownership: safe for concurrent use once Open, Lead or Refuse has returned.
-type Partition struct {
+type Core struct {
 	// immutable
 	rt       *Runtime
 	topic    Topic
@@ -91,19 +91,19 @@ type Partition struct {
 }
 
 // Handle is embedded in broker.Partition. It has no exported field or method, so it adds nothing to the public API.
-type Handle struct{ core *Partition }
+type Handle struct{ core *Core }
 
-// HandleOf returns the Handle through which Core reaches p.
-func HandleOf(p *Partition) Handle { return Handle{p} }
+// HandleOf returns the Handle through which Of reaches p.
+func HandleOf(p *Core) Handle { return Handle{p} }
 
-func (h *Handle) unwrap() *Partition { return h.core }
+func (h *Handle) unwrap() *Core { return h.core }
 
-// Core returns the Partition of a *broker.Partition. The compiler reduces the call to one load.
-func Core(p interface{ unwrap() *Partition }) *Partition { return p.unwrap() }
+// Of returns the Core of a *broker.Partition. The compiler reduces the call to one load.
+func Of(p interface{ unwrap() *Core }) *Core { return p.unwrap() }
 
 // New returns partition n of t, not yet opened. Owner epochs of its groups start above ownerEpoch.
-func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
-	p := &Partition{rt: rt, topic: t, number: n, memory: rt.Memory.Open(t.ID(), t.Name())}
+func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Core {
+	p := &Core{rt: rt, topic: t, number: n, memory: rt.Memory.Open(t.ID(), t.Name())}
 	p.served.Scope = env.Scope{Node: rt.Node, Topic: t, Number: n, Memory: p.memory}
 	p.appender = appender.New(&p.served, &rt.Disk, func() { rt.urgent.Put(p) })
 	p.checkpoints = checkpoint.NewSaver(&p.served, p.appender, &rt.checkpointRest, checkpointHost{p})
@@ -137,16 +137,73 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	return p
 }
 
+// Served returns the log with its commit state.
+func (p *Core) Served() *served.Log { return &p.served }
+
+// Reader returns the reader of the partition's messages.
+func (p *Core) Reader() *reading.Reader { return &p.reader }
+
+// Tracker returns the open and aborted transactions.
+func (p *Core) Tracker() *tracker.Tracker { return &p.tracker }
+
+// Groups returns the consumer groups.
+func (p *Core) Groups() *commits.Groups { return &p.groups }
+
+// Producers returns the idempotent producers.
+func (p *Core) Producers() *producers.Table { return &p.producers }
+
+// LeaderAcks returns what acknowledges messages after the leader's flush alone.
+func (p *Core) LeaderAcks() *leaderack.Acks { return p.leaderAcks }
+
+// BacklogLimiter returns what applies max_backlog.
+func (p *Core) BacklogLimiter() *backlog.Limiter { return p.backlog }
+
+// Delays returns the delayed messages.
+func (p *Core) Delays() *delays.Service { return p.delays }
+
+// Cron returns the recurring schedules.
+func (p *Core) Cron() *recurring.Service { return p.cron }
+
+// Jobs returns what finds the status of a job.
+func (p *Core) Jobs() *jobs.Finder { return p.jobs }
+
+// Flows returns the flows of jobs.
+func (p *Core) Flows() *flows.Service { return p.flows }
+
+// LetterReceiver returns the partition as a target of dead letters.
+func (p *Core) LetterReceiver() *letters.Receiver { return p.letterReceiver }
+
+// Transactions returns the partition as a source and a target of transactions.
+func (p *Core) Transactions() *transactions.Service { return p.transactions }
+
+// Coordinator returns a partition of txncall.Topic as a coordinator.
+func (p *Core) Coordinator() *coordinator.Coordinator { return p.coordinator }
+
+// Checkpoints returns what saves checkpoints.
+func (p *Core) Checkpoints() *checkpoint.Saver { return p.checkpoints }
+
+// Retention returns what removes old segments.
+func (p *Core) Retention() *retention.Service { return p.retention }
+
+// Compaction returns what compacts the log.
+func (p *Core) Compaction() *compaction.Service { return p.compaction }
+
+// Memory returns the partition's account in the memory budget.
+func (p *Core) Memory() *budget.Account { return p.memory }
+
+// Intake returns the counts of messages that did not enter the queues.
+func (p *Core) Intake() *meter.Intake { return &p.intake }
+
 // Open serves a standalone partition from log, which was opened with LogOptions(s). The partition owns the log from
 // then on, and closes it on an error.
-func (p *Partition) Open(log *storage.Log, s *catalog.Settings) error {
+func (p *Core) Open(log *storage.Log, s *catalog.Settings) error {
 	w := appender.Standalone(log)
 	p.log = log
 	p.served.Open(log, w, s)
 	p.appender.Start(w)
 	if err := p.restore(log); err != nil {
 		p.log = nil
-		p.Refuse(err)
+		p.served.Refuse(err)
 		p.groups.Drop()
 		p.memory.Close()
 		return errors.Join(err, log.Close())
@@ -154,18 +211,15 @@ func (p *Partition) Open(log *storage.Log, s *catalog.Settings) error {
 	return nil
 }
 
-// Refuse records why a partition that was not opened is not served.
-func (p *Partition) Refuse(why error) { p.served.Refuse(why) }
-
 // Log returns the log, for reading; nil if the partition was never opened.
-func (p *Partition) Log() *storage.Log { return p.log }
+func (p *Core) Log() *storage.Log { return p.log }
 
 // SetSettings applies changed settings, which the topic has already published.
-func (p *Partition) SetSettings(s *catalog.Settings) {
+func (p *Core) SetSettings(s *catalog.Settings) {
 	if p.log == nil {
 		return
 	}
-	if p.Replicated() { // the cluster sets the log's options
+	if p.served.Replicated() { // the cluster sets the log's options
 		p.applyReplicaAck()
 	} else {
 		p.served.SetSettings(s)
@@ -174,22 +228,22 @@ func (p *Partition) SetSettings(s *catalog.Settings) {
 }
 
 // Number is the partition's number in its topic, from 0.
-func (p *Partition) Number() uint32 { return p.number }
+func (p *Core) Number() uint32 { return p.number }
 
 // AwaitVisible parks w until the visible end or the stable offset passes seen, unless it has or never will.
-func (p *Partition) AwaitVisible(w *wait.Waiter, seen storage.End) (parked bool, err error) {
+func (p *Core) AwaitVisible(w *wait.Waiter, seen storage.End) (parked bool, err error) {
 	ok, err := p.served.ParkVisible(w)
 	if !ok || err != nil {
 		return false, err
 	}
-	if now := p.Stable(); now.Index > seen.Index || now.Offset > seen.Offset || p.served.Retired() {
-		return !p.LeaveVisible(w), nil
+	if now := p.tracker.Stable(); now.Index > seen.Index || now.Offset > seen.Offset || p.served.Retired() {
+		return !p.served.LeaveVisible(w), nil
 	}
 	return true, nil
 }
 
 // Retire makes every further request fail with why, and wakes all waiters.
-func (p *Partition) Retire(why error) {
+func (p *Core) Retire(why error) {
 	p.Reject(why)
 	p.memory.Close()
 	p.rt.Maintenance.Forget(p.served.Place())
@@ -198,7 +252,7 @@ func (p *Partition) Retire(why error) {
 }
 
 // endConsumers wakes all waiting consumers.
-func (p *Partition) endConsumers() {
+func (p *Core) endConsumers() {
 	for _, q := range p.listQueues() {
 		q.waiting.End()
 	}
@@ -206,12 +260,12 @@ func (p *Partition) endConsumers() {
 
 // Close flushes a standalone partition, saves a checkpoint and closes the log. Pending acknowledgements complete
 // before the partition is retired. A replicated partition resigns.
-func (p *Partition) Close(why error) error {
+func (p *Core) Close(why error) error {
 	if p.log == nil {
 		p.Retire(why)
 		return nil
 	}
-	if p.Replicated() {
+	if p.served.Replicated() {
 		p.Reject(why)
 		p.Resign()
 		return nil
@@ -219,25 +273,25 @@ func (p *Partition) Close(why error) error {
 	p.compaction.End()
 	var err error
 	if why != code.ErrDeleted && !p.served.MayLackRecords() {
-		err = p.SaveCheckpoint(p.checkpoints.Dirty())
+		err = p.checkpoints.Save(p.checkpoints.Dirty())
 	}
 	err = errors.Join(err, p.log.Close())
 	p.Retire(why)
 	if why == code.ErrDeleted {
 		p.groups.Drop()
 	}
-	if err == nil || errors.Is(err, storage.ErrFailed) || errors.Is(p.Gone(), code.ErrUnavailable) { // a failure was reported when it happened
+	if err == nil || errors.Is(err, storage.ErrFailed) || errors.Is(p.served.Gone(), code.ErrUnavailable) { // a failure was reported when it happened
 		return nil
 	}
 	return p.served.At(err)
 }
 
 // Reject makes new requests fail with why, ahead of Close.
-func (p *Partition) Reject(why error) {
+func (p *Core) Reject(why error) {
 	p.served.Reject(why)
 	p.timer.Arm() // a distant timer would keep the partition in memory
 }
 
 // ContinueFlow makes an unopened partition continue the counters of its predecessor on this node, so that a topic's
 // totals do not fall when leadership moves.
-func (p *Partition) ContinueFlow(from *Partition) { p.appender.Flow = from.appender.Flow }
+func (p *Core) ContinueFlow(from *Core) { p.appender.Flow = from.appender.Flow }

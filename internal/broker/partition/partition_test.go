@@ -41,22 +41,22 @@ func (*plainTopic) SubscriptionName(uint32) string { return "q" }
 func (t *plainTopic) Settings() *catalog.Settings  { return &t.settings }
 
 // openPartition opens a standalone partition in memory. No background loop runs.
-func openPartition(t *testing.T) *Partition { return openPartitionOn(t, vfs.NewMem()) }
+func openPartition(t *testing.T) *Core { return openPartitionOn(t, vfs.NewMem()) }
 
-func openPartitionOn(t *testing.T, disk vfs.FS) *Partition { return openPartitionWith(t, disk, 0, nil) }
+func openPartitionOn(t *testing.T, disk vfs.FS) *Core { return openPartitionWith(t, disk, 0, nil) }
 
-func openPartitionWith(t *testing.T, disk vfs.FS, writeBehind time.Duration, settings protocol.TopicSettings) *Partition {
+func openPartitionWith(t *testing.T, disk vfs.FS, writeBehind time.Duration, settings protocol.TopicSettings) *Core {
 	now := func() int64 { return 1000 }
 	store, err := storage.OpenStore(disk, storage.StoreOptions{Now: now, WriteBehindInterval: writeBehind})
 	require.NoError(t, err)
 	s, err := catalog.SettingsOf(settings, nil)
 	require.NoError(t, err)
 	p := New(NewRuntime(env.Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &plainTopic{settings: s}, 0, 0)
-	log, _, err := store.OpenLog("p", p.LogOptions(&s))
+	log, _, err := store.OpenLog("p", p.served.LogOptions(&s))
 	require.NoError(t, err)
 	require.NoError(t, p.Open(log, &s))
 	t.Cleanup(func() {
-		if p.Gone() == nil {
+		if p.served.Gone() == nil {
 			require.NoError(t, p.Close(code.ErrDeleted))
 		}
 		require.NoError(t, store.Close())
@@ -162,13 +162,13 @@ func bodyOf(st *state) []byte {
 }
 
 // idleState returns the state without its lock, for a test in which nothing else runs.
-func idleState(p *Partition) *state {
+func idleState(p *Core) *state {
 	defer p.state.Unlock()
 	return p.state.Lock()
 }
 
 // damageFrame flushes the log of p, and overwrites a part of the frame at an index.
-func damageFrame(t *testing.T, p *Partition, disk vfs.FS, index uint64) {
+func damageFrame(t *testing.T, p *Core, disk vfs.FS, index uint64) {
 	require.NoError(t, p.log.Sync(t.Context()))
 	frame, err := p.log.ReadFrame(index, nil)
 	require.NoError(t, err)

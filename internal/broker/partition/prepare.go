@@ -9,30 +9,30 @@ import (
 const MaxPreparations = 256
 
 // Preparing runs f, which prepares the log of p, within MaxPreparations.
-func Preparing(p *Partition, f func()) {
+func (p *Core) Preparing(f func()) {
 	p.rt.preparing <- struct{}{}
 	defer func() { <-p.rt.preparing }()
 	f()
 }
 
 // Prepare opens the log or starts a segment, as an append of that size would.
-func Prepare(p *Partition, g storage.Growth) {
-	if _, err := p.DurableIndex(); err == nil { // the partition exists, and this node leads it
-		Preparing(p, func() { _ = p.log.Prepare(g) }) // an append tries again, and reports the error
+func (p *Core) Prepare(g storage.Growth) {
+	if _, err := p.served.DurableIndex(); err == nil { // the partition exists, and this node leads it
+		p.Preparing(func() { _ = p.log.Prepare(g) }) // an append tries again, and reports the error
 	}
 }
 
 // LogIdle reports whether the append of a record would first have to open the log.
-func LogIdle(p *Partition) bool {
+func (p *Core) LogIdle() bool {
 	return p.log != nil && p.log.NeedsPreparation(storage.Growth{}, 0)
 }
 
 // IdleLogs collects partitions that are about to get a record each, so that the flushes which open their logs overlap.
-type IdleLogs []*Partition
+type IdleLogs []*Core
 
 // Add adds p if its log is idle.
-func (l *IdleLogs) Add(p *Partition) {
-	if LogIdle(p) {
+func (l *IdleLogs) Add(p *Core) {
+	if p.LogIdle() {
 		*l = append(*l, p)
 	}
 }
@@ -40,14 +40,14 @@ func (l *IdleLogs) Add(p *Partition) {
 // Open opens the logs. A single one is left to its append.
 func (l IdleLogs) Open() {
 	if len(l) > 1 {
-		parallel.Each(l, MaxPreparations, func(p *Partition) { Prepare(p, storage.Growth{}) })
+		parallel.Each(l, MaxPreparations, func(p *Core) { p.Prepare(storage.Growth{}) })
 	}
 }
 
 // LeaseOpensLog reports whether the consumer has ready messages in a partition whose log is idle.
 func LeaseOpensLog(h *Consumer) bool {
 	p := h.queue.part
-	if !LogIdle(p) {
+	if !p.LogIdle() {
 		return false
 	}
 	st := p.lockState()

@@ -22,7 +22,7 @@ import (
 // coordinated is a partition whose producers' transactions the test coordinates.
 type coordinated struct {
 	*testing.T
-	p         *Partition
+	p         *Core
 	disk      *vfs.Mem
 	serial    uint64
 	sequences map[txn.Producer]uint32
@@ -49,7 +49,7 @@ func (c *coordinated) crash() {
 
 // restart continues from a checkpoint.
 func (c *coordinated) restart() {
-	require.NoError(c, c.p.SaveCheckpoint(true))
+	require.NoError(c, c.p.checkpoints.Save(true))
 	require.NoError(c, c.p.Close(code.ErrDeleted))
 	c.open(c.disk.CrashClean())
 }
@@ -58,7 +58,7 @@ func (c *coordinated) restart() {
 func (c *coordinated) mark(op protocol.ControlOpcode, marker protocol.Frame) uint64 {
 	c.serial++
 	d := txn.Delivery{Source: txn.Source{Topic: 2}, Parcels: []txn.Parcel{{Serial: c.serial, Frames: marker}}}
-	require.NoError(c, c.p.Receive(c.Context(), &d))
+	require.NoError(c, c.p.transactions.Receive(c.Context(), &d))
 	for index := c.p.log.Written().Index; ; index-- {
 		f, err := c.p.log.ReadFrame(index, nil)
 		require.NoError(c, err)
@@ -120,11 +120,11 @@ func TestALostMarkerLeavesTheMessagesOfItsTransactionHidden(t *testing.T) {
 		c.lose(abort)
 
 		for range 2 {
-			require.EqualValues(c, 1, c.p.Stable().Offset, "the later commit does not cover the aborted message")
+			require.EqualValues(c, 1, c.p.tracker.Stable().Offset, "the later commit does not cover the aborted message")
 			open := c.p.tracker.List()
 			require.Len(c, open, 1)
 			require.True(c, txnstate.InDoubt(open[0].Epoch))
-			committed, _ := c.p.Committed("g")
+			committed, _ := c.p.groups.Committed("g")
 			require.Zero(c, committed)
 			require.NoError(c, c.p.groups.CheckStable("g"))
 			c.restart()
@@ -138,7 +138,7 @@ func TestALostRecordAtTheEndOfTheLogPutsAnOpenTransactionInDoubt(t *testing.T) {
 		c.begin(p)
 		c.send(p)
 		c.lose(c.end(txn.End{Producer: p}))
-		require.Zero(c, c.p.Stable().Offset)
+		require.Zero(c, c.p.tracker.Stable().Offset)
 		require.False(c, c.p.tracker.IsOpen(p))
 	})
 }
@@ -151,10 +151,10 @@ func TestMessagesWhoseBeginIsLostStayHiddenUntilTheirTransactionEnds(t *testing.
 		c.send(p)
 		c.sendPlain()
 		c.lose(begin)
-		require.EqualValues(c, 1, c.p.Stable().Offset)
+		require.EqualValues(c, 1, c.p.tracker.Stable().Offset)
 
 		c.end(txn.End{Producer: p})
-		require.EqualValues(c, 3, c.p.Stable().Offset)
+		require.EqualValues(c, 3, c.p.tracker.Stable().Offset)
 		require.True(c, c.p.tracker.Aborted(1))
 	})
 }
@@ -167,7 +167,7 @@ func TestAnOffsetOfATransactionTakesEffectOnlyWithItsCommit(t *testing.T) {
 					p := producerNumber(1)
 					c.sendPlain()
 					c.sendPlain()
-					require.NoError(c, c.p.Commit(c.Context(), "g", 1))
+					require.NoError(c, c.p.groups.Commit(c.Context(), "g", 1))
 					require.ErrorIs(c, c.hold(p, "g", 2), protocol.NoTransaction)
 					c.begin(p)
 					require.NoError(c, c.hold(p, "g", 2))
@@ -182,7 +182,7 @@ func TestAnOffsetOfATransactionTakesEffectOnlyWithItsCommit(t *testing.T) {
 					c.end(txn.End{Producer: p, Commit: commit})
 					interrupt(c)
 					require.NoError(c, c.p.groups.CheckStable("g"))
-					committed, _ := c.p.Committed("g")
+					committed, _ := c.p.groups.Committed("g")
 					require.Equal(c, commit, committed == 2)
 				})
 			})
@@ -201,12 +201,12 @@ func TestALaterCommitSupersedesTheOffsetOfATransaction(t *testing.T) {
 		require.NoError(c, c.hold(first, "by a transaction", 1))
 		require.NoError(c, c.hold(second, "by a transaction", 2))
 		require.NoError(c, c.hold(first, "by a commit", 1))
-		require.NoError(c, c.p.Commit(c.Context(), "by a commit", 2))
+		require.NoError(c, c.p.groups.Commit(c.Context(), "by a commit", 2))
 		c.end(txn.End{Producer: second, Commit: true})
 		c.end(txn.End{Producer: first, Commit: true})
 		for range 2 {
 			for _, group := range []string{"by a transaction", "by a commit"} {
-				committed, _ := c.p.Committed(group)
+				committed, _ := c.p.groups.Committed(group)
 				require.EqualValues(c, 2, committed, group)
 			}
 			c.crash()

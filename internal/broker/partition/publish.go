@@ -17,7 +17,7 @@ import (
 
 // publication is one append of new messages. store lists its stages.
 type publication struct {
-	part   *Partition
+	part   *Core
 	kind   appender.Kind // Messages, Delayed or Letters
 	sync   bool          // the flush starts at once
 	staged bool          // the write may be left to WriteStaged
@@ -117,7 +117,7 @@ func (b *publication) storePlain(entries []storage.Entry) (storage.End, error) {
 			return storage.End{}, err
 		}
 	}
-	if err := p.Unavailable(); err != nil {
+	if err := p.served.Unavailable(); err != nil {
 		return storage.End{}, err
 	}
 	if flagsOf(entries)&protocol.FlagsMarked != 0 {
@@ -134,7 +134,7 @@ func (b *publication) storePlain(entries []storage.Entry) (storage.End, error) {
 // check refuses what can be refused without a lock.
 func (b *publication) check(first *protocol.Run) error {
 	p := b.part
-	if err := p.Unavailable(); err != nil {
+	if err := p.served.Unavailable(); err != nil {
 		return err
 	}
 	if b.kind == appender.Delayed {

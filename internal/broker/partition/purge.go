@@ -25,7 +25,7 @@ type Purged struct {
 // Purge settles the messages of a subscription that are visible and unsettled when it is called, within the scope
 // of ctx. With delayed it first cancels the delayed messages. After an error, done covers the steps that were appended.
 // It is not a method, because the methods of Partition are public API.
-func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done Purged, err error) {
+func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purged, err error) {
 	log, err := p.served.Ready()
 	if err == nil {
 		err = p.awaitBackfill(ctx, name)
@@ -33,7 +33,7 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 	if err != nil {
 		return done, err
 	}
-	if p.Replicated() && p.Barrier(ctx) != nil { // a former leader would find nothing to purge, and a new one too little
+	if p.served.Replicated() && p.served.Barrier(ctx) != nil { // a former leader would find nothing to purge, and a new one too little
 		return done, seam.ErrNotLeader
 	}
 	limit, err := binding.From(ctx).End(p.number)
@@ -45,7 +45,7 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 			return done, err
 		}
 	}
-	end := min(p.Stable().Offset, limit.Offset)
+	end := min(p.tracker.Stable().Offset, limit.Offset)
 	err = p.filters.Await(ctx, name, end)
 	for more := true; more && err == nil; {
 		if err = ctx.Err(); err == nil {
@@ -59,7 +59,7 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 }
 
 // purgeOnce appends one step of a purge, and reports whether messages below end are left.
-func (p *Partition) purgeOnce(ctx context.Context, name string, end uint64, done *Purged) (more bool, err error) {
+func (p *Core) purgeOnce(ctx context.Context, name string, end uint64, done *Purged) (more bool, err error) {
 	st, err := p.openStateForChange()
 	if err != nil {
 		return false, err
@@ -94,7 +94,7 @@ func (st *state) queueNamed(name string) *queueState {
 }
 
 // cancelDelayed cancels the delayed batches up to the ticket last. Those that fire meanwhile are visible when it returns.
-func (p *Partition) cancelDelayed(ctx context.Context, name string, last uint64, done *Purged) (err error) {
+func (p *Core) cancelDelayed(ctx context.Context, name string, last uint64, done *Purged) (err error) {
 	for after := uint64(0); after < last && err == nil; {
 		if err = ctx.Err(); err == nil {
 			after, err = p.cancelOnce(ctx, name, after, last, done)
@@ -104,11 +104,11 @@ func (p *Partition) cancelDelayed(ctx context.Context, name string, last uint64,
 		return err
 	}
 	p.log.RequestSync()
-	return p.WaitDurable(ctx, p.log.Written().Index)
+	return p.served.WaitDurable(ctx, p.log.Written().Index)
 }
 
 // cancelOnce cancels some of the tickets in (after, last], and returns the last one that it has dealt with.
-func (p *Partition) cancelOnce(ctx context.Context, name string, after, last uint64, done *Purged) (uint64, error) {
+func (p *Core) cancelOnce(ctx context.Context, name string, after, last uint64, done *Purged) (uint64, error) {
 	p.timer.Pause() // a ticket that is firing cannot be cancelled
 	defer p.timer.Resume()
 	st, err := p.openStateForChange()

@@ -57,7 +57,7 @@ func (h *Consumer) checkSuspects(quarantine *queue.Isolation) (done func()) {
 }
 
 // CountSuspects returns the suspects that a worker holds or has claimed; none if the partition is not served here.
-func CountSuspects(p *Partition, generation uint32, holder string, consumer uint64) (held queue.Suspects) {
+func (p *Core) CountSuspects(generation uint32, holder string, consumer uint64) (held queue.Suspects) {
 	st, err := p.openServed()
 	if err != nil {
 		return held

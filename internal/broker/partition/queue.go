@@ -24,7 +24,7 @@ import (
 // queueHandle is the part of a queue that needs no lock.
 type queueHandle struct {
 	// immutable
-	part       *Partition
+	part       *Core
 	generation uint32
 	locked     guarded.Ref[state, queueState]
 
@@ -84,7 +84,7 @@ func (h *queueHandle) place() seam.QueuePlace {
 // state.record.
 func (q *queueState) advanceAndExpire(now int64) (seen storage.End) {
 	st := q.state
-	seen = q.part.Stable()
+	seen = q.part.tracker.Stable()
 	q.extend(seen.Offset)
 	q.machine.Mark = q.deadLetterMark()
 	st.record.Generation = q.generation

@@ -150,7 +150,7 @@ func (q *queueState) holdsTooMuch() bool {
 }
 
 // resumeQueues wakes the consumers of queues that have stopped for lack of memory or disk space, in case some is free again.
-func (p *Partition) resumeQueues() {
+func (p *Core) resumeQueues() {
 	var stopped []*queueState
 	st := p.lockState()
 	st.priorities.Prune()
@@ -257,7 +257,7 @@ func (st *state) reportSuspensions() {
 
 // SuspendedRules returns the rules that were suspended at the last maintenance, in no order. It takes no lock, so that
 // health does not wait for a busy partition. The caller must not change the result.
-func SuspendedRules(p *Partition) []SuspendedRule {
+func (p *Core) SuspendedRules() []SuspendedRule {
 	report := p.suspended.Load()
 	if report == nil || env.Age(report.at, p.rt.Clock.Steady()) > suspensionReportLife {
 		return nil

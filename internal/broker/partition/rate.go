@@ -14,7 +14,7 @@ import (
 func (q *queueState) sharesRate() bool {
 	p := q.part
 	return q.limiter.MayShare(q.state.now) && p.topic.Settings().Partitions > 1 &&
-		p.rt.queuePeers.Load() != nil && (!p.Replicated() || p.served.Allows(meta.LevelSharedRates))
+		p.rt.queuePeers.Load() != nil && (!p.served.Replicated() || p.served.Allows(meta.LevelSharedRates))
 }
 
 // drawTokens gets the tokens for a lease of up to credit messages from the lanes that are not skipped.
@@ -98,13 +98,13 @@ func (h *queueHandle) returnTokens(left *rate.Permit) {
 func (h *queueHandle) askBucket(r seam.TokenRequest) (seam.TokenGrant, error) {
 	r.QueuePlace = h.place()
 	if r.Partition == 0 {
-		return GrantTokens(h.part, r)
+		return h.part.GrantTokens(r)
 	}
 	return (*h.part.rt.queuePeers.Load()).Tokens(r)
 }
 
 // GrantTokens answers a request to the bucket of a queue. p is partition 0.
-func GrantTokens(p *Partition, r seam.TokenRequest) (seam.TokenGrant, error) {
+func (p *Core) GrantTokens(r seam.TokenRequest) (seam.TokenGrant, error) {
 	st, err := p.openServed()
 	if err != nil {
 		return seam.TokenGrant{}, err
@@ -166,7 +166,7 @@ func (q *queueState) allowance() int {
 
 // reserveRoom returns how many more tokens the partition may keep.
 func (q *queueState) reserveRoom() int {
-	if !q.part.Replicated() || q.sharesByDemand() { // a reserve would be used out of turn
+	if !q.part.served.Replicated() || q.sharesByDemand() { // a reserve would be used out of turn
 		return 0
 	}
 	return q.limiter.ReserveRoom(q.part.topic.Settings().Partitions)

@@ -19,20 +19,20 @@ func everyMinute(name string) *cronwire.Spec {
 }
 
 func (r *running) putSchedule(spec *cronwire.Spec) cronwire.PutReply {
-	reply, err := r.p.PutCron(r.Context(), spec)
+	reply, err := r.p.cron.Put(r.Context(), spec, "")
 	require.NoError(r, err)
 	return reply
 }
 
 func (r *running) schedule(name string) cronwire.Info {
-	page, err := r.p.Crons(r.Context(), &cronwire.List{Name: name})
+	page, err := r.p.cron.List(r.Context(), &cronwire.List{Name: name})
 	require.NoError(r, err)
 	return page.Items[0]
 }
 
 func (r *running) requireSchedules(want, wantBlocked uint64) {
 	r.Helper()
-	schedules, blocked := r.p.CronCounts()
+	schedules, blocked := r.p.cron.Counts()
 	require.Equal(r, []uint64{want, wantBlocked}, []uint64{schedules, blocked})
 }
 
@@ -73,7 +73,7 @@ func TestAScheduleIsChangedPausedAndDeleted(t *testing.T) {
 		require.Equal(r, "s", same.Info.Spec.Name)
 		require.Equal(r, created, version())
 
-		info, err := r.p.PauseCron(r.Context(), "s", true)
+		info, err := r.p.cron.Pause(r.Context(), "s", true)
 		require.NoError(r, err)
 		require.True(r, info.Paused)
 		interrupt(r)
@@ -81,17 +81,17 @@ func TestAScheduleIsChangedPausedAndDeleted(t *testing.T) {
 		r.pass(150 * time.Second)
 		require.Zero(r, r.end())
 
-		_, err = r.p.PauseCron(r.Context(), "s", false)
+		_, err = r.p.cron.Pause(r.Context(), "s", false)
 		require.NoError(r, err)
 		r.pass(time.Minute)
 		require.Equal(r, 1, r.end())
 
-		require.NoError(r, r.p.DeleteCron(r.Context(), "s"))
+		require.NoError(r, r.p.cron.Delete(r.Context(), "s"))
 		interrupt(r)
 		r.pass(time.Minute)
 		require.Equal(r, 1, r.end())
 		require.Zero(r, version())
-		require.Error(r, r.p.DeleteCron(r.Context(), "s"))
+		require.Error(r, r.p.cron.Delete(r.Context(), "s"))
 		r.requireSchedules(0, 0)
 	})
 }
@@ -132,7 +132,7 @@ func TestAChangeDoesNotDropAnOccurrenceThatIsJustDue(t *testing.T) {
 	withRunning(t, func(r *running) {
 		r.putSchedule(everyMinute("s"))
 		r.clockStep.Store(int64(time.Minute)) // the timer has not noticed yet
-		_, err := r.p.PauseCron(r.Context(), "s", true)
+		_, err := r.p.cron.Pause(r.Context(), "s", true)
 		require.NoError(r, err)
 		r.pass(time.Second)
 		require.Equal(r, 1, r.end())
@@ -151,7 +151,7 @@ func occurrences(t *testing.T, numbers ...uint64) (frames []byte) {
 
 func TestAPartitionDropsTheOccurrencesThatItAlreadyHas(t *testing.T) {
 	withInterruptions(t, func(r *running, interrupt func(*running)) {
-		send := func(frames []byte) error { return r.p.AppendOccurrences(r.Context(), frames) }
+		send := func(frames []byte) error { return r.p.cron.AppendOccurrences(r.Context(), frames) }
 		require.NoError(r, send(occurrences(r.T, 1, 2)))
 		r.requireDurable()
 		interrupt(r)
@@ -207,13 +207,13 @@ func TestSchedulesBeyondALimitAreRefused(t *testing.T) {
 		put := func(name string, size int) error {
 			spec := everyMinute(name)
 			spec.Value = strings.Repeat("v", size)
-			_, err := r.p.PutCron(r.Context(), spec)
+			_, err := r.p.cron.Put(r.Context(), spec, "")
 			return err
 		}
-		_, err := r.p.PutCron(r.Context(), &cronwire.Spec{Name: "s", Expression: "never"})
+		_, err := r.p.cron.Put(r.Context(), &cronwire.Spec{Name: "s", Expression: "never"}, "")
 		require.ErrorIs(r, err, protocol.BadRequest)
 		require.ErrorIs(r, put("s", 8192), protocol.TooLarge)
-		_, err = r.p.Crons(r.Context(), &cronwire.List{Times: cronwire.MaxTimes + 1})
+		_, err = r.p.cron.List(r.Context(), &cronwire.List{Times: cronwire.MaxTimes + 1})
 		require.ErrorIs(r, err, protocol.TooLarge)
 
 		r.p.rt.Memory.SetLimit(budget.OverdraftFloor)
@@ -223,7 +223,7 @@ func TestSchedulesBeyondALimitAreRefused(t *testing.T) {
 			require.Less(r, accepted, 100, "schedules take no memory")
 		}
 		require.ErrorIs(r, err, protocol.Quota)
-		page, err := r.p.Crons(r.Context(), &cronwire.List{After: "first"})
+		page, err := r.p.cron.List(r.Context(), &cronwire.List{After: "first"})
 		require.NoError(r, err)
 		require.NotEmpty(r, page.Items)
 		r.requireSchedules(uint64(accepted), 0)
@@ -234,7 +234,7 @@ func TestProducersDoNotStarveAScheduleAtTheBacklogLimit(t *testing.T) {
 	withRunning(t, func(r *running) {
 		r.addQueue(1, protocol.SubscriptionSpec{Name: "q"})
 		r.publish("a")
-		send := func(n uint64) error { return r.p.AppendOccurrences(r.Context(), occurrences(r.T, n)) }
+		send := func(n uint64) error { return r.p.cron.AppendOccurrences(r.Context(), occurrences(r.T, n)) }
 		require.Error(r, send(1))
 		require.Error(r, send(1))
 

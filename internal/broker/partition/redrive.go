@@ -33,7 +33,7 @@ func (st *state) checkRedriven(runs []storage.Entry) error {
 		}
 	}
 	for _, q := range st.queues { // so that an idle queue does not collect ranges to skip
-		q.extend(p.Visible().Offset)
+		q.extend(p.served.Visible().Offset)
 	}
 	return p.rt.RaiseFormat()
 }
@@ -46,7 +46,7 @@ func (q *queueState) requestRedriveSearch() {
 }
 
 // stepRedriveSearches does one step for each queue that has redriven jobs to check, and reports whether there was any.
-func stepRedriveSearches(p *Partition) (more bool, err error) {
+func (p *Core) stepRedriveSearches() (more bool, err error) {
 	for _, q := range p.listQueues() {
 		s, err := q.currentRedriveSearch()
 		if err != nil {

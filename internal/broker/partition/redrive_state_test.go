@@ -11,14 +11,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func addQueue(t *testing.T, p *Partition, generation uint32, name string) {
+func addQueue(t *testing.T, p *Core, generation uint32, name string) {
 	_, err := p.ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: generation,
 		Spec: protocol.SubscriptionSpec{Name: name}})
 	require.NoError(t, err)
 }
 
 // openWithDeadSteps returns a partition whose queue of generation 1 has dead steps. Their fingerprints are their offsets.
-func openWithDeadSteps(t *testing.T, count uint64) *Partition {
+func openWithDeadSteps(t *testing.T, count uint64) *Core {
 	p := openPartition(t)
 	addQueue(t, p, 1, "q")
 	st := p.lockState()
@@ -41,7 +41,7 @@ func TestDeadStepsAreForgottenWhenTheyOverdrawTheBudget(t *testing.T) {
 	p.rt.Memory.SetLimit(overdrawnBudget)
 	for _, left := range []int{count / 2, flows.KeptDeadSteps, flows.KeptDeadSteps} {
 		p.shrink()
-		require.NoError(t, Inspect(p).Rebuild())
+		require.NoError(t, p.Inspect().Rebuild())
 		table := idleState(p).queues[1].flows.Batches
 		require.Equal(t, left, table.DeadSteps())
 		require.True(t, table.HasDied(count-1), "the newest")

@@ -38,7 +38,7 @@ func (st *state) noteDeadSteps() {
 }
 
 // forgetDeadSteps is flows.Queue.ForgetDeadSteps for all queues.
-func forgetDeadSteps(p *Partition) {
+func (p *Core) forgetDeadSteps() {
 	if !p.flows.HasDeadSteps.Load() {
 		return
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -36,7 +37,7 @@ func (r *running) findings() (kinds []health.Kind) {
 func TestATransactionCommitsItsInputOnce(t *testing.T) {
 	withInterruptions(t, func(r *running, interrupt func(*running)) {
 		transact := func(sequence, from, to uint64) error {
-			return r.p.Transact(r.Context(), r.forward(sequence, txn.Input{Name: "g", From: from, To: to}), nil)
+			return r.p.transactions.Transact(r.Context(), r.forward(sequence, txn.Input{Name: "g", From: from, To: to}), nil)
 		}
 		r.publish("a", "b", "c")
 		require.NoError(r, transact(1, 0, 2))
@@ -48,9 +49,9 @@ func TestATransactionCommitsItsInputOnce(t *testing.T) {
 		require.EqualValues(r, 1, r.p.rt.Counts.TransactionRepeats.Load())
 		require.ErrorIs(r, transact(2, 1, 3), protocol.OutOfSequence)
 		require.ErrorIs(r, transact(2, 2, 4), code.ErrCommitBeyondEnd)
-		require.ErrorIs(r, r.p.Transact(r.Context(), r.forward(2, txn.Input{}), protocol.Quota), protocol.Quota)
-		require.ErrorIs(r, r.p.Commit(r.Context(), "g", 1), protocol.OutOfSequence, "a delayed commit would undo the transaction")
-		committed, _ := r.p.Committed("g")
+		require.ErrorIs(r, r.p.transactions.Transact(r.Context(), r.forward(2, txn.Input{}), protocol.Quota), protocol.Quota)
+		require.ErrorIs(r, r.p.groups.Commit(r.Context(), "g", 1), protocol.OutOfSequence, "a delayed commit would undo the transaction")
+		committed, _ := r.p.groups.Committed("g")
 		require.EqualValues(r, 2, committed)
 		require.Equal(r, 1, r.peer.end())
 	})
@@ -61,10 +62,10 @@ func TestATransactionNeedsTheLeaseOfTheJobThatItAcks(t *testing.T) {
 		r.addQueue(1, protocol.SubscriptionSpec{Name: "q"})
 		r.publish("a", "b")
 		g := r.join(1, ConsumerOptions{}).take()
-		require.ErrorIs(r, r.p.Transact(r.Context(), r.forward(1, acking("other", g)), nil), protocol.UnknownSubscription)
-		require.NoError(r, r.p.Transact(r.Context(), r.forward(1, acking("q", g)), nil))
+		require.ErrorIs(r, r.p.transactions.Transact(r.Context(), r.forward(1, acking("other", g)), nil), protocol.UnknownSubscription)
+		require.NoError(r, r.p.transactions.Transact(r.Context(), r.forward(1, acking("q", g)), nil))
 		interrupt(r)
-		require.ErrorIs(r, r.p.Transact(r.Context(), r.forward(2, acking("q", g)), nil), protocol.LeaseLost)
+		require.ErrorIs(r, r.p.transactions.Transact(r.Context(), r.forward(2, acking("q", g)), nil), protocol.LeaseLost)
 		require.Equal(r, []int{1}, r.unsettled("q"))
 		require.Equal(r, protocol.StateAcked, r.lookUp(0, atOffset(0)).State)
 		require.Equal(r, 1, r.peer.end())
@@ -74,12 +75,12 @@ func TestATransactionNeedsTheLeaseOfTheJobThatItAcks(t *testing.T) {
 func TestTheMessagesOfADecidedTransactionOutlastAnOutageOfTheirTarget(t *testing.T) {
 	withInterruptions(t, func(r *running, interrupt func(*running)) {
 		r.beginOutage(protocol.NoSpace)
-		require.NoError(r, r.p.Transact(r.Context(), r.forward(1, txn.Input{}), nil))
+		require.NoError(r, r.p.transactions.Transact(r.Context(), r.forward(1, txn.Input{}), nil))
 		interrupt(r)
-		require.EqualValues(r, 1, r.p.PendingTransactions())
+		require.EqualValues(r, 1, r.p.transactions.Pending())
 		require.Positive(r, r.p.rt.Relays.PendingBytes())
 		require.Positive(r, r.p.rt.Counts.RelayErrors.Load())
-		require.ErrorIs(r, r.p.Transact(r.Context(), r.forward(2, txn.Input{}), nil), protocol.Throttled)
+		require.ErrorIs(r, r.p.transactions.Transact(r.Context(), r.forward(2, txn.Input{}), nil), protocol.Throttled)
 		require.Empty(r, r.findings())
 		r.pass(time.Minute)
 		require.Equal(r, []health.Kind{health.Undelivered}, r.findings())
@@ -88,7 +89,7 @@ func TestTheMessagesOfADecidedTransactionOutlastAnOutageOfTheirTarget(t *testing
 		interrupt(r.peer)
 		interrupt(r)
 		require.Equal(r, 1, r.peer.end())
-		require.Zero(r, r.p.PendingTransactions())
+		require.Zero(r, r.p.transactions.Pending())
 		require.Zero(r, r.p.rt.Relays.PendingBytes())
 		require.Empty(r, r.findings())
 	})
@@ -97,9 +98,9 @@ func TestTheMessagesOfADecidedTransactionOutlastAnOutageOfTheirTarget(t *testing
 func TestTheMessagesForADeletedTargetAreDropped(t *testing.T) {
 	withRunning(t, func(r *running) {
 		r.beginOutage(transactions.ErrTargetDeleted)
-		require.NoError(r, r.p.Transact(r.Context(), r.forward(1, txn.Input{}), nil))
+		require.NoError(r, r.p.transactions.Transact(r.Context(), r.forward(1, txn.Input{}), nil))
 		synctest.Wait()
-		require.Zero(r, r.p.PendingTransactions())
+		require.Zero(r, r.p.transactions.Pending())
 		require.EqualValues(r, 1, r.p.rt.Counts.SharesDropped.Load())
 	})
 }
@@ -109,16 +110,16 @@ func TestTheDeletionOfATopicWaitsForItsTransactionsAndRefusesNewOnes(t *testing.
 		hold := func() *txn.Target {
 			ctx, cancel := context.WithTimeout(r.Context(), time.Second)
 			defer cancel()
-			return r.p.HoldTransactions(ctx)
+			return r.p.transactions.Hold(ctx)
 		}
 		r.beginOutage(protocol.NoQuorum)
-		require.NoError(r, r.p.Transact(r.Context(), r.forward(1, txn.Input{}), nil))
+		require.NoError(r, r.p.transactions.Transact(r.Context(), r.forward(1, txn.Input{}), nil))
 		require.Equal(r, new(r.peer.target()), hold())
 		r.endOutage()
 		require.Nil(r, hold())
-		require.ErrorIs(r, r.p.Transact(r.Context(), r.forward(2, txn.Input{}), nil), protocol.Throttled)
-		r.p.ReleaseTransactions()
-		require.NoError(r, r.p.Transact(r.Context(), r.forward(2, txn.Input{}), nil))
+		require.ErrorIs(r, r.p.transactions.Transact(r.Context(), r.forward(2, txn.Input{}), nil), protocol.Throttled)
+		r.p.transactions.Release()
+		require.NoError(r, r.p.transactions.Transact(r.Context(), r.forward(2, txn.Input{}), nil))
 	})
 }
 
@@ -132,7 +133,7 @@ func TestATargetStoresEachPartOfAMixedDeliveryOnce(t *testing.T) {
 			{Serial: 3, Frames: delayed.Run.Bytes},
 		}}
 		for range 2 {
-			require.NoError(r, r.p.Receive(r.Context(), &d))
+			require.NoError(r, r.p.transactions.Receive(r.Context(), &d))
 			r.requireDurable()
 			interrupt(r)
 		}
@@ -153,8 +154,8 @@ func TestAShareIsCheckedBeforeItsTransactionIsDecided(t *testing.T) {
 		run, err := r.p.CheckShare(batchOf(r.T, protocol.Prelude{Flags: protocol.FlagProducer}).Run.Bytes)
 		require.NoError(r, err)
 		r.addQueue(1, protocol.SubscriptionSpec{Name: "q"})
-		require.NoError(r, r.p.Admits(run))
+		require.NoError(r, r.p.Admits(run, backlog.ShareSource{}))
 		r.publish("fills the backlog")
-		require.Error(r, r.p.Admits(run))
+		require.Error(r, r.p.Admits(run, backlog.ShareSource{}))
 	}, protocol.Setting{ID: protocol.SettingMaxBacklog, Value: 1})
 }

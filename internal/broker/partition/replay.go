@@ -20,7 +20,7 @@ import (
 var errRecord = errors.New("cannot apply the record")
 
 // restore builds offsets, producers, queues and delays from the checkpoint and the log after it.
-func (p *Partition) restore(log *storage.Log) error {
+func (p *Core) restore(log *storage.Log) error {
 	index, body, err := log.LoadCheckpoint()
 	if err != nil {
 		return err
@@ -87,14 +87,14 @@ func (p *Partition) restore(log *storage.Log) error {
 func (st *state) finishReplay() {
 	p := st.part
 	p.served.Hide(min(st.trim.Start, p.log.Visible().Offset))
-	if p.Replicated() && st.trim != (protocol.TrimRecord{}) {
+	if p.served.Replicated() && st.trim != (protocol.TrimRecord{}) {
 		p.retention.TrimPending.Store(true)
 	}
 	for _, q := range st.queues {
 		if q.backfill == nil {
-			q.filter.Advance(p.Start())
+			q.filter.Advance(p.served.Start())
 			q.cover(p.log.Visible())
-			q.machine.Trim(p.Start())
+			q.machine.Trim(p.served.Start())
 			q.startScanner()
 		} else {
 			p.rt.backfills.Put(p)

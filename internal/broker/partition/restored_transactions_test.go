@@ -14,7 +14,7 @@ import (
 // mark stores markers as a coordinator's relay does. Serials must rise.
 func (r *running) mark(serial uint64, marker protocol.Frame) {
 	d := txn.Delivery{Source: txn.Source{Topic: 9}, Parcels: []txn.Parcel{{Serial: serial, Frames: marker}}}
-	require.NoError(r, r.p.Receive(r.Context(), &d))
+	require.NoError(r, r.p.transactions.Receive(r.Context(), &d))
 }
 
 func TestARestoredPartitionGetsTheMarkersThatWereOnTheirWay(t *testing.T) {

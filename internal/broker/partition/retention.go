@@ -8,22 +8,13 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
 	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
-	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Retention returns what removes the partition's old segments.
-func Retention(p *Partition) *retention.Service { return p.retention }
-
-// Trim is retention.Service.Trim for the whole log.
-func (p *Partition) Trim(to protocol.Position, look bool) (protocol.CleanupItem, error) {
-	return p.retention.Trim(to, binding.Unlimited, look)
-}
-
 // Held reports what keeps retention from removing segments, or nil.
-func (p *Partition) Held() *protocol.PartitionHold {
+func (p *Core) Held() *protocol.PartitionHold {
 	if h := p.retention.Held(); h != nil {
 		return &h.PartitionHold
 	}
@@ -31,7 +22,7 @@ func (p *Partition) Held() *protocol.PartitionHold {
 }
 
 // Holds yields what holds back the partition's retention, and then what holds back its compaction. It takes no lock.
-func Holds(p *Partition) iter.Seq[*retention.Hold] {
+func (p *Core) Holds() iter.Seq[*retention.Hold] {
 	return func(yield func(*retention.Hold) bool) {
 		for _, h := range [...]*retention.Hold{p.retention.Held(), p.compaction.Held()} {
 			if h != nil && !yield(h) {
@@ -42,7 +33,7 @@ func Holds(p *Partition) iter.Seq[*retention.Hold] {
 }
 
 // retentionHost is the retention.Host of a partition. Its retention.Locked is the state.
-type retentionHost struct{ *Partition }
+type retentionHost struct{ *Core }
 
 func (p retentionHost) Lock() retention.Locked                   { return p.lockState() }
 func (p retentionHost) Open() (retention.Locked, error)          { return p.openState() }
@@ -53,8 +44,11 @@ func (p retentionHost) TryLock(wait func() bool) (retention.Locked, bool) {
 	return st, st != nil
 }
 
+func (p retentionHost) HoldCompaction() (release func()) { return p.compaction.Hold() }
+func (p retentionHost) Cleanup() protocol.CleanupItem    { return p.compaction.Cleanup() }
+
 func (p retentionHost) CompleteSubscriptions() error {
-	return p.topic.CompleteSubscriptions(p.Partition)
+	return p.topic.CompleteSubscriptions(p.Core)
 }
 
 func (p retentionHost) FlowHops(ctx context.Context, jobs []jobwire.Link) ([]flowwalk.Hop, error) {
@@ -120,7 +114,7 @@ func (p retentionHost) Trimmed(cause retention.Cause) {
 		return
 	}
 	for _, q := range st.queues {
-		q.trimTo(p.Start()) // it may have been created meanwhile
+		q.trimTo(p.served.Start()) // it may have been created meanwhile
 		if cause == retention.ByTrim {
 			p.rt.Counts.ExpiredTrim.Add(q.uncounted)
 		} else if q.uncounted > 0 {
@@ -163,7 +157,7 @@ func (st *state) Consumers(generation uint32) uint32 {
 func (st *state) CatchUp(generation uint32, stop uint64) (complete bool) {
 	q := st.queues[generation]
 	q.extend(st.part.log.Visible().Offset)
-	return q.backfill == nil && q.filter.Limit() >= min(stop, st.part.Stable().Offset)
+	return q.backfill == nil && q.filter.Limit() >= min(stop, st.part.tracker.Stable().Offset)
 }
 
 func (st *state) MayHaveFlows() bool            { return st.transactions.Used() }

@@ -36,7 +36,7 @@ const idRetention = 2 * time.Hour
 // running is a standalone partition with its timers, relays and schedules, in virtual time.
 type running struct {
 	*testing.T
-	p     *Partition
+	p     *Core
 	disk  *vfs.Mem
 	topic *runningTopic
 	stop  func() // ends the background loops
@@ -57,16 +57,16 @@ type runningTopic struct {
 	schema  *schema.Schema
 }
 
-func (t *runningTopic) ID() uint64                           { return t.id }
-func (t *runningTopic) Name() string                         { return fmt.Sprint("topic", t.id) }
-func (t *runningTopic) Schema() *schema.Schema               { return t.schema }
-func (*runningTopic) PartitionCount() uint32                 { return 1 }
-func (*runningTopic) MayHaveTransactions() bool              { return true }
-func (*runningTopic) ShareMark(uint32) string                { return "" }
-func (*runningTopic) DeadLetterMark(string, uint32) uint64   { return 0 }
-func (*runningTopic) FilterOutdated(uint32, string) bool     { return false }
-func (*runningTopic) CompleteSubscriptions(*Partition) error { return nil }
-func (t *runningTopic) Level() meta.Level                    { return t.heldFor - 1 }
+func (t *runningTopic) ID() uint64                         { return t.id }
+func (t *runningTopic) Name() string                       { return fmt.Sprint("topic", t.id) }
+func (t *runningTopic) Schema() *schema.Schema             { return t.schema }
+func (*runningTopic) PartitionCount() uint32               { return 1 }
+func (*runningTopic) MayHaveTransactions() bool            { return true }
+func (*runningTopic) ShareMark(uint32) string              { return "" }
+func (*runningTopic) DeadLetterMark(string, uint32) uint64 { return 0 }
+func (*runningTopic) FilterOutdated(uint32, string) bool   { return false }
+func (*runningTopic) CompleteSubscriptions(*Core) error    { return nil }
+func (t *runningTopic) Level() meta.Level                  { return t.heldFor - 1 }
 
 func (t *runningTopic) RequireLevel(feature meta.Level) error {
 	if feature > t.Level() {
@@ -79,7 +79,7 @@ func (t *runningTopic) AppendOccurrences(ctx context.Context, _ uint32, frames [
 	if err := t.r.outage.Load(); err != nil {
 		return *err
 	}
-	return t.r.p.AppendOccurrences(ctx, frames)
+	return t.r.p.cron.AppendOccurrences(ctx, frames)
 }
 
 func (t *runningTopic) DeadLetterTopic(context.Context, string) (letters.Topic, error) {
@@ -100,15 +100,15 @@ func (l peerLetters) ID() uint64    { return l.r.topic.id }
 func (peerLetters) Partitions() int { return 1 }
 
 func (l peerLetters) End(context.Context, uint32) (uint64, error) {
-	return l.r.p.Visible().Offset, nil
+	return l.r.p.served.Visible().Offset, nil
 }
 
 func (l peerLetters) Find(ctx context.Context, _ uint32, q *letters.LetterQuery) ([]uint64, error) {
-	return l.r.p.FindLetters(ctx, q)
+	return l.r.p.letterReceiver.Find(ctx, q)
 }
 
 func (l peerLetters) Append(ctx context.Context, _ uint32, q *letters.LetterQuery, frames []byte) (bool, error) {
-	return l.r.p.AppendLetters(ctx, q, frames)
+	return l.r.p.letterReceiver.Append(ctx, q, frames)
 }
 
 // withRunning runs a test with a partition that has a peer.
@@ -153,7 +153,7 @@ func (r *running) open() error {
 		IDRetention:     func() time.Duration { return idRetention },
 		Held:            func() (partitions, bytes uint64) { return 0, 0 }})
 	p := New(rt, r.topic, 0, 0)
-	log, _, err := store.OpenLog("p", p.LogOptions(&r.topic.settings))
+	log, _, err := store.OpenLog("p", p.served.LogOptions(&r.topic.settings))
 	require.NoError(r, err)
 	if err := p.Open(log, &r.topic.settings); err != nil {
 		require.NoError(r, store.Close())
@@ -182,7 +182,7 @@ func (r *running) relay(ctx context.Context, _ txn.Target, d *txn.Delivery) erro
 	if err := r.outage.Load(); err != nil {
 		return *err
 	}
-	return r.peer.p.Receive(ctx, d)
+	return r.peer.p.transactions.Receive(ctx, d)
 }
 
 // kill stops the broker without a new checkpoint.
@@ -202,7 +202,7 @@ func (r *running) crash() {
 // restart continues from a checkpoint.
 func (r *running) restart() {
 	synctest.Wait()
-	require.NoError(r, r.p.SaveCheckpoint(true))
+	require.NoError(r, r.p.checkpoints.Save(true))
 	r.crash()
 }
 
@@ -262,7 +262,7 @@ func (r *running) unsettled(queue string) (offsets []int) {
 
 // act applies an operator's action to messages of a queue.
 func (r *running) act(op protocol.Opcode, queue string, offsets ...uint64) []jobwire.Item {
-	report, err := Act(r.Context(), r.p, op, &jobwire.Selection{Name: queue, Offsets: offsets}, "admin")
+	report, err := r.p.Act(r.Context(), op, &jobwire.Selection{Name: queue, Offsets: offsets}, "admin")
 	require.NoError(r, err)
 	synctest.Wait()
 	return report.Items

@@ -42,8 +42,8 @@ type Runtime struct {
 	Compactor   *compaction.Compactor
 	Filters     *filters.Workers
 
-	backfills  *wait.Pool[*Partition] // partitions that may have a queue to backfill
-	urgent     *wait.Pool[*Partition]
+	backfills  *wait.Pool[*Core] // partitions that may have a queue to backfill
+	urgent     *wait.Pool[*Core]
 	preparing  chan struct{}                   // a semaphore of MaxPreparations
 	queuePeers atomic.Pointer[seam.QueuePeers] // nil = each partition decides alone
 
@@ -54,14 +54,14 @@ type Runtime struct {
 // NewRuntime returns a Runtime without partitions.
 func NewRuntime(c env.Config) *Runtime {
 	node := env.NewNode(c)
-	return &Runtime{Node: node, Compactor: compaction.NewCompactor(), urgent: wait.NewPool[*Partition](),
+	return &Runtime{Node: node, Compactor: compaction.NewCompactor(), urgent: wait.NewPool[*Core](),
 		Groups:      commits.Node{Node: node},
 		Timers:      timers.NewScheduler(node),
 		Cron:        recurring.NewPublisher(),
 		Filters:     filters.NewWorkers(),
 		preparing:   make(chan struct{}, MaxPreparations),
 		Relays:      transactions.NewRelays(),
-		backfills:   wait.NewPool[*Partition](),
+		backfills:   wait.NewPool[*Core](),
 		DeadLetters: letters.NewMover()}
 }
 
@@ -79,13 +79,13 @@ type Topic interface {
 	LetterFate(ctx context.Context, name string, d jobs.Death) (jobs.LetterFate, error)
 	// FlowHops calls jobs.Finder.FindHops on the partition of some jobs, which may belong to another topic.
 	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]flowwalk.Hop, error)
-	// AppendOccurrences calls Partition.AppendOccurrences on partition n of this topic.
+	// AppendOccurrences calls recurring.Service.AppendOccurrences on partition n of this topic.
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
 	// FilterOutdated reports whether the cluster's metadata may have another filter for a subscription. It takes no lock.
 	FilterOutdated(generation uint32, filter string) bool
 	// CompleteSubscriptions gives p the subscriptions that it missed while it was read-only.
-	CompleteSubscriptions(p *Partition) error
+	CompleteSubscriptions(p *Core) error
 }
 
 // ValidationLimit is the size of the budget that p's validations count against.
-func ValidationLimit(p *Partition) int64 { return p.rt.Validation.Limit() }
+func (p *Core) ValidationLimit() int64 { return p.rt.Validation.Limit() }

@@ -56,7 +56,7 @@ func TestASchemaRefusesARunAndNamesItsFirstViolations(t *testing.T) {
 		require.Zero(r, r.end())
 		require.NoError(r, r.store(withValues(r.T, false, "1", "")), "a tombstone has no value to check")
 
-		_, err := r.p.PutCron(r.Context(), everyMinute("s"))
+		_, err := r.p.cron.Put(r.Context(), everyMinute("s"), "")
 		require.ErrorIs(r, err, protocol.SchemaViolation)
 		r.requireSchedules(0, 0)
 	})

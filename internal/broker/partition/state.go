@@ -34,7 +34,7 @@ import (
 // ahead of the log, and it is then rebuilt.
 type state struct {
 	// immutable
-	part     *Partition
+	part     *Core
 	outcomes *env.Outcomes   // of all partitions
 	meters   *metrics.Meters // may be nil
 

@@ -28,10 +28,10 @@ func (s *shortage) setAside(err error) error {
 }
 
 // step ends leases, readies retries and fires delayed messages that are due.
-func (p *Partition) step(now int64, pace *schedule.Pace) (more bool, err error) {
+func (p *Core) step(now int64, pace *schedule.Pace) (more bool, err error) {
 	var short shortage
 	ready, more, err := p.endLeases(now, &short)
-	p.WakeTail(false) // for callbacks
+	p.served.WakeTail(false) // for callbacks
 	for _, q := range ready {
 		q.refresh(true)
 	}
@@ -56,7 +56,7 @@ func (p *Partition) step(now int64, pace *schedule.Pace) (more bool, err error) 
 }
 
 // endLeases processes the lease and retry timers that are due, and lists the queues that then have ready messages.
-func (p *Partition) endLeases(now int64, short *shortage) (ready []*queueHandle, more bool, err error) {
+func (p *Core) endLeases(now int64, short *shortage) (ready []*queueHandle, more bool, err error) {
 	st, err := p.openStateForChange()
 	if err != nil {
 		return nil, false, err

@@ -12,7 +12,7 @@ import (
 )
 
 // ApplySubscription appends and applies a SUBSCRIPTION record.
-func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error) {
+func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error) {
 	st, err := p.openServed()
 	if err != nil {
 		return 0, err
@@ -104,23 +104,23 @@ func (st *state) newQueue(r *protocol.SubscriptionRecord) *queueState {
 
 // StartFrom resolves the start of a subscription that was created earlier, at created. Positions relative to the end
 // refer to the end at that time.
-func (p *Partition) StartFrom(from protocol.Position, created uint64) (uint64, error) {
+func (p *Core) StartFrom(from protocol.Position, created uint64) (uint64, error) {
 	switch from.Kind {
 	case protocol.PositionEnd, protocol.PositionLast:
-		then, err := p.Resolve(protocol.Position{Kind: protocol.PositionTime, Value: created})
+		then, err := p.reader.Stretch(false).Resolve(protocol.Position{Kind: protocol.PositionTime, Value: created})
 		if err != nil || from.Kind == protocol.PositionEnd {
 			return then, err
 		}
-		return p.reader.Last(from.Value, min(then, p.Start()), then), nil
+		return p.reader.Last(from.Value, min(then, p.served.Start()), then), nil
 	case protocol.PositionOffset:
-		return min(max(from.Value, p.Start()), p.Visible().Offset), nil
+		return min(max(from.Value, p.served.Start()), p.served.Visible().Offset), nil
 	}
-	return p.Resolve(from)
+	return p.reader.Stretch(false).Resolve(from)
 }
 
 // QueueInfo describes a subscription in this partition, and adds the numbers of its consumers to seen.
-func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info protocol.SubscriptionPartition, ok bool) {
-	if p.Unavailable() != nil {
+func (p *Core) QueueInfo(generation uint32, seen map[uint64]int) (info protocol.SubscriptionPartition, ok bool) {
+	if p.served.Unavailable() != nil {
 		return info, false
 	}
 	p.filters.Refresh(filters.Numbered(generation))
@@ -134,7 +134,7 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 		st.Unlock()
 		return info, false
 	}
-	end, ready := max(p.Stable().Offset, p.Start()), false
+	end, ready := max(p.tracker.Stable().Offset, p.served.Start()), false
 	q.extend(end)
 	if err = st.probe(); err == nil { // otherwise expiries are recorded later
 		now := p.rt.Now()
@@ -152,8 +152,8 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 }
 
 // Peek lists a subscription's unsettled messages.
-func (p *Partition) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error) {
-	err = p.Unavailable()
+func (p *Core) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error) {
+	err = p.served.Unavailable()
 	if err == nil {
 		err = p.awaitBackfill(context.Background(), m.Name)
 	}
@@ -191,7 +191,7 @@ func (p *Partition) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error)
 
 // Subscriptions returns a creation record for each queue, the generations known to have been removed, and the
 // highest generation that the log has seen.
-func (p *Partition) Subscriptions() (live map[uint32]protocol.SubscriptionRecord, removed []uint32, newest uint32) {
+func (p *Core) Subscriptions() (live map[uint32]protocol.SubscriptionRecord, removed []uint32, newest uint32) {
 	st := p.lockState()
 	defer st.Unlock()
 	live = make(map[uint32]protocol.SubscriptionRecord, len(st.queues))

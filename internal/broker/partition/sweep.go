@@ -30,7 +30,7 @@ type expiredRange struct {
 }
 
 // sweepQueues sweeps the queues that match. The caller passes each result to queueState.applySweep.
-func (p *Partition) sweepQueues(match func(*queueState) bool) map[*queueState]*sweep {
+func (p *Core) sweepQueues(match func(*queueState) bool) map[*queueState]*sweep {
 	var sweeps map[*queueState]*sweep
 	st := p.lockState()
 	for _, q := range st.queues {
@@ -50,7 +50,7 @@ func (p *Partition) sweepQueues(match func(*queueState) bool) map[*queueState]*s
 }
 
 // sweepQueue is sweepQueues for one generation, at a cost that does not grow with the number of queues.
-func (p *Partition) sweepQueue(generation uint32) map[*queueState]*sweep {
+func (p *Core) sweepQueue(generation uint32) map[*queueState]*sweep {
 	var s sweep
 	st := p.lockState()
 	q := st.queues[generation]
@@ -71,7 +71,7 @@ func (q *queueState) neededSweep() sweep {
 	if q.backfill != nil {
 		return sweep{}
 	}
-	s := sweep{from: q.machine.Floor(), to: q.part.Stable().Offset, expiries: q.state.expires && !q.part.log.ClockAhead()}
+	s := sweep{from: q.machine.Floor(), to: q.part.tracker.Stable().Offset, expiries: q.state.expires && !q.part.log.ClockAhead()}
 	s.to = min(s.to, q.filter.Limit())
 	s.sweepEpoch = q.state.sweepEpoch
 	if !s.expiries {
@@ -123,7 +123,7 @@ func (q *queueState) applySweep(s *sweep, now int64) {
 
 // forgetSweeps makes the queues look for gaps again. Compaction removes unsettled messages of share groups, also where
 // a sweep has been, and a sweep records no gap under a lease.
-func (p *Partition) forgetSweeps() {
+func (p *Core) forgetSweeps() {
 	st := p.lockState()
 	defer st.Unlock()
 	st.sweepEpoch++
@@ -134,7 +134,7 @@ func (p *Partition) forgetSweeps() {
 
 // NoticeCompacted reports whether compaction has removed one of the granted messages before end. The caller then
 // releases the grants, and the next lease skips the missing messages.
-func NoticeCompacted(p *Partition, grants []protocol.Grant, end uint64) bool {
+func (p *Core) NoticeCompacted(grants []protocol.Grant, end uint64) bool {
 	found := p.compacted(grants, end)
 	if found {
 		p.forgetSweeps()
@@ -143,7 +143,7 @@ func NoticeCompacted(p *Partition, grants []protocol.Grant, end uint64) bool {
 }
 
 // compacted is NoticeCompacted without its effect. A message that cannot be read counts as present.
-func (p *Partition) compacted(grants []protocol.Grant, end uint64) bool {
+func (p *Core) compacted(grants []protocol.Grant, end uint64) bool {
 	log, err := p.served.Ready()
 	if err != nil {
 		return false

@@ -7,7 +7,7 @@ import (
 
 // Lead serves a replicated partition for the term of w. The log stays the caller's. epoch is the log epoch from the
 // cluster's metadata.
-func (p *Partition) Lead(log *storage.Log, w seam.Writer, epoch uint32) error {
+func (p *Core) Lead(log *storage.Log, w seam.Writer, epoch uint32) error {
 	p.log = log
 	p.served.Lead(log, w, epoch)
 	p.appender.Start(w)
@@ -28,14 +28,14 @@ func (p *Partition) Lead(log *storage.Log, w seam.Writer, epoch uint32) error {
 }
 
 // Resign retires a replicated partition. When it returns, nothing changes the log's files any more.
-func (p *Partition) Resign() {
+func (p *Core) Resign() {
 	p.Retire(seam.ErrNotLeader)
 	p.compaction.End()
 	p.served.AfterFileChanges(p.groups.Drop)
 }
 
 // onCommit wakes the waiters that the commit index has reached, or all of them when the term has ended.
-func (p *Partition) onCommit() {
+func (p *Core) onCommit() {
 	if !p.served.WakeCommitted() {
 		p.Retire(seam.ErrNotLeader)
 	}

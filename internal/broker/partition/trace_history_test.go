@@ -24,7 +24,7 @@ func TestATraceTellsWhatEachQueueDidWithAMessage(t *testing.T) {
 		r.addQueue(1, protocol.SubscriptionSpec{Name: "q"})
 		r.addQueue(2, protocol.SubscriptionSpec{Name: "other"})
 		r.publish("a")
-		require.NoError(r, r.p.Transact(r.Context(), r.forward(1, acking("q", r.join(1, ConsumerOptions{}).take())), nil))
+		require.NoError(r, r.p.transactions.Transact(r.Context(), r.forward(1, acking("q", r.join(1, ConsumerOptions{}).take())), nil))
 		r.join(2, ConsumerOptions{}).finish(protocol.SettleNack, "failed")
 		interrupt(r)
 		want := []protocol.TraceEventKind{protocol.TracePublished, protocol.TraceDelivered, protocol.TraceAcked,

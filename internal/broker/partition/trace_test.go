@@ -11,7 +11,7 @@ import (
 )
 
 // tracePages follows a trace to its end. It returns the offsets or tickets of the events of one kind on each page.
-func tracePages(t *testing.T, p *Partition, m protocol.Trace, kind protocol.TraceEventKind) (pages [][]uint64) {
+func tracePages(t *testing.T, p *Core, m protocol.Trace, kind protocol.TraceEventKind) (pages [][]uint64) {
 	for more := true; more; {
 		reply, err := p.Trace(t.Context(), &m)
 		require.NoError(t, err)

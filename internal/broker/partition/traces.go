@@ -12,16 +12,12 @@ import (
 )
 
 // Trace reports what happened to messages.
-func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (protocol.TraceReply, error) {
-	return traces.Trace(ctx, &p.served, traceHost{p}, m)
+func (p *Core) Trace(ctx context.Context, m *protocol.Trace) (protocol.TraceReply, error) {
+	return traces.Trace(ctx, &p.reader, traceHost{p}, m)
 }
 
 // traceHost implements traces.Host.
-type traceHost struct{ *Partition }
-
-func (p traceHost) Aborted(offset uint64) bool       { return p.tracker.Aborted(offset) }
-func (p traceHost) SkipAborted(offset uint64) uint64 { return p.tracker.SkipAborted(offset) }
-func (p traceHost) ReadableEnd() uint64              { return p.Stretch(false).End() }
+type traceHost struct{ *Core }
 
 func (p traceHost) EachNewestTicket(ctx context.Context, count int, bytes int64, take func(schedule.Ticket) bool) error {
 	st, err := p.openServed()

@@ -1,8 +1,6 @@
 package partition
 
 import (
-	"context"
-
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/coordinator"
@@ -16,20 +14,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Transactions returns the partition as a source and a target of transactions.
-func Transactions(p *Partition) *transactions.Service { return p.transactions }
-
-// CoordinatorOf returns a partition of txncall.Topic as a coordinator.
-func CoordinatorOf(p *Partition) *coordinator.Coordinator { return p.coordinator }
-
 // transactionHost is the transactions.Host of a partition. Its transactions.Locked is the state.
-type transactionHost struct{ p *Partition }
+type transactionHost struct{ p *Core }
 
 func (h transactionHost) OpenServed() (transactions.Locked, error) { return h.p.openServed() }
 func (h transactionHost) Lock() transactions.Locked                { return h.p.lockState() }
 
 // coordinatorHost is the coordinator.Host of a partition. Its coordinator.Locked is the state.
-type coordinatorHost struct{ p *Partition }
+type coordinatorHost struct{ p *Core }
 
 func (h coordinatorHost) OpenServed() (coordinator.Locked, error) { return h.p.openServed() }
 func (h coordinatorHost) Lock() coordinator.Locked                { return h.p.lockState() }
@@ -41,7 +33,7 @@ func (st *state) MarkDirty()                           { st.saved.Dirty = true }
 
 func (st *state) ExtendQueues() {
 	for _, q := range st.queues {
-		q.extend(st.part.Visible().Offset)
+		q.extend(st.part.served.Visible().Offset)
 	}
 }
 
@@ -116,13 +108,10 @@ func (q ackedQueue) Unlock() {
 	q.refresh(ready)
 }
 
-// Admits is AdmitsFrom for a publisher. It is part of the released API.
-func (p *Partition) Admits(run protocol.Run) error { return AdmitsFrom(p, run, backlog.ShareSource{}) }
-
-// AdmitsFrom reports why the partition would refuse a share now. The source asks before it decides, because a target
+// Admits reports why the partition would refuse a share now. The source asks before it decides, because a target
 // cannot refuse afterwards.
-func AdmitsFrom(p *Partition, run protocol.Run, source backlog.ShareSource) error {
-	if err := p.Unwritable(); err != nil {
+func (p *Core) Admits(run protocol.Run, source backlog.ShareSource) error {
+	if err := p.served.Unwritable(); err != nil {
 		return err
 	}
 	if err := p.backlog.CheckShare(source); err != nil {
@@ -141,7 +130,7 @@ func AdmitsFrom(p *Partition, run protocol.Run, source backlog.ShareSource) erro
 
 // CheckShare verifies the frames of a share against the settings and the schema of the partition's topic. It also works
 // on a node that does not lead the partition.
-func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
+func (p *Core) CheckShare(frames []byte) (protocol.Run, error) {
 	run, err := txn.Verify(frames, p.topic.Settings().MaxMessageBytes)
 	if err == nil && run.Flags&protocol.FlagDeliverAt != 0 {
 		err = logread.EachFrame(frames, func(f protocol.Frame) error {
@@ -161,29 +150,3 @@ func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
 	}
 	return run, p.schema.CheckNew(frames)
 }
-
-// Transact is transactions.Service.Transact.
-func (p *Partition) Transact(ctx context.Context, m *txn.Request, refusal error) error {
-	return p.transactions.Transact(ctx, m, refusal)
-}
-
-// Receive is transactions.Service.Receive.
-func (p *Partition) Receive(ctx context.Context, d *txn.Delivery) error {
-	return p.transactions.Receive(ctx, d)
-}
-
-// PruneMarks is transactions.Service.PruneMarks.
-func (p *Partition) PruneMarks(deleted func(ids map[uint64]bool) map[uint64]bool) {
-	p.transactions.PruneMarks(deleted)
-}
-
-// PendingTransactions is transactions.Service.Pending.
-func (p *Partition) PendingTransactions() uint64 { return p.transactions.Pending() }
-
-// HoldTransactions is transactions.Service.Hold.
-func (p *Partition) HoldTransactions(ctx context.Context) (waiting *txn.Target) {
-	return p.transactions.Hold(ctx)
-}
-
-// ReleaseTransactions is transactions.Service.Release.
-func (p *Partition) ReleaseTransactions() { p.transactions.Release() }

@@ -97,7 +97,7 @@ func TestALetterThatATransactionRedrivesLeavesBothTwins(t *testing.T) {
 		r.addTwins(protocol.SubscriptionSpec{})
 		r.requireInBothTwins(0, 1, 2)
 		g := r.join(lettersGeneration, ConsumerOptions{}).take()
-		require.NoError(r, r.p.Transact(r.Context(), r.forward(1, acking(queuesettings.DeadLetterQueue, g)), nil))
+		require.NoError(r, r.p.transactions.Transact(r.Context(), r.forward(1, acking(queuesettings.DeadLetterQueue, g)), nil))
 		r.requireInBothTwins(1, 2)
 	})
 }

@@ -83,7 +83,7 @@ func (p peers) localTokens(r seam.TokenRequest) (seam.TokenGrant, error) {
 	if len(parts) == 0 {
 		return seam.TokenGrant{}, &protocol.Error{Code: protocol.UnknownTopic, Detail: r.Topic}
 	}
-	return partition.GrantTokens(partition.Core(parts[0]), r)
+	return partition.Of(parts[0]).GrantTokens(r)
 }
 
 // Suspects implements seam.QueuePeers. It leaves out partitions that have no leader, or one of an older release.
@@ -113,7 +113,7 @@ func (p peers) Suspects(q seam.SuspectQuery) queue.Suspects {
 func (p peers) localSuspects(q seam.SuspectQuery) (sum queue.Suspects) {
 	for _, part := range p.partitions(q.QueuePlace) {
 		if part.Number() != q.Partition {
-			sum = sum.Plus(partition.CountSuspects(partition.Core(part), q.Generation, string(q.Holder), q.Consumer))
+			sum = sum.Plus(partition.Of(part).CountSuspects(q.Generation, string(q.Holder), q.Consumer))
 		}
 	}
 	return sum

@@ -29,7 +29,7 @@ var _ = serve(protocol.OpBind, func(c *call, m *binding.Request) (Reply, error) 
 	_ = parallel.Errors(m.Missing(s), concurrentEnds, func(n uint32) error {
 		p, err := c.partition(n)
 		if err == nil {
-			s.Ends[n], err = partition.End(c.ctx, partition.Core(p))
+			s.Ends[n], err = partition.Of(p).End(c.ctx)
 		}
 		return err
 	}) // the end stays unknown, and the request itself reports the partition's failure
@@ -77,11 +77,11 @@ func (c *call) currentVersion(m *binding.Request, t *broker.Topic) (uint64, erro
 		history, _ := seam.Of(c.Broker).Schema(c.key)
 		return history.Fingerprint(), nil
 	case binding.Schedule:
-		p, err := t.Cron()
+		schedules, err := schedulesOf(t)
 		if err != nil {
 			return binding.Any, err
 		}
-		return partition.Cron(p).Version(c.ctx, name)
+		return schedules.Version(c.ctx, name)
 	case binding.Group:
 		return c.groupVersion(name, c.key)
 	}

@@ -86,18 +86,18 @@ func (c *call) trim(p *broker.Partition, to protocol.Position, preview, exact bo
 	if err != nil {
 		return it, cmp.Or(p.Unavailable(), err)
 	}
-	it, err = partition.Retention(partition.Core(p)).Trim(to, end, preview)
+	it, err = partition.Of(p).Retention().Trim(to, end, preview)
 	if err != nil {
 		return it, err
 	}
 	switch {
 	case exact:
-		err = partition.Retention(partition.Core(p)).HideBefore(c.ctx, min(to.Value, end.Offset))
+		err = partition.Of(p).Retention().HideBefore(c.ctx, min(to.Value, end.Offset))
 		it.Start = p.Start()
 	case to.Kind == protocol.PositionEnd && it.Start < end.Offset && end.Offset < p.Visible().Offset && c.RequireLevel(meta.LevelExactTrims) == nil:
 		// Newer messages keep the last segment, but the older ones in it must still go.
 		if !preview {
-			err = partition.Retention(partition.Core(p)).HideBefore(c.ctx, end.Offset)
+			err = partition.Of(p).Retention().HideBefore(c.ctx, end.Offset)
 		}
 		it.Records += end.Offset - it.Start
 		it.Start = end.Offset

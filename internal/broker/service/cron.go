@@ -1,19 +1,29 @@
 package service
 
 import (
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// cronPartition returns the partition that stores the recurring schedules of the request's topic.
-func (c *call) cronPartition() (*partition.Partition, error) {
+// schedules returns the recurring schedules of the request's topic.
+func (c *call) schedules() (*recurring.Service, error) {
 	t, err := c.topic()
 	if err != nil {
 		return nil, err
 	}
-	return t.Cron()
+	return schedulesOf(t)
+}
+
+func schedulesOf(t *broker.Topic) (*recurring.Service, error) {
+	p, err := t.Partition(recurring.Partition)
+	if err != nil {
+		return nil, err
+	}
+	return partition.Of(p).Cron(), nil
 }
 
 // presentCron removes a schedule's message unless the user may read the topic, and its owner unless the request asks
@@ -30,11 +40,11 @@ func (c *call) presentCron(info *cronwire.Info) {
 }
 
 var _ = serve(protocol.OpCronPut, func(c *call, m *cronwire.Spec) (Reply, error) {
-	p, err := c.cronPartition()
+	schedules, err := c.schedules()
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.Cron(p).Put(c.ctx, m, c.user())
+	reply, err := schedules.Put(c.ctx, m, c.user())
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -43,11 +53,11 @@ var _ = serve(protocol.OpCronPut, func(c *call, m *cronwire.Spec) (Reply, error)
 })
 
 var _ = serve(protocol.OpCronList, func(c *call, m *cronwire.List) (Reply, error) {
-	p, err := c.cronPartition()
+	schedules, err := c.schedules()
 	if err != nil {
 		return nil, err
 	}
-	page, err := p.Crons(c.ctx, m)
+	page, err := schedules.List(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -58,11 +68,11 @@ var _ = serve(protocol.OpCronList, func(c *call, m *cronwire.List) (Reply, error
 })
 
 var _ = serve(protocol.OpCronPause, func(c *call, m *cronwire.Pause) (Reply, error) {
-	p, err := c.cronPartition()
+	schedules, err := c.schedules()
 	if err != nil {
 		return nil, err
 	}
-	info, err := p.PauseCron(c.ctx, m.Name, m.Paused)
+	info, err := schedules.Pause(c.ctx, m.Name, m.Paused)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -71,9 +81,9 @@ var _ = serve(protocol.OpCronPause, func(c *call, m *cronwire.Pause) (Reply, err
 })
 
 var _ = serve(protocol.OpCronDelete, func(c *call, m *cronwire.Delete) (Reply, error) {
-	p, err := c.cronPartition()
+	schedules, err := c.schedules()
 	if err != nil {
 		return nil, err
 	}
-	return nil, Interrupted(c.ctx, p.DeleteCron(c.ctx, m.Name))
+	return nil, Interrupted(c.ctx, schedules.Delete(c.ctx, m.Name))
 })

@@ -131,7 +131,7 @@ var _ = serve(protocol.OpCommitted, func(c *call, m *protocol.Committed) (Reply,
 	for _, n := range m.Partitions {
 		p, err := t.Partition(n)
 		if err == nil && c.flags&txn.CommittedStable != 0 {
-			err = partition.Groups(partition.Core(p)).CheckStable(m.Group)
+			err = partition.Of(p).Groups().CheckStable(m.Group)
 		}
 		if err != nil {
 			return nil, err

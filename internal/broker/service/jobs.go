@@ -8,7 +8,7 @@ import (
 )
 
 // jobPartition returns the partition of a queue and the ID of its topic.
-func (c *call) jobPartition(q jobwire.Queue) (*partition.Partition, uint64, error) {
+func (c *call) jobPartition(q jobwire.Queue) (*partition.Core, uint64, error) {
 	if err := protocol.ValidGroup(q.Name); err != nil {
 		return nil, 0, err
 	}
@@ -23,7 +23,7 @@ func (c *call) jobPartition(q jobwire.Queue) (*partition.Partition, uint64, erro
 	if err != nil {
 		return nil, 0, err
 	}
-	return partition.Core(p), t.ID(), nil
+	return partition.Of(p), t.ID(), nil
 }
 
 var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, error) {
@@ -31,7 +31,7 @@ var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, err
 	if err != nil {
 		return nil, err
 	}
-	status, err := partition.Jobs(p).Status(c.ctx, m)
+	status, err := p.Jobs().Status(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -44,7 +44,7 @@ var _ = serve(protocol.OpJobLookup, func(c *call, m *jobwire.Lookups) (Reply, er
 	if err != nil {
 		return nil, err
 	}
-	found, err := partition.Jobs(p).LookUp(c.ctx, m)
+	found, err := p.Jobs().LookUp(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -59,7 +59,7 @@ var _ = serve(protocol.OpJobWatch, func(c *call, m *jobwire.Watch) (Reply, error
 	if err != nil {
 		return nil, err
 	}
-	changes, err := partition.Jobs(p).Watch(c.ctx, m)
+	changes, err := p.Jobs().Watch(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -71,7 +71,7 @@ var _ = serve(protocol.OpJobFind, func(c *call, m *jobwire.Find) (Reply, error) 
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.Jobs(p).FindStep(c.ctx, m)
+	reply, err := p.Jobs().FindStep(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -83,7 +83,7 @@ var _ = serve(protocol.OpJobParts, func(c *call, m *jobwire.Parts) (Reply, error
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.Jobs(p).ListParts(c.ctx, m)
+	reply, err := p.Jobs().ListParts(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -95,7 +95,7 @@ var _ = serve(protocol.OpJobResult, func(c *call, m *jobwire.ResultRead) (Reply,
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.Jobs(p).ReadResult(c.ctx, m)
+	reply, err := p.Jobs().ReadResult(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -107,7 +107,7 @@ var _ = serve(protocol.OpJobFlows, func(c *call, m *flow.List) (Reply, error) {
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.Jobs(p).ListFlows(c.ctx, m.Queue, m.After, int(m.Limit))
+	reply, err := p.Jobs().ListFlows(c.ctx, m.Queue, m.After, int(m.Limit))
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}

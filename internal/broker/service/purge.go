@@ -20,7 +20,7 @@ var _ = serve(protocol.OpSubscriptionPurge, func(c *call, m *protocol.Subscripti
 	}
 	done, errs := make([]partition.Purged, len(parts)), make([]error, len(parts))
 	for i, p := range parts {
-		done[i], errs[i] = partition.Purge(c.ctx, partition.Core(p), m.Name, c.flags&protocol.PurgeDelayed != 0)
+		done[i], errs[i] = partition.Of(p).Purge(c.ctx, m.Name, c.flags&protocol.PurgeDelayed != 0)
 	}
 	if len(parts) == 1 && errs[0] != nil && done[0].Index == 0 {
 		return nil, Interrupted(c.ctx, errs[0])
@@ -30,7 +30,7 @@ var _ = serve(protocol.OpSubscriptionPurge, func(c *call, m *protocol.Subscripti
 		it := protocol.CleanupItem{Partition: p.Number()}
 		var uncommitted error
 		if done[i].Index != 0 {
-			uncommitted = partition.Core(p).WaitDurable(c.ctx, done[i].Index)
+			uncommitted = partition.Of(p).Served().WaitDurable(c.ctx, done[i].Index)
 		}
 		if uncommitted == nil {
 			it.Records = done[i].Messages

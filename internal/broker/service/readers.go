@@ -16,15 +16,15 @@ var _ = serve(protocol.OpOtherReaders, func(c *call, m *jobwire.OtherReaders) (R
 		return nil, err
 	}
 	var readers jobwire.Readers
-	core := partition.Core(p)
+	core := partition.Of(p)
 	subscriptions, _, _ := core.Subscriptions()
 	for _, s := range subscriptions {
 		if name := s.Spec.Name; name != m.Name && name != queuesettings.DeadLetterQueue {
 			readers.Subscription = max(readers.Subscription, name)
 		}
 	}
-	for _, entry := range core.Groups() {
-		if core.Knows(entry.Group()) {
+	for _, entry := range core.Groups().Entries() {
+		if core.Groups().Knows(entry.Group()) {
 			readers.Group = max(readers.Group, entry.Group())
 		}
 	}

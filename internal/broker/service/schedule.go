@@ -37,7 +37,7 @@ var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicke
 		if err := c.RequireLevel(meta.LevelFreeIDs); err != nil {
 			return nil, err
 		}
-		cancel = partition.Core(p).CancelAndFreeIDs
+		cancel = partition.Of(p).Delays().CancelAndFreeIDs
 	}
 	done, err := cancel(c.ctx, m.Index)
 	if err != nil {
@@ -54,7 +54,7 @@ func (c *call) cancelOne(p *broker.Partition, m *protocol.ScheduleTicket) (Reply
 	if err := c.RequireLevel(meta.LevelJobControl); err != nil {
 		return nil, err
 	}
-	done, err := partition.Delays(partition.Core(p)).CancelOne(c.ctx, m.Index, m.Due)
+	done, err := partition.Of(p).Delays().CancelOne(c.ctx, m.Index, m.Due)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -101,7 +101,7 @@ var _ = serve(protocol.OpSchedulePeek, func(c *call, m *jobwire.DelayedPeek) (Re
 	if err != nil {
 		return nil, err
 	}
-	page, err := partition.Delays(partition.Core(p)).Peek(c.ctx, m, c.may(protocol.RightRead, access.ResourceTopic, c.key))
+	page, err := partition.Of(p).Delays().Peek(c.ctx, m, c.may(protocol.RightRead, access.ResourceTopic, c.key))
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -113,7 +113,7 @@ var _ = serve(protocol.OpScheduleRead, func(c *call, m *jobwire.DelayedRead) (Re
 	if err != nil {
 		return nil, err
 	}
-	page, err := partition.Delays(partition.Core(p)).Read(c.ctx, m)
+	page, err := partition.Of(p).Delays().Read(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}

@@ -135,7 +135,7 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 // stretch returns the range that an OFFSETS request refers to. It ends at the stable offset, unless the request has one of
 // the given flags.
 func (c *call) stretch(p *broker.Partition, uncommitted uint16) reading.Stretch {
-	stretch := partition.Core(p).Stretch(c.flags&protocol.OffsetsHistory != 0)
+	stretch := partition.Of(p).Reader().Stretch(c.flags&protocol.OffsetsHistory != 0)
 	if c.flags&uncommitted != 0 {
 		return reading.Uncommitted(stretch)
 	}
@@ -147,5 +147,5 @@ var _ = serve(protocol.OpRecordTimes, func(c *call, m *recordtime.Request) (Repl
 	if err != nil {
 		return nil, err
 	}
-	return partition.Reader(partition.Core(p)).RecordTimes(m)
+	return partition.Of(p).Reader().RecordTimes(m)
 })

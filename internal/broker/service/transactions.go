@@ -85,13 +85,13 @@ var _ = serve(protocol.OpProducerList, func(c *call, m *txncall.ListProducers) (
 	if err != nil {
 		return nil, err
 	}
-	all := slices.DeleteFunc(partition.Producers(partition.Core(p)).States(), func(s producers.State) bool {
+	all := slices.DeleteFunc(partition.Of(p).Producers().States(), func(s producers.State) bool {
 		return s.ID < m.From || m.OpenOnly && s.Transaction == nil
 	})
 	slices.SortFunc(all, func(a, b producers.State) int {
 		return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Epoch, b.Epoch))
 	})
-	page, size := &txncall.Producers{Aborted: partition.Tracker(partition.Core(p)).CountAborted(m.CountFrom, m.CountTo)}, 0
+	page, size := &txncall.Producers{Aborted: partition.Of(p).Tracker().CountAborted(m.CountFrom, m.CountTo)}, 0
 	for i, s := range all {
 		if size > producerPageBytes && s.ID != all[i-1].ID {
 			page.Next = s.ID

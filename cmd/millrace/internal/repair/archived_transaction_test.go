@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	states "github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -99,7 +100,7 @@ func TestArchiveWithoutTheEndOfATransactionLeavesItInDoubt(t *testing.T) {
 			require.NoError(t, err)
 			_, err = tx.Send(t.Context(), client.Message{Topic: "t", Value: []byte("m")})
 			require.NoError(t, err)
-			require.NoError(t, states.Core(partitionOf(t, b.Broker)).Log().Seal())
+			require.NoError(t, states.Of(partitionOf(t, b.Broker)).Log().Seal())
 			if commits {
 				require.NoError(t, tx.Commit(t.Context()))
 			} else {
@@ -116,10 +117,10 @@ func TestArchiveWithoutTheEndOfATransactionLeavesItInDoubt(t *testing.T) {
 		require.GreaterOrEqual(t, len(archived), 3)
 		delete(f, archived[2])
 		part := partitionOf(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = f.disk(t) }}).Broker)
-		open := states.Tracker(states.Core(part)).List()
+		open := states.Of(part).Tracker().List()
 		require.Len(t, open, 1)
 		require.True(t, txnstate.InDoubt(open[0].Epoch))
-		require.EqualValues(t, 1, states.Core(part).Stable().Offset)
+		require.EqualValues(t, 1, states.Of(part).Tracker().Stable().Offset)
 	})
 }
 
@@ -204,7 +205,7 @@ func TestUnreadableArchiveNeitherStopsTheLogNorRevealsAbortedMessages(t *testing
 		require.ErrorContains(t, err, "which messages before offset 2 were aborted")
 		require.Empty(t, values)
 
-		require.NoError(t, states.Core(partitionOf(t, b.Broker)).SaveCheckpoint(true))
+		require.NoError(t, states.Of(partitionOf(t, b.Broker)).Checkpoints().Save(true))
 		b.Restart(false)
 		values, err = valuesOf(t, b.Client(), client.IncludeDeleted())
 		require.NoError(t, err)
@@ -223,13 +224,13 @@ func TestTrimmedTransactionStaysOpenAfterTheLossOfAllCheckpoints(t *testing.T) {
 		require.NoError(t, err)
 		tx, err := p.Begin(t.Context())
 		require.NoError(t, err)
-		core := states.Core(partitionOf(t, b.Broker))
+		core := states.Of(partitionOf(t, b.Broker))
 		for range 2 {
 			_, err = tx.Send(t.Context(), client.Message{Topic: "t", Value: []byte("open")})
 			require.NoError(t, err)
 			require.NoError(t, core.Log().Seal())
 		}
-		_, err = core.Trim(protocol.At(1), false)
+		_, err = core.Retention().Trim(protocol.At(1), binding.Unlimited, false)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, core.Log().Start())
 		b.Stop()

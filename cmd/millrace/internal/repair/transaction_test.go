@@ -33,7 +33,7 @@ func transactionLog(t *testing.T, script string) files {
 	_, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
 	require.NoError(t, err)
 	p := partitionOf(t, b)
-	core := states.Core(p)
+	core := states.Of(p)
 	var damaged []uint64
 	var sequence uint32
 	for serial, step := range script {
@@ -56,7 +56,7 @@ func transactionLog(t *testing.T, script string) files {
 		default:
 			marker = (&txn.End{Producer: transactional, Commit: step == 'c' || step == 'L'}).Frame()
 		}
-		require.NoError(t, core.Receive(t.Context(), &txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{{Serial: uint64(serial + 1), Frames: marker}}}))
+		require.NoError(t, core.Transactions().Receive(t.Context(), &txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{{Serial: uint64(serial + 1), Frames: marker}}}))
 		if step == 'B' || step == 'A' || step == 'L' {
 			damaged = append(damaged, core.Log().Written().Index)
 		}
@@ -82,7 +82,7 @@ func transactionLog(t *testing.T, script string) files {
 
 // committed returns the offsets that a reader of committed messages gets.
 func committed(t *testing.T, p *broker.Partition) (offsets []uint64) {
-	from := states.Core(p).Stretch(false)
+	from := states.Of(p).Reader().Stretch(false)
 	c, err := from.Seek(0)
 	require.NoError(t, err)
 	for {
@@ -132,9 +132,9 @@ func TestRepairNeverGuessesAnOutcome(t *testing.T) {
 			p := partitionOf(t, b)
 			require.Equal(t, tc.before, committed(t, p))
 			var firsts []uint64
-			for _, open := range states.Tracker(states.Core(p)).List() {
+			for _, open := range states.Of(p).Tracker().List() {
 				firsts = append(firsts, open.First)
-				require.NoError(t, states.Transactions(states.Core(p)).EndTransaction(t.Context(), txn.End{Producer: open.Producer, NextEpoch: open.Epoch}))
+				require.NoError(t, states.Of(p).Transactions().EndTransaction(t.Context(), txn.End{Producer: open.Producer, NextEpoch: open.Epoch}))
 			}
 			require.Equal(t, tc.open, firsts)
 			require.Equal(t, tc.after, committed(t, p))

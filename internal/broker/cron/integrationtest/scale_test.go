@@ -75,17 +75,17 @@ func TestSchedulesCountAgainstTheMemoryBudget(t *testing.T) {
 		putUsers(t, c, 100)
 		topic, err := b.Broker.Topic("jobs")
 		require.NoError(t, err)
-		core := partition.Core(topic.Partitions()[0])
-		held := partition.Memory(core).Bytes(budget.Schedules)
+		core := partition.Of(topic.Partitions()[0])
+		held := core.Memory().Bytes(budget.Schedules)
 		require.InDelta(t, 80_000, held, 20_000)
 
-		partition.Inspect(core).Budget().SetLimit(held)
+		core.Inspect().Budget().SetLimit(held)
 		_, err = c.PutCron(t.Context(), userSchedule(100))
 		require.ErrorIs(t, err, protocol.Quota)
 		require.ErrorContains(t, err, "delete unused schedules")
 		put(t, c, client.Cron{Name: userSchedule(0).Name, Expression: "@daily"}) // it is smaller
 		require.NoError(t, c.DeleteCron(t.Context(), "jobs", userSchedule(1).Name))
-		require.Less(t, partition.Memory(core).Bytes(budget.Schedules), held-500)
+		require.Less(t, core.Memory().Bytes(budget.Schedules), held-500)
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -18,20 +19,20 @@ import (
 // cappedPartition has no reader, and room for one message. The test is the coordinator of its transactions.
 type cappedPartition struct {
 	*testing.T
-	core   *partition.Partition
+	core   *partition.Core
 	serial uint64
 }
 
 func newCappedPartition(t *testing.T) *cappedPartition {
 	topic, err := testenv.Start(t).Broker.Create("t", protocol.TopicSettings{{ID: protocol.SettingMaxBacklog, Value: 1}})
 	require.NoError(t, err)
-	return &cappedPartition{T: t, core: partition.Core(topic.Partitions()[0])}
+	return &cappedPartition{T: t, core: partition.Of(topic.Partitions()[0])}
 }
 
 func (c *cappedPartition) mark(marker protocol.Frame) {
 	c.serial++
 	d := txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{{Serial: c.serial, Frames: marker}}}
-	require.NoError(c, c.core.Receive(c.Context(), &d))
+	require.NoError(c, c.core.Transactions().Receive(c.Context(), &d))
 }
 
 func (c *cappedPartition) begin(epoch uint16, timeout time.Duration) txn.Producer {
@@ -75,7 +76,7 @@ func TestATransactionIsAdmittedToAFullBacklogBeforeItTimesOut(t *testing.T) {
 			first := c.begin(0, time.Hour)
 			require.NoError(t, c.sendFirst(first))
 			c.mark((&txn.End{Producer: first, Commit: true}).Frame())
-			require.ErrorContains(t, c.core.CheckBacklog(), "must join its group")
+			require.ErrorContains(t, c.core.BacklogLimiter().CheckShare(backlog.ShareSource{}), "must join its group")
 			require.Equal(t, admitted, c.admittedSoon(timeout))
 		})
 	}

@@ -37,7 +37,7 @@ func TestStoredChunksOpenWhole(t *testing.T) {
 		s.producer, err = s.cl.NewProducer()
 		require.NoError(s, err)
 
-		require.Equal(s, 1, s.part().Producers(), "those that have closed are forgotten")
+		require.Equal(s, 1, s.part().Producers().Len(), "those that have closed are forgotten")
 		require.Equal(s, fixtureIDs, s.publishIDs(0, fixtureIDs), "known IDs")
 		cancelled := s.send(client.Message{ID: "cancelled", Delay: time.Hour})
 		require.True(s, cancelled.Duplicate && cancelled.Cancelled)

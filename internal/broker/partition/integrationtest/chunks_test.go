@@ -86,10 +86,10 @@ func (s *chunkSite) leader() *clustertest.Node {
 	return s.Leader("t", 0)
 }
 
-func (s *chunkSite) part() *partition.Partition {
+func (s *chunkSite) part() *partition.Core {
 	topic, err := s.leader().Broker.Topic("t")
 	require.NoError(s, err)
-	return partition.Core(topic.Partitions()[0])
+	return partition.Of(topic.Partitions()[0])
 }
 
 // save writes a checkpoint, and returns the bytes that the nodes have written for it.
@@ -97,7 +97,7 @@ func (s *chunkSite) save() int64 {
 	s.Helper()
 	s.send(client.Message{})
 	before := s.written.Load()
-	require.NoError(s, s.part().SaveCheckpoint(true))
+	require.NoError(s, s.part().Checkpoints().Save(true))
 	testenv.Sleep(time.Second) // followers copy it
 	return s.written.Load() - before
 }
@@ -230,7 +230,7 @@ func TestChangedDelaysAreRestoredAndTheirChunksLeave(t *testing.T) {
 			if round%2 == 0 {
 				s.restart()
 			} else {
-				require.NoError(s, partition.Inspect(s.part()).Rebuild())
+				require.NoError(s, s.part().Inspect().Rebuild())
 			}
 			s.requireWhole()
 		}
@@ -313,7 +313,7 @@ func TestChunksThatVanishAreWrittenAgain(t *testing.T) {
 			require.NoError(s, s.Nodes[0].Disk.Remove(name))
 		}
 		s.send(client.Message{})
-		require.ErrorIs(s, s.part().SaveCheckpoint(true), checkpointfile.ErrChunkLost)
+		require.ErrorIs(s, s.part().Checkpoints().Save(true), checkpointfile.ErrChunkLost)
 		s.save()
 		s.restart()
 		s.requireWhole()
@@ -324,7 +324,7 @@ func TestAChunkThatCannotBeWrittenWaitsForTheNextCheckpoint(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
 		s.onWrite.Store(new(func(op vfs.Op) error { return &fs.PathError{Op: "write", Path: op.Name, Err: syscall.EIO} }))
 		s.addIDs(1000)
-		require.ErrorIs(s, s.part().SaveCheckpoint(true), syscall.EIO)
+		require.ErrorIs(s, s.part().Checkpoints().Save(true), syscall.EIO)
 		s.onWrite.Store(nil)
 		s.trim()
 		s.restart()

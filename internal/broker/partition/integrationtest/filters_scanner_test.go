@@ -15,7 +15,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -102,7 +101,7 @@ func TestAScanIsDiscardedIfItsQueueChanges(t *testing.T) {
 			s.queue(client.Match("type=b"))
 		},
 		"rebuild": func(s *scannerSite) {
-			require.NoError(s, partition.Inspect(s.part()).Rebuild())
+			require.NoError(s, s.part().Inspect().Rebuild())
 			s.queue(client.Match("type=b"))
 		},
 	} {
@@ -201,7 +200,7 @@ func TestATrimPassesUnexaminedMessages(t *testing.T) {
 		s.sendFiller(20)
 		_, err := s.cl.TrimTopic(s.Context(), "t", 0, protocol.At(15), false)
 		require.NoError(s, err)
-		require.NotZero(s, s.part().Start())
+		require.NotZero(s, s.part().Served().Start())
 		s.sendEvents("a")
 		resume()
 		require.Equal(s, []string{"a"}, s.received())
@@ -224,7 +223,7 @@ func TestRetainKeepsUnexaminedMessages(t *testing.T) {
 		flowSite{chunkSite: s.chunkSite}.pass(4 * time.Hour)
 		resume()
 		flowSite{chunkSite: s.chunkSite}.pass(4 * time.Hour)
-		require.NotZero(s, s.part().Start(), "filtered messages hold nothing")
+		require.NotZero(s, s.part().Served().Start(), "filtered messages hold nothing")
 		require.Equal(s, []string{"a"}, s.received())
 	})
 }

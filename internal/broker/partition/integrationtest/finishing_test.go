@@ -182,7 +182,7 @@ func TestALeaderStopsAckingAheadSoThatJobsEndOnFullFollowers(t *testing.T) {
 		testenv.Sleep(afterMaintenance)
 		topic, err := s.Leader("t", 0).Broker.Topic("t")
 		require.NoError(s, err)
-		require.True(s, partition.Core(topic.Partitions()[0]).AcksAhead())
+		require.True(s, partition.Of(topic.Partitions()[0]).LeaderAcks().AcksAhead())
 	})
 }
 

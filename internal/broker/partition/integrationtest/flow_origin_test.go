@@ -68,14 +68,14 @@ func (s flowSite) redriveAll() {
 	require.NotZero(s, stats.Redriven)
 }
 
-func (s flowSite) leaderOf(topic string) *partition.Partition {
+func (s flowSite) leaderOf(topic string) *partition.Core {
 	node := s.Nodes[0]
 	if len(s.Nodes) > 1 {
 		node = s.Leader(topic, 0)
 	}
 	t, err := node.Broker.Topic(topic)
 	require.NoError(s, err)
-	return partition.Core(t.Partitions()[0])
+	return partition.Of(t.Partitions()[0])
 }
 
 // drain returns the values of the jobs that still run.
@@ -311,7 +311,7 @@ func TestOpenFlowsAreListedOldestFirst(t *testing.T) {
 		list := func() (rows []row) {
 			var after flow.Cursor
 			for more := true; more; {
-				page, err := partition.Jobs(s.leaderOf("a")).ListFlows(s.Context(), "q", after, 2)
+				page, err := s.leaderOf("a").Jobs().ListFlows(s.Context(), "q", after, 2)
 				require.NoError(s, err)
 				require.LessOrEqual(s, len(page.Flows), 2)
 				for _, o := range page.Flows {

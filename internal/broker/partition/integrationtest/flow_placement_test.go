@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -343,7 +342,7 @@ func TestDelayedStepsStayInTheirQueue(t *testing.T) {
 	onChunkSite(t, 3, "", func(s *chunkSite) {
 		beginDelayedChains(s)
 		for name, want := range map[string]int{"q": 2, "early": 0} {
-			page, err := partition.Jobs(s.part()).ListFlows(s.Context(), name, flow.Cursor{}, flow.MaxPage)
+			page, err := s.part().Jobs().ListFlows(s.Context(), name, flow.Cursor{}, flow.MaxPage)
 			require.NoError(s, err)
 			require.Len(s, page.Flows, want)
 		}

@@ -56,10 +56,10 @@ func BenchmarkScaleIDs(b *testing.B) {
 			}
 			peakMiB(b)
 			server := brokertest.Start(b, brokertest.Options{Broker: func(o *broker.Options) { o.FS = vfs.Fault(o.FS, count) }})
-			part := func() *partition.Partition {
+			part := func() *partition.Core {
 				topic, err := server.Broker.Topic("t")
 				require.NoError(b, err)
-				return partition.Core(topic.Partitions()[0])
+				return partition.Of(topic.Partitions()[0])
 			}
 			c := server.Client()
 			_, err := c.EnsureTopic(b.Context(), "t", client.TopicMaxIDs(ids), client.TopicIDWindow(24*time.Hour))
@@ -77,7 +77,7 @@ func BenchmarkScaleIDs(b *testing.B) {
 				}
 				if (id+1)%(ids/10) == 0 {
 					require.NoError(b, p.Flush(b.Context()))
-					require.NoError(b, part().SaveCheckpoint(true))
+					require.NoError(b, part().Checkpoints().Save(true))
 				}
 			}
 			require.NoError(b, c.Close())

@@ -102,7 +102,7 @@ func TestAHeldUpgradeStoresNoIndexAndLosesNoStatus(t *testing.T) {
 		require.NoError(t, err)
 		topic, err := stopped.Topic("jobs")
 		require.NoError(t, err)
-		_, body, err := partition.Core(topic.Partitions()[0]).Log().LoadCheckpoint()
+		_, body, err := partition.Of(topic.Partitions()[0]).Log().LoadCheckpoint()
 		require.NoError(t, err)
 		require.EqualValues(t, checkpoint.VersionDated, body[0], "the version without sections")
 		require.NoError(t, stopped.Close())

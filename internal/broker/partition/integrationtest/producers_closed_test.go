@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -37,9 +36,9 @@ func TestClosedProducersStayForgottenAfterAFailover(t *testing.T) {
 		s.send(client.Message{})
 		follower := s.Others(s.leader())[0]
 		s.closeProducers(follower.Client(), 3*closedTogether+1)
-		require.Equal(s, 2, s.part().Producers(), "the open one, and one that waits for others to close")
+		require.Equal(s, 2, s.part().Producers().Len(), "the open one, and one that waits for others to close")
 		s.Transfer("t", 0, follower)
-		require.Equal(s, 2, s.part().Producers())
+		require.Equal(s, 2, s.part().Producers().Len())
 	})
 }
 
@@ -51,7 +50,7 @@ func TestClosingAClientClosesItsProducers(t *testing.T) {
 			require.NoError(s, c.Close())
 		}
 		testenv.Sleep(time.Second)
-		require.Zero(s, s.part().Producers())
+		require.Zero(s, s.part().Producers().Len())
 	})
 }
 
@@ -66,9 +65,9 @@ func TestAProducerThatLostAnAnswerIsNotForgotten(t *testing.T) {
 		s.latency.Store(0)
 		require.NoError(s, p.Close(s.Context()))
 		s.closeProducers(s.cl, closedTogether-1)
-		require.Equal(s, closedTogether, s.part().Producers())
+		require.Equal(s, closedTogether, s.part().Producers().Len())
 		s.closeProducers(s.cl, 1)
-		require.Equal(s, 1, s.part().Producers())
+		require.Equal(s, 1, s.part().Producers().Len())
 	})
 }
 
@@ -82,7 +81,7 @@ func TestAClosedProducerKeepsFencingItsEarlierEpochs(t *testing.T) {
 			return s.part().AppendOnce([]storage.Entry{{Run: run}}, true, nil)[0].Err
 		}
 		require.NoError(s, publish(1))
-		require.NoError(s, partition.Producers(s.part()).Close(7))
+		require.NoError(s, s.part().Producers().Close(7))
 		s.closeProducers(s.cl, closedTogether)
 		require.ErrorIs(s, publish(0), protocol.Fenced)
 	})
@@ -92,6 +91,6 @@ func TestAClosedProducerKeepsFencingItsEarlierEpochs(t *testing.T) {
 func TestAHeldUpgradeKeepsClosedProducers(t *testing.T) {
 	onChunkSite(t, 1, "0.5.0", func(s *chunkSite) {
 		s.closeProducers(s.cl, closedTogether)
-		require.Equal(s, closedTogether, s.part().Producers())
+		require.Equal(s, closedTogether, s.part().Producers().Len())
 	})
 }

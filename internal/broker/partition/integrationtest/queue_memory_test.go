@@ -77,10 +77,10 @@ func runJobs(t *testing.T, c *client.Client, name string, n int) (offsets []uint
 	return offsets
 }
 
-func jobsPartition(t *testing.T, b *brokertest.Broker) *partition.Partition {
+func jobsPartition(t *testing.T, b *brokertest.Broker) *partition.Core {
 	topic, err := b.Broker.Topic("jobs")
 	require.NoError(t, err)
-	return partition.Core(topic.Partitions()[0])
+	return partition.Of(topic.Partitions()[0])
 }
 
 // exhaustBudget fills a small budget with state of another topic, until release is called.
@@ -122,7 +122,7 @@ func TestLatestIsSuspendedWithoutMemoryAndResumes(t *testing.T) {
 		require.NotContains(t, notices(b, true), "suspended")
 		publishEach(t, c, 2*keys, keyedBy(keys))
 		require.Len(t, runJobs(t, c, "q", 1), 1)
-		account := partition.Memory(jobsPartition(t, b))
+		account := jobsPartition(t, b).Memory()
 		require.Greater(t, account.Bytes(budget.Keys), int64(200*keys))
 		require.Empty(t, diagnose(t, c).Suspended)
 		require.Len(t, runJobs(t, c, "q", 2*keys), keys-1)
@@ -234,7 +234,7 @@ func TestTheKeysOfSeveralQueuesLeaveRoomForIDsAndDelays(t *testing.T) {
 		jobQueue(t, c, 0)
 		publishEach(t, c, keys, keyedBy(keys))
 		seam.Of(b.Broker).Memory().SetLimit(1 << 20)
-		account := partition.Memory(jobsPartition(t, b))
+		account := jobsPartition(t, b).Memory()
 		room := account.Room()
 		for _, name := range []string{"a", "b", "c"} {
 			q, err := c.Queue("jobs", name, client.Fair())
@@ -276,7 +276,7 @@ func TestQueuesShareTheirPrioritiesAndAHeldUpgradeStoresThemAsBefore(t *testing.
 		create(0, queues/2)
 		publishEach(t, c, jobs, everySecondIsHigh)
 		create(queues/2, queues)
-		require.Less(t, partition.Memory(jobsPartition(t, b)).Bytes(budget.Priorities), int64(2000))
+		require.Less(t, jobsPartition(t, b).Memory().Bytes(budget.Priorities), int64(2000))
 		version, _ := checkpoint()
 		require.EqualValues(t, 1, version)
 
@@ -292,7 +292,7 @@ func TestQueuesShareTheirPrioritiesAndAHeldUpgradeStoresThemAsBefore(t *testing.
 			require.NoError(t, err)
 		}
 		testenv.Sleep(afterMaintenance)
-		require.Zero(t, partition.Memory(jobsPartition(t, b)).Bytes(budget.Priorities))
+		require.Zero(t, jobsPartition(t, b).Memory().Bytes(budget.Priorities))
 		publishEach(t, c, jobs, everySecondIsHigh)
 		_, size := checkpoint()
 		require.Less(t, size, 100*queues)
@@ -302,7 +302,7 @@ func TestQueuesShareTheirPrioritiesAndAHeldUpgradeStoresThemAsBefore(t *testing.
 			require.NoError(t, c.DeleteSubscription(t.Context(), "jobs", fmt.Sprint(i)))
 		}
 		testenv.Sleep(afterMaintenance)
-		require.Zero(t, partition.Memory(jobsPartition(t, b)).Bytes(budget.Priorities))
+		require.Zero(t, jobsPartition(t, b).Memory().Bytes(budget.Priorities))
 	})
 }
 
@@ -382,7 +382,7 @@ func TestOneHoldOfTheLockReadsFewKeysAndFewBytes(t *testing.T) {
 			_, err := q.Status(t.Context(), client.JobAt(0, 99)) // it takes the lock once to expire the job
 			require.NoError(t, err)
 			const bytesPerKey = 280
-			read := partition.Memory(jobsPartition(t, b)).Bytes(budget.Keys) / bytesPerKey
+			read := jobsPartition(t, b).Memory().Bytes(budget.Keys) / bytesPerKey
 			require.InDelta(t, keys, read, keys/4, "values of %d bytes", size)
 		})
 	}

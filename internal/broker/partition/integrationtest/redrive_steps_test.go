@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
@@ -181,7 +180,7 @@ func (r *repair) cancel() {
 func withRecoveries(t *testing.T, test func(s *chunkSite, interrupt func())) {
 	for name, interrupt := range map[string]func(*chunkSite){
 		"live":    func(*chunkSite) {},
-		"rebuild": func(s *chunkSite) { require.NoError(s, partition.Inspect(s.part()).Rebuild()) },
+		"rebuild": func(s *chunkSite) { require.NoError(s, s.part().Inspect().Rebuild()) },
 		"checkpoint": func(s *chunkSite) {
 			s.save()
 			s.restart()
@@ -295,7 +294,7 @@ func TestRedrivenStepsLeaveARunningCallbackAlone(t *testing.T) {
 		r.fix()
 		r.redrive(client.RedriveOptions{})
 		s.save()
-		require.NoError(s, partition.Inspect(s.part()).Rebuild())
+		require.NoError(s, s.part().Inspect().Rebuild())
 		r.expect(protocol.StateAcked, "bug", "busy dead")
 		r.release()
 		r.expect(protocol.StateAcked, "slow")
@@ -361,7 +360,7 @@ func TestRedrivenStepsAreCancelledWithTheirFlow(t *testing.T) {
 
 func TestRedrivenStepsCanBeCancelledBeforeTheyHaveLetters(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
-		release := sync.OnceFunc(partition.Inspect(s.part()).HoldDeadLetters())
+		release := sync.OnceFunc(s.part().Inspect().HoldDeadLetters())
 		defer release()
 		r := startRepair(s, repairScript{"start": "bug"})
 		r.cancel()

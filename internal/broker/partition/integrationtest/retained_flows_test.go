@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -58,7 +57,7 @@ func (s flowSite) requireFreed() {
 	s.pass(4 * time.Hour)
 	for topic := range s.queues {
 		p := s.leaderOf(topic)
-		require.Equal(s, p.Visible().Offset, p.Start(), topic)
+		require.Equal(s, p.Served().Visible().Offset, p.Served().Start(), topic)
 		require.Nil(s, p.Held(), topic)
 	}
 }
@@ -97,7 +96,7 @@ func TestAHandleLastsAsLongAsItsFlow(t *testing.T) {
 				s.requireState(job, protocol.StateDelayed)
 				s.requireThinned("a")
 				s.requireThinned("b")
-				holds := slices.Collect(partition.Holds(s.leaderOf("a")))
+				holds := slices.Collect(s.leaderOf("a").Holds())
 				require.Len(s, holds, 1)
 				require.Equal(s, protocol.HeldByFlow, holds[0].By)
 				require.True(s, holds[0].Lasting)
@@ -212,7 +211,7 @@ func TestACancelledStepIsFoundInATopicWithoutMessages(t *testing.T) {
 		s.pass(4 * time.Hour)
 		_, err := s.queues["a"].Cancel(s.Context(), job)
 		require.NoError(s, err)
-		require.NoError(s, s.leaderOf("b").SaveCheckpoint(true))
+		require.NoError(s, s.leaderOf("b").Checkpoints().Save(true))
 		s.requireState(job, protocol.StateCancelled)
 	})
 }
@@ -278,6 +277,6 @@ func TestASlowRoundOfRetentionStillFollowsFlows(t *testing.T) {
 		s.onWrite.Store(&slow)
 		s.Nodes[0].Broker.Tend(s.Context())
 		s.onWrite.Store(nil)
-		require.EqualValues(s, 2, s.leaderOf("a").Start())
+		require.EqualValues(s, 2, s.leaderOf("a").Served().Start())
 	})
 }

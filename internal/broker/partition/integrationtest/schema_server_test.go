@@ -18,6 +18,6 @@ func TestValidationUsesTheServersBudget(t *testing.T) {
 		require.NoError(t, err)
 		topic, err := b.Broker.Topic("t")
 		require.NoError(t, err)
-		require.EqualValues(t, 700<<20, partition.ValidationLimit(partition.Core(topic.Partitions()[0])))
+		require.EqualValues(t, 700<<20, partition.Of(topic.Partitions()[0]).ValidationLimit())
 	})
 }

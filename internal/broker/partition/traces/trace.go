@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/trace"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
-	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -21,13 +21,6 @@ import (
 
 // Host is what a trace asks its partition.
 type Host interface {
-	Resolve(protocol.Position) (uint64, error)
-	ResolveStop(protocol.Position) (uint64, error)
-	Stable() storage.End
-	ReadableEnd() uint64 // the end that readers are told
-	Aborted(offset uint64) bool
-	SkipAborted(offset uint64) uint64
-
 	// PlanMessages returns Index.Plan with the partition's queues.
 	PlanMessages(offsets []uint64) *Plan
 	// RecordsOfTicket returns Index.ChangesOfTicket, and where the ticket may have fired.
@@ -37,13 +30,15 @@ type Host interface {
 }
 
 // Trace is TraceSource.Trace in a partition.
-func Trace(ctx context.Context, l *served.Log, host Host, m *protocol.Trace) (reply protocol.TraceReply, err error) {
+func Trace(ctx context.Context, reader *reading.Reader, host Host, m *protocol.Trace) (reply protocol.TraceReply, err error) {
+	l := reader.Log
 	log, err := l.Ready()
 	if err != nil {
 		return reply, err
 	}
-	s := TraceSource{Log: log, Retention: l.Topic.Settings().Retention, Resolve: host.Resolve, ResolveStop: host.ResolveStop,
-		Name: l.Topic.SubscriptionName, served: l, host: host,
+	stretch := reader.Stretch(false)
+	s := TraceSource{Log: log, Retention: l.Topic.Settings().Retention, Resolve: stretch.Resolve, ResolveStop: stretch.ResolveStop,
+		Name: l.Topic.SubscriptionName, reader: reader, host: host,
 		NoTicket: func(index uint64) error {
 			end := log.Written().Index
 			return &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: index, To: end + 1,
@@ -66,7 +61,7 @@ type TraceSource struct {
 	NoTicket    func(index uint64) error // the error for an unknown ticket
 
 	// Both are nil for a log without a partition, which is read to its end.
-	served *served.Log
+	reader *reading.Reader
 	host   Host
 }
 
@@ -208,18 +203,18 @@ func (s *TraceSource) checkCommitted(offset uint64) error {
 	if s.host == nil || offset < s.Log.Start() || offset >= s.Log.Visible().Offset {
 		return nil
 	}
-	stable := s.host.Stable().Offset
-	at := protocol.Address{Topic: s.served.Topic.Name(), Partition: s.served.Number, Offset: offset}
+	stable := s.reader.Tracker.Stable().Offset
+	at := protocol.Address{Topic: s.reader.Log.Topic.Name(), Partition: s.reader.Log.Number, Offset: offset}
 	var refusal *protocol.Error
 	switch {
-	case s.host.Aborted(offset):
+	case s.reader.Tracker.Aborted(offset):
 		refusal = activity.AbortedMessage(at)
 	case offset >= stable:
 		refusal = activity.HeldMessage(at, stable)
 	default:
 		return nil
 	}
-	refusal.From, refusal.To = s.Log.Start(), s.host.ReadableEnd()
+	refusal.From, refusal.To = s.Log.Start(), s.reader.Stretch(false).End()
 	return refusal
 }
 
@@ -235,7 +230,7 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 	}
 	stop = min(stop, s.Log.Visible().Offset)
 	if s.host != nil {
-		stop = min(stop, s.host.Stable().Offset)
+		stop = min(stop, s.reader.Tracker.Stable().Offset)
 	}
 	var found []uint64
 	for looked := 0; offset < stop; looked++ {
@@ -245,8 +240,8 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 		if looked == maxTraceFrames || f.Watching() >= maxTraced {
 			return w, offset, nil
 		}
-		if s.host != nil && s.host.Aborted(offset) {
-			offset = s.host.SkipAborted(offset)
+		if s.reader != nil && s.reader.Tracker.Aborted(offset) {
+			offset = s.reader.Tracker.SkipAborted(offset)
 			continue
 		}
 		frame, err := r.Offset(offset)
@@ -308,10 +303,10 @@ func (s *TraceSource) feedDelayed(ctx context.Context, f *trace.Finder, m *proto
 // whether that fits.
 func (s *TraceSource) tellReplicas(reply *protocol.TraceReply, e *protocol.TraceEvent) bool {
 	stored := e.Kind == protocol.TracePublished || e.Kind == protocol.TraceScheduled || e.Kind == protocol.TraceFired
-	if !stored || s.served == nil {
+	if !stored || s.reader == nil {
 		return true
 	}
-	nodes := strings.Join(s.served.Replication().Holders(e.Index), ", ")
+	nodes := strings.Join(s.reader.Log.Replication().Holders(e.Index), ", ")
 	replicated := protocol.TraceEvent{Kind: protocol.TraceReplicated, At: e.At, Index: e.Index, Offset: e.Offset, Reason: nodes[:min(len(nodes), protocol.MaxReason)]}
 	if e.Offset == protocol.NoStop { // only the ticket tells delayed messages apart
 		replicated.Lease = e.Lease

@@ -187,7 +187,7 @@ func TestLostBeginIsSentAgain(t *testing.T) {
 		// The partition forgets the transaction, as after a failover that has lost its BEGIN.
 		topic, err := c.Leader("a", 0).Broker.Topic("a")
 		require.NoError(t, err)
-		require.NoError(t, partition.Transactions(partition.Core(topic.Partitions()[0])).EndTransaction(t.Context(), txn.End{Producer: txn.Producer(held)}))
+		require.NoError(t, partition.Of(topic.Partitions()[0]).Transactions().EndTransaction(t.Context(), txn.End{Producer: txn.Producer(held)}))
 		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnOffsets, "x", &offsets, nil))
 	})
 }

@@ -31,7 +31,7 @@ func TestInitAndAbortWaitForEarlierCommits(t *testing.T) {
 		c.Settle()
 		var target *clustertest.Node
 		for _, n := range c.Nodes {
-			if topic, err := n.Broker.Topic("a"); err == nil && partition.Core(topic.Partitions()[0]).Unavailable() == nil {
+			if topic, err := n.Broker.Topic("a"); err == nil && partition.Of(topic.Partitions()[0]).Served().Unavailable() == nil {
 				target = n
 			}
 		}
@@ -73,8 +73,8 @@ func replaceProducerIDs(t *testing.T, nodes []*clustertest.Node) {
 	for _, n := range nodes {
 		topic := seam.Of(n.Broker).AppliedTopic(txncall.Topic).(*broker.Topic)
 		for _, p := range topic.Partitions() {
-			if part := partition.Core(p); part.Unavailable() == nil {
-				_, err := partition.CoordinatorOf(part).FenceRestored(t.Context())
+			if part := partition.Of(p); part.Served().Unavailable() == nil {
+				_, err := part.Coordinator().FenceRestored(t.Context())
 				require.NoError(t, err)
 			}
 		}
@@ -104,8 +104,8 @@ func TestReaderAtTheStableOffsetLearnsThatItsPartitionIsClosing(t *testing.T) {
 		begin(t, producer(t, c, "x"), "a1")
 		topic, err := b.Broker.Topic("a")
 		require.NoError(t, err)
-		part := partition.Core(topic.Partitions()[0])
-		stretch := part.Stretch(false)
+		part := partition.Of(topic.Partitions()[0])
+		stretch := part.Reader().Stretch(false)
 		cursor, err := stretch.Seek(0)
 		require.NoError(t, err)
 		part.Reject(protocol.NotLeader)
@@ -122,13 +122,13 @@ func TestFullDiskDoesNotKeepAnEndBehindABegin(t *testing.T) {
 		begin(t, producer(t, cl, "x", client.TransactionTimeout(time.Hour)), "a1")
 		topic, err := node.Broker.Topic("a")
 		require.NoError(t, err)
-		part := partition.Core(topic.Partitions()[0])
-		open := partition.Tracker(part).List()[0].Producer
+		part := partition.Of(topic.Partitions()[0])
+		open := part.Tracker().List()[0].Producer
 
 		node.Disk.SetSpace(1<<20, 1<<30)
 		c.Await("the broker to notice the full disk", func() bool { return node.Broker.Health().DiskFull })
 		// The records of a coordinator on a node that has space.
-		require.NoError(t, part.Receive(t.Context(), &txn.Delivery{Source: txn.Source{Topic: 99}, Parcels: []txn.Parcel{
+		require.NoError(t, part.Transactions().Receive(t.Context(), &txn.Delivery{Source: txn.Source{Topic: 99}, Parcels: []txn.Parcel{
 			{Serial: 1, Frames: (&txn.Begin{Producer: txn.Producer{ID: 7}, Owner: "y"}).Frame()},
 			{Serial: 2, Frames: (&txn.End{Producer: open, Commit: true, NextEpoch: open.Epoch}).Frame()},
 		}}))

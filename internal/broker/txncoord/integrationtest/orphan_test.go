@@ -32,7 +32,7 @@ func TestOnlyATransactionThatNoCoordinatorEndsIsInDoubt(t *testing.T) {
 			{Serial: 1, Frames: (&txn.Begin{Producer: txn.Producer{ID: 1}, Owner: "lost"}).Frame()},
 			{Serial: 2, Frames: (&txn.Begin{Producer: txn.Producer(running)}).Frame()},
 		}}
-		require.NoError(t, partition.Core(topic.Partitions()[0]).Receive(t.Context(), &overdue))
+		require.NoError(t, partition.Of(topic.Partitions()[0]).Transactions().Receive(t.Context(), &overdue))
 		add := txncall.Add{Producer: running, Partitions: []txncall.Partition{{Topic: "a"}}}
 		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnAdd, "running", &add, nil))
 

@@ -55,7 +55,7 @@ func TestFloorSurvivesAFailoverFromACheckpoint(t *testing.T) {
 		batch := aboveFloor(t, c.Nodes[0].Client())
 		topic, err := c.Nodes[1].Broker.Topic("in")
 		require.NoError(t, err)
-		require.NoError(t, partition.Core(topic.Partitions()[0]).SaveCheckpoint(true))
+		require.NoError(t, partition.Of(topic.Partitions()[0]).Checkpoints().Save(true))
 		testenv.Sleep(5 * time.Second) // the followers copy it
 		c.Nodes[1].Kill()
 		c.Leader("in", 0)
