@@ -154,14 +154,14 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	switch r.Op {
 	case opResolve:
 		if _, err = p.core.Served().ReadBarrier(ctx); err == nil {
-			reply.Offset, err = p.Resolve(r.Position)
+			reply.Offset, err = p.core.Reader().Stretch(false).Resolve(r.Position)
 		}
 	case opReconcile:
 		t.subs.mu.Lock()
 		err = p.reconcile(r.Sync)
 		t.subs.mu.Unlock()
 		if err == nil {
-			err = p.Barrier(ctx)
+			err = p.core.Served().Barrier(ctx)
 		}
 	case opIdle:
 		reply.Idle = p.idleFor(r.Generation)
@@ -179,7 +179,7 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	case opAppendOccurrences:
 		err = p.core.Cron().AppendOccurrences(ctx, r.frames)
 	case opEnd:
-		reply.Offset = p.Visible().Offset
+		reply.Offset = p.core.Served().Visible().Offset
 	case opFindLetters:
 		reply.Found, err = p.core.LetterReceiver().Find(ctx, &r.Letters)
 	case opLetterFate:

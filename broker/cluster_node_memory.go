@@ -32,7 +32,7 @@ func (m *clusterNode) MemoryReport(follower meta.NodeID) budget.Report {
 			continue
 		}
 		sizes := p.core.Memory().Sizes()
-		if p.Gone() == nil { // checked afterwards, because the end of a term empties the account
+		if p.core.Served().Gone() == nil { // checked afterwards, because the end of a term empties the account
 			r.Led = append(r.Led, budget.Led{Topic: p.topic.id, Partition: p.number, Sizes: sizes})
 		}
 	}

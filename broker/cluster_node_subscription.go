@@ -64,7 +64,7 @@ func (p *Partition) reconcile(synced bool) (err error) {
 		r := protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: s.Generation, At: s.Created, Spec: s.Spec}
 		switch have, ok := live[s.Generation]; {
 		case !ok && !slices.Contains(removed, s.Generation):
-			r.Start = max(s.Start(p.number), p.Start())
+			r.Start = max(s.Start(p.number), p.core.Served().Start())
 			records = append(records, r)
 		case !ok || sameSettings(&have.Spec, &s.Spec):
 		case synced:

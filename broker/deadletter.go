@@ -35,7 +35,7 @@ func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {
 func (m *clusterNode) letterMark(p *Partition) uint64 {
 	end, _ := p.topic.letterEnds.Load(p.number)
 	offset, _ := end.(uint64)
-	return letters.Mark(p.topic.id, p.number, max(offset, p.Visible().Offset))
+	return letters.Mark(p.topic.id, p.number, max(offset, p.core.Served().Visible().Offset))
 }
 
 func (standalone) letterMark(p *Partition) uint64 {

@@ -9,7 +9,7 @@ import (
 // Knows reports whether a group has committed in, or owned, any partition of the topic. Such a group lags in
 // every partition: where it has no position, by all the records that are kept.
 func (t *Topic) Knows(group string) bool {
-	return slices.ContainsFunc(t.Partitions(), func(p *Partition) bool { return p.Knows(group) })
+	return slices.ContainsFunc(t.Partitions(), func(p *Partition) bool { return p.core.Groups().Knows(group) })
 }
 
 // EachGroup calls f for each group that the topic knows, with its lag in all partitions that can be read and
@@ -23,7 +23,7 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 	totals := make(map[string]*total)
 	for _, p := range parts {
 		for _, e := range p.core.Groups().Entries() {
-			if totals[e.Group()] == nil && p.Knows(e.Group()) {
+			if totals[e.Group()] == nil && p.core.Groups().Knows(e.Group()) {
 				totals[e.Group()] = new(total)
 			}
 		}
@@ -35,13 +35,13 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 	known := make(map[uint64]commits.Lag) // of one partition, by position: groups often share one
 	for _, p := range parts {
 		log := p.core.Log()
-		if p.Unavailable() != nil {
+		if p.core.Served().Unavailable() != nil {
 			continue
 		}
 		clear(known)
 		for group, sum := range totals {
-			from := p.Start()
-			if committed, ok := p.Committed(group); ok {
+			from := p.core.Served().Start()
+			if committed, ok := p.core.Groups().Committed(group); ok {
 				from = max(from, committed)
 			}
 			l, ok := known[from]

@@ -66,10 +66,10 @@ func (b *Broker) Tend(ctx context.Context) {
 
 // maintain does one partition's part of a round. The directory is checked if the log has grown, or if checkIdle is set.
 func (p *Partition) maintain(ctx context.Context, checkIdle bool) {
-	if ctx.Err() != nil || p.Gone() != nil {
+	if ctx.Err() != nil || p.core.Served().Gone() != nil {
 		return
 	}
-	if index := p.Visible().Index; p.checkedIndex.Swap(index) != index || checkIdle {
+	if index := p.core.Served().Visible().Index; p.checkedIndex.Swap(index) != index || checkIdle {
 		p.checkDirectory()
 	}
 	reconciling := p.core.Served().Attempted(health.Subscriptions, p.finishReconciling(ctx))

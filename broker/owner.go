@@ -53,7 +53,7 @@ func (t *Topic) ForgetGroup(ctx context.Context, group string) (partitions int, 
 func (t *Topic) ForgetGroupIn(ctx context.Context, group string, in []*Partition) (partitions int, err error) {
 	var unread error
 	for _, p := range in {
-		if err := p.Unavailable(); err != nil {
+		if err := p.core.Served().Unavailable(); err != nil {
 			if !errors.Is(err, protocol.NotLeader) { // otherwise its leader is asked
 				unread = errors.Join(unread, err)
 			}
@@ -91,11 +91,11 @@ func (t *Topic) SeekGroup(ctx context.Context, group string, items []protocol.Of
 		if err != nil {
 			return nil, err
 		}
-		after, err := p.Resolve(it.Position)
+		after, err := p.core.Reader().Stretch(false).Resolve(it.Position)
 		if err != nil {
 			return nil, err
 		}
-		parts[i], moved[i] = p, protocol.SeekItem{Partition: it.Partition, Before: p.GroupState(group).Committed, After: after}
+		parts[i], moved[i] = p, protocol.SeekItem{Partition: it.Partition, Before: p.core.Groups().State(group).Committed, After: after}
 	}
 	if preview {
 		return moved, nil

@@ -76,7 +76,7 @@ func (p *Partition) Barrier(ctx context.Context) error { return p.core.Served().
 // Durability: a subscription that it creates is durable on return. Bounds: 10,000 consumers. Errors:
 // protocol.UnknownSubscription, Exists (it has other settings), Quota, BadRequest; those of the log.
 func (p *Partition) Consume(ctx context.Context, spec *protocol.SubscriptionSpec, o ConsumerOptions) (*Consumer, protocol.QueueSubscribeReply, error) {
-	if err := p.Unavailable(); err != nil {
+	if err := p.core.Served().Unavailable(); err != nil {
 		return nil, protocol.QueueSubscribeReply{}, err
 	}
 	s, created, err := p.topic.subscribe(ctx, spec, o.Create)
@@ -100,7 +100,7 @@ func (p *Partition) Consume(ctx context.Context, spec *protocol.SubscriptionSpec
 }
 
 // Number is the partition's number in its topic, from 0.
-func (p *Partition) Number() uint32 { return p.core.Number() }
+func (p *Partition) Number() uint32 { return p.number }
 
 // Gone returns why the partition is no longer served (it was deleted or closed, or has another leader), or nil.
 func (p *Partition) Gone() error { return p.core.Served().Gone() }

@@ -73,7 +73,7 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 }
 
 func (p *Partition) restoredIntact() bool {
-	return p.Unavailable() == nil && p.core.Served().Trouble() == nil
+	return p.core.Served().Unavailable() == nil && p.core.Served().Trouble() == nil
 }
 
 // restoredCoordinators returns the partitions of txncall.Topic that can be read.
@@ -83,7 +83,7 @@ func (b *Broker) restoredCoordinators() (list []*transactions.Service) {
 		return nil
 	}
 	for _, p := range t.Partitions() {
-		if p.Unavailable() == nil {
+		if p.core.Served().Unavailable() == nil {
 			list = append(list, p.core.Transactions())
 		}
 	}

@@ -593,4 +593,4 @@ func (t *Topic) extendSubscriptions(more []*Partition) error {
 }
 
 // UseQueuePeers implements seam.Internals.
-func (b internals) UseQueuePeers(peers seam.QueuePeers) { partition.UseQueuePeers(b.rt, peers) }
+func (b internals) UseQueuePeers(peers seam.QueuePeers) { b.rt.UseQueuePeers(peers) }

@@ -37,7 +37,7 @@ func (b *Broker) eachOpenTransaction(f func(*Partition, txnstate.Open)) {
 	for _, topic := range b.topics.inOrder() {
 		for _, p := range topic.Partitions() {
 			for _, t := range p.core.Tracker().List() {
-				if p.Unavailable() == nil {
+				if p.core.Served().Unavailable() == nil {
 					f(p, t)
 				}
 			}

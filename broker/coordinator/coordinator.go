@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/internal/broker/classic"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -381,7 +382,7 @@ func (g *coordinator) write(e *groupEvent) {
 // look reports the record when it is durable or never will be. It is the waiter's Wake, too.
 func (w *ownerWrite) look() {
 	for {
-		durable, err := w.part.DurableIndex()
+		durable, err := partition.Of(w.part).Served().DurableIndex()
 		if durable >= w.index || err != nil {
 			if durable >= w.index {
 				err = nil
@@ -389,7 +390,7 @@ func (w *ownerWrite) look() {
 			w.report(err)
 			return
 		}
-		parked, err := w.part.AwaitDurable(&w.waiter, w.index)
+		parked, err := partition.Of(w.part).Served().AwaitDurable(&w.waiter, w.index)
 		if parked {
 			return
 		}
@@ -503,7 +504,7 @@ func (g *coordinator) starts(list []group.Grant) ([]protocol.GroupAssigned, erro
 	}
 	return startsOf(list, func(topic string, n uint32) uint64 {
 		if t := g.groups.current(topic); t != nil && int64(n) < int64(len(t.Partitions())) {
-			return t.Partitions()[n].GroupState(g.name).Committed
+			return partition.Of(t.Partitions()[n]).Groups().State(g.name).Committed
 		}
 		return offset.None
 	}), nil

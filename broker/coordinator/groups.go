@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/internal/base/fairshare"
 	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/sharegroup"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
@@ -228,7 +229,7 @@ func (s *Groups) restore() {
 	for _, t := range s.broker.Topics() {
 		owning := make(map[string]bool)
 		for _, p := range t.Partitions() {
-			for _, r := range p.Owners() {
+			for _, r := range partition.Of(p).Groups().Owners() {
 				owning[r.Group] = true
 			}
 		}
@@ -488,7 +489,7 @@ func (s *Groups) topicsOf(names []string, returns bool) (list []*broker.Topic, m
 func unownable(topics []*broker.Topic, returns bool) (first error) {
 	for _, t := range topics {
 		for _, p := range t.Partitions() {
-			err := p.Unwritable()
+			err := partition.Of(p).Served().Unwritable()
 			if err == nil || errors.Is(err, broker.ErrDeleted) || returns && errors.Is(err, storage.ErrFailed) {
 				return nil
 			}

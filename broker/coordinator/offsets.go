@@ -218,7 +218,7 @@ func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (repl
 	idle.Open()
 	done := make(commitResults, len(parts))
 	for i, o := range c.Offsets {
-		if owner := parts[i].GroupState(name).Owner; c.Unowned && owner.Member == 0 {
+		if owner := partition.Of(parts[i]).Groups().State(name).Owner; c.Unowned && owner.Member == 0 {
 			o.Epoch = owner.Epoch
 		}
 		partition.Of(parts[i]).Groups().StartCommitWithMetadata(protocol.GroupOffset{Group: name, Offset: o.Offset, Epoch: o.Epoch}, string(o.Metadata), done, i)

@@ -30,10 +30,10 @@ var unknown = state{Committed: offset.None}
 
 // stateOf reads a partition that this node serves.
 func stateOf(p *broker.Partition, group string) state {
-	s := p.GroupState(group)
-	return state{Committed: s.Committed, Epoch: s.Owner.Epoch, Member: s.Owner.Member, Instance: []byte(s.Owner.Instance), Spent: p.GroupEpoch(group),
-		Full: partition.Of(p).Groups().Refuses(group), NoMemory: !partition.Of(p).Groups().FitsMemory(group),
-		Idle: partition.Of(p).Groups().Idle(group)}
+	groups := partition.Of(p).Groups()
+	s := groups.State(group)
+	return state{Committed: s.Committed, Epoch: s.Owner.Epoch, Member: s.Owner.Member, Instance: []byte(s.Owner.Instance),
+		Spent: groups.Epoch(group), Full: groups.Refuses(group), NoMemory: !groups.FitsMemory(group), Idle: groups.Idle(group)}
 }
 
 // knows reports whether the group has committed in the partition or owned it.
@@ -67,10 +67,11 @@ func (s *Groups) trySnapshot(group string, topics ...*broker.Topic) (snapshot, e
 // lagOf measures a group's lag in a partition that this node serves, or returns nil if that cannot be read. A group
 // that has started in the topic and has no position here is as old as the first record that is kept.
 func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
-	if start := p.Start(); committed == offset.None && started && start < p.Visible().Offset {
+	core := partition.Of(p)
+	if start := core.Served().Start(); committed == offset.None && started && start < core.Served().Visible().Offset {
 		committed = start
 	}
-	l, err := p.GroupLag(committed)
+	l, err := core.Groups().Lag(committed)
 	if err != nil {
 		return nil
 	}
@@ -79,12 +80,15 @@ func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
 
 // own appends an OWNER record. With late, a group without a position begins at the start of the partition.
 func own(p *broker.Partition, r *protocol.OwnerRecord, late bool) (index uint64, err error) {
-	if !late || r.Member == 0 || p.GroupState(r.Group).Committed != offset.None {
-		return p.Own(r)
+	core := partition.Of(p)
+	var position *uint64 // nil = unchanged
+	if late && r.Member != 0 && core.Groups().State(r.Group).Committed == offset.None {
+		start, err := core.Reader().Stretch(false).Resolve(protocol.Start)
+		if err != nil {
+			return 0, err
+		}
+		position = &start
 	}
-	start, err := p.Resolve(protocol.Start)
-	if err != nil {
-		return 0, err
-	}
-	return p.OwnFrom(r, start)
+	index, _, err = core.Groups().Reposition(r, position)
+	return index, err
 }

@@ -1,6 +1,9 @@
 package http
 
-import "github.com/millrace-mq/millrace/broker"
+import (
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+)
 
 // backlogRow is the backlog of the topics of a row that set max_backlog.
 type backlogRow struct{ messages, limit, full, refusals uint64 }
@@ -13,7 +16,7 @@ func (r *backlogRow) add(topic *broker.Topic, wait func() bool) {
 	b := topic.Backlog(wait)
 	r.messages, r.limit, r.full = r.messages+b.Messages, r.limit+limit, r.full+uint64(b.Full)
 	for _, p := range topic.Partitions() {
-		r.refusals += p.Flow().BacklogRefusals.Load()
+		r.refusals += partition.Of(p).Flow().BacklogRefusals.Load()
 	}
 }
 

@@ -211,7 +211,8 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 		g.since = earliest(g.since, since)
 	})
 	for _, p := range topic.Partitions() {
-		i, f := p.Info(), p.Flow()
+		core := partition.Of(p)
+		i, f := core.Served().Info(), core.Flow()
 		t.partitions++
 		t.logBytes += i.Bytes
 		t.segments += uint64(i.Segments)
@@ -221,14 +222,14 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 		t.batches += f.Batches.Load()
 		t.sentRecords += f.SentRecords.Load()
 		t.sentBytes += f.SentBytes.Load()
-		held := partition.Of(p).Tracker().Held()
-		delayed, ok := p.EachQueue(d.wait, func(subscription string, c protocol.QueueCounts, oldest int64) {
+		held := core.Tracker().Held()
+		delayed, ok := core.EachQueue(d.wait, func(subscription string, c protocol.QueueCounts, oldest int64) {
 			q := t.queue(name(subscription))
 			q.counts.Add(c)
 			q.held.Add(held)
 			q.oldest = earliest(q.oldest, oldest)
 		})
-		partition.Of(p).Retention().EachUsed(d.wait, func(subscription string, used retention.Used) {
+		core.Retention().EachUsed(d.wait, func(subscription string, used retention.Used) {
 			q := t.queue(name(subscription))
 			q.used.Age, q.used.Size = max(q.used.Age, used.Age), max(q.used.Size, used.Size)
 		})
@@ -240,7 +241,7 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 	topic.EachPaused(func(subscription string) { t.queue(name(subscription)).paused++ })
 	t.backlog.add(topic, d.wait)
 	for _, p := range topic.Partitions() {
-		t.violations += p.Flow().SchemaViolations.Load()
+		t.violations += partition.Of(p).Flow().SchemaViolations.Load()
 		if partition.Of(p).HasSchema() {
 			t.schemas = 1
 		}

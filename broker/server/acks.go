@@ -4,7 +4,6 @@ import (
 	"unsafe"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -165,7 +164,7 @@ func (o *outbox) putAck(id uint32, a ack) {
 func (d *handle) sendDue() {
 	o := &d.conn.out
 	for {
-		durable, err := d.part.DurableIndex()
+		durable, err := d.core().Served().DurableIndex()
 		o.mu.Lock()
 		for d.acks.n > 0 {
 			if next := d.acks.peek(); !d.due(next, durable) {
@@ -204,15 +203,15 @@ func (d *handle) sendDue() {
 
 // due reports whether a may be sent, given the partition's durable index.
 func (d *handle) due(a *ack, durable uint64) bool {
-	return a.target <= durable || a.local && a.target <= partition.Of(d.part).LeaderAcks().FlushedIndex()
+	return a.target <= durable || a.local && a.target <= d.core().LeaderAcks().FlushedIndex()
 }
 
 // await registers the handle's waiter, which is woken when a may be due.
 func (d *handle) await(a *ack) (parked bool, err error) {
 	if a.local {
-		return partition.Of(d.part).LeaderAcks().AwaitFlushed(&d.waiter, a.target)
+		return d.core().LeaderAcks().AwaitFlushed(&d.waiter, a.target)
 	}
-	return d.part.AwaitDurable(&d.waiter, a.target)
+	return d.core().Served().AwaitDurable(&d.waiter, a.target)
 }
 
 // wake is the Wake callback of the handle's waiter. One fsync wakes the handles of many partitions in turn. If another
@@ -229,7 +228,7 @@ func (d *handle) wake() {
 	}
 	first := *next.acks.peek()
 	o.mu.Unlock()
-	if durable, err := next.part.DurableIndex(); err != nil || !next.due(&first, durable) {
+	if durable, err := next.core().Served().DurableIndex(); err != nil || !next.due(&first, durable) {
 		d.conn.kick()
 	}
 }

@@ -105,7 +105,7 @@ func (c *conn) barrier(p *broker.Partition) error {
 }
 
 func barrier(ctx context.Context, p *broker.Partition) error {
-	if p.Barrier(ctx) != nil {
+	if partition.Of(p).Served().Barrier(ctx) != nil {
 		return errLeaderChanged
 	}
 	return nil
@@ -153,7 +153,7 @@ func (b *runBatch) reviewOutcomes() {
 			b.unconfirmed = b.unconfirmed || needsBarrier(done.Err)
 		}
 	}
-	b.ahead = partition.Of(b.part).LeaderAcks().AcksAhead()
+	b.ahead = b.core().LeaderAcks().AcksAhead()
 }
 
 // confirmRuns precedes the acks of the current read. It closes the connection if one could be wrong because of a leader
@@ -259,7 +259,7 @@ func (d *handle) stale() bool {
 	}
 	d.conn.out.mu.Lock()
 	defer d.conn.out.mu.Unlock()
-	return d.acks.n == 0 && notLeader(d.part.Gone())
+	return d.acks.n == 0 && notLeader(d.core().Served().Gone())
 }
 
 // retire removes a handle of a former leader, and tells the client that its subscriptions have ended.

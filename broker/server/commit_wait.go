@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
 const (
@@ -44,8 +43,8 @@ func (w *commitWait) begin(p *pass) bool {
 		return false
 	}
 	for _, b := range p.batches {
-		committed, err := b.part.DurableIndex()
-		if err == nil && committed >= partition.Of(b.part).Log().Written().Index {
+		committed, err := b.core().Served().DurableIndex()
+		if err == nil && committed >= b.core().Log().Written().Index {
 			w.batches = append(w.batches, b)
 		}
 	}
@@ -70,7 +69,7 @@ func (w *commitWait) await() (committed bool) {
 	}
 	w.missing.Store(int64(len(w.batches) - len(w.batches)/4))
 	for i, b := range w.batches {
-		parked, err := b.part.AwaitDurable(w.waiters[i], b.outcomes[len(b.outcomes)-1].Index)
+		parked, err := b.core().Served().AwaitDurable(w.waiters[i], b.outcomes[len(b.outcomes)-1].Index)
 		if !parked || err != nil {
 			w.count()
 		}
@@ -87,7 +86,7 @@ func (w *commitWait) await() (committed bool) {
 		w.timeouts, w.backoffUntil = 0, time.Now().Add(commitWaitBackoff)
 	}
 	for i, b := range w.batches {
-		b.part.LeaveDurable(w.waiters[i]) // a late Wake can only shorten the next wait
+		b.core().Served().LeaveDurable(w.waiters[i]) // a late Wake can only shorten the next wait
 	}
 	return committed
 }

@@ -101,7 +101,7 @@ func (c *conn) requeue(s *subscription) {
 
 // parkSubscription registers s to be woken when the partition's visible end moves beyond seen.
 func (c *conn) parkSubscription(s *subscription, seen storage.End) {
-	parked, err := s.source().AwaitVisible(&s.waiter, seen)
+	parked, err := s.awaitVisible(seen)
 	switch {
 	case err != nil:
 		s.endWith(err)
@@ -180,7 +180,7 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 	}
 	c.sendHead.PutDeliver(s.id, flags, uint16(s.source().Epoch()), end, uint32(size))
 	head := s.withEnds(&c.sendHead)
-	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, size)
+	s.core().Sending(from, s.cursor.Offset, s.cursor.Offset-from, size)
 	if c.servesConsole() {
 		c.server.counts.consoleRecords.Add(s.cursor.Offset - from)
 	}

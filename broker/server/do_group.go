@@ -12,6 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/coordinator"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
@@ -299,11 +301,11 @@ func doCommit(c *conn, r *request) (message, error) {
 // start commits an item in a partition that this node serves.
 func (k *commitCall) start(p *broker.Partition, m *protocol.Commit, item int) {
 	g := protocol.GroupOffset{Group: m.Group, Offset: m.Items[item].Committed, Epoch: m.Items[item].Epoch}
+	mode := commits.AnyOffset
 	if k.flags&protocol.CommitMonotonic != 0 {
-		p.StartMonotonicCommit(g, k, item)
-	} else {
-		p.StartCommit(g, k, item)
+		mode = commits.Monotonic
 	}
+	partition.Of(p).Groups().StartCommit(g, mode, k, item)
 }
 
 // Committed records the outcome of an item, and queues the response after the last one.

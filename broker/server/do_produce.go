@@ -34,10 +34,12 @@ type handle struct {
 	acks ackQueue // guarded by outbox.mu
 }
 
+func (d *handle) core() *partition.Core { return partition.Of(d.part) }
+
 // cancelWait unregisters the handle's durability waiter.
 func (d *handle) cancelWait() {
 	if d.part != nil {
-		d.part.LeaveDurable(&d.waiter)
+		d.core().Served().LeaveDurable(&d.waiter)
 	}
 }
 
@@ -160,7 +162,7 @@ func (c *conn) addRun(r *producedRun) {
 	c.runBytes += max(len(r.run.Bytes), int(r.run.Decompressed))
 	c.appendDue = c.appendDue || len(c.runs) >= maxRuns
 	switch {
-	case c.appendDue, c.runBytes > maxLoopRead, partition.Of(r.handle.part).HasSchema():
+	case c.appendDue, c.runBytes > maxLoopRead, r.handle.core().HasSchema():
 		c.loop.seen |= otherTraffic
 	case r.refused != nil:
 	case c.cluster != nil && r.handle.part.Topic().Settings().ReplicaAck == protocol.ReplicaAckLeader:
@@ -294,7 +296,7 @@ func (d *handle) queueAck(o *outbox, r *producedRun) {
 		r.refused = broker.CodeOf(done.Err)
 	}
 	d.conn.server.countRefusedRun(r.refused.Code)
-	partition.Of(d.part).Intake().NoteRefusal(uint64(r.run.Records), r.refused)
+	d.core().Intake().NoteRefusal(uint64(r.run.Records), r.refused)
 	d.acks.add(o, d, ack{sequence: r.sequence, refused: r.refused})
 }
 
@@ -326,7 +328,7 @@ func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done
 		}
 		if part.Conflict {
 			a.flags |= protocol.AckConflict
-			partition.Of(d.part).Intake().NoteRefusal(uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
+			d.core().Intake().NoteRefusal(uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
 		}
 		if part.Cancelled {
 			a.flags |= protocol.AckCancelled

@@ -3,7 +3,6 @@ package server
 import (
 	"math/rand/v2"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -30,7 +29,7 @@ func doProducerInit(c *conn, r *request) (message, error) {
 	}
 	ctx, done := c.waitContext(r)
 	defer done()
-	if reply.Epoch, err = d.part.InitProducer(ctx, m); err != nil {
+	if reply.Epoch, err = d.core().Producers().Init(ctx, m); err != nil {
 		return nil, service.Interrupted(ctx, err)
 	}
 	return &reply, nil
@@ -46,5 +45,5 @@ func doProducerClose(c *conn, r *request) (message, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, partition.Of(d.part).Producers().Close(m.ProducerID)
+	return nil, d.core().Producers().Close(m.ProducerID)
 }

@@ -164,9 +164,9 @@ func (c *conn) dropHandle(d *handle) {
 
 func (c *conn) openReply(handle uint32, p *broker.Partition) *protocol.OpenReply {
 	t := p.Topic()
-	s := t.Settings()
+	s, core := t.Settings(), partition.Of(p)
 	return &protocol.OpenReply{Handle: handle, Partitions: uint32(len(t.Partitions())), Floor: c.reportedLevel(c.ackLevel(s.Floor, s.ReplicaAck == protocol.ReplicaAckLeader)), MaxMessage: s.MaxMessageBytes,
-		Epoch: p.Epoch(), Start: p.Start(), End: partition.Of(p).Reader().Stretch(false).End()}
+		Epoch: core.Served().Epoch(), Start: core.Served().Start(), End: core.Reader().Stretch(false).End()}
 }
 
 // doClose closes a handle. Its subscriptions end, and its appended runs are still acknowledged.

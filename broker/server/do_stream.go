@@ -48,7 +48,7 @@ func doGroupSubscribe(c *conn, r *request) (message, error) {
 	if err := s.skipProcessed(&m, reply); err != nil {
 		return nil, err
 	}
-	if s.claim, err = s.part.Claim(m.Group, m.Epoch, s.fence); err != nil {
+	if s.claim, err = s.core().Groups().Claim(m.Group, m.Epoch, s.fence); err != nil {
 		return nil, err
 	}
 	c.startAfterResponse(r, s)
@@ -92,9 +92,9 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 		return nil, nil, err
 	}
 	if m.From.Kind == protocol.PositionOffset { // a client that received a damaged frame asks for it again
-		d.part.Verify(reply.Start)
+		_ = d.core().Reader().Verify(reply.Start) // whatever is wrong, Seek or Next reports it
 	}
-	cursor, err := d.part.Stretch(m.Flags&protocol.SubscribeHistory != 0).Seek(reply.Start)
+	cursor, err := d.core().Reader().Stretch(m.Flags&protocol.SubscribeHistory != 0).Seek(reply.Start)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -105,14 +105,15 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 
 // resolve turns the positions of a subscription into offsets. barrier is the readBarrier of p.
 func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked bool, err error)) (reply protocol.SubscribeReply, err error) {
+	core := partition.Of(p)
 	stretch := stretchOf(p, m.Flags&protocol.SubscribeHistory != 0, m.Flags&txn.SubscribeUncommitted != 0)
 	reply.Stop = protocol.NoStop
 	// A former leader would stop too early, and an offset that was acknowledged ahead of its commit is not visible yet.
 	blocked := false
-	if m.HasTo || partition.Of(p).LeaderAcks().MayBeAhead() {
+	if m.HasTo || core.LeaderAcks().MayBeAhead() {
 		blocked, err = barrier()
 	}
-	if blocked && m.From.Kind == protocol.PositionOffset && m.From.Value > p.Visible().Offset {
+	if blocked && m.From.Kind == protocol.PositionOffset && m.From.Value > core.Served().Visible().Offset {
 		err = seam.ErrBlocked // the offset may exist, and a refusal would make the client rewind
 	}
 	if err == nil && m.HasTo {
@@ -121,7 +122,7 @@ func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked
 	if err == nil {
 		reply.Start, err = stretch.Resolve(m.From)
 	}
-	reply.End, reply.Epoch = stretch.End(), p.Epoch()
+	reply.End, reply.Epoch = stretch.End(), core.Served().Epoch()
 	return reply, err
 }
 

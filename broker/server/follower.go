@@ -14,7 +14,6 @@ import (
 // source is what a stream subscription reads: a partition that this node serves, or a follower's replica.
 type source interface {
 	Epoch() uint32
-	AwaitVisible(w *broker.Waiter, seen storage.End) (parked bool, err error)
 	LeaveVisible(w *broker.Waiter) bool
 }
 
@@ -22,7 +21,15 @@ func (s *subscription) source() source {
 	if s.follower != nil {
 		return s.follower
 	}
-	return s.part
+	return s.core().Served()
+}
+
+// awaitVisible parks the subscription until the source has more than seen.
+func (s *subscription) awaitVisible(seen storage.End) (parked bool, err error) {
+	if s.follower != nil {
+		return s.follower.AwaitVisible(&s.waiter, seen)
+	}
+	return s.core().AwaitVisible(&s.waiter, seen)
 }
 
 // nextStored returns the source's next section. A call through the interface would move the cursor to the heap.
@@ -31,7 +38,7 @@ func (s *subscription) nextStored(cursor *storage.Cursor, stop uint64, limit int
 		return s.follower.Next(cursor, stop, limit)
 	}
 	if s.uncommitted || s.queue != nil { // a queue has leased only committed messages
-		return s.part.Next(cursor, stop, limit)
+		return s.core().Reader().Next(cursor, stop, limit)
 	}
 	return s.stretch().NextCommitted(cursor, stop, limit)
 }
@@ -87,8 +94,8 @@ func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byt
 				state.Compacted = new(forward.CompactedOf(log, replicas.Compacted(name.ID, name.Partition)))
 			}
 		}
-		state.Start, state.End = p.Start(), p.Visible().Offset
-		state.Led = p.Gone() == nil && !partition.Of(p).Tracker().RecentlyTransactional()
+		state.Start, state.End = partition.Of(p).Served().Start(), partition.Of(p).Served().Visible().Offset
+		state.Led = partition.Of(p).Served().Gone() == nil && !partition.Of(p).Tracker().RecentlyTransactional()
 	}
 	return states, nil
 }

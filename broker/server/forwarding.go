@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/binding"
@@ -268,7 +269,7 @@ func (c *conn) commitInCluster(t *broker.Topic, m *protocol.Commit, k *commitCal
 	cluster := c.server.options.Cluster
 	for i, it := range m.Items {
 		p, err := t.Partition(it.Partition)
-		if err == nil && (p.GroupState(m.Group).Owner.Epoch != it.Epoch || it.Committed > p.Visible().Offset) {
+		if err == nil && (partition.Of(p).Groups().State(m.Group).Owner.Epoch != it.Epoch || it.Committed > partition.Of(p).Served().Visible().Offset) {
 			err = c.barrier(p) // the item will be refused from memory, which must not be stale
 		}
 		if err == nil {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -169,7 +170,7 @@ func (l *legacyProducer) appendFrames(frames []byte, counts []uint32) {
 	case l.route != nil:
 		l.one[0].Base, err = l.appendAtLeader(r)
 	default:
-		end, err = l.part.Append(l.one[:], level >= protocol.LevelDurable)
+		end, err = l.core().Append(l.one[:], level >= protocol.LevelDurable)
 	}
 	a := ack{base: l.one[0].Base, level: level, refused: broker.CodeOf(err)}
 	if err == nil && level >= protocol.LevelDurable {
@@ -251,7 +252,7 @@ func (o *outbox) putLegacyAck(a ack) {
 
 // legacyCommit commits the group's offset and queues the one-byte reply.
 func (c *conn) legacyCommit(p *broker.Partition, h *protocol.LegacyHello) error {
-	if err := p.Commit(c.server.lifetime, h.Group, h.Offset); err != nil {
+	if err := partition.Of(p).Groups().Commit(c.server.lifetime, h.Group, h.Offset); err != nil {
 		return err
 	}
 	c.legacyCommitted()

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -108,14 +109,15 @@ func (s *Server) serveLegacyCall(ctx context.Context, call *legacyCall, frames [
 	if err != nil {
 		return 0, err
 	}
+	core := partition.Of(p)
 	if call.Group != "" {
-		return 0, p.Commit(ctx, call.Group, call.Offset)
+		return 0, core.Groups().Commit(ctx, call.Group, call.Offset)
 	}
 	entries := []storage.Entry{{Run: protocol.Run{Bytes: frames, Frames: call.Frames, Records: call.Records}}}
-	if _, err := p.Append(entries, true); err != nil {
+	if _, err := core.Append(entries, true); err != nil {
 		return 0, err
 	}
-	if err := p.Barrier(ctx); err != nil {
+	if err := core.Served().Barrier(ctx); err != nil {
 		return 0, &protocol.Error{Code: protocol.UnknownOutcome, Detail: "appended but not committed: " + err.Error()}
 	}
 	return entries[0].Base, nil

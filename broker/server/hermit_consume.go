@@ -66,7 +66,7 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 	if err != nil {
 		return err
 	}
-	cursor, err := p.Seek(from)
+	cursor, err := partition.Of(p).Reader().Stretch(false).Seek(from)
 	if err != nil {
 		return err
 	}
@@ -91,12 +91,13 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 // legacyStart returns the offset at which the group resumes. An offset that is outside the log, after retention or a
 // lost suffix, is clamped to the log with a warning.
 func (c *conn) legacyStart(p *broker.Partition, group string, resume *uint64) (uint64, error) {
-	start, err := p.Resolve(protocol.Start)
+	core := partition.Of(p)
+	start, err := core.Reader().Stretch(false).Resolve(protocol.Start)
 	if err != nil {
 		return 0, err
 	}
-	end := p.Visible().Offset
-	wanted, ok := p.Committed(group)
+	end := core.Served().Visible().Offset
+	wanted, ok := core.Groups().Committed(group)
 	if resume != nil {
 		wanted, ok = *resume, true
 	}
@@ -181,7 +182,7 @@ func (c *conn) deliverLegacy(s *subscription) error {
 		c.parkSubscription(s, seen)
 		return nil
 	}
-	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, s.view.size(&section))
+	s.core().Sending(from, s.cursor.Offset, s.cursor.Offset-from, s.view.size(&section))
 	err = s.legacy.writer.send(&section, &s.view)
 	section.Release()
 	if err != nil {
@@ -201,7 +202,7 @@ func (c *conn) deliverLegacy(s *subscription) error {
 
 // skipRemoved moves a consumer that retention or a trim overtook to the start of the log, as HermitMQ does.
 func (c *conn) skipRemoved(s *subscription, from, start uint64) error {
-	cursor, err := s.part.Seek(start)
+	cursor, err := s.core().Reader().Stretch(false).Seek(start)
 	if gone, ok := errors.AsType[*storage.RangeError](err); ok && gone.Start > start { // the log's start advanced again
 		c.requeue(s)
 		return nil

@@ -30,9 +30,9 @@ func (s *subscription) readable() storage.End {
 	case s.follower != nil:
 		return s.follower.Visible()
 	case s.uncommitted:
-		return s.part.Visible()
+		return s.core().Served().Visible()
 	}
-	return partition.Of(s.part).Tracker().Stable()
+	return s.core().Tracker().Stable()
 }
 
 // watermark is the end that the client is told.
@@ -51,7 +51,7 @@ func (s *subscription) withEnds(h *protocol.Header) []byte {
 	ends := txn.Ends{Stable: h.Offset(), Visible: h.Offset()}
 	if s.follower == nil {
 		ends.Stable = stretchOf(s.part, s.history, false).End()
-		ends.Visible = s.part.Visible().Offset
+		ends.Visible = s.core().Served().Visible().Offset
 	}
 	h.SetSizes(0, txn.EndsSize)
 	return ends.AppendTo(append(s.head[:0], h[:]...))
@@ -66,7 +66,7 @@ func (c *conn) sendAborted(s *subscription) error {
 	if s.cursor.Offset >= s.stop || s.oneShot {
 		flags |= protocol.DeliverDone
 	}
-	newest := uint64(partition.Of(s.part).Log().Newest())
+	newest := uint64(s.core().Log().Newest())
 	c.queueRun(s, flags, end, txn.AppendAborted(nil, min(s.cursor.Offset, s.stop), newest))
 	return nil
 }
@@ -76,7 +76,7 @@ func (c *conn) sendAborted(s *subscription) error {
 //
 // Errors: those of commits.Groups.OwnerStart and of Seek.
 func (s *subscription) skipProcessed(m *protocol.GroupSubscribe, reply *protocol.SubscribeReply) error {
-	start, err := partition.Of(s.part).Groups().OwnerStart(m.Group, m.Epoch)
+	start, err := s.core().Groups().OwnerStart(m.Group, m.Epoch)
 	if err != nil || start == 0 {
 		return err
 	}
@@ -84,8 +84,8 @@ func (s *subscription) skipProcessed(m *protocol.GroupSubscribe, reply *protocol
 	if hasPosition && reply.Start >= start {
 		return nil
 	}
-	reply.Start = max(start, s.part.Start())
-	cursor, err := s.part.Seek(reply.Start)
+	reply.Start = max(start, s.core().Served().Start())
+	cursor, err := s.core().Reader().Stretch(false).Seek(reply.Start)
 	if err != nil {
 		return err
 	}

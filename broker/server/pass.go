@@ -60,6 +60,8 @@ type runBatch struct {
 	durable uint64 // an index that is known to be durable
 }
 
+func (b *runBatch) core() *partition.Core { return partition.Of(b.part) }
+
 // add adds the connection's verified runs.
 func (p *pass) add(c *conn) {
 	p.conns = append(p.conns, c)
@@ -168,11 +170,11 @@ func (p *pass) appendNext(b *runBatch) {
 	sync := b.sync && !p.flushes
 	switch {
 	case n == 0:
-		b.outcomes = append(b.outcomes, b.part.ScheduleOnce(&rest[0], sync))
+		b.outcomes = append(b.outcomes, b.core().ScheduleOnce(&rest[0], sync))
 	case p.staged():
-		b.outcomes, b.moved = b.part.StageOnce(rest[:n], sync, b.outcomes), true
+		b.outcomes, b.moved = b.core().StageOnce(rest[:n], sync, b.outcomes), true
 	default:
-		b.outcomes, b.moved = b.part.AppendOnce(rest[:n], sync, b.outcomes), true
+		b.outcomes, b.moved = b.core().AppendOnce(rest[:n], sync, b.outcomes), true
 	}
 }
 
@@ -189,7 +191,7 @@ func redriven(r *protocol.Run) bool { return r.Flags&protocol.FlagTicket != 0 }
 func (p *pass) write(b *runBatch) {
 	b.written = true
 	if p.staged() {
-		b.writeErr = b.part.WriteStaged()
+		b.writeErr = b.core().WriteStaged()
 	}
 	if b.writeErr != nil {
 		for i := range b.outcomes {
@@ -200,7 +202,7 @@ func (p *pass) write(b *runBatch) {
 		b.reviewOutcomes()
 	}
 	if b.moved {
-		b.part.WakeTail(len(p.batches) == 1) // deliver on this goroutine only if that delays no other partition's acks
+		b.core().Served().WakeTail(len(p.batches) == 1) // deliver on this goroutine only if that delays no other partition's acks
 	}
 }
 
@@ -212,7 +214,7 @@ func (p *pass) unconfirmed() bool {
 // appendLogs appends the logs of the batches that need a flush.
 func appendLogs(logs []*storage.Log, batches []*runBatch) []*storage.Log {
 	for _, b := range batches {
-		if log := partition.Of(b.part).Log(); log != nil && b.sync {
+		if log := b.core().Log(); log != nil && b.sync {
 			logs = append(logs, log)
 		}
 	}

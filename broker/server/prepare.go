@@ -70,7 +70,7 @@ func (p *pass) expectRuns(c *conn, like *producedRun, now int64) {
 		if d.part == nil || d.part.Topic() != like.batch.part.Topic() || p.find(d.part) != nil {
 			continue
 		}
-		if needsPreparation(d.part, g, now) && (interrupted || !partition.Of(d.part).LogIdle()) {
+		if needsPreparation(d.part, g, now) && (interrupted || !d.core().LogIdle()) {
 			p.preparations = append(p.preparations, preparation{part: d.part, growth: g})
 		}
 	}
@@ -86,7 +86,7 @@ func (p *pass) storeAll() {
 
 func (p *pass) prepare(r preparation) {
 	if r.batch != nil {
-		partition.Of(r.batch.part).Preparing(func() { p.appendBatch(r.batch) })
+		r.batch.core().Preparing(func() { p.appendBatch(r.batch) })
 	} else {
 		partition.Of(r.part).Prepare(r.growth)
 	}
@@ -107,7 +107,7 @@ func prepareCommit(t *broker.Topic, m *protocol.Commit) {
 func (c *conn) prepareSettles() {
 	var idle partition.IdleLogs
 	for _, s := range c.settling {
-		idle.Add(partition.Of(s.part))
+		idle.Add(s.core())
 	}
 	idle.Open()
 }
@@ -124,7 +124,7 @@ func (c *conn) prepareLeases(s *subscription) {
 	var idle partition.IdleLogs
 	for _, other := range subs {
 		if len(idle) < partition.MaxPreparations && other.queue != nil && partition.LeaseOpensLog(other.queue.consumer) {
-			idle.Add(partition.Of(other.part))
+			idle.Add(other.core())
 		}
 	}
 	idle.Open()

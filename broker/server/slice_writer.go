@@ -6,6 +6,7 @@ import (
 	"net"
 
 	"github.com/millrace-mq/millrace/broker/server/buffer"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -57,7 +58,7 @@ func (w *sliceWriter) init(s *subscription) { w.sub, w.tryFunc = s, w.try }
 // Errors: socket and disk errors; storage.CorruptError for a damaged frame, in which case nothing was sent.
 func (w *sliceWriter) send() (bool, error) {
 	c, part := w.sub.conn, w.sub.part
-	w.sent, w.watermark, w.epoch = 0, stretchOf(part, false, false).End(), uint16(part.Epoch())
+	w.sent, w.watermark, w.epoch = 0, stretchOf(part, false, false).End(), uint16(partition.Of(part).Served().Epoch())
 	w.counted = false
 	for {
 		if err := c.sock.WhenWritable(w.tryFunc); err != nil {
@@ -167,7 +168,7 @@ func (w *sliceWriter) build(buf []byte) ([]byte, error) {
 	}
 	if !w.counted {
 		w.counted = true
-		w.sub.part.Sending(r.base, r.end, r.messages, int64(len(out)))
+		w.sub.core().Sending(r.base, r.end, r.messages, int64(len(out)))
 	}
 	head := buf[size:first]
 	h := protocol.HeaderOf(head)

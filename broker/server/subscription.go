@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -57,6 +58,8 @@ type subscription struct {
 	timerMu sync.Mutex  // guards timer
 	timer   *time.Timer // one-shot: calls expire
 }
+
+func (s *subscription) core() *partition.Core { return partition.Of(s.part) }
 
 // start registers s with the connection and makes it ready. A one-shot subscription waits up to timeout for data.
 func (s *subscription) start(timeout time.Duration) {
@@ -171,7 +174,7 @@ func (s *subscription) release() {
 	s.conn.server.counts.subscriptions.Add(-1)
 	if s.queue != nil {
 		s.conn.server.counts.queueSubscriptions.Add(-1)
-		s.part.LeaveDurable(&s.waiter)
+		s.core().Served().LeaveDurable(&s.waiter)
 		s.closeQueue()
 		return
 	}

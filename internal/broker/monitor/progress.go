@@ -33,9 +33,10 @@ type progress struct {
 
 // advanced returns the progress after another look at the partition.
 func (g progress) advanced(p *broker.Partition, group string, at int64) progress {
-	state, old := p.GroupState(group), g
-	g.now.at, g.now.end = at, p.Visible().Offset
-	g.seen, g.owned, g.committed, g.next = true, state.Owner.Member != 0, state.Committed, p.Start()
+	core := partition.Of(p)
+	state, old := core.Groups().State(group), g
+	g.now.at, g.now.end = at, core.Served().Visible().Offset
+	g.seen, g.owned, g.committed, g.next = true, state.Owner.Member != 0, state.Committed, core.Served().Start()
 	if g.committed != offset.None {
 		g.next = max(g.next, g.committed)
 	}

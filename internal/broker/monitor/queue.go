@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -83,7 +84,7 @@ func (m *Monitor) leaderOf(t *broker.Topic, p *broker.Partition) uint64 {
 	switch {
 	case m.options.Cluster != nil:
 		return leader(m.options.Cluster, t.ID(), p.Number())
-	case p.Unavailable() != nil:
+	case partition.Of(p).Served().Unavailable() != nil:
 		return 0
 	}
 	return standalone
@@ -105,7 +106,7 @@ func (m *Monitor) Outage(t *broker.Topic) activity.Outage {
 		if m.leaderOf(t, p) != 0 {
 			continue
 		}
-		if err := p.Unavailable(); err != nil && cluster == nil && outage.Partitions == nil {
+		if err := partition.Of(p).Served().Unavailable(); err != nil && cluster == nil && outage.Partitions == nil {
 			outage.Code, outage.Detail = broker.CodeOf(err).Code.Name(), broker.CodeOf(err).Detail
 		}
 		outage.Partitions = append(outage.Partitions, p.Number())

@@ -13,6 +13,9 @@
 // package appender, and declares the rest of its needs as an interface, Host. The file of the same name here implements
 // that. A feature's data is a field of state, which only the functions of lock.go return.
 //
+// Core holds the parts, and callers use them directly, as in partition.Of(p).Groups().Commit. Core is not released API.
+// The released types, broker.Partition and released.Partition, forward each call once, to Core or to a part.
+//
 // Every Host uses the same names for the ways to lock the state. After an error the lock is not held.
 //
 //   - Lock always succeeds, even if the last rebuild has failed. TryLock calls a function instead of blocking.
@@ -34,7 +37,7 @@
 //  2. letters.Mover.turn
 //  3. the broker's locks: originWatch.mu, Broker.admin, subscriptions.mu
 //  4. checkpoint.Saver.saving, or letters.Receiver.turn
-//  5. Partition.state
+//  5. Core.state
 //  6. producers.Table.Lock
 //  7. Commits.mu
 //  8. the Writer's lock, then the log's locks
@@ -63,7 +66,7 @@
 // Opening a partition and taking over its leadership are the same operation: load the newest readable checkpoint and
 // replay the control records and marked frames after it. Two checkpoints are kept, and retention and compaction
 // leave the records after the older one alone. Queues change before their record is appended, so a failed append
-// also triggers this rebuild. A leader that steps down discards its Partition, because the new leader may truncate
+// also triggers this rebuild. A leader that steps down discards its Core, because the new leader may truncate
 // records that the state already includes. Large state is in chunks that consecutive checkpoints share; see
 // package checkpoint.
 package partition

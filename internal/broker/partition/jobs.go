@@ -9,7 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // jobHost implements jobs.Host.
@@ -93,9 +92,6 @@ func (p jobHost) PositionOf(id string) (idtable.Position, bool) {
 	defer st.Unlock()
 	return st.ids.Table.Lookup([]byte(id))
 }
-
-func (p jobHost) Stable() storage.End        { return p.tracker.Stable() }
-func (p jobHost) Aborted(offset uint64) bool { return p.tracker.Aborted(offset) }
 
 func (p jobHost) Relaying(serial uint64) bool {
 	st := p.lockState()

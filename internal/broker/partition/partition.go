@@ -114,7 +114,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Core {
 	defer p.state.Unlock()
 	st.part = p
 	p.delays = delays.New(&p.served, p.appender, delayHost{p})
-	p.jobs = jobs.NewFinder(&p.served, p.delays, jobHost{p})
+	p.jobs = jobs.NewFinder(&p.served, &p.tracker, p.delays, jobHost{p})
 	p.flows = flows.New(&p.served, p.appender, p.jobs, flowHost{p})
 	p.filters = rt.Filters.NewScanner(&p.served, &p.tracker, filterHost{p})
 	st.ids = ids.New(&p.served.Scope, &p.idCount)

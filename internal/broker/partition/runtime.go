@@ -66,7 +66,7 @@ func NewRuntime(c env.Config) *Runtime {
 }
 
 // UseQueuePeers lets each queue consult its other partitions.
-func UseQueuePeers(rt *Runtime, peers seam.QueuePeers) { rt.queuePeers.Store(&peers) }
+func (rt *Runtime) UseQueuePeers(peers seam.QueuePeers) { rt.queuePeers.Store(&peers) }
 
 // Topic is what a partition needs from its topic.
 type Topic interface {

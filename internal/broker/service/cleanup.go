@@ -33,9 +33,9 @@ var _ = serve(protocol.OpTopicCompact, func(c *call, m *protocol.TopicCompact) (
 	}
 	reply := &protocol.CleanupReply{}
 	for _, p := range parts {
-		it := p.Cleanup()
+		it := partition.Of(p).Compaction().Cleanup()
 		if c.flags&protocol.CleanupPreview == 0 {
-			err = p.CompactSoon()
+			err = partition.Of(p).Compaction().Soon()
 			if e := broker.CodeOf(err); e != nil && e.Setting == "cleanup" {
 				return nil, err // the topic is not compacted
 			}
@@ -73,7 +73,7 @@ var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply,
 			return nil, err
 		}
 		if err != nil {
-			it = protocol.CleanupItem{Partition: p.Number(), Status: broker.CodeOf(err).Code, Start: p.Start()}
+			it = protocol.CleanupItem{Partition: p.Number(), Status: broker.CodeOf(err).Code, Start: partition.Of(p).Served().Start()}
 		}
 		reply.Items = append(reply.Items, it)
 	}
@@ -82,22 +82,23 @@ var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply,
 
 // trim trims one partition, and keeps the messages that are newer than the request.
 func (c *call) trim(p *broker.Partition, to protocol.Position, preview, exact bool) (it protocol.CleanupItem, err error) {
+	core := partition.Of(p)
 	end, err := binding.From(c.ctx).End(p.Number())
 	if err != nil {
-		return it, cmp.Or(p.Unavailable(), err)
+		return it, cmp.Or(core.Served().Unavailable(), err)
 	}
-	it, err = partition.Of(p).Retention().Trim(to, end, preview)
+	it, err = core.Retention().Trim(to, end, preview)
 	if err != nil {
 		return it, err
 	}
 	switch {
 	case exact:
-		err = partition.Of(p).Retention().HideBefore(c.ctx, min(to.Value, end.Offset))
-		it.Start = p.Start()
-	case to.Kind == protocol.PositionEnd && it.Start < end.Offset && end.Offset < p.Visible().Offset && c.RequireLevel(meta.LevelExactTrims) == nil:
+		err = core.Retention().HideBefore(c.ctx, min(to.Value, end.Offset))
+		it.Start = core.Served().Start()
+	case to.Kind == protocol.PositionEnd && it.Start < end.Offset && end.Offset < core.Served().Visible().Offset && c.RequireLevel(meta.LevelExactTrims) == nil:
 		// Newer messages keep the last segment, but the older ones in it must still go.
 		if !preview {
-			err = partition.Of(p).Retention().HideBefore(c.ctx, end.Offset)
+			err = core.Retention().HideBefore(c.ctx, end.Offset)
 		}
 		it.Records += end.Offset - it.Start
 		it.Start = end.Offset

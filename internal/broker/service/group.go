@@ -136,7 +136,7 @@ var _ = serve(protocol.OpCommitted, func(c *call, m *protocol.Committed) (Reply,
 		if err != nil {
 			return nil, err
 		}
-		s := p.GroupState(m.Group)
+		s := partition.Of(p).Groups().State(m.Group)
 		reply.Items = append(reply.Items, protocol.GroupStart{Partition: n, Epoch: s.Owner.Epoch, Committed: s.Committed})
 	}
 	return Counted{&reply, len(reply.Items)}, nil

@@ -32,7 +32,7 @@ var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicke
 	if c.flags&protocol.CancelOne != 0 {
 		return c.cancelOne(p, m)
 	}
-	cancel := p.CancelScheduled
+	cancel := partition.Of(p).Delays().Cancel
 	if c.flags&protocol.CancelFreeIDs != 0 {
 		if err := c.RequireLevel(meta.LevelFreeIDs); err != nil {
 			return nil, err
@@ -67,7 +67,7 @@ func (c *call) scheduleMove(m *protocol.ScheduleTicket) (Reply, error) {
 	if err != nil {
 		return nil, err
 	}
-	done, err := p.MoveScheduled(c.ctx, m.Index, int64(m.Due))
+	done, err := partition.Of(p).Delays().Move(c.ctx, m.Index, int64(m.Due))
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -84,7 +84,7 @@ var _ = serve(protocol.OpScheduleList, func(c *call, m *protocol.ScheduleList) (
 	if err != nil {
 		return nil, err
 	}
-	reply, err := p.Scheduled(m)
+	reply, err := partition.Of(p).Delays().List(m)
 	if err != nil {
 		return nil, err
 	}

@@ -17,9 +17,9 @@ func (a *Appender) DiskFull() bool {
 	return replicated && w.FollowerFull()
 }
 
-// claimFinishing is Reserve.ClaimReserve that also considers the followers.
+// claimFinishing is storage.Store.ClaimReserve that also considers the followers.
 func (a *Appender) claimFinishing(bytes int64) (release func(), err error) {
-	release, err = a.log.Node.Reserve.ClaimReserve(bytes)
+	release, err = a.log.Node.Store.ClaimReserve(bytes)
 	if err != nil {
 		return nil, err
 	}
@@ -38,7 +38,7 @@ func (a *Appender) NoSpaceToLease() bool {
 	if w, replicated := a.writer.(seam.SpaceWriter); replicated && !w.MajorityCanLease() {
 		return true
 	}
-	return a.log.Node.DiskFull() && a.log.Node.Reserve.ReserveLeft() < seam.KeptForDeletions
+	return a.log.Node.DiskFull() && a.log.Node.Store.ReserveLeft() < seam.KeptForDeletions
 }
 
 // JobsLackSpace reports whether jobs cannot be leased, or an ending of a usual size cannot be stored.

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
 
@@ -37,14 +38,8 @@ type Config struct {
 	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held
 	Held        func() (partitions, bytes uint64) // what retention cannot remove; called with a partition's locks held
 	DiskFull    func() bool                       // storage.Store.Full
-	Reserve     Reserve                           // used only while a disk is full
+	Store       *storage.Store                    // for its reserve, and only while a disk is full
 	RaiseFormat func() error                      // storage.Store.RaiseFormat; may be called with a partition's locks held
-}
-
-// Reserve is the disk space that a storage.Store keeps from publishes.
-type Reserve interface {
-	ReserveLeft() float64
-	ClaimReserve(bytes int64) (release func(), err error)
 }
 
 // Node is what all partitions of a broker share. It is safe for concurrent use.

@@ -16,9 +16,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // Never is the time that is left to a job without an expiry.
@@ -38,8 +38,6 @@ type Host interface {
 	// PositionOf looks up a message ID.
 	PositionOf(id string) (at idtable.Position, found bool)
 
-	Stable() storage.End
-	Aborted(offset uint64) bool
 	// Relaying reports whether some messages of a transaction are not stored yet.
 	Relaying(serial uint64) bool
 	// Arrival returns a channel to wait on for those messages, or nil if they are stored.
@@ -82,14 +80,15 @@ type Locked interface {
 //
 // Ownership: safe for concurrent use.
 type Finder struct {
-	log    *served.Log
-	delays *delays.Service
-	host   Host
+	log     *served.Log
+	tracker *tracker.Tracker
+	delays  *delays.Service
+	host    Host
 }
 
 // NewFinder returns the Finder of a partition.
-func NewFinder(log *served.Log, delayed *delays.Service, host Host) *Finder {
-	return &Finder{log: log, delays: delayed, host: host}
+func NewFinder(log *served.Log, t *tracker.Tracker, delayed *delays.Service, host Host) *Finder {
+	return &Finder{log: log, tracker: t, delays: delayed, host: host}
 }
 
 // search begins the lookup of a job of a queue.

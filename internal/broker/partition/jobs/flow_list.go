@@ -113,7 +113,7 @@ func (l *flowLister) addJobs(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		q.Extend(x.host.Stable().Offset)
+		q.Extend(x.tracker.Stable().Offset)
 		jobs, from = q.Machine.Peek(protocol.StateAny, from, listedTogether, jobs[:0])
 		q.Unlock()
 		for _, job := range jobs {

@@ -146,7 +146,7 @@ func (s *idSearch) searchTicket(t schedule.Ticket) bool {
 }
 
 func (s *idSearch) searchBacklog(ctx context.Context, offset uint64) error {
-	for end := s.finder.host.Stable().Offset; offset < end && s.goesOn() && ctx.Err() == nil; s.frames++ {
+	for end := s.finder.tracker.Stable().Offset; offset < end && s.goesOn() && ctx.Err() == nil; s.frames++ {
 		f, err := s.reader.Offset(offset)
 		if err != nil { // removed or damaged, which delivery reports
 			offset++

@@ -207,7 +207,7 @@ func (j *jobSearch) describe(ctx context.Context) error {
 		return j.finder.unknown("has no offset %d: it has [%d, %d)", j.Offset, start, end)
 	}
 	ranges, complete, err := j.readState()
-	if j.finder.host.Aborted(j.Offset) { // afterwards, because the queue counts such a message as acked
+	if j.finder.tracker.Aborted(j.Offset) { // afterwards, because the queue counts such a message as acked
 		return j.finder.unknown("has no job at offset %d: its transaction was aborted", j.Offset)
 	}
 	if complete || err != nil {
