@@ -104,6 +104,7 @@ func (o *Options) complete() {
 type Broker struct {
 	// immutable
 	brokerHandle
+	runtimeHandle
 	options Options
 	log     *slog.Logger
 	disk    *diskwatch.Disk
@@ -142,8 +143,9 @@ type Broker struct {
 }
 
 type (
-	brokerHandle = seam.Handle     // an alias, so that the embedded field is not exported
-	internals    struct{ *Broker } // implements seam.Internals
+	brokerHandle  = seam.Handle             // an alias, so that the embedded field is not exported
+	runtimeHandle = partition.RuntimeHandle // likewise
+	internals     struct{ *Broker }         // implements seam.Internals
 )
 
 // Open opens and recovers the data directory and starts the background goroutines. A damaged topic or partition is
@@ -213,6 +215,7 @@ func openIdle(o Options) (*Broker, error) {
 		IDRetention: func() time.Duration { return b.live.Load().TransactionIDRetention },
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held,
 		DiskFull: store.Full, Store: store, RaiseFormat: store.RaiseFormat})
+	b.runtimeHandle = b.rt.Handle()
 	b.coordinator.open(b.rt.Memory)
 	b.clients = b.newClientBudget()
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate, StateBytes: o.StateBytes,

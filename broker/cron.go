@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/broker/partition/released"
 )
@@ -22,8 +21,6 @@ func (t *Topic) Cron() (*released.Partition, error) {
 // PublishCron publishes the occurrences of recurring schedules that Tick has fired, and reports whether there were
 // any that could be published. The broker does this by itself.
 func (b *Broker) PublishCron(ctx context.Context) (published bool) { return b.rt.Cron.Publish(ctx) }
-
-func (b internals) SetCronOwners(o cron.Owners) { b.rt.Cron.SetOwners(o) }
 
 // AppendOccurrences passes frames to partition n, which another node may lead.
 func (t topicHooks) AppendOccurrences(ctx context.Context, n uint32, frames []byte) error {

@@ -62,8 +62,6 @@ func (b *Broker) health(s storage.StoreStats) health.Report {
 	return r
 }
 
-func (b internals) Maintenance() *health.Maintenance { return b.rt.Maintenance }
-
 func (m *clusterNode) Maintenance() *health.Maintenance { return m.rt.Maintenance }
 
 // checkDirectory takes the partition out of service if its directory was removed while the broker runs. Its open

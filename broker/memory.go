@@ -91,8 +91,6 @@ func (c *coordinatorMemory) update() {
 
 func (b internals) MeasureCoordinator(bytes func() int64) { b.coordinator.measure.Store(&bytes) }
 
-func (b internals) Memory() *budget.Budget { return b.rt.Memory }
-
 // memoryWarnings says that the memory budget is nearly used up, and names its largest users.
 func (b *Broker) memoryWarnings() []health.Warning {
 	memory := b.rt.Memory

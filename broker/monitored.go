@@ -1,9 +1,5 @@
 package broker
 
-import "github.com/millrace-mq/millrace/internal/broker/refusals"
-
-func (b internals) Refusals() *refusals.Table { return b.rt.Refusals }
-
 func (b internals) Space() (free, total uint64, err error) { return b.options.FS.Space() }
 
 func (b internals) HasSubscription(topic uint64, generation uint32) bool {

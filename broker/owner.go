@@ -13,11 +13,6 @@ import (
 // this node leads.
 func (b *Broker) GroupNames() []string { return b.rt.Offsets.Groups() }
 
-// GroupsAfter implements seam.Internals.
-func (b internals) GroupsAfter(after string, n int) []string {
-	return b.rt.Offsets.GroupsAfter(after, n)
-}
-
 // TopicsOfGroup implements seam.Internals.
 func (b internals) TopicsOfGroup(group string) (names []string) {
 	for _, id := range b.rt.Offsets.TopicsOf(group) {

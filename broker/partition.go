@@ -153,6 +153,19 @@ func (p *Partition) AppendOnce(entries []storage.Entry, sync bool, receipts []Re
 	return p.core.AppendOnce(entries, sync, receipts)
 }
 
+// StageOnce is AppendOnce for a caller that appends to many partitions, or beside many other callers, before it
+// acknowledges anything: small appends wait in memory, and WriteStaged writes those of all partitions at once.
+//
+// Durability: the runs can be lost with the process until WriteStaged has returned nil.
+func (p *Partition) StageOnce(entries []storage.Entry, sync bool, receipts []Receipt) []Receipt {
+	return p.core.StageOnce(entries, sync, receipts)
+}
+
+// WriteStaged returns nil when the kernel has everything that was appended to the partition before the call.
+//
+// Errors: storage.ErrFailed; whether the staged runs were stored is then unknown.
+func (p *Partition) WriteStaged() error { return p.core.WriteStaged() }
+
 // WakeTail wakes the readers of a partition whose records are visible when written. With serve, which requires
 // that the caller holds no lock, a single waiting reader is served on the caller's goroutine.
 func (p *Partition) WakeTail(serve bool) { p.core.Served().WakeTail(serve) }

@@ -37,9 +37,6 @@ type rosterChange struct {
 // OpenRosters implements seam.Internals.
 func (b internals) OpenRosters() seam.RosterStore { return openRosters(b.store.FS(), b.log) }
 
-// FenceByRosters implements seam.Internals.
-func (b internals) FenceByRosters(store seam.RosterStore) { b.rt.Groups.FenceByRosters(store) }
-
 // openRosters reads the file. That holds no offsets or messages, so damage does not stop the broker.
 func openRosters(disk vfs.FS, log *slog.Logger) *rosterFile {
 	f := &rosterFile{disk: disk, writing: make(chan struct{}, 1)}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
@@ -70,8 +69,6 @@ func (b internals) Schema(topic string) (h schemawire.History, violations uint64
 	}
 	return nil, 0
 }
-
-func (b internals) SetValidationBudget(budget seam.Budget) { b.rt.Validation.SetBudget(budget) }
 
 // currentTopic is Topic after every change that was committed before the call.
 func (b *Broker) currentTopic(ctx context.Context, name string) (*Topic, error) {

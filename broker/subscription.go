@@ -18,7 +18,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
@@ -591,6 +590,3 @@ func (t *Topic) extendSubscriptions(more []*Partition) error {
 	}
 	return nil
 }
-
-// UseQueuePeers implements seam.Internals.
-func (b internals) UseQueuePeers(peers seam.QueuePeers) { b.rt.UseQueuePeers(peers) }

@@ -76,5 +76,5 @@ func (u localUpgrade) UpgradeState() clusterinfo.UpgradeState {
 func (b *Broker) requireLevel(level meta.Level) error { return b.upgrade.RequireLevel(level) }
 
 func (b internals) Level() meta.Level                      { return b.upgrade.Level() }
-func (b internals) RequireLevel(level meta.Level) error    { return b.requireLevel(level) }
+func (b internals) RequireLevel(level meta.Level) error    { return b.upgrade.RequireLevel(level) }
 func (b internals) UpgradeState() clusterinfo.UpgradeState { return b.upgrade.UpgradeState() }

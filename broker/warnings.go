@@ -19,10 +19,6 @@ const (
 
 func (b internals) GroupExpiry() time.Duration { return b.options.GroupExpiry }
 
-func (b internals) NoteGroupLimit(group string, err error) {
-	b.rt.Groups.NoteLimit(group, err)
-}
-
 func (b internals) Warnings() []health.Warning {
 	full := health.Warning{Text: fmt.Sprintf("topics that refuse new consumer groups, at the limit of %d", commits.MaxGroups), Advice: commits.GroupsAdvice}
 	nearGroupLimit := health.Warning{Text: fmt.Sprintf("topics with at least %d of the %d consumer groups allowed", manyGroups, commits.MaxGroups), Advice: commits.GroupsAdvice}

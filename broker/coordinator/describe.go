@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
@@ -32,7 +33,7 @@ func (s *Groups) ListComplete(m *protocol.TopicList) (page protocol.GroupListRep
 	limit, size := pageLimit(m.Limit), 0
 	var names []string
 	if s.leaders == nil {
-		names = seam.Of(s.broker).GroupsAfter(m.After, limit+1)
+		names = partition.RuntimeOf(s.broker).Offsets.GroupsAfter(m.After, limit+1)
 	} else if names, err = s.leaders.names(call{Verb: verbGroups, Group: m.After}); err != nil {
 		err = errIncomplete
 	}

@@ -61,7 +61,7 @@ func (s *Groups) runExpiry() {
 	limit := seam.Of(s.broker).GroupExpiry()
 	for limit > 0 && sleep.For(s.life, min(limit/10, maxExpiryInterval)) == nil {
 		if s.coordinates() {
-			seam.Of(s.broker).Maintenance().Note(health.GroupExpiry, health.Place{}, s.expire(limit))
+			partition.RuntimeOf(s.broker).Maintenance.Note(health.GroupExpiry, health.Place{}, s.expire(limit))
 		}
 	}
 }
@@ -116,7 +116,7 @@ func forgetIdle(ctx context.Context, t *broker.Topic, in []*broker.Partition, na
 // allNames returns the sorted names of the groups that any partition knows.
 func (s *Groups) allNames() (names []string, err error) {
 	if s.leaders == nil {
-		return seam.Of(s.broker).GroupsAfter("", math.MaxInt), nil
+		return partition.RuntimeOf(s.broker).Offsets.GroupsAfter("", math.MaxInt), nil
 	}
 	after := ""
 	for {

@@ -83,7 +83,7 @@ type Groups struct {
 func New(b *broker.Broker, log *slog.Logger) *Groups {
 	s := newGroups(b, log)
 	s.rosters = seam.Of(b).OpenRosters()
-	seam.Of(b).FenceByRosters(s.rosters)
+	partition.RuntimeOf(b).Groups.FenceByRosters(s.rosters)
 	s.restore()
 	s.restoreRosters()
 	s.spawn(s.run)

@@ -7,8 +7,8 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -16,7 +16,9 @@ import (
 var errClassicFull = &protocol.Error{Code: protocol.Quota, Detail: "members or subscriptions of groups with a custom assignor", Setting: "group_members"}
 
 // noteLimit logs err and reports it in health, if it says that a group has reached a limit.
-func (s *Groups) noteLimit(name string, err error) { seam.Of(s.broker).NoteGroupLimit(name, err) }
+func (s *Groups) noteLimit(name string, err error) {
+	partition.RuntimeOf(s.broker).Groups.NoteLimit(name, err)
+}
 
 // noRoom is the error for a partition that has no room for another group.
 func noRoom(topic string, number uint32) *protocol.Error {
@@ -41,7 +43,7 @@ func (s *Groups) checkRoom(topics []*broker.Topic, read snapshot) error {
 			return noRoom(t.Name(), uint32(n))
 		}
 		if slices.ContainsFunc(states, func(s state) bool { return s.NoMemory }) {
-			seam.Of(s.broker).Memory().NoteRefusal(budget.Groups)
+			partition.RuntimeOf(s.broker).Memory.NoteRefusal(budget.Groups)
 			return budget.Refusal(budget.Groups, t.Name())
 		}
 	}

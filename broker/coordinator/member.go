@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/classic"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
@@ -30,7 +31,7 @@ func NewMember(b *broker.Broker, log *slog.Logger, c forward.Cluster) *Groups {
 	s.leaders.index = forward.IndexOf(c, s.leaders.topics)
 	if store, ok := c.(seam.RosterStore); ok {
 		s.rosters = store
-		seam.Of(b).FenceByRosters(store)
+		partition.RuntimeOf(b).Groups.FenceByRosters(store)
 	}
 	c.Handle(nodeop.Groups, leadercall.Handler(s.leaders.serve))
 	s.spawn(s.run)

@@ -20,7 +20,7 @@ var errNotLed = &protocol.Error{Code: protocol.NotLeader, Detail: "the node does
 func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err error) {
 	switch c.Verb {
 	case verbGroups:
-		r.Names = seam.Of(l.broker).GroupsAfter(c.Group, protocol.MaxGroupItems+1)
+		r.Names = partition.RuntimeOf(l.broker).Offsets.GroupsAfter(c.Group, protocol.MaxGroupItems+1)
 		return r, nil
 	case verbTopics:
 		r.Names = seam.Of(l.broker).TopicsOfGroup(c.Group)

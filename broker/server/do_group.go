@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -49,7 +48,7 @@ type membership struct {
 
 // doGroupJoin makes the connection a member of a group. Assignments are pushed after the response.
 func doGroupJoin(c *conn, r *request) (_ message, err error) {
-	defer func() { seam.Of(c.server.broker).NoteGroupLimit(string(r.key), err) }()
+	defer func() { partition.RuntimeOf(c.server.broker).Groups.NoteLimit(string(r.key), err) }()
 	var m protocol.GroupJoin
 	if err := m.Decode(r.args); err != nil {
 		return nil, err

@@ -28,6 +28,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/poll"
 	"github.com/millrace-mq/millrace/internal/broker/restore"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -193,7 +194,7 @@ func New(b *broker.Broker, o Options) *Server {
 		s.joinCluster(o.Cluster)
 	}
 	s.clients.Measure(s.clientBytes)
-	seam.Of(b).SetValidationBudget(s.buffers)
+	partition.RuntimeOf(b).Validation.SetBudget(s.buffers)
 	s.loops = map[traffic][]*publishLoop{writtenRuns: newLoops(s, writtenRuns), durableRuns: newLoops(s, durableRuns)}
 	s.inMemory = b.InMemory()
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/clientmem"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -120,7 +121,7 @@ func TestFiveThousandWaitingWorkersFitASmallContainer(t *testing.T) {
 	const scale = 25
 	run(t, func(t *testing.T, a *api) {
 		a.waitingWorkers(watchers, "1m")
-		fixed := a.clients().Used() + seam.Of(a.broker.Broker).Memory().Used()
+		fixed := a.clients().Used() + partition.RuntimeOf(a.broker.Broker).Memory.Used()
 		a.clients().SetMemoryLimit(192<<20/scale + fixed/3*4)
 		a.waitingWorkers(5000/scale, "1m")
 		require.Zero(t, a.clients().Refusals())

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -23,7 +23,7 @@ func TestEveryNodeNamesASuspendedRule(t *testing.T) {
 			require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(4), Key: fmt.Append(nil, key)}, nil))
 		}
 		require.NoError(t, p.Close(t.Context()))
-		seam.Of(c.Leader("t", 4).Broker).Memory().SetLimit(1)
+		partition.RuntimeOf(c.Leader("t", 4).Broker).Memory.SetLimit(1)
 		on[0].ok("POST" + q + "/receive?wait=10s")
 		testenv.Sleep(time.Second)
 

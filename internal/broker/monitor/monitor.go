@@ -16,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/refusals"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
@@ -78,7 +78,7 @@ type Monitor struct {
 // New returns a monitor that answers the other nodes. The caller runs Run.
 func New(o Options) *Monitor {
 	m := &Monitor{options: o, expiring: make(chan []partitionQueue, 1), sampling: make(chan struct{}, 1), counters: counters{at: o.Broker.Steady()}}
-	m.refusals = seam.Of(o.Broker).Refusals()
+	m.refusals = partition.RuntimeOf(o.Broker).Refusals
 	m.sampled = make(chan struct{}, 1)
 	m.unsent = map[string]refusal{}
 	m.holds = map[uint64]receivedHolds{}

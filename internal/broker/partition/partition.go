@@ -227,9 +227,6 @@ func (p *Core) SetSettings(s *catalog.Settings) {
 	p.compaction.SettingsChanged()
 }
 
-// Number is the partition's number in its topic, from 0.
-func (p *Core) Number() uint32 { return p.number }
-
 // AwaitVisible parks w until the visible end or the stable offset passes seen, unless it has or never will.
 func (p *Core) AwaitVisible(w *wait.Waiter, seen storage.End) (parked bool, err error) {
 	ok, err := p.served.ParkVisible(w)

@@ -24,7 +24,6 @@ type Purged struct {
 
 // Purge settles the messages of a subscription that are visible and unsettled when it is called, within the scope
 // of ctx. With delayed it first cancels the delayed messages. After an error, done covers the steps that were appended.
-// It is not a method, because the methods of Partition are public API.
 func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purged, err error) {
 	log, err := p.served.Ready()
 	if err == nil {

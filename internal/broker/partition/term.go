@@ -40,3 +40,15 @@ func (p *Core) onCommit() {
 		p.Retire(seam.ErrNotLeader)
 	}
 }
+
+// applyReplicaAck follows the topic's setting replica_ack.
+func (p *Core) applyReplicaAck() {
+	if !p.served.Replicated() {
+		return
+	}
+	st := p.lockState()
+	defer st.Unlock()
+	if p.leaderAcks.Apply(&st.leaderAcks) {
+		st.saved.Dirty = true
+	}
+}

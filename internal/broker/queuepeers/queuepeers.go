@@ -30,7 +30,7 @@ type peers struct {
 // Connect lets the queues of a broker consult their other partitions. cluster is nil for a standalone broker.
 func Connect(b *broker.Broker, cluster forward.Cluster) {
 	p := peers{b, cluster}
-	seam.Of(b).UseQueuePeers(p)
+	partition.RuntimeOf(b).UseQueuePeers(p)
 	if cluster == nil {
 		return
 	}

@@ -4,12 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/clientmem"
-	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -18,7 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Internals are the operations of a *broker.Broker that are not part of its public API.
+// Internals are the operations of a *broker.Broker that are not part of its public API. What its partitions share
+// is in partition.Runtime instead.
 type Internals interface {
 	Upgrader
 
@@ -60,12 +58,8 @@ type Internals interface {
 	Schema(topic string) (h schemawire.History, violations uint64)
 	// HasQueues reports whether this node knows of a queue of a topic. It does not block.
 	HasQueues(topic string) bool
-	// SetValidationBudget sets the budget against which the validation of large values counts.
-	SetValidationBudget(b Budget)
 	// AutoCreates reports whether auto_create matches a topic.
 	AutoCreates(topic string) bool
-	// GroupsAfter returns the first n of GroupNames that follow after.
-	GroupsAfter(after string, n int) []string
 	// TopicsOfGroup returns the names of the topics that know a group, in no order.
 	TopicsOfGroup(group string) []string
 	// GroupExpiry is how long a consumer group may be unused before it is deleted; 0 = forever.
@@ -74,10 +68,6 @@ type Internals interface {
 	CheckTransactionTimeout(timeout time.Duration) error
 	// FindOrphans asks the coordinators about the overdue transactions of the partitions that this node leads.
 	FindOrphans(ctx context.Context)
-	// NoteGroupLimit logs err and adds it to the Warnings, if it says that a consumer group has reached a limit.
-	NoteGroupLimit(group string, err error)
-	// Memory returns the node's memory budget.
-	Memory() *budget.Budget
 	// Clients returns the budget for what the clients of all listeners hold.
 	Clients() *clientmem.Budget
 	// MeasureCoordinator sets the function that tells each round of maintenance how many bytes the members of groups take.
@@ -89,12 +79,6 @@ type Internals interface {
 	Warnings() []health.Warning
 	// OpenRosters reads the rosters of a standalone broker. Only one result may be in use.
 	OpenRosters() RosterStore
-	// FenceByRosters makes partitions refuse commits that bypass the coordinator of a running classic group.
-	FenceByRosters(store RosterStore)
-	// UseQueuePeers lets each queue consult its other partitions.
-	UseQueuePeers(peers QueuePeers)
-	// SetCronOwners sets who applies rights and quotas to recurring schedules. Those with an owner wait for it.
-	SetCronOwners(o cron.Owners)
 	// LocalTopic returns what this node has applied of a topic, without waiting. It is zero for an unknown topic.
 	LocalTopic(name string) LocalTopic
 	// AppliedTopic is Topic without waiting for the cluster or for a creation in progress. It is nil for an unknown topic.
@@ -113,10 +97,6 @@ type Internals interface {
 	Space() (free, total uint64, err error)
 	// Disk observes the calls to the data directory.
 	Disk() *diskwatch.Disk
-	// Maintenance is told the results of background work.
-	Maintenance() *health.Maintenance
-	// Refusals has the last refusal of each queue.
-	Refusals() *refusals.Table
 
 	Restorer
 }

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -13,7 +13,7 @@ import (
 // StartCron lets the recurring schedules that have an owner fire: with authOn under their owners' rights and quotas,
 // and otherwise without limits.
 func (s *Service) StartCron(authOn bool) {
-	seam.Of(s.Broker).SetCronOwners(&cronOwners{service: s, authOn: authOn})
+	partition.RuntimeOf(s.Broker).Cron.SetOwners(&cronOwners{service: s, authOn: authOn})
 }
 
 // cronOwners implements cron.Owners.

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -461,7 +462,7 @@ func (b *budget) Charge(bytes int64) {
 func TestSchemaChargesALargeValueOnceEvenIfItIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, memory := testenv.Start(t), new(budget)
-		seam.Of(b.Broker).SetValidationBudget(memory)
+		partition.RuntimeOf(b.Broker).Validation.SetBudget(memory)
 		c := b.Client()
 		create(t, c)
 		set(t, c, integers, client.SchemaEnforce)

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -34,7 +35,7 @@ func startStandalone(t *testing.T) (*clustertest.Node, *client.Client) {
 	return n, n.Client()
 }
 
-func memoryOf(n *clustertest.Node) *budget.Budget { return seam.Of(n.Broker).Memory() }
+func memoryOf(n *clustertest.Node) *budget.Budget { return partition.RuntimeOf(n.Broker).Memory }
 
 func createTopic(t *testing.T, c *client.Client, name string, partitions int) {
 	t.Helper()

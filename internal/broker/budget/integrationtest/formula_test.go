@@ -18,7 +18,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
@@ -169,7 +169,7 @@ func TestTheFormulaOfTheManualMatchesTheHeapAndTheBudget(t *testing.T) {
 
 func checkFormula(t *testing.T) {
 	b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()}) // a disk in memory would count as heap
-	memory := seam.Of(b.Broker).Memory()
+	memory := partition.RuntimeOf(b.Broker).Memory
 	measureAfter := func(add func(c *client.Client)) (heap, counted float64) {
 		connected, disconnect := context.WithCancel(t.Context())
 		c, err := client.Open(t.Context(), b.Addr(), client.Dialer(dialWhile(connected, b)))

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -102,7 +102,7 @@ func TestNestedBatchesFinishInBoundedMemory(t *testing.T) {
 				publishEach(t, b.Client(), jobs, keyedBy(1))
 				tree := &batchTree{depth: 3, parts: 2}
 				startWorkers(t, q, jobs, func(ctx context.Context, d *client.Delivery) error { // they fill the limit at once
-					if held := seam.Of(b.Broker).Memory().Bytes(budget.Transactions); held > c.most {
+					if held := partition.RuntimeOf(b.Broker).Memory.Bytes(budget.Transactions); held > c.most {
 						t.Errorf("open batches take %d bytes", held)
 					}
 					return tree.handle(ctx, d)

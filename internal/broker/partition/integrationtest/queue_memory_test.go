@@ -86,7 +86,7 @@ func jobsPartition(t *testing.T, b *brokertest.Broker) *partition.Core {
 // exhaustBudget fills a small budget with state of another topic, until release is called.
 func exhaustBudget(b *brokertest.Broker) (release func()) {
 	const limit = 1 << 20
-	memory := seam.Of(b.Broker).Memory()
+	memory := partition.RuntimeOf(b.Broker).Memory
 	memory.SetLimit(limit)
 	other := memory.Open(1, "other")
 	other.Set(budget.IDs, limit)
@@ -233,7 +233,7 @@ func TestTheKeysOfSeveralQueuesLeaveRoomForIDsAndDelays(t *testing.T) {
 		c := b.Client()
 		jobQueue(t, c, 0)
 		publishEach(t, c, keys, keyedBy(keys))
-		seam.Of(b.Broker).Memory().SetLimit(1 << 20)
+		partition.RuntimeOf(b.Broker).Memory.SetLimit(1 << 20)
 		account := jobsPartition(t, b).Memory()
 		room := account.Room()
 		for _, name := range []string{"a", "b", "c"} {
@@ -415,7 +415,7 @@ func TestRetryTimersStopGrowingWhenTheyOverdrawTheBudget(t *testing.T) {
 		require.Less(t, started.Load(), int64(2500))
 		require.Positive(t, started.Load())
 		release()
-		seam.Of(b.Broker).Memory().SetLimit(budget.Unlimited)
+		partition.RuntimeOf(b.Broker).Memory.SetLimit(budget.Unlimited)
 		testenv.Sleep(afterMaintenance)
 		require.EqualValues(t, jobs, started.Load())
 	})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -225,7 +226,7 @@ func TestTheReserveSavesCallsAndStaysSmall(t *testing.T) {
 		c.Settle()
 		var bucket countingBucket
 		for _, n := range c.Nodes {
-			seam.Of(n.Broker).UseQueuePeers(&bucket)
+			partition.RuntimeOf(n.Broker).UseQueuePeers(&bucket)
 		}
 		publishTo(t, cl, 1, 1, jobs)
 		started := startWorkers(t, jobQueue(t, cl, 0, client.Rate(reserve*manyPartitions, 100*time.Millisecond)), 1, nil)
@@ -260,12 +261,12 @@ func TestAPartitionUsesItsShareOfARateOnlyIfTheBucketIsKnownToBeUnavailable(t *t
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := createJobs(t, b.Client())
-		seam.Of(b.Broker).UseQueuePeers(failingBucket{err: protocol.UnknownOutcome})
+		partition.RuntimeOf(b.Broker).UseQueuePeers(failingBucket{err: protocol.UnknownOutcome})
 		publishTo(t, c, 1, 1, 50)
 		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(120, time.Second), client.QueuePartition(1)), 1, nil)
 		testenv.Sleep(2 * time.Second)
 		require.Zero(t, started.Load(), "the other partitions may be using the whole rate")
-		seam.Of(b.Broker).UseQueuePeers(failingBucket{err: protocol.NotLeader})
+		partition.RuntimeOf(b.Broker).UseQueuePeers(failingBucket{err: protocol.NotLeader})
 		testenv.Sleep(2 * time.Second)
 		require.Positive(t, started.Load())
 	})

@@ -14,10 +14,6 @@ import (
 func TestValidationUsesTheServersBudget(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.InflightBytes = 800 << 20 }})
-		_, err := b.Client().CreateTopic(t.Context(), "t", nil, false)
-		require.NoError(t, err)
-		topic, err := b.Broker.Topic("t")
-		require.NoError(t, err)
-		require.EqualValues(t, 700<<20, partition.Of(topic.Partitions()[0]).ValidationLimit())
+		require.EqualValues(t, 700<<20, partition.RuntimeOf(b.Broker).Validation.Limit())
 	})
 }

@@ -38,22 +38,24 @@ func New(core *partition.Core) *Partition { return &Partition{forwarder: forward
 
 // The core itself.
 
-func (p *forwarder) WriteStaged() error                               { return p.core.WriteStaged() }
-func (p *forwarder) RememberedIDs() int                               { return p.core.RememberedIDs() }
-func (p *forwarder) CheckRerouting(window time.Duration) error        { return p.core.CheckRerouting(window) }
-func (p *forwarder) Maintain(ctx context.Context) error               { return p.core.Maintain(ctx) }
-func (p *forwarder) Flow() *metrics.Flow                              { return p.core.Flow() }
-func (p *forwarder) Open(log *storage.Log, s *catalog.Settings) error { return p.core.Open(log, s) }
-func (p *forwarder) Log() *storage.Log                                { return p.core.Log() }
-func (p *forwarder) SetSettings(s *catalog.Settings)                  { p.core.SetSettings(s) }
-func (p *forwarder) Number() uint32                                   { return p.core.Number() }
-func (p *forwarder) Retire(why error)                                 { p.core.Retire(why) }
-func (p *forwarder) Close(why error) error                            { return p.core.Close(why) }
-func (p *forwarder) Reject(why error)                                 { p.core.Reject(why) }
-func (p *forwarder) ContinueFlow(from *Partition)                     { p.core.ContinueFlow(from.core) }
-func (p *forwarder) Held() *protocol.PartitionHold                    { return p.core.Held() }
-func (p *forwarder) Resign()                                          { p.core.Resign() }
-func (p *forwarder) CheckShare(frames []byte) (protocol.Run, error)   { return p.core.CheckShare(frames) }
+func (p *forwarder) WriteStaged() error                                { return p.core.WriteStaged() }
+func (p *forwarder) RememberedIDs() int                                { return p.core.RememberedIDs() }
+func (p *forwarder) CheckRerouting(window time.Duration) error         { return p.core.CheckRerouting(window) }
+func (p *forwarder) Maintain(ctx context.Context) error                { return p.core.Maintain(ctx) }
+func (p *forwarder) Flow() *metrics.Flow                               { return p.core.Flow() }
+func (p *forwarder) Open(log *storage.Log, s *catalog.Settings) error  { return p.core.Open(log, s) }
+func (p *forwarder) Log() *storage.Log                                 { return p.core.Log() }
+func (p *forwarder) SetSettings(s *catalog.Settings)                   { p.core.SetSettings(s) }
+func (p *forwarder) Number() uint32                                    { return p.core.Served().Number }
+func (p *forwarder) Retire(why error)                                  { p.core.Retire(why) }
+func (p *forwarder) Close(why error) error                             { return p.core.Close(why) }
+func (p *forwarder) Reject(why error)                                  { p.core.Reject(why) }
+func (p *forwarder) ContinueFlow(from *Partition)                      { p.core.ContinueFlow(from.core) }
+func (p *forwarder) Held() *protocol.PartitionHold                     { return p.core.Held() }
+func (p *forwarder) Resign()                                           { p.core.Resign() }
+func (p *forwarder) CheckShare(frames []byte) (protocol.Run, error)    { return p.core.CheckShare(frames) }
+func (p *forwarder) Backlog(wait func() bool) (protocol.Backlog, bool) { return p.core.Backlog(wait) }
+func (p *forwarder) Peek(m *protocol.Peek) (protocol.PeekReply, error) { return p.core.Peek(m) }
 
 func (p *forwarder) Append(entries []storage.Entry, sync bool) (storage.End, error) {
 	return p.core.Append(entries, sync)
@@ -71,12 +73,8 @@ func (p *forwarder) ScheduleOnce(e *storage.Entry, sync bool) partition.Receipt 
 	return p.core.ScheduleOnce(e, sync)
 }
 
-func (p *forwarder) Schedule(run protocol.Run, sync bool) (ticket uint64, end storage.End, err error) {
+func (p *forwarder) Schedule(run protocol.Run, sync bool) (uint64, storage.End, error) {
 	return p.core.Schedule(run, sync)
-}
-
-func (p *forwarder) Backlog(wait func() bool) (b protocol.Backlog, ok bool) {
-	return p.core.Backlog(wait)
 }
 
 func (p *forwarder) Consume(generation uint32, spec *protocol.SubscriptionSpec, o partition.ConsumerOptions) (*partition.Consumer, protocol.QueueSubscribeReply, error) {
@@ -91,11 +89,11 @@ func (p *forwarder) Sending(from, to, records uint64, bytes int64) {
 	p.core.Sending(from, to, records, bytes)
 }
 
-func (p *forwarder) EachQueue(wait func() bool, f func(subscription string, c protocol.QueueCounts, oldest int64)) (delayed int, ok bool) {
+func (p *forwarder) EachQueue(wait func() bool, f func(subscription string, c protocol.QueueCounts, oldest int64)) (int, bool) {
 	return p.core.EachQueue(wait, f)
 }
 
-func (p *forwarder) AwaitVisible(w *wait.Waiter, seen storage.End) (parked bool, err error) {
+func (p *forwarder) AwaitVisible(w *wait.Waiter, seen storage.End) (bool, error) {
 	return p.core.AwaitVisible(w, seen)
 }
 
@@ -107,15 +105,11 @@ func (p *forwarder) StartFrom(from protocol.Position, created uint64) (uint64, e
 	return p.core.StartFrom(from, created)
 }
 
-func (p *forwarder) QueueInfo(generation uint32, seen map[uint64]int) (info protocol.SubscriptionPartition, ok bool) {
+func (p *forwarder) QueueInfo(generation uint32, seen map[uint64]int) (protocol.SubscriptionPartition, bool) {
 	return p.core.QueueInfo(generation, seen)
 }
 
-func (p *forwarder) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error) {
-	return p.core.Peek(m)
-}
-
-func (p *forwarder) Subscriptions() (live map[uint32]protocol.SubscriptionRecord, removed []uint32, newest uint32) {
+func (p *forwarder) Subscriptions() (map[uint32]protocol.SubscriptionRecord, []uint32, uint32) {
 	return p.core.Subscriptions()
 }
 
@@ -155,7 +149,7 @@ func (p *forwarder) LogOptions(s *catalog.Settings) storage.LogOptions {
 	return p.core.Served().LogOptions(s)
 }
 
-func (p *forwarder) AwaitDurable(w *wait.Waiter, index uint64) (parked bool, err error) {
+func (p *forwarder) AwaitDurable(w *wait.Waiter, index uint64) (bool, error) {
 	return p.core.Served().AwaitDurable(w, index)
 }
 
@@ -163,7 +157,7 @@ func (p *forwarder) WaitDurable(ctx context.Context, index uint64) error {
 	return p.core.Served().WaitDurable(ctx, index)
 }
 
-func (p *forwarder) AwaitFlushed(w *wait.Waiter, index uint64) (parked bool, err error) {
+func (p *forwarder) AwaitFlushed(w *wait.Waiter, index uint64) (bool, error) {
 	return p.core.LeaderAcks().AwaitFlushed(w, index)
 }
 
@@ -194,17 +188,15 @@ func (p *forwarder) Verify(offset uint64) {
 
 // Consumer groups.
 
-func (p *forwarder) Owners() []protocol.OwnerRecord       { return p.core.Groups().Owners() }
-func (p *forwarder) Knows(group string) bool              { return p.core.Groups().Knows(group) }
-func (p *forwarder) FenceOwners(floor uint32)             { p.core.Groups().FenceOwners(floor) }
-func (p *forwarder) GroupState(group string) offset.State { return p.core.Groups().State(group) }
-func (p *forwarder) GroupEpoch(group string) uint32       { return p.core.Groups().Epoch(group) }
-func (p *forwarder) Groups() []*offset.Entry              { return p.core.Groups().Entries() }
-func (p *forwarder) HighestOwnerEpoch() uint32            { return p.core.Groups().Spent() }
-
-func (p *forwarder) Committed(group string) (at uint64, ok bool) {
-	return p.core.Groups().Committed(group)
-}
+func (p *forwarder) Owners() []protocol.OwnerRecord           { return p.core.Groups().Owners() }
+func (p *forwarder) Knows(group string) bool                  { return p.core.Groups().Knows(group) }
+func (p *forwarder) FenceOwners(floor uint32)                 { p.core.Groups().FenceOwners(floor) }
+func (p *forwarder) GroupState(group string) offset.State     { return p.core.Groups().State(group) }
+func (p *forwarder) GroupEpoch(group string) uint32           { return p.core.Groups().Epoch(group) }
+func (p *forwarder) Groups() []*offset.Entry                  { return p.core.Groups().Entries() }
+func (p *forwarder) HighestOwnerEpoch() uint32                { return p.core.Groups().Spent() }
+func (p *forwarder) Committed(group string) (uint64, bool)    { return p.core.Groups().Committed(group) }
+func (p *forwarder) ForgetGroup(group string) (uint64, error) { return p.core.Groups().Forget(group) }
 
 func (p *forwarder) Commit(ctx context.Context, group string, offset uint64) error {
 	return p.core.Groups().Commit(ctx, group, offset)
@@ -218,7 +210,7 @@ func (p *forwarder) Claim(group string, epoch uint32, fence func(error)) (*commi
 	return p.core.Groups().Claim(group, epoch, fence)
 }
 
-func (p *forwarder) Reposition(r *protocol.OwnerRecord, to *uint64) (index uint64, before offset.State, err error) {
+func (p *forwarder) Reposition(r *protocol.OwnerRecord, to *uint64) (uint64, offset.State, error) {
 	return p.core.Groups().Reposition(r, to)
 }
 
@@ -240,10 +232,6 @@ func (p *forwarder) OwnFrom(r *protocol.OwnerRecord, to uint64) (index uint64, e
 	return index, err
 }
 
-func (p *forwarder) ForgetGroup(group string) (index uint64, err error) {
-	return p.core.Groups().Forget(group)
-}
-
 // Producers and transactions.
 
 func (p *forwarder) Producers() int                { return p.core.Producers().Len() }
@@ -251,7 +239,7 @@ func (p *forwarder) Admits(run protocol.Run) error { return p.core.Admits(run, b
 func (p *forwarder) PendingTransactions() uint64   { return p.core.Transactions().Pending() }
 func (p *forwarder) ReleaseTransactions()          { p.core.Transactions().Release() }
 
-func (p *forwarder) InitProducer(ctx context.Context, m protocol.ProducerInit) (epoch uint16, err error) {
+func (p *forwarder) InitProducer(ctx context.Context, m protocol.ProducerInit) (uint16, error) {
 	return p.core.Producers().Init(ctx, m)
 }
 
@@ -271,7 +259,7 @@ func (p *forwarder) PruneMarks(deleted func(ids map[uint64]bool) map[uint64]bool
 	p.core.Transactions().PruneMarks(deleted)
 }
 
-func (p *forwarder) HoldTransactions(ctx context.Context) (waiting *txn.Target) {
+func (p *forwarder) HoldTransactions(ctx context.Context) *txn.Target {
 	return p.core.Transactions().Hold(ctx)
 }
 
@@ -315,11 +303,11 @@ func (p *forwarder) AppendOccurrences(ctx context.Context, frames []byte) error 
 	return p.core.Cron().AppendOccurrences(ctx, frames)
 }
 
-func (p *forwarder) FindLetters(ctx context.Context, q *letters.LetterQuery) (found []uint64, err error) {
+func (p *forwarder) FindLetters(ctx context.Context, q *letters.LetterQuery) ([]uint64, error) {
 	return p.core.LetterReceiver().Find(ctx, q)
 }
 
-func (p *forwarder) AppendLetters(ctx context.Context, q *letters.LetterQuery, frames []byte) (appended bool, err error) {
+func (p *forwarder) AppendLetters(ctx context.Context, q *letters.LetterQuery, frames []byte) (bool, error) {
 	return p.core.LetterReceiver().Append(ctx, q, frames)
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
@@ -453,7 +453,7 @@ func TestNewIDsStayWithinTheMemoryBudget(t *testing.T) {
 			return c.Ask(t.Context(), protocol.OpTxnInit, fmt.Sprint(id), &txncall.Init{Timeout: time.Minute}, nil)
 		}
 		require.NoError(t, initialize(0))
-		memory := seam.Of(b.Broker).Memory()
+		memory := partition.RuntimeOf(b.Broker).Memory
 		memory.SetLimit(memory.Used() + 64<<10)
 		id := 1
 		for ; initialize(id) == nil; id++ {

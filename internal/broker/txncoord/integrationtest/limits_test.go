@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
@@ -35,7 +36,7 @@ func TestTransactionsThatFillTheMemoryBudgetEnd(t *testing.T) {
 	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
 		p := producer(t, c, "x")
 		x, y := begin(t, p), begin(t, producer(t, c, "y"))
-		memory := seam.Of(b.Broker).Memory()
+		memory := partition.RuntimeOf(b.Broker).Memory
 		for memory.Bytes(budget.OpenTransactions) <= 64<<10 { // a partition may always have that much
 			for _, tx := range []*client.Transaction{x, y} {
 				_, err := tx.Send(t.Context(), message("a"))
@@ -55,7 +56,7 @@ func TestTransactionEndsWithoutMemoryForItsCoordinator(t *testing.T) {
 		p := producer(t, c, "x")
 		commitOffset(t, p, "a", 0, "a1")
 		x, y := begin(t, p, "a2"), begin(t, producer(t, c, "y"), "a3")
-		seam.Of(b.Broker).Memory().SetLimit(1)
+		partition.RuntimeOf(b.Broker).Memory.SetLimit(1)
 		requireQuota(t, y, "b1", budget.Setting)
 		require.NoError(t, x.CommitOffset("g", "a", 0, 1))
 		require.NoError(t, x.Commit(t.Context()), "it has the partition already")
@@ -66,7 +67,7 @@ func TestTransactionEndsWithoutMemoryForItsCoordinator(t *testing.T) {
 func TestIdleIDsMakeRoomForTheirCoordinatorsPartitions(t *testing.T) {
 	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
 		p := producer(t, c, "oldest")
-		memory := seam.Of(b.Broker).Memory()
+		memory := partition.RuntimeOf(b.Broker).Memory
 		memory.SetLimit(memory.Used() + 64<<10)
 		for id := 0; c.Ask(t.Context(), protocol.OpTxnInit, fmt.Sprint(id), &txncall.Init{Timeout: time.Minute}, nil) == nil; id++ {
 			require.Less(t, id, 1000)
@@ -126,7 +127,8 @@ func TestAUserLeavesMemoryForTheIDsOfOthers(t *testing.T) {
 			return err
 		}
 		require.NoError(t, initAs("payments", 0))
-		node.Memory().SetLimit(node.Memory().Used() + 256<<10)
+		memory := partition.RuntimeOf(b.Broker).Memory
+		memory.SetLimit(memory.Used() + 256<<10)
 		var err error
 		for n := range 1000 {
 			err = initAs("flink", n)
