@@ -36,30 +36,47 @@ func (r *recovery) scanSegment(s *segment, settled uint64) (sc segmentScan, err 
 	if err != nil {
 		return sc, err
 	}
+	sc, err = s.scanConclusively(f, size, settled)
+	if err != nil {
+		return sc, err
+	}
+	if _, found := r.files[scanPointName]; found && len(sc.kept) == 0 { // it may not match the new index
+		r.log.store.noteError(ignoreMissing(r.log.fs.Remove(scanPointName)))
+	}
+	start := s.lastOf(sc.kept)
+	s.deferVerification(start.Pos)
+	r.writeIndex(s, sc.index)
+	r.report.ScannedBytes += sc.Pos - start.Pos
+	r.report.ScannedFrames += sc.Frames
+	r.report.IndexRebuilt++
+	return sc, nil
+}
+
+// scanConclusively scans from the scan point to the apparent end of the data, and scans again while the bytes that it
+// left out could change the result. Each repeat raises limit or shortens kept, so the range only grows, and a scan of
+// the whole file is never repeated.
+func (s *segment) scanConclusively(f vfs.File, size int64, settled uint64) (segmentScan, error) {
 	limit := dataEnd(f, size)
 	kept := s.entriesBeforeScanPoint(f, size)
 	for {
-		if sc, err = s.scanFrom(f, kept, limit); err != nil {
+		sc, err := s.scanFrom(f, kept, limit)
+		if err != nil {
 			return sc, err
 		}
 		settled = max(settled, sc.Settled)
 		start := s.lastOf(kept)
+		skippedHead, skippedTail := len(kept) > 0, limit < size
+		endInDoubt := len(sc.Holes) > 0 || sc.Pos >= limit || sc.Last.Index < settled
+		invalidAtStart := sc.Frames == 0 || len(sc.Holes) > 0 && sc.Holes[0].Pos == start.Pos
+		followsUncommitted := func(e index.Entry) bool { return e.Index > settled+1 }
 		switch {
-		case limit < size && (len(sc.Holes) > 0 || sc.Pos >= limit || sc.Last.Index < settled):
+		case skippedTail && endInDoubt:
 			limit = size // nothing is declared torn or missing without reading it
-		case len(kept) > 0 && (sc.Frames == 0 || len(sc.Holes) > 0 && sc.Holes[0].Pos == start.Pos):
+		case skippedHead && invalidAtStart:
 			kept = nil // the damage may begin earlier
-		case len(kept) > 0 && start.Index > settled+1:
-			kept = slices.DeleteFunc(kept, func(e index.Entry) bool { return e.Index > settled+1 })
+		case skippedHead && followsUncommitted(start):
+			kept = slices.DeleteFunc(kept, followsUncommitted) // a skipped frame may be torn
 		default:
-			if _, found := r.files[scanPointName]; found && len(kept) == 0 { // it may not match the new index
-				r.log.store.noteError(ignoreMissing(r.log.fs.Remove(scanPointName)))
-			}
-			s.deferVerification(start.Pos)
-			r.writeIndex(s, sc.index)
-			r.report.ScannedBytes += sc.Pos - start.Pos
-			r.report.ScannedFrames += sc.Frames
-			r.report.IndexRebuilt++
 			return sc, nil
 		}
 	}
