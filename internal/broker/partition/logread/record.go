@@ -121,30 +121,44 @@ func SparseRange(f protocol.Frame, offset uint64) (end uint64, live bool) {
 // ExpiryAt returns when the messages in [offset, end) expire, as queue.LeaseRequest.Fresh does; queue.Vanished if
 // compaction removed them. It verifies a frame before it reports it as expired, and reads only the head of others.
 func ExpiryAt(log *storage.Log, r *storage.FrameReader, offset uint64, now int64) (end uint64, expireAt int64, err error) {
-	end, prelude, err := r.Head(offset)
-	compressedSparse := prelude.Layout == protocol.LayoutCompressedSparse || prelude.Layout == protocol.LayoutLZ4Sparse
-	sparse := prelude.Layout == protocol.LayoutSparse || compressedSparse
-	if err == nil && (sparse || prelude.Flags&protocol.FlagExpireAt != 0 && prelude.ExpireAt <= uint64(now)) {
-		var f protocol.Frame
-		if compressedSparse {
-			f, err = r.Excerpt(offset) // the whole frame, decompressed once
-		} else {
-			f, err = r.Offset(offset)
-		}
-		if err == nil && sparse {
-			live := false
-			if end, live = SparseRange(f, offset); !live {
-				return end, queue.Vanished, nil
-			}
-		}
-	}
+	end, expireAt, err = readExpiry(log, r, offset, now)
 	if gap, ok := errors.AsType[*storage.GapError](err); ok {
 		return gap.Next, queue.Vanished, nil
 	}
 	if err != nil {
 		return offset + 1, 0, err
 	}
-	if prelude.Flags&protocol.FlagExpireAt != 0 && !log.ClockAhead() {
+	return end, expireAt, nil
+}
+
+// readExpiry is ExpiryAt that returns a gap in the log as an error.
+func readExpiry(log *storage.Log, r *storage.FrameReader, offset uint64, now int64) (end uint64, expireAt int64, err error) {
+	end, prelude, err := r.Head(offset)
+	if err != nil {
+		return 0, 0, err
+	}
+	expires := prelude.Flags&protocol.FlagExpireAt != 0
+	expired := expires && prelude.ExpireAt <= uint64(now)
+	compressedSparse := prelude.Layout == protocol.LayoutCompressedSparse || prelude.Layout == protocol.LayoutLZ4Sparse
+	sparse := prelude.Layout == protocol.LayoutSparse || compressedSparse
+
+	var whole protocol.Frame
+	switch {
+	case compressedSparse:
+		whole, err = r.Excerpt(offset) // decompresses it once
+	case sparse, expired:
+		whole, err = r.Offset(offset)
+	}
+	if err != nil {
+		return 0, 0, err
+	}
+	if sparse {
+		var live bool
+		if end, live = SparseRange(whole, offset); !live {
+			return end, queue.Vanished, nil
+		}
+	}
+	if expires && !log.ClockAhead() {
 		expireAt = int64(min(prelude.ExpireAt, math.MaxInt64))
 	}
 	return end, expireAt, nil
