@@ -208,7 +208,7 @@ func (n *Node) admitReplicas() (bool, error) {
 		return true, nil
 	}
 	topics := state.Topics()
-	for _, err := range n.eachPartition(topics, func(p placed) error { return n.condemn(p, d.Why) }) {
+	for _, err := range n.eachPartition(topics, func(p placed) error { return n.markForRebuild(p, d.Why) }) {
 		return false, err
 	}
 	if err := n.raft.Flush(); err != nil {
@@ -222,8 +222,8 @@ func (n *Node) admitReplicas() (bool, error) {
 	return false, nil
 }
 
-// condemn stops this node's replica of a partition and marks it as damaged, unless it is the only one.
-func (n *Node) condemn(p placed, why string) error {
+// markForRebuild stops this node's replica of a partition and marks it as damaged, unless no better copy can exist.
+func (n *Node) markForRebuild(p placed, why string) error {
 	if g := n.raft.Group(p.id()); g != nil {
 		if err := g.Stop(); err != nil {
 			n.log.Debug("closing a replica that is to be rebuilt", "partition", p.String(), "error", err)
@@ -232,19 +232,24 @@ func (n *Node) condemn(p placed, why string) error {
 	place := p.placement()
 	self, local := place.Local(n.self)
 	stored := n.raft.StoredID(p.id())
-	if !local && stored == 0 && place.Version != 0 {
-		return n.dropReplica(p) // it moved away, and placeReplica does not find a directory whose Raft state was lost
-	} else if !local {
+	stateLost := stored == 0
+	if !local {
+		if movedAway := place.Version != 0; movedAway && stateLost {
+			return n.dropReplica(p) // placeReplica does not find a directory without Raft state
+		}
 		return nil
 	}
 	_, err := n.options.Disk.Stat(p.dir())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	hasDirectory := err == nil
+	present := stored == self.ID || stateLost && hasDirectory
+	hasOtherCopies := len(place.Replicas) > 1 || place.Moving()
 	// A copy of the data directory can be older than the move that brought the only replica here.
-	present := stored == self.ID || stored == 0 && err == nil
-	if len(place.Replicas) > 1 || place.Moving() || place.LastID != 0 && !present {
-		return n.raft.Condemn(p.id(), self.ID, why)
+	copyPredatesMove := place.LastID != 0 && !present
+	if hasOtherCopies || copyPredatesMove {
+		return n.raft.MarkLost(p.id(), self.ID, why)
 	}
 	n.log.Warn("the only replica of a partition continues with what it has, and may lack acknowledged messages", "partition", p.String(), "reason", why)
 	return n.raft.Readmit(p.id(), self, p.dir())

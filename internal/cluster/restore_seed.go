@@ -38,7 +38,7 @@ func (n *Node) adoptSeed(p placed, self meta.Replica) error {
 	}
 	err := moveDurably(disk, path.Join(seedDir(p.topic.Name, p.topic.ID), path.Base(p.dir())), p.dir())
 	if errors.Is(err, fs.ErrNotExist) { // with an empty log it could elect a leader that lacks the messages
-		return n.raft.Condemn(p.id(), self.ID, "its restored log is missing from "+backupfile.SeedRoot+"/")
+		return n.raft.MarkLost(p.id(), self.ID, "its restored log is missing from "+backupfile.SeedRoot+"/")
 	}
 	return err
 }

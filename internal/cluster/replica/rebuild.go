@@ -158,7 +158,7 @@ func removeAside(disk vfs.FS, id meta.PartitionID) error {
 }
 
 // Suspend stops every replica, and those that start before Resume, from taking any further message. They report
-// ErrDamaged with the reason. Nothing is saved: see Condemn.
+// ErrDamaged with the reason. Nothing is saved: see MarkLost.
 func (n *Node) Suspend(why string) {
 	n.suspended.Store(new(lostError(why)))
 	for _, g := range n.Groups() {
@@ -197,9 +197,9 @@ func (g *Group) Abandon(ctx context.Context) error {
 	})
 }
 
-// Condemn records that a replica, which must not be running, may lack frames or votes and has to be replaced. It need
+// MarkLost records that a replica, which must not be running, may lack frames or votes and has to be replaced. It need
 // not be stored here. The record is durable after Flush.
-func (n *Node) Condemn(id meta.PartitionID, self uint64, why string) error {
+func (n *Node) MarkLost(id meta.PartitionID, self uint64, why string) error {
 	state, _ := n.state.load(id)
 	state.Topic, state.Partition, state.Self, state.Lost = id.Topic, id.Partition, max(state.Self, self), why
 	state.Rebuilds = nil // the disk is not the cause

@@ -31,7 +31,7 @@ func TestAReplicaIsRebuiltOnlySoOftenInADay(t *testing.T) {
 		require.WithinDuration(t, began.Add(RebuildWindow), rebuild(), 0)
 		require.WithinDuration(t, began.Add(time.Minute+RebuildWindow), rebuild(), 0)
 
-		n.startAfter(func() { require.NoError(t, n.node.Condemn(simGroup, 0, "its disk was rolled back")) })
+		n.startAfter(func() { require.NoError(t, n.node.MarkLost(simGroup, 0, "its disk was rolled back")) })
 		require.True(t, n.g.Status().Stopped)
 		require.Zero(t, n.g.Status().NextRebuild, "the disk is not the cause")
 	})

@@ -112,7 +112,7 @@ func TestAReplicaThatCannotStartReportsWhy(t *testing.T) {
 	script(t, 1, func(s *sim) {
 		n := s.nodes[1]
 		reports := n.reports()
-		require.NoError(t, n.node.Condemn(simGroup, 20, "its disk was rolled back"))
+		require.NoError(t, n.node.MarkLost(simGroup, 20, "its disk was rolled back"))
 		_, err := n.node.Start(GroupConfig{ID: simGroup, Dir: "p", Self: 20})
 		require.NoError(t, err)
 		n.node.queue.pop().run()

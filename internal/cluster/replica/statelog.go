@@ -83,23 +83,40 @@ func recoverStateLog(store *storage.Store, report func(error)) (*stateLog, error
 	return openStateLog(store)
 }
 
+// openStateLog opens or creates the state log and loads its records. It returns errStateDamaged if any of them is lost,
+// unless the cause may be temporary.
 func openStateLog(store *storage.Store) (*stateLog, error) {
 	s := &stateLog{states: map[meta.PartitionID]savedState{}, saved: map[meta.PartitionID]uint64{}}
-	log, _, err := store.OpenLog(stateDir, s.options(nil))
-	if err != nil {
+	var err error
+	if s.log, _, err = store.OpenLog(stateDir, s.options(nil)); err != nil {
 		return nil, err
 	}
-	s.log = log
-	var last uint64
-	size, _ := log.Size()
-	err = log.Replay(0, func(f protocol.Frame) error {
-		if last != 0 && f.Index() != last+1 {
-			return fmt.Errorf("records %d to %d are unreadable", last+1, f.Index()-1)
-		}
-		if last == 0 { // Replay skips damage
-			if _, err := log.ReadFrame(f.Index()-1, nil); !errors.Is(err, storage.ErrNoFrame) {
+	if err = s.replay(); err == nil {
+		return s, nil
+	}
+	diskFull := store.Stats().Full                                    // which can be the cause, and a rebuild needs space
+	temporary := errors.As(err, new(syscall.Errno)) && !IsDamage(err) // such as too many open files
+	err = errors.Join(err, s.log.Close())
+	switch {
+	case diskFull:
+		return nil, fmt.Errorf("replica: %s/ cannot be recovered on a full disk; free some space: %w", stateDir, err)
+	case temporary:
+		return nil, fmt.Errorf("replica: read %s/: %w", stateDir, err)
+	}
+	return nil, fmt.Errorf("replica: %w: %w", errStateDamaged, err)
+}
+
+// replay loads all records. Log.Replay skips damage, so it looks for missing records before, between and after them.
+func (s *stateLog) replay() error {
+	size, _ := s.log.Size()
+	var last uint64 // index of the last record that was loaded
+	err := s.log.Replay(0, func(f protocol.Frame) error {
+		if s.records == 0 {
+			if _, err := s.log.ReadFrame(f.Index()-1, nil); !errors.Is(err, storage.ErrNoFrame) {
 				return errors.Join(fmt.Errorf("the records before %d are unreadable", f.Index()), err)
 			}
+		} else if f.Index() != last+1 {
+			return fmt.Errorf("records %d to %d are unreadable", last+1, f.Index()-1)
 		}
 		last = f.Index()
 		var state savedState
@@ -109,20 +126,18 @@ func openStateLog(store *storage.Store) (*stateLog, error) {
 		s.remember(state, 0)
 		return nil
 	})
-	if err == nil {
-		_, err = log.State()
+	if err != nil {
+		return err
 	}
-	if err == nil && (log.Damaged() > 0 || last != log.Written().Index && (last != 0 || size > 0)) {
-		err = errors.New("some records are unreadable")
+	if _, err := s.log.State(); err != nil {
+		return err
 	}
-	if err != nil && store.Stats().Full { // which can be the cause, and a rebuild needs space
-		return nil, fmt.Errorf("replica: %s/ cannot be recovered on a full disk; free some space: %w", stateDir, errors.Join(err, log.Close()))
-	} else if errors.As(err, new(syscall.Errno)) && !IsDamage(err) { // such as too many open files
-		return nil, fmt.Errorf("replica: read %s/: %w", stateDir, errors.Join(err, log.Close()))
-	} else if err != nil {
-		return nil, fmt.Errorf("replica: %w: %w", errStateDamaged, errors.Join(err, log.Close()))
+	empty := s.records == 0 && size == 0
+	tailMissing := !empty && last != s.log.Written().Index
+	if tailMissing || s.log.Damaged() > 0 {
+		return errors.New("some records are unreadable")
 	}
-	return s, nil
+	return nil
 }
 
 func (s *stateLog) options(onFail func(error)) storage.LogOptions {

@@ -39,7 +39,7 @@ func TestAClosedNodeStartsNothing(t *testing.T) {
 		mem := vfs.NewMem()
 		n, err := Open(Config{Store: openStoreOn(t, mem), Self: 1, Transport: new(simHost)})
 		require.NoError(t, err)
-		require.NoError(t, n.Condemn(simGroup, 11, "its disk was rolled back"))
+		require.NoError(t, n.MarkLost(simGroup, 11, "its disk was rolled back"))
 		require.NoError(t, n.Close())
 		require.ErrorIs(t, n.Close(), storage.ErrClosed)
 		_, err = n.Start(GroupConfig{ID: simGroup, Dir: "p", Self: 11})
