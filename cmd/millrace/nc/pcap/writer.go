@@ -35,7 +35,26 @@ const (
 	ipHead       = 20
 	tcpHead      = 20
 	segment      = 1460 // bytes of a packet's payload
+
+	etherTypeIPv4 = 0x0800
+	protocolTCP   = 6
 )
+
+// The sides of a connection.
+const (
+	clientSide = iota
+	brokerSide
+)
+
+func sideOf(isClient bool) int {
+	if isClient {
+		return clientSide
+	}
+	return brokerSide
+}
+
+// macAddresses are locally administered.
+var macAddresses = [2][6]byte{clientSide: {2, 0, 0, 0, 0, 1}, brokerSide: {2, 0, 0, 0, 0, 2}}
 
 // The flags of TCP.
 const (
@@ -60,7 +79,7 @@ type Writer struct {
 // flow is one connection: the next sequence number of each side.
 type flow struct {
 	client netip.AddrPort
-	seq    [2]uint32 // client, broker
+	seq    [2]uint32 // by side
 }
 
 // NewWriter writes the header of the file. The broker has the port given.
@@ -82,9 +101,9 @@ func (p *Writer) flowOf(connection uint32, at time.Time) *flow {
 	if f == nil {
 		f = &flow{client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 1, byte(connection >> 14)}), uint16(49152+connection%16384)), seq: [2]uint32{1000, 9000}}
 		p.flows[connection] = f
-		p.packet(f, 0, flagSYN, at, nil)
-		p.packet(f, 1, flagSYN|flagACK, at, nil)
-		p.packet(f, 0, flagACK, at, nil)
+		p.packet(f, clientSide, flagSYN, at, nil)
+		p.packet(f, brokerSide, flagSYN|flagACK, at, nil)
+		p.packet(f, clientSide, flagACK, at, nil)
 	}
 	return f
 }
@@ -96,10 +115,7 @@ func (p *Writer) Open(connection uint32, at time.Time) { p.flowOf(connection, at
 //
 // Bounds: packets of at most 1,460 bytes of them.
 func (p *Writer) Data(connection uint32, fromClient bool, at time.Time, b []byte) {
-	f, side := p.flowOf(connection, at), 1
-	if fromClient {
-		side = 0
-	}
+	f, side := p.flowOf(connection, at), sideOf(fromClient)
 	for len(b) > 0 {
 		n := min(len(b), segment)
 		p.packet(f, side, flagPSH|flagACK, at, b[:n])
@@ -109,13 +125,9 @@ func (p *Writer) Data(connection uint32, fromClient bool, at time.Time, b []byte
 
 // Close ends a side of a connection.
 func (p *Writer) Close(connection uint32, fromClient bool, at time.Time) {
-	side := 1
-	if fromClient {
-		side = 0
-	}
 	f := p.flowOf(connection, at)
-	p.packet(f, side, flagFIN|flagACK, at, nil)
-	p.packet(f, 1-side, flagACK, at, nil)
+	p.packet(f, sideOf(fromClient), flagFIN|flagACK, at, nil)
+	p.packet(f, sideOf(!fromClient), flagACK, at, nil)
 }
 
 // Flush writes what is buffered and returns the first error so far.
@@ -126,55 +138,86 @@ func (p *Writer) Flush() error {
 	return p.err
 }
 
-// packet writes one packet of a side, 0 the client.
+// packet writes one packet of a side, and advances the side's sequence number.
 func (p *Writer) packet(f *flow, side int, flags byte, at time.Time, data []byte) {
 	if p.err != nil {
 		return
 	}
+	other := 1 - side
 	from, to := f.client, p.broker
-	if side == 1 {
+	if side == brokerSide {
 		from, to = to, from
 	}
-	size := ethernetHead + ipHead + tcpHead + len(data)
-	b := append(p.buf[:0], make([]byte, packetHead+size)...)
-	p.buf = b
-	binary.LittleEndian.PutUint32(b, uint32(at.Unix()))
-	binary.LittleEndian.PutUint32(b[4:], uint32(at.Nanosecond()))
-	binary.LittleEndian.PutUint32(b[8:], uint32(size))
-	binary.LittleEndian.PutUint32(b[12:], uint32(size))
-	eth := b[packetHead:]
-	eth[0], eth[5], eth[6], eth[11] = 2, byte(2-side), 2, byte(1+side) // locally administered addresses
-	binary.BigEndian.PutUint16(eth[12:], 0x0800)
-	ip := eth[ethernetHead:]
-	ip[0], ip[8], ip[9] = 0x45, 64, 6
-	binary.BigEndian.PutUint16(ip[2:], uint16(ipHead+tcpHead+len(data)))
-	p.id++
-	binary.BigEndian.PutUint16(ip[4:], p.id)
-	src, dst := from.Addr().As4(), to.Addr().As4()
-	copy(ip[12:], src[:])
-	copy(ip[16:], dst[:])
-	binary.BigEndian.PutUint16(ip[10:], ^sum(0, ip[:ipHead]))
-	tcp := ip[ipHead:]
-	binary.BigEndian.PutUint16(tcp, from.Port())
-	binary.BigEndian.PutUint16(tcp[2:], to.Port())
-	binary.BigEndian.PutUint32(tcp[4:], f.seq[side])
+	var ack uint32
 	if flags&flagACK != 0 {
-		binary.BigEndian.PutUint32(tcp[8:], f.seq[1-side])
+		ack = f.seq[other]
 	}
-	tcp[12], tcp[13] = 5<<4, flags
-	binary.BigEndian.PutUint16(tcp[14:], 0xFFFF)
-	copy(tcp[tcpHead:], data)
-	binary.BigEndian.PutUint16(tcp[16:], ^sum(pseudoSum(ip, len(tcp)), tcp))
+	p.id++
+
+	b := appendPacketHead(p.buf[:0], at, ethernetHead+ipHead+tcpHead+len(data))
+	b = appendEthernet(b, macAddresses[side], macAddresses[other])
+	b = appendIPv4(b, from.Addr(), to.Addr(), p.id, tcpHead+len(data))
+	b = appendTCP(b, from, to, f.seq[side], ack, flags, data)
+	p.buf = b
+	_, p.err = p.w.Write(b)
+
 	f.seq[side] += uint32(len(data))
 	if flags&(flagSYN|flagFIN) != 0 {
 		f.seq[side]++
 	}
-	_, p.err = p.w.Write(b)
+}
+
+func appendPacketHead(b []byte, at time.Time, size int) []byte {
+	b = binary.LittleEndian.AppendUint32(b, uint32(at.Unix()))
+	b = binary.LittleEndian.AppendUint32(b, uint32(at.Nanosecond()))
+	b = binary.LittleEndian.AppendUint32(b, uint32(size)) // all of it is kept
+	return binary.LittleEndian.AppendUint32(b, uint32(size))
+}
+
+func appendEthernet(b []byte, from, to [6]byte) []byte {
+	b = append(b, to[:]...)
+	b = append(b, from[:]...)
+	return binary.BigEndian.AppendUint16(b, etherTypeIPv4)
+}
+
+// appendIPv4 appends the header of RFC 791 for a TCP segment of a size.
+func appendIPv4(b []byte, from, to netip.Addr, id uint16, size int) []byte {
+	const version, typeOfService, unfragmented, timeToLive = 4, 0, 0, 64
+	start := len(b)
+	b = append(b, version<<4|ipHead/4, typeOfService)
+	b = binary.BigEndian.AppendUint16(b, uint16(ipHead+size))
+	b = binary.BigEndian.AppendUint16(b, id)
+	b = binary.BigEndian.AppendUint16(b, unfragmented)
+	b = append(b, timeToLive, protocolTCP)
+	checksum := len(b)
+	b = binary.BigEndian.AppendUint16(b, 0)
+	b = append(b, from.AsSlice()...)
+	b = append(b, to.AsSlice()...)
+	binary.BigEndian.PutUint16(b[checksum:], ^sum(0, b[start:]))
+	return b
+}
+
+// appendTCP appends a segment of RFC 9293.
+func appendTCP(b []byte, from, to netip.AddrPort, seq, ack uint32, flags byte, data []byte) []byte {
+	const window, urgentPointer = 0xFFFF, 0
+	start := len(b)
+	b = binary.BigEndian.AppendUint16(b, from.Port())
+	b = binary.BigEndian.AppendUint16(b, to.Port())
+	b = binary.BigEndian.AppendUint32(b, seq)
+	b = binary.BigEndian.AppendUint32(b, ack)
+	b = append(b, (tcpHead/4)<<4, flags)
+	b = binary.BigEndian.AppendUint16(b, window)
+	checksum := len(b)
+	b = binary.BigEndian.AppendUint16(b, 0)
+	b = binary.BigEndian.AppendUint16(b, urgentPointer)
+	b = append(b, data...)
+	binary.BigEndian.PutUint16(b[checksum:], ^sum(pseudoSum(from.Addr(), to.Addr(), len(b)-start), b[start:]))
+	return b
 }
 
 // pseudoSum returns the checksum of the TCP pseudo-header.
-func pseudoSum(ip []byte, size int) uint32 {
-	return uint32(sum(0, ip[12:20])) + 6 + uint32(size)
+func pseudoSum(from, to netip.Addr, size int) uint32 {
+	return uint32(sum(0, append(from.AsSlice(), to.AsSlice()...))) + protocolTCP + uint32(size)
 }
 
 // sum is the ones' complement sum of RFC 1071, from a start.
