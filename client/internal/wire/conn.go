@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
@@ -97,7 +98,7 @@ func (p *Peer) handshake(caller context.Context, addr string, in *Inbox, adverti
 	defer cancel()
 	nc, err := p.Dial(ctx, "tcp", addr)
 	if err != nil {
-		return nil, fmt.Errorf("client: connect to %s: %w", addr, err)
+		return nil, fmt.Errorf("client: %w", &addrlist.ConnectError{Addr: addr, Err: err})
 	}
 	if in != nil {
 		if err := widenWindow(nc, in.limit); err != nil {

@@ -64,7 +64,7 @@ func (p *Peer) race(ctx context.Context, addrs []string, advertised map[string]c
 		},
 	}.Run(ctx)
 	if err != nil && len(addrs) > 1 && !Hopeless(err) {
-		err = fmt.Errorf("client: connect to %s: %w", p.Addr, err)
+		err = fmt.Errorf("client: %w", &addrlist.ConnectError{Addr: p.Addr, Err: err})
 	}
 	return c, err
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -267,22 +268,25 @@ func TestOfflineCommandsOmitConnectionFlags(t *testing.T) {
 
 func TestErrorTextOmitsRepetitionAndInternalNames(t *testing.T) {
 	refused := &net.OpError{Op: "dial", Net: "tcp", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
+	connecting := func(addr string, err error) error {
+		return fmt.Errorf("client: %w", &addrlist.ConnectError{Addr: addr, Err: err})
+	}
 	for _, test := range []struct {
 		err  error
 		want string
 	}{
-		{fmt.Errorf("client: connect to h:1,h:2: client: connect to h:2: %w", refused),
+		{connecting("h:1,h:2", connecting("h:2", refused)),
 			"no broker at h:1,h:2 could serve the request (a node failed with: connection refused); millrace cluster status on any running node shows which are down"},
-		{fmt.Errorf("client: connect to h:1: %w", refused),
+		{connecting("h:1", refused),
 			"no broker at h:1 (connection refused); start one with millrace dev, or name another with --addr or MILLRACE_ADDR"},
-		{fmt.Errorf("client: connect to h:1: %w", &net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "h"}}),
+		{connecting("h:1", &net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host", Name: "h"}}),
 			"no broker at h:1 (no such host); start one with millrace dev, or name another with --addr or MILLRACE_ADDR"},
 		{fmt.Errorf("client: TOPIC_DESCRIBE: %w", &protocol.Error{Code: protocol.UnknownTopic, Detail: "topic t: broker: unknown topic"}),
 			"UNKNOWN_TOPIC: topic t: unknown topic"},
 		{Usagef("consume: --from: %w", &protocol.Error{Code: protocol.BadRequest, Detail: "position \"x\""}), `consume: --from: position "x"`},
 		{Usagef("bench: %w", errors.New("bench: --clients 0")), "bench: --clients 0"},
 		{errors.Join(errors.New("client: a: b"), errors.New("b"), errors.New("c")), "a: b; c"},
-		{&client.DeliveryError{Topic: "t", Reason: context.DeadlineExceeded, Last: fmt.Errorf("client: connect to h:1: %w", refused)},
+		{&client.DeliveryError{Topic: "t", Reason: context.DeadlineExceeded, Last: connecting("h:1", refused)},
 			"t/0: message not sent: no answer in time (last: connect to h:1: dial tcp: connect: connection refused)"},
 		{&client.DeliveryError{Topic: "t", Reason: fmt.Errorf("delivery timeout: %w", context.DeadlineExceeded), Last: &protocol.Error{Code: protocol.Throttled, Detail: "full"}},
 			"t/0: message not sent: timed out while retrying (last: THROTTLED: full)"},

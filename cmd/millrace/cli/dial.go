@@ -19,7 +19,7 @@ import (
 func (c *Call) Dial(ctx context.Context) (net.Conn, error) {
 	conn, err := addrlist.Dial(ctx, c.Addr, c.dial)
 	if err != nil {
-		return nil, fmt.Errorf("connect to %s: %w", c.Addr, err)
+		return nil, &addrlist.ConnectError{Addr: c.Addr, Err: err}
 	}
 	return conn, nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -148,7 +149,6 @@ var rewordings = []struct {
 var (
 	packageNames = regexp.MustCompile(`(^|: |; |\n|\(last: |first: )(?:(?:client|broker|storage|vfs|protocol|server): )+`)
 	requestNames = regexp.MustCompile(`(^|: |; |\n|\(last: |first: )(?:` + strings.Join(opcodeNames(), "|") + `): `)
-	connectingTo = regexp.MustCompile(`(?:client: )?connect to (\S+): `)
 )
 
 func opcodeNames() []string {
@@ -161,34 +161,42 @@ func opcodeNames() []string {
 	return names
 }
 
-// unreachableText adds advice to a text that ends with a connection failure.
+// unreachableText replaces the end of a text with advice, if err says that no broker could be dialed.
 func unreachableText(err error, text string) string {
-	var dial *net.OpError
-	var undelivered *client.UndeliveredError
-	var delivery *client.DeliveryError
-	if !errors.As(err, &dial) || dial.Op != "dial" || errors.As(err, &delivery) || errors.As(err, &undelivered) || errors.Is(err, context.Canceled) {
+	connect, connecting := errors.AsType[*addrlist.ConnectError](err)
+	dial, networkFailed := errors.AsType[*net.OpError](err)
+	if !connecting || !networkFailed || dial.Op != "dial" || errors.Is(err, context.Canceled) {
 		return text
 	}
-	at := connectingTo.FindStringSubmatchIndex(text)
-	if at == nil {
+	if errors.As(err, new(*client.DeliveryError)) || errors.As(err, new(*client.UndeliveredError)) {
+		return text // it says what became of the messages
+	}
+	operation, _, found := strings.Cut(text, connect.Prefix())
+	if !found {
 		return text
 	}
-	reason := dial.Err.Error()
-	var errno syscall.Errno
-	var name *net.DNSError
-	switch {
-	case errors.As(err, &errno):
-		reason = errno.Error()
-	case errors.As(err, &name):
-		reason = name.Err
-	case dial.Timeout():
-		reason = "no answer in time"
-	}
+	noBroker := strings.TrimSuffix(operation, "client: ") + "no broker at " + connect.Addr
 	// With several nodes, one may run without a majority, and an empty broker would be no remedy.
-	if errors.Is(err, protocol.NoQuorum) || connectingTo.MatchString(text[at[1]:]) {
-		return fmt.Sprintf("%sno broker at %s could serve the request (a node failed with: %s); millrace cluster status on any running node shows which are down", text[:at[0]], text[at[2]:at[3]], reason)
+	triedSeveral := errors.As(connect.Err, new(*addrlist.ConnectError))
+	if triedSeveral || errors.Is(err, protocol.NoQuorum) {
+		return fmt.Sprintf("%s could serve the request (a node failed with: %s); millrace cluster status on any running node shows which are down", noBroker, dialReason(err, dial))
 	}
-	return fmt.Sprintf("%sno broker at %s (%s); start one with millrace dev, or name another with --addr or MILLRACE_ADDR", text[:at[0]], text[at[2]:at[3]], reason)
+	return fmt.Sprintf("%s (%s); start one with millrace dev, or name another with --addr or MILLRACE_ADDR", noBroker, dialReason(err, dial))
+}
+
+// dialReason returns why a dial failed, without the address and the name of the system call. Of several attempts
+// in err, it prefers one that says more than a timeout.
+func dialReason(err error, dial *net.OpError) string {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		return errno.Error()
+	}
+	if lookup, ok := errors.AsType[*net.DNSError](err); ok {
+		return lookup.Err
+	}
+	if dial.Timeout() {
+		return "no answer in time"
+	}
+	return dial.Err.Error()
 }
 
 // oneLine joins the lines of a text; one that another one contains is left out. A line that ends with a colon

@@ -117,3 +117,18 @@ func Dial(ctx context.Context, list string, dial func(ctx context.Context, addr 
 	conn, _, err := Race[net.Conn]{Addrs: Split(list), Connect: dial, Discard: func(c net.Conn) { c.Close() }}.Run(ctx)
 	return conn, err
 }
+
+// ConnectError is a failure to connect to an address or to a list of them.
+type ConnectError struct {
+	Addr string
+	Err  error
+}
+
+// Prefix returns the part of the error's text that precedes the cause.
+func (e *ConnectError) Prefix() string { return "connect to " + e.Addr + ": " }
+
+// Error names the address and the cause.
+func (e *ConnectError) Error() string { return e.Prefix() + e.Err.Error() }
+
+// Unwrap returns the cause.
+func (e *ConnectError) Unwrap() error { return e.Err }
