@@ -64,24 +64,12 @@ func (c *Client) DeleteUser(ctx context.Context, name string) error {
 
 // Users lists all users by name. An error is yielded last.
 func (c *Client) Users(ctx context.Context) iter.Seq2[access.UserInfo, error] {
-	return func(yield func(access.UserInfo, error) bool) {
-		ask, more := protocol.TopicList{}, true
-		for more {
-			var page access.UserListReply
-			err := c.Ask(ctx, protocol.OpUserList, "", &ask, &page)
-			more = page.More && len(page.Items) > 0
-			if err != nil {
-				yield(access.UserInfo{}, err)
-				return
-			}
-			for _, it := range page.Items {
-				if !yield(it, nil) {
-					return
-				}
-				ask.After = it.Name
-			}
-		}
-	}
+	name := func(u access.UserInfo) string { return u.Name }
+	return listAfter(protocol.OpUserList, "", name, func(after string) ([]access.UserInfo, bool, error) {
+		var page access.UserListReply
+		err := c.Ask(ctx, protocol.OpUserList, "", &protocol.TopicList{After: after}, &page)
+		return page.Items, page.More, err
+	})
 }
 
 // NewToken creates a token for a user. The broker stores only its hash, so the token cannot be retrieved

@@ -131,25 +131,12 @@ func (c *Client) topicInfo(ctx context.Context, op protocol.Opcode, name string,
 
 // Topics lists all topics by name. An error is yielded last.
 func (c *Client) Topics(ctx context.Context) iter.Seq2[protocol.TopicSummary, error] {
-	return func(yield func(protocol.TopicSummary, error) bool) {
-		ask, page := protocol.TopicList{}, protocol.TopicListReply{More: true}
-		for page.More {
-			err := c.Ask(ctx, protocol.OpTopicList, "", &ask, &page)
-			if err == nil && page.More && len(page.Items) == 0 {
-				err = &protocol.Error{Code: protocol.BadFrame, Detail: "TOPIC_LIST: an empty page announces more pages"}
-			}
-			if err != nil {
-				yield(protocol.TopicSummary{}, err)
-				return
-			}
-			for _, it := range page.Items {
-				if !yield(it, nil) {
-					return
-				}
-				ask.After = it.Name
-			}
-		}
-	}
+	name := func(t protocol.TopicSummary) string { return t.Name }
+	return listAfter(protocol.OpTopicList, "", name, func(after string) ([]protocol.TopicSummary, bool, error) {
+		var page protocol.TopicListReply
+		err := c.Ask(ctx, protocol.OpTopicList, "", &protocol.TopicList{After: after}, &page)
+		return page.Items, page.More, err
+	})
 }
 
 // Offsets resolves a position in the given partitions of a topic, in the given order, or in all of them if

@@ -162,25 +162,17 @@ func (c *Client) Crons(ctx context.Context, topic string) iter.Seq2[CronInfo, er
 
 // CronsAfter is Crons for the schedules whose names sort after a name.
 func (c *Client) CronsAfter(ctx context.Context, topic, after string) iter.Seq2[CronInfo, error] {
-	return func(yield func(CronInfo, error) bool) {
-		ask, page := cronwire.List{After: after, Times: 1}, cronwire.ListReply{More: true}
-		for page.More {
-			err := c.askCron(ctx, protocol.OpCronList, topic, ask.AppendTo(nil), &page)
-			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Spec.Name <= ask.After) {
-				err = pagingStuck(protocol.OpCronList)
-			}
-			if err != nil {
-				yield(CronInfo{}, err)
-				return
-			}
-			for i := range page.Items {
-				if !yield(cronInfo(topic, &page.Items[i]), nil) {
-					return
-				}
-				ask.After = page.Items[i].Spec.Name
-			}
+	name := func(info CronInfo) string { return info.Name }
+	return listAfter(protocol.OpCronList, after, name, func(after string) (list []CronInfo, more bool, err error) {
+		ask, page := cronwire.List{After: after, Times: 1}, cronwire.ListReply{}
+		if err := c.askCron(ctx, protocol.OpCronList, topic, ask.AppendTo(nil), &page); err != nil {
+			return nil, false, err
 		}
-	}
+		for i := range page.Items {
+			list = append(list, cronInfo(topic, &page.Items[i]))
+		}
+		return list, page.More, nil
+	})
 }
 
 // DescribeCron returns a recurring schedule with a number of upcoming occurrences, at most 100.

@@ -13,25 +13,12 @@ import (
 
 // Groups lists the groups that have members or committed offsets, by name. An error is yielded last.
 func (c *Client) Groups(ctx context.Context) iter.Seq2[protocol.GroupSummary, error] {
-	return func(yield func(protocol.GroupSummary, error) bool) {
-		ask, page := protocol.TopicList{}, protocol.GroupListReply{More: true}
-		for page.More {
-			err := c.Ask(ctx, protocol.OpGroupList, "", &ask, &page)
-			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Name <= ask.After) {
-				err = pagingStuck(protocol.OpGroupList)
-			}
-			if err != nil {
-				yield(protocol.GroupSummary{}, err)
-				return
-			}
-			for _, it := range page.Items {
-				if !yield(it, nil) {
-					return
-				}
-				ask.After = it.Name
-			}
-		}
-	}
+	name := func(g protocol.GroupSummary) string { return g.Name }
+	return listAfter(protocol.OpGroupList, "", name, func(after string) ([]protocol.GroupSummary, bool, error) {
+		var page protocol.GroupListReply
+		err := c.Ask(ctx, protocol.OpGroupList, "", &protocol.TopicList{After: after}, &page)
+		return page.Items, page.More, err
+	})
 }
 
 // GroupsIncomplete reports whether Groups and DescribeGroup may now omit groups or topics, because a partition's leader

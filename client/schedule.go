@@ -23,28 +23,15 @@ type ScheduleFilter struct {
 // with ShareTickets, and its Index is the ticket. Messages that are scheduled or released during the loop may or may
 // not appear. An error is yielded last.
 func (c *Client) Scheduled(ctx context.Context, topic string, partition uint32, f ScheduleFilter) iter.Seq2[protocol.ScheduleItem, error] {
-	return func(yield func(protocol.ScheduleItem, error) bool) {
-		ask, page := protocol.ScheduleList{Partition: partition, After: f.After}, protocol.ScheduleListReply{More: true}
+	ticket := func(item protocol.ScheduleItem) uint64 { return item.Index }
+	return listAfter(protocol.OpScheduleList, f.After, ticket, func(after uint64) ([]protocol.ScheduleItem, bool, error) {
+		ask, page := protocol.ScheduleList{Partition: partition, After: after}, protocol.ScheduleListReply{}
 		if !f.Before.IsZero() {
 			ask.Before = unixNanos(f.Before)
 		}
-		for page.More {
-			err := c.askTopic(ctx, protocol.OpScheduleList, topic, &ask, &page)
-			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Index <= ask.After) {
-				err = pagingStuck(protocol.OpScheduleList)
-			}
-			if err != nil {
-				yield(protocol.ScheduleItem{}, err)
-				return
-			}
-			for _, it := range page.Items {
-				if !yield(it, nil) {
-					return
-				}
-				ask.After = it.Index
-			}
-		}
-	}
+		err := c.askTopic(ctx, protocol.OpScheduleList, topic, &ask, &page)
+		return page.Items, page.More, err
+	})
 }
 
 // ScheduleStats summarizes a topic's delayed messages.

@@ -86,28 +86,17 @@ func (c *Client) DescribeSchema(ctx context.Context, topic string, version uint3
 // Schemas lists the latest version of each topic that has a schema and whose name sorts after a name, which may be
 // empty. An error is yielded last.
 func (c *Client) Schemas(ctx context.Context, after string) iter.Seq2[Schema, error] {
-	return func(yield func(Schema, error) bool) {
-		ask, page := protocol.TopicList{After: after}, schemawire.ListReply{More: true}
-		for page.More {
-			reply, err := c.request(ctx, protocol.OpSchemaList, "", ask.AppendTo(nil))
-			if err == nil {
-				err = page.Decode(reply)
-			}
-			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Topic <= ask.After) {
-				err = pagingStuck(protocol.OpSchemaList)
-			}
-			if err != nil {
-				yield(Schema{}, err)
-				return
-			}
-			for i := range page.Items {
-				if !yield(schemaOf(&page.Items[i]), nil) {
-					return
-				}
-				ask.After = page.Items[i].Topic
-			}
+	topic := func(s Schema) string { return s.Topic }
+	return listAfter(protocol.OpSchemaList, after, topic, func(after string) (list []Schema, more bool, err error) {
+		var page schemawire.ListReply
+		if err := c.Ask(ctx, protocol.OpSchemaList, "", &protocol.TopicList{After: after}, &page); err != nil {
+			return nil, false, err
 		}
-	}
+		for i := range page.Items {
+			list = append(list, schemaOf(&page.Items[i]))
+		}
+		return list, page.More, nil
+	})
 }
 
 // DeleteSchema removes all versions of a topic's schema, so that the topic accepts any value.

@@ -66,25 +66,12 @@ func (c *Client) DeleteSubscription(ctx context.Context, topic, name string) err
 // Subscriptions lists a topic's subscriptions by name, with totals but no per-partition counts. An error
 // is yielded last.
 func (c *Client) Subscriptions(ctx context.Context, topic string) iter.Seq2[protocol.SubscriptionInfo, error] {
-	return func(yield func(protocol.SubscriptionInfo, error) bool) {
-		ask, page := protocol.SubscriptionList{}, protocol.SubscriptionListReply{More: true}
-		for page.More {
-			err := c.askTopic(ctx, protocol.OpSubscriptionList, topic, &ask, &page)
-			if err == nil && page.More && (len(page.Items) == 0 || page.Items[len(page.Items)-1].Spec.Name <= ask.After) {
-				err = pagingStuck(protocol.OpSubscriptionList)
-			}
-			if err != nil {
-				yield(protocol.SubscriptionInfo{}, err)
-				return
-			}
-			for i := range page.Items {
-				if !yield(page.Items[i], nil) {
-					return
-				}
-				ask.After = page.Items[i].Spec.Name
-			}
-		}
-	}
+	name := func(s protocol.SubscriptionInfo) string { return s.Spec.Name }
+	return listAfter(protocol.OpSubscriptionList, "", name, func(after string) ([]protocol.SubscriptionInfo, bool, error) {
+		var page protocol.SubscriptionListReply
+		err := c.askTopic(ctx, protocol.OpSubscriptionList, topic, &protocol.SubscriptionList{After: after}, &page)
+		return page.Items, page.More, err
+	})
 }
 
 // DescribeSubscription returns a subscription with all of its partitions. The totals and the per-partition
@@ -150,9 +137,4 @@ func (c *Client) askTopic(ctx context.Context, op protocol.Opcode, topic string,
 		return err
 	}
 	return c.Ask(ctx, op, topic, ask, answer)
-}
-
-// pagingStuck returns the error for a page that announces more pages but does not advance.
-func pagingStuck(op protocol.Opcode) error {
-	return &protocol.Error{Code: protocol.BadFrame, Detail: op.String() + ": a page announces more pages but does not advance"}
 }
