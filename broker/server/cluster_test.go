@@ -197,7 +197,7 @@ func TestClusterFormerLeaderDoesNotAnswerFromMemory(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				// Without its forward.Monitor the node keeps its clients, as one that loses only this partition's majority does.
+				// Without its forward.Member the node keeps its clients, as one that loses only this partition's majority does.
 				cluster := lead(t, clustertest.Start(t, clustertest.Options{Server: func(o *server.Options) { o.Cluster = struct{ forward.Cluster }{o.Cluster} }}), 1)
 				p := joinNode(t, cluster.Nodes[1])
 				handle := p.open("t", 0).Handle

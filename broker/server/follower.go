@@ -90,7 +90,7 @@ func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byt
 				continue
 			}
 			log := partition.Of(p).Log()
-			if replicas, ok := s.options.Cluster.(forward.Replicas); ok && state.Reply.Start < log.Gaps() {
+			if replicas, ok := s.options.Cluster.(forward.Member); ok && state.Reply.Start < log.Gaps() {
 				state.Compacted = new(forward.CompactedOf(log, replicas.Compacted(name.ID, name.Partition)))
 			}
 		}

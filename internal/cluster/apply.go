@@ -247,7 +247,7 @@ func (n *Node) dropTopic(t *meta.Topic) error {
 	if _, err := n.options.Disk.Stat(topicdir.Dir(t.Name, t.ID)); !errors.Is(err, fs.ErrNotExist) {
 		if err := n.eachPartition([]*meta.Topic{t}, n.dropReplica)[t.ID]; err != nil {
 			if n.life.Err() == nil { // every replica has stopped, and only files remain
-				n.host.(seam.DiskHost).ForgetTopic(t.ID)
+				n.host.ForgetTopic(t.ID)
 			}
 			return err
 		}

@@ -28,9 +28,7 @@ var (
 	_ clusterinfo.Admin   = forwarding{}
 	_ monitor.Cluster     = forwarding{}
 	_ forward.LeaderIndex = forwarding{}
-	_ forward.Monitor     = forwarding{}
-	_ forward.Replicas    = forwarding{}
-	_ forward.Versioned   = forwarding{}
+	_ forward.Member      = forwarding{}
 )
 
 type forwarding struct {
@@ -96,7 +94,7 @@ func (f forwarding) Members() (list []monitor.Member) {
 	return list
 }
 
-// Fitness implements forward.Monitor.
+// Fitness implements forward.Member.
 func (f forwarding) Fitness() forward.Fitness {
 	n := f.n
 	if n.started.Load() && n.raft.Unfit(n.self)&replica.StalledDisk != 0 {
@@ -116,5 +114,5 @@ func (f forwarding) Fitness() forward.Fitness {
 	return forward.Fit
 }
 
-// ElectionTimeout implements forward.Monitor.
+// ElectionTimeout implements forward.Member.
 func (f forwarding) ElectionTimeout() time.Duration { return f.n.options.ElectionTimeout }

@@ -122,7 +122,7 @@ func (n *Node) MarksRelays() bool { return n.allAtLevel(meta.LevelRelayMark) }
 // AcceptsEventIDs reports whether every member is known to have meta.LevelEventIDs.
 func (n *Node) AcceptsEventIDs() bool { return n.allAtLevel(meta.LevelEventIDs) }
 
-// CheckRequest implements forward.Versioned.
+// CheckRequest implements forward.Member.
 func (f forwarding) CheckRequest(op protocol.Opcode) error {
 	if level := meta.Level(operation.Of(op).Level); level > 0 {
 		return f.n.RequireLevel(level)
@@ -130,7 +130,7 @@ func (f forwarding) CheckRequest(op protocol.Opcode) error {
 	return nil
 }
 
-// CheckCoordinator implements forward.Versioned.
+// CheckCoordinator implements forward.Member.
 func (f forwarding) CheckCoordinator(node uint64, op protocol.Opcode, flags uint16) error {
 	if op != protocol.OpGroupList && op != protocol.OpGroupDescribe || flags&protocol.GroupsComplete == 0 {
 		return nil

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 )
 
@@ -24,7 +23,7 @@ const memoryInterval = time.Second
 // serveMemory answers with this node's report. The request is the digest of the last one that the caller has, and the
 // reply is empty if that is still current, so that idle nodes send little.
 func (n *Node) serveMemory(_ context.Context, from meta.NodeID, request []byte) ([]byte, error) {
-	report := n.host.(seam.MemoryHost).MemoryReport(from)
+	report := n.host.MemoryReport(from)
 	encoded := report.AppendTo(nil)
 	if bytes.Equal(request, reportDigest(encoded)) {
 		return nil, nil
@@ -48,7 +47,7 @@ func (n *Node) exchangeMemory() {
 				reports[node] = report
 			}
 		}
-		n.host.(seam.MemoryHost).ApplyMemoryReports(n.self, reports)
+		n.host.ApplyMemoryReports(n.self, reports)
 	}
 }
 

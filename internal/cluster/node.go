@@ -102,7 +102,7 @@ type Node struct {
 	founding *founding // Replica, Members, Access, Level and Reached are guarded by applier.mu
 	net      *peer.Net
 	leaders  *leaders
-	host     seam.Host     // set by Attach
+	host     seam.NodeHost // set by Attach
 	raft     *replica.Node // set by Open
 	catalog  catalog
 	applier  applier
@@ -170,11 +170,11 @@ func New(o Options) (*Node, error) {
 }
 
 // Attach is called by broker.Open.
-func (n *Node) Attach(h seam.Host) { n.host = h }
+func (n *Node) Attach(h seam.Host) { n.host = h.(seam.NodeHost) }
 
 // attempted records the result of background work of the node as a whole.
 func (n *Node) attempted(task health.Task, err error) {
-	n.host.(seam.DiskHost).Maintenance().Note(task, health.Place{}, err)
+	n.host.Maintenance().Note(task, health.Place{}, err)
 }
 
 // copiedFiles records the result of a replica's attempt to copy files from its leader.
@@ -182,7 +182,7 @@ func (n *Node) copiedFiles(id meta.PartitionID, err error) {
 	var topic *meta.Topic
 	n.read(func(s *meta.State) { topic = s.TopicByID(id.Topic) })
 	if topic != nil {
-		n.host.(seam.DiskHost).Maintenance().Note(health.ReplicaFiles, health.Place{Topic: topic.Name, Partition: id.Partition}, err)
+		n.host.Maintenance().Note(health.ReplicaFiles, health.Place{Topic: topic.Name, Partition: id.Partition}, err)
 	} else if id == meta.Group {
 		n.attempted(health.ReplicaFiles, err)
 	}
@@ -191,11 +191,10 @@ func (n *Node) copiedFiles(id meta.PartitionID, err error) {
 // Open recovers the metadata and this node's replicas. Close is needed also after an error.
 func (n *Node) Open() (err error) {
 	_ = n.storeLevel() // gives a new cluster its features from the start; keepLevel repeats it and reports a failure
-	host := n.host.(seam.DiskHost)
 	n.raft, err = replica.Open(replica.Config{Store: n.host.Store(), Self: n.self, Transport: n.net,
 		ElectionTimeout: n.options.ElectionTimeout, CopyRate: n.options.CopyRate, AdaptiveCopy: n.options.AdaptiveCopy,
 		OnRebuilt: n.rebuilt, OnCopy: n.copiedFiles, OnUnfit: n.announceFitness,
-		Disk: host.Disk(), OnFail: host.StorageFailed, Damaged: n.announced.isDamaged, Lacks: n.lacks,
+		Disk: n.host.Disk(), OnFail: n.host.StorageFailed, Damaged: n.announced.isDamaged, Lacks: n.lacks,
 		NodeName: func(id meta.NodeID) string { return cmp.Or(n.member(id).Client, id.String()) },
 		OnError:  func(err error) { n.log.Error("replication", "error", err) }})
 	if err != nil {
@@ -249,7 +248,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.net.Handle(nodeop.Seed, n.serveSeed)
 	accessVersion := max(n.catalog.state.Access().Version, n.founding.Access.Version)
 	n.started.Store(true)
-	n.net.CountBuffersIn(n.host.(seam.MemoryHost).Clients())
+	n.net.CountBuffersIn(n.host.Clients())
 	n.net.Start(l)
 	n.joined.Go(n.reconcile)
 	n.joined.Go(n.watchStanding)

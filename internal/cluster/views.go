@@ -13,7 +13,7 @@ func (f forwarding) group(topic uint64, partition uint32) *replica.Group {
 	return f.n.raft.Group(meta.PartitionID{Topic: topic, Partition: partition})
 }
 
-// View implements forward.Replicas.
+// View implements forward.Member.
 func (f forwarding) View(topic uint64, partition uint32) (_ forward.View, healthy bool) {
 	g := f.group(topic, partition)
 	if g == nil {
@@ -25,7 +25,7 @@ func (f forwarding) View(topic uint64, partition uint32) (_ forward.View, health
 	return nil, g.Status().Err == nil
 }
 
-// Compacted implements forward.Replicas.
+// Compacted implements forward.Member.
 func (f forwarding) Compacted(topic uint64, partition uint32) uint64 {
 	if g := f.group(topic, partition); g != nil {
 		return g.First()

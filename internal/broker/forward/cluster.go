@@ -37,6 +37,26 @@ type Cluster interface {
 	Handle(op protocol.Opcode, handler func(ctx context.Context, request []byte) ([]byte, error))
 }
 
+// Member is what a node offers beyond Cluster, whose methods are part of the released API. With any other Cluster the
+// node is always fit, only leaders serve reads, and versions are not checked.
+type Member interface {
+	// Fitness returns the present state of this node. It waits for no disk.
+	Fitness() Fitness
+	// ElectionTimeout is the unit of the times after which a node or a connection counts as failed.
+	ElectionTimeout() time.Duration
+
+	// View returns this node's replica of a partition if it follows a leader, and otherwise nil. healthy is false if
+	// there is no replica, or a damaged one.
+	View(topic uint64, partition uint32) (v View, healthy bool)
+	// Compacted returns the index after the last compacted segment of the replica.
+	Compacted(topic uint64, partition uint32) (index uint64)
+
+	// CheckRequest refuses a request that a reachable member does not know. With auth = on that member would deny it.
+	CheckRequest(protocol.Opcode) error
+	// CheckCoordinator refuses a request with a flag that the coordinator on a node would ignore.
+	CheckCoordinator(node uint64, op protocol.Opcode, flags uint16) error
+}
+
 const (
 	// Patience is how long a request waits for a leader before it is refused with NO_QUORUM.
 	Patience = 2 * time.Second

@@ -33,38 +33,22 @@ var (
 	errStalled = &protocol.Error{Code: protocol.NoQuorum, Detail: "this node's disk does not respond", Hint: "use another node"}
 )
 
-// Monitor is the part of a Cluster that observes this node.
-type Monitor interface {
-	// Fitness returns the present state. It waits for no disk.
-	Fitness() Fitness
-	// ElectionTimeout is the unit of the times after which a node or a connection counts as failed.
-	ElectionTimeout() time.Duration
-}
-
-// fitness filters short interruptions out of a Monitor's reports.
+// fitness filters short interruptions out of a Member's reports.
 type fitness struct {
-	monitor Monitor // nil = the node is always fit
 	timeout time.Duration
 
 	cutOffAt time.Time // owned by the caller of Assess; zero = the node is not cut off
 	state    atomic.Uint32
 }
 
-func (f *fitness) init(c Cluster) {
-	f.timeout = time.Second
-	if f.monitor, _ = c.(Monitor); f.monitor != nil {
-		f.timeout = f.monitor.ElectionTimeout()
-	}
-}
-
 // Assess updates the node's fitness and returns it. One goroutine calls it several times a second. A node counts as cut
 // off after half an election timeout, which is long enough to replace connections that were merely closed.
 func (r *Router) Assess(now time.Time) Fitness {
 	f := &r.fitness
-	if f.monitor == nil {
+	if r.member == nil {
 		return Fit
 	}
-	state := f.monitor.Fitness()
+	state := r.member.Fitness()
 	if state != CutOff {
 		f.cutOffAt = time.Time{}
 	} else if f.cutOffAt.IsZero() {

@@ -33,15 +33,6 @@ const (
 	maxQueried = 1000
 )
 
-// Replicas is the part of a Cluster that gives access to this node's replicas.
-type Replicas interface {
-	// View returns the replica of a partition if it follows a leader, and otherwise nil. healthy is false if there is
-	// no replica, or a damaged one.
-	View(topic uint64, partition uint32) (v View, healthy bool)
-	// Compacted returns the index after the last compacted segment of the replica.
-	Compacted(topic uint64, partition uint32) (index uint64)
-}
-
 // View is the log of a follower, for as long as it follows one leader.
 type View interface {
 	Log() *storage.Log
@@ -122,8 +113,8 @@ type standby struct {
 // gives the client the leader's refusal, if any. wake is called when the Reading has failed. Read belongs to the
 // client's reader.
 func (s *Session) Read(h *Handle, topic string, m *protocol.Subscribe, wake func()) (*Reading, storage.Cursor, *protocol.SubscribeReply) {
-	replicas, ok := s.router.cluster.(Replicas)
-	if !ok {
+	member := s.router.member
+	if member == nil {
 		return nil, storage.Cursor{}, nil
 	}
 	name, deadline := LogName{topic, h.topic, h.partition}, time.Now()
@@ -131,9 +122,9 @@ func (s *Session) Read(h *Handle, topic string, m *protocol.Subscribe, wake func
 	if patient {
 		deadline = deadline.Add(catchUp)
 	}
-	view, healthy := replicas.View(h.topic, h.partition)
+	view, healthy := member.View(h.topic, h.partition)
 	for view == nil && healthy && time.Now().Before(deadline) && leadercall.Wait(s.life, nil) { // it has not heard from a new leader yet
-		view, healthy = replicas.View(h.topic, h.partition)
+		view, healthy = member.View(h.topic, h.partition)
 	}
 	later := true
 	if view != nil {
@@ -305,7 +296,7 @@ func (r *Reading) compare(leader *LogState) {
 // subscribes again.
 func (s *Session) compareStandby(b *standby, leader *LogState) {
 	kept := 0
-	if view, _ := s.router.cluster.(Replicas).View(b.name.ID, b.name.Partition); view != nil {
+	if view, _ := s.router.member.View(b.name.ID, b.name.Partition); view != nil {
 		if log := view.Log(); leader.Led && log.Visible().Offset >= b.owed && log.Damaged() == 0 {
 			kept = b.kept + 1
 		}

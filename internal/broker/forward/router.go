@@ -31,6 +31,7 @@ type Options struct {
 // Router is what all sessions of a server share. It is safe for concurrent use.
 type Router struct {
 	cluster Cluster
+	member  Member // nil if cluster is none
 	options Options
 	leaders LeaderIndex
 	fitness fitness
@@ -46,7 +47,10 @@ type Router struct {
 func New(o Options) *Router {
 	r := &Router{cluster: o.Cluster, options: o, leaders: IndexOf(o.Cluster, o.Topics)}
 	r.outages.since = map[partitionID]time.Time{}
-	r.fitness.init(o.Cluster)
+	r.fitness.timeout = time.Second
+	if r.member, _ = o.Cluster.(Member); r.member != nil {
+		r.fitness.timeout = r.member.ElectionTimeout()
+	}
 	return r
 }
 

@@ -47,14 +47,6 @@ var merges = map[protocol.Opcode]func(*request) (Result, error){
 	protocol.OpSubscriptionListPartial: partially(protocol.OpSubscriptionList, (*request).subscriptionList),
 }
 
-// Versioned is a Cluster whose members may run different versions.
-type Versioned interface {
-	// CheckRequest refuses a request that a reachable member does not know. With auth = on that member would deny it.
-	CheckRequest(protocol.Opcode) error
-	// CheckCoordinator refuses a request with a flag that the coordinator on a node would ignore.
-	CheckCoordinator(node uint64, op protocol.Opcode, flags uint16) error
-}
-
 // Routes reports whether a request must go through Execute.
 func Routes(op protocol.Opcode) bool { return operation.Of(op).Route >= operation.Refreshed }
 
@@ -63,8 +55,8 @@ func Routes(op protocol.Opcode) bool { return operation.Of(op).Route >= operatio
 // Errors: the request's own; NO_QUORUM after Patience without a leader; UNKNOWN_OUTCOME if a leader went down during
 // a write, and it is not safe to repeat or no other leader confirmed it within Patience.
 func (s *Session) Execute(ctx context.Context, e Execution, local Local) (Result, error) {
-	if cluster, ok := s.router.cluster.(Versioned); ok {
-		if err := cluster.CheckRequest(e.Opcode); err != nil {
+	if member := s.router.member; member != nil {
+		if err := member.CheckRequest(e.Opcode); err != nil {
 			return Result{}, err
 		}
 	}
@@ -147,8 +139,8 @@ func (q *request) askCoordinator(repeat leadercall.Repeat) (result Result, err e
 		if node == 0 {
 			return errNoCoordinator
 		}
-		if cluster, ok := q.cluster.(Versioned); ok {
-			if err := cluster.CheckCoordinator(node, q.Opcode, q.Flags); err != nil {
+		if member := q.session.router.member; member != nil {
+			if err := member.CheckCoordinator(node, q.Opcode, q.Flags); err != nil {
 				return err
 			}
 		}

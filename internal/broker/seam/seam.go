@@ -147,8 +147,10 @@ type Host interface {
 	Serve(ctx context.Context, p meta.PartitionID, request []byte) (reply []byte, err error)
 }
 
-// DiskHost is implemented by every Host. It is separate because the methods of Host are part of the released API.
-type DiskHost interface {
+// NodeHost is implemented by every Host. It is separate because the methods of Host are part of the released API.
+type NodeHost interface {
+	Host
+
 	// Disk observes the calls to the data directory.
 	Disk() *diskwatch.Disk
 	// Maintenance is told the results of background work.
@@ -157,10 +159,7 @@ type DiskHost interface {
 	StorageFailed(err error)
 	// ForgetTopic is DropTopic without the directory, for a deleted topic whose logs are closed but cannot be removed yet.
 	ForgetTopic(id uint64)
-}
 
-// MemoryHost is implemented by every Host, like DiskHost.
-type MemoryHost interface {
 	// Clients returns the budget for what connections hold.
 	Clients() *clientmem.Budget
 	// MemoryReport describes this node's memory budget, and the partitions that it leads and another node follows.
