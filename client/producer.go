@@ -340,9 +340,7 @@ func (p *Producer) topic(name string) (*topic, error) {
 	return t, nil
 }
 
-func (p *Producer) allTopics() []*topic { return p.appendTopics(nil) }
-
-func (p *Producer) appendTopics(list []*topic) []*topic {
+func (p *Producer) allTopics() (list []*topic) {
 	p.topicsMu.RLock()
 	defer p.topicsMu.RUnlock()
 	for _, t := range p.topics {

@@ -9,7 +9,6 @@ import (
 
 // memoryGroup is a group of the stream: the machine, and what a real broker has in its logs.
 type memoryGroup struct {
-	name    string
 	machine *group.Group
 	told    map[string]int           // partitions of topics that the machine knows
 	members map[uint64]*memoryMember // by connection, as the machine names it
@@ -110,7 +109,7 @@ func (m *Memory) obtainGroup(name string) *memoryGroup {
 	if g == nil {
 		c := group.DefaultConfig()
 		c.Grace, c.Gather = groupGrace, int64(groupTick)
-		g = &memoryGroup{name: name, machine: group.New(name, c), told: make(map[string]int),
+		g = &memoryGroup{machine: group.New(name, c), told: make(map[string]int),
 			members: make(map[uint64]*memoryMember), state: make(map[group.Partition]*memoryOwned)}
 		m.groups[name] = g
 	}

@@ -104,7 +104,7 @@ func (s *Script) Accept() *Conn {
 	s.mu.Lock()
 	s.conns = append(s.conns, nc)
 	s.mu.Unlock()
-	return &Conn{Pongs: true, t: s.t, script: s, nc: nc, r: protocol.NewReader(nc), handles: make(map[uint32]Opened)}
+	return &Conn{Pongs: true, t: s.t, nc: nc, r: protocol.NewReader(nc), handles: make(map[uint32]Opened)}
 }
 
 // Greet waits for the next connection and answers its HELLO.
@@ -121,7 +121,6 @@ type Conn struct {
 	Pongs bool
 
 	t       testing.TB
-	script  *Script
 	nc      net.Conn
 	r       *protocol.Reader
 	handles map[uint32]Opened

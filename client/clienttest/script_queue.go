@@ -46,22 +46,27 @@ func LeaseRun(sub uint32, grants []protocol.Grant, frames ...protocol.Frame) []b
 // AwaitSettle expects a SETTLE, skipping CREDIT frames.
 func (c *Conn) AwaitSettle() (protocol.Settle, Request) {
 	c.t.Helper()
-	for {
-		f := c.Next()
-		h := *protocol.HeaderOf(f)
-		if h.Magic() == protocol.MagicCredit {
-			continue
-		}
-		if h.Magic() != protocol.MagicRequest || h.Opcode() != protocol.OpSettle {
-			c.t.Fatalf("got %v %v, expected SETTLE", h.Magic(), h.Opcode())
-		}
-		r := Request{Header: h, Payload: f[protocol.HeaderSize:]}
-		var m protocol.Settle
-		if err := m.Decode(r.Payload); err != nil {
-			c.t.Fatalf("SETTLE: %v", err)
-		}
-		return m, r
+	var m protocol.Settle
+	r := c.expectAfterCredits(protocol.OpSettle, m.Decode)
+	return m, r
+}
+
+// expectAfterCredits skips CREDIT frames, expects a request, and decodes its payload.
+func (c *Conn) expectAfterCredits(op protocol.Opcode, decode func([]byte) error) Request {
+	c.t.Helper()
+	f := c.Next()
+	for protocol.HeaderOf(f).Magic() == protocol.MagicCredit {
+		f = c.Next()
 	}
+	h := *protocol.HeaderOf(f)
+	if h.Magic() != protocol.MagicRequest || h.Opcode() != op {
+		c.t.Fatalf("got %v %v, expected %v", h.Magic(), h.Opcode(), op)
+	}
+	r := Request{Header: h, Payload: f[protocol.HeaderSize:]}
+	if err := decode(r.Payload); err != nil {
+		c.t.Fatalf("%v: %v", op, err)
+	}
+	return r
 }
 
 // Settle expects a SETTLE and answers it: refused lists the items that do not take effect.
@@ -75,22 +80,9 @@ func (c *Conn) Settle(refused ...protocol.SettleRefusal) protocol.Settle {
 // Leave expects the UNSUBSCRIBE of a queue consumer, skipping CREDIT frames. The caller must answer it.
 func (c *Conn) Leave() (protocol.Unsubscribe, Request) {
 	c.t.Helper()
-	for {
-		f := c.Next()
-		h := *protocol.HeaderOf(f)
-		if h.Magic() == protocol.MagicCredit {
-			continue
-		}
-		if h.Magic() != protocol.MagicRequest || h.Opcode() != protocol.OpUnsubscribe {
-			c.t.Fatalf("got %v %v, expected UNSUBSCRIBE", h.Magic(), h.Opcode())
-		}
-		r := Request{Header: h, Payload: f[protocol.HeaderSize:]}
-		var m protocol.Unsubscribe
-		if err := m.Decode(r.Payload); err != nil {
-			c.t.Fatalf("UNSUBSCRIBE: %v", err)
-		}
-		return m, r
-	}
+	var m protocol.Unsubscribe
+	r := c.expectAfterCredits(protocol.OpUnsubscribe, m.Decode)
+	return m, r
 }
 
 // LetLeave is Leave, and also sends the response.

@@ -65,14 +65,13 @@ type claim struct {
 	rewinds       bool   // a transaction was aborted, and its records have not been requested again yet
 	rewindTo      uint64 // the first of those
 
-	wants           bool   // want is set
-	want            uint64 // offset of the latest commit requested
-	highest         uint64 // maximum of the initial committed offset and all commits sent
-	unknownOutcomes uint64 // COMMITs that ended with an unknown outcome
-	queued          bool   // in dirty
-	flights         int    // unanswered commits
-	transacting     bool   // a transaction that commits an offset of the claim is unanswered
-	committed       uint64
+	wants           bool         // want is set
+	want            uint64       // offset of the latest commit requested
+	highest         uint64       // maximum of the initial committed offset and all commits sent
+	unknownOutcomes uint64       // COMMITs that ended with an unknown outcome
+	queued          bool         // in dirty
+	flights         int          // unanswered commits
+	transacting     bool         // a transaction that commits an offset of the claim is unanswered
 	waits           []chan error // waiters for the next commit
 }
 

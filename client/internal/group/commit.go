@@ -288,7 +288,6 @@ func (m *Member) completeItem(c *claim, r *commitRequest, item int, waiting []ch
 	}
 	switch {
 	case cause == nil:
-		c.committed = r.msg.Items[item].Committed
 		tell(nil)
 	case errors.Is(cause, protocol.Fenced) || c.phase == gone:
 		m.lose(c, cause)

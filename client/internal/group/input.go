@@ -134,7 +134,7 @@ func (in *Input) Committed() {
 	c.inTransaction = false
 	c.endTransaction()
 	if to > in.from {
-		c.committed, c.wants, c.want = to, true, to
+		c.wants, c.want = true, to
 		c.explicit = max(c.explicit, to)
 		c.highest = max(c.highest, to)
 	}

@@ -32,7 +32,7 @@ func (b *Batch) Transact(ctx context.Context, offset uint64, send func(txn.Input
 	switch {
 	case err == nil:
 		m.mu.Lock()
-		c.explicit, c.committed, c.wants, c.want = offset, offset, true, offset
+		c.explicit, c.wants, c.want = offset, true, offset
 		c.highest = max(c.highest, offset)
 		m.mu.Unlock()
 		return nil

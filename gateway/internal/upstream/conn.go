@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/clientmem"
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
@@ -34,9 +33,6 @@ var ErrCertificateLogin = errors.New("the broker accepts the gateway's client ce
 // ErrNoAuth means that Config.RequireAuth is set and the broker lets everyone in.
 var ErrNoAuth = errors.New("other machines can reach the gateway, and the broker has no authentication: " +
 	"set auth = on at the broker, listen on loopback, or give everyone full access with --insecure")
-
-// ErrLoginLost means that the connection of Conn.Once has ended. The client has to authenticate again.
-var ErrLoginLost = errors.New("the authenticated connection to the broker has ended")
 
 // Credentials are a token, or a user and a password. The zero value suits a broker without authentication.
 type Credentials struct {
@@ -109,27 +105,6 @@ func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 		return x.Password(as.User, as.Password, cmp.Or(as.Memory, new(authn.Memory)))
 	}
 	return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication"}
-}
-
-// Step forwards one message of an authentication exchange.
-func (c *Conn) Step(ctx context.Context, mechanism, data string) (reply access.AuthReply, err error) {
-	payload, err := c.Ask(ctx, protocol.OpAuth, (&access.Auth{Mechanism: mechanism, Data: data}).AppendTo(nil))
-	if err == nil {
-		err = reply.Decode(payload)
-	}
-	return reply, err
-}
-
-// Once returns a dial function that yields c the first time and ErrLoginLost afterwards, because the gateway cannot
-// repeat a forwarded login. Close c if the function may not have been called.
-func (c *Conn) Once() native.Dial {
-	var taken atomic.Bool
-	return func(context.Context) (net.Conn, error) {
-		if taken.Swap(true) {
-			return nil, ErrLoginLost
-		}
-		return c, nil
-	}
 }
 
 // Ask sends a request without a key and returns the payload of its response. Nothing else may use the connection.

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -40,10 +41,12 @@ func TestLocalNodeRequiresALoginAndThrottlesEachClient(t *testing.T) {
 		guesser := ForClient(t.Context(), "192.0.2.1:4000")
 		for range auth.FailuresAtOnce {
 			c := connect(guesser, t, b)
-			_, err := c.Step(guesser, scram.Mechanism, "n,,n=root,r=x")
-			require.NoError(t, err)
-			_, err = c.Step(guesser, scram.Mechanism, "no proof")
-			require.Error(t, err)
+			step := func(data string) error {
+				_, err := c.Ask(guesser, protocol.OpAuth, (&access.Auth{Mechanism: scram.Mechanism, Data: data}).AppendTo(nil))
+				return err
+			}
+			require.NoError(t, step("n,,n=root,r=x"))
+			require.Error(t, step("no proof"))
 		}
 		root := Credentials{User: "root", Password: "secret"}
 		require.ErrorIs(t, connect(guesser, t, b).Login(guesser, root), protocol.Throttled)

@@ -13,24 +13,18 @@ type Status struct {
 	Type, Protocol string
 	Generation     int32
 	Members        int
-	Bytes          int  // of the members' protocols, topics and shares
-	Busy           bool // with saving the roster, or with commits of the previous generation
 }
 
 // Status returns the group's status.
 func (g *Group) Status() Status {
-	s := Status{State: g.state, Type: g.kind, Protocol: g.protocol, Generation: g.generation, Members: len(g.members),
-		Busy: g.Unsaved() || g.state == groupcall.Completing && g.commits > 0}
-	for _, m := range g.members {
-		s.Bytes += m.joiningBytes + m.shareBytes
-	}
-	return s
+	return Status{State: g.state, Type: g.kind, Protocol: g.protocol, Generation: g.generation, Members: len(g.members)}
 }
 
 // Usage is what a user has brought into a group.
 type Usage struct{ Members, Bytes int }
 
-// Usage divides the members and bytes of Status by user. A restored member has no user until it rejoins.
+// Usage divides the members, and the bytes of their protocols, topics and shares, by user. A restored member has no
+// user until it rejoins.
 func (g *Group) Usage() map[string]Usage {
 	byUser := map[string]Usage{}
 	add := func(user string, members, bytes int) {

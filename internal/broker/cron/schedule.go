@@ -31,7 +31,7 @@ func (s set) from(v int) int { return bits.TrailingZeros64(uint64(s) >> v << v) 
 
 // Schedule is a parsed expression. It is immutable.
 type Schedule struct {
-	expression string
+	expression string // without a zone prefix and with single spaces
 	zone       *time.Location
 
 	every int64 // seconds; 0 = the fields apply
@@ -40,9 +40,6 @@ type Schedule struct {
 	either                                 bool // both day fields are restricted, so a day needs to match only one
 	periodic                               bool // the minute field is an interval that spans the hour, as */5
 }
-
-// Expression is the text without a zone prefix and with single spaces.
-func (s *Schedule) Expression() string { return s.expression }
 
 // Zone is the time zone of the fields.
 func (s *Schedule) Zone() *time.Location { return s.zone }

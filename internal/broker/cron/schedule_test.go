@@ -199,9 +199,9 @@ func FuzzParse(f *testing.F) {
 			require.ErrorIs(t, err, protocol.BadRequest)
 			return
 		}
-		again, err := Parse(s.Expression(), s.Zone().String())
+		again, err := Parse(s.expression, s.Zone().String())
 		require.NoError(t, err)
-		require.Equal(t, s.Expression(), again.Expression())
+		require.Equal(t, s.expression, again.expression)
 		const now = 1_800_000_000 * second
 		require.Len(t, s.Upcoming(now, 3), 3)
 		require.Equal(t, s.Upcoming(now, 3), again.Upcoming(now, 3))

@@ -489,7 +489,8 @@ func TestMissingLogIsDamageAndRemovalIsNot(t *testing.T) {
 		c.groups = 1
 		n := c.start(3, mem)
 		require.ErrorIs(t, n.group(0).Status().Err, ErrDamaged)
-		require.Equal(t, []meta.PartitionID{partition(0)}, n.Stored())
+		require.NotZero(t, n.StoredID(partition(0)))
+		require.Zero(t, n.StoredID(partition(1)))
 		_, err := mem.Stat("p1")
 		require.Error(t, err)
 	})

@@ -85,9 +85,6 @@ func (n *Node) Start(cfg GroupConfig) (*Group, error) {
 	return g, nil
 }
 
-// Stored lists the groups of which this node has Raft state, running or not.
-func (n *Node) Stored() []meta.PartitionID { return n.state.ids() }
-
 // open loads the replica's state and log. It sets g.failure if the replica cannot take part.
 func (g *Group) open() error {
 	cfg, store := &g.cfg, g.n.cfg.Store

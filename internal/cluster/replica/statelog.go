@@ -267,15 +267,4 @@ func (s *stateLog) forget(id meta.PartitionID) error {
 	return err
 }
 
-// ids lists the groups that have a state.
-func (s *stateLog) ids() []meta.PartitionID {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	list := make([]meta.PartitionID, 0, len(s.states))
-	for id := range s.states {
-		list = append(list, id)
-	}
-	return list
-}
-
 func (s *stateLog) close() error { return s.log.Close() }

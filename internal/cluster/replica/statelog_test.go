@@ -41,7 +41,7 @@ func TestAStateLogThatLostAnyRecordIsReportedAndSetAside(t *testing.T) {
 		var reports []error
 		s, err := recoverStateLog(openStoreOn(t, mem), func(err error) { reports = append(reports, err) })
 		require.NoError(t, err)
-		require.Empty(t, s.ids(), "record %d", record)
+		require.Empty(t, s.states, "record %d", record)
 		require.ErrorIs(t, errors.Join(reports...), errStateDamaged)
 		require.NoError(t, s.close())
 	}
@@ -92,7 +92,7 @@ func TestOneFailedReadOfTheStateLogDoesNotFailTheStart(t *testing.T) {
 	})), nil)
 	require.NoError(t, err)
 	require.True(t, failed.Load())
-	require.Len(t, s.ids(), 3)
+	require.Len(t, s.states, 3)
 	require.NoError(t, s.close())
 }
 

@@ -55,7 +55,7 @@ func TestRemoveStopsAReplicaAndDeletesTheCopiesThatItReplaced(t *testing.T) {
 		require.NoError(t, vfs.MakeDir(n.mem, aside+"/3"))
 		require.NoError(t, n.Remove(partition(0), "p0"))
 		require.Nil(t, n.group(0))
-		require.Empty(t, n.Stored())
+		require.Zero(t, n.StoredID(partition(0)))
 		_, err := n.mem.Stat(aside)
 		require.ErrorIs(t, err, fs.ErrNotExist)
 

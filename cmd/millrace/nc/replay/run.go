@@ -114,7 +114,6 @@ type wire struct {
 	ended    bool              // the broker closed
 	asks     bool              // authentication was attempted
 	auth     chan []byte       // answers to AUTH; closed with the connection
-	pongs    int
 }
 
 // step does one step of the recording.
@@ -218,9 +217,6 @@ func (p *player) read(w *wire) {
 		}
 		h := protocol.HeaderOf(frame)
 		ping := h.Magic() == protocol.MagicPing
-		if h.Magic() == protocol.MagicPong {
-			w.pongs++
-		}
 		p.mu.Unlock()
 		if ping {
 			var pong protocol.Header
