@@ -1,6 +1,9 @@
 package client
 
-import "github.com/millrace-mq/millrace/client/internal/wire"
+import (
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+)
 
 // callbackQueue lists the batches that have callbacks to run. Each producer runs them on its own goroutine, so that
 // a slow callback delays neither other producers nor the connection's reader.
@@ -22,7 +25,7 @@ type completion struct {
 func (l *pipeline) queueCallbacks(b *batch) {
 	q := &l.p.callbacks
 	if q.pending = append(q.pending, completion{l, b}); len(q.pending) == 1 {
-		wire.Signal(q.wake)
+		wakeup.Send(q.wake)
 	}
 }
 
@@ -31,7 +34,7 @@ func (p *Producer) stopCallbacks() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.callbacks.stopped = true
-	wire.Signal(p.callbacks.wake)
+	wakeup.Send(p.callbacks.wake)
 }
 
 // runCallbacks is the producer's callback goroutine.

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -136,10 +138,7 @@ func (c *Client) Close() error {
 		return nil
 	}
 	c.closed = true
-	var producers []*Producer
-	for p := range c.producers {
-		producers = append(producers, p)
-	}
+	producers := slices.Collect(maps.Keys(c.producers))
 	c.mu.Unlock()
 	now, cancel := context.WithCancel(context.Background())
 	cancel()

@@ -1,6 +1,8 @@
 package client
 
-import "github.com/millrace-mq/millrace/client/internal/wire"
+import (
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+)
 
 // effects collects what the changes under Producer.mu require. unlock performs them once, however many partitions
 // were involved.
@@ -52,6 +54,6 @@ func (p *Producer) free(records, bytes int, epoch uint32) {
 	p.due.records += records
 	p.due.bytes += bytes
 	if p.pending[epoch]--; p.pending[epoch] == 0 {
-		wire.Signal(p.idle)
+		wakeup.Send(p.idle)
 	}
 }

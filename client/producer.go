@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -340,13 +343,10 @@ func (p *Producer) topic(name string) (*topic, error) {
 	return t, nil
 }
 
-func (p *Producer) allTopics() (list []*topic) {
+func (p *Producer) allTopics() []*topic {
 	p.topicsMu.RLock()
 	defer p.topicsMu.RUnlock()
-	for _, t := range p.topics {
-		list = append(list, t)
-	}
-	return list
+	return slices.Collect(maps.Values(p.topics))
 }
 
 func (p *Producer) isClosing() bool {
@@ -389,7 +389,7 @@ func (p *Producer) drain(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	defer wire.Signal(p.idle) // abort may be waiting for the same signal
+	defer wakeup.Send(p.idle) // abort may be waiting for the same signal
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	records, _ := p.budget.Held()
@@ -514,7 +514,7 @@ func (p *Producer) abort(topics []*topic, reason error) {
 		<-p.idle
 		p.mu.Lock()
 	}
-	wire.Signal(p.idle) // a Flush may be waiting for the same signal
+	wakeup.Send(p.idle) // a Flush may be waiting for the same signal
 }
 
 // reserve takes buffer space for n records with a total of bytes. It waits for room as publish does.

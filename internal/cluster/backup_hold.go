@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"path"
 	"slices"
 	"sync"
@@ -149,13 +150,10 @@ func (t *backups) end(id uint64) {
 }
 
 // ids lists the backups.
-func (t *backups) ids() (list []uint64) {
+func (t *backups) ids() []uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id := range t.held {
-		list = append(list, id)
-	}
-	return list
+	return slices.Collect(maps.Keys(t.held))
 }
 
 // close releases all backups, after the last request.

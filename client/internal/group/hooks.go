@@ -3,7 +3,7 @@ package group
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 )
 
 // Hooks are called in order, one at a time, on a goroutine that exists while calls are queued. They cannot be called
@@ -50,11 +50,11 @@ func (m *Member) runHooks() {
 		}
 		m.mu.Lock()
 		m.afterHook(t.claims)
-		wire.Signal(m.wake)
+		wakeup.Send(m.wake)
 	}
 	m.hooksRunning = false
 	m.idle.Broadcast()
-	wire.Signal(m.wake)
+	wakeup.Send(m.wake)
 }
 
 // afterHook advances claims whose hook has returned: held claims are subscribed to, and revoked ones start settling.

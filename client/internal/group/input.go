@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -148,7 +149,7 @@ func (in *Input) Aborted() {
 	c.endTransaction()
 	c.rewinds, c.rewindTo = true, in.from
 	c.m.mu.Unlock()
-	wire.Signal(c.m.available)
+	wakeup.Send(c.m.available)
 }
 
 // Unknown ends the member, because only a new one can learn the group's committed offset.
@@ -172,5 +173,5 @@ func (m *Member) rewind(c *claim) {
 	c.rest, c.fault = nil, nil
 	c.next = c.rewindTo
 	m.toSubscribe = append(m.toSubscribe, c)
-	wire.Signal(m.wake)
+	wakeup.Send(m.wake)
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -153,7 +154,7 @@ func (m *Member) shutdown() {
 		m.end() // nothing is left to send: interrupt a dial or a backoff
 	}
 	defer time.AfterFunc(m.cfg.Drain, m.end).Stop()
-	wire.Signal(m.wake)
+	wakeup.Send(m.wake)
 	<-m.done
 	m.end()
 }
@@ -213,7 +214,7 @@ func (m *Member) fail(err error) {
 		m.err = err
 	}
 	m.mu.Unlock()
-	wire.Signal(m.available)
+	wakeup.Send(m.available)
 }
 
 // connect opens the member's connection and joins the group. After a retriable failure it backs off and returns nil.
@@ -252,7 +253,7 @@ func (m *Member) connect() error {
 		}
 	}
 	m.mu.Unlock()
-	wire.Signal(m.available) // remainders of batches wait for a connection
+	wakeup.Send(m.available) // remainders of batches wait for a connection
 	m.join()
 	m.send()
 	return nil
@@ -324,7 +325,7 @@ func (m *Member) close() {
 		m.idle.Wait()
 	}
 	m.mu.Unlock()
-	wire.Signal(m.available)
+	wakeup.Send(m.available)
 }
 
 // receive processes the pieces in the inbox, and reports whether anything happened.
@@ -394,7 +395,7 @@ func (m *Member) handleData(p *wire.Piece) {
 	c.pieces.Push(*p)
 	m.mu.Unlock()
 	m.backoff.Reset()
-	wire.Signal(m.available)
+	wakeup.Send(m.available)
 }
 
 // step does the work that is due, and returns when it should run next.
@@ -502,7 +503,7 @@ func (m *Member) leaveGroup() {
 		m.mu.Lock()
 		m.left = true
 		m.mu.Unlock()
-		wire.Signal(m.wake)
+		wakeup.Send(m.wake)
 		return
 	}
 	k := &wire.Call{Then: func(k *wire.Call) {
@@ -512,7 +513,7 @@ func (m *Member) leaveGroup() {
 		m.mu.Lock()
 		m.left = true
 		m.mu.Unlock()
-		wire.Signal(m.wake)
+		wakeup.Send(m.wake)
 	}}
 	leave := protocol.GroupReleased{Member: m.id}
 	m.conn.Start(k, protocol.OpGroupLeave, 0, m.cfg.Group, leave.AppendTo(nil))

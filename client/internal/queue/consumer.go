@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -254,7 +255,7 @@ func (c *consumer) stop() {
 	}
 	c.mu.Unlock()
 	c.send()
-	wire.Signal(c.wake)
+	wakeup.Send(c.wake)
 }
 
 // shutdown ends the consumer once its settles are answered or the drain time has passed, and waits for run to return.
@@ -271,7 +272,7 @@ func (c *consumer) shutdown() {
 		c.end() // interrupt a dial or a backoff
 	}
 	defer time.AfterFunc(left, c.end).Stop()
-	wire.Signal(c.wake)
+	wakeup.Send(c.wake)
 	<-c.done
 	c.end()
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -180,7 +180,7 @@ func (c *consumer) dropEarlierAttempts(fresh []*Delivery, reclaimed map[address]
 			d.expired = true
 			c.callbacks = append(c.callbacks, callback{d: d, err: errNotExtended(d.lease), cancel: d.cancel})
 			c.free(d)
-			wire.Signal(c.wake)
+			wakeup.Send(c.wake)
 		}
 	}
 }
@@ -224,7 +224,7 @@ func (c *consumer) lose(l *lease, err error) {
 		}
 		c.free(d)
 	}
-	wire.Signal(c.wake)
+	wakeup.Send(c.wake)
 }
 
 // hold adds a new delivery to c.held. The caller holds mu.

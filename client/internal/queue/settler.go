@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -341,7 +342,7 @@ func (c *consumer) handleResponse(r *settleRequest) {
 		r.conn.Fail(broken)
 	}
 	if wake {
-		wire.Signal(c.wake)
+		wakeup.Send(c.wake)
 	}
 	c.recycle(r)
 	c.send()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -149,6 +150,6 @@ func (c *consumer) endTransaction(list []*Delivery, err error) {
 	c.mu.Unlock()
 	c.post(conn, credits)
 	if wake {
-		wire.Signal(c.wake)
+		wakeup.Send(c.wake)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"math"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 )
 
 // Alarm is a timer that fires at the earliest of the times requested with At.
@@ -32,7 +34,7 @@ func (a *Alarm) At(t int64) {
 			return
 		}
 		if a.next.CompareAndSwap(n, t) {
-			Signal(a.wake)
+			wakeup.Send(a.wake)
 			return
 		}
 	}

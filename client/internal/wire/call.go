@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -120,7 +121,7 @@ func (c *Conn) start(k *Call, op protocol.Opcode, correlation uint64, handle uin
 	c.calls[correlation] = k
 	c.control = appendRequest(c.control, op, k.Flags, correlation, handle, topic, payload)
 	c.mu.Unlock()
-	Signal(c.wake)
+	wakeup.Send(c.wake)
 	return k
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/internal/base/tlsio"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -275,7 +276,7 @@ func (c *Conn) Post(frames ...[]byte) {
 		c.Fail(fmt.Errorf("%d bytes of control frames cannot be written", maxControlOut))
 		return
 	}
-	Signal(c.wake)
+	wakeup.Send(c.wake)
 }
 
 // keepAlive pings an idle peer, and fails the connection when nothing was received for 2.5 ping intervals or the drain

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -242,7 +243,7 @@ func (f *Fan) check(partitions []uint32, routes *clusterinfo.Routes) (again bool
 		return true
 	}
 	f.misrouted.Store(true)
-	Signal(first.inbox.Wake)
+	wakeup.Send(first.inbox.Wake)
 	return false
 }
 

@@ -3,6 +3,7 @@ package wire
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -52,7 +53,7 @@ func (g *Growth) Partitions(c *Conn, topic string, now int64) (n int) {
 		c.Poll(topic, func(reply protocol.OpenReply, _ TopicRules, _ error) { // the topic's subscriptions get the error, too
 			answer <- int(reply.Partitions)
 			if c.inbox != nil {
-				Signal(c.inbox.Wake)
+				wakeup.Send(c.inbox.Wake)
 			}
 		})
 	}
@@ -101,5 +102,5 @@ func (c *Conn) PostRequest(op protocol.Opcode, handle uint32, payload []byte) {
 		c.control = appendRequest(c.control, op, 0, c.nextCall(), handle, "", payload)
 	}
 	c.mu.Unlock()
-	Signal(c.wake)
+	wakeup.Send(c.wake)
 }

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -89,9 +90,9 @@ func (b *Inbox) put(p Piece, closed <-chan struct{}, waiting *atomic.Bool) {
 			b.pieces = append(b.pieces, p)
 			shared := b.conns != nil && b.bytes < b.limit
 			b.mu.Unlock()
-			Signal(b.Wake)
+			wakeup.Send(b.Wake)
 			if shared { // another connection may wait for room too
-				Signal(b.room)
+				wakeup.Send(b.room)
 			}
 			return
 		}
@@ -139,7 +140,7 @@ func (b *Inbox) fail(err error) {
 	for _, c := range conns {
 		c.Fail(errSibling)
 	}
-	Signal(b.Wake)
+	wakeup.Send(b.Wake)
 }
 
 // Take returns all queued pieces, and keeps dst as the buffer for later ones. err is set only when the connection has
@@ -169,7 +170,7 @@ func (b *Inbox) Hand(p *Piece) {
 	b.mu.Lock()
 	b.bytes -= p.cost()
 	b.mu.Unlock()
-	Signal(b.room)
+	wakeup.Send(b.room)
 }
 
 // Done releases a consumed piece.
@@ -178,13 +179,5 @@ func (b *Inbox) Done(p *Piece) {
 	b.bytes -= p.cost()
 	b.mu.Unlock()
 	p.Drop()
-	Signal(b.room)
-}
-
-// Signal sends on a channel of capacity 1 without blocking.
-func Signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+	wakeup.Send(b.room)
 }

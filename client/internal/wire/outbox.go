@@ -4,6 +4,7 @@ import (
 	"net"
 
 	"github.com/millrace-mq/millrace/internal/base/tlsio"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -112,7 +113,7 @@ func (c *Conn) Send(s Sender, now bool) {
 	}
 	c.mu.Unlock()
 	if !now {
-		Signal(c.wake)
+		wakeup.Send(c.wake)
 		return
 	}
 	defer c.wg.Done()
@@ -152,7 +153,7 @@ func (c *Conn) releaseOutbox(err error) {
 	if err != nil {
 		c.Fail(err)
 	} else if more {
-		Signal(c.wake)
+		wakeup.Send(c.wake)
 	}
 }
 

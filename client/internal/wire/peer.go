@@ -11,7 +11,9 @@ package wire
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -90,10 +92,7 @@ func (p *Peer) NewBackoff() Backoff { return Backoff{low: p.BackoffLow, high: p.
 func (p *Peer) Close() {
 	p.mu.Lock()
 	p.closed = true
-	var streams []*Conn
-	for c := range p.streams {
-		streams = append(streams, c)
-	}
+	streams := slices.Collect(maps.Keys(p.streams))
 	p.end()
 	p.mu.Unlock()
 	for _, c := range streams {

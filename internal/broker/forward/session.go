@@ -122,13 +122,7 @@ func (s *Session) Go(f func(ctx context.Context)) {
 }
 
 // spawn starts a goroutine that Close waits for. mu is held, and the session is not closed.
-func (s *Session) spawn(f func()) {
-	s.running.Add(1)
-	go func() {
-		defer s.running.Done()
-		f()
-	}()
-}
+func (s *Session) spawn(f func()) { s.running.Go(f) }
 
 // connect returns the link to a node, and dials if there is none.
 func (s *Session) connect(node uint64) (*leaderLink, error) {

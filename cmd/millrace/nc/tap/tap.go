@@ -76,12 +76,10 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 			}
 			return cause
 		}
-		forwards.Add(1)
-		go func() {
-			defer forwards.Done()
+		forwards.Go(func() {
 			p.forward(ctx, id, client)
 			<-room
-		}()
+		})
 	}
 }
 
@@ -115,9 +113,7 @@ func (p *proxy) forward(ctx context.Context, id uint32, client net.Conn) {
 	})
 	var both sync.WaitGroup
 	clientEnded := make(chan struct{})
-	both.Add(1)
-	go func() {
-		defer both.Done()
+	both.Go(func() {
 		p.pump(ctx, id, broker, client, false, func(unheard bool) {
 			if unheard || ctx.Err() != nil { // the broker did not close the connection, so a replay must not wait for that
 				abort(client)
@@ -126,7 +122,7 @@ func (p *proxy) forward(ctx context.Context, id uint32, client net.Conn) {
 			}
 			p.tell(session.BrokerClosed, id, nil)
 		})
-	}()
+	})
 	p.pump(ctx, id, client, broker, true, func(bool) { p.tell(session.ClientClosed, id, nil) })
 	close(clientEnded)
 	both.Wait()
