@@ -300,7 +300,7 @@ func (n *Node) servePropose(ctx context.Context, _ meta.NodeID, request []byte) 
 // without it.
 func (n *Node) createsInReserve(w seam.Writer, topic string) (needed bool) {
 	store := n.host.Store()
-	replicas, ok := w.(seam.SpaceWriter)
+	replicas, ok := w.(seam.ReplicaWriter)
 	anyFull := ok && (store.Full() || replicas.FollowerFull())
 	if !anyFull || store.ReserveLeft() <= seam.KeptForAcks || replicas.AdmitFinishing() != nil {
 		return false

@@ -107,9 +107,6 @@ func (s *State) Topics() []*Topic {
 // Deleted returns the tombstone of a topic.
 func (s *State) Deleted(id uint64) (Tombstone, bool) { return s.tombstones.get(id) }
 
-// Spent is the highest owner epoch of all deleted topics.
-func (s *State) Spent() uint32 { return s.spent }
-
 // Access returns the table of users and rules.
 func (s *State) Access() Access { return s.access }
 

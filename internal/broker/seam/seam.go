@@ -66,8 +66,9 @@ type Writer interface {
 	FilesChanged()
 }
 
-// EagerWriter is a Writer whose host may acknowledge messages before their commit.
-type EagerWriter interface {
+// ReplicaWriter is what the Writer of a replicated partition adds: acknowledgements before the commit, the disks of its
+// followers, and the other copies of damaged frames. It is separate because the methods of Writer are released API.
+type ReplicaWriter interface {
 	// SetEager sets two functions, which are called with no lock of the broker held. onFlush follows each advance of
 	// Flushed. last, which must not append, returns a control record that is appended as the term's final frame if
 	// leadership is given up on purpose. Both may be nil.
@@ -77,10 +78,7 @@ type EagerWriter interface {
 	Flushed() uint64
 	// Uncommitted returns how many bytes wait for their commit.
 	Uncommitted() int64
-}
 
-// SpaceWriter is a Writer that knows about the disks of its followers.
-type SpaceWriter interface {
 	// FollowerFull reports whether a follower refuses messages for lack of space.
 	FollowerFull() bool
 	// AdmitFinishing returns why the messages that end a job could not commit now, even in the followers' reserve.
@@ -89,6 +87,16 @@ type SpaceWriter interface {
 	NeedsFullFollowers() bool
 	// MajorityCanLease is false if every majority has a replica that keeps the rest of its reserve for deletions.
 	MajorityCanLease() bool
+
+	// OtherCopies counts the other voters.
+	OtherCopies() int
+	// MessageLost reports whether every other voter confirms that it has no intact copy of a message. It blocks.
+	MessageLost(offset uint64) bool
+	// DamageLost reports whether this replica has known damage, and every other voter confirms that it has no intact
+	// copy of any damaged frame after an index. It blocks if there is damage.
+	DamageLost(after uint64) bool
+	// ReadFailed reports damage in the log and asks for a handover. It does not block.
+	ReadFailed(err error)
 }
 
 // The last fractions of a disk's reserve, to compare with storage.Store.ReserveLeft.

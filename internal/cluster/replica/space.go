@@ -115,18 +115,15 @@ func (w *writer) acksAhead() bool {
 }
 
 // The partition finds these abilities by type assertion.
-var (
-	_ seam.SpaceWriter = (*writer)(nil)
-	_ seam.EagerWriter = (*writer)(nil)
-)
+var _ seam.ReplicaWriter = (*writer)(nil)
 
-// FollowerFull implements seam.SpaceWriter.
+// FollowerFull implements seam.ReplicaWriter.
 func (w *writer) FollowerFull() bool { return w.space.anyFull.Load() }
 
-// NeedsFullFollowers implements seam.SpaceWriter.
+// NeedsFullFollowers implements seam.ReplicaWriter.
 func (w *writer) NeedsFullFollowers() bool { return w.space.needed.Load() }
 
-// MajorityCanLease implements seam.SpaceWriter.
+// MajorityCanLease implements seam.ReplicaWriter.
 func (w *writer) MajorityCanLease() bool { return !w.space.noLeases.Load() }
 
 // majorityCanFinish reports whether a reachable majority has space for what jobs end with.
@@ -142,7 +139,7 @@ func (g *Group) majorityCanFinish() bool {
 	return able > len(voters)/2
 }
 
-// AdmitFinishing implements seam.SpaceWriter.
+// AdmitFinishing implements seam.ReplicaWriter.
 func (w *writer) AdmitFinishing() error {
 	refusal := w.refusal.Load()
 	switch {

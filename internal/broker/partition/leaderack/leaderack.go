@@ -48,7 +48,7 @@ type Acks struct {
 	// immutable after TakeOver
 	log      *served.Log
 	appender *appender.Appender
-	writer   seam.EagerWriter // nil = never before the commit
+	writer   seam.ReplicaWriter // nil = never before the commit
 	losses   uint32
 
 	openedAt   atomic.Uint64 // index of the record that opened this term's period; 0 = none is open
@@ -87,7 +87,7 @@ func (a *Acks) Save(dst []byte, logged *Logged) []byte {
 // TakeOver counts a loss if the previous leader left its period open. If that count is not committed in this term,
 // the next leader arrives at the same one.
 func (a *Acks) TakeOver(w seam.Writer, logged *Logged) {
-	a.writer, _ = w.(seam.EagerWriter)
+	a.writer, _ = w.(seam.ReplicaWriter)
 	a.losses = logged.last.losses
 	if logged.last.open {
 		a.losses++

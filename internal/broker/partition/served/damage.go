@@ -15,9 +15,9 @@ func (l *Log) Damaged() int {
 	return l.Storage.Damaged()
 }
 
-// OtherCopies is seam.Copies.OtherCopies; a standalone partition has none.
+// OtherCopies is seam.ReplicaWriter.OtherCopies; a standalone partition has none.
 func (l *Log) OtherCopies() int {
-	if w, ok := l.writer.(seam.Copies); ok {
+	if w, ok := l.writer.(seam.ReplicaWriter); ok {
 		return w.OtherCopies()
 	}
 	return 0
@@ -37,17 +37,17 @@ func (l *Log) HandOverFor(err error) bool {
 	if !l.Recoverable(err) {
 		return false
 	}
-	l.writer.(seam.Copies).ReadFailed(err)
+	l.writer.(seam.ReplicaWriter).ReadFailed(err)
 	return true
 }
 
 // HandOverUnlessLost is HandOverFor, but only while another replica may have the message. It is for dead letters, which
 // no operator can discard while they are pending.
 func (l *Log) HandOverUnlessLost(offset uint64, err error) bool {
-	return l.Recoverable(err) && !l.writer.(seam.Copies).MessageLost(offset) && l.HandOverFor(err)
+	return l.Recoverable(err) && !l.writer.(seam.ReplicaWriter).MessageLost(offset) && l.HandOverFor(err)
 }
 
 // NeedsIntactLog reports whether another replica may have what is damaged here after an index.
 func (l *Log) NeedsIntactLog(index uint64) bool {
-	return l.OtherCopies() > 0 && !l.writer.(seam.Copies).DamageLost(index)
+	return l.OtherCopies() > 0 && !l.writer.(seam.ReplicaWriter).DamageLost(index)
 }
