@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -167,8 +168,8 @@ func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error 
 	}
 	for _, set := range spec.Settings.WithPaused(false) {
 		if has := s.spec.Settings.Get(set.ID); has != set.Value {
-			row := set.ID.Spec()
-			if set.ID == protocol.SettingRate {
+			row := settings.Of(set.ID)
+			if row.Kind == settings.Rate {
 				return refuse(row.Name, parse.FormatRate(has), parse.FormatRate(set.Value))
 			}
 			unit := strings.TrimSuffix(" "+row.Unit, " count")
@@ -211,8 +212,8 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 			return full, err
 		}
 	}
-	// Older versions refuse these settings, so they are stored only while they are in use.
-	full.Settings = slices.DeleteFunc(full.Settings, func(s protocol.Setting) bool { return s.ID >= protocol.SettingRate && s.Value == 0 })
+	// Older versions refuse later settings, so those are stored only while they are in use.
+	full.Settings = slices.DeleteFunc(full.Settings, func(s protocol.Setting) bool { return settings.Of(s.ID).Omitted(s.Value) })
 	if level := meta.QueueLevel(full.Settings); level != 0 {
 		if err := t.broker.requireLevel(level); err != nil {
 			return full, err

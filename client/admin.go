@@ -51,7 +51,7 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return protocol.TopicInfo{}, err
 	}
-	if err := settings.Check(); err != nil {
+	if err := topicsettings.Known(settings).Check(); err != nil {
 		return protocol.TopicInfo{}, err
 	}
 	c.warnOfNanoseconds(name, settings)
@@ -78,7 +78,11 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 	}
 	for _, s := range settings {
 		if v, differs := topicsettings.Differs(info.Settings, s); differs {
-			return info, fmt.Errorf("%w: %s has %s = %d, not the requested %d", ErrTopicDiffers, name, s.ID.Spec().Name, v, s.Value)
+			what := fmt.Sprint("setting ", s.ID)
+			if spec := s.ID.Spec(); spec != nil {
+				what = spec.Name
+			}
+			return info, fmt.Errorf("%w: %s has %s = %d, not the requested %d", ErrTopicDiffers, name, what, v, s.Value)
 		}
 	}
 	return info, nil
@@ -86,7 +90,7 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 
 // AlterTopic changes the settings named; the others keep their values. Build them with TopicSettings.
 func (c *Client) AlterTopic(ctx context.Context, name string, settings protocol.TopicSettings) (protocol.TopicInfo, error) {
-	if err := settings.Check(); err != nil {
+	if err := topicsettings.Known(settings).Check(); err != nil {
 		return protocol.TopicInfo{}, err
 	}
 	c.warnOfNanoseconds(name, settings)

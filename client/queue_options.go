@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -53,6 +54,7 @@ func newQueueConfig(name string, opts []QueueOption) (queue.Config, error) {
 }
 
 // checkSpec is protocol.SubscriptionSpec.Check, but reports all invalid names and settings instead of the first.
+// It leaves unknown settings to the broker, which may be newer.
 func checkSpec(m *protocol.SubscriptionSpec) error {
 	errs := []error{protocol.ValidGroup(m.Name)}
 	if m.DeadLetter != "" && m.DeadLetter != protocol.NoDeadLetter {
@@ -66,7 +68,9 @@ func checkSpec(m *protocol.SubscriptionSpec) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	return m.Check()
+	known := *m
+	known.Settings = topicsettings.Known(m.Settings)
+	return known.Check()
 }
 
 // defaultHolder is program@host:pid.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -184,10 +184,13 @@ func TopicArchiveBytes(n int64) TopicOption { return topicCount(protocol.Setting
 
 // warnOfNanoseconds logs durations of over a century, which are usually a time.Duration that was converted
 // where the wire expects milliseconds.
-func (c *Client) warnOfNanoseconds(topic string, settings protocol.TopicSettings) {
+func (c *Client) warnOfNanoseconds(topic string, list protocol.TopicSettings) {
 	const century = 100 * 365 * 24 * 3600 * 1000
-	if i := slices.IndexFunc(settings, func(s protocol.Setting) bool { return s.ID.Spec().Unit == "ms" && s.Value > century }); i >= 0 {
-		c.peer.Log.Warn("a topic setting exceeds 100 years; its unit is milliseconds, see client.TopicSettings",
-			"topic", topic, "setting", settings[i].ID.Spec().Name, "value", settings[i].Value)
+	for _, s := range list {
+		if row := settings.Of(s.ID); row != nil && row.Kind == settings.Duration && s.Value > century {
+			c.peer.Log.Warn("a topic setting exceeds 100 years; its unit is milliseconds, see client.TopicSettings",
+				"topic", topic, "setting", row.Name, "value", s.Value)
+			return
+		}
 	}
 }

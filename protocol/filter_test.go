@@ -1,6 +1,7 @@
 package protocol_test
 
 import (
+	"encoding/hex"
 	"strings"
 	"testing"
 
@@ -69,5 +70,33 @@ func TestASpecCarriesItsFilter(t *testing.T) {
 			require.Equal(t, filter, got.Spec.Match)
 			require.Len(t, sent.AppendTo(nil), sent.Size())
 		}
+	}
+}
+
+func TestATaggedFilterIsDecodedIntoMatch(t *testing.T) {
+	const (
+		head   = "00 0001 71 00 0000000000000000" // kind, name, position
+		filter = "4100 0000000000000009 4100 747970653d6f7264 4100 6500000000000000"
+	)
+	decode := func(text string) (spec protocol.SubscriptionSpec, err error) {
+		b, err := hex.DecodeString(strings.ReplaceAll(head+text, " ", ""))
+		require.NoError(t, err)
+		err = spec.Decode(b)
+		return spec, err
+	}
+	spec, err := decode("00000004 0101 0000000000000003" + filter + "0001 2d")
+	require.NoError(t, err)
+	require.Equal(t, protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts, Value: 3}},
+		DeadLetter: "-", Match: "type=orde"}, spec)
+
+	for reason, text := range map[string]string{
+		"both forms":         "00000003" + filter + "0004 00743d61",
+		"empty":              "00000001 4100 0000000000000000 0000",
+		"truncated":          "00000001 4100 0000000000000009 0000",
+		"twice":              "00000006" + filter + filter + "0000",
+		"too long to encode": "00000003" + filter + "ffff" + strings.Repeat("61", 0xffff),
+	} {
+		_, err := decode(text)
+		require.ErrorIs(t, err, protocol.BadRequest, reason)
 	}
 }

@@ -68,7 +68,9 @@ func fuzzMessage(f *testing.F, name string) {
 		requireExplained(t, name, b)
 		require.Equal(t, given, b)
 		encoded := m.AppendTo(nil)
-		require.Len(t, encoded, len(b))
+		if mayHaveTaggedFilter := bytes.Contains(b, []byte{0x41, 0x00}); !mayHaveTaggedFilter { // that is encoded in the released form
+			require.Len(t, encoded, len(b))
+		}
 		clear(b) // a message is a copy
 		require.NoError(t, again.Decode(encoded))
 		require.Equal(t, m, again)

@@ -93,6 +93,8 @@ func queueVectors() []vector {
 			request{Opcode: OpSubscriptionCreate, Flags: SubscriptionIfMissing, Correlation: 5, Key: "orders", Message: &spec}},
 		{"subscription-alter", "one that exists gets the settings that are named", request{Opcode: OpSubscriptionCreate, Flags: SubscriptionAlter, Correlation: 6, Key: "orders",
 			Message: &SubscriptionSpec{Name: "mailers", Settings: SubscriptionSettings{{SettingMaxAttempts, 0}}}}},
+		{"subscription-create-tagged", "a number and the text \"ten bytes.\" that this version does not know", request{Opcode: OpSubscriptionCreate, Correlation: 5, Key: "orders",
+			Message: &SubscriptionSpec{Name: "mailers", Settings: SubscriptionSettings{{999, 5}, {0x4101, 10}, {0x4101, 0x74656e2062797465}, {0x4101, 0x732e << 48}}}}},
 		{"subscription-create-reply", "the subscription with its partitions, of which there are more", response{Opcode: OpSubscriptionCreate, Correlation: 5, Message: &shown}},
 		{"subscription-delete", "by its name", request{Opcode: OpSubscriptionDelete, Correlation: 7, Key: "orders", Message: &SubscriptionName{Name: "mailers"}}},
 		{"subscription-delete-reply", "success without payload", response{Opcode: OpSubscriptionDelete, Correlation: 7}},

@@ -2,11 +2,13 @@ package protocol
 
 import (
 	"slices"
+
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 )
 
 // pausedID marks a paused subscription among its settings. It is state, not a setting: only SUBSCRIPTION_PAUSE and
 // SUBSCRIPTION_RESUME change it, and the broker ignores it in requests.
-const pausedID = 0x8000
+const pausedID = settings.Paused
 
 // Paused reports whether the settings, as the broker returned them, are those of a paused subscription.
 func (m SubscriptionSettings) Paused() bool {

@@ -1,9 +1,11 @@
 package protocol
 
 import (
+	"math"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/protocol/match"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 )
 
 // SubscriptionSpec is the definition of a subscription.
@@ -17,8 +19,9 @@ type SubscriptionSpec struct {
 	DeadLetter string // its dead-letter topic; empty = the topic's name plus DeadLetterSuffix; NoDeadLetter = none
 
 	// Match is its filter: one header with exact values and prefixes, such as "type=order.refunded,payment.*". In a
-	// request, empty leaves the filter of an existing subscription as it is, and NoFilter means none. It is encoded at the
-	// end of deadLetter, after a zero byte; see FeatureFilters.
+	// request, empty leaves the filter of an existing subscription as it is, and NoFilter means none. AppendTo encodes it
+	// at the end of deadLetter, after a zero byte; see FeatureFilters. Decode also reads it among the settings; see
+	// FeatureTaggedFields.
 	Match string `json:",omitempty"`
 }
 
@@ -31,8 +34,36 @@ func (m *SubscriptionSpec) appendTo(dst []byte) []byte {
 
 func (m *SubscriptionSpec) decode(c *cursor) {
 	*m = SubscriptionSpec{Kind: SubscriptionKind(c.u8()), Name: c.str(), From: c.position(),
-		Settings: SubscriptionSettings(c.settings())}
+		Settings: SubscriptionSettings(c.settingsUpTo(maxSettings + settings.TextItems(match.MaxBytes)))}
 	m.setLastString(c.str())
+	if !m.takeTaggedFilter() {
+		c.bad = true
+	}
+}
+
+// takeTaggedFilter moves a filter from among the settings to Match, so that it is stored in the form that every release
+// reads. It returns false if the filter is malformed, empty, or given in both forms.
+func (m *SubscriptionSpec) takeTaggedFilter() bool {
+	var values []uint64
+	rest := m.Settings[:0]
+	for _, s := range m.Settings {
+		if s.ID == settings.Match {
+			values = append(values, s.Value)
+		} else {
+			rest = append(rest, s)
+		}
+	}
+	if values == nil {
+		return len(rest) <= maxSettings
+	}
+	if len(rest) == 0 {
+		rest = nil
+	}
+	text, ok := settings.DecodeText(values)
+	inBothForms := m.Match != "" || strings.Contains(m.DeadLetter, matchSeparator)
+	fits := len(m.DeadLetter)+len(matchSeparator)+len(text) <= math.MaxUint16 // for AppendTo
+	m.Settings, m.Match = rest, text
+	return ok && text != "" && !inBothForms && fits && len(rest) <= maxSettings
 }
 
 // Check refuses invalid names, settings, filters and kinds.

@@ -4,12 +4,14 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Settings are the complete settings of a topic.
 type Settings struct {
+	later [len(settings.Topic) - namedSettings]uint64 // the settings without a field; see Value
+
 	Partitions      int
 	Retention       time.Duration // 0 = keep forever
 	RetentionBytes  int64         // of a partition; 0 = no limit
@@ -62,54 +64,18 @@ func SettingsOf(list, defaults protocol.TopicSettings) (Settings, error) {
 	if err := list.Check(); err != nil {
 		return Settings{}, err
 	}
-	value := func(id protocol.SettingID) uint64 {
-		if v, ok := list.Get(id); ok {
-			return v
+	given := slices.Concat(list, defaults)
+	var s Settings
+	for i := range settings.Topic {
+		row := &settings.Topic[i]
+		value, ok := given.Get(protocol.SettingID(row.ID))
+		// The default of replicas is not kept, so that versions without clustering can read a standalone broker's TOPIC.
+		if !ok && protocol.SettingID(row.ID) != protocol.SettingReplicas {
+			value = row.Default
 		}
-		if v, ok := defaults.Get(id); ok {
-			return v
-		}
-		return id.Spec().Default
+		s.field(i).set(value)
 	}
-	s := Settings{
-		Partitions:      int(value(protocol.SettingPartitions)),
-		Retention:       Millis(value(protocol.SettingRetention)),
-		RetentionBytes:  int64(value(protocol.SettingRetentionBytes)),
-		SegmentBytes:    int64(value(protocol.SettingSegmentBytes)),
-		SegmentAge:      Millis(value(protocol.SettingSegmentAge)),
-		Floor:           protocol.Level(value(protocol.SettingDurability)),
-		MaxMessageBytes: uint32(value(protocol.SettingMaxMessageBytes)),
-		TTL:             Millis(value(protocol.SettingTTL)),
-		Destination:     value(protocol.SettingDestination) != 0,
-		Cleanup:         protocol.Cleanup(value(protocol.SettingCleanup)),
-		DeleteRetention: Millis(value(protocol.SettingDeleteRetention)),
-		MinDirty:        int64(value(protocol.SettingMinDirty)),
-		Policy:          protocol.RetentionPolicy(value(protocol.SettingRetentionPolicy)),
-
-		Archive:          value(protocol.SettingArchive) != 0,
-		ArchiveRetention: Millis(value(protocol.SettingArchiveRetention)),
-		ArchiveBytes:     int64(value(protocol.SettingArchiveBytes)),
-
-		IDWindow: Millis(value(protocol.SettingIDWindow)),
-		MaxIDs:   int(value(protocol.SettingMaxIDs)),
-
-		MaxBacklog: value(protocol.SettingMaxBacklog),
-		ReplicaAck: protocol.ReplicaAck(value(protocol.SettingReplicaAck)),
-
-		LogAppendTime: value(protocol.SettingLogAppendTime) != 0,
-		KeyHash:       protocol.KeyHash(value(protocol.SettingKeyHash)),
-		Compression:   protocol.Compression(value(protocol.SettingCompression)),
-		ConvertKafka:  value(protocol.SettingConvertKafka) != 0,
-
-		MinCompactionLag: Millis(value(protocol.SettingMinCompactionLag)),
-		MaxCompactionLag: Millis(value(protocol.SettingMaxCompactionLag)),
-	}
-	// Only a value that was given is kept, so that versions without clustering can read a standalone broker's TOPIC.
-	if replicas, ok := slices.Concat(list, defaults).Get(protocol.SettingReplicas); ok {
-		s.Replicas = int(replicas)
-	}
-	compress, listed := slices.Concat(list, defaults).Get(protocol.SettingCompress)
-	s.Compress, s.EverCompressed = compress != 0, listed
+	_, s.EverCompressed = given.Get(protocol.SettingCompress)
 	if s.MaxBacklog > 0 && s.Floor == protocol.LevelNone {
 		return s, &protocol.Error{Code: protocol.BadRequest, Setting: "max_backlog",
 			Detail: "max_backlog needs a durability of at least written: a producer that expects no acknowledgement cannot retry"}
@@ -134,57 +100,33 @@ func Millis(v uint64) time.Duration {
 
 // List returns the settings in their wire form, in the order of protocol.Settings.
 func (s *Settings) List() protocol.TopicSettings {
-	list := protocol.TopicSettings{
-		{ID: protocol.SettingPartitions, Value: uint64(s.Partitions)},
-		{ID: protocol.SettingRetention, Value: uint64(s.Retention / time.Millisecond)},
-		{ID: protocol.SettingRetentionBytes, Value: uint64(s.RetentionBytes)},
-		{ID: protocol.SettingSegmentBytes, Value: uint64(s.SegmentBytes)},
-		{ID: protocol.SettingSegmentAge, Value: uint64(s.SegmentAge / time.Millisecond)},
-		{ID: protocol.SettingDurability, Value: uint64(s.Floor)},
-		{ID: protocol.SettingMaxMessageBytes, Value: uint64(s.MaxMessageBytes)},
-		{ID: protocol.SettingTTL, Value: uint64(s.TTL / time.Millisecond)},
-		{ID: protocol.SettingDestination, Value: bit.Of[uint64](s.Destination)},
-		{ID: protocol.SettingCleanup, Value: uint64(s.Cleanup)},
-		{ID: protocol.SettingDeleteRetention, Value: uint64(s.DeleteRetention / time.Millisecond)},
-		{ID: protocol.SettingMinDirty, Value: uint64(s.MinDirty)},
-		{ID: protocol.SettingRetentionPolicy, Value: uint64(s.Policy)},
-		{ID: protocol.SettingArchive, Value: bit.Of[uint64](s.Archive)},
-		{ID: protocol.SettingArchiveRetention, Value: uint64(s.ArchiveRetention / time.Millisecond)},
-		{ID: protocol.SettingArchiveBytes, Value: uint64(s.ArchiveBytes)},
-	}
-	if s.Replicas != 0 {
-		list = append(list, protocol.Setting{ID: protocol.SettingReplicas, Value: uint64(s.Replicas)})
-	}
-	list = append(list, protocol.Setting{ID: protocol.SettingIDWindow, Value: uint64(s.IDWindow / time.Millisecond)},
-		protocol.Setting{ID: protocol.SettingMaxIDs, Value: uint64(s.MaxIDs)})
-	if s.MaxBacklog != 0 { // older versions refuse a list with a setting that they do not know
-		list = append(list, protocol.Setting{ID: protocol.SettingMaxBacklog, Value: s.MaxBacklog})
-	}
-	if s.Compress || s.EverCompressed {
-		list = append(list, protocol.Setting{ID: protocol.SettingCompress, Value: bit.Of[uint64](s.Compress)})
-	}
-	if s.ReplicaAck != protocol.ReplicaAckQuorum {
-		list = append(list, protocol.Setting{ID: protocol.SettingReplicaAck, Value: uint64(s.ReplicaAck)})
-	}
-	if s.LogAppendTime {
-		list = append(list, protocol.Setting{ID: protocol.SettingLogAppendTime, Value: 1})
-	}
-	if s.MinCompactionLag != 0 {
-		list = append(list, protocol.Setting{ID: protocol.SettingMinCompactionLag, Value: uint64(s.MinCompactionLag / time.Millisecond)})
-	}
-	if s.MaxCompactionLag != 0 {
-		list = append(list, protocol.Setting{ID: protocol.SettingMaxCompactionLag, Value: uint64(s.MaxCompactionLag / time.Millisecond)})
-	}
-	if s.KeyHash != protocol.KeyHashXXH64 {
-		list = append(list, protocol.Setting{ID: protocol.SettingKeyHash, Value: uint64(s.KeyHash)})
-	}
-	if s.Compression != protocol.CompressionProducer {
-		list = append(list, protocol.Setting{ID: protocol.SettingCompression, Value: uint64(s.Compression)})
-	}
-	if s.ConvertKafka {
-		list = append(list, protocol.Setting{ID: protocol.SettingConvertKafka, Value: 1})
+	list := make(protocol.TopicSettings, 0, len(settings.Topic))
+	for i := range settings.Topic {
+		row := &settings.Topic[i]
+		item := protocol.Setting{ID: protocol.SettingID(row.ID), Value: s.field(i).get()}
+		listed := !row.Omitted(item.Value)
+		switch item.ID {
+		case protocol.SettingReplicas:
+			listed = s.Replicas != 0
+		case protocol.SettingCompress:
+			listed = s.Compress || s.EverCompressed
+		}
+		if listed {
+			list = append(list, item)
+		}
 	}
 	return list
+}
+
+// Value returns a setting in its wire form, or 0 if id is not that of a topic setting. Settings that are newer than
+// convert_kafka have no field, and are read this way.
+func (s *Settings) Value(id protocol.SettingID) uint64 {
+	for i := range settings.Topic {
+		if settings.Topic[i].ID == uint16(id) {
+			return s.field(i).get()
+		}
+	}
+	return 0
 }
 
 // BacklogShare is each partition's part of MaxBacklog, rounded up; 0 = no limit.

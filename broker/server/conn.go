@@ -70,13 +70,7 @@ type conn struct {
 	groupParts    groupParts
 	skipBytes     uint64 // bytes of a refused run that remain to be discarded
 	hasSubscribed bool   // a subscription was admitted
-	knowsPauses   bool   // the client sent protocol.FeaturePressure
-	knowsRate     bool   // the client sent protocol.FeatureRate
-	knowsKeys     bool   // the client sent protocol.FeatureJobControl
-	knowsBackoff  bool   // the client sent protocol.FeatureBackoffFreesKey
-	knowsInherit  bool   // the client sent protocol.FeatureInheritance
-	knowsFilters  bool   // the client sent protocol.FeatureFilters
-	knowsIDs      bool   // the client sent protocol.FeatureIDs
+	features      uint64 // those in the client's HELLO
 	maxFrame      uint32 // largest DATA frame that the client accepts, bytes; 0 = no limit
 
 	// owned by the owner of the write side

@@ -78,11 +78,8 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	began := time.Now()
 	removing := c.session().RemovingSettings(r.forService())
 	reply, err := c.dispatch(&r)
-	if err == nil && !r.async && (!c.knowsPauses || !c.knowsRate || !c.knowsKeys || !c.knowsBackoff || !c.knowsInherit || !c.knowsFilters) {
-		reply, err = c.withKnownSettings(r.opcode, reply)
-	}
-	if err == nil && !r.async && !c.knowsIDs {
-		reply, err = withoutNewDefaults(r.opcode, reply)
+	if err == nil && !r.async {
+		reply, err = withKnownSettings(c.features, r.opcode, reply)
 	}
 	if routes, ok := reply.(*clusterinfo.Routes); ok && err == nil {
 		c.withholdAddresses(routes)

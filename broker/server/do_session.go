@@ -7,10 +7,12 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/quota"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -33,13 +35,7 @@ func doHello(c *conn, r *request) (message, error) {
 	name := service.Printable(m.Client + " " + m.ClientVersion)
 	c.clientName.Store(&name)
 	c.maxFrame = m.MaxFrame
-	c.knowsPauses = m.Features&protocol.FeaturePressure != 0
-	c.knowsRate = m.Features&protocol.FeatureRate != 0
-	c.knowsKeys = m.Features&protocol.FeatureJobControl != 0
-	c.knowsBackoff = m.Features&protocol.FeatureBackoffFreesKey != 0
-	c.knowsInherit = m.Features&protocol.FeatureInheritance != 0
-	c.knowsFilters = m.Features&protocol.FeatureFilters != 0
-	c.knowsIDs = m.Features&protocol.FeatureIDs != 0
+	c.features = m.Features
 	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
 	c.readsLZ4.Store(m.Features&protocol.FeatureLZ4 != 0)
@@ -56,6 +52,9 @@ func doHello(c *conn, r *request) (message, error) {
 	}
 	c.helloDone = true // AUTH is refused until here
 	offered := features | m.Features&(protocol.FeatureCompress|protocol.FeatureLZ4|protocol.FeatureKafka|protocol.FeatureGrowth|protocol.FeatureRest)
+	if seam.Of(c.server.broker).Level() >= settings.TaggedLevel { // requests are relayed unchanged, also to older nodes
+		offered |= m.Features & protocol.FeatureTaggedFields
+	}
 	known := c.gate == nil
 	if !known {
 		var err error

@@ -1,24 +1,6 @@
 package server
 
-import (
-	"slices"
-
-	"github.com/millrace-mq/millrace/protocol"
-)
-
-// withoutNewDefaults removes the settings that version 0.1.0 lacks from the description of a topic, where they have
-// their defaults. A client without protocol.FeatureIDs does not know them, and would refuse to send them back.
-func withoutNewDefaults(op protocol.Opcode, reply message) (message, error) {
-	if op != protocol.OpTopicCreate && op != protocol.OpTopicAlter && op != protocol.OpTopicDescribe {
-		return reply, nil
-	}
-	var info protocol.TopicInfo
-	err := info.Decode(reply.AppendTo(nil))
-	info.Settings = slices.DeleteFunc(info.Settings, func(s protocol.Setting) bool {
-		return s.ID >= protocol.SettingReplicas && s.Value == s.ID.Spec().Default
-	})
-	return &info, err
-}
+import "github.com/millrace-mq/millrace/protocol"
 
 // amplifies reports whether the acks of a verified run may be far larger than the run. Each duplicate ID can need its
 // own ACK, and compresses to almost nothing.

@@ -78,7 +78,7 @@ func (s *Server) hasFreeConnections() bool {
 // disconnect to try the leader again, so they would never all be attached. Without an address they stay, and ask
 // again later.
 func (c *conn) withholdAddresses(routes *clusterinfo.Routes) {
-	released := !c.knowsInherit
+	released := c.features&protocol.FeatureInheritance == 0
 	consumer := c.closesAfterGoAway.Load() && !c.mayRest.Load()
 	if released && consumer && routes.Topic != 0 && c.server.logins.Overloaded() {
 		for i := range routes.Nodes {

@@ -54,7 +54,7 @@ func TestNewCommandsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 }
 
 func TestLevelWaitsForEveryMemberAndSurvivesRestarts(t *testing.T) {
-	const old = meta.LevelRates - 1
+	const old = meta.LevelSnooze - 1
 	levels := map[int]meta.Level{}
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		first, second, last := c.Nodes[0], c.Nodes[1], c.Nodes[2]
@@ -66,27 +66,27 @@ func TestLevelWaitsForEveryMemberAndSurvivesRestarts(t *testing.T) {
 		last.Stop()
 		for _, n := range c.Nodes[:2] {
 			n.Stop()
-			startAt(n, meta.LevelRates)
+			startAt(n, meta.LevelSnooze)
 			require.True(t, n.Member.CaughtUp())
 			require.Equal(t, old, n.Member.Level(), "a member has not been seen")
 		}
-		startAt(last, meta.LevelRates)
+		startAt(last, meta.LevelSnooze)
 		for _, n := range c.Nodes {
-			require.Equal(t, meta.LevelRates, n.Member.Level())
+			require.Equal(t, meta.LevelSnooze, n.Member.Level())
 		}
 
 		last.Kill()
 		first.Kill()
 		first.Start()
-		require.Equal(t, meta.LevelRates, first.Member.Level(), "the upgrade is remembered")
+		require.Equal(t, meta.LevelSnooze, first.Member.Level(), "the upgrade is remembered")
 		joined := c.NewNode()
-		startAt(joined, meta.LevelRates)
-		require.Equal(t, meta.LevelRates, joined.Member.Level(), "a new member is told")
+		startAt(joined, meta.LevelSnooze)
+		require.Equal(t, meta.LevelSnooze, joined.Member.Level(), "a new member is told")
 
 		startAt(last, old)
 		last.Stop()
 		second.Kill()
-		startAt(second, meta.LevelRates)
+		startAt(second, meta.LevelSnooze)
 		require.Equal(t, old, second.Member.Level(), "a member that went back is remembered")
 	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
 		o.Build = peer.Build{Level: max(old, levels[n.Index])}
@@ -94,7 +94,7 @@ func TestLevelWaitsForEveryMemberAndSurvivesRestarts(t *testing.T) {
 }
 
 func TestLevelWaitsForTheCurrentListOfMembers(t *testing.T) {
-	level := meta.LevelRates - 1
+	level := meta.LevelSnooze - 1
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		c.Nodes[0].Stop()
 		c.Settle()
@@ -106,12 +106,12 @@ func TestLevelWaitsForTheCurrentListOfMembers(t *testing.T) {
 		for _, n := range c.Nodes[1:] {
 			n.Stop()
 		}
-		level = meta.LevelRates
+		level = meta.LevelSnooze
 		for _, n := range founders {
 			n.Start()
 		}
 		for range 1000 {
-			require.Less(t, founders[0].Member.Level(), meta.LevelRates, "old members joined while it was down")
+			require.Less(t, founders[0].Member.Level(), meta.LevelSnooze, "old members joined while it was down")
 			time.Sleep(10 * time.Millisecond)
 		}
 	}, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = peer.Build{Level: level} }})

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
@@ -26,16 +27,16 @@ var gatedCommands = []struct {
 	level meta.Level
 	line  string
 }{
-	{meta.LevelCompactionLags, "topics set held min_compaction_lag=1h"},
+	{settings.Of(protocol.SettingMinCompactionLag).Level, "topics set held min_compaction_lag=1h"},
 	{meta.LevelUnderscores, "topics create _held"},
-	{meta.LevelKeyHash, "topics set held key_hash=murmur2"},
-	{meta.LevelLZ4, "topics set held compression=lz4"},
-	{meta.LevelKafkaBatches, "topics set held convert_kafka=yes"},
+	{settings.Of(protocol.SettingKeyHash).Level, "topics set held key_hash=murmur2"},
+	{settings.Of(protocol.SettingCompression).Level, "topics set held compression=lz4"},
+	{settings.Of(protocol.SettingConvertKafka).Level, "topics set held convert_kafka=yes"},
 	{meta.LevelExtendedSchemas, "schema set held - --yes"},
-	{meta.LevelRates, "subs set held workers rate=5/s"},
-	{meta.LevelJobControl, "subs set held workers fair=yes retain=yes"},
-	{meta.LevelBackoffFreesKey, "subs set held workers key_in_flight=2 backoff_frees_key=yes"},
-	{meta.LevelInheritance, "subs set held workers inherit_key=yes inherit_priority=yes"},
+	{settings.Of(protocol.SettingRate).Level, "subs set held workers rate=5/s"},
+	{settings.Of(protocol.SettingFair).Level, "subs set held workers fair=yes retain=yes"},
+	{settings.Of(protocol.SettingBackoffFreesKey).Level, "subs set held workers key_in_flight=2 backoff_frees_key=yes"},
+	{settings.Of(protocol.SettingInheritKey).Level, "subs set held workers inherit_key=yes inherit_priority=yes"},
 	{meta.LevelFilters, "subs set held workers --match type=a"},
 	{meta.LevelRestores, "topics restore held held.tar --as again"},
 }

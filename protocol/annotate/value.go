@@ -230,6 +230,7 @@ var Values = []ValueSpec{
 	{"features", true, protocol.FeatureBackoffFreesKey, "backoff-frees-key", "a client that sends it gets the setting backoff_frees_key of a queue that has it"},
 	{"features", true, protocol.FeatureInheritance, "inheritance", "a client that sends it gets the settings inherit_key and inherit_priority of a queue that has them"},
 	{"features", true, protocol.FeatureFilters, "filters", "a SubscriptionSpec may have a filter; only a client that sends it is told the filters of queues"},
+	{"features", true, protocol.FeatureTaggedFields, "tagged-fields", "a client that sends it gets all settings, also those that it does not know, and filters as [tagged fields](#tagged-fields); a broker repeats it once every node reads them"},
 	{"features", true, 1 << 48, "transactional-ids", "TXN_INIT and the other requests of transactional producers"},
 	{"features", true, protocol.FeatureUnfit, "unfit", "a client that sends it gets it back while the node is cut off from its cluster, or its disk hangs"},
 	{"features", true, protocol.FeatureRoutes, "routes", "set by a member of a cluster: ROUTES"},

@@ -318,6 +318,7 @@ func (c *consumer) startSubscribe(p *queuePart) *wire.Call {
 	m.Credit = uint32(p.credit)
 	pooled, started := c.pool.on, p.started
 	c.mu.Unlock()
+	m.Spec = p.conn.SpecToSend(m.Spec)
 	if pooled {
 		m := protocol.PoolSubscribe{QueueSubscribe: m, Lease: started.lease, Offset: started.offset}
 		return p.conn.Subscribe(protocol.OpPoolSubscribe, m.Subscription, p.handle, m.AppendTo(nil))

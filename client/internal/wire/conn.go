@@ -159,7 +159,7 @@ func (p *Peer) handshake(caller context.Context, addr string, in *Inbox, adverti
 
 // greet sends HELLO and reads its answer.
 func (c *Conn) greet() error {
-	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeaturePressure | protocol.FeatureRate | protocol.FeatureJobControl | protocol.FeatureBackoffFreesKey | protocol.FeatureInheritance | protocol.FeatureFilters | protocol.FeatureLeave | protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash | protocol.FeatureIDs | protocol.FeatureGrowth, Client: c.peer.Name, ClientVersion: "1"}
+	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeaturePressure | protocol.FeatureRate | protocol.FeatureJobControl | protocol.FeatureBackoffFreesKey | protocol.FeatureInheritance | protocol.FeatureFilters | protocol.FeatureTaggedFields | protocol.FeatureLeave | protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash | protocol.FeatureIDs | protocol.FeatureGrowth, Client: c.peer.Name, ClientVersion: "1"}
 	if c.inbox == nil && c.peer.SilenceTimeout == 0 {
 		m.Features |= protocol.FeatureRest
 	}

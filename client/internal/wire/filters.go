@@ -1,6 +1,9 @@
 package wire
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // CheckFilter refuses a spec with a filter if the broker does not know filters. Its own refusal would blame the
 // dead-letter topic.
@@ -12,11 +15,21 @@ func (c *Conn) CheckFilter(spec *protocol.SubscriptionSpec) error {
 		Hint: "upgrade every node to a release after 0.6.0"}
 }
 
-// checkFilter is Conn.CheckFilter for the spec in a request, if it has one.
-func (r *request) checkFilter(c *Conn) error {
-	var spec protocol.SubscriptionSpec
-	if r.op == protocol.OpSubscriptionCreate && spec.Decode(r.payload) == nil {
-		return c.CheckFilter(&spec)
+// SpecToSend returns spec with its filter in the form that the broker reads.
+func (c *Conn) SpecToSend(spec protocol.SubscriptionSpec) protocol.SubscriptionSpec {
+	if c.Hello.Features&protocol.FeatureTaggedFields != 0 {
+		return queuesettings.WithTaggedFilter(spec)
 	}
-	return nil
+	return spec
+}
+
+// payloadFor applies CheckFilter and SpecToSend to a request that has a filter.
+func (r *request) payloadFor(c *Conn) ([]byte, error) {
+	var spec protocol.SubscriptionSpec
+	hasFilter := r.op == protocol.OpSubscriptionCreate && spec.Decode(r.payload) == nil && spec.Match != ""
+	if !hasFilter {
+		return r.payload, nil
+	}
+	sent := c.SpecToSend(spec)
+	return sent.AppendTo(nil), c.CheckFilter(&spec)
 }

@@ -67,7 +67,8 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 
 // attempt sends the request at most once. pause is how long the broker asks the client to wait before the next attempt.
 func (r *request) attempt(ctx context.Context, c *Conn) (reply []byte, pause time.Duration, err error) {
-	if err := r.checkFilter(c); err != nil {
+	payload, err := r.payloadFor(c)
+	if err != nil {
 		return nil, 0, err
 	}
 	handle, pause, err := r.bind(ctx, c)
@@ -79,7 +80,7 @@ func (r *request) attempt(ctx context.Context, c *Conn) (reply []byte, pause tim
 	}
 	call := NewCall()
 	call.Flags = r.flags
-	reply, pause, err = awaitAnswer(ctx, c.Start(call, r.op, handle, r.key, r.payload))
+	reply, pause, err = awaitAnswer(ctx, c.Start(call, r.op, handle, r.key, payload))
 	mayHaveRun := err != nil && call.Sent() && !refused(err)
 	if mayHaveRun && outcomes.Changes(r.op, r.flags, r.payload) {
 		r.unknownOutcome = cmp.Or(r.unknownOutcome, err)

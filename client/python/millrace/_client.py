@@ -21,6 +21,7 @@ from ._http import POOL_SIZE, Request, Transport, parse, topic_path
 from ._pool import Pool, Processes
 from ._publisher import Call, Publisher, outgoing
 from ._runner import Handler, LocalRunner
+from ._settings import DURATION_SETTINGS
 from ._signals import stop_on_signal
 from ._threads import Threads, log
 from ._types import (
@@ -39,8 +40,6 @@ from ._types import (
 )
 from ._waiter import LONG_POLL, JobName, OnProgress, Wait, Waiter, selector, status_request
 from ._worker import Options, Worker
-
-DURATION_SETTINGS = {"visibility", "backoff_min", "backoff_max", "disconnect_timeout", "quiet"}
 
 
 class Session:

@@ -6,6 +6,7 @@ import type { ActiveJob, Content, MessageJSON, MessageOptions, NewMessage, Page,
 import { decodeMessage, encodeContent } from './message.js';
 import { refuseUnknown } from './options.js';
 import { Publisher } from './publisher.js';
+import { DURATION_SETTINGS } from './settings.js';
 import { encodeDuration, sleep, wholeMs } from './time.js';
 import { cancelJob, fetchStatus, selectorOf, Waiter } from './waiter.js';
 import { Worker, type WorkOptions } from './worker.js';
@@ -51,7 +52,6 @@ export interface ReadOptions extends Abortable {
 }
 
 const LONG_POLL_MS = 20_000;
-const DURATION_SETTINGS = ['visibility', 'backoff_min', 'backoff_max', 'disconnect_timeout', 'quiet'];
 
 function encodeSettings(settings: Record<string, string | number | boolean>): object {
   return Object.fromEntries(Object.entries(settings).map(([name, value]) => {

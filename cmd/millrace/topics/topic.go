@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -215,7 +216,7 @@ func topicFactsOf(info protocol.TopicInfo) Facts {
 		switch {
 		case spec == nil:
 			f.Settings[fmt.Sprintf("setting_%d", s.ID)] = s.Value // of a newer broker
-		case spec.Unit == "level", spec.Unit == "cleanup", spec.Unit == "policy", spec.Unit == "replicas", spec.Unit == "hash", spec.Unit == "codec":
+		case setting.Row(spec).Words != nil:
 			f.Settings[spec.Name] = verb.SettingText(spec, s.Value)
 		default:
 			f.Settings[spec.Name] = s.Value

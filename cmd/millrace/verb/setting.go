@@ -1,6 +1,7 @@
 package verb
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -12,14 +13,15 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/matchflag"
 	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // LevelNames are the levels that a topic can have.
-var LevelNames = setting.LevelNames
+var LevelNames = slices.Clone(settings.Of(protocol.SettingDurability).Words)
 
 // CleanupNames are the cleanup policies.
-var CleanupNames = setting.CleanupNames
+var CleanupNames = slices.Clone(settings.Of(protocol.SettingCleanup).Words)
 
 // SettingText writes a value as users type it.
 func SettingText(spec *protocol.SettingSpec, value uint64) string { return setting.Text(spec, value) }
@@ -49,7 +51,7 @@ func (v *Settings) put(spec *protocol.SettingSpec, text string) error {
 	if _, twice := v.List.Get(s.ID); twice {
 		return fmt.Errorf("%s is given twice", spec.Name)
 	}
-	if s.ID == protocol.SettingRate {
+	if setting.Row(spec).Kind == settings.Rate {
 		v.rateWarning = parse.RateWarning(text)
 	}
 	v.List = append(v.List, s)
@@ -128,7 +130,9 @@ func (o *oneSetting) String() string { return "" }
 func (o *oneSetting) RefusesRepeats() {}
 
 // IsBoolFlag lets a switch stand without a value.
-func (o *oneSetting) IsBoolFlag() bool { return o.spec != nil && setting.IsSwitch(o.spec) }
+func (o *oneSetting) IsBoolFlag() bool {
+	return o.spec != nil && setting.Row(o.spec).Kind == settings.Switch
+}
 
 // TopicSettingFlags registers --set NAME=VALUE and a flag for every topic setting.
 func TopicSettingFlags(fs *flag.FlagSet) *Settings {
@@ -152,51 +156,21 @@ func SettingFlags(fs *flag.FlagSet, table []protocol.SettingSpec, what string) *
 
 // Flag registers the flag of one setting.
 func (v *Settings) Flag(fs *flag.FlagSet, spec *protocol.SettingSpec, what string) {
+	row := setting.Row(spec)
 	values := setting.Bounds(spec)
-	if spec.Unit == "level" {
-		values = strings.Join(LevelNames, ", ")
+	if row.Kind == settings.Durability {
+		values = strings.Join(row.Words, ", ")
 	}
-	usage := fmt.Sprintf("%s (`%s`: %s; %s%s)", spec.Text, settingArgument(spec), values, what, SettingText(spec, spec.Default))
-	if setting.IsSwitch(spec) {
+	usage := fmt.Sprintf("%s (`%s`: %s; %s%s)", spec.Text, row.Argument, values, what, SettingText(spec, spec.Default))
+	if row.Kind == settings.Switch {
 		usage = fmt.Sprintf("%s (%s%s)", spec.Text, what, SettingText(spec, spec.Default))
 	}
-	name := strings.ReplaceAll(spec.Name, "_", "-")
-	if spec.ID == protocol.SettingQuiet { // every command has --quiet
-		name = "quiet-period"
-	}
-	fs.Var(&oneSetting{v, spec}, name, usage)
-}
-
-// settingArgument returns a setting's placeholder in help.
-func settingArgument(spec *protocol.SettingSpec) string {
-	switch spec.Unit {
-	case "level":
-		return "LEVEL"
-	case "cleanup":
-		return "HOW"
-	case "policy":
-		return "POLICY"
-	case "replicas":
-		return "WHO"
-	case "hash":
-		return "HASH"
-	case "codec":
-		return "CODEC"
-	case "per day":
-		return "RATE"
-	case "percent":
-		return "PERCENT"
-	case "ms":
-		return "DURATION"
-	case "bytes":
-		return "SIZE"
-	}
-	return "N"
+	fs.Var(&oneSetting{v, spec}, cmp.Or(row.Flag, strings.ReplaceAll(spec.Name, "_", "-")), usage)
 }
 
 // SettingLine formats a value and explains the meaning of 0.
 func SettingLine(spec *protocol.SettingSpec, value uint64) string {
-	if value == 0 && spec.Zero != "" && spec.Unit != "level" && setting.Words(spec) == nil {
+	if value == 0 && spec.Zero != "" && setting.Row(spec).Words == nil {
 		text := SettingText(spec, 0)
 		if text == spec.Zero {
 			return text

@@ -55,6 +55,7 @@ func TestSettingsReadBackAsTheyAreWritten(t *testing.T) {
 		a.ok("POST /v1/topics/t/messages?durability=durable", "x").has("level", "durable")
 		a.ok("POST /v1/topics/t/compact?preview").has("partitions.*.state", "idle idle")
 		require.Contains(t, a.ok("GET /v1/settings").get("queue.*.name"), "max_attempts")
+		require.Contains(t, a.ok("GET /v1/settings").get("topic.0.warning"), "cannot be undone")
 	})
 }
 

@@ -367,20 +367,15 @@ type settingSpec struct {
 	Default     string   `json:"default" doc:"A broker's configuration may set other defaults for topics."`
 	Values      string   `json:"values" doc:"The valid range, in words."`
 	Choices     []string `json:"choices,omitzero"`
+	Warning     string   `json:"warning,omitzero" doc:"What to consider before a change."`
 }
 
 func listSettings(*exchange, *struct{}) (settingList, error) {
 	describe := func(table []protocol.SettingSpec) (list []settingSpec) {
 		for i := range table {
 			spec := &table[i]
-			choices := map[string][]string{"level": setting.LevelNames, "cleanup": setting.CleanupNames}[spec.Unit]
-			if choices == nil {
-				choices = setting.Words(spec)
-			}
-			if setting.IsSwitch(spec) {
-				choices = []string{"no", "yes"}
-			}
-			list = append(list, settingSpec{spec.Name, spec.Text, setting.Text(spec, spec.Default), setting.Bounds(spec), choices})
+			row := setting.Row(spec)
+			list = append(list, settingSpec{spec.Name, spec.Text, setting.Text(spec, spec.Default), setting.Bounds(spec), row.Choices(), row.Warning})
 		}
 		return list
 	}

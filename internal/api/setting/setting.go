@@ -10,54 +10,52 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/internal/base/parse"
-	"github.com/millrace-mq/millrace/internal/message/topicsettings"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+// Row returns the declaration of a setting. Programs can pass settings of their own to package verb, and those get the
+// type of the declared settings with their unit.
+func Row(spec *protocol.SettingSpec) *settings.Row {
+	if row := settings.Of(spec.ID); row != nil && row.Name == spec.Name {
+		return row
+	}
+	isSwitch := spec.Unit == "count" && spec.Min == 0 && spec.Max == 1
+	for _, row := range slices.Concat(settings.Topic[:], settings.Queue[:]) {
+		if row.Unit == spec.Unit && (row.Kind == settings.Switch) == isSwitch {
+			return &settings.Row{Type: row.Type, Min: row.Min}
+		}
+	}
+	return &settings.Row{Type: settings.Of(protocol.SettingPartitions).Type}
+}
 
 // Parse reads the value of a setting with its unit: 7d, 1GiB, durable, 12,
 // yes.
 func Parse(spec *protocol.SettingSpec, text string) (protocol.Setting, error) {
 	var value uint64
 	var err error
-	switch {
-	case IsSwitch(spec):
+	switch row := Row(spec); row.Kind {
+	case settings.Switch:
 		var on bool
 		if on, err = parse.Bool(text); on {
 			value = 1
 		}
-	case spec.Unit == "level":
-		level, ok := protocol.ParseLevel(text)
-		if !ok || level == protocol.LevelTopic {
-			return protocol.Setting{}, fmt.Errorf("%s = %q: not one of %s%s", spec.Name, text, strings.Join(LevelNames, ", "), Suggestion(text, LevelNames))
-		}
-		value = uint64(level)
-	case spec.Unit == "cleanup":
-		cleanup, ok := protocol.ParseCleanup(text)
-		if !ok {
-			return protocol.Setting{}, fmt.Errorf("%s = %q: not one of %s%s", spec.Name, text, strings.Join(CleanupNames, ", "), Suggestion(text, CleanupNames))
-		}
-		value = uint64(cleanup)
-	case Words(spec) != nil:
-		words := Words(spec)
-		i := slices.Index(words, parse.Word(text))
-		if i < 0 {
-			return protocol.Setting{}, fmt.Errorf("%s = %q: not one of %s%s", spec.Name, text, strings.Join(words, ", "), Suggestion(text, words))
-		}
-		value = uint64(i)
-	case spec.Unit == "per day":
+	case settings.Choice, settings.Durability, settings.Cleanup:
+		value, err = parseWord(row, text)
+	case settings.Rate:
 		value, err = parse.Rate(text)
-	case spec.Unit == "percent":
+	case settings.Percent:
 		var n int64
 		n, err = config.ParseCount(strings.TrimSuffix(text, "%"))
 		value = uint64(n)
-	case spec.Unit == "ms":
+	case settings.Duration:
 		var d time.Duration
 		d, err = config.ParseDuration(text)
 		if err == nil && d%time.Millisecond != 0 {
 			err = fmt.Errorf("whole milliseconds only")
 		}
 		value = uint64(d / time.Millisecond)
-	case spec.Unit == "bytes":
+	case settings.Size:
 		var n int64
 		n, err = config.ParseSize(text)
 		value = uint64(n)
@@ -76,60 +74,37 @@ func Parse(spec *protocol.SettingSpec, text string) (protocol.Setting, error) {
 	return protocol.Setting{ID: spec.ID, Value: value}, nil
 }
 
-// IsSwitch tells whether a setting is on or off.
-func IsSwitch(spec *protocol.SettingSpec) bool {
-	return spec.Unit == "count" && spec.Min == 0 && spec.Max == 1
-}
-
-// Words returns the names of the values from 0 on, for a setting that takes one of a few words; otherwise nil.
-func Words(spec *protocol.SettingSpec) []string {
-	switch spec.Unit {
-	case "policy":
-		return protocol.PolicyNames
-	case "hash":
-		return topicsettings.KeyHashNames
-	case "codec":
-		return []string{protocol.CompressionProducer.String(), protocol.CompressionNone.String(), protocol.CompressionLZ4.String()}
-	case "replicas":
-		return []string{protocol.ReplicaAckQuorum.String(), protocol.ReplicaAckLeader.String()}
+func parseWord(row *settings.Row, text string) (uint64, error) {
+	if cleanup, ok := protocol.ParseCleanup(text); ok && row.Kind == settings.Cleanup {
+		return uint64(cleanup), nil
 	}
-	return nil
+	i := slices.Index(row.Words, parse.Word(text))
+	if i < 0 {
+		return 0, fmt.Errorf("not one of %s%s", strings.Join(row.Words, ", "), Suggestion(text, row.Words))
+	}
+	return row.Min + uint64(i), nil
 }
-
-// LevelNames are the levels that a topic can have.
-var LevelNames = []string{protocol.LevelNone.String(), protocol.LevelWritten.String(), protocol.LevelDurable.String(), protocol.LevelQuorum.String()}
-
-// CleanupNames are the ways to clean up.
-var CleanupNames = []string{protocol.CleanupDelete.String(), protocol.CleanupCompact.String(), (protocol.CleanupDelete | protocol.CleanupCompact).String()}
 
 // mostMillis is the longest time that a duration can tell, 292 years.
 const mostMillis = uint64(1<<63-1) / uint64(time.Millisecond)
 
 // Text writes a value as Parse reads it.
 func Text(spec *protocol.SettingSpec, value uint64) string {
-	if IsSwitch(spec) {
+	switch row := Row(spec); row.Kind {
+	case settings.Switch:
 		return map[bool]string{true: "yes", false: "no"}[value != 0]
-	}
-	switch spec.Unit {
-	case "level":
-		return protocol.Level(value).String()
-	case "cleanup":
-		return protocol.Cleanup(value).String()
-	case "policy":
-		return protocol.RetentionPolicy(value).String()
-	case "replicas":
-		return protocol.ReplicaAck(value).String()
-	case "hash":
-		return protocol.KeyHash(value).String()
-	case "codec":
-		return protocol.Compression(value).String()
-	case "per day":
+	case settings.Choice, settings.Durability, settings.Cleanup:
+		if i := value - row.Min; i < uint64(len(row.Words)) {
+			return row.Words[i]
+		}
+		return fmt.Sprintf("%s(%d)", row.Unit, value) // of a newer broker
+	case settings.Rate:
 		return parse.FormatRate(value)
-	case "percent":
+	case settings.Percent:
 		return fmt.Sprint(value, "%")
-	case "ms":
+	case settings.Duration:
 		return config.FormatDuration(time.Duration(min(value, mostMillis)) * time.Millisecond)
-	case "bytes":
+	case settings.Size:
 		return config.FormatSize(int64(min(value, 1<<62)))
 	}
 	return fmt.Sprint(value)
@@ -137,19 +112,18 @@ func Text(spec *protocol.SettingSpec, value uint64) string {
 
 // Bounds says which values a setting takes.
 func Bounds(spec *protocol.SettingSpec) string {
-	switch {
-	case IsSwitch(spec):
+	row := Row(spec)
+	switch row.Kind {
+	case settings.Switch:
 		return "yes or no"
-	case spec.Unit == "cleanup":
-		return strings.Join(CleanupNames, "; ")
-	case Words(spec) != nil:
-		return strings.Join(Words(spec), "; ")
+	case settings.Choice, settings.Cleanup:
+		return strings.Join(row.Words, "; ")
 	}
 	text := Text(spec, spec.Min) + " to " + Text(spec, spec.Max)
 	if spec.Max >= 1<<53 { // a bound of the format, not of use
 		text = Text(spec, spec.Min) + " or more"
 	}
-	if spec.Zero != "" && spec.Unit != "level" {
+	if spec.Zero != "" && row.Words == nil {
 		text += "; 0 = " + spec.Zero
 	}
 	return text

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -14,34 +15,32 @@ import (
 // read, so during a rolling upgrade the metadata leader refuses commands above the level of another member.
 type Level = releases.Level
 
-// The level of each feature, as a literal number. A node that announces none has level 0.
+// The level of each feature, as a literal number. A node that announces none has level 0. The levels of settings are in
+// package settings.
 const (
-	LevelMoves         Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
-	LevelArchives      Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
-	LevelRelayMark     Level = 2 // no new command: leaders mark the topics that decide transactions for other topics
-	LevelEventIDs      Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
-	LevelFreeIDs       Level = 2 // no new command: leaders apply CANCEL records that free message IDs
-	LevelGroups        Level = 2 // no new command: the coordinator obeys protocol.GroupsComplete
-	LevelLogins        Level = 2 // logins of browsers
-	LevelLabels        Level = 2 // labels of subscriptions
-	LevelSchemas       Level = 2 // schemas of topics
-	LevelLogAppendTime Level = 2 // the topic setting log_append_time
+	LevelMoves     Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
+	LevelArchives  Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
+	LevelRelayMark Level = 2 // no new command: leaders mark the topics that decide transactions for other topics
+	LevelEventIDs  Level = 2 // no new command: the HTTP API accepts event ids that name a topic or a time
+	LevelFreeIDs   Level = 2 // no new command: leaders apply CANCEL records that free message IDs
+	LevelGroups    Level = 2 // no new command: the coordinator obeys protocol.GroupsComplete
+	LevelLogins    Level = 2 // logins of browsers
+	LevelLabels    Level = 2 // labels of subscriptions
+	LevelSchemas   Level = 2 // schemas of topics
 
 	LevelTopicLabels     Level = 3 // labels of topics
-	LevelCompactionLags  Level = 3 // the topic settings min_compaction_lag and max_compaction_lag
 	LevelExtendedSchemas Level = 3 // the forms of a schema for which Extended is true
 	LevelRestores        Level = 3 // restoring a topic into a running broker
 	LevelAssignors       Level = 3 // GROUP_JOIN in parts, with assignors and with details
 	LevelGroupCalls      Level = 3 // classic groups, their rosters, and commit metadata
 	LevelExactTrims      Level = 3 // partitions that start inside a segment
-	LevelRates           Level = 3 // the queue setting rate
 	LevelSnooze          Level = 3 // protocol.SettleSnooze
 	LevelAnyLease        Level = 3 // protocol.AnyLease
 	LevelJobIndex        Level = 3 // the stored index of jobs
 	LevelSharedLetters   Level = 3 // removing a dead letter from both SQS and millrace dlq
 
 	LevelSharedRates Level = 4 // no new command: the partitions of a queue draw on one token bucket
-	LevelJobControl  Level = 4 // the queue settings fair, key_in_flight, latest, quiet and retain, and MESSAGE_CANCEL
+	LevelJobControl  Level = 4 // MESSAGE_CANCEL
 )
 
 // LevelShareGroups allows Kafka's share groups and group configs. They need no new command.
@@ -53,17 +52,14 @@ const LevelAtomicRedrives Level = 4
 // LevelSharedPriorities allows checkpoints that store the priorities of a partition once for all of its queues.
 const LevelSharedPriorities Level = 5
 
-// LevelLZ4 allows LZ4 frames in logs, and the topic setting compression.
+// LevelLZ4 allows LZ4 frames in logs.
 const LevelLZ4 Level = 4
 
-// LevelKafkaBatches allows Kafka frames in logs, and the topic setting convert_kafka.
+// LevelKafkaBatches allows Kafka frames in logs.
 const LevelKafkaBatches Level = 5
 
-// The levels of topic names and key hashes.
-const (
-	LevelUnderscores Level = 4 // topic names with a leading underscore
-	LevelKeyHash     Level = 4 // the topic setting key_hash
-)
+// LevelUnderscores allows topic names with a leading underscore.
+const LevelUnderscores Level = 4
 
 // LevelBackfills allows a checkpoint while a new queue is still reading the older messages.
 const LevelBackfills Level = 5
@@ -89,9 +85,6 @@ const LevelClosedProducers Level = 5
 // LevelTraceIndex allows the index of traces in checkpoints.
 const LevelTraceIndex Level = 5
 
-// LevelBackoffFreesKey allows the queue setting backoff_frees_key.
-const LevelBackoffFreesKey Level = 5
-
 // LevelManySchedules allows more than 1,000 recurring schedules in a topic.
 const LevelManySchedules Level = 5
 
@@ -104,9 +97,6 @@ const LevelFlows Level = 5
 
 // LevelKafkaAccess allows keys for SCRAM-SHA-512, rules with Kafka's operations, and rules for certificates.
 const LevelKafkaAccess Level = 6
-
-// LevelInheritance allows the queue settings inherit_key and inherit_priority.
-const LevelInheritance Level = 6
 
 // LevelStepPlacement addresses every step to its queue, also one that is delayed or has a key under latest.
 const LevelStepPlacement Level = 6
@@ -176,18 +166,10 @@ func RuleLevel(r *access.Rule) Level {
 }
 
 // QueueLevel returns the lowest level that can store a subscription's settings.
-func QueueLevel(settings protocol.SubscriptionSettings) (level Level) {
-	for _, s := range settings {
-		switch {
-		case s.Value == 0:
-		case s.ID == protocol.SettingRate:
-			level = max(level, LevelRates)
-		case s.ID >= protocol.SettingFair && s.ID <= protocol.SettingRetain:
-			level = max(level, LevelJobControl)
-		case s.ID == protocol.SettingBackoffFreesKey:
-			level = max(level, LevelBackoffFreesKey)
-		case s.ID == protocol.SettingInheritKey, s.ID == protocol.SettingInheritPriority:
-			level = max(level, LevelInheritance)
+func QueueLevel(list protocol.SubscriptionSettings) (level Level) {
+	for _, s := range list {
+		if row := settings.Of(s.ID); row != nil && !row.Omitted(s.Value) {
+			level = max(level, row.Level)
 		}
 	}
 	return level
@@ -248,21 +230,11 @@ func (c *Command) kindLevel() Level {
 	return 0
 }
 
-func levelOf(settings protocol.TopicSettings) (level Level) {
-	for _, s := range settings {
-		switch {
-		case s.ID == protocol.SettingConvertKafka:
-			level = max(level, LevelKafkaBatches)
-		case s.ID == protocol.SettingCompression:
-			level = max(level, LevelLZ4)
-		case s.ID == protocol.SettingKeyHash:
-			level = max(level, LevelKeyHash)
-		case s.ID > protocol.SettingLogAppendTime:
-			level = max(level, LevelCompactionLags)
-		case s.ID == protocol.SettingLogAppendTime:
-			level = max(level, LevelLogAppendTime)
-		case s.ID > protocol.SettingCompress:
-			level = max(level, LevelMoves)
+// levelOf counts a topic's setting even at its default, because a command carries the settings as they were given.
+func levelOf(list protocol.TopicSettings) (level Level) {
+	for _, s := range list {
+		if row := settings.Of(s.ID); row != nil {
+			level = max(level, row.Level)
 		}
 	}
 	return level

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -23,6 +24,20 @@ func Apply(current, change protocol.SubscriptionSettings) protocol.SubscriptionS
 		}
 	}
 	return next
+}
+
+// WithTaggedFilter returns spec as it is sent to a peer with protocol.FeatureTaggedFields: with its filter among the
+// settings. Decoding reverses that.
+func WithTaggedFilter(spec protocol.SubscriptionSpec) protocol.SubscriptionSpec {
+	if spec.Match == "" {
+		return spec
+	}
+	spec.Settings = slices.Clone(spec.Settings)
+	for _, value := range settings.EncodeText(spec.Match) {
+		spec.Settings = append(spec.Settings, protocol.Setting{ID: settings.Match, Value: value})
+	}
+	spec.Match = ""
+	return spec
 }
 
 // Check refuses settings that cannot work together. Those that s omits have their defaults. ttl is that of the topic.

@@ -1,20 +1,37 @@
 // Package topicsettings has the rules about topic settings that the broker and its clients share.
 package topicsettings
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // Differs returns the listed value of a requested setting, and whether it is another. Brokers omit some settings
-// while they are off, because older clients refuse them. Any other omitted setting does not apply to that broker.
+// while they have their defaults. Any other omitted setting does not apply to that broker.
 func Differs(listed protocol.TopicSettings, asked protocol.Setting) (value uint64, differs bool) {
 	value, ok := listed.Get(asked.ID)
-	off := asked.ID == protocol.SettingCompress || asked.ID == protocol.SettingMaxBacklog || asked.ID == protocol.SettingReplicaAck ||
-		asked.ID == protocol.SettingLogAppendTime || asked.ID == protocol.SettingMinCompactionLag || asked.ID == protocol.SettingMaxCompactionLag ||
-		asked.ID == protocol.SettingKeyHash || asked.ID == protocol.SettingCompression || asked.ID == protocol.SettingConvertKafka
-	return value, (ok || off) && value != asked.Value
+	row := settings.Of(asked.ID)
+	switch {
+	case row == nil: // copied from a newer broker; it may be a part of a text
+		return value, !slices.Contains(listed, asked)
+	case !ok && row.Always:
+		return 0, false
+	case !ok:
+		value = row.Default
+	}
+	return value, value != asked.Value
 }
 
 // KeyHashNames are the values of key_hash, from 0 on.
-var KeyHashNames = []string{protocol.KeyHashXXH64.String(), protocol.KeyHashMurmur2.String(), protocol.KeyHashCRC32.String()}
+var KeyHashNames = settings.Of(protocol.SettingKeyHash).Words
+
+// Known returns the settings that this version knows. A client checks only those, and leaves the others to the broker,
+// which may be newer.
+func Known[List ~[]protocol.Setting](list List) List {
+	return slices.DeleteFunc(slices.Clone(list), func(s protocol.Setting) bool { return settings.Of(s.ID) == nil })
+}
 
 // KeyHash returns the hash of a topic with the listed settings.
 func KeyHash(listed protocol.TopicSettings) protocol.KeyHash {
@@ -23,9 +40,9 @@ func KeyHash(listed protocol.TopicSettings) protocol.KeyHash {
 }
 
 // CheckLags refuses compaction lags that contradict each other.
-func CheckLags(settings protocol.TopicSettings) error {
-	least, _ := settings.Get(protocol.SettingMinCompactionLag)
-	most, _ := settings.Get(protocol.SettingMaxCompactionLag)
+func CheckLags(list protocol.TopicSettings) error {
+	least, _ := list.Get(protocol.SettingMinCompactionLag)
+	most, _ := list.Get(protocol.SettingMaxCompactionLag)
 	if most == 0 || least <= most {
 		return nil
 	}

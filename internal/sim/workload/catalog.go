@@ -3,7 +3,9 @@ package workload
 import (
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/sim/model"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // effect says how far a setting or an action changes the rules of a model.
@@ -23,8 +25,29 @@ type catalogEntry struct {
 	values  []string
 }
 
-// catalog returns all settings of topics and queues. One that needs another comes after it.
+// catalog returns all settings of topics and queues. One that tunedCatalog lacks gets the extremes of its declaration, and
+// is taken to lose no job. If that is wrong, a model fails until it has an entry there.
 func catalog() []catalogEntry {
+	entries := tunedCatalog()
+	for _, spec := range slices.Concat(protocol.Settings, protocol.QueueSettings) {
+		if !slices.ContainsFunc(entries, func(entry catalogEntry) bool { return entry.name == spec.Name }) {
+			entries = append(entries, catalogEntry{spec.Name, ordinary, 20, declaredValues(&spec)})
+		}
+	}
+	return entries
+}
+
+// declaredValues returns the choices of a setting, or else its minimum and maximum, without its default.
+func declaredValues(spec *protocol.SettingSpec) []string {
+	values := slices.Clone(setting.Row(spec).Choices())
+	if values == nil {
+		values = []string{setting.Text(spec, spec.Min), setting.Text(spec, spec.Max)}
+	}
+	return slices.DeleteFunc(values, func(text string) bool { return text == setting.Text(spec, spec.Default) })
+}
+
+// tunedCatalog returns the settings whose values were chosen to fit the workloads. One that needs another comes after it.
+func tunedCatalog() []catalogEntry {
 	yes := []string{"yes"}
 	return []catalogEntry{
 		{"partitions", ordinary, 70, []string{"2", "3", "2", "3", "2", "12"}},
@@ -76,7 +99,6 @@ func catalog() []catalogEntry {
 		{"quiet", ordinary, 30, []string{"100ms", "600ms"}},
 		{"backoff_frees_key", ordinary, 30, yes},
 		{"inherit_key", ordinary, 30, yes},
-		{"inherit_priority", ordinary, 20, yes},
 	}
 }
 

@@ -115,7 +115,7 @@ func lackedBy(release releases.Release) (features []Feature) {
 	if release.Level <= levelOf050 {
 		features = append(features, Following, Flows, FreedKeys)
 	}
-	if release.Level < meta.LevelInheritance {
+	if release.Level < meta.LevelStepPlacement {
 		features = append(features, Inheriting, Filters)
 	}
 	return features

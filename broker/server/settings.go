@@ -1,0 +1,68 @@
+package server
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// withKnownSettings returns a reply with the settings and filters that a client with these features is shown, in the form
+// that it reads. The reply may have been encoded by another node.
+func withKnownSettings(features uint64, op protocol.Opcode, reply message) (message, error) {
+	switch op {
+	case protocol.OpTopicDefine, protocol.OpTopicLabels, protocol.OpSubscriptionShowPartial, protocol.OpSubscriptionListPartial:
+		features |= settings.ReleasedFeatures // releases answer these with all of their settings
+	}
+	switch op {
+	case protocol.OpTopicCreate, protocol.OpTopicAlter, protocol.OpTopicDescribe, protocol.OpTopicDefine:
+		if features&protocol.FeatureTaggedFields != 0 {
+			break
+		}
+		var info protocol.TopicInfo
+		err := info.Decode(reply.AppendTo(nil))
+		info.Settings = shown(features, info.Settings)
+		return &info, err
+	case protocol.OpTopicLabels:
+		var m labels.TopicReply
+		err := m.Decode(reply.AppendTo(nil))
+		m.Defaults = shown(features, m.Defaults)
+		return &m, err
+	case protocol.OpSubscriptionCreate, protocol.OpSubscriptionShow, protocol.OpSubscriptionShowPartial:
+		var info protocol.SubscriptionInfo
+		err := info.Decode(reply.AppendTo(nil))
+		info.Spec = shownSpec(features, info.Spec)
+		return &info, err
+	case protocol.OpSubscriptionList, protocol.OpSubscriptionListPartial:
+		var all protocol.SubscriptionListReply
+		err := all.Decode(reply.AppendTo(nil))
+		page := protocol.SubscriptionListReply{More: all.More}
+		for _, info := range all.Items {
+			info.Spec = shownSpec(features, info.Spec)
+			if !page.AddIfFits(info) { // tagged filters are longer
+				page.More = true
+				break
+			}
+		}
+		return service.Counted{Reply: &page, Items: len(page.Items)}, err
+	}
+	return reply, nil
+}
+
+func shown[List ~[]protocol.Setting](features uint64, list List) List {
+	return slices.DeleteFunc(list, func(s protocol.Setting) bool { return !settings.Shown(features, s.ID, s.Value) })
+}
+
+func shownSpec(features uint64, spec protocol.SubscriptionSpec) protocol.SubscriptionSpec {
+	spec.Settings = shown(features, spec.Settings)
+	switch {
+	case features&protocol.FeatureTaggedFields != 0:
+		return queuesettings.WithTaggedFilter(spec)
+	case features&protocol.FeatureFilters == 0:
+		spec.Match = ""
+	}
+	return spec
+}

@@ -1,0 +1,128 @@
+// Package settings declares each setting of topics and queues in one row. Validation, metadata levels, what released
+// clients are shown, the command line, HTTP, the console, the reference and the simulation all follow from the rows.
+// It does not import package protocol, which derives its tables from it.
+package settings
+
+import "github.com/millrace-mq/millrace/internal/base/releases"
+
+//go:generate go test -count=1 -run ^TestClientsKnowTheDurations$ . -update
+
+// Row declares a setting.
+type Row struct {
+	ID   uint16 // its protocol.SettingID
+	Name string
+	Type
+	Default  uint64
+	Min, Max uint64
+	Zero     string // what 0 means where Min is 0
+	Text     string // for help and the reference
+	Warning  string // the console shows it before a change; optional
+	Flag     string // on the command line, if the name is taken there; optional
+
+	// Level is the lowest metadata level that can store it: for a new setting, the last one in releases.txt plus one.
+	Level releases.Level
+
+	// A new setting needs neither of these.
+	Always  bool   // it is stored and listed even at its default; others are not, so that older releases can read the rest
+	Feature uint64 // the bit in HELLO by which a client from before FeatureTagged says that it knows the setting
+}
+
+// Type says how users write a value.
+type Type struct {
+	Kind     Kind
+	Unit     string   // as in protocol.SettingSpec
+	Argument string   // stands for the value in help
+	Words    []string // the names of the values from Min to Max, if they have names
+}
+
+// Choices returns all values as users write them, or nil for a number.
+func (t Type) Choices() []string {
+	if t.Kind == Switch {
+		return []string{"no", "yes"}
+	}
+	return t.Words
+}
+
+// Kind is the syntax of a value.
+type Kind uint8
+
+// The kinds of values.
+const (
+	Count      Kind = iota + 1 // 12
+	Switch                     // yes or no
+	Duration                   // 7d, kept in milliseconds
+	Size                       // 64MiB, kept in bytes
+	Percent                    // 50%
+	Rate                       // 5/s, kept as a count for each day
+	Choice                     // one of Words
+	Durability                 // one of Words, which form a range
+	Cleanup                    // one of Words, or a combination in any order
+)
+
+var (
+	count    = Type{Kind: Count, Unit: "count", Argument: "N"}
+	onOff    = Type{Kind: Switch, Unit: "count", Argument: "N"}
+	duration = Type{Kind: Duration, Unit: "ms", Argument: "DURATION"}
+	size     = Type{Kind: Size, Unit: "bytes", Argument: "SIZE"}
+	percent  = Type{Kind: Percent, Unit: "percent", Argument: "PERCENT"}
+	rate     = Type{Kind: Rate, Unit: "per day", Argument: "RATE"}
+)
+
+func words(kind Kind, unit, argument string, names ...string) Type {
+	return Type{Kind: kind, Unit: unit, Argument: argument, Words: names}
+}
+
+// firstOfQueues is the lowest id of a queue setting.
+const firstOfQueues = 256
+
+var byID = func() map[uint16]*Row {
+	rows := map[uint16]*Row{}
+	for _, table := range [][]Row{Topic[:], Queue[:], others[:]} {
+		for i := range table {
+			rows[table[i].ID] = &table[i]
+		}
+	}
+	return rows
+}()
+
+// Of returns the row with an id, or nil if this version does not know it.
+func Of[ID ~uint16](id ID) *Row { return byID[uint16(id)] }
+
+// Omitted reports whether the setting is left out of stored and described lists while it has a value.
+func (r *Row) Omitted(value uint64) bool { return !r.Always && value == r.Default }
+
+// The bits of HELLO by which released clients say which settings they know. Package protocol has the same values.
+const (
+	featureIDs             = 1 << 9
+	featurePressure        = 1 << 12
+	featureRate            = 1 << 27
+	featureJobControl      = 1 << 36
+	featureBackoffFreesKey = 1 << 57
+	featureInheritance     = 1 << 59
+)
+
+// FeatureTagged is protocol.FeatureTaggedFields.
+const FeatureTagged = 1 << 61
+
+// TaggedLevel is the first metadata level whose nodes all read tagged text. Settings of this and later levels have no
+// feature bit of their own.
+const TaggedLevel releases.Level = 7
+
+// ReleasedFeatures has the bits of all settings below TaggedLevel, and that of pauses.
+const ReleasedFeatures = featureIDs | featurePressure | featureRate | featureJobControl | featureBackoffFreesKey | featureInheritance
+
+// Shown reports whether a client with these features is told of a value. Without FeatureTagged, a client refuses to send
+// back a setting that it does not know.
+func Shown[ID ~uint16](features uint64, id ID, value uint64) bool {
+	row := Of(id)
+	switch {
+	case features&FeatureTagged != 0:
+		return true
+	case row == nil, row.Level >= TaggedLevel:
+		return false
+	case features&row.Feature == row.Feature:
+		return true
+	}
+	changedInTopic := row.ID < firstOfQueues && value != row.Default // releases list these to every client
+	return changedInTopic
+}
