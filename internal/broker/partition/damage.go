@@ -1,11 +1,13 @@
 package partition
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -94,4 +96,69 @@ func (q *queueState) refuseAfterDamage() error {
 		return nil
 	}
 	return &protocol.Error{Code: protocol.Throttled, Detail: "the queue waits for damaged messages", Hint: q.loggedRemedy}
+}
+
+// Undeliverable takes back grants whose frames are damaged or removed. Damaged messages count as dead, removed ones as
+// expired, and the rest are released without using an attempt. So are damaged ones that another replica may hold.
+//
+// Errors: protocol.Throttled in that case, and closing the consumer starts a handover;
+// why, if it is any other error; those of the log.
+func (h *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
+	p := h.queue.part
+	log, err := p.served.Ready()
+	if err != nil {
+		return err
+	}
+	var corrupt *storage.CorruptError
+	var outside *storage.RangeError
+	if !errors.As(why, &corrupt) && !errors.As(why, &outside) {
+		return why
+	}
+	recoverable := p.served.Recoverable(why)
+	if recoverable {
+		_ = p.reader.Verify(corrupt.From) // for its effect: slicing a frame does not record its damage
+	}
+	if outside != nil {
+		if err := h.queue.catchUpWithTrim(); err != nil {
+			return err
+		}
+	}
+	st, err := p.openStateForChange()
+	if err != nil {
+		return err
+	}
+	c := h.locked.In(st)
+	q := c.queue
+	st.record.Generation = q.generation
+	now := p.rt.Now()
+	for i := range grants {
+		it := protocol.SettleItem{Verb: protocol.SettleRelease, Lease: grants[i].Lease, Base: grants[i].Base, Records: grants[i].Records}
+		if err := q.machine.Settle(c.options.Consumer, &it, now, &st.record); err != nil && !errors.Is(err, protocol.LeaseLost) {
+			p.rt.Log.Error("cannot release a lease", "error", p.served.At(err))
+		}
+	}
+	remedy := ""
+	if recoverable {
+		c.damage, remedy = why, q.reportDamage(corrupt)
+	} else if corrupt != nil {
+		end := max(corrupt.To, corrupt.From+1)
+		for at := corrupt.From; at < end; {
+			if at = q.machine.Bury(at, end, meter.ReasonDamaged, &st.record); at < end {
+				st.collect()
+			}
+		}
+		p.rt.Log.Error("damaged messages are marked as dead in a queue", "subscription", q.spec.Name, "error", p.served.At(why))
+	} else {
+		q.trimTo(log.Start())
+		for i := range grants { // a gap after the start of the log
+			q.vanish(grants[i].Base, min(grants[i].End(), outside.Start), now)
+		}
+	}
+	_, ready, err := st.appendSettled(q)
+	st.unlock(q)
+	q.refresh(ready)
+	if err == nil && recoverable {
+		return &protocol.Error{Code: protocol.Throttled, Detail: "the messages wait for another replica to lead: " + why.Error(), Hint: "see millrace cluster status; " + remedy}
+	}
+	return err
 }

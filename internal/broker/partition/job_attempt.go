@@ -15,16 +15,6 @@ import (
 // progressMemory is what the progress of one job counts against the memory budget, in bytes.
 const progressMemory = 64 + flow.MaxProgress
 
-// settleLeased is Settle of the state machine, with the jobs' own limits on attempts.
-func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem, now int64) error {
-	st := q.state
-	if it.Verb != protocol.SettleNack {
-		return q.machine.Settle(consumer, it, now, &st.record)
-	}
-	defer st.closeReader()
-	return q.machine.SettleWithLimits(consumer, it, q.attemptLimits(new(logread.Cursor)), now, &st.record)
-}
-
 // tick is Tick of the state machine, with the jobs' own limits on attempts. It stops after tickItems, or once it has
 // read tickBytes for those limits, and reports whether more is due.
 func (q *queueState) tick(now int64) (more bool) {

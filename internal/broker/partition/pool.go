@@ -8,7 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/base/guarded"
-	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
 	"github.com/millrace-mq/millrace/internal/message/lanes"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -127,17 +126,16 @@ type PoolResult struct {
 // Errors: protocol.Fenced, and those of Consumer.Lease.
 func (h *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (PoolResult, error) {
 	c := h.consumer
-	c.queue.findReplacements()
-	drawn := c.drawTokens(h.usableCredit(r), r.skippedLanes())
-	defer c.queue.returnTokens(&drawn)
+	l := c.beginLease(h.usableCredit(r), r.skippedLanes())
+	defer c.queue.returnTokens(&l.permit)
 	quarantine := queue.Isolation{Batches: h.batches}
-	result, err := h.request(r, &drawn, &quarantine, dst)
+	result, err := h.request(r, &l, &quarantine, dst)
 	if !quarantine.Met {
 		return result, err
 	}
 	done := c.checkSuspects(&quarantine)
 	defer done()
-	return h.request(r, &drawn, &quarantine, dst)
+	return h.request(r, &l, &quarantine, dst)
 }
 
 // idleOnly reports whether every message is treated like a last attempt, which clients request only for an idle worker.
@@ -153,41 +151,33 @@ func (h *PoolConsumer) usableCredit(r PoolRequest) int {
 	return r.Credit
 }
 
-// request is one pass of Request. If the first message is a suspect and quarantine is not checked yet, it only updates quarantine.
-func (h *PoolConsumer) request(r PoolRequest, drawn *rate.Permit, quarantine *queue.Isolation, dst []protocol.Grant) (result PoolResult, err error) {
-	st, err := h.consumer.lockForLease()
-	if err != nil {
+// request is one pass of Request. If the first message is a suspect and quarantine is not checked yet, it only updates
+// quarantine: the check asks other partitions, which must not happen under the lock.
+func (h *PoolConsumer) request(r PoolRequest, l *leasing, quarantine *queue.Isolation, dst []protocol.Grant) (result PoolResult, err error) {
+	if err := l.lock(h.consumer); err != nil {
 		return result, err
 	}
-	pc := h.locked.In(st)
-	c := pc.consumer
-	q := c.queue
+	pc, q := l.consumer.pool, l.consumer.queue
 	pc.stopWaiting(r)
-	seen := q.advanceAndExpire(st.now)
+	l.advance()
 	filter := pc.prepareFilter(r, quarantine)
-	var met queue.Outcome
-	result.Grants, result.Wait, met, err = c.lease(pc.usableCredit(r), drawn, filter, dst)
-	leased := len(result.Grants) > len(dst)
+	result.Grants, result.Wait, err = l.grant(pc.usableCredit(r), filter, dst)
+	leased := result.Grants[len(dst):]
 
-	metUncheckedSuspect := c.quarantines() && q.suspects.Met && !quarantine.Checked
-	if metUncheckedSuspect && !leased && err == nil {
+	metUncheckedSuspect := h.consumer.quarantines() && q.suspects.Met && !quarantine.Checked
+	if metUncheckedSuspect && len(leased) == 0 && err == nil {
 		*quarantine = q.suspects
-		st.closeReader()
-		st.unlock(q)
+		q.state.closeReader()
+		q.state.unlock(q)
 		return result, nil
 	}
 
-	q.notifier.saw(seen.Offset)
-	outcome := pc.assess(r, leased, met, &filter, &result.Status)
+	q.notifier.saw(l.seen)
+	outcome := pc.assess(r, len(leased) > 0, l.met, &filter, &result.Status)
 	pc.startWaiting(r, outcome)
 	result.Report = pc.decideReport(r, outcome, &result.Status)
 	wakeAnother := outcome.ready > uint64(q.turns) || outcome.full
-	st.closeReader()
-	verifyFrom := c.firstVerified()
-	st.unlock(q)
-
-	q.wakeNext(wakeAnother)
-	c.verifyRetries(result.Grants[len(dst):], verifyFrom)
+	l.unlock(leased, wakeAnother)
 	return result, err
 }
 

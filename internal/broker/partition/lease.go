@@ -1,0 +1,282 @@
+package partition
+
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// provisionalLease is how long the leases of a consumer with protocol.QueueWillExtend last at least, ms.
+const provisionalLease = 5000
+
+// errNoSpaceToLease refuses a worker while Appender.NoSpaceToLease holds.
+var errNoSpaceToLease = fmt.Errorf("%w: no job is leased, because the rest of the reserve is kept for deletions", storage.ErrNoSpace)
+
+// leasing is one request of a consumer for messages. Consumer.Lease and PoolConsumer.Request list the stages around the
+// lock, and grant those that lease.
+//
+// A consumer that gets nothing begins to wait under the same hold of the lock, so it misses no message that another
+// request makes ready. Publishers need no lock, so it also tells the notifier how much of the log it has seen.
+type leasing struct {
+	permit rate.Permit // the shared tokens that are drawn and not spent
+
+	// These are valid while the state is locked.
+	consumer *consumerState
+	seen     uint64        // the stable offset to which the queue was advanced
+	met      queue.Outcome // what has kept it from leasing more
+}
+
+// Lease leases at most credit messages and appends the grants to dst. If there are none, Wake is called when there may
+// be some. If wait is not 0, the grants may be sent only once the partition is durable up to that index.
+//
+// Errors: protocol.UnknownSubscription if it was removed; those of the log. The consumer has ended then.
+func (h *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Grant, wait uint64, err error) {
+	l := h.beginLease(credit, [protocol.Lanes]bool{})
+	defer h.queue.returnTokens(&l.permit)
+	if err := l.lock(h); err != nil {
+		return dst, 0, err
+	}
+	l.advance()
+	l.retryIfReadySinceDraw()
+	grants, wait, err = l.grant(credit, queue.Filter{}, dst)
+	leased := grants[len(dst):]
+
+	q := l.consumer.queue
+	q.notifier.saw(l.seen)
+	wakeAnother := q.machine.Ready() > 0
+	if err == nil && len(leased) == 0 {
+		othersMayLease := l.startWaiting()
+		wakeAnother = wakeAnother && othersMayLease
+	}
+	l.unlock(leased, wakeAnother)
+	return grants, wait, err
+}
+
+// beginLease does the stages that must not hold the lock: they read the log, or ask another partition for tokens. The
+// caller returns the tokens that it does not spend.
+func (h *Consumer) beginLease(credit int, skip [protocol.Lanes]bool) leasing {
+	h.queue.findReplacements()
+	return leasing{permit: h.drawTokens(credit, skip)}
+}
+
+// lock locks the state, unless it fails, for example because the consumer has ended.
+func (l *leasing) lock(h *Consumer) error {
+	c, err := h.lock(activity.OfDelivery)
+	if err != nil {
+		return err
+	}
+	if c.pool != nil && c.pool.superseded {
+		c.queue.state.Unlock()
+		return errSuperseded(c.options.Consumer)
+	}
+	l.consumer, l.met = c, 0
+	return nil
+}
+
+// advance gives the queue its new messages, and takes away those that the topic's TTL has expired.
+func (l *leasing) advance() {
+	q := l.consumer.queue
+	l.seen = q.advanceAndExpire(q.state.now).Offset
+}
+
+// retryIfReadySinceDraw handles messages that became ready after the consumer saw no need for shared tokens. It cannot
+// lease them now, and they would cause no further wake-up, so the limiter schedules one.
+func (l *leasing) retryIfReadySinceDraw() {
+	q := l.consumer.queue
+	if l.permit.Tokens > 0 || !q.sharesRate() {
+		return
+	}
+	if ready, _ := q.leasable(l.consumer.options.Consumer); highestLane(&ready) < protocol.Lanes {
+		q.limiter.HoldBack(q.state.now, 0)
+	}
+}
+
+// grant leases at most credit messages that filter allows, and appends the grants to dst. Its results are those of
+// Consumer.Lease. Without credit it still runs every stage, because the queue may have other decisions to append.
+func (l *leasing) grant(credit int, filter queue.Filter, dst []protocol.Grant) (grants []protocol.Grant, wait uint64, err error) {
+	q := l.consumer.queue
+	credit = l.limitByRate(credit)
+	if err := q.checkSpaceToLease(); err != nil {
+		return dst, 0, err
+	}
+	credit = l.limitByQueue(credit)
+
+	// The steps that their flows no longer want must end before they can be picked.
+	q.flows.CancelLateMembers()
+	q.flows.WithdrawCallbacks()
+	leased := l.pick(credit, filter)
+	q.requestRedriveSearch()
+	q.requestKeyReading()
+
+	if wait, err = l.appendRecords(leased); err != nil {
+		return dst, 0, err
+	}
+	l.spendTokens(leased, wait)
+	if len(leased) == 0 {
+		return dst, 0, q.state.readRefusal()
+	}
+	return append(dst, leased...), wait, nil
+}
+
+// limitByRate lowers credit to what the queue's rate allows.
+func (l *leasing) limitByRate(credit int) int {
+	q := l.consumer.queue
+	if q.sharesRate() {
+		return min(credit, l.permit.Tokens)
+	}
+	return min(credit, q.allowance())
+}
+
+// checkSpaceToLease fails if the disk is too full to lease and no job is running. The error ends the subscription, which
+// running jobs need for their acks. While there are some, holdsTooMuch stops the queue instead.
+func (q *queueState) checkSpaceToLease() error {
+	p := q.part
+	if !p.appender.NoSpaceToLease() {
+		return nil
+	}
+	if q.machine.Ready() > 0 {
+		_ = p.noteRefused(q.generation, activity.OfDelivery, errNoSpaceToLease) // it returns its argument
+	}
+	if q.machine.Counts().Leased > 0 {
+		return nil
+	}
+	return p.served.At(errNoSpaceToLease)
+}
+
+// limitByQueue returns 0 instead of credit if the queue must not lease to anybody now.
+func (l *leasing) limitByQueue(credit int) int {
+	q := l.consumer.queue
+	switch {
+	case q.holdsTooMuch():
+		l.met = queue.MetHoldLimit
+		return 0
+	case q.waitsForFilter():
+		return 0
+	}
+	return credit
+}
+
+// pick lets the state machine choose the messages, and encodes what it decides about those that it passes over. The
+// result is state.leases, which the next holder of the lock overwrites.
+func (l *leasing) pick(credit int, filter queue.Filter) []protocol.Grant {
+	c, q := l.consumer, l.consumer.queue
+	st := q.state
+	r := c.leaseRequest()
+	r.Credit = int(min(uint64(credit), q.consumerShare()))
+	r.Ascending, r.From = c.options.Ascending, c.next
+	filter.Detached = c.options.Detached
+	for {
+		st.leases.Grants = st.leases.Grants[:0]
+		q.flows.SetPreferred(&r)
+		met := q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)
+		// A record that has filled up with expiries ends the call, although messages may be ready behind them.
+		onlyPassedOver := len(st.leases.Grants) == 0 && len(st.record.Items) > 0
+		mayReadOn := st.steps > 0 && st.readError == nil
+		q.part.rt.Counts.NoteSuperseded(st.record.Items)
+		st.collect()
+		if !onlyPassedOver || !mayReadOn {
+			l.met |= met
+			return st.leases.Grants
+		}
+	}
+}
+
+// leaseRequest returns a request of the consumer, without credit.
+func (c *consumerState) leaseRequest() queue.LeaseRequest {
+	r := c.queue.messageReads()
+	r.Consumer, r.Holder, r.Term = c.options.Consumer, c.options.Holder, c.queue.part.served.Replication().Term()
+	r.MinVisibility = c.visibility
+	return r
+}
+
+// consumerShare divides the ready messages equally among the consumers that wait.
+func (q *queueState) consumerShare() uint64 {
+	others := uint64(q.waiting.Len() + q.turns)
+	return max(1, (q.machine.Ready()+others)/(others+1))
+}
+
+// appendRecords appends the LEASE record after the decisions of the earlier stages, so that replay meets them in the same
+// order. It returns the index that must be durable before the grants are sent, or 0.
+func (l *leasing) appendRecords(leased []protocol.Grant) (wait uint64, err error) {
+	c, q := l.consumer, l.consumer.queue
+	p, st := q.part, q.state
+	if len(leased) > 0 {
+		st.collectLeases()
+		c.lengthenLeases(leased)
+	}
+	dying, waitsForCommit := st.dying, q.commitsLeases()
+	index, err := st.appendRecords(waitsForCommit)
+	if err != nil {
+		return 0, p.noteRefused(q.generation, activity.OfDelivery, err)
+	}
+	if dying {
+		p.rt.DeadLetters.Request(p.letterSender)
+	}
+	if len(leased) == 0 {
+		return 0, nil
+	}
+	c.next = leased[len(leased)-1].End()
+	p.rt.Counts.Leases.Add(uint64(len(leased)))
+	boundary.Reached("lease-appended")
+	if !waitsForCommit {
+		return 0, nil
+	}
+	return index, nil
+}
+
+// lengthenLeases extends new leases to provisionalLease, if the consumer expects that.
+func (c *consumerState) lengthenLeases(leased []protocol.Grant) {
+	if !c.lengthen {
+		return
+	}
+	st := c.queue.state
+	for _, g := range leased {
+		extend := protocol.SettleItem{Verb: protocol.SettleExtend, Lease: g.Lease, Millis: provisionalLease}
+		_ = c.queue.machine.Settle(c.options.Consumer, &extend, st.now, &st.record) // the lease was just granted
+	}
+	st.collect()
+}
+
+// commitsLeases reports whether a lease must be committed before its messages are sent. A rate requires that in a cluster,
+// or a leader that is cut off would keep delivering beside its successor.
+func (q *queueState) commitsLeases() bool {
+	hasClusterRate := q.limiter.PerDay != 0 && q.part.served.Replicated()
+	return hasClusterRate || q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1
+}
+
+// spendTokens charges the queue's rate. It follows the append, because a lease that has failed costs nothing.
+func (l *leasing) spendTokens(leased []protocol.Grant, wait uint64) {
+	q := l.consumer.queue
+	if q.limiter.PerDay == 0 {
+		return
+	}
+	q.limiter.Spend(leased, &l.permit, wait, q.state.now)
+	l.permit.KeepTurn = len(leased) == 0 && l.met&(queue.MetLastAttempt|queue.MetScanLimit) != 0
+}
+
+// startWaiting puts a consumer that got nothing in the waiting list, and reports whether another could get more. If not,
+// waking the next one would pass the wake-up around the list forever.
+func (l *leasing) startWaiting() (othersMayLease bool) {
+	c, q := l.consumer, l.consumer.queue
+	atLimit := q.machine.InFlight(c.options.Consumer) >= int(q.spec.Settings.Get(protocol.SettingConsumerInFlight))
+	hasPassedAll := c.options.Ascending && q.machine.Ready() > 0 // the ready messages are before its position
+	full := atLimit || hasPassedAll
+	q.waiting.Add(&c.turn, full)
+	q.part.rt.Counts.NoteLimits(l.met)
+	return full || l.met&queue.MetScanLimit != 0
+}
+
+// unlock releases the lock, and then does what may take long.
+func (l *leasing) unlock(leased []protocol.Grant, wakeAnother bool) {
+	c, q := l.consumer, l.consumer.queue
+	verifyFrom := c.firstVerified()
+	q.state.closeReader()
+	q.state.unlock(q)
+	q.wakeNext(wakeAnother)
+	c.verifyRetries(leased, verifyFrom)
+}

@@ -1,0 +1,184 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/reclaim"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Settle applies the items in order and lists the refused ones in reply. The others are in the log up to index, which
+// is 0 if nothing was appended.
+//
+// The queue changes first, and one append then records all items. If that fails, the queue is rebuilt without them.
+//
+// Errors: protocol.UnknownSubscription and those of the log; nothing took effect.
+func (h *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleReply) (index uint64, err error) {
+	p := h.queue.part
+	p.releaseDamaged(items) // before the lock, because it reads the log
+	c, err := h.lock(activity.OfSettlement)
+	if err != nil {
+		return 0, err
+	}
+	q, st := c.queue, c.queue.state
+	c.applyItems(items, reply)
+	boundary.Reached("settle-received")
+	index, ready, err := st.appendSettled(q)
+	boundary.Reached("settle-appended")
+	st.unlock(q)
+
+	q.refresh(ready)
+	p.rt.Counts.Settles.Add(uint64(len(items)))
+	p.rt.Counts.SettleRefusals.Add(uint64(len(reply.Refused)))
+	return index, p.noteRefused(q.generation, activity.OfSettlement, err)
+}
+
+// applyItems applies or refuses each item, and measures how long the jobs have run. The outcomes are in state.record.
+func (c *consumerState) applyItems(items []protocol.SettleItem, reply *protocol.SettleReply) {
+	q, st := c.queue, c.queue.state
+	st.record.Generation = q.generation
+	q.machine.Mark = q.deadLetterMark()
+	timed := st.meters != nil && q.part.rt.Counts.Settles.Load()%env.TimedOneOf == 0
+	var leasedAt int64
+	for i := range items {
+		it := &items[i]
+		if i == 0 || it.Lease != items[i-1].Lease { // first, because the item may end its lease
+			leasedAt = q.machine.LeasedAt(it.Lease)
+		}
+		if err := c.applyItem(it); err != nil {
+			refusal := code.CodeOf(err)
+			reply.Refuse(uint32(i), refusal.Code, refusal.Text())
+			continue
+		}
+		q.metered().Measure(c.worker, it, leasedAt, st.now)
+		if timed && leasedAt > 0 && it.Verb == protocol.SettleAck {
+			st.meters.QueueProcessing.ObserveMany(st.now-leasedAt, uint64(it.Records))
+		}
+	}
+}
+
+// applyItem applies an item to its lease. If the consumer no longer has that lease, it may still reclaim the message or
+// settle it late.
+func (c *consumerState) applyItem(it *protocol.SettleItem) error {
+	q := c.queue
+	if it.Verb == protocol.SettleSnooze {
+		if err := q.part.served.RequireLevel(meta.LevelSnooze); err != nil {
+			return err
+		}
+	}
+	if it.Verb == protocol.SettleExtend && it.Millis == 0 && c.visibility > q.visibility() { // see consumerState.visibility
+		it.Millis = uint32(c.visibility.Milliseconds())
+	}
+	err := q.settleLeased(c.options.Consumer, it)
+	if errors.Is(err, protocol.LeaseLost) {
+		if !c.mayReclaim(it) {
+			return c.settleLate(it, err)
+		}
+		err = c.reclaim(it)
+	}
+	if err == nil && it.Verb == protocol.SettleExtend {
+		q.noteProgress(c.options.Consumer, it)
+	}
+	return err
+}
+
+// settleLeased passes an item to the state machine. Only a failure reads the log, for the jobs' own limits on attempts.
+func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem) error {
+	st := q.state
+	var limits queue.AttemptLimits
+	if it.Verb == protocol.SettleNack {
+		defer st.closeReader()
+		limits = q.attemptLimits(new(logread.Cursor))
+	}
+	return q.machine.SettleWithLimits(consumer, it, limits, st.now, &st.record)
+}
+
+// mayReclaim reports whether an item whose lease is lost asks to take its message back.
+func (c *consumerState) mayReclaim(it *protocol.SettleItem) bool {
+	asks := it.Lease != protocol.AnyLease && reclaim.Is(it.Lease, it.Base)
+	return asks && c.queue.part.served.Allows(meta.LevelReclaim)
+}
+
+// reclaim applies an item whose lease ran out, unless another consumer has taken the message.
+func (c *consumerState) reclaim(it *protocol.SettleItem) error {
+	q, st := c.queue, c.queue.state
+	defer st.closeReader()
+	if done := q.machine.Reclaim(c.leaseRequest(), it, st.now, &st.leases, &st.record); done {
+		return nil
+	}
+	if len(st.leases.Grants) > 0 {
+		st.collect() // earlier decisions come first in the log
+		st.collectLeases()
+	}
+	return q.settleLeased(c.options.Consumer, it)
+}
+
+// settleLate applies protocol.QueueLateAcks to an item that was refused with lost. It returns lost if that does not help.
+func (c *consumerState) settleLate(it *protocol.SettleItem, lost error) error {
+	q, st := c.queue, c.queue.state
+	if !c.options.LateAcks || it.Records != 1 {
+		return lost
+	}
+	needsOwnLease := it.Verb == protocol.SettleRelease || it.Verb == protocol.SettleDead
+	if it.Lease == protocol.AnyLease && !needsOwnLease && q.part.served.Allows(meta.LevelAnyLease) {
+		return c.settleAnyLease(*it)
+	}
+	if it.Verb == protocol.SettleAck && q.machine.AckUnleased(it.Base, st.now, &st.record) {
+		return nil
+	}
+	return lost
+}
+
+// settleAnyLease applies a valid item with protocol.AnyLease.
+func (c *consumerState) settleAnyLease(it protocol.SettleItem) error {
+	q, st := c.queue, c.queue.state
+	if it.Verb == protocol.SettleExtend {
+		c.restoreLease(it.Base)
+	}
+	switch q.machine.State(it.Base) {
+	case protocol.StateLeased:
+		lease, holder := q.machine.LeaseOf(it.Base)
+		// With a limit for each key, ending another worker's lease would start the key's next message beside it.
+		if holder == c.options.Consumer || !q.machine.LimitsKeys() {
+			it.Lease = lease
+			return q.settleLeased(holder, &it)
+		}
+	case protocol.StateReady, protocol.StateRetrying:
+		if it.Verb == protocol.SettleAck && q.machine.AckUnleased(it.Base, st.now, &st.record) {
+			return nil
+		}
+	}
+	return &protocol.Error{Code: protocol.LeaseLost, Detail: fmt.Sprintf("%s of message %d: the lease has ended", it.Verb, it.Base)}
+}
+
+// restoreLease leases a message to c if it is ready.
+func (c *consumerState) restoreLease(offset uint64) {
+	st := c.queue.state
+	defer st.closeReader()
+	if c.queue.machine.Relet(c.leaseRequest(), offset, st.now, &st.leases) {
+		st.collect() // earlier decisions come first in the log
+		st.collectLeases()
+	}
+}
+
+// appendSettled appends the decisions in state.record, starts dead-lettering if they require it, and reports whether q
+// has ready messages.
+func (st *state) appendSettled(q *queueState) (index uint64, ready bool, err error) {
+	p := st.part
+	st.collect()
+	dying := st.dying
+	index, err = st.appendRecords(p.served.VisibleWhenDurable())
+	if dying && err == nil {
+		boundary.Reached("dying-appended")
+		p.rt.DeadLetters.Request(p.letterSender)
+	}
+	return index, err == nil && q.machine.Ready() > 0, err
+}
