@@ -61,7 +61,7 @@ func (k *backlogWithPriorities) begin(t *testing.T) (*Consumer, *bells) {
 	s, _, err := k.p.topic.subscribe(t.Context(), strict("new"), true)
 	require.NoError(t, err)
 	rung := new(bells)
-	c, _, err := k.p.core.Consume(s.generation, strict("new"), ConsumerOptions{Consumer: 2, Wake: func() { rung.n.Add(1) }})
+	c, _, err := k.p.core.Inspect().ConsumeAtOnce(s.generation, strict("new"), ConsumerOptions{Consumer: 2, Wake: func() { rung.n.Add(1) }})
 	require.NoError(t, err)
 	return c, rung
 }

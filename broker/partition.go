@@ -91,10 +91,7 @@ func (p *Partition) Consume(ctx context.Context, spec *protocol.SubscriptionSpec
 			return nil, protocol.QueueSubscribeReply{}, err
 		}
 	}
-	if _, err := p.core.AwaitNewQueue(ctx, spec.Name); err != nil { // a consumer would take the queue for empty
-		return nil, protocol.QueueSubscribeReply{}, err
-	}
-	c, reply, err := p.core.Consume(s.generation, spec, o)
+	c, reply, err := p.core.Consume(ctx, s.generation, spec, o)
 	reply.Created = created && err == nil
 	return c, reply, err
 }

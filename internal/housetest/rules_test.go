@@ -25,6 +25,7 @@ var rules = []rule{
 	{"pure packages", checkPure},
 	{"clock at the edges", checkClock},
 	{"one way to append", checkAppends},
+	{"one way to a queue", checkQueueLookups},
 	{"ignored errors", checkIgnored},
 	{"published variables", checkPublished},
 	{"global hooks", checkHooks},
@@ -241,6 +242,45 @@ var logOrWriter = regexp.MustCompile(`\b(log|Log\(\)|Storage|writer|w)\.\w+$`)
 func appendsToLog(call *ast.CallExpr) bool {
 	named := slices.Contains([]string{"Append", "AppendMixed", "Stage"}, calledMethod(call))
 	return named && logOrWriter.MatchString(types.ExprString(call.Fun)) && len(call.Args) == 2
+}
+
+// checkQueueLookups: a request reaches a queue through openQueue, which waits for its backfill and its filter. Only the
+// methods of state, which run under the lock and apply records, may look one up themselves.
+func checkQueueLookups(tree []*source) []string {
+	var findings []string
+	for _, s := range tree {
+		if s.test || s.dir != "internal/broker/partition" || path.Base(s.path) == "entrance.go" {
+			continue
+		}
+		for _, decl := range s.file.Decls {
+			if f, ok := decl.(*ast.FuncDecl); ok && f.Recv != nil && typeName(f.Recv.List[0].Type) == "state" {
+				continue
+			}
+			ast.Inspect(decl, func(n ast.Node) bool {
+				if looksUpQueue(n) {
+					findings = append(findings, s.at(n.Pos())+": reach a queue through openQueue")
+				}
+				return true
+			})
+		}
+	}
+	return findings
+}
+
+// looksUpQueue recognizes a lookup by generation, a call of findQueue, and the comparison in a search by name.
+func looksUpQueue(n ast.Node) bool {
+	isName := func(e ast.Expr) bool { return strings.HasSuffix(types.ExprString(e), ".spec.Name") }
+	isConstant := func(e ast.Expr) bool { return strings.HasPrefix(types.ExprString(e), "queuesettings.") }
+	switch n := n.(type) {
+	case *ast.IndexExpr:
+		return strings.HasSuffix(types.ExprString(n.X), ".queues")
+	case *ast.CallExpr:
+		return calledMethod(n) == "findQueue"
+	case *ast.BinaryExpr:
+		compares := n.Op == token.EQL || n.Op == token.NEQ
+		return compares && (isName(n.X) || isName(n.Y)) && !isConstant(n.Y)
+	}
+	return false
 }
 
 // mustUse are calls whose error decides whether data is safe.

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"context"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
@@ -67,6 +68,7 @@ const (
 // ReadQueue returns the activity of a queue, with no partitions if it cannot be read. It calls wait instead of blocking
 // on the state's lock.
 func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r activity.Reading) {
+	opened := p.openQueue(context.Background(), numbered(generation), asItIs)
 	held := p.tracker.Held() // first, so that a job whose transaction ends meanwhile is not missed
 	log, err := p.served.Ready()
 	if err != nil {
@@ -77,7 +79,7 @@ func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r 
 		return r
 	}
 	defer st.Unlock()
-	q, now, end := st.queues[generation], st.now, log.Visible().Offset
+	q, now, end := opened.in(st), st.now, log.Visible().Offset
 	if q == nil || st.broken != nil {
 		return r
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
-	"github.com/millrace-mq/millrace/internal/message/newqueue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -23,8 +22,6 @@ const (
 	backfillStepMarks = 16384
 	// backfillPause follows each round of steps.
 	backfillPause = time.Millisecond
-	// backfillPatience is how long a request about the messages of a queue waits for its backfill.
-	backfillPatience = 5 * time.Second
 )
 
 // backfill is the progress of a queue that starts in the past. The queue must know the priorities and addressees of
@@ -297,62 +294,6 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 		}
 		if sleep.For(ctx, backfillPause) != nil {
 			return
-		}
-	}
-}
-
-// AwaitNewQueue is awaitBackfill for requests that are repeated, or sent for many partitions at once. A request blocks
-// its connection, so these wait only during the first backfillPatience of the backfill. It reports whether there was one.
-func (p *Core) AwaitNewQueue(ctx context.Context, name string) (found bool, err error) {
-	if _, err := p.served.Ready(); err != nil {
-		return false, nil // the request itself reports that
-	}
-	age, running := p.backfillAge(name)
-	if !running {
-		return false, nil
-	}
-	return true, p.awaitBackfillFor(ctx, name, backfillPatience-age)
-}
-
-// backfillAge returns for how long the named queue's backfill has run.
-func (p *Core) backfillAge(name string) (age time.Duration, running bool) {
-	st := p.lockState()
-	defer st.Unlock()
-	q := st.queueNamed(name)
-	if q == nil || q.backfill == nil {
-		return 0, false
-	}
-	return time.Duration(p.rt.Clock.Steady() - q.backfill.began), true
-}
-
-// awaitBackfill waits until the named queue has its messages.
-//
-// Errors: protocol.Throttled after backfillPatience; those of the log and of ctx.
-func (p *Core) awaitBackfill(ctx context.Context, name string) error {
-	return p.awaitBackfillFor(ctx, name, backfillPatience)
-}
-
-func (p *Core) awaitBackfillFor(ctx context.Context, name string, patience time.Duration) error {
-	const poll = 10 * time.Millisecond
-	for waited := time.Duration(0); ; waited += poll {
-		_, running := p.backfillAge(name)
-		if running && p.backfillFails.Load() { // try now, so that the request does not get an outdated error
-			if _, err := p.attemptBackfill(); err != nil {
-				return p.served.At(err)
-			}
-			p.rt.backfills.Put(p)
-			_, running = p.backfillAge(name)
-		}
-		switch {
-		case !running:
-			return nil
-		case p.served.Retired():
-			return p.served.Gone()
-		case waited >= patience:
-			return p.served.At(newqueue.Refusal(name))
-		}
-		if err := sleep.For(ctx, poll); err != nil {
-			return err
 		}
 	}
 }

@@ -36,7 +36,7 @@ func TestANewQueueLearnsThePrioritiesOfEveryStepOfItsBackfill(t *testing.T) {
 		}
 		require.GreaterOrEqual(t, steps, high/2)
 
-		c, _, err := p.Consume(1, &protocol.SubscriptionSpec{Name: "q"}, ConsumerOptions{Consumer: 1, Wake: func() {}})
+		c, _, err := p.Consume(t.Context(), 1, &protocol.SubscriptionSpec{Name: "q"}, ConsumerOptions{Consumer: 1, Wake: func() {}})
 		require.NoError(t, err)
 		for n := range uint64(high) {
 			grants, _, err := c.Lease(1, nil)

@@ -22,11 +22,15 @@ func (p *Core) End(ctx context.Context) (binding.End, error) {
 	return binding.End{Known: true, Offset: end.Offset, Index: end.Index}, nil
 }
 
-// boundQueue returns the subscription that a request names, unless it is newer than the request.
-func (st *state) boundQueue(ctx context.Context, name string) (*queueState, error) {
-	q := st.queueNamed(name)
-	if q == nil {
-		return nil, NoSubscription(st.part.topic.Name(), name)
+// lockBound locks a queue for an operator's change, unless it is newer than the request.
+func (o openedQueue) lockBound(ctx context.Context) (*queueState, error) {
+	q, err := o.lock(o.part.openStateForChange)
+	if err != nil {
+		return nil, err
 	}
-	return q, binding.From(ctx).CheckVersion(name, uint64(q.generation))
+	if err := binding.From(ctx).CheckVersion(o.id.name, uint64(q.generation)); err != nil {
+		q.state.Unlock()
+		return nil, err
+	}
+	return q, nil
 }

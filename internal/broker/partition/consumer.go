@@ -1,12 +1,12 @@
 package partition
 
 import (
+	"context"
 	"math"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/base/guarded"
-	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -74,41 +74,45 @@ type consumerState struct {
 }
 
 // Consume adds a consumer to the queue with that generation.
-func (p *Core) Consume(generation uint32, spec *protocol.SubscriptionSpec, o ConsumerOptions) (*Consumer, protocol.QueueSubscribeReply, error) {
-	var reply protocol.QueueSubscribeReply
-	p.filters.FindMatches(filters.Numbered(generation)) // a receive that does not wait would take the queue for empty
-	st, err := p.openServedForChange()
+//
+// Errors: protocol.Throttled if a new queue has not read the older messages in time; protocol.UnknownSubscription,
+// protocol.Quota; those of the log and of ctx.
+func (p *Core) Consume(ctx context.Context, generation uint32, spec *protocol.SubscriptionSpec, o ConsumerOptions) (*Consumer, protocol.QueueSubscribeReply, error) {
+	return p.openQueue(ctx, queueID{generation, spec.Name}, toDeliver).join(spec, o)
+}
+
+// join adds a consumer, which resumes the leases of its number.
+func (o openedQueue) join(spec *protocol.SubscriptionSpec, options ConsumerOptions) (_ *Consumer, reply protocol.QueueSubscribeReply, _ error) {
+	p, generation := o.part, o.id.generation
+	q, err := o.lock(func() (*state, error) { return p.openForConsumer(generation, activity.OfDelivery) })
 	if err != nil {
-		return nil, reply, p.noteRefused(generation, activity.OfDelivery, err)
+		return nil, reply, err
 	}
+	st := q.state
 	defer st.UnlockAll()
-	q := st.queues[generation]
-	if q == nil {
-		return nil, reply, NoSubscription(p.topic.Name(), spec.Name)
-	}
-	if err := q.refuseAfterDamage(); err != nil && !o.Detached {
+	if err := q.refuseAfterDamage(); err != nil && !options.Detached {
 		return nil, reply, err
 	}
 	limit := uint64(maxConsumers)
-	if q.machine.InFlight(o.Consumer) > 0 { // it must join to settle its jobs, over HTTP with every request
+	if q.machine.InFlight(options.Consumer) > 0 { // it must join to settle its jobs, over HTTP with every request
 		limit *= 2
 	}
 	if n := uint64(len(q.consumers)); n >= limit {
 		return nil, reply, &protocol.Error{Code: protocol.Quota, Detail: "consumers of queue " + spec.Name,
 			Actual: n + 1, Limit: limit, Setting: "consumers"}
 	}
-	c := &consumerState{queue: q, next: spec.From.Value, worker: q.metered().JoinWorker(o.metered())}
-	c.Consumer = Consumer{queue: &q.queueHandle, locked: guarded.RefTo(st, c), options: o, turn: wait.Turn{Wake: o.Wake}}
-	if !o.Detached {
+	c := &consumerState{queue: q, next: spec.From.Value, worker: q.metered().JoinWorker(options.metered())}
+	c.Consumer = Consumer{queue: &q.queueHandle, locked: guarded.RefTo(st, c), options: options, turn: wait.Turn{Wake: options.Wake}}
+	if !options.Detached {
 		c.visibility = q.visibility()
 	}
 	q.consumers[c] = struct{}{}
-	q.numbers[o.Consumer]++
+	q.numbers[options.Consumer]++
 	p.topic.SubscriptionUsed(generation)
 	q.advanceAndExpire(p.rt.Now())
-	n := q.machine.InFlight(o.Consumer)
-	if !o.Detached {
-		n = q.machine.Resume(o.Consumer, st.now, &st.record)
+	n := q.machine.InFlight(options.Consumer)
+	if !options.Detached {
+		n = q.machine.Resume(options.Consumer, st.now, &st.record)
 	}
 	if _, _, err := st.appendSettled(q); err != nil {
 		q.forget(c)
@@ -130,9 +134,9 @@ func ExpectExtensions(h *Consumer, reply *protocol.QueueSubscribeReply) {
 // lock locks the state for a lease or a settlement, unless it fails or the queue was removed.
 func (h *Consumer) lock(of activity.Operation) (*consumerState, error) {
 	p := h.queue.part
-	st, err := p.openServedForChange()
+	st, err := p.openForConsumer(h.queue.generation, of)
 	if err != nil {
-		return nil, p.noteRefused(h.queue.generation, of, err)
+		return nil, err
 	}
 	c := h.locked.In(st)
 	if c.queue.removed {

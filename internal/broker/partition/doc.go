@@ -24,6 +24,12 @@
 //   - OpenForChange and OpenServedForChange also fail while appends do. They are for callers that change the state before
 //     they append its record.
 //
+// # Queues
+//
+// A request reaches a queue through openQueue (entrance.go), which waits for its backfill and its filter as far as the
+// request needs. The stages of a lease are in lease.go, and those of a settlement in settle.go. Consumers that share
+// their credit among partitions use the same stages, and pool.go adds what they report.
+//
 // # Terms
 //
 // A run is a set of frames published together. A lane is a priority. A ticket is the ID of a delayed batch. A

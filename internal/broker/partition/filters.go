@@ -137,13 +137,6 @@ func (q *queueState) startScanner() {
 // waitsForFilter reports whether the queue must not lease, because an unexamined message may replace a ready one.
 func (q *queueState) waitsForFilter() bool { return q.filter.CatchingUp() && q.filteredLatest.Load() }
 
-// findReplacements precedes a lease, so that with latest no job runs whose replacement was already acknowledged.
-func (h *queueHandle) findReplacements() {
-	if h.filteredLatest.Load() {
-		h.part.filters.FindMatches(filters.Numbered(h.generation))
-	}
-}
-
 // unexamined counts the stable messages that wait for the queue's filter.
 func (q *queueState) unexamined() uint64 {
 	if !q.filter.Active() {

@@ -15,24 +15,17 @@ import (
 type flowHost struct{ *Core }
 
 func (p flowHost) WithQueue(name string, read func(q *flows.Queue, alone bool)) error {
-	st, err := p.openServed()
+	q, err := p.openQueue(context.Background(), named(name), asItIs).lock(p.openServed) // for a job that is leased
 	if err != nil {
 		return err
 	}
-	defer st.Unlock()
-	q := st.queueNamed(name)
-	if q == nil {
-		return NoSubscription(p.topic.Name(), name)
-	}
-	read(&q.flows, len(st.queues) == 1)
+	defer q.state.Unlock()
+	read(&q.flows, len(q.state.queues) == 1)
 	return nil
 }
 
 func (p flowHost) ChangeQueue(ctx context.Context, name string, change func(*flows.Queue) error) (uint64, error) {
-	if err := p.filters.Await(ctx, name, protocol.NoStop); err != nil {
-		return 0, err
-	}
-	q, err := p.openForAction(ctx, protocol.OpMessageCancel, name)
+	q, err := p.openQueue(ctx, named(name), toChange(protocol.NoStop)).lockForAction(ctx, protocol.OpMessageCancel)
 	if err != nil {
 		return 0, err
 	}

@@ -42,7 +42,7 @@ func TestStepsReturnWithTheLogFlushed(t *testing.T) {
 			return p.served.AwaitCommit(ctx, p.served.Written().Index)
 		},
 		"cancel delayed": func(ctx context.Context, p *Core) error {
-			return p.cancelDelayed(ctx, "q", math.MaxUint64, new(Purged))
+			return p.cancelDelayed(ctx, p.openQueue(ctx, named("q"), asItIs), math.MaxUint64, new(Purged))
 		},
 		"mark dead":  markFirstDead,
 		"job status": statusOfCancelledJob(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run),
@@ -88,7 +88,7 @@ func openUnflushed(t *testing.T) *Core {
 // markFirstDead lets the first message of q die, and records that its dead letter is committed.
 func markFirstDead(ctx context.Context, p *Core) error {
 	st := p.lockState()
-	q := st.queueNamed("q")
+	q := st.findQueue(named("q"))
 	config := queue.ConfigOf(nil, true)
 	config.DeadExpired = true
 	q.machine.SetConfig(config)
@@ -108,7 +108,7 @@ func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Core) err
 		p.served.Open(p.log, appender.Standalone(p.log), &durable) // the log itself still flushes only on request
 		ticket, _, err := p.Schedule(delayed, false)
 		if err == nil {
-			_, err = p.cancelOnce(ctx, "q", 0, ticket, new(Purged))
+			_, err = p.cancelOnce(ctx, p.openQueue(ctx, named("q"), asItIs), 0, ticket, new(Purged))
 		}
 		if err == nil {
 			_, err = p.jobs.Status(ctx, &jobwire.Lookup{Name: "q", Offset: protocol.NoStop, Ticket: ticket})

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"context"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
@@ -33,21 +34,21 @@ func (p *Core) ExpireWaiting(sample *QueueSample) {
 	if err != nil {
 		return
 	}
-	sweeps := p.sweepQueue(sample.Generation)
-	st, err := p.openState()
+	opened := p.openQueue(context.Background(), numbered(sample.Generation), asItIs) // a later sample finds what it has not reached
+	swept := opened.sweep()
+	q, err := opened.lock(p.openState)
 	if err != nil {
 		return
 	}
-	q := st.queues[sample.Generation]
-	if q == nil || st.probe() != nil {
+	st := q.state
+	if st.probe() != nil {
 		st.Unlock()
 		return
 	}
 	check := expiryCheck{sample.Counts, p.topic.Settings().TTL, st.now + int64(longestExpiryPause)}
-	q.advanceAndExpire(st.now)
-	q.applySweep(sweeps[q], st.now)
-	if s := sweeps[q]; s != nil && s.next != 0 {
-		check.next = min(check.next, s.next)
+	q.applySweep(swept, st.now)
+	if swept != nil && swept.next != 0 {
+		check.next = min(check.next, swept.next)
 	}
 	if check.ttl > 0 {
 		left := check.ttl - env.Age(logread.AppendedAt(log, max(q.below, q.machine.Floor())), st.now)

@@ -28,7 +28,7 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 		"status": func(t *testing.T, p *Core) {
 			st := idleState(p)
 			st.queues[1] = st.newQueue(&protocol.SubscriptionRecord{Generation: 1})
-			q, err := jobHost{p}.LockQueue("")
+			q, err := jobHost{p}.OpenQueueAsItIs("").Lock()
 			require.NoError(t, err)
 			_, found := q.PositionOf(lastExpired)
 			delete(st.queues, 1)

@@ -1,12 +1,14 @@
 package partition
 
 import (
+	"context"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition/compaction"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Inspector exposes a partition's private state to the tests of package broker, which run whole brokers. Product
@@ -63,6 +65,11 @@ func (i Inspector) Rebuild() error {
 	st := i.p.lockState()
 	defer st.UnlockAll()
 	return st.rebuildState()
+}
+
+// ConsumeAtOnce is Core.Consume without the wait for a backfill.
+func (i Inspector) ConsumeAtOnce(generation uint32, spec *protocol.SubscriptionSpec, o ConsumerOptions) (*Consumer, protocol.QueueSubscribeReply, error) {
+	return i.p.openQueue(context.Background(), numbered(generation), asItIs).join(spec, o)
 }
 
 // HoldDeadLetters keeps dying messages from getting their letters until release is called.

@@ -18,7 +18,7 @@ func (q *queueState) checkInvariants() {
 	if q.removed || q.state.broken != nil {
 		return
 	}
-	invariants.Assert(q.state.queues[q.generation] == q, "a queue is in use after it was replaced")
+	invariants.Assert(q.state.has(q), "a queue is in use after it was replaced")
 	start, floor, end := q.machine.Start(), q.machine.Floor(), q.machine.End()
 	invariants.Assert(start <= floor && floor <= end, "the floor is outside the queue")
 	c := q.machine.Counts()
@@ -31,3 +31,5 @@ func (q *queueState) checkInvariants() {
 func (st *state) checkLocked() {
 	invariants.Assert(st.part.state.TryLock() == nil, "the state is used without its lock")
 }
+
+func (st *state) has(q *queueState) bool { return st.queues[q.generation] == q }

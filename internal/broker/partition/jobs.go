@@ -7,84 +7,19 @@ import (
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
-	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 )
 
 // jobHost implements jobs.Host.
 type jobHost struct{ *Core }
 
-// lockNamed locks the state with open, and returns a queue. After an error the lock is not held.
-func (p jobHost) lockNamed(name string, open func() (*state, error)) (jobQueue, error) {
-	st, err := open()
-	if err != nil {
-		return jobQueue{}, err
-	}
-	q := st.queueNamed(name)
-	if q == nil {
-		st.Unlock()
-		return jobQueue{}, NoSubscription(p.topic.Name(), name)
-	}
-	return jobQueue{q}, nil
+func (p jobHost) OpenQueue(ctx context.Context, name string) (jobs.OpenedQueue, error) {
+	opened := p.openQueue(ctx, named(name), toReport)
+	return openedJobs{opened}, opened.err
 }
 
-func (p jobHost) LockQueue(name string) (jobs.Queue, error) {
-	q, err := p.lockNamed(name, p.openStateForIDs)
-	if err != nil {
-		return jobs.Queue{}, err
-	}
-	return q.view(), nil
-}
-
-func (p jobHost) WithQueue(name string, use func(jobs.Queue)) error {
-	q, err := p.lockNamed(name, p.openState)
-	if err != nil {
-		return err
-	}
-	defer q.state.Unlock()
-	q.extend(p.log.Visible().Offset)
-	use(q.view())
-	return nil
-}
-
-func (p jobHost) WithExpiry(name string, offset uint64, use func(jobs.Queue, time.Duration) error) error {
-	expiry := sweep{from: offset, to: offset + 1, expiries: true}
-	expiry.run(p.log, p.rt.Now())
-	expiry.to = 0 // it says nothing about the offsets before the job
-	q, err := p.lockNamed(name, p.openStateForIDs)
-	if err != nil {
-		return err
-	}
-	appended, ready := uint64(0), false
-	defer func() {
-		q.state.unlock(q.queueState)
-		if appended > 0 { // expired messages have freed their keys
-			q.refresh(ready)
-		}
-	}()
-	now := q.state.now
-	if offset >= q.machine.Start() && q.state.probe() == nil { // without a worker, nothing else would notice that the job has expired
-		q.advanceAndExpire(now)
-		q.applySweep(&expiry, now)
-		if appended, ready, err = q.state.appendSettled(q.queueState); err != nil {
-			return err
-		}
-	}
-	left := jobs.Never
-	if len(expiry.found) > 0 {
-		left = 0
-	} else if expiry.next != 0 {
-		left = time.Duration(expiry.next - now)
-	}
-	return use(q.view(), left)
-}
-
-func (p jobHost) AwaitBackfill(ctx context.Context, name string) error {
-	if err := p.awaitBackfill(ctx, name); err != nil {
-		return err
-	}
-	p.filters.Refresh(filters.Named(name))
-	return nil
+func (p jobHost) OpenQueueAsItIs(name string) jobs.OpenedQueue {
+	return openedJobs{p.openQueue(context.Background(), named(name), asItIs)}
 }
 
 func (p jobHost) PositionOf(id string) (idtable.Position, bool) {
@@ -107,6 +42,63 @@ func (p jobHost) HasDeadSteps() bool { return p.flows.HasDeadSteps.Load() }
 
 func (p jobHost) LetterFate(ctx context.Context, topic string, d jobs.Death) (jobs.LetterFate, error) {
 	return p.topic.LetterFate(ctx, topic, d)
+}
+
+// openedJobs implements jobs.OpenedQueue.
+type openedJobs struct{ openedQueue }
+
+func (o openedJobs) Name() string { return o.id.name }
+
+func (o openedJobs) Lock() (jobs.Queue, error) {
+	q, err := o.lock(o.part.openStateForIDs)
+	if err != nil {
+		return jobs.Queue{}, err
+	}
+	return jobQueue{q}.view(), nil
+}
+
+func (o openedJobs) With(use func(jobs.Queue)) error {
+	q, err := o.lock(o.part.openState)
+	if err != nil {
+		return err
+	}
+	defer q.state.Unlock()
+	q.extend(o.part.log.Visible().Offset)
+	use(jobQueue{q}.view())
+	return nil
+}
+
+func (o openedJobs) WithExpiry(offset uint64, use func(jobs.Queue, time.Duration) error) error {
+	p := o.part
+	expiry := sweep{from: offset, to: offset + 1, expiries: true}
+	expiry.run(p.log, p.rt.Now())
+	expiry.to = 0 // it says nothing about the offsets before the job
+	q, err := o.lock(p.openStateForIDs)
+	if err != nil {
+		return err
+	}
+	expiry.queue = &q.queueHandle
+	appended, ready := uint64(0), false
+	defer func() {
+		q.state.unlock(q)
+		if appended > 0 { // expired messages have freed their keys
+			q.refresh(ready)
+		}
+	}()
+	now := q.state.now
+	if offset >= q.machine.Start() && q.state.probe() == nil { // without a worker, nothing else would notice that the job has expired
+		q.applySweep(&expiry, now)
+		if appended, ready, err = q.state.appendSettled(q); err != nil {
+			return err
+		}
+	}
+	left := jobs.Never
+	if len(expiry.found) > 0 {
+		left = 0
+	} else if expiry.next != 0 {
+		left = time.Duration(expiry.next - now)
+	}
+	return use(jobQueue{q}.view(), left)
 }
 
 // jobQueue implements jobs.Locked.

@@ -56,7 +56,7 @@ func (p letterHost) Dying(generation uint32, limit int) (letters.Batch, error) {
 		return letters.Batch{}, err
 	}
 	defer st.Unlock()
-	q := st.queues[generation]
+	q := p.openQueue(context.Background(), numbered(generation), asItIs).in(st)
 	if q == nil {
 		return letters.Batch{}, nil
 	}
@@ -73,7 +73,7 @@ func (p letterHost) RecordDeadSteps(generation uint32, offsets []uint64) error {
 	if err != nil {
 		return err
 	}
-	q := st.queues[generation]
+	q := p.openQueue(context.Background(), numbered(generation), asItIs).in(st)
 	if q == nil {
 		st.Unlock()
 		return nil
@@ -89,7 +89,7 @@ func (p letterHost) MarkDead(ctx context.Context, generation uint32, dying []que
 	if err != nil {
 		return err
 	}
-	q := st.queues[generation]
+	q := p.openQueue(ctx, numbered(generation), asItIs).in(st)
 	if q == nil {
 		st.Unlock()
 		p.rt.Counts.Dead.Add(uint64(len(dying)))
@@ -125,7 +125,7 @@ func (p letterHost) Compacted(offset uint64) bool {
 func (p letterHost) Settled(offset uint64) bool {
 	st := p.lockState()
 	defer st.Unlock()
-	q := st.queueNamed(queuesettings.DeadLetterQueue)
+	q := p.openQueue(context.Background(), named(queuesettings.DeadLetterQueue), asItIs).in(st)
 	return q != nil && (offset < q.machine.Floor() || q.machine.State(offset) == protocol.StateSettled)
 }
 

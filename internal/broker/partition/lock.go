@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/base/invariants"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -90,6 +91,12 @@ func (p *Core) openServedForChange() (*state, error) {
 		return nil, err
 	}
 	return p.openStateForChange()
+}
+
+// openForConsumer is openServedForChange that records a refusal for the diagnosis of a queue.
+func (p *Core) openForConsumer(generation uint32, of activity.Operation) (*state, error) {
+	st, err := p.openServedForChange()
+	return st, p.noteRefused(generation, of, err)
 }
 
 // openStateForIDs is openState for callers that look IDs up. When it returns, the table has no expired ID.

@@ -21,9 +21,6 @@ import (
 // changes leased messages. The records are those that a queue writes by itself, with the user in their reason.
 func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection, user string) (report jobwire.Report, err error) {
 	log, err := p.served.Ready()
-	if err == nil {
-		err = p.awaitBackfill(ctx, m.Name)
-	}
 	if err != nil {
 		return report, err
 	}
@@ -33,25 +30,27 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 	if err := p.tracker.CheckNotHeld(m.Offsets); err != nil {
 		return report, err
 	}
+	var end uint64
 	if len(m.Offsets) > 0 {
-		last := min(slices.Max(m.Offsets), log.Written().Offset)
-		if err := p.filters.Await(ctx, m.Name, last+1); err != nil {
-			return report, err
-		}
+		end = min(slices.Max(m.Offsets), log.Written().Offset) + 1
+	}
+	opened := p.openQueue(ctx, named(m.Name), toChange(end))
+	if opened.err != nil {
+		return report, opened.err
 	}
 	if op == protocol.OpMessageDead {
-		if err := p.jobs.RecallErrors(ctx, m); err != nil {
+		if err := p.jobs.RecallErrors(ctx, openedJobs{opened}, m.Offsets); err != nil {
 			return report, err
 		}
 	}
 	var redriven jobs.Originals
 	if op == protocol.OpMessageCancel {
-		redriven = p.jobs.FindOriginals(ctx, m)
+		redriven = p.jobs.FindOriginals(ctx, openedJobs{opened}, m.Offsets)
 		if err := ctx.Err(); err != nil { // a retry would find the jobs cancelled, and not mark their IDs
 			return report, err
 		}
 	}
-	q, err := p.openForAction(ctx, op, m.Name)
+	q, err := opened.lockForAction(ctx, op)
 	if err != nil {
 		return report, err
 	}
@@ -117,22 +116,19 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 	return report, p.served.WaitDurable(ctx, index)
 }
 
-// openForAction takes the state's lock and brings a queue up to date. A job that an operator ends has then replaced the older
-// ones of its key. Reading the keys of a long backlog releases the lock between its steps.
-func (p *Core) openForAction(ctx context.Context, op protocol.Opcode, name string) (*queueState, error) {
+// lockForAction is lockBound that also applies the TTL and the setting latest. A job that an operator ends has then replaced
+// the older ones of its key. Reading the keys of a long backlog releases the lock between its steps.
+func (o openedQueue) lockForAction(ctx context.Context, op protocol.Opcode) (*queueState, error) {
 	for {
-		st, err := p.openStateForChange()
+		q, err := o.lockBound(ctx)
 		if err != nil {
 			return nil, err
 		}
-		q, err := st.boundQueue(ctx, name)
-		if err == nil && op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter {
-			err = &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %q of %s keeps no dead letters", name, p.topic.Name()),
-				Hint: "purge the messages to discard them"}
-		}
-		if err != nil {
+		st := q.state
+		if op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter {
 			st.Unlock()
-			return nil, err
+			return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %q of %s keeps no dead letters", o.id.name, o.part.topic.Name()),
+				Hint: "purge the messages to discard them"}
 		}
 		q.advanceAndExpire(st.now)
 		st.collect()

@@ -26,11 +26,12 @@ type Purged struct {
 // of ctx. With delayed it first cancels the delayed messages. After an error, done covers the steps that were appended.
 func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purged, err error) {
 	log, err := p.served.Ready()
-	if err == nil {
-		err = p.awaitBackfill(ctx, name)
-	}
 	if err != nil {
 		return done, err
+	}
+	opened := p.openQueue(ctx, named(name), toChange(0)) // now, so that a long backfill refuses it before it cancels anything
+	if opened.err != nil {
+		return done, opened.err
 	}
 	if p.served.Replicated() && p.served.Barrier(ctx) != nil { // a former leader would find nothing to purge, and a new one too little
 		return done, seam.ErrNotLeader
@@ -40,15 +41,16 @@ func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purge
 		return done, err
 	}
 	if delayed {
-		if err := p.cancelDelayed(ctx, name, min(log.Written().Index, limit.Index), &done); err != nil {
+		if err := p.cancelDelayed(ctx, opened, min(log.Written().Index, limit.Index), &done); err != nil {
 			return done, err
 		}
 	}
 	end := min(p.tracker.Stable().Offset, limit.Offset)
-	err = p.filters.Await(ctx, name, end)
+	opened = p.openQueue(ctx, named(name), toChange(end))
+	err = opened.err
 	for more := true; more && err == nil; {
 		if err = ctx.Err(); err == nil {
-			more, err = p.purgeOnce(ctx, name, end, &done)
+			more, err = p.purgeOnce(ctx, opened, end, &done)
 		}
 	}
 	if done.Index != 0 { // the caller waits for the commit, whatever the topic's durability
@@ -58,16 +60,12 @@ func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purge
 }
 
 // purgeOnce appends one step of a purge, and reports whether messages below end are left.
-func (p *Core) purgeOnce(ctx context.Context, name string, end uint64, done *Purged) (more bool, err error) {
-	st, err := p.openStateForChange()
+func (p *Core) purgeOnce(ctx context.Context, opened openedQueue, end uint64, done *Purged) (more bool, err error) {
+	q, err := opened.lockBound(ctx)
 	if err != nil {
 		return false, err
 	}
-	q, err := st.boundQueue(ctx, name)
-	if err != nil {
-		st.Unlock()
-		return false, err
-	}
+	st := q.state
 	q.extend(end)
 	n := q.machine.Purge(min(end, q.machine.Floor()+purgeStep), st.now, &st.record)
 	more = q.machine.Floor() < end
@@ -82,21 +80,11 @@ func (p *Core) purgeOnce(ctx context.Context, name string, end uint64, done *Pur
 	return more, nil
 }
 
-// queueNamed returns nil if there is no such subscription.
-func (st *state) queueNamed(name string) *queueState {
-	for _, q := range st.queues {
-		if q.spec.Name == name {
-			return q
-		}
-	}
-	return nil
-}
-
 // cancelDelayed cancels the delayed batches up to the ticket last. Those that fire meanwhile are visible when it returns.
-func (p *Core) cancelDelayed(ctx context.Context, name string, last uint64, done *Purged) (err error) {
+func (p *Core) cancelDelayed(ctx context.Context, opened openedQueue, last uint64, done *Purged) (err error) {
 	for after := uint64(0); after < last && err == nil; {
 		if err = ctx.Err(); err == nil {
-			after, err = p.cancelOnce(ctx, name, after, last, done)
+			after, err = p.cancelOnce(ctx, opened, after, last, done)
 		}
 	}
 	if err != nil {
@@ -107,17 +95,15 @@ func (p *Core) cancelDelayed(ctx context.Context, name string, last uint64, done
 }
 
 // cancelOnce cancels some of the tickets in (after, last], and returns the last one that it has dealt with.
-func (p *Core) cancelOnce(ctx context.Context, name string, after, last uint64, done *Purged) (uint64, error) {
+func (p *Core) cancelOnce(ctx context.Context, opened openedQueue, after, last uint64, done *Purged) (uint64, error) {
 	p.timer.Pause() // a ticket that is firing cannot be cancelled
 	defer p.timer.Resume()
-	st, err := p.openStateForChange()
+	q, err := opened.lockBound(ctx)
 	if err != nil {
 		return 0, err
 	}
+	st := q.state
 	defer st.Unlock()
-	if _, err := st.boundQueue(ctx, name); err != nil {
-		return 0, err
-	}
 	tickets := slices.DeleteFunc(st.delays.List(after, 0, cancelStep, nil), func(t schedule.Ticket) bool { return t.Index > last })
 	if len(tickets) == 0 {
 		return last, nil

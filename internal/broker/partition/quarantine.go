@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"context"
 	"regexp"
 	"slices"
 
@@ -57,16 +58,13 @@ func (h *Consumer) checkSuspects(quarantine *queue.Isolation) (done func()) {
 }
 
 // CountSuspects returns the suspects that a worker holds or has claimed; none if the partition is not served here.
-func (p *Core) CountSuspects(generation uint32, holder string, consumer uint64) (held queue.Suspects) {
-	st, err := p.openServed()
+func (p *Core) CountSuspects(generation uint32, holder string, consumer uint64) queue.Suspects {
+	q, err := p.openQueue(context.Background(), numbered(generation), asItIs).lock(p.openServed)
 	if err != nil {
-		return held
+		return queue.Suspects{}
 	}
-	defer st.Unlock()
-	if q := st.queues[generation]; q != nil {
-		return q.suspectsOf(holder, consumer)
-	}
-	return held
+	defer q.state.Unlock()
+	return q.suspectsOf(holder, consumer)
 }
 
 // suspectsOf is CountSuspects under the state's lock.

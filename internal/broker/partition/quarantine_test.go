@@ -28,7 +28,7 @@ func TestConsumersShareTheirSuspectsOnlyIfTheyAreOneProcess(t *testing.T) {
 			claim := func(o ConsumerOptions) (held queue.Suspects, done func()) {
 				number++
 				o.Consumer, o.Wake = number, func() {}
-				consumer, _, err := p.Consume(1, &protocol.SubscriptionSpec{Name: "q"}, o)
+				consumer, _, err := p.Consume(t.Context(), 1, &protocol.SubscriptionSpec{Name: "q"}, o)
 				require.NoError(t, err)
 				isolation := queue.Isolation{Wanted: suspect}
 				done = consumer.checkSuspects(&isolation)

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"context"
 	"math"
 
 	"github.com/millrace-mq/millrace/broker/queue"
@@ -110,7 +111,7 @@ func (p *Core) GrantTokens(r seam.TokenRequest) (seam.TokenGrant, error) {
 		return seam.TokenGrant{}, err
 	}
 	defer st.Unlock()
-	q := st.queues[r.Generation]
+	q := p.openQueue(context.Background(), numbered(r.Generation), asItIs).in(st)
 	if q == nil || q.limiter.PerDay == 0 { // a change of the queue has reached only one of the two partitions
 		return seam.TokenGrant{Wait: rate.BucketRetry}, nil
 	}

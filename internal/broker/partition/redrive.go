@@ -97,7 +97,7 @@ func (h *queueHandle) applyRedriveSearch(s *redrives.Search) error {
 		return err
 	}
 	q := h.locked.In(st)
-	if st.queues[q.generation] != q { // it was removed
+	if q.removed {
 		st.Unlock()
 		return nil
 	}

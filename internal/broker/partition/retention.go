@@ -70,7 +70,6 @@ func (p retentionHost) Expire(ctx context.Context, end uint64, retire bool) (adv
 		}
 		floor := q.machine.Floor()
 		floors[q] = floor
-		q.advanceAndExpire(now)
 		q.applySweep(sweeps[q], now)
 		for at, stop := floor, min(end, floor+retention.ExpireStep); retire && at < stop; {
 			if at = q.machine.Retire(at, stop, now, &st.record); at < stop {

@@ -280,7 +280,7 @@ func (r *running) join(generation uint32, o ConsumerOptions) *testWorker {
 	w := &testWorker{r: r}
 	o.Consumer, o.Wake = cmp.Or(o.Consumer, 1), func() { w.woken.Add(1) }
 	var err error
-	w.Consumer, w.reply, err = r.p.Consume(generation, &protocol.SubscriptionSpec{}, o)
+	w.Consumer, w.reply, err = r.p.Consume(context.Background(), generation, &protocol.SubscriptionSpec{}, o)
 	require.NoError(r, err)
 	return w
 }

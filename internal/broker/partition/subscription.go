@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/base/guarded"
-	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -22,22 +21,7 @@ func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error)
 		r = new(*r)
 		r.Start = p.log.Written().Offset
 	}
-	index, err := st.appendControl(protocol.ControlSubscr, r.AppendTo(nil))
-	var over *queueState
-	if err == nil {
-		isNew := st.queues[r.Generation] == nil
-		over = st.applySubscription(r, index)
-		if q := st.queues[r.Generation]; q != nil && isNew {
-			q.extend(p.log.Visible().Offset) // first, so that older messages do not count as published
-			q.meter.Restart(q.counts(), st.now)
-		}
-		st.findTwins()
-	}
-	changed := st.queues[r.Generation]
-	if changed != nil && err == nil {
-		changed.extend(p.log.Visible().Offset) // its filter may have been removed
-		changed.startScanner()
-	}
+	index, changed, over, err := st.appendSubscription(r)
 	st.UnlockAll()
 	if r.Action == protocol.SubscriptionCreated {
 		p.compaction.QueueCreated()
@@ -50,6 +34,29 @@ func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error)
 		changed.refresh(changed.hasReady())
 	}
 	return index, err
+}
+
+// appendSubscription appends and applies a record. It returns the queue as changed if that exists afterwards, and as over if
+// it was removed.
+func (st *state) appendSubscription(r *protocol.SubscriptionRecord) (index uint64, changed, over *queueState, err error) {
+	log := st.part.log
+	index, err = st.appendControl(protocol.ControlSubscr, r.AppendTo(nil))
+	if err != nil {
+		return index, st.queues[r.Generation], nil, err
+	}
+	isNew := st.queues[r.Generation] == nil
+	over = st.applySubscription(r, index)
+	changed = st.queues[r.Generation]
+	if changed != nil && isNew {
+		changed.extend(log.Visible().Offset) // first, so that older messages do not count as published
+		changed.meter.Restart(changed.counts(), st.now)
+	}
+	st.findTwins()
+	if changed != nil {
+		changed.extend(log.Visible().Offset) // its filter may have been removed
+		changed.startScanner()
+	}
+	return index, changed, over, nil
 }
 
 // applySubscription applies the record at index, live or during replay. over is a removed queue whose consumers must
@@ -123,23 +130,17 @@ func (p *Core) QueueInfo(generation uint32, seen map[uint64]int) (info protocol.
 	if p.served.Unavailable() != nil {
 		return info, false
 	}
-	p.filters.Refresh(filters.Numbered(generation))
-	sweeps := p.sweepQueue(generation)
-	st, err := p.openState()
+	opened := p.openQueue(context.Background(), numbered(generation), toCount)
+	swept := opened.sweep()
+	q, err := opened.lock(p.openState)
 	if err != nil {
 		return info, false
 	}
-	q := st.queues[generation]
-	if q == nil {
-		st.Unlock()
-		return info, false
-	}
+	st := q.state
 	end, ready := max(p.tracker.Stable().Offset, p.served.Start()), false
 	q.extend(end)
 	if err = st.probe(); err == nil { // otherwise expiries are recorded later
-		now := p.rt.Now()
-		q.advanceAndExpire(now)
-		q.applySweep(sweeps[q], now)
+		q.applySweep(swept, p.rt.Now())
 		_, ready, err = st.appendSettled(q)
 	}
 	info = protocol.SubscriptionPartition{Partition: p.number, Consumers: q.countConsumers(seen), Start: q.machine.Start(),
@@ -153,40 +154,29 @@ func (p *Core) QueueInfo(generation uint32, seen map[uint64]int) (info protocol.
 
 // Peek lists a subscription's unsettled messages.
 func (p *Core) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error) {
-	err = p.served.Unavailable()
-	if err == nil {
-		err = p.awaitBackfill(context.Background(), m.Name)
+	if err := p.served.Unavailable(); err != nil {
+		return reply, err
 	}
+	opened := p.openQueue(context.Background(), named(m.Name), toReport)
+	swept := opened.sweep()
+	q, err := opened.lock(p.openState)
 	if err != nil {
 		return reply, err
 	}
-	p.filters.Refresh(filters.Named(m.Name))
-	sweeps := p.sweepQueues(func(q *queueState) bool { return q.spec.Name == m.Name })
-	st, err := p.openState()
-	if err != nil {
-		return reply, err
-	}
+	st := q.state
 	defer st.UnlockAll()
-	for _, q := range st.queues {
-		if q.spec.Name != m.Name {
-			continue
+	if st.probe() == nil { // otherwise expiries are recorded later
+		q.applySweep(swept, p.rt.Now())
+		if _, _, err := st.appendSettled(q); err != nil {
+			return reply, err
 		}
-		now := p.rt.Now()
-		if st.probe() == nil {
-			q.advanceAndExpire(now)
-			q.applySweep(sweeps[q], now)
-			if _, _, err := st.appendSettled(q); err != nil {
-				return reply, err
-			}
-		}
-		limit := int(m.Limit)
-		if limit == 0 || limit > protocol.MaxPeekItems {
-			limit = protocol.MaxPeekItems
-		}
-		reply.Items, reply.Next = q.machine.Peek(m.State, m.From, limit, nil)
-		return reply, nil
 	}
-	return reply, NoSubscription(p.topic.Name(), m.Name)
+	limit := int(m.Limit)
+	if limit == 0 || limit > protocol.MaxPeekItems {
+		limit = protocol.MaxPeekItems
+	}
+	reply.Items, reply.Next = q.machine.Peek(m.State, m.From, limit, nil)
+	return reply, nil
 }
 
 // Subscriptions returns a creation record for each queue, the generations known to have been removed, and the

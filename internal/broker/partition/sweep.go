@@ -16,9 +16,10 @@ const sweepKeySteps = 8
 // sweep is a search for expired and compacted messages at the head of a queue, so that its counts are current.
 // It reads the log without the state's lock, because publishers of marked frames need that lock.
 type sweep struct {
-	from, to   uint64 // offsets to search; afterwards, to is how far the search got
-	expiries   bool   // false: look for compaction gaps only
-	sweepEpoch uint64 // state.sweepEpoch when it began
+	queue      *queueHandle // its name may belong to another queue by the time that the result is applied
+	from, to   uint64       // offsets to search; afterwards, to is how far the search got
+	expiries   bool         // false: look for compaction gaps only
+	sweepEpoch uint64       // state.sweepEpoch when it began
 	found      []expiredRange
 	next       int64 // the earliest expiry still to come; 0 = none was seen
 }
@@ -49,12 +50,12 @@ func (p *Core) sweepQueues(match func(*queueState) bool) map[*queueState]*sweep 
 	return sweeps
 }
 
-// sweepQueue is sweepQueues for one generation, at a cost that does not grow with the number of queues.
-func (p *Core) sweepQueue(generation uint32) map[*queueState]*sweep {
+// sweep is sweepQueues for one queue, at a cost that does not grow with their number. It returns nil if none is needed.
+func (o openedQueue) sweep() *sweep {
+	p := o.part
 	var s sweep
 	st := p.lockState()
-	q := st.queues[generation]
-	if q != nil {
+	if q := o.in(st); q != nil {
 		s = q.neededSweep()
 	}
 	st.Unlock()
@@ -62,8 +63,8 @@ func (p *Core) sweepQueue(generation uint32) map[*queueState]*sweep {
 		return nil
 	}
 	s.run(p.log, p.rt.Now())
-	q.prepareSweep(&s)
-	return map[*queueState]*sweep{q: &s}
+	s.queue.prepareSweep(&s)
+	return &s
 }
 
 // neededSweep returns the sweep that the queue needs, whose range may be empty.
@@ -71,7 +72,7 @@ func (q *queueState) neededSweep() sweep {
 	if q.backfill != nil {
 		return sweep{}
 	}
-	s := sweep{from: q.machine.Floor(), to: q.part.tracker.Stable().Offset, expiries: q.state.expires && !q.part.log.ClockAhead()}
+	s := sweep{queue: &q.queueHandle, from: q.machine.Floor(), to: q.part.tracker.Stable().Offset, expiries: q.state.expires && !q.part.log.ClockAhead()}
 	s.to = min(s.to, q.filter.Limit())
 	s.sweepEpoch = q.state.sweepEpoch
 	if !s.expiries {
@@ -99,9 +100,10 @@ func (s *sweep) run(log *storage.Log, now int64) {
 	s.to = min(offset, s.to)
 }
 
-// applySweep records the result of a sweep, which may be nil, after advanceAndExpire.
+// applySweep is advanceAndExpire that also records the result of a sweep, which may be nil.
 func (q *queueState) applySweep(s *sweep, now int64) {
-	if s == nil {
+	q.advanceAndExpire(now)
+	if s == nil || s.queue != &q.queueHandle {
 		return
 	}
 	// A job replaces older ones even if it expires. A later sweep continues if there are too many keys to read now.

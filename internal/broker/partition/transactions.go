@@ -39,64 +39,61 @@ func (st *state) ExtendQueues() {
 
 func (st *state) AppendAcking(in *txn.Input, r *txn.Record) (transactions.AckedQueue, error) {
 	p := st.part
-	for _, q := range st.queues {
-		if q.spec.Name != in.Name {
-			continue
-		}
-		var acks protocol.SettleRecord
-		if err := q.machine.PlanAcks(in.Consumer, in.Acks, st.now, &acks); err != nil {
-			p.rt.Counts.SettleRefusals.Add(1)
-			return nil, err
-		}
-		if in.Name == queuesettings.DeadLetterQueue {
-			reason := txn.RedriveReason(in.Acks, r.Shares)
-			for i := range acks.Items {
-				acks.Items[i].Reason = reason
-			}
-		}
-		if r.Flow != nil {
-			if err := st.beginFlow(q, r, &acks.Items[0]); err != nil {
-				return nil, err
-			}
-		}
-		r.Opcode, r.Input = protocol.ControlSettle, acks.AppendTo(nil)
-		index, err := p.transactions.AppendDecision(st, appender.Request, r)
-		if err != nil {
-			return nil, err
-		}
-		if r.Flow != nil {
-			_ = st.applyFlow(r) // beginFlow has decoded the same bytes
-		}
-		st.mentionOutcomes(q, acks.Items)
-		st.mentions.Store(index, index)
-		leased := q.machine.LeasedAt(in.Acks[0].Lease)
-		if st.meters != nil && p.rt.Counts.Settles.Load()%env.TimedOneOf == 0 {
-			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))
-		}
-		q.metered().MeasureTransaction(in, acks.Items, st.now)
-		q.machine.ApplySettle(&acks, st.now)
-		st.twins.postpone(q, acks.Items)
-		if q.numbers[in.Consumer] == 0 { // only its leases made it a consumer
-			p.topic.SubscriptionUsed(q.generation)
-		}
-		st.outcomes.Add(acks.Items)
-		p.rt.Counts.Settles.Add(uint64(len(in.Acks)))
-		return ackedQueue{q}, nil
+	q := st.findQueue(named(in.Name)) // the jobs are leased, so the queue has reached them
+	if q == nil {
+		return nil, NoSubscription(p.topic.Name(), in.Name)
 	}
-	return nil, NoSubscription(p.topic.Name(), in.Name)
+	var acks protocol.SettleRecord
+	if err := q.machine.PlanAcks(in.Consumer, in.Acks, st.now, &acks); err != nil {
+		p.rt.Counts.SettleRefusals.Add(1)
+		return nil, err
+	}
+	if in.Name == queuesettings.DeadLetterQueue {
+		reason := txn.RedriveReason(in.Acks, r.Shares)
+		for i := range acks.Items {
+			acks.Items[i].Reason = reason
+		}
+	}
+	if r.Flow != nil {
+		if err := st.beginFlow(q, r, &acks.Items[0]); err != nil {
+			return nil, err
+		}
+	}
+	r.Opcode, r.Input = protocol.ControlSettle, acks.AppendTo(nil)
+	index, err := p.transactions.AppendDecision(st, appender.Request, r)
+	if err != nil {
+		return nil, err
+	}
+	if r.Flow != nil {
+		_ = st.applyFlow(r) // beginFlow has decoded the same bytes
+	}
+	st.mentionOutcomes(q, acks.Items)
+	st.mentions.Store(index, index)
+	leased := q.machine.LeasedAt(in.Acks[0].Lease)
+	if st.meters != nil && p.rt.Counts.Settles.Load()%env.TimedOneOf == 0 {
+		st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))
+	}
+	q.metered().MeasureTransaction(in, acks.Items, st.now)
+	q.machine.ApplySettle(&acks, st.now)
+	st.twins.postpone(q, acks.Items)
+	if q.numbers[in.Consumer] == 0 { // only its leases made it a consumer
+		p.topic.SubscriptionUsed(q.generation)
+	}
+	st.outcomes.Add(acks.Items)
+	p.rt.Counts.Settles.Add(uint64(len(in.Acks)))
+	return ackedQueue{q}, nil
 }
 
 func (st *state) NoteRefusedAcks(m *txn.Request, err error) error {
 	if err == nil || len(m.Input.Acks) == 0 {
 		return err
 	}
-	for _, q := range st.queues {
-		if q.spec.Name == m.Input.Name {
-			q.metered().SeeRefusedWorker(m.Input.Consumer)
-			return st.part.noteRefused(q.generation, activity.OfSettlement, err, txn.TargetTopics(m.Shares)...)
-		}
+	q := st.findQueue(named(m.Input.Name))
+	if q == nil {
+		return err
 	}
-	return err
+	q.metered().SeeRefusedWorker(m.Input.Consumer)
+	return st.part.noteRefused(q.generation, activity.OfSettlement, err, txn.TargetTopics(m.Shares)...)
 }
 
 // ackedQueue is a transactions.AckedQueue.

@@ -28,7 +28,7 @@ type twins struct {
 
 // findTwins is called when queues were added, removed, backfilled or rebuilt.
 func (st *state) findTwins() {
-	letters, sqs := st.queueNamed(queuesettings.DeadLetterQueue), st.queueNamed(jobwire.SQSSubscription)
+	letters, sqs := st.findQueue(named(queuesettings.DeadLetterQueue)), st.findQueue(named(jobwire.SQSSubscription))
 	st.twins = twins{}
 	if letters != nil && sqs != nil && letters.backfill == nil && sqs.backfill == nil {
 		st.twins = twins{letters: letters, sqs: sqs, staleTo: math.MaxUint64}

@@ -23,7 +23,7 @@ func (j *jobSearch) readFate() (fate batches.Fate, known bool, err error) {
 	if j.State == protocol.StateAcked || !j.finder.host.HasDeadSteps() {
 		return fate, false, nil
 	}
-	q, err := j.lockQueue()
+	q, err := j.queue.Lock()
 	if err != nil {
 		return fate, false, err
 	}
@@ -108,7 +108,7 @@ func (f *follower) followPart(ctx context.Context, part *jobSearch, forCallback 
 // PassedBatches returns the parents of the batches between a job and the end of its flow that a redrive could resume. It
 // returns none unless that end is cancelled, or lies in another partition.
 func (x *Finder) PassedBatches(ctx context.Context, queue string, job uint64) (parents []uint64, err error) {
-	j := x.search(queue)
+	j := x.search(x.host.OpenQueueAsItIs(queue)) // the cancellation that asks has waited
 	j.Offset = job
 	isCallback, err := j.readCallback()
 	if isCallback {

@@ -26,15 +26,10 @@ const Never = time.Duration(math.MaxInt64)
 
 // Host is the partition in which jobs are looked up. None of its methods may be called while a Queue is locked.
 type Host interface {
-	// LockQueue takes the partition's lock, unless it fails. Expired IDs are forgotten first.
-	LockQueue(name string) (Queue, error)
-	// WithQueue locks a queue for a call of use, and first gives it the visible messages.
-	WithQueue(name string, use func(Queue)) error
-	// WithExpiry locks a queue for a call of use, and first ends the job at offset if it has expired. left is the time until
-	// the job's own expiry, or Never.
-	WithExpiry(name string, offset uint64, use func(q Queue, left time.Duration) error) error
-	// AwaitBackfill waits until a new queue has its messages, and lets its filter examine the newest.
-	AwaitBackfill(ctx context.Context, name string) error
+	// OpenQueue waits until a new queue has its messages, and lets its filter examine the newest.
+	OpenQueue(ctx context.Context, name string) (OpenedQueue, error)
+	// OpenQueueAsItIs does not wait. The jobs that the queue has not reached appear to be ready.
+	OpenQueueAsItIs(name string) OpenedQueue
 	// PositionOf looks up a message ID.
 	PositionOf(id string) (at idtable.Position, found bool)
 
@@ -47,6 +42,18 @@ type Host interface {
 	HasDeadSteps() bool
 	// LetterFate calls FindLetterFate where a topic may have the letter.
 	LetterFate(ctx context.Context, topic string, d Death) (LetterFate, error)
+}
+
+// OpenedQueue is the only way to a Queue. Its methods fail with protocol.UnknownSubscription if there is none.
+type OpenedQueue interface {
+	Name() string
+	// Lock takes the partition's lock, unless it fails. Expired IDs are forgotten first.
+	Lock() (Queue, error)
+	// With locks the queue for a call of use, and first gives it the visible messages.
+	With(use func(Queue)) error
+	// WithExpiry locks the queue for a call of use, and first ends the job at offset if it has expired. left is the time until
+	// the job's own expiry, or Never.
+	WithExpiry(offset uint64, use func(q Queue, left time.Duration) error) error
 }
 
 // Queue is a queue whose partition is locked. It must not be used after Unlock.
@@ -92,7 +99,7 @@ func NewFinder(log *served.Log, t *tracker.Tracker, delayed *delays.Service, hos
 }
 
 // search begins the lookup of a job of a queue.
-func (x *Finder) search(queue string) jobSearch {
+func (x *Finder) search(queue OpenedQueue) jobSearch {
 	return jobSearch{finder: x, log: x.log, queue: queue}
 }
 
@@ -100,20 +107,21 @@ func (x *Finder) unknown(format string, args ...any) error {
 	return &protocol.Error{Code: protocol.UnknownJob, Detail: fmt.Sprintf("%s/%d ", x.log.Topic.Name(), x.log.Number) + fmt.Sprintf(format, args...)}
 }
 
-// readyForLookups waits until a queue has its messages, and the partition knows all that is committed.
-func (x *Finder) readyForLookups(ctx context.Context, queue string) error {
+// openForLookups waits until a queue has its messages, and the partition knows all that is committed.
+func (x *Finder) openForLookups(ctx context.Context, name string) (OpenedQueue, error) {
 	if _, err := x.log.Ready(); err != nil {
-		return err
+		return nil, err
 	}
-	if err := x.host.AwaitBackfill(ctx, queue); err != nil {
-		return err
+	queue, err := x.host.OpenQueue(ctx, name)
+	if err != nil {
+		return nil, err
 	}
 	if x.log.Replicated() {
 		if _, err := x.log.ReadBarrier(ctx); err != nil { // a former leader would report a state that is out of date
-			return seam.ErrNotLeader
+			return nil, seam.ErrNotLeader
 		}
 	}
-	return nil
+	return queue, nil
 }
 
 // awaitDecision waits until the record at an index, which ended a job, may be reported. 0 is no record.

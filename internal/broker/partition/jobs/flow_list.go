@@ -23,14 +23,15 @@ const (
 // exists, so it groups the unfinished steps by their origins. A step that continues meanwhile may count twice.
 //
 // Bounds: it reads the queue's backlog and the delayed messages, without the lock. Errors: those of LookUp.
-func (x *Finder) ListFlows(ctx context.Context, queue string, after flow.Cursor, limit int) (flow.Page, error) {
-	if err := x.readyForLookups(ctx, queue); err != nil {
+func (x *Finder) ListFlows(ctx context.Context, name string, after flow.Cursor, limit int) (flow.Page, error) {
+	queue, err := x.openForLookups(ctx, name)
+	if err != nil {
 		return flow.Page{}, err
 	}
 	l := flowLister{search: x.search(queue), records: logread.Cursor{Reader: x.log.Storage.FrameReader()},
 		after: after, limit: min(max(limit, 1), flow.MaxPage)}
 	defer l.records.Reader.Close()
-	q, err := l.search.lockQueue()
+	q, err := l.search.queue.Lock()
 	if err != nil {
 		return flow.Page{}, err
 	}
@@ -72,7 +73,7 @@ func (l *flowLister) add(steps flow.Open, headers protocol.Headers) {
 func (l *flowLister) addBatches(ctx context.Context, parents []uint64) error {
 	slices.Sort(parents)
 	for _, parent := range parents {
-		q, err := l.search.lockQueue()
+		q, err := l.search.queue.Lock()
 		if err != nil {
 			return err
 		}
@@ -109,7 +110,7 @@ func (l *flowLister) addJobs(ctx context.Context) error {
 	x := l.search.finder
 	var jobs []protocol.PeekItem
 	for from := uint64(0); from != protocol.NoStop && ctx.Err() == nil; {
-		q, err := l.search.lockQueue()
+		q, err := l.search.queue.Lock()
 		if err != nil {
 			return err
 		}

@@ -145,7 +145,7 @@ func IsOutage(err error) bool {
 
 // death returns what finds the letter of a dead job, and the topic that holds it. At is 0 while there is no letter.
 func (j *jobSearch) death(ctx context.Context) (d Death, holder string, err error) {
-	q, err := j.lockQueue()
+	q, err := j.queue.Lock()
 	if err != nil {
 		return d, "", err
 	}

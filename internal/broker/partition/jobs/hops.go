@@ -27,10 +27,11 @@ func (x *Finder) FindHops(ctx context.Context, jobs []jobwire.Link) (hops []flow
 	if len(jobs) == 0 {
 		return nil, nil
 	}
-	if err := x.readyForLookups(ctx, jobs[0].Name); err != nil {
+	queue, err := x.openForLookups(ctx, jobs[0].Name)
+	if err != nil {
 		return nil, err
 	}
-	h := hopFinder{queue: x.search(jobs[0].Name)}
+	h := hopFinder{search: x.search(queue)}
 	if err := h.describe(ctx, jobs); err != nil {
 		return nil, err
 	}
@@ -56,7 +57,7 @@ func isLostJob(err error) bool {
 
 // hopFinder is one call of FindHops.
 type hopFinder struct {
-	queue     jobSearch
+	search    jobSearch
 	described []jobSearch // by offset
 	lastShare uint64      // the index of the successor that was found last
 	relied    uint64
@@ -66,15 +67,15 @@ type hopFinder struct {
 func (h *hopFinder) describe(ctx context.Context, jobs []jobwire.Link) error {
 	var offsets []uint64
 	for _, job := range jobs {
-		if job.Offset < h.queue.log.Storage.Written().Offset {
+		if job.Offset < h.search.log.Storage.Written().Offset {
 			offsets = append(offsets, job.Offset)
 		}
 	}
 	slices.Sort(offsets)
 	for _, offset := range offsets {
-		h.described = append(h.described, h.queue.movedTo(offset))
+		h.described = append(h.described, h.search.movedTo(offset))
 	}
-	err := describeAll(ctx, &h.queue, h.described)
+	err := describeAll(ctx, &h.search, h.described)
 	if isLostJob(err) {
 		h.described, err = nil, nil
 	}
@@ -104,7 +105,7 @@ func (h *hopFinder) hop(ctx context.Context, job jobwire.Link) (flowwalk.Hop, er
 
 // lookUp describes a job and its successor. Only after the rare ends does it follow the job as a status does.
 func (h *hopFinder) lookUp(ctx context.Context, job jobwire.Link) (jobSearch, error) {
-	j := h.queue.movedTo(job.Offset)
+	j := h.search.movedTo(job.Offset)
 	j.Ticket = job.Ticket
 	byOffset := func(j jobSearch, offset uint64) int { return cmp.Compare(j.Offset, offset) }
 	if i, found := slices.BinarySearchFunc(h.described, job.Offset, byOffset); found {
@@ -127,10 +128,10 @@ func (h *hopFinder) place(ctx context.Context, job jobwire.Link) (flowwalk.Hop, 
 	var index uint64
 	var err error
 	if h.lastShare != 0 {
-		at, index, err = lastOfShare(ctx, h.queue.log.Storage, &find, logindex.Range{First: h.lastShare, Last: h.lastShare + nearbyShare})
+		at, index, err = lastOfShare(ctx, h.search.log.Storage, &find, logindex.Range{First: h.lastShare, Last: h.lastShare + nearbyShare})
 	}
 	if index == 0 || err != nil {
-		at, index, err = searchShare(ctx, h.queue.log.Storage, &find)
+		at, index, err = searchShare(ctx, h.search.log.Storage, &find)
 	}
 	if index == 0 || err != nil {
 		return flowwalk.Hop{}, err

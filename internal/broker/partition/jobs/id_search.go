@@ -31,9 +31,9 @@ type idSearch struct {
 }
 
 // searchIDs returns the positions of those jobs of a request that only a search finds.
-func (x *Finder) searchIDs(ctx context.Context, m *jobwire.Lookups) (map[string]jobwire.Selector, error) {
-	s := idSearch{jobSearch: x.search(m.Name), missing: map[string]bool{}, found: map[string]jobwire.Selector{}}
-	q, err := s.lockQueue()
+func (x *Finder) searchIDs(ctx context.Context, queue OpenedQueue, m *jobwire.Lookups) (map[string]jobwire.Selector, error) {
+	s := idSearch{jobSearch: x.search(queue), missing: map[string]bool{}, found: map[string]jobwire.Selector{}}
+	q, err := s.queue.Lock()
 	if err != nil {
 		return nil, err
 	}
@@ -161,7 +161,7 @@ func (s *idSearch) searchBacklog(ctx context.Context, offset uint64) error {
 }
 
 func (s *idSearch) unfinished(offset uint64) bool {
-	q, err := s.lockQueue()
+	q, err := s.queue.Lock()
 	if err != nil { // the lookup that follows reports it
 		return false
 	}

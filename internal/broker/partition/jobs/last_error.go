@@ -18,17 +18,17 @@ const maxRecallBytes = 64 << 20
 
 // Inspect executes MESSAGE_INSPECT.
 func (x *Finder) Inspect(ctx context.Context, m *jobwire.Selection) (report jobwire.Report, err error) {
-	_, err = x.log.Ready()
-	if err == nil {
-		err = x.host.AwaitBackfill(ctx, m.Name)
+	if _, err := x.log.Ready(); err != nil {
+		return report, err
 	}
+	opened, err := x.host.OpenQueue(ctx, m.Name)
 	if err == nil {
-		err = x.RecallErrors(ctx, m)
+		err = x.RecallErrors(ctx, opened, m.Offsets)
 	}
 	if err != nil {
 		return report, err
 	}
-	err = x.host.WithQueue(m.Name, func(q Queue) {
+	err = opened.With(func(q Queue) {
 		for _, offset := range m.Offsets {
 			last, _ := q.Machine.LastFailure(offset)
 			if fate, _ := q.Batches.FateOf(offset); fate.Cancelled != "" {
@@ -42,11 +42,11 @@ func (x *Finder) Inspect(ctx context.Context, m *jobwire.Selection) (report jobw
 
 // RecallErrors gives a queue that was restored from a checkpoint the last errors of the selected messages again. The
 // checkpoint has the time of each failed delivery, and its SETTLE record follows within the lease.
-func (x *Finder) RecallErrors(ctx context.Context, m *jobwire.Selection) error {
+func (x *Finder) RecallErrors(ctx context.Context, opened OpenedQueue, offsets []uint64) error {
 	r := recall{missing: map[uint64]queue.Failure{}, found: map[uint64]string{}}
-	err := x.host.WithQueue(m.Name, func(q Queue) {
+	err := opened.With(func(q Queue) {
 		r.generation = q.Machine.Generation()
-		for _, offset := range m.Offsets {
+		for _, offset := range offsets {
 			if f, ok := q.Machine.LastFailure(offset); ok && !f.Known {
 				r.missing[offset] = f
 			}
@@ -62,7 +62,7 @@ func (x *Finder) RecallErrors(ctx context.Context, m *jobwire.Selection) error {
 			}
 		}
 	}
-	return x.host.WithQueue(m.Name, func(q Queue) {
+	return opened.With(func(q Queue) {
 		for offset, text := range r.found {
 			if q.Machine.Generation() == r.generation {
 				q.Machine.RecallError(offset, text)

@@ -61,7 +61,7 @@ func (x *Finder) FindLetterFate(ctx context.Context, d Death) (fate LetterFate, 
 			return fate, seam.ErrNotLeader
 		}
 	}
-	letter := x.search(queuesettings.DeadLetterQueue)
+	letter := x.search(x.host.OpenQueueAsItIs(queuesettings.DeadLetterQueue)) // it has no filter, and settles nothing during a backfill
 	err = logread.ScanRecordsNear(ctx, log, d.At, func(r *protocol.Record) bool {
 		if offset, mine := d.Source.Offset(r.Headers); mine && offset == d.Offset {
 			_, own := deadheader.Split(r.Headers)

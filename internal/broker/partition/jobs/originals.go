@@ -16,7 +16,7 @@ type Originals map[uint64]idtable.Position
 // FindOriginals returns the redriven copies among some jobs to which their IDs lead. The ID alone does not show that,
 // because a later job may have reused it. The search ends after redriveTimeout, so that it cannot prevent the
 // cancellation. It leaves out the copies whose dead letters it has not read by then.
-func (x *Finder) FindOriginals(ctx context.Context, m *jobwire.Selection) Originals {
+func (x *Finder) FindOriginals(ctx context.Context, queue OpenedQueue, offsets []uint64) Originals {
 	ctx, cancel := context.WithTimeout(ctx, redriveTimeout)
 	defer cancel()
 	frames := x.log.Storage.FrameReader()
@@ -24,7 +24,7 @@ func (x *Finder) FindOriginals(ctx context.Context, m *jobwire.Selection) Origin
 	found := Originals{}
 	cursor := logread.Cursor{Reader: frames}
 	redrives := follower{moves: jobwire.Redrives}
-	for _, offset := range m.Offsets {
+	for _, offset := range offsets {
 		if ctx.Err() != nil {
 			break
 		}
@@ -33,7 +33,7 @@ func (x *Finder) FindOriginals(ctx context.Context, m *jobwire.Selection) Origin
 		if _, count := deadheader.CutRedriven(headers); count == 0 || !hasID {
 			continue
 		}
-		j := x.search(m.Name)
+		j := x.search(queue)
 		j.id = string(id)
 		j.Offset = protocol.NoStop
 		at, known := j.positionOfID()
@@ -46,7 +46,7 @@ func (x *Finder) FindOriginals(ctx context.Context, m *jobwire.Selection) Origin
 
 // positionOfID returns what the table has for the job's ID.
 func (j *jobSearch) positionOfID() (at idtable.Position, known bool) {
-	q, err := j.lockQueue()
+	q, err := j.queue.Lock()
 	if err != nil { // the action that follows reports it
 		return 0, false
 	}

@@ -19,10 +19,11 @@ import (
 //
 // Errors: protocol.BadRequest for a job without a batch; protocol.UnknownJob; those of LookUp.
 func (x *Finder) ListParts(ctx context.Context, m *jobwire.Parts) (page jobwire.PartsPage, err error) {
-	if err := x.readyForLookups(ctx, m.Name); err != nil {
+	queue, err := x.openForLookups(ctx, m.Name)
+	if err != nil {
 		return page, err
 	}
-	job := x.search(m.Name)
+	job := x.search(queue)
 	job.Offset = m.Offset
 	if err := job.findLayout(ctx, m.Returned); err != nil {
 		return page, err
@@ -145,7 +146,7 @@ func (x *Finder) hasParts(frames *storage.FrameReader, c callbackHeaders) bool {
 
 // describeAll is describe for jobs with ascending offsets. It reads the log once for all of them.
 func describeAll(ctx context.Context, from *jobSearch, jobs []jobSearch) error {
-	q, err := from.lockQueue()
+	q, err := from.queue.Lock()
 	if err != nil {
 		return err
 	}

@@ -40,13 +40,13 @@ func (x *Finder) Status(ctx context.Context, m *jobwire.Lookup) (jobwire.Status,
 //
 // Errors: protocol.UnknownSubscription; those of the log and of ctx.
 func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Finding, error) {
-	if err := x.readyForLookups(ctx, m.Name); err != nil {
+	queue, err := x.openForLookups(ctx, m.Name)
+	if err != nil {
 		return nil, err
 	}
 	var forgotten map[string]jobwire.Selector
 	if m.Search.Has(jobwire.ForgottenIDs|jobwire.NearbyIDs|jobwire.TimedIDs) && slices.ContainsFunc(m.Jobs, jobwire.Selector.ByID) {
-		var err error
-		if forgotten, err = x.searchIDs(ctx, m); err != nil {
+		if forgotten, err = x.searchIDs(ctx, queue, m); err != nil {
 			return nil, err
 		}
 	}
@@ -56,7 +56,7 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 		if at, ok := forgotten[job.ID]; ok && job.ByID() {
 			job = at
 		}
-		j := x.search(m.Name)
+		j := x.search(queue)
 		j.id = job.ID
 		j.Offset, j.Ticket = job.Offset, job.Ticket
 		err := j.run(ctx)
@@ -91,7 +91,8 @@ type jobSearch struct {
 	jobwire.Finding
 	finder    *Finder
 	log       *served.Log
-	queue, id string
+	queue     OpenedQueue
+	id        string
 	notBefore uint64 // the records before this index are not read
 
 	generation  uint32
@@ -113,11 +114,9 @@ func (j *jobSearch) run(ctx context.Context) (err error) {
 	return err
 }
 
-func (j *jobSearch) lockQueue() (Queue, error) { return j.finder.host.LockQueue(j.queue) }
-
 // findOffset resolves an ID or a ticket. It sets the state of a job that has no offset.
 func (j *jobSearch) findOffset(ctx context.Context) error {
-	q, err := j.lockQueue()
+	q, err := j.queue.Lock()
 	if err != nil {
 		return err
 	}
@@ -231,9 +230,9 @@ func (j *jobSearch) describe(ctx context.Context) error {
 
 // readState takes what the queue has in memory. Unless that is complete, the ranges have the rest.
 func (j *jobSearch) readState() (ranges []logindex.Range, complete bool, err error) {
-	err = j.finder.host.WithExpiry(j.queue, j.Offset, func(q Queue, left time.Duration) error {
+	err = j.queue.WithExpiry(j.Offset, func(q Queue, left time.Duration) error {
 		if j.Offset < q.Machine.Start() {
-			return j.finder.unknown("has offset %d, but queue %q starts at %d", j.Offset, j.queue, q.Machine.Start())
+			return j.finder.unknown("has offset %d, but queue %q starts at %d", j.Offset, j.queue.Name(), q.Machine.Start())
 		}
 		complete = j.readQueue(q)
 		if !jobwire.Ended(j.State) {

@@ -54,7 +54,7 @@ func (j *jobSearch) readEnding(f protocol.Frame) error {
 	}
 	l := j.log
 	j.Continued, j.Batch = true, e.Kind == flow.KindBatch
-	j.next = jobwire.Link{Topic: l.Topic.Name(), Queue: jobwire.Queue{Partition: l.Number, Name: j.queue, TopicID: l.Topic.ID()},
+	j.next = jobwire.Link{Topic: l.Topic.Name(), Queue: jobwire.Queue{Partition: l.Number, Name: j.queue.Name(), TopicID: l.Topic.ID()},
 		Offset: protocol.NoStop, SourceTopic: r.Source, SourcePartition: l.Number, Serial: r.Serial}
 	if j.Batch {
 		j.Parts, j.local = uint32(flow.Messages(r.Shares...)), true
@@ -100,7 +100,7 @@ func (j *jobSearch) placeNext(at jobwire.Position, index uint64) {
 
 // findCallback looks for what has become of the batch that the job returned.
 func (j *jobSearch) findCallback(ctx context.Context) error {
-	q, err := j.lockQueue()
+	q, err := j.queue.Lock()
 	if err != nil {
 		return err
 	}
@@ -214,7 +214,7 @@ func lastOfShare(ctx context.Context, log *storage.Log, m *jobwire.Find, within 
 //
 // Errors: protocol.UnknownJob; those of the log and of ctx.
 func (x *Finder) FindStep(ctx context.Context, m *jobwire.Find) (jobwire.Position, error) {
-	if err := x.readyForLookups(ctx, m.Name); err != nil {
+	if _, err := x.openForLookups(ctx, m.Name); err != nil {
 		return jobwire.Position{}, err
 	}
 	at, index, err := searchShare(ctx, x.log.Storage, m)

@@ -79,7 +79,7 @@ func (x *Finder) changesSince(queue string, cursor uint64) (changes jobwire.Chan
 	if _, err := x.log.Ready(); err != nil {
 		return changes, nil, err
 	}
-	q, err := x.host.LockQueue(queue)
+	q, err := x.host.OpenQueueAsItIs(queue).Lock() // catching up causes changes of its own
 	if err != nil {
 		return changes, nil, err
 	}

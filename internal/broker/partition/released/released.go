@@ -78,7 +78,7 @@ func (p *forwarder) Schedule(run protocol.Run, sync bool) (uint64, storage.End, 
 }
 
 func (p *forwarder) Consume(generation uint32, spec *protocol.SubscriptionSpec, o partition.ConsumerOptions) (*partition.Consumer, protocol.QueueSubscribeReply, error) {
-	return p.core.Consume(generation, spec, o)
+	return p.core.Consume(context.Background(), generation, spec, o)
 }
 
 func (p *forwarder) AppendFindings(list []health.Finding) []health.Finding {
