@@ -142,11 +142,7 @@ func (h *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 		c.damage, remedy = why, q.reportDamage(corrupt)
 	} else if corrupt != nil {
 		end := max(corrupt.To, corrupt.From+1)
-		for at := corrupt.From; at < end; {
-			if at = q.machine.Bury(at, end, meter.ReasonDamaged, &st.record); at < end {
-				st.collect()
-			}
-		}
+		st.decideRange(corrupt.From, end, func(from uint64) uint64 { return q.machine.Bury(from, end, meter.ReasonDamaged, &st.record) })
 		p.rt.Log.Error("damaged messages are marked as dead in a queue", "subscription", q.spec.Name, "error", p.served.At(why))
 	} else {
 		q.trimTo(log.Start())

@@ -17,11 +17,8 @@ const bytesPerStep = 1 << 10
 // keySeed is random, so that nobody can choose a key that supersedes the jobs of another. Hashes are never stored.
 var keySeed = maphash.MakeSeed()
 
-// keys returns queue.LeaseRequest.Key; nil if the queue ignores keys.
+// keys returns queue.LeaseRequest.Key.
 func (q *queueState) keys() func(uint64) (uint64, bool) {
-	if !q.machine.UsesKeys() {
-		return nil
-	}
 	c := logread.Cursor{Reader: q.state.reader()}
 	return func(offset uint64) (uint64, bool) {
 		record := c.At(offset)
@@ -34,11 +31,8 @@ func (q *queueState) keys() func(uint64) (uint64, bool) {
 	}
 }
 
-// arrivals returns queue.LeaseRequest.Arrival; nil without the setting latest.
+// arrivals returns queue.LeaseRequest.Arrival.
 func (q *queueState) arrivals() func(uint64) (int64, uint64) {
-	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
-		return nil
-	}
 	c := logread.Cursor{Reader: q.state.reader()}
 	return func(offset uint64) (int64, uint64) {
 		record := c.At(offset)
@@ -50,11 +44,8 @@ func (q *queueState) arrivals() func(uint64) (int64, uint64) {
 	}
 }
 
-// ages returns queue.LeaseRequest.AsNew; nil without the setting latest.
+// ages returns queue.LeaseRequest.AsNew.
 func (q *queueState) ages() func(later, earlier uint64) bool {
-	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
-		return nil
-	}
 	return func(later, earlier uint64) bool {
 		st := q.state
 		c := logread.Cursor{Reader: st.reader()}
@@ -66,25 +57,14 @@ func (q *queueState) ages() func(later, earlier uint64) bool {
 	}
 }
 
-// jobTypes returns queue.LeaseRequest.JobType; nil without the setting latest.
+// jobTypes returns queue.LeaseRequest.JobType.
 func (q *queueState) jobTypes() func(uint64) uint64 {
-	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
-		return nil
-	}
 	c := logread.Cursor{Reader: q.state.reader()}
 	return func(offset uint64) uint64 {
 		record := c.At(offset)
 		q.state.noteRead(c.Err)
 		return jobTypeOf(&record)
 	}
-}
-
-// exemptFromLatest returns queue.LeaseRequest.Exempt. An open batch is work in progress, which latest does not replace.
-func (q *queueState) exemptFromLatest() func(uint64) uint64 {
-	if q.flows.Batches.Empty() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
-		return nil
-	}
-	return q.flows.Batches.MembersEnd
 }
 
 // jobTypeOf returns the hash of a job's type, or 0 if it has none.
@@ -104,8 +84,18 @@ func (q *queueState) messageReads() queue.LeaseRequest {
 	st.steps = cmp.Or(q.part.rt.ScanSteps, queue.MaxAside)
 	q.limitKeys()
 	q.noteSuspension()
-	return queue.LeaseRequest{Fresh: q.fresh(), Key: q.keys(), Arrival: q.arrivals(), JobType: q.jobTypes(), CheckRedrives: true,
-		AsNew: q.ages(), Exempt: q.exemptFromLatest(), ReadError: &st.readError, Steps: &st.steps}
+	r := queue.LeaseRequest{Fresh: q.fresh(), CheckRedrives: true, ReadError: &st.readError, Steps: &st.steps}
+	usesKeys, latest := q.machine.UsesKeys(), q.spec.Settings.Get(protocol.SettingLatest) != 0
+	if usesKeys {
+		r.Key = q.keys()
+	}
+	if usesKeys && latest {
+		r.Arrival, r.JobType, r.AsNew = q.arrivals(), q.jobTypes(), q.ages()
+	}
+	if latest && !q.flows.Batches.Empty() { // an open batch is work in progress, which latest does not replace
+		r.Exempt = q.flows.Batches.MembersEnd
+	}
+	return r
 }
 
 // noteRead records a failure of the disk.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
-	"github.com/millrace-mq/millrace/internal/base/guarded"
 	"github.com/millrace-mq/millrace/internal/message/lanes"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -30,7 +29,6 @@ type PoolConsumer struct {
 	subscription uint32
 	batches      bool      // protocol.QueueBatches
 	watch        wait.Turn // in the watching list
-	locked       guarded.Ref[state, poolState]
 }
 
 // poolState is a PoolConsumer with what the lock guards.
@@ -74,7 +72,7 @@ func JoinPool(h *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held ui
 	}
 	c.pool = &poolState{consumer: c, reported: protocol.Lanes}
 	pc = &c.pool.PoolConsumer
-	*pc = PoolConsumer{consumer: h, locked: guarded.RefTo(st, c.pool), subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake},
+	*pc = PoolConsumer{consumer: h, subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake},
 		batches: m.Flags&protocol.QueueBatches != 0}
 	if m.Flags&protocol.QueueBatches != 0 { // the gateway tells share consumers of a new lock duration
 		c.visibility = 0
@@ -334,7 +332,7 @@ func (pc *poolState) dropTurn() bool {
 // PassTurn lets another consumer be told of the messages that this one was told of and has not requested.
 func (h *PoolConsumer) PassTurn() {
 	st := h.consumer.queue.part.lockState()
-	pc := h.locked.In(st)
+	pc := h.consumer.locked.In(st).pool
 	q := pc.consumer.queue
 	pass := pc.dropTurn() && q.machine.Ready() > 0
 	st.Unlock()

@@ -120,24 +120,23 @@ func (q *queueState) countConsumers(seen map[uint64]int) uint32 {
 	return uint32(n)
 }
 
-// expire expires the offsets [base, end).
-func (q *queueState) expire(base, end uint64, now int64) {
-	st := q.state
+// decideRange calls decide until it has reached end. The state machine stops early whenever state.record is full.
+func (st *state) decideRange(base, end uint64, decide func(from uint64) (next uint64)) {
 	for at := base; at < end; {
-		if at = q.machine.Expire(at, end, now, &st.record); at < end {
-			st.collect() // the record is full
+		if at = decide(at); at < end {
+			st.collect()
 		}
 	}
 }
 
+// expire expires the offsets [base, end).
+func (q *queueState) expire(base, end uint64, now int64) {
+	q.state.decideRange(base, end, func(from uint64) uint64 { return q.machine.Expire(from, end, now, &q.state.record) })
+}
+
 // vanish records that compaction removed the offsets [base, end).
 func (q *queueState) vanish(base, end uint64, now int64) {
-	st := q.state
-	for at := base; at < end; {
-		if at = q.machine.Vanish(at, end, now, &st.record); at < end {
-			st.collect()
-		}
-	}
+	q.state.decideRange(base, end, func(from uint64) uint64 { return q.machine.Vanish(from, end, now, &q.state.record) })
 }
 
 // fresh returns the expiry check for a lease request; nil if no message can have expired.

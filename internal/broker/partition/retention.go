@@ -71,10 +71,9 @@ func (p retentionHost) Expire(ctx context.Context, end uint64, retire bool) (adv
 		floor := q.machine.Floor()
 		floors[q] = floor
 		q.applySweep(sweeps[q], now)
-		for at, stop := floor, min(end, floor+retention.ExpireStep); retire && at < stop; {
-			if at = q.machine.Retire(at, stop, now, &st.record); at < stop {
-				st.collect()
-			}
+		if retire {
+			stop := min(end, floor+retention.ExpireStep)
+			st.decideRange(floor, stop, func(from uint64) uint64 { return q.machine.Retire(from, stop, now, &st.record) })
 		}
 		_, ready, err := st.appendSettled(q)
 		if err != nil || st.built != built {
