@@ -32,13 +32,14 @@ type plainTopic struct {
 	settings catalog.Settings
 }
 
-func (*plainTopic) Name() string                   { return "t" }
-func (*plainTopic) ID() uint64                     { return 1 }
-func (*plainTopic) HasSubscriptions() bool         { return false }
-func (*plainTopic) Schema() *schema.Schema         { return nil }
-func (*plainTopic) SubscriptionUsed(uint32)        {}
-func (*plainTopic) SubscriptionName(uint32) string { return "q" }
-func (t *plainTopic) Settings() *catalog.Settings  { return &t.settings }
+func (*plainTopic) FilterOutdated(uint32, string) bool { return false }
+func (*plainTopic) Name() string                       { return "t" }
+func (*plainTopic) ID() uint64                         { return 1 }
+func (*plainTopic) HasSubscriptions() bool             { return false }
+func (*plainTopic) Schema() *schema.Schema             { return nil }
+func (*plainTopic) SubscriptionUsed(uint32)            {}
+func (*plainTopic) SubscriptionName(uint32) string     { return "q" }
+func (t *plainTopic) Settings() *catalog.Settings      { return &t.settings }
 
 // openPartition opens a standalone partition in memory. No background loop runs.
 func openPartition(t *testing.T) *Core { return openPartitionOn(t, vfs.NewMem()) }
