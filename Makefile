@@ -407,7 +407,8 @@ bench-docs: bin/peers ## Rewrite the tables of the README and the manual from be
 peers-test: build ## Test bin/peers with small workloads on millrace alone
 	cd bench/peers && $(GO) test -count=1 -vet=off ./...
 
-generate: ## Regenerate the reference docs in docs/reference
+generate: ## Regenerate the codecs of wire messages, and the reference docs in docs/reference
+	$(GO) run ./internal/protocol/wiregen
 	$(GO) generate ./...
 	$(GO) -C gateway test ./cmd/millrace-gateway -count=1 -run TestGatewayReferenceIsCurrent -update
 

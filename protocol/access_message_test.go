@@ -1,12 +1,10 @@
 package protocol_test
 
 import (
-	"strings"
-	"testing"
-
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"strings"
 )
 
 // accessVectors are the messages that authenticate clients and manage their access.
@@ -72,29 +70,3 @@ func accessSamples() map[string]message {
 		"RuleCheck": &access.RuleCheck{Right: 2, Resource: 1, Name: "n"}, "RuleCheckReply": &access.RuleCheckReply{Allowed: true, Reason: "r"},
 	}
 }
-
-// accessDecoders are empty messages of each kind.
-func accessDecoders() map[string]message {
-	return map[string]message{
-		"Auth": new(access.Auth), "AuthReply": new(access.AuthReply), "UserPut": new(access.UserPut), "UserInfo": new(access.UserInfo), "UserListReply": new(access.UserListReply),
-		"TokenPut": new(access.TokenPut), "Rule": new(access.Rule), "RuleList": new(access.RuleList), "RuleListReply": new(access.RuleListReply),
-		"RuleCheck": new(access.RuleCheck), "RuleCheckReply": new(access.RuleCheckReply),
-		"ScramPut": new(accesswire.ScramPut), "UserDefine": new(accesswire.UserDefine), "ScramListReply": new(accesswire.ScramListReply), "RuleEdit": new(accesswire.RuleEdit),
-	}
-}
-
-func FuzzAuth(f *testing.F)           { fuzzMessage(f, "Auth") }
-func FuzzAuthReply(f *testing.F)      { fuzzMessage(f, "AuthReply") }
-func FuzzUserPut(f *testing.F)        { fuzzMessage(f, "UserPut") }
-func FuzzUserInfo(f *testing.F)       { fuzzMessage(f, "UserInfo") }
-func FuzzUserListReply(f *testing.F)  { fuzzMessage(f, "UserListReply") }
-func FuzzTokenPut(f *testing.F)       { fuzzMessage(f, "TokenPut") }
-func FuzzRule(f *testing.F)           { fuzzMessage(f, "Rule") }
-func FuzzRuleList(f *testing.F)       { fuzzMessage(f, "RuleList") }
-func FuzzRuleListReply(f *testing.F)  { fuzzMessage(f, "RuleListReply") }
-func FuzzRuleCheck(f *testing.F)      { fuzzMessage(f, "RuleCheck") }
-func FuzzRuleCheckReply(f *testing.F) { fuzzMessage(f, "RuleCheckReply") }
-func FuzzScramPut(f *testing.F)       { fuzzMessage(f, "ScramPut") }
-func FuzzUserDefine(f *testing.F)     { fuzzMessage(f, "UserDefine") }
-func FuzzScramListReply(f *testing.F) { fuzzMessage(f, "ScramListReply") }
-func FuzzRuleEdit(f *testing.F)       { fuzzMessage(f, "RuleEdit") }

@@ -167,24 +167,24 @@ func AppendFired(dst []byte, f Frame, ticket uint64) []byte {
 	return appendFrame(dst, p, f.Key(), f.Body(), f.Header().RecordCount())
 }
 
-// GroupOffset is one committed position: the group's next offset to read.
+// GroupOffset is one committed position.
 type GroupOffset struct {
 	Group  string
-	Offset uint64
+	Offset uint64 // the group's next offset to read
 	Epoch  uint32 // owner epoch; 0 if the partition has no owner
 }
 
-// AppendGroupOffsets appends the body of an OFFSET record.
+// groupOffsets is the body of an OFFSET control record.
 //
-//	count u32 | count × ( group str | offset u64 | epoch u32 )
+//wire:part name=GroupOffsets
+type groupOffsets struct {
+	Positions []GroupOffset `wire:"max=MaxDataFrame"`
+}
+
+// AppendGroupOffsets appends the body of an OFFSET record.
 func AppendGroupOffsets(dst []byte, list []GroupOffset) []byte {
-	dst = appendU32(dst, uint32(len(list)))
-	for i := range list {
-		dst = appendString(dst, list[i].Group)
-		dst = appendU64(dst, list[i].Offset)
-		dst = appendU32(dst, list[i].Epoch)
-	}
-	return dst
+	body := groupOffsets{list}
+	return body.appendTo(dst)
 }
 
 // DecodeGroupOffsets decodes the body of an OFFSET record and calls f for each position. If the body is malformed, f

@@ -1,8 +1,6 @@
 package protocol_test
 
 import (
-	"testing"
-
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	. "github.com/millrace-mq/millrace/protocol"
 )
@@ -39,19 +37,3 @@ func cronSamples() map[string]message {
 		"CronPause": &cronwire.Pause{Name: "n", Paused: true}, "CronDelete": &cronwire.Delete{Name: "n"},
 		"CronRecord": &cronwire.Record{Paused: true, After: 1, Spec: cronSpec}, "CronFireRecord": new(cronFire)}
 }
-
-func cronDecoders() map[string]message {
-	return map[string]message{"CronSpec": new(cronwire.Spec), "CronInfo": new(cronwire.Info), "CronPutReply": new(cronwire.PutReply),
-		"CronList": new(cronwire.List), "CronListReply": new(cronwire.ListReply), "CronPause": new(cronwire.Pause), "CronDelete": new(cronwire.Delete),
-		"CronRecord": new(cronwire.Record), "CronFireRecord": new(cronwire.FireRecord)}
-}
-
-func FuzzCronSpec(f *testing.F)       { fuzzMessage(f, "CronSpec") }
-func FuzzCronInfo(f *testing.F)       { fuzzMessage(f, "CronInfo") }
-func FuzzCronPutReply(f *testing.F)   { fuzzMessage(f, "CronPutReply") }
-func FuzzCronList(f *testing.F)       { fuzzMessage(f, "CronList") }
-func FuzzCronListReply(f *testing.F)  { fuzzMessage(f, "CronListReply") }
-func FuzzCronPause(f *testing.F)      { fuzzMessage(f, "CronPause") }
-func FuzzCronDelete(f *testing.F)     { fuzzMessage(f, "CronDelete") }
-func FuzzCronRecord(f *testing.F)     { fuzzMessage(f, "CronRecord") }
-func FuzzCronFireRecord(f *testing.F) { fuzzMessage(f, "CronFireRecord") }

@@ -11,6 +11,8 @@ type cursor struct {
 	b   []byte
 	pos int
 	bad bool
+
+	refusal string // why well-formed fields are invalid
 }
 
 func (c *cursor) take(n int) []byte {
@@ -71,6 +73,9 @@ func (c *cursor) done(what string) error {
 	}
 	if c.pos != len(c.b) {
 		return &Error{Code: BadRequest, Detail: fmt.Sprintf("%s: %d bytes after the last field", what, len(c.b)-c.pos)}
+	}
+	if c.refusal != "" {
+		return &Error{Code: BadRequest, Detail: what + ": " + c.refusal}
 	}
 	return nil
 }

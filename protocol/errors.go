@@ -141,21 +141,27 @@ func (c Code) Error() string {
 	return c.Name()
 }
 
-// Error describes a refused request: what happened and, if a limit was exceeded, the value, the limit and its
-// setting.
+// Error describes a refused request: what happened and, if a limit was exceeded, the value, the limit and its setting.
+// It is the payload of a RESPONSE or ACK with a status, and of GOAWAY; the code is in the header.
 //
 // Bounds: encoding truncates each text field to 1,024 bytes, at a character boundary. Zero numbers and empty strings
 // mean unset.
+//
+//wire:part
 type Error struct {
-	Code    Code
-	Detail  string // what happened, with names
-	Actual  uint64
-	Limit   uint64
-	Setting string // the name of the setting or limit that gives Limit
-	From    uint64 // OFFSET_OUT_OF_RANGE: first offset; CORRUPT: first damaged offset
-	To      uint64 // OFFSET_OUT_OF_RANGE and LOST_SUFFIX: end; CORRUPT: first offset after the damage
-	Epoch   uint32 // LOST_SUFFIX: the partition's epoch
-	Hint    string // what to do
+	Code    Code   `wire:"-"` // in the frame's header
+	Detail  string // what happened, with names; at most 1,024 bytes, like setting and hint
+	Actual  uint64 // the value that was refused
+	Limit   uint64 // the limit that was exceeded; 0 = none
+	Setting string // the name of the setting or limit that gives the limit
+
+	// OFFSET_OUT_OF_RANGE: first offset; CORRUPT: first damaged offset; OUT_OF_SEQUENCE: the expected sequence, with the
+	// received one in actual
+	From uint64
+
+	To    uint64 // OFFSET_OUT_OF_RANGE, LOST_SUFFIX: end; CORRUPT: first offset after the damage
+	Epoch uint32 // LOST_SUFFIX: the partition's epoch; FENCED, OUT_OF_SEQUENCE of a producer: its newest known epoch
+	Hint  string // what to do
 
 	whole bool // Detail says it all, with the range
 }
@@ -241,23 +247,16 @@ func clipTo(s string, most int) string {
 }
 
 // AppendTo appends the payload of a refusal to dst.
-//
-//	detail str | actual u64 | limit u64 | setting str | from u64 | to u64 | epoch u32 | hint str
 func (e *Error) AppendTo(dst []byte) []byte {
-	dst = appendString(dst, clip(e.Detail))
-	dst = appendU64(dst, e.Actual)
-	dst = appendU64(dst, e.Limit)
-	dst = appendString(dst, clip(e.Setting))
-	dst = appendU64(dst, e.From)
-	dst = appendU64(dst, e.To)
-	dst = appendU32(dst, e.Epoch)
-	return appendString(dst, clip(e.Hint))
+	clipped := *e
+	clipped.Detail, clipped.Setting, clipped.Hint = clip(e.Detail), clip(e.Setting), clip(e.Hint)
+	return clipped.appendTo(dst)
 }
 
 // Decode decodes the payload of a refusal. The code is in the frame header.
 func (e *Error) Decode(code Code, src []byte) error {
 	c := cursor{b: src}
-	*e = Error{Code: code, Detail: c.str(), Actual: c.u64(), Limit: c.u64(), Setting: c.str(),
-		From: c.u64(), To: c.u64(), Epoch: c.u32(), Hint: c.str()}
+	e.decode(&c)
+	e.Code = code
 	return c.done("error")
 }

@@ -11,9 +11,9 @@ const (
 	MaxBars      = maxBars
 	MaxPayload   = maxPayload
 	MaxErrorText = maxErrorText
-	TraceMin     = traceMin
-	SettleMin    = settleMin
-	SettledMin   = settledMin
+	TraceMin     = minSizeTraceEvent
+	SettleMin    = minSizeSettleItem
+	SettledMin   = minSizeSettled
 )
 
 var (

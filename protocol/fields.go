@@ -32,7 +32,10 @@ func (f *Fields) More() bool { return !f.c.bad && f.c.pos < len(f.c.b) }
 // that many items of minSize bytes.
 func (f *Fields) Count(limit, minSize int) int { return f.c.count(limit, minSize) }
 
-// Done finishes decoding. Errors: BadRequest if the message was too short or too long.
+// Refuse makes Done fail with a reason, unless the message is also malformed.
+func (f *Fields) Refuse(reason string) { f.c.refusal = reason }
+
+// Done finishes decoding. Errors: BadRequest if the message was too short, too long or refused.
 func (f *Fields) Done(what string) error { return f.c.done(what) }
 
 // AppendStr appends a u16 length and the bytes. The caller must limit their length.

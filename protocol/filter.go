@@ -1,16 +1,14 @@
 package protocol
 
-// FilterRecord is the body of a FILTER record: a subscription's filter has examined a range of messages.
+// FilterRecord is the body of a FILTER record: a queue's filter has examined a range of messages.
 //
-//	generation u32 | base u64 | records u32 | passed str
+//wire:message label=FILTER record
 type FilterRecord struct {
-	Generation uint32
-	Base       uint64
+	Generation uint32 // of the queue
+	Base       uint64 // the first examined offset
 	Records    uint32
 
-	// Passed has one bit for each message, from the lowest bit of the first byte on. It is 0 if the message was filtered.
-	// Zero bytes at the end may be omitted.
-	Passed string
+	Passed string // one bit for each message, from the lowest bit of the first byte on; 0 or absent = filtered
 }
 
 // End is the offset after the last one.
@@ -23,19 +21,4 @@ func (m *FilterRecord) Filtered(offset uint64) bool {
 	}
 	bit := offset - m.Base
 	return bit/8 >= uint64(len(m.Passed)) || m.Passed[bit/8]&(1<<(bit%8)) == 0
-}
-
-// AppendTo appends the body to dst.
-func (m *FilterRecord) AppendTo(dst []byte) []byte {
-	dst = appendU32(dst, m.Generation)
-	dst = appendU64(dst, m.Base)
-	dst = appendU32(dst, m.Records)
-	return appendString(dst, m.Passed)
-}
-
-// Decode reads the body from src.
-func (m *FilterRecord) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = FilterRecord{Generation: c.u32(), Base: c.u64(), Records: c.u32(), Passed: c.str()}
-	return c.done("FILTER record")
 }

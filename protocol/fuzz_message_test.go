@@ -2,6 +2,7 @@ package protocol_test
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"math"
 	"reflect"
@@ -42,7 +43,7 @@ func deepSize(v reflect.Value) int {
 // claim, refusals with BAD_REQUEST, and what is accepted survives encoding and is what the
 // table of layouts says.
 func fuzzMessage(f *testing.F, name string) {
-	sample := samples()[name].AppendTo(nil)
+	sample := cmp.Or(samples()[name], messages()[name]).AppendTo(nil)
 	f.Add(sample)
 	f.Add(sample[:len(sample)/2])
 	f.Add(append(bytes.Clone(sample), sample...))
@@ -65,13 +66,18 @@ func fuzzMessage(f *testing.F, name string) {
 			require.ErrorIs(t, err, BadRequest)
 			return
 		}
-		requireExplained(t, name, b)
+		listed := annotate.MessageByName(name) != nil
+		if listed {
+			requireExplained(t, name, b)
+		}
 		require.Equal(t, given, b)
 		encoded := m.AppendTo(nil)
 		if mayHaveTaggedFilter := bytes.Contains(b, []byte{0x41, 0x00}); !mayHaveTaggedFilter { // that is encoded in the released form
 			require.Len(t, encoded, len(b))
 		}
-		clear(b) // a message is a copy
+		if listed {
+			clear(b) // a client's message is a copy
+		}
 		require.NoError(t, again.Decode(encoded))
 		require.Equal(t, m, again)
 	})
@@ -86,56 +92,6 @@ func requireExplained(t *testing.T, name string, b []byte) {
 	}
 	require.Equal(t, len(b), end)
 }
-
-func FuzzHello(f *testing.F)          { fuzzMessage(f, "Hello") }
-func FuzzHelloReply(f *testing.F)     { fuzzMessage(f, "HelloReply") }
-func FuzzOpen(f *testing.F)           { fuzzMessage(f, "Open") }
-func FuzzOpenReply(f *testing.F)      { fuzzMessage(f, "OpenReply") }
-func FuzzSettings(f *testing.F)       { fuzzMessage(f, "Settings") }
-func FuzzTopicInfo(f *testing.F)      { fuzzMessage(f, "TopicInfo") }
-func FuzzTopicList(f *testing.F)      { fuzzMessage(f, "TopicList") }
-func FuzzTopicListReply(f *testing.F) { fuzzMessage(f, "TopicListReply") }
-func FuzzTopicCompact(f *testing.F)   { fuzzMessage(f, "TopicCompact") }
-func FuzzTopicTrim(f *testing.F)      { fuzzMessage(f, "TopicTrim") }
-func FuzzCleanupReply(f *testing.F)   { fuzzMessage(f, "CleanupReply") }
-func FuzzOffsets(f *testing.F)        { fuzzMessage(f, "Offsets") }
-func FuzzOffsetsReply(f *testing.F)   { fuzzMessage(f, "OffsetsReply") }
-func FuzzSubscribe(f *testing.F)      { fuzzMessage(f, "Subscribe") }
-func FuzzSubscribeReply(f *testing.F) { fuzzMessage(f, "SubscribeReply") }
-func FuzzUnsubscribe(f *testing.F)    { fuzzMessage(f, "Unsubscribe") }
-func FuzzStats(f *testing.F)          { fuzzMessage(f, "Stats") }
-
-func FuzzSubscriptionSpec(f *testing.F)      { fuzzMessage(f, "SubscriptionSpec") }
-func FuzzPoolSubscribe(f *testing.F)         { fuzzMessage(f, "PoolSubscribe") }
-func FuzzPoolStatus(f *testing.F)            { fuzzMessage(f, "PoolStatus") }
-func FuzzQueueSubscribe(f *testing.F)        { fuzzMessage(f, "QueueSubscribe") }
-func FuzzQueueSubscribeReply(f *testing.F)   { fuzzMessage(f, "QueueSubscribeReply") }
-func FuzzSettle(f *testing.F)                { fuzzMessage(f, "Settle") }
-func FuzzSettleReply(f *testing.F)           { fuzzMessage(f, "SettleReply") }
-func FuzzPeek(f *testing.F)                  { fuzzMessage(f, "Peek") }
-func FuzzPeekReply(f *testing.F)             { fuzzMessage(f, "PeekReply") }
-func FuzzBacklog(f *testing.F)               { fuzzMessage(f, "Backlog") }
-func FuzzSubscriptionName(f *testing.F)      { fuzzMessage(f, "SubscriptionName") }
-func FuzzSubscriptionPurge(f *testing.F)     { fuzzMessage(f, "SubscriptionPurge") }
-func FuzzSubscriptionInfo(f *testing.F)      { fuzzMessage(f, "SubscriptionInfo") }
-func FuzzSubscriptionList(f *testing.F)      { fuzzMessage(f, "SubscriptionList") }
-func FuzzSubscriptionListReply(f *testing.F) { fuzzMessage(f, "SubscriptionListReply") }
-func FuzzScheduleTicket(f *testing.F)        { fuzzMessage(f, "ScheduleTicket") }
-func FuzzScheduleReply(f *testing.F)         { fuzzMessage(f, "ScheduleReply") }
-func FuzzScheduleList(f *testing.F)          { fuzzMessage(f, "ScheduleList") }
-func FuzzScheduleListReply(f *testing.F)     { fuzzMessage(f, "ScheduleListReply") }
-func FuzzTrace(f *testing.F)                 { fuzzMessage(f, "Trace") }
-func FuzzTraceReply(f *testing.F)            { fuzzMessage(f, "TraceReply") }
-func FuzzLeaseRecord(f *testing.F)           { fuzzMessage(f, "LeaseRecord") }
-func FuzzSettleRecord(f *testing.F)          { fuzzMessage(f, "SettleRecord") }
-func FuzzSubscriptionRecord(f *testing.F)    { fuzzMessage(f, "SubscriptionRecord") }
-func FuzzCancelRecord(f *testing.F)          { fuzzMessage(f, "CancelRecord") }
-func FuzzTrimRecord(f *testing.F)            { fuzzMessage(f, "TrimRecord") }
-func FuzzFilterRecord(f *testing.F)          { fuzzMessage(f, "FilterRecord") }
-func FuzzProducerClose(f *testing.F)         { fuzzMessage(f, "ProducerClose") }
-func FuzzProducerInit(f *testing.F)          { fuzzMessage(f, "ProducerInit") }
-func FuzzProducerInitReply(f *testing.F)     { fuzzMessage(f, "ProducerInitReply") }
-func FuzzProducerRecord(f *testing.F)        { fuzzMessage(f, "ProducerRecord") }
 
 func FuzzLeases(f *testing.F) {
 	f.Add((&Grant{1, 2, 3, 4}).AppendTo((&Grant{5, 6, 7, 8}).AppendTo(nil)))
@@ -274,22 +230,3 @@ func FuzzTopicName(f *testing.F) {
 		require.LessOrEqual(t, len(s), MaxName)
 	})
 }
-
-func FuzzGroupHeld(f *testing.F)      { fuzzMessage(f, "GroupHeld") }
-func FuzzGroupAssigned(f *testing.F)  { fuzzMessage(f, "GroupAssigned") }
-func FuzzGroupJoin(f *testing.F)      { fuzzMessage(f, "GroupJoin") }
-func FuzzGroupPush(f *testing.F)      { fuzzMessage(f, "GroupPush") }
-func FuzzGroupHeartbeat(f *testing.F) { fuzzMessage(f, "GroupHeartbeat") }
-func FuzzGroupReleased(f *testing.F)  { fuzzMessage(f, "GroupReleased") }
-func FuzzGroupSubscribe(f *testing.F) { fuzzMessage(f, "GroupSubscribe") }
-func FuzzGroupDeleted(f *testing.F)   { fuzzMessage(f, "GroupDeleted") }
-func FuzzCommit(f *testing.F)         { fuzzMessage(f, "Commit") }
-func FuzzCommitted(f *testing.F)      { fuzzMessage(f, "Committed") }
-func FuzzCommittedReply(f *testing.F) { fuzzMessage(f, "CommittedReply") }
-func FuzzSeek(f *testing.F)           { fuzzMessage(f, "Seek") }
-func FuzzSeekReply(f *testing.F)      { fuzzMessage(f, "SeekReply") }
-func FuzzGroupSummary(f *testing.F)   { fuzzMessage(f, "GroupSummary") }
-func FuzzGroupListReply(f *testing.F) { fuzzMessage(f, "GroupListReply") }
-func FuzzGroupDescribe(f *testing.F)  { fuzzMessage(f, "GroupDescribe") }
-func FuzzGroupInfo(f *testing.F)      { fuzzMessage(f, "GroupInfo") }
-func FuzzOwnerRecord(f *testing.F)    { fuzzMessage(f, "OwnerRecord") }

@@ -3,33 +3,21 @@ package protocol
 import "fmt"
 
 // PoolSubscribe is QueueSubscribe for a consumer that shares one pool of credit among its partitions. The broker keeps
-// no standing credit for it: each CREDIT is a request, answered by the runs that it leased and then a PoolStatus.
+// no standing credit for it: each CREDIT is a request, answered by the runs that it leased and then a PoolStatus. The
+// broker gives back, without counting the attempt, all that it leased to the consumer from lease and offset on, and
+// ends the consumer's pool subscriptions with lower numbers, on whatever connection they are.
 //
 // Lease and Offset name the first message after the last one that the consumer started in this partition, and are 0 if
-// it started none. The broker gives back everything that it leased to the consumer from there on, without counting the
-// attempt, and ends the consumer's pool subscriptions with lower numbers, on whatever connection they are.
+// it started none.
 //
 // With QueueDetached, which 0.2.0 refuses here, the consumer's other pool subscriptions end whatever their numbers, and
 // CreditPrefetch does not hold back a first delivery.
 //
-//	queuesubscribe | lease u64 | offset u64
+//wire:message label=POOL_SUBSCRIBE
 type PoolSubscribe struct {
-	QueueSubscribe
-	Lease  uint64
-	Offset uint64
-}
-
-// AppendTo appends the message to dst.
-func (m *PoolSubscribe) AppendTo(dst []byte) []byte {
-	return appendU64(appendU64(m.QueueSubscribe.AppendTo(dst), m.Lease), m.Offset)
-}
-
-// Decode reads the message from src.
-func (m *PoolSubscribe) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.decode(&c)
-	m.Lease, m.Offset = c.u64(), c.u64()
-	return c.done("POOL_SUBSCRIBE")
+	QueueSubscribe `wire:"name=queuesubscribe"` // with credit 0 and no flag but noCreate
+	Lease          uint64                       // of the last message that the consumer started in this partition; 0 = none
+	Offset         uint64                       // after that message
 }
 
 // Check refuses an invalid request.
@@ -77,29 +65,10 @@ const (
 )
 
 // PoolStatus tells a pool subscription how many messages of each lane it could lease, highest lane first. The numbers
-// are hints: other consumers may take the messages first.
+// are hints: other consumers may take the messages first. It is the payload of a DELIVER with the flag status.
 //
-//	poolFlags u8 | critical u32 | high u32 | normal u32 | low u32 | background u32
+//wire:message label=pool status
 type PoolStatus struct {
-	Flags uint8
-	Ready [Lanes]uint32
-}
-
-// AppendTo appends the message to dst.
-func (m *PoolStatus) AppendTo(dst []byte) []byte {
-	dst = append(dst, m.Flags)
-	for _, n := range m.Ready {
-		dst = appendU32(dst, n)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *PoolStatus) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.Flags = c.u8()
-	for l := range m.Ready {
-		m.Ready[l] = c.u32()
-	}
-	return c.done("pool status")
+	Flags uint8         `wire:"name=poolFlags,means=pool flags"`
+	Ready [Lanes]uint32 `wire:"item=critical high normal low background"`
 }

@@ -24,9 +24,17 @@ const (
 )
 
 // Position is a position in a partition, resolved by the broker.
+//
+//wire:part
 type Position struct {
-	Kind  PositionKind
-	Value uint64
+	Kind  PositionKind `wire:"means=position kind"`
+	Value uint64       // offset, count or time, depending on kind; otherwise 0
+}
+
+func (p *Position) afterDecode(c *cursor) {
+	if p.Kind > PositionTime {
+		c.bad = true
+	}
 }
 
 // Convenient positions.
@@ -140,14 +148,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	return d, nil
 }
 
-func (p Position) appendTo(dst []byte) []byte {
-	return appendU64(append(dst, uint8(p.Kind)), p.Value)
-}
-
-func (c *cursor) position() Position {
-	p := Position{PositionKind(c.u8()), c.u64()}
-	if p.Kind > PositionTime {
-		c.bad = true
-	}
+func (c *cursor) position() (p Position) {
+	p.decode(c)
 	return p
 }

@@ -26,20 +26,19 @@ func (m SubscriptionSettings) WithPaused(paused bool) SubscriptionSettings {
 }
 
 // Backlog describes the backlog of a topic, which max_backlog limits. The backlog of a partition is the largest of the
-// unsettled messages of each subscription and the lag of each group that has committed there. Without either, it is
-// all retained messages.
+// unsettled messages of each queue and the lag of each group that has committed there. Without either, it is all
+// retained messages.
 //
-//	messages u64 | share u64 | full u32 | partition u32 | largest u64 | subscription str | group str
+//wire:message label=backlog
 type Backlog struct {
 	Messages uint64 // sum over the partitions
 	Share    uint64 // the limit of each partition; 0 = none
 	Full     uint32 // partitions that refuse publishes
 
-	// The partition with the largest backlog, and whose backlog that is. Both names are empty for retained messages.
-	Partition    uint32
-	Largest      uint64
-	Subscription string
-	Group        string
+	Partition    uint32 // with the largest backlog
+	Largest      uint64 // its backlog
+	Subscription string // whose backlog that is, or empty
+	Group        string // likewise; without either, the retained messages count
 }
 
 // Add adds the backlog of other partitions.
@@ -48,18 +47,4 @@ func (m *Backlog) Add(o Backlog) {
 	if o.Largest > m.Largest || o.Largest == m.Largest && o.Partition < m.Partition {
 		m.Partition, m.Largest, m.Subscription, m.Group = o.Partition, o.Largest, o.Subscription, o.Group
 	}
-}
-
-// AppendTo appends the message to dst.
-func (m *Backlog) AppendTo(dst []byte) []byte {
-	dst = appendU32(appendU64(appendU64(dst, m.Messages), m.Share), m.Full)
-	dst = appendU64(appendU32(dst, m.Partition), m.Largest)
-	return appendString(appendString(dst, m.Subscription), m.Group)
-}
-
-// Decode reads the message from src.
-func (m *Backlog) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = Backlog{Messages: c.u64(), Share: c.u64(), Full: c.u32(), Partition: c.u32(), Largest: c.u64(), Subscription: c.str(), Group: c.str()}
-	return c.done("backlog")
 }

@@ -36,46 +36,25 @@ func (f Frame) Producer() (id uint64, epoch uint16, first uint32, ok bool) {
 	return binary.BigEndian.Uint64(p), binary.BigEndian.Uint16(p[8:]), binary.BigEndian.Uint32(p[10:]), true
 }
 
-// ProducerInit requests an epoch that fences earlier ones in the handle's partition.
-// With producerID 0 it returns a random ID and epoch 0, which a client may just as well choose itself.
+// ProducerInit requests an epoch that fences earlier ones in the handle's partition. With producerID 0 it returns a
+// random ID and epoch 0, which a client may just as well choose itself.
 //
-//	producerID u64 | epoch u16 | claim u64
+//wire:message label=PRODUCER_INIT
 type ProducerInit struct {
-	ProducerID uint64 // 0 = allocate a new unique id
-	Epoch      uint16 // the client's previous epoch; 0 = none. The new one is higher
-	Claim      uint64 // a unique value near the broker's time when the client started; FENCED if a later claim exists. 0 = none, then FENCED if a newer epoch exists
-}
+	ProducerID uint64 // 0 = allocate a new unique id with epoch 0, valid in every partition
+	Epoch      uint16 // the client's previous epoch; 0 = none; the new one is higher
 
-// AppendTo appends the message to dst.
-func (m *ProducerInit) AppendTo(dst []byte) []byte {
-	return appendU64(appendU16(appendU64(dst, m.ProducerID), m.Epoch), m.Claim)
-}
-
-// Decode reads the message from src.
-func (m *ProducerInit) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = ProducerInit{ProducerID: c.u64(), Epoch: c.u16(), Claim: c.u64()}
-	return c.done("PRODUCER_INIT")
+	// a unique value near the broker's time when the client started: FENCED if a later claim exists; a retry with the same
+	// claim gets the epoch that it was given; 0 = none, then FENCED if a newer epoch exists
+	Claim uint64 `wire:"means=time"`
 }
 
 // ProducerInitReply has the id and epoch for the following batches, which start with sequence 0.
 //
-//	producerID u64 | epoch u16
+//wire:message label=PRODUCER_INIT reply
 type ProducerInitReply struct {
 	ProducerID uint64
-	Epoch      uint16
-}
-
-// AppendTo appends the message to dst.
-func (m *ProducerInitReply) AppendTo(dst []byte) []byte {
-	return appendU16(appendU64(dst, m.ProducerID), m.Epoch)
-}
-
-// Decode reads the message from src.
-func (m *ProducerInitReply) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = ProducerInitReply{ProducerID: c.u64(), Epoch: c.u16()}
-	return c.done("PRODUCER_INIT reply")
+	Epoch      uint16 // older ones are FENCED
 }
 
 // FeatureProducerClose in the reply to HELLO means that the broker answers OpProducerClose.
@@ -84,42 +63,20 @@ const FeatureProducerClose uint64 = 1 << 44
 // OpProducerClose lets the handle's partition forget a producer, which makes room for another.
 const OpProducerClose Opcode = 0x25
 
-// ProducerClose says that a producer has ended, and that every attempt at each of its batches was answered. It has no
-// effect on a producer whose epoch is above 0.
+// ProducerClose lets the handle's partition forget a producer that has ended, after every attempt at each of its
+// batches was answered. It has no effect on a producer whose epoch is above 0.
 //
-//	producerID u64
+//wire:message label=PRODUCER_CLOSE
 type ProducerClose struct {
 	ProducerID uint64
-}
-
-// AppendTo appends the message to dst.
-func (m *ProducerClose) AppendTo(dst []byte) []byte { return appendU64(dst, m.ProducerID) }
-
-// Decode reads the message from src.
-func (m *ProducerClose) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = ProducerClose{ProducerID: c.u64()}
-	return c.done("PRODUCER_CLOSE")
 }
 
 // ProducerRecord is the body of a PRODUCER control record. After it, only this epoch or a newer one is accepted,
 // starting with sequence 0. With the key "closed", the record removes the producer instead.
 //
-//	producerID u64 | epoch u16 | claim u64
+//wire:message label=PRODUCER record
 type ProducerRecord struct {
 	ProducerID uint64
 	Epoch      uint16
-	Claim      uint64 // of the request
-}
-
-// AppendTo appends the body to dst.
-func (m *ProducerRecord) AppendTo(dst []byte) []byte {
-	return appendU64(appendU16(appendU64(dst, m.ProducerID), m.Epoch), m.Claim)
-}
-
-// Decode reads the body from src.
-func (m *ProducerRecord) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = ProducerRecord{ProducerID: c.u64(), Epoch: c.u16(), Claim: c.u64()}
-	return c.done("PRODUCER record")
+	Claim      uint64 `wire:"means=time"` // of the request
 }

@@ -39,40 +39,22 @@ const (
 // counts as a lease that has ended.
 const AnyLease uint64 = 1<<64 - 1
 
-// QueueSubscribe makes the connection a consumer of a subscription in the handle's partition. The broker sends
-// DELIVER runs with lease tables while there is credit, counted in messages. A missing subscription is created
-// unless QueueNoCreate is set.
+// QueueSubscribe makes the connection a consumer of a queue in the handle's partition. The broker sends DELIVER runs
+// with lease tables while there is credit, counted in messages. A missing queue is created unless a flag
+// (QueueNoCreate) forbids it.
 //
-//	subscription u32 | flags u16 | consumer u64 | holder str | credit u32 | subscriptionspec
+//wire:message label=QUEUE_SUBSCRIBE
 type QueueSubscribe struct {
-	Subscription uint32 // chosen by the client, unique on the connection
-	Flags        uint16
-	Consumer     uint64 // chosen at random by the consumer and kept across connections; not 0
-	Holder       string // the consumer's display name; at most MaxHolder bytes
-	Credit       uint32 // messages
-	Spec         SubscriptionSpec
+	Subscription uint32           // chosen by the client; unique on the connection, also among those of SUBSCRIBE
+	Flags        uint16           `wire:"means=queue flags"`
+	Consumer     uint64           // chosen at random by the consumer and kept across connections; not 0
+	Holder       string           // the consumer's display name; at most 200 bytes, no control characters
+	Credit       uint32           // messages that the broker may deliver before the first CREDIT
+	Spec         SubscriptionSpec `wire:"name=subscriptionspec"` // the definition to create it with; for an existing queue, the name selects it
 }
 
 // MaxHolder is the maximum length of a consumer's name in bytes.
 const MaxHolder = 200
-
-// AppendTo appends the message to dst.
-func (m *QueueSubscribe) AppendTo(dst []byte) []byte {
-	dst = appendU64(appendU16(appendU32(dst, m.Subscription), m.Flags), m.Consumer)
-	return m.Spec.appendTo(appendU32(appendString(dst, m.Holder), m.Credit))
-}
-
-// Decode reads the message from src.
-func (m *QueueSubscribe) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.decode(&c)
-	return c.done("QUEUE_SUBSCRIBE")
-}
-
-func (m *QueueSubscribe) decode(c *cursor) {
-	*m = QueueSubscribe{Subscription: c.u32(), Flags: c.u16(), Consumer: c.u64(), Holder: c.str(), Credit: c.u32()}
-	m.Spec.decode(c)
-}
 
 // Check refuses an invalid request.
 //
@@ -100,45 +82,31 @@ func (m *QueueSubscribe) Check() error {
 
 // QueueSubscribeReply describes the subscription that the consumer joined.
 //
-//	generation u32 | visibilityMillis u32 | created u8 | resumed u32 | end u64 | epoch u32
+//wire:message label=QUEUE_SUBSCRIBE reply
 type QueueSubscribeReply struct {
-	Generation       uint32
+	Generation       uint32 // of the queue
 	VisibilityMillis uint32 // of a lease, from its delivery
-	Created          bool   // the subscription was created by this request
+	Created          bool   // the queue was created by this request
 	Resumed          uint32 // messages that the consumer still holds from an earlier connection
 	End              uint64 // visible end of the partition
 	Epoch            uint32
 }
 
-// AppendTo appends the message to dst.
-func (m *QueueSubscribeReply) AppendTo(dst []byte) []byte {
-	dst = appendU32(appendU32(dst, m.Generation), m.VisibilityMillis)
-	dst = appendU32(append(dst, b2u(m.Created)), m.Resumed)
-	return appendU32(appendU64(dst, m.End), m.Epoch)
-}
-
-// Decode reads the message from src.
-func (m *QueueSubscribeReply) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = QueueSubscribeReply{Generation: c.u32(), VisibilityMillis: c.u32(), Created: c.u8() != 0, Resumed: c.u32(), End: c.u64(), Epoch: c.u32()}
-	return c.done("QUEUE_SUBSCRIBE reply")
-}
-
 // GrantSize is the length in bytes of an entry of a lease table.
 const GrantSize = 22
 
-// Grant is one lease: a range of messages delivered together to one consumer. The payload of a queue's DELIVER run
-// is a table of concatenated grants. The frames after it hold at least the listed messages, and the receiver must
-// skip any others.
+// Grant is one lease: a range of messages delivered together to one consumer. The payload of a queue's DELIVER run is a
+// lease table of concatenated grants, without count or padding. The frames after it hold at least the listed messages,
+// and the receiver must skip any others.
 //
 // Bounds: a table fits in a frame of MaxControlFrame, so it has at most 2,977 entries. The broker writes at most
 // MaxGrants.
 //
-//	lease u64 | base u64 | records u32 | attempt u16
+//wire:part
 type Grant struct {
-	Lease   uint64
+	Lease   uint64 // its id, for SETTLE
 	Base    uint64 // first offset
-	Records uint32
+	Records uint32 // number of offsets; not 0
 	Attempt uint16 // 1 = first delivery
 }
 
@@ -146,16 +114,7 @@ type Grant struct {
 func (g *Grant) End() uint64 { return g.Base + uint64(g.Records) }
 
 // AppendTo appends the entry to dst.
-func (g *Grant) AppendTo(dst []byte) []byte {
-	dst = appendU64(dst, g.Lease)
-	dst = appendU64(dst, g.Base)
-	dst = appendU32(dst, g.Records)
-	return appendU16(dst, g.Attempt)
-}
-
-func (c *cursor) grant() Grant {
-	return Grant{Lease: c.u64(), Base: c.u64(), Records: c.u32(), Attempt: c.u16()}
-}
+func (g *Grant) AppendTo(dst []byte) []byte { return g.appendTo(dst) }
 
 // DecodeGrants appends the entries of a lease table to dst.
 //
@@ -165,7 +124,8 @@ func DecodeGrants(dst []Grant, table []byte) ([]Grant, error) {
 	given := len(dst)
 	c := cursor{b: table}
 	for c.pos < len(table) && !c.bad {
-		g := c.grant()
+		var g Grant
+		g.decode(&c)
 		if !c.bad && (g.Records == 0 || g.End() < g.Base) {
 			return dst[:given], &Error{Code: BadRequest, Detail: fmt.Sprintf("lease table: %d messages from offset %d", g.Records, g.Base)}
 		}
@@ -210,20 +170,20 @@ const (
 
 // Settle settles messages that the consumer has leased. Each item applies to all of its messages or none.
 //
-//	subscription u32 | count u32 | count × ( verb u8 | lease u64 | base u64 | records u32 | millis u32 | reason str )
+//wire:message label=SETTLE,reuse
 type Settle struct {
-	Subscription uint32
-	Items        []SettleItem
+	Subscription uint32       // of QUEUE_SUBSCRIBE
+	Items        []SettleItem `wire:"max=MaxSettleItems"` // at most 1,000
 }
 
 // SettleItem is a range of messages of one lease.
 type SettleItem struct {
-	Verb    SettleVerb
-	Lease   uint64
-	Base    uint64
-	Records uint32 // 0 with SettleExtend means the rest of the lease
-	Millis  uint32
-	Reason  string // for nack and dead: the error; for an ack, see ResultReason; at most MaxReason bytes
+	Verb    SettleVerb `wire:"means=settle verb"`
+	Lease   uint64     // from the lease table
+	Base    uint64     // first offset
+	Records uint32     // number of messages; 0, only with extend, means the rest of the lease
+	Millis  uint32     `wire:"means=pause"` // for nack and extend; a nack with 2^32 − 1 uses the queue's backoff
+	Reason  string     // for nack and dead: the error; for an ack, see ResultReason; at most 1,024 bytes
 }
 
 // Check refuses an invalid item. The broker calls it before it looks up the lease, because an overlong reason would
@@ -244,41 +204,18 @@ func (it *SettleItem) Check() error {
 	return nil
 }
 
-// AppendTo appends the message to dst.
-func (m *Settle) AppendTo(dst []byte) []byte {
-	dst = appendU32(appendU32(dst, m.Subscription), uint32(len(m.Items)))
-	for i := range m.Items {
-		it := &m.Items[i]
-		dst = appendU64(appendU64(append(dst, uint8(it.Verb)), it.Lease), it.Base)
-		dst = appendString(appendU32(appendU32(dst, it.Records), it.Millis), it.Reason)
-	}
-	return dst
-}
-
-// settleMin is the length in bytes of a SettleItem without reason.
-const settleMin = 27
-
-// Decode reads the message from src into m and reuses its memory, so items without a reason need no allocation in
-// the steady state.
-func (m *Settle) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.Subscription, m.Items = c.u32(), m.Items[:0]
-	for range Room(&m.Items, c.count(MaxSettleItems, settleMin)) {
-		m.Items = append(m.Items, SettleItem{Verb: SettleVerb(c.u8()), Lease: c.u64(), Base: c.u64(), Records: c.u32(), Millis: c.u32(), Reason: c.str()})
-	}
-	return c.done("SETTLE")
-}
-
 // SettleReply lists the items that were refused; all others took effect.
 //
-//	count u32 | count × ( item u32 | status u16 | detail str )
-type SettleReply struct{ Refused []SettleRefusal }
+//wire:message label=SETTLE reply,reuse
+type SettleReply struct {
+	Refused []SettleRefusal `wire:"name=items,max=MaxSettleItems"`
+}
 
 // SettleRefusal gives the reason why one item of a SETTLE did not take effect.
 type SettleRefusal struct {
-	Item   uint32
-	Status Code
-	Detail string
+	Item   uint32 // its index in the request, from 0
+	Status Code   `wire:"means=code"`
+	Detail string // for the first 50 items; empty for the rest
 }
 
 // Err returns the refusal as an error with its code and text.
@@ -296,26 +233,6 @@ func (m *SettleReply) Refuse(item uint32, status Code, detail string) {
 		detail = ""
 	}
 	m.Refused = append(m.Refused, SettleRefusal{item, status, clip(detail)})
-}
-
-// AppendTo appends the message to dst.
-func (m *SettleReply) AppendTo(dst []byte) []byte {
-	dst = appendU32(dst, uint32(len(m.Refused)))
-	for i := range m.Refused {
-		r := &m.Refused[i]
-		dst = appendString(appendU16(appendU32(dst, r.Item), uint16(r.Status)), r.Detail)
-	}
-	return dst
-}
-
-// Decode reads the message from src into m and reuses its memory.
-func (m *SettleReply) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.Refused = m.Refused[:0]
-	for range Room(&m.Refused, c.count(MaxSettleItems, 8)) {
-		m.Refused = append(m.Refused, SettleRefusal{Item: c.u32(), Status: Code(c.u16()), Detail: c.str()})
-	}
-	return c.done("SETTLE reply")
 }
 
 // MessageState is the state of a message in a subscription.
@@ -343,53 +260,37 @@ func (s MessageState) String() string {
 	return enumName(s, "state", []string{"any", "ready", "leased", "retrying", "acked", "dead", "expired", "settled", "delayed", "cancelled", "waiting"})
 }
 
-// Peek lists a subscription's unsettled messages in a partition without changing them.
+// Peek lists a queue's unsettled messages in a partition without changing them.
 //
-//	partition u32 | name str | state u8 | from u64 | limit u32
+//wire:message label=PEEK
 type Peek struct {
 	Partition uint32
-	Name      string // of the subscription
-	State     MessageState
-	From      uint64 // first offset to list
-	Limit     uint32 // 0 = MaxListItems
-}
-
-// AppendTo appends the message to dst.
-func (m *Peek) AppendTo(dst []byte) []byte {
-	dst = append(appendString(appendU32(dst, m.Partition), m.Name), uint8(m.State))
-	return appendU32(appendU64(dst, m.From), m.Limit)
-}
-
-// Decode reads the message from src.
-func (m *Peek) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = Peek{Partition: c.u32(), Name: c.str(), State: MessageState(c.u8()), From: c.u64(), Limit: c.u32()}
-	return c.done("PEEK")
+	Name      string       // of the queue
+	State     MessageState `wire:"means=message state"` // only messages in this state
+	From      uint64       // first offset to list
+	Limit     uint32       // maximum items; 0 = a full page
 }
 
 // MaxPeekItems is the maximum number of messages in a PeekReply. With the longest holders they take 45,812 bytes.
 const MaxPeekItems = 200
 
-// PeekReply is one page. Next is the start of the next page, or NoStop if there is none.
+// PeekReply is one page.
 //
-//	next u64 | count u32 | count × ( offset u64 | state u8 | attempts u16 | at u64 | lease u64 | holder str )
+//wire:message label=PEEK reply
 type PeekReply struct {
-	Next  uint64
-	Items []PeekItem
+	Next  uint64     `wire:"means=page"` // the value of from for the next page; 2^64 − 1 (NoStop) = none
+	Items []PeekItem `wire:"max=MaxPeekItems"`
 }
 
 // PeekItem is one message.
 type PeekItem struct {
 	Offset   uint64
-	State    MessageState
-	Attempts uint16 // deliveries so far
-	At       uint64 // leased: deadline; retrying: next attempt; ns since 1970
-	Lease    uint64 // leased: its id
-	Holder   string // leased: the consumer
+	State    MessageState `wire:"means=message state"`
+	Attempts uint16       // deliveries so far
+	At       uint64       `wire:"means=time"` // leased: deadline, ns since 1970; retrying: next attempt
+	Lease    uint64       // leased: the lease id
+	Holder   string       // leased: the consumer
 }
-
-// peekMin is the length in bytes of a PeekItem without holder.
-const peekMin = 29
 
 // AddIfFits adds an item, with its holder truncated to MaxHolder bytes, and reports whether it fit. MaxPeekItems
 // always fit. An item that does not fit starts the next page.
@@ -400,25 +301,4 @@ func (m *PeekReply) AddIfFits(item PeekItem) bool {
 	item.Holder = clipTo(item.Holder, MaxHolder)
 	m.Items = append(m.Items, item)
 	return true
-}
-
-// AppendTo appends the message to dst.
-func (m *PeekReply) AppendTo(dst []byte) []byte {
-	dst = appendU32(appendU64(dst, m.Next), uint32(len(m.Items)))
-	for i := range m.Items {
-		it := &m.Items[i]
-		dst = appendU16(append(appendU64(dst, it.Offset), uint8(it.State)), it.Attempts)
-		dst = appendString(appendU64(appendU64(dst, it.At), it.Lease), it.Holder)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *PeekReply) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = PeekReply{Next: c.u64()}
-	for range Room(&m.Items, c.count(MaxPeekItems, peekMin)) {
-		m.Items = append(m.Items, PeekItem{Offset: c.u64(), State: MessageState(c.u8()), Attempts: c.u16(), At: c.u64(), Lease: c.u64(), Holder: c.str()})
-	}
-	return c.done("PEEK reply")
 }

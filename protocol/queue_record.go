@@ -7,38 +7,18 @@ import "strings"
 
 // LeaseRecord is the body of a LEASE record: messages were leased to a consumer.
 //
-//	generation u32 | consumer u64 | holder str | deadline u64 | count u32 | count × ( grant )
+//wire:message label=LEASE record,reuse
 type LeaseRecord struct {
-	Generation uint32 // of the subscription
+	Generation uint32 // of the queue
 	Consumer   uint64
-	Holder     string // at most MaxHolder bytes
-	Deadline   uint64 // ns since 1970
-	Grants     []Grant
+	Holder     string  // at most 200 bytes
+	Deadline   uint64  `wire:"means=time"`    // ns since 1970
+	Grants     []Grant `wire:"max=MaxGrants"` // at most 1,000
 }
 
 // MaxGrants is the maximum number of grants in a LEASE record. With the longest holder they take 22,226 bytes, which
 // is below MaxControlBody.
 const MaxGrants = 1000
-
-// AppendTo appends the body to dst.
-func (m *LeaseRecord) AppendTo(dst []byte) []byte {
-	dst = appendString(appendU64(appendU32(dst, m.Generation), m.Consumer), m.Holder)
-	dst = appendU32(appendU64(dst, m.Deadline), uint32(len(m.Grants)))
-	for i := range m.Grants {
-		dst = m.Grants[i].AppendTo(dst)
-	}
-	return dst
-}
-
-// Decode reads the body from src into m and reuses its memory.
-func (m *LeaseRecord) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.Generation, m.Consumer, m.Holder, m.Deadline, m.Grants = c.u32(), c.u64(), c.str(), c.u64(), m.Grants[:0]
-	for range Room(&m.Grants, c.count(MaxGrants, GrantSize)) {
-		m.Grants = append(m.Grants, c.grant())
-	}
-	return c.done("LEASE record")
-}
 
 // SettledVerb is the outcome that a SETTLE record stores for messages.
 type SettledVerb uint8
@@ -68,31 +48,32 @@ func (v SettledVerb) String() string {
 	return enumName(v, "settled", []string{"", "acked", "retry", "released", "extended", "dying", "dead", "expired", "lost", "snoozed"})
 }
 
-// SettleRecord is the body of a SETTLE record. AddIfFits fills it up to the maximum record size; further items need
-// another record.
+// SettleRecord is the body of a SETTLE record.
+//
+// AddIfFits fills it up to the maximum record size; further items need another record.
 //
 // Bounds: MaxControlBody, so MaxSettled items without reasons, 61 with the longest ones.
 //
-//	generation u32 | count u32 | count × ( verb u8 | lease u64 | base u64 | records u32 | attempts u16 | at u64 | reason str )
+//wire:message label=SETTLE record,reuse
 type SettleRecord struct {
-	Generation uint32
-	Items      []Settled
+	Generation uint32    // of the queue
+	Items      []Settled `wire:"max=MaxSettled"`
 
 	size int // of the body in bytes, as AddIfFits knows it; 0 = to be counted
 }
 
 // MaxSettled is the maximum number of items in a SETTLE record.
-const MaxSettled = (MaxControlBody - 8) / settledMin
+const MaxSettled = (MaxControlBody - minSizeSettleRecord) / minSizeSettled
 
 // Settled is the outcome for one range of messages.
 type Settled struct {
-	Verb     SettledVerb
-	Lease    uint64 // the lease that ended; 0 = not leased
-	Base     uint64
+	Verb     SettledVerb `wire:"means=settled verb"`
+	Lease    uint64      // the lease that ended; 0 = not leased
+	Base     uint64      // first offset
 	Records  uint32
 	Attempts uint16 // deliveries so far
-	At       uint64 // ns since 1970; SettledDying: an offset
-	Reason   string // at most MaxReason bytes
+	At       uint64 `wire:"means=time"` // ns since 1970, depending on verb; for dying, an offset
+	Reason   string // at most 1,024 bytes
 }
 
 // End is the offset after the last one.
@@ -100,18 +81,25 @@ func (m *Settled) End() uint64 { return m.Base + uint64(m.Records) }
 
 // AppendTo appends the body to dst.
 func (m *SettleRecord) AppendTo(dst []byte) []byte {
-	dst = appendU32(appendU32(dst, m.Generation), uint32(len(m.Items)))
+	at := len(dst) + minSizeSettleRecord // of the next item, which begins with its verb
+	dst = m.appendTo(dst)
 	for i := range m.Items {
 		it := &m.Items[i]
-		verb := it.Verb
-		if verb == SettledSnoozed && strings.HasPrefix(it.Reason, SnoozePrefix) {
-			verb = SettledLost
+		if it.Verb == SettledSnoozed && strings.HasPrefix(it.Reason, SnoozePrefix) {
+			dst[at] = uint8(SettledLost)
 		}
-		dst = appendU64(appendU64(append(dst, uint8(verb)), it.Lease), it.Base)
-		dst = appendU64(appendU16(appendU32(dst, it.Records), it.Attempts), it.At)
-		dst = appendString(dst, it.Reason)
+		at += minSizeSettled + len(it.Reason)
 	}
 	return dst
+}
+
+func (m *SettleRecord) afterDecode(*cursor) {
+	m.size = 0
+	for i := range m.Items {
+		if it := &m.Items[i]; it.Verb == SettledLost && strings.HasPrefix(it.Reason, SnoozePrefix) {
+			it.Verb = SettledSnoozed
+		}
+	}
 }
 
 // Reset empties the record and keeps its memory.
@@ -126,7 +114,7 @@ func (m *SettleRecord) AddIfFits(item Settled) bool {
 		m.size = m.Size()
 	}
 	item.Reason = clipTo(item.Reason, MaxReason)
-	n := m.size + settledMin + len(item.Reason)
+	n := m.size + minSizeSettled + len(item.Reason)
 	if n > MaxControlBody {
 		return false
 	}
@@ -134,31 +122,13 @@ func (m *SettleRecord) AddIfFits(item Settled) bool {
 	return true
 }
 
-// settledMin is the length in bytes of a Settled without reason.
-const settledMin = 33
-
 // Size is the length of the body in bytes.
 func (m *SettleRecord) Size() int {
-	n := 8
+	n := minSizeSettleRecord
 	for i := range m.Items {
-		n += settledMin + len(m.Items[i].Reason)
+		n += minSizeSettled + len(m.Items[i].Reason)
 	}
 	return n
-}
-
-// Decode reads the body from src into m and reuses its memory.
-func (m *SettleRecord) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.Generation, m.Items, m.size = c.u32(), m.Items[:0], 0
-	for range Room(&m.Items, c.count(MaxSettled, settledMin)) {
-		it := Settled{Verb: SettledVerb(c.u8()), Lease: c.u64(), Base: c.u64(), Records: c.u32(),
-			Attempts: c.u16(), At: c.u64(), Reason: c.str()}
-		if it.Verb == SettledLost && strings.HasPrefix(it.Reason, SnoozePrefix) {
-			it.Verb = SettledSnoozed
-		}
-		m.Items = append(m.Items, it)
-	}
-	return c.done("SETTLE record")
 }
 
 // SubscriptionAction is the change that a SUBSCRIPTION record stores.
@@ -178,69 +148,30 @@ func (a SubscriptionAction) String() string {
 
 // SubscriptionRecord is the body of a SUBSCRIPTION record, which is written to each partition of the topic.
 //
-//	action u8 | generation u32 | at u64 | start u64 | subscriptionspec
+//wire:message label=SUBSCRIPTION record
 type SubscriptionRecord struct {
-	Action     SubscriptionAction
+	Action     SubscriptionAction `wire:"means=subscription action"`
 	Generation uint32
-	At         uint64 // ns since 1970: when it was created
-	Start      uint64 // its first offset in this partition
-	Spec       SubscriptionSpec
-}
-
-// AppendTo appends the body to dst.
-func (m *SubscriptionRecord) AppendTo(dst []byte) []byte {
-	dst = append(dst, uint8(m.Action))
-	dst = appendU32(dst, m.Generation)
-	dst = appendU64(dst, m.At)
-	dst = appendU64(dst, m.Start)
-	return m.Spec.appendTo(dst)
-}
-
-// Decode reads the body from src.
-func (m *SubscriptionRecord) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = SubscriptionRecord{Action: SubscriptionAction(c.u8()), Generation: c.u32(), At: c.u64(), Start: c.u64()}
-	m.Spec.decode(&c)
-	return c.done("SUBSCRIPTION record")
+	At         uint64           `wire:"means=time"` // when it was created, ns since 1970
+	Start      uint64           // its first offset in this partition
+	Spec       SubscriptionSpec `wire:"name=subscriptionspec"`
 }
 
 // CancelRecord is the body of a CANCEL record: a scheduled batch was cancelled or rescheduled.
 //
-//	index u64 | due u64
+//wire:message label=CANCEL record
 type CancelRecord struct {
 	Index uint64 // of the SCHEDULE record
-	Due   uint64 // ns since 1970; 0 = cancelled
+	Due   uint64 `wire:"means=time"` // the new due time, ns since 1970; 0 = cancelled
 }
 
-// AppendTo appends the body to dst.
-func (m *CancelRecord) AppendTo(dst []byte) []byte { return appendU64(appendU64(dst, m.Index), m.Due) }
-
-// Decode reads the body from src.
-func (m *CancelRecord) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = CancelRecord{Index: c.u64(), Due: c.u64()}
-	return c.done("CANCEL record")
-}
-
-// TrimRecord is the body of a TRIM record. The leader of a replicated partition commits one before it removes
-// messages, so that they do not return after a failover. A trim with CleanupExact writes one on any broker.
-// Each record includes the earlier ones.
+// TrimRecord is the body of a TRIM record. The leader of a replicated partition commits one before it removes messages,
+// so that they do not return after a failover. A trim with CleanupExact writes one on any broker. Each record includes
+// the earlier ones.
 //
-//	start u64 | keep u64 | explicit u64
+//wire:message label=TRIM record
 type TrimRecord struct {
 	Start    uint64 // the first retained offset
 	Keep     uint64 // segments that end before this index are removed
 	Explicit uint64 // offset of the last TOPIC_TRIM, which also removes from the archive; 0 = none
-}
-
-// AppendTo appends the body to dst.
-func (m *TrimRecord) AppendTo(dst []byte) []byte {
-	return appendU64(appendU64(appendU64(dst, m.Start), m.Keep), m.Explicit)
-}
-
-// Decode reads the body from src.
-func (m *TrimRecord) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = TrimRecord{Start: c.u64(), Keep: c.u64(), Explicit: c.u64()}
-	return c.done("TRIM record")
 }

@@ -14,8 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	. "github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/annotate"
 	"github.com/millrace-mq/millrace/protocol/wiretest"
 )
 
@@ -79,42 +79,11 @@ func checked(m interface {
 
 // messages are the decoders of the message table, by name.
 func messages() map[string]message {
-	all := accessDecoders()
-	maps.Copy(all, operateDecoders())
-	maps.Copy(all, transactionalDecoders())
-	maps.Copy(all, cronDecoders())
-	maps.Copy(all, schemaDecoders())
-	maps.Copy(all, otherMessages())
+	all := declaredMessages()
+	for _, name := range []string{"ClusterVerifyReply", "JSONReply", "RestoreStatus"} { // unexported types with this layout
+		all[name] = new(clusterinfo.StatusReply)
+	}
 	return all
-}
-
-func otherMessages() map[string]message {
-	return map[string]message{
-		"Hello": new(Hello), "HelloReply": new(HelloReply), "Open": new(Open), "OpenReply": new(OpenReply), "Settings": new(TopicSettings),
-		"TopicInfo": new(TopicInfo), "TopicList": new(TopicList), "TopicListReply": new(TopicListReply), "Offsets": new(Offsets),
-		"TopicCompact": new(TopicCompact), "TopicTrim": new(TopicTrim), "CleanupReply": new(CleanupReply), "Backlog": new(Backlog),
-		"OffsetsReply": new(OffsetsReply), "Subscribe": new(Subscribe), "SubscribeReply": new(SubscribeReply), "Unsubscribe": new(Unsubscribe), "Stats": new(Stats),
-		"SubscriptionSpec": new(SubscriptionSpec), "PoolSubscribe": new(PoolSubscribe), "PoolStatus": new(PoolStatus), "QueueSubscribe": new(QueueSubscribe), "QueueSubscribeReply": new(QueueSubscribeReply), "Settle": new(Settle),
-		"SettleReply": new(SettleReply), "Peek": new(Peek), "PeekReply": new(PeekReply), "SubscriptionName": new(SubscriptionName), "SubscriptionPurge": new(SubscriptionPurge), "SubscriptionInfo": new(SubscriptionInfo),
-		"SubscriptionList": new(SubscriptionList), "SubscriptionListReply": new(SubscriptionListReply), "ScheduleTicket": new(ScheduleTicket), "ScheduleReply": new(ScheduleReply),
-		"ScheduleList": new(ScheduleList), "ScheduleListReply": new(ScheduleListReply), "Trace": new(Trace), "TraceReply": new(TraceReply), "LeaseRecord": new(LeaseRecord),
-		"SettleRecord": new(SettleRecord), "SubscriptionRecord": new(SubscriptionRecord), "CancelRecord": new(CancelRecord), "TrimRecord": new(TrimRecord),
-		"FilterRecord": new(FilterRecord),
-		"GroupHeld":    new(GroupHeld), "GroupAssigned": new(GroupAssigned), "GroupJoin": new(GroupJoin), "GroupPush": new(GroupPush),
-		"GroupHeartbeat": new(GroupHeartbeat), "GroupReleased": new(GroupReleased), "GroupSubscribe": new(GroupSubscribe), "GroupDeleted": new(GroupDeleted), "Commit": new(Commit), "Committed": new(Committed),
-		"CommittedReply": new(CommittedReply), "Seek": new(Seek), "SeekReply": new(SeekReply), "GroupSummary": new(GroupSummary), "GroupListReply": new(GroupListReply),
-		"GroupDescribe": new(GroupDescribe), "GroupInfo": new(GroupInfo), "OwnerRecord": new(OwnerRecord),
-		"ProducerClose": new(ProducerClose), "ProducerInit": new(ProducerInit), "ProducerInitReply": new(ProducerInitReply), "ProducerRecord": new(ProducerRecord),
-	}
-}
-
-func TestEveryMessageHasADecoder(t *testing.T) {
-	have := decoders()
-	for _, m := range annotate.Messages {
-		if !slices.Contains([]string{"Position", "Grant", "QueueCounts"}, m.Name) { // parts of others
-			require.Contains(t, have, m.Name)
-		}
-	}
 }
 
 func TestRejectVectorsAreRefusedWithTheirCode(t *testing.T) {

@@ -62,22 +62,11 @@ const MaxHolds = 50
 // PartitionHold describes what held back the retention or the compaction of a partition in its last round.
 type PartitionHold struct {
 	Partition    uint32
-	By           HeldBy
+	By           HeldBy `wire:"means=held by"`
 	Subscription string // the slowest one; empty = delayed messages
 	Offset       uint64 // its oldest unsettled message; for delayed messages, a ticket
-	Since        uint64 // when that was appended, ns since 1970; 0 = unknown
+	Since        uint64 `wire:"means=time"` // when that was appended, ns since 1970; 0 = unknown
 	Bytes        uint64 // that retention would otherwise remove, or that compaction skips
 	Delayed      uint64 // delayed batches among them
-	Consumers    uint32 // of the subscription in that partition
-}
-
-func (h *PartitionHold) appendTo(dst []byte) []byte {
-	dst = appendString(append(appendU32(dst, h.Partition), uint8(h.By)), h.Subscription)
-	dst = appendU64(appendU64(dst, h.Offset), h.Since)
-	return appendU32(appendU64(appendU64(dst, h.Bytes), h.Delayed), h.Consumers)
-}
-
-func (c *cursor) hold() PartitionHold {
-	return PartitionHold{Partition: c.u32(), By: HeldBy(c.u8()), Subscription: c.str(), Offset: c.u64(), Since: c.u64(),
-		Bytes: c.u64(), Delayed: c.u64(), Consumers: c.u32()}
+	Consumers    uint32 // of the queue in that partition
 }

@@ -1,8 +1,6 @@
 package protocol_test
 
 import (
-	"testing"
-
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	. "github.com/millrace-mq/millrace/protocol"
 )
@@ -32,14 +30,3 @@ func schemaSamples() map[string]message {
 	return map[string]message{"SchemaPut": &schemawire.Put{Warn: true, Document: "{}"}, "SchemaGet": &schemawire.Get{Version: 1}, "SchemaInfo": new(schemaInfo),
 		"SchemaPutReply": &schemawire.PutReply{Changed: true, Info: schemaInfo}, "SchemaListReply": &schemawire.ListReply{More: true, Items: []schemawire.Info{schemaInfo}}}
 }
-
-func schemaDecoders() map[string]message {
-	return map[string]message{"SchemaPut": new(schemawire.Put), "SchemaGet": new(schemawire.Get), "SchemaInfo": new(schemawire.Info),
-		"SchemaPutReply": new(schemawire.PutReply), "SchemaListReply": new(schemawire.ListReply)}
-}
-
-func FuzzSchemaPut(f *testing.F)       { fuzzMessage(f, "SchemaPut") }
-func FuzzSchemaGet(f *testing.F)       { fuzzMessage(f, "SchemaGet") }
-func FuzzSchemaInfo(f *testing.F)      { fuzzMessage(f, "SchemaInfo") }
-func FuzzSchemaPutReply(f *testing.F)  { fuzzMessage(f, "SchemaPutReply") }
-func FuzzSchemaListReply(f *testing.F) { fuzzMessage(f, "SchemaListReply") }

@@ -40,72 +40,31 @@ const FeatureTransactions uint64 = 1 << 10
 
 // Hello is the first request of a connection.
 //
-//	minVersion u8 | maxVersion u8 | maxFrame u32 | features u64 | client str | clientVersion str
+//wire:message label=HELLO
 type Hello struct {
-	MinVersion    uint8
-	MaxVersion    uint8
+	MinVersion    uint8  // lowest version that the client supports
+	MaxVersion    uint8  // highest version
 	MaxFrame      uint32 // largest DATA frame that the client accepts, in bytes; 0 = any
-	Features      uint64 // features that the client supports
+	Features      uint64 `wire:"means=features"` // features that the client supports
 	Client        string // name of the program, for logs
-	ClientVersion string
-}
-
-// AppendTo appends the message to dst.
-func (m *Hello) AppendTo(dst []byte) []byte {
-	dst = append(dst, m.MinVersion, m.MaxVersion)
-	dst = appendU32(dst, m.MaxFrame)
-	dst = appendU64(dst, m.Features)
-	dst = appendString(dst, m.Client)
-	return appendString(dst, m.ClientVersion)
-}
-
-// Decode reads the message from src.
-func (m *Hello) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = Hello{MinVersion: c.u8(), MaxVersion: c.u8(), MaxFrame: c.u32(), Features: c.u64(),
-		Client: c.str(), ClientVersion: c.str()}
-	return c.done("HELLO")
+	ClientVersion string // its version
 }
 
 // HelloReply gives the broker's identity and limits.
 //
-//	version u8 | features u64 | maxFrame u32 | maxControl u32 | maxRun u32 | pingMillis u32 |
-//	nodeID u64 | clock u64 | cluster str | server str | serverVersion str
+//wire:message label=HELLO reply
 type HelloReply struct {
-	Version       uint8
-	Features      uint64 // features that the broker supports
-	MaxFrame      uint32 // bytes
-	MaxControl    uint32 // bytes
-	MaxRun        uint32 // bytes
+	Version       uint8  // the negotiated version
+	Features      uint64 `wire:"means=features"` // features that the broker supports
+	MaxFrame      uint32 // maximum bytes of a DATA frame
+	MaxControl    uint32 // maximum bytes of any other frame
+	MaxRun        uint32 // maximum bytes of a run, unless it is a single frame
 	PingMillis    uint32 // the broker pings after receiving nothing for this long, and a client after sending nothing
-	NodeID        uint64
-	Clock         uint64 // broker's time, ns since 1970
+	NodeID        uint64 // of the broker; stable for the lifetime of its data directory
+	Clock         uint64 `wire:"means=time"` // broker's time, ns since 1970
 	Cluster       string // empty on a standalone broker
-	Server        string
-	ServerVersion string
-}
-
-// AppendTo appends the message to dst.
-func (m *HelloReply) AppendTo(dst []byte) []byte {
-	dst = append(dst, m.Version)
-	dst = appendU64(dst, m.Features)
-	dst = appendU32(dst, m.MaxFrame)
-	dst = appendU32(dst, m.MaxControl)
-	dst = appendU32(dst, m.MaxRun)
-	dst = appendU32(dst, m.PingMillis)
-	dst = appendU64(dst, m.NodeID)
-	dst = appendU64(dst, m.Clock)
-	dst = appendString(dst, m.Cluster)
-	dst = appendString(dst, m.Server)
-	return appendString(dst, m.ServerVersion)
-}
-
-// Decode reads the message from src.
-func (m *HelloReply) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = HelloReply{Version: c.u8(), Features: c.u64(), MaxFrame: c.u32(), MaxControl: c.u32(), MaxRun: c.u32(),
-		PingMillis: c.u32(), NodeID: c.u64(), Clock: c.u64(), Cluster: c.str(), Server: c.str(), ServerVersion: c.str()}
-	return c.done("HELLO reply")
+	Server        string // name of the broker, for logs
+	ServerVersion string // its version
 }
 
 // Bits of Open.Flags.
@@ -116,52 +75,23 @@ const (
 // Open requests a handle for one partition of the topic in the request's key. A missing topic is created if the
 // broker's policy allows it.
 //
-//	partition u32 | flags u8
+//wire:message label=OPEN
 type Open struct {
 	Partition uint32
-	Flags     uint8
-}
-
-// AppendTo appends the message to dst.
-func (m *Open) AppendTo(dst []byte) []byte { return append(appendU32(dst, m.Partition), m.Flags) }
-
-// Decode reads the message from src.
-func (m *Open) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = Open{Partition: c.u32(), Flags: c.u8()}
-	return c.done("OPEN")
+	Flags     uint8 `wire:"means=open flags"`
 }
 
 // OpenReply gives the handle and the partition's current state.
 //
-//	handle u32 | partitions u32 | floor u8 | maxMessage u32 | epoch u32 | start u64 | end u64
+//wire:message label=OPEN reply
 type OpenReply struct {
 	Handle     uint32 // never 0; valid on this connection until CLOSE
 	Partitions uint32 // of the topic
-	Floor      Level  // the topic's minimum durability level
-	MaxMessage uint32 // bytes
+	Floor      Level  `wire:"means=level"` // the topic's minimum durability level
+	MaxMessage uint32 // maximum bytes of key + headers + value
 	Epoch      uint32 // of the partition: rises when a suffix was lost
 	Start      uint64 // first retained offset
-	End        uint64 // after the last visible offset
-}
-
-// AppendTo appends the message to dst.
-func (m *OpenReply) AppendTo(dst []byte) []byte {
-	dst = appendU32(dst, m.Handle)
-	dst = appendU32(dst, m.Partitions)
-	dst = append(dst, uint8(m.Floor))
-	dst = appendU32(dst, m.MaxMessage)
-	dst = appendU32(dst, m.Epoch)
-	dst = appendU64(dst, m.Start)
-	return appendU64(dst, m.End)
-}
-
-// Decode reads the message from src.
-func (m *OpenReply) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = OpenReply{Handle: c.u32(), Partitions: c.u32(), Floor: Level(c.u8()), MaxMessage: c.u32(), Epoch: c.u32(),
-		Start: c.u64(), End: c.u64()}
-	return c.done("OPEN reply")
+	End        uint64 // the offset after the last visible one
 }
 
 // Stat is one named counter or gauge of the broker.
@@ -172,26 +102,9 @@ type Stat struct {
 
 // Stats holds the broker's counters and gauges, such as its pid, CPU time and memory.
 //
-//	count u32 | count × ( name str | value u64 )
-type Stats struct{ Items []Stat }
-
-// AppendTo appends the message to dst.
-func (m *Stats) AppendTo(dst []byte) []byte {
-	dst = appendU32(dst, uint32(len(m.Items)))
-	for i := range m.Items {
-		dst = appendU64(appendString(dst, m.Items[i].Name), m.Items[i].Value)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *Stats) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.Items = nil
-	for range Room(&m.Items, c.count(MaxListItems, 10)) {
-		m.Items = append(m.Items, Stat{c.str(), c.u64()})
-	}
-	return c.done("STATS reply")
+//wire:message label=STATS reply
+type Stats struct {
+	Items []Stat `wire:"max=MaxListItems"`
 }
 
 // Get returns the value with that name, or 0 if there is none.

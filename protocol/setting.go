@@ -110,13 +110,13 @@ func (s *SettingSpec) Check(v uint64) error {
 
 // Setting is one value of a topic.
 type Setting struct {
-	ID    SettingID
+	ID    SettingID `wire:"means=setting"`
 	Value uint64
 }
 
-// TopicSettings is a list of settings. An omitted setting keeps its value or default.
+// TopicSettings is a list of topic settings. An omitted setting keeps its value or default.
 //
-//	count u32 | count × ( id u16 | value u64 )
+//wire:message name=Settings,label=topic settings,max=256
 type TopicSettings []Setting
 
 // Get returns the value of id, and whether it is set.
@@ -147,28 +147,14 @@ func (m TopicSettings) Check() error {
 }
 
 // AppendTo appends the message to dst.
-func (m TopicSettings) AppendTo(dst []byte) []byte {
-	dst = appendU32(dst, uint32(len(m)))
-	for _, s := range m {
-		dst = appendU64(appendU16(dst, uint16(s.ID)), s.Value)
-	}
-	return dst
-}
+func (m TopicSettings) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
-// Decode reads the message from src.
-func (m *TopicSettings) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = c.settings()
-	return c.done("topic settings")
-}
-
-// maxSettings bounds the items of a list of settings, apart from those of a filter.
+// maxSettings bounds the items of a list of settings, apart from those of a filter. The directive of TopicSettings
+// repeats the number, because the decoders of other packages need it.
 const maxSettings = 256
 
-func (c *cursor) settings() TopicSettings { return c.settingsUpTo(maxSettings) }
-
 func (c *cursor) settingsUpTo(limit int) (m TopicSettings) {
-	for range c.count(limit, 10) {
+	for range c.count(limit, minSizeSetting) {
 		m = append(m, Setting{SettingID(c.u16()), c.u64()})
 	}
 	return m

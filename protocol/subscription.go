@@ -27,55 +27,30 @@ const (
 	SubscriptionAlter                        // an existing subscription gets the given settings
 )
 
-// SubscriptionName names a subscription of the topic in the key, and the first partition to list.
+// SubscriptionName names a queue of the topic in the key, and the first partition to list.
 //
-//	name str | partition u32
+//wire:message label=queue name
 type SubscriptionName struct {
 	Name      string
-	Partition uint32
-}
-
-// AppendTo appends the message to dst.
-func (m *SubscriptionName) AppendTo(dst []byte) []byte {
-	return appendU32(appendString(dst, m.Name), m.Partition)
-}
-
-// Decode reads the message from src.
-func (m *SubscriptionName) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = SubscriptionName{Name: c.str(), Partition: c.u32()}
-	return c.done("queue name")
+	Partition uint32 // SUBSCRIPTION_SHOW: the first partition to list
 }
 
 // PurgeDelayed in the flags of SUBSCRIPTION_PURGE first cancels the topic's delayed messages, which no other reader then
 // gets either. It needs the right write on the topic.
 const PurgeDelayed uint16 = 1
 
-// SubscriptionPurge settles all unsettled messages of a subscription of the topic in the key.
+// SubscriptionPurge settles all unsettled messages of a queue of the topic in the key.
 //
-//	partition u32 | name str
+//wire:message label=SUBSCRIPTION_PURGE
 type SubscriptionPurge struct {
-	Partition uint32 // or AllPartitions
+	Partition uint32 // 2^32 − 1 (AllPartitions) = all
 	Name      string
 }
 
-// AppendTo appends the message to dst.
-func (m *SubscriptionPurge) AppendTo(dst []byte) []byte {
-	return appendString(appendU32(dst, m.Partition), m.Name)
-}
-
-// Decode reads the message from src.
-func (m *SubscriptionPurge) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = SubscriptionPurge{Partition: c.u32(), Name: c.str()}
-	return c.done("SUBSCRIPTION_PURGE")
-}
-
-// QueueCounts holds a subscription's message counts. At all times
+// QueueCounts holds a queue's message counts. At all times, accepted = ready + leased + retrying + acked + dead +
+// expired.
 //
-//	accepted = ready + leased + retrying + acked + dead + expired
-//
-//	accepted u64 | ready u64 | leased u64 | retrying u64 | acked u64 | dead u64 | expired u64
+//wire:part
 type QueueCounts struct {
 	Accepted uint64 // messages since its start
 	Ready    uint64 // deliverable now
@@ -102,114 +77,52 @@ func (m *QueueCounts) Balanced() bool {
 	return m.Accepted == m.Ready+m.Leased+m.Retrying+m.Acked+m.Dead+m.Expired
 }
 
-func (m *QueueCounts) appendTo(dst []byte) []byte {
-	for _, v := range [...]uint64{m.Accepted, m.Ready, m.Leased, m.Retrying, m.Acked, m.Dead, m.Expired} {
-		dst = appendU64(dst, v)
-	}
-	return dst
-}
-
-func (m *QueueCounts) decode(c *cursor) {
-	*m = QueueCounts{Accepted: c.u64(), Ready: c.u64(), Leased: c.u64(), Retrying: c.u64(), Acked: c.u64(), Dead: c.u64(), Expired: c.u64()}
-}
-
-// SubscriptionInfo describes a subscription, with all of its settings.
+// SubscriptionInfo describes a queue, with all of its settings.
 //
-//	generation u32 | created u64 | consumers u32 | queuecounts | subscriptionspec | more u8 |
-//	count u32 | count × ( partition u32 | consumers u32 | start u64 | floor u64 | end u64 | queuecounts )
+//wire:message label=queue info
 type SubscriptionInfo struct {
-	Generation uint32 // never reused in its topic: a recreated subscription has a new one
-	Created    uint64 // ns since 1970
-	Consumers  uint32 // connected or holding a lease; a consumer of several partitions counts once
-	Counts     QueueCounts
-	Spec       SubscriptionSpec
+	Generation uint32                  // never reused in its topic: a recreated queue has a new one
+	Created    uint64                  `wire:"means=time"` // ns since 1970
+	Consumers  uint32                  // connected or holding a lease; a consumer of several partitions counts once
+	Counts     QueueCounts             `wire:"name=queuecounts"` // over all partitions
+	Spec       SubscriptionSpec        `wire:"name=subscriptionspec"`
 	More       bool                    // more partitions follow
-	Partitions []SubscriptionPartition // from the requested one; empty in lists
+	Partitions []SubscriptionPartition `wire:"max=MaxSubscriptionPartitions"` // from the requested one, at most 256; none in lists
 }
 
 // SubscriptionPartition is a subscription in one partition.
 type SubscriptionPartition struct {
 	Partition uint32
 	Consumers uint32
-	Start     uint64 // its first offset
-	Floor     uint64 // everything below is settled
-	End       uint64 // visible end
-	Counts    QueueCounts
+	Start     uint64      // its first offset
+	Floor     uint64      // everything below is settled
+	End       uint64      // visible end
+	Counts    QueueCounts `wire:"name=queuecounts"`
 }
 
 // MaxSubscriptionPartitions is the maximum number of partitions in a SubscriptionInfo. That many fit in a frame for
 // any subscription that passes SubscriptionSpec.Check.
 const MaxSubscriptionPartitions = 256
 
-const (
-	subscriptionMin           = 95 // bytes of a SubscriptionInfo without texts, settings and partitions
-	subscriptionPartitionSize = 88 // bytes of a SubscriptionPartition
-)
-
 // Size is the length of the message in bytes.
 func (m *SubscriptionInfo) Size() int {
-	return subscriptionMin + len(m.Spec.Name) + len(m.Spec.lastString()) + 10*len(m.Spec.Settings) + subscriptionPartitionSize*len(m.Partitions)
+	return minSizeSubscriptionInfo + len(m.Spec.Name) + len(m.Spec.lastString()) + minSizeSetting*len(m.Spec.Settings) + minSizeSubscriptionPartition*len(m.Partitions)
 }
 
-// AppendTo appends the message to dst.
-func (m *SubscriptionInfo) AppendTo(dst []byte) []byte {
-	dst = appendU32(appendU64(appendU32(dst, m.Generation), m.Created), m.Consumers)
-	dst = m.Spec.appendTo(m.Counts.appendTo(dst))
-	dst = appendU32(append(dst, b2u(m.More)), uint32(len(m.Partitions)))
-	for i := range m.Partitions {
-		p := &m.Partitions[i]
-		dst = appendU32(appendU32(dst, p.Partition), p.Consumers)
-		dst = appendU64(appendU64(appendU64(dst, p.Start), p.Floor), p.End)
-		dst = p.Counts.appendTo(dst)
-	}
-	return dst
-}
-
-func (m *SubscriptionInfo) decode(c *cursor) {
-	*m = SubscriptionInfo{Generation: c.u32(), Created: c.u64(), Consumers: c.u32()}
-	m.Counts.decode(c)
-	m.Spec.decode(c)
-	m.More = c.u8() != 0
-	for range c.count(MaxSubscriptionPartitions, subscriptionPartitionSize) {
-		p := SubscriptionPartition{Partition: c.u32(), Consumers: c.u32(), Start: c.u64(), Floor: c.u64(), End: c.u64()}
-		p.Counts.decode(c)
-		m.Partitions = append(m.Partitions, p)
-	}
-}
-
-// Decode reads the message from src.
-func (m *SubscriptionInfo) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.decode(&c)
-	return c.done("queue info")
-}
-
-// SubscriptionList requests a page of the subscriptions of the topic in the key, sorted by name.
+// SubscriptionList requests a page of the queues of the topic in the key, sorted by name.
 //
-//	after str | limit u32
+//wire:message label=SUBSCRIPTION_LIST
 type SubscriptionList struct {
 	After string // names after this one; empty = from the first
-	Limit uint32 // 0 = as many as fit
+	Limit uint32 // maximum items; 0 = a full page
 }
 
-// AppendTo appends the message to dst.
-func (m *SubscriptionList) AppendTo(dst []byte) []byte {
-	return appendU32(appendString(dst, m.After), m.Limit)
-}
-
-// Decode reads the message from src.
-func (m *SubscriptionList) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = SubscriptionList{After: c.str(), Limit: c.u32()}
-	return c.done("SUBSCRIPTION_LIST")
-}
-
-// SubscriptionListReply is one page of subscriptions. More is set if another follows.
+// SubscriptionListReply is one page of queues; it can be short even if more follow.
 //
-//	more u8 | count u32 | count × ( subscriptioninfo )
+//wire:message label=SUBSCRIPTION_LIST reply
 type SubscriptionListReply struct {
-	More  bool
-	Items []SubscriptionInfo
+	More  bool               // another page follows
+	Items []SubscriptionInfo `wire:"max=MaxListSubscriptions"`
 }
 
 // MaxListSubscriptions is the maximum number of subscriptions in a page. At least 64 fit, even with the longest
@@ -219,7 +132,7 @@ const MaxListSubscriptions = 64
 // AddIfFits adds an item and reports whether it fit. An item that does not fit starts the next page. Any
 // subscription that passes SubscriptionSpec.Check fits in an empty page.
 func (m *SubscriptionListReply) AddIfFits(item SubscriptionInfo) bool {
-	n := 5 + item.Size()
+	n := minSizeSubscriptionListReply + item.Size()
 	for i := range m.Items {
 		n += m.Items[i].Size()
 	}
@@ -228,25 +141,4 @@ func (m *SubscriptionListReply) AddIfFits(item SubscriptionInfo) bool {
 	}
 	m.Items = append(m.Items, item)
 	return true
-}
-
-// AppendTo appends the message to dst.
-func (m *SubscriptionListReply) AppendTo(dst []byte) []byte {
-	dst = appendU32(append(dst, b2u(m.More)), uint32(len(m.Items)))
-	for i := range m.Items {
-		dst = m.Items[i].AppendTo(dst)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *SubscriptionListReply) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = SubscriptionListReply{More: c.u8() != 0}
-	for range c.count(MaxListSubscriptions, subscriptionMin) {
-		var s SubscriptionInfo
-		s.decode(&c)
-		m.Items = append(m.Items, s)
-	}
-	return c.done("SUBSCRIPTION_LIST reply")
 }

@@ -8,21 +8,24 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/settings"
 )
 
-// SubscriptionSpec is the definition of a subscription.
+// SubscriptionSpec is the definition of a queue.
 //
-//	kind u8 | name str | from position | settings | deadLetter str
+//wire:message label=SUBSCRIPTION_CREATE
 type SubscriptionSpec struct {
-	Kind       SubscriptionKind
-	Name       string
-	From       Position // the start position, resolved once per partition at creation
-	Settings   SubscriptionSettings
-	DeadLetter string // its dead-letter topic; empty = the topic's name plus DeadLetterSuffix; NoDeadLetter = none
+	Kind     SubscriptionKind     `wire:"means=subscription kind"`
+	Name     string               // same rules as group names
+	From     Position             // the start position, resolved once per partition at creation
+	Settings SubscriptionSettings // queue settings; an omitted setting has its default
+
+	// DeadLetter is its dead-letter topic; empty = the topic's name plus .dlq; - (NoDeadLetter) = none. With the feature
+	// filters, a zero byte and the queue's filter may follow on the wire; in a request, the filter - means none.
+	DeadLetter string
 
 	// Match is its filter: one header with exact values and prefixes, such as "type=order.refunded,payment.*". In a
 	// request, empty leaves the filter of an existing subscription as it is, and NoFilter means none. AppendTo encodes it
 	// at the end of deadLetter, after a zero byte; see FeatureFilters. Decode also reads it among the settings; see
 	// FeatureTaggedFields.
-	Match string `json:",omitempty"`
+	Match string `json:",omitempty" wire:"-"`
 }
 
 func (m *SubscriptionSpec) appendTo(dst []byte) []byte {
@@ -83,16 +86,6 @@ func (m *SubscriptionSpec) Check() error {
 		return err
 	}
 	return m.Settings.Check()
-}
-
-// AppendTo appends the message to dst.
-func (m *SubscriptionSpec) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *SubscriptionSpec) Decode(src []byte) error {
-	c := cursor{b: src}
-	m.decode(&c)
-	return c.done("SUBSCRIPTION_CREATE")
 }
 
 // FeatureFilters in HELLO means that its sender knows SubscriptionSpec.Match. Neither side sends a filter to a peer

@@ -18,34 +18,20 @@ func (k TraceKind) String() string {
 
 // Trace requests the history of messages in a partition of the topic in the key.
 //
-//	partition u32 | kind u8 | offset u64 | name str | value str | from position | to position | limit u32
+//wire:message label=TRACE
 type Trace struct {
 	Partition uint32
-	Kind      TraceKind
-	Offset    uint64
-	Name      string
-	Value     string
-	From, To  Position // where a search by key or header starts
-	Limit     uint32   // events; 0 = MaxTraceEvents
+	Kind      TraceKind `wire:"means=trace kind"`
+	Offset    uint64    // of the message, or a ticket
+	Name      string    // of a header
+	Value     string    // of the key or header
+	From      Position  // where a search by key or header starts
+	To        Position  // where it ends, exclusive
+	Limit     uint32    // maximum events; 0 = a full page of 200
 }
 
 // MaxTraceEvents is the maximum number of events in a TraceReply. Fewer fit if their texts are long.
 const MaxTraceEvents = 200
-
-// AppendTo appends the message to dst.
-func (m *Trace) AppendTo(dst []byte) []byte {
-	dst = appendU64(append(appendU32(dst, m.Partition), uint8(m.Kind)), m.Offset)
-	dst = m.From.appendTo(appendString(appendString(dst, m.Name), m.Value))
-	return appendU32(m.To.appendTo(dst), m.Limit)
-}
-
-// Decode reads the message from src.
-func (m *Trace) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = Trace{Partition: c.u32(), Kind: TraceKind(c.u8()), Offset: c.u64(), Name: c.str(), Value: c.str(),
-		From: c.position(), To: c.position(), Limit: c.u32()}
-	return c.done("TRACE")
-}
 
 // TraceEventKind is the type of a trace event.
 type TraceEventKind uint8
@@ -86,35 +72,30 @@ func (k TraceEventKind) String() string {
 
 // TraceEvent is one event.
 type TraceEvent struct {
-	Kind         TraceEventKind
-	At           uint64 // append time of the event's record, ns since 1970; 0 = unknown
-	Index        uint64 // of that record
-	Offset       uint64 // of the message
+	Kind         TraceEventKind `wire:"means=trace event"`
+	At           uint64         `wire:"means=time"` // append time of the event's record, ns since 1970; 0 = unknown
+	Index        uint64         // of that record
+	Offset       uint64         // of the message
 	Attempt      uint16
-	Lease        uint64
-	Until        uint64 // ns since 1970; its meaning depends on Kind
-	Subscription string // its name; "#n" if the subscription of generation n was removed
-	Actor        string // the consumer, or the program that published; at most MaxHolder bytes
-	Reason       string // at most MaxReason bytes
+	Lease        uint64 // its id; FIRED: the ticket
+	Until        uint64 `wire:"means=time"` // ns since 1970; its meaning depends on kind
+	Subscription string // its name; #n if the queue of generation n was removed
+	Actor        string // the consumer, or the program that published; at most 200 bytes
+	Reason       string // at most 1,024 bytes
 }
 
-// TraceReply lists events by message and time. More is set if the page is incomplete; request again from the offset
-// Next.
+// TraceReply lists events by message and time.
 //
-//	more u8 | next u64 | count u32 | count × ( kind u8 | at u64 | index u64 | offset u64 | attempt u16 | lease u64 | until u64 |
-//	subscription str | actor str | reason str )
+//wire:message label=TRACE reply
 type TraceReply struct {
-	More   bool
-	Next   uint64
-	Events []TraceEvent
+	More   bool         // the page is incomplete: request again from next
+	Next   uint64       // an offset
+	Events []TraceEvent `wire:"max=MaxTraceEvents"`
 }
-
-// traceMin is the length in bytes of a TraceEvent without texts.
-const traceMin = 49
 
 // Size is the length of the message in bytes.
 func (m *TraceReply) Size() int {
-	n := 13 + traceMin*len(m.Events)
+	n := minSizeTraceReply + minSizeTraceEvent*len(m.Events)
 	for i := range m.Events {
 		n += m.Events[i].texts()
 	}
@@ -127,41 +108,9 @@ func (e *TraceEvent) texts() int { return len(e.Subscription) + len(e.Actor) + l
 // it fit. Any event fits in an empty page, and at least 42 fit in one page.
 func (m *TraceReply) AddIfFits(e TraceEvent) bool {
 	e.Subscription, e.Actor, e.Reason = clipTo(e.Subscription, MaxGroup), clipTo(e.Actor, MaxHolder), clipTo(e.Reason, MaxReason)
-	if len(m.Events) == MaxTraceEvents || m.Size()+traceMin+e.texts() > maxPayload {
+	if len(m.Events) == MaxTraceEvents || m.Size()+minSizeTraceEvent+e.texts() > maxPayload {
 		return false
 	}
 	m.Events = append(m.Events, e)
 	return true
-}
-
-// AppendTo appends the message to dst.
-func (m *TraceReply) AppendTo(dst []byte) []byte {
-	dst = append(dst, b2u(m.More))
-	dst = appendU64(dst, m.Next)
-	dst = appendU32(dst, uint32(len(m.Events)))
-	for i := range m.Events {
-		e := &m.Events[i]
-		dst = append(dst, uint8(e.Kind))
-		dst = appendU64(dst, e.At)
-		dst = appendU64(dst, e.Index)
-		dst = appendU64(dst, e.Offset)
-		dst = appendU16(dst, e.Attempt)
-		dst = appendU64(dst, e.Lease)
-		dst = appendU64(dst, e.Until)
-		dst = appendString(dst, e.Subscription)
-		dst = appendString(dst, e.Actor)
-		dst = appendString(dst, e.Reason)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *TraceReply) Decode(src []byte) error {
-	c := cursor{b: src}
-	*m = TraceReply{More: c.u8() != 0, Next: c.u64()}
-	for range Room(&m.Events, c.count(MaxTraceEvents, traceMin)) {
-		m.Events = append(m.Events, TraceEvent{Kind: TraceEventKind(c.u8()), At: c.u64(), Index: c.u64(), Offset: c.u64(),
-			Attempt: c.u16(), Lease: c.u64(), Until: c.u64(), Subscription: c.str(), Actor: c.str(), Reason: c.str()})
-	}
-	return c.done("TRACE reply")
 }

@@ -1,7 +1,6 @@
 package protocol_test
 
 import (
-	"testing"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
@@ -34,16 +33,6 @@ func transactionalSamples() map[string]message {
 	}
 }
 
-func transactionalDecoders() map[string]message {
-	return map[string]message{
-		"TxnInit": new(txncall.Init), "TxnProducer": new(txncall.Producer), "TxnAdd": new(txncall.Add), "TxnAdded": new(txncall.Added),
-		"TxnOffsets": new(txncall.Offsets), "TxnEnd": new(txncall.End), "TxnStatus": new(txncall.Status),
-		"TxnList": new(txncall.List), "TxnListing": new(txncall.Listing),
-		"TxnDescribe": new(txncall.Describe), "TxnDescription": new(txncall.Description), "TxnForce": new(txncall.Force),
-		"ProducerList": new(txncall.ListProducers), "ProducerListing": new(txncall.Producers),
-	}
-}
-
 func transactionalVectors() (list []vector) {
 	samples := transactionalSamples()
 	for _, v := range []struct {
@@ -69,19 +58,3 @@ func transactionalVectors() (list []vector) {
 	return append(list, vector{"control-txn-id", "the input of a coordinator's TXN record: the third transaction of billing-1 is open",
 		data{Timestamp: at, Prelude: Prelude{Opcode: ControlTxnID}, Body: state.AppendTo(nil), Index: 909, Term: 2}})
 }
-
-func FuzzTxnInit(f *testing.F)        { fuzzMessage(f, "TxnInit") }
-func FuzzTxnProducer(f *testing.F)    { fuzzMessage(f, "TxnProducer") }
-func FuzzTxnAdd(f *testing.F)         { fuzzMessage(f, "TxnAdd") }
-func FuzzTxnAdded(f *testing.F)       { fuzzMessage(f, "TxnAdded") }
-func FuzzTxnOffsets(f *testing.F)     { fuzzMessage(f, "TxnOffsets") }
-func FuzzTxnEnd(f *testing.F)         { fuzzMessage(f, "TxnEnd") }
-func FuzzTxnStatus(f *testing.F)      { fuzzMessage(f, "TxnStatus") }
-func FuzzTxnList(f *testing.F)        { fuzzMessage(f, "TxnList") }
-func FuzzTxnListing(f *testing.F)     { fuzzMessage(f, "TxnListing") }
-func FuzzTxnDescribe(f *testing.F)    { fuzzMessage(f, "TxnDescribe") }
-func FuzzTxnDescription(f *testing.F) { fuzzMessage(f, "TxnDescription") }
-func FuzzTxnForce(f *testing.F)       { fuzzMessage(f, "TxnForce") }
-
-func FuzzProducerList(f *testing.F)    { fuzzMessage(f, "ProducerList") }
-func FuzzProducerListing(f *testing.F) { fuzzMessage(f, "ProducerListing") }

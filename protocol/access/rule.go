@@ -1,12 +1,10 @@
 package access
 
 import (
-	"encoding/binary"
 	"fmt"
 	"strconv"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -203,15 +201,15 @@ func ValidUser(name string) error {
 
 // Rule allows or denies rights. A rule replaces an earlier one that differs only in its rights.
 //
-//	deny u8 | subject u8 | name str | resource u8 | match u8 | pattern str | rights u16
+//wire:message label=rule
 type Rule struct {
-	Deny     bool
-	Subject  Subject
-	Name     string // of user or role
-	Resource Resource
-	Match    Match
-	Pattern  string
-	Rights   Rights
+	Deny     bool     // the rule denies
+	Subject  Subject  `wire:"means=subject"` // the kind of subject
+	Name     string   // of the user or role
+	Resource Resource `wire:"means=resource"`
+	Match    Match    `wire:"means=match"`
+	Pattern  string   // matched against the topic or group name
+	Rights   Rights   `wire:"means=rights"`
 }
 
 // Same reports whether the rules are equal apart from their rights.
@@ -273,45 +271,19 @@ func (m *Rule) String() string {
 	return strings.Join(strings.Fields(strings.Join(words, " ")), " ")
 }
 
-// AppendTo appends the message to dst.
-func (m *Rule) AppendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(append(dst, bit.Of[uint8](m.Deny), uint8(m.Subject)), m.Name)
-	dst = protocol.AppendStr(append(dst, uint8(m.Resource), uint8(m.Match)), m.Pattern)
-	return binary.BigEndian.AppendUint16(dst, uint16(m.Rights))
-}
-
-// Decode reads the message from src.
-func (m *Rule) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = ruleOf(&c)
-	return c.Done("rule")
-}
-
-func ruleOf(c *protocol.Fields) Rule {
-	return Rule{Deny: c.U8() != 0, Subject: Subject(c.U8()), Name: c.Str(), Resource: Resource(c.U8()), Match: Match(c.U8()), Pattern: c.Str(), Rights: Rights(c.U16())}
-}
-
 // RuleList requests a page of rules, in the broker's order.
 //
-//	skip u32
-type RuleList struct{ Skip uint32 }
-
-// AppendTo appends the message to dst.
-func (m *RuleList) AppendTo(dst []byte) []byte { return binary.BigEndian.AppendUint32(dst, m.Skip) }
-
-// Decode reads the message from src.
-func (m *RuleList) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	m.Skip = c.U32()
-	return c.Done("ACL_LIST")
+//wire:message label=ACL_LIST
+type RuleList struct {
+	Skip uint32 // the number of rules to skip
 }
 
-// RuleListReply is one page of rules. More is set if another follows.
+// RuleListReply is one page of rules.
 //
-//	more u8 | count u32 | count × ( rule )
+//wire:message label=ACL_LIST reply
 type RuleListReply struct {
-	More  bool
-	Items []Rule
+	More  bool   // another page follows
+	Items []Rule `wire:"max=maxRulesPage"`
 }
 
 // Page fills the reply with rules from skip on, as many as a page holds.
@@ -321,62 +293,19 @@ func (m *RuleListReply) Page(all []Rule, skip uint32) {
 	m.Items, m.More = rest[:n], n < len(rest)
 }
 
-// AppendTo appends the message to dst.
-func (m *RuleListReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Items)))
-	for i := range m.Items {
-		dst = m.Items[i].AppendTo(dst)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *RuleListReply) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = RuleListReply{More: c.U8() != 0}
-	for range protocol.Room(&m.Items, c.Count(maxRulesPage, 10)) {
-		m.Items = append(m.Items, ruleOf(&c))
-	}
-	return c.Done("ACL_LIST reply")
-}
-
 // RuleCheck checks whether the user in the key has a right.
 //
-//	right u8 | resource u8 | name str
+//wire:message label=ACL_CHECK
 type RuleCheck struct {
-	Right    protocol.Right
-	Resource Resource
-	Name     string
-}
-
-// AppendTo appends the message to dst.
-func (m *RuleCheck) AppendTo(dst []byte) []byte {
-	return protocol.AppendStr(append(dst, uint8(m.Right), uint8(m.Resource)), m.Name)
-}
-
-// Decode reads the message from src.
-func (m *RuleCheck) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = RuleCheck{Right: protocol.Right(c.U8()), Resource: Resource(c.U8()), Name: c.Str()}
-	return c.Done("ACL_CHECK")
+	Right    protocol.Right `wire:"means=right"`
+	Resource Resource       `wire:"means=resource"`
+	Name     string         // of the topic or group
 }
 
 // RuleCheckReply is the decision and its reason.
 //
-//	allowed u8 | reason str
+//wire:message label=ACL_CHECK reply
 type RuleCheckReply struct {
 	Allowed bool
 	Reason  string
-}
-
-// AppendTo appends the message to dst.
-func (m *RuleCheckReply) AppendTo(dst []byte) []byte {
-	return protocol.AppendStr(append(dst, bit.Of[uint8](m.Allowed)), m.Reason)
-}
-
-// Decode reads the message from src.
-func (m *RuleCheckReply) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = RuleCheckReply{Allowed: c.U8() != 0, Reason: c.Str()}
-	return c.Done("ACL_CHECK reply")
 }

@@ -1,30 +1,17 @@
 package access
 
 import (
-	"encoding/binary"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Quotas limit all connections of a user together. Zero means no limit.
 type Quotas struct {
-	Bytes       uint64 // published a second
-	Messages    uint64 // published a second
-	Connections uint32
+	Bytes       uint64 // published per second; 0 = no limit, as for the following fields
+	Messages    uint64 // published per second
+	Connections uint32 // open at a time
 	Topics      uint32 // existing topics that the user created
-}
-
-func (m *Quotas) appendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint64(dst, m.Bytes)
-	dst = binary.BigEndian.AppendUint64(dst, m.Messages)
-	dst = binary.BigEndian.AppendUint32(dst, m.Connections)
-	return binary.BigEndian.AppendUint32(dst, m.Topics)
-}
-
-func quotasOf(c *protocol.Fields) Quotas {
-	return Quotas{Bytes: c.U64(), Messages: c.U64(), Connections: c.U32(), Topics: c.U32()}
 }
 
 // Bits of UserPut.What.
@@ -40,15 +27,14 @@ const (
 // UserPut creates or changes the user in the key. The password is never sent: the client derives its keys (package
 // scram).
 //
-//	what u8 | roles u8 | iterations u32 | salt str | storedKey str | serverKey str |
-//	bytes u64 | messages u64 | connections u32 | topics u32
+//wire:message label=USER_PUT
 type UserPut struct {
-	What       uint8
-	Roles      Roles
-	Iterations uint32
-	Salt       string
-	StoredKey  string
-	ServerKey  string
+	What       uint8  `wire:"means=user put"` // which fields to set
+	Roles      Roles  `wire:"means=roles"`
+	Iterations uint32 // of the key derivation; 4,096 to 1,000,000
+	Salt       string // 8 to 64 bytes; empty = no password
+	StoredKey  string // 32 bytes: SHA-256 of the client's key
+	ServerKey  string // 32 bytes
 	Quotas     Quotas
 }
 
@@ -60,72 +46,31 @@ func (m *UserPut) Check() error {
 	return nil
 }
 
-// AppendTo appends the message to dst.
-func (m *UserPut) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, m.What, uint8(m.Roles)), m.Iterations)
-	dst = protocol.AppendStr(protocol.AppendStr(protocol.AppendStr(dst, m.Salt), m.StoredKey), m.ServerKey)
-	return m.Quotas.appendTo(dst)
-}
-
-// Decode reads the message from src.
-func (m *UserPut) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = UserPut{What: c.U8(), Roles: Roles(c.U8()), Iterations: c.U32(), Salt: c.Str(), StoredKey: c.Str(), ServerKey: c.Str(), Quotas: quotasOf(&c)}
-	return c.Done("USER_PUT")
-}
-
 // TokenInfo describes a token, without its secret.
 type TokenInfo struct {
 	ID      string
-	Created uint64 // ns since 1970
-	Expires uint64 // ns since 1970; 0 = never
+	Created uint64 `wire:"means=time"` // ns since 1970
+	Expires uint64 `wire:"means=time"` // 0 = never, ns since 1970
 }
 
 // UserInfo describes a user, without secrets.
 //
-//	name str | roles u8 | password u8 | bytes u64 | messages u64 | connections u32 | topics u32 | changed u64 |
-//	count u32 | count × ( id str | created u64 | expires u64 )
+//wire:message label=user
 type UserInfo struct {
 	Name     string
-	Roles    Roles
-	Password bool // the user has a password
+	Roles    Roles `wire:"means=roles"`
+	Password bool  // the user has one
 	Quotas   Quotas
-	Changed  uint64 // ns since 1970
-	Tokens   []TokenInfo
+	Changed  uint64      `wire:"means=time"` // ns since 1970
+	Tokens   []TokenInfo `wire:"max=MaxTokens"`
 }
 
-// AppendTo appends the message to dst.
-func (m *UserInfo) AppendTo(dst []byte) []byte {
-	dst = m.Quotas.appendTo(append(protocol.AppendStr(dst, m.Name), uint8(m.Roles), bit.Of[uint8](m.Password)))
-	dst = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(dst, m.Changed), uint32(len(m.Tokens)))
-	for i := range m.Tokens {
-		t := &m.Tokens[i]
-		dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(protocol.AppendStr(dst, t.ID), t.Created), t.Expires)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *UserInfo) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = userOf(&c)
-	return c.Done("user")
-}
-
-func userOf(c *protocol.Fields) UserInfo {
-	m := UserInfo{Name: c.Str(), Roles: Roles(c.U8()), Password: c.U8() != 0, Quotas: quotasOf(c), Changed: c.U64()}
-	for range protocol.Room(&m.Tokens, c.Count(MaxTokens, 18)) {
-		m.Tokens = append(m.Tokens, TokenInfo{ID: c.Str(), Created: c.U64(), Expires: c.U64()})
-	}
-	return m
-}
-
-// UserListReply is one page of users. More is set if another follows.
+// UserListReply is one page of users, sorted by name.
 //
-//	more u8 | count u32 | count × ( userinfo )
+//wire:message label=USER_LIST reply
 type UserListReply struct {
-	More  bool
-	Items []UserInfo
+	More  bool       // another page follows
+	Items []UserInfo `wire:"max=maxUsersPage"`
 }
 
 // maxUsersPage users with all their tokens fit a control frame.
@@ -145,32 +90,13 @@ func (m *UserListReply) Page(all []UserInfo, ask *protocol.TopicList) {
 	}
 }
 
-// AppendTo appends the message to dst.
-func (m *UserListReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Items)))
-	for i := range m.Items {
-		dst = m.Items[i].AppendTo(dst)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *UserListReply) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = UserListReply{More: c.U8() != 0}
-	for range protocol.Room(&m.Items, c.Count(maxUsersPage, 40)) {
-		m.Items = append(m.Items, userOf(&c))
-	}
-	return c.Done("USER_LIST reply")
-}
-
 // TokenPut adds or revokes a token of the user in the key. The token itself is not sent.
 //
-//	id str | hash str | expires u64
+//wire:message label=TOKEN_PUT
 type TokenPut struct {
-	ID      string // 1 to 32 of a–z 0–9
-	Hash    string // SHA-256 of the token; empty = revoke the token with that id
-	Expires uint64 // ns since 1970; 0 = never
+	ID      string // 1 to 32 of a-z 0-9
+	Hash    string // SHA-256 of the token; empty = revoke the token
+	Expires uint64 `wire:"means=time"` // 0 = never, ns since 1970
 }
 
 // Check refuses an invalid id or hash.
@@ -184,18 +110,6 @@ func (m *TokenPut) Check() error {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("token of id %q with a hash of %d bytes", m.ID, len(m.Hash))}
 	}
 	return nil
-}
-
-// AppendTo appends the message to dst.
-func (m *TokenPut) AppendTo(dst []byte) []byte {
-	return binary.BigEndian.AppendUint64(protocol.AppendStr(protocol.AppendStr(dst, m.ID), m.Hash), m.Expires)
-}
-
-// Decode reads the message from src.
-func (m *TokenPut) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = TokenPut{ID: c.Str(), Hash: c.Str(), Expires: c.U64()}
-	return c.Done("TOKEN_PUT")
 }
 
 // UserChange is a change to a user. Nil fields are left unchanged.

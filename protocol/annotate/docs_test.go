@@ -295,7 +295,7 @@ func fieldRows(s *strings.Builder, fields []MessageField, prefix string) (sets [
 	for _, f := range fields {
 		texts, typ := []string{}, f.Type
 		for _, text := range []string{f.Text, pointers[f.Means]} {
-			if text != "" {
+			if text != "" && !strings.Contains(strings.Join(texts, ""), text) {
 				texts = append(texts, text)
 			}
 		}

@@ -212,7 +212,7 @@ func (s *Session) Open(ctx context.Context, id uint32, t Topic, partition uint32
 		}
 		ctx, cancel := context.WithTimeout(ctx, openTimeout)
 		defer cancel()
-		if reply, _, err = l.call(ctx, nodeop.Open, id, t.Name, Open{t.ID, partition}.encode()); err != nil {
+		if reply, _, err = l.call(ctx, nodeop.Open, id, t.Name, (&Open{t.ID, partition}).AppendTo(nil)); err != nil {
 			return err
 		}
 		s.mu.Lock()

@@ -1,7 +1,6 @@
 package forward
 
 import (
-	"encoding/binary"
 	"encoding/json"
 	"net/netip"
 
@@ -38,23 +37,10 @@ func (o *Origin) Decode(payload []byte) error { return json.Unmarshal(payload, o
 
 // Open is the payload of nodeop.Open.
 //
-//	topic u64 | partition u32
+//wire:message unlisted,label=forwarded OPEN
 type Open struct {
 	Topic     uint64
 	Partition uint32
-}
-
-func (m Open) encode() []byte {
-	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, m.Topic), m.Partition)
-}
-
-// Decode reads the message from payload.
-func (m *Open) Decode(payload []byte) error {
-	if len(payload) != 12 {
-		return &protocol.Error{Code: protocol.BadRequest, Detail: "malformed forwarded OPEN"}
-	}
-	*m = Open{binary.BigEndian.Uint64(payload), binary.BigEndian.Uint32(payload[8:])}
-	return nil
 }
 
 // Encoded is the payload of a response as another node encoded it.

@@ -2,10 +2,6 @@
 package accesswire
 
 import (
-	"encoding/binary"
-
-	"github.com/millrace-mq/millrace/internal/base/bit"
-	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
@@ -14,37 +10,25 @@ import (
 // Its one message is the gateway's token, a space, and the certificate's common name.
 const MechanismCertificate = "CERTIFICATE"
 
-// ScramPut sets the keys of one mechanism for the user in the key, who is created if necessary. An empty salt removes them.
+// ScramPut sets the keys of one mechanism for the user in the key, who is created if necessary.
 //
-//	mechanism str | iterations u32 | salt str | storedKey str | serverKey str
-type ScramPut scram.Keys
-
-// AppendTo appends the message to dst.
-func (m *ScramPut) AppendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(dst, m.Mechanism)
-	dst = binary.BigEndian.AppendUint32(dst, m.Iterations)
-	dst = protocol.AppendStr(dst, m.Salt)
-	dst = protocol.AppendStr(dst, m.StoredKey)
-	return protocol.AppendStr(dst, m.ServerKey)
-}
-
-// Decode reads the message from src.
-func (m *ScramPut) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = scramPutOf(&f)
-	return f.Done("SCRAM_PUT")
-}
-
-func scramPutOf(f *protocol.Fields) ScramPut {
-	return ScramPut{Mechanism: f.Str(), Iterations: f.U32(), Salt: f.Str(), StoredKey: f.Str(), ServerKey: f.Str()}
-}
-
-// UserDefine is a USER_PUT and then a SCRAM_PUT, as one change.
+// It has the fields of scram.Keys.
 //
-//	scramput | userput
+//wire:message label=SCRAM_PUT
+type ScramPut struct {
+	Mechanism  string // SCRAM-SHA-256 or SCRAM-SHA-512
+	Iterations uint32 // of the key derivation; 4,096 to 1,000,000
+	Salt       string // 8 to 64 bytes; empty = remove the keys
+	StoredKey  string // 32 or 64 bytes
+	ServerKey  string // 32 or 64 bytes
+}
+
+// UserDefine is a USER_PUT, whose password replaces the keys of both mechanisms, and then a SCRAM_PUT, as one change.
+//
+//wire:message label=USER_DEFINE
 type UserDefine struct {
-	Keys ScramPut
-	User access.UserPut
+	Keys ScramPut       `wire:"name=scramput"`
+	User access.UserPut `wire:"name=userput"`
 }
 
 // WithSHA512 adds the keys for SCRAM-SHA-512 to a request that sets that password. salt must be random.
@@ -54,24 +38,10 @@ func WithSHA512(put access.UserPut, password string, salt []byte) (*UserDefine, 
 	return &UserDefine{Keys: ScramPut(keys), User: put}, err
 }
 
-// AppendTo appends the message to dst.
-func (m *UserDefine) AppendTo(dst []byte) []byte { return m.User.AppendTo(m.Keys.AppendTo(dst)) }
-
-// Decode reads the message from src.
-func (m *UserDefine) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = UserDefine{Keys: scramPutOf(&f)}
-	user := f.Take(max(len(src)-len(m.Keys.AppendTo(nil)), 0))
-	if err := f.Done("USER_DEFINE"); err != nil {
-		return err
-	}
-	return m.User.Decode(user)
-}
-
 // ScramUser has the iteration counts of a user's keys; 0 = none.
 type ScramUser struct {
 	Name           string
-	SHA256, SHA512 uint32
+	SHA256, SHA512 uint32 // iterations; 0 = no keys
 }
 
 // MaxScramUsers is the number of users in a page, which then fits a control frame.
@@ -79,53 +49,16 @@ const MaxScramUsers = 500
 
 // ScramListReply is one page of the users that have keys, sorted by name.
 //
-//	more u8 | count u32 | count × ( name str | sha256 u32 | sha512 u32 )
+//wire:message label=SCRAM_LIST reply
 type ScramListReply struct {
-	More  bool
-	Items []ScramUser
-}
-
-// AppendTo appends the message to dst.
-func (m *ScramListReply) AppendTo(dst []byte) []byte {
-	dst = append(dst, bit.Of[uint8](m.More))
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
-	for _, u := range m.Items {
-		dst = protocol.AppendStr(dst, u.Name)
-		dst = binary.BigEndian.AppendUint32(dst, u.SHA256)
-		dst = binary.BigEndian.AppendUint32(dst, u.SHA512)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *ScramListReply) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = ScramListReply{More: f.U8() != 0}
-	for range protocol.Room(&m.Items, f.Count(MaxScramUsers, 10)) {
-		m.Items = append(m.Items, ScramUser{f.Str(), f.U32(), f.U32()})
-	}
-	return f.Done("SCRAM_LIST reply")
+	More  bool        // another page follows
+	Items []ScramUser `wire:"max=MaxScramUsers"`
 }
 
 // RuleEdit adds Kafka's operations to a rule, or removes them, and keeps its others.
 //
-//	remove u8 | rule
+//wire:message label=ACL_EDIT
 type RuleEdit struct {
 	Remove bool
-	Rule   access.Rule // its rights have access.KafkaACL
-}
-
-// AppendTo appends the message to dst.
-func (m *RuleEdit) AppendTo(dst []byte) []byte {
-	return m.Rule.AppendTo(append(dst, bit.Of[uint8](m.Remove)))
-}
-
-// Decode reads the message from src.
-func (m *RuleEdit) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = RuleEdit{Remove: f.U8() != 0}
-	if len(src) == 0 {
-		return f.Done("ACL_EDIT")
-	}
-	return m.Rule.Decode(src[1:])
+	Rule   access.Rule // its rights have the bit kafka
 }

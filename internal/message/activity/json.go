@@ -9,6 +9,13 @@ import (
 // maxReply bounds the JSON of a reply, which is sent as one string in a control frame.
 const maxReply = protocol.MaxControlFrame - 1<<10
 
+// jsonReply is the object that a route of the HTTP API returns.
+//
+//wire:message name=JSONReply,label=JSON reply
+type jsonReply struct {
+	JSON string // the OpenAPI document describes it; later versions may add fields
+}
+
 type reply interface {
 	Queue | QueueHistory | Overview | History | GroupActivity | Outages
 }
@@ -22,11 +29,10 @@ func encode[T reply](m *T) string {
 }
 
 func decode[T reply](src []byte, m *T) error {
-	c := protocol.FieldsOf(src)
-	text := c.Str()
-	if err := c.Done("JSON reply"); err != nil {
+	var encoded jsonReply
+	if err := encoded.Decode(src); err != nil {
 		return err
 	}
 	*m = *new(T)
-	return json.Unmarshal([]byte(text), m)
+	return json.Unmarshal([]byte(encoded.JSON), m)
 }

@@ -8,7 +8,6 @@
 package binding
 
 import (
-	"encoding/binary"
 	"strings"
 	"time"
 
@@ -89,37 +88,39 @@ var ErrResumed = &protocol.Error{Code: protocol.Throttled, Hint: "repeat it in a
 // admin clients.
 var ErrLeaderResumed = &protocol.Error{Code: protocol.NotLeader, Detail: ErrResumed.Detail, Hint: ErrResumed.Hint}
 
-// Request describes the request to bind, whose key is the key of BIND. The zero value binds nothing, but is still
-// refused with ErrResumed.
+// Request limits a request that removes or skips data to what exists now; it has the key of that request, and needs its
+// rights.
 //
-//	requestOpcode u16 | requestFlags u16 | args str | scope str
+// The zero value binds nothing, but is still refused with ErrResumed.
 //
-// The attempt, if there is one, follows the scope in its string, after "@".
+//wire:message name=Bind
 type Request struct {
-	Opcode protocol.Opcode
-	Flags  uint16
-	Args   string
-	Scope  string // from an earlier reply; empty = what exists now
+	Opcode protocol.Opcode `wire:"name=requestOpcode"` // 0 sets no limit
+	Flags  uint16          `wire:"name=requestFlags"`  // of that request
+	Args   string          // its payload
 
-	Attempt Attempt // needs protocol.FeatureAttempts
+	// from the reply for an earlier attempt; empty for the first. With the feature attempts, @REQUEST.NUMBER may follow: a
+	// random hexadecimal ID of any change, and a decimal number from 0. A higher number keeps the lower ones of that ID
+	// from taking effect
+	Scope string
+
+	Attempt Attempt `wire:"-"` // needs protocol.FeatureAttempts; it follows the scope in its string
 }
 
 // AppendTo appends the message to dst.
 func (m *Request) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
-	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
-	scope := m.Scope
+	joined := *m
 	if m.Attempt.Request != 0 {
-		scope += "@" + formatAttempt(m.Attempt)
+		joined.Scope += "@" + formatAttempt(m.Attempt)
 	}
-	return protocol.AppendStr(protocol.AppendStr(dst, m.Args), scope)
+	return joined.appendTo(dst)
 }
 
 // Decode reads the message from src.
 func (m *Request) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
-	*m = Request{Opcode: protocol.Opcode(f.U16()), Flags: f.U16(), Args: f.Str()}
-	scope, attempt, numbered := strings.Cut(f.Str(), "@")
+	m.decode(&f)
+	scope, attempt, numbered := strings.Cut(m.Scope, "@")
 	m.Scope = scope
 	err := f.Done("BIND")
 	if err == nil && numbered {
@@ -166,22 +167,10 @@ func (m *Request) Missing(s *Scope) (partitions []uint32) {
 	return partitions
 }
 
-// Reply is the response to BIND.
+// Reply is what the request may affect.
 //
-//	binding u32 | scope str
+//wire:message name=BindReply,label=BIND reply
 type Reply struct {
-	Handle uint32
-	Scope  string
-}
-
-// AppendTo appends the message to dst.
-func (m *Reply) AppendTo(dst []byte) []byte {
-	return protocol.AppendStr(binary.BigEndian.AppendUint32(dst, m.Handle), m.Scope)
-}
-
-// Decode reads the message from src.
-func (m *Reply) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Reply{f.U32(), f.Str()}
-	return f.Done("BIND reply")
+	Handle uint32 `wire:"name=binding"` // the handle to send the request with: once, on this connection, within 10 s; otherwise it gets UNKNOWN_HANDLE
+	Scope  string // opaque; valid on every node
 }

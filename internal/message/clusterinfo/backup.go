@@ -1,11 +1,6 @@
 package clusterinfo
 
-import (
-	"context"
-	"encoding/binary"
-
-	"github.com/millrace-mq/millrace/protocol"
-)
+import "context"
 
 // BackupSource is the part of Admin that serves backups.
 type BackupSource interface {
@@ -15,65 +10,22 @@ type BackupSource interface {
 	ReadBackup(ctx context.Context, m *BackupRead) (*BackupData, error)
 }
 
-// BackupRequest is the payload of CLUSTER_BACKUP.
+// BackupRequest makes the nodes hold the files of a backup, as of one moment.
 //
-//	users u8 | count u32 | count × ( topic str )
+//wire:message name=ClusterBackup,label=CLUSTER_BACKUP
 type BackupRequest struct {
-	Users  bool
-	Topics []string // empty = all
+	Users  bool     // include users, tokens and rules
+	Topics []string `wire:"max=protocol.MaxListItems,item=topic"` // at most 1,000; none = all
 }
 
-// AppendTo appends the message to dst.
-func (m *BackupRequest) AppendTo(dst []byte) []byte {
-	dst = append(dst, 0)
-	if m.Users {
-		dst[len(dst)-1] = 1
-	}
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Topics)))
-	for _, topic := range m.Topics {
-		dst = protocol.AppendStr(dst, topic)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *BackupRequest) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = BackupRequest{Users: c.U8() != 0}
-	for range protocol.Room(&m.Topics, c.Count(protocol.MaxListItems, 2)) {
-		m.Topics = append(m.Topics, c.Str())
-	}
-	return c.Done("CLUSTER_BACKUP")
-}
-
-// Backup is the reply to CLUSTER_BACKUP.
+// Backup is the backup, for BACKUP_READ.
 //
-//	backup u64 | cluster u64 | cut u64 | count u32 | count × ( node u64 )
+//wire:message name=ClusterBackupReply,label=CLUSTER_BACKUP reply
 type Backup struct {
-	ID      uint64
+	ID      uint64 `wire:"name=backup"`
 	Cluster uint64
-	Cut     uint64   // ns since 1970, by the clock of the node that answered
-	Nodes   []uint64 // that hold files
-}
-
-// AppendTo appends the message to dst.
-func (m *Backup) AppendTo(dst []byte) []byte {
-	be := binary.BigEndian
-	dst = be.AppendUint32(be.AppendUint64(be.AppendUint64(be.AppendUint64(dst, m.ID), m.Cluster), m.Cut), uint32(len(m.Nodes)))
-	for _, node := range m.Nodes {
-		dst = be.AppendUint64(dst, node)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *Backup) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = Backup{ID: c.U64(), Cluster: c.U64(), Cut: c.U64()}
-	for range c.Count(protocol.MaxListItems, 8) {
-		m.Nodes = append(m.Nodes, c.U64())
-	}
-	return c.Done("CLUSTER_BACKUP reply")
+	Cut     uint64   `wire:"means=time"`                          // ns since 1970, by the clock of the node that answered
+	Nodes   []uint64 `wire:"max=protocol.MaxListItems,item=node"` // that hold files
 }
 
 // BackupChunk is the most bytes that one BACKUP_READ returns.
@@ -95,46 +47,26 @@ const (
 // BackupsLimit is the setting in the QUOTA error of a node that serves as many backups as it can.
 const BackupsLimit = "backups"
 
-// BackupRead is the payload of BACKUP_READ. A node's file 0 is a JSON list of BackupFile, which describes its files
-// from 1 on.
+// BackupRead reads a file of a backup, through any node.
 //
-//	backup u64 | action u8 | node u64 | file u32 | position u64
+//wire:message label=BACKUP_READ
 type BackupRead struct {
-	Backup   uint64
-	Action   BackupAction
+	Backup uint64
+
+	// 0 = read; 1 = renew the backup, which a node releases after a minute without a request; 2 = end it; 3 = verify a
+	// segment, and rebuild the replica if it is damaged, in which case the reply has the reason
+	Action BackupAction
+
 	Node     uint64
-	File     uint32
+	File     uint32 // 0 = a JSON list of the node's other files, from 1 on: name, size and, for those that cannot be read, data in base64
 	Position uint64
 }
 
-// AppendTo appends the message to dst.
-func (m *BackupRead) AppendTo(dst []byte) []byte {
-	be := binary.BigEndian
-	return be.AppendUint64(be.AppendUint32(be.AppendUint64(append(be.AppendUint64(dst, m.Backup), byte(m.Action)), m.Node), m.File), m.Position)
-}
-
-// Decode reads the message from src.
-func (m *BackupRead) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = BackupRead{Backup: c.U64(), Action: BackupAction(c.U8()), Node: c.U64(), File: c.U32(), Position: c.U64()}
-	return c.Done("BACKUP_READ")
-}
-
-// BackupData is the reply to BACKUP_READ: BackupChunk bytes, or fewer at the end of the file.
+// BackupData is a part of the file.
 //
-//	data str
+//wire:message name=BackupReadReply,label=BACKUP_READ reply
 type BackupData struct {
-	Data string
-}
-
-// AppendTo appends the message to dst.
-func (m *BackupData) AppendTo(dst []byte) []byte { return protocol.AppendStr(dst, m.Data) }
-
-// Decode reads the message from src.
-func (m *BackupData) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	m.Data = c.Str()
-	return c.Done("BACKUP_READ reply")
+	Data string // 63 KiB, or less at the end of the file
 }
 
 // BackupFile is a file of a backup.

@@ -1,11 +1,5 @@
 package clusterinfo
 
-import (
-	"encoding/binary"
-
-	"github.com/millrace-mq/millrace/protocol"
-)
-
 // Action is what a Change does.
 type Action uint8
 
@@ -18,49 +12,21 @@ const (
 	CancelRemove Action = 5 // Node stays, with the replicas that it still has
 )
 
-// Change is the payload of CLUSTER_CHANGE, whose key is the topic of a move, and otherwise empty. The reply comes when
-// the change is recorded; CLUSTER_STATUS shows its progress. Repeating it is safe.
+// Change starts or cancels the move of a replica of the key's topic or, without a key, the removal of a node. The reply
+// comes when the change is recorded, and CLUSTER_STATUS shows the progress. Repeating it is safe.
 //
-//	action u8 | partition u32 | node str | to str
+//wire:message name=ClusterChange,label=CLUSTER_CHANGE
 type Change struct {
-	Action    Action
-	Partition uint32
-	Node, To  string // as in Transfer
+	Action    Action // 1 move, 2 cancel a move, 3 remove, 4 remove even if fewer copies remain, 5 cancel a removal
+	Partition uint32 // of a move
+	Node      string // the node that gives up the replica, or that is removed: an address, or at least four digits of its id
+	To        string // the node that gets the replica, named likewise
 }
 
-// AppendTo appends the message to dst.
-func (m *Change) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, byte(m.Action)), m.Partition)
-	return protocol.AppendStr(protocol.AppendStr(dst, m.Node), m.To)
-}
-
-// Decode reads the message from src.
-func (m *Change) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = Change{Action: Action(c.U8()), Partition: c.U32(), Node: c.Str(), To: c.Str()}
-	return c.Done("CLUSTER_CHANGE")
-}
-
-// ChangeReply is the reply to CLUSTER_CHANGE.
+// ChangeReply confirms that the change is recorded.
 //
-//	node str | changed u8
+//wire:message name=ClusterChangeReply,label=CLUSTER_CHANGE reply
 type ChangeReply struct {
-	Node    string // id of the node that is removed, or that gets the replica; empty after CancelMove
-	Changed bool   // false if it was already done or in progress
-}
-
-// AppendTo appends the message to dst.
-func (m *ChangeReply) AppendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(dst, m.Node)
-	if m.Changed {
-		return append(dst, 1)
-	}
-	return append(dst, 0)
-}
-
-// Decode reads the message from src.
-func (m *ChangeReply) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = ChangeReply{Node: c.Str(), Changed: c.U8() != 0}
-	return c.Done("CLUSTER_CHANGE reply")
+	Node    string // id of the node that gets the replica, or that is removed; empty if a move was cancelled
+	Changed bool   // there was a change to record: it was neither done nor in progress
 }

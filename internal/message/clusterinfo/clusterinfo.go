@@ -4,7 +4,6 @@ package clusterinfo
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -40,40 +39,21 @@ type Admin interface {
 var ErrStandalone = &protocol.Error{Code: protocol.Unsupported, Detail: "this broker is not a member of a cluster",
 	Hint: "start one with: millrace dev --nodes 3"}
 
-// StatusRequest is the payload of CLUSTER_STATUS, whose key is a topic or empty.
+// StatusRequest asks for the nodes of the cluster, and for the partitions of the key's topic or, without a key, those
+// that need attention.
 //
-//	from u32
+//wire:message name=ClusterStatus,label=CLUSTER_STATUS
 type StatusRequest struct {
 	From uint32 // first partition of the page
 }
 
-// AppendTo appends the message to dst.
-func (m *StatusRequest) AppendTo(dst []byte) []byte {
-	return binary.BigEndian.AppendUint32(dst, m.From)
-}
-
-// Decode reads the message from src.
-func (m *StatusRequest) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	m.From = c.U32()
-	return c.Done("CLUSTER_STATUS")
-}
-
-// StatusReply is the reply to CLUSTER_STATUS. It holds a Status as JSON, so that fields can be added.
+// StatusReply is one page of the status.
 //
-//	json str
+// It holds a Status as JSON, so that fields can be added.
+//
+//wire:message name=ClusterStatusReply,label=CLUSTER_STATUS reply
 type StatusReply struct {
-	JSON string
-}
-
-// AppendTo appends the message to dst.
-func (m *StatusReply) AppendTo(dst []byte) []byte { return protocol.AppendStr(dst, m.JSON) }
-
-// Decode reads the message from src.
-func (m *StatusReply) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	m.JSON = c.Str()
-	return c.Done("CLUSTER_STATUS reply")
+	JSON string // the object that millrace cluster status -o json prints; later versions may add fields
 }
 
 // Status is the state of a cluster, as one node can find it out.
@@ -228,22 +208,10 @@ func AskStatus(ctx context.Context, c Asker, topic string) (*Status, error) {
 	}
 }
 
-// Transfer is the payload of CLUSTER_TRANSFER, whose key is a topic, or empty for the metadata group.
+// Transfer moves the leadership of a partition of the key's topic or, without a key, of the metadata group.
 //
-//	partition u32 | to str
+//wire:message name=ClusterTransfer,label=CLUSTER_TRANSFER
 type Transfer struct {
 	Partition uint32
 	To        string // a node's client address, peer address, id, or the start of its id
-}
-
-// AppendTo appends the message to dst.
-func (m *Transfer) AppendTo(dst []byte) []byte {
-	return protocol.AppendStr(binary.BigEndian.AppendUint32(dst, m.Partition), m.To)
-}
-
-// Decode reads the message from src.
-func (m *Transfer) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = Transfer{Partition: c.U32(), To: c.Str()}
-	return c.Done("CLUSTER_TRANSFER")
 }

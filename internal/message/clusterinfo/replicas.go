@@ -1,11 +1,6 @@
 package clusterinfo
 
-import (
-	"context"
-	"encoding/binary"
-
-	"github.com/millrace-mq/millrace/protocol"
-)
+import "context"
 
 // ReplicaCounter is an Admin that answers TOPIC_REPLICAS.
 type ReplicaCounter interface {
@@ -13,26 +8,26 @@ type ReplicaCounter interface {
 	CountReplicas(ctx context.Context) func(topic string) []ReplicaCount
 }
 
-// ReplicaPage is the reply to TOPIC_REPLICAS.
+// ReplicaPage is the topic in the key, or a page of the topics that the user may describe.
 //
-//	more u8 | count u32 | count × ( name str | id u64 | count u32 | count × ( replicas u8 | up u8 | inSync u8 ) )
+//wire:message label=TOPIC_REPLICAS reply
 type ReplicaPage struct {
-	More   bool
-	Topics []TopicReplicas
+	More   bool            // another page follows
+	Topics []TopicReplicas `wire:"max=protocol.MaxListItems"` // sorted by name
 }
 
 // TopicReplicas is one topic of a ReplicaPage.
 type TopicReplicas struct {
 	Name       string
 	ID         uint64
-	Partitions []ReplicaCount
+	Partitions []ReplicaCount `wire:"max=protocol.MaxPartitions"` // in partition order
 }
 
 // ReplicaCount is the state of a partition's replicas. Each count is at most the one before it.
 type ReplicaCount struct {
 	Replicas uint8 // that it should have
-	Up       uint8 // on nodes that are reachable
-	InSync   uint8 // 0 if it has no leader and too few replicas to elect one
+	Up       uint8 // those on reachable nodes
+	InSync   uint8 // up to 5 s old; 0 = it has no leader and cannot elect one
 }
 
 // CountReplicas counts the replicas of each partition of the routes. One is in sync unless it is down or lags.
@@ -61,34 +56,6 @@ func CountReplicas(routes *Routes, lags func(partition uint32, node uint64) bool
 }
 
 // Size returns the bytes that the topic takes in a page.
-func (t *TopicReplicas) Size() int { return 14 + len(t.Name) + 3*len(t.Partitions) }
-
-// AppendTo appends the message to dst.
-func (m *ReplicaPage) AppendTo(dst []byte) []byte {
-	be, more := binary.BigEndian, byte(0)
-	if m.More {
-		more = 1
-	}
-	dst = be.AppendUint32(append(dst, more), uint32(len(m.Topics)))
-	for _, t := range m.Topics {
-		dst = be.AppendUint32(be.AppendUint64(protocol.AppendStr(dst, t.Name), t.ID), uint32(len(t.Partitions)))
-		for _, p := range t.Partitions {
-			dst = append(dst, p.Replicas, p.Up, p.InSync)
-		}
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *ReplicaPage) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = ReplicaPage{More: c.U8() != 0}
-	for range protocol.Room(&m.Topics, c.Count(protocol.MaxListItems, 14)) {
-		t := TopicReplicas{Name: c.Str(), ID: c.U64()}
-		for range protocol.Room(&t.Partitions, c.Count(protocol.MaxPartitions, 3)) {
-			t.Partitions = append(t.Partitions, ReplicaCount{c.U8(), c.U8(), c.U8()})
-		}
-		m.Topics = append(m.Topics, t)
-	}
-	return c.Done("TOPIC_REPLICAS reply")
+func (t *TopicReplicas) Size() int {
+	return minSizeTopicReplicas + len(t.Name) + minSizeReplicaCount*len(t.Partitions)
 }

@@ -1,7 +1,6 @@
 package clusterinfo
 
 import (
-	"encoding/binary"
 	"math"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -10,11 +9,10 @@ import (
 // MaxRouteText is the longest address or zone in Routes, in bytes. With it the largest reply fits a control frame.
 const MaxRouteText = 255
 
-// Routes is the reply to ROUTES, whose key is a topic or empty. It is what one node knows without asking another, so
-// it can be out of date. On the wire a partition names a node by its position in the list of nodes, counted from 1.
+// Routes is the nodes of the cluster and where the partitions of the key's topic are, as far as the answering node
+// knows. A key needs one of the rights read, write and describe.
 //
-//	self u64 | topic u64 | count u32 | count × ( id u64 | client str | zone str | up u8 ) |
-//	count u32 | count × ( leader u8 | term u32 | count u32 | count × ( node u8 ) )
+//wire:message name=RoutesReply,label=ROUTES reply,as=encodedRoutes
 type Routes struct {
 	Self       uint64 // id of the node that answered
 	Topic      uint64 // id of the topic; 0 without a key
@@ -55,53 +53,56 @@ func (m *Routes) Leader(partition uint32) uint64 {
 	return m.Partitions[partition].Leader
 }
 
-// AppendTo appends the message to dst. A node that is not in Nodes is written as none.
-func (m *Routes) AppendTo(dst []byte) []byte {
-	be := binary.BigEndian
-	dst = be.AppendUint64(dst, m.Self)
-	dst = be.AppendUint64(dst, m.Topic)
-	dst = be.AppendUint32(dst, uint32(len(m.Nodes)))
-	positions := make(map[uint64]byte, len(m.Nodes))
-	for i, n := range m.Nodes {
-		positions[n.ID] = byte(i + 1)
-		up := byte(0)
-		if n.Up {
-			up = 1
-		}
-		dst = be.AppendUint64(dst, n.ID)
-		dst = protocol.AppendStr(dst, n.Client)
-		dst = protocol.AppendStr(dst, n.Zone)
-		dst = append(dst, up)
-	}
-	dst = be.AppendUint32(dst, uint32(len(m.Partitions)))
-	for _, p := range m.Partitions {
-		dst = append(dst, positions[p.Leader])
-		dst = be.AppendUint32(dst, p.Term)
-		dst = be.AppendUint32(dst, uint32(len(p.Replicas)))
-		for _, id := range p.Replicas {
-			dst = append(dst, positions[id])
-		}
-	}
-	return dst
+// encodedRoutes is Routes with the positions of nodes instead of their ids.
+//
+//wire:part unlisted
+type encodedRoutes struct {
+	Self       uint64         // id of the node that answers
+	Topic      uint64         // id of the topic; 0 without a key
+	Nodes      []RouteNode    `wire:"max=255"`
+	Partitions []encodedRoute `wire:"max=protocol.MaxPartitions"` // from partition 0
 }
 
-// Decode reads the message from src. A position outside the list of nodes is read as none.
-func (m *Routes) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = Routes{Self: c.U64(), Topic: c.U64()}
-	var ids [math.MaxUint8 + 1]uint64
-	for i := range protocol.Room(&m.Nodes, c.Count(math.MaxUint8, 13)) {
-		m.Nodes = append(m.Nodes, RouteNode{ID: c.U64(), Client: c.Str(), Zone: c.Str(), Up: c.U8() != 0})
-		ids[i+1] = m.Nodes[i].ID
+type encodedRoute struct {
+	Leader   uint8   // position in nodes, counted from 1; 0 = none
+	Term     uint32  // of the leader; of two answers, the higher term is the newer
+	Replicas []uint8 `wire:"max=255,item=node"` // positions, as for the leader
+}
+
+// appendTo writes a node that is not in Nodes as none.
+func (m *Routes) appendTo(dst []byte) []byte {
+	positions := make(map[uint64]uint8, len(m.Nodes))
+	for i, n := range m.Nodes {
+		positions[n.ID] = uint8(i + 1)
 	}
-	for range protocol.Room(&m.Partitions, c.Count(protocol.MaxPartitions, 9)) {
-		p := Route{Leader: ids[c.U8()], Term: c.U32()}
-		for range c.Count(math.MaxUint8, 1) {
-			if id := ids[c.U8()]; id != 0 {
+	encoded := encodedRoutes{m.Self, m.Topic, m.Nodes, make([]encodedRoute, len(m.Partitions))}
+	for i, p := range m.Partitions {
+		route := encodedRoute{Leader: positions[p.Leader], Term: p.Term}
+		for _, id := range p.Replicas {
+			route.Replicas = append(route.Replicas, positions[id])
+		}
+		encoded.Partitions[i] = route
+	}
+	return encoded.appendTo(dst)
+}
+
+// decode reads a position outside the list of nodes as none.
+func (m *Routes) decode(f *protocol.Fields) {
+	var encoded encodedRoutes
+	encoded.decode(f)
+	var ids [math.MaxUint8 + 1]uint64
+	for i, n := range encoded.Nodes {
+		ids[i+1] = n.ID
+	}
+	*m = Routes{Self: encoded.Self, Topic: encoded.Topic, Nodes: encoded.Nodes}
+	protocol.Room(&m.Partitions, len(encoded.Partitions))
+	for _, route := range encoded.Partitions {
+		p := Route{Leader: ids[route.Leader], Term: route.Term}
+		for _, position := range route.Replicas {
+			if id := ids[position]; id != 0 {
 				p.Replicas = append(p.Replicas, id)
 			}
 		}
 		m.Partitions = append(m.Partitions, p)
 	}
-	return c.Done("ROUTES reply")
 }

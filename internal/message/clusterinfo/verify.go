@@ -2,38 +2,19 @@ package clusterinfo
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"slices"
-
-	"github.com/millrace-mq/millrace/protocol"
 )
 
-// VerifyRequest is the payload of CLUSTER_VERIFY, whose key is a topic, or empty for the metadata group. It asks for
-// one step of a comparison, so that no request takes long and nodes keep no state.
+// VerifyRequest asks for one step of a comparison of the replicas of a partition of the key's topic or, without a key,
+// of the metadata group. With steps, no request takes long and nodes keep no state.
 //
-//	partition u32 | from u64 | to u64 | wait u8
+//wire:message name=ClusterVerify,label=CLUSTER_VERIFY
 type VerifyRequest struct {
 	Partition uint32
 	From      uint64 // first index of the step; 0 = the start of the log
 	To        uint64 // last index of the comparison; 0 = the highest commit index among the replicas
-	Wait      bool   // give replicas that are behind a moment to catch up
-}
-
-// AppendTo appends the message to dst.
-func (m *VerifyRequest) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(dst, m.Partition), m.From), m.To)
-	if m.Wait {
-		return append(dst, 1)
-	}
-	return append(dst, 0)
-}
-
-// Decode reads the message from src.
-func (m *VerifyRequest) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = VerifyRequest{Partition: c.U32(), From: c.U64(), To: c.U64(), Wait: c.U8() != 0}
-	return c.Done("CLUSTER_VERIFY")
+	Wait      bool   // wait briefly for lagging replicas to catch up
 }
 
 // Verdict is the result of comparing the replicas of a partition.
@@ -48,8 +29,7 @@ const (
 	Different  Verdict = "different"
 )
 
-// Comparison is the result for one partition. As the reply to CLUSTER_VERIFY it covers one step, and has the layout
-// of StatusReply.
+// Comparison is the result for one partition. As the reply to CLUSTER_VERIFY it covers one step.
 type Comparison struct {
 	Topic       string      `json:"topic,omitempty"` // empty for the metadata group
 	Partition   uint32      `json:"partition"`
@@ -79,18 +59,25 @@ type Difference struct {
 	Versions   [][]string `json:"versions"`             // client addresses of the nodes that agree, largest group first
 }
 
+// verifyReply is the result of the step.
+//
+//wire:message name=ClusterVerifyReply,label=CLUSTER_VERIFY reply
+type verifyReply struct {
+	JSON string // a partition as millrace cluster verify -o json prints it; if it has next, ask again from there up to its commit
+}
+
 // AppendTo appends the message to dst.
 func (m *Comparison) AppendTo(dst []byte) []byte {
 	b, err := json.Marshal(m)
 	if err != nil {
 		panic(err) // strings and numbers only
 	}
-	return (&StatusReply{string(b)}).AppendTo(dst)
+	return (&verifyReply{string(b)}).AppendTo(dst)
 }
 
 // Decode reads the message from src.
 func (m *Comparison) Decode(src []byte) error {
-	var reply StatusReply
+	var reply verifyReply
 	if err := reply.Decode(src); err != nil {
 		return err
 	}

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -65,40 +64,28 @@ func ParseMissed(name string) (Missed, error) {
 	return 0, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown policy %q for missed occurrences; use latest, all or skip", name)}
 }
 
-// Spec is the definition of a schedule, and the arguments of CRON_PUT.
+// Spec defines a recurring schedule of the topic in the key.
 //
-//	name str | expression str | zone str | missed u8 | lane u8 | hasKey u8 | messageKey str | headers str | hasValue u8 | value str
+// It must have passed Check before it is encoded.
+//
+//wire:message name=CronSpec,label=CRON_PUT
 type Spec struct {
-	Name       string
-	Expression string
-	Zone       string // empty = UTC
-	Missed     Missed
-	Lane       protocol.Lane
+	Name       string        // unique in the topic; follows the rules of topic names
+	Expression string        // five cron fields, a shorthand such as @daily, or @every and a duration
+	Zone       string        // IANA name; empty = UTC
+	Missed     Missed        // missed occurrences that are published: 0 the latest, 1 all, 2 none
+	Lane       protocol.Lane `wire:"means=lane"`
 	HasKey     bool
-	Key        string
-	Headers    string // encoded as protocol.Headers
-	HasValue   bool   // false = a tombstone
+	Key        string `wire:"name=messageKey"`
+	Headers    string // encoded as in a record
+	HasValue   bool   // the message has a value, and is not a tombstone
 	Value      string
 }
 
-// AppendTo appends the message to dst. The spec must have passed Check.
-func (m *Spec) AppendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(protocol.AppendStr(protocol.AppendStr(dst, m.Name), m.Expression), m.Zone)
-	dst = protocol.AppendStr(append(dst, uint8(m.Missed), uint8(m.Lane), bit.Of[uint8](m.HasKey)), m.Key)
-	return protocol.AppendStr(append(protocol.AppendStr(dst, m.Headers), bit.Of[uint8](m.HasValue)), m.Value)
-}
-
-// ReadSpec reads a Spec that is part of another message.
-func ReadSpec(f *protocol.Fields) Spec {
-	return Spec{Name: f.Str(), Expression: f.Str(), Zone: f.Str(), Missed: Missed(f.U8()), Lane: protocol.Lane(f.U8()),
-		HasKey: f.U8() != 0, Key: f.Str(), Headers: f.Str(), HasValue: f.U8() != 0, Value: f.Str()}
-}
-
-// Decode reads the message from src.
-func (m *Spec) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = ReadSpec(&f)
-	return f.Done("CRON_PUT")
+// ReadSpec reads a Spec that is part of a larger structure.
+func ReadSpec(f *protocol.Fields) (m Spec) {
+	m.decode(f)
+	return m
 }
 
 // Size is the number of bytes of key, headers and value.
@@ -143,21 +130,20 @@ func ValidName(name string) error {
 	return nil
 }
 
-// Info describes a schedule. Times are ns since 1970, and 0 means none.
+// Info is a recurring schedule and its state.
 //
-//	spec cronspec | hidden u8 | paused u8 | partition u32 | last u64 | fired u64 | skipped u64 | pending u64 |
-//	problem str | count u32 | count × ( next u64 )
+//wire:message name=CronInfo,label=description of a schedule
 type Info struct {
 	Spec      Spec
-	Hidden    bool // the message is left out, because the user may not read the topic
+	Hidden    bool // key, headers and value are left out, because the user may not read the topic
 	Paused    bool
-	Partition uint32 // of the next occurrence
-	Last      uint64 // the last occurrence that fired
-	Fired     uint64
-	Skipped   uint64
-	Pending   uint64 // an occurrence that fired and is not yet known to be published
-	Problem   string // why the schedule does not publish
-	Next      []uint64
+	Partition uint32   // of the next occurrence
+	Last      uint64   `wire:"means=time"` // the last occurrence that fired; 0 = none
+	Fired     uint64   // occurrences
+	Skipped   uint64   // missed occurrences that were not published
+	Pending   uint64   `wire:"means=time"` // an occurrence that fired and is not yet known to be published; 0 = none
+	Problem   string   // why the schedule does not publish; empty = no problem
+	Next      []uint64 `wire:"name=times,max=MaxTimes,item=next,means=time"` // upcoming occurrences; none while paused
 }
 
 // Hide removes the message.
@@ -166,187 +152,76 @@ func (m *Info) Hide() {
 	m.Hidden, s.HasKey, s.Key, s.Headers, s.HasValue, s.Value = true, false, "", "", false, ""
 }
 
-// AppendTo appends the message to dst.
-func (m *Info) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(m.Spec.AppendTo(dst), bit.Of[uint8](m.Hidden), bit.Of[uint8](m.Paused)), m.Partition)
-	dst = protocol.AppendStr(AppendU64s(dst, m.Last, m.Fired, m.Skipped, m.Pending), m.Problem)
-	return AppendU64s(binary.BigEndian.AppendUint32(dst, uint32(len(m.Next))), m.Next...)
-}
-
-func readInfo(f *protocol.Fields) Info {
-	m := Info{Spec: ReadSpec(f), Hidden: f.U8() != 0, Paused: f.U8() != 0, Partition: f.U32(),
-		Last: f.U64(), Fired: f.U64(), Skipped: f.U64(), Pending: f.U64(), Problem: f.Str()}
-	for range protocol.Room(&m.Next, f.Count(MaxTimes, 8)) {
-		m.Next = append(m.Next, f.U64())
-	}
-	return m
-}
-
-// Decode reads the message from src.
-func (m *Info) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = readInfo(&f)
-	return f.Done("description of a schedule")
-}
-
-// PutReply says what CRON_PUT did.
+// PutReply is what CRON_PUT did.
 //
-//	created u8 | changed u8 | info croninfo
+//wire:message name=CronPutReply,label=CRON_PUT reply
 type PutReply struct {
 	Created bool
-	Changed bool // it was created or updated
+	Changed bool // the schedule did not have this definition already
 	Info    Info
 }
 
-// AppendTo appends the message to dst.
-func (m *PutReply) AppendTo(dst []byte) []byte {
-	return m.Info.AppendTo(append(dst, bit.Of[uint8](m.Created), bit.Of[uint8](m.Changed)))
-}
-
-// Decode reads the message from src.
-func (m *PutReply) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = PutReply{Created: f.U8() != 0, Changed: f.U8() != 0, Info: readInfo(&f)}
-	return f.Done("CRON_PUT reply")
-}
-
-// List asks for one schedule, or for a page of them in the order of their names.
+// List asks for one recurring schedule of the topic in the key, or for a page of them.
 //
-//	name str | after str | times u32
+//wire:message name=CronList,label=CRON_LIST
 type List struct {
 	Name  string // empty = a page
-	After string
-	Times uint32 // upcoming times of each schedule
+	After string // the page begins after this name
+	Times uint32 // upcoming occurrences of each schedule
 }
 
-// AppendTo appends the message to dst.
-func (m *List) AppendTo(dst []byte) []byte {
-	return binary.BigEndian.AppendUint32(protocol.AppendStr(protocol.AppendStr(dst, m.Name), m.After), m.Times)
-}
-
-// Decode reads the message from src.
-func (m *List) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = List{Name: f.Str(), After: f.Str(), Times: f.U32()}
-	return f.Done("CRON_LIST")
-}
-
-// ListReply is one page of schedules.
+// ListReply is one page, in the order of names.
 //
-//	more u8 | count u32 | count × ( info croninfo )
+//wire:message name=CronListReply,label=CRON_LIST reply
 type ListReply struct {
-	More  bool
-	Items []Info
+	More  bool   // another page follows
+	Items []Info `wire:"max=MaxPage,item=info"`
 }
 
-// AppendTo appends the message to dst.
-func (m *ListReply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(append(dst, bit.Of[uint8](m.More)), uint32(len(m.Items)))
-	for i := range m.Items {
-		dst = m.Items[i].AppendTo(dst)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *ListReply) Decode(src []byte) error {
-	const minInfo = 60 // bytes
-	f := protocol.FieldsOf(src)
-	*m = ListReply{More: f.U8() != 0}
-	for range protocol.Room(&m.Items, f.Count(MaxPage, minInfo)) {
-		m.Items = append(m.Items, readInfo(&f))
-	}
-	return f.Done("CRON_LIST reply")
-}
-
-// Pause pauses or resumes a schedule.
+// Pause pauses or resumes a recurring schedule.
 //
-//	name str | paused u8
+//wire:message name=CronPause,label=CRON_PAUSE
 type Pause struct {
 	Name   string
-	Paused bool
+	Paused bool // pause it, instead of resuming it
 }
 
-// AppendTo appends the message to dst.
-func (m *Pause) AppendTo(dst []byte) []byte {
-	return append(protocol.AppendStr(dst, m.Name), bit.Of[uint8](m.Paused))
-}
-
-// Decode reads the message from src.
-func (m *Pause) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Pause{Name: f.Str(), Paused: f.U8() != 0}
-	return f.Done("CRON_PAUSE")
-}
-
-// Delete removes a schedule.
+// Delete removes a recurring schedule.
 //
-//	name str
+//wire:message name=CronDelete,label=CRON_DELETE
 type Delete struct{ Name string }
 
-// AppendTo appends the message to dst.
-func (m *Delete) AppendTo(dst []byte) []byte { return protocol.AppendStr(dst, m.Name) }
-
-// Decode reads the message from src.
-func (m *Delete) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Delete{Name: f.Str()}
-	return f.Done("CRON_DELETE")
-}
-
-// Record is the body of a CRON record: a schedule was created, changed, paused, resumed or removed.
+// Record is the body of a CRON control record: a schedule was created, changed, paused, resumed or removed.
 //
-//	removed u8 | paused u8 | after u64 | spec cronspec
+//wire:message name=CronRecord,label=CRON record
 type Record struct {
-	Removed bool // then Spec has only a name
+	Removed bool // then spec has only a name
 	Paused  bool
-	After   uint64 // occurrences up to this time never fire; ns since 1970
-	Spec    Spec
+	After   uint64 `wire:"means=time"` // occurrences up to this time never fire, ns since 1970
+	Spec    Spec   // if its expression ends with a space, a first header x-cron-owner names the owner
 }
 
-// AppendTo appends the message to dst.
-func (m *Record) AppendTo(dst []byte) []byte {
-	return m.Spec.AppendTo(AppendU64s(append(dst, bit.Of[uint8](m.Removed), bit.Of[uint8](m.Paused)), m.After))
+// ReadRecord reads a Record that is part of a larger structure.
+func ReadRecord(f *protocol.Fields) (m Record) {
+	m.decode(f)
+	return m
 }
 
-// ReadRecord reads a Record that is part of another message.
-func ReadRecord(f *protocol.Fields) Record {
-	return Record{Removed: f.U8() != 0, Paused: f.U8() != 0, After: f.U64(), Spec: ReadSpec(f)}
-}
-
-// Decode reads the message from src.
-func (m *Record) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = ReadRecord(&f)
-	return f.Done("CRON record")
-}
-
-// FireRecord is the body of a CRON_FIRE record: an occurrence is to be published, or occurrences were skipped.
+// FireRecord is the body of a CRON_FIRE control record: an occurrence is to be published, or occurrences were skipped.
 //
-//	name str | time u64 | skipped u64 | ticket u64 | partition u32
+//wire:message name=CronFireRecord,label=CRON_FIRE record
 type FireRecord struct {
 	Name      string
-	Time      uint64 // the occurrence; without a ticket, the last one that was skipped
-	Skipped   uint64
-	Ticket    uint64 // 0 = nothing is published
-	Partition uint32
+	Time      uint64 `wire:"means=time"` // the occurrence; without a ticket, the last one that was skipped
+	Skipped   uint64 // missed occurrences that are not published
+	Ticket    uint64 // of the message: bit 63 is set, and it rises within a topic; 0 = no message
+	Partition uint32 // that receives the message
 }
 
-// AppendTo appends the message to dst.
-func (m *FireRecord) AppendTo(dst []byte) []byte {
-	return binary.BigEndian.AppendUint32(AppendU64s(protocol.AppendStr(dst, m.Name), m.Time, m.Skipped, m.Ticket), m.Partition)
-}
-
-// ReadFireRecord reads a FireRecord that is part of another message.
-func ReadFireRecord(f *protocol.Fields) FireRecord {
-	return FireRecord{Name: f.Str(), Time: f.U64(), Skipped: f.U64(), Ticket: f.U64(), Partition: f.U32()}
-}
-
-// Decode reads the message from src.
-func (m *FireRecord) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = ReadFireRecord(&f)
-	return f.Done("CRON_FIRE record")
+// ReadFireRecord reads a FireRecord that is part of a larger structure.
+func ReadFireRecord(f *protocol.Fields) (m FireRecord) {
+	m.decode(f)
+	return m
 }
 
 // AppendU64s appends big-endian numbers.

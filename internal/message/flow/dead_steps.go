@@ -3,7 +3,6 @@ package flow
 import (
 	"math"
 
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -25,30 +24,9 @@ type Death struct {
 
 // DeadSteps is the body of a DEAD_STEPS record.
 //
-//	generation u32 | forget u32 | count u32 | count × ( offset u64 | fingerprint u64 | callbackOf u64 )
+//wire:message unlisted,label=DEAD_STEPS record
 type DeadSteps struct {
 	Generation uint32
-	Forget     uint32 // how many of its oldest dead steps the queue forgets
-	Deaths     []Death
-}
-
-// AppendTo appends the body to dst.
-func (m *DeadSteps) AppendTo(dst []byte) []byte {
-	dst = txn.AppendU32(dst, m.Generation)
-	dst = txn.AppendU32(dst, m.Forget)
-	dst = txn.AppendU32(dst, uint32(len(m.Deaths)))
-	for _, d := range m.Deaths {
-		dst = txn.AppendU64(dst, d.Offset, d.Fingerprint, d.CallbackOf)
-	}
-	return dst
-}
-
-// Decode reads the body from src.
-func (m *DeadSteps) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = DeadSteps{Generation: f.U32(), Forget: f.U32()}
-	for range f.Count(math.MaxInt32, 24) {
-		m.Deaths = append(m.Deaths, Death{Offset: f.U64(), Fingerprint: f.U64(), CallbackOf: f.U64()})
-	}
-	return f.Done("DEAD_STEPS record")
+	Forget     uint32  // how many of its oldest dead steps the queue forgets
+	Deaths     []Death `wire:"max=protocol.MaxDataFrame"`
 }

@@ -10,7 +10,7 @@ const MaxPage = 100
 
 // Cursor orders flows by age, in the same way in all partitions. The zero value precedes all flows.
 type Cursor struct {
-	At        int64
+	At        int64 `wire:"means=time"`
 	TopicID   uint64
 	Partition uint32
 	Offset    uint64
@@ -38,7 +38,9 @@ type Open struct {
 	Type   string
 }
 
-// Page is open flows, the oldest first.
+// Page lists open flows, the oldest first. A flow with steps in several partitions is in the page of each.
+//
+//wire:message name=JobFlowsPage,label=JOB_FLOWS reply,as=encodedPage
 type Page struct {
 	Flows []Open
 	More  bool

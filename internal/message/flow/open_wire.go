@@ -1,78 +1,53 @@
 package flow
 
-import (
-	"encoding/binary"
+import "github.com/millrace-mq/millrace/protocol"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
-	"github.com/millrace-mq/millrace/protocol"
-)
-
-// List is the payload of JOB_FLOWS. The response is a Page.
+// List asks for the flows that have unfinished steps in a partition of a queue, oldest first.
 //
-//	partition u32 | name str | cursor | limit u32
+//wire:message name=JobFlows,label=JOB_FLOWS
 type List struct {
 	Partition uint32
-	Queue     string
-	After     Cursor
-	Limit     uint32
+	Queue     string `wire:"name=name"`    // of the queue
+	After     Cursor `wire:"prefix=after"` // with the next three: the first job of the last flow of the previous page; 0 for the first page
+	Limit     uint32 // 1 to 100
 }
 
-// AppendTo appends the message to dst.
-func (m *List) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
-	dst = protocol.AppendStr(dst, m.Queue)
-	dst = appendCursor(dst, m.After)
-	return binary.BigEndian.AppendUint32(dst, m.Limit)
-}
-
-// Decode reads the message from src.
-func (m *List) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = List{Partition: f.U32(), Queue: f.Str(), After: readCursor(&f), Limit: f.U32()}
-	return f.Done("JOB_FLOWS")
-}
-
-func appendCursor(dst []byte, c Cursor) []byte {
-	dst = binary.BigEndian.AppendUint64(dst, uint64(c.At))
-	dst = binary.BigEndian.AppendUint64(dst, c.TopicID)
-	dst = binary.BigEndian.AppendUint32(dst, c.Partition)
-	return binary.BigEndian.AppendUint64(dst, c.Offset)
-}
-
-func readCursor(f *protocol.Fields) Cursor {
-	return Cursor{At: int64(f.U64()), TopicID: f.U64(), Partition: f.U32(), Offset: f.U64()}
-}
-
-// openMin is the length in bytes of a flow with empty strings.
-const openMin = 80
-
-// AppendTo appends the message to dst.
+// encodedPage is a Page on the wire.
 //
-//	more u8 | count u32 | ( cursor | topic str | depth u64 | jobs u64 | delayed u64 | batches u64 | offset u64 | ticket u64 | type str )…
-func (m *Page) AppendTo(dst []byte) []byte {
-	dst = append(dst, bit.Of[uint8](m.More))
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Flows)))
-	for i := range m.Flows {
-		o := &m.Flows[i]
-		dst = appendCursor(dst, o.Cursor())
-		dst = protocol.AppendStr(dst, o.First.Topic)
-		for _, n := range [...]uint64{o.Depth, o.Jobs, o.Delayed, o.Batches, o.Offset, o.Ticket} {
-			dst = binary.BigEndian.AppendUint64(dst, n)
-		}
-		dst = protocol.AppendStr(dst, o.Type)
-	}
-	return dst
+//wire:part unlisted
+type encodedPage struct {
+	More  bool
+	Flows []encodedOpen `wire:"max=MaxPage"` // at most 100
 }
 
-// Decode reads the message from src.
-func (m *Page) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Page{More: f.U8() != 0}
-	for range protocol.Room(&m.Flows, f.Count(MaxPage, openMin)) {
-		c := readCursor(&f)
-		first := protocol.Address{Topic: f.Str(), Partition: c.Partition, Offset: c.Offset}
-		origin := Origin{First: first, TopicID: c.TopicID, At: c.At, Depth: f.U64()}
-		m.Flows = append(m.Flows, Open{Origin: origin, Jobs: f.U64(), Delayed: f.U64(), Batches: f.U64(), Offset: f.U64(), Ticket: f.U64(), Type: f.Str()})
+type encodedOpen struct {
+	First      Cursor `wire:"prefix=first"` // when its first job was published
+	FirstTopic string
+	Depth      uint64 // the most jobs that have led to one of its steps
+	Jobs       uint64 // ready, leased and retrying steps
+	Delayed    uint64 // delayed steps
+	Batches    uint64 // callbacks that wait
+	Offset     uint64 // of its current job; 2^64-1 if that is delayed
+	Ticket     uint64 // of that job if it is delayed
+	Type       string // of that job
+}
+
+func (m *Page) appendTo(dst []byte) []byte {
+	page := encodedPage{More: m.More}
+	for _, o := range m.Flows {
+		page.Flows = append(page.Flows, encodedOpen{o.Cursor(), o.First.Topic, o.Depth, o.Jobs, o.Delayed, o.Batches, o.Offset, o.Ticket, o.Type})
 	}
-	return f.Done("JOB_FLOWS reply")
+	return page.appendTo(dst)
+}
+
+func (m *Page) decode(f *protocol.Fields) {
+	var page encodedPage
+	page.decode(f)
+	*m = Page{More: page.More}
+	protocol.Room(&m.Flows, len(page.Flows))
+	for _, e := range page.Flows {
+		first := protocol.Address{Topic: e.FirstTopic, Partition: e.First.Partition, Offset: e.First.Offset}
+		origin := Origin{First: first, TopicID: e.First.TopicID, At: e.First.At, Depth: e.Depth}
+		m.Flows = append(m.Flows, Open{origin, e.Jobs, e.Delayed, e.Batches, e.Offset, e.Ticket, e.Type})
+	}
 }

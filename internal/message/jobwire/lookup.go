@@ -1,8 +1,6 @@
 package jobwire
 
 import (
-	"encoding/binary"
-
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -18,22 +16,15 @@ const NoResultPrefix = "no result: "
 func NoResultReason(why string) string { return NoResultPrefix + string(Prefix([]byte(why), MaxError)) }
 
 // Queue is a subscription in one partition of the topic in a request's key.
-//
-//	partition u32 | name str | topicID u64
 type Queue struct {
 	Partition uint32
-	Name      string
-	TopicID   uint64 // 0 = whichever topic has the name
-}
-
-func (q Queue) appendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(binary.BigEndian.AppendUint32(dst, q.Partition), q.Name)
-	return binary.BigEndian.AppendUint64(dst, q.TopicID)
+	Name      string // of the queue
+	TopicID   uint64 // UNKNOWN_JOB if the topic has another id; 0 = any
 }
 
 // Selector names a job as a Lookup does.
 type Selector struct {
-	Offset uint64 // protocol.NoStop = none
+	Offset uint64 // 2^64 − 1 = none
 	Ticket uint64 // 0 = none
 	ID     string
 }
@@ -61,97 +52,56 @@ const (
 // Has reports whether s has any of the flags.
 func (s Search) Has(flags Search) bool { return s&flags != 0 }
 
-// Lookups is the payload of JOB_LOOKUP.
+// Lookups names jobs as JobLookup does.
 //
-//	queue | search u8 | count u32 | ( offset u64 | ticket u64 | id str )…
+//wire:message name=JobLookups,label=JOB_LOOKUP
 type Lookups struct {
 	Queue
+
+	// flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2: look for a task's
+	// id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of all, look for a UUID of
+	// version 7 around its time; 32: follow flows; 64: add details; 128: add the type and parent of a single job. Release
+	// 0.5.0 takes any flag for 1
 	Search Search
-	Jobs   []Selector
-}
 
-// AppendTo appends the message to dst.
-func (m *Lookups) AppendTo(dst []byte) []byte {
-	dst = m.appendTo(dst)
-	dst = append(dst, uint8(m.Search))
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
-	for _, j := range m.Jobs {
-		dst = binary.BigEndian.AppendUint64(dst, j.Offset)
-		dst = binary.BigEndian.AppendUint64(dst, j.Ticket)
-		dst = protocol.AppendStr(dst, j.ID)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *Lookups) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Lookups{Queue: Queue{f.U32(), f.Str(), f.U64()}, Search: Search(f.U8())}
-	for range f.Count(MaxLookups, 18) {
-		m.Jobs = append(m.Jobs, Selector{f.U64(), f.U64(), f.Str()})
-	}
-	return f.Done("JOB_LOOKUP")
+	Jobs []Selector `wire:"max=MaxLookups"` // at most 32
 }
 
 // Finding is the answer about one job of a JOB_LOOKUP.
+//
+//wire:part unlisted
 type Finding struct {
-	Code protocol.Code // unless it is OK, only Error is set
-	Status
+	Code         protocol.Code `wire:"means=code"` // unless it is OK, only error is set, and has the detail
+	Status       `wire:"inline"`
 	ResultError  string // why its ack has no result
 	ExpiryMillis uint32 // when to ask again, because nothing else may notice its expiry; 0 = never
 	SupersededBy uint64 // the offset of the job that replaced it; 0 = none
 	Details
 }
 
-// findingMin is the length in bytes of a Finding with empty strings, without Details.
-const findingMin = 57
-
-func (j *Finding) appendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint16(dst, uint16(j.Code))
-	dst = j.Status.AppendTo(dst)
-	dst = protocol.AppendStr(dst, j.ResultError)
-	dst = binary.BigEndian.AppendUint32(dst, j.ExpiryMillis)
-	return binary.BigEndian.AppendUint64(dst, j.SupersededBy)
-}
-
-func readFinding(f *protocol.Fields) Finding {
-	return Finding{Code: protocol.Code(f.U16()), Status: readStatus(f), ResultError: f.Str(), ExpiryMillis: f.U32(), SupersededBy: f.U64()}
-}
-
-// Findings is the response to Lookups, in the same order.
+// Findings has one item for each job, in the order of the request, with the fields of JobStatus. If the request asked
+// for details, those of JobPartsPage follow for each job.
 //
-//	count u32 | ( code u16 | status | resultError str | expiry u32 | supersededBy u64 )… | optional ( details )…
+//wire:message name=JobFindings,label=JOB_LOOKUP reply
 type Findings struct {
-	Jobs     []Finding
-	Detailed bool
+	Jobs     []Finding `wire:"max=MaxLookups,omit=Details"`
+	Detailed bool      `wire:"-"`
 }
 
 // AppendTo appends the message to dst.
 func (m *Findings) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
-	for i := range m.Jobs {
-		dst = m.Jobs[i].appendTo(dst)
-	}
-	if m.Detailed {
-		for i := range m.Jobs {
-			dst = m.Jobs[i].Details.appendTo(dst)
-		}
+	dst = m.appendTo(dst)
+	for i := 0; m.Detailed && i < len(m.Jobs); i++ {
+		dst = m.Jobs[i].Details.appendTo(dst)
 	}
 	return dst
 }
 
-// Decode reads the message from src.
-func (m *Findings) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	m.Jobs = nil
-	for range f.Count(MaxLookups, findingMin) {
-		m.Jobs = append(m.Jobs, readFinding(&f))
-	}
+func (m *Findings) afterDecode(f *protocol.Fields) {
 	m.Detailed = f.More()
 	for i := 0; m.Detailed && i < len(m.Jobs); i++ {
-		m.Jobs[i].Details = readDetails(&f)
+		m.Jobs[i].Details.decode(f)
 	}
-	return f.Done("JOB_LOOKUP reply")
 }
 
 // HashID returns what names a message with protocol.CancelOne.

@@ -1,45 +1,18 @@
 package jobwire
 
-import (
-	"encoding/binary"
-
-	"github.com/millrace-mq/millrace/protocol"
-)
-
-// OtherReaders asks who reads a partition besides one subscription. Unlike the lists of subscriptions and groups, the
+// OtherReaders asks who else reads a partition of the topic in the key. Any right on the topic allows it, and the
 // answer covers readers that the user may not describe.
 //
-//	partition u32 | name str
+//wire:message label=OTHER_READERS
 type OtherReaders struct {
 	Partition uint32
-	Name      string
+	Name      string // the caller's subscription, which is left out, as is dead-letters
 }
 
-// AppendTo appends the message to dst.
-func (m *OtherReaders) AppendTo(dst []byte) []byte {
-	return protocol.AppendStr(binary.BigEndian.AppendUint32(dst, m.Partition), m.Name)
-}
-
-// Decode reads the message from src.
-func (m *OtherReaders) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = OtherReaders{Partition: f.U32(), Name: f.Str()}
-	return f.Done("OTHER_READERS")
-}
-
-// Readers is the response to OtherReaders. A name is empty if there is no such reader, and "?" if it is hidden.
+// Readers names one reader of each kind; empty = none, ? = the caller may not describe it.
 //
-//	subscription str | group str
-type Readers struct{ Subscription, Group string }
-
-// AppendTo appends the message to dst.
-func (m *Readers) AppendTo(dst []byte) []byte {
-	return protocol.AppendStr(protocol.AppendStr(dst, m.Subscription), m.Group)
-}
-
-// Decode reads the message from src.
-func (m *Readers) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Readers{Subscription: f.Str(), Group: f.Str()}
-	return f.Done("OTHER_READERS reply")
+//wire:message name=OtherReadersReply,label=OTHER_READERS reply
+type Readers struct {
+	Subscription string
+	Group        string // a consumer group that has owned the partition or has a position in it
 }

@@ -3,7 +3,6 @@
 package labels
 
 import (
-	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -22,6 +21,8 @@ const (
 )
 
 // Set is the labels of one subscription, by name.
+//
+//wire:part unlisted,as=sortedLabels
 type Set map[string]string
 
 func (s Set) size() (n int) {
@@ -56,40 +57,45 @@ func tooLarge(what string, actual, limit int) error {
 	return &protocol.Error{Code: protocol.TooLarge, Detail: what, Actual: uint64(actual), Limit: uint64(limit), Setting: "labels"}
 }
 
-func (s Set) appendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(s)))
-	for _, name := range slices.Sorted(maps.Keys(s)) {
-		dst = protocol.AppendStr(protocol.AppendStr(dst, name), s[name])
-	}
-	return dst
-}
-
-// readSet reads labels. Their names must ascend, so that a set has one encoding.
-func readSet(f *protocol.Fields, what string) (s Set, err error) {
-	last := ""
-	for i := range f.Count(MaxLabels, 4) {
-		if s == nil {
-			s = Set{}
-		}
-		name := f.Str()
-		if i > 0 && name <= last {
-			err = &protocol.Error{Code: protocol.BadRequest, Detail: what + ": the labels are not sorted by name"}
-		}
-		s[name], last = f.Str(), name
-	}
-	if malformed := f.Done(what); malformed != nil {
-		return nil, malformed
-	}
-	return s, err
-}
-
-// Change is the payload of SUBSCRIPTION_LABEL. It removes labels and then sets others; the rest are kept.
+// sortedLabels is a Set on the wire. The names ascend, so that a set has one encoding.
 //
-//	name str | count u32 | count × ( remove str ) | count u32 | count × ( label str | value str )
+//wire:part unlisted,max=MaxLabels
+type sortedLabels []label
+
+type label struct {
+	Name  string `wire:"name=label"` // 1 to 1,024 bytes of UTF-8
+	Value string // UTF-8
+}
+
+func (s Set) appendTo(dst []byte) []byte {
+	var list sortedLabels
+	for _, name := range slices.Sorted(maps.Keys(s)) {
+		list = append(list, label{name, s[name]})
+	}
+	return list.appendTo(dst)
+}
+
+func (s *Set) decode(f *protocol.Fields) {
+	var list sortedLabels
+	list.decode(f)
+	*s = nil
+	for i, l := range list {
+		if i == 0 {
+			*s = Set{}
+		} else if l.Name <= list[i-1].Name {
+			f.Refuse("the labels are not sorted by name")
+		}
+		(*s)[l.Name] = l.Value
+	}
+}
+
+// Change removes labels of a queue of the topic in the key, and then sets others; the rest are kept.
+//
+//wire:message name=LabelChange,label=SUBSCRIPTION_LABEL
 type Change struct {
-	Name   string // of the subscription
-	Remove []string
-	Set    Set
+	Name   string   // of the queue
+	Remove []string `wire:"name=removed,max=MaxLabels,item=remove"`
+	Set    Set      // sorted by label; a queue has at most 128, of 32 KiB together, and a topic 256 KiB
 }
 
 // Check refuses a change that no subscription could take.
@@ -110,53 +116,12 @@ func (m *Change) Check() error {
 	return named.Check()
 }
 
-// AppendTo appends the message to dst.
-func (m *Change) AppendTo(dst []byte) []byte {
-	return m.Set.appendTo(appendNames(protocol.AppendStr(dst, m.Name), m.Remove))
-}
-
-// Decode reads the message from src.
-func (m *Change) Decode(src []byte) (err error) {
-	f := protocol.FieldsOf(src)
-	*m = Change{Name: f.Str(), Remove: readNames(&f)}
-	m.Set, err = readSet(&f, "SUBSCRIPTION_LABEL")
-	return err
-}
-
-func appendNames(dst []byte, names []string) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(names)))
-	for _, name := range names {
-		dst = protocol.AppendStr(dst, name)
-	}
-	return dst
-}
-
-func readNames(f *protocol.Fields) (names []string) {
-	for range f.Count(MaxLabels, 2) {
-		names = append(names, f.Str())
-	}
-	return names
-}
-
-// Reply is the response to SUBSCRIPTION_LABELS.
+// Reply is the labels of a queue, which the broker stores and does not interpret.
 //
-//	created u64 | count u32 | count × ( label str | value str )
+//wire:message name=LabelsReply,label=SUBSCRIPTION_LABELS reply
 type Reply struct {
-	Created uint64 // the subscription, ns since 1970
-	Labels  Set
-}
-
-// AppendTo appends the message to dst.
-func (m *Reply) AppendTo(dst []byte) []byte {
-	return m.Labels.appendTo(binary.BigEndian.AppendUint64(dst, m.Created))
-}
-
-// Decode reads the message from src.
-func (m *Reply) Decode(src []byte) (err error) {
-	f := protocol.FieldsOf(src)
-	m.Created = f.U64()
-	m.Labels, err = readSet(&f, "SUBSCRIPTION_LABELS reply")
-	return err
+	Created uint64 `wire:"means=time"` // of the queue, ns since 1970
+	Labels  Set    // sorted by label
 }
 
 // Key identifies a subscription in its topic. It includes the time of creation, because the logs of a restored backup

@@ -4,19 +4,18 @@
 package preflight
 
 import (
-	"encoding/binary"
-
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// Request describes the request to check, whose key is the key of PREFLIGHT. The zero value checks nothing.
+// Request checks the caller's rights for a request without executing it; a refusal is that request's DENIED. The key is
+// that of the request.
 //
-//	requestOpcode u16 | requestFlags u16 | args str
+//wire:message name=Preflight,label=PREFLIGHT
 type Request struct {
-	Opcode protocol.Opcode
-	Flags  uint16
-	Args   string
+	Opcode protocol.Opcode `wire:"name=requestOpcode"` // of a request without a handle; 0 checks nothing
+	Flags  uint16          `wire:"name=requestFlags"`  // of that request
+	Args   string          // its payload; with that of TOPIC_CREATE or TOPIC_ALTER, the quotas on topics and partitions are checked too
 }
 
 // Of describes a request. Its args may be nil, and must encode to less than 64 KiB.
@@ -28,48 +27,18 @@ func Of(op protocol.Opcode, flags uint16, args interface{ AppendTo([]byte) []byt
 	return m
 }
 
-// AppendTo appends the message to dst.
-func (m *Request) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
-	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
-	return protocol.AppendStr(dst, m.Args)
-}
-
-// Decode reads the message from src.
-func (m *Request) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Request{Opcode: protocol.Opcode(f.U16()), Flags: f.U16(), Args: f.Str()}
-	return f.Done("PREFLIGHT")
-}
-
 // Level is a metadata level, as package meta defines it.
 type Level uint32
 
-// Reply is the response to a PREFLIGHT that the user's rights allow.
+// Reply confirms that the caller has the rights.
 //
-//	level u32 | topicRights u16 | groupRights u16 | clusterRights u16 | obstacle str
+//wire:message name=PreflightReply,label=PREFLIGHT reply
 type Reply struct {
-	Level Level // the lowest among the nodes
+	Level Level // the lowest metadata level among the nodes: 1 for release 0.2.0, 2 for 0.3.0, 3 for 0.4.0, 4 for 0.5.0
 
-	// The user's rights on the topic and the group that the key names, and on the cluster. With access.KafkaACL, they
-	// also have the bits of Kafka's operations.
-	TopicRights, GroupRights, ClusterRights access.Rights
+	TopicRights   access.Rights // the caller's rights on a topic with the key as its name, as in a Rule; with the bit kafka, also Kafka's operations
+	GroupRights   access.Rights // the same for a group
+	ClusterRights access.Rights // the caller's rights on the cluster
 
-	Obstacle string // why the newest features are refused, and what to do; empty if they are not
-}
-
-// AppendTo appends the message to dst.
-func (m *Reply) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, uint32(m.Level))
-	dst = binary.BigEndian.AppendUint16(dst, uint16(m.TopicRights))
-	dst = binary.BigEndian.AppendUint16(dst, uint16(m.GroupRights))
-	dst = binary.BigEndian.AppendUint16(dst, uint16(m.ClusterRights))
-	return protocol.AppendStr(dst, m.Obstacle)
-}
-
-// Decode reads the message from src.
-func (m *Reply) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Reply{Level(f.U32()), access.Rights(f.U16()), access.Rights(f.U16()), access.Rights(f.U16()), f.Str()}
-	return f.Done("PREFLIGHT reply")
+	Obstacle string // why the newest features are refused, such as a held upgrade, and what to do; empty if they are not
 }

@@ -32,62 +32,28 @@ func Of(r *protocol.Record) (millis int64, byProducer bool, rest protocol.Header
 	return int64(r.Timestamp / 1e6), false, r.Headers
 }
 
-// Request asks for the records from offset From up to, but not including, To.
+// Request asks for the timestamps that Kafka clients see in a range of offsets.
 //
-//	partition u32 | from u64 | to u64
+//wire:message name=RecordTimes,label=RECORD_TIMES
 type Request struct {
 	Partition uint32
-	From, To  uint64
-}
-
-// AppendTo appends the message to dst.
-func (m *Request) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
-	dst = binary.BigEndian.AppendUint64(dst, m.From)
-	return binary.BigEndian.AppendUint64(dst, m.To)
-}
-
-// Decode reads the message from src.
-func (m *Request) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Request{f.U32(), f.U64(), f.U64()}
-	return f.Done("RECORD_TIMES")
+	From      uint64
+	To        uint64 // exclusive; at most the visible end
 }
 
 // MaxItems is how many items fit in a control frame.
 const MaxItems = 4000
 
-// Page has all requested records before the offset Next.
+// Page has the timestamps of up to 4,000 records, or of about 8 MiB of them: all requested ones before next.
 //
-//	next u64 | count u32 | count × ( offset u64 | millis u64 )
+//wire:message name=RecordTimesPage,label=RECORD_TIMES reply
 type Page struct {
-	Next  uint64
-	Items []Item
+	Next  uint64 // where the next request continues
+	Items []Item `wire:"max=MaxItems"`
 }
 
 // Item is the timestamp of one record.
 type Item struct {
 	Offset uint64
-	Millis int64
-}
-
-// AppendTo appends the message to dst.
-func (m *Page) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint64(dst, m.Next)
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
-	for _, it := range m.Items {
-		dst = binary.BigEndian.AppendUint64(dst, it.Offset)
-		dst = binary.BigEndian.AppendUint64(dst, uint64(it.Millis))
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *Page) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Page{Next: f.U64()}
-	for range protocol.Room(&m.Items, f.Count(MaxItems, 16)) {
-		m.Items = append(m.Items, Item{f.U64(), int64(f.U64())})
-	}
-	return f.Done("RECORD_TIMES reply")
+	Millis int64 // signed, since 1970: the last header if that is x-time, and otherwise the time of the append
 }

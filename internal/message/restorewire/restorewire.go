@@ -7,7 +7,6 @@
 package restorewire
 
 import (
-	"encoding/binary"
 	"encoding/json"
 	"time"
 
@@ -21,44 +20,19 @@ const (
 	Window = 64
 )
 
-// Begin is the payload of RESTORE_BEGIN.
+// Begin starts to restore a topic of a backup under the name in the key, on the node that receives it.
 //
-//	source str | settings
+//wire:message name=RestoreBegin,label=RESTORE_BEGIN
 type Begin struct {
 	Source   string                 // the topic in the archive
-	Settings protocol.TopicSettings // replace those in the archive
+	Settings protocol.TopicSettings // replace those in the archive; partitions is refused
 }
 
-// AppendTo appends the message to dst.
-func (m *Begin) AppendTo(dst []byte) []byte {
-	return m.Settings.AppendTo(protocol.AppendStr(dst, m.Source))
-}
-
-// Decode reads the message from src.
-func (m *Begin) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = Begin{Source: c.Str()}
-	for range c.Count(256, 10) {
-		m.Settings = append(m.Settings, protocol.Setting{ID: protocol.SettingID(c.U16()), Value: c.U64()})
-	}
-	return c.Done("RESTORE_BEGIN")
-}
-
-// ID is the reply to RESTORE_BEGIN and the payload of RESTORE_COMMIT.
+// ID names a restore; RESTORE_COMMIT creates its topic, and any node can answer a repeat.
 //
-//	restore u64
+//wire:message name=RestoreID,label=restore id
 type ID struct {
-	Restore uint64 // also the id of the new topic
-}
-
-// AppendTo appends the message to dst.
-func (m *ID) AppendTo(dst []byte) []byte { return binary.BigEndian.AppendUint64(dst, m.Restore) }
-
-// Decode reads the message from src.
-func (m *ID) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	m.Restore = c.U64()
-	return c.Done("restore id")
+	Restore uint64 // also the id of the topic
 }
 
 // Action is what a Step asks for.
@@ -71,35 +45,17 @@ const (
 	Cancel
 )
 
-// Step is the payload of RESTORE_STEP.
+// Step continues a restore, which ends after a minute without a request.
 //
-//	restore u64 | action u8 | chunk u64 | data str
+//wire:message name=RestoreStep,label=RESTORE_STEP
 type Step struct {
 	Restore uint64
-	Action  Action
-	Chunk   uint64 // from 0
-	Data    string
-}
-
-// AppendTo appends the message to dst.
-func (m *Step) AppendTo(dst []byte) []byte {
-	be := binary.BigEndian
-	dst = be.AppendUint64(dst, m.Restore)
-	dst = append(dst, byte(m.Action))
-	dst = be.AppendUint64(dst, m.Chunk)
-	return protocol.AppendStr(dst, m.Data)
-}
-
-// Decode reads the message from src.
-func (m *Step) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	*m = Step{Restore: c.U64(), Action: Action(c.U8()), Chunk: c.U64(), Data: c.Str()}
-	return c.Done("RESTORE_STEP")
+	Action  Action // 0 = only report; 1 = write a chunk of the archive; 2 = cancel
+	Chunk   uint64 // from 0, in any order, below next + 64
+	Data    string // 63 KiB; a shorter chunk is the last
 }
 
 // Status is the reply to RESTORE_STEP.
-//
-//	json str
 type Status struct {
 	Next   uint64  `json:"next"`              // the first chunk that the node has not read
 	ToCopy int64   `json:"to_copy,omitempty"` // bytes for other nodes; 0 until the archive is checked
@@ -123,22 +79,28 @@ type Result struct {
 	Notes         []string  `json:"notes"`
 }
 
+// encodedStatus says how far a restore has come.
+//
+//wire:message name=RestoreStatus,label=RESTORE_STEP reply
+type encodedStatus struct {
+	JSON string // next, the first chunk not read; to_copy and copied, in bytes; then result, which allows RESTORE_COMMIT, or failure
+}
+
 // AppendTo appends the message to dst.
 func (m *Status) AppendTo(dst []byte) []byte {
 	text, err := json.Marshal(m)
 	if err != nil {
 		panic(err) // strings, numbers and a time of int64 nanoseconds
 	}
-	return protocol.AppendStr(dst, string(text))
+	return (&encodedStatus{string(text)}).AppendTo(dst)
 }
 
 // Decode reads the message from src.
 func (m *Status) Decode(src []byte) error {
-	c := protocol.FieldsOf(src)
-	text := c.Str()
-	if err := c.Done("RESTORE_STEP reply"); err != nil {
+	var encoded encodedStatus
+	if err := encoded.Decode(src); err != nil {
 		return err
 	}
 	*m = Status{}
-	return json.Unmarshal([]byte(text), m)
+	return json.Unmarshal([]byte(encoded.JSON), m)
 }

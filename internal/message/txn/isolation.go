@@ -29,22 +29,15 @@ const (
 const CommittedStable uint16 = 1
 
 // EndsSize is the length of an encoded Ends in bytes.
-const EndsSize = 16
+const EndsSize = minSizeEnds
 
 // Ends is how far a partition can be read at each level of isolation.
 //
-//	stable u64 | visible u64
+//wire:message unlisted,label=ends of a DELIVER
 type Ends struct{ Stable, Visible uint64 }
 
 // AppendTo appends the message to dst.
-func (m Ends) AppendTo(dst []byte) []byte { return AppendU64(dst, m.Stable, m.Visible) }
-
-// Decode reads the message from src.
-func (m *Ends) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	*m = Ends{Stable: r.U64(), Visible: r.U64()}
-	return r.Done("ends of a DELIVER")
-}
+func (m Ends) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // abortedFrame is a sparse frame of one offset without a record.
 var abortedFrame = func() []byte {

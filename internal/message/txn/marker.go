@@ -16,18 +16,21 @@ import (
 const MaxRanges = 500_000
 
 // Producer is one epoch of a producer.
+//
+//wire:part unlisted
 type Producer struct {
 	ID    uint64
 	Epoch uint16
 }
 
 // AppendTo appends the producer to dst.
-func (p Producer) AppendTo(dst []byte) []byte {
-	return binary.BigEndian.AppendUint16(AppendU64(dst, p.ID), p.Epoch)
-}
+func (p Producer) AppendTo(dst []byte) []byte { return p.appendTo(dst) }
 
-// ReadProducer reads what Producer.AppendTo appended.
-func ReadProducer(r *protocol.Fields) Producer { return Producer{ID: r.U64(), Epoch: r.U16()} }
+// ReadProducer reads a Producer that is part of a larger structure.
+func ReadProducer(r *protocol.Fields) (m Producer) {
+	m.decode(r)
+	return m
+}
 
 // Range is the offsets from Base up to End.
 type Range struct{ Base, End uint64 }
@@ -65,28 +68,17 @@ func ReadRanges(r *protocol.Fields) (list []Range, err error) {
 
 // Begin is the body of a TXN_BEGIN record, after which the partition accepts the producer's transactional runs.
 //
-//	producerID u64 | epoch u16 | deadline i64 | owner str
+//wire:message unlisted,label=TXN_BEGIN record
 type Begin struct {
 	Producer
 	Deadline int64  // when the coordinator will abort it, ns since 1970; the partition only reports it
 	Owner    string // the transactional ID
 }
 
-// AppendTo appends the body to dst.
-func (m *Begin) AppendTo(dst []byte) []byte {
-	return protocol.AppendStr(AppendU64(m.Producer.AppendTo(dst), uint64(m.Deadline)), m.Owner)
-}
-
-// ReadBegin reads what Begin.AppendTo appended.
-func ReadBegin(r *protocol.Fields) Begin {
-	return Begin{Producer: ReadProducer(r), Deadline: int64(r.U64()), Owner: r.Str()}
-}
-
-// Decode reads the body from src.
-func (m *Begin) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	*m = ReadBegin(&r)
-	return r.Done("TXN_BEGIN record")
+// ReadBegin reads a Begin that is part of a larger structure.
+func ReadBegin(r *protocol.Fields) (m Begin) {
+	m.decode(r)
+	return m
 }
 
 // Frame returns the record.
@@ -131,29 +123,17 @@ func (m *End) Frame() protocol.Frame {
 
 // Pending is the body of a TXN_PENDING record: a group's offset that takes effect when the transaction commits.
 //
-//	producerID u64 | epoch u16 | group str | offset u64 | ownerEpoch u32 | metadata str
+//wire:message unlisted,label=TXN_PENDING record
 type Pending struct {
 	Producer Producer
 	protocol.GroupOffset
 	Metadata string
 }
 
-// AppendTo appends the body to dst.
-func (m *Pending) AppendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(m.Producer.AppendTo(dst), m.Group)
-	return protocol.AppendStr(AppendU32(AppendU64(dst, m.Offset), m.Epoch), m.Metadata)
-}
-
-// ReadPending reads what Pending.AppendTo appended.
-func ReadPending(r *protocol.Fields) Pending {
-	return Pending{ReadProducer(r), protocol.GroupOffset{Group: r.Str(), Offset: r.U64(), Epoch: r.U32()}, r.Str()}
-}
-
-// Decode reads the body from src.
-func (m *Pending) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	*m = ReadPending(&r)
-	return r.Done("TXN_PENDING record")
+// ReadPending reads a Pending that is part of a larger structure.
+func ReadPending(r *protocol.Fields) (m Pending) {
+	m.decode(r)
+	return m
 }
 
 // IsMarker reports whether the frames of a share are one TXN_BEGIN or TXN_END record.

@@ -24,16 +24,15 @@ type Record struct {
 	Flow   []byte // see Request
 }
 
-const MinTarget = 14 // bytes of a target without its name
+const MinTarget = minSizeTarget // bytes of a target without its name
 
 // AppendTarget appends a target.
-func AppendTarget(dst []byte, t Target) []byte {
-	return AppendU32(AppendU64(protocol.AppendStr(dst, t.Topic), t.ID), t.Partition)
-}
+func AppendTarget(dst []byte, t Target) []byte { return t.appendTo(dst) }
 
-// ReadTarget reads what AppendTarget appended.
-func ReadTarget(r *protocol.Fields) Target {
-	return Target{Topic: r.Str(), ID: r.U64(), Partition: r.U32()}
+// ReadTarget reads a Target that is part of a larger structure.
+func ReadTarget(r *protocol.Fields) (m Target) {
+	m.decode(r)
+	return m
 }
 
 // Frame returns the TXN record. It may be larger than other control records.

@@ -1,7 +1,6 @@
 package txn
 
 import (
-	"bytes"
 	"iter"
 	"maps"
 	"math"
@@ -9,13 +8,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Part is the payload of TRANSACT, whose key is the source topic. A Request is sent in consecutive parts, and the
-// response to the last one is its outcome.
+// Part is part of a transaction, whose source is the topic in the key; docs/applications/transactions.md has the layout
+// of the whole. Parts are sent in order, and the response to the last one is the outcome.
 //
-//	total u32 | position u32 | data str
+//wire:message name=TransactPart,label=TRANSACT
 type Part struct {
-	Total    uint32 // bytes of the Request
-	Position uint32 // of Data in it
+	Total    uint32 // bytes of the whole transaction, at most 4 MiB
+	Position uint32 // of this part in it; 0 begins a transaction
 	Data     []byte
 }
 
@@ -35,19 +34,6 @@ func Parts(request []byte) iter.Seq[*Part] {
 
 // Last reports whether the part completes its Request.
 func (m *Part) Last() bool { return uint64(m.Position)+uint64(len(m.Data)) == uint64(m.Total) }
-
-// AppendTo appends the message to dst.
-func (m *Part) AppendTo(dst []byte) []byte {
-	dst = AppendU32(AppendU32(dst, m.Total), m.Position)
-	return append(append(dst, byte(len(m.Data)>>8), byte(len(m.Data))), m.Data...)
-}
-
-// Decode reads the message from src.
-func (m *Part) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	*m = Part{Total: r.U32(), Position: r.U32(), Data: bytes.Clone(r.Take(int(r.U16())))}
-	return r.Done("TRANSACT")
-}
 
 // Request is a transaction as a client sends it.
 //
@@ -79,6 +65,8 @@ type Input struct {
 }
 
 // Target is a partition that receives messages.
+//
+//wire:part unlisted
 type Target struct {
 	Topic     string
 	ID        uint64 // of the topic; set by the source's leader

@@ -1,10 +1,8 @@
 package txncall
 
 import (
-	"encoding/binary"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -28,172 +26,78 @@ func (s State) String() string {
 	return names[s]
 }
 
-// Status describes a transactional ID.
+// Status is a transactional ID and its latest transaction.
 //
-//	id str | user str | producerID u64 | epoch u16 | state u8 | serial u64 | timeoutMillis u32 | began u64 | changed u64
+//wire:message name=TxnStatus,label=status of a transactional ID
 type Status struct {
 	ID       string
-	User     string // who initialized the producer; empty without authentication
-	Producer Producer
-	State    State
-	Serial   uint64 // counts the ID's transactions from 1
+	User     string   // who initialized the producer; empty without authentication
+	Producer Producer `wire:"inline"`
+	State    State    // 0 = none since TXN_INIT, 1 = open, 2 = committed, 3 = aborted
+	Serial   uint64   // counts the ID's transactions from 1
 	Timeout  time.Duration
-	Began    int64 // when the latest transaction was opened, ns since 1970; 0 = never
-	Changed  int64 // ns since 1970
+	Began    int64 `wire:"means=time"` // when the latest transaction was opened, ns since 1970; 0 = never
+	Changed  int64 `wire:"means=time"` // ns since 1970
 }
 
 // MinStatus is the size of a Status without its names.
-const MinStatus = 43
+const MinStatus = minSizeStatus
 
-// AppendTo appends the message to dst.
-func (m *Status) AppendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(dst, m.ID)
-	dst = protocol.AppendStr(dst, m.User)
-	dst = m.Producer.AppendTo(dst)
-	dst = append(dst, uint8(m.State))
-	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
-	dst = appendMillis(dst, m.Timeout)
-	dst = binary.BigEndian.AppendUint64(dst, uint64(m.Began))
-	return binary.BigEndian.AppendUint64(dst, uint64(m.Changed))
+// ReadStatus reads a Status that is part of a larger structure.
+func ReadStatus(f *protocol.Fields) (m Status) {
+	m.decode(f)
+	return m
 }
 
-// Decode reads the message from src.
-func (m *Status) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = ReadStatus(&f)
-	return f.Done("status of a transactional ID")
-}
-
-// ReadStatus reads what Status.AppendTo appended.
-func ReadStatus(f *protocol.Fields) Status {
-	return Status{ID: f.Str(), User: f.Str(), Producer: ReadProducer(f), State: State(f.U8()), Serial: f.U64(),
-		Timeout: readMillis(f), Began: int64(f.U64()), Changed: int64(f.U64())}
-}
-
-// List is the payload of TXN_LIST, which returns a page of one coordinator's IDs, sorted. Begin with the zero value, and
-// continue as the reply says.
+// List requests a page of one coordinator's transactional IDs, sorted.
 //
-//	coordinator u32 | after str | openOnly u8
+//wire:message name=TxnList,label=TXN_LIST
 type List struct {
-	Coordinator uint32
-	After       string
-	OpenOnly    bool
+	Coordinator uint32 // 0, or that of the previous reply
+	After       string // empty, or that of the previous reply
+	OpenOnly    bool   // only IDs with an open transaction
 }
 
-// AppendTo appends the message to dst.
-func (m *List) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, m.Coordinator)
-	dst = protocol.AppendStr(dst, m.After)
-	return append(dst, bit.Of[uint8](m.OpenOnly))
-}
-
-// Decode reads the message from src.
-func (m *List) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = List{Coordinator: f.U32(), After: f.Str(), OpenOnly: f.U8() != 0}
-	return f.Done("TXN_LIST")
-}
-
-// Listing is the reply to TXN_LIST. A page may be empty although more follow.
+// Listing is a page of transactional IDs; it may be empty although more follow.
 //
-//	more u8 | coordinator u32 | after str | count u32 | count × ( txnstatus )
+//wire:message name=TxnListing,label=TXN_LIST reply
 type Listing struct {
-	More        bool
-	Coordinator uint32 // for the next request, as is After
-	After       string
-	Items       []Status
+	More        bool     // another page follows
+	Coordinator uint32   // for the next request
+	After       string   // likewise
+	Items       []Status `wire:"max=MaxListed"` // at most 150
 }
 
-// AppendTo appends the message to dst.
-func (m *Listing) AppendTo(dst []byte) []byte {
-	dst = append(dst, bit.Of[uint8](m.More))
-	dst = binary.BigEndian.AppendUint32(dst, m.Coordinator)
-	dst = protocol.AppendStr(dst, m.After)
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
-	for i := range m.Items {
-		dst = m.Items[i].AppendTo(dst)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *Listing) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Listing{More: f.U8() != 0, Coordinator: f.U32(), After: f.Str()}
-	for range protocol.Room(&m.Items, f.Count(MaxListed, MinStatus)) {
-		m.Items = append(m.Items, ReadStatus(&f))
-	}
-	return f.Done("TXN_LIST reply")
-}
-
-// Describe is the payload of TXN_DESCRIBE.
+// Describe requests the state of the transactional ID in the key.
 //
-//	skip u32
+//wire:message name=TxnDescribe,label=TXN_DESCRIBE
 type Describe struct {
-	Skip uint32 // partitions to leave out; Description.Next of the previous page
+	Skip uint32 // partitions to leave out: 0, or next of the previous reply
 }
 
-// AppendTo appends the message to dst.
-func (m *Describe) AppendTo(dst []byte) []byte { return binary.BigEndian.AppendUint32(dst, m.Skip) }
-
-// Decode reads the message from src.
-func (m *Describe) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	m.Skip = f.U32()
-	return f.Done("TXN_DESCRIBE")
-}
-
-// Description is the reply to TXN_DESCRIBE.
+// Description is a transactional ID, with a page of the partitions of its open transaction.
 //
-//	txnstatus | next u32 | count u32 | count × ( topic str | partition u32 )
+//wire:message name=TxnDescription,label=TXN_DESCRIBE reply
 type Description struct {
-	Status     Status
-	Next       uint32      // Skip of the next page; 0 = there is none
-	Partitions []Partition // of the open transaction, in the order in which they were added
+	Status     Status      `wire:"name=txnstatus"`
+	Next       uint32      // skip of the next page; 0 = there is none
+	Partitions []Partition `wire:"max=MaxItems"` // of the open transaction that the user may describe, in the order in which they were added
 }
 
-// AppendTo appends the message to dst.
-func (m *Description) AppendTo(dst []byte) []byte {
-	dst = m.Status.AppendTo(dst)
-	dst = binary.BigEndian.AppendUint32(dst, m.Next)
-	return appendPartitions(dst, m.Partitions)
-}
-
-// Decode reads the message from src.
-func (m *Description) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Description{Status: ReadStatus(&f), Next: f.U32(), Partitions: readPartitions(&f)}
-	return f.Done("TXN_DESCRIBE reply")
-}
-
-// Force is the payload of TXN_FORCE, with which an operator ends a transaction.
+// Force aborts the open transaction of the ID in the key or, with a topic, ends one that only this partition still
+// holds.
 //
 // Without a partition it aborts the ID's open transaction, which must have the Serial. With one, it ends the Producer's
 // transaction in that partition alone. That is for a transaction that the coordinator has finished, and whose END
 // record a repair has removed.
 //
-//	serial u64 | topic str | partition u32 | producerID u64 | epoch u16 | commit u8
+//wire:message name=TxnForce,label=TXN_FORCE
 type Force struct {
-	Serial    uint64
-	Partition Partition
-	Producer  Producer
-	Commit    bool
+	Serial    uint64    // without a topic: of the transaction to abort
+	Partition Partition // needs the right admin on the cluster
+	Producer  Producer  `wire:"inline"` // with a topic: as the partition reports it
+	Commit    bool      // only with a topic
 }
 
 // InPartition reports whether the request is about one partition.
 func (m *Force) InPartition() bool { return m.Partition.Topic != "" }
-
-// AppendTo appends the message to dst.
-func (m *Force) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
-	dst = m.Partition.appendTo(dst)
-	dst = m.Producer.AppendTo(dst)
-	return append(dst, bit.Of[uint8](m.Commit))
-}
-
-// Decode reads the message from src.
-func (m *Force) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Force{Serial: f.U64(), Partition: readPartition(&f), Producer: ReadProducer(&f), Commit: f.U8() != 0}
-	return f.Done("TXN_FORCE")
-}

@@ -1,93 +1,47 @@
 package txncall
 
 import (
-	"encoding/binary"
 	"math"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// ListProducers is the payload of PRODUCER_LIST, whose key is a topic. It returns a page of the idempotent and
-// transactional producers that a partition knows, sorted by their IDs.
+// ListProducers requests a page of the producers that a partition of the topic in the key knows, sorted by their IDs.
 //
-//	partition u32 | from u64 | openOnly u8 | countFrom u64 | countTo u64
+//wire:message name=ProducerList,label=PRODUCER_LIST
 type ListProducers struct {
 	Partition uint32
-	From      uint64 // 0, or Producers.Next of the previous page
+	From      uint64 // 0, or next of the previous reply
 	OpenOnly  bool   // only those with an open transaction in the partition
 
-	CountFrom, CountTo uint64 // the range of offsets in which the reply counts the aborted ones
-}
-
-// AppendTo appends the message to dst.
-func (m *ListProducers) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
-	dst = binary.BigEndian.AppendUint64(dst, m.From)
-	dst = append(dst, bit.Of[uint8](m.OpenOnly))
-	dst = binary.BigEndian.AppendUint64(dst, m.CountFrom)
-	return binary.BigEndian.AppendUint64(dst, m.CountTo)
-}
-
-// Decode reads the message from src.
-func (m *ListProducers) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = ListProducers{Partition: f.U32(), From: f.U64(), OpenOnly: f.U8() != 0, CountFrom: f.U64(), CountTo: f.U64()}
-	return f.Done("PRODUCER_LIST")
+	CountFrom uint64 // the first offset of a range in which the reply counts the aborted ones
+	CountTo   uint64 // the offset after that range
 }
 
 // NoMessage is ProducerState.First unless an open transaction has a message in the partition.
 const NoMessage = math.MaxUint64
 
 // ProducerState is what a partition knows of an epoch of a producer.
-//
-//	producerID u64 | epoch u16 | nextSequence u32 | lastUse u64 | began u64 | first u64 | id str
 type ProducerState struct {
-	Producer     Producer
+	Producer     Producer `wire:"inline"`
 	NextSequence uint32
-	LastUse      int64 // ns since 1970; 0 = unknown
+	LastUse      int64 `wire:"means=time"` // 0 = unknown, ns since 1970
 
-	// Of its open transaction:
-	Began int64  // in this partition, ns since 1970; 0 = none is open
-	First uint64 // the offset of its first message, or NoMessage
-	ID    string // the transactional ID; empty if the user may not describe it
+	Began int64  `wire:"means=time"` // of its open transaction in the partition, ns since 1970; 0 = none is open
+	First uint64 // the offset of that transaction's first message; 2^64-1 = none
+	ID    string // its transactional ID, if the user may describe it
 }
 
 // MinProducerState is the size of a ProducerState without its transactional ID.
-const MinProducerState = 40
+const MinProducerState = minSizeProducerState
 
-// Producers is the reply to PRODUCER_LIST.
+const maxProducers = protocol.MaxControlBody / MinProducerState
+
+// Producers is a page of idempotent and transactional producers.
 //
-//	next u64 | aborted u64 | count u32 | count × ( producerstate )
+//wire:message name=ProducerListing,label=PRODUCER_LIST reply
 type Producers struct {
-	Next    uint64 // From of the next page; 0 = there is none
-	Aborted uint64 // the number of aborted offsets from CountFrom up to CountTo
-	Items   []ProducerState
-}
-
-// AppendTo appends the message to dst.
-func (m *Producers) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint64(dst, m.Next)
-	dst = binary.BigEndian.AppendUint64(dst, m.Aborted)
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
-	for _, it := range m.Items {
-		dst = it.Producer.AppendTo(dst)
-		dst = binary.BigEndian.AppendUint32(dst, it.NextSequence)
-		dst = binary.BigEndian.AppendUint64(dst, uint64(it.LastUse))
-		dst = binary.BigEndian.AppendUint64(dst, uint64(it.Began))
-		dst = binary.BigEndian.AppendUint64(dst, it.First)
-		dst = protocol.AppendStr(dst, it.ID)
-	}
-	return dst
-}
-
-// Decode reads the message from src.
-func (m *Producers) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = Producers{Next: f.U64(), Aborted: f.U64()}
-	for range protocol.Room(&m.Items, f.Count(protocol.MaxControlBody/MinProducerState, MinProducerState)) {
-		m.Items = append(m.Items, ProducerState{Producer: ReadProducer(&f), NextSequence: f.U32(), LastUse: int64(f.U64()),
-			Began: int64(f.U64()), First: f.U64(), ID: f.Str()})
-	}
-	return f.Done("PRODUCER_LIST reply")
+	Next    uint64          // from of the next page; 0 = there is none
+	Aborted uint64          // the number of aborted offsets in the requested range
+	Items   []ProducerState `wire:"max=maxProducers"`
 }

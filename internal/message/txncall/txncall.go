@@ -3,7 +3,6 @@
 package txncall
 
 import (
-	"encoding/binary"
 	"fmt"
 	"time"
 
@@ -60,64 +59,24 @@ func ValidID(id string) error {
 		Detail: fmt.Sprintf("transactional ID %.300q must have 1 to %d bytes and no control characters", id, protocol.MaxGroup)}
 }
 
-// Producer is the current holder of a transactional ID. It is the reply to TXN_INIT and TXN_END.
+// Producer is the current holder of a transactional ID, with which the next transaction is sent.
 //
-//	producerID u64 | epoch u16
+//wire:message name=TxnProducer,label=transactional producer
 type Producer struct {
-	ID    uint64 // below 1<<63; 0 = none
-	Epoch uint16
+	ID    uint64 `wire:"name=producerID"` // below 2^63, and replaced when the epochs are used up; 0 = none
+	Epoch uint16 // 0 to 32,766; sequences start at 0 in each
 }
 
-// AppendTo appends the message to dst.
-func (m *Producer) AppendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint64(dst, m.ID)
-	return binary.BigEndian.AppendUint16(dst, m.Epoch)
+// ReadProducer reads a Producer that is part of a larger structure.
+func ReadProducer(f *protocol.Fields) (m Producer) {
+	m.decode(f)
+	return m
 }
-
-// Decode reads the message from src.
-func (m *Producer) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*m = ReadProducer(&f)
-	return f.Done("transactional producer")
-}
-
-// ReadProducer reads what Producer.AppendTo appended.
-func ReadProducer(f *protocol.Fields) Producer { return Producer{ID: f.U64(), Epoch: f.U16()} }
 
 // Partition names a partition of a transaction.
 type Partition struct {
 	Topic  string
-	Number uint32
+	Number uint32 `wire:"name=partition"`
 }
-
-// minPartition is the size of a Partition without its name.
-const minPartition = 6
 
 func (p Partition) String() string { return fmt.Sprintf("%s/%d", p.Topic, p.Number) }
-
-func (p Partition) appendTo(dst []byte) []byte {
-	return binary.BigEndian.AppendUint32(protocol.AppendStr(dst, p.Topic), p.Number)
-}
-
-func readPartition(f *protocol.Fields) Partition { return Partition{Topic: f.Str(), Number: f.U32()} }
-
-func appendPartitions(dst []byte, list []Partition) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(list)))
-	for _, p := range list {
-		dst = p.appendTo(dst)
-	}
-	return dst
-}
-
-func readPartitions(f *protocol.Fields) (list []Partition) {
-	for range protocol.Room(&list, f.Count(MaxItems, minPartition)) {
-		list = append(list, readPartition(f))
-	}
-	return list
-}
-
-func appendMillis(dst []byte, d time.Duration) []byte {
-	return binary.BigEndian.AppendUint32(dst, uint32(d/time.Millisecond))
-}
-
-func readMillis(f *protocol.Fields) time.Duration { return time.Duration(f.U32()) * time.Millisecond }
