@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -45,11 +46,7 @@ func (c *conn) runsInBackground(r *request) bool {
 	if r.opcode == protocol.OpOffsets { // a missing leader must not delay the credit of other partitions
 		return r.flags&protocol.OffsetsUnconfirmed != 0 && c.mayForward()
 	}
-	switch r.opcode {
-	case protocol.OpJobLookup, protocol.OpJobWatch, protocol.OpJobFind, protocol.OpJobParts, protocol.OpJobResult, protocol.OpJobFlows:
-		return true
-	}
-	return changesTransaction(r.opcode)
+	return operation.Of(r.opcode).Handler == operation.Background
 }
 
 // changesTransaction reports whether op is a request of a transactional producer. Those wait for flushes, which the

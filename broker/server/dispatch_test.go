@@ -15,7 +15,7 @@ func TestDispatchServesOrRefusesEveryOpcode(t *testing.T) {
 	for _, row := range protocol.Opcodes {
 		t.Run(row.Name, func(t *testing.T) {
 			require.Equal(t, operation.Of(row.Opcode).Handler == operation.Connection, handlers[row.Opcode] != nil, "handler in the server")
-			require.Equal(t, operation.Of(row.Opcode).Handler == operation.Service, service.Serves(row.Opcode), "handler in the service")
+			require.Equal(t, operation.Of(row.Opcode).Handler.InService(), service.Serves(row.Opcode), "handler in the service")
 			c := &conn{server: &Server{}}
 			_, err := c.dispatch(&request{opcode: row.Opcode})
 			if row.Right != protocol.RightNone {

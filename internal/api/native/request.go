@@ -24,7 +24,7 @@ type request struct {
 
 func newRequest(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) *request {
 	r := &request{op: op, flags: flags, key: key, args: m}
-	if operation.Of(op).Handler != operation.Service { // the state that it changes ends with the link, or its caller repeats it
+	if !operation.Of(op).Handler.InService() { // the state that it changes ends with the link, or its caller repeats it
 		return r
 	}
 	var args []byte

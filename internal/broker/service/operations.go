@@ -14,7 +14,8 @@ import (
 // handler decodes a request's arguments and returns the function that executes it.
 type handler func(args []byte) (execute func(*call) (Reply, error), err error)
 
-// handlers implements the operations whose row says operation.Service. Each adds itself where it is declared.
+// handlers implements the operations whose row says operation.Service or operation.Background. Each adds itself
+// where it is declared.
 var handlers = map[protocol.Opcode]handler{}
 
 // serve declares the handler of an opcode whose arguments are a T.

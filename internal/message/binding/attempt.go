@@ -30,7 +30,7 @@ var ErrSuperseded = &protocol.Error{Code: protocol.BadRequest, Detail: "the requ
 // without a quorum. Nor are those of a change of jobs that clients never repeat, which would only cost it time.
 func Numbered(op protocol.Opcode, flags uint16, args []byte) bool {
 	row := operation.Of(op)
-	changesStoredState := row.Handler == operation.Service && row.Route != operation.ThisNode && outcomes.Changes(op, flags, args)
+	changesStoredState := row.Handler.InService() && row.Route != operation.ThisNode && outcomes.Changes(op, flags, args)
 	ofJobs := row.Route == operation.OnePartition || row.Route == operation.EachPartition
 	if ofJobs && !row.Repeatable(flags) {
 		return false

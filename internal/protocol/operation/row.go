@@ -41,7 +41,11 @@ const (
 	Reserved   Handler = iota + 1 // answered with UNSUPPORTED
 	Connection                    // package server, because it needs the state of a connection
 	Service                       // package service
+	Background                    // Service, but it may wait, so the connection's later requests are answered meanwhile
 )
+
+// InService reports whether package service has the handler.
+func (h Handler) InService() bool { return h == Service || h == Background }
 
 // The rights.
 const None, Session, Read, Write, Create, Alter, Delete, Describe, Admin Right = 1, 2, 3, 4, 5, 6, 7, 8, 9
