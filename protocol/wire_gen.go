@@ -73,16 +73,17 @@ func (m *CleanupReply) Decode(src []byte) error {
 func (m *CleanupReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition)
-		dst = binary.BigEndian.AppendUint16(dst, uint16(m.Items[i].Status))
-		dst = append(dst, uint8(m.Items[i].State))
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Start)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Bytes)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Dirty)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Sealed)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Runs)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Records)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Freed)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.Status))
+		dst = append(dst, uint8(itemI.State))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Start)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Bytes)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Dirty)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Sealed)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Runs)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Records)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Freed)
 	}
 	return dst
 }
@@ -95,16 +96,17 @@ func (m *CleanupReply) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition = r.u32()
-		m.Items[i].Status = Code(r.u16())
-		m.Items[i].State = CleanupState(r.u8())
-		m.Items[i].Start = r.u64()
-		m.Items[i].Bytes = r.u64()
-		m.Items[i].Dirty = r.u64()
-		m.Items[i].Sealed = r.u64()
-		m.Items[i].Runs = r.u32()
-		m.Items[i].Records = r.u64()
-		m.Items[i].Freed = r.u64()
+		itemI := &m.Items[i]
+		itemI.Partition = r.u32()
+		itemI.Status = Code(r.u16())
+		itemI.State = CleanupState(r.u8())
+		itemI.Start = r.u64()
+		itemI.Bytes = r.u64()
+		itemI.Dirty = r.u64()
+		itemI.Sealed = r.u64()
+		itemI.Runs = r.u32()
+		itemI.Records = r.u64()
+		itemI.Freed = r.u64()
 	}
 }
 
@@ -115,9 +117,10 @@ const minSizeGroupOffset = 14 // bytes, with empty strings and lists
 func (m *groupOffsets) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Positions)))
 	for i := range m.Positions {
-		dst = AppendStr(dst, m.Positions[i].Group)
-		dst = binary.BigEndian.AppendUint64(dst, m.Positions[i].Offset)
-		dst = binary.BigEndian.AppendUint32(dst, m.Positions[i].Epoch)
+		itemI := &m.Positions[i]
+		dst = AppendStr(dst, itemI.Group)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Epoch)
 	}
 	return dst
 }
@@ -130,9 +133,10 @@ func (m *groupOffsets) decode(r *cursor) {
 		m.Positions = m.Positions[:n]
 	}
 	for i := range m.Positions {
-		m.Positions[i].Group = r.str()
-		m.Positions[i].Offset = r.u64()
-		m.Positions[i].Epoch = r.u32()
+		itemI := &m.Positions[i]
+		itemI.Group = r.str()
+		itemI.Offset = r.u64()
+		itemI.Epoch = r.u32()
 	}
 }
 
@@ -208,8 +212,9 @@ func (m *GroupHeld) appendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Epoch)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Epoch)
 	}
 	return dst
 }
@@ -223,8 +228,9 @@ func (m *GroupHeld) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition = r.u32()
-		m.Items[i].Epoch = r.u32()
+		itemI := &m.Items[i]
+		itemI.Partition = r.u32()
+		itemI.Epoch = r.u32()
 	}
 }
 
@@ -246,9 +252,10 @@ func (m *GroupAssigned) appendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Epoch)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Committed)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Epoch)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Committed)
 	}
 	return dst
 }
@@ -262,9 +269,10 @@ func (m *GroupAssigned) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition = r.u32()
-		m.Items[i].Epoch = r.u32()
-		m.Items[i].Committed = r.u64()
+		itemI := &m.Items[i]
+		itemI.Partition = r.u32()
+		itemI.Epoch = r.u32()
+		itemI.Committed = r.u64()
 	}
 }
 
@@ -292,7 +300,8 @@ func (m *GroupJoin) appendTo(dst []byte) []byte {
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Held)))
 	for i := range m.Held {
-		dst = m.Held[i].appendTo(dst)
+		itemI := &m.Held[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -318,7 +327,8 @@ func (m *GroupJoin) decode(r *cursor) {
 		m.Held = m.Held[:n]
 	}
 	for i := range m.Held {
-		m.Held[i].decode(r)
+		itemI := &m.Held[i]
+		itemI.decode(r)
 	}
 	m.afterDecode(r)
 }
@@ -344,15 +354,18 @@ func (m *GroupPush) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.HandoffMillis)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Lost)))
 	for i := range m.Lost {
-		dst = m.Lost[i].appendTo(dst)
+		itemI := &m.Lost[i]
+		dst = itemI.appendTo(dst)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Revoke)))
 	for i := range m.Revoke {
-		dst = m.Revoke[i].appendTo(dst)
+		itemI := &m.Revoke[i]
+		dst = itemI.appendTo(dst)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Assign)))
 	for i := range m.Assign {
-		dst = m.Assign[i].appendTo(dst)
+		itemI := &m.Assign[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -371,7 +384,8 @@ func (m *GroupPush) decode(r *cursor) {
 		m.Lost = m.Lost[:n]
 	}
 	for i := range m.Lost {
-		m.Lost[i].decode(r)
+		itemI := &m.Lost[i]
+		itemI.decode(r)
 	}
 	if n := r.count(MaxGroupPush, 6); n > cap(m.Revoke) {
 		m.Revoke = make([]GroupHeld, n)
@@ -379,7 +393,8 @@ func (m *GroupPush) decode(r *cursor) {
 		m.Revoke = m.Revoke[:n]
 	}
 	for i := range m.Revoke {
-		m.Revoke[i].decode(r)
+		itemI := &m.Revoke[i]
+		itemI.decode(r)
 	}
 	if n := r.count(MaxGroupPush, 6); n > cap(m.Assign) {
 		m.Assign = make([]GroupAssigned, n)
@@ -387,7 +402,8 @@ func (m *GroupPush) decode(r *cursor) {
 		m.Assign = m.Assign[:n]
 	}
 	for i := range m.Assign {
-		m.Assign[i].decode(r)
+		itemI := &m.Assign[i]
+		itemI.decode(r)
 	}
 	m.afterDecode(r)
 }
@@ -410,7 +426,8 @@ func (m *GroupHeartbeat) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Told))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Held)))
 	for i := range m.Held {
-		dst = m.Held[i].appendTo(dst)
+		itemI := &m.Held[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -426,7 +443,8 @@ func (m *GroupHeartbeat) decode(r *cursor) {
 		m.Held = m.Held[:n]
 	}
 	for i := range m.Held {
-		m.Held[i].decode(r)
+		itemI := &m.Held[i]
+		itemI.decode(r)
 	}
 	m.afterDecode(r)
 }
@@ -447,7 +465,8 @@ func (m *GroupReleased) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Member)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = m.Items[i].appendTo(dst)
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -461,7 +480,8 @@ func (m *GroupReleased) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].decode(r)
+		itemI := &m.Items[i]
+		itemI.decode(r)
 	}
 	m.afterDecode(r)
 }
@@ -510,9 +530,10 @@ func (m *Commit) appendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Epoch)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Committed)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Epoch)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Committed)
 	}
 	return dst
 }
@@ -527,9 +548,10 @@ func (m *Commit) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition = r.u32()
-		m.Items[i].Epoch = r.u32()
-		m.Items[i].Committed = r.u64()
+		itemI := &m.Items[i]
+		itemI.Partition = r.u32()
+		itemI.Epoch = r.u32()
+		itemI.Committed = r.u64()
 	}
 }
 
@@ -582,9 +604,10 @@ func (m *CommittedReply) Decode(src []byte) error {
 func (m *CommittedReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Epoch)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Committed)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Epoch)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Committed)
 	}
 	return dst
 }
@@ -597,9 +620,10 @@ func (m *CommittedReply) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition = r.u32()
-		m.Items[i].Epoch = r.u32()
-		m.Items[i].Committed = r.u64()
+		itemI := &m.Items[i]
+		itemI.Partition = r.u32()
+		itemI.Epoch = r.u32()
+		itemI.Committed = r.u64()
 	}
 }
 
@@ -622,8 +646,9 @@ func (m *Seek) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition)
-		dst = m.Items[i].Position.appendTo(dst)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = itemI.Position.appendTo(dst)
 	}
 	return dst
 }
@@ -638,8 +663,9 @@ func (m *Seek) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition = r.u32()
-		m.Items[i].Position.decode(r)
+		itemI := &m.Items[i]
+		itemI.Partition = r.u32()
+		itemI.Position.decode(r)
 	}
 }
 
@@ -660,9 +686,10 @@ func (m *SeekReply) Decode(src []byte) error {
 func (m *SeekReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Before)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].After)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Before)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.After)
 	}
 	return dst
 }
@@ -675,9 +702,10 @@ func (m *SeekReply) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition = r.u32()
-		m.Items[i].Before = r.u64()
-		m.Items[i].After = r.u64()
+		itemI := &m.Items[i]
+		itemI.Partition = r.u32()
+		itemI.Before = r.u64()
+		itemI.After = r.u64()
 	}
 }
 
@@ -757,7 +785,8 @@ func (m *GroupListReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = m.Items[i].appendTo(dst)
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -771,7 +800,8 @@ func (m *GroupListReply) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].decode(r)
+		itemI := &m.Items[i]
+		itemI.decode(r)
 	}
 }
 
@@ -830,29 +860,31 @@ func (m *GroupInfo) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Members)))
 	for i := range m.Members {
-		dst = binary.BigEndian.AppendUint64(dst, m.Members[i].Member)
-		dst = AppendStr(dst, m.Members[i].Instance)
-		dst = AppendStr(dst, m.Members[i].Client)
-		dst = append(dst, uint8(m.Members[i].Phase))
-		dst = binary.BigEndian.AppendUint64(dst, m.Members[i].Since)
-		dst = binary.BigEndian.AppendUint64(dst, m.Members[i].Deadline)
-		dst = binary.BigEndian.AppendUint32(dst, m.Members[i].SessionMillis)
-		dst = binary.BigEndian.AppendUint32(dst, m.Members[i].QuietMillis)
-		dst = binary.BigEndian.AppendUint32(dst, m.Members[i].Owned)
-		dst = binary.BigEndian.AppendUint32(dst, m.Members[i].Topics)
+		itemI := &m.Members[i]
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Member)
+		dst = AppendStr(dst, itemI.Instance)
+		dst = AppendStr(dst, itemI.Client)
+		dst = append(dst, uint8(itemI.Phase))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Since)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Deadline)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.SessionMillis)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.QuietMillis)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Owned)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Topics)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
 	for i := range m.Partitions {
-		dst = AppendStr(dst, m.Partitions[i].Topic)
-		dst = binary.BigEndian.AppendUint32(dst, m.Partitions[i].Partition)
-		dst = binary.BigEndian.AppendUint32(dst, m.Partitions[i].Epoch)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Owner)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Target)
-		dst = append(dst, bit.Of[uint8](m.Partitions[i].Moving))
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Committed)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].End)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Lag)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].LagMillis)
+		itemI := &m.Partitions[i]
+		dst = AppendStr(dst, itemI.Topic)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Epoch)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Owner)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Target)
+		dst = append(dst, bit.Of[uint8](itemI.Moving))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Committed)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.End)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Lag)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.LagMillis)
 	}
 	return dst
 }
@@ -873,16 +905,17 @@ func (m *GroupInfo) decode(r *cursor) {
 		m.Members = m.Members[:n]
 	}
 	for i := range m.Members {
-		m.Members[i].Member = r.u64()
-		m.Members[i].Instance = r.str()
-		m.Members[i].Client = r.str()
-		m.Members[i].Phase = GroupPhase(r.u8())
-		m.Members[i].Since = r.u64()
-		m.Members[i].Deadline = r.u64()
-		m.Members[i].SessionMillis = r.u32()
-		m.Members[i].QuietMillis = r.u32()
-		m.Members[i].Owned = r.u32()
-		m.Members[i].Topics = r.u32()
+		itemI := &m.Members[i]
+		itemI.Member = r.u64()
+		itemI.Instance = r.str()
+		itemI.Client = r.str()
+		itemI.Phase = GroupPhase(r.u8())
+		itemI.Since = r.u64()
+		itemI.Deadline = r.u64()
+		itemI.SessionMillis = r.u32()
+		itemI.QuietMillis = r.u32()
+		itemI.Owned = r.u32()
+		itemI.Topics = r.u32()
 	}
 	if n := r.count(MaxGroupItems, 59); n > cap(m.Partitions) {
 		m.Partitions = make([]GroupOwnership, n)
@@ -890,16 +923,17 @@ func (m *GroupInfo) decode(r *cursor) {
 		m.Partitions = m.Partitions[:n]
 	}
 	for i := range m.Partitions {
-		m.Partitions[i].Topic = r.str()
-		m.Partitions[i].Partition = r.u32()
-		m.Partitions[i].Epoch = r.u32()
-		m.Partitions[i].Owner = r.u64()
-		m.Partitions[i].Target = r.u64()
-		m.Partitions[i].Moving = r.u8() != 0
-		m.Partitions[i].Committed = r.u64()
-		m.Partitions[i].End = r.u64()
-		m.Partitions[i].Lag = r.u64()
-		m.Partitions[i].LagMillis = r.u64()
+		itemI := &m.Partitions[i]
+		itemI.Topic = r.str()
+		itemI.Partition = r.u32()
+		itemI.Epoch = r.u32()
+		itemI.Owner = r.u64()
+		itemI.Target = r.u64()
+		itemI.Moving = r.u8() != 0
+		itemI.Committed = r.u64()
+		itemI.End = r.u64()
+		itemI.Lag = r.u64()
+		itemI.LagMillis = r.u64()
 	}
 }
 
@@ -1228,12 +1262,13 @@ func (m *Settle) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Subscription)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = append(dst, uint8(m.Items[i].Verb))
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Lease)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Base)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Records)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Millis)
-		dst = AppendStr(dst, m.Items[i].Reason)
+		itemI := &m.Items[i]
+		dst = append(dst, uint8(itemI.Verb))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Lease)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Base)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Records)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Millis)
+		dst = AppendStr(dst, itemI.Reason)
 	}
 	return dst
 }
@@ -1246,13 +1281,14 @@ func (m *Settle) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Verb = SettleVerb(r.u8())
-		m.Items[i].Lease = r.u64()
-		m.Items[i].Base = r.u64()
-		m.Items[i].Records = r.u32()
-		m.Items[i].Millis = r.u32()
-		if b := r.take(int(r.u16())); string(b) != m.Items[i].Reason {
-			m.Items[i].Reason = string(b)
+		itemI := &m.Items[i]
+		itemI.Verb = SettleVerb(r.u8())
+		itemI.Lease = r.u64()
+		itemI.Base = r.u64()
+		itemI.Records = r.u32()
+		itemI.Millis = r.u32()
+		if b := r.take(int(r.u16())); string(b) != itemI.Reason {
+			itemI.Reason = string(b)
 		}
 	}
 }
@@ -1274,9 +1310,10 @@ func (m *SettleReply) Decode(src []byte) error {
 func (m *SettleReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Refused)))
 	for i := range m.Refused {
-		dst = binary.BigEndian.AppendUint32(dst, m.Refused[i].Item)
-		dst = binary.BigEndian.AppendUint16(dst, uint16(m.Refused[i].Status))
-		dst = AppendStr(dst, m.Refused[i].Detail)
+		itemI := &m.Refused[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Item)
+		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.Status))
+		dst = AppendStr(dst, itemI.Detail)
 	}
 	return dst
 }
@@ -1288,10 +1325,11 @@ func (m *SettleReply) decode(r *cursor) {
 		m.Refused = m.Refused[:n]
 	}
 	for i := range m.Refused {
-		m.Refused[i].Item = r.u32()
-		m.Refused[i].Status = Code(r.u16())
-		if b := r.take(int(r.u16())); string(b) != m.Refused[i].Detail {
-			m.Refused[i].Detail = string(b)
+		itemI := &m.Refused[i]
+		itemI.Item = r.u32()
+		itemI.Status = Code(r.u16())
+		if b := r.take(int(r.u16())); string(b) != itemI.Detail {
+			itemI.Detail = string(b)
 		}
 	}
 }
@@ -1344,12 +1382,13 @@ func (m *PeekReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Next)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Offset)
-		dst = append(dst, uint8(m.Items[i].State))
-		dst = binary.BigEndian.AppendUint16(dst, m.Items[i].Attempts)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].At)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Lease)
-		dst = AppendStr(dst, m.Items[i].Holder)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = append(dst, uint8(itemI.State))
+		dst = binary.BigEndian.AppendUint16(dst, itemI.Attempts)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.At)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Lease)
+		dst = AppendStr(dst, itemI.Holder)
 	}
 	return dst
 }
@@ -1363,12 +1402,13 @@ func (m *PeekReply) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Offset = r.u64()
-		m.Items[i].State = MessageState(r.u8())
-		m.Items[i].Attempts = r.u16()
-		m.Items[i].At = r.u64()
-		m.Items[i].Lease = r.u64()
-		m.Items[i].Holder = r.str()
+		itemI := &m.Items[i]
+		itemI.Offset = r.u64()
+		itemI.State = MessageState(r.u8())
+		itemI.Attempts = r.u16()
+		itemI.At = r.u64()
+		itemI.Lease = r.u64()
+		itemI.Holder = r.str()
 	}
 }
 
@@ -1391,7 +1431,8 @@ func (m *LeaseRecord) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Deadline)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Grants)))
 	for i := range m.Grants {
-		dst = m.Grants[i].appendTo(dst)
+		itemI := &m.Grants[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -1409,7 +1450,8 @@ func (m *LeaseRecord) decode(r *cursor) {
 		m.Grants = m.Grants[:n]
 	}
 	for i := range m.Grants {
-		m.Grants[i].decode(r)
+		itemI := &m.Grants[i]
+		itemI.decode(r)
 	}
 }
 
@@ -1428,13 +1470,14 @@ func (m *SettleRecord) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = append(dst, uint8(m.Items[i].Verb))
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Lease)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Base)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Records)
-		dst = binary.BigEndian.AppendUint16(dst, m.Items[i].Attempts)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].At)
-		dst = AppendStr(dst, m.Items[i].Reason)
+		itemI := &m.Items[i]
+		dst = append(dst, uint8(itemI.Verb))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Lease)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Base)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Records)
+		dst = binary.BigEndian.AppendUint16(dst, itemI.Attempts)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.At)
+		dst = AppendStr(dst, itemI.Reason)
 	}
 	return dst
 }
@@ -1447,14 +1490,15 @@ func (m *SettleRecord) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Verb = SettledVerb(r.u8())
-		m.Items[i].Lease = r.u64()
-		m.Items[i].Base = r.u64()
-		m.Items[i].Records = r.u32()
-		m.Items[i].Attempts = r.u16()
-		m.Items[i].At = r.u64()
-		if b := r.take(int(r.u16())); string(b) != m.Items[i].Reason {
-			m.Items[i].Reason = string(b)
+		itemI := &m.Items[i]
+		itemI.Verb = SettledVerb(r.u8())
+		itemI.Lease = r.u64()
+		itemI.Base = r.u64()
+		itemI.Records = r.u32()
+		itemI.Attempts = r.u16()
+		itemI.At = r.u64()
+		if b := r.take(int(r.u16())); string(b) != itemI.Reason {
+			itemI.Reason = string(b)
 		}
 	}
 	m.afterDecode(r)
@@ -1643,13 +1687,14 @@ func (m *ScheduleListReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Index)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Due)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Records)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Size)
-		dst = append(dst, uint8(m.Items[i].Lane))
-		dst = append(dst, bit.Of[uint8](m.Items[i].HasKey))
-		dst = AppendStr(dst, m.Items[i].Key)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Index)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Due)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Records)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Size)
+		dst = append(dst, uint8(itemI.Lane))
+		dst = append(dst, bit.Of[uint8](itemI.HasKey))
+		dst = AppendStr(dst, itemI.Key)
 	}
 	return dst
 }
@@ -1674,13 +1719,14 @@ func (m *ScheduleListReply) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Index = r.u64()
-		m.Items[i].Due = r.u64()
-		m.Items[i].Records = r.u32()
-		m.Items[i].Size = r.u32()
-		m.Items[i].Lane = Lane(r.u8())
-		m.Items[i].HasKey = r.u8() != 0
-		m.Items[i].Key = r.str()
+		itemI := &m.Items[i]
+		itemI.Index = r.u64()
+		itemI.Due = r.u64()
+		itemI.Records = r.u32()
+		itemI.Size = r.u32()
+		itemI.Lane = Lane(r.u8())
+		itemI.HasKey = r.u8() != 0
+		itemI.Key = r.str()
 	}
 }
 
@@ -1833,8 +1879,9 @@ func (m *Stats) Decode(src []byte) error {
 func (m *Stats) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = AppendStr(dst, m.Items[i].Name)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Value)
+		itemI := &m.Items[i]
+		dst = AppendStr(dst, itemI.Name)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Value)
 	}
 	return dst
 }
@@ -1847,8 +1894,9 @@ func (m *Stats) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Name = r.str()
-		m.Items[i].Value = r.u64()
+		itemI := &m.Items[i]
+		itemI.Name = r.str()
+		itemI.Value = r.u64()
 	}
 }
 
@@ -1862,8 +1910,9 @@ func (m *TopicSettings) Decode(src []byte) error {
 func (m *TopicSettings) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len((*m))))
 	for i := range *m {
-		dst = binary.BigEndian.AppendUint16(dst, uint16((*m)[i].ID))
-		dst = binary.BigEndian.AppendUint64(dst, (*m)[i].Value)
+		itemI := &(*m)[i]
+		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.ID))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Value)
 	}
 	return dst
 }
@@ -1876,8 +1925,9 @@ func (m *TopicSettings) decode(r *cursor) {
 		(*m) = (*m)[:n]
 	}
 	for i := range *m {
-		(*m)[i].ID = SettingID(r.u16())
-		(*m)[i].Value = r.u64()
+		itemI := &(*m)[i]
+		itemI.ID = SettingID(r.u16())
+		itemI.Value = r.u64()
 	}
 }
 
@@ -1976,8 +2026,9 @@ func (m *Offsets) Decode(src []byte) error {
 func (m *Offsets) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition)
-		dst = m.Items[i].Position.appendTo(dst)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = itemI.Position.appendTo(dst)
 	}
 	return dst
 }
@@ -1990,8 +2041,9 @@ func (m *Offsets) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition = r.u32()
-		m.Items[i].Position.decode(r)
+		itemI := &m.Items[i]
+		itemI.Partition = r.u32()
+		itemI.Position.decode(r)
 	}
 }
 
@@ -2012,13 +2064,14 @@ func (m *OffsetsReply) Decode(src []byte) error {
 func (m *OffsetsReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition)
-		dst = binary.BigEndian.AppendUint16(dst, uint16(m.Items[i].Status))
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Offset)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Start)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].End)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Durable)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Epoch)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.Status))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Start)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.End)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Durable)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Epoch)
 	}
 	return dst
 }
@@ -2031,13 +2084,14 @@ func (m *OffsetsReply) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition = r.u32()
-		m.Items[i].Status = Code(r.u16())
-		m.Items[i].Offset = r.u64()
-		m.Items[i].Start = r.u64()
-		m.Items[i].End = r.u64()
-		m.Items[i].Durable = r.u64()
-		m.Items[i].Epoch = r.u32()
+		itemI := &m.Items[i]
+		itemI.Partition = r.u32()
+		itemI.Status = Code(r.u16())
+		itemI.Offset = r.u64()
+		itemI.Start = r.u64()
+		itemI.End = r.u64()
+		itemI.Durable = r.u64()
+		itemI.Epoch = r.u32()
 	}
 }
 
@@ -2136,12 +2190,13 @@ func (m *SubscriptionInfo) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
 	for i := range m.Partitions {
-		dst = binary.BigEndian.AppendUint32(dst, m.Partitions[i].Partition)
-		dst = binary.BigEndian.AppendUint32(dst, m.Partitions[i].Consumers)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Start)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Floor)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].End)
-		dst = m.Partitions[i].Counts.appendTo(dst)
+		itemI := &m.Partitions[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Consumers)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Start)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Floor)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.End)
+		dst = itemI.Counts.appendTo(dst)
 	}
 	return dst
 }
@@ -2160,12 +2215,13 @@ func (m *SubscriptionInfo) decode(r *cursor) {
 		m.Partitions = m.Partitions[:n]
 	}
 	for i := range m.Partitions {
-		m.Partitions[i].Partition = r.u32()
-		m.Partitions[i].Consumers = r.u32()
-		m.Partitions[i].Start = r.u64()
-		m.Partitions[i].Floor = r.u64()
-		m.Partitions[i].End = r.u64()
-		m.Partitions[i].Counts.decode(r)
+		itemI := &m.Partitions[i]
+		itemI.Partition = r.u32()
+		itemI.Consumers = r.u32()
+		itemI.Start = r.u64()
+		itemI.Floor = r.u64()
+		itemI.End = r.u64()
+		itemI.Counts.decode(r)
 	}
 }
 
@@ -2209,7 +2265,8 @@ func (m *SubscriptionListReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = m.Items[i].appendTo(dst)
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -2223,7 +2280,8 @@ func (m *SubscriptionListReply) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].decode(r)
+		itemI := &m.Items[i]
+		itemI.decode(r)
 	}
 }
 
@@ -2256,25 +2314,27 @@ func (m *TopicInfo) appendTo(dst []byte) []byte {
 	dst = m.Settings.appendTo(dst)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
 	for i := range m.Partitions {
-		dst = append(dst, uint8(m.Partitions[i].State))
-		dst = binary.BigEndian.AppendUint32(dst, m.Partitions[i].Epoch)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Start)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].End)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Durable)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Bytes)
-		dst = binary.BigEndian.AppendUint32(dst, m.Partitions[i].Segments)
-		dst = binary.BigEndian.AppendUint64(dst, m.Partitions[i].Newest)
+		itemI := &m.Partitions[i]
+		dst = append(dst, uint8(itemI.State))
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Epoch)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Start)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.End)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Durable)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Bytes)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Segments)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Newest)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Holds)))
 	for i := range m.Holds {
-		dst = binary.BigEndian.AppendUint32(dst, m.Holds[i].Partition)
-		dst = append(dst, uint8(m.Holds[i].By))
-		dst = AppendStr(dst, m.Holds[i].Subscription)
-		dst = binary.BigEndian.AppendUint64(dst, m.Holds[i].Offset)
-		dst = binary.BigEndian.AppendUint64(dst, m.Holds[i].Since)
-		dst = binary.BigEndian.AppendUint64(dst, m.Holds[i].Bytes)
-		dst = binary.BigEndian.AppendUint64(dst, m.Holds[i].Delayed)
-		dst = binary.BigEndian.AppendUint32(dst, m.Holds[i].Consumers)
+		itemI := &m.Holds[i]
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = append(dst, uint8(itemI.By))
+		dst = AppendStr(dst, itemI.Subscription)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Since)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Bytes)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Delayed)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Consumers)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, m.Archived)
 	dst = binary.BigEndian.AppendUint64(dst, m.ArchivedBytes)
@@ -2292,14 +2352,15 @@ func (m *TopicInfo) decode(r *cursor) {
 		m.Partitions = m.Partitions[:n]
 	}
 	for i := range m.Partitions {
-		m.Partitions[i].State = PartitionState(r.u8())
-		m.Partitions[i].Epoch = r.u32()
-		m.Partitions[i].Start = r.u64()
-		m.Partitions[i].End = r.u64()
-		m.Partitions[i].Durable = r.u64()
-		m.Partitions[i].Bytes = r.u64()
-		m.Partitions[i].Segments = r.u32()
-		m.Partitions[i].Newest = r.u64()
+		itemI := &m.Partitions[i]
+		itemI.State = PartitionState(r.u8())
+		itemI.Epoch = r.u32()
+		itemI.Start = r.u64()
+		itemI.End = r.u64()
+		itemI.Durable = r.u64()
+		itemI.Bytes = r.u64()
+		itemI.Segments = r.u32()
+		itemI.Newest = r.u64()
 	}
 	if n := r.count(MaxHolds, 43); n > cap(m.Holds) {
 		m.Holds = make([]PartitionHold, n)
@@ -2307,14 +2368,15 @@ func (m *TopicInfo) decode(r *cursor) {
 		m.Holds = m.Holds[:n]
 	}
 	for i := range m.Holds {
-		m.Holds[i].Partition = r.u32()
-		m.Holds[i].By = HeldBy(r.u8())
-		m.Holds[i].Subscription = r.str()
-		m.Holds[i].Offset = r.u64()
-		m.Holds[i].Since = r.u64()
-		m.Holds[i].Bytes = r.u64()
-		m.Holds[i].Delayed = r.u64()
-		m.Holds[i].Consumers = r.u32()
+		itemI := &m.Holds[i]
+		itemI.Partition = r.u32()
+		itemI.By = HeldBy(r.u8())
+		itemI.Subscription = r.str()
+		itemI.Offset = r.u64()
+		itemI.Since = r.u64()
+		itemI.Bytes = r.u64()
+		itemI.Delayed = r.u64()
+		itemI.Consumers = r.u32()
 	}
 	m.Archived = r.u32()
 	m.ArchivedBytes = r.u64()
@@ -2362,11 +2424,12 @@ func (m *TopicListReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = AppendStr(dst, m.Items[i].Name)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].ID)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partitions)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Bytes)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Records)
+		itemI := &m.Items[i]
+		dst = AppendStr(dst, itemI.Name)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.ID)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partitions)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Bytes)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Records)
 	}
 	return dst
 }
@@ -2380,11 +2443,12 @@ func (m *TopicListReply) decode(r *cursor) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Name = r.str()
-		m.Items[i].ID = r.u64()
-		m.Items[i].Partitions = r.u32()
-		m.Items[i].Bytes = r.u64()
-		m.Items[i].Records = r.u64()
+		itemI := &m.Items[i]
+		itemI.Name = r.str()
+		itemI.ID = r.u64()
+		itemI.Partitions = r.u32()
+		itemI.Bytes = r.u64()
+		itemI.Records = r.u64()
 	}
 }
 
@@ -2443,16 +2507,17 @@ func (m *TraceReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Next)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Events)))
 	for i := range m.Events {
-		dst = append(dst, uint8(m.Events[i].Kind))
-		dst = binary.BigEndian.AppendUint64(dst, m.Events[i].At)
-		dst = binary.BigEndian.AppendUint64(dst, m.Events[i].Index)
-		dst = binary.BigEndian.AppendUint64(dst, m.Events[i].Offset)
-		dst = binary.BigEndian.AppendUint16(dst, m.Events[i].Attempt)
-		dst = binary.BigEndian.AppendUint64(dst, m.Events[i].Lease)
-		dst = binary.BigEndian.AppendUint64(dst, m.Events[i].Until)
-		dst = AppendStr(dst, m.Events[i].Subscription)
-		dst = AppendStr(dst, m.Events[i].Actor)
-		dst = AppendStr(dst, m.Events[i].Reason)
+		itemI := &m.Events[i]
+		dst = append(dst, uint8(itemI.Kind))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.At)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Index)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint16(dst, itemI.Attempt)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Lease)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Until)
+		dst = AppendStr(dst, itemI.Subscription)
+		dst = AppendStr(dst, itemI.Actor)
+		dst = AppendStr(dst, itemI.Reason)
 	}
 	return dst
 }
@@ -2467,15 +2532,16 @@ func (m *TraceReply) decode(r *cursor) {
 		m.Events = m.Events[:n]
 	}
 	for i := range m.Events {
-		m.Events[i].Kind = TraceEventKind(r.u8())
-		m.Events[i].At = r.u64()
-		m.Events[i].Index = r.u64()
-		m.Events[i].Offset = r.u64()
-		m.Events[i].Attempt = r.u16()
-		m.Events[i].Lease = r.u64()
-		m.Events[i].Until = r.u64()
-		m.Events[i].Subscription = r.str()
-		m.Events[i].Actor = r.str()
-		m.Events[i].Reason = r.str()
+		itemI := &m.Events[i]
+		itemI.Kind = TraceEventKind(r.u8())
+		itemI.At = r.u64()
+		itemI.Index = r.u64()
+		itemI.Offset = r.u64()
+		itemI.Attempt = r.u16()
+		itemI.Lease = r.u64()
+		itemI.Until = r.u64()
+		itemI.Subscription = r.str()
+		itemI.Actor = r.str()
+		itemI.Reason = r.str()
 	}
 }

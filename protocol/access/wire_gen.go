@@ -133,7 +133,8 @@ func (m *RuleListReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = m.Items[i].appendTo(dst)
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -147,7 +148,8 @@ func (m *RuleListReply) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].decode(r)
+		itemI := &m.Items[i]
+		itemI.decode(r)
 	}
 }
 
@@ -268,9 +270,10 @@ func (m *UserInfo) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Changed)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Tokens)))
 	for i := range m.Tokens {
-		dst = protocol.AppendStr(dst, m.Tokens[i].ID)
-		dst = binary.BigEndian.AppendUint64(dst, m.Tokens[i].Created)
-		dst = binary.BigEndian.AppendUint64(dst, m.Tokens[i].Expires)
+		itemI := &m.Tokens[i]
+		dst = protocol.AppendStr(dst, itemI.ID)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Created)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Expires)
 	}
 	return dst
 }
@@ -291,9 +294,10 @@ func (m *UserInfo) decode(r *protocol.Fields) {
 		m.Tokens = m.Tokens[:n]
 	}
 	for i := range m.Tokens {
-		m.Tokens[i].ID = r.Str()
-		m.Tokens[i].Created = r.U64()
-		m.Tokens[i].Expires = r.U64()
+		itemI := &m.Tokens[i]
+		itemI.ID = r.Str()
+		itemI.Created = r.U64()
+		itemI.Expires = r.U64()
 	}
 }
 
@@ -313,7 +317,8 @@ func (m *UserListReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = m.Items[i].appendTo(dst)
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -327,7 +332,8 @@ func (m *UserListReply) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].decode(r)
+		itemI := &m.Items[i]
+		itemI.decode(r)
 	}
 }
 

@@ -76,7 +76,8 @@ func (m *ConfigReply) Decode(src []byte) error {
 func (m *ConfigReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Keys)))
 	for i := range m.Keys {
-		dst = m.Keys[i].appendTo(dst)
+		itemI := &m.Keys[i]
+		dst = itemI.appendTo(dst)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Problems)))
 	for i := range m.Problems {
@@ -93,7 +94,8 @@ func (m *ConfigReply) decode(r *protocol.Fields) {
 		m.Keys = m.Keys[:n]
 	}
 	for i := range m.Keys {
-		m.Keys[i].decode(r)
+		itemI := &m.Keys[i]
+		itemI.decode(r)
 	}
 	if n := r.Count(MaxProblems, 2); n > cap(m.Problems) {
 		m.Problems = make([]string, n)
@@ -197,7 +199,8 @@ func (m *ConnsReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = m.Items[i].appendTo(dst)
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -211,7 +214,8 @@ func (m *ConnsReply) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].decode(r)
+		itemI := &m.Items[i]
+		itemI.decode(r)
 	}
 }
 
@@ -335,14 +339,16 @@ func (m *HealthReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Problems)))
 	for i := range m.Problems {
-		dst = protocol.AppendStr(dst, m.Problems[i].Check)
-		dst = protocol.AppendStr(dst, m.Problems[i].Topic)
-		dst = protocol.AppendStr(dst, m.Problems[i].Text)
+		itemI := &m.Problems[i]
+		dst = protocol.AppendStr(dst, itemI.Check)
+		dst = protocol.AppendStr(dst, itemI.Topic)
+		dst = protocol.AppendStr(dst, itemI.Text)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Topics)))
 	for i := range m.Topics {
-		dst = protocol.AppendStr(dst, m.Topics[i].Topic)
-		dst = protocol.AppendStr(dst, m.Topics[i].State)
+		itemI := &m.Topics[i]
+		dst = protocol.AppendStr(dst, itemI.Topic)
+		dst = protocol.AppendStr(dst, itemI.State)
 	}
 	return dst
 }
@@ -356,9 +362,10 @@ func (m *HealthReply) decode(r *protocol.Fields) {
 		m.Problems = m.Problems[:n]
 	}
 	for i := range m.Problems {
-		m.Problems[i].Check = r.Str()
-		m.Problems[i].Topic = r.Str()
-		m.Problems[i].Text = r.Str()
+		itemI := &m.Problems[i]
+		itemI.Check = r.Str()
+		itemI.Topic = r.Str()
+		itemI.Text = r.Str()
 	}
 	if n := r.Count(protocol.MaxListItems, 4); n > cap(m.Topics) {
 		m.Topics = make([]TopicHealth, n)
@@ -366,8 +373,9 @@ func (m *HealthReply) decode(r *protocol.Fields) {
 		m.Topics = m.Topics[:n]
 	}
 	for i := range m.Topics {
-		m.Topics[i].Topic = r.Str()
-		m.Topics[i].State = r.Str()
+		itemI := &m.Topics[i]
+		itemI.Topic = r.Str()
+		itemI.State = r.Str()
 	}
 }
 

@@ -100,9 +100,10 @@ func (m *ScramListReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = protocol.AppendStr(dst, m.Items[i].Name)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].SHA256)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].SHA512)
+		itemI := &m.Items[i]
+		dst = protocol.AppendStr(dst, itemI.Name)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.SHA256)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.SHA512)
 	}
 	return dst
 }
@@ -116,9 +117,10 @@ func (m *ScramListReply) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Name = r.Str()
-		m.Items[i].SHA256 = r.U32()
-		m.Items[i].SHA512 = r.U32()
+		itemI := &m.Items[i]
+		itemI.Name = r.Str()
+		itemI.SHA256 = r.U32()
+		itemI.SHA512 = r.U32()
 	}
 }
 

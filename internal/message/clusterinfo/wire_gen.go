@@ -273,13 +273,15 @@ func (m *ReplicaPage) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Topics)))
 	for i := range m.Topics {
-		dst = protocol.AppendStr(dst, m.Topics[i].Name)
-		dst = binary.BigEndian.AppendUint64(dst, m.Topics[i].ID)
-		dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Topics[i].Partitions)))
-		for j := range m.Topics[i].Partitions {
-			dst = append(dst, m.Topics[i].Partitions[j].Replicas)
-			dst = append(dst, m.Topics[i].Partitions[j].Up)
-			dst = append(dst, m.Topics[i].Partitions[j].InSync)
+		itemI := &m.Topics[i]
+		dst = protocol.AppendStr(dst, itemI.Name)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.ID)
+		dst = binary.BigEndian.AppendUint32(dst, uint32(len(itemI.Partitions)))
+		for j := range itemI.Partitions {
+			itemJ := &itemI.Partitions[j]
+			dst = append(dst, itemJ.Replicas)
+			dst = append(dst, itemJ.Up)
+			dst = append(dst, itemJ.InSync)
 		}
 	}
 	return dst
@@ -294,17 +296,19 @@ func (m *ReplicaPage) decode(r *protocol.Fields) {
 		m.Topics = m.Topics[:n]
 	}
 	for i := range m.Topics {
-		m.Topics[i].Name = r.Str()
-		m.Topics[i].ID = r.U64()
-		if n := r.Count(protocol.MaxPartitions, 3); n > cap(m.Topics[i].Partitions) {
-			m.Topics[i].Partitions = make([]ReplicaCount, n)
+		itemI := &m.Topics[i]
+		itemI.Name = r.Str()
+		itemI.ID = r.U64()
+		if n := r.Count(protocol.MaxPartitions, 3); n > cap(itemI.Partitions) {
+			itemI.Partitions = make([]ReplicaCount, n)
 		} else {
-			m.Topics[i].Partitions = m.Topics[i].Partitions[:n]
+			itemI.Partitions = itemI.Partitions[:n]
 		}
-		for j := range m.Topics[i].Partitions {
-			m.Topics[i].Partitions[j].Replicas = r.U8()
-			m.Topics[i].Partitions[j].Up = r.U8()
-			m.Topics[i].Partitions[j].InSync = r.U8()
+		for j := range itemI.Partitions {
+			itemJ := &itemI.Partitions[j]
+			itemJ.Replicas = r.U8()
+			itemJ.Up = r.U8()
+			itemJ.InSync = r.U8()
 		}
 	}
 }
@@ -332,18 +336,20 @@ func (m *encodedRoutes) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Nodes)))
 	for i := range m.Nodes {
-		dst = binary.BigEndian.AppendUint64(dst, m.Nodes[i].ID)
-		dst = protocol.AppendStr(dst, m.Nodes[i].Client)
-		dst = protocol.AppendStr(dst, m.Nodes[i].Zone)
-		dst = append(dst, bit.Of[uint8](m.Nodes[i].Up))
+		itemI := &m.Nodes[i]
+		dst = binary.BigEndian.AppendUint64(dst, itemI.ID)
+		dst = protocol.AppendStr(dst, itemI.Client)
+		dst = protocol.AppendStr(dst, itemI.Zone)
+		dst = append(dst, bit.Of[uint8](itemI.Up))
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
 	for i := range m.Partitions {
-		dst = append(dst, m.Partitions[i].Leader)
-		dst = binary.BigEndian.AppendUint32(dst, m.Partitions[i].Term)
-		dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions[i].Replicas)))
-		for j := range m.Partitions[i].Replicas {
-			dst = append(dst, m.Partitions[i].Replicas[j])
+		itemI := &m.Partitions[i]
+		dst = append(dst, itemI.Leader)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Term)
+		dst = binary.BigEndian.AppendUint32(dst, uint32(len(itemI.Replicas)))
+		for j := range itemI.Replicas {
+			dst = append(dst, itemI.Replicas[j])
 		}
 	}
 	return dst
@@ -359,10 +365,11 @@ func (m *encodedRoutes) decode(r *protocol.Fields) {
 		m.Nodes = m.Nodes[:n]
 	}
 	for i := range m.Nodes {
-		m.Nodes[i].ID = r.U64()
-		m.Nodes[i].Client = r.Str()
-		m.Nodes[i].Zone = r.Str()
-		m.Nodes[i].Up = r.U8() != 0
+		itemI := &m.Nodes[i]
+		itemI.ID = r.U64()
+		itemI.Client = r.Str()
+		itemI.Zone = r.Str()
+		itemI.Up = r.U8() != 0
 	}
 	if n := r.Count(protocol.MaxPartitions, 9); n > cap(m.Partitions) {
 		m.Partitions = make([]encodedRoute, n)
@@ -370,15 +377,16 @@ func (m *encodedRoutes) decode(r *protocol.Fields) {
 		m.Partitions = m.Partitions[:n]
 	}
 	for i := range m.Partitions {
-		m.Partitions[i].Leader = r.U8()
-		m.Partitions[i].Term = r.U32()
-		if n := r.Count(255, 1); n > cap(m.Partitions[i].Replicas) {
-			m.Partitions[i].Replicas = make([]uint8, n)
+		itemI := &m.Partitions[i]
+		itemI.Leader = r.U8()
+		itemI.Term = r.U32()
+		if n := r.Count(255, 1); n > cap(itemI.Replicas) {
+			itemI.Replicas = make([]uint8, n)
 		} else {
-			m.Partitions[i].Replicas = m.Partitions[i].Replicas[:n]
+			itemI.Replicas = itemI.Replicas[:n]
 		}
-		for j := range m.Partitions[i].Replicas {
-			m.Partitions[i].Replicas[j] = r.U8()
+		for j := range itemI.Replicas {
+			itemI.Replicas[j] = r.U8()
 		}
 	}
 }

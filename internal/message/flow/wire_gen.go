@@ -28,9 +28,10 @@ func (m *DeadSteps) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Forget)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Deaths)))
 	for i := range m.Deaths {
-		dst = binary.BigEndian.AppendUint64(dst, m.Deaths[i].Offset)
-		dst = binary.BigEndian.AppendUint64(dst, m.Deaths[i].Fingerprint)
-		dst = binary.BigEndian.AppendUint64(dst, m.Deaths[i].CallbackOf)
+		itemI := &m.Deaths[i]
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Fingerprint)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.CallbackOf)
 	}
 	return dst
 }
@@ -45,9 +46,10 @@ func (m *DeadSteps) decode(r *protocol.Fields) {
 		m.Deaths = m.Deaths[:n]
 	}
 	for i := range m.Deaths {
-		m.Deaths[i].Offset = r.U64()
-		m.Deaths[i].Fingerprint = r.U64()
-		m.Deaths[i].CallbackOf = r.U64()
+		itemI := &m.Deaths[i]
+		itemI.Offset = r.U64()
+		itemI.Fingerprint = r.U64()
+		itemI.CallbackOf = r.U64()
 	}
 }
 
@@ -107,18 +109,19 @@ func (m *encodedPage) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Flows)))
 	for i := range m.Flows {
-		dst = binary.BigEndian.AppendUint64(dst, uint64(m.Flows[i].First.At))
-		dst = binary.BigEndian.AppendUint64(dst, m.Flows[i].First.TopicID)
-		dst = binary.BigEndian.AppendUint32(dst, m.Flows[i].First.Partition)
-		dst = binary.BigEndian.AppendUint64(dst, m.Flows[i].First.Offset)
-		dst = protocol.AppendStr(dst, m.Flows[i].FirstTopic)
-		dst = binary.BigEndian.AppendUint64(dst, m.Flows[i].Depth)
-		dst = binary.BigEndian.AppendUint64(dst, m.Flows[i].Jobs)
-		dst = binary.BigEndian.AppendUint64(dst, m.Flows[i].Delayed)
-		dst = binary.BigEndian.AppendUint64(dst, m.Flows[i].Batches)
-		dst = binary.BigEndian.AppendUint64(dst, m.Flows[i].Offset)
-		dst = binary.BigEndian.AppendUint64(dst, m.Flows[i].Ticket)
-		dst = protocol.AppendStr(dst, m.Flows[i].Type)
+		itemI := &m.Flows[i]
+		dst = binary.BigEndian.AppendUint64(dst, uint64(itemI.First.At))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.First.TopicID)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.First.Partition)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.First.Offset)
+		dst = protocol.AppendStr(dst, itemI.FirstTopic)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Depth)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Jobs)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Delayed)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Batches)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Ticket)
+		dst = protocol.AppendStr(dst, itemI.Type)
 	}
 	return dst
 }
@@ -132,17 +135,18 @@ func (m *encodedPage) decode(r *protocol.Fields) {
 		m.Flows = m.Flows[:n]
 	}
 	for i := range m.Flows {
-		m.Flows[i].First.At = int64(r.U64())
-		m.Flows[i].First.TopicID = r.U64()
-		m.Flows[i].First.Partition = r.U32()
-		m.Flows[i].First.Offset = r.U64()
-		m.Flows[i].FirstTopic = r.Str()
-		m.Flows[i].Depth = r.U64()
-		m.Flows[i].Jobs = r.U64()
-		m.Flows[i].Delayed = r.U64()
-		m.Flows[i].Batches = r.U64()
-		m.Flows[i].Offset = r.U64()
-		m.Flows[i].Ticket = r.U64()
-		m.Flows[i].Type = r.Str()
+		itemI := &m.Flows[i]
+		itemI.First.At = int64(r.U64())
+		itemI.First.TopicID = r.U64()
+		itemI.First.Partition = r.U32()
+		itemI.First.Offset = r.U64()
+		itemI.FirstTopic = r.Str()
+		itemI.Depth = r.U64()
+		itemI.Jobs = r.U64()
+		itemI.Delayed = r.U64()
+		itemI.Batches = r.U64()
+		itemI.Offset = r.U64()
+		itemI.Ticket = r.U64()
+		itemI.Type = r.Str()
 	}
 }

@@ -215,7 +215,8 @@ func (m *PartsPage) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Total)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Parts)))
 	for i := range m.Parts {
-		dst = m.Parts[i].appendTo(dst)
+		itemI := &m.Parts[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -229,7 +230,8 @@ func (m *PartsPage) decode(r *protocol.Fields) {
 		m.Parts = m.Parts[:n]
 	}
 	for i := range m.Parts {
-		m.Parts[i].decode(r)
+		itemI := &m.Parts[i]
+		itemI.decode(r)
 	}
 }
 
@@ -340,9 +342,10 @@ func (m *Report) Decode(src []byte) error {
 func (m *Report) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = append(dst, uint8(m.Items[i].State))
-		dst = append(dst, bit.Of[uint8](m.Items[i].Done))
-		dst = protocol.AppendStr(dst, m.Items[i].Error)
+		itemI := &m.Items[i]
+		dst = append(dst, uint8(itemI.State))
+		dst = append(dst, bit.Of[uint8](itemI.Done))
+		dst = protocol.AppendStr(dst, itemI.Error)
 	}
 	return dst
 }
@@ -355,9 +358,10 @@ func (m *Report) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].State = protocol.MessageState(r.U8())
-		m.Items[i].Done = r.U8() != 0
-		m.Items[i].Error = r.Str()
+		itemI := &m.Items[i]
+		itemI.State = protocol.MessageState(r.U8())
+		itemI.Done = r.U8() != 0
+		itemI.Error = r.Str()
 	}
 }
 
@@ -407,17 +411,18 @@ func (m *DelayedPage) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Index)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Due)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Records)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Size)
-		dst = append(dst, uint8(m.Items[i].Lane))
-		dst = append(dst, bit.Of[uint8](m.Items[i].HasKey))
-		dst = protocol.AppendStr(dst, m.Items[i].Key)
-		dst = append(dst, bit.Of[uint8](m.Items[i].HasValue))
-		dst = append(dst, bit.Of[uint8](m.Items[i].Truncated))
-		dst = protocol.AppendStr(dst, m.Items[i].Headers)
-		dst = protocol.AppendStr(dst, m.Items[i].Value)
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Index)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Due)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Records)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Size)
+		dst = append(dst, uint8(itemI.Lane))
+		dst = append(dst, bit.Of[uint8](itemI.HasKey))
+		dst = protocol.AppendStr(dst, itemI.Key)
+		dst = append(dst, bit.Of[uint8](itemI.HasValue))
+		dst = append(dst, bit.Of[uint8](itemI.Truncated))
+		dst = protocol.AppendStr(dst, itemI.Headers)
+		dst = protocol.AppendStr(dst, itemI.Value)
 	}
 	return dst
 }
@@ -431,17 +436,18 @@ func (m *DelayedPage) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Index = r.U64()
-		m.Items[i].Due = r.U64()
-		m.Items[i].Records = r.U32()
-		m.Items[i].Size = r.U32()
-		m.Items[i].Lane = protocol.Lane(r.U8())
-		m.Items[i].HasKey = r.U8() != 0
-		m.Items[i].Key = r.Str()
-		m.Items[i].HasValue = r.U8() != 0
-		m.Items[i].Truncated = r.U8() != 0
-		m.Items[i].Headers = r.Str()
-		m.Items[i].Value = r.Str()
+		itemI := &m.Items[i]
+		itemI.Index = r.U64()
+		itemI.Due = r.U64()
+		itemI.Records = r.U32()
+		itemI.Size = r.U32()
+		itemI.Lane = protocol.Lane(r.U8())
+		itemI.HasKey = r.U8() != 0
+		itemI.Key = r.Str()
+		itemI.HasValue = r.U8() != 0
+		itemI.Truncated = r.U8() != 0
+		itemI.Headers = r.Str()
+		itemI.Value = r.Str()
 	}
 }
 
@@ -466,9 +472,10 @@ func (m *Lookups) appendTo(dst []byte) []byte {
 	dst = append(dst, uint8(m.Search))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
 	for i := range m.Jobs {
-		dst = binary.BigEndian.AppendUint64(dst, m.Jobs[i].Offset)
-		dst = binary.BigEndian.AppendUint64(dst, m.Jobs[i].Ticket)
-		dst = protocol.AppendStr(dst, m.Jobs[i].ID)
+		itemI := &m.Jobs[i]
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Ticket)
+		dst = protocol.AppendStr(dst, itemI.ID)
 	}
 	return dst
 }
@@ -485,9 +492,10 @@ func (m *Lookups) decode(r *protocol.Fields) {
 		m.Jobs = m.Jobs[:n]
 	}
 	for i := range m.Jobs {
-		m.Jobs[i].Offset = r.U64()
-		m.Jobs[i].Ticket = r.U64()
-		m.Jobs[i].ID = r.Str()
+		itemI := &m.Jobs[i]
+		itemI.Offset = r.U64()
+		itemI.Ticket = r.U64()
+		itemI.ID = r.Str()
 	}
 }
 
@@ -523,11 +531,12 @@ func (m *Findings) Decode(src []byte) error {
 func (m *Findings) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
 	for i := range m.Jobs {
-		dst = binary.BigEndian.AppendUint16(dst, uint16(m.Jobs[i].Code))
-		dst = m.Jobs[i].Status.appendTo(dst)
-		dst = protocol.AppendStr(dst, m.Jobs[i].ResultError)
-		dst = binary.BigEndian.AppendUint32(dst, m.Jobs[i].ExpiryMillis)
-		dst = binary.BigEndian.AppendUint64(dst, m.Jobs[i].SupersededBy)
+		itemI := &m.Jobs[i]
+		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.Code))
+		dst = itemI.Status.appendTo(dst)
+		dst = protocol.AppendStr(dst, itemI.ResultError)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.ExpiryMillis)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.SupersededBy)
 	}
 	return dst
 }
@@ -540,11 +549,12 @@ func (m *Findings) decode(r *protocol.Fields) {
 		m.Jobs = m.Jobs[:n]
 	}
 	for i := range m.Jobs {
-		m.Jobs[i].Code = protocol.Code(r.U16())
-		m.Jobs[i].Status.decode(r)
-		m.Jobs[i].ResultError = r.Str()
-		m.Jobs[i].ExpiryMillis = r.U32()
-		m.Jobs[i].SupersededBy = r.U64()
+		itemI := &m.Jobs[i]
+		itemI.Code = protocol.Code(r.U16())
+		itemI.Status.decode(r)
+		itemI.ResultError = r.Str()
+		itemI.ExpiryMillis = r.U32()
+		itemI.SupersededBy = r.U64()
 	}
 	m.afterDecode(r)
 }
@@ -714,9 +724,10 @@ func (m *Changes) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Missed))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.List)))
 	for i := range m.List {
-		dst = append(dst, uint8(m.List[i].Kind))
-		dst = binary.BigEndian.AppendUint64(dst, m.List[i].From)
-		dst = binary.BigEndian.AppendUint64(dst, m.List[i].To)
+		itemI := &m.List[i]
+		dst = append(dst, uint8(itemI.Kind))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.From)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.To)
 	}
 	return dst
 }
@@ -731,8 +742,9 @@ func (m *Changes) decode(r *protocol.Fields) {
 		m.List = m.List[:n]
 	}
 	for i := range m.List {
-		m.List[i].Kind = ChangeKind(r.U8())
-		m.List[i].From = r.U64()
-		m.List[i].To = r.U64()
+		itemI := &m.List[i]
+		itemI.Kind = ChangeKind(r.U8())
+		itemI.From = r.U64()
+		itemI.To = r.U64()
 	}
 }

@@ -13,8 +13,9 @@ const minSizeLabel = 4 // bytes, with empty strings and lists
 func (m *sortedLabels) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len((*m))))
 	for i := range *m {
-		dst = protocol.AppendStr(dst, (*m)[i].Name)
-		dst = protocol.AppendStr(dst, (*m)[i].Value)
+		itemI := &(*m)[i]
+		dst = protocol.AppendStr(dst, itemI.Name)
+		dst = protocol.AppendStr(dst, itemI.Value)
 	}
 	return dst
 }
@@ -27,8 +28,9 @@ func (m *sortedLabels) decode(r *protocol.Fields) {
 		(*m) = (*m)[:n]
 	}
 	for i := range *m {
-		(*m)[i].Name = r.Str()
-		(*m)[i].Value = r.Str()
+		itemI := &(*m)[i]
+		itemI.Name = r.Str()
+		itemI.Value = r.Str()
 	}
 }
 
@@ -107,8 +109,9 @@ func (m *Definition) Decode(src []byte) error {
 func (m *Definition) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Settings)))
 	for i := range m.Settings {
-		dst = binary.BigEndian.AppendUint16(dst, uint16(m.Settings[i].ID))
-		dst = binary.BigEndian.AppendUint64(dst, m.Settings[i].Value)
+		itemI := &m.Settings[i]
+		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.ID))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Value)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Remove)))
 	for i := range m.Remove {
@@ -126,8 +129,9 @@ func (m *Definition) decode(r *protocol.Fields) {
 		m.Settings = m.Settings[:n]
 	}
 	for i := range m.Settings {
-		m.Settings[i].ID = protocol.SettingID(r.U16())
-		m.Settings[i].Value = r.U64()
+		itemI := &m.Settings[i]
+		itemI.ID = protocol.SettingID(r.U16())
+		itemI.Value = r.U64()
 	}
 	if n := r.Count(MaxLabels, 2); n > cap(m.Remove) {
 		m.Remove = make([]string, n)
@@ -155,8 +159,9 @@ func (m *TopicReply) Decode(src []byte) error {
 func (m *TopicReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Defaults)))
 	for i := range m.Defaults {
-		dst = binary.BigEndian.AppendUint16(dst, uint16(m.Defaults[i].ID))
-		dst = binary.BigEndian.AppendUint64(dst, m.Defaults[i].Value)
+		itemI := &m.Defaults[i]
+		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.ID))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Value)
 	}
 	dst = m.Labels.appendTo(dst)
 	return dst
@@ -170,8 +175,9 @@ func (m *TopicReply) decode(r *protocol.Fields) {
 		m.Defaults = m.Defaults[:n]
 	}
 	for i := range m.Defaults {
-		m.Defaults[i].ID = protocol.SettingID(r.U16())
-		m.Defaults[i].Value = r.U64()
+		itemI := &m.Defaults[i]
+		itemI.ID = protocol.SettingID(r.U16())
+		itemI.Value = r.U64()
 	}
 	m.Labels.decode(r)
 }

@@ -52,8 +52,9 @@ func (m *Page) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Next)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Offset)
-		dst = binary.BigEndian.AppendUint64(dst, uint64(m.Items[i].Millis))
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint64(dst, uint64(itemI.Millis))
 	}
 	return dst
 }
@@ -67,7 +68,8 @@ func (m *Page) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Offset = r.U64()
-		m.Items[i].Millis = int64(r.U64())
+		itemI := &m.Items[i]
+		itemI.Offset = r.U64()
+		itemI.Millis = int64(r.U64())
 	}
 }

@@ -24,8 +24,9 @@ func (m *Begin) appendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Source)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Settings)))
 	for i := range m.Settings {
-		dst = binary.BigEndian.AppendUint16(dst, uint16(m.Settings[i].ID))
-		dst = binary.BigEndian.AppendUint64(dst, m.Settings[i].Value)
+		itemI := &m.Settings[i]
+		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.ID))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Value)
 	}
 	return dst
 }
@@ -39,8 +40,9 @@ func (m *Begin) decode(r *protocol.Fields) {
 		m.Settings = m.Settings[:n]
 	}
 	for i := range m.Settings {
-		m.Settings[i].ID = protocol.SettingID(r.U16())
-		m.Settings[i].Value = r.U64()
+		itemI := &m.Settings[i]
+		itemI.ID = protocol.SettingID(r.U16())
+		itemI.Value = r.U64()
 	}
 }
 

@@ -131,7 +131,8 @@ func (m *ListReply) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = m.Items[i].appendTo(dst)
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -145,6 +146,7 @@ func (m *ListReply) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].decode(r)
+		itemI := &m.Items[i]
+		itemI.decode(r)
 	}
 }

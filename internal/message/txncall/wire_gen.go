@@ -92,7 +92,8 @@ func (m *Listing) appendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.After)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = m.Items[i].appendTo(dst)
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
 	}
 	return dst
 }
@@ -108,7 +109,8 @@ func (m *Listing) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].decode(r)
+		itemI := &m.Items[i]
+		itemI.decode(r)
 	}
 }
 
@@ -153,8 +155,9 @@ func (m *Description) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Next)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
 	for i := range m.Partitions {
-		dst = protocol.AppendStr(dst, m.Partitions[i].Topic)
-		dst = binary.BigEndian.AppendUint32(dst, m.Partitions[i].Number)
+		itemI := &m.Partitions[i]
+		dst = protocol.AppendStr(dst, itemI.Topic)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Number)
 	}
 	return dst
 }
@@ -169,8 +172,9 @@ func (m *Description) decode(r *protocol.Fields) {
 		m.Partitions = m.Partitions[:n]
 	}
 	for i := range m.Partitions {
-		m.Partitions[i].Topic = r.Str()
-		m.Partitions[i].Number = r.U32()
+		itemI := &m.Partitions[i]
+		itemI.Topic = r.Str()
+		itemI.Number = r.U32()
 	}
 }
 
@@ -326,8 +330,9 @@ func (m *Add) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Verify))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
 	for i := range m.Partitions {
-		dst = protocol.AppendStr(dst, m.Partitions[i].Topic)
-		dst = binary.BigEndian.AppendUint32(dst, m.Partitions[i].Number)
+		itemI := &m.Partitions[i]
+		dst = protocol.AppendStr(dst, itemI.Topic)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Number)
 	}
 	return dst
 }
@@ -342,8 +347,9 @@ func (m *Add) decode(r *protocol.Fields) {
 		m.Partitions = m.Partitions[:n]
 	}
 	for i := range m.Partitions {
-		m.Partitions[i].Topic = r.Str()
-		m.Partitions[i].Number = r.U32()
+		itemI := &m.Partitions[i]
+		itemI.Topic = r.Str()
+		itemI.Number = r.U32()
 	}
 }
 
@@ -388,11 +394,12 @@ func (m *Offsets) appendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = protocol.AppendStr(dst, m.Items[i].Partition.Topic)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].Partition.Number)
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].Offset)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].OwnerEpoch)
-		dst = protocol.AppendStr(dst, m.Items[i].Metadata)
+		itemI := &m.Items[i]
+		dst = protocol.AppendStr(dst, itemI.Partition.Topic)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition.Number)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.OwnerEpoch)
+		dst = protocol.AppendStr(dst, itemI.Metadata)
 	}
 	return dst
 }
@@ -407,11 +414,12 @@ func (m *Offsets) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Partition.Topic = r.Str()
-		m.Items[i].Partition.Number = r.U32()
-		m.Items[i].Offset = r.U64()
-		m.Items[i].OwnerEpoch = r.U32()
-		m.Items[i].Metadata = r.Str()
+		itemI := &m.Items[i]
+		itemI.Partition.Topic = r.Str()
+		itemI.Partition.Number = r.U32()
+		itemI.Offset = r.U64()
+		itemI.OwnerEpoch = r.U32()
+		itemI.Metadata = r.Str()
 	}
 }
 
@@ -492,12 +500,13 @@ func (m *Producers) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Aborted)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
-		dst = m.Items[i].Producer.appendTo(dst)
-		dst = binary.BigEndian.AppendUint32(dst, m.Items[i].NextSequence)
-		dst = binary.BigEndian.AppendUint64(dst, uint64(m.Items[i].LastUse))
-		dst = binary.BigEndian.AppendUint64(dst, uint64(m.Items[i].Began))
-		dst = binary.BigEndian.AppendUint64(dst, m.Items[i].First)
-		dst = protocol.AppendStr(dst, m.Items[i].ID)
+		itemI := &m.Items[i]
+		dst = itemI.Producer.appendTo(dst)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.NextSequence)
+		dst = binary.BigEndian.AppendUint64(dst, uint64(itemI.LastUse))
+		dst = binary.BigEndian.AppendUint64(dst, uint64(itemI.Began))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.First)
+		dst = protocol.AppendStr(dst, itemI.ID)
 	}
 	return dst
 }
@@ -512,12 +521,13 @@ func (m *Producers) decode(r *protocol.Fields) {
 		m.Items = m.Items[:n]
 	}
 	for i := range m.Items {
-		m.Items[i].Producer.decode(r)
-		m.Items[i].NextSequence = r.U32()
-		m.Items[i].LastUse = int64(r.U64())
-		m.Items[i].Began = int64(r.U64())
-		m.Items[i].First = r.U64()
-		m.Items[i].ID = r.Str()
+		itemI := &m.Items[i]
+		itemI.Producer.decode(r)
+		itemI.NextSequence = r.U32()
+		itemI.LastUse = int64(r.U64())
+		itemI.Began = int64(r.U64())
+		itemI.First = r.U64()
+		itemI.ID = r.Str()
 	}
 }
 

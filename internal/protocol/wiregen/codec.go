@@ -106,11 +106,17 @@ func (c *codec) hasMethods(s *shape) bool {
 }
 
 // forEach writes a loop over the items of value.
-func (c *codec) forEach(value string, body func(item string)) {
+func (c *codec) forEach(value string, s *shape, body func(item string)) {
 	index := string(rune('i' + c.depth))
 	c.line("for %s := range %s {", index, value)
+	item := value + "[" + index + "]"
+	if s.item.kind == kindStruct { // checks the bounds once, instead of for each field
+		pointer := "item" + strings.ToUpper(index)
+		c.line("%s := &%s", pointer, item)
+		item = pointer
+	}
 	c.depth++
-	body(value + "[" + index + "]")
+	body(item)
 	c.depth--
 	c.line("}")
 }
@@ -141,7 +147,7 @@ func (c *codec) appendInline(value string, s *shape) {
 		if s.kind == kindList {
 			c.appendNumber(4, "uint32(len("+value+"))")
 		}
-		c.forEach(value, func(item string) { c.appendValue(item, s.item) })
+		c.forEach(value, s, func(item string) { c.appendValue(item, s.item) })
 	case kindStruct:
 		for _, f := range s.fields {
 			c.appendValue(selectField(value, f), f.shape)
@@ -200,7 +206,7 @@ func (c *codec) readInline(target string, s *shape, opts options) {
 		if s.kind == kindList {
 			c.readCount(target, s)
 		}
-		c.forEach(target, func(item string) { c.readValue(item, s.item, nil) })
+		c.forEach(target, s, func(item string) { c.readValue(item, s.item, nil) })
 	case kindStruct:
 		for _, f := range s.fields {
 			c.readValue(selectField(target, f), f.shape, f.options)
