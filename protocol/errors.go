@@ -155,8 +155,8 @@ type Error struct {
 	Limit   uint64 // the limit that was exceeded; 0 = none
 	Setting string // the name of the setting or limit that gives the limit
 
-	// OFFSET_OUT_OF_RANGE: first offset; CORRUPT: first damaged offset; OUT_OF_SEQUENCE: the expected sequence, with the
-	// received one in actual
+	// From is the start of a range; OFFSET_OUT_OF_RANGE: first offset; CORRUPT: first damaged offset; OUT_OF_SEQUENCE:
+	// the expected sequence, with the received one in actual.
 	From uint64
 
 	To    uint64 // OFFSET_OUT_OF_RANGE, LOST_SUFFIX: end; CORRUPT: first offset after the damage

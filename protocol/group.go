@@ -82,8 +82,8 @@ type GroupJoin struct {
 	Member        uint64 // chosen at random by the client and kept across connections; neither 0 nor 2^64 − 1
 	SessionMillis uint32 // the member is removed after this much silence, 1 s to 30 min; 0 = 6 s, or 10 s with an instance name
 
-	// static membership: a name that is unique in the group and kept across restarts of the process; empty = none; at most
-	// 200 bytes
+	// Instance is a name for static membership, unique in the group and kept across restarts of the process; empty =
+	// none; at most 200 bytes.
 	Instance string
 
 	Client string      // for display; at most 200 bytes

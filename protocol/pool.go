@@ -64,7 +64,7 @@ const (
 	PoolFair                          // each count has the waiting keys in its high 16 bits, and the messages in its low 16
 )
 
-// PoolStatus tells a pool subscription how many messages of each lane it could lease, highest lane first. The numbers
+// PoolStatus tells a pool subscription how many messages of each priority it could lease, the highest first. The numbers
 // are hints: other consumers may take the messages first. It is the payload of a DELIVER with the flag status.
 //
 //wire:message label=pool status

@@ -44,8 +44,8 @@ type ProducerInit struct {
 	ProducerID uint64 // 0 = allocate a new unique id with epoch 0, valid in every partition
 	Epoch      uint16 // the client's previous epoch; 0 = none; the new one is higher
 
-	// a unique value near the broker's time when the client started: FENCED if a later claim exists; a retry with the same
-	// claim gets the epoch that it was given; 0 = none, then FENCED if a newer epoch exists
+	// Claim is a unique value near the broker's time when the client started: FENCED if a later claim exists; a retry
+	// with the same claim gets the epoch that it was given; 0 = none, then FENCED if a newer epoch exists.
 	Claim uint64 `wire:"means=time"`
 }
 

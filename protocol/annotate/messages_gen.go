@@ -13,7 +13,7 @@ var Messages = []MessageSpec{
 		{"actual", "u64", "", "the value that was refused", nil},
 		{"limit", "u64", "", "the limit that was exceeded; 0 = none", nil},
 		{"setting", "str", "", "the name of the setting or limit that gives the limit", nil},
-		{"from", "u64", "", "OFFSET_OUT_OF_RANGE: first offset; CORRUPT: first damaged offset; OUT_OF_SEQUENCE: the expected sequence, with the received one in actual", nil},
+		{"from", "u64", "", "the start of a range; OFFSET_OUT_OF_RANGE: first offset; CORRUPT: first damaged offset; OUT_OF_SEQUENCE: the expected sequence, with the received one in actual", nil},
 		{"to", "u64", "", "OFFSET_OUT_OF_RANGE, LOST_SUFFIX: end; CORRUPT: first offset after the damage", nil},
 		{"epoch", "u32", "", "LOST_SUFFIX: the partition's epoch; FENCED, OUT_OF_SEQUENCE of a producer: its newest known epoch", nil},
 		{"hint", "str", "", "what to do", nil},
@@ -215,7 +215,7 @@ var Messages = []MessageSpec{
 		{"flags", "u16", "join flags", "", nil},
 		{"member", "u64", "", "chosen at random by the client and kept across connections; neither 0 nor 2^64 − 1", nil},
 		{"sessionMillis", "u32", "", "the member is removed after this much silence, 1 s to 30 min; 0 = 6 s, or 10 s with an instance name", nil},
-		{"instance", "str", "", "static membership: a name that is unique in the group and kept across restarts of the process; empty = none; at most 200 bytes", nil},
+		{"instance", "str", "", "a name for static membership, unique in the group and kept across restarts of the process; empty = none; at most 200 bytes", nil},
 		{"client", "str", "", "for display; at most 200 bytes", nil},
 		{"topics", "list", "", "1 to 64 that the member subscribes to; a missing one is created or refused as by OPEN, or waited for with GroupReturns", []MessageField{
 			{"topic", "str", "", "", nil},
@@ -379,7 +379,7 @@ var Messages = []MessageSpec{
 		{"lease", "u64", "", "of the last message that the consumer started in this partition; 0 = none", nil},
 		{"offset", "u64", "", "after that message", nil},
 	}},
-	{"PoolStatus", "tells a pool subscription how many messages of each lane it could lease, highest lane first. The numbers are hints: other consumers may take the messages first. It is the payload of a DELIVER with the flag status", []MessageField{
+	{"PoolStatus", "tells a pool subscription how many messages of each priority it could lease, the highest first. The numbers are hints: other consumers may take the messages first. It is the payload of a DELIVER with the flag status", []MessageField{
 		{"poolFlags", "u8", "pool flags", "", nil},
 		{"critical", "u32", "", "", nil},
 		{"high", "u32", "", "", nil},
@@ -468,7 +468,7 @@ var Messages = []MessageSpec{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "of the queue", nil},
 		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},
-		{"search", "u8", "", "flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2: look for a task's id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of all, look for a UUID of version 7 around its time; 32: follow flows; 64: add details; 128: add the type and parent of a single job. Release 0.5.0 takes any flag for 1", nil},
+		{"search", "u8", "", "a set of flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2: look for a task's id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of all, look for a UUID of version 7 around its time; 32: follow flows; 64: add details; 128: add the type and parent of a single job. Release 0.5.0 takes any flag for 1", nil},
 		{"jobs", "list", "", "at most 32", []MessageField{
 			{"offset", "u64", "", "2^64 − 1 = none", nil},
 			{"ticket", "u64", "", "0 = none", nil},
@@ -1170,7 +1170,7 @@ var Messages = []MessageSpec{
 	}},
 	{"BackupRead", "reads a file of a backup, through any node", []MessageField{
 		{"backup", "u64", "", "", nil},
-		{"action", "u8", "", "0 = read; 1 = renew the backup, which a node releases after a minute without a request; 2 = end it; 3 = verify a segment, and rebuild the replica if it is damaged, in which case the reply has the reason", nil},
+		{"action", "u8", "", "what to do: 0 = read; 1 = renew the backup, which a node releases after a minute without a request; 2 = end it; 3 = verify a segment, and rebuild the replica if it is damaged, in which case the reply has the reason", nil},
 		{"node", "u64", "", "", nil},
 		{"file", "u32", "", "0 = a JSON list of the node's other files, from 1 on: name, size and, for those that cannot be read, data in base64", nil},
 		{"position", "u64", "", "", nil},

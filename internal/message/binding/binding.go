@@ -99,9 +99,9 @@ type Request struct {
 	Flags  uint16          `wire:"name=requestFlags"`  // of that request
 	Args   string          // its payload
 
-	// from the reply for an earlier attempt; empty for the first. With the feature attempts, @REQUEST.NUMBER may follow: a
-	// random hexadecimal ID of any change, and a decimal number from 0. A higher number keeps the lower ones of that ID
-	// from taking effect
+	// Scope is from the reply for an earlier attempt; empty for the first. With the feature attempts, @REQUEST.NUMBER
+	// may follow: a random hexadecimal ID of any change, and a decimal number from 0. A higher number keeps the lower
+	// ones of that ID from taking effect.
 	Scope string
 
 	Attempt Attempt `wire:"-"` // needs protocol.FeatureAttempts; it follows the scope in its string

@@ -53,8 +53,8 @@ const BackupsLimit = "backups"
 type BackupRead struct {
 	Backup uint64
 
-	// 0 = read; 1 = renew the backup, which a node releases after a minute without a request; 2 = end it; 3 = verify a
-	// segment, and rebuild the replica if it is damaged, in which case the reply has the reason
+	// Action is what to do: 0 = read; 1 = renew the backup, which a node releases after a minute without a request; 2 = end it; 3 =
+	// verify a segment, and rebuild the replica if it is damaged, in which case the reply has the reason.
 	Action BackupAction
 
 	Node     uint64

@@ -58,10 +58,10 @@ func (s Search) Has(flags Search) bool { return s&flags != 0 }
 type Lookups struct {
 	Queue
 
-	// flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2: look for a task's
-	// id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of all, look for a UUID of
-	// version 7 around its time; 32: follow flows; 64: add details; 128: add the type and parent of a single job. Release
-	// 0.5.0 takes any flag for 1
+	// Search is a set of flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2:
+	// look for a task's id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of
+	// all, look for a UUID of version 7 around its time; 32: follow flows; 64: add details; 128: add the type and
+	// parent of a single job. Release 0.5.0 takes any flag for 1.
 	Search Search
 
 	Jobs []Selector `wire:"max=MaxLookups"` // at most 32
