@@ -1,7 +1,6 @@
 package txncoord
 
 import (
-	"encoding/binary"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/message/txncall"
@@ -25,7 +24,7 @@ const (
 // Entry is the state of a transactional ID, without the partitions of its open transaction. It is the input of the
 // coordinator's TXN records.
 //
-//	txnstatus | instance u64 | previous producerID u64 | previous epoch u16 | cause u8
+//wire:message unlisted,label=state of a transactional ID
 type Entry struct {
 	txncall.Status
 	Instance uint64 // of the TXN_INIT of the current process
@@ -34,27 +33,6 @@ type Entry struct {
 	// new process has taken the ID, because the earlier one must not learn the new epoch.
 	Previous txncall.Producer
 	Cause    Cause // why Previous has ended
-}
-
-const minEntry = txncall.MinStatus + 19
-
-// AppendTo appends the entry to dst.
-func (e *Entry) AppendTo(dst []byte) []byte {
-	dst = e.Status.AppendTo(dst)
-	dst = binary.BigEndian.AppendUint64(dst, e.Instance)
-	dst = e.Previous.AppendTo(dst)
-	return append(dst, uint8(e.Cause))
-}
-
-// Decode reads the entry from src.
-func (e *Entry) Decode(src []byte) error {
-	f := protocol.FieldsOf(src)
-	*e = readEntry(&f)
-	return f.Done("state of a transactional ID")
-}
-
-func readEntry(f *protocol.Fields) Entry {
-	return Entry{Status: txncall.ReadStatus(f), Instance: f.U64(), Previous: txncall.ReadProducer(f), Cause: Cause(f.U8())}
 }
 
 // Deadline is when the latest transaction times out, in ns since 1970.

@@ -38,8 +38,9 @@ func (h *holder) appendSnapshot(dst []byte) []byte {
 func (t *Table) Restore(src []byte) error {
 	*t = Table{}
 	f := protocol.FieldsOf(src)
-	for range f.Count(math.MaxInt32, minEntry+4) {
-		e := readEntry(&f)
+	for range f.Count(math.MaxInt32, minSizeEntry+4) {
+		var e Entry
+		e.decode(&f)
 		h := t.put(&e)
 		for range f.Count(MaxPartitions, txn.MinTarget) {
 			t.addTarget(h, txn.ReadTarget(&f))

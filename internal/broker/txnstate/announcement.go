@@ -17,11 +17,9 @@ func AnnouncementIn(f protocol.Frame) (a Announcement, ok bool) {
 	if f.Opcode() != protocol.ControlTxnRelay {
 		return a, false
 	}
-	r := protocol.FieldsOf(f.Body())
-	a = Announcement{Source: txn.Source{Topic: r.U64(), Partition: r.U32()}, Serial: r.U64()}
-	r.U32() // the frames that were stored before
-	a.Last = f.Index() + uint64(r.U32())
-	return a, true
+	var relay relayRecord
+	_ = relay.Decode(f.Body()) // Marks.Replay reports a malformed record
+	return Announcement{Source: relay.Source, Serial: relay.Serial, Last: f.Index() + uint64(relay.Following)}, true
 }
 
 // Covers reports whether f, which follows the announcement and no later one, is a frame of its share.

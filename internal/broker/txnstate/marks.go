@@ -11,8 +11,6 @@ import (
 // frames of it. A crash can keep any prefix of an append, so frames are counted one by one: a TXN_RELAY record
 // announces them, and each frame that follows it advances the mark.
 //
-//	TXN_RELAY = topic u64 | partition u32 | serial u64 | stored u32 | following u32
-//
 // The zero value is empty. The owner passes every frame of Missing to Replay after appending it, and again on replay.
 type Marks struct {
 	at map[txn.Source]mark
@@ -21,6 +19,16 @@ type Marks struct {
 	from       txn.Source
 	stored     uint32
 	index, end uint64 // its own, and that of its last frame
+}
+
+// relayRecord is the body of a TXN_RELAY record.
+//
+//wire:message unlisted,label=TXN_RELAY record
+type relayRecord struct {
+	Source    txn.Source
+	Serial    uint64
+	Stored    uint32 // frames of the share that were stored before
+	Following uint32 // frames that follow the record
 }
 
 type mark struct {
@@ -64,8 +72,8 @@ func (m *Marks) Missing(d *txn.Delivery) (run protocol.Run, err error) {
 		if frames = frames[stored:]; len(frames) == 0 {
 			continue
 		}
-		body := txn.AppendU64(txn.AppendU32(txn.AppendU64(nil, d.Source.Topic), d.Source.Partition), p.Serial)
-		run.Bytes = protocol.AppendControl(run.Bytes, protocol.ControlTxnRelay, nil, txn.AppendU32(txn.AppendU32(body, uint32(stored)), uint32(len(frames))))
+		relay := relayRecord{Source: d.Source, Serial: p.Serial, Stored: uint32(stored), Following: uint32(len(frames))}
+		run.Bytes = protocol.AppendControl(run.Bytes, protocol.ControlTxnRelay, nil, relay.AppendTo(nil))
 		run.Frames += 1 + uint32(len(frames))
 		for _, f := range frames {
 			flags := f.Prelude().Flags
@@ -82,12 +90,12 @@ func (m *Marks) Missing(d *txn.Delivery) (run protocol.Run, err error) {
 // Replay enters a frame of the log.
 func (m *Marks) Replay(f protocol.Frame) error {
 	if f.Opcode() == protocol.ControlTxnRelay {
-		r := protocol.FieldsOf(f.Body())
-		m.from = txn.Source{Topic: r.U64(), Partition: r.U32()}
-		at := mark{r.U64(), r.U32()}
-		m.stored, m.index, m.end = at.frames, f.Index(), f.Index()+uint64(r.U32())
-		m.set(m.from, at)
-		return r.Done("TXN_RELAY record")
+		var relay relayRecord
+		err := relay.Decode(f.Body())
+		m.from, m.stored = relay.Source, relay.Stored
+		m.index, m.end = f.Index(), f.Index()+uint64(relay.Following)
+		m.set(m.from, mark{relay.Serial, relay.Stored})
+		return err
 	}
 	if f.Index() <= m.end && relayed(f) { // after a crash, other frames may have taken the announced places
 		m.at[m.from] = mark{m.at[m.from].serial, m.stored + uint32(f.Index()-m.index)}

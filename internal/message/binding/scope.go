@@ -3,11 +3,9 @@ package binding
 import (
 	"context"
 	"encoding/base64"
-	"encoding/binary"
 	"fmt"
 	"math"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -15,14 +13,16 @@ import (
 const Any uint64 = math.MaxUint64
 
 // Scope is what existed when a request was issued. The checks of a nil Scope allow everything.
+//
+//wire:part unlisted
 type Scope struct {
 	Opcode    protocol.Opcode
 	Confirmed bool // it was taken for a confirmation, so unknown ends are never filled in
 	Topic     uint64
 	Version   uint64 // see Versioned; 0 = it did not exist
-	Ends      []End  // by partition
+	Ends      []End  `wire:"max=protocol.MaxPartitions"` // by partition
 
-	Attempt Attempt // of the request; String leaves it out
+	Attempt Attempt `wire:"-"` // of the request; String leaves it out
 }
 
 // WithAttempt returns s for one attempt of its request. A nil s becomes a Scope that sets no limit.
@@ -139,17 +139,7 @@ func (s *Scope) String() string {
 	if s == nil || s.Opcode == 0 {
 		return ""
 	}
-	b := binary.BigEndian.AppendUint16(nil, uint16(s.Opcode))
-	b = append(b, bit.Of[uint8](s.Confirmed))
-	b = binary.BigEndian.AppendUint64(b, s.Topic)
-	b = binary.BigEndian.AppendUint64(b, s.Version)
-	b = binary.BigEndian.AppendUint32(b, uint32(len(s.Ends)))
-	for _, e := range s.Ends {
-		b = append(b, bit.Of[uint8](e.Known))
-		b = binary.BigEndian.AppendUint64(b, e.Offset)
-		b = binary.BigEndian.AppendUint64(b, e.Index)
-	}
-	return base64.RawURLEncoding.EncodeToString(b)
+	return base64.RawURLEncoding.EncodeToString(s.appendTo(nil))
 }
 
 // Parse reverses String for a Scope of op.
@@ -157,13 +147,10 @@ func Parse(op protocol.Opcode, text string) (*Scope, error) {
 	if text == "" {
 		return nil, nil
 	}
-	const endSize = 17
 	b, err := base64.RawURLEncoding.DecodeString(text)
 	f := protocol.FieldsOf(b)
-	s := &Scope{Opcode: protocol.Opcode(f.U16()), Confirmed: f.U8() != 0, Topic: f.U64(), Version: f.U64()}
-	for range f.Count(protocol.MaxPartitions, endSize) {
-		s.Ends = append(s.Ends, End{f.U8() != 0, f.U64(), f.U64()})
-	}
+	s := new(Scope)
+	s.decode(&f)
 	if err != nil || f.Done("scope") != nil || s.Opcode != op {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "the binding is malformed, or belongs to another operation"}
 	}

@@ -5,6 +5,7 @@ package binding
 import (
 	"encoding/binary"
 
+	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -48,4 +49,42 @@ func (m *Reply) decode(r *protocol.Fields) {
 	*m = Reply{}
 	m.Handle = r.U32()
 	m.Scope = r.Str()
+}
+
+const minSizeScope = 23 // bytes, with empty strings and lists
+
+const minSizeEnd = 17 // bytes, with empty strings and lists
+
+func (m *Scope) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
+	dst = append(dst, bit.Of[uint8](m.Confirmed))
+	dst = binary.BigEndian.AppendUint64(dst, m.Topic)
+	dst = binary.BigEndian.AppendUint64(dst, m.Version)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Ends)))
+	for i := range m.Ends {
+		itemI := &m.Ends[i]
+		dst = append(dst, bit.Of[uint8](itemI.Known))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Index)
+	}
+	return dst
+}
+
+func (m *Scope) decode(r *protocol.Fields) {
+	*m = Scope{}
+	m.Opcode = protocol.Opcode(r.U16())
+	m.Confirmed = r.U8() != 0
+	m.Topic = r.U64()
+	m.Version = r.U64()
+	if n := r.Count(protocol.MaxPartitions, 17); n > cap(m.Ends) {
+		m.Ends = make([]End, n)
+	} else {
+		m.Ends = m.Ends[:n]
+	}
+	for i := range m.Ends {
+		itemI := &m.Ends[i]
+		itemI.Known = r.U8() != 0
+		itemI.Offset = r.U64()
+		itemI.Index = r.U64()
+	}
 }
