@@ -324,13 +324,10 @@ func printCron(c *cli.Call, info *client.CronInfo, result string) (err error) {
 	f := cronFactsOf(info)
 	f.Result = result
 	if !info.MessageHidden {
-		r := protocol.Record{Key: info.Key, Value: info.Value}
-		for _, h := range info.Headers {
-			if r.Headers, err = r.Headers.Append(h.Name, h.Value); err != nil {
-				return err
-			}
+		if f.Message, err = recordjson.AppendCronContent([]byte{'{'}, &info.Cron); err != nil {
+			return err
 		}
-		f.Message = append(recordjson.AppendContent([]byte{'{'}, &r), '}')
+		f.Message = append(f.Message, '}')
 	}
 	return c.Object(f, func(w io.Writer) {
 		if result != "" {

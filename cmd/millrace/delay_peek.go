@@ -43,15 +43,11 @@ var delayPeekCommand = cli.Command{
 
 func peekDelayed(ctx context.Context, c *cli.Call, cl *client.Client, most int64) error {
 	topic := c.Args[0]
-	info, err := cl.DescribeTopic(ctx, topic)
+	view, err := partial.Look(ctx, cl, topic)
 	if err != nil {
 		return err
 	}
-	partitions := make([]uint32, len(info.Partitions))
-	for n := range partitions {
-		partitions[n] = uint32(n)
-	}
-	view, err := partial.Look(ctx, cl, topic)
+	partitions, err := view.Available(ctx, cl, topic, nil)
 	if err != nil {
 		return err
 	}
@@ -64,7 +60,7 @@ func peekDelayed(ctx context.Context, c *cli.Call, cl *client.Client, most int64
 		return text + base + cut
 	}
 	out := c.Rows("ticket", "due", "key", "value")
-	for d, err := range jobs.ByDue(ctx, cl, topic, view.Available(topic, partitions), jobs.DuePosition{}) {
+	for d, err := range jobs.ByDue(ctx, cl, topic, partitions, jobs.DuePosition{}) {
 		ticket, r := protocol.Ticket{Topic: topic, Partition: d.Partition, Index: d.Index}.String(), d.Record()
 		if err == nil && c.Output == cli.OutputJSON {
 			_, err = fmt.Fprintf(c.Stdout, `{"ticket":%q,"due":%q,"truncated":%t,%s}`+"\n", ticket, queues.TimeText(d.Due), d.Truncated, recordjson.AppendContent(nil, &r))

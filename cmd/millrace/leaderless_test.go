@@ -61,7 +61,8 @@ func TestCommandsShowWhatIsAvailable(t *testing.T) {
 				require.Equal(t, cli.ExitOK, got.code, "%s: %s", line, got.stderr)
 			}
 		}
-		prepare("topics create s -p 3 replicas=1 max_backlog=1000", "topics create t", "cron set t nightly @daily", "subs create s q")
+		prepare("topics create s -p 3 replicas=1 max_backlog=1000", "topics create t", "cron set t nightly @daily", "subs create s q",
+			"topics create tasks.mail -p 3 replicas=1", "subs create tasks.mail workers")
 		for _, n := range []string{"0", "1", "2"} {
 			prepare("produce s a b -k k --partition "+n, "produce s c --delay 1h --partition "+n)
 		}
@@ -94,7 +95,9 @@ func TestCommandsShowWhatIsAvailable(t *testing.T) {
 			{"subs show s q -o json", `"unavailable_partitions":\[0\]`, cli.ExitTimeout},
 			{"peek s --queue q", `s/2@1`, cli.ExitTimeout},
 			{"search k", `s/2@1`, cli.ExitTimeout},
+			{"search mail:1:0:welcome", ``, cli.ExitTimeout},
 			{"search none", ``, cli.ExitTimeout},
+			{"transactions ls --topic s", ``, cli.ExitTimeout},
 			{"trace s --key k", `s/2@1`, cli.ExitTimeout},
 			{"trace s/0@1", `^$`, cli.ExitTimeout},
 			{"delay ls s", `s/2#`, cli.ExitTimeout},

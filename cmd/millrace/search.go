@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/lookup"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -26,6 +27,7 @@ var searchCommand = cli.Command{
 		"It searches every topic that the user may describe and read. In each, it examines the newest messages, and the " +
 		"newest delayed batches up to 100,000 batches or 64 MiB. It prints at most 20 matches of each partition. To " +
 		"examine all stored messages, use trace TOPIC --key KEY.\n" +
+		"The ID of a Python task's handle or of a Django result finds its job too, whatever its age.\n" +
 		"# Output and exit codes\n" +
 		`With -o json, one line each: {"message","at","state"}. message is an address or a ticket, at is when it was ` +
 		"published or is due, and state names each queue that has leased or settled it. The exit code is 3 if there is " +
@@ -51,16 +53,18 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 	if err != nil {
 		return err
 	}
+	search := lookup.Search{Client: cl, View: view, Key: c.Args[0], Depth: depth}
 	for t, err := range cl.Topics(ctx) {
 		if err != nil {
 			return errors.Join(err, out.Flush())
 		}
+		inPartition := search.InTopic(ctx, t.Name)
 		for n := range t.Partitions {
-			if view.Skip(t.Name, n) {
+			if view.Skip(t.Name, n) { // status.Omitted names them together
 				continue
 			}
-			matches, more, err := jobs.Search(ctx, cl, t.Name, n, c.Args[0], depth)
-			if errors.Is(err, protocol.Denied) || errors.Is(err, protocol.UnknownTopic) {
+			matches, more, err := inPartition(n)
+			if errors.Is(err, protocol.Denied) {
 				break
 			}
 			if ctx.Err() != nil {
@@ -70,14 +74,14 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 				failed = append(failed, fmt.Errorf("%s/%d was not searched: %w", t.Name, n, err))
 			}
 			for _, m := range matches {
-				name, states := protocol.Address{Topic: t.Name, Partition: n, Offset: m.Offset}.String(), []string{}
+				var states []string
 				if m.Offset == protocol.NoStop {
-					name, states = protocol.Ticket{Topic: t.Name, Partition: n, Index: m.Ticket}.String(), []string{"delayed"}
+					states = []string{"delayed"}
 				}
 				for _, q := range m.Queues {
 					states = append(states, q.State+" in "+q.Queue)
 				}
-				out.Add(name, queues.TimeText(m.At), strings.Join(states, ", "))
+				out.Add(jobs.Name(t.Name, n, m.Offset, m.Ticket), queues.TimeText(m.At), strings.Join(states, ", "))
 				found = true
 			}
 			if more {

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/api/taskid"
+	"github.com/millrace-mq/millrace/internal/api/lookup"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -56,14 +56,11 @@ var traceCommand = cli.Command{
 			named := *c
 			named.Args = []string{topic}
 			return verb.WithClient(ctx, &named, func(cl *client.Client) error {
-				task, err := taskid.Find(ctx, cl, topic, o.id)
-				if err != nil {
+				trace := lookup.Trace{Topic: topic, Partition: o.partition.Chosen(), Ask: asks}
+				if err := trace.FindTask(ctx, cl, o.id); err != nil {
 					return err
 				}
-				if task != nil {
-					return queues.Trace(ctx, &named, cl, &task.Partition, task.Trace())
-				}
-				return queues.Trace(ctx, &named, cl, o.partition.Chosen(), asks)
+				return queues.Trace(ctx, &named, cl, trace.Partition, trace.Ask)
 			})
 		}
 	},

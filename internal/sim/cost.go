@@ -57,7 +57,8 @@ func (r *run) checkRequestCost(ctx context.Context) error {
 	deadLetter := func() error {
 		topics, found := []string{rejected.Topic + protocol.DeadLetterSuffix}, 0
 		filter := deadletter.Filter{Only: deadletter.Locate(ctx, p.Client, new(partial.View), topics, rejected)}
-		err := deadletter.Each(ctx, p.Client, topics, &filter, func(d *deadletter.Letter) error {
+		letters := deadletter.Selection{Filter: filter, Client: p.Client, View: new(partial.View), Topics: topics}
+		err := letters.Each(ctx, func(d *deadletter.Letter) error {
 			if d.Origin == rejected {
 				found++
 			}

@@ -11,6 +11,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -19,8 +20,9 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/groupstate"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -184,14 +186,12 @@ func (v *verdict) look(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 	problems := groups.Problems(ctx, cl, &info)
+	partitions := slices.DeleteFunc(info.Partitions, func(p protocol.GroupOwnership) bool { return v.Topic != "" && p.Topic != v.Topic })
+	lag := groupstate.LagOf(partitions...)
+	v.Partitions, v.Lag, v.Age = len(partitions), lag.Messages, lag.Seconds
 	worst := uint64(0)
-	for i := range info.Partitions {
-		p := &info.Partitions[i]
-		if v.Topic != "" && p.Topic != v.Topic {
-			continue
-		}
+	for _, p := range partitions {
 		name := fmt.Sprintf("%s/%d", p.Topic, p.Partition)
-		v.Partitions++
 		if p.Lag == protocol.LagUnreadable {
 			v.unread = fmt.Sprintf("%s cannot be read", name)
 			if err := problems[protocol.Address{Topic: p.Topic, Partition: p.Partition}]; err != nil {
@@ -199,22 +199,15 @@ func (v *verdict) look(ctx context.Context, cl *client.Client) error {
 			}
 			continue
 		}
-		v.Lag += p.Lag
 		if p.Lag > worst {
 			worst, v.Worst = p.Lag, name
 		}
-		if p.LagMillis == protocol.LagUnknownMillis {
-			if p.Lag > 0 && v.unknown == "" {
-				v.unknown = name
-			}
-			continue
-		}
-		if s := float64(p.LagMillis) / 1000; v.Age == nil || s > *v.Age {
-			v.Age = &s
+		if p.LagMillis == protocol.LagUnknownMillis && p.Lag > 0 && v.unknown == "" {
+			v.unknown = name
 		}
 	}
 	if v.Topic == "" || v.Partitions == 0 { // a topic that was found is listed with all of its partitions
-		v.partial = status.GroupsIncomplete(ctx, cl)
+		v.partial = partial.GroupsIncomplete(ctx, cl)
 	}
 	switch {
 	case v.Partitions > 0:

@@ -2,15 +2,16 @@ package groups
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/groupstate"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -62,24 +63,6 @@ type PartitionFacts struct {
 
 func memberName(id uint64) string { return fmt.Sprintf("%016x", id) }
 
-// phaseName returns the name of a phase.
-func phaseName(p protocol.GroupPhase) string {
-	names := [...]string{"empty", "gathering", "reconciling", "stable", "absent", "revoking", "waiting"}
-	if int(p) < len(names) {
-		return names[p]
-	}
-	return fmt.Sprintf("phase_%d", p)
-}
-
-// seconds converts a wire duration to seconds, or nil if it is unknown.
-func seconds(millis uint64) *float64 {
-	if millis == protocol.LagUnknownMillis {
-		return nil
-	}
-	s := float64(millis) / 1000
-	return &s
-}
-
 // most returns the greater of two optional values.
 func most(a, b *float64) *float64 {
 	if a == nil || b != nil && *b > *a {
@@ -92,12 +75,9 @@ func most(a, b *float64) *float64 {
 //
 // Errors: not found, when it has neither members nor positions.
 func Look(ctx context.Context, cl *client.Client, name string) (protocol.GroupInfo, error) {
-	info, err := cl.DescribeGroup(ctx, name)
-	if err != nil || len(info.Members)+len(info.Partitions) > 0 {
+	info, err := groupstate.Describe(ctx, cl, name)
+	if !errors.Is(err, groupstate.ErrEmpty) {
 		return info, err
-	}
-	if status.GroupsIncomplete(ctx, cl) {
-		return info, &protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("group %q was not found, but a partition's leader does not answer", name)}
 	}
 	var names []string
 	for g, err := range cl.Groups(ctx) {
@@ -115,13 +95,13 @@ func Look(ctx context.Context, cl *client.Client, name string) (protocol.GroupIn
 // factsOf builds the output for a group. before is an earlier sample, and over the time since then; 0 means that there
 // is only one sample.
 func factsOf(info, before *protocol.GroupInfo, over time.Duration) Facts {
-	s := info.Summary
-	f := Facts{Group: s.Name, State: phaseName(s.Phase), Generation: s.Epoch, Members: []MemberFacts{}, Partitions: []PartitionFacts{}}
+	s, lag := info.Summary, groupstate.LagOf(info.Partitions...)
+	f := Facts{Group: s.Name, State: groupstate.PhaseName(s.Phase), Generation: s.Epoch, Lag: lag.Messages, LagSeconds: lag.Seconds, Members: []MemberFacts{}, Partitions: []PartitionFacts{}}
 	byID := make(map[uint64]int)
 	for i := range info.Members {
 		m := &info.Members[i]
 		byID[m.Member] = len(f.Members)
-		f.Members = append(f.Members, MemberFacts{Member: memberName(m.Member), Client: m.Client, Instance: m.Instance, Phase: phaseName(m.Phase),
+		f.Members = append(f.Members, MemberFacts{Member: memberName(m.Member), Client: m.Client, Instance: m.Instance, Phase: groupstate.PhaseName(m.Phase),
 			Since: record.RFC3339(m.Since), SessionSeconds: float64(m.SessionMillis) / 1000, QuietSeconds: float64(m.QuietMillis) / 1000})
 	}
 	was := make(map[protocol.Address]*protocol.GroupOwnership)
@@ -136,7 +116,7 @@ func factsOf(info, before *protocol.GroupInfo, over time.Duration) Facts {
 	}
 	for i := range info.Partitions {
 		p := &info.Partitions[i]
-		at := PartitionFacts{Topic: p.Topic, Partition: p.Partition, End: &p.End, Lag: &p.Lag, LagSeconds: seconds(p.LagMillis), Epoch: p.Epoch, Moving: p.Moving}
+		at := PartitionFacts{Topic: p.Topic, Partition: p.Partition, End: &p.End, Lag: &p.Lag, LagSeconds: groupstate.LagOf(*p).Seconds, Epoch: p.Epoch, Moving: p.Moving}
 		if p.Lag == protocol.LagUnreadable {
 			at.End, at.Lag, at.Problem = nil, nil, "it cannot be read"
 			f.Partitions = append(f.Partitions, at)
@@ -145,8 +125,6 @@ func factsOf(info, before *protocol.GroupInfo, over time.Duration) Facts {
 		if p.Committed != protocol.NoStop {
 			at.Committed = &p.Committed
 		}
-		f.Lag += p.Lag
-		f.LagSeconds = most(f.LagSeconds, at.LagSeconds)
 		old := was[protocol.Address{Topic: p.Topic, Partition: p.Partition}]
 		if old != nil && p.Committed != protocol.NoStop {
 			at.Rate = rate(old, p, over)
@@ -240,7 +218,7 @@ func mark(list []MemberFacts, twice bool) {
 	for i := range list {
 		m := &list[i]
 		switch {
-		case m.Phase == phaseName(protocol.GroupAbsent):
+		case m.Phase == groupstate.PhaseName(protocol.GroupAbsent):
 			m.Mark = markAbsent
 		case m.QuietSeconds > m.SessionSeconds/2:
 			m.Mark = markQuiet

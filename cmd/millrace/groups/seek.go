@@ -8,14 +8,13 @@ import (
 	"io"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/base/sleep"
-	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/internal/api/groupstate"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -89,17 +88,13 @@ func seek(ctx context.Context, c *cli.Call, cl *client.Client, group, topic stri
 	if err != nil {
 		return advise(ctx, c, cl, topic, err)
 	}
+	partitions, err := partial.Partitions(ctx, cl, topic, partition)
+	if err != nil {
+		return err
+	}
 	var items []protocol.OffsetsItem
-	if partition != nil {
-		items = []protocol.OffsetsItem{{Partition: *partition, Position: pos}}
-	} else {
-		info, err := cl.DescribeTopic(ctx, topic)
-		if err != nil {
-			return err
-		}
-		for n := range info.Partitions {
-			items = append(items, protocol.OffsetsItem{Partition: uint32(n), Position: pos})
-		}
+	for _, n := range partitions {
+		items = append(items, protocol.OffsetsItem{Partition: n, Position: pos})
 	}
 	moves, err := cl.SeekGroup(ctx, group, topic, items, true)
 	if err != nil {
@@ -221,38 +216,11 @@ func remove(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Con
 		return err
 	}
 	if ok {
-		if gone.Partitions, err = deleteGroup(ctx, cl, name); err != nil {
+		if gone.Partitions, err = groupstate.Delete(ctx, cl, name); err != nil {
 			return err
 		}
 	}
 	return c.Object(gone, func(w io.Writer) {
 		fmt.Fprintf(w, "%s %s: its positions in %s\n", agree.Verb("forgot", "would forget"), cli.Printable(name), cli.Plural(gone.Partitions, "partition"))
 	})
-}
-
-// Retries of a deletion while the partitions of departed members are being released.
-const (
-	deletePatience = 2 * time.Second
-	deletePause    = 20 * time.Millisecond
-)
-
-func deleteGroup(ctx context.Context, cl *client.Client, name string) (partitions int, err error) {
-	for paused := time.Duration(0); ; paused += deletePause { // only pauses count, because a request has its own timeout
-		n, err := cl.DeleteGroup(ctx, name)
-		partitions += n
-		if !errors.Is(err, protocol.Exists) {
-			return partitions, err
-		}
-		info, derr := cl.DescribeGroup(ctx, name)
-		if derr != nil || len(info.Members) > 0 {
-			return partitions, err
-		}
-		if paused >= deletePatience || sleep.For(ctx, deletePause) != nil {
-			return partitions, err
-		}
-		// The attempt has found the confirmed offsets, and may have deleted some of them.
-		if ctx, err = confirm.Bind(ctx, cl, false, protocol.OpGroupDelete, name, ""); err != nil {
-			return partitions, outcomes.Unknown(err)
-		}
-	}
 }

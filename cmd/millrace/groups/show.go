@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/groupstate"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -53,10 +54,10 @@ func list(ctx context.Context, c *cli.Call, cl *client.Client, pattern string) e
 			return err
 		}
 		if ok, err := path.Match(hideSlashes(pattern), hideSlashes(g.Name)); err == nil && ok {
-			out.Add(g.Name, phaseName(g.Phase), g.Members, g.Epoch, g.Topics, g.Partitions)
+			out.Add(g.Name, groupstate.PhaseName(g.Phase), g.Members, g.Epoch, g.Topics, g.Partitions)
 		}
 	}
-	if status.GroupsIncomplete(ctx, cl) {
+	if partial.GroupsIncomplete(ctx, cl) {
 		status.Incomplete(c, status.GroupsMissing)
 	}
 	return out.Flush()
@@ -101,7 +102,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 	if err != nil {
 		return err
 	}
-	if status.GroupsIncomplete(ctx, cl) {
+	if partial.GroupsIncomplete(ctx, cl) {
 		status.Incomplete(c, "group %s: topics may be missing, because a partition's leader does not answer", info.Summary.Name)
 	}
 	before := info

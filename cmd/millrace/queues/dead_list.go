@@ -2,7 +2,6 @@ package queues
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/message/cancelledflow"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -26,7 +26,7 @@ import (
 //
 // Errors: those of the client.
 func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter, most int64) error {
-	topics, view, err := lookAtDead(ctx, cl, c.Args[0], f)
+	s, err := lookAtDead(ctx, cl, c.Args[0], f)
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 	}
 	now, left := c.Now(), most
 	flows, cancelled := cancelledflow.New(cl), 0
-	err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
+	err = s.Each(ctx, func(d *deadletter.Letter) error {
 		if left == 0 && most > 0 {
 			c.Notice("there are more; -n 0 lists all")
 			return errEnough
@@ -58,20 +58,20 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 	if errors.Is(err, errEnough) {
 		err = nil
 	}
-	err = errors.Join(err, status.Omitted(view), out.Flush())
+	err = errors.Join(err, status.Omitted(s.View), out.Flush())
 	if cancelled > 0 {
 		c.Notice("a redrive skips %s of cancelled flows, which dlq drop removes", cli.Plural(cancelled, "step"))
 	}
 	return err
 }
 
-// lookAtDead is deadTopics for a command that changes nothing, and so may leave out partitions.
-func lookAtDead(ctx context.Context, cl *client.Client, topic string, f *DeadFilter) (topics []string, view *partial.View, err error) {
-	topics, err = deadTopics(ctx, cl, topic, f)
-	if err == nil {
-		view, err = partial.Look(ctx, cl, "")
+// lookAtDead selects letters for a command that changes nothing, and so may leave out partitions.
+func lookAtDead(ctx context.Context, cl *client.Client, topic string, f *DeadFilter) (deadletter.Selection, error) {
+	view, err := partial.Look(ctx, cl, "")
+	if err != nil {
+		return deadletter.Selection{}, err
 	}
-	return topics, view, err
+	return f.apply(ctx, cl, view, topic)
 }
 
 var errEnough = errors.New("enough")
@@ -87,87 +87,54 @@ func ago(now, t time.Time) string {
 // maxGroups limits the groups of dead letters. The remainder is counted as one group.
 const maxGroups = 10_000
 
-// deadGroup is dead letters that have something in common.
-type deadGroup struct {
-	name        string
-	count       uint64
-	first, last time.Time
-	example     string
-}
-
 // GroupDead prints the dead letters of the topic c.Args[0] grouped by reason, pattern, queue or holder; the most
 // frequent first.
 //
 // Errors: those of the client.
 func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter, by string) error {
-	topics, view, err := lookAtDead(ctx, cl, c.Args[0], f)
+	s, err := lookAtDead(ctx, cl, c.Args[0], f)
 	if err != nil {
 		return err
 	}
-	groups := map[string]*deadGroup{}
-	err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
+	groups := deadletter.Groups{}
+	err = s.Each(ctx, func(d *deadletter.Letter) error {
 		name := map[string]string{"reason": d.Why(), "queue": d.Subscription, "subscription": d.Subscription, "holder": d.Holder}[by]
 		if by == "pattern" {
 			name = d.Pattern()
 		}
-		g := groups[name]
-		if g == nil {
-			if len(groups) == maxGroups {
-				name = "(others)"
-			}
-			if g = groups[name]; g == nil {
-				g = &deadGroup{name: name, first: d.DiedAt(), example: d.Address.String()}
-				groups[name] = g
-			}
+		if !groups.Fits(name, maxGroups) {
+			name = "(others)"
 		}
-		g.count++
-		if died := d.DiedAt(); died.Before(g.first) { // partitions are read in sequence
-			g.first = died
-		}
-		if died := d.DiedAt(); died.After(g.last) {
-			g.last = died
-		}
+		groups.Add(name, d)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	list := make([]*deadGroup, 0, len(groups))
-	for _, g := range groups {
-		list = append(list, g)
-	}
-	slices.SortFunc(list, func(a, b *deadGroup) int { return cmp.Or(cmp.Compare(b.count, a.count), cmp.Compare(a.name, b.name)) })
 	people := c.Output.String() == string(cli.OutputText)
 	now := c.Now()
 	out := c.Rows("count", by, "first", "last", "example")
-	for _, g := range list {
+	for _, g := range groups.Sorted() {
 		if people {
-			out.Add(g.count, excerpt.FirstLine(g.name, 70), ago(now, g.first), ago(now, g.last), g.example)
+			out.Add(g.Count, excerpt.FirstLine(g.Name, 70), ago(now, g.First), ago(now, g.Last), g.Example.String())
 		} else {
-			out.Add(g.count, g.name, rfc3339(g.first), rfc3339(g.last), g.example)
+			out.Add(g.Count, g.Name, recordjson.TimeText(g.First), recordjson.TimeText(g.Last), g.Example.String())
 		}
 	}
-	return errors.Join(status.Omitted(view), out.Flush())
-}
-
-func rfc3339(t time.Time) string {
-	if t.IsZero() {
-		return ""
-	}
-	return t.UTC().Format(time.RFC3339Nano)
+	return errors.Join(status.Omitted(s.View), out.Flush())
 }
 
 // ExportDead prints the complete dead letters of the topic c.Args[0], one JSON object per line.
 //
 // Errors: those of the client and of writing.
 func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter) error {
-	topics, view, err := lookAtDead(ctx, cl, c.Args[0], f)
+	s, err := lookAtDead(ctx, cl, c.Args[0], f)
 	if err != nil {
 		return err
 	}
 	out := cli.NewLazyWriter(c.Stdout)
 	n := 0
-	err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
+	err = s.Each(ctx, func(d *deadletter.Letter) error {
 		line, err := deadJSON(d)
 		if err != nil {
 			return err
@@ -176,7 +143,7 @@ func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilt
 		_, err = out.Write(line)
 		return err
 	})
-	err = errors.Join(err, status.Omitted(view), out.Flush())
+	err = errors.Join(err, status.Omitted(s.View), out.Flush())
 	if err == nil {
 		c.Notice("%s", cli.Plural(n, "dead letter"))
 	}
@@ -206,12 +173,11 @@ func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Ad
 		shown = true
 		return printDead(ctx, c, cl, d)
 	}
-	f := &DeadFilter{}
-	topics, view, err := lookAtDead(ctx, cl, a.Topic, f)
+	s, err := lookAtDead(ctx, cl, a.Topic, new(DeadFilter))
 	switch {
 	case err != nil:
-	case slices.Contains(topics, a.Topic) && view.Skip(a.Topic, a.Partition):
-	case slices.Contains(topics, a.Topic):
+	case slices.Contains(s.Topics, a.Topic) && s.View.Skip(a.Topic, a.Partition):
+	case slices.Contains(s.Topics, a.Topic):
 		var info protocol.TopicInfo
 		info, err = cl.DescribeTopic(ctx, a.Topic)
 		if err != nil || int(a.Partition) < len(info.Partitions) && a.Offset >= info.Partitions[a.Partition].End {
@@ -225,17 +191,12 @@ func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Ad
 			return show(&d)
 		})
 	default:
-		filter := f.chooses()
-		filter.Only = deadletter.Locate(ctx, cl, view, topics, a)
-		err = deadletter.EachIn(ctx, cl, view, topics, filter, func(d *deadletter.Letter) error {
-			if d.Origin == a {
-				return show(d)
-			}
-			return nil
-		})
+		s.Addresses = map[protocol.Address]bool{a: true}
+		s.Only = deadletter.Locate(ctx, cl, s.View, s.Topics, a)
+		err = s.Each(ctx, show)
 	}
 	if err == nil {
-		err = status.Omitted(view)
+		err = status.Omitted(s.View)
 	}
 	if err == nil && !shown {
 		err = cli.WithCode(cli.ExitNotFound, fmt.Errorf("%s is not among the dead letters", a))
@@ -283,12 +244,9 @@ func history(ctx context.Context, cl *client.Client, a protocol.Address) string 
 	if view, err := partial.Look(ctx, cl, a.Topic); err == nil && view.Skip(a.Topic, a.Partition) {
 		return fmt.Sprintf("the history of %s is unavailable: %v\n", a, view.Reason(a.Topic))
 	}
-	var life []protocol.TraceEvent
-	for e, err := range cl.Trace(ctx, a.Topic, protocol.Trace{Partition: a.Partition, Offset: a.Offset}) {
-		if err != nil {
-			return fmt.Sprintf("%s has no history: %v\n", a, err)
-		}
-		life = append(life, e)
+	life, err := deadletter.Events(ctx, cl, a)
+	if err != nil {
+		return fmt.Sprintf("%s has no history: %v\n", a, err)
 	}
 	return record.Timeline(a.Topic, a.Partition, life)
 }

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -40,68 +40,34 @@ type deadMoved struct {
 	Cancelled uint64 `json:"cancelled,omitempty"` // skipped, because their flows were cancelled
 }
 
-// counted bounds the letters of one topic that the prompt has counted.
-type counted struct {
-	ends   map[uint32]uint64 // by partition
-	newest time.Time         // a topic that is created again has the same offsets
-}
-
-func (c *counted) add(d *deadletter.Letter) {
-	c.ends[d.Address.Partition] = max(c.ends[d.Address.Partition], d.Address.Offset+1)
-	if d.DiedAt().After(c.newest) {
-		c.newest = d.DiedAt()
-	}
-}
-
-func (c *counted) has(d *deadletter.Letter) bool {
-	return d.Address.Offset < c.ends[d.Address.Partition] && !d.DiedAt().After(c.newest)
-}
-
 // MoveDead redrives or drops dead letters of the topic c.Args[0], and prints how many.
 //
 // Errors: those of the client, after printing the partial result.
 func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) error {
-	result := deadMoved{Topic: c.Args[0], DryRun: m.Dry}
-	topics, err := deadTopics(ctx, cl, result.Topic, &m.Filter)
+	s, err := m.Filter.apply(ctx, cl, new(partial.View), c.Args[0])
 	if err != nil {
 		return err
 	}
-	chosenIn := make(map[string]*counted)
-	err = deadletter.Each(ctx, cl, topics, m.Filter.chooses(), func(d *deadletter.Letter) error {
-		if chosenIn[d.Address.Topic] == nil {
-			chosenIn[d.Address.Topic] = &counted{ends: map[uint32]uint64{}}
-		}
-		chosenIn[d.Address.Topic].add(d)
-		result.Chosen++
-		return nil
-	})
+	tally, err := s.Count(ctx, 0)
 	if err != nil {
 		return err
 	}
+	result := deadMoved{Topic: c.Args[0], Chosen: int64(tally.Selected), DryRun: m.Dry}
 	expected := result.Chosen
 	if m.Limit > 0 {
 		expected = min(expected, m.Limit)
 	}
-	if m.Dry && !m.Back {
-		result.Moved = expected
-	} else if expected > 0 {
-		if !m.Dry {
-			if ok, err := m.Ask(expected); err != nil || !ok {
-				return err
-			}
-		}
-		for _, topic := range topics {
-			if chosenIn[topic] != nil && result.Moved < expected && (err == nil || ctx.Err() == nil) {
-				stats, failed := m.move(ctx, cl, topic, chosenIn[topic], uint64(expected-result.Moved))
-				result.Moved, err = result.Moved+int64(stats.Redriven), errors.Join(err, failed)
-				result.Cancelled += stats.Cancelled
-			}
+	if expected > 0 && !m.Dry {
+		if ok, err := m.Ask(expected); err != nil || !ok {
+			return err
 		}
 	}
+	stats, err := tally.Move(ctx, m.Back, client.RedriveOptions{Rate: m.Rate, Limit: uint64(expected), Into: m.Into, OnlyFailed: m.OnlyFailed, DryRun: m.Dry})
+	result.Moved, result.Cancelled = int64(stats.Redriven), stats.Cancelled
 	left := result.Chosen - result.Moved
 	if result.Moved < expected && !m.Dry && err == nil { // a concurrent redrive took some
 		left = 0
-		err = deadletter.Each(ctx, cl, topics, m.Filter.chooses(), func(*deadletter.Letter) error {
+		err = s.Each(ctx, func(*deadletter.Letter) error {
 			left++
 			return nil
 		})
@@ -146,21 +112,4 @@ func (m *DeadMove) text(r *deadMoved, left int64) string {
 		text += fmt.Sprintf("; skipped %s of cancelled flows, which dlq drop removes", cli.Plural(int(r.Cancelled), "step"))
 	}
 	return text
-}
-
-// move redrives or drops at most most dead letters of one topic.
-func (m *DeadMove) move(ctx context.Context, cl *client.Client, topic string, confirmed *counted, most uint64) (stats client.RedriveStats, err error) {
-	filter := func(r *client.Record) bool {
-		d := deadletter.Of(r)
-		return confirmed.has(&d) && m.Filter.chooses().Match(&d)
-	}
-	if m.Back {
-		stats, err = cl.Redrive(ctx, topic, client.RedriveOptions{Rate: m.Rate, Limit: most, Into: m.Into, OnlyFailed: m.OnlyFailed, Filter: filter, DryRun: m.Dry})
-	} else {
-		stats.Redriven, err = cl.DropDeadLetters(ctx, topic, filter, most)
-	}
-	if tooMany, ok := errors.AsType[*protocol.Error](err); ok && tooMany.Code == protocol.TooLarge && tooMany.Setting == "consumer_in_flight" {
-		err = fmt.Errorf("%w; raise it with: millrace queues set %s %s consumer_in_flight=100000 max_in_flight=100000", err, topic, client.DeadLetterSubscription)
-	}
-	return stats, err
 }

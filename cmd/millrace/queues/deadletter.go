@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 )
 
 // DeadFilter chooses dead letters.
@@ -24,13 +25,9 @@ func (f *DeadFilter) Everything() bool {
 	return f.Reason == nil && f.Since.IsZero() && f.origin+f.Pattern+f.Contains == ""
 }
 
-// chooses returns the filter in the form that package deadletter applies.
-func (f *DeadFilter) chooses() *deadletter.Filter {
-	return &deadletter.Filter{Reason: f.Reason, Since: f.Since, Origin: f.origin, Pattern: f.Pattern, Contains: f.Contains}
-}
-
-// deadTopics is deadletter.Topics; it narrows the filter to the letters that come from the topic.
-func deadTopics(ctx context.Context, cl *client.Client, topic string, f *DeadFilter) (topics []string, err error) {
-	topics, f.origin, err = deadletter.Topics(ctx, cl, topic)
-	return topics, err
+// apply selects among the dead letters of a topic, and narrows the filter to the letters that come from it.
+func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *partial.View, topic string) (deadletter.Selection, error) {
+	s, err := deadletter.Select(ctx, cl, view, topic, deadletter.Filter{Reason: f.Reason, Since: f.Since, Pattern: f.Pattern, Contains: f.Contains})
+	f.origin = s.Origin
+	return s, err
 }

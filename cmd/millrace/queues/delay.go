@@ -11,7 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -20,7 +22,7 @@ import (
 //
 // Errors: those of the client.
 func ListDelayed(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, before time.Time, most int64) error {
-	partitions, err := partitionsOf(ctx, cl, c.Args[0], chosen)
+	partitions, err := partial.Partitions(ctx, cl, c.Args[0], chosen)
 	if err != nil {
 		return err
 	}
@@ -35,25 +37,20 @@ func ListDelayed(ctx context.Context, c *cli.Call, cl *client.Client, chosen *ui
 	if err != nil {
 		return err
 	}
-	for _, n := range partitions {
-		if view.Skip(c.Args[0], n) {
-			continue
+	for it, err := range jobs.ByTicket(ctx, cl, view, c.Args[0], partitions, protocol.Ticket{}, before) {
+		if err != nil {
+			return err
 		}
-		for it, err := range cl.Scheduled(ctx, c.Args[0], n, client.ScheduleFilter{Before: before}) {
-			if err != nil {
-				return err
-			}
-			if left == 0 && most > 0 {
-				c.Notice("there are more; -n 0 lists all")
-				return errors.Join(status.Omitted(view), out.Flush())
-			}
-			left--
-			key := any(nil)
-			if it.HasKey {
-				key = it.Key
-			}
-			out.Add(protocol.Ticket{Topic: c.Args[0], Partition: n, Index: it.Index}.String(), Until{it.Due, now}, it.Records, cli.ByteSize(it.Size), it.Lane.String(), key)
+		if left == 0 && most > 0 {
+			c.Notice("there are more; -n 0 lists all")
+			break
 		}
+		left--
+		key := any(nil)
+		if it.HasKey {
+			key = it.Key
+		}
+		out.Add(protocol.Ticket{Topic: c.Args[0], Partition: it.Partition, Index: it.Index}.String(), Until{it.Due, now}, it.Records, cli.ByteSize(it.Size), it.Lane.String(), key)
 	}
 	return errors.Join(status.Omitted(view), out.Flush())
 }
@@ -87,11 +84,7 @@ func CountDelayed(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	next := uint64(0)
-	if !stats.Next.IsZero() {
-		next = uint64(stats.Next.UnixNano())
-	}
-	facts := delayFacts{Topic: c.Args[0], Waiting: stats.Waiting, Bytes: stats.Bytes, Next: TimeText(next), Due: []delayBar{}}
+	facts := delayFacts{Topic: c.Args[0], Waiting: stats.Waiting, Bytes: stats.Bytes, Next: recordjson.TimeText(stats.Next), Due: []delayBar{}}
 	most := uint64(1)
 	for i, n := range stats.Bars {
 		bar := delayBar{Waiting: n}
@@ -103,8 +96,8 @@ func CountDelayed(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	facts.Unavailable = view.Unavailable(facts.Topic)
 	err = c.Object(facts, func(w io.Writer) {
 		fmt.Fprintf(w, "%s: %s waiting, %s", facts.Topic, cli.Plural(int(facts.Waiting), "message"), cli.HumanSize(int64(facts.Bytes)))
-		if next != 0 {
-			fmt.Fprintf(w, ", the next one due in %s", Until{next, c.Now()}.Text())
+		if !stats.Next.IsZero() {
+			fmt.Fprintf(w, ", the next one due in %s", Until{uint64(stats.Next.UnixNano()), c.Now()}.Text())
 		}
 		if len(facts.Unavailable) > 0 {
 			fmt.Fprintf(w, ", without %s", partial.Name(facts.Unavailable))

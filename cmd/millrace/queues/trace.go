@@ -17,11 +17,10 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
-	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/lookup"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/flow"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -32,8 +31,8 @@ const maxStatuses = 10
 //
 // Errors: those of the client; ExitNotFound where there is no such message.
 func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, ask protocol.Trace) error {
-	topic := c.Args[0]
-	partitions, err := partitionsOf(ctx, cl, topic, chosen)
+	trace := lookup.Trace{Topic: c.Args[0], Partition: chosen, Ask: ask}
+	view, err := partial.Look(ctx, cl, trace.Topic)
 	if err != nil {
 		return err
 	}
@@ -42,70 +41,28 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 		rows = c.Rows("message", "kind", "at", "index", "attempt", "lease", "until", "subscription", "actor", "reason", "dead_letter", "copy", "parent", "continued_by")
 	}
 	messages := 0
-	view, err := partial.Look(ctx, cl, topic)
+	err = trace.Each(ctx, cl, view, func(string) bool { return true }, func(h *lookup.History) error {
+		messages++
+		if rows != nil {
+			return addEvents(ctx, rows, cl, h)
+		}
+		return printHistory(ctx, c, cl, h, messages)
+	})
 	if err != nil {
-		return err
-	}
-	for _, n := range view.Available(topic, partitions) {
-		ask.Partition = n
-		var life []protocol.TraceEvent
-		tell := func() error {
-			if len(life) == 0 {
-				return nil
-			}
-			messages++
-			defer func() { life = life[:0] }()
-			var fates map[string]deadletter.Fate
-			if ask.Kind == protocol.TraceOffset || ask.Kind == protocol.TraceTicket {
-				fates = deadletter.Fates(ctx, cl, topic, n, life, func(string) bool { return true })
-			}
-			if rows != nil {
-				addEvents(ctx, rows, cl, topic, n, life, fates)
-				return rows.Err()
-			}
-			var statuses []jobs.QueueStatus
-			if messages <= maxStatuses {
-				statuses = jobs.Statuses(ctx, cl, topic, jobs.OfEvent(n, &life[0]))
-			}
-			return printLife(ctx, c, cl, topic, n, life, fates, statuses, messages > 1)
-		}
-		for e, err := range cl.Trace(ctx, topic, ask) {
-			if err == nil && len(life) > 0 && !sameMessage(&life[0], &e) {
-				err = tell()
-			}
-			if err != nil {
-				return absent(topic, &ask, err)
-			}
-			life = append(life, e)
-		}
-		if err := tell(); err != nil {
-			return err
-		}
+		return absent(trace.Topic, &trace.Ask, err)
 	}
 	if rows != nil {
 		if err := rows.Flush(); err != nil {
 			return err
 		}
 	}
-	if messages == 0 && len(view.Skipped) == 0 {
-		return cli.WithCode(cli.ExitNotFound, notFound(ctx, cl, topic, partitions))
+	if messages > 0 || len(view.Skipped) > 0 {
+		return status.Omitted(view)
 	}
-	return status.Omitted(view)
-}
-
-// notFound is the error of a search without a match. It says if an open transaction has ended the search early.
-func notFound(ctx context.Context, cl *client.Client, topic string, partitions []uint32) error {
-	for _, n := range partitions {
-		open, err := txncall.OpenIn(ctx, cl, txncall.Partition{Topic: topic, Number: n})
-		if err != nil { // the broker may be too old to have transactions
-			break
-		}
-		if len(open) > 0 && open[0].First != txncall.NoMessage {
-			return fmt.Errorf("no such message in %s so far: the search ended at %s, whose transaction is still open",
-				topic, protocol.Address{Topic: topic, Partition: n, Offset: open[0].First})
-		}
+	if at := trace.StoppedAt(ctx, cl, view); at != "" {
+		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no such message in %s so far: the search ended at %s, whose transaction is still open", trace.Topic, at))
 	}
-	return fmt.Errorf("no such message in %s", topic)
+	return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no such message in %s", trace.Topic))
 }
 
 // absent rewords a trace error that means that the message or ticket does not exist, or is not committed.
@@ -131,30 +88,15 @@ func absent(topic string, ask *protocol.Trace, err error) error {
 	return err
 }
 
-// sameMessage reports whether two events are about one message. Those that have not fired have no offset yet, but a
-// ticket.
-func sameMessage(a, b *protocol.TraceEvent) bool {
-	return a.Offset == b.Offset && (a.Offset != protocol.NoStop || a.Lease == b.Lease)
-}
-
-// messageName is the address of a message, or its ticket as long as it has none.
-func messageName(topic string, partition uint32, e *protocol.TraceEvent) string {
-	if e.Offset == protocol.NoStop {
-		return protocol.Ticket{Topic: topic, Partition: partition, Index: e.Lease}.String()
-	}
-	return protocol.Address{Topic: topic, Partition: partition, Offset: e.Offset}.String()
-}
-
-func addEvents(ctx context.Context, rows *cli.RowPrinter, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, fates map[string]deadletter.Fate) {
+func addEvents(ctx context.Context, rows *cli.RowPrinter, cl *client.Client, h *lookup.History) error {
 	due := uint64(0)
-	for i := range life {
-		e := &life[i]
+	for i := range h.Events {
+		e := &h.Events[i]
 		reason, letter, copied := e.Reason, "", ""
+		if fate, found := h.Letter(e); found {
+			letter, copied = fate.Letter.String(), fate.Copy
+		}
 		switch e.Kind {
-		case protocol.TraceDead:
-			if fate, found := fates[e.Subscription]; found {
-				letter, copied = fate.Letter.String(), fate.Copy
-			}
 		case protocol.TraceScheduled, protocol.TraceMoved:
 			due = e.Until
 		case protocol.TraceFired:
@@ -162,28 +104,17 @@ func addEvents(ctx context.Context, rows *cli.RowPrinter, cl *client.Client, top
 				reason = strings.TrimSuffix(cli.HumanSpan(time.Duration(e.At-due))+" after it was due, "+reason, ", ")
 			}
 		}
-		rows.Add(messageName(topic, partition, e), e.Kind.String(), TimeText(e.At), e.Index, e.Attempt, e.Lease, TimeText(e.Until), e.Subscription, e.Actor, reason, letter, copied,
-			flow.ParentIn(e), continuedBy(ctx, cl, topic, partition, e))
+		rows.Add(h.Name(), e.Kind.String(), TimeText(e.At), e.Index, e.Attempt, e.Lease, TimeText(e.Until), e.Subscription, e.Actor, reason, letter, copied,
+			flow.ParentIn(e), h.ContinuedBy(ctx, cl, e))
 	}
+	return rows.Err()
 }
 
-// continuedBy names the job that follows the ack in an event. It is empty if there is none yet, or the broker cannot tell.
-func continuedBy(ctx context.Context, cl *client.Client, topic string, partition uint32, e *protocol.TraceEvent) string {
-	if !flow.Continues(e) {
-		return ""
-	}
-	s, err := jobs.Status(ctx, ctx, cl, topic, e.Subscription, jobs.OfEvent(partition, e), 0)
-	if err != nil { // the history is of use without it
-		return ""
-	}
-	return jobstatus.NextJob(s)
-}
-
-// printLife prints a heading and the timeline of one message.
-func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, fates map[string]deadletter.Fate, statuses []jobs.QueueStatus, another bool) error {
-	head := messageName(topic, partition, &life[0])
+// printHistory prints a heading and the timeline of one message. number counts the messages from 1.
+func printHistory(ctx context.Context, c *cli.Call, cl *client.Client, h *lookup.History, number int) error {
+	head, life := h.Name(), h.Events
 	if life[0].Offset != protocol.NoStop {
-		err := deadletter.ReadAt(ctx, cl, topic, partition, []uint64{life[0].Offset}, func(_ int, r *client.Record) error {
+		err := deadletter.ReadAt(ctx, cl, h.Topic, h.Partition, []uint64{life[0].Offset}, func(_ int, r *client.Record) error {
 			switch {
 			case r == nil:
 				head += "  gone"
@@ -208,16 +139,18 @@ func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string
 		head += "  " + a
 	}
 	var b strings.Builder
-	if another {
+	if number > 1 {
 		b.WriteString("\n")
 	}
 	b.WriteString(head + "\n")
-	for _, s := range statuses {
-		b.WriteString("now " + jobstatus.Text(s.Queue, s.JobStatus))
+	if number <= maxStatuses {
+		for _, s := range h.Statuses(ctx, cl) {
+			b.WriteString("now " + jobstatus.Text(s.Queue, s.JobStatus))
+		}
 	}
-	b.WriteString(record.Timeline(topic, partition, life))
-	for _, name := range slices.Sorted(maps.Keys(fates)) {
-		fate := fates[name]
+	b.WriteString(record.Timeline(h.Topic, h.Partition, life))
+	for _, name := range slices.Sorted(maps.Keys(h.Letters)) {
+		fate := h.Letters[name]
 		fmt.Fprintf(&b, "dead letter %s of %s: %s\n", fate.Letter, cli.Printable(name), strings.TrimSuffix(fate.State+" to "+fate.Copy, " to "))
 	}
 	_, err := io.WriteString(c.Stdout, b.String())

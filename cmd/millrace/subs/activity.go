@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -39,10 +40,26 @@ func figuresOf(ctx context.Context, cl *client.Client, topic string, s *protocol
 // listNotes are the lines below a list of queues that name their filters, and the jobs behind open transactions.
 type listNotes []string
 
-func (n *listNotes) add(topic, queue string, held activity.Held) {
-	if held.Messages > 0 {
-		*n = append(*n, fmt.Sprintf("%s of %s: %s", safetext.Escape(queue), topic, held))
+// eachQueue calls take for the queues of a topic, and adds their notes.
+func (n *listNotes) eachQueue(ctx context.Context, c *cli.Call, cl *client.Client, view *partial.View, topic string, take func(*protocol.SubscriptionInfo, *activity.Figures)) error {
+	for s, err := range view.Subscriptions(ctx, cl, topic) {
+		if err != nil {
+			return err
+		}
+		f, err := figuresOf(ctx, cl, topic, &s)
+		if errors.Is(err, protocol.UnknownSubscription) { // deleted meanwhile
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		take(&s, &f)
+		if held := f.Held(); held.Messages > 0 {
+			*n = append(*n, fmt.Sprintf("%s of %s: %s", safetext.Escape(s.Spec.Name), topic, held))
+		}
+		n.addFilter(c, topic, &s.Spec, f.Unexamined)
 	}
+	return nil
 }
 
 // addFilter names a queue's filter, except in JSON, whose rows have it.

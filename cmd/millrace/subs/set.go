@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/matchflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
@@ -174,7 +175,7 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 		row := s.ID.Spec()
 		out.Add(row.Name, verb.SettingText(row, before.Spec.Settings.Get(s.ID)), verb.SettingText(row, after.Spec.Settings.Get(s.ID)))
 	}
-	if was, is := deadLettersOf(c.Args[0], &before.Spec), deadLettersOf(c.Args[0], &after.Spec); was != is {
+	if was, is := deadletter.TopicOf(c.Args[0], &before.Spec), deadletter.TopicOf(c.Args[0], &after.Spec); was != is {
 		out.Add(deadLettersName, cmp.Or(was, noDeadLetters), cmp.Or(is, noDeadLetters))
 	}
 	if spec.Match != "" {

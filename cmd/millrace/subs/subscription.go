@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/opentxn"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -61,23 +62,14 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 	}
 	var notes listNotes
 	out := c.Rows(withoutKindInText(c, columns)...)
-	for s, err := range view.Subscriptions(ctx, cl, c.Args[0]) {
-		if err != nil {
-			return err
-		}
-		f, err := figuresOf(ctx, cl, c.Args[0], &s)
-		if errors.Is(err, protocol.UnknownSubscription) { // deleted meanwhile
-			continue
-		}
-		if err != nil {
-			return err
-		}
+	err = notes.eachQueue(ctx, c, cl, view, c.Args[0], func(s *protocol.SubscriptionInfo, f *activity.Figures) {
 		n := s.Counts
 		row := []any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
 			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined}
-		notes.add(c.Args[0], s.Spec.Name, f.Held())
-		notes.addFilter(c, c.Args[0], &s.Spec, f.Unexamined)
 		out.Add(withoutKindInText(c, row[:len(columns)])...)
+	})
+	if err != nil {
+		return err
 	}
 	if err := out.Flush(); err != nil {
 		return err
@@ -181,20 +173,9 @@ type subscriptionPlace struct {
 	queueFacts
 }
 
-// deadLettersOf is the topic of the dead letters of a subscription, empty when it has none.
-func deadLettersOf(topic string, spec *protocol.SubscriptionSpec) string {
-	switch spec.DeadLetter {
-	case protocol.NoDeadLetter:
-		return ""
-	case "":
-		return topic + protocol.DeadLetterSuffix
-	}
-	return spec.DeadLetter
-}
-
 func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscriptionFacts {
 	f := subscriptionFacts{queueFacts: queueFacts(info.Counts), Topic: topic, Subscription: info.Spec.Name, Kind: info.Spec.Kind.String(),
-		Generation: info.Generation, Created: queues.TimeText(info.Created), Consumers: info.Consumers, DeadLetters: deadLettersOf(topic, &info.Spec),
+		Generation: info.Generation, Created: queues.TimeText(info.Created), Consumers: info.Consumers, DeadLetters: deadletter.TopicOf(topic, &info.Spec),
 		Paused: info.Spec.Settings.Paused(), Match: info.Spec.Match, Settings: map[string]uint64{}, Partitions: []subscriptionPlace{}}
 	for i := range protocol.QueueSettings {
 		spec := &protocol.QueueSettings[i]

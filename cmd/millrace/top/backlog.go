@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
+	"github.com/millrace-mq/millrace/internal/api/groupstate"
 	"github.com/millrace-mq/millrace/internal/api/opentxn"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -57,21 +58,8 @@ func groups(ctx context.Context, cl *client.Client) (list []Group, cut bool, err
 		if err != nil {
 			return nil, false, err
 		}
-		row := Group{Name: g.Name, Members: g.Members}
-		for i := range info.Partitions {
-			p := &info.Partitions[i]
-			if p.Lag == protocol.LagUnreadable {
-				row.Unreadable++
-				continue
-			}
-			row.Lag += p.Lag
-			if p.LagMillis != protocol.LagUnknownMillis {
-				if s := float64(p.LagMillis) / 1000; row.LagSeconds == nil || s > *row.LagSeconds {
-					row.LagSeconds = &s
-				}
-			}
-		}
-		list = append(list, row)
+		lag := groupstate.LagOf(info.Partitions...)
+		list = append(list, Group{Name: g.Name, Members: g.Members, Lag: lag.Messages, LagSeconds: lag.Seconds, Unreadable: lag.Unreadable})
 	}
 	slices.SortStableFunc(list, func(a, b Group) int { return cmp.Compare(b.Lag, a.Lag) })
 	return list, cut, nil

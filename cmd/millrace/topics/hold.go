@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -23,12 +24,10 @@ type HoldFacts struct {
 }
 
 func holdFactsOf(h *protocol.PartitionHold) HoldFacts {
-	f := HoldFacts{Partition: h.Partition, By: h.By.String(), Subscription: h.Subscription, Offset: h.Offset, Bytes: h.Bytes, Delayed: h.Delayed, Consumers: h.Consumers}
+	f := HoldFacts{Partition: h.Partition, By: h.By.String(), Subscription: h.Subscription, Offset: h.Offset, Since: queues.TimeText(h.Since),
+		Bytes: h.Bytes, Delayed: h.Delayed, Consumers: h.Consumers}
 	if h.By.IsTransaction() {
 		f.Subscription, f.Transaction = "", h.Subscription
-	}
-	if h.Since != 0 {
-		f.Since = time.Unix(0, int64(h.Since)).UTC().Format(time.RFC3339Nano)
 	}
 	return f
 }

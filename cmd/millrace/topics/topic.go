@@ -9,12 +9,12 @@ import (
 	"maps"
 	"path"
 	"slices"
-	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
+	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/api/setting"
@@ -223,12 +223,8 @@ func topicFactsOf(info protocol.TopicInfo) Facts {
 		}
 	}
 	for n, p := range info.Partitions {
-		newest := ""
-		if p.Newest != 0 {
-			newest = time.Unix(0, int64(p.Newest)).UTC().Format(time.RFC3339Nano)
-		}
 		f.Partitions = append(f.Partitions, PartitionFacts{Partition: n, State: p.State.String(), Epoch: p.Epoch, Start: p.Start, End: p.End,
-			Durable: p.Durable, Records: p.End - min(p.Start, p.End), Bytes: p.Bytes, Segments: p.Segments, Newest: newest})
+			Durable: p.Durable, Records: p.End - min(p.Start, p.End), Bytes: p.Bytes, Segments: p.Segments, Newest: queues.TimeText(p.Newest)})
 	}
 	for i := range info.Holds {
 		f.Held = append(f.Held, holdFactsOf(&info.Holds[i]))

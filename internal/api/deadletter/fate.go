@@ -2,6 +2,7 @@ package deadletter
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -33,8 +34,8 @@ func Fates(ctx context.Context, cl *client.Client, topic string, partition uint3
 		}
 		view, _ := partial.Look(ctx, cl, "") // after an error, it skips nothing
 		holder := topic + protocol.DeadLetterSuffix
-		if info, err := view.DescribeSubscription(ctx, cl, topic, d.subscription); err == nil && info.Spec.DeadLetter != "" && info.Spec.DeadLetter != protocol.NoDeadLetter {
-			holder = info.Spec.DeadLetter
+		if info, err := view.DescribeSubscription(ctx, cl, topic, d.subscription); err == nil {
+			holder = cmp.Or(TopicOf(topic, &info.Spec), holder)
 		}
 		if !mayRead(holder) {
 			continue
@@ -51,7 +52,7 @@ func Fates(ctx context.Context, cl *client.Client, topic string, partition uint3
 
 // Find looks in the topic holder for the letter of a message, and returns the zero Fate if there is none.
 func Find(ctx context.Context, cl *client.Client, holder string, origin protocol.Address, subscription string) (Fate, error) {
-	life, _ := traceOf(ctx, cl, origin) // without it, all letters since the message are searched
+	life, _ := Events(ctx, cl, origin) // without it, all letters since the message are searched
 	life = slices.DeleteFunc(life, func(e protocol.TraceEvent) bool { return e.Subscription != subscription })
 	if len(life) > 0 {
 		switch deaths := deathsIn(life, origin.Topic, origin.Partition); life[len(life)-1].Kind {

@@ -29,17 +29,14 @@ func findCopy(ctx context.Context, cl *client.Client, view *partial.View, fate F
 	if err != nil || letter == nil {
 		return ""
 	}
-	info, err := cl.DescribeTopic(ctx, fate.movedTo)
+	partitions, err := view.Available(ctx, cl, fate.movedTo, nil)
 	if err != nil {
 		return ""
 	}
 	at, found := time.Unix(0, int64(fate.At)), ""
 	for _, margin := range []time.Duration{time.Second, clockSkew} {
 		from, until := client.From(protocol.Since(at.Add(-margin))), client.Until(protocol.End)
-		for n := range uint32(len(info.Partitions)) {
-			if view.Skip(fate.movedTo, n) {
-				continue
-			}
+		for _, n := range partitions {
 			for r, err := range cl.Read(ctx, fate.movedTo, client.OfPartition(n), from, until) {
 				if err != nil {
 					return ""

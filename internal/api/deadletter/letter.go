@@ -110,7 +110,11 @@ func (d *Letter) Facts() Facts {
 type Filter struct {
 	Reason *regexp.Regexp // matches Why
 	Since  time.Time      // died then or later
+	Until  time.Time      // died then or earlier
 	Origin string         // the source topic
+	Queue  string         // that gave it up
+
+	Addresses map[protocol.Address]bool // of the letter or of its original message
 
 	Pattern  string // equals the letter's Pattern
 	Contains string // occurs in its error, key, value or a header's value, in any case
@@ -124,6 +128,12 @@ func (f *Filter) Match(d *Letter) bool {
 	case f.Reason != nil && !f.Reason.MatchString(d.Why()):
 		return false
 	case !f.Since.IsZero() && d.DiedAt().Before(f.Since):
+		return false
+	case !f.Until.IsZero() && d.DiedAt().After(f.Until):
+		return false
+	case f.Queue != "" && f.Queue != d.Subscription:
+		return false
+	case len(f.Addresses) > 0 && !f.Addresses[d.Address] && !f.Addresses[d.Origin]:
 		return false
 	case f.Origin != "" && f.Origin != d.Origin.Topic:
 		return false

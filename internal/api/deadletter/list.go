@@ -1,8 +1,10 @@
 package deadletter
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 
@@ -10,6 +12,14 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+// TopicOf returns the topic for the dead letters of a queue, or "" if it only counts them.
+func TopicOf(topic string, queue *protocol.SubscriptionSpec) string {
+	if queue.DeadLetter == protocol.NoDeadLetter {
+		return ""
+	}
+	return cmp.Or(queue.DeadLetter, topic+protocol.DeadLetterSuffix)
+}
 
 // Topics lists the dead-letter topics of a topic's subscriptions, or the topic itself if it holds dead letters.
 // origin is the value for Filter.Origin: those topics may also hold letters of other sources.
@@ -33,7 +43,7 @@ func Topics(ctx context.Context, cl *client.Client, topic string) (topics []stri
 			break
 		}
 		holdsLetters = holdsLetters || s.Spec.Name == client.DeadLetterSubscription
-		if name := s.Spec.DeadLetter; name != "" && name != protocol.NoDeadLetter && !slices.Contains(list, name) {
+		if name := TopicOf(topic, &s.Spec); name != "" && !slices.Contains(list, name) {
 			list = append(list, name)
 		}
 	}
@@ -55,25 +65,54 @@ func Topics(ctx context.Context, cl *client.Client, topic string) (topics []stri
 	return there, topic, nil
 }
 
-// Each calls take for every selected letter of the topics that is neither redriven nor dropped. The letter is valid
-// during the call.
-func Each(ctx context.Context, cl *client.Client, topics []string, f *Filter, take func(*Letter) error) error {
-	return EachIn(ctx, cl, new(partial.View), topics, f, take)
+// Selection is the letters of some topics that are neither redriven nor dropped, and match a filter.
+type Selection struct {
+	Filter
+	Client *client.Client
+	View   *partial.View // the partitions to leave out
+	Topics []string      // that hold the letters
 }
 
-// EachIn is Each for the partitions that a view does not skip.
-func EachIn(ctx context.Context, cl *client.Client, view *partial.View, topics []string, f *Filter, take func(*Letter) error) error {
-	for _, topic := range topics {
-		info, err := cl.DescribeTopic(ctx, topic)
+// Select selects among the dead letters of a topic. Its errors are those of Topics.
+func Select(ctx context.Context, cl *client.Client, view *partial.View, topic string, f Filter) (s Selection, err error) {
+	s = Selection{Filter: f, Client: cl, View: view}
+	s.Topics, s.Origin, err = Topics(ctx, cl, topic)
+	if err == nil && len(f.Addresses) > 0 {
+		s.Only = Locate(ctx, cl, view, s.Topics, slices.Collect(maps.Keys(f.Addresses))...)
+	}
+	return s, err
+}
+
+// Each calls take for the selected letters, until it returns an error. The letter is valid during the call.
+func (s Selection) Each(ctx context.Context, take func(*Letter) error) error {
+	return s.Examine(ctx, protocol.Address{}, func(d *Letter) error {
+		if !s.Match(d) {
+			return nil
+		}
+		return take(d)
+	})
+}
+
+// Examine is Each for all letters from an address on, including those that do not match.
+func (s Selection) Examine(ctx context.Context, from protocol.Address, take func(*Letter) error) error {
+	for _, topic := range s.Topics {
+		if topic < from.Topic {
+			continue
+		}
+		partitions, err := partial.Partitions(ctx, s.Client, topic, nil)
 		if err != nil {
 			return err
 		}
-		for n := range uint32(len(info.Partitions)) {
-			if view.Skip(topic, n) {
+		for _, n := range partitions {
+			if s.View.Skip(topic, n) || topic == from.Topic && n < from.Partition {
 				continue
 			}
-			err := EachFrom(ctx, cl, topic, n, 0, f, take)
-			if err != nil && !errors.Is(err, protocol.UnknownSubscription) { // without it nothing is waiting there
+			var offset uint64
+			if topic == from.Topic && n == from.Partition {
+				offset = from.Offset
+			}
+			err := s.examinePartition(ctx, topic, n, offset, take)
+			if err != nil && !errors.Is(err, protocol.UnknownSubscription) { // without its queue a topic has no waiting letters
 				return err
 			}
 		}
@@ -81,25 +120,22 @@ func EachIn(ctx context.Context, cl *client.Client, view *partial.View, topics [
 	return nil
 }
 
-// EachFrom is Each for one partition, from an offset on.
-func EachFrom(ctx context.Context, cl *client.Client, topic string, partition uint32, from uint64, f *Filter, take func(*Letter) error) error {
+func (s Selection) examinePartition(ctx context.Context, topic string, partition uint32, from uint64, take func(*Letter) error) error {
 	var offsets []uint64
 	read := func() error {
-		err := ReadAt(ctx, cl, topic, partition, offsets, func(_ int, r *client.Record) error {
+		err := ReadAt(ctx, s.Client, topic, partition, offsets, func(_ int, r *client.Record) error {
 			if r == nil {
 				return nil
 			}
-			if d := Of(r); f.Match(&d) {
-				return take(&d)
-			}
-			return nil
+			d := Of(r)
+			return take(&d)
 		})
 		offsets = offsets[:0]
 		return err
 	}
-	pages := pager{cl: cl, topic: topic, partition: partition, op: protocol.OpDeadLetterList}
-	if f.Only != nil {
-		for _, offset := range f.Only[place{topic, partition}] {
+	pages := pager{cl: s.Client, topic: topic, partition: partition, op: protocol.OpDeadLetterList}
+	if s.Only != nil {
+		for _, offset := range s.Only[place{topic, partition}] {
 			if offset < from || offset == protocol.NoStop {
 				continue
 			}

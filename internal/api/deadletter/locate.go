@@ -41,8 +41,8 @@ func deathsIn(life []protocol.TraceEvent, topic string, partition uint32) (list 
 	return list
 }
 
-// traceOf returns the events of a message.
-func traceOf(ctx context.Context, cl *client.Client, a protocol.Address) (life []protocol.TraceEvent, err error) {
+// Events returns the events of a message.
+func Events(ctx context.Context, cl *client.Client, a protocol.Address) (life []protocol.TraceEvent, err error) {
 	for e, err := range cl.Trace(ctx, a.Topic, protocol.Trace{Partition: a.Partition, Offset: a.Offset}) {
 		if err != nil {
 			return nil, err
@@ -126,7 +126,7 @@ func lettersOf(ctx context.Context, cl *client.Client, view *partial.View, topic
 	if slices.Contains(view.Unavailable(origin.Topic), origin.Partition) {
 		return nil
 	}
-	life, err := traceOf(ctx, cl, origin)
+	life, err := Events(ctx, cl, origin)
 	if err != nil {
 		return nil
 	}

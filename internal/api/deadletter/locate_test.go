@@ -63,7 +63,8 @@ func rejectAll(t testing.TB, c *client.Client, queue string, n int, pause time.D
 func waitingLetters(t testing.TB, c *client.Client, offset uint64) (queues []string) {
 	topics, origin := []string{"t.dlq"}, protocol.Address{Topic: "t", Offset: offset}
 	filter := deadletter.Filter{Only: deadletter.Locate(t.Context(), c, new(partial.View), topics, origin)}
-	require.NoError(t, deadletter.Each(t.Context(), c, topics, &filter, func(d *deadletter.Letter) error {
+	letters := deadletter.Selection{Filter: filter, Client: c, View: new(partial.View), Topics: topics}
+	require.NoError(t, letters.Each(t.Context(), func(d *deadletter.Letter) error {
 		if d.Origin == origin {
 			queues = append(queues, d.Subscription)
 		}

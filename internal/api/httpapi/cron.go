@@ -57,29 +57,16 @@ type cronSchedule struct {
 
 // describeCron adds the message, if the caller may read it.
 func describeCron(info *client.CronInfo) (out withContent[cronSchedule], err error) {
-	at := func(t time.Time) instant {
-		if t.IsZero() {
-			return 0
-		}
-		return instant(t.UnixNano())
-	}
 	out.fields = cronSchedule{Topic: info.Topic, Name: info.Name, Cron: info.Expression, Zone: info.Zone, Missed: info.Missed.String(),
-		Lane: laneText(info.Lane.Number()), Owner: info.Owner, Paused: info.Paused, Partition: info.Partition, NextTimes: []instant{}, Last: at(info.Last),
-		Fired: info.Fired, Skipped: info.Skipped, Pending: at(info.Pending), Problem: info.Problem}
+		Lane: laneText(info.Lane.Number()), Owner: info.Owner, Paused: info.Paused, Partition: info.Partition, NextTimes: []instant{}, Last: instantOf(info.Last),
+		Fired: info.Fired, Skipped: info.Skipped, Pending: instantOf(info.Pending), Problem: info.Problem}
 	for _, t := range info.Next {
-		out.fields.NextTimes = append(out.fields.NextTimes, at(t))
+		out.fields.NextTimes = append(out.fields.NextTimes, instantOf(t))
 	}
-	if info.MessageHidden {
-		return out, nil
+	if !info.MessageHidden {
+		out.content.text, err = recordjson.AppendCronContent(nil, &info.Cron)
 	}
-	r := protocol.Record{Key: info.Key, Value: info.Value}
-	for _, h := range info.Headers {
-		if r.Headers, err = r.Headers.Append(h.Name, h.Value); err != nil {
-			return out, err
-		}
-	}
-	out.content.text = recordjson.AppendContent(nil, &r)
-	return out, nil
+	return out, err
 }
 
 func cronResponse(info client.CronInfo, err error) (withContent[cronSchedule], error) {

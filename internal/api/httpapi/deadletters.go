@@ -3,12 +3,9 @@ package httpapi
 import (
 	"cmp"
 	"errors"
-	"maps"
-	"math"
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
@@ -34,85 +31,25 @@ type letterFilter struct {
 	Pattern  string `query:"pattern" json:"pattern" long:"yes" doc:"Only letters of this group of the reasons by pattern."`
 }
 
-// letterSelection is a validated filter and the topics that hold the letters.
-type letterSelection struct {
-	deadletter.Filter
-	topics    []string
-	queue     string
-	until     *moment
-	addresses map[protocol.Address]bool // empty = any
-}
-
-func (a admin) selectLetters(in *letterFilter) (s letterSelection, err error) {
-	s.queue, s.until, s.addresses = in.Queue, in.Until, map[protocol.Address]bool{}
-	s.Contains, s.Pattern = in.Contains, in.Pattern
-	if s.Reason, err = a.compile("reason", in.Reason); err != nil {
+func (a admin) selectLetters(in *letterFilter) (s deadletter.Selection, err error) {
+	f := deadletter.Filter{Since: valueOr(in.Since, moment{}).at, Until: valueOr(in.Until, moment{}).at, Queue: in.Queue,
+		Contains: in.Contains, Pattern: in.Pattern, Addresses: map[protocol.Address]bool{}}
+	if f.Reason, err = a.compile("reason", in.Reason); err != nil {
 		return s, err
-	}
-	if in.Since != nil {
-		s.Since = in.Since.at
 	}
 	for _, text := range in.Letters {
 		address, err := protocol.ParseAddress(text)
 		if err != nil {
 			return s, err
 		}
-		s.addresses[address] = true
+		f.Addresses[address] = true
 	}
-	s.topics, s.Origin, err = deadletter.Topics(a.ctx, a.Client, in.Topic)
-	slices.Sort(s.topics)
-	if err == nil && len(s.addresses) > 0 {
-		s.Only = deadletter.Locate(a.ctx, a.Client, a.available, s.topics, slices.Collect(maps.Keys(s.addresses))...)
+	s, err = deadletter.Select(a.ctx, a.Client, a.available, in.Topic, f)
+	slices.Sort(s.Topics)            // pages continue from an address
+	for _, topic := range s.Topics { // every page names all that is unavailable
+		a.available.SkipAll(topic)
 	}
 	return s, err
-}
-
-func (s *letterSelection) selects(d *deadletter.Letter) bool {
-	switch {
-	case !s.Match(d):
-		return false
-	case s.until != nil && d.DiedAt().After(s.until.at):
-		return false
-	case s.queue != "" && s.queue != d.Subscription:
-		return false
-	}
-	return len(s.addresses) == 0 || s.addresses[d.Address] || s.addresses[d.Origin]
-}
-
-// eachLetter calls take for the selected letters, until it returns an error.
-func (a admin) eachLetter(s *letterSelection, take func(*deadletter.Letter) error) error {
-	return a.examineLetters(s, protocol.Address{}, func(d *deadletter.Letter) error {
-		if !s.selects(d) {
-			return nil
-		}
-		return take(d)
-	})
-}
-
-// examineLetters calls take for all letters in the selection's topics from an address on, until it returns an error.
-func (a admin) examineLetters(s *letterSelection, from protocol.Address, take func(*deadletter.Letter) error) error {
-	for _, topic := range s.topics {
-		if topic < from.Topic {
-			continue
-		}
-		partitions, err := a.partitions(topic, partitionChoice{})
-		if err != nil {
-			return err
-		}
-		for _, n := range a.available.Available(topic, partitions) {
-			var offset uint64
-			if topic == from.Topic && n < from.Partition {
-				continue
-			} else if topic == from.Topic && n == from.Partition {
-				offset = from.Offset
-			}
-			err := deadletter.EachFrom(a.ctx, a.Client, topic, n, offset, &deadletter.Filter{Only: s.Only}, take)
-			if err != nil && !errors.Is(err, protocol.UnknownSubscription) { // without its queue a topic has no waiting letters
-				return err
-			}
-		}
-	}
-	return nil
 }
 
 type listLettersInput struct {
@@ -147,8 +84,8 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	var last protocol.Address
 	examined, scanned := 0, 0
 	flows := cancelledflow.New(a.Client)
-	err = a.examineLetters(&s, from, func(d *deadletter.Letter) error {
-		selected := s.selects(d)
+	err = s.Examine(a.ctx, from, func(d *deadletter.Letter) error {
+		selected := s.Match(d)
 		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.share.ReplyFull(size)) {
 			return errPageFull
 		}
@@ -187,8 +124,6 @@ type reason struct {
 	Filter  string  `json:"filter" doc:"The value of the parameter reason, or with by=pattern of the parameter pattern, that selects these letters."`
 }
 
-func diedAt(d *deadletter.Letter) instant { return instant(max(0, d.DiedAt().Sub(time.Unix(0, 0)))) }
-
 type reasonsInput struct {
 	letterFilter
 	By string `query:"by" default:"error" enum:"error,pattern" doc:"pattern joins errors that differ only in IDs: words with a digit, other than status codes, and email addresses."`
@@ -196,39 +131,36 @@ type reasonsInput struct {
 }
 
 func listReasons(a admin, in *reasonsInput) (reasonList, error) {
-	out, places := reasonList{Reasons: []reason{}}, map[string]int{}
+	out, groups := reasonList{Reasons: []reason{}}, deadletter.Groups{}
 	s, err := a.selectLetters(&in.letterFilter)
 	if err != nil {
 		return out, err
 	}
-	err = a.eachLetter(&s, func(d *deadletter.Letter) error {
-		why, died := d.Why(), diedAt(d)
+	err = s.Each(a.ctx, func(d *deadletter.Letter) error {
+		why := d.Why()
 		if in.By == "pattern" {
 			why = d.Pattern()
 		}
-		i, seen := places[why]
-		if out.Total == maxCountedLetters || !seen && len(out.Reasons) == maxReasons {
+		if out.Total == maxCountedLetters || !groups.Fits(why, maxReasons) {
 			return errPageFull
 		}
-		if !seen {
-			i, places[why] = len(out.Reasons), len(out.Reasons)
-			valid := string([]rune(why)) // a pattern matches an invalid byte as U+FFFD
-			out.Reasons = append(out.Reasons, reason{Reason: d.Reason, Error: d.Error, First: died, Example: d.Address.String(), Filter: "^" + regexp.QuoteMeta(valid) + "$"})
-		}
-		r := &out.Reasons[i]
-		if in.By == "pattern" {
-			r.Filter = why
-			if r.Error != d.Error {
-				r.Error = strings.TrimPrefix(why, d.Reason+": ")
-			}
-		}
-		out.Total, r.Count, r.First, r.Last = out.Total+1, r.Count+1, min(r.First, died), max(r.Last, died)
+		groups.Add(why, d)
+		out.Total++
 		return nil
 	})
 	if out.Truncated = errors.Is(err, errPageFull); out.Truncated {
 		err = nil
 	}
-	slices.SortStableFunc(out.Reasons, func(a, b reason) int { return cmp.Compare(b.Count, a.Count) })
+	for _, g := range groups.Sorted() {
+		r := reason{Reason: g.Reason, Error: g.Error, Count: g.Count, First: instantOf(g.First), Last: instantOf(g.Last), Example: g.Example.String(), Filter: g.Name}
+		if in.By != "pattern" {
+			valid := string([]rune(g.Name)) // a regular expression matches an invalid byte as U+FFFD
+			r.Filter = "^" + regexp.QuoteMeta(valid) + "$"
+		} else if g.ErrorsDiffer {
+			r.Error = strings.TrimPrefix(g.Name, g.Reason+": ")
+		}
+		out.Reasons = append(out.Reasons, r)
+	}
 	return out, err
 }
 
@@ -266,40 +198,15 @@ func redrive(a admin, in *redriveInput) (movedLetters, error) {
 	if in.OnlyFailed && in.Into != "" {
 		return movedLetters{}, badRequest(`give either "only_failed" or "into"`)
 	}
-	var refused, cancelled uint64
-	var refusals []error
-	out, err := a.moveLetters(&in.dropInput, func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error) {
-		stats, err := a.Redrive(a.ctx, topic, client.RedriveOptions{Filter: filter, Limit: limit, Into: in.Into, OnlyFailed: in.OnlyFailed, DryRun: in.Preview})
-		cancelled += stats.Cancelled
-		if !in.Preview {
-			return stats.Redriven, err
-		}
-		list, err := deadletter.Refusals(err)
-		refused, refusals = refused+stats.Failed, append(refusals, list...)
-		return stats.Redriven, err
-	})
-	out.Cancelled = cancelled
-	if refused > 0 && err == nil {
-		out.Refused, out.Error = refused, errors.Join(refusals...).Error()
-	}
-	return out, err
+	return a.moveLetters(in, true)
 }
 
 func drop(a admin, in *dropInput) (movedLetters, error) {
-	return a.moveLetters(in, func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error) {
-		if in.Preview {
-			return 0, nil
-		}
-		if err := a.Ask(a.ctx, protocol.OpBind, "", &binding.Request{}, nil); err != nil { // the broker cannot tell a drop from other acks
-			return 0, err
-		}
-		return a.DropDeadLetters(a.ctx, topic, filter, limit)
-	})
+	return a.moveLetters(&redriveInput{dropInput: *in}, false)
 }
 
-// moveLetters counts the selected letters, and calls move for each topic that has some, also in a preview. move
-// returns how many letters it moved or would move, and only those count toward the limit.
-func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error)) (out movedLetters, err error) {
+// moveLetters redrives or drops the selected letters.
+func (a admin) moveLetters(in *redriveInput, redrive bool) (out movedLetters, err error) {
 	if !in.All && !in.Preview && in.Reason+in.Contains+in.Pattern == "" && in.Since == nil && in.Until == nil && in.Queue == "" && len(in.Letters) == 0 {
 		return out, badRequest(`give a filter, or "all":true for every dead letter`)
 	}
@@ -307,41 +214,23 @@ func (a admin) moveLetters(in *dropInput, move func(topic string, filter func(*c
 	if err != nil {
 		return out, err
 	}
-	limit, waiting := cmp.Or(in.Limit, math.MaxUint64), map[string]uint64{}
-	for _, topic := range s.topics { // each up to the limit, because the letters of those before it may be refused
-		one := s
-		one.topics = []string{topic}
-		err := a.eachLetter(&one, func(d *deadletter.Letter) error {
-			if out.Selected < limit {
-				out.Selected, out.Newest = out.Selected+1, max(out.Newest, diedAt(d))
-			}
-			if waiting[topic]++; waiting[topic] == limit {
-				return errPageFull
-			}
-			return nil
-		})
-		if err != nil && !errors.Is(err, errPageFull) {
+	tally, err := s.Count(a.ctx, in.Limit)
+	if err != nil {
+		return out, err
+	}
+	if !redrive && !in.Preview && tally.Selected > 0 {
+		if err := a.Ask(a.ctx, protocol.OpBind, "", &binding.Request{}, nil); err != nil { // the broker cannot tell a drop from other acks
 			return out, err
 		}
 	}
-	var reached uint64
-	filter := func(r *client.Record) bool { // after refused letters, move reaches some that were not counted
-		d := deadletter.Of(r)
-		if !s.selects(&d) {
-			return false
-		}
-		reached++
-		out.Selected, out.Newest = max(out.Selected, reached), max(out.Newest, diedAt(&d))
-		return true
-	}
-	for _, topic := range s.topics {
-		if waiting[topic] == 0 || limit == 0 || err != nil && a.ctx.Err() != nil {
-			continue
-		}
-		n, failed := move(topic, filter, min(waiting[topic], limit))
-		limit, err = limit-n, errors.Join(err, failed)
-		if !in.Preview {
-			out.Moved += n
+	stats, err := tally.Move(a.ctx, redrive, client.RedriveOptions{Limit: in.Limit, Into: in.Into, OnlyFailed: in.OnlyFailed, DryRun: in.Preview})
+	out = movedLetters{Selected: tally.Selected, Moved: stats.Redriven, Newest: instantOf(tally.Newest), Cancelled: stats.Cancelled}
+	if in.Preview {
+		var refusals []error
+		refusals, err = deadletter.Refusals(err)
+		out.Moved = 0
+		if len(refusals) > 0 {
+			out.Refused, out.Error = stats.Failed, errors.Join(refusals...).Error()
 		}
 	}
 	if err == nil {

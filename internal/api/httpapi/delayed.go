@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"unicode/utf8"
 
-	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -55,9 +54,7 @@ func listDelayed(a admin, in *listDelayedInput) (out delayedList, err error) {
 		return out, err
 	}
 	out = delayedList{Waiting: stats.Waiting, Bytes: stats.Bytes, Histogram: make([]dueBucket, len(stats.Bars)), Delayed: []delayedMessage{}}
-	if !stats.Next.IsZero() {
-		out.NextDue = instant(stats.Next.UnixNano())
-	}
+	out.NextDue = instantOf(stats.Next)
 	for i, count := range stats.Bars {
 		out.Histogram[i].Count = count
 		if i < len(protocol.ScheduleSpans) {
@@ -65,33 +62,22 @@ func listDelayed(a admin, in *listDelayedInput) (out delayedList, err error) {
 		}
 	}
 	partitions, err := a.partitions(in.Topic, in.partitionChoice)
-	for _, n := range a.available.Available(in.Topic, partitions) {
-		var filter client.ScheduleFilter
-		if n < after.Partition {
-			continue
-		} else if n == after.Partition {
-			filter.After = after.Index
+	for it, err := range jobs.ByTicket(a.ctx, a.Client, a.available, in.Topic, partitions, after, valueOr(in.Before, moment{}).at) {
+		if err != nil {
+			return out, err
 		}
-		if in.Before != nil {
-			filter.Before = in.Before.at
+		if len(out.Delayed) == int(in.Limit) {
+			last := &out.Delayed[in.Limit-1]
+			out.Next = protocol.Ticket{Topic: in.Topic, Partition: last.Partition, Index: last.Ticket}.String()
+			return out, nil
 		}
-		for it, err := range a.Scheduled(a.ctx, in.Topic, n, filter) {
-			if err != nil {
-				return out, err
-			}
-			if len(out.Delayed) == int(in.Limit) {
-				last := &out.Delayed[in.Limit-1]
-				out.Next = protocol.Ticket{Topic: in.Topic, Partition: last.Partition, Index: last.Ticket}.String()
-				return out, nil
-			}
-			m := delayedMessage{Partition: n, Ticket: it.Index, Due: instant(it.Due), Messages: it.Records, Bytes: it.Size, Lane: laneText(it.Lane)}
-			if !utf8.ValidString(it.Key) {
-				m.KeyBase64 = []byte(it.Key)
-			} else if it.HasKey {
-				m.Key = &it.Key
-			}
-			out.Delayed = append(out.Delayed, m)
+		m := delayedMessage{Partition: it.Partition, Ticket: it.Index, Due: instant(it.Due), Messages: it.Records, Bytes: it.Size, Lane: laneText(it.Lane)}
+		if !utf8.ValidString(it.Key) {
+			m.KeyBase64 = []byte(it.Key)
+		} else if it.HasKey {
+			m.Key = &it.Key
 		}
+		out.Delayed = append(out.Delayed, m)
 	}
 	return out, err
 }
@@ -133,7 +119,7 @@ func peekDelayed(a admin, in *peekDelayedInput) (dueMessageList, error) {
 	if err != nil {
 		return out, err
 	}
-	for d, err := range jobs.ByDue(a.ctx, a.Client, in.Topic, a.available.Available(in.Topic, partitions), last) {
+	for d, err := range jobs.ByDue(a.ctx, a.Client, in.Topic, partitions, last) {
 		if err != nil {
 			return out, err
 		}

@@ -1,9 +1,11 @@
 package httpapi
 
 import (
+	"errors"
 	"net/http"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/api/groupstate"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -49,31 +51,23 @@ type groupPartition struct {
 	LagSeconds *float64 `json:"lag_seconds,omitzero" doc:"Between the committed and the newest message."`
 }
 
-var phaseNames = map[protocol.GroupPhase]string{protocol.GroupEmpty: "empty", protocol.GroupGathering: "gathering", protocol.GroupReconciling: "reconciling",
-	protocol.GroupStable: "stable", protocol.GroupAbsent: "absent", protocol.GroupRevoking: "revoking", protocol.GroupWaiting: "waiting"}
-
-func (a admin) describeGroup(name string) (group, error) {
-	info, err := a.DescribeGroup(a.ctx, name)
-	g := group{groupSummary: groupSummary{Name: name, binaryName: binaryNameOf(name), State: phaseNames[info.Summary.Phase], MemberCount: info.Summary.Members, Topics: []string{}},
+func groupOf(name string, info *protocol.GroupInfo) group {
+	lag := groupstate.LagOf(info.Partitions...)
+	g := group{groupSummary: groupSummary{Name: name, binaryName: binaryNameOf(name), State: groupstate.PhaseName(info.Summary.Phase), MemberCount: info.Summary.Members,
+		Topics: []string{}, Lag: lag.Messages, LagSeconds: valueOr(lag.Seconds, 0), Unreadable: lag.Unreadable},
 		Members: []groupMember{}, Partitions: []groupPartition{}}
 	for _, m := range info.Members {
-		g.Members = append(g.Members, groupMember{id(m.Member), m.Instance, m.Client, phaseNames[m.Phase], instant(m.Since), m.Owned})
+		g.Members = append(g.Members, groupMember{id(m.Member), m.Instance, m.Client, groupstate.PhaseName(m.Phase), instant(m.Since), m.Owned})
 	}
 	for _, p := range info.Partitions {
 		one := groupPartition{Topic: p.Topic, Partition: p.Partition, Owner: id(p.Owner), Moving: p.Moving, End: p.End, Lag: known(p.Lag)}
 		if one.Lag != nil {
-			one.Committed, g.Lag = known(p.Committed), g.Lag+p.Lag
-		} else {
-			g.Unreadable++
-		}
-		if one.Lag != nil && p.LagMillis != protocol.LagUnknownMillis {
-			one.LagSeconds = new(float64(p.LagMillis) / 1000)
-			g.LagSeconds = max(g.LagSeconds, *one.LagSeconds)
+			one.Committed, one.LagSeconds = known(p.Committed), groupstate.LagOf(p).Seconds
 		}
 		g.Partitions, g.Topics = append(g.Partitions, one), append(g.Topics, p.Topic)
 	}
 	g.Topics = slices.Compact(g.Topics)
-	return g, err
+	return g
 }
 
 func noGroup(name string) error {
@@ -81,17 +75,13 @@ func noGroup(name string) error {
 }
 
 func getGroup(a admin, in *groupPath) (group, error) {
-	g, err := a.describeGroup(in.Group)
-	if err != nil {
-		return g, err
+	info, err := groupstate.Describe(a.ctx, a.Client, in.Group)
+	if errors.Is(err, groupstate.ErrEmpty) {
+		err = noGroup(in.Group)
 	}
-	switch g.Incomplete = a.groupsIncomplete(); {
-	case len(g.Members)+len(g.Partitions) > 0:
-		return g, nil
-	case g.Incomplete:
-		return g, refuse(http.StatusServiceUnavailable, protocol.NoQuorum, "group %q was not found, but a partition's leader does not answer", in.Group)
-	}
-	return g, noGroup(in.Group)
+	g := groupOf(in.Group, &info)
+	g.Incomplete = err == nil && a.groupsIncomplete()
+	return g, err
 }
 
 func (a admin) groupsIncomplete() bool { return partial.GroupsIncomplete(a.ctx, a.Client) }
@@ -132,10 +122,11 @@ func listGroups(a admin, in *listGroupsInput) (groupList, error) {
 			if examined++; examined > a.maxNames {
 				return out, nil
 			}
-			g, err := a.describeGroup(line.Name)
+			info, err := a.DescribeGroup(a.ctx, line.Name)
 			if err != nil {
 				return out, err
 			}
+			g := groupOf(line.Name, &info)
 			if in.Topic != "" && !slices.Contains(g.Topics, in.Topic) {
 				continue
 			}
@@ -155,7 +146,7 @@ func listGroups(a admin, in *listGroupsInput) (groupList, error) {
 }
 
 func deleteGroup(a admin, in *groupPath) (noContent, error) {
-	n, err := a.DeleteGroup(a.ctx, in.Group)
+	n, err := groupstate.Delete(a.ctx, a.Client, in.Group)
 	if err == nil && n == 0 {
 		err = noGroup(in.Group)
 	}

@@ -1,6 +1,9 @@
 package httpapi
 
-import "github.com/millrace-mq/millrace/client"
+import (
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/taskid"
+)
 
 type cancelJobInput struct {
 	queuePath
@@ -29,12 +32,10 @@ func cancelJob(x *exchange, in *cancelJobInput) (jobStatus, error) {
 		if err != nil {
 			return jobStatus{}, err
 		}
-		task, err := findTask(a, &named)
-		if err != nil {
-			return jobStatus{}, err
-		}
-		if task != nil {
-			job = task.Job(at.TopicID)
+		if named.mayBeTask() {
+			if job, err = taskid.Job(a.ctx, a.Client, in.Topic, at.ID, at.TopicID); err != nil {
+				return jobStatus{}, err
+			}
 		}
 		status, err := q.Cancel(a.ctx, job)
 		return jobStatusOf(in.Topic, in.Queue, status), err

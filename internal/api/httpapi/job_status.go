@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"cmp"
-	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
@@ -47,9 +46,6 @@ func (in *awaitedJob) mayBeTask() bool {
 
 // findTask returns nil unless the ID of a task names the job.
 func findTask(a admin, in *awaitedJob) (*taskid.Task, error) {
-	if !in.mayBeTask() {
-		return nil, nil
-	}
 	return taskid.Find(a.ctx, a.Client, in.Topic, *in.ID)
 }
 
@@ -107,15 +103,9 @@ type partCount struct {
 }
 
 func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
-	at := func(t time.Time) instant {
-		if t.IsZero() {
-			return 0
-		}
-		return instant(t.UnixNano())
-	}
 	out := jobStatus{Topic: cmp.Or(s.Topic, topic), Queue: cmp.Or(s.Queue, queue), Partition: s.Partition, Offset: known(s.Offset), Ticket: s.Ticket, State: s.State.String(),
-		Ended: s.Ended(), Attempts: uint16(s.Attempts), Error: s.Error, NextAttempt: at(s.NextAttempt), Holder: s.Holder,
-		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID), SupersededBy: s.SupersededBy,
+		Ended: s.Ended(), Attempts: uint16(s.Attempts), Error: s.Error, NextAttempt: instantOf(s.NextAttempt), Holder: s.Holder,
+		LeaseUntil: instantOf(s.LeaseUntil), EndedAt: instantOf(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID), SupersededBy: s.SupersededBy,
 		Progress: s.Progress, ResultBytes: max(s.ResultBytes, len(s.Result)), Continued: s.Continued, Chained: s.Chained, Type: s.Type, Filtered: s.Filtered}
 	if next := s.ContinuedBy; next.Topic != "" {
 		out.ContinuedBy = &nextJob{Topic: next.Topic, Queue: s.ContinuedIn, Partition: next.Partition, Offset: known(next.Offset), Ticket: s.ContinuedTicket}

@@ -4,12 +4,7 @@ import (
 	"cmp"
 
 	"github.com/millrace-mq/millrace/internal/api/opentxn"
-	"github.com/millrace-mq/millrace/internal/base/parallel"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
 )
-
-// partitionsAskedAtOnce bounds the requests in flight of listOpenTransactions.
-const partitionsAskedAtOnce = 16
 
 type openTransactionsInput struct {
 	topicPath
@@ -32,32 +27,13 @@ type openTransaction struct {
 
 func listOpenTransactions(a admin, in *openTransactionsInput) (openTransactionList, error) {
 	out := openTransactionList{Transactions: []openTransaction{}}
-	info, err := a.DescribeTopic(a.ctx, in.Topic)
-	if err != nil {
-		return out, err
-	}
-	var asked []uint32
-	for n := range uint32(len(info.Partitions)) {
-		if !a.available.Skip(in.Topic, n) {
-			asked = append(asked, n)
+	list, err := opentxn.List(a.ctx, a.Client, a.available, in.Topic, nil)
+	for _, p := range list {
+		err = cmp.Or(err, p.Err)
+		if t, found := p.Blocking(); found {
+			out.Transactions = append(out.Transactions,
+				openTransaction{Partition: p.Number, ID: t.ID, Offset: t.First, Began: instant(t.Began), InDoubt: t.InDoubt, Others: len(p.Open) - 1})
 		}
 	}
-	holders := make([]*openTransaction, len(info.Partitions))
-	isInDoubt := opentxn.DoubtsIn(a.ctx, a.Client, in.Topic)
-	errs := parallel.Errors(asked, partitionsAskedAtOnce, func(n uint32) error {
-		open, err := txncall.OpenIn(a.ctx, a.Client, txncall.Partition{Topic: in.Topic, Number: n})
-		if err != nil || len(open) == 0 || open[0].First == txncall.NoMessage {
-			return err
-		}
-		t := open[0]
-		inDoubt, err := isInDoubt(t.Producer)
-		holders[n] = &openTransaction{Partition: n, ID: t.ID, Offset: t.First, Began: instant(t.Began), InDoubt: inDoubt, Others: len(open) - 1}
-		return err
-	})
-	for _, t := range holders {
-		if t != nil {
-			out.Transactions = append(out.Transactions, *t)
-		}
-	}
-	return out, cmp.Or(errs...)
+	return out, err
 }

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"errors"
 
-	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/api/opentxn"
 	"github.com/millrace-mq/millrace/internal/base/parse"
@@ -22,10 +20,6 @@ type queueCounts struct {
 	Acked    uint64 `json:"acked" doc:"Including messages that the queue's filter kept out."`
 	Dead     uint64 `json:"dead" doc:"Including dead letters that were redriven or dropped since."`
 	Expired  uint64 `json:"expired"`
-}
-
-func countsOf(c protocol.QueueCounts) queueCounts {
-	return queueCounts{c.Accepted, c.Ready, c.Leased, c.Retrying, c.Acked, c.Dead, c.Expired}
 }
 
 type queue struct {
@@ -58,9 +52,9 @@ type queuePartition struct {
 func queueOf(topic string, info *protocol.SubscriptionInfo) queue {
 	q := queue{Topic: topic, Name: info.Spec.Name, binaryName: binaryNameOf(info.Spec.Name), Kind: info.Spec.Kind.String(), Created: instant(info.Created), Consumers: info.Consumers,
 		Paused: info.Spec.Settings.Paused(), DeadLetter: info.Spec.DeadLetter, Match: info.Spec.Match,
-		Counts: countsOf(info.Counts), Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
+		Counts: queueCounts(info.Counts), Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
 	for _, p := range info.Partitions {
-		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, countsOf(p.Counts)})
+		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, queueCounts(p.Counts)})
 	}
 	return q
 }
@@ -273,55 +267,26 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 	if err := a.awaitListRoom(); err != nil {
 		return out, err
 	}
-	state := protocol.StateAny
-	for state.String() != in.State {
-		state++
+	// One more tells whether the page is the last.
+	selected := jobs.Peek{Topic: in.Topic, Queue: in.Queue, Partitions: partitions, State: in.State, From: from, Most: int64(in.Limit) + 1}
+	err = selected.Each(a.ctx, a.Client, a.available, func(it jobs.Peeked) (err error) {
+		if len(out.Messages) == int(in.Limit) || a.share.ReplyFull(size) {
+			return errPageFull
+		}
+		m := withContent[queuedMessage]{fields: queuedMessage{Topic: in.Topic, Partition: it.Partition, Offset: it.Offset, State: it.State.String(),
+			Attempts: it.Attempts, Until: instant(it.At), Holder: it.Holder, Error: it.LastError}}
+		if r := it.Record; r != nil {
+			if m.content, err = a.holdContent(&r.Record); err != nil {
+				return err
+			}
+			m.fields.Timestamp, m.fields.Lane = instant(r.Timestamp), laneText(r.Lane.Number())
+		}
+		out.Messages, size = append(out.Messages, m), size+m.content.size()
+		return nil
+	})
+	if errors.Is(err, errPageFull) {
+		last := &out.Messages[len(out.Messages)-1].fields
+		out.Next, err = protocol.Address{Topic: in.Topic, Partition: last.Partition, Offset: last.Offset}.String(), nil
 	}
-	for _, n := range a.available.Available(in.Topic, partitions) {
-		if n < from.Partition {
-			continue
-		}
-		if n > from.Partition {
-			from.Offset = 0
-		}
-		var items []protocol.PeekItem
-		var offsets []uint64
-		for item, err := range a.Peek(a.ctx, in.Topic, n, in.Queue, state, from.Offset) {
-			if err != nil {
-				return out, err
-			}
-			if items, offsets = append(items, item), append(offsets, item.Offset); len(out.Messages)+len(items) > int(in.Limit) {
-				break
-			}
-		}
-		lastErrors, err := jobs.LastErrors(a.ctx, a.Client, in.Topic, n, in.Queue, items)
-		if err != nil {
-			return out, err
-		}
-		err = deadletter.ReadAt(a.ctx, a.Client, in.Topic, n, offsets, func(i int, r *client.Record) error {
-			if len(out.Messages) == int(in.Limit) || a.share.ReplyFull(size) {
-				return errPageFull
-			}
-			it := &items[i]
-			m := withContent[queuedMessage]{fields: queuedMessage{Topic: in.Topic, Partition: n, Offset: it.Offset, State: it.State.String(), Attempts: it.Attempts, Until: instant(it.At), Holder: it.Holder, Error: lastErrors[it.Offset]}}
-			if r != nil {
-				content, err := a.holdContent(&r.Record)
-				if err != nil {
-					return err
-				}
-				m.fields.Timestamp, m.fields.Lane, m.content = instant(r.Timestamp), laneText(r.Lane.Number()), content
-			}
-			out.Messages, size = append(out.Messages, m), size+m.content.size()
-			return nil
-		})
-		if errors.Is(err, errPageFull) {
-			last := &out.Messages[len(out.Messages)-1].fields
-			out.Next = protocol.Address{Topic: in.Topic, Partition: last.Partition, Offset: last.Offset}.String()
-			return out, nil
-		}
-		if err != nil {
-			return out, err
-		}
-	}
-	return out, nil
+	return out, err
 }

@@ -569,6 +569,14 @@ func settingTexts(list protocol.TopicSettings) map[string]string {
 // instant is a time in nanoseconds since 1970, written as RFC 3339.
 type instant uint64
 
+// instantOf converts a time. One before 1970, such as the zero time, becomes 0.
+func instantOf(t time.Time) instant {
+	if t.Unix() < 0 {
+		return 0
+	}
+	return instant(t.UnixNano())
+}
+
 // MarshalText formats the time.
 func (t instant) MarshalText() ([]byte, error) { return []byte(recordjson.RFC3339(uint64(t))), nil }
 

@@ -1,19 +1,19 @@
 package httpapi
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sort"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/lookup"
 	"github.com/millrace-mq/millrace/internal/api/partial"
-	"github.com/millrace-mq/millrace/internal/api/taskid"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -72,16 +72,17 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 	if err != nil {
 		return out, err
 	}
-	a.available, err = partial.Look(a.ctx, a.Client, "")
+	view, err := partial.Look(a.ctx, a.Client, "")
 	if err != nil {
 		return out, err
 	}
+	search := lookup.Search{Client: a.Client, View: view, Key: in.Key, Depth: in.Depth}
 	topics, began, done := host.TopicNames(), time.Now(), ""
 	for _, topic := range topics[sort.SearchStrings(topics, lastTopic):] {
 		if !a.mayRead(topic) {
 			continue
 		}
-		taskOfKey := sync.OnceValues(func() (*taskid.Task, error) { return taskid.Find(a.ctx, a.Client, topic, in.Key) })
+		inPartition := search.InTopic(a.ctx, topic)
 		for n := range host.Topic(topic).Partitions {
 			if topic == lastTopic && n <= uint32(lastPartition) {
 				continue
@@ -90,7 +91,8 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 				out.Next = done
 				return out, nil
 			}
-			more, err := a.searchPartition(&out, topic, n, in, taskOfKey)
+			matches, more, err := inPartition(n)
+			err = cmp.Or(err, a.addMatches(&out, topic, n, matches))
 			if a.ctx.Err() != nil {
 				return out, a.ctx.Err()
 			}
@@ -105,24 +107,8 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 	return out, nil
 }
 
-func (a admin) searchPartition(out *keyMatches, topic string, partition uint32, in *searchInput, taskOfKey func() (*taskid.Task, error)) (more bool, err error) {
-	if a.available.Skip(topic, partition) {
-		return false, a.available.Reason(topic)
-	}
-	matches, more, err := jobs.Search(a.ctx, a.Client, topic, partition, in.Key, in.Depth)
-	if err == nil && len(matches) == 0 {
-		var task *taskid.Task
-		task, err = taskOfKey()
-		if errors.Is(err, protocol.UnknownJob) {
-			return false, nil
-		}
-		if task != nil && task.Partition == partition {
-			matches, more, err = jobs.Traced(a.ctx, a.Client, topic, task.Trace())
-		}
-	}
-	if err != nil {
-		return false, err
-	}
+// addMatches appends the matches of a partition with their content.
+func (a admin) addMatches(out *keyMatches, topic string, partition uint32, matches []jobs.Match) error {
 	first := len(out.Matches)
 	var offsets []uint64 // delayed messages come last
 	for _, m := range matches {
@@ -131,7 +117,7 @@ func (a admin) searchPartition(out *keyMatches, topic string, partition uint32, 
 			offsets = append(offsets, m.Offset)
 		}
 	}
-	return more, deadletter.ReadAt(a.ctx, a.Client, topic, partition, offsets, func(i int, r *client.Record) (err error) {
+	return deadletter.ReadAt(a.ctx, a.Client, topic, partition, offsets, func(i int, r *client.Record) (err error) {
 		if r != nil {
 			out.Matches[first+i].content, err = a.holdContent(&protocol.Record{Key: r.Key, Value: jobwire.Prefix(r.Value, maxSearchValue)})
 		}

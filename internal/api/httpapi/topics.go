@@ -277,17 +277,9 @@ func (c *partitionChoice) orAll() uint32 {
 	return *c.Partition
 }
 
-// partitions lists the chosen partitions of a topic.
+// partitions lists the chosen partitions of a topic, except those that the request leaves out.
 func (a admin) partitions(topic string, c partitionChoice) ([]uint32, error) {
-	if c.Partition != nil {
-		return []uint32{*c.Partition}, nil
-	}
-	info, err := a.DescribeTopic(a.ctx, topic)
-	list := make([]uint32, len(info.Partitions))
-	for n := range list {
-		list[n] = uint32(n)
-	}
-	return list, err
+	return a.available.Available(a.ctx, a.Client, topic, c.Partition)
 }
 
 type compactInput struct {

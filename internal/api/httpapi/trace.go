@@ -1,12 +1,12 @@
 package httpapi
 
 import (
+	"errors"
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/api/deadletter"
-	"github.com/millrace-mq/millrace/internal/api/jobs"
-	"github.com/millrace-mq/millrace/internal/api/taskid"
+	"github.com/millrace-mq/millrace/internal/api/lookup"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -29,6 +29,7 @@ type traceEvents struct {
 	Jobs      []jobStatus  `json:"jobs,omitzero" doc:"In a trace by offset or ticket: the message's current status in each of the first 64 queues."`
 	Events    []traceEvent `json:"events" doc:"By message, then by time."`
 	Truncated bool         `json:"truncated" doc:"There are more events than limit."`
+	StoppedAt string       `json:"stopped_at,omitzero" doc:"If there are no events: the first address of an open transaction. No search goes beyond it."`
 	omissions
 }
 
@@ -48,6 +49,8 @@ type traceEvent struct {
 
 	FromTicket uint64 `json:"from_ticket,omitzero" doc:"With FIRED: the ticket that the message had while it was delayed."`
 	Parent     string `json:"parent,omitzero" doc:"With PUBLISHED or FIRED of a step of a flow: the address of the job that returned it."`
+
+	ContinuedBy string `json:"continued_by,omitzero" doc:"With ACKED of a job that continued: the address or ticket of its last successor or its callback, once that is stored."`
 }
 
 type letterFate struct {
@@ -101,46 +104,52 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 	if err != nil {
 		return out, err
 	}
-	task, err := taskid.Find(a.ctx, a.Client, in.Topic, valueOr(in.ID, ""))
-	if err != nil {
+	t := lookup.Trace{Topic: in.Topic, Partition: in.Partition, Ask: m}
+	if t.ByPosition() && in.Partition == nil {
+		partitions, err := partial.Partitions(a.ctx, a.Client, in.Topic, nil)
+		if err != nil {
+			return out, err
+		}
+		if len(partitions) > 1 {
+			return out, badRequest(`"partition": required, because topic %s has %d`, in.Topic, len(partitions))
+		}
+	}
+	if err := t.FindTask(a.ctx, a.Client, valueOr(in.ID, "")); err != nil {
 		return out, err
 	}
-	if task != nil {
-		m, in.Partition = task.Trace(), &task.Partition
-	}
-	partitions, err := a.partitions(in.Topic, partitionChoice{in.Partition})
-	if len(partitions) > 1 && (in.Offset != nil || in.Ticket != nil) {
-		return out, badRequest(`"partition": required, because topic %s has %d`, in.Topic, len(partitions))
-	}
-	var life []protocol.TraceEvent // of the one message that an offset or a ticket names
-	for _, m.Partition = range a.available.Available(in.Topic, partitions) {
-		for e, err := range a.Trace(a.ctx, in.Topic, m) {
-			if out.Truncated = len(out.Events) == int(in.Limit); err != nil || out.Truncated {
-				return out, err
-			}
-			event := traceEvent{Event: e.Kind.String(), Partition: m.Partition, Offset: known(e.Offset), At: instant(e.At), Queue: e.Subscription,
-				Attempt: e.Attempt, Until: instant(e.Until), Actor: e.Actor, Reason: e.Reason, Parent: flow.ParentIn(&e)}
-			if e.Offset == protocol.NoStop {
-				event.Ticket = e.Lease
-			} else if e.Kind == protocol.TraceFired {
-				event.FromTicket = e.Lease
-			}
-			out.Events = append(out.Events, event)
-			if m.Kind < protocol.TraceKey {
-				life = append(life, e)
+	err = t.Each(a.ctx, a.Client, a.available, a.mayRead, func(h *lookup.History) error {
+		if t.ByPosition() { // there is only one message
+			for _, s := range h.Statuses(a.ctx, a.Client) {
+				out.Jobs = append(out.Jobs, jobStatusOf(in.Topic, s.Queue, s.JobStatus))
 			}
 		}
-	}
-	if len(life) > 0 {
-		for _, s := range jobs.Statuses(a.ctx, a.Client, in.Topic, jobs.OfEvent(m.Partition, &life[0])) {
-			out.Jobs = append(out.Jobs, jobStatusOf(in.Topic, s.Queue, s.JobStatus))
+		for i := range h.Events {
+			if len(out.Events) == int(in.Limit) {
+				return errPageFull
+			}
+			out.Events = append(out.Events, a.traceEventOf(h, &h.Events[i]))
 		}
+		return nil
+	})
+	if out.Truncated = errors.Is(err, errPageFull); err != nil && !out.Truncated {
+		return out, err
 	}
-	fates := deadletter.Fates(a.ctx, a.Client, in.Topic, m.Partition, life, a.mayRead)
-	for i, e := range life {
-		if f, found := fates[e.Subscription]; found && e.Kind == protocol.TraceDead {
-			out.Events[i].Letter = &letterFate{f.Letter.String(), f.State, instant(f.At), f.Copy}
-		}
+	if len(out.Events) == 0 {
+		out.StoppedAt = t.StoppedAt(a.ctx, a.Client, a.available)
 	}
-	return out, err
+	return out, nil
+}
+
+func (a admin) traceEventOf(h *lookup.History, e *protocol.TraceEvent) traceEvent {
+	event := traceEvent{Event: e.Kind.String(), Partition: h.Partition, Offset: known(e.Offset), At: instant(e.At), Queue: e.Subscription,
+		Attempt: e.Attempt, Until: instant(e.Until), Actor: e.Actor, Reason: e.Reason, Parent: flow.ParentIn(e), ContinuedBy: h.ContinuedBy(a.ctx, a.Client, e)}
+	if e.Offset == protocol.NoStop {
+		event.Ticket = e.Lease
+	} else if e.Kind == protocol.TraceFired {
+		event.FromTicket = e.Lease
+	}
+	if f, found := h.Letter(e); found {
+		event.Letter = &letterFate{f.Letter.String(), f.State, instant(f.At), f.Copy}
+	}
+	return event
 }

@@ -94,27 +94,3 @@ func ask(ctx context.Context, cl *client.Client, op protocol.Opcode, topic strin
 	}
 	return report.Items, err
 }
-
-// LastErrors returns, by offset, why the messages that Peek listed failed last. A broker of version 0.2.0 reports none.
-func LastErrors(ctx context.Context, cl *client.Client, topic string, partition uint32, queue string, peeked []protocol.PeekItem) (map[uint64]string, error) {
-	var failed []uint64
-	for _, it := range peeked {
-		if it.Attempts > 1 || it.Attempts == 1 && it.State != protocol.StateLeased {
-			failed = append(failed, it.Offset)
-		}
-	}
-	texts := map[uint64]string{}
-	for offsets := range slices.Chunk(failed, jobwire.MaxSelected) {
-		items, err := ask(ctx, cl, protocol.OpMessageInspect, topic, &jobwire.Selection{Partition: partition, Name: queue, Offsets: offsets})
-		if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) { // it needs the rights of PEEK, so the opcode is unknown
-			break
-		}
-		if err != nil {
-			return nil, err
-		}
-		for i, it := range items {
-			texts[offsets[i]] = it.Error
-		}
-	}
-	return texts, nil
-}

@@ -6,8 +6,10 @@ import (
 	"iter"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -121,4 +123,31 @@ func ReadDelayed(ctx context.Context, cl *client.Client, topic string, partition
 		return d, nil, records.Err()
 	}
 	return d, &records.Record, nil
+}
+
+// Scheduled is a ticket of a partition.
+type Scheduled struct {
+	protocol.ScheduleItem
+	Partition uint32
+}
+
+// ByTicket lists the delayed batches after a ticket, in the partitions that view does not skip. Unless before is zero,
+// it lists only those that are due earlier.
+func ByTicket(ctx context.Context, cl *client.Client, view *partial.View, topic string, partitions []uint32, after protocol.Ticket, before time.Time) iter.Seq2[Scheduled, error] {
+	return func(yield func(Scheduled, error) bool) {
+		for _, n := range partitions {
+			if n < after.Partition || view.Skip(topic, n) {
+				continue
+			}
+			filter := client.ScheduleFilter{Before: before}
+			if n == after.Partition {
+				filter.After = after.Index
+			}
+			for item, err := range cl.Scheduled(ctx, topic, n, filter) {
+				if !yield(Scheduled{item, n}, err) || err != nil {
+					return
+				}
+			}
+		}
+	}
 }

@@ -22,25 +22,13 @@ type OpenFlow struct {
 }
 
 // Job returns the address or the ticket of the flow's current job in the queue's topic.
-func (f *OpenFlow) Job(topic string) string {
-	if f.Offset == protocol.NoStop {
-		return protocol.Ticket{Topic: topic, Partition: f.Partition, Index: f.Ticket}.String()
-	}
-	return protocol.Address{Topic: topic, Partition: f.Partition, Offset: f.Offset}.String()
-}
+func (f *OpenFlow) Job(topic string) string { return Name(topic, f.Partition, f.Offset, f.Ticket) }
 
 // OpenFlows returns the oldest open flows of a queue after a cursor: up to limit, and at most flow.MaxPage.
 func OpenFlows(ctx context.Context, cl *client.Client, view *partial.View, topic, queue string, after flow.Cursor, limit int) (flows []OpenFlow, more bool, err error) {
-	info, err := cl.DescribeTopic(ctx, topic)
+	partitions, err := view.Available(ctx, cl, topic, nil)
 	if err != nil {
 		return nil, false, err
-	}
-	count, _ := info.Settings.Get(protocol.SettingPartitions)
-	var partitions []uint32
-	for n := range uint32(count) {
-		if !view.Skip(topic, n) {
-			partitions = append(partitions, n)
-		}
 	}
 	limit = min(limit, flow.MaxPage)
 	for some := range slices.Chunk(partitions, flowReaders) {

@@ -2,6 +2,7 @@ package jobs
 
 import (
 	"context"
+	"iter"
 	"regexp"
 	"slices"
 
@@ -56,23 +57,49 @@ var messageID = regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-
 
 // Traced returns up to MaxMatches of the messages that a trace selects.
 func Traced(ctx context.Context, cl *client.Client, topic string, ask protocol.Trace) (matches []Match, more bool, err error) {
-	for e, err := range cl.Trace(ctx, topic, ask) {
-		if err != nil {
-			return matches, false, err
+	for events, err := range Histories(ctx, cl, topic, ask) {
+		if err != nil || len(matches) == MaxMatches {
+			return matches, err == nil, err
 		}
-		next := Match{Offset: e.Offset, Queues: []QueueState{}}
-		if e.Offset == protocol.NoStop {
-			next.Ticket = e.Lease
+		m := Match{Offset: events[0].Offset, Queues: []QueueState{}}
+		if m.Offset == protocol.NoStop {
+			m.Ticket = events[0].Lease
 		}
-		if n := len(matches); n == 0 || matches[n-1].Offset != next.Offset || matches[n-1].Ticket != next.Ticket {
-			if n == MaxMatches {
-				return matches, true, nil
-			}
-			matches = append(matches, next)
+		for i := range events {
+			m.apply(&events[i])
 		}
-		matches[len(matches)-1].apply(&e)
+		matches = append(matches, m)
 	}
 	return matches, false, nil
+}
+
+// Histories yields the events of each message that a trace selects. An error is yielded last.
+func Histories(ctx context.Context, cl *client.Client, topic string, ask protocol.Trace) iter.Seq2[[]protocol.TraceEvent, error] {
+	return func(yield func([]protocol.TraceEvent, error) bool) {
+		var events []protocol.TraceEvent
+		for e, err := range cl.Trace(ctx, topic, ask) {
+			// The events of a message stay on one page, so an error does not cut them short.
+			if len(events) > 0 && (err != nil || !sameMessage(&events[0], &e)) {
+				if !yield(events, nil) {
+					return
+				}
+				events = nil
+			}
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			events = append(events, e)
+		}
+		if len(events) > 0 {
+			yield(events, nil)
+		}
+	}
+}
+
+// sameMessage reports whether two events are about one message. A delayed message has a ticket and no offset.
+func sameMessage(a, b *protocol.TraceEvent) bool {
+	return a.Offset == b.Offset && (a.Offset != protocol.NoStop || a.Lease == b.Lease)
 }
 
 func (m *Match) apply(e *protocol.TraceEvent) {

@@ -11,16 +11,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Status returns a job's status when it has ended, after wait, or when stop ends, whichever is first.
-func Status(ctx, stop context.Context, cl *client.Client, topic, queue string, job client.Job, wait time.Duration) (client.JobStatus, error) {
+// Status returns a job's current status.
+func Status(ctx context.Context, cl *client.Client, topic, queue string, job client.Job) (client.JobStatus, error) {
 	q, err := cl.Queue(topic, queue)
 	if err != nil {
 		return client.JobStatus{}, err
 	}
-	if wait != 0 { // also if it is too short for the wait itself to answer
-		job = job.Follow()
-	}
-	return Await(ctx, stop, q, job, wait)
+	return q.Status(ctx, job)
 }
 
 // Source is a *client.Queue or a *jobtrack.Tracker.
@@ -29,7 +26,7 @@ type Source[Job, Status any] interface {
 	Wait(context.Context, Job) (Status, error)
 }
 
-// Await is Status for any source.
+// Await returns a job's status when it has ended, after wait, or when stop ends, whichever is first.
 func Await[Job any, Status comparable](ctx, stop context.Context, q Source[Job, Status], job Job, wait time.Duration) (Status, error) {
 	var none Status
 	if wait == 0 {
@@ -83,7 +80,7 @@ func Statuses(ctx context.Context, cl *client.Client, topic string, job client.J
 	}
 	for i := range queues.Items {
 		name := queues.Items[i].Spec.Name
-		status, err := Status(ctx, ctx, cl, topic, name, job.OmitResult(), 0)
+		status, err := Status(ctx, cl, topic, name, job.OmitResult())
 		if err == nil {
 			list = append(list, QueueStatus{name, status})
 		} else if !errors.Is(err, protocol.UnknownJob) {
@@ -99,4 +96,21 @@ func OfEvent(partition uint32, e *protocol.TraceEvent) client.Job {
 		return client.JobWithTicket(partition, e.Lease)
 	}
 	return client.JobAt(partition, e.Offset)
+}
+
+// Name is the address of a job, or its ticket while it has none.
+func Name(topic string, partition uint32, offset, ticket uint64) string {
+	if offset == protocol.NoStop {
+		return protocol.Ticket{Topic: topic, Partition: partition, Index: ticket}.String()
+	}
+	return protocol.Address{Topic: topic, Partition: partition, Offset: offset}.String()
+}
+
+// Next names the successor or the callback that continues a job. It is empty until that is stored.
+func Next(s client.JobStatus) string {
+	next := s.ContinuedBy
+	if next.Topic == "" {
+		return ""
+	}
+	return Name(next.Topic, next.Partition, next.Offset, s.ContinuedTicket)
 }

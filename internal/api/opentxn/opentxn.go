@@ -2,11 +2,15 @@
 package opentxn
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"sync"
 
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
@@ -27,27 +31,63 @@ func Doubts(ctx context.Context, cl txncall.Asker) ([]activity.Doubt, error) {
 	return o.Doubts, unlessOlderRelease(err)
 }
 
-// DoubtsIn returns a function that reports whether an open transaction of a topic is in doubt. That function asks the
-// broker at most once, and is safe for concurrent use.
-func DoubtsIn(ctx context.Context, cl txncall.Asker, topic string) func(txncall.Producer) (bool, error) {
-	doubts := sync.OnceValues(func() ([]activity.Doubt, error) { return Doubts(ctx, cl) })
-	return func(p txncall.Producer) (bool, error) {
-		if txnstate.InDoubt(p.Epoch) {
-			return true, nil
-		}
-		list, err := doubts()
-		id := activity.ProducerText(p.ID)
-		matches := func(d activity.Doubt) bool {
-			return d.Topic == topic && d.ProducerID == id && d.Epoch == uint32(p.Epoch)
-		}
-		return slices.ContainsFunc(list, matches), err
-	}
-}
-
 // unlessOlderRelease drops the refusal of an unknown opcode, which is DENIED with auth = on.
 func unlessOlderRelease(err error) error {
 	if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) {
 		return nil
 	}
 	return err
+}
+
+// partitionsAskedAtOnce bounds the requests in flight of List.
+const partitionsAskedAtOnce = 16
+
+// Partition is the open transactions of a partition, ordered by their first messages.
+type Partition struct {
+	Number uint32
+	Open   []Transaction
+	Err    error // why they are unknown
+}
+
+// Transaction is a transaction that is open in a partition.
+type Transaction struct {
+	txncall.ProducerState
+	InDoubt bool // its end was lost, so only an operator can end it
+}
+
+// Blocking returns the transaction at whose first message readers wait, if there is one.
+func (p *Partition) Blocking() (t Transaction, found bool) {
+	if len(p.Open) == 0 {
+		return t, false
+	}
+	return p.Open[0], p.Open[0].First != txncall.NoMessage
+}
+
+// List asks the partitions that view does not skip, or only the chosen one. They succeed or fail separately.
+func List(ctx context.Context, cl *client.Client, view *partial.View, topic string, chosen *uint32) ([]Partition, error) {
+	numbers, err := view.Available(ctx, cl, topic, chosen)
+	if err != nil {
+		return nil, err
+	}
+	list := make([]Partition, len(numbers))
+	doubts := sync.OnceValues(func() ([]activity.Doubt, error) { return Doubts(ctx, cl) })
+	parallel.Range(len(list), partitionsAskedAtOnce, func(i int) {
+		p := &list[i]
+		p.Number = numbers[i]
+		var states []txncall.ProducerState
+		states, p.Err = txncall.OpenIn(ctx, cl, txncall.Partition{Topic: topic, Number: p.Number})
+		for _, s := range states {
+			known, err := doubts()
+			p.Err = cmp.Or(p.Err, err)
+			p.Open = append(p.Open, Transaction{s, inDoubt(known, topic, s.Producer)})
+		}
+	})
+	return list, nil
+}
+
+func inDoubt(doubts []activity.Doubt, topic string, p txncall.Producer) bool {
+	id := activity.ProducerText(p.ID)
+	return txnstate.InDoubt(p.Epoch) || slices.ContainsFunc(doubts, func(d activity.Doubt) bool {
+		return d.Topic == topic && d.ProducerID == id && d.Epoch == uint32(p.Epoch)
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/base/plural"
@@ -19,6 +20,7 @@ import (
 type View struct {
 	outages map[string]activity.Outage
 	hidden  bool
+	places  map[string]int // in Skipped, by topic
 
 	Skipped []activity.Outage
 	Stale   bool // the node reaches no majority, so it knows neither the outages nor recent changes
@@ -41,7 +43,7 @@ func Ask(ctx context.Context, cl *client.Client, op protocol.Opcode, key string,
 
 // Look asks for the unavailable partitions of a topic, or of all if it is empty. Release 0.3.0 reports none.
 func Look(ctx context.Context, cl *client.Client, topic string) (*View, error) {
-	v := &View{outages: map[string]activity.Outage{}}
+	v := &View{outages: map[string]activity.Outage{}, places: map[string]int{}}
 	if topic != "" && protocol.ValidTopic(topic) != nil { // the listing refuses it
 		return v, nil
 	}
@@ -77,12 +79,12 @@ func (v *View) Skip(topic string, partition uint32) bool {
 	if !slices.Contains(o.Partitions, partition) {
 		return false
 	}
-	if n := len(v.Skipped); n == 0 || v.Skipped[n-1].Topic != topic {
-		o.Partitions = nil
+	if _, recorded := v.places[topic]; !recorded {
+		o.Partitions, v.places[topic] = nil, len(v.Skipped)
 		v.Skipped = append(v.Skipped, o)
 	}
-	if last := &v.Skipped[len(v.Skipped)-1]; !slices.Contains(last.Partitions, partition) {
-		last.Partitions = append(last.Partitions, partition)
+	if gap := &v.Skipped[v.places[topic]]; !slices.Contains(gap.Partitions, partition) {
+		gap.Partitions = append(gap.Partitions, partition)
 	}
 	return true
 }
@@ -95,9 +97,23 @@ func (v *View) SkipAll(topic string) bool {
 	return len(v.Unavailable(topic)) > 0
 }
 
-// Available removes from a list the partitions that Skip skips.
-func (v *View) Available(topic string, partitions []uint32) []uint32 {
-	return slices.DeleteFunc(partitions, func(n uint32) bool { return v.Skip(topic, n) })
+// Partitions lists the partitions of a topic, or only the chosen one if that is not nil.
+func Partitions(ctx context.Context, cl *client.Client, topic string, chosen *uint32) ([]uint32, error) {
+	if chosen != nil {
+		return []uint32{*chosen}, nil
+	}
+	info, err := cl.DescribeTopic(ctx, topic)
+	list := make([]uint32, len(info.Partitions))
+	for n := range list {
+		list[n] = uint32(n)
+	}
+	return list, err
+}
+
+// Available is Partitions without those that Skip skips.
+func (v *View) Available(ctx context.Context, cl *client.Client, topic string, chosen *uint32) ([]uint32, error) {
+	partitions, err := Partitions(ctx, cl, topic, chosen)
+	return slices.DeleteFunc(partitions, func(n uint32) bool { return v.Skip(topic, n) }), err
 }
 
 // Reason returns why the unavailable partitions of a topic cannot be read.
@@ -132,6 +148,8 @@ func Name(partitions []uint32) string {
 // GroupsIncomplete reports whether the broker may omit groups or their topics. Unlike the client's method, it does not
 // wait for a partition that stays without a leader.
 func GroupsIncomplete(ctx context.Context, cl *client.Client) bool {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
 	if hello, err := cl.Broker(ctx); err == nil && hello.Features&protocol.FeatureRoutes != 0 {
 		if v, err := Look(ctx, cl, ""); err == nil && (v.hidden || len(v.outages) > 0) {
 			return true

@@ -67,11 +67,8 @@ func (v *View) ScheduleStats(ctx context.Context, cl *client.Client, topic strin
 		return cl.ScheduleStats(ctx, topic)
 	}
 	s := client.ScheduleStats{Bars: make([]uint64, len(protocol.ScheduleSpans)+1)}
-	info, err := cl.DescribeTopic(ctx, topic)
-	for n := range uint32(len(info.Partitions)) {
-		if v.Skip(topic, n) {
-			continue
-		}
+	partitions, err := v.Available(ctx, cl, topic, nil)
+	for _, n := range partitions {
 		var page protocol.ScheduleListReply
 		if err := cl.Ask(ctx, protocol.OpScheduleList, topic, &protocol.ScheduleList{Partition: n, Flags: protocol.ScheduleCountsOnly}, &page); err != nil {
 			return s, err

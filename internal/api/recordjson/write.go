@@ -8,6 +8,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -108,4 +109,23 @@ func RFC3339(ns uint64) string {
 		return strconv.FormatUint(ns, 10)
 	}
 	return time.Unix(0, int64(ns)).UTC().Format(time.RFC3339Nano)
+}
+
+// TimeText is RFC3339 for a time that may be missing: the zero time becomes "".
+func TimeText(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return t.UTC().Format(time.RFC3339Nano)
+}
+
+// AppendCronContent is AppendContent for the message of a recurring schedule.
+func AppendCronContent(dst []byte, s *client.Cron) (_ []byte, err error) {
+	r := protocol.Record{Key: s.Key, Value: s.Value}
+	for _, h := range s.Headers {
+		if r.Headers, err = r.Headers.Append(h.Name, h.Value); err != nil {
+			return nil, err
+		}
+	}
+	return AppendContent(dst, &r), nil
 }

@@ -25,13 +25,18 @@ type Task struct {
 	Ticket    uint64
 }
 
-// Job names the job for a lookup in the topic with an ID, or with 0 in the one where it was found.
-func (t *Task) Job(topicID uint64) client.Job {
+// Job returns the job that text names: a task if Find finds one, or else the message with that ID. Unless topicID is 0,
+// a lookup of the job succeeds only in the topic with that ID.
+func Job(ctx context.Context, cl *client.Client, topic, text string, topicID uint64) (client.Job, error) {
+	t, err := Find(ctx, cl, topic, text)
+	if t == nil {
+		return client.JobWithID(text).InTopic(topicID), err
+	}
 	topicID = cmp.Or(topicID, t.TopicID)
 	if t.Offset == protocol.NoStop {
-		return client.JobWithTicket(t.Partition, t.Ticket).InTopic(topicID)
+		return client.JobWithTicket(t.Partition, t.Ticket).InTopic(topicID), nil
 	}
-	return client.JobAt(t.Partition, t.Offset).InTopic(topicID)
+	return client.JobAt(t.Partition, t.Offset).InTopic(topicID), nil
 }
 
 // Trace returns the request for the job's history.

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/excerpt"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -149,7 +150,7 @@ func printFlowRows(c *cli.Call, rows []flowRow) error {
 			}
 		}
 		out.Add(r.step, r.part, r.name(), r.Queue, r.Type, s.State.String(), s.Ended(), s.Attempts, s.Progress, s.Error, s.Result, resultBytes(s),
-			r.Parent, NextJob(s), s.Parts, states, s.BatchCancelled, r.FlowCancelled, s.Filtered)
+			r.Parent, jobs.Next(s), s.Parts, states, s.BatchCancelled, r.FlowCancelled, s.Filtered)
 	}
 	return out.Flush()
 }
@@ -168,7 +169,7 @@ func flowText(rows []flowRow) string {
 		}
 		table.Add([]string{number, r.name(), r.Queue, cmp.Or(excerpt.FirstLine(r.Type, maxDetail), "-"), stateText(r.Status), strconv.Itoa(r.Status.Attempts), r.detail()})
 	}
-	if s := last.Status; s.Continued && NextJob(s) == "" {
+	if s := last.Status; s.Continued && jobs.Next(s) == "" {
 		state, detail := protocol.StateWaiting, "the successor is not stored yet"
 		if s.Batch {
 			detail = "the callback: " + batchText(s)
@@ -193,7 +194,7 @@ func (r *flowRow) detail() string {
 	case r.Batch != nil:
 		return "batch of " + cli.Plural(s.Parts, "part") + stateCounts(r.Batch.States)
 	case s.State == protocol.StateDelayed:
-		return "due at " + timeText(s.NextAttempt)
+		return "due at " + recordjson.TimeText(s.NextAttempt)
 	case s.ResultBytes > 0:
 		return "result of " + cli.HumanSize(int64(s.ResultBytes))
 	case s.State == protocol.StateAcked: // the error of an earlier attempt no longer matters

@@ -155,16 +155,13 @@ func (o *selection) withJob(ctx context.Context, c *cli.Call, run func(context.C
 			info, err := cl.DescribeTopic(ctx, topic)
 			return err == nil && info.ID == id
 		})
-		if job == client.JobWithID(o.id) { // it has no position
-			task, err := taskid.Find(ctx, cl, topic, o.id)
-			if err != nil {
-				return err
-			}
-			if task != nil {
-				return run(ctx, c, target{cl, place{topic, queue}, task.Job(topicID)})
-			}
+		hasPosition := job != client.JobWithID(o.id)
+		if hasPosition {
+			job = job.InTopic(topicID)
+		} else if job, err = taskid.Job(ctx, cl, topic, o.id, topicID); err != nil {
+			return err
 		}
-		return run(ctx, c, target{cl, place{topic, queue}, job.InTopic(topicID)})
+		return run(ctx, c, target{cl, place{topic, queue}, job})
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/api/taskid"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -14,19 +15,11 @@ import (
 // Locate returns the address and the queue of the current job of a message ID or a task's ID, as jobs status --follow
 // finds it. It is for the commands that act on an address.
 func Locate(ctx context.Context, cl *client.Client, topic, queue, id string) (at protocol.Address, inQueue string, err error) {
-	q, err := cl.Queue(topic, queue)
+	job, err := taskid.Job(ctx, cl, topic, id, 0)
 	if err != nil {
 		return at, "", err
 	}
-	task, err := taskid.Find(ctx, cl, topic, id)
-	if err != nil {
-		return at, "", err
-	}
-	job := client.JobWithID(id)
-	if task != nil {
-		job = task.Job(0)
-	}
-	s, err := q.Status(ctx, job.Follow().OmitResult())
+	s, err := jobs.Status(ctx, cl, topic, queue, job.Follow().OmitResult())
 	if err != nil {
 		return at, "", verb.AdviseSubscription(topic, queue, err)
 	}

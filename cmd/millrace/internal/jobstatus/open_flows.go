@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 )
 
@@ -61,7 +62,7 @@ func listFlows(ctx context.Context, c *cli.Call, cl *client.Client, at place, li
 		}
 		for _, f := range flows {
 			began := time.Unix(0, f.At)
-			started, jobType := timeText(began), f.Type
+			started, jobType := recordjson.TimeText(began), f.Type
 			if isText(c) {
 				started = cli.HumanSpan(max(0, c.Now().Sub(began))) + " ago"
 				jobType = cmp.Or(excerpt.FirstLine(f.Type, maxDetail), "-")

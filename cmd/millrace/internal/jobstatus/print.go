@@ -4,36 +4,19 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/record"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 func isText(c *cli.Call) bool { return c.Output != cli.OutputJSON && c.Output != cli.OutputCSV }
 
-// jobName is the address of a job, or its ticket while it has none.
-func jobName(topic string, partition uint32, offset, ticket uint64) string {
-	if offset == client.NoOffset {
-		return protocol.Ticket{Topic: topic, Partition: partition, Index: ticket}.String()
-	}
-	return protocol.Address{Topic: topic, Partition: partition, Offset: offset}.String()
-}
-
 func (p place) name(s client.JobStatus) string {
-	return jobName(p.topic, s.Partition, s.Offset, s.Ticket)
-}
-
-// NextJob names the successor or the callback that continues a job. It is empty until that is stored.
-func NextJob(s client.JobStatus) string {
-	next := s.ContinuedBy
-	if next.Topic == "" {
-		return ""
-	}
-	return jobName(next.Topic, next.Partition, next.Offset, s.ContinuedTicket)
+	return jobs.Name(p.topic, s.Partition, s.Offset, s.Ticket)
 }
 
 func resultBytes(s client.JobStatus) int { return max(s.ResultBytes, len(s.Result)) }
@@ -45,9 +28,9 @@ func show(c *cli.Call, at place, s client.JobStatus, redrivenTo string) error {
 	}
 	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id", "result_error", "redriven_to", "superseded_by",
 		"progress", "result_bytes", "continued", "continued_by", "continued_in", "batch", "parts", "parts_ended", "batch_cancelled", "chained", "filtered")
-	rows.Add(at.name(s), at.queue, s.State.String(), s.Ended(), s.Attempts, s.Error, timeText(s.NextAttempt), s.Holder, timeText(s.LeaseUntil), timeText(s.EndedAt), s.Result,
+	rows.Add(at.name(s), at.queue, s.State.String(), s.Ended(), s.Attempts, s.Error, recordjson.TimeText(s.NextAttempt), s.Holder, recordjson.TimeText(s.LeaseUntil), recordjson.TimeText(s.EndedAt), s.Result,
 		fmt.Sprintf("%016x", s.TopicID), s.ResultError, redrivenTo, s.SupersededBy,
-		s.Progress, resultBytes(s), s.Continued, NextJob(s), s.ContinuedIn, s.Batch, s.Parts, s.PartsEnded, s.BatchCancelled, s.Chained, s.Filtered)
+		s.Progress, resultBytes(s), s.Continued, jobs.Next(s), s.ContinuedIn, s.Batch, s.Parts, s.PartsEnded, s.BatchCancelled, s.Chained, s.Filtered)
 	return rows.Flush()
 }
 
@@ -70,10 +53,10 @@ func Text(queue string, s client.JobStatus) string {
 	}
 	for _, fact := range [][2]string{
 		{"progress", progress},
-		{"next attempt", timeText(s.NextAttempt)},
+		{"next attempt", recordjson.TimeText(s.NextAttempt)},
 		{"worker", s.Holder},
-		{"leased until", timeText(s.LeaseUntil)},
-		{"ended", timeText(s.EndedAt)},
+		{"leased until", recordjson.TimeText(s.LeaseUntil)},
+		{"ended", recordjson.TimeText(s.EndedAt)},
 		{"last error", s.Error},
 		{"result", shorten(s.Result, protocol.MaxResult)},
 		{"large result", largeResultText(s)},
@@ -112,7 +95,7 @@ func batchText(s client.JobStatus) string {
 }
 
 func continuationText(s client.JobStatus) string {
-	switch next := NextJob(s); {
+	switch next := jobs.Next(s); {
 	case !s.Continued || s.BatchCancelled:
 		return ""
 	case next != "":
@@ -145,11 +128,4 @@ func factLine(name, value string) string {
 		return ""
 	}
 	return fmt.Sprintf("  %-12s  %s\n", name, cli.Printable(value))
-}
-
-func timeText(t time.Time) string {
-	if t.IsZero() {
-		return ""
-	}
-	return record.RFC3339(uint64(t.UnixNano()))
 }

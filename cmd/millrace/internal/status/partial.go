@@ -8,6 +8,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// GroupsMissing is the notice for a list of groups while partial.GroupsIncomplete is true.
+const GroupsMissing = "groups may be missing, because a partition's leader does not answer"
+
 // Omitted returns the error with which a listing ends if it left out partitions. For a missing leader, its exit code is
 // that of having waited in vain.
 func Omitted(view *partial.View) error {

@@ -1,0 +1,55 @@
+package deadletter
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Group is dead letters that have something in common.
+type Group struct {
+	Name          string
+	Count         uint64
+	First, Last   time.Time // of their deaths
+	Example       protocol.Address
+	Reason, Error string // of the example
+	ErrorsDiffer  bool
+}
+
+// Groups counts dead letters by the names of their groups.
+type Groups map[string]*Group
+
+// Fits reports whether there would be at most most groups after adding to the named one.
+func (groups Groups) Fits(name string, most int) bool {
+	return len(groups) < most || groups[name] != nil
+}
+
+// Add counts a letter in the named group.
+func (groups Groups) Add(name string, d *Letter) {
+	g, died := groups[name], d.DiedAt()
+	if g == nil {
+		g = &Group{Name: name, First: died, Example: d.Address, Reason: d.Reason, Error: d.Error}
+		groups[name] = g
+	}
+	g.Count++
+	g.ErrorsDiffer = g.ErrorsDiffer || d.Error != g.Error
+	if died.Before(g.First) { // partitions are read in sequence
+		g.First = died
+	}
+	g.Last = later(g.Last, died)
+}
+
+// Sorted returns the groups, the most frequent first, and otherwise by name.
+func (groups Groups) Sorted() []*Group {
+	return slices.SortedFunc(maps.Values(groups), func(a, b *Group) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Name, b.Name)) })
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}

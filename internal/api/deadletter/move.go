@@ -1,0 +1,107 @@
+package deadletter
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Tally is the count of a selection that precedes a redrive or a drop. Those then leave out letters that died since.
+type Tally struct {
+	Selected uint64    // up to the limit of Count, or more if a redrive has passed over letters
+	Newest   time.Time // when the last of those died
+
+	selection Selection
+	topics    map[string]*counted
+}
+
+// counted bounds the letters of one topic that were counted.
+type counted struct {
+	letters uint64
+	ends    map[uint32]uint64 // by partition
+	newest  time.Time         // a topic that is created again has the same offsets
+	cut     bool              // counting stopped at the limit, so the bounds do not apply
+}
+
+func (c *counted) has(d *Letter) bool {
+	return c.cut || d.Address.Offset < c.ends[d.Address.Partition] && !d.DiedAt().After(c.newest)
+}
+
+var errLimitReached = errors.New("the limit was reached")
+
+// Count counts the selected letters up to a limit; 0 = all.
+func (s Selection) Count(ctx context.Context, limit uint64) (*Tally, error) {
+	t := &Tally{selection: s, topics: map[string]*counted{}}
+	limit = cmp.Or(limit, math.MaxUint64)
+	for _, topic := range s.Topics { // each up to the limit, because the letters of those before it may be refused
+		c, one := &counted{ends: map[uint32]uint64{}}, s
+		t.topics[topic], one.Topics = c, []string{topic}
+		err := one.Each(ctx, func(d *Letter) error {
+			if t.Selected < limit {
+				t.Selected++
+				t.Newest = later(t.Newest, d.DiedAt())
+			}
+			c.ends[d.Address.Partition] = d.Address.Offset + 1
+			c.newest = later(c.newest, d.DiedAt())
+			if c.letters++; c.letters == limit {
+				return errLimitReached
+			}
+			return nil
+		})
+		if c.cut = errors.Is(err, errLimitReached); err != nil && !c.cut {
+			return nil, err
+		}
+	}
+	return t, nil
+}
+
+// Move redrives the counted letters, or drops them. Only letters that it moves count toward o.Limit. The statistics are
+// valid after an error too, and count dropped letters as Redriven.
+func (t *Tally) Move(ctx context.Context, redrive bool, o client.RedriveOptions) (total client.RedriveStats, err error) {
+	s, left := t.selection, cmp.Or(o.Limit, math.MaxUint64)
+	var reached uint64
+	for _, topic := range s.Topics {
+		c := t.topics[topic]
+		if c.letters == 0 || left == 0 || err != nil && ctx.Err() != nil {
+			continue
+		}
+		o.Limit = min(c.letters, left)
+		o.Filter = func(r *client.Record) bool {
+			d := Of(r)
+			if !c.has(&d) || !s.Match(&d) {
+				return false
+			}
+			reached++ // after refused letters, it reaches some beyond the limit of Count
+			t.Selected, t.Newest = max(t.Selected, reached), later(t.Newest, d.DiedAt())
+			return true
+		}
+		stats, failure := moveFrom(ctx, s.Client, topic, redrive, o)
+		left -= stats.Redriven
+		total.Redriven += stats.Redriven
+		total.Failed += stats.Failed
+		total.Cancelled += stats.Cancelled
+		err = errors.Join(err, failure)
+	}
+	return total, err
+}
+
+func moveFrom(ctx context.Context, cl *client.Client, topic string, redrive bool, o client.RedriveOptions) (stats client.RedriveStats, err error) {
+	switch {
+	case redrive:
+		stats, err = cl.Redrive(ctx, topic, o)
+	case o.DryRun:
+		stats.Redriven = o.Limit
+	default:
+		stats.Redriven, err = cl.DropDeadLetters(ctx, topic, o.Filter, o.Limit)
+	}
+	if tooMany, ok := errors.AsType[*protocol.Error](err); ok && tooMany.Code == protocol.TooLarge && tooMany.Setting == "consumer_in_flight" {
+		err = fmt.Errorf("%w; raise it with: millrace queues set %s %s consumer_in_flight=100000 max_in_flight=100000", err, topic, client.DeadLetterSubscription)
+	}
+	return stats, err
+}
