@@ -3,6 +3,7 @@ package verb
 import (
 	"flag"
 	"github.com/stretchr/testify/require"
+	"strings"
 	"testing"
 	"time"
 
@@ -83,7 +84,10 @@ func TestEverySettingHasAFlag(t *testing.T) {
 		"--max-backlog", "10", "--compress", "--archive", "--archive-retention", "1h", "--archive-bytes", "1GiB", "--replicas", "3",
 		"--id-window", "1h", "--max-ids", "10", "--replica-ack", "leader", "--log-append-time", "--key-hash", "murmur2", "--compression", "lz4", "--min-compaction-lag", "1m", "--max-compaction-lag", "1h",
 		"--convert-kafka"}))
-	require.Len(t, v.List, len(protocol.Settings))
+	require.Len(t, v.List, 28)
+	for _, spec := range protocol.Settings {
+		require.NotNil(t, fs.Lookup(strings.ReplaceAll(spec.Name, "_", "-")), spec.Name)
+	}
 	require.ErrorContains(t, fs.Parse([]string{"--set", "partitions=4"}), "given twice")
 	require.Equal(t, "0 (keep forever)", SettingLine(protocol.SettingByName("retention"), 0))
 	require.Equal(t, "none", SettingLine(protocol.SettingByName("durability"), 0))
