@@ -110,7 +110,7 @@ func (d *Letter) Facts() Facts {
 type Filter struct {
 	Reason *regexp.Regexp // matches Why
 	Since  time.Time      // died then or later
-	Until  time.Time      // died then or earlier
+	Until  *time.Time     // died then or earlier; a pointer, because the zero time must select nothing
 	Origin string         // the source topic
 	Queue  string         // that gave it up
 
@@ -129,7 +129,7 @@ func (f *Filter) Match(d *Letter) bool {
 		return false
 	case !f.Since.IsZero() && d.DiedAt().Before(f.Since):
 		return false
-	case !f.Until.IsZero() && d.DiedAt().After(f.Until):
+	case f.Until != nil && d.DiedAt().After(*f.Until):
 		return false
 	case f.Queue != "" && f.Queue != d.Subscription:
 		return false

@@ -32,8 +32,11 @@ type letterFilter struct {
 }
 
 func (a admin) selectLetters(in *letterFilter) (s deadletter.Selection, err error) {
-	f := deadletter.Filter{Since: valueOr(in.Since, moment{}).at, Until: valueOr(in.Until, moment{}).at, Queue: in.Queue,
+	f := deadletter.Filter{Since: valueOr(in.Since, moment{}).at, Queue: in.Queue,
 		Contains: in.Contains, Pattern: in.Pattern, Addresses: map[protocol.Address]bool{}}
+	if in.Until != nil {
+		f.Until = &in.Until.at
+	}
 	if f.Reason, err = a.compile("reason", in.Reason); err != nil {
 		return s, err
 	}

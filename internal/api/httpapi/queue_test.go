@@ -253,6 +253,7 @@ func TestDeadLettersThatFollowAPreviewAreLeftAlone(t *testing.T) {
 		die("1", "seen")
 		newest := a.ok("POST"+letters+"/drop?preview").has("selected", "1").get("newest")
 		die("0", "unseen")
+		a.ok("POST"+letters+"/drop", `{"until":"0001-01-01T00:00:00Z"}`).has("moved", "0") // an unset time in Go
 		a.ok("POST"+letters+"/drop", fmt.Sprintf(`{"all":true,"until":%q}`, newest)).has("moved", "1")
 		a.ok("GET"+letters).has("dead_letters.*.value", "unseen")
 	})
