@@ -186,7 +186,14 @@ func TestBothInterfacesDeleteAGroupWhoseMembersHaveJustLeft(t *testing.T) {
 		b.Fail("GROUP_DELETE", 1, protocol.Exists)
 		must(t, b, "", "groups", "rm", "first", "--yes")
 		b.Fail("GROUP_DELETE", 1, protocol.Exists)
-		status, body := send("DELETE", "/v1/groups/second")
+		_, body := send("GET", "/v1/binding?operation=deleteGroup&name=second")
+		var bound struct{ Binding string }
+		require.NoError(t, json.Unmarshal(body, &bound))
+		status, body := send("DELETE", "/v1/groups/second?binding="+bound.Binding)
+		require.Equal(t, http.StatusConflict, status, "a retry would need a newer binding: %s", body)
+
+		b.Fail("GROUP_DELETE", 1, protocol.Exists)
+		status, body = send("DELETE", "/v1/groups/second")
 		require.Equal(t, http.StatusNoContent, status, "%s", body)
 		require.Empty(t, must(t, b, "", "groups", "ls", "-o", "json"))
 	})

@@ -146,7 +146,13 @@ func listGroups(a admin, in *listGroupsInput) (groupList, error) {
 }
 
 func deleteGroup(a admin, in *groupPath) (noContent, error) {
-	n, err := groupstate.Delete(a.ctx, a.Client, in.Group)
+	var n int
+	var err error
+	if a.scope == nil {
+		n, err = groupstate.Delete(a.ctx, a.Client, in.Group)
+	} else { // its retries would replace the caller's binding
+		n, err = a.DeleteGroup(a.ctx, in.Group)
+	}
 	if err == nil && n == 0 {
 		err = noGroup(in.Group)
 	}
