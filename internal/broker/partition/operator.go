@@ -24,6 +24,9 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 	if err != nil {
 		return report, err
 	}
+	if err := p.openQueue(ctx, named(m.Name), toChange(0)).err; err != nil { // first, because the leader can change during a backfill
+		return report, err
+	}
 	if p.served.Replicated() && p.served.Barrier(ctx) != nil { // a former leader would report states that are out of date
 		return report, seam.ErrNotLeader
 	}
