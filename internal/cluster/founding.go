@@ -85,10 +85,10 @@ func writeFounding(disk vfs.FS, f *founding) error {
 	if f.Reached >= nodefile.LevelRefusedBy050 {
 		version = 3
 	}
-	if f.Reached >= nodefile.RefusedLevel {
+	if f.Reached >= nodefile.LevelRefusedBy060 {
 		version = 4
 	}
-	if f.Reached >= meta.LevelMerging {
+	if f.Reached >= nodefile.RefusedLevel {
 		version = 5
 	}
 	for i := 0; i < 2 && err == nil; i++ {

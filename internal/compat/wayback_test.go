@@ -223,7 +223,7 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 		n.start(t, current, freeport.Reserve(t), "")
 		require.Contains(t, first.command(t, current, "cluster status -a "+n.Client, false), want)
 	}
-	if r.Level < nodefile.RefusedLevel || clustered && r.Level < meta.LevelMerging {
+	if r.Level < nodefile.RefusedLevel {
 		first.requireRefusedBy(t, old)
 		return
 	}

@@ -257,3 +257,11 @@ func TestOnlyBackupsOfLevel6HaveAFormatThatRelease060Refuses(t *testing.T) {
 	head.SetLevel(6)
 	require.Greater(t, head.Format, backupfile.Level5Format)
 }
+
+func TestOnlyBackupsOfLevel7HaveAFormatThatRelease070Refuses(t *testing.T) {
+	var head backupfile.Head
+	head.SetLevel(6)
+	require.Equal(t, backupfile.Level6Format, head.Format)
+	head.SetLevel(7)
+	require.Greater(t, head.Format, backupfile.Level6Format)
+}

@@ -31,6 +31,9 @@ const (
 
 	// Level6Format is the same for metadata level 6 and release 0.6.0.
 	Level6Format = 5
+
+	// Level7Format is the same for metadata level 7 and release 0.7.0.
+	Level7Format = 6
 )
 
 // The archive's metadata entries.
@@ -71,6 +74,9 @@ func (h *Head) SetLevel(level meta.Level) {
 	}
 	if level >= meta.LevelStepPlacement {
 		h.Format = Level6Format
+	}
+	if level >= meta.LevelRewinds {
+		h.Format = Level7Format
 	}
 }
 

@@ -107,6 +107,9 @@ const LevelDeadSteps Level = 6
 // LevelFilters allows queues with a filter, and FILTER records.
 const LevelFilters Level = 6
 
+// LevelRewinds allows REWIND records, and the checkpoint section of rewinds and histories.
+const LevelRewinds Level = 7
+
 // LevelMerging allows compaction to merge segments. Release 0.7.0 reads the result, but as a follower it cannot adopt it.
 const LevelMerging Level = 7
 

@@ -5,7 +5,8 @@
 // directory whose journal may hold acknowledged messages, which versions without a journal would lose. Format 4
 // is permanent: the directory may hold records or settings that version 0.1.0 would skip or misread. Format 5 is
 // permanent too: a standalone broker has reached a level at which version 0.5.0 would deliver aborted messages.
-// Format 6 is the same for version 0.6.0, which would misread the steps of flows.
+// Format 6 is the same for version 0.6.0, which would misread the steps of flows, and format 7 for version 0.7.0,
+// which would skip the records of level 7.
 package nodefile
 
 import (
@@ -23,14 +24,15 @@ import (
 const (
 	Name    = "NODE"
 	Kind    = "node"
-	Version = 6
+	Version = 7
 )
 
 // From these metadata levels on, NODE, or a member's CLUSTER file, has a format that older releases refuse. They would
 // ignore the level itself.
 const (
 	LevelRefusedBy050 = 5
-	RefusedLevel      = 6 // by all releases up to 0.6.0
+	LevelRefusedBy060 = 6
+	RefusedLevel      = 7 // by all releases up to 0.7.0
 )
 
 // Node is the content of NODE.
@@ -84,8 +86,11 @@ func Write(disk vfs.FS, n Node) error {
 	if n.Level >= LevelRefusedBy050 {
 		version = 5
 	}
-	if n.Level >= RefusedLevel {
+	if n.Level >= LevelRefusedBy060 {
 		version = 6
+	}
+	if n.Level >= RefusedLevel {
+		version = 7
 	}
 	return sealed.Write(disk, Name, Kind, version, append(body, '\n'))
 }
