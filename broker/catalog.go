@@ -530,7 +530,7 @@ func (b *Broker) alter(name string, changes *labels.Definition, scope *binding.S
 		return nil, err
 	}
 	t, err := b.catalog.alterTopic(name, changes, scope)
-	if err == nil {
+	if err == nil && !t.outdates(changes.Settings) {
 		b.log.Info("topic altered", "topic", name, "partitions", t.Settings().Partitions, "durability", t.Settings().Floor.String())
 	}
 	return t, err
@@ -542,6 +542,9 @@ func (b standalone) alterTopic(name string, changes *labels.Definition, scope *b
 	t, err := b.findBound(name, scope)
 	if err != nil {
 		return nil, err
+	}
+	if t.outdates(changes.Settings) {
+		return t, nil
 	}
 	old := t.Settings()
 	s, err := t.altered(changes.Settings)

@@ -313,6 +313,9 @@ func (m *clusterNode) alterTopic(name string, changes *labels.Definition, scope 
 		return nil, err
 	}
 	s, err := t.altered(settings)
+	if t.outdates(settings) { // after altered, which a newer revision may have made fail; the metadata compares again
+		return t, nil
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -189,7 +189,8 @@ func (m *clusterNode) alterSubscription(ctx context.Context, t *Topic, s *subscr
 	} else {
 		full.Match = cmp.Or(full.Match, protocol.NoFilter)
 	}
-	return m.commitChange(ctx, t, meta.Command{AlterSubscription: &meta.AlterSubscription{Topic: t.id, Generation: s.generation, Spec: full}})
+	c := meta.AlterSubscription{Topic: t.id, Generation: s.generation, Spec: full, Revision: s.revision()}
+	return m.commitChange(ctx, t, meta.Command{AlterSubscription: &c})
 }
 
 func (m *clusterNode) dropSubscription(ctx context.Context, t *Topic, s *subscription) error {

@@ -12,6 +12,9 @@ import (
 //
 // Errors: protocol.BadRequest.
 func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
+	if t.outdates(changes) {
+		return nil
+	}
 	s, err := t.altered(changes)
 	if err != nil || s.Partitions == t.Settings().Partitions && (s.KeyHash == t.Settings().KeyHash || s.Partitions == 1) {
 		return nil // Alter reports invalid changes

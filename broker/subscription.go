@@ -133,7 +133,7 @@ func (t *Topic) subscribe(ctx context.Context, spec *protocol.SubscriptionSpec, 
 		return err
 	}, func(found *subscription) error {
 		s = found
-		return t.differs(s, spec)
+		return t.differsForConsumer(s, spec)
 	})
 	return s, created, err
 }
@@ -331,7 +331,7 @@ func (t *Topic) write(starts map[*Partition]uint64, r protocol.SubscriptionRecor
 
 // CreateSubscription creates a subscription, and its topic if policy allows. With protocol.SubscriptionIfMissing, an
 // existing one with the same settings is not an error. With protocol.SubscriptionAlter, an existing one gets the
-// settings in spec.
+// settings in spec. With either flag, one that has a newer revision than spec is returned unchanged.
 //
 // Durability: durable when it returns nil. Bounds: 1,000 per topic. Errors: protocol.Exists, BadRequest,
 // BadName, Quota, OffsetOutOfRange; those of the log.
@@ -348,7 +348,7 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 		changed, err = t.createOrAlter(ctx, spec, flags)
 		return err
 	}, func(s *subscription) error {
-		if err := t.differs(s, spec); !changed && err != nil {
+		if err := t.differs(s, spec); !changed && err != nil && !s.outdates(spec) {
 			return err
 		}
 		info = t.describe(s, protocol.MaxSubscriptionPartitions)
@@ -373,11 +373,9 @@ func (t *Topic) createOrAlter(ctx context.Context, spec *protocol.SubscriptionSp
 		return false, err
 	}
 	switch s := t.broker.catalog.subscription(t, spec.Name); {
-	case s != nil && flags&protocol.SubscriptionAlter != 0:
-		if err = t.checkScope(ctx, s); err == nil {
-			err = t.alterSubscription(ctx, s, spec)
-		}
-	case flags&(protocol.SubscriptionIfMissing|protocol.SubscriptionAlter) != 0:
+	case flags&protocol.SubscriptionAlter != 0:
+		return t.declareSubscription(ctx, spec)
+	case flags&protocol.SubscriptionIfMissing != 0:
 		return t.createIfMissing(ctx, spec)
 	case s != nil:
 		err = &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s", spec.Name, t.name),

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -76,6 +77,10 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 	if err != nil {
 		return info, err
 	}
+	if compared := revision.OfTopic(settings, info.Settings); compared.Outdated() {
+		c.warnIfOutdated(compared, "topic", name)
+		return info, nil
+	}
 	for _, s := range settings {
 		if v, differs := topicsettings.Differs(info.Settings, s); differs {
 			what := fmt.Sprint("setting ", s.ID)
@@ -94,7 +99,9 @@ func (c *Client) AlterTopic(ctx context.Context, name string, settings protocol.
 		return protocol.TopicInfo{}, err
 	}
 	c.warnOfNanoseconds(name, settings)
-	return c.topicInfo(ctx, protocol.OpTopicAlter, name, settings.AppendTo(nil))
+	info, err := c.topicInfo(ctx, protocol.OpTopicAlter, name, settings.AppendTo(nil))
+	c.warnIfOutdated(revision.OfTopic(settings, info.Settings), "topic", name)
+	return info, err
 }
 
 // DeleteTopic removes a topic with all of its records. It is refused with protocol.BadRequest while the topic holds, or

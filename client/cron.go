@@ -50,6 +50,10 @@ type Cron struct {
 	Value   []byte
 	Headers []Header
 	Lane    Lane
+
+	// Revision numbers the definition; 0 = none. If the schedule has a higher one, or was removed with a higher one,
+	// PutCron changes nothing and logs a warning. Its result has the number in force. Every node must be newer than 0.7.0.
+	Revision uint64
 }
 
 // CronInfo is a recurring schedule and its state. An interval is reported as an Expression such as "@every 90s".
@@ -68,6 +72,7 @@ type CronInfo struct {
 }
 
 // CronResult is the result of PutCron. If the request was retried, Created and Changed describe the last attempt.
+// If a newer revision has removed the schedule, only Topic, Name and Revision are set.
 type CronResult struct {
 	CronInfo
 	Created bool
@@ -88,6 +93,13 @@ func (c *Client) PutCron(ctx context.Context, schedule Cron) (CronResult, error)
 	if err != nil {
 		return CronResult{}, err
 	}
+	if schedule.Revision != 0 {
+		reply, err := c.declareCron(ctx, schedule.Topic, &cronwire.Declaration{Spec: spec, Revision: schedule.Revision})
+		if err != nil {
+			return CronResult{}, err
+		}
+		return CronResult{cronInfo(schedule.Topic, &reply.Info), reply.Created, reply.Changed}, nil
+	}
 	var reply cronwire.PutReply
 	if err := c.askCron(ctx, protocol.OpCronPut, schedule.Topic, spec.AppendTo(nil), &reply); err != nil {
 		return CronResult{}, err
@@ -95,12 +107,15 @@ func (c *Client) PutCron(ctx context.Context, schedule Cron) (CronResult, error)
 	return CronResult{cronInfo(schedule.Topic, &reply.Info), reply.Created, reply.Changed}, nil
 }
 
-// askCron sends a request whose answer describes schedules, with their owners if the broker can report them.
+// askCron sends a request whose answer describes schedules, with their owners and revisions if the broker can report them.
 func (c *Client) askCron(ctx context.Context, op protocol.Opcode, topic string, args []byte, answer interface{ Decode([]byte) error }) error {
 	if err := protocol.ValidTopic(topic); err != nil {
 		return err
 	}
-	reply, err := c.link.Request(ctx, op, protocol.CronOwner, topic, args)
+	reply, err := c.link.Request(ctx, op, protocol.CronOwner|protocol.CronRevision, topic, args)
+	if errors.Is(err, protocol.Unsupported) { // up to version 0.7.0
+		reply, err = c.link.Request(ctx, op, protocol.CronOwner, topic, args)
+	}
 	if errors.Is(err, protocol.Unsupported) { // version 0.2.0
 		reply, err = c.request(ctx, op, topic, args)
 	}
@@ -142,6 +157,7 @@ func cronInfo(topic string, m *cronwire.Info) CronInfo {
 	info := CronInfo{Cron: Cron{Topic: topic, Name: s.Name, Expression: s.Expression, Zone: s.Zone, Missed: CronMissed(s.Missed), Lane: LaneOf(s.Lane)},
 		MessageHidden: m.Hidden, Owner: owner, Paused: m.Paused, Partition: m.Partition, Last: at(m.Last), Fired: m.Fired, Skipped: m.Skipped,
 		Pending: at(m.Pending), Problem: m.Problem}
+	_, info.Revision = cronwire.SplitRevision(m.Spec)
 	if s.HasKey {
 		info.Key = []byte(s.Key)
 	}

@@ -44,6 +44,7 @@ func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue,
 // Ensure creates the subscription, or changes the settings that the queue's options name if it exists. Call it
 // before Work or Deliveries in a program that owns those settings. Settings that no option names keep their
 // values, and BeginAt applies only to a new subscription. A missing topic is created unless NoCreate is set.
+// With Revision, an older instance of the program changes nothing.
 //
 // Errors: those of AlterSubscription; protocol.UnknownSubscription with NoCreate.
 func (q *Queue) Ensure(ctx context.Context) (protocol.SubscriptionInfo, error) {

@@ -7,6 +7,7 @@ import (
 	"iter"
 
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -44,6 +45,7 @@ func (c *Client) makeSubscription(ctx context.Context, topic string, spec *proto
 	if err != nil {
 		return info, err
 	}
+	c.warnIfOutdated(revision.OfQueue(spec.Settings, info.Spec.Settings), "topic", topic, "subscription", spec.Name)
 	if info.More { // the response has only the first partitions
 		info, err = c.DescribeSubscription(ctx, topic, spec.Name)
 	}

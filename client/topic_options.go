@@ -33,7 +33,7 @@ func TopicSettings(opts ...TopicOption) (protocol.TopicSettings, error) {
 }
 
 // EnsureTopic creates a topic, or changes the named settings of one that exists. Every instance of a program
-// can call it at start.
+// can call it at start. With TopicRevision, an older instance changes nothing.
 //
 // Errors: those of TopicSettings; protocol.BadRequest if the topic has more partitions than TopicPartitions says.
 func (c *Client) EnsureTopic(ctx context.Context, name string, opts ...TopicOption) (protocol.TopicInfo, error) {

@@ -26,6 +26,8 @@ func cronVectors() []vector {
 		{"cron-pause-reply", "it is paused", response{Opcode: OpCronPause, Correlation: 1, Message: &paused}},
 		{"cron-delete", "remove it", call(OpCronDelete, &cronwire.Delete{Name: "report"})},
 		{"cron-delete-reply", "it is removed", response{Opcode: OpCronDelete, Correlation: 1}},
+		{"cron-declare", "revision 2 removes it", call(OpCronDeclare, &cronwire.Declaration{Spec: cronwire.Spec{Name: "report"}, Revision: 2, Remove: true})},
+		{"cron-declare-reply", "revision 3 is in force", response{Opcode: OpCronDeclare, Correlation: 1, Message: &cronwire.DeclareReply{Revision: 3, Info: cronInfo}}},
 		{"control-cron", "the schedule was created", control(ControlCron, &cronwire.Record{After: at, Spec: cronSpec})},
 		{"control-cron-fire", "an occurrence goes to partition 2", control(ControlCronFire, &cronFire)},
 	}

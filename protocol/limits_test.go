@@ -77,7 +77,7 @@ func TestSettingDefaultsLieWithinTheirBounds(t *testing.T) {
 		} else if i > 0 {
 			require.Less(t, Settings[i-1].ID, s.ID)
 		}
-		require.False(t, names[s.Name])
+		require.Equal(t, s.ID == SettingRevision, names[s.Name], "only %s is a name in both tables", SettingRevision.Spec().Name)
 		names[s.Name] = true
 		require.NoError(t, s.Check(s.Default), s.Name)
 		require.NoError(t, s.Check(s.Min), s.Name)

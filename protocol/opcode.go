@@ -85,6 +85,8 @@ const (
 	OpCronPause  Opcode = 0x6A
 	OpCronDelete Opcode = 0x6B
 
+	OpCronDeclare Opcode = 0x9F
+
 	OpTrace                Opcode = 0x70
 	OpSubscriptionActivity Opcode = 0x71
 	OpSubscriptionHistory  Opcode = 0x72

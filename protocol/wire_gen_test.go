@@ -53,6 +53,8 @@ func declaredMessages() map[string]message {
 		"CronDelete":            new(cronwire.Delete),
 		"CronRecord":            new(cronwire.Record),
 		"CronFireRecord":        new(cronwire.FireRecord),
+		"CronDeclaration":       new(cronwire.Declaration),
+		"CronDeclareReply":      new(cronwire.DeclareReply),
 		"FlowDeadSteps":         new(flow.DeadSteps),
 		"JobFlowsPage":          new(flow.Page),
 		"JobFlows":              new(flow.List),
@@ -234,6 +236,8 @@ func FuzzCronPause(f *testing.F)             { fuzzMessage(f, "CronPause") }
 func FuzzCronDelete(f *testing.F)            { fuzzMessage(f, "CronDelete") }
 func FuzzCronRecord(f *testing.F)            { fuzzMessage(f, "CronRecord") }
 func FuzzCronFireRecord(f *testing.F)        { fuzzMessage(f, "CronFireRecord") }
+func FuzzCronDeclaration(f *testing.F)       { fuzzMessage(f, "CronDeclaration") }
+func FuzzCronDeclareReply(f *testing.F)      { fuzzMessage(f, "CronDeclareReply") }
 func FuzzFlowDeadSteps(f *testing.F)         { fuzzMessage(f, "FlowDeadSteps") }
 func FuzzJobFlowsPage(f *testing.F)          { fuzzMessage(f, "JobFlowsPage") }
 func FuzzJobFlows(f *testing.F)              { fuzzMessage(f, "JobFlows") }

@@ -47,7 +47,7 @@ func TestResumedServerRefusesChangesThatCanUndoNewerOnes(t *testing.T) {
 	for _, op := range []protocol.Opcode{
 		protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLDelete,
 		protocol.OpUserDefine, protocol.OpScramPut, protocol.OpACLEdit,
-		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronPause,
+		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronDeclare, protocol.OpCronPause,
 		protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionLabel,
 	} {
 		require.ErrorIs(t, resumed.admitChange(&request{opcode: op}), protocol.Throttled, "%v", op)

@@ -160,7 +160,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 			protocol.OpSubscriptionShow, protocol.OpScheduleCancel, protocol.OpScheduleList, protocol.OpScheduleFireNow, protocol.OpScheduleMove, protocol.OpTrace)
 		classify(byKey, protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionPurge, protocol.OpTopicBacklog)
 		classify(byKey, protocol.OpMessageRetry, protocol.OpMessageDead, protocol.OpMessagePurge, protocol.OpMessageCancel, protocol.OpMessageInspect, protocol.OpSchedulePeek, protocol.OpScheduleRead, protocol.OpDeadLetterList)
-		classify(byKey, protocol.OpCronPut, protocol.OpCronList, protocol.OpCronPause, protocol.OpCronDelete)
+		classify(byKey, protocol.OpCronPut, protocol.OpCronDeclare, protocol.OpCronList, protocol.OpCronPause, protocol.OpCronDelete)
 		classify(byKey, protocol.OpSchemaPut, protocol.OpSchemaGet, protocol.OpSchemaDelete)
 		classify(filtered, protocol.OpSchemaList)
 		classify(byKey, protocol.OpTopicDefine, protocol.OpTopicRedefine, protocol.OpTopicLabels, protocol.OpTopicReplicas)

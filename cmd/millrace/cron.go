@@ -49,6 +49,8 @@ var cronSetCommand = cli.Command{
 		var key textFlag
 		var headers headersFlag
 		var lane laneFlag
+		var declared revisionFlag
+		fs.Var(&declared, "revision", "revision `N` of this definition, from 1; nothing changes if the schedule has a higher one")
 		zone := zoneFlag(fs)
 		missed := fs.String("missed", "latest", "`POLICY` for missed occurrences: latest, all or skip")
 		fs.Var(&key, "key", "`KEY` of the message, which chooses its partition")
@@ -66,7 +68,7 @@ var cronSetCommand = cli.Command{
 				return cli.Usagef("cron set: --missed: %s", protocol.AsError(err).Text())
 			}
 			s := client.Cron{Topic: c.Args[0], Name: c.Args[1], Expression: c.Args[2], Zone: *zone, Missed: client.CronMissed(policy),
-				Value: []byte(strings.Join(c.Args[3:], "")), Headers: headers, Lane: client.Lane(lane)}
+				Value: []byte(strings.Join(c.Args[3:], "")), Headers: headers, Lane: client.Lane(lane), Revision: uint64(declared)}
 			if key.given {
 				s.Key = []byte(key.text)
 			}
@@ -78,6 +80,8 @@ var cronSetCommand = cli.Command{
 				switch {
 				case err != nil:
 					return err
+				case declared.outdatedBy(result.Revision):
+					return printOutdated(c, declared, result.Revision)
 				case result.Created:
 					return printCron(c, &result.CronInfo, "created")
 				case result.Changed:
@@ -118,7 +122,7 @@ func listCrons(ctx context.Context, c *cli.Call, cl *client.Client) error {
 			topics = append(topics, t.Name)
 		}
 	}
-	out := c.Rows("topic", "name", "cron", "zone", "state", "next", "last", "fired", "skipped", "owner")
+	out := c.Rows("topic", "name", "cron", "zone", "state", "next", "last", "fired", "skipped", "owner", "revision")
 	view, err := partial.Look(ctx, cl, cmp.Or(c.Args...))
 	if err != nil {
 		return err
@@ -137,7 +141,7 @@ func listCrons(ctx context.Context, c *cli.Call, cl *client.Client) error {
 				break
 			}
 			f := cronFactsOf(&info)
-			out.Add(f.Topic, f.Name, f.Cron, f.Zone, f.State, strings.Join(f.Next, ""), f.Last, f.Fired, f.Skipped, f.Owner)
+			out.Add(f.Topic, f.Name, f.Cron, f.Zone, f.State, strings.Join(f.Next, ""), f.Last, f.Fired, f.Skipped, f.Owner, f.Revision)
 		}
 	}
 	if err := status.Omitted(view); err != nil {
@@ -154,7 +158,7 @@ var cronShowCommand = cli.Command{
 	Args:    "TOPIC NAME",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Show a recurring schedule and its next times",
-	Help: `With -o json: {"topic","name","cron","zone","missed","state","problem","owner","partition","next":[…],"last","pending","fired","skipped","lane",` +
+	Help: `With -o json: {"topic","name","cron","zone","missed","state","problem","owner","revision","partition","next":[…],"last","pending","fired","skipped","lane",` +
 		`"message":{"key","value","headers"}}. The message is left out if the user may not read the topic.`,
 	Prepare:  oneSchedule,
 	Examples: "millrace cron show reports nightly -n 3 # with its next three times",
@@ -259,12 +263,18 @@ var cronRmCommand = cli.Command{
 	Help:     "The messages that it published stay in the topic.",
 	Prepare:  oneSchedule,
 	Examples: "millrace cron rm reports nightly # it never fires again",
-	Setup: func(*flag.FlagSet) cli.RunFunc {
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		var declared revisionFlag
+		fs.Var(&declared, "revision", "revision `N` of the removal: a schedule with a higher one stays, and a lower one cannot create it again")
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				topic, name := c.Args[0], c.Args[1]
-				if err := cl.DeleteCron(ctx, topic, name); err != nil {
+				inForce, err := deleteCron(ctx, cl, topic, name, declared)
+				if err != nil {
 					return err
+				}
+				if declared.outdatedBy(inForce) {
+					return printOutdated(c, declared, inForce)
 				}
 				return c.Object(map[string]string{"result": "deleted", "topic": topic, "name": name},
 					func(w io.Writer) { fmt.Fprintf(w, "deleted %s of %s\n", name, topic) })
@@ -284,6 +294,7 @@ type cronFacts struct {
 	State     string          `json:"state"`
 	Problem   string          `json:"problem"`
 	Owner     string          `json:"owner"`
+	Revision  uint64          `json:"revision,omitempty"`
 	Partition uint32          `json:"partition"`
 	Next      []string        `json:"next"`
 	Last      string          `json:"last"`
@@ -306,7 +317,7 @@ func cronFactsOf(info *client.CronInfo) cronFacts {
 		return t.In(zone).Format(time.RFC3339)
 	}
 	f := cronFacts{Topic: info.Topic, Name: info.Name, Cron: info.Expression, Zone: info.Zone, Missed: info.Missed.String(), State: "active",
-		Problem: info.Problem, Owner: info.Owner, Partition: info.Partition, Next: []string{}, Last: text(info.Last), Pending: text(info.Pending),
+		Problem: info.Problem, Owner: info.Owner, Revision: info.Revision, Partition: info.Partition, Next: []string{}, Last: text(info.Last), Pending: text(info.Pending),
 		Fired: info.Fired, Skipped: info.Skipped, Lane: info.Lane.String()}
 	if info.Paused {
 		f.State = "paused"
@@ -339,7 +350,7 @@ func printCron(c *cli.Call, info *client.CronInfo, result string) (err error) {
 			return
 		}
 		for _, line := range [][2]string{{"schedule", f.Name + " of " + f.Topic}, {"when", f.Cron + " (" + f.Zone + ")"}, {"state", f.State},
-			{"problem", f.Problem}, {"owner", f.Owner}, {"pending", f.Pending}, {"missed", f.Missed}, {"message", string(f.Message)}, {"priority", f.Lane},
+			{"problem", f.Problem}, {"owner", f.Owner}, {"revision", revisionFlag(f.Revision).String()}, {"pending", f.Pending}, {"missed", f.Missed}, {"message", string(f.Message)}, {"priority", f.Lane},
 			{"partition", fmt.Sprint(f.Partition)}, {"fired", fmt.Sprint(f.Fired)}, {"skipped", fmt.Sprint(f.Skipped)}, {"last", f.Last},
 			{"next", strings.Join(f.Next, "\n"+strings.Repeat(" ", 11))}} {
 			if line[1] != "" {

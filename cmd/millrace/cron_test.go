@@ -20,9 +20,9 @@ func TestRecurringSchedulesAreSetShownPausedAndRemoved(t *testing.T) {
 		must(t, b, "", "cron", "set", "jobs", "daily", "CRON_TZ=Europe/Berlin 0 9 * * *")
 		testenv.Sleep(3 * time.Second)
 		must(t, b, "", "cron", "pause", "jobs", "tick")
-		require.Equal(t, "topic,name,cron,zone,state,next,last,fired,skipped,owner\n"+
-			"jobs,daily,0 9 * * *,Europe/Berlin,active,2000-01-01T09:00:00+01:00,,0,0,\n"+
-			"jobs,tick,'@every 2s,UTC,paused,,2000-01-01T00:00:02Z,1,0,\n", must(t, b, "", "cron", "ls", "-o", "csv"))
+		require.Equal(t, "topic,name,cron,zone,state,next,last,fired,skipped,owner,revision\n"+
+			"jobs,daily,0 9 * * *,Europe/Berlin,active,2000-01-01T09:00:00+01:00,,0,0,,0\n"+
+			"jobs,tick,'@every 2s,UTC,paused,,2000-01-01T00:00:02Z,1,0,,0\n", must(t, b, "", "cron", "ls", "-o", "csv"))
 		require.Contains(t, must(t, b, "", "cron", "resume", "jobs", "tick"), "next at 2000-01-01T00:00:04Z")
 		facts := parsed(t, must(t, b, "", "cron", "show", "jobs", "tick", "-o", "json"))
 		require.Len(t, facts["next"], 5)

@@ -917,7 +917,7 @@ var Messages = []MessageSpec{
 		{"removed", "u8", "bool", "then spec has only a name", nil},
 		{"paused", "u8", "bool", "", nil},
 		{"after", "u64", "time", "occurrences up to this time never fire, ns since 1970", nil},
-		{"spec", "cronspec", "", "if its expression ends with a space, a first header x-cron-owner names the owner", nil},
+		{"spec", "cronspec", "", "the definition. A zero byte and a revision in decimal may follow its expression; with an empty expression, that revision has removed the schedule. If the expression ends with a space, a first header x-cron-owner names the owner", nil},
 	}},
 	{"CronFireRecord", "the body of a CRON_FIRE control record: an occurrence is to be published, or occurrences were skipped", []MessageField{
 		{"name", "str", "", "", nil},
@@ -1344,5 +1344,16 @@ var Messages = []MessageSpec{
 			{"first", "u64", "", "the offset of that transaction's first message; 2^64-1 = none", nil},
 			{"id", "str", "", "its transactional ID, if the user may describe it", nil},
 		}},
+	}},
+	{"CronDeclaration", "sets or removes a recurring schedule of the topic in the key, unless that has a higher revision", []MessageField{
+		{"spec", "cronspec", "", "only its name counts for a removal", nil},
+		{"revision", "u64", "", "from 1 to 2^53", nil},
+		{"remove", "u8", "bool", "the name keeps the revision, so that a lower one cannot create the schedule again", nil},
+	}},
+	{"CronDeclareReply", "what CRON_DECLARE did", []MessageField{
+		{"revision", "u64", "", "in force; if it is higher than the declared one, nothing has changed", nil},
+		{"created", "u8", "bool", "", nil},
+		{"changed", "u8", "bool", "", nil},
+		{"info", "croninfo", "", "has only a name if the schedule is removed", nil},
 	}},
 }

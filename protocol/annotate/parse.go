@@ -91,6 +91,9 @@ func valuesOf(set string) (list []named) {
 		}
 	case "setting":
 		for _, s := range protocol.Settings {
+			if s.ID == protocol.SettingTopicRevision { // its name means that of a queue, so it is given by number
+				continue
+			}
 			list = append(list, named{s.Name, uint64(s.ID), false})
 		}
 		for _, s := range protocol.QueueSettings {

@@ -119,6 +119,7 @@ var Values = []ValueSpec{
 	{"groups flags", true, uint64(protocol.GroupsComplete), "complete", "NO_QUORUM instead of a page that may lack groups or topics because a partition's leader did not answer"},
 	{"groups flags", true, uint64(protocol.GroupsRestore), "restore", "GROUP_DESCRIBE only: a member has returned, so a new coordinator restores the recorded owners as it does for GROUP_JOIN"},
 	{"cron flags", true, uint64(protocol.CronOwner), "owner", "in the reply, the expression of a schedule that has an owner ends with a space, and a first header x-cron-owner names that user; neither is part of the definition"},
+	{"cron flags", true, uint64(protocol.CronRevision), "revision", "in the reply, the expression of a schedule that has a revision is followed by a zero byte and that number in decimal"},
 	{"cleanup flags", true, uint64(protocol.CleanupPreview), "preview", "report the current state or the result without changing anything"},
 	{"cleanup flags", true, uint64(protocol.CleanupExact), "exact", "TOPIC_TRIM to an offset, without preview: also hide the earlier messages of its segment; needs metadata level 3"},
 	{"cleanup state", false, uint64(protocol.CleanupIdle), "idle", "no compaction is running"},

@@ -173,11 +173,12 @@ class AsyncClient:
         extend_for: Duration = 600,
         create: bool = True,
         match: str | None = None,
+        revision: int | None = None,
         name: str | None = None,
         stop: asyncio.Event | None = None,
     ) -> None:
         """Runs jobs until `stop` is set, or without it until SIGTERM or SIGINT, and then drains."""
-        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name, match)
+        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name, match, revision)
         loop = asyncio.get_running_loop()
         hook = self._client._hook
         runner = Pool(handler, hook, concurrency, processes) if processes else LocalRunner(handler, hook, Mailbox(loop))

@@ -133,13 +133,18 @@ class Client:
         start: str = "start",
         dead_letter: str | None = None,
         match: str | None = None,
+        revision: int | None = None,
         **settings: Duration | int | bool,
-    ) -> None:
+    ) -> int | None:
         """Creates the queue, or changes the given settings, such as visibility="2m" or max_attempts=10.
 
         `dead_letter` is the topic for dead jobs, or "-" to discard them.
         `match` is a filter, such as "type=order.refunded,payment.*", or "-" to remove it.
+        `revision` numbers this declaration, from 1. If the queue has a higher number, nothing changes and a warning is
+        logged. With a revision, the result is the number in force.
         """
+        if revision is not None:
+            settings["revision"] = revision
         body = {"settings": encode_settings(settings), "dead_letter": dead_letter, "match": match}
         http = self._session().http
         try:
@@ -150,9 +155,10 @@ class Client:
             if not says_exists(error):
                 raise
             response = http.send(Request("PATCH", topic_path(topic, "queues", queue), body))
-        warning = (parse(response.body) or {}).get("warning")
-        if warning:
+        answer = parse(response.body) or {}
+        if warning := answer.get("warning"):
             log.warning("queue %s of %s: %s", queue, topic, warning)
+        return None if revision is None else revision_in_force(answer)
 
     def ensure_schedule(
         self,
@@ -167,8 +173,12 @@ class Client:
         key: Key | None = None,
         priority: Priority | None = None,
         headers: Mapping[str, str | bytes] | None = None,
-    ) -> None:
-        """Creates or updates a recurring message of an existing topic. Give either `cron` or `every`."""
+        revision: int | None = None,
+    ) -> int | None:
+        """Creates or updates a recurring message of an existing topic. Give either `cron` or `every`.
+
+        `revision` and the result are as for `ensure_queue`.
+        """
         times = {"cron": cron, "zone": zone, "every": encode_duration(every), "missed": missed}
         message = {
             "value_base64": encode(value),
@@ -176,7 +186,12 @@ class Client:
             "headers": encode_headers(headers or {}),
             "priority": priority,
         }
-        self.request("PUT", topic_path(topic, "cron", name), {**times, **message})
+        answer = self.request("PUT", topic_path(topic, "cron", name), {**times, **message, "revision": revision})
+        if revision is None:
+            return None
+        if warning := answer.get("warning"):
+            log.warning("schedule %s of %s: %s", name, topic, warning)
+        return int(answer["schedule"]["revision"])
 
     def read(
         self, topic: str, *, cursor: str | None = None, start: str = "start", limit: int = 100, wait: Duration = 0
@@ -264,11 +279,12 @@ class Client:
         extend_for: Duration = 600,
         create: bool = True,
         match: str | None = None,
+        revision: int | None = None,
         name: str | None = None,
         stop: threading.Event | None = None,
     ) -> None:
         """Runs jobs until `stop` is set, or without it until SIGTERM or SIGINT, and then drains."""
-        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name, match)
+        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name, match, revision)
         hook = self._hook
         runner = Pool(handler, hook, concurrency, processes) if processes else LocalRunner(handler, hook)
         ended = threading.Event()
@@ -316,7 +332,14 @@ def encode_settings(settings: Mapping[str, Duration | int | bool]) -> Fields:
     return {name: _setting(name, value) for name, value in settings.items()}
 
 
+def revision_in_force(answer: Fields) -> int:
+    """Reads the revision of a topic or a queue; 0 if it has none."""
+    return int(answer["settings"].get("revision", 0))
+
+
 def _setting(name: str, value: Duration) -> object:
+    if name == "revision" and not (type(value) is int and value >= 1):  # 0 would remove that of a newer instance
+        raise MillraceError("BAD_REQUEST", "revision must be a whole number from 1", 400)
     if isinstance(value, timedelta) or (name in DURATION_SETTINGS and not isinstance(value, str | bool)):
         if seconds(value) < 0:
             raise MillraceError("BAD_REQUEST", f"{name} must not be negative", 400)

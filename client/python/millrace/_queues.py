@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict, TypeVar, Unpack
 
-from ._client import Client, encode_settings
+from ._client import Client, encode_settings, revision_in_force
 from ._durations import Duration, seconds
 from ._errors import Dead, MillraceError, not_sent, says_exists
 from ._flows import Step
-from ._http import Request, topic_path
+from ._http import Request, parse, topic_path
 from ._threads import log
 from ._types import ID, Fields, Job, Key, Priority, Published, Status, to_plain_json
 
@@ -143,7 +143,9 @@ class Queues:
         settings: Mapping[str, Settings],
         defaults: Settings,
         topic_settings: Mapping[str, Settings],
+        revision: int | None = None,
     ) -> None:
+        self.revision = revision
         self._client = client
         self._test_clients: dict[str, Client] = {}  # by URL
         self._prefix = prefix
@@ -204,15 +206,29 @@ class Queues:
         if queue in self._topic_settings and not self._create_topic(queue):
             self._alter_topic(queue)
         self._create(queue)
-        if settings := self._settings.get(queue):
+        if settings := self._numbered(self._settings.get(queue, {})):
             path = topic_path(self.topic(queue), "queues", QUEUE)
-            self.client._session().http.send(Request("PATCH", path, {"settings": encode_settings(settings)}))
+            body = {"settings": encode_settings(settings)}
+            response = self.client._session().http.send(Request("PATCH", path, body))
+            self._warn_if_outdated(f"the queue of {self.topic(queue)}", settings, response.body)
+
+    def _numbered(self, settings: Settings) -> Settings:
+        """Adds the application's revision to settings in the code."""
+        return settings if self.revision is None else {"revision": self.revision, **settings}
+
+    @staticmethod
+    def _warn_if_outdated(subject: str, declared: Settings, answer: bytearray) -> None:
+        revision = declared.get("revision")
+        if isinstance(revision, int) and revision < (in_force := revision_in_force(parse(answer))):
+            log.warning("%s keeps its settings, because revision %d is newer than %d", subject, in_force, revision)
 
     def _create_topic(self, queue: str) -> bool:
-        """Returns whether the topic is known to have the settings in the code."""
-        body = {"name": self.topic(queue), "settings": encode_settings(self._topic_settings[queue]), "if_missing": True}
+        """Returns whether the topic is known to have the settings in the code, or newer ones."""
+        settings = self._numbered(self._topic_settings[queue])
+        body = {"name": self.topic(queue), "settings": encode_settings(settings), "if_missing": True}
         try:
-            self.client._session().http.send(Request("POST", "/v1/topics", body))
+            response = self.client._session().http.send(Request("POST", "/v1/topics", body))
+            self._warn_if_outdated(f"the topic {self.topic(queue)}", settings, response.body)
             matches = True
         except MillraceError as error:
             matches = False
@@ -225,7 +241,7 @@ class Queues:
 
     def _alter_topic(self, queue: str) -> None:
         """Only warns if it is refused: few workers have the right, and a busy topic cannot gain partitions."""
-        body = {"settings": encode_settings(self._topic_settings[queue])}
+        body = {"settings": encode_settings(self._numbered(self._topic_settings[queue]))}
         try:
             self.client._session().http.send(Request("PATCH", topic_path(self.topic(queue)), body))
         except MillraceError as error:
@@ -234,7 +250,7 @@ class Queues:
             log.warning("cannot apply the topic settings in the code to %s: %s", self.topic(queue), error)
 
     def _create(self, queue: str) -> None:
-        settings = with_defaults(self._settings.get(queue, {}), self._defaults)
+        settings = with_defaults(self._numbered(self._settings.get(queue, {})), self._defaults)
         body = {"name": QUEUE, "settings": encode_settings(settings)}
         try:
             self.client._session().http.send(Request("POST", topic_path(self.topic(queue), "queues"), body))

@@ -1,9 +1,12 @@
 """Schedules that are declared beside a task, and how workers keep the broker's schedules equal to them.
 
-During a rolling deploy, workers with different declarations run side by side, and none can tell which is newer.
+During a rolling deploy, workers with different declarations run side by side, and may not know which is newer.
 So a worker renews a timestamp on the schedules that match its code, and it replaces or deletes another schedule only
 after it has watched the renewals stop. The age of a timestamp would not show that: it also grows during an outage and
 while no worker runs, and it depends on another machine's clock.
+
+If the application has a revision, the broker also keeps a worker from changing or restoring what a newer one has set
+or deleted.
 """
 
 import hashlib
@@ -107,6 +110,7 @@ class Synchronizer:
         self._client = queues.client
         self._topic = queues.topic(queue)
         self._declared = declared
+        self._revision = queues.revision
         self._starting = True  # a deploy takes effect at once, so the first pass overrides other workers
         self._unchanged: dict[tuple[str, Stamp], int] = {}  # for how many passes a schedule has had this stamp
 
@@ -114,12 +118,14 @@ class Synchronizer:
         """Makes one pass. A schedule that the broker refuses raises its error after the others are done."""
         # If the listing fails, the counts start again: in an outage, other workers cannot renew their schedules.
         earlier, self._unchanged = self._unchanged, {}
-        stamps = {schedule["name"]: Stamp.of(schedule) for schedule in self._list()}
+        listed = list(self._list())
+        stamps = {schedule["name"]: Stamp.of(schedule) for schedule in listed}
+        revisions = {schedule["name"]: schedule.get("revision", 0) for schedule in listed}
         self._unchanged = {seen: earlier[seen] + 1 if seen in earlier else 0 for seen in stamps.items()}
         refusals = []
         for name in sorted(self._declared.keys() | stamps.keys()):
             try:
-                self._update(name, stamps.get(name, NO_STAMP), now)
+                self._update(name, stamps.get(name, NO_STAMP), revisions.get(name, 0), now)
             except MillraceError as error:
                 if error.retriable:
                     self._unchanged = {}  # other workers cannot write either
@@ -129,7 +135,12 @@ class Synchronizer:
         if refusals:
             raise refusals[0]
 
-    def _update(self, name: str, stamp: Stamp, now: float) -> None:
+    def _update(self, name: str, stamp: Stamp, in_force: int, now: float) -> None:
+        if self._revision is not None and self._revision < in_force:
+            if self._starting:
+                log.warning("the schedule %s of %s stays as the newer revision %d set it", name, self._topic, in_force)
+            return
+        is_newer = self._revision is not None and self._revision > in_force
         declaration = self._declared.get(name)
         is_stale = self._unchanged.get((name, stamp), 0) * SYNC_INTERVAL >= EXPIRE_AFTER
         if declaration is None:
@@ -140,11 +151,12 @@ class Synchronizer:
             elif self._starting:
                 log.info("the schedule %s of %s will be deleted unless another worker declares it", name, self._topic)
         elif stamp.digest == declaration.digest():
-            if abs(now - stamp.renewed_at) >= RENEW_AFTER:  # the writer's clock may be ahead
+            if is_newer or abs(now - stamp.renewed_at) >= RENEW_AFTER:  # the writer's clock may be ahead
                 self._put(name, declaration, now)
-        elif stamp == NO_STAMP or self._starting or is_stale:
-            self._put(name, declaration, now)
-            log.info("set the schedule %s of %s", name, self._topic)
+        elif stamp == NO_STAMP or self._starting or is_stale or is_newer:
+            applied = self._put(name, declaration, now)
+            if applied:
+                log.info("set the schedule %s of %s", name, self._topic)
 
     def try_sync(self, *, strict: bool) -> None:
         """With `strict`, it raises an error that shows the declarations or the worker's rights to be wrong."""
@@ -165,10 +177,11 @@ class Synchronizer:
             yield from (schedule for schedule in page["schedules"] if schedule["name"].startswith(PREFIX))
             after = page.get("next") or ""
 
-    def _put(self, name: str, declaration: Declaration, now: float) -> None:
+    def _put(self, name: str, declaration: Declaration, now: float) -> bool:
+        """Returns False if a newer revision is in force."""
         when, options = declaration.schedule, declaration.options
         try:
-            self._client.ensure_schedule(
+            in_force = self._client.ensure_schedule(
                 self._topic,
                 name,
                 declaration.value,
@@ -179,13 +192,16 @@ class Synchronizer:
                 key=options.get("key"),
                 priority=options.get("priority"),
                 headers={**options["headers"], HEADER: f"{declaration.digest()}:{int(now)}"},
+                revision=self._revision,
             )
         except MillraceError as error:
             raise MillraceError(error.code, f"the schedule {when.name}: {error.detail}", error.status) from error
+        return in_force == self._revision
 
     def _delete(self, name: str) -> None:
         try:
-            self._client.request("DELETE", topic_path(self._topic, "cron", name))
+            query = "" if self._revision is None else f"?revision={self._revision}"
+            self._client.request("DELETE", topic_path(self._topic, "cron", name) + query)
         except MillraceError as error:
             if error.status != 404:  # another worker was faster
                 raise

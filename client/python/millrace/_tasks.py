@@ -54,7 +54,8 @@ class Tasks:
     """The tasks of an application.
 
     `queues` has queue settings by name, such as {"mail": {"rate": "5/s"}}. `topics` has the settings of their topics
-    by the same names, such as {"mail": {"partitions": 4}}.
+    by the same names, such as {"mail": {"partitions": 4}}. `revision` numbers these settings and the schedules, from
+    1. Raise it when they change, so that a worker with older code cannot undo them.
     """
 
     def __init__(
@@ -64,10 +65,11 @@ class Tasks:
         prefix: str = "tasks",
         queues: Mapping[str, Settings] | None = None,
         topics: Mapping[str, Settings] | None = None,
+        revision: int | None = None,
     ) -> None:
         if not isinstance(client, Client | None):
             raise TypeError("Tasks takes a Client, also in async code")
-        self._queues = Queues(client or Client(), prefix, queues or {}, DEFAULTS, topics or {})
+        self._queues = Queues(client or Client(), prefix, queues or {}, DEFAULTS, topics or {}, revision)
         self._queue_names = {*(queues or ()), *(topics or ())}
         self._schedules = Schedules()
         self._functions: dict[str, Callable[..., object]] = {}

@@ -57,6 +57,7 @@ class Options:
         create: bool,
         name: str | None,
         match: str | None,
+        revision: int | None = None,
     ) -> None:
         self.concurrency = concurrency
         self.timeout = seconds(timeout or 0) or math.inf
@@ -64,6 +65,7 @@ class Options:
         self.extend_for = seconds(extend_for)
         self.create = create
         self.match = match
+        self.revision = revision
         self.name = name or default_name()
         if concurrency < 1 or min(self.timeout, self.drain_timeout, self.extend_for) < 0:
             raise ValueError("concurrency must be positive; timeout, drain_timeout and extend_for must not be negative")
@@ -348,7 +350,11 @@ class Worker:
 
     def _receive(self) -> None:
         pauses = backoff()
-        setup: Fields = {"create": self._options.create, "match": self._options.match}
+        setup: Fields = {
+            "create": self._options.create,
+            "match": self._options.match,
+            "revision": self._options.revision,
+        }
         while True:
             with self._lock:
                 while not (room := self._room()):

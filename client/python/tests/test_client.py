@@ -37,6 +37,22 @@ class Blocking(unittest.TestCase):
             self.client.ensure_queue(self.topic, "q", match=match)
             self.assertEqual(self.client.request("GET", f"/v1/topics/{self.topic}/queues/q").get("match"), expected)
 
+    def test_an_older_revision_works_and_changes_nothing(self) -> None:
+        self.assertEqual(self.client.ensure_queue(self.topic, "q", match="type=a", revision=1), 1)
+        self.assertEqual(self.client.ensure_queue(self.topic, "q", match="type=a,b", revision=2), 2)
+        self.assertEqual(self.client.ensure_schedule(self.topic, "s", cron="@yearly", revision=2), 2)
+        with self.assertLogs("millrace", "WARNING") as logs:
+            self.assertEqual(self.client.ensure_queue(self.topic, "q", match="type=a", revision=1), 2)
+            self.assertEqual(self.client.ensure_schedule(self.topic, "s", every=1, revision=1), 2)
+        self.assertEqual(["revision 2 is in force" in line for line in logs.output], [True, True])
+        self.assertRaisesRegex(MillraceError, "from 1", self.client.ensure_queue, self.topic, "q", revision=0)
+        job = self.client.publish(self.topic, "new", headers={"type": "b"})
+        stop = threading.Event()
+        with self.assertRaisesRegex(MillraceError, "give the worker the revision"):
+            self.client.work(self.topic, "q", lambda _: stop.set(), match="type=a", stop=stop)
+        self.client.work(self.topic, "q", lambda _: stop.set(), match="type=a", revision=1, stop=stop)
+        self.assertEqual(self.client.status(self.topic, "q", job).state, "acked")
+
     def test_uuids_dates_and_decimals(self) -> None:
         id = UUID(int=7)
         self.client.ensure_queue(self.topic, "q")

@@ -34,9 +34,9 @@ class Deployment:
         self.now = 1_000_000
         self.workers: list[Synchronizer] = []
 
-    def start(self, **hours: int) -> Synchronizer:
+    def start(self, revision: int | None = None, **hours: int) -> Synchronizer:
         """Starts a worker that declares a daily schedule for each keyword."""
-        app = Tasks()
+        app = Tasks(revision=revision)
         task = app.task(report)
         for name, hour in hours.items():
             task.schedule(Schedule(name, cron=f"0 {hour} * * *"), name)
@@ -68,6 +68,28 @@ class Deployment:
 @pytest.fixture
 def deployment(millrace_client: Client) -> Deployment:
     return Deployment(millrace_client)
+
+
+def test_a_worker_with_an_older_revision_changes_nothing(deployment: Deployment) -> None:
+    old = deployment.start(1, kept=1, changed=2, removed=3)
+    new = deployment.start(2, kept=1, changed=4, added=5)
+    deployment.workers.remove(old)
+    expected = {"kept": 1, "changed": 4, "added": 5}
+    assert deployment.run(EXPIRE_AFTER + 2 * SYNC_INTERVAL)[-1] == expected
+    deployment.workers.remove(new)
+    deployment.start(1, kept=1, changed=2, removed=3)
+    assert deployment.run(2 * EXPIRE_AFTER) == [expected]
+    deployment.start(3, kept=1, changed=2, removed=3)  # a rollback
+    assert deployment.run(EXPIRE_AFTER + 2 * SYNC_INTERVAL)[-1] == {"kept": 1, "changed": 2, "removed": 3}
+
+
+def test_an_older_revision_keeps_the_settings(millrace_client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    for revision in 1, 2, 1:
+        queues, topics = {"mail": {"max_attempts": revision}}, {"mail": {"partitions": revision}}
+        Tasks(revision=revision, queues=queues, topics=topics)._queues.prepare("mail")
+    assert millrace_client.request("GET", "/v1/topics/tasks.mail")["settings"]["partitions"] == "2"
+    assert millrace_client.request("GET", "/v1/topics/tasks.mail/queues/workers")["settings"]["max_attempts"] == "2"
+    assert caplog.text.count("revision 2 is newer than 1") == 2
 
 
 def test_a_rolling_deploy(deployment: Deployment) -> None:

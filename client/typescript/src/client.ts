@@ -34,6 +34,8 @@ export interface QueueOptions extends Abortable {
   deadLetter?: string;
   /** A filter, such as 'type=order.refunded,payment.*', or '-' to remove it. */
   match?: string;
+  /** Numbers this declaration, from 1. If the queue has a higher number, nothing changes and a warning is logged. */
+  revision?: number;
 }
 
 export interface ScheduleOptions extends Content, Abortable {
@@ -41,6 +43,8 @@ export interface ScheduleOptions extends Content, Abortable {
   zone?: string;
   everyMs?: number;
   missed?: 'latest' | 'all' | 'skip';
+  /** Numbers this declaration, from 1. If the schedule has a higher number, nothing changes and a warning is logged. */
+  revision?: number;
 }
 
 export interface ReadOptions extends Abortable {
@@ -54,6 +58,8 @@ export interface ReadOptions extends Abortable {
 const LONG_POLL_MS = 20_000;
 
 function encodeSettings(settings: Record<string, string | number | boolean>): object {
+  // 0 would remove the revision of a newer instance.
+  if ('revision' in settings && !(Number(settings.revision) >= 1)) throw new RangeError('revision must be a whole number from 1');
   return Object.fromEntries(Object.entries(settings).map(([name, value]) => {
     return [name, typeof value === 'number' && DURATION_SETTINGS.includes(name) ? encodeDuration(name, value) : value];
   }));
@@ -108,15 +114,18 @@ export class Client {
     return outcomes as Published[];
   }
 
+  /** Creates or changes the queue, unless it has a higher revision. Returns the revision in force. */
+  ensureQueue(topic: string, queue: string, settings: Record<string, string | number | boolean>, options: QueueOptions & { revision: number }): Promise<number>;
   /** Creates the queue, or changes the given settings, such as `{ visibility: '2m', max_attempts: 10 }`. */
+  ensureQueue(topic: string, queue: string, settings?: Record<string, string | number | boolean>, options?: QueueOptions): Promise<void>;
   async ensureQueue(
     topic: string,
     queue: string,
     settings: Record<string, string | number | boolean> = {},
-    { start, deadLetter, match, signal, ...rest }: QueueOptions = {},
-  ): Promise<void> {
+    { start, deadLetter, match, revision, signal, ...rest }: QueueOptions = {},
+  ): Promise<unknown> {
     refuseUnknown(rest);
-    const fields = { settings: encodeSettings(settings), dead_letter: deadLetter, match };
+    const fields = { settings: encodeSettings(revision === undefined ? settings : { ...settings, revision }), dead_letter: deadLetter, match };
     const change: Request = { method: 'PATCH', path: topicPath(topic, 'queues', queue), body: fields, signal };
     let answer;
     try {
@@ -126,16 +135,24 @@ export class Client {
       if (!saysExists(error)) throw error;
       answer = await this.#http.send(change);
     }
-    const { warning } = JSON.parse(answer.text) as { warning?: string };
+    const { warning, settings: inForce } = JSON.parse(answer.text) as { warning?: string; settings: { revision?: string } };
     if (warning) this.#http.logger.warn(`millrace: queue ${queue} of ${topic}: ${warning}`);
+    return revision === undefined ? undefined : Number(inForce.revision ?? 0);
   }
 
+  /** Creates or updates a recurring message, unless it has a higher revision. Returns the revision in force. */
+  ensureSchedule(topic: string, name: string, value: unknown, options: ScheduleOptions & { revision: number }): Promise<number>;
   /** Creates or updates a recurring message of an existing topic. Give either `cron` or `everyMs`. */
-  async ensureSchedule(topic: string, name: string, value: unknown, options: ScheduleOptions): Promise<void> {
-    const { cron, zone, everyMs, missed, key, headers, priority, signal, ...rest } = options;
+  ensureSchedule(topic: string, name: string, value: unknown, options: ScheduleOptions): Promise<void>;
+  async ensureSchedule(topic: string, name: string, value: unknown, options: ScheduleOptions): Promise<unknown> {
+    const { cron, zone, everyMs, missed, key, headers, priority, revision, signal, ...rest } = options;
     refuseUnknown(rest);
-    const body = { cron, zone, every: encodeDuration('everyMs', everyMs), missed, priority, ...encodeContent(value, key, headers) };
-    await this.request('PUT', topicPath(topic, 'cron', name), body, { signal });
+    const body = { cron, zone, every: encodeDuration('everyMs', everyMs), missed, priority, revision, ...encodeContent(value, key, headers) };
+    const answer = await this.request('PUT', topicPath(topic, 'cron', name), body, { signal });
+    if (revision === undefined) return undefined;
+    const { warning, schedule } = answer as { warning?: string; schedule: { revision: number } };
+    if (warning) this.#http.logger.warn(`millrace: schedule ${name} of ${topic}: ${warning}`);
+    return schedule.revision;
   }
 
   /** Returns the messages after `cursor`, or without one, from `start`. */

@@ -35,6 +35,8 @@ export interface WorkOptions {
   create?: boolean;
   /** The filter of a new queue, such as 'type=order.*'. An existing queue must have this filter at the start. */
   match?: string;
+  /** The revision of `match`, from 1. A queue with a higher revision is accepted with any filter. */
+  revision?: number;
   /** The worker's name in traces. Default: program@host:pid. */
   name?: string;
   /** Stops the worker, instead of SIGTERM and SIGINT. */
@@ -59,7 +61,7 @@ export class Worker {
   /** Slots for which a request is under way. */
   #reserved = 0;
   /** What a receive says about the queue. */
-  #setup: Pick<WorkOptions, 'create' | 'match'>;
+  #setup: Pick<WorkOptions, 'create' | 'match' | 'revision'>;
   #receiving = false;
   #receiveWaitMs = MIN_RECEIVE_WAIT_MS;
   #receiveFailures = 0;
@@ -74,7 +76,7 @@ export class Worker {
     private readonly http: Transport,
     private readonly path: string,
     handler: (job: ActiveJob) => unknown,
-    { concurrency = 1, timeoutMs, drainTimeoutMs = 30_000, extendForMs, create = true, match, name, ...rest }: Omit<WorkOptions, 'signal'>,
+    { concurrency = 1, timeoutMs, drainTimeoutMs = 30_000, extendForMs, create = true, match, revision, name, ...rest }: Omit<WorkOptions, 'signal'>,
   ) {
     refuseUnknown(rest);
     if (typeof handler !== 'function' || isGeneratorFunction(handler)) throw new TypeError('the handler must be a function, and not a generator');
@@ -83,7 +85,7 @@ export class Worker {
     }
     this.#concurrency = concurrency;
     this.#drainTimeoutMs = Math.min(drainTimeoutMs, MAX_TIMER_MS);
-    this.#setup = { create, match };
+    this.#setup = { create, match, revision };
     this.#name = name ?? `${basename(process.argv[1] ?? 'node').slice(0, 30)}@${hostname().slice(0, 64)}:${process.pid}`;
     this.#settler = new Settler(http, path, () => this.#wake(), () => this.#reserved > 0);
     const { hook } = http;

@@ -50,6 +50,19 @@ await test('ensureQueue sets, keeps and removes a filter', async () => {
   }
 });
 
+await test('an older revision works and changes nothing', async () => {
+  assert.equal(await client.ensureQueue('revised', 'q', {}, { match: 'type=a,b', revision: 2 }), 2);
+  assert.equal(await client.ensureSchedule('revised', 's', '', { cron: '@yearly', revision: 2 }), 2);
+  assert.equal(await client.ensureQueue('revised', 'q', {}, { match: 'type=a', revision: 1 }), 2);
+  assert.equal(await client.ensureSchedule('revised', 's', '', { everyMs: 1000, revision: 1 }), 2);
+  assert.equal(warnings.splice(0).filter(line => line.includes('revision 2 is in force')).length, 2);
+  await assert.rejects(client.ensureQueue('revised', 'q', {}, { revision: 0 }), RangeError);
+  const job = await client.publish('revised', 'new', { headers: { type: 'b' } });
+  const stop = new AbortController();
+  await client.work('revised', 'q', () => stop.abort(), { match: 'type=a', revision: 1, signal: stop.signal });
+  assert.equal((await client.status('revised', 'q', job)).state, 'acked');
+});
+
 await test('the cursor of a deleted topic is refused', async () => {
   await client.publish('cursor', 'old');
   const { cursor } = await client.read('cursor');

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -56,6 +57,7 @@ var Create = cli.Command{
 				if errors.Is(before, protocol.UnknownTopic) {
 					c.Notice("created topic %s", c.Args[0])
 				}
+				warnIfOutdated(c, &spec, &info)
 				return printCreated(ctx, c, cl, info)
 			})
 		}
@@ -152,7 +154,9 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 		return err
 	}
 	after := before
-	if dry {
+	switch {
+	case revision.OfQueue(spec.Settings, before.Spec.Settings).Outdated(): // the broker would change nothing
+	case dry:
 		after.Spec.Settings = queuesettings.Apply(before.Spec.Settings, spec.Settings)
 		if err := checkSettings(ctx, cl, c.Args[0], &after.Spec); err != nil {
 			return err
@@ -161,7 +165,7 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 			after.Spec.DeadLetter = spec.DeadLetter
 		}
 		after.Spec.Match = cmp.Or(spec.Match, before.Spec.Match)
-	} else {
+	default:
 		spec.Kind, spec.From = before.Spec.Kind, before.Spec.From
 		if spec.DeadLetter == "" {
 			spec.DeadLetter = before.Spec.DeadLetter
@@ -170,6 +174,7 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 			return err
 		}
 	}
+	warnIfOutdated(c, &spec, &after)
 	out := c.Rows("setting", "before", "after")
 	for _, s := range spec.Settings {
 		row := s.ID.Spec()
@@ -188,6 +193,12 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 		c.Notice("messages that were already filtered stay out of %s; to get them, create another queue", spec.Name)
 	}
 	return nil
+}
+
+func warnIfOutdated(c *cli.Call, declared *protocol.SubscriptionSpec, queue *protocol.SubscriptionInfo) {
+	if compared := revision.OfQueue(declared.Settings, queue.Spec.Settings); compared.Outdated() {
+		c.Notice("warning: %s", compared.Warning())
+	}
 }
 
 // filterText writes a filter as --match takes it.

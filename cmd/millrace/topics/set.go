@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -45,6 +46,9 @@ var Create = cli.Command{
 				info, err := cl.CreateTopic(ctx, name, settings.List, *missing)
 				if err != nil {
 					return err
+				}
+				if compared := revision.OfTopic(settings.List, info.Settings); compared.Outdated() {
+					c.Notice("warning: %s", compared.Warning())
 				}
 				return printTopic(c, awaitStart(c, info, func() (protocol.TopicInfo, error) { return cl.DescribeTopic(ctx, name) }))
 			})
@@ -84,6 +88,9 @@ func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings pr
 	if err != nil {
 		return err
 	}
+	if compared := revision.OfTopic(settings, before.Settings); compared.Outdated() {
+		return printOutdated(c, compared)
+	}
 	warnOfMovedKeys(c, before, settings)
 	if dry {
 		if err := checkAlter(c.Args[0], before.Settings, settings); err != nil {
@@ -95,6 +102,9 @@ func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings pr
 	if err != nil {
 		return err
 	}
+	if compared := revision.OfTopic(settings, after.Settings); compared.Outdated() {
+		return printOutdated(c, compared)
+	}
 	var now protocol.TopicSettings
 	for _, s := range settings {
 		if v, ok := after.Settings.Get(s.ID); ok {
@@ -103,6 +113,13 @@ func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings pr
 		now = append(now, s)
 	}
 	return printChanges(c, changesOf(before.Settings, now))
+}
+
+// printOutdated shows that a change has no effect.
+func printOutdated(c *cli.Call, compared revision.Comparison) error {
+	c.Notice("warning: %s", compared.Warning())
+	kept := protocol.TopicSettings{{ID: protocol.SettingTopicRevision, Value: compared.InForce}}
+	return printChanges(c, changesOf(kept, kept))
 }
 
 // warnOfMovedKeys warns if the settings add partitions to a topic that is or becomes compacted.
@@ -129,6 +146,8 @@ func tryCreate(ctx context.Context, c *cli.Call, cl *client.Client, settings pro
 		return err
 	case !ifMissing:
 		return &protocol.Error{Code: protocol.Exists, Detail: "topic " + name + ": topic exists"}
+	case revision.OfTopic(settings, info.Settings).Outdated():
+		return printTopic(c, info)
 	}
 	for _, s := range settings {
 		if v, differs := topicsettings.Differs(info.Settings, s); differs {

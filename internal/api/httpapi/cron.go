@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -45,6 +46,7 @@ type cronSchedule struct {
 	Missed    string    `json:"missed" enum:"latest,all,skip"`
 	Lane      string    `json:"lane,omitzero" enum:"critical,high,low,background" doc:"The priority, unless it is normal."`
 	Owner     string    `json:"owner,omitzero" doc:"The user whose rights and quotas apply: the one who last changed the definition."`
+	Revision  uint64    `json:"revision,omitzero" doc:"The application's number for the definition."`
 	Paused    bool      `json:"paused"`
 	Partition uint32    `json:"partition" doc:"Of the next occurrence."`
 	NextTimes []instant `json:"next_times" doc:"Upcoming occurrences; none while paused."`
@@ -58,7 +60,7 @@ type cronSchedule struct {
 // describeCron adds the message, if the caller may read it.
 func describeCron(info *client.CronInfo) (out withContent[cronSchedule], err error) {
 	out.fields = cronSchedule{Topic: info.Topic, Name: info.Name, Cron: info.Expression, Zone: info.Zone, Missed: info.Missed.String(),
-		Lane: laneText(info.Lane.Number()), Owner: info.Owner, Paused: info.Paused, Partition: info.Partition, NextTimes: []instant{}, Last: instantOf(info.Last),
+		Lane: laneText(info.Lane.Number()), Owner: info.Owner, Revision: info.Revision, Paused: info.Paused, Partition: info.Partition, NextTimes: []instant{}, Last: instantOf(info.Last),
 		Fired: info.Fired, Skipped: info.Skipped, Pending: instantOf(info.Pending), Problem: info.Problem}
 	for _, t := range info.Next {
 		out.fields.NextTimes = append(out.fields.NextTimes, instantOf(t))
@@ -174,12 +176,14 @@ type putCronInput struct {
 	ValueBase64 encoded    `json:"value_base64" long:"yes" doc:"Instead of value."`
 	Headers     headerList `json:"headers"`
 	Priority    string     `json:"priority" enum:"critical,high,normal,low,background" default:"normal"`
+	Revision    *uint64    `json:"revision" doc:"Numbers the definition, from 1. If the schedule has a higher revision, or was deleted with one, nothing changes."`
 }
 
 type cronChange struct {
 	Created  bool                      `json:"created"`
 	Changed  bool                      `json:"changed" doc:"false if the schedule already had this definition."`
-	Schedule withContent[cronSchedule] `json:"schedule"`
+	Schedule withContent[cronSchedule] `json:"schedule" doc:"If a newer revision has deleted it, only topic, name and revision have a meaning."`
+	Warning  string                    `json:"warning,omitzero" doc:"A newer revision is in force."`
 }
 
 func putCron(a admin, in *putCronInput) (out cronChange, err error) {
@@ -187,14 +191,16 @@ func putCron(a admin, in *putCronInput) (out cronChange, err error) {
 	value, valueErr := eitherForm("value", in.Value, "value_base64", in.ValueBase64)
 	missed, missedErr := cronwire.ParseMissed(in.Missed)
 	lane, laneErr := client.ParseLane(in.Priority)
-	if err := cmp.Or(keyErr, valueErr, missedErr, laneErr); err != nil {
+	declared, revisionErr := revisionOf(in.Revision)
+	if err := cmp.Or(keyErr, valueErr, missedErr, laneErr, revisionErr); err != nil {
 		return out, err
 	}
 	if in.Every != 0 && in.Zone != "" && in.Zone != "UTC" {
 		return out, badRequest(`"zone" would be ignored: it applies to "cron", not to "every"`)
 	}
 	result, err := a.PutCron(a.ctx, client.Cron{Topic: in.Topic, Name: in.Name, Expression: in.Cron, Zone: in.Zone, Every: time.Duration(in.Every),
-		Missed: client.CronMissed(missed), Key: key, Value: append([]byte{}, value...), Headers: in.Headers, Lane: lane})
+		Missed: client.CronMissed(missed), Key: key, Value: append([]byte{}, value...), Headers: in.Headers, Lane: lane, Revision: declared})
+	out.Warning = revision.Comparison{Declared: declared, InForce: result.Revision}.Warning()
 	out.Created, out.Changed = result.Created, result.Changed
 	out.Schedule, err = cronResponse(result.CronInfo, err)
 	return out, err
@@ -217,6 +223,18 @@ func resumeCron(a admin, in *cronPath) (withContent[cronSchedule], error) {
 	return cronResponse(a.ResumeCron(a.ctx, in.Topic, in.Name))
 }
 
-func deleteCron(a admin, in *cronPath) (noContent, error) {
+type deleteCronInput struct {
+	cronPath
+	Revision *uint64 `query:"revision" doc:"Keep a schedule that has a higher revision, and keep lower revisions from creating it again. The schedule need not exist."`
+}
+
+func deleteCron(a admin, in *deleteCronInput) (noContent, error) {
+	if in.Revision != nil {
+		if a.r.URL.Query().Has(bindingParameter.Name) {
+			return noContent{}, badRequest(`give either "revision" or "binding"`)
+		}
+		_, err := a.DeleteCronAtRevision(a.ctx, in.Topic, in.Name, *in.Revision)
+		return noContent{}, err
+	}
 	return noContent{}, a.DeleteCron(a.ctx, in.Topic, in.Name)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -15,6 +16,14 @@ func filterOf(field *string) (string, error) {
 		return "", badRequest(`"match": give HEADER=VALUE, or %q for no filter`, protocol.NoFilter)
 	}
 	return valueOr(field, ""), nil
+}
+
+// revisionOf reads the field revision; 0 = absent.
+func revisionOf(field *uint64) (uint64, error) {
+	if field == nil {
+		return 0, nil
+	}
+	return *field, revision.Check(*field)
 }
 
 // parseForQueue is parse with a hint for match, which the command line takes as a setting.
@@ -29,7 +38,11 @@ func (m settings) parseForQueue() (protocol.TopicSettings, error) {
 func requireFilter(a admin, in *receiveInput) (noContent, error) {
 	filter, err := filterOf(in.Match)
 	spec := protocol.SubscriptionSpec{Name: in.Queue, Match: filter}
-	if err := cmp.Or(err, spec.Check()); err != nil {
+	declared, badRevision := revisionOf(in.Revision)
+	if declared != 0 {
+		spec.Settings = protocol.SubscriptionSettings{{ID: protocol.SettingRevision, Value: declared}}
+	}
+	if err := cmp.Or(err, badRevision, spec.Check()); err != nil {
 		return noContent{}, err
 	}
 	// It looks first, because a worker needs no right to create a queue that exists.
@@ -38,13 +51,18 @@ func requireFilter(a admin, in *receiveInput) (noContent, error) {
 	if missing && in.Create {
 		info, err = a.CreateSubscription(a.ctx, in.Topic, spec, true)
 	}
-	if err != nil {
+	compared := revision.OfQueue(spec.Settings, info.Spec.Settings)
+	if err != nil || compared.Outdated() {
 		return noContent{}, err
 	}
 	if actual := cmp.Or(info.Spec.Match, protocol.NoFilter); !match.Same(actual, filter) {
-		return noContent{}, &protocol.Error{Code: protocol.Exists, Setting: "match",
+		refusal := &protocol.Error{Code: protocol.Exists, Setting: "match",
 			Detail: fmt.Sprintf("queue %q has match %.200q, not %.200q", in.Queue, actual, filter),
 			Hint:   "change the queue's filter with millrace queues set, or leave match out to accept it"}
+		if compared.Declared == 0 && compared.InForce != 0 { // changing the filter could undo a newer deployment
+			refusal.Hint = fmt.Sprintf("the queue has revision %d; give the worker the revision of its own filter, or leave match out", compared.InForce)
+		}
+		return noContent{}, refusal
 	}
 	return noContent{}, nil
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -36,7 +37,7 @@ type queue struct {
 	Settings   map[string]string `json:"settings"`
 	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
 	Activity   *activity.Figures `json:"activity,omitzero" doc:"In a list with activity=true."`
-	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded, or is probably a mistake."`
+	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded or is probably a mistake, or a newer revision is in force."`
 	binaryName
 	omissions
 }
@@ -162,6 +163,10 @@ func (in *queueSettings) applied(topic string, info *protocol.SubscriptionInfo) 
 		}
 		q.Warning += `dead letters go to a topic named "none"; to discard them, give "-" instead`
 	}
+	declared, _ := in.Settings.parseForQueue() // spec has reported an error
+	if compared := revision.OfQueue(protocol.SubscriptionSettings(declared), info.Spec.Settings); compared.Outdated() {
+		q.Warning = compared.Warning() // the other warnings are about settings that were not applied
+	}
 	return q
 }
 
@@ -170,7 +175,7 @@ type createQueueInput struct {
 	queueSettings
 	Name      string   `json:"name" required:"yes"`
 	From      position `json:"from" default:"start" doc:"The first message of the queue in each partition."`
-	IfMissing bool     `json:"if_missing" doc:"Accept a queue that exists with these settings."`
+	IfMissing bool     `json:"if_missing" doc:"Accept a queue that exists with these settings, or with a newer revision."`
 }
 
 func createQueue(a admin, in *createQueueInput) (queue, error) {

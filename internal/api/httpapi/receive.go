@@ -18,6 +18,7 @@ type receiveInput struct {
 	Consumer   string   `query:"consumer" json:"consumer" doc:"The worker's name in traces and dead letters. Default: its address."`
 	Create     bool     `query:"create" json:"create" default:"true" doc:"Create a missing topic, and a missing queue, which starts at the beginning of the topic."`
 	Match      *string  `query:"match" json:"match" doc:"The filter of a new queue, such as type=order.*. If the queue has a different one, the receive fails with EXISTS. The check needs the right describe and takes time, so send it only with a worker's first receive."`
+	Revision   *uint64  `query:"revision" json:"revision" doc:"The revision of match, from 1. A queue with a higher revision is accepted with any filter."`
 }
 
 type leasedMessage struct {

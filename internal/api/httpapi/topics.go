@@ -222,7 +222,7 @@ func topicOf(info protocol.TopicInfo, err error) (topic, error) {
 type createTopicInput struct {
 	Name      string   `json:"name" required:"yes"`
 	Settings  settings `json:"settings" doc:"For example {\"partitions\":8,\"retention\":\"7d\"}. See /v1/settings."`
-	IfMissing bool     `json:"if_missing" doc:"Accept a topic that exists with these settings."`
+	IfMissing bool     `json:"if_missing" doc:"Accept a topic that exists with these settings, or with a newer revision."`
 }
 
 func createTopic(a admin, in *createTopicInput) (topic, error) {

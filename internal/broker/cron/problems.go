@@ -22,10 +22,10 @@ func (t *Table) recount(e *entry) {
 func (t *Table) Counts(now int64) (schedules, blocked int) {
 	for _, e := range t.uncounted {
 		e.uncounted = false
-		t.setBlocked(e, !e.Removed && t.problem(e, now) != "")
+		t.setBlocked(e, !e.Removed && !e.tombstone && t.problem(e, now) != "")
 	}
 	t.uncounted = nil
-	return t.Len(), t.blocked
+	return t.Len() - t.tombstones, t.blocked
 }
 
 func (t *Table) setBlocked(e *entry, blocked bool) {

@@ -38,6 +38,8 @@ type Table struct {
 	bytes    int64              // see Bytes
 	saved    saved
 
+	tombstones int // among the entries
+
 	blocked   int      // entries that had a problem when they were last counted
 	uncounted []*entry // see recount
 }
@@ -56,6 +58,9 @@ type entry struct {
 	invalid  error     // this broker cannot parse the stored definition, for example for an unknown zone
 	next     int64     // the first occurrence after After
 
+	revision  uint64 // from Spec; 0 = none
+	tombstone bool   // see isTombstone
+
 	owner   string // from Spec; empty = none
 	refusal error  // why owners refused the occurrence that is due
 	retry   int64  // when they are asked again
@@ -64,7 +69,7 @@ type entry struct {
 	blocked, uncounted bool
 }
 
-// Len is the number of schedules.
+// Len is the number of schedules and tombstones.
 func (t *Table) Len() int { return t.byName.len }
 
 // Bytes is the memory that the schedules take.
@@ -93,10 +98,27 @@ func (t *Table) changed(e *entry) {
 func (t *Table) Used() bool { return t.ticket != 0 }
 
 func (t *Table) find(name string) (*entry, error) {
-	if e := t.byName.get(name); e != nil {
-		return e, nil
+	e := t.byName.get(name)
+	switch {
+	case e == nil:
+		return nil, errUnknown(name)
+	case e.tombstone:
+		return nil, t.errRemoved(e)
 	}
-	return nil, &protocol.Error{Code: protocol.UnknownCron, Detail: fmt.Sprintf("no recurring schedule %.210q", name)}
+	return e, nil
+}
+
+func errUnknown(name string) error {
+	return &protocol.Error{Code: protocol.UnknownCron, Detail: fmt.Sprintf("no recurring schedule %.210q", name)}
+}
+
+// checkRoom refuses one more entry if the table is full.
+func (t *Table) checkRoom() error {
+	if n := t.Len(); n >= cronwire.MaxSchedules {
+		return &protocol.Error{Code: protocol.Quota, Detail: "recurring schedules of the topic", Actual: uint64(n + 1),
+			Limit: cronwire.MaxSchedules, Setting: "cron_schedules"}
+	}
+	return nil
 }
 
 // Normalize validates a definition and rewrites its expression and zone to their stored form.
@@ -115,21 +137,29 @@ func Normalize(spec *cronwire.Spec) error {
 // Put returns the record that creates or updates a schedule; nil if it already has that normalized definition. An
 // update keeps the pause. New times apply from now on. spec is in the form of cronwire.WithOwner; the same definition
 // with another owner is an update only if the present owner may no longer publish.
-func (t *Table) Put(spec *cronwire.Spec, now int64) (r *cronwire.Record, created bool, err error) {
+// The schedule gets the revision; 0 = none.
+func (t *Table) Put(spec *cronwire.Spec, revision uint64, now int64) (r *cronwire.Record, created bool, err error) {
 	definition, user := cronwire.SplitOwner(*spec)
+	stored := func(owner string) cronwire.Spec {
+		return cronwire.WithRevision(cronwire.ToStored(definition, owner), revision)
+	}
 	e := t.byName.get(spec.Name)
 	if e == nil {
-		if n := t.Len(); n >= cronwire.MaxSchedules {
-			return nil, false, &protocol.Error{Code: protocol.Quota, Detail: "recurring schedules of the topic", Actual: uint64(n + 1),
-				Limit: cronwire.MaxSchedules, Setting: "cron_schedules"}
+		if err := t.checkRoom(); err != nil {
+			return nil, false, err
 		}
-		return &cronwire.Record{After: uint64(now), Spec: cronwire.ToStored(definition, user)}, true, nil
+	}
+	if e == nil || e.tombstone {
+		return &cronwire.Record{After: uint64(now), Spec: stored(user)}, true, nil
 	}
 	present, owner := cronwire.FromStored(e.Spec)
 	if present == definition && (owner == user || t.checkOwner(e) == nil) {
-		return nil, false, nil
+		if revision == e.revision {
+			return nil, false, nil
+		}
+		user = owner // a new number alone does not change the owner
 	}
-	r = &cronwire.Record{Paused: e.Paused, After: e.After, Spec: cronwire.ToStored(definition, user)}
+	r = &cronwire.Record{Paused: e.Paused, After: e.After, Spec: stored(user)}
 	if spec.Expression != present.Expression || spec.Zone != present.Zone {
 		r.After = max(r.After, uint64(now))
 	}
@@ -154,10 +184,10 @@ func (t *Table) Version(name string) uint64 {
 	return 0
 }
 
-// Delete returns the record that removes a schedule, with its pending occurrence.
+// Delete returns the record that removes a schedule, with its pending occurrence, or a tombstone.
 func (t *Table) Delete(name string) (*cronwire.Record, error) {
-	if _, err := t.find(name); err != nil {
-		return nil, err
+	if t.byName.get(name) == nil {
+		return nil, errUnknown(name)
 	}
 	return &cronwire.Record{Removed: true, Spec: cronwire.Spec{Name: name}}, nil
 }
@@ -166,15 +196,20 @@ func (t *Table) Delete(name string) (*cronwire.Record, error) {
 func (t *Table) Apply(r *cronwire.Record, index uint64) (skipped uint64) {
 	t.ticket = max(t.ticket, cronwire.TicketBit)
 	e := t.byName.get(r.Spec.Name)
+	tombstone := isTombstone(r)
+	if e != nil && (r.Removed || tombstone || e.tombstone) {
+		t.remove(e)
+		e = nil
+	}
 	if r.Removed {
-		if e != nil {
-			t.remove(e)
-		}
 		return 0
+	}
+	if tombstone {
+		t.tombstones++
 	}
 	t.bytes += t.Growth(r)
 	if e == nil {
-		e = &entry{Record: *r}
+		e = &entry{Record: *r, tombstone: tombstone}
 		t.byName.insert(e)
 		heap.Push(&t.byDue, e)
 	}
@@ -184,7 +219,9 @@ func (t *Table) Apply(r *cronwire.Record, index uint64) (skipped uint64) {
 	e.Record, e.index, e.skipped, e.gap = *r, index, e.skipped+skipped, e.gap+skipped
 	_, e.owner = cronwire.FromStored(r.Spec)
 	e.refusal, e.retry = nil, 0
-	e.schedule, e.invalid = Parse(r.Spec.Expression, r.Spec.Zone)
+	spec, revision := cronwire.SplitRevision(r.Spec)
+	e.revision = revision
+	e.schedule, e.invalid = Parse(spec.Expression, spec.Zone)
 	e.advance(r.After)
 	t.saved.noteChange(e.Spec.Name)
 	t.changed(e)
@@ -198,6 +235,9 @@ func (t *Table) remove(e *entry) {
 	t.dropPending(e)
 	t.setBlocked(e, false)
 	t.bytes -= bytesOf(&e.Spec)
+	if e.tombstone {
+		t.tombstones--
+	}
 	e.Removed = true // it may be among the uncounted
 }
 
@@ -252,7 +292,7 @@ func (t *Table) Describe(name string, now int64, routing Routing, times int) (cr
 
 func (t *Table) describe(e *entry, now int64, routing Routing, times int) cronwire.Info {
 	info := cronwire.Info{Spec: cronwire.WithOwner(cronwire.FromStored(e.Spec)), Paused: e.Paused, Partition: e.partition(routing), Last: e.last, Fired: e.fired,
-		Skipped: e.skipped, Problem: t.problem(e, now)}
+		Skipped: e.skipped, Problem: t.problem(e, now), Revision: e.revision}
 	if e.pending != nil {
 		info.Pending = e.pending.Time
 	}
@@ -268,8 +308,13 @@ func (t *Table) describe(e *entry, now int64, routing Routing, times int) cronwi
 func (t *Table) Page(after string, now int64, routing Routing, times int) (page cronwire.ListReply) {
 	var encoded []byte
 	for e := range t.byName.after(after) {
+		if e.tombstone {
+			continue
+		}
 		info := t.describe(e, now, routing, times)
-		if encoded = info.AppendTo(encoded); len(encoded) > protocol.MaxControlBody || len(page.Items) == cronwire.MaxPage {
+		longest := info // as in a reply with protocol.CronRevision
+		longest.Spec = cronwire.WithRevision(info.Spec, info.Revision)
+		if encoded = longest.AppendTo(encoded); len(encoded) > protocol.MaxControlBody || len(page.Items) == cronwire.MaxPage {
 			page.More = true
 			break
 		}

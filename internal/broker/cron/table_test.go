@@ -39,7 +39,7 @@ func (r *rig) apply(record *cronwire.Record, err error) (changed bool) {
 func (r *rig) put(spec cronwire.Spec) (changed bool) {
 	r.t.Helper()
 	require.NoError(r.t, Normalize(&spec))
-	record, _, err := r.Put(&spec, r.now)
+	record, _, err := r.Put(&spec, 0, r.now)
 	return r.apply(record, err)
 }
 
@@ -270,7 +270,7 @@ func TestChangingAndFiringOneScheduleLooksAtNoOther(t *testing.T) {
 	r, owners := newRig(t), new(checkCounter)
 	r.Bind("t", owners)
 	set := func(name, expression string) {
-		record, _, err := r.Put(new(cronwire.WithOwner(cronwire.Spec{Name: name, Expression: expression, Zone: "UTC"}, "ann")), r.now)
+		record, _, err := r.Put(new(cronwire.WithOwner(cronwire.Spec{Name: name, Expression: expression, Zone: "UTC"}, "ann")), 0, r.now)
 		r.apply(record, err)
 		r.Counts(r.now)
 	}
@@ -311,7 +311,7 @@ func TestAPunctualScheduleDoesNotOvertakeOneThatWasRefusedLate(t *testing.T) {
 	r.Bind("t", &perSecond{rig: r})
 	for _, name := range []string{"a", "b"} {
 		spec := cronwire.Spec{Name: name, Expression: "@every 1s", Zone: "UTC"}
-		record, _, err := r.Put(new(cronwire.WithOwner(spec, "ann")), r.now)
+		record, _, err := r.Put(new(cronwire.WithOwner(spec, "ann")), 0, r.now)
 		r.apply(record, err)
 	}
 
@@ -391,7 +391,7 @@ func TestAScheduleIsDeletedAtTheLimitOfItsTopic(t *testing.T) {
 	r.put(cronwire.Spec{Name: "old", Expression: "@daily"})
 	r.put(cronwire.Spec{Name: "kept", Expression: "@daily"})
 	r.byName.len = cronwire.MaxSchedules
-	_, _, err := r.Put(&cronwire.Spec{Name: "more"}, r.now)
+	_, _, err := r.Put(&cronwire.Spec{Name: "more"}, 0, r.now)
 	require.ErrorIs(t, err, protocol.Quota)
 	r.apply(r.Delete("old"))
 	require.True(t, r.put(cronwire.Spec{Name: "more", Expression: "@daily"}))

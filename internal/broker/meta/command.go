@@ -127,6 +127,10 @@ type AlterSubscription struct {
 	Topic      uint64                    `json:"topic"`
 	Generation uint32                    `json:"generation"`
 	Spec       protocol.SubscriptionSpec `json:"spec"` // complete, except that Match is as in a request
+
+	// Revision is that of the settings from which Spec was derived. If the subscription has another by now, the command
+	// is refused with protocol.Fenced.
+	Revision uint64 `json:"revision,omitempty"`
 }
 
 // PauseSubscription pauses or resumes a subscription.

@@ -113,6 +113,9 @@ const LevelRewinds Level = 7
 // LevelMerging allows compaction to merge segments. Release 0.7.0 reads the result, but as a follower it cannot adopt it.
 const LevelMerging Level = 7
 
+// LevelRevisions allows revisions of recurring schedules, and AlterSubscription.Revision.
+const LevelRevisions Level = 7
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 
@@ -212,6 +215,8 @@ func (c *Command) kindLevel() Level {
 		return LevelGroupCalls
 	case c.CreateSubscription != nil:
 		return specLevel(&c.CreateSubscription.Spec)
+	case c.AlterSubscription != nil && c.AlterSubscription.Revision != 0:
+		return max(LevelRevisions, specLevel(&c.AlterSubscription.Spec))
 	case c.AlterSubscription != nil:
 		return specLevel(&c.AlterSubscription.Spec)
 	case c.SetSchema != nil:

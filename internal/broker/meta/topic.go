@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -73,6 +74,9 @@ func (s *State) createTopic(c *CreateTopic) (Change, error) {
 func (s *State) alterTopic(t *Topic, c *AlterTopic) error {
 	if err := c.Settings.Check(); err != nil {
 		return err
+	}
+	if revision.OfTopic(c.Settings, t.Settings).Outdated() {
+		return nil
 	}
 	table, err := labels.Table(t.Labels).With(labels.TopicKey, c.RemoveLabels, c.Labels)
 	if err != nil {
@@ -185,6 +189,9 @@ func (c *AlterSubscription) apply(t *Topic) error {
 	}
 	if err := c.Spec.Check(); err != nil {
 		return err
+	}
+	if present := t.Subscriptions[i].Spec.Settings.Get(protocol.SettingRevision); present != c.Revision {
+		return refuse(protocol.Fenced, "queue %s of topic %s got revision %d during the request", c.Spec.Name, t.Name, present)
 	}
 	t.Subscriptions = slices.Clone(t.Subscriptions)
 	spec := &t.Subscriptions[i].Spec

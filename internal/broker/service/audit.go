@@ -23,6 +23,9 @@ import (
 // Audit records a successful request if it changed or destroyed something. Only then is peer called for the client's
 // address. removing is what RemovingSettings returned.
 func (s Session) Audit(r Request, reply Reply, removing []string, peer func() string) {
+	if s.Guard != nil && wasOutdated(r, reply) {
+		return
+	}
 	if r.Opcode == protocol.OpSubscriptionCreate {
 		s.auditFilter(r, peer)
 	}
@@ -31,6 +34,9 @@ func (s Session) Audit(r Request, reply Reply, removing []string, peer func() st
 		return
 	}
 	event := guard.Event{Kind: kind, User: s.user(), Peer: peer(), What: action(r), On: Printable(gate.Subject(r.Opcode, r.Key, r.Args))}
+	if removesSchedule(r) {
+		event.Kind = guard.AuditDestroyed
+	}
 	if len(removing) > 0 {
 		event.Why = "removes messages by " + strings.Join(removing, ", ")
 	} else if removedNothing(r, reply) {
@@ -163,6 +169,10 @@ func action(r Request) string {
 	var keys accesswire.ScramPut
 	var edit accesswire.RuleEdit
 	switch {
+	case removesSchedule(r):
+		return protocol.OpCronDelete.String()
+	case r.Opcode == protocol.OpCronDeclare:
+		return protocol.OpCronPut.String()
 	case r.Opcode == protocol.OpUserDefine: // clients choose between the two by the broker's release
 		return protocol.OpUserPut.String()
 	case r.Opcode == protocol.OpScramPut && keys.Decode(r.Args) == nil && keys.Salt == "":

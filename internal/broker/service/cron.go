@@ -26,8 +26,8 @@ func schedulesOf(t *broker.Topic) (*recurring.Service, error) {
 	return partition.Of(p).Cron(), nil
 }
 
-// presentCron removes a schedule's message unless the user may read the topic, and its owner unless the request asks
-// for it.
+// presentCron removes a schedule's message unless the user may read the topic, and its owner and revision unless the
+// request asks for them.
 func (c *call) presentCron(info *cronwire.Info) {
 	var owner string
 	info.Spec, owner = cronwire.SplitOwner(info.Spec)
@@ -36,6 +36,9 @@ func (c *call) presentCron(info *cronwire.Info) {
 	}
 	if c.flags&protocol.CronOwner != 0 {
 		info.Spec = cronwire.ToStored(info.Spec, owner) // a leader of version 0.2.0 replies in this form too
+	}
+	if c.flags&protocol.CronRevision != 0 {
+		info.Spec = cronwire.WithRevision(info.Spec, info.Revision)
 	}
 }
 
@@ -49,6 +52,19 @@ var _ = serve(protocol.OpCronPut, func(c *call, m *cronwire.Spec) (Reply, error)
 		return nil, Interrupted(c.ctx, err)
 	}
 	c.presentCron(&reply.Info)
+	return &reply, nil
+})
+
+var _ = serve(protocol.OpCronDeclare, func(c *call, m *cronwire.Declaration) (Reply, error) {
+	schedules, err := c.schedules()
+	if err != nil {
+		return nil, err
+	}
+	reply, err := schedules.Declare(c.ctx, m, c.user())
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	c.presentCron(&reply.Info) // the message can be that of a newer revision, so showing it needs the right read
 	return &reply, nil
 })
 

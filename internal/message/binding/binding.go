@@ -73,7 +73,7 @@ func HarmfulIfLate(op protocol.Opcode, flags uint16, args []byte) bool {
 	switch op {
 	case protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLDelete,
 		protocol.OpUserDefine, protocol.OpScramPut, protocol.OpACLEdit,
-		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronPause,
+		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronDeclare, protocol.OpCronPause,
 		protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionLabel:
 		return true
 	}

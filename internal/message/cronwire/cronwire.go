@@ -144,6 +144,8 @@ type Info struct {
 	Pending   uint64   `wire:"means=time"` // an occurrence that fired and is not yet known to be published; 0 = none
 	Problem   string   // why the schedule does not publish; empty = no problem
 	Next      []uint64 `wire:"name=times,max=MaxTimes,item=next,means=time"` // upcoming occurrences; none while paused
+
+	Revision uint64 `wire:"-"` // 0 = none; see protocol.CronRevision
 }
 
 // Hide removes the message.
@@ -198,7 +200,11 @@ type Record struct {
 	Removed bool // then spec has only a name
 	Paused  bool
 	After   uint64 `wire:"means=time"` // occurrences up to this time never fire, ns since 1970
-	Spec    Spec   // if its expression ends with a space, a first header x-cron-owner names the owner
+
+	// Spec is the definition. A zero byte and a revision in decimal may follow its expression; with an empty expression,
+	// that revision has removed the schedule. If the expression ends with a space, a first header x-cron-owner names the
+	// owner.
+	Spec Spec
 }
 
 // ReadRecord reads a Record that is part of a larger structure.

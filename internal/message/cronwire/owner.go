@@ -43,8 +43,9 @@ func ToStored(spec Spec, owner string) Spec {
 	return WithOwner(spec, owner)
 }
 
-// FromStored undoes ToStored.
+// FromStored undoes ToStored and WithRevision.
 func FromStored(stored Spec) (spec Spec, owner string) {
+	stored, _ = SplitRevision(stored)
 	var owned bool
 	if stored.Expression, owned = strings.CutSuffix(stored.Expression, ownedMark); !owned {
 		return stored, ""

@@ -290,3 +290,57 @@ func (m *FireRecord) decode(r *protocol.Fields) {
 	m.Ticket = r.U64()
 	m.Partition = r.U32()
 }
+
+const minSizeDeclaration = 25 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Declaration) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Declaration) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("CRON_DECLARE")
+}
+
+func (m *Declaration) appendTo(dst []byte) []byte {
+	dst = m.Spec.appendTo(dst)
+	dst = binary.BigEndian.AppendUint64(dst, m.Revision)
+	dst = append(dst, bit.Of[uint8](m.Remove))
+	return dst
+}
+
+func (m *Declaration) decode(r *protocol.Fields) {
+	*m = Declaration{}
+	m.Spec.decode(r)
+	m.Revision = r.U64()
+	m.Remove = r.U8() != 0
+}
+
+const minSizeDeclareReply = 70 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *DeclareReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *DeclareReply) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("CRON_DECLARE reply")
+}
+
+func (m *DeclareReply) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, m.Revision)
+	dst = append(dst, bit.Of[uint8](m.Created))
+	dst = append(dst, bit.Of[uint8](m.Changed))
+	dst = m.Info.appendTo(dst)
+	return dst
+}
+
+func (m *DeclareReply) decode(r *protocol.Fields) {
+	*m = DeclareReply{}
+	m.Revision = r.U64()
+	m.Created = r.U8() != 0
+	m.Changed = r.U8() != 0
+	m.Info.decode(r)
+}

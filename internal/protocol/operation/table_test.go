@@ -45,7 +45,7 @@ func TestArgumentsBeginAsTheirRowSays(t *testing.T) {
 			fields = fields[1:]
 		}
 		if row.Named != operation.NoName && row.Named != operation.Custom {
-			require.Contains(t, []string{"name str", "group str"}, fields[0].Name+" "+fields[0].Type, row.Name)
+			require.Contains(t, []string{"name str", "group str", "spec cronspec"}, fields[0].Name+" "+fields[0].Type, row.Name)
 		}
 		if row.Route == operation.EachPartition {
 			require.Equal(t, "CleanupReply", annotate.ResultOf(protocol.Opcode(row.Opcode)).Name, row.Name)
@@ -61,7 +61,8 @@ func TestFlagsAreThoseOfPackageProtocol(t *testing.T) {
 		protocol.OpOffsets:           protocol.OffsetsHistory | protocol.OffsetsUnconfirmed | txn.OffsetsVisibleEnd | txn.OffsetsUncommitted, protocol.OpCommitted: txn.CommittedStable,
 		protocol.OpCommit: protocol.CommitMonotonic, protocol.OpTopicTrim: protocol.CleanupPreview | protocol.CleanupExact,
 		protocol.OpTopicCompact: protocol.CleanupPreview, protocol.OpSubscriptionCreate: protocol.SubscriptionIfMissing | protocol.SubscriptionAlter,
-		protocol.OpCronPut: protocol.CronOwner, protocol.OpCronList: protocol.CronOwner, protocol.OpCronPause: protocol.CronOwner,
+		protocol.OpCronPut: protocol.CronOwner | protocol.CronRevision, protocol.OpCronList: protocol.CronOwner | protocol.CronRevision,
+		protocol.OpCronPause: protocol.CronOwner | protocol.CronRevision, protocol.OpCronDeclare: protocol.CronOwner | protocol.CronRevision,
 		protocol.OpGroupList: protocol.GroupsComplete, protocol.OpGroupDescribe: protocol.GroupsComplete | protocol.GroupsRestore,
 	}
 	for _, row := range operation.Table {

@@ -71,6 +71,9 @@ var Topic = [...]Row{
 		Text: "lz4: producers compress batches with LZ4; producer: only batches that a Kafka producer compressed are stored as LZ4; none: no batch is"},
 	{ID: 29, Name: "convert_kafka", Type: onOff, Max: 1, Zero: "off", Level: 5, Feature: featureIDs,
 		Text: "the batches of Kafka producers are stored as native frames instead of unchanged, which is faster for queues and slower for Kafka clients"},
+	{ID: 30, Name: "revision", Type: count, Max: 1 << 53, Zero: "none", Level: 7,
+		Text:    "the application's number for these settings; a request with a lower one changes nothing",
+		Warning: "Instances of the application that declare a lower revision can no longer change the settings. With 0, all can."},
 }
 
 // Queue declares the settings of queues, by ascending id.
@@ -122,6 +125,9 @@ var Queue = [...]Row{
 		Warning: "Turning this on makes new parts of a batch share one key, so ordered and key_in_flight limit how many run at once."},
 	{ID: 276, Name: "inherit_priority", Type: onOff, Max: 1, Zero: "no", Level: 6, Feature: featureInheritance,
 		Text: "a step of a flow that has no priority and stays in the topic gets the priority of the job that returned it"},
+	{ID: 277, Name: "revision", Type: count, Max: 1 << 53, Zero: "none", Level: 7,
+		Text:    "the application's number for these settings, the filter and the dead-letter topic; a request with a lower one changes nothing",
+		Warning: "Instances of the application that declare a lower revision can no longer change the settings. With 0, all can."},
 }
 
 // The ids of the fields that travel among the settings, but that users do not write as settings.

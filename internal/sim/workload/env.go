@@ -58,6 +58,7 @@ func Native() []Kind {
 		{Name: "backfill", Percent: 20, New: newBackfill},
 		{Name: "flows", Percent: 50, New: newFlows, SharedBytes: 96 << 10},
 		{Name: "transactions", Percent: 25, New: newTransactions},
+		{Name: "revisions", Percent: 15, New: newRevisions},
 	}
 }
 

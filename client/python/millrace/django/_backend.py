@@ -50,6 +50,7 @@ OPTIONS = {
     "PREFIX",
     "QUEUE_SETTINGS",
     "TOPIC_SETTINGS",
+    "REVISION",
     "IMPORTS",
     "TIMEOUT",
     "ON_COMMIT",
@@ -69,7 +70,8 @@ def _open(alias: str) -> Queues:
     client = Client(options.get("URL"), token=options.get("TOKEN"), ssl=options.get("SSL"), timeout=timeout, hook=hook)
     defaults = {**DEFAULTS, "strict_lanes": True}  # supports_priority promises an order
     prefix = options.get("PREFIX", "tasks")
-    return Queues(client, prefix, options.get("QUEUE_SETTINGS", {}), defaults, options.get("TOPIC_SETTINGS", {}))
+    queues, topics = options.get("QUEUE_SETTINGS", {}), options.get("TOPIC_SETTINGS", {})
+    return Queues(client, prefix, queues, defaults, topics, options.get("REVISION"))
 
 
 @receiver(setting_changed)

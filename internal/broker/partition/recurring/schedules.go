@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -30,12 +31,14 @@ func (s *Service) Counts() (schedules, blocked uint64) {
 }
 
 // Put creates or updates a schedule and waits for the commit. The user becomes the owner if the schedule changes.
-func (s *Service) Put(ctx context.Context, spec *cronwire.Spec, user string) (reply cronwire.PutReply, err error) {
+func (s *Service) Put(ctx context.Context, spec *cronwire.Spec, user string) (cronwire.PutReply, error) {
+	return s.put(ctx, spec, 0, user)
+}
+
+// put is Put with a declared revision; 0 = none. If that is outdated, it only describes the schedule.
+func (s *Service) put(ctx context.Context, spec *cronwire.Spec, declared uint64, user string) (reply cronwire.PutReply, err error) {
 	if err := cron.Normalize(spec); err != nil {
 		return reply, err
-	}
-	if size, limit := uint64(cron.MessageSize(spec)), uint64(s.log.Topic.Settings().MaxMessageBytes); size > limit {
-		return reply, &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers", Actual: size, Limit: limit, Setting: "max_message_bytes"}
 	}
 	var v *schema.Violations
 	if spec.HasValue {
@@ -47,7 +50,15 @@ func (s *Service) Put(ctx context.Context, spec *cronwire.Spec, user string) (re
 	}
 	owned := cronwire.WithOwner(*spec, user)
 	reply.Info, err = s.change(ctx, spec.Name, func(t *cron.Table, now int64) (r *cronwire.Record, err error) {
-		r, reply.Created, err = t.Put(&owned, now)
+		inForce := t.Revision(spec.Name)
+		if (revision.Comparison{Declared: declared, InForce: inForce}).Outdated() {
+			v = nil // its message is not stored
+			return nil, nil
+		}
+		if err := s.checkSize(spec); err != nil {
+			return nil, err
+		}
+		r, reply.Created, err = t.Put(&owned, max(declared, inForce), now)
 		if reply.Changed = r != nil; v != nil && v.Refuses(func(uint64) bool { return !reply.Changed }) != nil {
 			return nil, schema.ErrViolates
 		}
@@ -59,6 +70,13 @@ func (s *Service) Put(ctx context.Context, spec *cronwire.Spec, user string) (re
 		return r, err
 	})
 	return reply, s.schema.Conclude(v, err)
+}
+
+func (s *Service) checkSize(spec *cronwire.Spec) error {
+	if size, limit := uint64(cron.MessageSize(spec)), uint64(s.log.Topic.Settings().MaxMessageBytes); size > limit {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers", Actual: size, Limit: limit, Setting: "max_message_bytes"}
+	}
+	return nil
 }
 
 // fewSchedules is how many schedules of a topic the releases before meta.LevelManySchedules can read.
@@ -92,7 +110,8 @@ func (s *Service) Delete(ctx context.Context, name string) error {
 	return err
 }
 
-// change commits the record that decide returns, and describes the schedule unless the record removed it.
+// change commits the record that decide returns, and describes the schedule. Of a removed one, it gives only the name and
+// the revision.
 func (s *Service) change(ctx context.Context, name string, decide func(t *cron.Table, now int64) (*cronwire.Record, error)) (info cronwire.Info, err error) {
 	st, err := s.host.OpenServedForChange()
 	if err != nil {
@@ -107,7 +126,8 @@ func (s *Service) change(ctx context.Context, name string, decide func(t *cron.T
 	if r != nil {
 		index, err = st.Cron().write(r, st.Now())
 	}
-	if err == nil && refusal == nil && (r == nil || !r.Removed) {
+	info = cronwire.Info{Spec: cronwire.Spec{Name: name, Lane: protocol.LaneNormal}, Revision: st.Cron().Table.Revision(name)}
+	if err == nil && refusal == nil && st.Cron().Table.Has(name) {
 		info, err = st.Cron().Table.Describe(name, st.Now(), st.Cron().routing(), 1)
 	}
 	st.Unlock()

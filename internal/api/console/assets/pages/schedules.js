@@ -45,7 +45,7 @@ async function edit(view, target) {
 
 const detail = s => {
   const entries = [['Problem', s.problem], ['Next run', s.next_times[0] && time(s.next_times[0])], ['Last run', s.last && time(s.last)],
-    ['Missed runs', s.missed], ['Skipped', count(s.skipped)], ['Partition', s.partition], ['Owner', s.owner]];
+    ['Missed runs', s.missed], ['Skipped', count(s.skipped)], ['Partition', s.partition], ['Owner', s.owner], ['Revision', s.revision]];
   return content(s, entries);
 };
 

@@ -1,0 +1,56 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/revision"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// outdates reports whether the topic has a newer revision than a request declares.
+func (t *Topic) outdates(declared protocol.TopicSettings) bool {
+	return revision.OfTopic(declared, t.Settings().List()).Outdated()
+}
+
+func (s *subscription) revision() uint64 { return s.spec.Settings.Get(protocol.SettingRevision) }
+
+// outdates reports whether the subscription has a newer revision than a request declares.
+func (s *subscription) outdates(declared *protocol.SubscriptionSpec) bool {
+	return revision.OfQueue(declared.Settings, s.spec.Settings).Outdated()
+}
+
+// declareSubscription creates a subscription, or changes it unless spec is outdated, and reports whether it did either.
+// In a cluster it decides again if another node was faster. It is called within an edit, after a sync.
+func (t *Topic) declareSubscription(ctx context.Context, spec *protocol.SubscriptionSpec) (changed bool, err error) {
+	for {
+		s := t.broker.catalog.subscription(t, spec.Name)
+		if s == nil {
+			if created, err := t.createIfMissing(ctx, spec); created || err != nil {
+				return created, err
+			}
+			continue
+		}
+		if err := t.checkScope(ctx, s); err != nil || s.outdates(spec) {
+			return false, err
+		}
+		err := t.alterSubscription(ctx, s, spec)
+		if overtaken := t.broker.catalog.replicated() && errors.Is(err, protocol.Fenced); !overtaken {
+			return err == nil, err
+		}
+		if err := t.broker.catalog.sync(ctx); err != nil {
+			return false, err
+		}
+	}
+}
+
+// differsForConsumer is differs for a consumer, which changes nothing and so needs no particular revision. mu is held.
+func (t *Topic) differsForConsumer(s *subscription, spec *protocol.SubscriptionSpec) error {
+	if s.outdates(spec) {
+		return nil
+	}
+	unnumbered := *spec
+	unnumbered.Settings = slices.DeleteFunc(slices.Clone(spec.Settings), func(v protocol.Setting) bool { return v.ID == protocol.SettingRevision })
+	return t.differs(s, &unnumbered)
+}

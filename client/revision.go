@@ -1,0 +1,63 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/revision"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Revision numbers the settings, filter and dead-letter topic that the other options declare, from 1. Raise it whenever
+// they change, so that an older instance of the program cannot undo them. If the queue has a higher revision, Ensure
+// changes nothing and logs a warning, and consumers accept the queue as it is. The result of Ensure has the number in
+// force as protocol.SettingRevision. Every node must be newer than 0.7.0.
+func Revision(n uint64) QueueOption {
+	return func(c *queue.Config) error {
+		if err := revision.Check(n); err != nil {
+			return err
+		}
+		return setting(protocol.SettingRevision, n)(c)
+	}
+}
+
+// TopicRevision is Revision for EnsureTopic, whose result has the number in force as protocol.SettingTopicRevision.
+func TopicRevision(n uint64) TopicOption {
+	return TopicOption{protocol.Setting{ID: protocol.SettingTopicRevision, Value: n}, revision.Check(n)}
+}
+
+// DeleteCronAtRevision removes a recurring schedule, unless it has a higher revision. The name keeps the number, so that
+// PutCron with a lower one does not create the schedule again; DeleteCron clears it. The schedule need not exist, so
+// every instance of a service can call this at startup. It returns the revision in force.
+//
+// Errors: protocol.UnknownTopic, BadName, BadRequest, Quota.
+func (c *Client) DeleteCronAtRevision(ctx context.Context, topic, name string, number uint64) (inForce uint64, err error) {
+	reply, err := c.declareCron(ctx, topic, &cronwire.Declaration{Spec: cronwire.Spec{Name: name}, Revision: number, Remove: true})
+	return reply.Revision, err
+}
+
+func (c *Client) declareCron(ctx context.Context, topic string, m *cronwire.Declaration) (reply cronwire.DeclareReply, err error) {
+	if err := cmp.Or(protocol.ValidTopic(topic), cronwire.ValidName(m.Spec.Name), revision.Check(m.Revision)); err != nil {
+		return reply, err
+	}
+	payload, err := c.link.Request(ctx, protocol.OpCronDeclare, protocol.CronOwner|protocol.CronRevision, topic, m.AppendTo(nil))
+	if errors.Is(err, protocol.Unsupported) {
+		return reply, fmt.Errorf("the revision of a schedule needs brokers that are newer than 0.7.0: %w", err)
+	}
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	c.warnIfOutdated(revision.Comparison{Declared: m.Revision, InForce: reply.Revision}, "topic", topic, "schedule", m.Spec.Name)
+	return reply, err
+}
+
+// warnIfOutdated logs that a declaration had no effect. subject is the attributes that name it.
+func (c *Client) warnIfOutdated(compared revision.Comparison, subject ...any) {
+	if compared.Outdated() {
+		c.peer.Log.Warn(compared.Warning(), subject...)
+	}
+}

@@ -1,0 +1,41 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+func TestAnOutdatedCommandSaysSoAndAppliesWithAHigherRevision(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		run := func(line string) string {
+			got := talk(b, "", strings.Fields(line)...)
+			require.Zero(t, got.code, got.stderr)
+			return got.stdout + got.stderr
+		}
+		run("topics create t revision=2")
+		run("queues create t q revision=2")
+		run("cron set t s @daily --revision 2")
+		for _, c := range []struct{ change, show, value string }{
+			{"topics set t max_ids=777 revision=", "topics show t", "777"},
+			{"queues set t q --match type=old revision=", "queues show t q", "type=old"},
+			{"cron set t s @hourly --revision ", "cron show t s", "@hourly"},
+		} {
+			require.Contains(t, run(c.change+"1"), "revision 2 is in force; to apply it, give it a higher number")
+			require.Regexp(t, `revision +2\n`, run(c.show))
+			require.NotContains(t, run(c.show), " "+c.value)
+			run(c.change + "3")
+			require.Contains(t, run(c.show), " "+c.value)
+		}
+
+		run("cron rm t s --revision 4")
+		require.Contains(t, run("cron set t s @daily --revision 3"), "revision 4 is in force")
+		_, advice, _ := strings.Cut(talk(b, "", "cron", "show", "t", "s").stderr, "run: millrace ")
+		run(advice)
+		require.Contains(t, run("cron set t s @daily --revision 3"), "created s")
+	})
+}

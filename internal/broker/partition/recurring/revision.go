@@ -1,0 +1,45 @@
+package recurring
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/revision"
+)
+
+// Declare sets or removes a schedule unless it has a higher revision, and waits for the commit.
+func (s *Service) Declare(ctx context.Context, m *cronwire.Declaration, user string) (cronwire.DeclareReply, error) {
+	err := cmp.Or(cronwire.ValidName(m.Spec.Name), revision.Check(m.Revision), s.log.RequireLevel(meta.LevelRevisions))
+	if err != nil {
+		return cronwire.DeclareReply{}, err
+	}
+	var done cronwire.PutReply
+	if m.Remove {
+		done, err = s.removeAt(ctx, m.Spec.Name, m.Revision)
+	} else {
+		done, err = s.put(ctx, &m.Spec, m.Revision, user)
+	}
+	return cronwire.DeclareReply{Revision: done.Info.Revision, Created: done.Created, Changed: done.Changed, Info: done.Info}, err
+}
+
+// removeAt replaces a schedule with a tombstone, unless the declared revision is outdated.
+func (s *Service) removeAt(ctx context.Context, name string, declared uint64) (reply cronwire.PutReply, err error) {
+	reply.Info, err = s.change(ctx, name, func(t *cron.Table, _ int64) (*cronwire.Record, error) {
+		if (revision.Comparison{Declared: declared, InForce: t.Revision(name)}).Outdated() {
+			return nil, nil
+		}
+		r, err := t.Tombstone(name, declared)
+		if r == nil {
+			return nil, err
+		}
+		if err := s.admit(t, r, false); err != nil {
+			return nil, err
+		}
+		reply.Changed = true
+		return r, nil
+	})
+	return reply, err
+}

@@ -1,0 +1,34 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/revision"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// wasOutdated reports whether a request has changed nothing, because the reply shows a newer revision than it declares.
+func wasOutdated(r Request, reply Reply) bool {
+	decode := func(request, answer interface{ Decode([]byte) error }) bool { // another node's reply is already encoded
+		return request.Decode(r.Args) == nil && answer.Decode(reply.AppendTo(nil)) == nil
+	}
+	switch r.Opcode {
+	case protocol.OpTopicAlter:
+		var changes protocol.TopicSettings
+		var info protocol.TopicInfo
+		return decode(&changes, &info) && revision.OfTopic(changes, info.Settings).Outdated()
+	case protocol.OpSubscriptionCreate:
+		var spec protocol.SubscriptionSpec
+		var info protocol.SubscriptionInfo
+		return decode(&spec, &info) && revision.OfQueue(spec.Settings, info.Spec.Settings).Outdated()
+	case protocol.OpCronDeclare:
+		var m cronwire.Declaration
+		var done cronwire.DeclareReply
+		return decode(&m, &done) && revision.Comparison{Declared: m.Revision, InForce: done.Revision}.Outdated()
+	}
+	return false
+}
+
+func removesSchedule(r Request) bool {
+	var m cronwire.Declaration
+	return r.Opcode == protocol.OpCronDeclare && m.Decode(r.Args) == nil && m.Remove
+}

@@ -1,0 +1,47 @@
+// Package revision has the rule by which an older deployment of an application cannot undo the settings of a newer one.
+// A request that declares a lower revision than its topic, queue or schedule has succeeds, and changes nothing.
+package revision
+
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Max is the highest revision. JSON numbers are exact up to it.
+const Max = 1 << 53
+
+// Comparison is the revision that a request declares, and the one in force. 0 is none.
+type Comparison struct{ Declared, InForce uint64 }
+
+// OfTopic compares the settings of a request with those of its topic.
+func OfTopic(declared, inForce protocol.TopicSettings) (c Comparison) {
+	c.Declared, _ = declared.Get(protocol.SettingTopicRevision)
+	c.InForce, _ = inForce.Get(protocol.SettingTopicRevision)
+	return c
+}
+
+// OfQueue compares the settings of a request with those of its queue.
+func OfQueue(declared, inForce protocol.SubscriptionSettings) Comparison {
+	return Comparison{declared.Get(protocol.SettingRevision), inForce.Get(protocol.SettingRevision)}
+}
+
+// Outdated reports whether the request must have no effect. One without a revision is never outdated.
+func (c Comparison) Outdated() bool { return c.Declared != 0 && c.Declared < c.InForce }
+
+// Warning tells the sender of an outdated request that it had no effect. It is empty for any other.
+func (c Comparison) Warning() string {
+	if !c.Outdated() {
+		return ""
+	}
+	return fmt.Sprintf("revision %d changes nothing, because revision %d is in force; to apply it, give it a higher number", c.Declared, c.InForce)
+}
+
+// Check refuses a number that an application cannot declare. That includes 0, with which an old instance would remove
+// the revision of a newer one.
+func Check(declared uint64) error {
+	if declared < 1 || declared > Max {
+		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("revision = %d: it must be from 1 to 2^53", declared), Setting: "revision"}
+	}
+	return nil
+}
