@@ -46,6 +46,9 @@ type Circumstance struct {
 // Circumstances returns what each feature must meet. The settings are the protocol's, so a new one cannot be left out.
 func Circumstances() (all []Circumstance) {
 	for _, spec := range protocol.Settings {
+		if spec.ID == protocol.SettingTopicRevision { // in the catalog, its name means that of a queue
+			continue
+		}
 		all = append(all, Circumstance{spec.Name, flowsTopic + "." + spec.Name})
 	}
 	for _, spec := range protocol.QueueSettings {

@@ -51,6 +51,7 @@ func (w *revisions) Start(ctx context.Context) (err error) {
 	if _, err := w.operators.Admin.EnsureTopic(ctx, revisionsTopic, client.TopicPartitions(1)); err != nil {
 		return err
 	}
+	w.Reach("setting revision")
 	newest := uint64(0)
 	w.Repeat("deployments", time.Second, func(ctx context.Context, rng *rand.Rand) {
 		subject := OneOf(rng, w.subjects...)
