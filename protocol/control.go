@@ -39,6 +39,7 @@ const (
 	ControlDeadSteps   ControlOpcode = 25
 
 	ControlFilter ControlOpcode = 26
+	ControlRewind ControlOpcode = 27
 )
 
 // ControlSpec is one row of the control record table.
@@ -79,6 +80,7 @@ var Controls = []ControlSpec{
 	{ControlTxnID, "TXN_ID", 1, "the state of a transactional ID; only as the input of a coordinator's TXN record", ""},
 	{ControlDeadSteps, "DEAD_STEPS", 1, "steps of flows have died, and a redrive may return them", ""},
 	{ControlFilter, "FILTER", 1, "a queue's filter has examined a range of messages", "FilterRecord"},
+	{ControlRewind, "REWIND", 1, "a queue is to be rewound, or begins its replay", "RewindRecord"},
 }
 
 // String names the control record.

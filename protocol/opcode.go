@@ -68,6 +68,7 @@ const (
 	OpSubscriptionPurge  Opcode = 0x5C
 	OpSubscriptionLabel  Opcode = 0x5D
 	OpSubscriptionLabels Opcode = 0x5E
+	OpSubscriptionRewind Opcode = 0x8E
 
 	OpScheduleCancel  Opcode = 0x60
 	OpScheduleList    Opcode = 0x61

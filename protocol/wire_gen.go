@@ -1584,6 +1584,64 @@ func (m *TrimRecord) decode(r *cursor) {
 	m.Explicit = r.u64()
 }
 
+const minSizeSubscriptionRewind = 15 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *SubscriptionRewind) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *SubscriptionRewind) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("SUBSCRIPTION_REWIND")
+}
+
+func (m *SubscriptionRewind) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = AppendStr(dst, m.Name)
+	dst = m.To.appendTo(dst)
+	return dst
+}
+
+func (m *SubscriptionRewind) decode(r *cursor) {
+	*m = SubscriptionRewind{}
+	m.Partition = r.u32()
+	m.Name = r.str()
+	m.To.decode(r)
+}
+
+const minSizeRewindRecord = 38 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *RewindRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *RewindRecord) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("REWIND record")
+}
+
+func (m *RewindRecord) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
+	dst = append(dst, bit.Of[uint8](m.Begins))
+	dst = m.To.appendTo(dst)
+	dst = binary.BigEndian.AppendUint64(dst, m.From)
+	dst = binary.BigEndian.AppendUint64(dst, m.End)
+	dst = binary.BigEndian.AppendUint64(dst, m.At)
+	return dst
+}
+
+func (m *RewindRecord) decode(r *cursor) {
+	*m = RewindRecord{}
+	m.Generation = r.u32()
+	m.Begins = r.u8() != 0
+	m.To.decode(r)
+	m.From = r.u64()
+	m.End = r.u64()
+	m.At = r.u64()
+}
+
 const minSizeScheduleTicket = 20 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.

@@ -165,6 +165,8 @@ func declaredMessages() map[string]message {
 		"SubscriptionRecord":    new(protocol.SubscriptionRecord),
 		"CancelRecord":          new(protocol.CancelRecord),
 		"TrimRecord":            new(protocol.TrimRecord),
+		"SubscriptionRewind":    new(protocol.SubscriptionRewind),
+		"RewindRecord":          new(protocol.RewindRecord),
 		"ScheduleTicket":        new(protocol.ScheduleTicket),
 		"ScheduleReply":         new(protocol.ScheduleReply),
 		"ScheduleList":          new(protocol.ScheduleList),
@@ -348,6 +350,8 @@ func FuzzSettleRecord(f *testing.F)          { fuzzMessage(f, "SettleRecord") }
 func FuzzSubscriptionRecord(f *testing.F)    { fuzzMessage(f, "SubscriptionRecord") }
 func FuzzCancelRecord(f *testing.F)          { fuzzMessage(f, "CancelRecord") }
 func FuzzTrimRecord(f *testing.F)            { fuzzMessage(f, "TrimRecord") }
+func FuzzSubscriptionRewind(f *testing.F)    { fuzzMessage(f, "SubscriptionRewind") }
+func FuzzRewindRecord(f *testing.F)          { fuzzMessage(f, "RewindRecord") }
 func FuzzScheduleTicket(f *testing.F)        { fuzzMessage(f, "ScheduleTicket") }
 func FuzzScheduleReply(f *testing.F)         { fuzzMessage(f, "ScheduleReply") }
 func FuzzScheduleList(f *testing.F)          { fuzzMessage(f, "ScheduleList") }

@@ -256,6 +256,9 @@ func (q *Queue) markSettled(base, end uint64) {
 	if q.ordered != nil {
 		q.unlock(base, end)
 	}
+	if q.rare != nil {
+		q.rare.replay.history -= q.rare.replay.historyIn(base, end)
+	}
 	if base == q.floor {
 		q.floor = end
 		q.raiseFloor()

@@ -70,6 +70,7 @@ type rare struct {
 	dying                 uint64      // messages in that list
 
 	withdrawn withdrawals
+	replay    replay
 	claims    map[uint64]lostBy // by offset, for messages of the history; not in snapshots
 	search    *preferredSearch  // may be nil
 }
@@ -132,7 +133,7 @@ func (q *Queue) Holders() iter.Seq[uint64] { return maps.Keys(q.consumers) }
 
 // Counts returns the message counts in constant time. They are always Balanced.
 func (q *Queue) Counts() protocol.QueueCounts {
-	return protocol.QueueCounts{Accepted: q.end - q.start, Ready: q.ready, Leased: q.leased, Retrying: q.retrying,
+	return protocol.QueueCounts{Accepted: q.end - q.start + q.replayed().repeated, Ready: q.ready, Leased: q.leased, Retrying: q.retrying,
 		Acked: q.acked, Dead: q.dead, Expired: q.expired}
 }
 
@@ -146,6 +147,9 @@ func (q *Queue) Extend(end uint64) {
 	}
 	q.countFresh(q.end, end)
 	q.ready += end - q.end
+	if q.rare != nil {
+		q.rare.replay.history += q.rare.replay.historyIn(q.end, end)
+	}
 	q.end = end
 	if q.hasSkips() {
 		q.settleSkips()
@@ -201,10 +205,10 @@ func (q *Queue) Shrink() {
 	}
 	if q.Floor() == q.end {
 		q.pages = nil
-		if withdrawn := q.withdrawn(); !q.hasSkips() {
+		if withdrawn, replayed := q.withdrawn(), q.replayed(); !q.hasSkips() {
 			q.rare = nil
-			if withdrawn != (withdrawals{}) {
-				q.needRare().withdrawn = withdrawn
+			if withdrawn != (withdrawals{}) || replayed != (replay{}) {
+				q.rare = &rare{withdrawn: withdrawn, replay: replayed}
 			}
 		}
 	}

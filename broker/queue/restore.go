@@ -23,6 +23,7 @@ type restorer struct {
 	err      error
 	q        *Queue
 	spansEnd uint64
+	repeated uint64             // see replay
 	done     uint64             // settled messages above the floor
 	taken    map[uint64]*bitmap // by chunk number: the offsets decoded so far as settled, returned or held
 }
@@ -41,6 +42,10 @@ func restore(src []byte, c Config, shared *Priorities) (*Queue, error) {
 	}
 	r := restorer{b: src, size: len(src), taken: make(map[uint64]*bitmap)}
 	version := r.byte()
+	if version&snapshotRewound != 0 {
+		version &^= snapshotRewound
+		r.repeated = r.number(maxOffset)
+	}
 	if r.err == nil && (version < snapshotVersion || version > newest) {
 		return nil, fmt.Errorf("%w: version %d, not %d to %d", ErrSnapshot, version, snapshotVersion, newest)
 	}
@@ -134,6 +139,10 @@ func (r *restorer) header(c Config) {
 	q.floor = start + r.number(accepted)
 	q.firstChunk = q.floor >> chunkShift
 	r.spansEnd = r.number(maxOffset)
+	if r.repeated > 0 {
+		q.needRare().replay.repeated = r.repeated
+		accepted += r.repeated
+	}
 	q.acked, q.dead, q.expired = r.number(accepted), r.number(accepted), r.number(accepted)
 	q.sequence = r.number(math.MaxUint64)
 	for l := range q.lanes {
@@ -524,7 +533,7 @@ func (r *restorer) checkCounts() {
 	}
 	c := q.Counts()
 	switch {
-	case q.acked+q.dead+q.expired != q.floor-q.start+r.done, !c.Balanced(), q.sequence >= 1<<48:
+	case q.acked+q.dead+q.expired != q.floor-q.start+r.done+r.repeated, !c.Balanced(), q.sequence >= 1<<48:
 		r.fail("inconsistent message counts")
 	case q.floor < q.end && q.chunkOf(q.floor) != nil && q.chunkOf(q.floor).done != nil && q.chunkOf(q.floor).done.has(int(q.floor%chunkSize)):
 		r.fail("a settled message at the floor")

@@ -16,6 +16,8 @@ const (
 	snapshotSkips   = 3 // like 2, and the ranges to skip follow the history
 	snapshotShared  = 4 // like 3, but it refers to Priorities; see AppendSharedSnapshot
 	snapshotCounts  = 5 // like 4, and cancelled | superseded follow the ranges to skip
+
+	snapshotRewound = 0x80 // a bit beside any version: replay.repeated follows that byte
 )
 
 // AppendSnapshot appends the queue's state to dst: everything that records determine, and nothing volatile (keys,
@@ -69,7 +71,11 @@ func (q *Queue) appendSnapshot(dst []byte, version byte) []byte {
 	if noSpans := len(lanes) == 1; noSpans && spansEnd == q.end {
 		spansEnd = q.start // as every release writes it for a queue without priorities
 	}
-	dst = append(dst, version)
+	if repeated := q.replayed().repeated; repeated > 0 {
+		dst = binary.AppendUvarint(append(dst, version|snapshotRewound), repeated)
+	} else {
+		dst = append(dst, version)
+	}
 	for _, v := range []uint64{uint64(q.generation), q.start, q.end - q.start, q.floor - q.start, spansEnd,
 		q.acked, q.dead, q.expired, q.sequence} {
 		dst = binary.AppendUvarint(dst, v)

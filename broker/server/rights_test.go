@@ -83,6 +83,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpPeek:           {key: "t", args: &protocol.Peek{Name: "g"}, also: read}, protocol.OpSubscriptionCreate: {key: "t", args: &spec, also: letters},
 		protocol.OpSubscriptionPause:    {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpSubscriptionPurge:    {key: "t", args: &protocol.SubscriptionPurge{Name: "g"}, also: group(protocol.RightDelete)},
+		protocol.OpSubscriptionRewind:   {key: "t", args: &protocol.SubscriptionRewind{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpSubscriptionResume:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpMessageRetry:         {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpMessageDead:          {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/repair"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/rewind"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/transactions"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc"
 	"github.com/millrace-mq/millrace/cmd/millrace/operate"
@@ -78,6 +79,7 @@ var commands = []cli.Command{
 	subs.Pause,
 	subs.Resume,
 	subs.Purge,
+	rewind.Command,
 	subs.Rm,
 	groups.Ls,
 	groups.Show,

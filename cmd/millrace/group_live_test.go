@@ -203,7 +203,7 @@ func TestSeekWarnsThatAQueueDoesNotMove(t *testing.T) {
 		got := talk(b, "", "groups", "seek", "mailer", "t", "--to", "start", "--yes", "-q")
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
 		require.Contains(t, got.stderr, "not the queue mailer")
-		require.Contains(t, got.stderr, "millrace queues create t NAME --from POSITION")
+		require.Contains(t, got.stderr, "millrace queues rewind t ")
 		require.NotContains(t, talk(b, "", "groups", "seek", "g", "t", "--to", "start", "--yes").stderr, "warning")
 	})
 }

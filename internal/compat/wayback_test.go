@@ -43,6 +43,7 @@ var gatedCommands = []struct {
 	{meta.LevelRevisions, "cron set held numbered @yearly --revision 2"},
 	{meta.LevelRevisions, "cron rm held former --revision 2"},
 	{meta.LevelRestores, "topics restore held held.tar --as again"},
+	{meta.LevelRewinds, "queues rewind held workers --to end --yes"},
 }
 
 // ungatedCommands must work during a hold, and store only what the release can read.

@@ -21,7 +21,8 @@ func Audited(op protocol.Opcode, flags uint16, operates bool) (kind guard.AuditK
 	if audit == operation.Changes || operates {
 		return guard.AuditChanged, true
 	}
-	preview := op == protocol.OpTopicTrim && flags&protocol.CleanupPreview != 0
+	hasPreview := op == protocol.OpTopicTrim || op == protocol.OpSubscriptionRewind
+	preview := hasPreview && flags&protocol.CleanupPreview != 0
 	return guard.AuditDestroyed, audit == operation.Destroys && !preview
 }
 

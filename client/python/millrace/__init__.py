@@ -8,6 +8,7 @@ from ._flows import Batch, Step, Then
 from ._hook import Hook
 from ._pool import Processes
 from ._queues import ResultUnavailable, TaskFailed
+from ._rewind import Rewound, RewoundPartition
 from ._runner import Handler
 from ._schedules import Schedule
 from ._tasks import Task, TaskHandle, Tasks, current_job
@@ -33,6 +34,8 @@ __all__ = [
     "Release",
     "ResultUnavailable",
     "RetryIn",
+    "Rewound",
+    "RewoundPartition",
     "Schedule",
     "Snooze",
     "Status",

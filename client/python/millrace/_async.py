@@ -72,6 +72,7 @@ class AsyncClient:
 
     ensure_queue = _on_thread(Client.ensure_queue)
     ensure_schedule = _on_thread(Client.ensure_schedule)
+    rewind_queue = _on_thread(Client.rewind_queue)
     status = _on_thread(Client.status)
     cancel = _on_thread(Client.cancel)
     request = _on_thread(Client.request)

@@ -20,6 +20,7 @@ from ._hook import Hook, publishing
 from ._http import POOL_SIZE, Request, Transport, parse, topic_path
 from ._pool import Pool, Processes
 from ._publisher import Call, Publisher, outgoing
+from ._rewind import Rewound, decode_rewound
 from ._runner import Handler, LocalRunner
 from ._settings import DURATION_SETTINGS
 from ._signals import stop_on_signal
@@ -159,6 +160,17 @@ class Client:
         if warning := answer.get("warning"):
             log.warning("queue %s of %s: %s", queue, topic, warning)
         return None if revision is None else revision_in_force(answer)
+
+    def rewind_queue(
+        self, topic: str, queue: str, to: str | int, *, partition: int | None = None, preview: bool = False
+    ) -> Rewound:
+        """Delivers the queue's messages from `to` again: "start", an offset, "-24h" or "2030-01-02T10:00Z".
+
+        The queue's present filter applies. In each partition, the replay begins when the running jobs have ended.
+        """
+        body = {"to": str(to), "partition": partition, "preview": preview}
+        request = Request("POST", topic_path(topic, "queues", queue, "rewind"), body)
+        return decode_rewound(parse(self._session().http.send(request, idempotent=preview).body))
 
     def ensure_schedule(
         self,

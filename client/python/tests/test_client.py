@@ -53,6 +53,16 @@ class Blocking(unittest.TestCase):
         self.client.work(self.topic, "q", lambda _: stop.set(), match="type=a", revision=1, stop=stop)
         self.assertEqual(self.client.status(self.topic, "q", job).state, "acked")
 
+    def test_rewind_queue_previews_and_replays(self) -> None:
+        self.client.ensure_queue(self.topic, "q")
+        first, second = (self.client.publish(self.topic, value) for value in "ab")
+        self.client.request("POST", f"/v1/topics/{self.topic}/queues/q/purge")
+        for preview, state in (True, "expired"), (False, "ready"):
+            rewound = self.client.rewind_queue(self.topic, "q", 1, preview=preview)
+            self.assertEqual((rewound.messages, rewound.partitions[0].offset), (1, 1))
+            states = [self.client.status(self.topic, "q", job).state for job in (first, second)]
+            self.assertEqual(states, ["expired", state])
+
     def test_uuids_dates_and_decimals(self) -> None:
         id = UUID(int=7)
         self.client.ensure_queue(self.topic, "q")

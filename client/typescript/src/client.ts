@@ -6,6 +6,7 @@ import type { ActiveJob, Content, MessageJSON, MessageOptions, NewMessage, Page,
 import { decodeMessage, encodeContent } from './message.js';
 import { refuseUnknown } from './options.js';
 import { Publisher } from './publisher.js';
+import type { Rewound } from './rewind.js';
 import { DURATION_SETTINGS } from './settings.js';
 import { encodeDuration, sleep, wholeMs } from './time.js';
 import { cancelJob, fetchStatus, selectorOf, Waiter } from './waiter.js';
@@ -25,6 +26,13 @@ export interface StatusOptions extends Abortable {
 export interface WaitOptions extends Abortable {
   /** Gets the status whenever its state or progress has changed. If it throws, `wait` rejects. */
   onProgress?: (status: Status) => void;
+}
+
+export interface RewindOptions extends Abortable {
+  /** Default: all. */
+  partition?: number;
+  /** Report the result without changing anything. */
+  preview?: boolean;
 }
 
 export interface QueueOptions extends Abortable {
@@ -138,6 +146,19 @@ export class Client {
     const { warning, settings: inForce } = JSON.parse(answer.text) as { warning?: string; settings: { revision?: string } };
     if (warning) this.#http.logger.warn(`millrace: queue ${queue} of ${topic}: ${warning}`);
     return revision === undefined ? undefined : Number(inForce.revision ?? 0);
+  }
+
+  /**
+   * Delivers the queue's messages from `to` again: `'start'`, an offset, `'-24h'` or a time. The queue's present filter
+   * applies. In each partition, the replay begins when the running jobs have ended.
+   */
+  async rewindQueue(topic: string, queue: string, to: string | number | Date, options: RewindOptions = {}): Promise<Rewound> {
+    const { partition, preview = false, signal, ...rest } = options;
+    refuseUnknown(rest);
+    const body = { to: to instanceof Date ? to.toISOString() : String(to), partition, preview };
+    const request: Request = { method: 'POST', path: topicPath(topic, 'queues', queue, 'rewind'), body, signal };
+    const answer = await this.#http.send(request, { idempotent: preview });
+    return JSON.parse(answer.text) as Rewound;
   }
 
   /** Creates or updates a recurring message, unless it has a higher revision. Returns the revision in force. */

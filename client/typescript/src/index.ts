@@ -5,4 +5,5 @@ export { Batch, type Callback, type Part, type Step, Then } from './flow.js';
 export type { Hook } from './hook.js';
 export type { ClientOptions, Logger } from './http.js';
 export type { ActiveJob, Content, Job, Message, MessageOptions, NewMessage, Page, Position, Priority, Published, Status } from './message.js';
+export type { Rewound, RewoundPartition } from './rewind.js';
 export type { Handler, WorkOptions } from './worker.js';

@@ -63,6 +63,17 @@ await test('an older revision works and changes nothing', async () => {
   assert.equal((await client.status('revised', 'q', job)).state, 'acked');
 });
 
+await test('rewindQueue previews and replays', async () => {
+  await client.ensureQueue('rewind', 'q');
+  const job = await client.publish('rewind', 'a');
+  await client.request('POST', '/v1/topics/rewind/queues/q/purge');
+  for (const [preview, state] of [[true, 'expired'], [false, 'ready']] as const) {
+    const { partitions } = await client.rewindQueue('rewind', 'q', new Date(1000), { preview });
+    assert.deepEqual(partitions, [{ partition: 0, from: 0, messages: 1 }]);
+    assert.equal((await client.status('rewind', 'q', job)).state, state);
+  }
+});
+
 await test('the cursor of a deleted topic is refused', async () => {
   await client.publish('cursor', 'old');
   const { cursor } = await client.read('cursor');

@@ -265,3 +265,14 @@ func TestOnlyBackupsOfLevel7HaveAFormatThatRelease070Refuses(t *testing.T) {
 	head.SetLevel(7)
 	require.Greater(t, head.Format, backupfile.Level6Format)
 }
+
+// The fixture has three messages, and a queue that was rewound to the second.
+func TestArchiveOfFormat6IsRestored(t *testing.T) {
+	archive, err := os.ReadFile("testdata/format6.tar")
+	require.NoError(t, err)
+	require.Contains(t, string(pieces(t, archive)[0].body), `"format":6`)
+	dir := filepath.Join(t.TempDir(), "restored")
+	r := must(t, "restore", "testdata/format6.tar", dir)
+	verified(t, dir)
+	require.EqualValues(t, 3, r.Partitions[0].End)
+}

@@ -34,7 +34,7 @@ var Seek = cli.Command{
 		"progress can no longer be committed.\n" +
 		"# Queues\n" +
 		"A queue cannot seek, and the command warns if the topic has a queue named GROUP. To replay messages for " +
-		"workers, create a new queue with queues create --from.\n" +
+		"workers, use queues rewind.\n" +
 		"# Confirmation\n" +
 		"It shows the old and new offsets and asks for the group's name on standard input, unless --yes is given. " +
 		"--dry-run only shows them.\n" +
@@ -127,7 +127,7 @@ func warnOfQueue(ctx context.Context, c *cli.Call, cl *client.Client, topic, nam
 		return // there is none, or the user may not see it
 	}
 	fmt.Fprintf(c.Stderr, "millrace: warning: this moves only the group %[1]s, not the queue %[1]s. "+
-		"To replay messages for its workers, create a new queue: millrace queues create %[2]s NAME --from POSITION\n",
+		"To replay messages for its workers: millrace queues rewind %[2]s %[1]s --to POSITION\n",
 		cli.Printable(name), topic)
 }
 

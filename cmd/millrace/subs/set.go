@@ -190,7 +190,7 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 		return err
 	}
 	if before.Spec.Match != "" && !match.Same(before.Spec.Match, after.Spec.Match) {
-		c.Notice("messages that were already filtered stay out of %s; to get them, create another queue", spec.Name)
+		c.Notice("messages that were already filtered stay out of %s; to get them: millrace queues rewind %s %[1]s --to start", spec.Name, c.Args[0])
 	}
 	return nil
 }

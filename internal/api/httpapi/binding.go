@@ -21,6 +21,7 @@ var bindable = map[string]protocol.Opcode{
 	"alterQueue":         protocol.OpSubscriptionCreate,
 	"deleteQueue":        protocol.OpSubscriptionDelete,
 	"purgeQueue":         protocol.OpSubscriptionPurge,
+	"rewindQueue":        protocol.OpSubscriptionRewind,
 	"purgeMessages":      protocol.OpMessagePurge,
 	"cancelMessages":     protocol.OpMessageCancel,
 	"deadLetterMessages": protocol.OpMessageDead,

@@ -94,6 +94,8 @@ func routes() []*route {
 			newRoute("POST "+queue+"/resume", "resumeQueue", onQueue(protocol.OpSubscriptionResume, protocol.RightCreate), "Resume a paused queue", withClient(resumeQueue)),
 			newRoute("POST "+queue+"/purge", "purgeQueue", onQueue(protocol.OpSubscriptionPurge, protocol.RightDelete), "Discard a queue's unsettled messages\nThey count as expired, and their receipts fail with LEASE_LOST. "+
 				"They stay in the topic and in other queues. Delayed messages that are not due yet are kept.", withClient(purgeQueue)),
+			newRoute("POST "+queue+"/rewind", "rewindQueue", onQueue(protocol.OpSubscriptionRewind, protocol.RightDelete), "Deliver a queue's earlier messages again\nThe queue's present filter applies. "+
+				"In each partition, the replay begins when the running jobs have ended.", withClient(rewindQueue)),
 			newRoute("DELETE "+queue, "deleteQueue", onQueue(protocol.OpSubscriptionDelete, protocol.RightDelete), "Delete a queue\nIts messages stay in the topic.", withClient(deleteQueue))),
 		tagged("topics",
 			newRoute("GET /v1/topics", "listTopics", onSomeTopic(protocol.OpTopicList), "List topics", withClient(listTopics)),

@@ -93,6 +93,9 @@ func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r 
 	}
 	r.Cancelled, r.Superseded = q.machine.Withdrawals()
 	r.Suspended = q.suspendedRules()
+	if q.rewinds.waits {
+		r.Rewinds = 1
+	}
 	r.Filter = q.readFilter()
 	r.Transaction, r.Held = p.tracker.HoldingTransaction(), held
 	if unread, long := q.machine.UnreadKeys(); long {

@@ -24,7 +24,7 @@ const (
 	backfillPause = time.Millisecond
 )
 
-// backfill is the progress of a queue that starts in the past. The queue must know the priorities and addressees of
+// backfill is the progress of a queue that starts in the past, or was rewound. The queue must know the priorities and addressees of
 // its messages before it takes them, so its state machine stays empty until they have been read from the log.
 //
 // The progress is not stored. A checkpoint shows a queue that has taken no message, and recovery starts again.
@@ -40,6 +40,7 @@ type frameMark struct {
 	base, end uint64
 	lane      protocol.Lane
 	skip      bool // it is addressed to another queue
+	steps     bool // they are steps of the queue's own flows, which a rewind does not repeat
 }
 
 // markFor returns what the frame tells the queue of a generation, and whether that is anything.
@@ -50,10 +51,26 @@ func markFor(generation uint32, f protocol.Frame, prelude *protocol.Prelude) (fr
 	return m, m.skip || m.lane != protocol.LaneNormal
 }
 
+// appendStepMarks appends a mark for each step in a frame that is addressed to the queue of a generation.
+func appendStepMarks(marks []frameMark, generation uint32, f protocol.Frame, prelude *protocol.Prelude) []frameMark {
+	if addressee, addressed := flow.Addressee(prelude); !addressed || addressee != generation {
+		return marks
+	}
+	for it := protocol.Records(f); it.Next(); {
+		if r := &it.Record; flow.IsStep(r.Headers) { // otherwise it is the redriven copy of an ordinary job
+			marks = append(marks, frameMark{base: r.Offset, end: r.Offset + 1, lane: protocol.LaneNormal, steps: true})
+		}
+	}
+	return marks
+}
+
 // applyMark passes a mark to the state machine.
 func (q *queueState) applyMark(m frameMark) {
 	if m.skip {
 		q.machine.Skip(m.base, m.end)
+	}
+	if m.steps {
+		q.skipFinished(m.base, m.end)
 	}
 	if m.lane != protocol.LaneNormal && !q.machine.Lane(m.base, m.end, m.lane) {
 		q.part.rt.Counts.Unlaned.Add(m.end - m.base)
@@ -87,11 +104,12 @@ func (q *queueState) extend(end uint64) {
 func (q *queueState) counts() protocol.QueueCounts {
 	c := q.machine.Counts()
 	if q.backfill != nil && !q.filter.Active() {
-		first := q.machine.Start()
-		end := max(first, q.part.tracker.Stable().Offset)
-		c.Accepted = end - first
-		c.Expired = max(first, q.part.served.Start()) - first
-		c.Ready = c.Accepted - min(c.Accepted, c.Expired)
+		first := q.machine.End()
+		waiting := max(first, q.part.tracker.Stable().Offset) - first
+		removed := min(waiting, max(first, q.part.served.Start())-first)
+		c.Accepted += waiting
+		c.Expired += removed
+		c.Ready = waiting - removed
 	}
 	return c
 }
@@ -99,7 +117,7 @@ func (q *queueState) counts() protocol.QueueCounts {
 // startBackfill begins to read the frames of a queue up to the index last.
 func (st *state) startBackfill(q *queueState, last uint64) {
 	p := st.part
-	start := q.machine.Start()
+	start := q.machine.End()
 	if start >= p.log.Written().Offset {
 		return
 	}
@@ -121,7 +139,7 @@ func (st *state) startBackfill(q *queueState, last uint64) {
 // restartBackfills backfills the queues that had taken no message at the checkpoint with that index.
 func (st *state) restartBackfills(checkpoint uint64) {
 	for _, q := range st.queues {
-		if q.machine.End() == q.machine.Start() {
+		if q.awaitsMessages() {
 			st.startBackfill(q, checkpoint)
 		}
 	}
@@ -161,6 +179,7 @@ func (p *Core) readMarks(generation uint32, after, last uint64) (marksRead, erro
 				m.skip = m.skip && !p.served.Compacts() // in a compacted topic it may have replaced the original
 				read.marks = append(read.marks, m)
 			}
+			read.marks = appendStepMarks(read.marks, generation, f, &prelude)
 		}
 		read.bytes += int64(len(f))
 		if read.bytes >= p.rt.Scaled(backfillStepBytes) {

@@ -15,9 +15,8 @@ func (st *state) Standstill() *backlog.Standstill { return &st.standstill }
 func (st *state) LongestQueue(end uint64) (longest backlog.Queue, found bool) {
 	for _, q := range st.queues {
 		q.extend(st.part.served.Visible().Offset)
-		c := q.machine.Counts()
-		ahead := end - min(end, q.machine.End()+q.filter.Unrecorded())
-		n := c.Ready + c.Leased + c.Retrying + ahead
+		taken, ahead := q.countedBacklog(end)
+		n := taken + ahead
 		if !found || n > longest.Unsettled || n == longest.Unsettled && q.spec.Name < longest.Name {
 			longest = backlog.Queue{Name: q.spec.Name, Unsettled: n, Paused: q.spec.Settings.Paused()}
 			if q.filter.Active() {
@@ -27,6 +26,19 @@ func (st *state) LongestQueue(end uint64) (longest backlog.Queue, found bool) {
 		found = true
 	}
 	return longest, found
+}
+
+// countedBacklog returns the messages before end that count toward max_backlog: those that the queue has and has not
+// settled, and those that it has not taken yet. Replayed history is in neither.
+func (q *queueState) countedBacklog(end uint64) (taken, ahead uint64) {
+	c := q.machine.Counts()
+	historyEnd, history := q.machine.History()
+	taken = c.Ready + c.Leased + c.Retrying - history
+	read := q.machine.End() + q.filter.Unrecorded()
+	if q.filter.Active() && read < historyEnd { // only the history keeps the filter from newer messages
+		return taken, 0
+	}
+	return taken, end - min(end, max(read, historyEnd))
 }
 
 // Backlog measures the partition's backlog. It calls wait instead of blocking on the state's lock, unless wait is nil. ok is

@@ -54,6 +54,9 @@ func (st *state) sections() []checkpoint.Section {
 
 		// 26: how far the filters of queues have examined the log
 		{Tag: 26, Save: st.saveFilters, Restore: st.restoreFilters},
+
+		// 30: the rewinds of queues, and where their replayed history ends
+		{Tag: 30, Save: st.saveReplays, Restore: st.restoreReplays},
 	}
 }
 

@@ -158,6 +158,7 @@ func (q *queueState) readFilter() activity.FilterReading {
 func (h *queueHandle) filterRecords(from, end uint64) (records []protocol.FilterRecord, err error) {
 	var ranges []logindex.Range
 	st := h.part.lockState()
+	began, replayed := h.locked.In(st).rewinds.began, h.locked.In(st).rewinds.replayed
 	if q := h.locked.In(st); q.filter.Filtered() > 0 {
 		for offset := from - from%logindex.BlockKeys; offset < end; offset += logindex.BlockKeys {
 			ranges = append(ranges, q.worked.Find(offset)...)
@@ -167,7 +168,10 @@ func (h *queueHandle) filterRecords(from, end uint64) (records []protocol.Filter
 	anywhere := logindex.Range{First: 1, Last: math.MaxUint64}
 	_, err = logread.ScanRanges(context.Background(), h.part.log, logindex.Merge(ranges), anywhere, func(f protocol.Frame) (bool, error) {
 		r, isFilter := logread.FilterRecord(f)
-		if !isFilter || r.Generation != h.generation || r.End() <= from {
+		if f.Index() < began { // the replay has decided again
+			r.Records = uint32(min(r.End(), replayed) - min(r.Base, replayed))
+		}
+		if !isFilter || r.Generation != h.generation || r.Records == 0 || r.End() <= from {
 			return false, nil
 		}
 		records = append(records, r)

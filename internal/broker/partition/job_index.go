@@ -70,6 +70,7 @@ func (st *state) saveJobIndexes(dst []byte) []byte {
 	for _, q := range st.queues {
 		q.worked.Trim(first)
 		needed = needed || q.machine.End()-q.machine.Start() > logindex.BlockKeys || st.tickets.Len() > 1
+		needed = needed || q.rewinds.began != 0 // it may have records about messages beyond its end
 	}
 	if !needed || !p.served.Allows(meta.LevelJobIndex) {
 		return dst

@@ -155,7 +155,7 @@ func (l *leasing) limitByQueue(credit int) int {
 	case q.holdsTooMuch():
 		l.met = queue.MetHoldLimit
 		return 0
-	case q.waitsForFilter():
+	case q.waitsForFilter(), q.rewinds.waits:
 		return 0
 	}
 	return credit

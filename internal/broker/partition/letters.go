@@ -29,7 +29,8 @@ func (p *Core) DyingEnd() (end uint64) {
 
 // source identifies q in its dead letters.
 func (q *queueState) source() letters.LetterSource {
-	return letters.LetterSource{Topic: q.part.topic.Name(), Partition: q.part.number, Subscription: q.spec.Name, Generation: q.generation}
+	return letters.LetterSource{Topic: q.part.topic.Name(), Partition: q.part.number, Subscription: q.spec.Name, Generation: q.generation,
+		Since: q.rewinds.letters}
 }
 
 // deadLetterMark is where the dead letters of q end now; 0 if there are none yet.

@@ -64,6 +64,7 @@ type queueState struct {
 	progress  map[uint64]string // by offset, of leased jobs and those that a limit delays
 	flows     flows.Queue
 	filter    filters.Filter
+	rewinds   rewinds
 
 	reported   queue.Memory // what the budget was last told
 	overdrawn  bool         // the last answer of holdsTooMuch
@@ -164,6 +165,9 @@ func (q *queueState) fresh() func(uint64) (uint64, int64) {
 
 // next is when the scheduler has work for the queue, or math.MaxInt64.
 func (q *queueState) next() int64 {
+	if q.rewindIsDue() {
+		return q.state.now
+	}
 	return min(q.machine.Next(), q.flows.Due(q.state.now), q.limiter.Next())
 }
 
@@ -179,5 +183,7 @@ func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
 // cover gives the queue the committed messages before an end of the log, as far as its filter has examined them.
 func (q *queueState) cover(end storage.End) {
 	end.Offset = min(end.Offset, q.filter.Limit())
+	before := q.machine.End()
 	q.part.tracker.Cover(q.machine, end)
+	q.noteRetaken(before)
 }

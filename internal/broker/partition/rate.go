@@ -127,7 +127,7 @@ func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, me
 	if q.holdsTooMuch() {
 		return ready, queue.MetHoldLimit
 	}
-	if q.waitsForFilter() {
+	if q.waitsForFilter() || q.rewinds.waits {
 		return ready, 0
 	}
 	ready, met = q.machine.Leasable(consumer)

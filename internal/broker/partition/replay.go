@@ -186,7 +186,7 @@ func (st *state) replay(f protocol.Frame) error {
 		if err := r.Decode(f.Body()); err != nil {
 			return err
 		}
-		st.applySubscription(&r, f.Index())
+		st.applySubscription(&r, storage.End{Offset: f.Header().Offset(), Index: f.Index()})
 	case protocol.ControlLease:
 		if err := st.leases.Decode(f.Body()); err != nil {
 			return err
@@ -221,6 +221,8 @@ func (st *state) replay(f protocol.Frame) error {
 		if err := st.replayFilter(f); err != nil {
 			return err
 		}
+	case protocol.ControlRewind:
+		return st.replayRewind(f)
 	case protocol.ControlTxn:
 		input, err := txn.InputOf(f)
 		if err != nil {
@@ -309,6 +311,7 @@ func (st *state) rebuildState() (err error) {
 			q.machine, q.below, q.whole = fresh.machine, 0, 0
 			q.backfill = fresh.backfill
 			q.filter = fresh.filter
+			q.rewinds = fresh.rewinds
 			q.flows.Reset(fresh.flows.Batches)
 			q.suspension.last.Stops = 0
 			q.setSpec(fresh.spec)

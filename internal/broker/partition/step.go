@@ -66,7 +66,7 @@ func (p *Core) endLeases(now int64, short *shortage) (ready []*queueHandle, more
 	for _, q := range st.queues {
 		if q == st.twins.letters && st.twins.stale() {
 			q.advanceAndExpire(now)
-		} else if q.next() > now && !q.flows.Batches.AnyDue() {
+		} else if q.next() > now && !q.flows.Batches.AnyDue() && !q.rewindIsDue() {
 			continue
 		}
 		q.limiter.EndWaits(now)
@@ -86,6 +86,12 @@ func (p *Core) endLeases(now int64, short *shortage) (ready []*queueHandle, more
 		moreBatches, err := q.advanceBatches()
 		if err != nil {
 			return ready, false, err
+		}
+		if q.rewindIsDue() {
+			if err := q.beginRewindIfDue(); err != nil {
+				return ready, false, err
+			}
+			able = true
 		}
 		if able || q.flows.Batches != nil && q.machine.Ready() > 0 { // cancelled parts have freed their keys
 			ready = append(ready, &q.queueHandle)

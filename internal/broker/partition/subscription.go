@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/base/guarded"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // ApplySubscription appends and applies a SUBSCRIPTION record.
@@ -45,7 +46,7 @@ func (st *state) appendSubscription(r *protocol.SubscriptionRecord) (index uint6
 		return index, st.queues[r.Generation], nil, err
 	}
 	isNew := st.queues[r.Generation] == nil
-	over = st.applySubscription(r, index)
+	over = st.applySubscription(r, storage.End{Offset: log.Written().Offset, Index: index})
 	changed = st.queues[r.Generation]
 	if changed != nil && isNew {
 		changed.extend(log.Visible().Offset) // first, so that older messages do not count as published
@@ -59,9 +60,10 @@ func (st *state) appendSubscription(r *protocol.SubscriptionRecord) (index uint6
 	return index, changed, over, nil
 }
 
-// applySubscription applies the record at index, live or during replay. over is a removed queue whose consumers must
+// applySubscription applies the record at a place in the log, live or during replay. over is a removed queue whose consumers must
 // be woken.
-func (st *state) applySubscription(r *protocol.SubscriptionRecord, index uint64) (over *queueState) {
+func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.End) (over *queueState) {
+	index := at.Index
 	st.newest = max(st.newest, r.Generation)
 	st.saved.Dirty = true
 	st.traces.NoteSubscription(r, index, st.part.log.Written().Offset)
@@ -85,12 +87,21 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, index uint64)
 	case r.Action == protocol.SubscriptionCreated && q == nil:
 		q = st.newQueue(r)
 		q.machine = st.priorities.New(r.Generation, r.Start, config)
+		if replaysHistory(r.Spec.From) && r.Start < at.Offset {
+			q.machine.SetHistory(at.Offset)
+		}
 		q.limiter.Join(int64(r.At), st.now)
 		st.queues[r.Generation] = q
 		st.startBackfill(q, index-1)
 		q.skipEarlierCopies()
 	}
 	return nil
+}
+
+// replaysHistory reports whether a queue with that start was asked to go back. The default start is for jobs that were
+// published before their queue existed, which are a backlog like any other.
+func replaysHistory(from protocol.Position) bool {
+	return from.Kind != protocol.PositionStart && from.Kind != protocol.PositionEnd
 }
 
 // newQueue returns a queue without its state machine.

@@ -38,6 +38,7 @@ func (p traceHost) PlanMessages(offsets []uint64) *traces.Plan {
 	plan := st.traces.Plan(offsets, st.broken == nil)
 	for generation, q := range st.queues {
 		plan.AddQueue(generation, q.machine.Start())
+		plan.AddRewind(q.rewinds.began)
 	}
 	return plan
 }

@@ -60,7 +60,7 @@ func (s Session) auditFilter(r Request, peer func() string) {
 // consider what new settings will remove.
 func removedNothing(r Request, reply Reply) bool {
 	switch r.Opcode {
-	case protocol.OpTopicAlter, protocol.OpTopicRedefine, protocol.OpSeek, protocol.OpMessageDead:
+	case protocol.OpTopicAlter, protocol.OpTopicRedefine, protocol.OpSeek, protocol.OpMessageDead, protocol.OpSubscriptionRewind:
 		return true
 	case protocol.OpTopicTrim, protocol.OpSubscriptionPurge:
 		var m protocol.CleanupReply

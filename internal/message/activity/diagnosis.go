@@ -162,11 +162,13 @@ func (e *evidence) cause() (State, string) {
 	case e.Paused:
 		return Paused, "The queue is paused, and " + waiting(e.Ready+e.Retrying, "job")
 	case e.BackfillFails:
-		return Stalled, "The queue is new, and cannot read the topic's older messages; millrace health has the cause"
+		return Stalled, "The queue is new or rewound, and cannot read the topic's older messages; millrace health has the cause"
 	case e.Filter.Failing:
 		return Stalled, e.unexaminedClause() + ", which cannot read or write the log; millrace health has the cause"
 	case e.Backfills > 0:
-		return Measuring, "The queue is new, and is still reading the topic's older messages in " + plural.Count(e.Backfills, "partition")
+		return Measuring, "The queue is new or rewound, and is still reading the topic's older messages in " + plural.Count(e.Backfills, "partition")
+	case e.Rewinds > 0:
+		return Measuring, "A rewind waits for running jobs or their dead letters in " + plural.Count(e.Rewinds, "partition") + ", and no other job starts there until then"
 	case e.workers == 0 && e.backlog() > 0:
 		return NoWorker, fmt.Sprintf("No worker for %s, and %s", e.LastWorker, waiting(e.backlog(), "job"))
 	case e.stalledByRefusals():

@@ -109,6 +109,7 @@ type Reading struct {
 	Suspended []Rule `json:",omitempty"` // now or within the last Interval; sorted
 
 	Backfills     int  `json:",omitzero"` // partitions in which a new queue still reads the older messages
+	Rewinds       int  `json:",omitzero"` // partitions in which a rewind waits for running jobs
 	BackfillFails bool `json:",omitzero"`
 
 	Filter FilterReading `json:",omitzero"`
@@ -221,6 +222,7 @@ func (r *Reading) Add(o *Reading) {
 	r.Longest = longer(r.Longest, o.Longest)
 	r.Keyless = worse(r.Keyless, o.Keyless)
 	r.Backfills += o.Backfills
+	r.Rewinds += o.Rewinds
 	r.Held.Add(o.Held)
 	r.Filter.add(o.Filter)
 	r.UnreadKeys += o.UnreadKeys

@@ -50,6 +50,7 @@ var Rules = map[protocol.Opcode]Rule{
 	protocol.OpSubscriptionCreate: {Version: Queue},
 	protocol.OpSubscriptionDelete: {Version: Queue},
 	protocol.OpSubscriptionPurge:  {Version: Queue, Ends: true},
+	protocol.OpSubscriptionRewind: {Version: Queue, Ends: true},
 	protocol.OpMessageDead:        {Version: Queue},
 	protocol.OpMessagePurge:       {Version: Queue},
 	protocol.OpMessageCancel:      {Version: Queue},

@@ -130,6 +130,9 @@ func (c *heldConn) Write(b []byte) (int, error) {
 // delay keeps a request on the network while meanwhile runs. It returns the states before and after its arrival.
 func (s *scene) delay(op protocol.Opcode, send sender, meanwhile func()) (before, after state, err error) {
 	s.createTopic()
+	if op == protocol.OpSubscriptionRewind { // it affects only settled messages
+		must(s.admin.PurgeSubscription(s.Context(), "t", "q"))
+	}
 	held, release, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	c := s.open(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
 		nc, err := s.dial(ctx, network, addr)
@@ -185,6 +188,8 @@ var operations = map[protocol.Opcode]struct {
 	protocol.OpSubscriptionDelete: {ask("t", &protocol.SubscriptionName{Name: "q"}), nil},
 	protocol.OpSubscriptionPurge: {ask("t", &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "q"}),
 		func(s *state) { s.Ready = 4 }},
+	protocol.OpSubscriptionRewind: {ask("t", &protocol.SubscriptionRewind{Partition: protocol.AllPartitions, Name: "q"}),
+		func(s *state) { s.Ready = 10 }},
 	protocol.OpMessageDead:   {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
 	protocol.OpMessagePurge:  {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
 	protocol.OpMessageCancel: {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},

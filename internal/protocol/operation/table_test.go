@@ -56,9 +56,10 @@ func TestArgumentsBeginAsTheirRowSays(t *testing.T) {
 func TestFlagsAreThoseOfPackageProtocol(t *testing.T) {
 	flags := map[protocol.Opcode]uint16{
 		protocol.OpTopicCreate: protocol.CreateIfMissing, protocol.OpTopicDelete: protocol.DeleteForce, protocol.OpTopicDescribe: protocol.DescribeIdentity,
-		protocol.OpScheduleCancel:    protocol.CancelFreeIDs | protocol.CancelOne,
-		protocol.OpSubscriptionPurge: protocol.PurgeDelayed,
-		protocol.OpOffsets:           protocol.OffsetsHistory | protocol.OffsetsUnconfirmed | txn.OffsetsVisibleEnd | txn.OffsetsUncommitted, protocol.OpCommitted: txn.CommittedStable,
+		protocol.OpScheduleCancel:     protocol.CancelFreeIDs | protocol.CancelOne,
+		protocol.OpSubscriptionPurge:  protocol.PurgeDelayed,
+		protocol.OpSubscriptionRewind: protocol.CleanupPreview,
+		protocol.OpOffsets:            protocol.OffsetsHistory | protocol.OffsetsUnconfirmed | txn.OffsetsVisibleEnd | txn.OffsetsUncommitted, protocol.OpCommitted: txn.CommittedStable,
 		protocol.OpCommit: protocol.CommitMonotonic, protocol.OpTopicTrim: protocol.CleanupPreview | protocol.CleanupExact,
 		protocol.OpTopicCompact: protocol.CleanupPreview, protocol.OpSubscriptionCreate: protocol.SubscriptionIfMissing | protocol.SubscriptionAlter,
 		protocol.OpCronPut: protocol.CronOwner | protocol.CronRevision, protocol.OpCronList: protocol.CronOwner | protocol.CronRevision,

@@ -56,6 +56,7 @@ func Native() []Kind {
 		{Name: "cleanup", Percent: 35, New: newCleanup},
 		{Name: "current", Percent: 30, New: newCurrent},
 		{Name: "backfill", Percent: 20, New: newBackfill},
+		{Name: "rewind", Percent: 15, New: newRewinds},
 		{Name: "flows", Percent: 50, New: newFlows, SharedBytes: 96 << 10},
 		{Name: "transactions", Percent: 25, New: newTransactions},
 		{Name: "revisions", Percent: 15, New: newRevisions},

@@ -94,6 +94,14 @@ func jobs(t *testing.T, b *browser, c *client.Client) {
 	b.enter("name", "charge")
 	b.click("dialog button", "Purge all")
 	b.see("#notices", "2 messages purged.")
+
+	b.click("main button", "Rewind")
+	b.enter("to", "-2")
+	b.click("dialog button", "Preview")
+	b.see("dialog form", "This replays up to")
+	b.enter("name", "charge")
+	b.click("dialog button", "Rewind")
+	b.see("#notices", "Replaying up to")
 }
 
 func deadLetters(t *testing.T, b *browser, c *client.Client) {

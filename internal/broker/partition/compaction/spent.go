@@ -12,7 +12,7 @@ import (
 // Spent identifies the control records that compaction may remove once both checkpoints cover Upto:
 //
 //	OFFSET OWNER    superseded for every group that they name
-//	LEASE SETTLE    always, as are FILTER, RESULT, BATCH_CANCEL, PRODUCER, TRIM, LEADER_ACK, OFFSET_METADATA and NOOP
+//	LEASE SETTLE    always, as are FILTER, REWIND, RESULT, BATCH_CANCEL, PRODUCER, TRIM, LEADER_ACK, OFFSET_METADATA and NOOP
 //	SUBSCRIPTION    the subscription is removed
 //	SCHEDULE        the ticket is not waiting, or was relocated
 //	CANCEL, fired   the ticket is not waiting
@@ -75,7 +75,7 @@ func (s *Spent) Record(f protocol.Frame) bool {
 	case protocol.ControlTxnEnd:
 		var r txn.End
 		return r.Decode(f.Body()) == nil && (len(r.Aborted) == 0 || s.aborted != nil && !s.aborted(r.Aborted[len(r.Aborted)-1].Base))
-	case protocol.ControlResult, protocol.ControlBatchCancel, protocol.ControlDeadSteps, protocol.ControlFilter:
+	case protocol.ControlResult, protocol.ControlBatchCancel, protocol.ControlDeadSteps, protocol.ControlRewind, protocol.ControlFilter:
 		return true
 	case protocol.ControlTxn:
 		var r txn.Record

@@ -39,6 +39,8 @@ type chunkSite struct {
 	written atomic.Int64                       // bytes of checkpoints and chunks, on all nodes
 	onWrite atomic.Pointer[func(vfs.Op) error] // called for those writes
 
+	savesOnly bool // save publishes nothing
+
 	ids     int                  // the IDs 0 to ids-1 were published
 	delayed map[uint64]time.Time // by ticket
 }
@@ -95,7 +97,9 @@ func (s *chunkSite) part() *partition.Core {
 // save writes a checkpoint, and returns the bytes that the nodes have written for it.
 func (s *chunkSite) save() int64 {
 	s.Helper()
-	s.send(client.Message{})
+	if !s.savesOnly {
+		s.send(client.Message{})
+	}
 	before := s.written.Load()
 	require.NoError(s, s.part().Checkpoints().Save(true))
 	testenv.Sleep(time.Second) // followers copy it

@@ -66,6 +66,7 @@ type Queue struct {
 	Batches    *batches.Table
 	Worked     *logindex.Index   // where the log has the failures and the end of each offset
 	Progress   map[uint64]string // by offset
+	Rewound    uint64            // the index of the record that began its last replay; 0 = none
 }
 
 // Locked is what the partition does for a Queue.

@@ -150,6 +150,9 @@ func (j *jobSearch) death(ctx context.Context) (d Death, holder string, err erro
 		return d, "", err
 	}
 	d, holder = Death{Source: q.Source, Offset: j.Offset}, q.DeadLetter
+	if j.decided < q.Rewound { // it has not been replayed since it died
+		d.Source.Since = 0
+	}
 	dying := q.Machine.State(j.Offset) == protocol.StateDead
 	ranges := q.Worked.Find(j.Offset)
 	q.Unlock()

@@ -94,6 +94,7 @@ type jobSearch struct {
 	queue     OpenedQueue
 	id        string
 	notBefore uint64 // the records before this index are not read
+	past      pastRuns
 
 	generation  uint32
 	decided     uint64 // the index of the record that ended the job; 0 = none was read
@@ -222,6 +223,13 @@ func (j *jobSearch) describe(ctx context.Context) error {
 			return j.finder.unknown("has offset %d only for another queue, to which it was redriven or whose flow it belongs to", j.Offset)
 		}
 	}
+	if j.past.possible {
+		lastRun, err := j.findLastRun(ctx, ranges, within)
+		if err != nil {
+			return err
+		}
+		within.First = max(within.First, lastRun)
+	}
 	within.First = max(within.First, j.notBefore)
 	var record protocol.SettleRecord
 	_, err = j.scan(ctx, ranges, within, func(f protocol.Frame) (bool, error) { return j.endsJob(f, &record) })
@@ -235,6 +243,7 @@ func (j *jobSearch) readState() (ranges []logindex.Range, complete bool, err err
 			return j.finder.unknown("has offset %d, but queue %q starts at %d", j.Offset, j.queue.Name(), q.Machine.Start())
 		}
 		complete = j.readQueue(q)
+		j.past = j.pastRunsOf(q)
 		if !jobwire.Ended(j.State) {
 			j.setExpiry(left, q.Now)
 		}

@@ -59,6 +59,10 @@ type LetterSource struct {
 	Partition    uint32
 	Subscription string
 	Generation   uint32
+
+	// Since is the time of the queue's last rewind, in ns since 1970, or 0. A replayed job can die again, so earlier letters
+	// are not taken for its new one, and no new letter bears an earlier time.
+	Since int64 `json:",omitempty"`
 }
 
 // Headers returns the headers of a letter written at now: origin and cause, then the message's own headers.
@@ -109,7 +113,7 @@ func (s *LetterSource) prefix(d *queue.Dying, now int64, lacks string) (h protoc
 	put(deadheader.DeadReason, reason)
 	put(deadheader.DeadError, detail)
 	put(deadheader.Incomplete, lacks)
-	put(deadheader.DeadAt, stamp(max(now, 1)))
+	put(deadheader.DeadAt, stamp(max(now, s.Since, 1)))
 	return h
 }
 
@@ -131,7 +135,17 @@ func (s *LetterSource) Offset(h protocol.Headers) (offset uint64, mine bool) {
 		!is(deadheader.Generation, strconv.FormatUint(uint64(s.Generation), 10)) {
 		return 0, false
 	}
+	if s.Since != 0 && deadBefore(h, s.Since) {
+		return 0, false
+	}
 	text, _ := h.Get(deadheader.OriginOffset)
 	offset, err := strconv.ParseUint(string(text), 10, 64)
 	return offset, err == nil
+}
+
+// deadBefore reports whether a letter was written before a time, in ns since 1970.
+func deadBefore(h protocol.Headers, t int64) bool {
+	text, _ := h.Get(deadheader.DeadAt)
+	died, err := time.Parse(time.RFC3339Nano, string(text))
+	return err == nil && died.UnixNano() < t
 }

@@ -2,13 +2,11 @@ package letters
 
 import (
 	"context"
-	"time"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
-	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -74,9 +72,7 @@ func (r *Receiver) Find(ctx context.Context, q *LetterQuery) (found []uint64, er
 
 // predates reports whether a letter in this partition, of the message at offset, is only the deleted topic's.
 func (r *Receiver) predates(q *LetterQuery, offset uint64, letter *protocol.Record) bool {
-	text, _ := letter.Headers.Get(deadheader.DeadAt)
-	died, err := time.Parse(time.RFC3339Nano, string(text))
-	if q.Restored == 0 || err != nil || died.UnixNano() >= q.Restored {
+	if q.Restored == 0 || !deadBefore(letter.Headers, q.Restored) {
 		return false
 	}
 	if offset >= q.RestoredEnd {

@@ -15,6 +15,7 @@ type Plan struct {
 	ranges      []logindex.Range
 	byQueue     map[uint32][]uint64 // by generation, the offsets that it has not ended yet; no list is empty
 	lastRemoval uint64              // up to this index, removed queues may have records too
+	lastRewind  uint64              // up to this index, a message that has ended may be replayed
 	record      protocol.SettleRecord
 }
 
@@ -42,8 +43,14 @@ func (p *Plan) AddQueue(generation uint32, start uint64) {
 	}
 }
 
+// AddRewind reports the record that began a queue's last replay; 0 is none.
+func (p *Plan) AddRewind(index uint64) { p.lastRewind = max(p.lastRewind, index) }
+
 // endWith applies a frame, and reports whether no later frame can be about the messages.
 func (p *Plan) endWith(f protocol.Frame) bool {
+	if f.Index() < p.lastRewind {
+		return false
+	}
 	if f.Opcode() == protocol.ControlSettle && p.record.Decode(f.Body()) == nil {
 		p.removeEnded(p.record.Generation, p.recordEnds)
 	} else if r, isFilter := logread.FilterRecord(f); isFilter {

@@ -1,0 +1,30 @@
+"""The result of rewinding a queue."""
+
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True)
+class RewoundPartition:
+    """`truncated` means that the replay begins at the oldest retained message, and earlier ones were removed."""
+
+    partition: int
+    offset: int
+    messages: int
+    truncated: bool = False
+
+
+@dataclass(frozen=True)
+class Rewound:
+    """`messages` counts the finished ones from the position on. The filter can keep some from running again."""
+
+    messages: int
+    partitions: list[RewoundPartition]
+
+
+def decode_rewound(answer: dict[str, Any]) -> Rewound:
+    partitions = [
+        RewoundPartition(p["partition"], p["from"], p["messages"], p.get("truncated", False))
+        for p in answer["partitions"]
+    ]
+    return Rewound(answer["messages"], partitions)

@@ -1,0 +1,113 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Rewind describes a call of [Client.RewindQueue].
+type Rewind struct {
+	Topic     string
+	Queue     string
+	To        protocol.Position // resolved in each partition; the zero value is the oldest retained message
+	Partition *uint32           // nil = all
+	Preview   bool              // report the result without changing anything
+}
+
+// Rewound is the result of a rewind in one partition.
+type Rewound struct {
+	Partition uint32
+	From      uint64 // the first offset of the replay
+	// Messages counts the finished messages from there on. Not all of them run again: the queue's present filter applies,
+	// and the finished steps of flows are left out.
+	Messages uint64
+	// Truncated means that the replay begins at the oldest retained message, and that earlier ones were removed. It is
+	// false if the user may not describe the topic.
+	Truncated bool
+}
+
+// RewindQueue makes a queue deliver its messages from a position again, through its present filter. Workers stay
+// connected. In each partition, the running jobs end first, and no other job starts until then. Unfinished jobs stay in
+// the queue, and get all their attempts back. The replayed messages do not count toward max_backlog.
+//
+// It checks all partitions before it changes any. If one fails after that, the result has the others, and the error
+// names the partitions for which to repeat the call.
+//
+// Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.OffsetOutOfRange; protocol.BadRequest for the
+// queues of dead letters, SQS and share groups; protocol.Unsupported until the upgrade from version 0.7.0 is complete;
+// protocol.Fenced if another rewind came first; protocol.UnknownOutcome.
+func (c *Client) RewindQueue(ctx context.Context, r Rewind) ([]Rewound, error) {
+	if err := protocol.ValidGroup(r.Queue); err != nil {
+		return nil, err
+	}
+	request := protocol.SubscriptionRewind{Partition: protocol.AllPartitions, Name: r.Queue, To: r.To}
+	if r.Partition != nil {
+		request.Partition = *r.Partition
+	}
+	items, err := c.previewRewind(ctx, r.Topic, request)
+	if err != nil {
+		return nil, err
+	}
+	starts := c.startsOf(ctx, r.Topic)
+	if !r.Preview {
+		if items, err = c.cleanup(ctx, protocol.OpSubscriptionRewind, 0, r.Topic, &request); err != nil {
+			return nil, err
+		}
+	}
+	var done []Rewound
+	for _, it := range items {
+		if it.Status == protocol.OK {
+			start := starts[it.Partition]
+			done = append(done, Rewound{Partition: it.Partition, From: it.Start, Messages: it.Records, Truncated: start > 0 && it.Start <= start})
+		}
+	}
+	return done, rewindFailure(r, outcomes.Failures(items))
+}
+
+// previewRewind fails unless every partition of the request can be rewound.
+func (c *Client) previewRewind(ctx context.Context, topic string, request protocol.SubscriptionRewind) ([]protocol.CleanupItem, error) {
+	items, err := c.cleanup(ctx, protocol.OpSubscriptionRewind, protocol.CleanupPreview, topic, &request)
+	if failed := outcomes.Failures(items); len(failed) > 0 {
+		request.Partition = failed[0].Partition
+		_, err = c.cleanup(ctx, protocol.OpSubscriptionRewind, protocol.CleanupPreview, topic, &request) // only this gives the reason
+		if err == nil {
+			err = &protocol.Error{Code: failed[0].Status, Detail: fmt.Sprintf("%s/%d cannot be rewound now, so nothing was changed", topic, request.Partition)}
+		}
+	}
+	if errors.Is(err, protocol.Unsupported) {
+		err = fmt.Errorf("a rewind needs a complete upgrade from version 0.7.0, so nothing was changed: %w", err)
+	}
+	return items, err
+}
+
+// startsOf returns the first retained offset of each partition, or nothing if the topic cannot be described.
+func (c *Client) startsOf(ctx context.Context, topic string) map[uint32]uint64 {
+	info, err := c.DescribeTopic(ctx, topic)
+	if err != nil {
+		return nil
+	}
+	starts := make(map[uint32]uint64)
+	for n, p := range info.Partitions {
+		starts[uint32(n)] = p.Start
+	}
+	return starts
+}
+
+// rewindFailure returns nil if no partition has failed.
+func rewindFailure(r Rewind, failed []protocol.CleanupItem) error {
+	if len(failed) == 0 {
+		return nil
+	}
+	var numbers []string
+	for _, it := range failed {
+		numbers = append(numbers, strconv.FormatUint(uint64(it.Partition), 10))
+	}
+	return &protocol.Error{Code: failed[0].Status, Hint: "repeat it for each of those partitions",
+		Detail: fmt.Sprintf("the rewind of %s of %s is not confirmed in these partitions: %s", r.Queue, r.Topic, strings.Join(numbers, ", "))}
+}

@@ -1,0 +1,128 @@
+package partition
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file accepts a request to rewind a queue, and rewind_state.go carries it out. docs/reference/rewind.md has the rules.
+
+// Rewound is the result of a rewind in one partition.
+type Rewound struct {
+	From     uint64 // the first offset that is replayed
+	Messages uint64 // the settled messages from there on
+	Index    uint64 // of the last record, which may not be committed yet; 0 = there is none
+}
+
+// Rewind makes a queue deliver its messages from a position again, within the scope of ctx. The replay begins when its
+// running jobs have ended.
+func (p *Core) Rewind(ctx context.Context, name string, to protocol.Position, preview bool) (done Rewound, err error) {
+	log, err := p.served.Ready()
+	if err != nil {
+		return done, err
+	}
+	if err := p.served.RequireLevel(meta.LevelRewinds); err != nil {
+		return done, err
+	}
+	opened := p.openQueue(ctx, named(name), toReport)
+	if p.served.Replicated() && p.served.Barrier(ctx) != nil { // a former leader may find nothing to replay
+		return done, seam.ErrNotLeader
+	}
+	issued, err := binding.From(ctx).End(p.number)
+	if err != nil {
+		return done, err
+	}
+	from, err := p.reader.Stretch(false).Resolve(to)
+	if err != nil {
+		return done, err
+	}
+	from = min(from, issued.Limit(to))
+
+	open := opened.lockBound
+	if preview {
+		open = func(context.Context) (*queueState, error) { return opened.lock(p.openState) }
+	}
+	q, err := open(ctx)
+	if err != nil {
+		return done, err
+	}
+	done, err = q.requestRewind(rewindRequest{to: to, from: from, issued: issued, preview: preview})
+	q.state.unlock(q)
+	if err == nil && done.Index != 0 {
+		log.RequestSync()
+		q.refresh(true)
+	}
+	return done, err
+}
+
+// rewindRequest is a request whose position has been resolved.
+type rewindRequest struct {
+	to      protocol.Position
+	from    uint64
+	issued  binding.End // where the partition ended when the request was issued
+	preview bool
+}
+
+// requestRewind appends the first record of a rewind, and also the second if no job is running.
+func (q *queueState) requestRewind(r rewindRequest) (done Rewound, err error) {
+	st := q.state
+	if err := q.checkRewindable(); err != nil {
+		return done, err
+	}
+	if q.rewinds.requested > r.issued.Index {
+		return q.repeatedRewind(r.to)
+	}
+	q.extend(q.part.served.Visible().Offset)
+	end := q.machine.End()
+	done.From = max(r.from, q.firstReplayable())
+	if done.From >= min(end, r.issued.Offset) {
+		return done, nil
+	}
+	unsettled, _ := q.machine.Unsettled(done.From, end)
+	done.Messages = end - done.From - unsettled
+	if r.preview {
+		return done, nil
+	}
+	record := protocol.RewindRecord{Generation: q.generation, To: r.to, From: done.From, At: uint64(st.now)}
+	if done.Index, err = st.appendControl(protocol.ControlRewind, record.AppendTo(nil)); err != nil {
+		return Rewound{}, err
+	}
+	q.rewinds.request(&record, done.Index)
+	_ = q.beginRewindIfDue() // the first record stands, and the timer tries again
+	return done, nil
+}
+
+// firstReplayable is the offset before which messages are removed, or have outlived the topic's TTL.
+func (q *queueState) firstReplayable() uint64 { return max(q.part.served.Start(), q.below) }
+
+// repeatedRewind answers a request that was issued before the queue's last rewind.
+func (q *queueState) repeatedRewind(to protocol.Position) (Rewound, error) {
+	if to == q.rewinds.to {
+		return Rewound{From: q.rewinds.from, Index: q.rewinds.requested}, nil
+	}
+	return Rewound{}, &protocol.Error{Code: protocol.Fenced, Hint: "check the present state before you repeat it",
+		Detail: fmt.Sprintf("queue %q was rewound after the request was issued, and the request was not applied", q.spec.Name)}
+}
+
+// checkRewindable refuses the queues whose clients rely on a settled message never returning.
+func (q *queueState) checkRewindable() error {
+	var why string
+	switch name := q.spec.Name; {
+	case name == queuesettings.DeadLetterQueue:
+		why = "letters that were redriven or dropped would return"
+	case name == jobwire.SQSSubscription:
+		why = "the receipts of SQS clients would delete replayed messages"
+	case q.part.topic.ShareMark(q.generation) != "":
+		why = "it belongs to a share group"
+	default:
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %q cannot be rewound: %s", q.spec.Name, why)}
+}
