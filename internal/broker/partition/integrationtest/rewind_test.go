@@ -284,6 +284,29 @@ func TestABoundRewindIsAppliedOnceAndNotAfterANewerOne(t *testing.T) {
 	})
 }
 
+func TestARewindChangesNothingWhileAPartitionIsDown(t *testing.T) {
+	onCluster(t, []client.TopicOption{client.TopicPartitions(3), client.TopicReplicas(1)}, func(s *site) {
+		s.queue()
+		for n := range uint32(3) {
+			s.send(client.Message{Topic: "t", Partition: client.Partition(n), Value: []byte("a")})
+		}
+		require.Len(s, s.received(), 3)
+		down := s.Leader("t", 2)
+		down.Stop()
+		cl := s.Others(down)[0].Client()
+		_, err := cl.RewindQueue(s.Context(), client.Rewind{Topic: "t", Queue: "q"})
+		require.Error(s, err)
+		down.Start()
+		s.Settle()
+		require.Empty(s, s.received())
+
+		done, err := cl.RewindQueue(s.Context(), client.Rewind{Topic: "t", Queue: "q"})
+		require.NoError(s, err)
+		require.Len(s, done, 3)
+		require.Len(s, s.received(), 3)
+	})
+}
+
 func TestARewindIsRefused(t *testing.T) {
 	rewind := func(s *chunkSite, queue string, to protocol.Position) error {
 		_, err := s.cl.RewindQueue(s.Context(), client.Rewind{Topic: "t", Queue: queue, To: to})
