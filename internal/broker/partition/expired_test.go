@@ -17,7 +17,7 @@ func TestAQueueDropsRemovedMessagesInSteps(t *testing.T) {
 	p := openPartition(t)
 	p.rt.CheckpointBytes = 2 * env.MinCheckpointBytes / trimStep // a step has two offsets
 	st := idleState(p)
-	st.applySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1}, 1)
+	st.applySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1}, storage.End{Index: 1})
 	for range 5 {
 		_, err := p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, true)
 		require.NoError(t, err)
