@@ -89,14 +89,17 @@ func TestATaggedFilterIsDecodedIntoMatch(t *testing.T) {
 	require.Equal(t, protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts, Value: 3}},
 		DeadLetter: "-", Match: "type=orde"}, spec)
 
-	for reason, text := range map[string]string{
-		"both forms":         "00000003" + filter + "0004 00743d61",
-		"empty":              "00000001 4100 0000000000000000 0000",
-		"truncated":          "00000001 4100 0000000000000009 0000",
-		"twice":              "00000006" + filter + filter + "0000",
-		"too long to encode": "00000003" + filter + "ffff" + strings.Repeat("61", 0xffff),
+	for text, reason := range map[string]string{
+		"00000003" + filter + "0004 00743d61":                       "both",
+		"00000001 4100 0000000000000000 0000":                       "is empty",
+		"00000001 4100 0000000000000009 0000":                       "9 bytes takes 3 items, not 1",
+		"00000001 4100 ffffffffffffffff 0000":                       "longer than",
+		"00000006" + filter + filter + "0000":                       "more than once",
+		"00000002 4100 0000000000000003 4100 743d6100000000ff 0000": "padded",
+		"00000003" + filter + "ffff" + strings.Repeat("61", 0xffff): "too long",
 	} {
 		_, err := decode(text)
 		require.ErrorIs(t, err, protocol.BadRequest, reason)
+		require.ErrorContains(t, err, reason)
 	}
 }

@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"errors"
 	"math"
 	"strings"
 
@@ -39,14 +40,17 @@ func (m *SubscriptionSpec) decode(c *cursor) {
 	*m = SubscriptionSpec{Kind: SubscriptionKind(c.u8()), Name: c.str(), From: c.position(),
 		Settings: SubscriptionSettings(c.settingsUpTo(maxSettings + settings.TextItems(match.MaxBytes)))}
 	m.setLastString(c.str())
-	if !m.takeTaggedFilter() {
+	if err := m.takeTaggedFilter(); err != nil {
+		c.refusal = "the filter among the settings is invalid: " + err.Error()
+	}
+	if len(m.Settings) > maxSettings {
 		c.bad = true
 	}
 }
 
 // takeTaggedFilter moves a filter from among the settings to Match, so that it is stored in the form that every release
-// reads. It returns false if the filter is malformed, empty, or given in both forms.
-func (m *SubscriptionSpec) takeTaggedFilter() bool {
+// reads. It refuses a filter that is malformed, empty, or given in both forms.
+func (m *SubscriptionSpec) takeTaggedFilter() error {
 	var values []uint64
 	rest := m.Settings[:0]
 	for _, s := range m.Settings {
@@ -57,16 +61,25 @@ func (m *SubscriptionSpec) takeTaggedFilter() bool {
 		}
 	}
 	if values == nil {
-		return len(rest) <= maxSettings
+		return nil
 	}
 	if len(rest) == 0 {
 		rest = nil
 	}
-	text, ok := settings.DecodeText(values)
-	inBothForms := m.Match != "" || strings.Contains(m.DeadLetter, matchSeparator)
-	fits := len(m.DeadLetter)+len(matchSeparator)+len(text) <= math.MaxUint16 // for AppendTo
-	m.Settings, m.Match = rest, text
-	return ok && text != "" && !inBothForms && fits && len(rest) <= maxSettings
+	m.Settings = rest
+	text, err := settings.DecodeText(values)
+	switch {
+	case err != nil:
+		return err
+	case text == "":
+		return errors.New("it is empty; the filter " + NoFilter + " means none")
+	case m.Match != "" || strings.Contains(m.DeadLetter, matchSeparator):
+		return errors.New("it is given both there and after the dead-letter topic")
+	case len(m.DeadLetter)+len(matchSeparator)+len(text) > math.MaxUint16: // for AppendTo
+		return errors.New("it is too long together with the dead-letter topic")
+	}
+	m.Match = text
+	return nil
 }
 
 // Check refuses invalid names, settings, filters and kinds.

@@ -52,6 +52,9 @@ func About(word string) (found []Topic) {
 			found = append(found, aboutControl(s))
 		}
 	}
+	if is(filterField.Name, filterField.Value, true) {
+		found = append(found, filterField)
+	}
 	if m := MessageByName(word); m != nil {
 		found = append(found, Topic{Kind: "message", Name: m.Name, Text: m.Text, Facts: []Fact{{"layout", m.Layout()}}, Rows: messageRows(m.Fields, "")})
 	}

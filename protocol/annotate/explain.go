@@ -263,6 +263,10 @@ func (e *explainer) message(fields []MessageField, prefix string) {
 			e.bytes(name, e.number(name+".size", 2, ""))
 		case "list":
 			count := e.number(name+".count", 4, "")
+			if f.Items[0].Means == "setting" {
+				e.settings(name, f.Items, count)
+				break
+			}
 			for i := uint64(0); i < count && !e.done(); i++ {
 				e.message(f.Items, fmt.Sprintf("%s[%d].", name, i))
 			}

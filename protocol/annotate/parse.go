@@ -99,6 +99,7 @@ func valuesOf(set string) (list []named) {
 		for _, s := range protocol.QueueSettings {
 			list = append(list, named{s.Name, uint64(s.ID), false})
 		}
+		list = append(list, named{filterField.Name, filterField.Value, false})
 	case "keyLen":
 		return []named{{"none", protocol.NoKeyLen, false}}
 	case "valueLen":

@@ -324,6 +324,9 @@ func ValueText(set string, v uint64) string {
 	case "check":
 		return fmt.Sprintf("%016x", v)
 	case "setting":
+		if v == filterField.Value {
+			return fmt.Sprintf("%s (%d)", filterField.Name, v)
+		}
 		if s := protocol.SettingID(v).Spec(); s != nil {
 			return fmt.Sprintf("%s (%d)", s.Name, v)
 		}

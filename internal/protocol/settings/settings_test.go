@@ -88,13 +88,13 @@ func TestTextHasOneEncoding(t *testing.T) {
 		text := strings.Repeat("\x00é", 6)[:n]
 		values := EncodeText(text)
 		require.Len(t, values, TextItems(n))
-		decoded, ok := DecodeText(values)
-		require.True(t, ok)
+		decoded, err := DecodeText(values)
+		require.NoError(t, err)
 		require.Equal(t, text, decoded)
 	}
 	for _, malformed := range [][]uint64{nil, {1}, {0, 0}, {9, 0}, {1<<64 - 1, 0}, {1, 1}} {
-		_, ok := DecodeText(malformed)
-		require.False(t, ok, malformed)
+		_, err := DecodeText(malformed)
+		require.Error(t, err, malformed)
 	}
 }
 

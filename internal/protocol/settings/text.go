@@ -2,6 +2,9 @@ package settings
 
 import (
 	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
 	"slices"
 )
 
@@ -25,14 +28,27 @@ func EncodeText(text string) []uint64 {
 }
 
 // DecodeText is the inverse of EncodeText. It refuses values that EncodeText does not return.
-func DecodeText(values []uint64) (text string, ok bool) {
+func DecodeText(values []uint64) (string, error) {
 	if len(values) == 0 {
-		return "", false
+		return "", errors.New("it has no length")
+	}
+	if values[0] > math.MaxUint16 {
+		return "", fmt.Errorf("it is longer than %d bytes", math.MaxUint16)
+	}
+	length := int(values[0])
+	switch items := TextItems(length); {
+	case len(values) < items:
+		return "", fmt.Errorf("a text of %d bytes takes %d items, not %d", length, items, len(values))
+	case len(values) > items:
+		return "", errors.New("it is given more than once, or has items after its end")
 	}
 	var padded []byte
 	for _, value := range values[1:] {
 		padded = binary.BigEndian.AppendUint64(padded, value)
 	}
-	text = string(padded[:min(values[0], uint64(len(padded)))])
-	return text, slices.Equal(values, EncodeText(text))
+	text := string(padded[:length])
+	if !slices.Equal(values, EncodeText(text)) {
+		return "", errors.New("it is not padded with zeros")
+	}
+	return text, nil
 }
