@@ -104,7 +104,7 @@ func (s Selection) Examine(ctx context.Context, from protocol.Address, take func
 			return err
 		}
 		for _, n := range partitions {
-			if s.View.Skip(topic, n) || topic == from.Topic && n < from.Partition {
+			if topic == from.Topic && n < from.Partition || s.View.Skip(topic, n) {
 				continue
 			}
 			var offset uint64

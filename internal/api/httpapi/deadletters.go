@@ -48,7 +48,10 @@ func (a admin) selectLetters(in *letterFilter) (s deadletter.Selection, err erro
 		f.Addresses[address] = true
 	}
 	s, err = deadletter.Select(a.ctx, a.Client, a.available, in.Topic, f)
-	slices.Sort(s.Topics)            // pages continue from an address
+	slices.Sort(s.Topics)       // pages continue from an address
+	if a.available.Required() { // a page fails only if it reaches an unavailable partition
+		return s, err
+	}
 	for _, topic := range s.Topics { // every page names all that is unavailable
 		a.available.SkipAll(topic)
 	}

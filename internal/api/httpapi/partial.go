@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"context"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/api/partial"
@@ -21,7 +22,8 @@ type omissions struct {
 
 func (o *omissions) omit(list []activity.Outage) { o.Unavailable = list }
 
-// withPartial is withClient for a handler that skips partitions through admin.available.
+// withPartial is withClient for a handler that skips partitions through admin.available. Unless the input allows that,
+// the first skipped partition ends the request.
 func withPartial[In, Out any, I interface {
 	*In
 	allowsPartial() bool
@@ -30,17 +32,23 @@ func withPartial[In, Out any, I interface {
 	omit([]activity.Outage)
 }](serve func(admin, *In) (Out, error)) func(*exchange, *In) (Out, error) {
 	return withClient(func(a admin, in *In) (out Out, err error) {
-		if I(in).allowsPartial() {
-			topic := a.r.PathValue("topic")
-			if strings.Contains(a.r.Pattern, "/dead-letters") { // they are in other topics
-				topic = ""
-			}
-			a.available, err = partial.Look(a.ctx, a.Client, topic)
+		topic := a.r.PathValue("topic")
+		if strings.Contains(a.r.Pattern, "/dead-letters") { // they are in other topics
+			topic = ""
 		}
-		if err != nil {
+		if a.available, err = partial.Look(a.ctx, a.Client, topic); err != nil {
 			return out, err
 		}
+		ctx, refuse := context.WithCancelCause(a.ctx)
+		defer refuse(nil)
+		a.ctx = ctx
+		if !I(in).allowsPartial() {
+			a.available.Require(refuse)
+		}
 		out, err = serve(a, in)
+		if a.available.Required() && len(a.available.Skipped) > 0 {
+			return out, context.Cause(ctx)
+		}
 		O(&out).omit(a.available.Skipped)
 		return out, err
 	})

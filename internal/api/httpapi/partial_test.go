@@ -53,15 +53,20 @@ func TestOneUnavailablePartitionHidesNothingElse(t *testing.T) {
 		a.ok("GET /v1/groups").has("groups.*.lag", "2").has("groups.*.partitions_unreadable", "1").has("incomplete", "true")
 		a.ok("GET /v1/groups/g/activity").has("lag", "2").has("incomplete", "true")
 		a.ok("GET /v1/overview").has("queues.*.state", "unavailable").has("groups.*.state", "unavailable")
+		for _, path := range []string{queue, topic + "/queues", queue + "/messages", queue + "/flows", topic + "/delayed", topic + "/delayed/messages",
+			topic + "/open-transactions", topic + "/trace?key=k", topic + "/trace?partition=0&offset=0"} {
+			a.do("GET"+path).problem(503, "NO_QUORUM", "leader")
+		}
+		// These do not reach the partition.
+		a.ok("GET"+topic+"/trace?key=k&partition=1").has("unavailable", "")
+		a.ok("GET"+queue+"/messages?after=s/1@0").has("messages.*.partition", "2").has("unavailable", "")
 		select {
 		case <-expired:
 			t.Fatal("a request waited for the missing leader")
 		default:
 		}
 
-		for _, line := range []string{"GET" + queue, "GET" + topic + "/queues", "GET" + queue + "/messages", "DELETE /v1/groups/g"} {
-			a.do(line).problem(503, "NO_QUORUM", "leader")
-		}
+		a.do("DELETE /v1/groups/g").problem(503, "NO_QUORUM", "leader")
 		dead.Start()
 		c.Settle()
 		a.ok("GET /v1/queues").has("queues.*.counts.ready", "3 0").has("unavailable", "")

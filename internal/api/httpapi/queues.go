@@ -265,7 +265,7 @@ func (p *page) address() (next protocol.Address, err error) {
 func peek(a admin, in *peekInput) (queuedMessageList, error) {
 	out, size := queuedMessageList{Messages: []withContent[queuedMessage]{}}, 0
 	from, badAfter := in.address()
-	partitions, err := a.partitions(in.Topic, in.partitionChoice)
+	partitions, err := a.available.InTurn(a.ctx, a.Client, in.Topic, in.Partition)
 	if err := cmp.Or(badAfter, err); err != nil {
 		return out, err
 	}

@@ -45,8 +45,11 @@ type History struct {
 // Each calls take for the selected messages in the partitions that view does not skip, until it returns an error.
 // mayRead spares requests for dead letters that would be denied.
 func (t *Trace) Each(ctx context.Context, cl *client.Client, view *partial.View, mayRead func(topic string) bool, take func(*History) error) error {
-	partitions, err := view.Available(ctx, cl, t.Topic, t.Partition)
+	partitions, err := view.InTurn(ctx, cl, t.Topic, t.Partition)
 	for _, t.Ask.Partition = range partitions {
+		if view.Skip(t.Topic, t.Ask.Partition) {
+			continue
+		}
 		for events, err := range jobs.Histories(ctx, cl, t.Topic, t.Ask) {
 			if err != nil {
 				return err

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -21,6 +22,7 @@ type View struct {
 	outages map[string]activity.Outage
 	hidden  bool
 	places  map[string]int // in Skipped, by topic
+	refuse  func(error)    // see Require
 
 	Skipped []activity.Outage
 	Stale   bool // the node reaches no majority, so it knows neither the outages nor recent changes
@@ -70,6 +72,17 @@ func LookAtNode(ctx context.Context, cl *client.Client) (*View, error) {
 	return &View{Stale: page.Stale}, err
 }
 
+// Require makes the view one for a listing that must be complete. Skip then calls refuse with the listing's error, which
+// spares it the wait for a leader that has been missing for long.
+func (v *View) Require(refuse func(error)) {
+	v.refuse = refuse
+	// Requests report the other outages at once, and in more detail.
+	maps.DeleteFunc(v.outages, func(_ string, o activity.Outage) bool { return o.Code != protocol.NoQuorum.Name() })
+}
+
+// Required reports whether Require was called.
+func (v *View) Required() bool { return v.refuse != nil }
+
 // Unavailable returns the unavailable partitions of a topic.
 func (v *View) Unavailable(topic string) []uint32 { return v.outages[topic].Partitions }
 
@@ -78,6 +91,9 @@ func (v *View) Skip(topic string, partition uint32) bool {
 	o := v.outages[topic]
 	if !slices.Contains(o.Partitions, partition) {
 		return false
+	}
+	if v.Required() {
+		v.refuse(&protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("partition %d of %s: %s", partition, topic, o.Detail)})
 	}
 	if _, recorded := v.places[topic]; !recorded {
 		o.Partitions, v.places[topic] = nil, len(v.Skipped)
@@ -114,6 +130,15 @@ func Partitions(ctx context.Context, cl *client.Client, topic string, chosen *ui
 func (v *View) Available(ctx context.Context, cl *client.Client, topic string, chosen *uint32) ([]uint32, error) {
 	partitions, err := Partitions(ctx, cl, topic, chosen)
 	return slices.DeleteFunc(partitions, func(n uint32) bool { return v.Skip(topic, n) }), err
+}
+
+// InTurn is Available for a listing that can end early, and calls Skip for each partition that it reaches. A required
+// view keeps all partitions, so that it refuses only for those.
+func (v *View) InTurn(ctx context.Context, cl *client.Client, topic string, chosen *uint32) ([]uint32, error) {
+	if v.Required() {
+		return Partitions(ctx, cl, topic, chosen)
+	}
+	return v.Available(ctx, cl, topic, chosen)
 }
 
 // Reason returns why the unavailable partitions of a topic cannot be read.
