@@ -28,7 +28,7 @@ var helpTopics = []cli.Topic{
 const valuesHelp = "Values are written the same way in the configuration, the environment, flags, and topic and queue settings. Case does not matter.\n" +
 	"Durations: 250ms, 1.5s, 1h30m, 30d, 1w, '1 day' or 0. The units are ns, us, ms, s, m, h, d (24 hours) and w, or their names. " +
 	"Months and years are refused, and so is 1M, which could be a minute or a month.\n" +
-	"Sizes: 4096, 64KiB, 1.5GiB, 1Gi, 10MB. K, Ki and KiB are 1024 bytes and kB is 1000; likewise M, G and T. Fractions are rounded down to whole bytes.\n" +
+	"Sizes: 4096, 64KiB, 1.5GiB, 1Gi, 10MB. K, Ki and KiB are 1024 bytes and kB is 1000; likewise M, G, T, P and E. Fractions are rounded down to whole bytes.\n" +
 	"Counts: 1000, 1_000_000, 10k, 1.5M. A comma is refused in every number.\n" +
 	"Rates of queues: 5/s, 100/m, 1k/h, 30/10s, '5 per second', or 0 for no limit. A rate is rounded down to a whole number for each day, " +
 	"with a warning if that takes away more than 1%, as for 13/w.\n" +

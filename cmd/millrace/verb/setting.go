@@ -96,7 +96,7 @@ func (v *Settings) Set(text string) error {
 	names := slices.Collect(maps.Keys(v.Texts))
 	for i := range v.table {
 		spec := &v.table[i]
-		if spec.Name == name {
+		if setting.IsNamed(spec, name) {
 			return v.put(spec, strings.TrimSpace(value))
 		}
 		names = append(names, spec.Name)

@@ -267,3 +267,10 @@ func TestDeadLetterTopicNamedNoneIsKeptWithAWarning(t *testing.T) {
 		a.ok("PATCH"+q, `{"dead_letter":"none"}`).has("dead_letter", "none").has("warning", warning)
 	})
 }
+
+func TestASettingIsAlsoNamedAsItsFlag(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.createQueue("t", "q", "")
+		a.ok("PATCH /v1/topics/t/queues/q", `{"settings":{"latest":true,"quiet_period":"7s"}}`).has("settings.quiet", "7s")
+	})
+}

@@ -539,7 +539,7 @@ func (m settings) parse(table []protocol.SettingSpec) (list protocol.TopicSettin
 		names[i] = table[i].Name
 	}
 	for _, name := range slices.Sorted(maps.Keys(m)) {
-		i := slices.Index(names, strings.ToLower(name))
+		i := slices.IndexFunc(table, func(spec protocol.SettingSpec) bool { return setting.IsNamed(&spec, strings.ToLower(name)) })
 		if i < 0 {
 			name = name[:min(len(name), 100)]
 			return nil, badRequest("unknown setting %q%s", name, cmp.Or(setting.Suggestion(name, names), "; GET /v1/settings lists them"))

@@ -29,6 +29,12 @@ func Row(spec *protocol.SettingSpec) *settings.Row {
 	return &settings.Row{Type: settings.Of(protocol.SettingPartitions).Type}
 }
 
+// IsNamed reports whether name is that of a setting, or of its flag with underscores.
+func IsNamed(spec *protocol.SettingSpec, name string) bool {
+	flag := Row(spec).Flag
+	return name == spec.Name || flag != "" && name == strings.ReplaceAll(flag, "-", "_")
+}
+
 // Parse reads the value of a setting with its unit: 7d, 1GiB, durable, 12,
 // yes.
 func Parse(spec *protocol.SettingSpec, text string) (protocol.Setting, error) {

@@ -47,7 +47,7 @@ func TestDurationAgreesWithTheStandardLibrary(t *testing.T) {
 }
 
 func TestSizeAndCount(t *testing.T) {
-	check(t, Size, map[string]int64{"1.5GiB": 3 << 29, "1Gi": 1 << 30, "1G": 1 << 30, "1.5 gb": 1.5e9, "1.1k": 1126, "010": 10, "12 bytes": 12},
+	check(t, Size, map[string]int64{"1.5GiB": 3 << 29, "1Gi": 1 << 30, "1G": 1 << 30, "1.5 gb": 1.5e9, "1.1k": 1126, "010": 10, "12 bytes": 12, "1EiB": 1 << 60, "2PB": 2e15},
 		map[string]string{"1.5": "needs a unit", "1.000": "needs a unit", "1,5GiB": "comma", "0.0001k": "less than", "1e6": "unknown unit", "8388608Ti": "more than"})
 	check(t, Count, map[string]int64{"1.5k": 1500, "1_000": 1000, "2M": 2e6},
 		map[string]string{"1.000": "whole", "1.0001k": "whole", "1,000": "comma", "1Ki": "unknown unit"})

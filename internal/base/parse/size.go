@@ -14,6 +14,8 @@ var sizeUnits = map[string]int64{
 	"m": 1 << 20, "mi": 1 << 20, "mib": 1 << 20, "mb": 1e6,
 	"g": 1 << 30, "gi": 1 << 30, "gib": 1 << 30, "gb": 1e9,
 	"t": 1 << 40, "ti": 1 << 40, "tib": 1 << 40, "tb": 1e12,
+	"p": 1 << 50, "pi": 1 << 50, "pib": 1 << 50, "pb": 1e15,
+	"e": 1 << 60, "ei": 1 << 60, "eib": 1 << 60, "eb": 1e18,
 }
 
 var countUnits = map[string]int64{"": 1, "k": 1e3, "m": 1e6, "g": 1e9, "b": 1e9}
