@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -196,5 +197,48 @@ func TestBothInterfacesDeleteAGroupWhoseMembersHaveJustLeft(t *testing.T) {
 		status, body = send("DELETE", "/v1/groups/second")
 		require.Equal(t, http.StatusNoContent, status, "%s", body)
 		require.Empty(t, must(t, b, "", "groups", "ls", "-o", "json"))
+	})
+}
+
+func TestBothInterfacesTraceAHeaderInEitherForm(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		send := serveHTTP(t, b)
+		long := "long=" + strings.Repeat("x", 300)
+		for _, header := range []string{"url:http://x/y=1", "spaced: v", "a:b=c", "a=b:c", "kind:welcome", "long:" + long[5:] + ":y"} {
+			must(t, b, "", "produce", "z", "m", "--partition", "0", "-H", header)
+		}
+		must(t, b, "", "produce", "z", "m", "--partition", "0", "-H", "a:b:c")
+		for _, c := range []struct{ header, byCommand, byHTTP string }{
+			{"url:http://x/y=1", "z/0@0", "z/0@0"},
+			{"url=http://x/y=1", "z/0@0", "z/0@0"},
+			{"spaced: v", "z/0@1", "z/0@1"},
+			{"a:b=c", "z/0@2", "z/0@2"},
+			{"a=b:c", "z/0@6", "z/0@3"}, // each prefers the only form of its earlier releases
+			{"kind:welcome", "z/0@4", "z/0@4"},
+			{"kind=welcome", "z/0@4", "z/0@4"},
+			{long + ":y", "z/0@5", "z/0@5"}, // too long for a name
+		} {
+			got := talk(b, "", "trace", "z", "--header", c.header, "-o", "json")
+			assert.Contains(t, got.stdout, `"`+c.byCommand+`"`, "%s: %s", c.header, got.stderr)
+
+			_, body := send("GET", "/v1/topics/z/trace?header="+url.QueryEscape(c.header))
+			var response httpFindings
+			require.NoError(t, json.Unmarshal(body, &response))
+			if found := response.list("z"); assert.NotEmpty(t, found, "%s: %s", c.header, body) {
+				assert.Equal(t, c.byHTTP, found[0].Message, c.header)
+			}
+		}
+	})
+}
+
+func TestASettingIsAlsoNamedAsItsFlag(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "z", "retention_bytes=1EiB")
+		must(t, b, "", "queues", "create", "z", "q", "--latest")
+		must(t, b, "", "queues", "set", "z", "q", "quiet_period=7s")
+		_, body := serveHTTP(t, b)("GET", "/v1/topics/z/queues/q")
+		require.Contains(t, string(body), `"quiet":"7s"`)
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/lookup"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -40,7 +41,7 @@ var traceCommand = cli.Command{
 		var o traceOptions
 		fs.Var(&o.key, "key", "messages of TOPIC with this `KEY`")
 		cli.Alias(fs, "k", "key")
-		fs.StringVar(&o.header, "header", "", "messages of TOPIC with this header, `NAME=VALUE`")
+		fs.StringVar(&o.header, "header", "", "messages of TOPIC with this header, `NAME=VALUE`, or NAME:VALUE if no message matches that")
 		cli.Alias(fs, "H", "header")
 		fs.StringVar(&o.id, "id", "", "the messages, Python task or Django result of TOPIC with this `ID`")
 		fs.StringVar(&o.last, "last", "", "search the last `DURATION`, such as 1h")
@@ -60,6 +61,9 @@ var traceCommand = cli.Command{
 				if err := trace.FindTask(ctx, cl, o.id); err != nil {
 					return err
 				}
+				if err := o.findHeader(ctx, cl, &trace); err != nil {
+					return err
+				}
 				return queues.Trace(ctx, &named, cl, trace.Partition, trace.Ask)
 			})
 		}
@@ -74,15 +78,27 @@ type traceOptions struct {
 	partition      verb.Partition
 }
 
+// findHeader completes a search by --header.
+func (o *traceOptions) findHeader(ctx context.Context, cl *client.Client, trace *lookup.Trace) error {
+	if o.header == "" {
+		return nil
+	}
+	view, err := partial.Look(ctx, cl, trace.Topic)
+	if err != nil {
+		return err
+	}
+	return trace.FindHeader(ctx, cl, view, o.headers())
+}
+
+// headers returns what --header can mean.
+func (o *traceOptions) headers() []lookup.Header { return lookup.SplitHeader(o.header, "=") }
+
 // asks builds the query from the argument and flags, with the partition if it is known.
 func (o *traceOptions) asks(c *cli.Call) (m protocol.Trace, err error) {
-	if o.id != "" {
-		if o.key.given || o.header != "" {
-			return m, cli.Usagef("trace: --id cannot be used with --key or --header")
-		}
-		o.header = protocol.IDHeader + "=" + o.id
+	if o.id != "" && (o.key.given || o.header != "") {
+		return m, cli.Usagef("trace: --id cannot be used with --key or --header")
 	}
-	searching := o.key.given || o.header != ""
+	searching := o.key.given || o.header != "" || o.id != ""
 	m = protocol.Trace{From: protocol.Start, To: protocol.End, Partition: o.partition.Number}
 	if err := o.bounds(c, &m); err != nil {
 		return m, err
@@ -95,13 +111,13 @@ func (o *traceOptions) asks(c *cli.Call) (m protocol.Trace, err error) {
 		if err := protocol.ValidTopic(arg); err != nil {
 			return m, cli.Usagef("trace: with --key and --header a topic is expected: %w", err)
 		}
-		m.Kind, m.Value = protocol.TraceKey, o.key.text
-		if !o.key.given {
-			name, value, ok := strings.Cut(o.header, "=")
-			if !ok || name == "" {
-				return m, cli.Usagef("trace: --header %q is not NAME=VALUE", o.header)
-			}
-			m.Kind, m.Name, m.Value = protocol.TraceHeader, name, value
+		switch {
+		case o.key.given:
+			m.Kind, m.Value = protocol.TraceKey, o.key.text
+		case o.id != "":
+			m.Kind, m.Name, m.Value = protocol.TraceHeader, protocol.IDHeader, o.id
+		case len(o.headers()) == 0:
+			return m, cli.Usagef("trace: --header %q is not NAME=VALUE or NAME:VALUE", o.header)
 		}
 		return m, nil
 	case o.last != "" || o.from != "" || o.to != "" || o.partition.Given:

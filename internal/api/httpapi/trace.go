@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/lookup"
@@ -17,7 +16,7 @@ type traceInput struct {
 	Offset    *uint64   `query:"offset"`
 	Ticket    *uint64   `query:"ticket"`
 	Key       *string   `query:"key"`
-	Header    *string   `query:"header" doc:"name:value"`
+	Header    *string   `query:"header" doc:"name:value, or name=value if no message matches that."`
 	ID        *string   `query:"id" doc:"A message ID, which is searched like a header, or the ID of a Python task's handle or of a Django result."`
 	From      *position `query:"from" implied:"start" doc:"Where the search by key or header starts."`
 	To        *position `query:"to" implied:"end" doc:"Where it ends."`
@@ -60,7 +59,12 @@ type letterFate struct {
 	Copy    string  `json:"copy,omitzero" doc:"The address of the redriven message."`
 }
 
-// request builds the TRACE request from the one selector that the input must have.
+// headers returns what the parameter header can mean.
+func (in *traceInput) headers() []lookup.Header {
+	return lookup.SplitHeader(valueOr(in.Header, ""), ":")
+}
+
+// request builds the TRACE request from the one selector that the input must have. FindHeader completes that of a header.
 func (in *traceInput) request(now time.Time) (protocol.Trace, error) {
 	m, given := protocol.Trace{From: protocol.Start, To: protocol.End}, 0
 	if in.From != nil {
@@ -82,9 +86,8 @@ func (in *traceInput) request(now time.Time) (protocol.Trace, error) {
 		m.Kind, m.Value, given = protocol.TraceKey, *in.Key, given+1
 	}
 	if in.Header != nil {
-		var ok bool
-		if m.Name, m.Value, ok = strings.Cut(*in.Header, ":"); !ok {
-			return m, badRequest(`"header": %.100q is not name:value`, *in.Header)
+		if len(in.headers()) == 0 {
+			return m, badRequest(`"header": %.100q is not name:value or name=value`, *in.Header)
 		}
 		m.Kind, given = protocol.TraceHeader, given+1
 	}
@@ -115,6 +118,9 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 		}
 	}
 	if err := t.FindTask(a.ctx, a.Client, valueOr(in.ID, "")); err != nil {
+		return out, err
+	}
+	if err := t.FindHeader(a.ctx, a.Client, a.available, in.headers()); err != nil {
 		return out, err
 	}
 	err = t.Each(a.ctx, a.Client, a.available, a.mayRead, func(h *lookup.History) error {

@@ -75,7 +75,7 @@ export async function tracePage(view) {
     heading('Trace'),
     view.filters('Trace', field('Topic', 'topic', { value: topic, required: true }), field('Partition', 'partition', { value: partition, type: 'number', min: 0 }),
       field('Offset', 'offset', { value: offset, type: 'number', min: 0 }), ticket && field('or ticket', 'ticket', { value: ticket, type: 'number' }),
-      field('or key', 'key', { value: key }), field('or header', 'header', { value: header, placeholder: 'name:value' }),
+      field('or key', 'key', { value: key }), field('or header', 'header', { value: header, placeholder: 'name:value or name=value' }),
       field('or message, task or result ID', 'id', { value: id })),
     topic && (offset || ticket || key || header || id) ? await result(view) : card('', empty('Name a message by its offset, key, ID or a header to see what happened to it.')),
   ];
