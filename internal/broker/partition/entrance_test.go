@@ -1,11 +1,16 @@
 package partition
 
 import (
+	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -78,4 +83,43 @@ func TestOpeningAQueueRunsItsFilterAsFarAsTheRequestNeeds(t *testing.T) {
 			})
 		})
 	}
+}
+
+// deposableWriter confirms its leadership until deposed is set.
+type deposableWriter struct {
+	seam.Writer
+	deposed atomic.Bool
+}
+
+func (w *deposableWriter) Barrier(context.Context) error {
+	if w.deposed.Load() {
+		return seam.ErrDeposed
+	}
+	return nil
+}
+
+func TestAnActionConfirmsLeadershipAfterItsWaitForABackfill(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := openPartition(t)
+		publishKeys(t, p, backfillStepBytes/2, "k")
+		createQueue(t, p)
+		synctest.Wait()
+		w := &deposableWriter{Writer: appender.Standalone(p.log)}
+		p.served.Lead(p.log, w, 0)
+		t.Cleanup(func() { // a replicated partition leaves its log open
+			p.Resign()
+			require.NoError(t, p.log.Close())
+		})
+		done := make(chan error)
+		go func() {
+			_, err := p.Act(t.Context(), protocol.OpMessageRetry, &jobwire.Selection{Name: "q", Offsets: []uint64{0}}, "")
+			done <- err
+		}()
+		synctest.Wait()
+
+		w.deposed.Store(true)
+		_, err := p.stepBackfill()
+		require.NoError(t, err)
+		require.ErrorIs(t, <-done, seam.ErrNotLeader)
+	})
 }
