@@ -21,7 +21,6 @@ var (
 	AppendRecord  = appendRecord
 	AppendU32     = appendU32
 	AppendU64     = appendU64
-	B2U           = b2u
 	Clip          = clip
 	CheckRecords  = checkRecords
 	PreludeSizeOf = preludeSize

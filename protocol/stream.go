@@ -77,10 +77,3 @@ type PartitionOffsets struct {
 	Durable   uint64 // durable end
 	Epoch     uint32
 }
-
-func b2u(b bool) uint8 {
-	if b {
-		return 1
-	}
-	return 0
-}

@@ -138,7 +138,7 @@ func writeFields(s *strings.Builder, path string, v reflect.Value) {
 	case reflect.Int64:
 		fmt.Fprintf(s, "field  %s = %d\n", path, v.Int())
 	case reflect.Bool:
-		fmt.Fprintf(s, "field  %s = %d\n", path, B2U(v.Bool()))
+		fmt.Fprintf(s, "field  %s = %d\n", path, map[bool]int{true: 1}[v.Bool()])
 	default:
 		fmt.Fprintf(s, "field  %s = %d\n", path, v.Uint())
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/wirecall"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -189,7 +190,7 @@ func TestOnlyBackupsOfLevel5HaveAFormatThatRelease050Refuses(t *testing.T) {
 
 // statusFailures fails the first requests for the cluster's status.
 type statusFailures struct {
-	clusterinfo.Asker
+	wirecall.Asker
 	left int
 }
 

@@ -15,8 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/restorewire"
+	"github.com/millrace-mq/millrace/internal/message/wirecall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -95,7 +95,7 @@ const (
 // topicRestore is the client's side of one restore.
 type topicRestore struct {
 	c    *cli.Call
-	cl   clusterinfo.Asker
+	cl   wirecall.Asker
 	name string
 	from io.Reader
 	size int64 // of the archive; 0 = unknown

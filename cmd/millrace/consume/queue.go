@@ -247,7 +247,6 @@ type worker struct {
 
 	// guarded by mu: callbacks run on a goroutine of the consumer
 	mu     sync.Mutex
-	acked  int64
 	failed error // of the first settle that failed
 }
 
@@ -325,9 +324,7 @@ func (w *worker) take(d *client.Delivery) error {
 		// code only means that the lease ran out meanwhile.
 		gaveUp := errors.Is(err, client.ErrClosed)
 		mayBeSettled := errors.Is(err, protocol.UnknownOutcome) && errors.Is(err, protocol.LeaseLost) && !gaveUp
-		if err == nil {
-			w.acked++
-		} else if w.failed == nil && !mayBeSettled {
+		if err != nil && w.failed == nil && !mayBeSettled {
 			w.failed = err
 		}
 	})

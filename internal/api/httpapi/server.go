@@ -190,7 +190,7 @@ func (s *Server) sweep() {
 // sharedDeadline is the context of the publishes that start within one second.
 type sharedDeadline struct {
 	ctx    context.Context
-	cancel context.CancelFunc // never needed: ctx ends by itself
+	cancel context.CancelFunc // never called, because ctx ends by itself; go vet refuses to discard it
 	made   time.Time
 }
 

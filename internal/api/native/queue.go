@@ -33,7 +33,7 @@ type Settling struct {
 
 // StartSettle sends one SETTLE.
 func (s *Subscription) StartSettle(items []protocol.SettleItem) Settling {
-	return Settling{s, s.handle.link.post(protocol.OpSettle, 0, "", &protocol.Settle{Subscription: s.id, Items: items})}
+	return Settling{s, s.handle.link.post(protocol.OpSettle, "", &protocol.Settle{Subscription: s.id, Items: items})}
 }
 
 // Wait waits for the response. If the subscription has ended, the error is the reason for that.

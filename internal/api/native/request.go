@@ -37,7 +37,7 @@ func newRequest(ctx context.Context, op protocol.Opcode, flags uint16, key strin
 
 // attempt sends the request at most once.
 func (r *request) attempt(ctx context.Context, l *sharedLink) ([]byte, error) {
-	sendBind := func(m *binding.Request) ([]byte, error) { return l.ask(ctx, protocol.OpBind, 0, r.key, m) }
+	sendBind := func(m *binding.Request) ([]byte, error) { return l.ask(ctx, protocol.OpBind, r.key, m) }
 	handle, err := r.binder.Bind(&l.hello, sendBind)
 	if err != nil {
 		return nil, err

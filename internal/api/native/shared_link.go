@@ -130,7 +130,7 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 		return l, nil
 	}
 	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash, Client: client}
-	payload, err := l.ask(ctx, protocol.OpHello, 0, "", &hello)
+	payload, err := l.ask(ctx, protocol.OpHello, "", &hello)
 	if err == nil {
 		err = l.hello.Decode(payload)
 	}
@@ -375,15 +375,15 @@ func (p *pending) wait(ctx context.Context) ([]byte, error) {
 }
 
 // ask sends a request that names no handle and waits for its response.
-func (l *sharedLink) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) ([]byte, error) {
-	return l.post(op, flags, key, m).wait(ctx)
+func (l *sharedLink) ask(ctx context.Context, op protocol.Opcode, key string, m Message) ([]byte, error) {
+	return l.post(op, key, m).wait(ctx)
 }
 
 // post is ask without the wait.
-func (l *sharedLink) post(op protocol.Opcode, flags uint16, key string, m Message) *pending {
+func (l *sharedLink) post(op protocol.Opcode, key string, m Message) *pending {
 	p := &pending{done: make(chan struct{})}
 	l.mu.Lock()
-	l.request(l.nextSequence(), op, flags, 0, key, m, p.answer)
+	l.request(l.nextSequence(), op, 0, 0, key, m, p.answer)
 	l.mu.Unlock()
 	return p
 }
@@ -427,7 +427,7 @@ func (l *sharedLink) led(ctx context.Context, topic string) (clusterinfo.Led, er
 		return nil, nil
 	}
 	var routes clusterinfo.Routes
-	payload, err := l.ask(ctx, protocol.OpRoutes, 0, topic, nil)
+	payload, err := l.ask(ctx, protocol.OpRoutes, topic, nil)
 	if err == nil {
 		err = routes.Decode(payload)
 	}

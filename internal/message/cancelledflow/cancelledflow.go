@@ -11,16 +11,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/wirecall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // timeout bounds the wait for a partition, because dead letters can be listed while their source is down.
 const timeout = 3 * time.Second
-
-// Broker is the part of client.Client that a Checker needs.
-type Broker interface {
-	Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error
-}
 
 type source struct {
 	topic, queue string
@@ -29,12 +25,12 @@ type source struct {
 
 // Checker serves one listing or redrive. It is not safe for concurrent use.
 type Checker struct {
-	broker Broker
+	broker wirecall.Asker
 	failed map[source]bool // these are not asked again
 }
 
 // New returns a Checker.
-func New(b Broker) *Checker { return &Checker{broker: b, failed: make(map[source]bool)} }
+func New(b wirecall.Asker) *Checker { return &Checker{broker: b, failed: make(map[source]bool)} }
 
 // Step reports whether the message that died at origin in a queue belongs to a cancelled flow. It is false if the broker
 // does not tell, for example to a user who may not read the queue.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 
+	"github.com/millrace-mq/millrace/internal/message/wirecall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -184,13 +185,8 @@ func (m *Status) Decode(src []byte) error {
 	return json.Unmarshal([]byte(reply.JSON), m)
 }
 
-// Asker is the method of client.Client that sends a request.
-type Asker interface {
-	Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error
-}
-
 // AskStatus returns the status of the cluster, or of a topic with all its partitions.
-func AskStatus(ctx context.Context, c Asker, topic string) (*Status, error) {
+func AskStatus(ctx context.Context, c wirecall.Asker, topic string) (*Status, error) {
 	var all []Partition
 	for {
 		page := new(Status)

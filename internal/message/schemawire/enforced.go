@@ -6,13 +6,9 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/base/jsonschema"
+	"github.com/millrace-mq/millrace/internal/message/wirecall"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// Asker sends a request to a broker. The Go client implements it.
-type Asker interface {
-	Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error
-}
 
 // Enforced predicts which values a topic's schema refuses. The zero value accepts all.
 type Enforced struct {
@@ -23,7 +19,7 @@ type Enforced struct {
 
 // FetchEnforced returns the schema that a topic enforces now. That is none if the topic does not exist, its schema
 // only warns, or the broker is too old for schemas.
-func FetchEnforced(ctx context.Context, broker Asker, topic string) (Enforced, error) {
+func FetchEnforced(ctx context.Context, broker wirecall.Asker, topic string) (Enforced, error) {
 	var info Info
 	err := broker.Ask(ctx, protocol.OpSchemaGet, topic, &Get{}, &info)
 	if err == nil && info.Warn || errors.Is(err, protocol.UnknownSchema) || errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.Unsupported) {

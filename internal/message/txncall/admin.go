@@ -1,10 +1,6 @@
 package txncall
 
-import (
-	"time"
-
-	"github.com/millrace-mq/millrace/protocol"
-)
+import "time"
 
 // State is that of a transactional ID's latest transaction. The numbers are stored.
 type State uint8
@@ -42,12 +38,6 @@ type Status struct {
 
 // MinStatus is the size of a Status without its names.
 const MinStatus = minSizeStatus
-
-// ReadStatus reads a Status that is part of a larger structure.
-func ReadStatus(f *protocol.Fields) (m Status) {
-	m.decode(f)
-	return m
-}
 
 // List requests a page of one coordinator's transactional IDs, sorted.
 //
