@@ -12,6 +12,6 @@ type rewindInput struct {
 	Preview bool     `query:"preview" json:"preview" doc:"Report without changing anything."`
 }
 
-func rewindQueue(a admin, in *rewindInput) (rewinding.Result, error) {
+func rewindQueue(a admin, in *rewindInput) (rewinding.RewindResult, error) {
 	return rewinding.Run(a.ctx, a.Client, client.Rewind{Topic: in.Topic, Queue: in.Queue, To: in.To.at(a.now()), Partition: in.Partition, Preview: in.Preview})
 }

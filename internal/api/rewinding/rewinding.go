@@ -7,16 +7,16 @@ import (
 	"github.com/millrace-mq/millrace/client"
 )
 
-// Result is the result or the preview of a rewind.
-type Result struct {
-	Messages   uint64      `json:"messages" doc:"The finished messages from the position on. The filter and the rules for flows can keep some of them from running again."`
-	Match      string      `json:"match,omitzero" doc:"The queue's filter."`
-	Running    uint64      `json:"running,omitzero" doc:"The queue's leased jobs. A partition begins its replay when its own have ended."`
-	Partitions []Partition `json:"partitions"`
+// RewindResult is the result or the preview of a rewind.
+type RewindResult struct {
+	Messages   uint64             `json:"messages" doc:"The finished messages from the position on. The filter and the rules for flows can keep some of them from running again."`
+	Match      string             `json:"match,omitzero" doc:"The queue's filter."`
+	Running    uint64             `json:"running,omitzero" doc:"The queue's leased jobs. A partition begins its replay when its own have ended."`
+	Partitions []RewoundPartition `json:"partitions"`
 }
 
-// Partition is the part of one partition in a Result.
-type Partition struct {
+// RewoundPartition is the part of one partition in a RewindResult.
+type RewoundPartition struct {
 	Partition uint32 `json:"partition"`
 	From      uint64 `json:"from" doc:"The first offset of the replay."`
 	Messages  uint64 `json:"messages"`
@@ -24,7 +24,7 @@ type Partition struct {
 }
 
 // Run rewinds a queue, or previews that. After an error, the result has the partitions that were rewound.
-func Run(ctx context.Context, c *client.Client, r client.Rewind) (result Result, err error) {
+func Run(ctx context.Context, c *client.Client, r client.Rewind) (result RewindResult, err error) {
 	// This comes first, because replayed jobs would count as running. A user who may not describe the queue can still rewind it.
 	if info, err := c.DescribeSubscription(ctx, r.Topic, r.Queue); err == nil {
 		result.Match, result.Running = info.Spec.Match, info.Counts.Leased
@@ -32,7 +32,7 @@ func Run(ctx context.Context, c *client.Client, r client.Rewind) (result Result,
 	done, err := c.RewindQueue(ctx, r)
 	for _, p := range done {
 		result.Messages += p.Messages
-		result.Partitions = append(result.Partitions, Partition(p))
+		result.Partitions = append(result.Partitions, RewoundPartition(p))
 	}
 	return result, err
 }

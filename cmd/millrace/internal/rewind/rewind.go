@@ -67,7 +67,7 @@ type facts struct {
 	Topic  string `json:"topic"`
 	Queue  string `json:"queue"`
 	DryRun bool   `json:"dry_run"`
-	rewinding.Result
+	rewinding.RewindResult
 }
 
 func run(ctx context.Context, c *cli.Call, cl *client.Client, r client.Rewind, agree *verb.Consent) error {
@@ -97,7 +97,7 @@ func run(ctx context.Context, c *cli.Call, cl *client.Client, r client.Rewind, a
 }
 
 // describe returns a sentence that begins with action, and a line for each partition.
-func describe(action string, r client.Rewind, result rewinding.Result) string {
+func describe(action string, r client.Rewind, result rewinding.RewindResult) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s up to %s in the queue %s of %s", action, cli.Plural(int(result.Messages), "finished message"), r.Queue, r.Topic)
 	if result.Match != "" {
