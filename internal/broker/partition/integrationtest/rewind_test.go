@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -323,6 +325,14 @@ func TestARewindIsRefused(t *testing.T) {
 	onChunkSite(t, 1, "0.7.0", func(s *chunkSite) {
 		s.queue()
 		require.ErrorIs(s, rewind(s, "q", protocol.Start), protocol.Unsupported)
+	})
+	held := clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
+		o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelRewinds-1
+	}}
+	onClusterWith(t, held, []client.TopicOption{client.TopicPartitions(3)}, func(s *site) {
+		s.queue()
+		_, err := s.cl.RewindQueue(s.Context(), client.Rewind{Topic: "t", Queue: "q"})
+		require.ErrorContains(s, err, "the upgrade is held")
 	})
 }
 
