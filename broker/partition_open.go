@@ -10,8 +10,10 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/released"
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -73,6 +75,15 @@ func partOfLog(e vfs.Entry) bool {
 type topicHooks struct{ *Topic }
 
 func (t topicHooks) HasSubscriptions() bool { return t.subs.count.Load() > 0 }
+
+func (t topicHooks) Wants(headers protocol.Headers) (wanted bool) {
+	t.subs.byGen.Range(func(_, s any) bool {
+		pattern := s.(*subscription).pattern.Load()
+		wanted = pattern == nil || filters.Accepts(pattern, headers)
+		return !wanted
+	})
+	return wanted
+}
 
 func (t topicHooks) PartitionCount() uint32 { return uint32(len(t.Partitions())) }
 

@@ -125,6 +125,10 @@ func TopicRequireSubscription(on bool) TopicOption {
 	return topicSwitch(protocol.SettingDestination, on)
 }
 
+// TopicRequireMatch refuses each message that no queue wants with protocol.NoDestination. A queue without a filter wants
+// all.
+func TopicRequireMatch(on bool) TopicOption { return topicSwitch(protocol.SettingRequireMatch, on) }
+
 // TopicCleanup selects retention, key compaction or both.
 func TopicCleanup(c protocol.Cleanup) TopicOption {
 	return topicValue(protocol.SettingCleanup, uint64(c))

@@ -96,7 +96,7 @@ var Errors = []ErrorSpec{
 	{UnknownOutcome, "UNKNOWN_OUTCOME", false, "it is unknown whether the request took effect"},
 	{NotLeader, "NOT_LEADER", true, "another node leads the partition"},
 	{NoQuorum, "NO_QUORUM", true, "no majority of replicas is reachable"},
-	{NoDestination, "NO_DESTINATION", false, "the topic requires a queue and has none"},
+	{NoDestination, "NO_DESTINATION", false, "the topic requires a queue and has none, or with require_match none that wants the message; from and to then number the first such records of the run"},
 	{ShuttingDown, "SHUTTING_DOWN", true, "the broker is stopping; nothing was appended"},
 	{Internal, "INTERNAL", false, "a bug in the broker; see its log"},
 	{UnknownHandle, "UNKNOWN_HANDLE", false, "no OPEN on this connection returned that handle"},

@@ -41,6 +41,9 @@ const (
 
 	SettingMaxBacklog SettingID = 20
 
+	// SettingRequireMatch refuses the messages that no queue wants.
+	SettingRequireMatch SettingID = 31
+
 	SettingMinCompactionLag SettingID = 25
 	SettingMaxCompactionLag SettingID = 26
 )

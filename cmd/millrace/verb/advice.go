@@ -49,7 +49,7 @@ func Advise(ctx context.Context, c *cli.Call, cl *client.Client, topic string, e
 			text += fmt.Sprintf("; raise it with: millrace topics set %s max_message_bytes=%s", topic, config.FormatSize(roundedUp(wire.Actual)))
 		}
 		return Advised(text, wire)
-	case wire.Code == protocol.NoDestination:
+	case wire.Code == protocol.NoDestination && wire.Hint == "": // that of require_match has its own advice
 		return Advised(fmt.Sprintf("NO_DESTINATION: %s requires a queue and has none; to create one: millrace queues create %s QUEUE", topic, topic), wire)
 	case wire.Code == protocol.UnknownPartition && wire.Detail != "":
 		return Advised(fmt.Sprintf("UNKNOWN_PARTITION: %s; millrace topics show %s lists them", wire.Detail, topic), wire)

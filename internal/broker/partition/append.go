@@ -16,7 +16,7 @@ type Receipt = producers.Receipt
 func (p *Core) Append(entries []storage.Entry, sync bool) (storage.End, error) {
 	defer p.served.WakeTail(false)
 	b := publication{part: p, sync: sync}
-	if b.isPlain(entries) && !p.HasSchema() {
+	if b.isPlain(entries) && !p.HasSchema() && !p.schema.RequiresMatch() {
 		return b.storePlain(entries)
 	}
 	for _, r := range b.publish(entries, nil) {
@@ -40,7 +40,7 @@ func (p *Core) StageOnce(entries []storage.Entry, sync bool, receipts []Receipt)
 // ScheduleOnce appends a run of delayed batches as SCHEDULE records, skipping duplicates. A batch's ticket is the
 // index of its record.
 func (p *Core) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
-	b := publication{part: p, kind: appender.Delayed, sync: sync, violations: p.schema.Check(e.Run.Bytes)}
+	b := publication{part: p, kind: appender.Delayed, sync: sync, violations: p.schema.CheckPublished(e.Run.Bytes)}
 	entries := [1]storage.Entry{*e}
 	receipts := b.store(entries[:], make([]Receipt, 0, 1))
 	e.Base = entries[0].Base

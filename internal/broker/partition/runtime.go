@@ -82,7 +82,7 @@ func (rt *Runtime) UseQueuePeers(peers seam.QueuePeers) { rt.queuePeers.Store(&p
 // Topic is what a partition needs from its topic.
 type Topic interface {
 	env.Topic
-	Schema() *schema.Schema // nil = none; takes no lock
+	schema.Topic
 
 	// DeadLetterTopic returns the topic with that name, ready for this topic's dead letters. It creates it if needed.
 	DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error)

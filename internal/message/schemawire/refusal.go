@@ -39,3 +39,13 @@ func RefusalOf(err error) (r Refusal, ok bool) {
 func OwnCodec() *jsonschema.Violation {
 	return jsonschema.Whole("codec", "is in a batch with an application's codec, which the broker cannot read")
 }
+
+// RefusedRecords returns the records [from, to) that are the reason why a run was refused, because of a schema or of
+// require_match. The others can be sent again.
+func RefusedRecords(err error) (from, to uint64, ok bool) {
+	e, ok := errors.AsType[*protocol.Error](err)
+	if !ok || e.Code != protocol.SchemaViolation && e.Code != protocol.NoDestination {
+		return 0, 0, false
+	}
+	return e.From, e.To, e.From < e.To
+}

@@ -74,6 +74,8 @@ var Topic = [...]Row{
 	{ID: 30, Name: "revision", Type: count, Max: 1 << 53, Zero: "none", Level: 7,
 		Text:    "the application's number for these settings; a request with a lower one changes nothing",
 		Warning: "Instances of the application that declare a lower revision can no longer change the settings. With 0, all can."},
+	{ID: 31, Name: "require_match", Type: onOff, Max: 1, Zero: "not required", Level: 7,
+		Text: "a message is refused unless a queue has no filter, or one that matches it"},
 }
 
 // Queue declares the settings of queues, by ascending id.

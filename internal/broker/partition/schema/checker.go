@@ -6,13 +6,20 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
+
+// Topic is what a Checker needs of a topic. Its methods take no lock.
+type Topic interface {
+	Schema() *Schema                     // nil = none
+	Wants(headers protocol.Headers) bool // a queue would take a message with these
+}
 
 // Checker validates the values of one partition, and counts its violations. It is immutable.
 type Checker struct {
 	Scope  *env.Scope
-	Topic  interface{ Schema() *Schema }
+	Topic  Topic
 	Shared *Memory
 	Flow   func() *metrics.Flow
 }
@@ -22,9 +29,9 @@ func (c *Checker) Check(frames []byte) *Violations { return c.Topic.Schema().che
 
 // FirstViolation returns the number of leading runs that match, and the violations of the next one.
 func (c *Checker) FirstViolation(entries []storage.Entry) (valid int, v *Violations) {
-	s := c.Topic.Schema()
-	for i := 0; s != nil && i < len(entries); i++ {
-		if v := s.check(c.Shared, entries[i].Run.Bytes); v != nil {
+	checks := c.Topic.Schema() != nil || c.RequiresMatch()
+	for i := 0; checks && i < len(entries); i++ {
+		if v := c.CheckPublished(entries[i].Run.Bytes); v != nil {
 			return i, v
 		}
 	}
@@ -33,7 +40,7 @@ func (c *Checker) FirstViolation(entries []storage.Entry) (valid int, v *Violati
 
 // CheckNew validates verified frames that no table can know as a repeat.
 func (c *Checker) CheckNew(frames []byte) error {
-	v := c.Check(frames)
+	v := c.CheckPublished(frames)
 	if v == nil {
 		return nil
 	}
@@ -45,6 +52,9 @@ func (c *Checker) Conclude(v *Violations, err error) error {
 	switch {
 	case v == nil || len(v.ranges) == 0:
 	case errors.Is(err, ErrViolates):
+		if refusal := c.refuseUnwanted(v.ranges); refusal != nil {
+			return refusal
+		}
 		found, records := v.first(c.Shared)
 		c.countViolations(v.schema, records)
 		return schemawire.Refusal{Topic: c.Scope.Topic.Name(), Version: v.schema.History.Latest().Number, From: records.from, To: records.to, Violation: *found}.Err()

@@ -1,4 +1,4 @@
-// Package schema validates published values against their topic's JSON Schema.
+// Package schema validates published values against their topic's JSON Schema, and applies require_match.
 //
 // Values are validated where they are accepted, and with no lock held. A run that has violations is still offered to
 // the tables of producers and message IDs, and is refused only if one of its violating records is new: a repeat of what
@@ -67,13 +67,16 @@ func (s *Schema) validate(memory *validationMemory, value []byte, readable bool)
 }
 
 // recordRange is the records [from, to) of a run, which have one value or one unreadable batch.
-type recordRange struct{ from, to uint64 }
+type recordRange struct {
+	from, to uint64
+	unwanted bool // require_match refuses them, whatever their value
+}
 
 var decompressed = sync.Pool{New: func() any { return new([]byte) }}
 
-// eachValue calls f with each value of verified frames. A batch with an application's codec is
-// passed once, as unreadable.
-func eachValue(frames []byte, f func(at recordRange, value []byte, readable bool)) {
+// eachRecord calls f with the value and the headers of each record in verified frames. A batch with an application's codec
+// is passed once, as unreadable.
+func eachRecord(frames []byte, f func(at recordRange, value []byte, headers protocol.Headers, readable bool)) {
 	var buffer *[]byte
 	defer func() {
 		if buffer != nil && cap(*buffer) <= protocol.MaxRun {
@@ -94,17 +97,17 @@ func eachValue(frames []byte, f func(at recordRange, value []byte, readable bool
 			}
 		}
 		for it := protocol.Records(frame); it.Next(); at += uint64(it.Record.Span) {
-			f(recordRange{at, at + uint64(it.Record.Span)}, it.Record.Value, true)
+			f(recordRange{from: at, to: at + uint64(it.Record.Span)}, it.Record.Value, it.Record.Headers, true)
 		}
 		if at < end {
-			f(recordRange{at, end}, nil, false)
+			f(recordRange{from: at, to: end}, nil, nil, false)
 		}
 	}
 }
 
-// Violations are the records of one run that do not match a schema. A nil *Violations has none.
+// Violations are the records of one run that do not match a schema, or that no queue wants. A nil *Violations has none.
 type Violations struct {
-	schema *Schema
+	schema *Schema // nil if all ranges are unwanted
 	frames []byte
 	ranges []recordRange // in order
 
@@ -128,7 +131,7 @@ func (s *Schema) checkFrom(shared *Memory, frames []byte, from uint64) (v *Viola
 		defer func() { <-s.slots }()
 	}
 	memory := shared.counted.Load()
-	eachValue(frames, func(at recordRange, value []byte, readable bool) {
+	eachRecord(frames, func(at recordRange, value []byte, _ protocol.Headers, readable bool) {
 		if at.from < from {
 			return
 		}
@@ -152,7 +155,8 @@ var ErrViolates = errors.New("partition: a new record violates the schema")
 // that the schema refuses. skipped is called with rising numbers.
 func (v *Violations) Refuses(skipped func(record uint64) bool) error {
 	v.ranges = slices.DeleteFunc(v.ranges, func(at recordRange) bool { return skipped(at.from) })
-	if len(v.ranges) == 0 || v.schema.warn {
+	unwanted := slices.ContainsFunc(v.ranges, func(at recordRange) bool { return at.unwanted })
+	if len(v.ranges) == 0 || !unwanted && v.schema.warn {
 		return nil
 	}
 	return ErrViolates

@@ -1,0 +1,78 @@
+package schema
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file applies require_match. A message that no queue wants is treated as a violation, so that only it is refused, and
+// only if it is not a repeat.
+
+// RequiresMatch reports whether the topic has require_match.
+func (c *Checker) RequiresMatch() bool {
+	return c.Scope.Topic.Settings().Value(protocol.SettingRequireMatch) != 0
+}
+
+// CheckPublished is Check that also applies require_match.
+func (c *Checker) CheckPublished(frames []byte) *Violations {
+	v, unwanted := c.Check(frames), c.findUnwanted(frames)
+	if len(unwanted) == 0 {
+		return v
+	}
+	if v == nil {
+		v = new(Violations)
+	}
+	v.ranges = append(v.ranges, unwanted...)
+	slices.SortStableFunc(v.ranges, func(a, b recordRange) int { return cmp.Compare(a.from, b.from) })
+	return v
+}
+
+// findUnwanted returns the records of verified frames that require_match refuses. As with a filter, those that cannot be
+// read, steps, and those that are addressed to a queue pass.
+func (c *Checker) findUnwanted(frames []byte) (unwanted []recordRange) {
+	if !c.RequiresMatch() {
+		return nil
+	}
+	first, _ := txn.CutFrame(frames)
+	prelude := first.Prelude()
+	if _, addressed := flow.Addressee(&prelude); addressed { // then all frames of the run are
+		return nil
+	}
+	eachRecord(frames, func(at recordRange, _ []byte, headers protocol.Headers, readable bool) {
+		if readable && !c.Topic.Wants(headers) && !c.isStep(headers) {
+			at.unwanted = true
+			unwanted = append(unwanted, at)
+		}
+	})
+	return unwanted
+}
+
+// isStep reports whether a job of this topic has returned a message. Such a step is addressed to its queue only later, also
+// when it is redriven.
+func (c *Checker) isStep(headers protocol.Headers) bool {
+	parent, found := headers.Get(flow.HeaderParent)
+	return found && strings.HasPrefix(string(parent), c.Scope.Topic.Name()+"/")
+}
+
+// refuseUnwanted returns the refusal for the first consecutive records that no queue wants, or nil if there are none.
+func (c *Checker) refuseUnwanted(ranges []recordRange) error {
+	first := slices.IndexFunc(ranges, func(at recordRange) bool { return at.unwanted })
+	if first < 0 {
+		return nil
+	}
+	records := ranges[first]
+	for _, at := range ranges[first+1:] {
+		if at.unwanted && at.from == records.to {
+			records.to = at.to
+		}
+	}
+	topic := c.Scope.Topic.Name()
+	return &protocol.Error{Code: protocol.NoDestination, Setting: protocol.SettingRequireMatch.Spec().Name, From: records.from, To: records.to,
+		Detail: "no queue of topic " + topic + " wants the message",
+		Hint:   "correct its headers, or create a queue that matches them: millrace queues create " + topic + " QUEUE --match HEADER=VALUE"}
+}
