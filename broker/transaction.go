@@ -28,6 +28,9 @@ func (b internals) Transact(ctx context.Context, topic string, m *txn.Request, e
 	if m.TopicID != 0 && m.TopicID != t.id { // its successor does not know which transactions it decided
 		return atTopic(topic, ErrDeleted)
 	}
+	if m.Emitted && b.Level() < meta.LevelEmittedEvents { // an older leader would refuse the request
+		m.Emitted, encoded = false, txn.WithoutEmitted(encoded)
+	}
 	p, err := t.Partition(m.Partition)
 	if errors.Is(err, protocol.NotLeader) {
 		_, err = b.catalog.call(ctx, t, m.Partition, &leaderRequest{Op: opTransact, Partitions: len(t.Partitions()), frames: encoded})
@@ -49,10 +52,11 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	}
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
 		source := p.core.BacklogLimiter().AsSource(&m.Input, m.Shares[i].Target.Topic)
+		source.Emitted = m.Emitted
 		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i], source)
 		if e, ok := errors.AsType[*protocol.Error](refusal); ok && e.Code == protocol.SchemaViolation {
 			e.Actual = uint64(i)
-		} else if ok && e.Setting == "max_backlog" && source.SameTopic { // a leader of release 0.6.0 ignores the source
+		} else if ok && e.Setting == "max_backlog" && source.Unlimited() { // a leader of release 0.6.0 ignores the source
 			refusal = nil
 		}
 	}
@@ -89,7 +93,7 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.Sh
 		return err
 	case !remote:
 		return p.core.Admits(run, source)
-	case run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0 && !source.SameTopic: // only its leader knows whether there is room
+	case run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0 && !source.Unlimited(): // only its leader knows whether there is room
 		ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 		defer cancel()
 		run.Bytes = nil

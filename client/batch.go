@@ -200,6 +200,8 @@ var recordOverhead = protocol.RecordSize(nil, nil, nil)
 type entry struct {
 	fn func(Ack, error)
 	w  *waiter
+
+	emitted bool // it was published with a HandlerContext of its topic
 }
 
 // waiter receives the outcome for a blocked Send or SendBatch.
@@ -233,6 +235,7 @@ type batch struct {
 	hasCallback     bool             // batchFn or an entry has a callback
 	oneWaiter       bool             // from SendBatch: the only entry stands for all records
 	userBuilt       bool             // the application filled the batch, so it is stored or refused whole
+	emitted         bool             // it has a message of a handler; see entry.emitted
 	records         int
 	largest         int    // no message that put added has more bytes
 	bytes           int    // reserved in the producer's budget

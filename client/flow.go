@@ -86,6 +86,7 @@ type ending struct {
 	kind   flow.Kind
 	queue  string // of the last successor
 	result string
+	events bool      // see flow.Plan.Events
 	plan   flow.Plan // set by encodeEnding
 }
 
@@ -122,7 +123,7 @@ func (p *Producer) encodeEnding(ctx context.Context, t *transaction, r txn.Reque
 	for i := range t.messages {
 		m := &t.messages[i]
 		if m.Partition.n != 0 {
-			return nil, flow.Refusal("a step of a flow cannot name its partition")
+			return nil, flow.Refusal("a step of a flow or an event cannot name its partition")
 		}
 		headers, err := appendHeaders(nil, m.Headers)
 		if err != nil {
@@ -130,7 +131,14 @@ func (p *Producer) encodeEnding(ctx context.Context, t *transaction, r txn.Reque
 		}
 		steps[i] = flow.Step{Topic: m.Topic, Prelude: t.routed[i].prelude, Key: m.Key, Value: m.Value, Headers: headers}
 	}
-	plan := flow.Plan{Kind: t.ending.kind, Result: t.ending.result, Steps: steps}
+	plan := flow.Plan{Kind: t.ending.kind, Result: t.ending.result, Steps: steps, Events: t.ending.events}
+	if plan.Events {
+		c, err := p.c.link.Conn(ctx)
+		if err != nil {
+			return nil, err
+		}
+		r.Emitted = takesEmitted(c.Hello.Features)
+	}
 	if last := len(steps) - 1; plan.Kind == flow.KindBatch {
 		plan.Steps, plan.Callback = steps[:last], steps[last]
 	} else if last >= 0 {

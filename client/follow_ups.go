@@ -23,7 +23,7 @@ import (
 // Errors: those of Producer.Async and its callbacks, joined, in which case nothing is acked; those of Ack.
 func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {
 	d.leased.Attempting()
-	if err := d.storeFollowUps(ctx, p, messages); err != nil {
+	if err := d.storeFollowUps(HandlerContext(ctx, d.Topic), p, messages); err != nil {
 		return err
 	}
 	for {

@@ -80,6 +80,8 @@ type pipeline struct {
 
 	unansweredAttempt bool // guarded by mu: a run was once lost or had an unknown outcome, so it may still arrive
 
+	usedByHandlers bool // guarded by mu: it has had a batch with batch.emitted
+
 	leaderlessUntil atomic.Int64 // messages without a key avoid the partition until then; 0 = it has a leader
 }
 
@@ -171,6 +173,7 @@ func (l *pipeline) appendAndUnlock(m *Message, a attributes, e entry, bytes int,
 		l.unlockAndAct()
 		return err
 	}
+	l.noteEmitted(b, e)
 	l.queued += bytes
 	if b.records >= l.p.cfg.batchRecords || b.frame.Size() >= l.p.cfg.batchBytes {
 		l.closeBatch()
@@ -206,6 +209,7 @@ func (l *pipeline) appendBatchAndUnlock(from *Batch, sealed protocol.Frame, e en
 	b.frame, from.frame = from.frame, b.frame
 	b.sealed, b.records, b.bytes = sealed, b.frame.Len(), bytes
 	b.setRecipient(e)
+	l.noteEmitted(b, e)
 	b.userBuilt = true
 	b.presealed = sealed != nil && l.p.cfg.numbered
 	l.enqueue(b)
@@ -360,6 +364,9 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 		r.batches = r.batchSlot.Append(r.batches, b)
 		r.Size += b.size()
 		r.Records += b.records
+	}
+	if l.handlerWaitsFor(r) && takesEmitted(l.conn.Hello.Features) {
+		r.Flags |= runflag.Emitted
 	}
 	r.Scheduled = r.scheduled()
 	if r.IDs = r.batches[0].attr.ids; r.IDs && l.conn.Hello.Features&protocol.FeatureIDs == 0 {

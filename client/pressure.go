@@ -17,8 +17,7 @@ func TopicMaxBacklog(messages int64) TopicOption {
 }
 
 // FailOnBacklog fails a message as soon as the broker refuses it because of max_backlog, instead of retrying until
-// DeliveryTimeout. Later messages are still sent. Use it in a worker that publishes to the topic that it consumes: the
-// message that it holds is part of the backlog, so waiting may never help.
+// DeliveryTimeout. Later messages are still sent.
 func FailOnBacklog() ProducerOption {
 	return func(c *producerConfig) error {
 		c.failOnBacklog = true

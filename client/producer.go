@@ -247,6 +247,7 @@ func (p *Producer) publishBatch(ctx context.Context, limit time.Duration, topic 
 	if why := p.fenced.Load(); why != nil {
 		return *why
 	}
+	e.emitted = handles(ctx, topic)
 	bytes := b.Size()
 	if err := p.reserve(ctx, limit, n, bytes); err != nil {
 		return err
@@ -292,6 +293,7 @@ func (p *Producer) publish(ctx context.Context, limit time.Duration, m *Message,
 	if why := p.fenced.Load(); why != nil {
 		return *why
 	}
+	e.emitted = handles(ctx, m.Topic)
 	bytes := size + recordOverhead
 	if err := p.reserve(ctx, limit, 1, bytes); err != nil {
 		return err

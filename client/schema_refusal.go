@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -17,10 +18,10 @@ const (
 	wideRecords  = 1 << 14 // the limit is lifted when it reaches this value
 )
 
-// handleSchemaViolation handles a refusal if it is a SCHEMA_VIOLATION, and reports whether it did. The caller holds
-// mu.
+// handleSchemaViolation handles a refusal if it names records, as those by a schema and by require_match do, and
+// reports whether it did. The caller holds mu.
 func (l *pipeline) handleSchemaViolation(r *produceRun, e *protocol.Error, cause error) bool {
-	if e.Code != protocol.SchemaViolation || e.From >= e.To || e.To > uint64(r.Records) {
+	if _, _, named := schemawire.RefusedRecords(e); !named || e.To > uint64(r.Records) {
 		return false
 	}
 	l.paused = true // until nothing is in flight
@@ -69,7 +70,7 @@ func (l *pipeline) handleSchemaViolation(r *produceRun, e *protocol.Error, cause
 // split moves the records [from, to) of b, which are not all of them, into a new batch without a number. The
 // caller holds mu.
 func (l *pipeline) split(b *batch, from, to int) *batch {
-	part := &batch{attr: b.attr, hasCallback: b.hasCallback, records: to - from, largest: b.largest, created: b.created, flushEpoch: b.flushEpoch, maybeStored: b.maybeStored, checksumRetried: b.checksumRetried, topicRetried: b.topicRetried}
+	part := &batch{attr: b.attr, hasCallback: b.hasCallback, emitted: b.emitted, records: to - from, largest: b.largest, created: b.created, flushEpoch: b.flushEpoch, maybeStored: b.maybeStored, checksumRetried: b.checksumRetried, topicRetried: b.topicRetried}
 	if from < len(b.entries) {
 		part.entries = slices.Clone(b.entries[from:min(to, len(b.entries))])
 	}

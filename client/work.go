@@ -69,11 +69,14 @@ type Handler func(ctx context.Context, d *Delivery) error
 // If a handler settles its delivery itself, its result is ignored. A worker does not wait for its
 // settlement to become durable; one that fails is logged and passed to QueueHooks.LeaseLost.
 //
-// If a limit of the broker (protocol.Throttled, Quota or NoSpace) refuses Then, Batch, AckAndSendAtomic or a
-// large result, the call is repeated for up to 5 s, or 20 s while other jobs get past the limit, and then
+// If a limit of the broker (protocol.Throttled, Quota or NoSpace) refuses Then, Batch, Emit, AckAndSendAtomic
+// or a large result, the call is repeated for up to 5 s, or 20 s while other jobs get past the limit, and then
 // returns the refusal. If a handler returns an error or times out after a limit has refused its last
 // settlement, the message is snoozed for 5 s to 5 min, and uses no attempt. The reason goes to the Logger and
 // the trace. RetryIn, Dead and a panic keep their effect.
+//
+// A handler can publish to its own topic although that is full, if it passes its context; see HandlerContext. If
+// such a publish times out at max_backlog, and the handler returns that error, the message is snoozed too.
 //
 // The handler's context has the values of ctx. It is cancelled when the handler returns, when the lease is
 // lost (context.Cause then matches protocol.LeaseLost), at its HandlerTimeout, and when DrainTimeout expires.
@@ -98,7 +101,14 @@ func (q *Queue) Work(ctx context.Context, n int, handler Handler) error {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "handler = nil"}
 	}
 	handler = q.c.intercept.wrap(handler)
-	left, err := queue.Work(ctx, q.c.peer, &q.cfg, n, func(ctx context.Context, d *queue.Delivery) error { return handler(ctx, deliveryOf(d)) })
+	left, err := queue.Work(HandlerContext(ctx, q.cfg.Topic), q.c.peer, &q.cfg, n, func(ctx context.Context, leased *queue.Delivery) error {
+		d := deliveryOf(leased)
+		err := handler(ctx, d)
+		if err != nil {
+			d.noteFullTopic(err)
+		}
+		return err
+	})
 	if len(left) > 0 {
 		unfinished := new(UnfinishedError)
 		for _, d := range left {

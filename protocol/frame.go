@@ -409,6 +409,7 @@ type Run struct {
 	Resumes bool  // its header has the flag RunResume
 
 	Transactional bool // it belongs to its producer's open transaction
+	Emitted       bool `json:"-"` // a handler of the topic's messages waits for it
 
 	Decompressed uint32 // bytes of records in its compressed frames; 0 = it has none
 	LZ4          uint32 // the part of Decompressed that is in LZ4 frames

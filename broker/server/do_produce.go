@@ -148,6 +148,7 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	} else {
 		r.level, r.run = settings.Effective(r.level), whole
 		r.run.Resumes, r.run.Transactional = h.RunFlags()&protocol.RunResume != 0, transactional
+		r.run.Emitted = h.RunFlags()&runflag.Emitted != 0
 	}
 	c.addRun(&r)
 	return total, nil
@@ -214,7 +215,7 @@ func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker
 		return &protocol.Error{Code: protocol.ShuttingDown}, false
 	case level > protocol.LevelQuorum && level != protocol.LevelTopic:
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "acks of a run: " + level.String()}, false
-	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunResume|runflag.Converted|runflag.Transactional) != 0:
+	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunResume|runflag.Converted|runflag.Transactional|runflag.Emitted) != 0:
 		return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("flags 0x%06x of a run", h.RunFlags())}, false
 	case level == protocol.LevelNone && h.RunFlags()&runflag.Transactional != 0:
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a transactional run must be acknowledged"}, false

@@ -70,7 +70,8 @@ var produceCommand = cli.Command{
 		"Partitions fail separately, so it also lists the lines that are stored, unknown, not stored and not sent (with " +
 		"-o json: stored, unknown and not_stored as [first,last] pairs, partly_stored with --count, and unsent_from).\n" +
 		"On a topic that is at its max_backlog, it waits for as long as the backlog changes at least every 10 s. With " +
-		"--timeout, each message waits at most that long instead.\n" +
+		"--timeout, each message waits at most that long instead. In a command of consume --exec, it can exceed the " +
+		"max_backlog of the topic that is consumed.\n" +
 		"If the broker does not answer pings for half of --timeout (at least 3 s, longer for a large message), it " +
 		"reconnects and sends again without duplicates. In a cluster, it leaves a silent node after 1 to 3 s.",
 	Examples: "millrace produce orders 'hi' -k o-1 -H source:web # one message, with key and header\n" +
@@ -280,6 +281,9 @@ func produce(ctx context.Context, c *cli.Call, o *produceOptions) error {
 		if all, err = readTransaction(ctx, c, o, values, lines); err != nil {
 			return err
 		}
+	}
+	if c.Getenv("MILLRACE_GROUP", "") != "" { // it runs in a command of consume --exec
+		ctx = client.HandlerContext(ctx, c.Getenv("MILLRACE_TOPIC", ""))
 	}
 	opts := []client.ProducerOption{client.Durable(protocol.Level(o.level)), client.DeliveryTimeout(c.Patience())}
 	if !o.timeoutGiven {

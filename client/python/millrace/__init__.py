@@ -4,7 +4,7 @@ from ._async import AsyncClient
 from ._client import Client
 from ._durations import Duration
 from ._errors import BatchError, Dead, MillraceError, Release, RetryIn, Snooze, UnknownOutcomeError
-from ._flows import Batch, Step, Then
+from ._flows import Batch, Emit, Event, Step, Then
 from ._hook import Hook
 from ._pool import Processes
 from ._queues import ResultUnavailable, TaskFailed
@@ -21,6 +21,8 @@ __all__ = [
     "Client",
     "Dead",
     "Duration",
+    "Emit",
+    "Event",
     "Handler",
     "Hook",
     "Job",

@@ -108,9 +108,10 @@ class Line:
         return f"{{{self.content}}}\n"
 
 
-def send_batch(transport: Transport, topic: str, lines: Sequence[Line]) -> list[Result]:
+def send_batch(transport: Transport, topic: str, lines: Sequence[Line], handler: str = "") -> list[Result]:
+    """`handler` is the topic, if its own handlers publish the lines."""
     body = "".join([line.json() for line in lines]).encode()
-    request = Request("POST", topic_path(topic, "batch"), body, None, JSON_LINES, new_route=True)
+    request = Request("POST", topic_path(topic, "batch"), body, None, JSON_LINES, new_route=True, handler=handler)
     try:
         return _post(transport, topic, request, lines)
     except RouteMissing:
@@ -130,8 +131,9 @@ def _post(transport: Transport, topic: str, request: Request, lines: Sequence[Li
             return [error] * len(lines)
         # A proxy limits the size, or an old broker refuses all lines because of one.
         half = len(lines) // 2
-        first = send_batch(transport, topic, lines[:half])
-        return first + (_held_back(first, len(lines) - half) or send_batch(transport, topic, lines[half:]))
+        first = send_batch(transport, topic, lines[:half], request.handler)
+        held_back = _held_back(first, len(lines) - half)
+        return first + (held_back or send_batch(transport, topic, lines[half:], request.handler))
     topic_id = answer.get("topic_id")
     results: list[Result] = [
         Published(r["partition"], r.get("offset"), r.get("ticket"), topic_id, "duplicate" in r, "cancelled" in r)

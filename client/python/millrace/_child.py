@@ -16,6 +16,7 @@ from collections.abc import Awaitable
 from multiprocessing.connection import Connection
 from pathlib import Path
 
+from ._emitting import handled_topic
 from ._outcome import Outcome, describe, raised, returned
 from ._runner import CLEANUP, GRACE, Handler, awaits_coroutine
 from ._threads import Callback, log, spawn
@@ -123,6 +124,7 @@ class _Caller:
         if self._cancelled:
             job.cancelled.set()
         context = contextvars.copy_context()
+        context.run(handled_topic.set, job.topic)
         try:
             try:
                 self._in_handler = True

@@ -11,6 +11,7 @@ class MillraceError(Exception):
     """A request failed. `code` is the broker's, or UNAVAILABLE; `status` is 0 without a response."""
 
     _setting = ""
+    _emitted = False  # it has refused a publish of a handler to its own topic
 
     def __init__(self, code: str, detail: str, status: int = 0) -> None:
         super().__init__(code, detail, status)

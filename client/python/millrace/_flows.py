@@ -1,4 +1,4 @@
-"""What a handler returns to continue its job with others."""
+"""What a handler returns to continue its job with others, or to end it with events."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, ValuesView
@@ -56,6 +56,23 @@ class Batch(Flow[R]):
         super().__init__([*parts, callback])
 
 
+@dataclass(slots=True, kw_only=True)
+class Event(Outgoing):
+    """A message for `Emit`. It has the options of `publish` except `id`, and by default the topic of the job."""
+
+    topic: str | None = None
+
+
+class Emit(Flow[None]):
+    """Ends the job, and publishes events exactly once with its ack. They reach every queue whose filter wants them."""
+
+    def __init__(self, *events: Event) -> None:
+        for event in events:
+            if not isinstance(event, Event):
+                raise TypeError(f"Emit takes an Event, not a {type(event).__name__}")
+        super().__init__(Step(**{option.name: getattr(e, option.name) for option in fields(Event)}) for e in events)
+
+
 Eventually: TypeAlias = "T | Flow[Eventually[T]]"
 """What a function returns if its final result is a T, directly or at the end of a flow."""
 
@@ -69,6 +86,8 @@ def refuse_steps_in(result: object) -> None:
     while pending:
         value = pending.pop()
         # Unlike isinstance, this does not evaluate a lazy object, such as Django's.
+        if issubclass(type(value), (Event, Emit)):
+            raise Dead("an event in a result is not published; return only Emit(*events)") from None
         if issubclass(type(value), (Step, Flow)) or _maps_to_steps(value):
             raise Dead(
                 "a step or flow in a result does not run; wrap it in Then or Batch, and return only that: "

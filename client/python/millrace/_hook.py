@@ -21,7 +21,7 @@ class Hook:
     def publish(self, topic: str, messages: Sequence[Outgoing]) -> contextlib.AbstractContextManager[object]:
         """Surrounds a call of `publish` or `publish_many`, with its retries. It may change each message.
 
-        It is also called for the steps of a flow that a handler has returned, but ends before they are stored.
+        It is also called for the steps or events that a handler has returned, but ends before they are stored.
         """
         return contextlib.nullcontext()
 

@@ -89,6 +89,7 @@ class Request:
     new_route: bool = False  # added in 0.5.0
     on_line: Callable[[bytearray], None] | None = None
     attempt: str = ""  # the header Millrace-Attempt
+    handler: str = ""  # the header Millrace-Handler
 
 
 class RouteMissing(Exception):
@@ -153,8 +154,9 @@ class Node:
         if not isinstance(body, bytes):
             body = to_ascii_json(present(body)).encode()
         attempt = f"Millrace-Attempt: {request.attempt}\r\n" if request.attempt else ""
+        handler = f"Millrace-Handler: {request.handler}\r\n" if request.handler else ""
         return (
-            f"{request.method} {target} HTTP/1.1\r\n{self._headers}{attempt}"
+            f"{request.method} {target} HTTP/1.1\r\n{self._headers}{attempt}{handler}"
             f"Content-Type: {request.content_type}\r\nContent-Length: {len(body)}\r\n\r\n"
         ).encode() + body
 

@@ -8,8 +8,9 @@ from typing import Literal, NamedTuple
 
 from ._batch import Line
 from ._durations import encode_duration
-from ._errors import Dead, Release, RetryIn, Snooze
-from ._flows import Batch, Flow, Step, refuse_steps_in
+from ._emitting import FULL_TOPIC_DELAY, full_topic_refusal
+from ._errors import LIMIT_PREFIX, Dead, Release, RetryIn, Snooze, without_detail
+from ._flows import Batch, Emit, Flow, Step, refuse_steps_in
 from ._threads import log
 from ._types import Job, cut, present, to_bytes, to_plain_json
 
@@ -32,7 +33,7 @@ class Outcome(NamedTuple):
     delay: str | None = None
     visibility: str | None = None
     progress: str | None = None
-    flow: str | None = None  # the member "then" or "batch", as JSON
+    flow: str | None = None  # the member "then", "batch" or "publish", as JSON
 
     @property
     def size(self) -> int:
@@ -94,6 +95,8 @@ def _encode_flow(job: Job, flow: Flow[object]) -> str:
     if isinstance(flow, Batch):
         *parts, callback = steps
         return f'"batch":{{"parts":[{",".join(parts)}],"callback":{callback}}}'
+    if isinstance(flow, Emit):
+        return f'"publish":[{",".join(steps)}]'
     return f'"then":[{",".join(steps)}]'
 
 
@@ -110,6 +113,10 @@ def raised(job: Job, error: BaseException) -> Outcome:
     if isinstance(error, Release):
         return RELEASE
     chosen = isinstance(error, Dead | RetryIn | Snooze)
+    if not chosen and (refusal := full_topic_refusal(error)):
+        log.warning("%s: delayed, without using an attempt: %s", label(job), refusal)
+        reason = LIMIT_PREFIX + without_detail(refusal)  # the diagnosis looks for it
+        return Outcome("snooze", reason=reason, delay=encode_duration(FULL_TOPIC_DELAY))
     reason = cut(message_of(error), MAX_REASON) if chosen and error.__cause__ is None else describe(error)
     reason = vars(error).pop("_millrace_reason", reason)
     if isinstance(error, Snooze):

@@ -1,6 +1,7 @@
 """Joins publishes and retries them.
 
 Each topic has one request in flight. What is published meanwhile forms the next one, so joining adds no delay.
+The topic's own handlers have a request of their own, because a full topic accepts only theirs.
 """
 
 import collections
@@ -13,6 +14,7 @@ from dataclasses import replace
 
 from ._batch import Line, Result, send_batch
 from ._durations import seconds
+from ._emitting import handled_topic
 from ._errors import (
     BatchError,
     FinalError,
@@ -46,6 +48,8 @@ class Call:
     def __init__(self, topic: str, lines: dict[int, Line], results: list[Result]) -> None:
         topic_path(topic, "batch")  # a name that cannot be encoded fails here, in the caller
         self.topic = topic
+        self.emitted = handled_topic.get() == topic
+        self.key = (topic, self.emitted)  # calls with the same key are joined
         self.lines = lines
         self.results = results  # of the latest attempts
         self.unsent = list(reversed(lines))  # the next one is last
@@ -83,6 +87,8 @@ class Call:
 
     def fail(self, i: int, error: MillraceError, began: float) -> bool:
         """Records a failed attempt, and returns whether another one is safe."""
+        if self.emitted:
+            error._emitted = True
         if isinstance(error, UnknownOutcomeError):
             self.unknown.setdefault(i, (error, began))
         if i not in self.unknown or error.code == "ID_CONFLICT":  # a conflict applies to the earlier attempt too
@@ -100,6 +106,7 @@ class _Topic:
 
     def __init__(self, call: Call) -> None:
         self.name = call.topic
+        self.key = call.key
         self.ready = collections.deque([call])
         self.paused: list[Call] = []  # apart, so that a full partition does not hold up the others
         self.resume_at = 0.0
@@ -135,7 +142,7 @@ class Publisher:
         self._threads = Threads("millrace-publish", limit=4 * POOL_SIZE)
         self._lock = threading.RLock()
         self._arrived = threading.Condition(self._lock)
-        self._topics: dict[str, _Topic] = {}  # those with unfinished calls
+        self._topics: dict[tuple[str, bool], _Topic] = {}  # those with unfinished calls
 
     def close(self) -> None:
         self._threads.close()
@@ -172,7 +179,7 @@ class Publisher:
         """Wherever a caller was interrupted, its topic must not be left without a sender."""
         call.cancelled = True
         with self._lock:
-            topic = self._topics.get(call.topic)
+            topic = self._topics.get(call.key)
             if topic and topic.leader is call:
                 self._hand_over(topic)
 
@@ -180,9 +187,9 @@ class Publisher:
         """Queues the call, and returns its topic if that needs a sender."""
         call.deadline = time.monotonic() + min(self._transport.timeout, time_left())
         with self._lock:
-            topic = self._topics.get(call.topic)
+            topic = self._topics.get(call.key)
             if topic is None:
-                topic = self._topics[call.topic] = _Topic(call)
+                topic = self._topics[call.key] = _Topic(call)
                 topic.sender = threading.get_ident()
                 return topic
             if topic.sender == threading.get_ident():  # a signal handler must not wait for the code it interrupted
@@ -206,8 +213,8 @@ class Publisher:
                         for i in call.unsent:
                             call.fail(i, not_sent(f"Python {error}"), 0)
                         call.on_done()
-            if self._topics.get(topic.name) is topic:
-                del self._topics[topic.name]
+            if self._topics.get(topic.key) is topic:
+                del self._topics[topic.key]
 
     def _step_in_background(self, topic: _Topic) -> Callback:
         topic.sender = threading.get_ident()
@@ -237,7 +244,8 @@ class Publisher:
     def _attempt(self, topic: str, batch: Batch) -> list[Result]:
         withheld = self._unsafe_repeats(topic, batch)
         lines = [call.lines[i] for call, i in batch if not withheld or (call, i) not in withheld]
-        results = send_batch(self._transport, topic, lines) if lines else []
+        handler = topic if batch[0][0].emitted else ""
+        results = send_batch(self._transport, topic, lines, handler) if lines else []
         if len(results) != len(lines):
             return [unknown_outcome(f"got {len(results)} results for {len(lines)} messages")] * len(batch)
         if not withheld:

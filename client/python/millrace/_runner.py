@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Protocol
 
+from ._emitting import handled_topic
 from ._hook import Hook, call_handler
 from ._outcome import RELEASE, Outcome, describe, label, raised, returned
 from ._threads import Callback, Mailbox, Threads, log, set_inherited_daemon, spawn
@@ -91,7 +92,7 @@ class LocalRunner:
 
     def start(self, run: Run, on_end: OnEnd) -> None:
         if self._is_async:
-            self._loop().post(lambda: self._create_task(run, None, self._context.copy(), on_end))
+            self._loop().post(lambda: self._create_task(run, None, self._context_of(run), on_end))
             return
         try:
             self._threads.submit(lambda: self._call(run, on_end))
@@ -129,12 +130,17 @@ class LocalRunner:
                 self._mailbox = started.result(60)
             return self._mailbox
 
+    def _context_of(self, run: Run) -> contextvars.Context:
+        context = self._context.copy()
+        context.run(handled_topic.set, run.job.topic)
+        return context
+
     def _call(self, run: Run, on_end: OnEnd) -> Callback:
         if run.job.cancelled.is_set():
             return lambda: on_end(RELEASE, True)
         set_inherited_daemon(self._daemon)
         run.started = time.monotonic()
-        context = self._context.copy()
+        context = self._context_of(run)
         try:
             result = context.run(self._handler, run.job)
             if result is not None and inspect.isawaitable(result):

@@ -31,6 +31,8 @@ def refused_flow(error: MillraceError) -> Outcome:
     """Returns how to settle a job whose flow was refused. An ack without the flow would lose its steps."""
     if error.status == 400 and re.search(r'unknown field "(then|batch)"', error.detail):
         return Outcome("nack", reason=f"the flow was refused: UNSUPPORTED: {NO_FLOWS}")
+    if error.status == 400 and 'unknown field "publish"' in error.detail:
+        return Outcome("nack", reason="the events were refused: UNSUPPORTED: Emit needs a broker newer than 0.7.0")
     reason = cut(f"the flow was refused: {error}", MAX_REASON)
     return Outcome("dead" if error.code in INVALID_FLOW else "nack", reason=reason)
 

@@ -1,7 +1,8 @@
 // Sends messages of one topic together, and retries until each has its own outcome.
 import { performance } from 'node:perf_hooks';
 
-import { errorOf, MillraceError, type Problem, requestError, stillUnknown, UnknownOutcomeError } from './errors.js';
+import { refusals } from './emitting.js';
+import { errorOf, isBacklogFull, MillraceError, type Problem, requestError, stillUnknown, UnknownOutcomeError } from './errors.js';
 import type { Request, Transport } from './http.js';
 import type { Limiter } from './limiter.js';
 import type { EncodedMessage, Position, Published } from './message.js';
@@ -65,7 +66,8 @@ export class PublishBatch {
   /** Until then the topic certainly remembers the IDs. Set after the first unknown outcome. */
   #repeatUntil?: number;
 
-  constructor(private readonly http: Transport, private readonly path: string) {}
+  /** `handler` is the topic, if its own handlers publish the messages. */
+  constructor(private readonly http: Transport, private readonly path: string, private readonly handler?: string) {}
 
   /** Returns false if the batch is full or has been sent. */
   add(entry: Entry): boolean {
@@ -173,11 +175,16 @@ export class PublishBatch {
 
   async #post(entries: Entry[], request: Request): Promise<void> {
     if (entries.length === 0) return;
-    const { results, topic_id: topicId } = await this.http.sendItems<Answer>(request, entries.length);
+    const { results, topic_id: topicId } = await this.http.sendItems<Answer>({ ...request, handler: this.handler }, entries.length);
     results.forEach(({ error, partition, offset, ticket, duplicate = false, cancelled = false }, i) => {
       const entry = entries[i] as Entry;
-      if (error) fail(entry, errorOf(error));
+      if (error) fail(entry, this.#noted(errorOf(error)));
       else finish(entry, { partition, offset, ticket, topicId, duplicate, cancelled });
     });
+  }
+
+  #noted(error: MillraceError): MillraceError {
+    if (this.handler && isBacklogFull(error)) refusals.add(error);
+    return error;
   }
 }

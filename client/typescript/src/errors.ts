@@ -57,6 +57,10 @@ export function errorOf({ status, code, detail, hint, setting }: Problem): Millr
   return status === 500 || status === 504 ? new UnknownOutcomeError(error.message) : error;
 }
 
+export function isBacklogFull(error: MillraceError): boolean {
+  return settings.get(error) === 'max_backlog';
+}
+
 /** Returns the code and the setting. The detail can name a topic, group or user that others may not see. */
 export function withoutDetail(error: MillraceError): string {
   const setting = settings.get(error);

@@ -1,4 +1,4 @@
-// What a handler returns to continue its job with others.
+// What a handler returns to continue its job with others, or to end it with events.
 import { Dead, recognizeCopies } from './errors.js';
 import { encodeMessage, type MessageOptions } from './message.js';
 
@@ -33,13 +33,25 @@ export class Batch<PartValue = unknown, CallbackValue = unknown> {
   }
 }
 
-// The flow of another copy of the package would otherwise be stored as a result, and its steps would be lost.
-recognizeCopies({ Then, Batch });
+/** A message for `Emit`. It has the options of `publish` except `id`, and by default the topic of the job. */
+export type EmittedEvent<Value = unknown> = Omit<Step<Value>, 'queue'>;
 
-export type Flow = Then | Batch;
+/** Ends the job, and publishes events exactly once with its ack. They reach every queue whose filter wants them. */
+export class Emit<Value = unknown> {
+  readonly events: EmittedEvent<Value>[];
+
+  constructor(...events: EmittedEvent<Value>[]) {
+    this.events = events;
+  }
+}
+
+// The flow of another copy of the package would otherwise be stored as a result, and its steps would be lost.
+recognizeCopies({ Then, Batch, Emit });
+
+export type Flow = Then | Batch | Emit;
 
 export function isFlow(result: unknown): result is Flow {
-  return result instanceof Then || result instanceof Batch;
+  return result instanceof Then || result instanceof Batch || result instanceof Emit;
 }
 
 /** Throws Dead if a value contains a flow. It would be stored as JSON and never run, and no retry cures that. */
@@ -47,6 +59,7 @@ export function refuseFlowsIn(value: unknown): void {
   if (!isObject(value)) return;
   const found = new Set([value]); // the loop also visits what it adds
   for (const object of found) {
+    if (object instanceof Emit) throw new Dead('events inside another value are not published; return only new Emit(...events)');
     if (isFlow(object)) {
       throw new Dead('a flow inside another value does not run; return only one: new Then(step, { also }) or new Batch(parts, callback)');
     }
@@ -68,11 +81,13 @@ function membersOf(object: object): Iterable<unknown> {
 
 /** The job's handle follows the last one. */
 export function stepsOf(flow: Flow): Step[] {
+  if (flow instanceof Emit) return flow.events;
   return flow instanceof Batch ? [...flow.parts, flow.callback] : [...flow.also, flow.step];
 }
 
 /** Returns a flow of the same kind with other steps, which are in the order of `stepsOf`. */
 export function withSteps(flow: Flow, steps: Step[]): Flow {
+  if (flow instanceof Emit) return new Emit(...steps);
   const others = steps.slice(0, -1);
   const last = steps.at(-1) as Step;
   return flow instanceof Batch ? new Batch(others, last) : new Then(last, { also: others });
@@ -88,9 +103,10 @@ function encodeStep(step: Step): string {
   return `${line.slice(0, -1)},${JSON.stringify({ topic, queue }).slice(1)}`;
 }
 
-/** Returns the member "then" or "batch" of an ack, as JSON. */
+/** Returns the member "then", "batch" or "publish" of an ack, as JSON. */
 export function encodeFlow(flow: Flow): string {
   const steps = stepsOf(flow).map(encodeStep);
+  if (flow instanceof Emit) return `"publish":[${steps.join()}]`;
   if (flow instanceof Then) return `"then":[${steps.join()}]`;
   const callback = steps.pop() as string;
   return `"batch":{"parts":[${steps.join()}],"callback":${callback}}`;

@@ -6,7 +6,7 @@ import type { ActiveJob, Job, NewMessage } from './message.js';
 export interface Hook {
   /**
    * Surrounds a call of `publish` or `publishMany`, with its retries. It may change each message before `next`. It is
-   * also called for the steps of a flow that a handler has returned, but ends before they are stored.
+   * also called for the steps or events that a handler has returned, but ends before they are stored.
    */
   publish?(topic: string, messages: readonly NewMessage[], next: () => Promise<unknown>): unknown;
   /** Surrounds a call of the handler. */

@@ -45,6 +45,8 @@ export interface Request {
   onLine?: (line: string) => void;
   /** The header Millrace-Attempt. */
   attempt?: string;
+  /** The header Millrace-Handler. */
+  handler?: string;
 }
 
 /** Requests at a time, not counting those of workers and those that the broker holds. */
@@ -225,6 +227,7 @@ export class Transport {
     // A copy, because a dispatcher or a replacement of fetch may add to it, for example the Host of this node.
     const headers: Record<string, string> = { ...this.#headers, 'Content-Type': request.lines ? 'application/x-ndjson' : 'application/json' };
     if (request.attempt) headers['Millrace-Attempt'] = request.attempt;
+    if (request.handler) headers['Millrace-Handler'] = request.handler;
     const path = node.prefix + target(request);
     let exchange: Exchange;
     const ended = new Promise<Exchange>(resolve => {

@@ -3,13 +3,14 @@ import { performance } from 'node:perf_hooks';
 import { clearTimeout, setTimeout } from 'node:timers';
 import { isGeneratorObject } from 'node:util/types';
 
-import { Dead, MillraceError, Release, retriable, RetryIn, Snooze } from './errors.js';
+import { FULL_TOPIC_DELAY_MS, fullTopicRefusal, handledTopic } from './emitting.js';
+import { Dead, MillraceError, Release, retriable, RetryIn, Snooze, withoutDetail } from './errors.js';
 import { chosenReason, describe, truncate } from './failure.js';
 import { encodeFlow, isFlow, refuseFlowsIn } from './flow.js';
 import type { Logger } from './http.js';
 import { type ActiveJob, decodeMessage, type Job, type Status, TIMEOUT_HEADER, toBytes, utf8 } from './message.js';
 import { isCallback } from './parts.js';
-import { type Delivery, type Holder, LEASE_ENDED, type Settlement, type Settler } from './settler.js';
+import { type Delivery, type Holder, LEASE_ENDED, LIMIT_PREFIX, type Settlement, type Settler } from './settler.js';
 import { MAX_TIMER_MS } from './time.js';
 
 /** What the leases of a worker share. */
@@ -106,7 +107,7 @@ export class Lease implements Holder {
       this.#scheduleRenewal(askedAt);
       if (isCallback(job)) job.parts = await this.#readParts(job);
       if (timeoutMs > 0) this.#timeout = setTimeout(() => this.#timeOut(timeoutMs), timeoutMs);
-      const result = await handler(job);
+      const result = await handledTopic.run(job.topic, handler, job);
       if (result && isGeneratorObject(result)) throw new TypeError('the handler returned a generator, whose code has not run');
       if (!this.#settled) this.#settle(this.#success(result));
     } catch (error) {
@@ -288,6 +289,11 @@ export class Lease implements Holder {
       return { receipt, action: 'dead', reason: chosenReason(error) };
     }
     if (error instanceof Release) return { receipt, action: 'release' };
+    const refusal = fullTopicRefusal(error);
+    if (refusal) {
+      this.warn('delayed, without using an attempt', refusal);
+      return { receipt, action: 'snooze', reason: LIMIT_PREFIX + withoutDetail(refusal), delay: `${FULL_TOPIC_DELAY_MS}ms` };
+    }
     const { reason, log } = describe(error);
     this.warn(this.#drainOver ? 'released, because the drain timeout expired' : 'failed', log);
     return this.#drainOver ? { receipt, action: 'release' } : { receipt, action: 'nack', reason };

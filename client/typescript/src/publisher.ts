@@ -3,6 +3,7 @@ import { setImmediate } from 'node:timers';
 
 import { abortable } from './abort.js';
 import { type Entry, notSent, type Outcome, PublishBatch } from './batch.js';
+import { handledTopic } from './emitting.js';
 import { MillraceError, retriable } from './errors.js';
 import { topicPath, type Transport } from './http.js';
 import { Limiter } from './limiter.js';
@@ -26,6 +27,16 @@ function entryOf(value: unknown, options: MessageOptions, others: string[], sign
   return { line, bytes: Buffer.byteLength(line) + 1, fields, delivery, key: keyText, hasId: Boolean(id), signal, finish, finished: false };
 }
 
+/** Returns the topic if the caller is one of its handlers. */
+function handlerOf(topic: string): string | undefined {
+  return handledTopic.getStore() === topic ? topic : undefined;
+}
+
+/** The handlers of a topic have batches of their own, because a full topic accepts only those. */
+function keyOf(topic: string, handler?: string): string {
+  return handler ? `handler/${topic}` : `other/${topic}`;
+}
+
 export class Publisher {
   readonly #topics = new Map<string, Topic>();
 
@@ -35,12 +46,14 @@ export class Publisher {
   publish(name: string, value: unknown, options: MessageOptions & { signal?: AbortSignal }): Promise<Outcome> {
     const outcome = new Promise<Outcome>(resolve => {
       const entry = entryOf(value, options, ['signal'], options.signal, resolve);
-      if (this.#topics.get(name)?.newest?.add(entry)) return;
-      const batch = new PublishBatch(this.http, topicPath(name));
-      const topic = this.#enter(name);
+      const handler = handlerOf(name);
+      const key = keyOf(name, handler);
+      if (this.#topics.get(key)?.newest?.add(entry)) return;
+      const batch = new PublishBatch(this.http, topicPath(name), handler);
+      const topic = this.#enter(key);
       batch.add(entry);
       topic.newest = batch;
-      setImmediate(() => void this.#send(name, topic, batch));
+      setImmediate(() => void this.#send(key, topic, batch));
     });
     return abortable(outcome, options.signal);
   }
@@ -49,6 +62,8 @@ export class Publisher {
   async publishMany(name: string, messages: Iterable<NewMessage>, signal?: AbortSignal): Promise<Outcome[]> {
     signal?.throwIfAborted();
     const path = topicPath(name);
+    const handler = handlerOf(name);
+    const key = keyOf(name, handler);
     const outcomes: Outcome[] = [];
     const batches: PublishBatch[] = [];
     let outage: Outcome | undefined;
@@ -61,28 +76,28 @@ export class Publisher {
       };
       try {
         const entry = entryOf(message.value, message, ['value'], signal, finish);
-        while (!batches.at(-1)?.add(entry)) batches.push(new PublishBatch(this.http, path));
+        while (!batches.at(-1)?.add(entry)) batches.push(new PublishBatch(this.http, path, handler));
       } catch (cause) {
         finish(new MillraceError('BAD_REQUEST', String(cause), 400, { cause }));
       }
     }
     for (const batch of batches) {
       if (outage) batch.finishAll(outage); // or each batch would be retried for the whole timeout
-      else await abortable(this.#send(name, this.#enter(name), batch), signal);
+      else await abortable(this.#send(key, this.#enter(key), batch), signal);
     }
     return outcomes;
   }
 
-  #enter(name: string): Topic {
-    const topic = this.#topics.get(name) ?? { requests: new Limiter(REQUESTS_PER_TOPIC), batches: 0 };
-    this.#topics.set(name, topic);
+  #enter(key: string): Topic {
+    const topic = this.#topics.get(key) ?? { requests: new Limiter(REQUESTS_PER_TOPIC), batches: 0 };
+    this.#topics.set(key, topic);
     topic.batches++;
     return topic;
   }
 
-  async #send(name: string, topic: Topic, batch: PublishBatch): Promise<void> {
+  async #send(key: string, topic: Topic, batch: PublishBatch): Promise<void> {
     await batch.send(topic.requests);
     topic.batches--;
-    if (topic.batches === 0) this.#topics.delete(name);
+    if (topic.batches === 0) this.#topics.delete(key);
   }
 }

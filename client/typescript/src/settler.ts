@@ -25,7 +25,7 @@ export interface Settlement {
   result?: string;
   result_error?: string;
   progress?: string;
-  /** The member "then" or "batch", as JSON. */
+  /** The member "then", "batch" or "publish", as JSON. */
   flow?: string;
   reclaim?: true;
 }
@@ -73,7 +73,7 @@ const MAX_SIZE = 500_000;
 const INVALID_FLOW = ['BAD_REQUEST', 'BAD_NAME', 'TOO_LARGE', 'SCHEMA_VIOLATION'];
 /** At most, between the tries of a settlement that a limit refuses. */
 const LIMIT_PAUSE_MS = 500;
-const LIMIT_PREFIX = 'a limit refused the settlement: ';
+export const LIMIT_PREFIX = 'a limit refused the settlement: ';
 /** A larger result is stored apart from its ack. */
 const MAX_PLAIN_RESULT_BYTES = 1000;
 
@@ -97,6 +97,9 @@ function encodeItem({ settlement }: Item): string {
 function refusedFlow(receipt: string, error: MillraceError): Settlement {
   if (lacksField(error, 'then', 'batch')) {
     return { receipt, action: 'nack', reason: 'the flow was refused: UNSUPPORTED: the broker is older than 0.6.0, and cannot store a flow' };
+  }
+  if (lacksField(error, 'publish')) {
+    return { receipt, action: 'nack', reason: 'the events were refused: UNSUPPORTED: Emit needs a broker newer than 0.7.0' };
   }
   return { receipt, action: INVALID_FLOW.includes(error.code) ? 'dead' : 'nack', reason: truncate(`the flow was refused: ${error.message}`) };
 }

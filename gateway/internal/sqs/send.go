@@ -296,7 +296,7 @@ func (x *exchange) produce(ctx context.Context, q *queue, partition uint32, mess
 		}
 		frames, batch = append(frames, frame...), protocol.Batch{}
 	}
-	run, err := x.session.Produce(ctx, q.name, partition, protocol.LevelWritten, frames)
+	run, err := x.session.Produce(ctx, q.name, partition, protocol.LevelWritten, 0, frames)
 	if err == nil && q.fifo() {
 		for i, m := range messages {
 			position, _ := run.Next(endsFrame(i)) // a known ID is a success, even with another body

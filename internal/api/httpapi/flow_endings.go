@@ -21,7 +21,7 @@ import (
 
 // stepOptions are the fields of a step that recordjson does not read.
 type stepOptions struct {
-	Topic       string    `json:"topic,omitzero" doc:"Default: that of the job. Only a successor can have another."`
+	Topic       string    `json:"topic,omitzero" doc:"Default: that of the job. Only a successor or an event can have another."`
 	Queue       string    `json:"queue,omitzero" doc:"In another topic: the queue in which the job's handle follows it. Default: the name of the job's queue."`
 	Delay       *duration `json:"delay,omitzero" doc:"Hold a successor for this long."`
 	At          *moment   `json:"at,omitzero" doc:"Hold a successor until this time."`
@@ -126,7 +126,7 @@ func parseStep(raw []byte, now time.Time) (s flow.Step, err error) {
 
 // needsTransaction reports whether an ack has more than a SETTLE request can hold.
 func (s *settlement) needsTransaction() bool {
-	return s.Then != nil || s.Batch != nil || len(s.Result) > protocol.MaxResult && len(s.Result) <= flow.MaxResult
+	return s.Then != nil || s.Batch != nil || s.Publish != nil || len(s.Result) > protocol.MaxResult && len(s.Result) <= flow.MaxResult
 }
 
 // plan decodes the steps of an ack that needs a transaction.
@@ -137,6 +137,8 @@ func (s *settlement) plan(x *exchange) (p flow.Plan, err error) {
 		p.Kind = flow.KindThen
 	} else if s.Batch != nil {
 		p.Kind, raw, name, size = flow.KindBatch, s.Batch.Parts, "part", len(s.Batch.Callback)
+	} else if s.Publish != nil {
+		p, raw, name = flow.Plan{Events: true}, s.Publish, "event"
 	}
 	if err := flow.CheckSteps(uint64(len(raw))); err != nil {
 		return p, err
@@ -217,6 +219,7 @@ func overAckLimit(result, why string) error {
 func (e *jobEnding) transact(ctx context.Context, s *session, fresh bool) error {
 	ack := protocol.SettleItem{Lease: e.receipt.Lease, Base: e.receipt.Offset, Records: 1}
 	r := txn.Request{Partition: e.receipt.Partition, Input: txn.Input{Name: e.queue.Name, Consumer: e.receipt.Consumer, Acks: []protocol.SettleItem{ack}}}
+	r.Emitted = e.plan.Events
 	topics := map[string]native.TopicFacts{}
 	keyless := map[string]uint32{}
 	request, err := e.plan.Encode(r, e.queue.Topic, func(topic string, key []byte) (partition uint32, err error) {

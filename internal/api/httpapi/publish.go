@@ -99,13 +99,14 @@ type outgoing struct {
 type publication struct {
 	topic    string
 	level    protocol.Level
+	flags    uint32 // of its runs
 	defaults outgoing
 	id       string // the Idempotency-Key
 }
 
 // check validates the parameters.
 func (in *publishInput) check(h http.Header, now time.Time) (*publication, error) {
-	p := &publication{topic: in.Topic, level: protocol.LevelWritten, defaults: outgoing{lane: protocol.LaneNormal}}
+	p := &publication{topic: in.Topic, level: protocol.LevelWritten, flags: runFlags(h, in.Topic), defaults: outgoing{lane: protocol.LaneNormal}}
 	if in.Durability != "" {
 		p.level, _ = protocol.ParseLevel(in.Durability)
 	}
@@ -413,7 +414,7 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 	failed := native.Each(len(shares), 1, func(i int) error {
 		sh, conflict := &shares[i], error(nil)
 		for _, f := range sh.runs {
-			r, err := s.Produce(ctx, p.topic, sh.partition, p.level, f.frames)
+			r, err := s.Produce(ctx, p.topic, sh.partition, p.level, p.flags, f.frames)
 			sh.err = err
 			if err != nil {
 				sh.fail(f.messages, messages, results)
@@ -481,8 +482,11 @@ func (sh *share) fail(n int, messages []outgoing, results []result) {
 	refused := failure(problemOf(sh.err))
 	skipped := result{Code: "NOT_SENT", Detail: "an earlier message of the same partition failed"}
 	from := 0
-	if r, ok := schemawire.RefusalOf(sh.err); ok { // the other messages of the run are not at fault
-		from, n, skipped.Detail = int(r.From), int(r.To), "another message of the same partition violates the schema"
+	if first, end, ok := schemawire.RefusedRecords(sh.err); ok { // the other messages of the run are not at fault
+		from, n, skipped.Detail = int(first), int(end), "another message of the same partition violates the schema"
+		if errors.Is(sh.err, protocol.NoDestination) {
+			skipped.Detail = "no queue wants another message of the same partition"
+		}
 	}
 	for i, index := range sh.indexes[sh.stored:] {
 		results[index] = refused
@@ -531,7 +535,7 @@ type batchLine struct {
 }
 
 func describePublish(g *generator, op *operation) {
-	describeIdempotencyKey(g, op)
+	describeIDAndHandler(g, op)
 	op.RequestBody = &requestBody{Content: map[string]media{
 		"*/*":      {},
 		mediaLines: {Schema: &schema{Type: "string"}, ItemSchema: g.inputSchema(reflect.TypeFor[batchLine]())},

@@ -272,7 +272,7 @@ func (b *batch) storeShare(ctx context.Context, sh *share) {
 			continue
 		}
 		err = b.storeRun(ctx, sh, rest[:n], run.frames)
-		violation, violates := schemawire.RefusalOf(err)
+		from, to, violates := schemawire.RefusedRecords(err)
 		switch {
 		case err == nil:
 			rest, limit = rest[n:], min(2*limit, len(rest))
@@ -286,8 +286,8 @@ func (b *batch) storeShare(ctx context.Context, sh *share) {
 		case n == 1:
 			b.fail(err, rest[0])
 			rest = rest[1:]
-		case violates && violation.To == violation.From+1 && violation.To <= uint64(n):
-			rest, limit = b.reject(rest, int(violation.From), err), runAfterViolation
+		case violates && to == from+1 && to <= uint64(n):
+			rest, limit = b.reject(rest, int(from), err), runAfterViolation
 		default:
 			limit = n / 2
 		}
@@ -301,7 +301,7 @@ func (b *batch) reject(indexes []int, i int, err error) []int {
 }
 
 func (b *batch) storeRun(ctx context.Context, sh *share, indexes []int, frames []byte) error {
-	run, err := b.session.Produce(ctx, b.topic, sh.partition, b.level, frames)
+	run, err := b.session.Produce(ctx, b.topic, sh.partition, b.level, b.flags, frames)
 	if err != nil {
 		return err
 	}
@@ -336,6 +336,7 @@ func (b *batch) response(shares []share) publishedBatch {
 }
 
 func describeBatch(g *generator, op *operation) {
+	describeHandlerHeader(g, op)
 	op.RequestBody = &requestBody{Required: true, Content: map[string]media{
 		mediaLines: {Schema: &schema{Type: "string"}, ItemSchema: g.inputSchema(reflect.TypeFor[batchMessage]())},
 	}}

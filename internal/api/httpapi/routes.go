@@ -62,7 +62,7 @@ func routes() []*route {
 		tagged("messages",
 			newRoute("POST "+topic+"/messages", "publish", topicWriter, "Publish a message or a batch\nThe body is one message, whatever its type. With Content-Type application/x-ndjson "+
 				"each line is a message, and all lines are validated before any is stored. A missing topic is created if the broker allows it.", withSession(publish), rawBody, describedBy(describePublish)),
-			newRoute("POST "+topic+"/publish", "publishEncoded", topicWriter, "Publish one message from a JSON object\nGive either value, in base64, or text.", withSession(publishEncoded), describedBy(describeIdempotencyKey), bodyLimit(maxBatchBytes)),
+			newRoute("POST "+topic+"/publish", "publishEncoded", topicWriter, "Publish one message from a JSON object\nGive either value, in base64, or text.", withSession(publishEncoded), describedBy(describeIDAndHandler), bodyLimit(maxBatchBytes)),
 			newRoute("POST "+topic+"/batch", "publishBatch", topicWriter, "Publish messages that succeed or fail independently\nThe body is JSON Lines, with at most 10,000 messages. "+
 				"Each has its own options and its own result.", withSession(publishBatch), rawBody, describedBy(describeBatch)),
 			newRoute("POST /v1/transactions", "publishAtomic", someWriter, "Publish messages to several topics, all or none\nThe transaction is durable when the response is sent. "+

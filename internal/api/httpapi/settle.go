@@ -34,9 +34,10 @@ type nackInput struct {
 
 type ackInput struct {
 	settleInput
-	Result string    `json:"result" long:"yes" doc:"Text that the status of each of these jobs returns, at most 1 MiB. With a longer one, nothing is acked. One of more than 1,000 bytes takes one receipt."`
-	Then   rawSteps  `json:"then" long:"yes" doc:"With one receipt: 1 to 10,000 successors, which are stored exactly once with the ack. The job's handle follows the last."`
-	Batch  *jobBatch `json:"batch" long:"yes" doc:"With one receipt: parts and a callback, which are stored exactly once with the ack. The job's handle follows the callback."`
+	Result  string    `json:"result" long:"yes" doc:"Text that the status of each of these jobs returns, at most 1 MiB. With a longer one, nothing is acked. One of more than 1,000 bytes takes one receipt."`
+	Then    rawSteps  `json:"then" long:"yes" doc:"With one receipt: 1 to 10,000 successors, which are stored exactly once with the ack. The job's handle follows the last."`
+	Batch   *jobBatch `json:"batch" long:"yes" doc:"With one receipt: parts and a callback, which are stored exactly once with the ack. The job's handle follows the callback."`
+	Publish rawSteps  `json:"publish" long:"yes" doc:"With one receipt: up to 10,000 events, which are stored exactly once with the ack. They reach every queue that wants them, and name no queue."`
 }
 
 type snoozeInput struct {
@@ -62,10 +63,12 @@ func ack(x *exchange, s *session, in *ackInput) (settled, error) {
 	if err := flow.CheckResult(in.Result); err != nil {
 		return settled{}, err
 	}
-	each := settlement{Action: "ack", Result: in.Result, Then: in.Then, Batch: in.Batch}
+	each := settlement{Action: "ack", Result: in.Result, Then: in.Then, Batch: in.Batch, Publish: in.Publish}
 	switch several := len(in.Receipts) > 1; {
 	case several && len(in.Result) > protocol.MaxResult:
 		return settled{}, overAckLimit(in.Result, "a larger one takes one receipt")
+	case several && in.Publish != nil:
+		return settled{}, badRequest(`"publish" takes one receipt`)
 	case several && each.needsTransaction():
 		return settled{}, badRequest(`"then" and "batch" take one receipt`)
 	}

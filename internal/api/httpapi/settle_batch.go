@@ -36,6 +36,7 @@ type settlement struct {
 	Reclaim     bool      `json:"reclaim,omitzero" doc:"Take the job back if its lease has run out and no other worker has taken it. Repeat it in all later items for this receipt."`
 	Then        rawSteps  `json:"then,omitzero" doc:"With ack: 1 to 10,000 successors, which are stored exactly once with it. The job's handle follows the last."`
 	Batch       *jobBatch `json:"batch,omitzero" doc:"With ack: parts and a callback, which are stored exactly once with it. The job's handle follows the callback."`
+	Publish     rawSteps  `json:"publish,omitzero" doc:"With ack: up to 10,000 events, which are stored exactly once with it. They reach every queue that wants them, and name no queue."`
 	Progress    string    `json:"progress,omitzero" doc:"With extend: text that the job's status shows until this attempt ends; cut to 256 bytes."`
 }
 
@@ -58,6 +59,10 @@ func (s *settlement) check(verb protocol.SettleVerb) error {
 		return badRequest(`give either "then" or "batch"`)
 	case (s.Then != nil || s.Batch != nil) && (s.Result != "" || s.ResultError != ""):
 		return badRequest(`a job that continues has no result; pass it to the next step`)
+	case s.Publish != nil && verb != protocol.SettleAck:
+		return badRequest(`%s takes no "publish"`, s.Action)
+	case s.Publish != nil && (s.Then != nil || s.Batch != nil || s.Result != "" || s.ResultError != ""):
+		return badRequest(`an ack with "publish" takes no "then", "batch" or result`)
 	case s.Progress != "" && verb != protocol.SettleExtend:
 		return badRequest(`%s takes no "progress"`, s.Action)
 	case s.Reason != "" && !returns && verb != protocol.SettleDead:

@@ -462,7 +462,7 @@ func (s *Session) identify(ctx context.Context, h *handle) error {
 }
 
 // Produce appends one run to a partition.
-func (s *Session) Produce(ctx context.Context, topic string, partition uint32, level protocol.Level, frames []byte) (r *Run, err error) {
+func (s *Session) Produce(ctx context.Context, topic string, partition uint32, level protocol.Level, flags uint32, frames []byte) (r *Run, err error) {
 	only := ""
 	if schemawire.Costly(frames) {
 		if facts, err := s.Recent(ctx, topic, false); err == nil && facts.isolate { // the run itself reports an error
@@ -471,7 +471,7 @@ func (s *Session) Produce(ctx context.Context, topic string, partition uint32, l
 	}
 	err = s.onHandle(ctx, partitionName{topic, partition}, only, func(h *handle) (err error) {
 		if err = s.identify(ctx, h); err == nil {
-			r, err = h.produce(ctx, level, frames)
+			r, err = h.produce(ctx, level, flags, frames)
 		}
 		h.release(err)
 		s.release(h.link)

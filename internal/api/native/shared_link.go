@@ -549,7 +549,7 @@ func (l *sharedLink) sweepHandles() {
 }
 
 // produce appends a run of frames and waits for its acknowledgement.
-func (h *handle) produce(ctx context.Context, level protocol.Level, frames []byte) (*Run, error) {
+func (h *handle) produce(ctx context.Context, level protocol.Level, flags uint32, frames []byte) (*Run, error) {
 	l, r := h.link, &Run{TopicID: h.topicID.Load(), size: len(frames), done: make(chan struct{})}
 	l.mu.Lock()
 	if err := l.err; err != nil {
@@ -560,6 +560,7 @@ func (h *handle) produce(ctx context.Context, level protocol.Level, frames []byt
 	h.runs = append(h.runs, r)
 	var header protocol.Header
 	header.PutProduce(level, h.id, r.sequence, uint32(len(frames)))
+	header.SetRunFlags(flags)
 	l.send(&header, frames)
 	l.mu.Unlock()
 	select {

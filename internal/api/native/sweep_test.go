@@ -30,7 +30,7 @@ func TestABusyLinkClosesItsUnusedHandles(t *testing.T) {
 			topic := fmt.Sprint(i % 5)
 			_, err := s.Inspect(t.Context(), topic, true)
 			require.NoError(t, err)
-			_, err = s.Produce(t.Context(), topic, 0, protocol.LevelDurable, frame)
+			_, err = s.Produce(t.Context(), topic, 0, protocol.LevelDurable, 0, frame)
 			require.NoError(t, err)
 			all.Sweep()
 		}

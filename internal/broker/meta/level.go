@@ -116,6 +116,9 @@ const LevelMerging Level = 7
 // LevelRevisions allows revisions of recurring schedules, and AlterSubscription.Revision.
 const LevelRevisions Level = 7
 
+// LevelEmittedEvents allows runs and transactions between nodes to say that a handler has emitted their messages.
+const LevelEmittedEvents Level = 7
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 

@@ -111,7 +111,7 @@ func (p *Core) Admits(run protocol.Run, source backlog.ShareSource) error {
 	if err := p.served.Unwritable(); err != nil {
 		return err
 	}
-	if err := p.backlog.CheckShare(source); err != nil {
+	if err := p.backlog.CheckShare(source, run.Records); err != nil {
 		return err
 	}
 	if run.Flags&protocol.FlagDeliverAt == 0 {

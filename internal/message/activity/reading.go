@@ -153,7 +153,7 @@ type Reading struct {
 type Refusals struct {
 	Messages     uint64
 	Code, Detail string // of the last one; Detail as QuoteRefusal returns it
-	BacklogFull  bool   // max_backlog caused the last one
+	BacklogFull  bool   // max_backlog caused the last one, and not at the ceiling for handlers
 }
 
 // Discards are the jobs that have recently died in a queue without dead letters.

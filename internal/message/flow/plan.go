@@ -26,6 +26,9 @@ type Plan struct {
 	Result   string
 	Steps    []Step // the successors or the parts
 	Callback Step
+
+	// Events makes the steps ordinary messages, which every queue can get. There is no flow then, and no Kind.
+	Events bool
 }
 
 // Router returns the partition for a successor that has a key or another topic.
@@ -38,6 +41,9 @@ type Router func(topic string, key []byte) (uint32, error)
 func (p *Plan) Encode(r txn.Request, topic string, route Router) ([]byte, error) {
 	job := protocol.Address{Topic: topic, Partition: r.Partition, Offset: r.Input.Acks[0].Base}
 	b := builder{job: job, queue: r.Input.Name, parent: []byte(job.String()), shares: txn.Builder{Flow: true}}
+	if p.Events {
+		return b.encodeEvents(r, p.Steps, route)
+	}
 	e := Ending{Kind: p.Kind, Result: p.Result}
 	err := cmp.Or(CheckResult(p.Result), CheckSteps(uint64(len(p.Steps))))
 	switch {
@@ -59,6 +65,9 @@ func (p *Plan) Explain(err error) error {
 	i, violates := txn.Violator(err, len(p.Steps), func(i int) txn.Target { return p.Steps[i].target })
 	if !violates || strings.HasPrefix(protocol.AsError(err).Detail, TheCallback) {
 		return err
+	}
+	if p.Events {
+		return Named(eventName(i), protocol.AsError(err))
 	}
 	return Named(stepName(p.Kind, i), protocol.AsError(err))
 }

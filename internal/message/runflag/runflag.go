@@ -1,4 +1,4 @@
-// Package runflag has the flags of a PRODUCE run that only the gateway, redrives and transactions send. Package protocol has the others.
+// Package runflag has the flags of a PRODUCE run that only the gateway, redrives, transactions and handlers send. Package protocol has the others.
 package runflag
 
 // Converted says that the run was converted from a compressed batch that was within the topic's max_message_bytes. Its
@@ -9,3 +9,7 @@ const Converted uint32 = 4
 // Transactional says that the run belongs to the open transaction of the producer that its frames name. Brokers up to
 // release 0.5.0 refuse the flag with UNSUPPORTED.
 const Transactional uint32 = 8
+
+// Emitted says that a handler of the topic's messages waits for the run, which may therefore exceed max_backlog. Brokers up
+// to release 0.7.0 refuse the flag with UNSUPPORTED, so a client sends it only with protocol.FeatureTaggedFields.
+const Emitted uint32 = 16

@@ -51,11 +51,25 @@ func appendFlow(dst, flow []byte) []byte {
 
 // readFlow returns the trailer, or nil if there is none.
 func readFlow(r *protocol.Fields) []byte {
-	if ahead := *r; !r.More() || ahead.U8() != flowTag {
+	if !takeTag(r, flowTag) {
 		return nil
 	}
-	r.U8()
 	return readBytes(r)
+}
+
+// emittedTag is the whole trailer of a Request with Emitted. Brokers up to release 0.7.0 refuse it.
+const emittedTag = 'E'
+
+// WithoutEmitted returns an encoded Request that has Emitted as one that does not.
+func WithoutEmitted(request []byte) []byte { return request[:len(request)-1] }
+
+// takeTag reads the next byte if it is tag.
+func takeTag(r *protocol.Fields, tag byte) bool {
+	if ahead := *r; !r.More() || ahead.U8() != tag {
+		return false
+	}
+	r.U8()
+	return true
 }
 
 // CheckFlowSize refuses a Request of more than MaxFlowBytes.

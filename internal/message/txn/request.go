@@ -51,6 +51,9 @@ type Request struct {
 	Input  Input
 	Shares []Share
 	Flow   []byte // the flow.Ending of the one job that Input acks; nil = an ordinary transaction
+
+	// Emitted limits the messages for the source's topic as those of runflag.Emitted are limited. It excludes Flow.
+	Emitted bool
 }
 
 // Input is what a transaction settles in its source: messages of a queue, or a range that a group has read.
@@ -90,6 +93,9 @@ func (m *Request) size() int {
 	if m.Flow != nil {
 		size += 5 + len(m.Flow)
 	}
+	if m.Emitted {
+		size++
+	}
 	return size
 }
 
@@ -115,6 +121,9 @@ func (m *Request) Encode() ([]byte, error) {
 	for i := range m.Shares {
 		s := &m.Shares[i]
 		dst = appendBytes(AppendU32(protocol.AppendStr(dst, s.Target.Topic), s.Target.Partition), s.Frames)
+	}
+	if m.Emitted {
+		return append(dst, emittedTag), nil
 	}
 	return appendFlow(dst, m.Flow), nil
 }
@@ -174,7 +183,9 @@ func (m *Request) Decode(source string, src []byte) (records uint64, err error) 
 			m.Shares = append(m.Shares, Share{Target{Topic: r.Str(), Partition: r.U32()}, readBytes(&r)})
 		}
 	}
-	m.Flow = readFlow(&r)
+	if m.Emitted = takeTag(&r, emittedTag); !m.Emitted {
+		m.Flow = readFlow(&r)
+	}
 	if err := m.Input.checkLimits(len(m.Shares), len(src), m.Flow != nil); err != nil {
 		return 0, err
 	}

@@ -1,11 +1,12 @@
 // Package backlog applies max_backlog. A partition accepts a run while its backlog is below its share of the limit, whatever
 // the size of the run. The check and the append happen under one lock, so the backlog exceeds the share by less than one
-// run. source.go and transactions.go have the exceptions for transactions.
+// run. emitted.go has the exception for handlers, and source.go and transactions.go have those for transactions.
 package backlog
 
 import (
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
@@ -62,6 +63,8 @@ type Limiter struct {
 	groups   *commits.Groups
 	tracker  *tracker.Tracker
 	host     Host
+
+	overflow overflow // guarded by the host's lock
 }
 
 // New returns the Limiter of a partition.
@@ -97,6 +100,8 @@ func (l *Limiter) measure(st Locked) (b protocol.Backlog, longest Queue) {
 	b.Messages, b.Partition, b.Share = b.Largest, l.log.Number, l.log.Topic.Settings().BacklogShare()
 	if b.Share > 0 && b.Largest >= b.Share {
 		b.Full = 1
+	} else {
+		l.overflow = overflow{}
 	}
 	return b, q
 }
@@ -115,15 +120,10 @@ func (l *Limiter) room(st Locked) (room uint64, refusal error) {
 		return b.Share - b.Largest, nil
 	}
 	topic := l.log.Topic.Name()
-	cause, hint := fmt.Sprintf("%s %s", plural.Count(b.Largest, "message"),
-		plural.Choose(b.Largest, "is retained and no queue or group consumes it", "are retained and no queue or group consumes them")), "start a consumer"
+	cause, hint := blame(b, longest)
 	forReaders := loopAdvice // the publisher may be the reader that it waits for
-	switch {
-	case b.Subscription != "":
-		cause, hint = longest.blame()
+	if b.Subscription != "" {
 		forReaders = activity.OwnTopicAdvice
-	case b.Group != "":
-		cause, hint = fmt.Sprintf("group %s has %s", b.Group, plural.Count(b.Largest, "uncommitted message")), "delete the group if it is unused"
 	}
 	if transaction, remedy, found := l.blameTransaction(b.Share); found {
 		cause, hint = transaction, remedy
@@ -131,6 +131,18 @@ func (l *Limiter) room(st Locked) (room uint64, refusal error) {
 	return 0, l.log.At(&protocol.Error{Code: protocol.Throttled, Setting: "max_backlog",
 		Detail: fmt.Sprintf("the backlog of %s/%d is full: %s; max_backlog allows %d per partition", topic, l.log.Number, cause, b.Share),
 		Hint:   "nothing was stored; retry later, " + hint + ", or raise max_backlog; " + forReaders})
+}
+
+// blame says which reader makes a partition full, and what helps.
+func blame(b protocol.Backlog, longest Queue) (cause, remedy string) {
+	switch {
+	case b.Subscription != "":
+		return longest.blame()
+	case b.Group != "":
+		return fmt.Sprintf("group %s has %s", b.Group, plural.Count(b.Largest, "uncommitted message")), "delete the group if it is unused"
+	}
+	unread := plural.Choose(b.Largest, "is retained and no queue or group consumes it", "are retained and no queue or group consumes them")
+	return plural.Count(b.Largest, "message") + " " + unread, "start a consumer"
 }
 
 // Check refuses new messages of publishers while the partition is full, and counts the refusal.
@@ -149,8 +161,15 @@ func (l *Limiter) Check(st Locked) error {
 // the last of them. If the partition is full, it also returns the refusal for their new messages.
 func (l *Limiter) Admit(st Locked, entries []storage.Entry) (admitted []storage.Entry, refusal error) {
 	room, refusal := l.room(st)
-	if refusal != nil && entries[0].Run.Flags&protocol.FlagProducer == 0 {
-		return entries, refusal // no sequence number would keep a later run from overtaking it
+	first := &entries[0].Run
+	if refusal != nil && first.Emitted {
+		return entries[:1], l.admitEmitted(st, first.Records)
+	}
+	if refusal != nil && first.Flags&protocol.FlagProducer == 0 { // no sequence number would keep a later run from overtaking it
+		if i := slices.IndexFunc(entries, func(e storage.Entry) bool { return e.Run.Emitted }); i >= 0 {
+			entries = entries[:i]
+		}
+		return entries, refusal
 	}
 	n := 1
 	for sum := entries[0].Run.Records; n < len(entries) && sum < room; n++ {

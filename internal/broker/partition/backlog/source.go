@@ -7,9 +7,9 @@ import (
 )
 
 // A transaction that acks jobs or commits an offset is what drains its source, so max_backlog must not make full
-// partitions wait for each other. Such a transaction may always write to its own topic. It may write to another full
-// topic if its source is at least as far above the limit, so the fullest partition of any cycle can continue. A target
-// that nobody drains soon is the fuller one, and then holds back its sources.
+// partitions wait for each other. Such a transaction may always write to its own topic, unless it asks for the ceiling of
+// emitted.go. It may write to another full topic if its source is at least as far above the limit, so the fullest partition
+// of any cycle can continue. A target that nobody drains soon is the fuller one, and then holds back its sources.
 
 // ShareSource is what a target needs to know of a transaction's source to apply its limits. The zero value is a
 // publisher. Nodes exchange it as JSON.
@@ -18,7 +18,11 @@ type ShareSource struct {
 	SameTopic bool   `json:"same_topic,omitempty"` // the transaction drains the target's topic
 	Full      bool   `json:"full,omitempty"`       // it drains a full partition of another topic
 	Excess    uint64 `json:"excess,omitempty"`     // messages by which that exceeds its share
+	Emitted   bool   `json:"emitted,omitempty"`    // see txn.Request.Emitted
 }
+
+// Unlimited reports whether max_backlog never refuses the transaction's messages.
+func (s ShareSource) Unlimited() bool { return s.SameTopic && !s.Emitted }
 
 // AsSource describes the partition as the source of a transaction with that input, to a target in a topic.
 func (l *Limiter) AsSource(in *txn.Input, topic string) ShareSource {
@@ -49,8 +53,8 @@ func (s ShareSource) mayExceed(target protocol.Backlog) bool {
 }
 
 // CheckShare returns the refusal that a transaction's messages get now because of max_backlog, or nil.
-func (l *Limiter) CheckShare(source ShareSource) error {
-	if !l.Capped() || source.SameTopic {
+func (l *Limiter) CheckShare(source ShareSource, messages uint64) error {
+	if !l.Capped() || source.Unlimited() {
 		return nil
 	}
 	if err := l.log.Unavailable(); err != nil {
@@ -58,6 +62,13 @@ func (l *Limiter) CheckShare(source ShareSource) error {
 	}
 	st := l.host.Lock()
 	defer st.Unlock()
+	if source.SameTopic {
+		err := l.admitEmitted(st, messages)
+		if err != nil {
+			l.appender.Flow.BacklogRefusals.Add(1)
+		}
+		return err
+	}
 	if source.mayExceed(l.Measure(st)) {
 		return nil
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 )
@@ -114,24 +113,5 @@ func TestAFullTopicWithoutWorkersHoldsBackItsSourceAndThePublishers(t *testing.T
 		}
 		require.Equal(t, 2, accepted, "a tenth of the limit, and one settlement")
 		awaitCount(t, int64(2*smallBacklog+accepted), startWorkers(t, target, 1, nil))
-	})
-}
-
-func TestWorkersThatPublishToTheirFullTopicAreToldTheRemedy(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := testenv.Start(t).Client()
-		q := fullQueue(t, c, "jobs")
-		p, err := c.NewProducer(client.DeliveryTimeout(time.Second))
-		require.NoError(t, err)
-		_, err = p.Send(t.Context(), client.Message{Topic: "jobs"})
-		require.ErrorContains(t, err, activity.OwnTopicAdvice)
-		testenv.Sleep(2 * activity.Interval)
-		require.NotContains(t, diagnose(t, c).Diagnosis, "own topic", "it has no worker")
-
-		startWorkers(t, q, 1, func(ctx context.Context, d *client.Delivery) error {
-			return d.AckAndSend(ctx, p, client.Message{Topic: "jobs"})
-		})
-		testenv.Sleep(2 * activity.Interval)
-		require.Contains(t, diagnose(t, c).Diagnosis, activity.OwnTopicAdvice)
 	})
 }

@@ -74,7 +74,7 @@ func (in *Intake) Refusals() activity.Refusals {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return activity.Refusals{Messages: c[activity.Refused], Code: in.lastRefusal.Code.Name(), Detail: activity.QuoteRefusal(in.lastRefusal.Text()),
-		BacklogFull: in.lastRefusal.Setting == "max_backlog"}
+		BacklogFull: in.lastRefusal.Setting == "max_backlog" && in.lastRefusal.Hint != activity.EmitAdvice}
 }
 
 // NoteRefusal counts refused messages for the diagnosis of the partition's queues.

@@ -244,7 +244,7 @@ func (p *forwarder) InitProducer(ctx context.Context, m protocol.ProducerInit) (
 }
 
 func (p *forwarder) CheckBacklog() error {
-	return p.core.BacklogLimiter().CheckShare(backlog.ShareSource{})
+	return p.core.BacklogLimiter().CheckShare(backlog.ShareSource{}, 0)
 }
 
 func (p *forwarder) Transact(ctx context.Context, m *txn.Request, refusal error) error {

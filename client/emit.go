@@ -1,0 +1,71 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Emit acks the job and publishes events, exactly once and only with this ack:
+//
+//	return d.Emit(ctx, client.Message{Key: d.Key, Value: shipped, Headers: headers})
+//
+// An event without a Topic goes to the job's topic. Unlike a successor of Then, it reaches every queue whose filter wants
+// it, and the job's handle does not follow it. It cannot have an ID or a Partition, and its topic must exist.
+//
+// The job's topic accepts the events although it is full, as HandlerContext describes. A limit costs the job no attempt;
+// see Queue.Work.
+//
+// Errors: those of Delivery.AckAndSendAtomic; protocol.Unsupported from a broker up to version 0.5.0.
+func (d *Delivery) Emit(ctx context.Context, events ...Message) error {
+	return d.endWith(ctx, ending{events: true}, events)
+}
+
+// handledTopic is the key of a context's value, which is the topic of HandlerContext.
+type handledTopic struct{}
+
+// HandlerContext marks a context as that of code which handles a message of the topic. The context of a handler of
+// Queue.Work has the mark already; use this in a loop over Queue.Deliveries or a group's batches.
+//
+// Such code holds a part of the topic's backlog, so it could wait for ever at max_backlog. A full partition therefore
+// accepts what any producer publishes to that topic with the context, until handlers have multiplied its backlog by ten,
+// and to at least 1,000 messages. A producer keeps its order, so the messages that it has queued earlier are accepted too:
+// do not share it with a bulk publisher. Brokers up to version 0.7.0 make no exception.
+func HandlerContext(ctx context.Context, topic string) context.Context {
+	return context.WithValue(ctx, handledTopic{}, topic)
+}
+
+// handles reports whether ctx is a HandlerContext of the topic.
+func handles(ctx context.Context, topic string) bool {
+	handled, ok := ctx.Value(handledTopic{}).(string)
+	return ok && handled == topic
+}
+
+// noteFullTopic keeps the attempt of a job whose handler has failed because it could not publish to its own full topic.
+func (d *Delivery) noteFullTopic(err error) {
+	if failed, ok := errors.AsType[*DeliveryError](err); ok && failed.Topic == d.Topic && IsBacklogFull(failed.Last) {
+		queue.FailedWith(&d.leased, failed.Last)
+	}
+}
+
+// takesEmitted reports whether the broker knows runflag.Emitted and txn.Request.Emitted.
+func takesEmitted(features uint64) bool { return features&protocol.FeatureTaggedFields != 0 }
+
+// handlerWaitsFor reports whether a handler's message is in r, or is queued behind it. The caller holds mu.
+func (l *pipeline) handlerWaitsFor(r *produceRun) bool {
+	if !l.usedByHandlers {
+		return false
+	}
+	emitted := func(b *batch) bool { return b != nil && b.emitted }
+	return slices.ContainsFunc(r.batches, emitted) || slices.ContainsFunc(l.queue.All(), emitted) || emitted(l.open)
+}
+
+// noteEmitted records that b has the message of e. The caller holds mu.
+func (l *pipeline) noteEmitted(b *batch, e entry) {
+	if e.emitted {
+		b.emitted, l.usedByHandlers = true, true
+	}
+}

@@ -1,0 +1,29 @@
+package httpapi
+
+import (
+	"net/http"
+
+	"github.com/millrace-mq/millrace/internal/message/runflag"
+)
+
+// handlerHeader names the topic whose job the sender is handling. It is a header because older brokers ignore those.
+const handlerHeader = "Millrace-Handler"
+
+// runFlags returns the flags for the runs that a request publishes to a topic.
+func runFlags(h http.Header, topic string) uint32 {
+	if h.Get(handlerHeader) == topic {
+		return runflag.Emitted
+	}
+	return 0
+}
+
+func describeHandlerHeader(_ *generator, op *operation) {
+	op.Parameters = append(op.Parameters, parameter{Name: handlerHeader, In: "header", Schema: &schema{Type: "string"},
+		Description: "The topic of the job that the sender is handling. If that is this topic, the messages can exceed its max_backlog."})
+}
+
+// describeIDAndHandler describes the headers of a route that publishes and takes an Idempotency-Key.
+func describeIDAndHandler(g *generator, op *operation) {
+	describeIdempotencyKey(g, op)
+	describeHandlerHeader(g, op)
+}
