@@ -45,6 +45,7 @@ var rarePaths = []string{
 	"admin request with an unknown outcome", "request delivered after its client has left", "request repeated on another connection",
 	"ID refused for memory", "delay refused for memory", "dead letter with a tiny budget", "interrupted restore",
 	"counter queue_backfill_steps", "rewind done", "counter cron_published", "schema violation", "restore of a directory", "restore of a topic",
+	"publisher refused beside emitting handlers",
 	"counter transactional_commits", "counter transactional_aborts", "counter transactional_timeouts", "counter transactional_fenced",
 	"delayed marker", "failure at a transaction's first run", "failure at a transaction's decision", "failure at a transaction's marker",
 	"late message of a transaction", "late end of a transaction", "handover with a pending offset",

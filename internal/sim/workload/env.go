@@ -55,6 +55,7 @@ func Native() []Kind {
 		{Name: "groups", Percent: 35, New: newGroups},
 		{Name: "cleanup", Percent: 35, New: newCleanup},
 		{Name: "current", Percent: 30, New: newCurrent},
+		{Name: "emit", Percent: 15, New: newEmit},
 		{Name: "backfill", Percent: 20, New: newBackfill},
 		{Name: "rewind", Percent: 15, New: newRewinds},
 		{Name: "flows", Percent: 50, New: newFlows, SharedBytes: 96 << 10},
