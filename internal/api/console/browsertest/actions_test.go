@@ -102,6 +102,9 @@ func jobs(t *testing.T, b *browser, c *client.Client) {
 	b.enter("name", "charge")
 	b.click("dialog button", "Rewind")
 	b.see("#notices", "Replaying up to")
+	replayed, err := c.PurgeSubscription(t.Context(), "payments", "charge") // the later steps need an empty queue
+	require.NoError(t, err)
+	require.NotZero(t, replayed)
 }
 
 func deadLetters(t *testing.T, b *browser, c *client.Client) {
