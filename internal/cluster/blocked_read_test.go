@@ -94,7 +94,7 @@ func TestBlockedVerificationOfALeaseLeavesTheQueueUsable(t *testing.T) {
 		spec := protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{setting(protocol.SettingMaxAttempts, 1)}}
 		_, err := p.ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1, Spec: spec})
 		require.NoError(t, err)
-		consumer, _, err := p.Consume(1, &spec, partition.ConsumerOptions{Consumer: 1, Detached: true, Wake: func() {}})
+		consumer, _, err := p.Consume(t.Context(), 1, &spec, partition.ConsumerOptions{Consumer: 1, Detached: true, Wake: func() {}})
 		require.NoError(t, err)
 		block()
 		leased := make(chan error, 1)
