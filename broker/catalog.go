@@ -67,7 +67,10 @@ type topicCatalog interface {
 	subscription(t *Topic, name string) *subscription // nil if there is none
 	subscriptions(t *Topic) iter.Seq[*subscription]
 	createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec, at startOffsets) error
-	alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error
+	// alterSubscription stores a new definition. namesFilter says that confirmFilter follows, as it must if the filter changes.
+	alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec, namesFilter bool) error
+	// confirmFilter returns when every partition has stored the filter that a subscription has now. It is not within an edit.
+	confirmFilter(ctx context.Context, t *Topic, name string, user filterUser) error
 	pauseSubscription(ctx context.Context, t *Topic, s *subscription, paused bool) error
 	dropSubscription(ctx context.Context, t *Topic, s *subscription) error
 	// idle reports whether s has had no consumer for limit, and this node is the one to remove it.

@@ -62,7 +62,7 @@ type leaderRequest struct {
 	Partitions int    `json:"partitions,omitempty"`
 	Origins    int    `json:"origins,omitempty"`
 	Generation uint32 `json:"generation,omitempty"`
-	Sync       bool   `json:"sync,omitempty"` // wait for it in any case
+	Sync       bool   `json:"sync,omitempty"` // opReconcile: wait for it in any case
 
 	Confirm bool `json:"confirm,omitempty"` // opOwnerEpoch: a former leader must not answer that nothing is pending
 
@@ -135,7 +135,7 @@ func (m *clusterNode) Serve(ctx context.Context, id meta.PartitionID, request []
 		if t == nil {
 			return reply, seam.ErrNotLeader
 		}
-		if mt := t.meta.Load(); r.Sync || len(mt.Partitions) < r.Partitions || len(mt.Origins) < r.Origins || mt.Generation < r.Generation {
+		if mt := t.meta.Load(); len(mt.Partitions) < r.Partitions || len(mt.Origins) < r.Origins || mt.Generation < r.Generation {
 			if err := m.sync(ctx); err != nil {
 				return reply, err
 			}
@@ -157,6 +157,12 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 			reply.Offset, err = p.core.Reader().Stretch(false).Resolve(r.Position)
 		}
 	case opReconcile:
+		// It syncs only now that it has p. If its term began after the sync, the metadata could be older than its log.
+		if r.Sync {
+			if err := t.broker.catalog.sync(ctx); err != nil {
+				return reply, err
+			}
+		}
 		t.subs.mu.Lock()
 		err = p.reconcile(r.Sync)
 		t.subs.mu.Unlock()

@@ -81,7 +81,7 @@ func (p *Partition) reconcile(synced bool) (err error) {
 	return err
 }
 
-// FilterOutdated implements partition.Topic. A change is acknowledged even if a partition's leader has missed it, and a node
+// FilterOutdated implements partition.Topic. The metadata has a change before the partitions do, and a node
 // that starts can lead before it has caught up with the metadata.
 func (t topicHooks) FilterOutdated(generation uint32, filter string) bool {
 	m, inCluster := t.broker.catalog.(*clusterNode)
@@ -167,7 +167,8 @@ func (m *clusterNode) createSubscription(ctx context.Context, t *Topic, full pro
 }
 
 // awaitLeaders waits until the leaders have committed a change of the subscriptions. The change is already in the
-// metadata, so a partition without a leader is not an error: its next leader appends the record.
+// metadata, so a partition without a leader is not an error: its next leader appends the record. That is too late only for
+// a filter; see confirmFilter.
 func (m *clusterNode) awaitLeaders(ctx context.Context, t *Topic, r *leaderRequest) {
 	if _, err := m.callAll(ctx, t, r); err != nil && ctx.Err() == nil {
 		m.log.Warn("a change of queues has not reached every partition yet", "topic", t.name, "error", CodeOf(err))
@@ -183,13 +184,20 @@ func (m *clusterNode) commitChange(ctx context.Context, t *Topic, c meta.Command
 	return err
 }
 
-func (m *clusterNode) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error {
-	if full.Match == s.spec.Match { // so that it does not undo a concurrent change of the filter
-		full.Match = ""
-	} else {
-		full.Match = cmp.Or(full.Match, protocol.NoFilter)
-	}
+func (m *clusterNode) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec, namesFilter bool) error {
 	c := meta.AlterSubscription{Topic: t.id, Generation: s.generation, Spec: full, Revision: s.revision()}
+	changesFilter := full.Match != s.spec.Match
+	c.Spec.Match = "" // so that it does not undo a concurrent change of the filter
+	if changesFilter {
+		c.Spec.Match = cmp.Or(full.Match, protocol.NoFilter)
+	}
+	if changesFilter && m.tracksConfirmations() {
+		c.Unconfirmed = randomID()
+	}
+	if changesFilter || namesFilter && m.mustAskLeaders(t.meta.Load().Subscription(s.name), anyRequest) {
+		// confirmFilter waits for the leaders. After two such waits, the client would have given up before it gets the reason.
+		return m.propose(ctx, t.name, meta.Command{AlterSubscription: &c})
+	}
 	return m.commitChange(ctx, t, meta.Command{AlterSubscription: &c})
 }
 

@@ -174,7 +174,7 @@ func (s *stagedTopic) redirectDeadLetters(ctx context.Context, t *Topic) error {
 			if err := protocol.ValidClientTopic(spec.DeadLetter); err != nil {
 				return err
 			}
-			if err := t.broker.catalog.alterSubscription(ctx, t, sub, spec); err != nil {
+			if err := t.broker.catalog.alterSubscription(ctx, t, sub, spec, false); err != nil {
 				return err
 			}
 		}

@@ -126,15 +126,19 @@ func (t *Topic) syncIfMissing(ctx context.Context, name string) error {
 
 // subscribe returns the subscription that spec names, and creates it when it may.
 func (t *Topic) subscribe(ctx context.Context, spec *protocol.SubscriptionSpec, create bool) (s *subscription, created bool, err error) {
+	needsFilter := false
 	err = t.withSubscription(spec.Name, func() (err error) {
 		if err = t.syncIfMissing(ctx, spec.Name); err == nil && create {
 			created, err = t.createIfMissing(ctx, spec)
 		}
 		return err
 	}, func(found *subscription) error {
-		s = found
+		s, needsFilter = found, queuesettings.NamesFilter(&found.spec, spec.Match)
 		return t.differsForConsumer(s, spec)
 	})
+	if err == nil && needsFilter {
+		err = t.broker.catalog.confirmFilter(ctx, t, spec.Name, nativeConsumer)
+	}
 	return s, created, err
 }
 
@@ -161,10 +165,8 @@ func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error 
 	if spec.DeadLetter != "" && spec.DeadLetter != s.spec.DeadLetter {
 		return refuse("dead letters", s.spec.DeadLetter, spec.DeadLetter)
 	}
-	if spec.Match != "" && !match.Same(spec.Match, cmp.Or(s.spec.Match, protocol.NoFilter)) {
-		return &protocol.Error{Code: protocol.Exists, Setting: "match",
-			Detail: fmt.Sprintf("queue %s of topic %s exists with %s, but the request asks for %s", spec.Name, t.name, filterText(s.spec.Match), filterText(spec.Match)),
-			Hint:   fmt.Sprintf("leave match out to accept the queue as it is, or change it with: millrace queues set %s %s --match FILTER", t.name, spec.Name)}
+	if err := queuesettings.RequireFilter(t.name, &s.spec, spec.Match); err != nil {
+		return err
 	}
 	for _, set := range spec.Settings.WithPaused(false) {
 		if has := s.spec.Settings.Get(set.ID); has != set.Value {
@@ -177,13 +179,6 @@ func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error 
 		}
 	}
 	return nil
-}
-
-func filterText(filter string) string {
-	if filter == "" || filter == protocol.NoFilter {
-		return "no filter"
-	}
-	return fmt.Sprintf("the filter %.200q", filter)
 }
 
 // complete validates spec and fills in the defaults.
@@ -208,7 +203,7 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 		full.Match = ""
 	}
 	if full.Match != "" {
-		if err := cmp.Or(queuesettings.CheckFilter(full.Name), t.broker.requireLevel(meta.LevelFilters)); err != nil {
+		if err := cmp.Or(queuesettings.CheckFilter(full.Name), t.broker.requireLevel(meta.FilterLevel(full.Match))); err != nil {
 			return full, err
 		}
 	}
@@ -332,6 +327,7 @@ func (t *Topic) write(starts map[*Partition]uint64, r protocol.SubscriptionRecor
 // CreateSubscription creates a subscription, and its topic if policy allows. With protocol.SubscriptionIfMissing, an
 // existing one with the same settings is not an error. With protocol.SubscriptionAlter, an existing one gets the
 // settings in spec. With either flag, one that has a newer revision than spec is returned unchanged.
+// If spec names the filter that the subscription has then, it succeeds only when that is in force in every partition.
 //
 // Durability: durable when it returns nil. Bounds: 1,000 per topic. Errors: protocol.Exists, BadRequest,
 // BadName, Quota, OffsetOutOfRange; those of the log.
@@ -356,6 +352,11 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 	})
 	if err != nil && changed { // it was deleted right afterwards, and a refusal would deny the change
 		return info, outcomes.Unknown(err)
+	}
+	// A request of an older revision does not depend on a newer filter.
+	needsFilter := changed && spec.Match != "" || queuesettings.NamesFilter(&info.Spec, spec.Match)
+	if err == nil && needsFilter {
+		err = t.confirmRequestedFilter(ctx, spec.Name, changed)
 	}
 	if err == nil && t.awaitExactCounts(ctx, spec.Name) {
 		t.subs.mu.Lock()
@@ -397,10 +398,15 @@ func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes 
 		return err
 	}
 	next.Settings = next.Settings.WithPaused(s.spec.Settings.Paused())
-	return t.broker.catalog.alterSubscription(ctx, t, s, next)
+	return t.broker.catalog.alterSubscription(ctx, t, s, next, changes.Match != "")
 }
 
-func (standalone) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error {
+func (standalone) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec, _ bool) error {
+	if full.Match != s.spec.Match {
+		if err := t.requireAllPartitions(s.name); err != nil {
+			return err
+		}
+	}
 	r := protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: s.generation, At: s.created, Spec: full}
 	if err := t.record(ctx, t.served(), r); err != nil {
 		return err

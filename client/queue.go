@@ -7,6 +7,8 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -35,6 +37,9 @@ func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue,
 	if cfg.Warning != "" {
 		c.peer.Log.Warn(cfg.Warning, "topic", topic, "subscription", subscription)
 	}
+	if warning := match.Warning(cfg.Spec.Match); warning != "" {
+		c.peer.Log.Warn(warning, "topic", topic, "subscription", subscription)
+	}
 	cfg.Topic = topic
 	q := &Queue{c: c, cfg: cfg}
 	q.cfg.Wrap = q.wrapDelivery
@@ -45,15 +50,22 @@ func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue,
 // before Work or Deliveries in a program that owns those settings. Settings that no option names keep their
 // values, and BeginAt applies only to a new subscription. A missing topic is created unless NoCreate is set.
 // With Revision, an older instance of the program changes nothing.
+// It logs a warning if jobs are waiting that a new filter may not want; see Client.FilterBacklog.
 //
 // Errors: those of AlterSubscription; protocol.UnknownSubscription with NoCreate.
 func (q *Queue) Ensure(ctx context.Context) (protocol.SubscriptionInfo, error) {
-	if q.cfg.NoCreate {
-		if info, err := q.c.DescribeSubscription(ctx, q.cfg.Topic, q.cfg.Spec.Name); err != nil {
-			return info, err
+	var before protocol.SubscriptionInfo
+	if q.cfg.NoCreate || q.cfg.Spec.Match != "" {
+		var err error
+		before, err = q.c.DescribeSubscription(ctx, q.cfg.Topic, q.cfg.Spec.Name)
+		if err != nil && q.cfg.NoCreate { // otherwise only the warning depends on it
+			return before, err
 		}
 	}
 	info, err := q.c.AlterSubscription(ctx, q.cfg.Topic, q.cfg.Spec)
+	if warning := queuesettings.BacklogWarning(q.cfg.Topic, &before, info.Spec.Match); warning != "" {
+		q.c.peer.Log.Warn(warning, "topic", q.cfg.Topic, "subscription", q.cfg.Spec.Name)
+	}
 	if errors.Is(err, protocol.UnknownTopic) && !q.cfg.NoCreate {
 		if err = q.c.autoCreate(ctx, q.cfg.Topic); err == nil {
 			return q.c.AlterSubscription(ctx, q.cfg.Topic, q.cfg.Spec)

@@ -143,8 +143,9 @@ func BeginAt(pos protocol.Position) QueueOption {
 //
 //	client.Match("type=order.refunded,payment.*")
 //
-// Each of up to 64 values is exact, or a prefix that ends in *. Other messages are never delivered, and use no rate, key
+// Each of up to 1,024 values is exact, or a prefix that ends in *. Other messages are never delivered, and use no rate, key
 // or attempt. With protocol.NoFilter, Queue.Ensure removes the filter. Every node must be newer than 0.6.0.
+// Client.Queue logs a warning if a value looks like another broker's wildcard.
 func Match(pattern string) QueueOption {
 	return func(c *queue.Config) error {
 		if pattern == "" {

@@ -29,7 +29,8 @@ func (c *Client) CreateSubscription(ctx context.Context, topic string, spec prot
 // AlterSubscription changes the settings, filter and dead-letter topic that spec gives, and keeps the rest. It
 // creates a missing subscription, and is idempotent.
 //
-// Errors: protocol.UnknownTopic, protocol.BadRequest.
+// Errors: protocol.UnknownTopic, protocol.BadRequest; protocol.UnknownOutcome if the filter that spec gives is not in force
+// in every partition yet. Repeat the call until it succeeds.
 func (c *Client) AlterSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec) (protocol.SubscriptionInfo, error) {
 	return c.makeSubscription(ctx, topic, &spec, protocol.SubscriptionAlter)
 }

@@ -49,9 +49,9 @@ func TestAnInvalidFilterIsRefusedWithTheReason(t *testing.T) {
 		"t=a\n":   "control",
 		"t=\xff":  "UTF-8",
 
-		"t=a" + strings.Repeat(",a", 64): "65 values",
-		"t=" + strings.Repeat("a", 4095): "4097 bytes",
-		strings.Repeat("t", 256) + "=a":  "256 bytes",
+		"t=a" + strings.Repeat(",a", 1024): "1025 values",
+		"t=" + strings.Repeat("a", 16383):  "16385 bytes",
+		strings.Repeat("t", 256) + "=a":    "256 bytes",
 	} {
 		err := (&protocol.SubscriptionSpec{Name: "q", Match: text}).Check()
 		require.ErrorIs(t, err, protocol.BadRequest, text)

@@ -72,7 +72,7 @@ var Limits = []LimitSpec{
 	{"settle_items", MaxSettleItems, "items", "per SETTLE; the response lists the refused ones"},
 	{"peek_items", MaxPeekItems, "items", "per page"},
 	{"match", match.MaxBytes, "bytes", "of a queue's filter, which is stored with the queue in every partition"},
-	{"match_values", match.MaxValues, "values", "of a queue's filter; each message is compared with all of them"},
+	{"match_values", match.MaxValues, "values", "of a queue's filter"},
 	{"list_subscriptions", MaxListSubscriptions, "items", "per page; fewer if their names are long"},
 	{"subscription_partitions", MaxSubscriptionPartitions, "partitions", "per SubscriptionInfo; request further ones by partition number"},
 	{"schedule_items", MaxScheduleItems, "items", "per page"},

@@ -107,6 +107,7 @@ const (
 	OpSchedulePeek   Opcode = 0x7E
 	OpMessageCancel  Opcode = 0x7F
 	OpDeadLetterList Opcode = 0x5F
+	OpBacklogFilter  Opcode = 0xA8
 
 	OpStats    Opcode = 0x80
 	OpConns    Opcode = 0x81

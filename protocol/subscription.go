@@ -39,7 +39,8 @@ type SubscriptionName struct {
 // gets either. It needs the right write on the topic.
 const PurgeDelayed uint16 = 1
 
-// SubscriptionPurge settles all unsettled messages of a queue of the topic in the key.
+// SubscriptionPurge names the queue of the topic in the key whose unsettled messages are settled: all of them by
+// SUBSCRIPTION_PURGE, and the waiting ones that its filter does not take by BACKLOG_FILTER.
 //
 //wire:message label=SUBSCRIPTION_PURGE
 type SubscriptionPurge struct {

@@ -174,6 +174,11 @@ var sources = map[*metrics.Family]source{
 	}),
 	metrics.QueueHandler: optionalFigure(func(f *activity.Figures) *float64 { return f.Handler }),
 	metrics.QueueDrain:   optionalFigure(func(f *activity.Figures) *float64 { return f.Drain }),
+	metrics.QueueFiltered: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
+		if f.KeptOut > 0 {
+			sc.w.Uint(f.KeptOut, topic, queue)
+		}
+	}),
 	metrics.QueueUnexamined: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
 		if f.Unexamined > 0 {
 			sc.w.Uint(f.Unexamined, topic, queue)

@@ -41,6 +41,16 @@ func (h localHost) Topic(name string) seam.LocalTopic {
 	return seam.Of(h.server.broker).LocalTopic(name)
 }
 
+// ConfirmFilter returns when a queue's filter is in force in every partition.
+func (h localHost) ConfirmFilter(ctx context.Context, topic, queue string) error {
+	return seam.Of(h.server.broker).ConfirmFilter(ctx, topic, queue)
+}
+
+// FilterHeader returns the header that a queue's filter reads.
+func (h localHost) FilterHeader(topic, queue string) string {
+	return seam.Of(h.server.broker).FilterHeader(topic, queue)
+}
+
 // NoteRefusal passes refused messages to the monitor.
 func (h localHost) NoteRefusal(topic string, messages uint64, why *protocol.Error) {
 	h.server.service.Monitor.NoteRefusal(topic, messages, why)

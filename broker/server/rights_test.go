@@ -82,6 +82,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpPoolSubscribe:  {handle: true, args: &protocol.PoolSubscribe{QueueSubscribe: protocol.QueueSubscribe{Subscription: 1, Consumer: 1, Holder: "h", Spec: spec}}, also: []access.Rule{on(ofGroup, "g", protocol.RightRead, protocol.RightCreate), letters[1]}},
 		protocol.OpPeek:           {key: "t", args: &protocol.Peek{Name: "g"}, also: read}, protocol.OpSubscriptionCreate: {key: "t", args: &spec, also: letters},
 		protocol.OpSubscriptionPause:    {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightCreate)},
+		protocol.OpBacklogFilter:        {key: "t", args: &protocol.SubscriptionPurge{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpSubscriptionPurge:    {key: "t", args: &protocol.SubscriptionPurge{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpSubscriptionRewind:   {key: "t", args: &protocol.SubscriptionRewind{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpSubscriptionResume:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightCreate)},

@@ -38,6 +38,8 @@ var gatedCommands = []struct {
 	{settings.Of(protocol.SettingBackoffFreesKey).Level, "subs set held workers key_in_flight=2 backoff_frees_key=yes"},
 	{settings.Of(protocol.SettingInheritKey).Level, "subs set held workers inherit_key=yes inherit_priority=yes"},
 	{meta.LevelFilters, "subs set held workers --match type=a"},
+	{meta.LevelLongFilters, "subs set held workers --match type=a" + strings.Repeat(",a", 64)},
+	{meta.LevelBacklogFilter, "subs set held workers --filter-backlog"},
 	{settings.Of(protocol.SettingTopicRevision).Level, "topics set held revision=2"},
 	{settings.Of(protocol.SettingRevision).Level, "subs set held workers revision=2"},
 	{meta.LevelRevisions, "cron set held numbered @yearly --revision 2"},

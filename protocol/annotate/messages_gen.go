@@ -615,7 +615,7 @@ var Messages = []MessageSpec{
 			{"error", "str", "", "MESSAGE_INSPECT: the first 256 bytes of the reason of its last failed attempt; or that its transaction was aborted", nil},
 		}},
 	}},
-	{"SubscriptionPurge", "settles all unsettled messages of a queue of the topic in the key", []MessageField{
+	{"SubscriptionPurge", "names the queue of the topic in the key whose unsettled messages are settled: all of them by SUBSCRIPTION_PURGE, and the waiting ones that its filter does not take by BACKLOG_FILTER", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},
 		{"name", "str", "", "", nil},
 	}},

@@ -71,6 +71,7 @@ class AsyncClient:
         self._client.close()
 
     ensure_queue = _on_thread(Client.ensure_queue)
+    filter_backlog = _on_thread(Client.filter_backlog)
     ensure_schedule = _on_thread(Client.ensure_schedule)
     rewind_queue = _on_thread(Client.rewind_queue)
     status = _on_thread(Client.status)

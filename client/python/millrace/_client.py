@@ -172,6 +172,14 @@ class Client:
         request = Request("POST", topic_path(topic, "queues", queue, "rewind"), body)
         return decode_rewound(parse(self._session().http.send(request, idempotent=preview).body))
 
+    def filter_backlog(self, topic: str, queue: str, *, dry_run: bool = False) -> int:
+        """Ends the waiting jobs that do not match the queue's filter, and returns their number.
+
+        A new filter does not apply to the jobs that the queue already has. With `dry_run`, they are only counted.
+        """
+        request = Request("POST", topic_path(topic, "queues", queue, "filter-backlog"), {"dry_run": dry_run})
+        return int(parse(self._session().http.send(request, idempotent=True).body)["filtered"])
+
     def ensure_schedule(
         self,
         topic: str,

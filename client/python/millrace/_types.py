@@ -115,9 +115,21 @@ class Outgoing:
     max_attempts: int | None = None
 
 
+def _decode_headers(m: Fields) -> dict[str | bytes, str | bytes]:
+    headers = {decode_text(h, "name") or "": decode_text(h, "value") or "" for h in m["headers"]}
+    filter_header = m.get("filter_header")
+    if filter_header in headers:
+        first = next(h for h in m["headers"] if decode_text(h, "name") == filter_header)
+        headers[filter_header] = decode_text(first, "value") or ""
+    return headers
+
+
 @dataclass(frozen=True)
 class Message:
-    """A stored message. Its key and headers are strings, unless they are not UTF-8."""
+    """A stored message. Its key and headers are strings, unless they are not UTF-8.
+
+    A repeated header has its last value, except that the one which the filter of a job's queue reads has its first.
+    """
 
     topic: str
     partition: int
@@ -145,7 +157,7 @@ class Message:
             timestamp=datetime.fromisoformat(m["timestamp"]),
             priority=m.get("lane", "normal"),
             key=decode_text(m, "key"),
-            headers={decode_text(h, "name") or "": decode_text(h, "value") or "" for h in m["headers"]},
+            headers=_decode_headers(m),
             value=value or b"",
             tombstone=value is None,
             **more,

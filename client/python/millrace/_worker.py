@@ -363,13 +363,17 @@ class Worker:
                     self._has_room.wait()
                 self._requested += room
                 self._receives += 1
-            body = {"max": room, "wait": f"{RECEIVE_WAIT}s", "consumer": self._options.name, **setup}
+            # A long poll that is interrupted would check the filter again, which may have been changed meanwhile.
+            wait = 0 if setup.get("match") else RECEIVE_WAIT
+            body = {"max": room, "wait": f"{wait}s", "consumer": self._options.name, **setup}
             request = Request("POST", self._path + "/receive", body, wait=RECEIVE_WAIT)
             sent_at = time.monotonic()
             answer: Fields = {}
             try:
                 answer = parse(self._transport.send_once(request).body)
                 pauses = backoff()
+                if warning := answer.get("warning"):
+                    log.warning("%s", warning)
                 setup = {"create": False}  # recreating a deleted queue would run all jobs of the topic again
             except MillraceError as error:
                 if not error.retriable:

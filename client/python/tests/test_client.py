@@ -63,6 +63,31 @@ class Blocking(unittest.TestCase):
             states = [self.client.status(self.topic, "q", job).state for job in (first, second)]
             self.assertEqual(states, ["expired", state])
 
+    def test_a_new_filter_warns_of_the_backlog_and_can_be_applied_to_it(self) -> None:
+        self.client.ensure_queue(self.topic, "q")
+        unwanted = self.client.publish(self.topic, "unwanted", headers={"type": "b"})
+        with self.assertLogs("millrace") as logs:
+            self.client.ensure_queue(self.topic, "q", match="type=a.>")
+        self.assertRegex(logs.output[0], r"probably mean type=a\.\*.*1 waiting job")
+        self.assertEqual(self.client.filter_backlog(self.topic, "q", dry_run=True), 1)
+        self.assertEqual(self.client.filter_backlog(self.topic, "q"), 1)
+        self.assertTrue(self.client.status(self.topic, "q", unwanted).filtered)
+
+    def test_a_handler_sees_the_header_that_the_filter_has_read(self) -> None:
+        path = f"/v1/topics/{self.topic}/messages?header=type:a&header=type:b&header=x:1&header=x:2"
+        self.client.request("POST", path, {})
+        seen: list[object] = []
+        stop = threading.Event()
+
+        def handle(job: Job) -> None:
+            seen.extend([job.headers["type"], job.headers["x"]])
+            stop.set()
+
+        with self.assertLogs("millrace") as logs:
+            self.client.work(self.topic, "q", handle, match="type=a,c.#", stop=stop)
+        self.assertIn("probably mean type=a,c.*", "".join(logs.output))
+        self.assertEqual(seen, ["a", "2"])
+
     def test_uuids_dates_and_decimals(self) -> None:
         id = UUID(int=7)
         self.client.ensure_queue(self.topic, "q")

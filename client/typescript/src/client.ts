@@ -161,6 +161,17 @@ export class Client {
     return JSON.parse(answer.text) as Rewound;
   }
 
+  /**
+   * Ends the waiting jobs that do not match the queue's filter, and returns their number. A new filter does not apply to
+   * the jobs that the queue already has. With `dryRun`, they are only counted.
+   */
+  async filterBacklog(topic: string, queue: string, { dryRun = false, signal, ...rest }: { dryRun?: boolean } & Abortable = {}): Promise<number> {
+    refuseUnknown(rest);
+    const path = topicPath(topic, 'queues', queue, 'filter-backlog');
+    const answer = await this.#http.send({ method: 'POST', path, body: { dry_run: dryRun }, signal }, { idempotent: true });
+    return (JSON.parse(answer.text) as { filtered: number }).filtered;
+  }
+
   /** Creates or updates a recurring message, unless it has a higher revision. Returns the revision in force. */
   ensureSchedule(topic: string, name: string, value: unknown, options: ScheduleOptions & { revision: number }): Promise<number>;
   /** Creates or updates a recurring message of an existing topic. Give either `cron` or `everyMs`. */

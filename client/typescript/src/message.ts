@@ -36,6 +36,7 @@ export interface Message {
   timestamp: Date;
   priority: Priority;
   key?: string | Uint8Array;
+  /** A repeated header has its last value, except that the one which the filter of a job's queue reads has its first. */
   headers: Record<string, string | Uint8Array>;
   value: Uint8Array;
   tombstone: boolean;
@@ -129,6 +130,7 @@ export interface MessageJSON extends Bytes<'key' | 'value'> {
   timestamp: string;
   lane?: Priority;
   headers: Bytes<'name' | 'value'>[];
+  filter_header?: string;
 }
 
 /** The header that overrides a worker's timeout for one job. */
@@ -216,6 +218,13 @@ function decode<Name extends string>(fields: Bytes<Name>, name: Name): string | 
 
 export const utf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 
+function decodeHeaders(m: MessageJSON): Message['headers'] {
+  const entries = m.headers.map(h => [String(decode(h, 'name')), decode(h, 'value') ?? ''] as const);
+  const filtered = entries.find(([name]) => name === m.filter_header);
+  if (filtered) entries.push(filtered); // the last entry of a name counts
+  return Object.fromEntries(entries);
+}
+
 export function decodeMessage(m: MessageJSON): Message {
   const stored = decode<'value'>(m, 'value');
   const value = Buffer.from(stored ?? '');
@@ -226,7 +235,7 @@ export function decodeMessage(m: MessageJSON): Message {
     timestamp: new Date(m.timestamp),
     priority: m.lane ?? 'normal',
     key: decode<'key'>(m, 'key'),
-    headers: Object.fromEntries(m.headers.map(h => [String(decode(h, 'name')), decode(h, 'value') ?? ''])),
+    headers: decodeHeaders(m),
     value,
     tombstone: stored === undefined,
     text: () => utf8.decode(value),

@@ -14,6 +14,7 @@ export type Delivery = MessageJSON & { receipt: string; attempt: number };
 export interface Received {
   messages?: Delivery[];
   visibility_seconds: number;
+  warning?: string;
 }
 
 export interface Settlement {

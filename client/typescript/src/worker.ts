@@ -169,14 +169,17 @@ export class Worker {
 
   async #receive(max: number): Promise<void> {
     const askedAt = performance.now();
-    const waitMs = this.#receiveWaitMs;
+    // A long poll that is interrupted would check the filter again, which may have been changed meanwhile.
+    const waitMs = this.#setup.match ? 0 : this.#receiveWaitMs;
     const body = { max, wait: `${waitMs}ms`, consumer: this.#name, ...this.#setup };
-    this.#receiveWaitMs = Math.min(2 * waitMs, MAX_RECEIVE_WAIT_MS);
+    this.#receiveWaitMs = Math.min(2 * this.#receiveWaitMs, MAX_RECEIVE_WAIT_MS);
     this.#receiving = true;
     this.#reserved += max;
     try {
       const { text } = await this.http.sendOnce({ method: 'POST', path: `${this.path}/receive`, body, waitMs });
-      this.#start(JSON.parse(text) as Received, askedAt);
+      const received = JSON.parse(text) as Received;
+      if (received.warning) this.http.logger.warn(`millrace: ${received.warning}`);
+      this.#start(received, askedAt);
       this.#receiveFailures = 0;
       this.#setup = { create: false }; // recreating a deleted queue would run all jobs of the topic again
     } catch (error) {

@@ -35,6 +35,26 @@ await test('a job of a deleted topic is unknown', async () => {
   await assert.rejects(client.wait('again', 'q', seen, { signal: AbortSignal.timeout(30_000) }), { code: 'UNKNOWN_JOB' });
 });
 
+await test('a new filter is applied to the backlog, and a handler sees the header that it has read', async () => {
+  await client.ensureQueue('backlog', 'q');
+  await client.publish('backlog', 'unwanted', { headers: { type: 'b' } });
+  await client.request('POST', '/v1/topics/backlog/messages?header=type:a&header=type:b&header=x:1&header=x:2', {});
+  const match = 'type=a,c.#';
+  await client.ensureQueue('backlog', 'q', {}, { match });
+  assert.match(warnings.pop() ?? '', /2 waiting jobs/);
+  assert.equal(await client.filterBacklog('backlog', 'q', { dryRun: true }), 1);
+  assert.equal(await client.filterBacklog('backlog', 'q'), 1);
+  const stop = new AbortController();
+  const seen: unknown[] = [];
+  const handle = ({ headers }: Job): void => {
+    seen.push(headers.type, headers.x);
+    stop.abort();
+  };
+  await client.work('backlog', 'q', handle, { match, signal: stop.signal });
+  assert.deepEqual(seen, ['a', '2']);
+  assert.match(warnings.pop() ?? '', /probably mean type=a,c\.\*/);
+});
+
 await test('ensureQueue changes only the given settings', async () => {
   await client.ensureQueue('ensure', 'eu/a b', { max_attempts: 2, ordered: true });
   await client.ensureQueue('ensure', 'eu/a b', { max_attempts: 3 });

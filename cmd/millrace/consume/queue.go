@@ -110,6 +110,7 @@ func consumeQueue(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 	if err != nil {
 		return err
 	}
+	o.queue.match.Warn(c)
 	w := worker{c: c, o: o, most: o.most}
 	if o.exec == "" {
 		if w.out, err = newRecordPrinter(c, o); err != nil {

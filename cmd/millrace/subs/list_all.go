@@ -20,7 +20,7 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	}
 	columns := []string{"topic", "queue", "state", "backlog", "ready", "leased", "retrying", "workers"}
 	if c.Output == cli.OutputJSON {
-		columns = append(columns, "behind_transaction", "match", "unexamined")
+		columns = append(columns, "behind_transaction", "match", "unexamined", "filtered")
 	}
 	out := c.Rows(columns...)
 	var notes listNotes
@@ -31,7 +31,7 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 		err := notes.eachQueue(ctx, c, cl, view, t.Name, func(s *protocol.SubscriptionInfo, f *activity.Figures) {
 			n := s.Counts
 			backlog := n.Ready + n.Leased + n.Retrying + f.BehindTransaction
-			row := []any{t.Name, s.Spec.Name, string(f.State), backlog, n.Ready, n.Leased, n.Retrying, f.WorkerCount, f.BehindTransaction, s.Spec.Match, f.Unexamined}
+			row := []any{t.Name, s.Spec.Name, string(f.State), backlog, n.Ready, n.Leased, n.Retrying, f.WorkerCount, f.BehindTransaction, s.Spec.Match, f.Unexamined, f.KeptOut}
 			out.Add(row[:len(columns)]...)
 		})
 		outOfSight := errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.Denied)

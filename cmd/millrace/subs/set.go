@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
+	"io"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
@@ -84,6 +86,7 @@ func (o *subscriptionOptions) spec(name string, c *cli.Call) (protocol.Subscript
 		return protocol.SubscriptionSpec{}, err
 	}
 	o.settings.Warn(c)
+	o.match.Warn(c)
 	spec := protocol.SubscriptionSpec{Name: c.Args[1], DeadLetter: o.dead, Match: o.match.String(), Settings: protocol.SubscriptionSettings(o.settings.List)}
 	if o.dead == noDeadLetters {
 		spec.DeadLetter = protocol.NoDeadLetter
@@ -113,7 +116,8 @@ var Set = cli.Command{
 	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace queues set emails mailer max_attempts=10. Prints " +
 		"the old and new values. Running consumers continue with the new settings, and existing leases keep their deadlines. " +
 		"A consumer that starts with a different value is refused, so update or remove the setting in your programs too. " +
-		"A new --match applies to messages that the queue has not examined yet; filtered messages do not come back.",
+		"A new --match applies to messages that the queue has not examined yet; filtered messages do not come back. " +
+		"Jobs that are already waiting stay, unless you give --filter-backlog, with the change or afterwards.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: "millrace queues set emails mailer max_attempts=10 backoff_max=5m # prints the old and new values",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -122,17 +126,30 @@ var Set = cli.Command{
 		o.settings.Texts = map[string]*string{deadLettersName: &o.dead}
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them")
 		o.match.Register(fs)
+		backlog := fs.Bool("filter-backlog", false, "also end the waiting jobs that do not match the filter")
 		dry := fs.Bool("dry-run", false, "show what would change, and do nothing")
 		return func(ctx context.Context, c *cli.Call) error {
 			spec, err := o.spec("queues set", c)
 			if err != nil {
 				return err
 			}
-			if len(spec.Settings) == 0 && spec.DeadLetter == "" && spec.Match == "" {
+			hasChanges := len(spec.Settings) > 0 || spec.DeadLetter != "" || spec.Match != ""
+			switch {
+			case !hasChanges && !*backlog:
 				return cli.Usagef("queues set: no setting to change; give NAME=VALUE")
+			case *backlog && spec.Match == protocol.NoFilter:
+				return cli.Usagef("queues set: --filter-backlog needs a filter, and --match none removes it")
+			case *backlog && *dry && spec.Match != "":
+				return cli.Usagef("queues set: --filter-backlog --dry-run counts with the filter that the queue has; set --match first")
 			}
-			return verb.WithClient(ctx, c, func(cl *client.Client) error {
-				return verb.AdviseSubscription(c.Args[0], c.Args[1], alterSubscription(ctx, c, cl, spec, *dry))
+			return verb.WithClient(ctx, c, func(cl *client.Client) (err error) {
+				if hasChanges {
+					err = alterSubscription(ctx, c, cl, spec, *dry, !*backlog)
+				}
+				if err == nil && *backlog {
+					err = filterBacklog(ctx, c, cl, *dry, hasChanges)
+				}
+				return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
 			})
 		}
 	},
@@ -148,7 +165,7 @@ func checkSettings(ctx context.Context, cl *client.Client, topic string, spec *p
 	return queuesettings.Check(spec.Name, spec.Settings, catalog.Millis(ttl))
 }
 
-func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec protocol.SubscriptionSpec, dry bool) error {
+func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec protocol.SubscriptionSpec, dry, keepsBacklog bool) error {
 	before, err := cl.DescribeSubscription(ctx, c.Args[0], spec.Name)
 	if err != nil {
 		return err
@@ -192,6 +209,9 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 	if before.Spec.Match != "" && !match.Same(before.Spec.Match, after.Spec.Match) {
 		c.Notice("messages that were already filtered stay out of %s; to get them: millrace queues rewind %s %[1]s --to start", spec.Name, c.Args[0])
 	}
+	if warning := queuesettings.BacklogWarning(c.Args[0], &before, after.Spec.Match); warning != "" && keepsBacklog {
+		c.Notice("warning: %s", warning)
+	}
 	return nil
 }
 
@@ -199,6 +219,33 @@ func warnIfOutdated(c *cli.Call, declared *protocol.SubscriptionSpec, queue *pro
 	if compared := revision.OfQueue(declared.Settings, queue.Spec.Settings); compared.Outdated() {
 		c.Notice("warning: %s", compared.Warning())
 	}
+}
+
+// filteredBacklog is the result or preview of --filter-backlog.
+type filteredBacklog struct {
+	Topic        string `json:"topic"`
+	Subscription string `json:"subscription"`
+	Filtered     uint64 `json:"filtered"`
+	DryRun       bool   `json:"dry_run"`
+}
+
+// filterBacklog prints its result as a notice if the output already has a table of changes.
+func filterBacklog(ctx context.Context, c *cli.Call, cl *client.Client, dry, afterTable bool) error {
+	topic, name := c.Args[0], c.Args[1]
+	filtered, err := cl.FilterBacklog(ctx, topic, name, dry)
+	if err != nil {
+		return err
+	}
+	done := "filtered"
+	if dry {
+		done = "would filter"
+	}
+	line := fmt.Sprintf("%s %s of %s of %s", done, cli.Plural(int(filtered), "waiting job"), name, topic)
+	if afterTable {
+		c.Notice("%s", line)
+		return nil
+	}
+	return c.Object(filteredBacklog{topic, name, filtered, dry}, func(w io.Writer) { fmt.Fprintln(w, line) })
 }
 
 // filterText writes a filter as --match takes it.

@@ -58,14 +58,14 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 		columns = append(columns, "workers", "state")
 	}
 	if c.Output == cli.OutputJSON {
-		columns = append(columns, "behind_transaction", "match", "unexamined")
+		columns = append(columns, "behind_transaction", "match", "unexamined", "filtered")
 	}
 	var notes listNotes
 	out := c.Rows(withoutKindInText(c, columns)...)
 	err = notes.eachQueue(ctx, c, cl, view, c.Args[0], func(s *protocol.SubscriptionInfo, f *activity.Figures) {
 		n := s.Counts
 		row := []any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
-			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined}
+			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined, f.KeptOut}
 		out.Add(withoutKindInText(c, row[:len(columns)])...)
 	})
 	if err != nil {

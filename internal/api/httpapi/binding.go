@@ -22,6 +22,7 @@ var bindable = map[string]protocol.Opcode{
 	"deleteQueue":        protocol.OpSubscriptionDelete,
 	"purgeQueue":         protocol.OpSubscriptionPurge,
 	"rewindQueue":        protocol.OpSubscriptionRewind,
+	"filterBacklog":      protocol.OpBacklogFilter,
 	"purgeMessages":      protocol.OpMessagePurge,
 	"cancelMessages":     protocol.OpMessageCancel,
 	"deadLetterMessages": protocol.OpMessageDead,

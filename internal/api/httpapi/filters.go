@@ -5,8 +5,9 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/revision"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -55,14 +56,50 @@ func requireFilter(a admin, in *receiveInput) (noContent, error) {
 	if err != nil || compared.Outdated() {
 		return noContent{}, err
 	}
-	if actual := cmp.Or(info.Spec.Match, protocol.NoFilter); !match.Same(actual, filter) {
-		refusal := &protocol.Error{Code: protocol.Exists, Setting: "match",
-			Detail: fmt.Sprintf("queue %q has match %.200q, not %.200q", in.Queue, actual, filter),
-			Hint:   "change the queue's filter with millrace queues set, or leave match out to accept it"}
+	if refusal := queuesettings.RequireFilter(in.Topic, &info.Spec, filter); refusal != nil {
 		if compared.Declared == 0 && compared.InForce != 0 { // changing the filter could undo a newer deployment
 			refusal.Hint = fmt.Sprintf("the queue has revision %d; give the worker the revision of its own filter, or leave match out", compared.InForce)
 		}
 		return noContent{}, refusal
 	}
-	return noContent{}, nil
+	host, err := a.broker.Host(a.ctx)
+	if err != nil {
+		return noContent{}, err
+	}
+	return noContent{}, host.ConfirmFilter(a.ctx, in.Topic, in.Queue)
+}
+
+// filterHeaderOf returns the header that a queue's filter reads, if a message has some header more than once.
+func (x *exchange) filterHeaderOf(q lease.Queue, headers protocol.Headers) string {
+	if !repeatsName(headers) {
+		return ""
+	}
+	host, err := x.broker.Host(x.r.Context())
+	if err != nil { // the request has ended
+		return ""
+	}
+	return host.FilterHeader(q.Topic, q.Name)
+}
+
+func repeatsName(headers protocol.Headers) bool {
+	for name, _, rest, ok := headers.Next(); ok; name, _, rest, ok = rest.Next() {
+		if _, again := rest.Get(string(name)); again {
+			return true
+		}
+	}
+	return false
+}
+
+type filterBacklogInput struct {
+	queuePath
+	DryRun bool `query:"dry_run" json:"dry_run" doc:"Only count the jobs."`
+}
+
+type filterBacklogResult struct {
+	Filtered uint64 `json:"filtered" doc:"Waiting jobs that do not match."`
+}
+
+func filterBacklog(a admin, in *filterBacklogInput) (filterBacklogResult, error) {
+	filtered, err := a.FilterBacklog(a.ctx, in.Topic, in.Queue, in.DryRun)
+	return filterBacklogResult{filtered}, err
 }

@@ -9,7 +9,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/revision"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,7 +39,7 @@ type queue struct {
 	Settings   map[string]string `json:"settings"`
 	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
 	Activity   *activity.Figures `json:"activity,omitzero" doc:"In a list with activity=true."`
-	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded or is probably a mistake, or a newer revision is in force."`
+	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded or is probably a mistake, a newer revision is in force, or a new filter does not apply to the waiting jobs."`
 	binaryName
 	omissions
 }
@@ -155,19 +157,25 @@ func (in *queueSettings) spec(name string) (protocol.SubscriptionSpec, error) {
 // applied describes the queue that has received these settings.
 func (in *queueSettings) applied(topic string, info *protocol.SubscriptionInfo) queue {
 	q := queueOf(topic, info)
-	q.Warning = parse.RateWarning(string(in.Settings["rate"]))
+	q.warn(parse.RateWarning(string(in.Settings["rate"])))
+	q.warn(match.Warning(valueOr(in.Match, "")))
 	// The command line takes this word for no topic. Here, that would discard the letters that released programs keep.
 	if in.DeadLetter == "none" {
-		if q.Warning != "" {
-			q.Warning += "; "
-		}
-		q.Warning += `dead letters go to a topic named "none"; to discard them, give "-" instead`
+		q.warn(`dead letters go to a topic named "none"; to discard them, give "-" instead`)
 	}
 	declared, _ := in.Settings.parseForQueue() // spec has reported an error
 	if compared := revision.OfQueue(protocol.SubscriptionSettings(declared), info.Spec.Settings); compared.Outdated() {
 		q.Warning = compared.Warning() // the other warnings are about settings that were not applied
 	}
 	return q
+}
+
+// warn adds a warning, unless it is empty.
+func (q *queue) warn(warning string) {
+	if q.Warning != "" && warning != "" {
+		q.Warning += "; "
+	}
+	q.Warning += warning
 }
 
 type createQueueInput struct {
@@ -211,12 +219,15 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 	if err != nil {
 		return queue{}, err
 	}
-	info, err := a.DescribeSubscription(a.ctx, in.Topic, in.Queue) // AlterSubscription would create a missing queue
-	if err == nil {
-		spec.Kind = info.Spec.Kind
-		info, err = a.AlterSubscription(a.ctx, in.Topic, spec)
+	before, err := a.DescribeSubscription(a.ctx, in.Topic, in.Queue) // AlterSubscription would create a missing queue
+	if err != nil {
+		return queue{}, err
 	}
-	return in.applied(in.Topic, &info), err
+	spec.Kind = before.Spec.Kind
+	info, err := a.AlterSubscription(a.ctx, in.Topic, spec)
+	q := in.applied(in.Topic, &info)
+	q.warn(queuesettings.BacklogWarning(in.Topic, &before, info.Spec.Match))
+	return q, err
 }
 
 func deleteQueue(a admin, in *queuePath) (noContent, error) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -24,12 +25,15 @@ type receiveInput struct {
 type leasedMessage struct {
 	Receipt string `json:"receipt" doc:"Settles the message, on any node."`
 	Attempt uint16 `json:"attempt" doc:"1 for the first delivery."`
+
+	FilterHeader string `json:"filter_header,omitzero" doc:"Only if a name occurs twice in headers: the name that the queue's filter reads. The filter uses its first value."`
 	message
 }
 
 type received struct {
 	Messages   []withContent[leasedMessage] `json:"messages"`
 	Visibility float64                      `json:"visibility_seconds" doc:"How long the leases last."`
+	Warning    string                       `json:"warning,omitzero" doc:"The filter in match is probably a mistake."`
 }
 
 func (r received) visibility() time.Duration {
@@ -55,7 +59,7 @@ type receiveResponse struct {
 func (r *receiveResponse) Encode(m lease.Message) withContent[leasedMessage] {
 	content, err := r.holdContent(m.Record)
 	r.size, r.dropped = r.size+content.size(), cmp.Or(r.dropped, err)
-	return withContent[leasedMessage]{leasedMessage{m.Receipt.Encode(r.queue), m.Attempt,
+	return withContent[leasedMessage]{leasedMessage{m.Receipt.Encode(r.queue), m.Attempt, r.filterHeaderOf(r.queue, m.Record.Headers),
 		message{r.queue.Topic, m.Receipt.Partition, m.Receipt.Offset, instant(m.Record.Timestamp), laneText(m.Lane)}}, content}
 }
 
@@ -89,6 +93,7 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 		return leaseMessages(x, s, in.request(x, time.Until(until)))
 	})(x, in)
 	if err == nil {
+		out.Warning = match.Warning(valueOr(in.Match, ""))
 		in.handOut(x, s, out, out)
 	}
 	return out, err
@@ -122,5 +127,5 @@ func leaseMessages(x *exchange, s *session, request *lease.Request) (received, e
 	if messages == nil {
 		messages = []withContent[leasedMessage]{}
 	}
-	return received{messages, visibility.Seconds()}, err
+	return received{Messages: messages, Visibility: visibility.Seconds()}, err
 }

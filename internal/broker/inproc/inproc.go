@@ -47,6 +47,9 @@ type Host interface {
 	TopicNames() []string        // sorted
 	HasSubscriptions(topic string) bool
 	Topic(name string) seam.LocalTopic // does not wait
+	// ConfirmFilter and FilterHeader are those of seam.Internals. They check no rights.
+	ConfirmFilter(ctx context.Context, topic, queue string) error
+	FilterHeader(topic, queue string) string
 	// NoteRefusal counts messages that never reached the server, for the diagnosis of the topic's queues.
 	NoteRefusal(topic string, messages uint64, why *protocol.Error)
 	// NoteRefusedSettlement records the code and the setting of an error, for the diagnosis of a queue.

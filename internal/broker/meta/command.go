@@ -26,6 +26,7 @@ type Command struct {
 	CreateSubscription *CreateSubscription `json:"create_subscription,omitempty"`
 	AlterSubscription  *AlterSubscription  `json:"alter_subscription,omitempty"`
 	PauseSubscription  *PauseSubscription  `json:"pause_subscription,omitempty"`
+	ConfirmFilter      *ConfirmFilter      `json:"confirm_filter,omitempty"`
 	LabelSubscription  *LabelSubscription  `json:"label_subscription,omitempty"`
 	DeleteSubscription *DeleteSubscription `json:"delete_subscription,omitempty"`
 	SetAccess          *SetAccess          `json:"set_access,omitempty"`
@@ -131,6 +132,16 @@ type AlterSubscription struct {
 	// Revision is that of the settings from which Spec was derived. If the subscription has another by now, the command
 	// is refused with protocol.Fenced.
 	Revision uint64 `json:"revision,omitempty"`
+
+	Unconfirmed uint64 `json:"unconfirmed,omitempty"` // see Subscription; 0 = leave it
+}
+
+// ConfirmFilter records that every partition has stored a change of a filter. It has no effect after a later change. It is
+// an alias for the same reason as LabelSubscription.
+type ConfirmFilter = struct {
+	Topic      uint64 `json:"topic"`
+	Generation uint32 `json:"generation"`
+	Change     uint64 `json:"change"` // Subscription.Unconfirmed
 }
 
 // PauseSubscription pauses or resumes a subscription.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -119,6 +120,23 @@ const LevelRevisions Level = 7
 // LevelEmittedEvents allows runs and transactions between nodes to say that a handler has emitted their messages.
 const LevelEmittedEvents Level = 7
 
+// LevelLongFilters allows the filters for which match.IsLong is true.
+const LevelLongFilters Level = 7
+
+// LevelFilterConfirmation allows Subscription.Unconfirmed and Command.ConfirmFilter.
+const LevelFilterConfirmation Level = 7
+
+// LevelBacklogFilter allows FILTER records about messages that a queue already has. Release 0.7.0 expects ascending ranges.
+const LevelBacklogFilter Level = 7
+
+// FilterLevel returns the lowest level that can store a filter.
+func FilterLevel(filter string) Level {
+	if match.IsLong(filter) {
+		return LevelLongFilters
+	}
+	return LevelFilters
+}
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 
@@ -187,7 +205,7 @@ func QueueLevel(list protocol.SubscriptionSettings) (level Level) {
 // specLevel is QueueLevel that includes the filter.
 func specLevel(spec *protocol.SubscriptionSpec) Level {
 	if spec.Match != "" {
-		return max(LevelFilters, QueueLevel(spec.Settings))
+		return max(FilterLevel(spec.Match), QueueLevel(spec.Settings))
 	}
 	return QueueLevel(spec.Settings)
 }
@@ -220,6 +238,10 @@ func (c *Command) kindLevel() Level {
 		return specLevel(&c.CreateSubscription.Spec)
 	case c.AlterSubscription != nil && c.AlterSubscription.Revision != 0:
 		return max(LevelRevisions, specLevel(&c.AlterSubscription.Spec))
+	case c.ConfirmFilter != nil:
+		return LevelFilterConfirmation
+	case c.AlterSubscription != nil && c.AlterSubscription.Unconfirmed != 0:
+		return max(LevelFilterConfirmation, specLevel(&c.AlterSubscription.Spec))
 	case c.AlterSubscription != nil:
 		return specLevel(&c.AlterSubscription.Spec)
 	case c.SetSchema != nil:

@@ -223,6 +223,8 @@ func (s *State) plan(c *Command) (Change, error) {
 		return s.edit(c.AlterSubscription.Topic, c.AlterSubscription.apply)
 	case c.PauseSubscription != nil:
 		return s.edit(c.PauseSubscription.Topic, c.PauseSubscription.apply)
+	case c.ConfirmFilter != nil:
+		return s.edit(c.ConfirmFilter.Topic, func(t *Topic) error { return t.confirmFilter(c.ConfirmFilter) })
 	case c.SetSchema != nil:
 		return s.edit(c.SetSchema.Topic, func(t *Topic) error { return s.setSchema(t, c.SetSchema.Version) })
 	case c.LabelSubscription != nil:

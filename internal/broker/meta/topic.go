@@ -201,7 +201,19 @@ func (c *AlterSubscription) apply(t *Topic) error {
 	} else if c.Spec.Match != "" {
 		spec.Match = c.Spec.Match
 	}
+	if c.Unconfirmed != 0 {
+		t.Subscriptions[i].Unconfirmed = c.Unconfirmed
+	}
 	return nil
+}
+
+func (t *Topic) confirmFilter(c *ConfirmFilter) error {
+	i, err := t.find(c.Generation)
+	if err == nil && t.Subscriptions[i].Unconfirmed == c.Change {
+		t.Subscriptions = slices.Clone(t.Subscriptions)
+		t.Subscriptions[i].Unconfirmed = 0
+	}
+	return err
 }
 
 func (c *PauseSubscription) apply(t *Topic) error {

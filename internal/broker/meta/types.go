@@ -119,6 +119,9 @@ type Subscription struct {
 	Created    uint64                    `json:"created"` // ns since 1970
 	Spec       protocol.SubscriptionSpec `json:"spec"`
 	Starts     []uint64                  `json:"starts,omitempty"` // first offset, by partition
+
+	// Unconfirmed is a random number for the last change of the filter, while some partition may not have stored it.
+	Unconfirmed uint64 `json:"unconfirmed,omitempty"`
 }
 
 // Start returns the first offset in a partition. Partitions that were added later start at 0.

@@ -97,6 +97,9 @@ func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r 
 		r.Rewinds = 1
 	}
 	r.Filter = q.readFilter()
+	if detail == InFull {
+		r.Filter.Unmatched, r.Filter.Compared = q.filter.UnmatchedValues(activity.MaxUnmatchedBytes)
+	}
 	r.Transaction, r.Held = p.tracker.HoldingTransaction(), held
 	if unread, long := q.machine.UnreadKeys(); long {
 		r.UnreadKeys, r.Latest = unread, settings.Get(protocol.SettingLatest) != 0

@@ -30,11 +30,15 @@ func (st *state) FilteredQueues() iter.Seq[filters.Queue] {
 			if !q.filter.Active() || q.backfill != nil {
 				continue
 			}
-			if !yield(filters.Queue{Generation: q.generation, Name: q.spec.Name, Filter: &q.filter, Copies: q.flows.Batches.Copies()}) {
+			if !yield(q.forScanner()) {
 				return
 			}
 		}
 	}
+}
+
+func (q *queueState) forScanner() filters.Queue {
+	return filters.Queue{Generation: q.generation, Name: q.spec.Name, Filter: &q.filter, Copies: q.flows.Batches.Copies()}
 }
 
 func (st *state) FilterOf(generation uint32) *filters.Filter {
@@ -54,6 +58,11 @@ func (st *state) LogFilter(r *protocol.FilterRecord) {
 	passed, filtered := q.applyFilter(r, st.part.served.Visible().Index)
 	q.meter.Enter(passed)
 	q.meter.KeepOut(filtered)
+	st.encodeFilter(r, filtered)
+}
+
+// encodeFilter adds a record that has filtered some messages to the next append.
+func (st *state) encodeFilter(r *protocol.FilterRecord, filtered uint64) {
 	st.part.rt.Counts.Filtered.Add(filtered)
 	st.body = r.AppendTo(st.body[:0])
 	st.out = protocol.AppendControl(st.out, protocol.ControlFilter, nil, st.body)
@@ -104,10 +113,11 @@ func (st *state) replayFilter(f protocol.Frame) error {
 // messages and those for other queues are in neither count.
 func (q *queueState) applyFilter(r *protocol.FilterRecord, index uint64) (passed, filtered uint64) {
 	st := q.state
-	before := q.machine.Ready()
+	isNewRange := r.End() > q.filter.Limit() // otherwise it comes from FilterBacklog
+	before := q.waitingJobs()
 	q.filter.Advance(r.End())
 	q.cover(storage.End{Offset: r.End(), Index: index})
-	entered := q.machine.Ready() - before
+	entered := q.waitingJobs() - before
 
 	ack := protocol.SettleRecord{Items: make([]protocol.Settled, 1)}
 	for base, end := range filters.FilteredRanges(r) {
@@ -115,9 +125,13 @@ func (q *queueState) applyFilter(r *protocol.FilterRecord, index uint64) (passed
 		q.machine.ApplySettle(&ack, st.now)
 		q.machine.Skip(base, end) // cover stops early if damage has removed the end of a transaction
 	}
-	filtered = before + entered - q.machine.Ready()
-	passed = entered - min(entered, filtered)
-	q.filter.Count(passed, filtered)
+	filtered = before + entered - q.waitingJobs()
+	if isNewRange {
+		passed = entered - min(entered, filtered)
+		q.filter.Count(passed, filtered)
+	} else {
+		q.filter.CountBacklog(filtered)
+	}
 
 	if filtered > 0 {
 		st.mentions.Add(&q.worked, r.Base, r.End()-1)
@@ -125,6 +139,12 @@ func (q *queueState) applyFilter(r *protocol.FilterRecord, index uint64) (passed
 		q.noteChange(jobwire.OffsetsEnded, r.Base, r.End())
 	}
 	return passed, filtered
+}
+
+// waitingJobs counts the jobs that a FILTER record can end.
+func (q *queueState) waitingJobs() uint64 {
+	counts := q.machine.Counts()
+	return counts.Ready + counts.Retrying
 }
 
 // startScanner follows a change after which the queue's filter may have messages to examine.
@@ -154,7 +174,7 @@ func (q *queueState) readFilter() activity.FilterReading {
 	return r
 }
 
-// filterRecords reads the queue's FILTER records about the offsets [from, end), in ascending order.
+// filterRecords reads the queue's FILTER records about the offsets [from, end). They can overlap; see FilterBacklog.
 func (h *queueHandle) filterRecords(from, end uint64) (records []protocol.FilterRecord, err error) {
 	var ranges []logindex.Range
 	st := h.part.lockState()
@@ -171,11 +191,10 @@ func (h *queueHandle) filterRecords(from, end uint64) (records []protocol.Filter
 		if f.Index() < began { // the replay has decided again
 			r.Records = uint32(min(r.End(), replayed) - min(r.Base, replayed))
 		}
-		if !isFilter || r.Generation != h.generation || r.Records == 0 || r.End() <= from {
-			return false, nil
+		if isFilter && r.Generation == h.generation && r.Records > 0 && r.Base < end && r.End() > from {
+			records = append(records, r)
 		}
-		records = append(records, r)
-		return r.End() >= end, nil
+		return false, nil
 	})
 	return records, err
 }

@@ -81,6 +81,11 @@ type Internals interface {
 	OpenRosters() RosterStore
 	// LocalTopic returns what this node has applied of a topic, without waiting. It is zero for an unknown topic.
 	LocalTopic(name string) LocalTopic
+
+	// ConfirmFilter returns when every partition has stored the filter that a queue has now.
+	ConfirmFilter(ctx context.Context, topic, queue string) error
+	// FilterHeader returns the header that a queue's filter reads, without waiting. It is empty if there is no filter.
+	FilterHeader(topic, queue string) string
 	// AppliedTopic is Topic without waiting for the cluster or for a creation in progress. It is nil for an unknown topic.
 	AppliedTopic(name string) Topic
 	// WatchTopics is OnTopics with the name of the topic. Neither replaces the other's function.

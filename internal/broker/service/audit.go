@@ -62,7 +62,7 @@ func removedNothing(r Request, reply Reply) bool {
 	switch r.Opcode {
 	case protocol.OpTopicAlter, protocol.OpTopicRedefine, protocol.OpSeek, protocol.OpMessageDead, protocol.OpSubscriptionRewind:
 		return true
-	case protocol.OpTopicTrim, protocol.OpSubscriptionPurge:
+	case protocol.OpTopicTrim, protocol.OpSubscriptionPurge, protocol.OpBacklogFilter:
 		var m protocol.CleanupReply
 		return m.Decode(reply.AppendTo(nil)) == nil && !slices.ContainsFunc(m.Items, mayHaveRemoved)
 	}

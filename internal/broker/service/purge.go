@@ -4,13 +4,30 @@ import (
 	"cmp"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// SUBSCRIPTION_PURGE appends to every partition before it waits for the first commit. A failure is reported in its
-// item, unless the request is for one partition and had no effect.
 var _ = serve(protocol.OpSubscriptionPurge, func(c *call, m *protocol.SubscriptionPurge) (Reply, error) {
+	return c.endJobs(m, func(p *partition.Core) (partition.Purged, error) {
+		return p.Purge(c.ctx, m.Name, c.flags&protocol.PurgeDelayed != 0)
+	})
+})
+
+var _ = serve(protocol.OpBacklogFilter, func(c *call, m *protocol.SubscriptionPurge) (Reply, error) {
+	if err := seam.Of(c.Broker).RequireLevel(meta.LevelBacklogFilter); err != nil {
+		return nil, err
+	}
+	return c.endJobs(m, func(p *partition.Core) (partition.Purged, error) {
+		return p.FilterBacklog(c.ctx, m.Name, c.flags&protocol.CleanupPreview != 0)
+	})
+})
+
+// endJobs appends to every partition before it waits for the first commit. A failure is reported in its item, unless the
+// request is for one partition and had no effect.
+func (c *call) endJobs(m *protocol.SubscriptionPurge, end func(*partition.Core) (partition.Purged, error)) (Reply, error) {
 	if err := protocol.ValidGroup(m.Name); err != nil {
 		return nil, err
 	}
@@ -20,7 +37,7 @@ var _ = serve(protocol.OpSubscriptionPurge, func(c *call, m *protocol.Subscripti
 	}
 	done, errs := make([]partition.Purged, len(parts)), make([]error, len(parts))
 	for i, p := range parts {
-		done[i], errs[i] = partition.Of(p).Purge(c.ctx, m.Name, c.flags&protocol.PurgeDelayed != 0)
+		done[i], errs[i] = end(partition.Of(p))
 	}
 	if len(parts) == 1 && errs[0] != nil && done[0].Index == 0 {
 		return nil, Interrupted(c.ctx, errs[0])
@@ -41,4 +58,4 @@ var _ = serve(protocol.OpSubscriptionPurge, func(c *call, m *protocol.Subscripti
 		reply.Items = append(reply.Items, it)
 	}
 	return Counted{reply, len(reply.Items)}, nil
-})
+}

@@ -132,6 +132,9 @@ func (e *evidence) diagnose(c Coverage) (State, string) {
 			state = Unusual
 		}
 	}
+	if values := e.unmatchedValues(c); len(values) > 0 {
+		sentence += "; " + e.unmatchedValuesClause(values)
+	}
 	return c.qualify(e.Partitions, state, sentence)
 }
 

@@ -1,5 +1,19 @@
 package activity
 
+import (
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+)
+
+const (
+	// MaxUnmatchedBytes bounds FilterReading.Unmatched, so that a reply fits in a frame.
+	MaxUnmatchedBytes = 4096
+	// maxNamedValues is how many values a diagnosis names.
+	maxNamedValues = 10
+)
+
 // FilterReading is the filter of a queue in some of its partitions.
 type FilterReading struct {
 	Filtered uint64 // messages that were ever kept out
@@ -7,9 +21,24 @@ type FilterReading struct {
 	Matched  bool   // a message has passed since then
 	Behind   bool   // it needs more than one step to reach the end of a partition
 	Failing  bool   // it cannot read or write the log
+
+	// Unmatched has the values that none of Compared messages has matched. Release 0.7.0 sends neither.
+	Unmatched []string `json:",omitempty"`
+	Compared  uint64   `json:",omitzero"`
 }
 
-func (f *FilterReading) add(o FilterReading) {
+// add adds other partitions. isFirst says that f has none yet.
+func (f *FilterReading) add(o FilterReading, isFirst bool) {
+	if isFirst {
+		f.Unmatched = slices.Clone(o.Unmatched)
+	} else if len(f.Unmatched) > 0 {
+		alsoThere := make(map[string]bool, len(o.Unmatched))
+		for _, value := range o.Unmatched {
+			alsoThere[value] = true
+		}
+		f.Unmatched = slices.DeleteFunc(f.Unmatched, func(value string) bool { return !alsoThere[value] })
+	}
+	f.Compared += o.Compared
 	f.Filtered += o.Filtered
 	f.Missed += o.Missed
 	f.Matched = f.Matched || o.Matched
@@ -40,6 +69,27 @@ func (e *evidence) unmatched() finding {
 
 func (e *evidence) unmatchedClause() string {
 	return "the filter has examined " + count(e.Filter.Missed, "message") + " and none has matched (check its header and values)"
+}
+
+// unmatchedValues returns the values of the filter that have matched in no partition.
+func (e *evidence) unmatchedValues(c Coverage) []string {
+	if e.Filter.Compared == 0 || e.Filter.Behind || e.Partitions < c.Partitions {
+		return nil
+	}
+	return e.Filter.Unmatched
+}
+
+// unmatchedValuesClause names some values. It does not change the state, because some types of events are rare.
+func (e *evidence) unmatchedValuesClause(values []string) string {
+	var names []string
+	for _, value := range values[:min(len(values), maxNamedValues)] {
+		names = append(names, fmt.Sprintf("%.80q", value))
+	}
+	if more := len(values) - len(names); more > 0 {
+		names = append(names, fmt.Sprintf("%d more", more))
+	}
+	return fmt.Sprintf("the filter's %s %s %s not matched in %s", plural.Choose(len(values), "value", "values"), enumerate(names),
+		plural.Choose(len(values), "has", "have"), count(e.Filter.Compared, "message"))
 }
 
 func (e *evidence) unexaminedClause() string {

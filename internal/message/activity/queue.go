@@ -18,6 +18,8 @@ type Queue struct {
 	Filtered   uint64   `json:"filtered,omitzero" doc:"Of the messages that the queue counts as acked, those that its filter kept out."`
 	Workers    []Worker `json:"workers" doc:"At most 100: first those that are present, then by the age of their oldest lease."`
 
+	UnmatchedValues []string `json:"unmatched_values,omitempty" doc:"The values of the filter that no message has matched since the filter was set, or since the partitions got their leaders. At most 4,096 bytes."`
+
 	LastMinute *LastMinute `json:"last_minute,omitzero" doc:"What came in, what waits and why, and how deliveries and jobs ended. Absent if no partition was measured by release 0.6.0 or later."`
 }
 
@@ -39,6 +41,9 @@ type Figures struct {
 	TransactionAge    float64 `json:"behind_transaction_seconds,omitzero" doc:"The age of the oldest of those transactions."`
 
 	Unexamined uint64 `json:"unexamined,omitzero" doc:"Messages that the queue's filter has not examined yet. They are in no other count."`
+
+	// KeptOut is Queue.Filtered, for the metrics and lists that have only the figures.
+	KeptOut uint64 `json:"-"`
 
 	Published float64 `json:"published_per_second" doc:"Like the other rates, the mean of the last minute."`
 	Acked     float64 `json:"acked_per_second"`
@@ -108,6 +113,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed), Expired: Round(r.Rates.Expired)}}
 	q.Cancelled, q.Superseded = r.Cancelled, r.Superseded
 	q.Filtered, q.Unexamined = r.Filter.Filtered, r.Account.Counts[Unexamined]
+	q.KeptOut = q.Filtered
 	q.BehindTransaction, q.TransactionAge = r.Held.Messages, Round(r.Held.Age.Seconds())
 	q.LastMinute = r.Account.lastMinute(r.Held)
 	if r.Ready > 0 && !r.DeadLetters {
@@ -139,6 +145,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q.Workers, q.WorkerCount = q.Workers[:min(len(q.Workers), maxWorkers)], e.workers
 
 	q.State, q.Diagnosis = e.diagnose(c)
+	q.UnmatchedValues = e.unmatchedValues(c)
 	q.Job, q.Suspended = e.named, r.Suspended
 	q.Refusal = e.lastRefusal(q.State)
 	switch {
@@ -186,7 +193,11 @@ func (m *Queue) AppendTo(dst []byte) []byte {
 }
 
 // Decode reads the message from src.
-func (m *Queue) Decode(src []byte) error { return decode(src, m) }
+func (m *Queue) Decode(src []byte) error {
+	err := decode(src, m)
+	m.KeptOut = m.Filtered
+	return err
+}
 
 // QueueHistory is the reply to SUBSCRIPTION_HISTORY.
 type QueueHistory struct {

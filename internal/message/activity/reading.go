@@ -224,7 +224,7 @@ func (r *Reading) Add(o *Reading) {
 	r.Backfills += o.Backfills
 	r.Rewinds += o.Rewinds
 	r.Held.Add(o.Held)
-	r.Filter.add(o.Filter)
+	r.Filter.add(o.Filter, r.Partitions == o.Partitions)
 	r.UnreadKeys += o.UnreadKeys
 	r.Latest = r.Latest || o.Latest
 	r.Transaction = older(r.Transaction, o.Transaction)

@@ -32,6 +32,8 @@ type scene struct {
 	dial   func(ctx context.Context, network, addr string) (net.Conn, error)
 	addr   string // for dial
 	ticket uint64
+
+	filtersLate bool // the queue gets a filter after it has taken the messages
 }
 
 func must[T any](v T, err error) T {
@@ -56,6 +58,9 @@ func (s *scene) createParts(committed uint64) {
 	_, _, _ = c.DeleteSubscription(ctx, "t", "q"), c.DeleteCron(ctx, "t", "c"), c.DeleteSchema(ctx, "t") // they may not exist
 	must(c.DeleteGroup(ctx, "g"))
 	must(c.CreateSubscription(ctx, "t", protocol.SubscriptionSpec{Name: "q", From: protocol.Start}, false))
+	if s.filtersLate {
+		must(c.AlterSubscription(ctx, "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"}))
+	}
 	must(c.PutCron(ctx, client.Cron{Topic: "t", Name: "c", Expression: "0 0 1 6 *", Value: []byte("1")}))
 	must(c.SeekGroup(ctx, "g", "t", []protocol.OffsetsItem{{Position: protocol.At(committed)}}, false))
 	_, _, err := c.SetSchema(ctx, "t", []byte(`{"type":"number"}`), client.SchemaWarn)
@@ -190,6 +195,8 @@ var operations = map[protocol.Opcode]struct {
 		func(s *state) { s.Ready = 4 }},
 	protocol.OpSubscriptionRewind: {ask("t", &protocol.SubscriptionRewind{Partition: protocol.AllPartitions, Name: "q"}),
 		func(s *state) { s.Ready = 10 }},
+	protocol.OpBacklogFilter: {ask("t", &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "q"}),
+		func(s *state) { s.Ready = 0 }},
 	protocol.OpMessageDead:   {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
 	protocol.OpMessagePurge:  {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
 	protocol.OpMessageCancel: {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
@@ -223,6 +230,7 @@ func TestLateRequestAffectsOnlyWhatExistedWhenItWasIssued(t *testing.T) {
 			require.Contains(t, operations, op)
 			o := operations[op]
 			inEachLayout(t, func(s *scene) {
+				s.filtersLate = op == protocol.OpBacklogFilter
 				before, after, err := s.delay(op, o.send, s.createTopic)
 				require.Equal(s, before, after, "a new topic")
 				require.ErrorContains(s, err, "after the request was issued")

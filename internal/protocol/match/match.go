@@ -13,8 +13,12 @@ import (
 
 // The limits of a filter.
 const (
-	MaxBytes  = 4096
-	MaxValues = 64
+	MaxBytes  = 16384
+	MaxValues = 1024
+
+	// The limits of release 0.7.0.
+	shortBytes  = 4096
+	shortValues = 64
 
 	maxHeader = 255 // protocol.MaxHeaderName
 )
@@ -27,6 +31,7 @@ type Pattern struct {
 	Header string
 
 	exact, prefixes []string // sorted, without duplicates
+	shorter         []int    // for each prefix, the position of the longest other one with which it begins; -1 = none
 }
 
 // Parse reads HEADER=VALUE,VALUE,... It refuses what looks like a richer syntax, because a queue that took that
@@ -68,8 +73,15 @@ func Parse(text string) (*Pattern, error) {
 	slices.Sort(p.exact)
 	slices.Sort(p.prefixes)
 	p.exact, p.prefixes = slices.Compact(p.exact), slices.Compact(p.prefixes)
+	p.shorter = make([]int, len(p.prefixes))
+	for i, prefix := range p.prefixes {
+		p.shorter[i] = p.longestPrefix([]byte(prefix), i-1)
+	}
 	return p, nil
 }
+
+// IsLong reports whether a valid filter exceeds the limits of release 0.7.0.
+func IsLong(text string) bool { return len(text) > shortBytes || len(split(text, ',')) > shortValues }
 
 func parseHeader(text string) (string, error) {
 	name, isPrefix, err := parseWord(text)
@@ -125,21 +137,6 @@ func parseWord(text string) (literal string, isPrefix bool, err error) {
 		b.WriteByte(text[i])
 	}
 	return b.String(), false, nil
-}
-
-// Matches reports whether the pattern accepts a value of its header.
-func (p *Pattern) Matches(value []byte) bool {
-	for _, exact := range p.exact {
-		if string(value) == exact {
-			return true
-		}
-	}
-	for _, prefix := range p.prefixes {
-		if len(value) >= len(prefix) && string(value[:len(prefix)]) == prefix {
-			return true
-		}
-	}
-	return false
 }
 
 // Same reports whether two texts are equal, or are filters that list the same values in any order.

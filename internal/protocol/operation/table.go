@@ -130,6 +130,7 @@ var Table = []Row{
 	{0xA5, "TXN_DESCRIBE", Service, 0, Describe, None, Transaction, NoName, Unaudited, Local, Always, 0, "key transactional ID, TxnDescribe", "TxnDescription"},
 	{0xA6, "TXN_FORCE", Service, 0, Delete, None, Transaction, Custom, Changes, Local, Always, 0, "key transactional ID, TxnForce", ""},
 	{0xA7, "PRODUCER_LIST", Service, 0, Read, None, Topic, NoName, Unaudited, OnePartition, Always, 5, "key topic, ProducerList", "ProducerListing"},
+	{0xA8, "BACKLOG_FILTER", Service, 0b01, Read, None, Topic, DeleteGroup, Destroys, EachPartition, Never, 7, "key topic, SubscriptionPurge", "CleanupReply with partition, status and the jobs that were filtered, when it is durable"},
 	{0xC0, "CLUSTER_STATUS", Service, 0, Describe, None, Cluster, Custom, Unaudited, Local, Always, 0, "key topic or none, ClusterStatus", "ClusterStatusReply"},
 	{0xC1, "CLUSTER_TRANSFER", Service, 0, Admin, None, Cluster, NoName, Changes, Local, Always, 0, "key topic or none, ClusterTransfer", ""},
 	{0xC2, "CLUSTER_CHANGE", Service, 0, Admin, None, Cluster, NoName, Changes, Local, Always, 0, "key topic or none, ClusterChange", "ClusterChangeReply"},

@@ -58,6 +58,7 @@ func TestFlagsAreThoseOfPackageProtocol(t *testing.T) {
 		protocol.OpTopicCreate: protocol.CreateIfMissing, protocol.OpTopicDelete: protocol.DeleteForce, protocol.OpTopicDescribe: protocol.DescribeIdentity,
 		protocol.OpScheduleCancel:     protocol.CancelFreeIDs | protocol.CancelOne,
 		protocol.OpSubscriptionPurge:  protocol.PurgeDelayed,
+		protocol.OpBacklogFilter:      protocol.CleanupPreview,
 		protocol.OpSubscriptionRewind: protocol.CleanupPreview,
 		protocol.OpOffsets:            protocol.OffsetsHistory | protocol.OffsetsUnconfirmed | txn.OffsetsVisibleEnd | txn.OffsetsUncommitted, protocol.OpCommitted: txn.CommittedStable,
 		protocol.OpCommit: protocol.CommitMonotonic, protocol.OpTopicTrim: protocol.CleanupPreview | protocol.CleanupExact,

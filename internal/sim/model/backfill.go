@@ -6,7 +6,7 @@ import "time"
 type LateQueue struct {
 	Name    string
 	Created time.Duration // before the request that created it
-	Filter  Filter
+	Filter  Filter        // from its creation on, or set later and applied to its backlog before any worker started
 
 	FirstLeases map[uint64]uint64 // by offset: the log index of the first delivery, according to the trace
 }

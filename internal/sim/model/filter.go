@@ -45,14 +45,11 @@ func (h Filters) during(p Period, c Conditions) []Filter {
 	current := []Filter{h.Initial}
 	var late []Filter // their requests may arrive at any time
 	for _, change := range h.Changes {
-		// A partition that was cut off learns of a change only after the outage.
-		knownEverywhere := c.outagesBetween(change.Start-recoveryTime, change.End+c.Slack) == 0 ||
-			c.outagesBetween(p.From-recoveryTime-pauseDelay, p.From+c.Slack) == 0
 		switch {
 		case !change.PossibleBy(p.Until + c.Slack):
 		case change.Outcome == Unknown:
 			late = append(late, change.Filter)
-		case change.DoneBefore(p.From) && knownEverywhere:
+		case change.DoneBefore(p.From): // a confirmed filter is in force, whichever node is cut off
 			current = []Filter{change.Filter}
 		default:
 			current = append(current, change.Filter)

@@ -26,6 +26,8 @@ type backfill struct {
 	history  model.Backfill
 	producer *client.Producer
 	filtered bool // most queues have a filter
+
+	filtersBacklog bool // they get it after their creation
 }
 
 func newBackfill(e *Env) Workload {
@@ -48,6 +50,7 @@ func (w *backfill) Start(ctx context.Context) error {
 		return err
 	}
 	w.filtered = w.On("backfill.filters", 40)
+	w.filtersBacklog = w.filtered && w.Hold == "" && w.On("backfill.filter_backlog", 60)
 	producer := &model.Producer{Label: process.Name}
 	w.Repeat("backfill producer", 60*time.Millisecond, func(_ context.Context, rng *rand.Rand) {
 		if w.isFull() || len(w.history.Ranks) >= maxReports {
@@ -86,7 +89,11 @@ func (w *backfill) addQueue(ctx context.Context) {
 		late.Filter = s.Filter
 	}
 	spec := protocol.SubscriptionSpec{Name: late.Name, From: protocol.Start, Settings: s.List, DeadLetter: protocol.NoDeadLetter, Match: patternOf(s.Filter)}
-	_, err := w.admin.CreateSubscription(ctx, w.topic, spec, true)
+	create := w.createQueue
+	if len(s.Filter) > 0 && w.filtersBacklog {
+		create = w.createAndFilterBacklog
+	}
+	err := create(ctx, spec)
 	w.Note(w.admin.Name, "creates queue %s, error %v", late.Name, err)
 	if err != nil { // the next attempt has the same name
 		return
@@ -103,6 +110,25 @@ func (w *backfill) addQueue(ctx context.Context) {
 		}
 		w.Require(ctx.Err() != nil, "queue/worker", "the worker of %s gave up: %v", late.Name, err)
 	})
+}
+
+func (w *backfill) createQueue(ctx context.Context, spec protocol.SubscriptionSpec) error {
+	_, err := w.admin.CreateSubscription(ctx, w.topic, spec, true)
+	return err
+}
+
+// createAndFilterBacklog gives the queue its filter only after it has taken the older messages. Its worker must not notice.
+func (w *backfill) createAndFilterBacklog(ctx context.Context, spec protocol.SubscriptionSpec) error {
+	unfiltered := spec
+	unfiltered.Match = ""
+	if err := w.createQueue(ctx, unfiltered); err != nil {
+		return err
+	}
+	if _, err := w.admin.AlterSubscription(ctx, w.topic, spec); err != nil {
+		return err
+	}
+	_, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
+	return err
 }
 
 // Drain implements Workload.

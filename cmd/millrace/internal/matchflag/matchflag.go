@@ -5,6 +5,8 @@ import (
 	"errors"
 	"flag"
 
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -39,6 +41,13 @@ func (v *Value) Set(text string) error {
 	}
 	v.text = text
 	return nil
+}
+
+// Warn says if the filter seems to be written for another broker.
+func (v *Value) Warn(c *cli.Call) {
+	if warning := match.Warning(v.text); warning != "" {
+		c.Notice("warning: %s", warning)
+	}
 }
 
 // String returns the filter.

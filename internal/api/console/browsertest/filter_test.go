@@ -22,6 +22,8 @@ func TestQueueFilter(t *testing.T) {
 	b.see("dialog .note.bad", "*")
 	b.enter("match", "type=<b>paid</b>,sent.*")
 	b.click("dialog button", "Save")
+	b.see("dialog", "literally")
+	b.click("dialog button", "OK")
 	b.see("main", "takes only type=<b>paid</b>,sent.*")
 
 	publish(t, server.Client, client.Message{Topic: "t", Value: []byte("unwanted")})
@@ -34,6 +36,10 @@ func TestQueueFilter(t *testing.T) {
 	b.see("main td", "filter")
 
 	b.open("/topics/t/queues/q/settings")
+	b.click("main button", "Filter backlog")
+	b.see("dialog", "does not match 0 waiting jobs")
+	b.click("dialog button", "Filter")
+	b.see("body", "0 jobs filtered")
 	b.click("main button", "Edit filter")
 	b.enter("match", "")
 	b.click("dialog button", "Save")

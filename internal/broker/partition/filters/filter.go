@@ -31,6 +31,10 @@ type Filter struct {
 	scanned   uint64
 	announced uint64 // consumers were woken for the messages before this offset
 	lag       lag
+
+	// These cover what this pattern has read since the partition was opened, because the log does not say which value matched.
+	compared      uint64          // messages
+	matchedValues *match.ValueSet // nil without a pattern
 }
 
 // Set changes the pattern to a checked text, or removes it. If there was none, the messages before from pass unexamined.
@@ -43,6 +47,9 @@ func (f *Filter) Set(text string, from uint64) {
 	}
 	pattern, _ := match.Parse(text) // nil for the empty text
 	*f = Filter{text: text, pattern: pattern, examined: from, scanned: from, filtered: f.filtered}
+	if f.Active() {
+		f.matchedValues = new(match.ValueSet)
+	}
 }
 
 // Active reports whether there is a pattern.
@@ -69,11 +76,28 @@ func (f *Filter) Count(passed, filtered uint64) {
 	f.matched = f.matched || passed > 0
 }
 
+// CountBacklog is Count for messages that the queue had taken before. They do not show that the pattern is misspelled.
+func (f *Filter) CountBacklog(filtered uint64) { f.filtered += filtered }
+
 // Filtered is the number of messages that were ever kept out of the queue.
 func (f *Filter) Filtered() uint64 { return f.filtered }
 
 // Results returns how many messages the present pattern has kept out, and whether it has let any pass.
 func (f *Filter) Results() (missed uint64, matched bool) { return f.missed, f.matched }
+
+// UnmatchedValues returns the values that none of the messages compared has matched, as far as they fit in mostBytes.
+func (f *Filter) UnmatchedValues(mostBytes int) (values []string, compared uint64) {
+	if !f.Active() {
+		return nil, 0
+	}
+	for value := range f.pattern.Unmarked(f.matchedValues) {
+		if mostBytes -= len(value); mostBytes < 0 {
+			break
+		}
+		values = append(values, value)
+	}
+	return values, f.compared
+}
 
 // Unrecorded is the number of messages after Limit that are known not to match.
 func (f *Filter) Unrecorded() uint64 { return f.scanned - f.examined }
@@ -91,11 +115,11 @@ func (f *Filter) CatchingUp() bool {
 
 // Memory estimates the bytes of the text and the pattern.
 func (f *Filter) Memory() int64 {
-	const listBytes = 16 * match.MaxValues
+	const valueBytes, setBytes = 24, match.MaxValues / 8
 	if !f.Active() {
 		return 0
 	}
-	return 2*int64(len(f.text)) + listBytes
+	return 2*int64(len(f.text)) + valueBytes*int64(f.pattern.Len()) + setBytes
 }
 
 // lag follows the distance between a filter and the end of the log.

@@ -31,6 +31,9 @@ type scan struct {
 
 	to     uint64 // how far it has read
 	passed []byte // protocol.FilterRecord.Passed
+
+	compared      uint64 // messages
+	matchedValues match.ValueSet
 }
 
 // pass lets those of the messages [from, to) pass that the scan covers.
@@ -167,11 +170,15 @@ func compare(scans []scan, r *protocol.Record) {
 	var found bool
 	for i := range scans {
 		c := &scans[i]
+		if r.Offset < c.from {
+			continue
+		}
+		c.compared++
 		if c.pattern.Header != header {
 			header = c.pattern.Header
 			value, found = r.Headers.Get(header)
 		}
-		if found && c.pattern.Matches(value) {
+		if found && c.pattern.Mark(value, &c.matchedValues) {
 			c.pass(r.Offset, r.Offset+1)
 		}
 	}

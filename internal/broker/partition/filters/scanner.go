@@ -158,10 +158,15 @@ func newScan(st Locked, q Queue) scan {
 	c := scan{generation: q.Generation, pattern: f.pattern, base: f.examined, from: f.scanned, to: f.scanned}
 	c.outdated = st.FilterOutdated(q.Generation)
 	c.mayWait = !f.lag.reachedEnd && f.Behind() && f.lag.waited < maxWaitRounds
-	first := sort.Search(len(q.Copies), func(i int) bool { return q.Copies[i].End > c.from })
-	end := sort.Search(len(q.Copies), func(i int) bool { return q.Copies[i].Base >= c.from+maxStepMessages })
-	c.copies = slices.Clone(q.Copies[first:end])
+	c.copies = q.copiesInStep(c.from)
 	return c
+}
+
+// copiesInStep returns a copy of those of Copies that a step from an offset can reach.
+func (q Queue) copiesInStep(from uint64) []flow.Range {
+	first := sort.Search(len(q.Copies), func(i int) bool { return q.Copies[i].End > from })
+	end := sort.Search(len(q.Copies), func(i int) bool { return q.Copies[i].Base >= from+maxStepMessages })
+	return slices.Clone(q.Copies[first:end])
 }
 
 // outcome is what remains to do after some scans.
@@ -246,6 +251,8 @@ func (c *scan) applyTo(st Locked, f *Filter, stable uint64, recordAll bool) (cha
 		f.lag.waited++
 	}
 	f.scanned = c.to
+	f.compared += c.compared
+	f.matchedValues.AddAll(&c.matchedValues)
 	f.lag.note(c.to, stable)
 	n := f.Unrecorded()
 	isDue := len(c.passed) > 0 || n >= maxUnrecorded || recordAll && n > 0

@@ -31,7 +31,7 @@ func TestALeaderThatMissedAChangeOfAFilterDropsNothing(t *testing.T) {
 			leader.Kill()
 			testenv.Sleep(10 * time.Second)
 			_, err := s.Others(leader)[0].Client().AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: filter})
-			require.NoError(s, err)
+			require.ErrorIs(s, err, protocol.UnknownOutcome)
 
 			leader.Start()
 			s.sendEvents("b", "a")

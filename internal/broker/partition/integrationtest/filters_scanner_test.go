@@ -102,7 +102,8 @@ func TestAScanIsDiscardedIfItsQueueChanges(t *testing.T) {
 		},
 		"rebuild": func(s *scannerSite) {
 			require.NoError(s, s.part().Inspect().Rebuild())
-			s.queue(client.Match("type=b"))
+			_, err := s.cl.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=b"})
+			require.NoError(s, err)
 		},
 	} {
 		onScannerSite(t, 1, nil, func(s *scannerSite) {

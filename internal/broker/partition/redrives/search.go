@@ -37,7 +37,7 @@ var keySeed = maphash.MakeSeed()
 //
 // Ownership: one goroutine at a time.
 type Search struct {
-	// FilterRecords returns the queue's FILTER records about the offsets [from, end), in ascending order. A filtered job
+	// FilterRecords returns the queue's FILTER records about the offsets [from, end), in any order. A filtered job
 	// replaces none. It may be nil.
 	FilterRecords func(from, end uint64) ([]protocol.FilterRecord, error)
 
@@ -246,8 +246,14 @@ func (s *Search) withoutFiltered(jobs []keyedJob, from uint64) ([]keyedJob, erro
 	if logread.IsDiskFailure(err) {
 		return nil, err
 	}
-	return slices.DeleteFunc(jobs, func(job keyedJob) bool {
-		i := sort.Search(len(records), func(i int) bool { return records[i].End() > job.offset })
-		return i < len(records) && records[i].Filtered(job.offset)
-	}), nil
+	filtered := make(map[uint64]bool)
+	for _, r := range records {
+		first := sort.Search(len(jobs), func(i int) bool { return jobs[i].offset >= r.Base })
+		for i := first; i < len(jobs) && jobs[i].offset < r.End(); i++ {
+			if r.Filtered(jobs[i].offset) {
+				filtered[jobs[i].offset] = true
+			}
+		}
+	}
+	return slices.DeleteFunc(jobs, func(job keyedJob) bool { return filtered[job.offset] }), nil
 }

@@ -1,6 +1,7 @@
 // The filter of a queue.
 import { boundAt } from '../api.js';
 import { ask, button, card, field, h, mono, muted, note, notify } from '../dom.js';
+import { plural } from '../format.js';
 
 const noFilter = '-';
 
@@ -18,6 +19,21 @@ async function changeFilter(view, target, match) {
   if (!done) return;
   notify(done.match ? 'The filter is saved.' : 'The queue has no filter now.');
   view.refresh();
+  if (done.warning) await ask({ title: 'The filter is saved, with a warning', confirm: 'OK', body: note(done.warning, 'warn'), submit: () => true });
+}
+
+async function filterBacklog(view, target) {
+  const sendBound = await boundAt('filterBacklog', target);
+  const request = dryRun => sendBound('POST', `${target}/filter-backlog`, { dry_run: dryRun });
+  const preview = await request(true);
+  const done = await ask({
+    title: 'Filter the backlog', confirm: 'Filter', danger: true,
+    body: note(`The filter does not match ${plural(preview.filtered, 'waiting job')}. This queue will not deliver them.`, 'warn'),
+    submit: () => request(false),
+  });
+  if (!done) return;
+  notify(`${plural(done.filtered, 'job')} filtered.`);
+  view.refresh();
 }
 
 // filterCard shows the filter of the queue at target.
@@ -25,6 +41,8 @@ export function filterCard(view, target, denied) {
   const load = async () => ({ match: (await view.get(target, { partial: true })).match });
   return view.live(10, load, ({ match }) => {
     const text = match ? ['The queue takes only ', mono(match)] : muted('The queue takes every message.');
-    return card('Filter', h('div.pad', {}, text), button('Edit filter', () => changeFilter(view, target, match), { denied }));
+    const edit = button('Edit filter', () => changeFilter(view, target, match), { denied });
+    const apply = match && button('Filter backlog', () => filterBacklog(view, target), { denied });
+    return card('Filter', h('div.pad', {}, text), apply, edit);
   });
 }

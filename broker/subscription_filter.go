@@ -1,0 +1,118 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A partition with an old filter skips messages for good. So a request that names a filter succeeds only once every
+// partition has that filter in its log, from which later leaders take it too. A leader that is cut off from the metadata
+// keeps the filter of its log, and a partition that is added later starts with metadata that has the change.
+
+// filterUser is who needs a filter to be in force.
+type filterUser uint8
+
+const (
+	anyRequest filterUser = iota
+	// nativeConsumer subscribes again after each failover. It must not depend on all partitions without a known reason.
+	nativeConsumer
+)
+
+func (m *clusterNode) tracksConfirmations() bool {
+	return m.upgrade.Level() >= meta.LevelFilterConfirmation
+}
+
+// mustAskLeaders is false if the metadata says that an earlier request has confirmed the filter. s may be nil.
+func (m *clusterNode) mustAskLeaders(s *meta.Subscription, user filterUser) bool {
+	return s != nil && (s.Unconfirmed != 0 || user == anyRequest && !m.tracksConfirmations())
+}
+
+func (m *clusterNode) confirmFilter(ctx context.Context, t *Topic, name string, user filterUser) error {
+	s := t.meta.Load().Subscription(name)
+	if !m.mustAskLeaders(s, user) {
+		return nil
+	}
+	if _, err := m.callAll(ctx, t, &leaderRequest{Op: opReconcile, Sync: true}); err != nil {
+		return unconfirmedFilter(t.name, name, protocol.NoQuorum, err, "millrace cluster status")
+	}
+	if s.Unconfirmed == 0 {
+		return nil
+	}
+	c := meta.ConfirmFilter{Topic: t.id, Generation: s.Generation, Change: s.Unconfirmed}
+	_ = m.propose(ctx, t.name, meta.Command{ConfirmFilter: &c}) // the filter is in force; after a failure, the next request asks again
+	return nil
+}
+
+// confirmFilter repairs what an interrupted change has left in the partitions. A consumer does that for its own.
+func (standalone) confirmFilter(_ context.Context, t *Topic, name string, user filterUser) error {
+	if user == nativeConsumer {
+		return nil
+	}
+	t.subs.mu.Lock()
+	defer t.subs.mu.Unlock()
+	for _, p := range t.Partitions() {
+		if !p.unreconciled.Load() {
+			continue
+		}
+		if err := p.reconcileWithTable(); err != nil {
+			return unconfirmedFilter(t.name, name, CodeOf(err).Code, err, "millrace health")
+		}
+	}
+	return nil
+}
+
+func unconfirmedFilter(topic, queue string, code protocol.Code, cause error, statusCommand string) *protocol.Error {
+	return &protocol.Error{Code: code, Setting: "match",
+		Detail: fmt.Sprintf("the filter of queue %s of topic %s is not in force in every partition yet: %s", queue, topic, CodeOf(cause).Detail),
+		Hint:   "repeat the request until it succeeds, and publish messages that only the new filter takes after that; see " + statusCommand}
+}
+
+// confirmRequestedFilter ends a request that has created or changed a subscription, or found it as it should be.
+func (t *Topic) confirmRequestedFilter(ctx context.Context, name string, changed bool) error {
+	err := t.broker.catalog.confirmFilter(ctx, t, name, anyRequest)
+	if err == nil || !changed {
+		return err
+	}
+	unknown := *CodeOf(err)
+	unknown.Code = protocol.UnknownOutcome // the change is stored, and reaches the other partitions when it can
+	return &unknown
+}
+
+// requireAllPartitions refuses to change a filter on a standalone broker while a partition is not served. That would return
+// with the old filter.
+func (t *Topic) requireAllPartitions(queue string) error {
+	for _, p := range t.Partitions() {
+		if err := p.Unavailable(); err != nil {
+			cause := CodeOf(err)
+			return &protocol.Error{Code: cause.Code, Setting: "match",
+				Detail: fmt.Sprintf("the filter of queue %s was not changed, because partition %d is not served: %s", queue, p.number, cause.Detail),
+				Hint:   "repeat the request when every partition is served; see millrace health"}
+		}
+	}
+	return nil
+}
+
+func (b internals) ConfirmFilter(ctx context.Context, topic, queue string) error {
+	t, err := b.Topic(topic)
+	if err != nil {
+		return err
+	}
+	return b.catalog.confirmFilter(ctx, t, queue, anyRequest)
+}
+
+func (b internals) FilterHeader(topic, queue string) string {
+	t, _ := b.find(topic)
+	if t == nil {
+		return ""
+	}
+	for _, value := range t.subs.byGen.Range {
+		s := value.(*subscription)
+		if pattern := s.pattern.Load(); s.name == queue && pattern != nil {
+			return pattern.Header
+		}
+	}
+	return ""
+}

@@ -1,0 +1,50 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// FilterBacklog applies a queue's filter to the jobs that were already waiting when the queue got it. Ready and retrying jobs
+// that do not match end as filtered, and it returns their number. With dryRun it only counts them. Leased jobs stay with their
+// workers. It is safe to repeat, and needs the same rights as PurgeSubscription.
+//
+// Errors: protocol.BadRequest if the queue has no filter; protocol.UnknownSubscription; protocol.Unsupported unless every
+// node is newer than 0.7.0. The number covers the partitions that have succeeded.
+func (c *Client) FilterBacklog(ctx context.Context, topic, name string, dryRun bool) (filtered uint64, err error) {
+	if err := protocol.ValidGroup(name); err != nil {
+		return 0, err
+	}
+	var flags uint16
+	if dryRun {
+		flags = protocol.CleanupPreview
+	}
+	items, err := c.cleanup(ctx, protocol.OpBacklogFilter, flags, topic, &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: name})
+	for _, it := range items {
+		filtered += it.Records
+	}
+	if failed := outcomes.Failures(items); len(failed) > 0 {
+		e := &protocol.Error{Code: failed[0].Status}
+		switch e.Code {
+		case protocol.UnknownSubscription:
+			e.Detail = fmt.Sprintf("topic %s has no queue %q", topic, name)
+		case protocol.BadRequest:
+			e.Detail, e.Hint = fmt.Sprintf("queue %s of %s has no filter", name, topic), "give it one first"
+		default:
+			e.Detail = fmt.Sprintf("filtering the backlog of %s of %s failed in %d of %s, first in partition %d",
+				name, topic, len(failed), plural.Count(len(items), "partition"), failed[0].Partition)
+			e.Hint = "repeat it to filter the rest"
+		}
+		err = e
+	}
+	if errors.Is(err, protocol.Unsupported) && filtered == 0 {
+		err = &protocol.Error{Code: protocol.Unsupported, Detail: "the backlog was not filtered: every broker must be newer than version 0.7.0",
+			Hint: "complete the upgrade of all nodes first"}
+	}
+	return filtered, err
+}

@@ -1,0 +1,122 @@
+package partition
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// backlogFilter is one call of FilterBacklog.
+type backlogFilter struct {
+	opened    openedQueue
+	preview   bool
+	next, end uint64 // the offsets that are left
+	done      Purged
+}
+
+// FilterBacklog ends those ready and retrying jobs of a queue as filtered that its present filter would not take. With
+// preview it only counts them. After an error, the result covers the steps that were appended.
+//
+// It appends ordinary FILTER records about ranges that the queue already has, so statuses and traces need nothing else.
+func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Purged, error) {
+	log, err := p.served.Ready()
+	if err != nil {
+		return Purged{}, err
+	}
+	if p.served.Replicated() && p.served.Barrier(ctx) != nil { // a former leader may have a former filter
+		return Purged{}, seam.ErrNotLeader
+	}
+	b := backlogFilter{opened: p.openQueue(ctx, named(name), toChange(0)), preview: preview, end: p.tracker.Stable().Offset}
+	for more := true; more && err == nil; {
+		if err = ctx.Err(); err == nil {
+			more, err = b.step(ctx)
+		}
+	}
+	if b.done.Index != 0 { // the caller waits for the commit, whatever the topic's durability
+		log.RequestSync()
+	}
+	return b.done, err
+}
+
+// step reads from the next unsettled job on, without the lock, and applies the result.
+func (b *backlogFilter) step(ctx context.Context) (more bool, err error) {
+	part := b.opened.part
+	step, err := b.plan(ctx)
+	if step == nil {
+		return false, err
+	}
+	to, err := step.Read(part.filters, b.end)
+	if err != nil {
+		return false, err
+	}
+	q, err := b.opened.lockBound(ctx)
+	if err != nil {
+		return false, err
+	}
+	st := q.state
+	wasRewound := to > q.machine.End()
+	if wasRewound || !step.UsesPatternOf(&q.filter) { // the next step plans again
+		st.Unlock()
+		return true, nil
+	}
+	record, filtered := step.Record(q.waitingOffsets(b.next, to))
+	b.next = to
+	if b.preview || filtered == 0 {
+		st.Unlock()
+		b.done.Messages += filtered
+		return true, nil
+	}
+	q.applyFilter(&record, part.served.Visible().Index)
+	q.meter.Add(activity.JobPurged, filtered) // they have entered the queue, so its account needs an end for them
+	st.encodeFilter(&record, filtered)
+	index, ready, err := st.appendSettled(q)
+	st.unlock(q)
+	if err != nil {
+		return false, err
+	}
+	b.done = Purged{Messages: b.done.Messages + filtered, Index: index}
+	q.refresh(ready) // keys are free
+	return true, nil
+}
+
+// plan returns nil if no job is left.
+func (b *backlogFilter) plan(ctx context.Context) (*filters.BacklogStep, error) {
+	q, err := b.opened.lockBound(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer q.state.Unlock()
+	topic := q.part.topic.Name()
+	switch {
+	case q.state.FilterOutdated(q.generation):
+		return nil, &protocol.Error{Code: protocol.Throttled, Hint: "try again",
+			Detail: fmt.Sprintf("a change of the filter of queue %s of %s has not reached this partition yet", q.spec.Name, topic)}
+	case !q.filter.Active():
+		return nil, &protocol.Error{Code: protocol.BadRequest, Setting: "match", Hint: "give it one first",
+			Detail: fmt.Sprintf("queue %s of %s has no filter", q.spec.Name, topic)}
+	}
+	q.extend(b.end)
+	b.end = min(b.end, q.machine.End()) // the scanner examines the later ones
+	unsettled, _ := q.machine.Peek(protocol.StateAny, b.next, 1, nil)
+	if len(unsettled) == 0 || unsettled[0].Offset >= b.end {
+		return nil, nil
+	}
+	b.next = unsettled[0].Offset
+	return filters.NewBacklogStep(q.forScanner(), b.next), nil
+}
+
+// waitingOffsets returns the jobs in [from, to) that wait for an attempt.
+func (q *queueState) waitingOffsets(from, to uint64) (offsets []uint64) {
+	items, _ := q.machine.Peek(protocol.StateAny, from, int(to-from), nil)
+	for _, it := range items {
+		isDying := it.State == protocol.StateRetrying && it.At == 0
+		if it.Offset < to && it.State != protocol.StateLeased && !isDying {
+			offsets = append(offsets, it.Offset)
+		}
+	}
+	return offsets
+}

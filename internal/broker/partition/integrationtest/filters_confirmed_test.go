@@ -1,0 +1,192 @@
+package integrationtest
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// startsWorker reports whether a worker with a filter gets a job from a partition within some seconds.
+func (s *site) startsWorker(c *client.Client, partition uint32, filter string) bool {
+	ctx, cancel := context.WithTimeout(s.Context(), 20*time.Second)
+	defer cancel()
+	q, err := c.Queue("t", "q", client.Match(filter), client.QueuePartition(partition))
+	require.NoError(s, err)
+	for _, err := range q.Deliveries(ctx) {
+		return err == nil
+	}
+	return false
+}
+
+func TestAFilterIsNotConfirmedWhileALeaderIsCutOff(t *testing.T) {
+	for _, filter := range []string{"type=a,b", protocol.NoFilter} {
+		onClusterWith(t, clustertest.Options{Nodes: 5}, []client.TopicOption{client.TopicReplicas(1)}, func(s *site) {
+			s.queue(client.Match("type=a"))
+			cutOff := s.Leader("t", 0)
+			majority := s.Others(cutOff)[0].Client()
+			cutOff.Isolate()
+			testenv.Sleep(10 * time.Second)
+
+			spec := protocol.SubscriptionSpec{Name: "q", Match: filter}
+			for range 2 { // the metadata has the filter after the first
+				_, err := majority.AlterSubscription(s.Context(), "t", spec)
+				require.ErrorIs(s, err, protocol.UnknownOutcome)
+				require.ErrorContains(s, err, "not in force in every partition")
+				require.ErrorContains(s, err, "repeat the request")
+			}
+			_, err := majority.CreateSubscription(s.Context(), "t", spec, true)
+			require.ErrorContains(s, err, "not in force in every partition")
+
+			s.Heal()
+			s.Settle()
+			_, err = majority.AlterSubscription(s.Context(), "t", spec)
+			require.NoError(s, err)
+			producer, err := cutOff.Client().NewProducer()
+			require.NoError(s, err)
+			_, err = producer.Send(s.Context(), event("a")) // so that it is connected
+			require.NoError(s, err)
+			cutOff.Isolate()
+			_, err = producer.Send(s.Context(), event("b"))
+			require.NoError(s, err)
+			require.NoError(s, producer.Close(s.Context()))
+			testenv.Sleep(5 * time.Second)
+			s.Heal()
+			s.Settle()
+			require.Equal(s, []string{"a", "b"}, s.received())
+		})
+	}
+}
+
+func TestOnlyAnUnconfirmedFilterMakesWorkersDependOnAllPartitions(t *testing.T) {
+	onCluster(t, []client.TopicOption{client.TopicReplicas(1), client.TopicPartitions(2)}, func(s *site) {
+		s.queue(client.Match("type=x"))
+		s.queue(client.Match("type=a"))
+		served := s.send(event("a")).Partition
+		reachable, cutOff := s.Leader("t", served), s.Leader("t", 1-served)
+		require.NotSame(s, reachable, cutOff)
+		c := reachable.Client()
+		cutOff.Isolate()
+		testenv.Sleep(10 * time.Second)
+
+		_, err := c.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"})
+		require.NoError(s, err)
+		require.True(s, s.startsWorker(c, served, "type=a"))
+
+		_, err = c.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a,b"})
+		require.ErrorIs(s, err, protocol.UnknownOutcome)
+		require.False(s, s.startsWorker(c, served, "type=a,b"))
+		s.Heal()
+		s.Settle()
+		require.True(s, s.startsWorker(c, served, "type=a,b"))
+	})
+}
+
+func longestFilter() string {
+	filter := "type=a"
+	for i := range match.MaxValues - 1 {
+		filter += fmt.Sprintf(",order.type.%04d", i)
+	}
+	return filter
+}
+
+func TestAFilterWithTheMostValues(t *testing.T) {
+	onCluster(t, nil, func(s *site) {
+		s.queue(client.Match(longestFilter()))
+		s.sendEvents("order.type.1022", "order.type.1023", "a")
+		require.Equal(s, []string{"order.type.1022", "a"}, s.received())
+		require.Regexp(s, `and \d+ more have not matched in 3 messages`, s.queueActivity().Diagnosis)
+	})
+}
+
+func TestFiltersDuringAnUpgradeThatIsHeldAt070(t *testing.T) {
+	refusesNewFeatures := func(s *site) {
+		s.queue(client.Match("type=x"))
+		s.queue(client.Match("type=a"))
+		_, err := s.cl.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: longestFilter()})
+		require.ErrorIs(s, err, protocol.Unsupported)
+		_, err = s.cl.FilterBacklog(s.Context(), "t", "q", false)
+		require.ErrorIs(s, err, protocol.Unsupported)
+	}
+	onChunkSite(t, 1, "0.7.0", func(s *chunkSite) { refusesNewFeatures(s.site) })
+
+	held := clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
+		o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelFilterConfirmation-1
+	}}
+	onClusterWith(t, held, []client.TopicOption{client.TopicReplicas(1)}, func(s *site) {
+		refusesNewFeatures(s)
+		cutOff := s.Leader("t", 0)
+		majority := s.Others(cutOff)[0].Client()
+		cutOff.Isolate()
+		testenv.Sleep(10 * time.Second)
+		for range 2 {
+			_, err := majority.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a,b"})
+			require.ErrorContains(s, err, "not in force in every partition")
+		}
+	})
+}
+
+func TestFilteringTheBacklog(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		onChunkSite(t, nodes, "", func(s *chunkSite) {
+			q := s.queue(client.Prefetch(1))
+			s.sendEvents("acked", "retrying", "leased")
+			next, stop := s.consume(q)
+			require.NoError(s, next().Ack(s.Context()))
+			require.NoError(s, next().NackIn(s.Context(), time.Hour, "later"))
+			leased := next()
+			s.sendEvents(slices.Repeat([]string{"other", "a"}, 40)...) // for several steps
+			_, err := s.cl.FilterBacklog(s.Context(), "t", "q", false)
+			require.ErrorContains(s, err, "has no filter")
+
+			s.queue(client.Match("type=a"))
+			for _, dryRun := range []bool{true, false} {
+				filtered, err := s.cl.FilterBacklog(s.Context(), "t", "q", dryRun)
+				require.NoError(s, err)
+				require.EqualValues(s, 41, filtered)
+			}
+			require.NoError(s, leased.Ack(s.Context()))
+			stop()
+
+			if nodes == 1 {
+				s.restart()
+			} else {
+				s.failOver()
+			}
+			require.EqualValues(s, 41, s.queueActivity().Filtered)
+			s.requireFiltered(q, 1)
+			s.requireFiltered(q, 81)
+			status, err := q.Status(s.Context(), client.JobAt(0, 0))
+			require.NoError(s, err)
+			require.Equal(s, protocol.StateAcked, status.State)
+			require.Equal(s, slices.Repeat([]string{"a"}, 40), s.received())
+		})
+	}
+}
+
+func TestTheDiagnosisNamesValuesThatMatchInNoPartition(t *testing.T) {
+	onCluster(t, []client.TopicOption{client.TopicPartitions(4)}, func(s *site) {
+		s.queue(client.Match("type=order.>,payment.*,payment.made,refund,void*"))
+		require.Empty(s, s.queueActivity().UnmatchedValues)
+		for _, kind := range []string{"order.placed", "payment.made", "refund"} {
+			m := event(kind)
+			m.Key = m.Value
+			s.send(m)
+		}
+		s.received()
+		explained := s.queueActivity()
+		require.Equal(s, []string{"order.>", "void*"}, explained.UnmatchedValues)
+		require.Contains(s, explained.Diagnosis, `the filter's values "order.>" and "void*" have not matched in 3 messages`)
+	})
+}

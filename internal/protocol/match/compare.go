@@ -1,0 +1,111 @@
+package match
+
+import (
+	"iter"
+	"slices"
+	"sort"
+	"strings"
+)
+
+// Len returns the number of values.
+func (p *Pattern) Len() int { return len(p.exact) + len(p.prefixes) }
+
+// Matches reports whether the pattern accepts a value of its header. It takes two binary searches.
+func (p *Pattern) Matches(value []byte) bool {
+	_, isExact := p.findExact(value)
+	return isExact || p.findPrefix(value) >= 0
+}
+
+// ValueSet has one bit for each value of a Pattern.
+type ValueSet [MaxValues / 64]uint64
+
+func (s *ValueSet) add(i int)      { s[i/64] |= 1 << (i % 64) }
+func (s *ValueSet) has(i int) bool { return s[i/64]&(1<<(i%64)) != 0 }
+
+// AddAll adds the values of another set.
+func (s *ValueSet) AddAll(other *ValueSet) {
+	for i := range s {
+		s[i] |= other[i]
+	}
+}
+
+// Mark is Matches that also adds every value that matches to a set.
+func (p *Pattern) Mark(value []byte, matched *ValueSet) bool {
+	exact, isExact := p.findExact(value)
+	if isExact {
+		matched.add(exact)
+	}
+	longest := p.findPrefix(value)
+	for i := longest; i >= 0 && !matched.has(len(p.exact)+i); i = p.shorter[i] {
+		matched.add(len(p.exact) + i)
+	}
+	return isExact || longest >= 0
+}
+
+// Unmarked yields the values that a set lacks, as a filter spells them.
+func (p *Pattern) Unmarked(matched *ValueSet) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for i, value := range p.exact {
+			if !matched.has(i) && !yield(escape(value)) {
+				return
+			}
+		}
+		for i, prefix := range p.prefixes {
+			if !matched.has(len(p.exact)+i) && !yield(escape(prefix)+"*") {
+				return
+			}
+		}
+	}
+}
+
+func (p *Pattern) findExact(value []byte) (position int, found bool) {
+	i := sort.Search(len(p.exact), func(i int) bool { return p.exact[i] >= string(value) })
+	return i, i < len(p.exact) && p.exact[i] == string(value)
+}
+
+// findPrefix returns the position of the longest prefix with which a value begins, or -1.
+func (p *Pattern) findPrefix(value []byte) int {
+	after := sort.Search(len(p.prefixes), func(i int) bool { return p.prefixes[i] > string(value) })
+	return p.longestPrefix(value, after-1)
+}
+
+// longestPrefix is findPrefix, given the last prefix that does not sort after the value. Every prefix of the value is also
+// a prefix of that one.
+func (p *Pattern) longestPrefix(value []byte, last int) int {
+	for i := last; i >= 0; i = p.shorter[i] {
+		if prefix := p.prefixes[i]; len(value) >= len(prefix) && string(value[:len(prefix)]) == prefix {
+			return i
+		}
+	}
+	return -1
+}
+
+// Narrows reports whether the filter after refuses some message that the filter before takes. A text that is no filter
+// takes every message.
+func Narrows(before, after string) bool {
+	old, _ := Parse(before)
+	p, _ := Parse(after)
+	switch {
+	case p == nil:
+		return false
+	case old == nil || old.Header != p.Header:
+		return true
+	}
+	losesValue := slices.ContainsFunc(old.exact, func(value string) bool { return !p.Matches([]byte(value)) })
+	losesPrefix := slices.ContainsFunc(old.prefixes, func(prefix string) bool { return p.findPrefix([]byte(prefix)) < 0 })
+	return losesValue || losesPrefix
+}
+
+// escape is the inverse of parseWord, for a word that is no prefix.
+func escape(literal string) string {
+	var b strings.Builder
+	for i := range len(literal) {
+		c := literal[i]
+		isInnerSpace := c == ' ' && i > 0 && i < len(literal)-1
+		if strings.IndexByte(special, c) >= 0 && !isInnerSpace {
+			b.WriteByte('\\')
+		}
+		b.WriteByte(c)
+	}
+	return b.String()
+}

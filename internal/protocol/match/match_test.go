@@ -1,0 +1,88 @@
+package match
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestSearchAgreesWithComparingEveryValue(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 2))
+	word := func(least int) (w string) {
+		for range least + rng.IntN(5) {
+			w += string(rune('a' + rng.IntN(3)))
+		}
+		return w
+	}
+	for range 300 {
+		var values []string
+		for range 1 + rng.IntN(30) {
+			values = append(values, word(1)+strings.Repeat("*", rng.IntN(2)))
+		}
+		p, err := Parse("h=" + strings.Join(values, ","))
+		require.NoError(t, err)
+		var marked ValueSet
+		unmatched := slices.Compact(slices.Sorted(slices.Values(values)))
+		for range 10 {
+			header := word(0)
+			takes := func(value string) bool {
+				prefix, isPrefix := strings.CutSuffix(value, "*")
+				return value == header || isPrefix && strings.HasPrefix(header, prefix)
+			}
+			want := slices.ContainsFunc(values, takes)
+			require.Equal(t, want, p.Matches([]byte(header)), "%q in %q", header, values)
+			require.Equal(t, want, p.Mark([]byte(header), &marked))
+			unmatched = slices.DeleteFunc(unmatched, takes)
+		}
+		require.ElementsMatch(t, unmatched, slices.Collect(p.Unmarked(&marked)))
+	}
+}
+
+func TestMatchingAllocatesNothing(t *testing.T) {
+	p, err := Parse("h=a,b*,c")
+	require.NoError(t, err)
+	value, marked := []byte(strings.Repeat("b", 100)), new(ValueSet)
+	require.Zero(t, testing.AllocsPerRun(10, func() { p.Mark(value, marked) }))
+}
+
+func TestWarningsSuggestFiltersThatWork(t *testing.T) {
+	for written, meant := range map[string]string{
+		"type=order.>":                 "type=order.*",
+		"type=order.#,payment.*":       "type=order.*,payment.*",
+		"type=order.%":                 "type=order.*",
+		"type=#":                       "type=*",
+		"type=order.+":                 "type=order.*",
+		"type=.*":                      "type=*",
+		"type=^order..*":               "type=order.*",
+		"type=^order.placed$":          "type=order.placed",
+		"type=order.placed|order.paid": "type=order.placed,order.paid",
+		"type=order.(placed|paid)":     "type=order.placed,order.paid",
+		"type='order.placed','a'":      "type=order.placed,a",
+		`"type=order.placed"`:          "type=order.placed",
+	} {
+		_, suggested, _ := strings.Cut(Warning(written), "you probably mean ")
+		require.Equal(t, meant, suggested, written)
+		require.Empty(t, Warning(suggested))
+		p, err := Parse(suggested)
+		require.NoError(t, err)
+		require.True(t, p.Matches([]byte("order.placed")), suggested)
+	}
+	for _, written := range []string{"type=%.placed", "type=order/+/eu", "type=order.[a-z]+", "type=order.{a,b}", "type=order.pa?d"} {
+		require.Contains(t, Warning(written), "only exact values and prefixes", written)
+	}
+	for _, plain := range []string{"", "-", "type=*", "type=order.*,a b", "lang=c#,c++", "type=application/ld+json", "name=o'brien", `type=a\,b`} {
+		require.Empty(t, Warning(plain), plain)
+	}
+}
+
+func TestNarrows(t *testing.T) {
+	for _, pair := range [][2]string{{"", "h=*"}, {"h=a,b", "h=a"}, {"h=a*", "h=a,ab*"}, {"h=a", "g=a"}} {
+		require.True(t, Narrows(pair[0], pair[1]), pair)
+	}
+	for _, pair := range [][2]string{{"h=a", "-"}, {"h=a", "h=b,a"}, {"h=ab*,ac", "h=a*"}} {
+		require.False(t, Narrows(pair[0], pair[1]), pair)
+	}
+}
