@@ -73,7 +73,7 @@ func TestAFullLeaderOfRelease060DoesNotStopTheJobsOfItsTopic(t *testing.T) {
 		c.intercept(func(request []byte, serve func() ([]byte, error)) ([]byte, error) {
 			var r leaderRequest
 			if json.NewDecoder(bytes.NewReader(request)).Decode(&r) == nil && r.Op == opAdmit {
-				return nil, c.group("t", 1).leader().core.BacklogLimiter().CheckShare(backlog.ShareSource{}) // it ignores the source
+				return nil, c.group("t", 1).leader().core.BacklogLimiter().CheckShare(backlog.ShareSource{}, 0) // it ignores the source
 			}
 			return serve()
 		})
