@@ -3,13 +3,13 @@ package broker
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
+	"github.com/millrace-mq/millrace/internal/broker/partition/redrives"
 	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -156,15 +156,17 @@ func (b *Broker) pendingTransactions() (n uint64) {
 	return n
 }
 
-// checkAddressees refuses verified frames for a subscription that the topic lacks, because no queue would deliver them.
+// checkAddressees is redrives.Topic.Admit for the frames of a share.
 func (t *Topic) checkAddressees(frames []byte) error {
-	for len(frames) > 0 {
-		var f protocol.Frame
-		f, frames = txn.CutFrame(frames)
-		prelude := f.Prelude()
-		if generation, _ := prelude.RedrivenTo(); t.subscriptionOf(generation) == nil {
-			return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no queue of generation %d", t.name, generation)}
-		}
+	queues := func(yield func(uint32, string) bool) {
+		t.subs.byGen.Range(func(_, value any) bool {
+			s := value.(*subscription)
+			return yield(s.generation, s.name)
+		})
+	}
+	topic := redrives.Topic{Name: t.name, Queues: queues, RequireLevel: t.broker.requireLevel}
+	if err := topic.Admit(frames); err != nil {
+		return err
 	}
 	return t.broker.requireLevel(meta.LevelAtomicRedrives)
 }

@@ -208,7 +208,7 @@ type producerConfig struct {
 	waitOnBacklog bool
 	fullTopics    *fullTopics // of a redrive: the exceptions to waitOnBacklog
 	openFlags     uint8       // of protocol.Open
-	redriveTo     uint32      // the generation of the only subscription that gets the messages; 0 = all
+	redriveTo     addressee   // the subscription that the messages are meant for
 	oversized     bool        // batches are sent as LZ4, and only the broker checks the size of a message
 	converted     bool        // runs have the flag runflag.Converted
 	unnumbered    bool

@@ -157,9 +157,7 @@ func (l *pipeline) appendAndUnlock(m *Message, a attributes, e entry, bytes int,
 		size := max(l.lastBatchSize, bytes)
 		b = l.newBatch(epoch, size)
 		b.attr, b.frame.Prelude = a, a.prelude()
-		if to := l.p.cfg.redriveTo; to != 0 {
-			b.frame.Prelude.RedriveTo(to)
-		}
+		l.p.cfg.redriveTo.markFrame(&b.frame.Prelude)
 		if l.p.cfg.numbered {
 			b.frame.Prelude.Flags |= protocol.FlagProducer
 		}
@@ -344,9 +342,7 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	}
 	r.Line, r.Handle, r.Level = l, l.handle, l.level
 	r.sentAt, l.released = now, false
-	if l.p.cfg.redriveTo != 0 {
-		r.Flags = protocol.RunRedrive
-	}
+	r.Flags |= l.p.cfg.redriveTo.runFlags()
 	if l.p.cfg.converted {
 		r.Flags |= runflag.Converted
 	}

@@ -56,13 +56,13 @@ const maxRedriveErrors = 10 // errors that are returned; all are counted
 type RedriveOptions struct {
 	Rate   float64            // messages per second; 0 = no limit
 	Limit  uint64             // messages to redrive; 0 = no limit
-	Filter func(*Record) bool // selects letters; nil = all
+	Filter func(*Record) bool // selects letters, as FailedBy does by queue; nil = all
 	Into   string             // destination topic; empty = each letter's origin
 	DryRun bool               // only counts; letters that the destination would refuse count as failed
 
 	// OnlyFailed returns each message only to the subscription that failed it. The topic's other subscriptions count
 	// the copy as acked; stream readers and groups still see it. It needs the right to alter the topic, and cannot be
-	// combined with Into. A letter whose subscription no longer exists is an error and stays.
+	// combined with Into.
 	OnlyFailed bool
 
 	// Atomic acks letters and publishes their copies in transactions, so that no crash can move one twice. A letter of
@@ -92,7 +92,9 @@ type RedriveStats struct {
 // A step of a flow returns to its flow and its queue, and callbacks are moved after the other letters of their partition.
 // Steps of cancelled flows are skipped, unless Into names another topic.
 //
-// Without OnlyFailed or Into, a letter that does not match the filter of the queue that failed it is an error and stays.
+// A letter is removed only if the queue that failed it gets the copy. It is an error and stays if that queue no longer
+// exists or, without OnlyFailed, if its filter does not match. With Into, one queue of that topic must get the copy, unless
+// it has none.
 //
 // A letter is acked only after its copy is durable, so none is lost. When ctx ends, Redrive waits up to 3 s
 // for the copies that it has sent, and acks their letters. After a crash between the two, the next Redrive
@@ -145,11 +147,16 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	if info.Spec.Settings.Paused() && !o.DryRun {
 		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %s of %s is paused", DeadLetterSubscription, deadLetters), Hint: "resume it first"}
 	}
+	if err := r.askLevel(ctx); err != nil {
+		return r.stats, err
+	}
 	settings := info.Spec.Settings
 	r.window = int(min(settings.Get(protocol.SettingConsumerInFlight), settings.Get(protocol.SettingMaxInFlight), queue.MaxPrefetch))
 	r.ascending = settings.Get(protocol.SettingOrdered) == 0
 	r.finished = make(chan struct{}, r.window)
-	r.producers, r.addressees = make(map[producerKind]*Producer), make(map[[2]string]addressee)
+	r.producers, r.queues = make(map[producerKind]*Producer), make(map[[2]string]describedQueue)
+	r.queuesOfInto = sync.OnceValues(func() ([]describedQueue, error) { return r.listQueuesOfInto(ctx) })
+	r.keysInFlight = make(map[string]*Producer)
 	r.cancelled = cancelledflow.New(c)
 	r.full = &fullTopics{topics: make(map[string]fullTopic)}
 	r.begun = c.peer.Now()
@@ -192,20 +199,23 @@ type redrive struct {
 	full   *fullTopics
 
 	// owned by the caller of Redrive
-	ascending  bool                     // the broker can lease from a given offset
-	targets    map[string]redriveTarget // by topic
-	producers  map[producerKind]*Producer
-	addressees map[[2]string]addressee // by topic and subscription
-	sent       uint64
-	scope      *binding.Scope // of a drop: the topic at its start
-	newest     uint64         // of a drop: the latest timestamp of a selected letter
-	untried    uint64         // selected letters that stayed ready and were not delivered
-	held       []*Delivery    // leased letters that were not moved; releaseHeld releases them
-	cancelled  *cancelledflow.Checker
-	postponed  []uint64 // the offsets of the callbacks in the current partition
-	secondPass bool     // it is their turn
-	batch      atomicBatch
-	inFlight   int // moves whose completion has not been received from finished
+	ascending    bool                     // the broker can lease from a given offset
+	targets      map[string]redriveTarget // by topic
+	producers    map[producerKind]*Producer
+	byName       bool                         // the brokers accept copies that name their queue
+	queues       map[[2]string]describedQueue // by topic and name
+	queuesOfInto func() ([]describedQueue, error)
+	keysInFlight map[string]*Producer // the last one for each key
+	sent         uint64
+	scope        *binding.Scope // of a drop: the topic at its start
+	newest       uint64         // of a drop: the latest timestamp of a selected letter
+	untried      uint64         // selected letters that stayed ready and were not delivered
+	held         []*Delivery    // leased letters that were not moved; releaseHeld releases them
+	cancelled    *cancelledflow.Checker
+	postponed    []uint64 // the offsets of the callbacks in the current partition
+	secondPass   bool     // it is their turn
+	batch        atomicBatch
+	inFlight     int // moves whose completion has not been received from finished
 
 	finished chan struct{} // one entry per completed move; its capacity is window, which also bounds inFlight
 
@@ -336,10 +346,7 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 func (r *redrive) check(ctx context.Context, rec *Record) (topic string, err error) {
 	m, err := r.message(ctx, rec)
 	if err == nil {
-		_, err = r.addressee(ctx, m.Topic, rec)
-	}
-	if err == nil {
-		err = r.checkQueueFilter(ctx, &m, rec)
+		_, err = r.addressee(ctx, &m, rec)
 	}
 	if err != nil {
 		return "", err
@@ -546,6 +553,7 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	} else if r.o.Atomic && m.size() <= maxAtomicLetter {
 		return r.addToBatch(ctx, d, p, m)
 	}
+	r.keepKeyOrder(ctx, p, m.Key)
 	r.sent++
 	r.inFlight++
 	ack := func(stored Ack, err error) {
@@ -611,7 +619,7 @@ func (r *redrive) count(topic string, d *Delivery, err error) {
 		r.failed = append(r.failed, d)
 		r.mu.Unlock()
 	case err != nil:
-		r.fail(d, fmt.Errorf("redrive %v to %s: %w", d, topic, err))
+		r.fail(d, fmt.Errorf("redrive %v to %s: %w", d, topic, r.explainRefusal(topic, &d.Record, err)))
 	default:
 		r.mu.Lock()
 		r.stats.Redriven++

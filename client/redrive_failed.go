@@ -2,89 +2,228 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// addressee is the subscription that failed a message. With OnlyFailed, no other gets the copy.
+// namedRedrivesLevel is the metadata level from which brokers accept copies that name their queue.
+const namedRedrivesLevel preflight.Level = 7
+
+// FailedBy returns a filter for RedriveOptions and DropDeadLetters that selects the letters of one queue. All queues of a
+// topic share a dead-letter topic by default.
+func FailedBy(queue string) func(*Record) bool {
+	return func(letter *Record) bool { return queueOfLetter(letter) == queue }
+}
+
+// queueOfLetter returns the name of the queue that failed a job, or "".
+func queueOfLetter(letter *Record) string {
+	facts, _ := deadheader.Split(letter.Headers)
+	name, _ := facts.Get(deadheader.Subscription)
+	return string(name)
+}
+
+// addressee is the queue that a copy is meant for. The broker either gives it the copy or refuses that, so the checks in
+// this file only serve dry runs, advice and older brokers. The zero value names no queue.
 type addressee struct {
+	mark       protocol.RedriveMark
+	name       string
+	generation uint32 // with protocol.MarkOnlyGeneration
+}
+
+func (a addressee) markFrame(p *protocol.Prelude) {
+	switch a.mark {
+	case protocol.MarkOnlyGeneration:
+		p.RedriveTo(a.generation)
+	case protocol.MarkOnlyName:
+		p.RedriveOnlyFor(a.name)
+	case protocol.MarkAllAndName:
+		p.RedriveFor(a.name)
+	}
+}
+
+func (a addressee) runFlags() uint32 {
+	switch a.mark {
+	case protocol.NotRedriven:
+		return 0
+	case protocol.MarkAllAndName:
+		return protocol.RunRedriveAll
+	}
+	return protocol.RunRedrive
+}
+
+// describedQueue is a queue as the redrive first saw it.
+type describedQueue struct {
+	name       string
 	generation uint32
 	filter     *match.Pattern // nil = none, or unknown
 	err        error
 }
 
-// addressee returns the generation of the only subscription of topic that should get a letter's message; 0 = all. The
-// lookup is by name, so a recreated subscription gets the letters of its predecessor.
-func (r *redrive) addressee(ctx context.Context, topic string, letter *Record) (uint32, error) {
-	if !r.o.OnlyFailed {
-		return 0, nil
-	}
-	facts, _ := deadheader.Split(letter.Headers)
-	name, _ := facts.Get(deadheader.Subscription)
-	if len(name) == 0 {
-		return 0, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s/%d@%d names no queue", letter.Topic, letter.Partition, letter.Offset)}
-	}
-	to := r.describeAddressee(ctx, topic, string(name))
-	return to.generation, to.err
+func describedQueueOf(info *protocol.SubscriptionInfo) describedQueue {
+	filter, _ := match.Parse(info.Spec.Match) // nil without a filter
+	return describedQueue{name: info.Spec.Name, generation: info.Generation, filter: filter}
 }
 
-// describeAddressee asks the broker once for each subscription.
-func (r *redrive) describeAddressee(ctx context.Context, topic, name string) addressee {
+func (q describedQueue) accepts(m *Message) bool {
+	if q.filter == nil {
+		return true
+	}
+	i := slices.IndexFunc(m.Headers, func(h Header) bool { return h.Name == q.filter.Header })
+	return i >= 0 && q.filter.Matches(m.Headers[i].Value)
+}
+
+// askLevel finds out whether the brokers accept copies that name their queue.
+func (r *redrive) askLevel(ctx context.Context) error {
+	if r.drop {
+		return nil
+	}
+	var reply preflight.Reply
+	err := r.c.Ask(ctx, protocol.OpPreflight, "", &preflight.Request{}, &reply)
+	if errors.Is(err, protocol.Unsupported) {
+		return nil
+	}
+	r.byName = reply.Level >= namedRedrivesLevel
+	return err
+}
+
+// addressee returns the queue that must get a letter's message, or why none would. The lookup is by name, so a recreated
+// queue gets the letters of its predecessor.
+func (r *redrive) addressee(ctx context.Context, m *Message, letter *Record) (addressee, error) {
+	name := queueOfLetter(letter)
+	switch {
+	case r.o.Into != "":
+		return r.addresseeInto(m, letter)
+	case name == "" && r.o.OnlyFailed:
+		return addressee{}, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s/%d@%d names no queue", letter.Topic, letter.Partition, letter.Offset)}
+	case name == "":
+		return addressee{}, nil
+	}
+	q := r.describeQueue(ctx, m.Topic, name)
+	switch {
+	case errors.Is(q.err, protocol.UnknownSubscription):
+		return addressee{}, queueGone(m.Topic, name)
+	case r.o.OnlyFailed && r.byName:
+		return addressee{mark: protocol.MarkOnlyName, name: name}, nil
+	case r.o.OnlyFailed:
+		return addressee{mark: protocol.MarkOnlyGeneration, generation: q.generation}, q.err
+	case !q.accepts(m) && !r.returnsToFlow(letter):
+		return addressee{}, &protocol.Error{Code: protocol.BadRequest,
+			Detail: fmt.Sprintf("queue %s failed this job, but its filter would now keep it out", name),
+			Hint:   fmt.Sprintf("redrive it only to that queue (--queue %s --only-failed), which bypasses the filter, or to the queues that it matches (--queue %[1]s --into %s)", name, m.Topic)}
+	}
+	return r.allAnd(name), nil
+}
+
+// addresseeInto picks one of the queues that want a message in the topic of RedriveOptions.Into. A topic without queues
+// takes every message, for its readers and its future queues.
+func (r *redrive) addresseeInto(m *Message, letter *Record) (addressee, error) {
+	queues, err := r.queuesOfInto()
+	if err != nil || len(queues) == 0 {
+		return addressee{}, err
+	}
+	own := queueOfLetter(letter)
+	ownExists := slices.ContainsFunc(queues, func(q describedQueue) bool { return q.name == own })
+	if ownExists && r.returnsToFlow(letter) {
+		return r.allAnd(own), nil
+	}
+	if i := slices.IndexFunc(queues, func(q describedQueue) bool { return q.accepts(m) }); i >= 0 {
+		return r.allAnd(queues[i].name), nil
+	}
+	return addressee{}, &protocol.Error{Code: protocol.BadRequest,
+		Detail: fmt.Sprintf("the filter of every queue of %s would keep this job out", m.Topic),
+		Hint:   "give a queue a filter that matches it, or redrive it only to the queue that failed it (--only-failed)"}
+}
+
+// allAnd returns the addressee of a copy that all queues may take, and the named one must.
+func (r *redrive) allAnd(name string) addressee {
+	if !r.byName {
+		return addressee{}
+	}
+	return addressee{mark: protocol.MarkAllAndName, name: name}
+}
+
+// queueGone is the error for a letter whose queue does not exist.
+func queueGone(topic, name string) error {
+	return &protocol.Error{Code: protocol.UnknownSubscription,
+		Detail: fmt.Sprintf("topic %s has no queue %q, which failed this job", topic, name),
+		Hint:   fmt.Sprintf("create it again (millrace queues create %s %s), or give the job to the other queues (--queue %[2]s --into %[1]s)", topic, name)}
+}
+
+// explainRefusal adds the queue's name and advice to the broker's refusal of a copy whose queue was removed meanwhile.
+func (r *redrive) explainRefusal(topic string, letter *Record, err error) error {
+	refusal, ok := errors.AsType[*protocol.Error](err)
+	if !ok || refusal.Code != protocol.UnknownSubscription || !strings.Contains(refusal.Detail, "topic "+topic+" has no queue") {
+		return err
+	}
+	if r.o.Into != "" {
+		return fmt.Errorf("%w; it was removed during the redrive, so redrive again", err)
+	}
+	return queueGone(topic, queueOfLetter(letter))
+}
+
+// describeQueue asks the broker once for each queue.
+func (r *redrive) describeQueue(ctx context.Context, topic, name string) describedQueue {
 	key := [2]string{topic, name}
-	to, known := r.addressees[key]
+	q, known := r.queues[key]
 	if !known {
 		info, err := r.c.DescribeSubscription(ctx, topic, name)
-		filter, _ := match.Parse(info.Spec.Match) // nil without a filter
-		to = addressee{info.Generation, filter, err}
-		r.addressees[key] = to
+		q = describedQueueOf(&info)
+		q.err = err
+		r.queues[key] = q
 	}
-	return to
+	return q
 }
 
-// checkQueueFilter refuses a letter whose copy would be filtered by the queue that failed it, because the job would be
-// lost. A queue that cannot be described prevents nothing: a plain redrive needs neither the queue nor a right to it.
-func (r *redrive) checkQueueFilter(ctx context.Context, m *Message, letter *Record) error {
-	facts, _ := deadheader.Split(letter.Headers)
-	name, _ := facts.Get(deadheader.Subscription)
-	bypassesFilter := r.o.OnlyFailed || r.returnsToFlow(letter)
-	if bypassesFilter || r.o.Into != "" || len(name) == 0 {
-		return nil
+// listQueuesOfInto lists the queues of RedriveOptions.Into that the user may describe.
+func (r *redrive) listQueuesOfInto(ctx context.Context) (queues []describedQueue, err error) {
+	for info, err := range r.c.Subscriptions(ctx, r.o.Into) {
+		if err != nil {
+			return nil, err
+		}
+		queues = append(queues, describedQueueOf(&info))
 	}
-	filter := r.describeAddressee(ctx, m.Topic, string(name)).filter
-	if filter == nil {
-		return nil
+	return queues, nil
+}
+
+// keepKeyOrder waits for the copies in flight if one of them has this key and another producer, which it could overtake.
+func (r *redrive) keepKeyOrder(ctx context.Context, p *Producer, key []byte) {
+	if key == nil || r.drop || r.o.OnlyFailed { // then no queue gets the copies of both producers
+		return
 	}
-	i := slices.IndexFunc(m.Headers, func(h Header) bool { return h.Name == filter.Header })
-	if i >= 0 && filter.Matches(m.Headers[i].Value) {
-		return nil
+	if last := r.keysInFlight[string(key)]; last != nil && last != p {
+		r.awaitMoves(ctx)
 	}
-	return &protocol.Error{Code: protocol.BadRequest,
-		Detail: fmt.Sprintf("queue %s failed this job, but its filter would now keep it out", name),
-		Hint:   fmt.Sprintf("redrive it only to that queue (--only-failed), which bypasses the filter, or to the queues that it matches (--into %s)", m.Topic)}
+	if r.inFlight == 0 {
+		clear(r.keysInFlight)
+	}
+	r.keysInFlight[string(key)] = p
 }
 
 // producerKind is what differs between the producers of a redrive.
 type producerKind struct {
-	generation uint32 // of the addressee; 0 = all subscriptions
-	fit        sizeFit
+	to  addressee
+	fit sizeFit
 }
 
 // producer returns the producer for a letter's message.
 func (r *redrive) producer(ctx context.Context, m *Message, letter *Record) (*Producer, error) {
-	generation, err := r.addressee(ctx, m.Topic, letter)
+	to, err := r.addressee(ctx, m, letter)
 	if err != nil {
 		return nil, err
 	}
-	kind := producerKind{generation, r.target(ctx, m.Topic).fit(m)}
+	kind := producerKind{to, r.target(ctx, m.Topic).fit(m)}
 	if p := r.producers[kind]; p != nil {
 		return p, nil
 	}
 	p, err := r.c.NewProducer(Durable(protocol.LevelDurable), WaitOnBacklog(), func(c *producerConfig) error {
-		c.redriveTo = generation
+		c.redriveTo = to
 		c.fullTopics = r.full
 		c.converted = kind.fit == fitsAsDeflate
 		c.oversized = kind.fit == fitsAsLZ4 || c.converted

@@ -237,9 +237,7 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 			}
 			t.routed[i].prelude = a.prelude()
 		}
-		if p.cfg.redriveTo != 0 {
-			t.routed[i].prelude.RedriveTo(p.cfg.redriveTo)
-		}
+		p.cfg.redriveTo.markFrame(&t.routed[i].prelude)
 		bytes += m.size() + recordOverhead
 	}
 	if t.ending != nil {

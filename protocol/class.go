@@ -69,7 +69,7 @@ var Classes = []ClassSpec{
 		"result"},
 	{MagicProduce, "PRODUCE", ToBroker, 1, fields(
 		FieldSpec{"acks", 1, 1, "requested level: 0 none, 1 written, 2 durable, 3 quorum, 255 the topic's floor"},
-		FieldSpec{"flags", 2, 3, "1 redrive: the ticket of each frame is 2^61 plus the generation of the only queue that delivers it; needs the right alter. 2 resume: the producer may skip sequences that the partition has not seen. 4 converted: the run comes from a compressed batch within max_message_bytes, and its messages may have up to 4 MiB. 8 transactional: the run belongs to its producer's open transaction. 16 emitted: a handler of the topic waits for the run, which may exceed max_backlog; only with the feature tagged-fields"},
+		FieldSpec{"flags", 2, 3, "1 redrive: the ticket of each frame is 2^61 plus the generation of the only queue that delivers it, or from metadata level 7, 2^60 + 2^59 plus the top 59 bits of the xxh64 of its name; needs the right alter. 2 resume: the producer may skip sequences that the partition has not seen. 4 converted: the run comes from a compressed batch within max_message_bytes, and its messages may have up to 4 MiB. 8 transactional: the run belongs to its producer's open transaction. 16 emitted: a handler of the topic waits for the run, which may exceed max_backlog; only with the feature tagged-fields. 32 redrive for all, from metadata level 7: the ticket of each frame is 2^60 plus that hash of a queue, which must exist and gets the frame whatever its filter is"},
 		FieldSpec{"handle", 5, 4, "from OPEN"},
 		FieldSpec{"sequence", 9, 8, "of the run; repeated when it is refused"},
 		keySizeField, payloadSizeField,

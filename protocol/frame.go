@@ -45,7 +45,7 @@ const (
 	FlagDeliverAt                   // not visible before
 	FlagExpireAt                    // not delivered after
 	FlagLane                        // priority lane
-	FlagTicket                      // fired from a SCHEDULE record, or one in the place of another: the index of the first; set by the broker alone, except with RunRedrive
+	FlagTicket                      // fired from a SCHEDULE record, or one in the place of another: the index of the first; set by the broker alone, except with RunRedrive or RunRedriveAll
 	flagsKnown    = FlagProducer | FlagDeliverAt | FlagExpireAt | FlagLane | FlagTicket
 )
 

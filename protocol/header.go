@@ -133,7 +133,7 @@ func (h *Header) PutResponse(op Opcode, status Code, throttleMillis uint32, corr
 // Level of a PRODUCE run (requested) or an ACK (reached).
 func (h *Header) Level() Level { return Level(h[1]) }
 
-// RunFlags of a PRODUCE run: 24 bits, of which RunRedrive, RunResume, the gateway's flag 4, the transactional flag 8 and
+// RunFlags of a PRODUCE run: 24 bits, of which RunRedrive, RunRedriveAll, RunResume, the gateway's flag 4, the transactional flag 8 and
 // the handlers' flag 16 are defined.
 func (h *Header) RunFlags() uint32 { return h.u32(1) & 0xFFFFFF }
 

@@ -1,10 +1,37 @@
 package protocol
 
-import "fmt"
+import (
+	"encoding/binary"
+	"fmt"
 
-// RunRedrive is the flag of a PRODUCE run in which every frame is for one subscription, as Prelude.RedriveTo sets. It
-// needs the right to alter the topic.
+	"github.com/cespare/xxhash/v2"
+)
+
+// RunRedrive is the flag of a PRODUCE run in which every frame is for one subscription, as Prelude.RedriveTo or
+// Prelude.RedriveOnlyFor sets. It needs the right to alter the topic.
 const RunRedrive uint32 = 1
+
+// RunRedriveAll is the flag of a PRODUCE run in which every frame names a subscription, as Prelude.RedriveFor sets. It
+// needs metadata level 7.
+const RunRedriveAll uint32 = 32
+
+// RedriveMark says how the ticket of a frame addresses it.
+type RedriveMark uint8
+
+// The marks. Those by name need metadata level 7.
+const (
+	NotRedriven        RedriveMark = iota
+	MarkOnlyGeneration             // see Prelude.RedriveTo
+	MarkOnlyName                   // see Prelude.RedriveOnlyFor
+	MarkAllAndName                 // see Prelude.RedriveFor
+)
+
+// A ticket that names a subscription has one of these values in its top bits, and the hash of the name in the others.
+const (
+	nameHashBits = 59
+	allAndName   = 0b10
+	onlyName     = 0b11
+)
 
 // redriveTicket is set in a ticket that holds the generation of a subscription. No log index is that large.
 const redriveTicket = 1 << 61
@@ -20,6 +47,53 @@ func (p *Prelude) RedrivenTo() (generation uint32, ok bool) {
 	return uint32(p.Ticket), p.Flags&FlagTicket != 0 && p.Ticket>>32 == redriveTicket>>32
 }
 
+// RedriveFor marks the frame as a redrive for all subscriptions, which the named one gets whatever its filter is. The
+// broker refuses the frame if the topic has no such subscription.
+func (p *Prelude) RedriveFor(subscription string) {
+	p.Flags, p.Ticket = p.Flags|FlagTicket, nameTicket(allAndName, subscription)
+}
+
+// RedriveOnlyFor is RedriveTo by name. The broker stores the frame with the generation that has this name on arrival.
+func (p *Prelude) RedriveOnlyFor(subscription string) {
+	p.Flags, p.Ticket = p.Flags|FlagTicket, nameTicket(onlyName, subscription)
+}
+
+func nameTicket(kind uint64, name string) uint64 {
+	return kind<<nameHashBits | xxhash.Sum64String(name)>>(64-nameHashBits)
+}
+
+// RedriveMark returns the mark of the frame.
+func (p *Prelude) RedriveMark() RedriveMark {
+	if p.Flags&FlagTicket == 0 {
+		return NotRedriven
+	}
+	switch p.Ticket >> nameHashBits {
+	case allAndName:
+		return MarkAllAndName
+	case onlyName:
+		return MarkOnlyName
+	}
+	if _, ok := p.RedrivenTo(); ok {
+		return MarkOnlyGeneration
+	}
+	return NotRedriven
+}
+
+// Names reports whether RedriveFor or RedriveOnlyFor has marked the frame with that subscription.
+func (p *Prelude) Names(subscription string) bool {
+	mark := p.RedriveMark()
+	byName := mark == MarkAllAndName || mark == MarkOnlyName
+	return byName && p.Ticket == nameTicket(p.Ticket>>nameHashBits, subscription)
+}
+
+// ResolveName turns the MarkOnlyName of a verified frame into MarkOnlyGeneration, in place.
+func (f Frame) ResolveName(generation uint32) {
+	const ticketSize = 8 // it ends the prelude
+	at := HeaderSize + len(f.Key()) + preludeSize(f.Prelude().Flags) - ticketSize
+	binary.BigEndian.PutUint64(f[at:], redriveTicket|uint64(generation))
+	f.Seal()
+}
+
 // SetRunFlags sets the flags of a PRODUCE header, after PutProduce.
 func (h *Header) SetRunFlags(flags uint32) { h.put32(1, uint32(h[1])<<24|flags&0xFFFFFF) }
 
@@ -27,6 +101,15 @@ func (h *Header) SetRunFlags(flags uint32) { h.put32(1, uint32(h[1])<<24|flags&0
 //
 // Errors: those of CheckRun; BadRequest for a frame that is delayed, has IDs, or is not addressed to a subscription.
 func CheckRedriveRun(b []byte, maxMessage uint32) (Run, error) {
+	return checkMarkedRun(b, maxMessage, false)
+}
+
+// CheckRedriveAllRun is CheckRedriveRun for a run with the flag RunRedriveAll.
+func CheckRedriveAllRun(b []byte, maxMessage uint32) (Run, error) {
+	return checkMarkedRun(b, maxMessage, true)
+}
+
+func checkMarkedRun(b []byte, maxMessage uint32, forAll bool) (Run, error) {
 	plain := make([]byte, 0, len(b)) // the frames without their tickets
 	for rest := b; len(rest) > 0; {
 		n, err := CheckStored(rest, MaxDataFrame)
@@ -35,7 +118,9 @@ func CheckRedriveRun(b []byte, maxMessage uint32) (Run, error) {
 		}
 		f := Frame(rest[:n])
 		p := f.Prelude()
-		if _, ok := p.RedrivenTo(); !ok || p.Flags&FlagDeliverAt != 0 {
+		mark := p.RedriveMark()
+		marked := mark != NotRedriven && (mark == MarkAllAndName) == forAll
+		if !marked || p.Flags&FlagDeliverAt != 0 {
 			return Run{}, &Error{Code: BadRequest, Detail: fmt.Sprintf("the frame at byte %d of a redrive run is delayed or names no queue", len(b)-len(rest))}
 		}
 		if f.HasIDs() {

@@ -14,7 +14,7 @@ func (t *Table) Replay(f protocol.Frame) (changed bool, err error) {
 	case protocol.ControlNone:
 		id, epoch, first, ok := f.Producer()
 		prelude := f.Prelude()
-		if _, redriven := prelude.RedrivenTo(); !ok || prelude.Flags&protocol.FlagTicket != 0 && !redriven { // fired: its SCHEDULE record counted
+		if redriven := prelude.RedriveMark() != protocol.NotRedriven; !ok || prelude.Flags&protocol.FlagTicket != 0 && !redriven { // fired: its SCHEDULE record counted
 			return false, nil
 		}
 		t.replayed(id, epoch, f.Header().Timestamp(), stretch{base: f.Header().Offset(), first: first, count: f.Header().RecordCount()})

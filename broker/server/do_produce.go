@@ -117,6 +117,8 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	check := protocol.CheckRun
 	if h.RunFlags()&protocol.RunRedrive != 0 {
 		check = protocol.CheckRedriveRun
+	} else if h.RunFlags()&protocol.RunRedriveAll != 0 {
+		check = protocol.CheckRedriveAllRun
 	} else if startsWithKafkaFrame(b[protocol.HeaderSize:total]) {
 		check = func(run []byte, maxMessage uint32) (protocol.Run, error) {
 			return c.server.checkKafkaRun(run, maxMessage, settings)
@@ -215,7 +217,7 @@ func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker
 		return &protocol.Error{Code: protocol.ShuttingDown}, false
 	case level > protocol.LevelQuorum && level != protocol.LevelTopic:
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "acks of a run: " + level.String()}, false
-	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunResume|runflag.Converted|runflag.Transactional|runflag.Emitted) != 0:
+	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunRedriveAll|protocol.RunResume|runflag.Converted|runflag.Transactional|runflag.Emitted) != 0:
 		return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("flags 0x%06x of a run", h.RunFlags())}, false
 	case level == protocol.LevelNone && h.RunFlags()&runflag.Transactional != 0:
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a transactional run must be acknowledged"}, false

@@ -201,7 +201,7 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 	}
 	for i := 0; i < len(m.Shares) && err == nil; i++ {
 		err = c.transactionNeeds(protocol.RightWrite, access.ResourceTopic, m.Shares[i].Target.Topic)
-		if err == nil && txn.Addressed(m.Shares[i].Frames) { // see mayRedrive
+		if err == nil && txn.Addressed(m.Shares[i].Frames) && !txn.RedrivenForAll(m.Shares[i].Frames) { // see mayRedrive
 			err = c.transactionNeeds(protocol.RightAlter, access.ResourceTopic, m.Shares[i].Target.Topic)
 		}
 	}

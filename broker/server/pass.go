@@ -182,7 +182,7 @@ func (p *pass) appendNext(b *runBatch) {
 // a delivery time.
 func delayed(r *protocol.Run) bool { return r.Flags&protocol.FlagDeliverAt != 0 }
 
-// redriven reports whether a run is addressed to one subscription. It is appended alone, because an unknown
+// redriven reports whether a run names a subscription. It is appended alone, because an unknown
 // subscription fails the whole append.
 func redriven(r *protocol.Run) bool { return r.Flags&protocol.FlagTicket != 0 }
 

@@ -72,7 +72,7 @@ func (f *Finder) fire(i int, offset uint64) {
 func (f *Finder) published(frame protocol.Frame, p *protocol.Prelude, offset uint64, headers protocol.Headers) {
 	h := frame.Header()
 	e := protocol.TraceEvent{Kind: protocol.TracePublished, At: h.Timestamp(), Index: frame.Index(), Offset: offset}
-	_, redriven := p.RedrivenTo()
+	redriven := p.RedriveMark() != protocol.NotRedriven
 	if p.Flags&protocol.FlagTicket != 0 && !redriven && !cronwire.IsOccurrence(p.Ticket) {
 		e.Kind, e.Lease = protocol.TraceFired, p.Ticket
 		f.follow(p.Ticket, offset)

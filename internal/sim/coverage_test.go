@@ -117,6 +117,7 @@ func TestRarePathsAndKnownFaultsAreReached(t *testing.T) {
 		"job reclaimed":                                 {With: []string{"jobs", "faults", "work.worker_outages"}, Without: append(sim.FaultNames(), "nodes", "upgrade_hold")},
 		"burst of commits":                              {With: []string{"commit_burst", "checkpoint_bytes"}, Without: []string{"faults"}},
 		"crash after a truncation":                      {With: []string{"faults", "nodes", "crash_after_truncation", "crash_in_disk_call"}, Without: faultsExcept("crash_in_disk_call")},
+		"filter changed during a redrive":               {With: []string{"jobs", "work.settle_DYING", "redrives", "redrives.filter_race"}, Without: []string{"faults", "nodes", "upgrade_hold"}},
 		"request cost":                                  {With: []string{"request_cost"}, Without: []string{"faults"}},
 		"recovery after a refused write":                {With: []string{"recovery"}, Without: []string{"faults", "nodes"}},
 		"redriven job whose original was replaced":      {With: []string{"jobs", "work.latest", "work.settle_DYING", "redrives"}, Without: []string{"faults", "nodes"}},

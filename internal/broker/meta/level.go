@@ -111,6 +111,9 @@ const LevelFilters Level = 6
 // LevelRewinds allows REWIND records, and the checkpoint section of rewinds and histories.
 const LevelRewinds Level = 7
 
+// LevelNamedRedrives allows redriven frames that name their queue. Release 0.7.0 would take them for fired ones.
+const LevelNamedRedrives Level = 7
+
 // LevelMerging allows compaction to merge segments. Release 0.7.0 reads the result, but as a follower it cannot adopt it.
 const LevelMerging Level = 7
 

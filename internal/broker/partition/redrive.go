@@ -1,41 +1,40 @@
 package partition
 
 import (
-	"fmt"
-
-	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/partition/redrives"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // A frame that is redriven to one subscription names it in its prelude. Such a frame is marked, so every other queue
-// is told to skip it when it is appended, and again on replay.
+// is told to skip it when it is appended, and again on replay. A redrive for all queues names the one that failed the job,
+// whose filter then lets it pass.
 
-// checkRedriven refuses runs that are addressed to a subscription which the partition does not have, because no queue
-// would deliver them. st may be nil if no run has a ticket.
+// checkRedriven is redrives.Topic.Admit for the queues of the partition. st may be nil if no run has a ticket.
 func (st *state) checkRedriven(runs []storage.Entry) error {
 	if flagsOf(runs)&protocol.FlagTicket == 0 {
 		return nil
 	}
 	p := st.part
+	topic := redrives.Topic{Name: p.topic.Name(), Queues: st.queueNames, RequireLevel: p.served.RequireLevel}
 	for i := range runs {
-		err := logread.EachFrame(runs[i].Run.Bytes, func(f protocol.Frame) error {
-			prelude := f.Prelude()
-			if generation, ok := prelude.RedrivenTo(); ok && st.queues[generation] == nil {
-				return p.served.At(&protocol.Error{Code: protocol.UnknownSubscription,
-					Detail: fmt.Sprintf("topic %s has no queue of generation %d", p.topic.Name(), generation)})
-			}
-			return nil
-		})
-		if err != nil {
-			return err
+		if err := topic.Admit(runs[i].Run.Bytes); err != nil {
+			return p.served.At(err)
 		}
 	}
 	for _, q := range st.queues { // so that an idle queue does not collect ranges to skip
 		q.extend(p.served.Visible().Offset)
 	}
 	return p.rt.RaiseFormat()
+}
+
+// queueNames yields the generation and the name of each queue.
+func (st *state) queueNames(yield func(uint32, string) bool) {
+	for generation, q := range st.queues {
+		if !yield(generation, q.spec.Name) {
+			return
+		}
+	}
 }
 
 // requestRedriveSearch follows a call in which the queue may have read keys.
@@ -80,6 +79,7 @@ func (h *queueHandle) currentRedriveSearch() (*redrives.Search, error) {
 	if q.search == nil {
 		if offsets := q.machine.UncheckedRedrives(redrives.SearchedTogether); len(offsets) > 0 {
 			q.search = redrives.NewSearch(q.part.served.AsTarget(), q.machine.Start(), offsets, q.part.tracker.Aborted)
+			q.search.Generation = q.generation
 			q.search.FilterRecords = h.filterRecords
 		}
 	}

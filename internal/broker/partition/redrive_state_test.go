@@ -55,7 +55,7 @@ func TestDeadStepsHideTheirCopiesFromAQueueWhoseBackfillRestarts(t *testing.T) {
 	st := p.lockState()
 	defer st.Unlock()
 	st.queues[2].backfill = new(backfill)
-	st.routeCopy(1, 0, true, 0)
+	st.routeCopy(1, 0, true, protocol.Prelude{})
 	body := bodyOf(st)
 	st.queues = nil
 	_, err := st.restoreCheckpoint(body)

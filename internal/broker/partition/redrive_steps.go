@@ -54,13 +54,14 @@ func (p *Core) forgetDeadSteps() {
 	_, _ = st.appendRecords(false) // it logs a failure, and restores the state
 }
 
-// routeCopy hides a message from all queues but those whose dead step it continues, unless it is no copy. addressee is the
-// only queue that its frame is for, or 0.
-func (st *state) routeCopy(offset, fingerprint uint64, counted bool, addressee uint32) {
+// routeCopy hides a message from all queues but those whose dead step it continues, unless it is no copy. A queue
+// that its frame names gets it even if only other queues remember such a step.
+func (st *state) routeCopy(offset, fingerprint uint64, counted bool, prelude protocol.Prelude) {
+	addressee, addressed := prelude.RedrivenTo()
 	var receivers []*queueState
 	isCopy := false
 	for _, q := range st.queues {
-		if addressee != 0 && addressee != q.generation {
+		if addressed && addressee != q.generation {
 			continue
 		}
 		// The handler of a copy may publish it again with all its headers. Running a duplicate is better than losing that job.
@@ -68,7 +69,8 @@ func (st *state) routeCopy(offset, fingerprint uint64, counted bool, addressee u
 		mayBeFromHandler := last != 0 && q.machine.State(last) == protocol.StateLeased
 		verdict := q.flows.Batches.Redriven(offset, fingerprint, counted && !mayBeFromHandler, st.now)
 		isCopy = isCopy || verdict != batches.NoCopy
-		if verdict == batches.Deliver {
+		forgotten := verdict == batches.NoCopy && prelude.Names(q.spec.Name)
+		if verdict == batches.Deliver || forgotten {
 			receivers = append(receivers, q)
 		}
 	}

@@ -106,7 +106,7 @@ func (m *Marks) Replay(f protocol.Frame) error {
 // relayed reports whether f stores a frame of a share for the first time.
 func relayed(f protocol.Frame) bool {
 	prelude := f.Prelude()
-	if _, redriven := prelude.RedrivenTo(); prelude.Flags&protocol.FlagTicket != 0 && !redriven { // fired or relocated
+	if redriven := prelude.RedriveMark() != protocol.NotRedriven; prelude.Flags&protocol.FlagTicket != 0 && !redriven { // fired or relocated
 		return false
 	}
 	if txn.IsMarker(f) {

@@ -5,14 +5,25 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Addressed reports whether the frames of a share claim to be for one subscription each, as those of a run with
-// protocol.RunRedrive are. Only the first is read, and Verify holds the others to it.
+// Addressed reports whether the frames of a share claim to name one subscription each, as those of a redrive run
+// do. Only the first is read, and Verify holds the others to it.
 func Addressed(frames []byte) bool {
 	if len(frames) < protocol.HeaderSize {
 		return false
 	}
 	flags := protocol.HeaderSize + int(protocol.HeaderOf(frames).KeySize()) + 1
 	return flags < len(frames) && frames[flags]&protocol.FlagTicket != 0
+}
+
+// RedrivenForAll reports whether Addressed frames also claim to be for the other subscriptions, as those of a run with
+// protocol.RunRedriveAll are.
+func RedrivenForAll(frames []byte) bool {
+	n, err := protocol.CheckStored(frames, protocol.MaxDataFrame)
+	if err != nil {
+		return false
+	}
+	prelude := protocol.Frame(frames[:n]).Prelude()
+	return prelude.RedriveMark() == protocol.MarkAllAndName
 }
 
 // MaxRedriven is the most letters that a redrive moves in one transaction. The reasons of their acks must fit in a

@@ -291,6 +291,9 @@ func verify(frames []byte, maxMessage uint32, validProducer func(protocol.Frame)
 	check := protocol.CheckRun
 	if Addressed(frames) {
 		check = protocol.CheckRedriveRun
+		if RedrivenForAll(frames) {
+			check = protocol.CheckRedriveAllRun
+		}
 	}
 	run, err := check(frames, maxMessage)
 	if run.Decompressed != 0 { // the target's setting could change after the decision

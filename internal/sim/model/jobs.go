@@ -61,6 +61,9 @@ type Message struct {
 	Redriven bool
 	Redrives int    // how often
 	OnlyFor  string // the queue to which it was redriven; empty = all
+
+	MeantFor   string // the queue whose letter it was; empty = it was not redriven
+	DuringHold bool   // the run began with a held upgrade
 }
 
 // QueueSettings are the settings of a queue that have a rule here.

@@ -34,8 +34,7 @@ func filteredInTrace(trace []Event) map[Address]bool {
 
 // checkVerdict judges the first event of a message, which shows whether the queue has taken it.
 func (r *replay) checkVerdict(j *job, e Event) {
-	if j.OnlyFor == r.Name {
-		r.require(e.Kind != Filtered, "filter/match", j, "it was redriven to this queue, and filtered")
+	if r.checkRedriveVerdict(j, e) {
 		return
 	}
 	examined := Period{From: j.publish.Start, Until: e.At}

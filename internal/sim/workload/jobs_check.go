@@ -79,8 +79,11 @@ func (w *jobs) readJobs(ctx context.Context) (map[model.Address]*model.Message, 
 		m.Number, m.Intact = w.identify(r)
 		m.Redrives = int(headerNumber(r, "x-redriven"))
 		m.Redriven = m.Redrives > 0
-		if q := w.queues[0]; m.Redriven && q.redriveOnlyFailed {
-			m.OnlyFor = q.Name
+		if q := w.queues[0]; m.Redriven {
+			m.MeantFor, m.DuringHold = q.Name, w.Hold != ""
+			if q.redriveOnlyFailed {
+				m.OnlyFor = q.Name
+			}
 		}
 		stored[m.Address] = m
 		w.history.Stored = append(w.history.Stored, m)

@@ -36,7 +36,7 @@ func (w *jobs) startOperators(q *jobQueue) {
 	maybe("delay_changes", 50, 500*time.Millisecond, w.changeDelay)
 	if q.DeadLetters && w.On("redrives", 25) {
 		q.redriveOnlyFailed = w.On("redrives.only_failed", 50)
-		w.Repeat("redrives", 4*time.Second, func(ctx context.Context, _ *rand.Rand) { w.redrive(ctx, q) })
+		w.Repeat("redrives", 4*time.Second, func(ctx context.Context, rng *rand.Rand) { w.redrive(ctx, rng, q) })
 	}
 	if p, err := w.admin.NewProducer(); w.Require(err == nil, "client", "new producer: %v", err) {
 		maybe("repeats", 60, 500*time.Millisecond, func(ctx context.Context, rng *rand.Rand, _ *jobQueue) { w.repeatID(ctx, rng, p) })
@@ -196,12 +196,14 @@ func (w *jobs) list(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 }
 
 // redrive returns a few dead letters to the topic.
-func (w *jobs) redrive(ctx context.Context, q *jobQueue) {
+func (w *jobs) redrive(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	atomic := !w.HeldBefore("0.5.0") && w.On("redrives.atomic", 50)
 	var done model.Redrive
+	changeFilter := w.filterRace(ctx, rng, q)
 	confirm := func(letter *client.Record) (bool, error) {
+		changeFilter()
 		done.Jobs = append(done.Jobs, w.noteLetter(letter))
 		return true, nil
 	}

@@ -22,6 +22,7 @@ const (
 // scan is the part of one queue in a step. It is used without the lock.
 type scan struct {
 	generation uint32
+	name       string
 	pattern    *match.Pattern
 	base       uint64       // Filter.examined when it began
 	from       uint64       // Filter.scanned when it began
@@ -157,7 +158,8 @@ func (st *step) examine(f protocol.Frame) {
 	unreadable := prelude.Codec != 0 || records.Err() != nil
 	addressee, addressed := flow.Addressee(&prelude)
 	for i := range scans {
-		if unreadable || addressed && addressee == scans[i].generation {
+		meantForIt := addressed && addressee == scans[i].generation || prelude.Names(scans[i].name)
+		if unreadable || meantForIt {
 			scans[i].pass(from, st.at)
 		}
 	}

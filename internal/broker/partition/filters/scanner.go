@@ -155,7 +155,7 @@ func byPosition(a, b scan) int {
 
 func newScan(st Locked, q Queue) scan {
 	f := q.Filter
-	c := scan{generation: q.Generation, pattern: f.pattern, base: f.examined, from: f.scanned, to: f.scanned}
+	c := scan{generation: q.Generation, name: q.Name, pattern: f.pattern, base: f.examined, from: f.scanned, to: f.scanned}
 	c.outdated = st.FilterOutdated(q.Generation)
 	c.mayWait = !f.lag.reachedEnd && f.Behind() && f.lag.waited < maxWaitRounds
 	c.copies = q.copiesInStep(c.from)

@@ -53,7 +53,9 @@ func ReadDyingSteps(log *storage.Log, offsets []uint64) (steps []DyingStep, err 
 		if hasLayout && fromBroker { // otherwise the layout may be that of another partition
 			s.CallbackOf = layout.Parent
 		}
-		s.published = f.Prelude().Flags&protocol.FlagTicket == 0 && !txn.Unnumbered(f)
+		prelude := f.Prelude()
+		addressedOrFired := prelude.Flags&protocol.FlagTicket != 0 && prelude.RedriveMark() != protocol.MarkAllAndName
+		s.published = !addressedOrFired && !txn.Unnumbered(f)
 		steps = append(steps, s)
 	}
 	return steps, nil
@@ -108,12 +110,11 @@ type CopyFinder struct {
 }
 
 // Find calls route for those in a frame that no queue has reached yet. counted says that a redrive has raised the
-// message's counter, and addressee is the only queue that the frame is for, or 0.
-func (c *CopyFinder) Find(f protocol.Frame, route func(offset, fingerprint uint64, counted bool, addressee uint32)) {
+// message's counter.
+func (c *CopyFinder) Find(f protocol.Frame, route func(offset, fingerprint uint64, counted bool, prelude protocol.Prelude)) {
 	prelude := f.Prelude()
-	addressee, addressed := prelude.RedrivenTo()
 	fromClient := prelude.Flags&protocol.FlagProducer != 0
-	fired := prelude.Flags&protocol.FlagTicket != 0 && !addressed
+	fired := prelude.Flags&protocol.FlagTicket != 0 && prelude.RedriveMark() == protocol.NotRedriven
 	if !fromClient || fired || f.HasIDs() || f.Kafka() { // no redrive sends such a frame
 		return
 	}
@@ -136,7 +137,7 @@ func (c *CopyFinder) Find(f protocol.Frame, route func(offset, fingerprint uint6
 		// A handler may have passed on the counter of its job in an atomic send; see RemoveOrigins.
 		passedOn := txn.Unnumbered(f) && !hasOrigin
 		if !isNewStep {
-			route(r.Offset, batches.Fingerprint(r), redrives > 0 && !passedOn, addressee)
+			route(r.Offset, batches.Fingerprint(r), redrives > 0 && !passedOn, prelude)
 		}
 	}
 }

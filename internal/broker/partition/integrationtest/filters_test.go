@@ -165,24 +165,19 @@ func TestSparseMatchesAreCutFromCompressedFrames(t *testing.T) {
 }
 
 func TestOnlyARedriveToOneQueueBypassesItsFilter(t *testing.T) {
-	for _, c := range []struct {
-		options   client.RedriveOptions
-		delivered int
-	}{{client.RedriveOptions{Into: "a"}, 0}, {client.RedriveOptions{OnlyFailed: true}, 1}} {
-		onFlowSite(t, 1, client.Match("type=a"), func(s flowSite) {
-			s.enqueue("a", event("a"))
-			s.take("a", "a", dying)
-			s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b"))
-			for _, plain := range []client.RedriveOptions{{DryRun: true}, {}, {Atomic: true}} {
-				_, err := s.cl.Redrive(s.Context(), "dead", plain)
-				require.ErrorContains(s, err, "--only-failed")
-			}
-			stats, err := s.cl.Redrive(s.Context(), "dead", c.options)
-			require.NoError(s, err)
-			require.EqualValues(s, 1, stats.Redriven)
-			require.Len(s, s.drain("a"), c.delivered)
-		})
-	}
+	onFlowSite(t, 1, client.Match("type=a"), func(s flowSite) {
+		s.enqueue("a", event("a"))
+		s.take("a", "a", dying)
+		s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b"))
+		for _, refused := range []client.RedriveOptions{{DryRun: true}, {}, {Atomic: true}, {Into: "a"}} {
+			_, err := s.cl.Redrive(s.Context(), "dead", refused)
+			require.ErrorContains(s, err, "--only-failed")
+		}
+		stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{OnlyFailed: true})
+		require.NoError(s, err)
+		require.EqualValues(s, 1, stats.Redriven)
+		require.Len(s, s.drain("a"), 1)
+	})
 }
 
 func TestTheStepsOfAQueueAndTheirCopiesBypassItsFilter(t *testing.T) {

@@ -39,6 +39,7 @@ func TestRedrivenCallbacksAreNotReplaced(t *testing.T) {
 		r.expect(protocol.StateDead, "start", "good", "bug acked", "before", "bug acked")
 
 		require.NoError(s, r.workers.Close())
+		testenv.Sleep(time.Millisecond) // until the broker has noticed, it could lease the copy to them
 		r.fix()
 		r.redrive(client.RedriveOptions{})
 		interrupt()

@@ -17,11 +17,13 @@ type Cursor struct {
 	Appended  int64  // the frame's time, ns since 1970
 	Published uint64 // see PublishedAt
 	Delayed   bool
-	relayed   bool  // a transaction has stored the frame
-	Addressed bool  // it has the mark of a redrive to one queue
-	chainStep bool  // see flow.IsChainStep
-	Err       error // of the last read
-	Bytes     int   // of the frames that it has read
+	relayed   bool   // a transaction has stored the frame
+	Addressed bool   // it has the mark of a redrive to one queue
+	Addressee uint32 // the generation of the only queue that gets it; 0 = all
+	forAll    bool   // it has the mark of a redrive for all queues
+	chainStep bool   // see flow.IsChainStep
+	Err       error  // of the last read
+	Bytes     int    // of the frames that it has read
 }
 
 // At returns a record that is valid until the next read. It is empty if it cannot be read, which delivery reports.
@@ -39,6 +41,11 @@ func (c *Cursor) At(offset uint64) protocol.Record {
 		c.Delayed, c.relayed = c.Published != f.Index(), txn.Unnumbered(f)
 		prelude := f.Prelude()
 		_, c.Addressed = prelude.RedrivenTo()
+		c.Addressee = 0
+		if generation, addressed := flow.Addressee(&prelude); addressed {
+			c.Addressee = generation
+		}
+		c.forAll = prelude.RedriveMark() == protocol.MarkAllAndName
 		c.chainStep = flow.IsChainStep(&prelude)
 		c.Bytes += len(f)
 	}
@@ -61,7 +68,7 @@ func (c *Cursor) PublishedIndex(record *protocol.Record) uint64 {
 
 // IsRedriven reports whether the record that was read last is the copy of a dead job. A step is addressed in the same way.
 func (c *Cursor) IsRedriven(record *protocol.Record) bool {
-	if _, redrives := deadheader.CutRedriven(record.Headers); redrives > 0 {
+	if _, redrives := deadheader.CutRedriven(record.Headers); redrives > 0 || c.forAll {
 		return true
 	}
 	if !c.Addressed {

@@ -1,4 +1,4 @@
-// Package redrives finds the jobs that replace redriven ones.
+// Package redrives admits redriven jobs to a topic, and finds the jobs that replace them.
 //
 // In a queue with latest, a redriven job must not run if its key has had a newer job since the original. The queue has
 // forgotten the keys of ended jobs, so a search reads the log backward from the redriven job to its original, which it
@@ -14,6 +14,7 @@ import (
 	"sort"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -40,8 +41,11 @@ type Search struct {
 	// FilterRecords returns the queue's FILTER records about the offsets [from, end), in any order. A filtered job
 	// replaces none. It may be nil.
 	FilterRecords func(from, end uint64) ([]protocol.FilterRecord, error)
+	// Generation is that of the queue. A job that is addressed to another one replaces none.
+	Generation uint32
 
-	first, end uint64 // the offsets that are still to be read
+	queueStart uint64 // nor does a job before this offset
+	end        uint64 // the offsets before it are still to be read
 	window     uint64
 	here       txn.Target
 	reached    int64                    // when the first job of the last window was appended, ns since 1970
@@ -58,6 +62,8 @@ type keyedJob struct {
 	key, value uint64 // hashes; key includes the type, because a job replaces only those of its type
 	published  uint64 // see logread.Cursor.PublishedIndex
 	origin     flow.Origin
+	headers    uint64 // hash, without the counter of redrives
+	outside    bool   // it has not entered the queue, but may be the original of a job that died in another
 }
 
 // redrivenJob is a job for which a search runs.
@@ -70,7 +76,9 @@ type redrivenJob struct {
 // meet takes the earlier jobs of r's key in descending order, and reports whether r.newest is decided.
 func (r *redrivenJob) meet(job keyedJob) (decided bool) {
 	sameValue := job.value == r.value
+	mayBeOriginal := sameValue && job.headers == r.headers && !job.origin.IsStep() && !r.origin.IsStep()
 	switch {
+	case job.outside && !mayBeOriginal:
 	case r.origin.IsStep():
 		decided = job.origin.NewerThan(r.origin)
 		if decided && !sameValue {
@@ -97,7 +105,7 @@ func (r *redrivenJob) meet(job keyedJob) (decided bool) {
 // NewSearch begins a search for the jobs at some offsets, in a queue of the partition here that begins at first.
 func NewSearch(here txn.Target, first uint64, offsets []uint64, aborted func(uint64) bool) *Search {
 	slices.Sort(offsets)
-	return &Search{here: here, first: first, window: firstSearchWindow, reached: math.MaxInt64, aborted: aborted,
+	return &Search{here: here, queueStart: first, window: firstSearchWindow, reached: math.MaxInt64, aborted: aborted,
 		unreached: offsets, open: make(map[uint64][]*redrivenJob)}
 }
 
@@ -120,8 +128,8 @@ func (s *Search) Step(log *storage.Log, stepBytes int) error {
 	if len(s.open) == 0 {
 		s.end = s.unreached[len(s.unreached)-1] + 1
 	}
-	s.first = min(max(s.first, log.Start()), s.end)
-	from := s.end - min(s.window, s.end-s.first)
+	first := min(log.Start(), s.end)
+	from := s.end - min(s.window, s.end-first)
 	mostBytes := oversizedWindow * stepBytes
 	if s.window == firstSearchWindow {
 		mostBytes = math.MaxInt
@@ -134,7 +142,7 @@ func (s *Search) Step(log *storage.Log, stepBytes int) error {
 		s.window, s.reached = firstSearchWindow, math.MaxInt64
 		return nil
 	}
-	if jobs, err = s.withoutFiltered(jobs, from); err != nil {
+	if err := s.markFiltered(jobs, from); err != nil {
 		return err
 	}
 	if bytes > stepBytes {
@@ -151,7 +159,7 @@ func (s *Search) Step(log *storage.Log, stepBytes int) error {
 	for key := range s.open {
 		s.decide(key, func(r *redrivenJob) bool { return r.origin.IsStep() && s.reached < r.origin.At })
 	}
-	if from == s.first {
+	if from == first {
 		s.finish()
 	}
 	return nil
@@ -230,30 +238,31 @@ func (s *Search) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jo
 		if record.Key != nil && !s.aborted(offset) {
 			jobType, _ := record.Headers.Get(jobwire.TypeHeader)
 			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), maphash.Bytes(keySeed, jobType)})
+			own, _ := deadheader.CutRedriven(record.Headers)
+			forAnother := c.Addressee != 0 && c.Addressee != s.Generation
 			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.PublishedIndex(&record),
-				origin: c.Origin(s.here, &record)})
+				origin: c.Origin(s.here, &record), headers: maphash.Bytes(keySeed, own), outside: forAnother || offset < s.queueStart})
 		}
 	}
 	return jobs, c.Bytes, nil
 }
 
-// withoutFiltered removes the jobs that the queue's filter has kept out from those in [from, s.end).
-func (s *Search) withoutFiltered(jobs []keyedJob, from uint64) ([]keyedJob, error) {
+// markFiltered marks the jobs that the queue's filter has kept out, among those in [from, s.end).
+func (s *Search) markFiltered(jobs []keyedJob, from uint64) error {
 	if s.FilterRecords == nil {
-		return jobs, nil
+		return nil
 	}
 	records, err := s.FilterRecords(from, s.end)
 	if logread.IsDiskFailure(err) {
-		return nil, err
+		return err
 	}
-	filtered := make(map[uint64]bool)
 	for _, r := range records {
 		first := sort.Search(len(jobs), func(i int) bool { return jobs[i].offset >= r.Base })
 		for i := first; i < len(jobs) && jobs[i].offset < r.End(); i++ {
 			if r.Filtered(jobs[i].offset) {
-				filtered[jobs[i].offset] = true
+				jobs[i].outside = true
 			}
 		}
 	}
-	return slices.DeleteFunc(jobs, func(job keyedJob) bool { return filtered[job.offset] }), nil
+	return nil
 }

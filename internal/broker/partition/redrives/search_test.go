@@ -99,3 +99,10 @@ func TestSearchStepStaysShortWhenMessagesGetLarger(t *testing.T) {
 	}
 	require.Equal(t, offset-1, s.decided[0].newest.offset)
 }
+
+func TestOriginalMayPrecedeTheQueue(t *testing.T) {
+	l := newSearchedLog(t, "v0", "v1", "v2")
+	offset := l.redrive("v0")
+	require.EqualValues(t, 2, l.replacement(2, offset))
+	require.Zero(t, l.replacement(3, offset), "the queue has had no newer job")
+}

@@ -1,0 +1,57 @@
+package redrives
+
+import (
+	"fmt"
+	"iter"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Topic is what the marks of redriven frames are checked against.
+type Topic struct {
+	Name         string
+	Queues       iter.Seq2[uint32, string] // generations and names
+	RequireLevel func(meta.Level) error
+}
+
+// Admit refuses verified frames that are meant for a queue which the topic lacks, because their letters must stay. In a
+// frame for only one queue, it replaces the name with the generation.
+func (t Topic) Admit(frames []byte) error {
+	for len(frames) > 0 {
+		var f protocol.Frame
+		f, frames = txn.CutFrame(frames)
+		if err := t.admitFrame(f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t Topic) admitFrame(f protocol.Frame) error {
+	prelude := f.Prelude()
+	mark := prelude.RedriveMark()
+	if mark == protocol.NotRedriven {
+		return nil
+	}
+	addressee, numbered := prelude.RedrivenTo()
+	if !numbered {
+		if err := t.RequireLevel(meta.LevelNamedRedrives); err != nil {
+			return err
+		}
+	}
+	for generation, name := range t.Queues {
+		if numbered && generation == addressee || prelude.Names(name) {
+			if mark == protocol.MarkOnlyName {
+				f.ResolveName(generation)
+			}
+			return nil
+		}
+	}
+	missing := "with the name that the redriven message is meant for"
+	if numbered {
+		missing = fmt.Sprintf("of generation %d", addressee)
+	}
+	return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no queue %s", t.Name, missing)}
+}
