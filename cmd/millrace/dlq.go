@@ -19,13 +19,14 @@ import (
 )
 
 const deadHelp = "The dead letters of TOPIC are in TOPIC" + protocol.DeadLetterSuffix + ", unless its queues name other topics for " +
-	"them. There they wait in the queue dead-letters.\n"
+	"them. There they wait in the queue dead-letters. --queue selects those of one of TOPIC's queues.\n"
 
 // deadFlags are the flags that choose dead letters.
-type deadFlags struct{ reason, since, contains, pattern string }
+type deadFlags struct{ queue, reason, since, contains, pattern string }
 
 func registerDead(fs *flag.FlagSet) *deadFlags {
 	var d deadFlags
+	fs.StringVar(&d.queue, "queue", "", "select the letters of the queue `QUEUE`")
 	fs.StringVar(&d.reason, "reason", "", "select letters whose reason or error matches `REGEXP`")
 	fs.StringVar(&d.since, "since", "", "select letters from the last `DURATION`, or since a time")
 	fs.StringVar(&d.contains, "contains", "", "select letters with `TEXT` in their error, key, value or a header's value, in any case")
@@ -35,7 +36,7 @@ func registerDead(fs *flag.FlagSet) *deadFlags {
 
 // filter builds the filter from the flags.
 func (d *deadFlags) filter(c *cli.Call) (f queues.DeadFilter, err error) {
-	f.Contains, f.Pattern = d.contains, d.pattern
+	f.Queue, f.Contains, f.Pattern = d.queue, d.contains, d.pattern
 	if d.reason != "" {
 		if f.Reason, err = regexp.Compile(d.reason); err != nil {
 			return f, cli.Usagef("--reason: %w", err)
@@ -63,6 +64,7 @@ var dlqLsCommand = cli.Command{
 		`grouped: {"count","reason","first","last","example"}. dlq export has their values, too.`,
 	Prepare: twoDead,
 	Examples: "millrace dlq ls emails --since 1h # the last hour's dead letters, with reasons\n" +
+		"millrace dlq ls emails --queue mailer # only those of one queue\n" +
 		"millrace dlq ls emails --group-by pattern # counts by reason, ignoring IDs\n" +
 		"millrace dlq ls emails --contains worse # search errors, keys, values and headers",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -124,9 +126,10 @@ var dlqRedriveCommand = moveDeadCommand("dlq redrive", "Republish dead letters t
 	deadHelp+"# What a redrive does\n"+
 		"Each letter is published to its original topic and partition, as a new message for all queues. With "+
 		"--only-failed, only the queue that failed it gets it. Stream readers and groups see it either way.\nThe header "+
-		"x-redriven counts its redrives. The letter is removed once the new message is durable.",
+		"x-redriven counts its redrives. The letter is removed once the new message is durable. It stays if the queue that "+
+		"failed it would not get that message or, with --into, if none of that topic's queues would.",
 	"millrace dlq redrive emails --reason 'exit' --dry-run # show what would be redriven\n"+
-		"millrace dlq redrive emails --only-failed --limit 1 --yes # other queues do not get it again\n"+
+		"millrace dlq redrive emails --queue mailer --only-failed --limit 1 --yes # leaves the other queues alone\n"+
 		"millrace dlq redrive emails --rate 100/s --yes # redrive all, at a limited rate", true)
 
 var dlqDropCommand = moveDeadCommand("dlq drop", "Drop dead letters",

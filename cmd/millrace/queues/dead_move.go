@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -57,6 +60,9 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	if m.Limit > 0 {
 		expected = min(expected, m.Limit)
 	}
+	if len(tally.Queues) > 1 {
+		c.Notice("these are the letters of several queues (%s); --queue selects those of one", countsByQueue(tally.Queues))
+	}
 	if expected > 0 && !m.Dry {
 		if ok, err := m.Ask(expected); err != nil || !ok {
 			return err
@@ -91,6 +97,15 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 		err = cli.WithCode(cli.ExitNotFound, fmt.Errorf("destinations: %s", err))
 	}
 	return errors.Join(printed, err)
+}
+
+// countsByQueue formats a Tally.Queues.
+func countsByQueue(queues map[string]uint64) string {
+	var list []string
+	for _, name := range slices.Sorted(maps.Keys(queues)) {
+		list = append(list, fmt.Sprintf("%d of %s", queues[name], safetext.Escape(name)))
+	}
+	return strings.Join(list, ", ")
 }
 
 // text formats the result.

@@ -14,8 +14,9 @@ import (
 
 // Tally is the count of a selection that precedes a redrive or a drop. Those then leave out letters that died since.
 type Tally struct {
-	Selected uint64    // up to the limit of Count, or more if a redrive has passed over letters
-	Newest   time.Time // when the last of those died
+	Selected uint64            // up to the limit of Count, or more if a redrive has passed over letters
+	Newest   time.Time         // when the last of those died
+	Queues   map[string]uint64 // the counted letters by the queue that failed them, for up to maxQueues
 
 	selection Selection
 	topics    map[string]*counted
@@ -33,11 +34,14 @@ func (c *counted) has(d *Letter) bool {
 	return c.cut || d.Address.Offset < c.ends[d.Address.Partition] && !d.DiedAt().After(c.newest)
 }
 
+// maxQueues bounds Tally.Queues.
+const maxQueues = 20
+
 var errLimitReached = errors.New("the limit was reached")
 
 // Count counts the selected letters up to a limit; 0 = all.
 func (s Selection) Count(ctx context.Context, limit uint64) (*Tally, error) {
-	t := &Tally{selection: s, topics: map[string]*counted{}}
+	t := &Tally{Queues: map[string]uint64{}, selection: s, topics: map[string]*counted{}}
 	limit = cmp.Or(limit, math.MaxUint64)
 	for _, topic := range s.Topics { // each up to the limit, because the letters of those before it may be refused
 		c, one := &counted{ends: map[uint32]uint64{}}, s
@@ -46,6 +50,9 @@ func (s Selection) Count(ctx context.Context, limit uint64) (*Tally, error) {
 			if t.Selected < limit {
 				t.Selected++
 				t.Newest = later(t.Newest, d.DiedAt())
+			}
+			if d.Subscription != "" && (len(t.Queues) < maxQueues || t.Queues[d.Subscription] > 0) {
+				t.Queues[d.Subscription]++
 			}
 			c.ends[d.Address.Partition] = d.Address.Offset + 1
 			c.newest = later(c.newest, d.DiedAt())

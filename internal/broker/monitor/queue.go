@@ -27,8 +27,8 @@ func noRights() Rights {
 }
 
 // Queue explains the backlog of one queue.
-func (m *Monitor) Queue(ctx context.Context, t *broker.Topic, generation uint32, rights Rights) activity.Queue {
-	q := m.explain(ctx, []ref{{ID: queueID{t.ID(), generation}, Topic: t.Name()}}, rights)[0]
+func (m *Monitor) Queue(ctx context.Context, t *broker.Topic, name string, generation uint32, rights Rights) activity.Queue {
+	q := m.explain(ctx, []ref{{ID: queueID{t.ID(), generation}, Topic: t.Name(), Name: name}}, rights)[0]
 	q.Time = time.Unix(0, m.options.Broker.Now()).UTC()
 	return q
 }
@@ -149,7 +149,7 @@ func (m *Monitor) explain(ctx context.Context, refs []ref, rights Rights) []acti
 	list := make([]activity.Queue, len(refs))
 	for i := range list {
 		sums[i].Transaction.HideID(rights.NamedID)
-		of := activity.Subject{Topic: refs[i].Topic, Readable: rights.Readable(refs[i].Topic)}
+		of := activity.Subject{Topic: refs[i].Topic, Queue: refs[i].Name, Readable: rights.Readable(refs[i].Topic)}
 		of.Refusal, of.LetterRefusal = m.refusals.Last(refusals.Queue(refs[i].ID))
 		of.Refusal.HideDetail(rights.Readable)
 		of.LetterRefusal.HideDetail(rights.Readable)

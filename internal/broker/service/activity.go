@@ -13,7 +13,7 @@ var _ = serve(protocol.OpSubscriptionActivity, func(c *call, m *protocol.Subscri
 	if err != nil {
 		return nil, err
 	}
-	return new(c.Monitor.Queue(c.ctx, t, info.Generation, c.diagnosisRights())), nil
+	return new(c.Monitor.Queue(c.ctx, t, m.Name, info.Generation, c.diagnosisRights())), nil
 })
 
 var _ = serve(protocol.OpSubscriptionHistory, func(c *call, m *protocol.SubscriptionName) (Reply, error) {

@@ -215,7 +215,12 @@ func (e *evidence) died() finding {
 	r := e.Rates
 	dead := r.Dead + r.Damaged
 	share := dead / (dead + r.Acked)
-	return finding{Dying, wholeJobs(e.totals().Dead + e.totals().Damaged), share >= lossShare, percent(share) + " of the jobs die" + e.culprit() + e.example(e.Death), e.Death}
+	clause := percent(share) + " of the jobs die" + e.culprit() + e.example(e.Death)
+	hasLetters := e.Discarded.Last == nil
+	if share >= lossShare && hasLetters && e.Queue != "" {
+		clause += fmt.Sprintf("; millrace dlq ls %s --queue %s lists them", e.Topic, e.Queue)
+	}
+	return finding{Dying, wholeJobs(e.totals().Dead + e.totals().Damaged), share >= lossShare, clause, e.Death}
 }
 
 // discarded finds dead jobs that cannot be redriven. Even one is significant, and it is mentioned for longer than Window.

@@ -295,7 +295,8 @@ func IsSQS(worker string) bool { return strings.HasPrefix(worker, "sqs ") }
 // Subject is what the node that explains a queue knows of it, besides the readings of its leaders.
 type Subject struct {
 	Topic    string
-	Readable bool // the user may see its keys and errors
+	Queue    string // its name; empty = the sentence names no command for it
+	Readable bool   // the user may see its keys and errors
 
 	Refusal, LetterRefusal *Refusal // the last of its workers, and of its dead letters; nil = none
 }

@@ -48,7 +48,8 @@ const letterDetail = d => content(d, [['Error', d.error && mono(d.error)], ['Ori
   ['Redriven', d.redriven > 0 && plural(d.redriven, 'time')], ['Missing', d.incomplete]]);
 
 // deadLetterList shows the dead letters of a topic, or of one of its queues.
-export function deadLetterList(view, topic, lacks, queue) {
+export function deadLetterList(view, topic, lacks, ownQueue) {
+  const queue = ownQueue ?? (view.query.queue || undefined);
   const target = path`/topics/${topic}/dead-letters`;
   const { pattern, contains, after } = view.query;
   const denied = lacks('topic', 'write');
@@ -59,13 +60,13 @@ export function deadLetterList(view, topic, lacks, queue) {
   const reasons = [['Count', r => count(r.count), 'number'], ['Reason', r => badge(r.reason, 'bad')],
     ['Error', r => link(view.href({ pattern: r.filter, after: undefined }), mono(r.error || 'none given')), 'wide'],
     ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
-  const letters = [['Message', d => traceLink(d.origin)], ['Queue', d => d.subscription], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
+  const letters = [['Message', d => traceLink(d.origin)], ['Queue', d => (queue || !d.subscription ? d.subscription : link(view.href({ queue: d.subscription, after: undefined }), d.subscription))], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
     ['Key', d => preview(d, 'key', 40)], ['Error', d => [d.flow_cancelled && [badge('flow cancelled', 'warn'), ' '], mono(d.error || d.reason)], 'wide']];
   return [
-    view.filters('Search', field('Error, key or value contains', 'contains', { value: contains })),
+    view.filters('Search', field('Error, key or value contains', 'contains', { value: contains }), !ownQueue && field('Queue', 'queue', { value: queue })),
     view.live(30, () => view.get(`${target}/reasons`, { queue, contains, by: 'pattern', partial: true }), list => [omitted(list),
-      card(`${plural(list.total, contains ? 'matching dead letter' : 'dead letter')}${list.truncated || list.unavailable ? ' or more' : ''}`,
-        table(reasons, list.reasons, orUnknown(list, contains ? 'No dead letter matches.' : 'There are no dead letters.')), list.total > 0 && buttons(() => ({}), contains ? ' all matches' : ' all'))]),
+      card(`${plural(list.total, contains || queue !== ownQueue ? 'matching dead letter' : 'dead letter')}${list.truncated || list.unavailable ? ' or more' : ''}`,
+        table(reasons, list.reasons, orUnknown(list, contains ? 'No dead letter matches.' : 'There are no dead letters.')), list.total > 0 && buttons(() => ({}), contains || queue !== ownQueue ? ' all matches' : ' all'))]),
     view.live(30, () => view.get(target, { queue, pattern, contains, after, limit: 50, partial: true }), ({ dead_letters: list, next }) => {
       const shown = table([selection.column(list), ...letters], list, next ? 'No match among these letters. The next page continues the search.' : 'No dead letter matches.', letterDetail);
       return Boolean(list.length > 0 || pattern || after || next) &&
