@@ -188,3 +188,15 @@ func TestAStepOfAnotherQueueReplacesNoRedrivenJob(t *testing.T) {
 		require.Equal(s, []string{"v1"}, s.drain("a"))
 	})
 }
+
+func TestRequireMatchAcceptsACopyThatBypassesTheFilter(t *testing.T) {
+	forEachRedrive(t, []client.RedriveOptions{{}, {OnlyFailed: true}}, func(s flowSite, o client.RedriveOptions) {
+		s.enqueue("a", event("a"))
+		s.take("a", "a", dying)
+		_, err := s.cl.AlterTopic(s.Context(), "a", protocol.TopicSettings{{ID: protocol.SettingRequireMatch, Value: 1}})
+		require.NoError(s, err)
+		_, err = s.redriveDuring(o, func() { s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b")) })
+		require.NoError(s, err)
+		require.Equal(s, []string{"a"}, s.drain("a"))
+	})
+}

@@ -40,7 +40,7 @@ func (c *Checker) findUnwanted(frames []byte) (unwanted []recordRange) {
 	}
 	first, _ := txn.CutFrame(frames)
 	prelude := first.Prelude()
-	if _, addressed := flow.Addressee(&prelude); addressed { // then all frames of the run are
+	if _, addressed := flow.Addressee(&prelude); addressed || prelude.RedriveMark() != protocol.NotRedriven { // then all frames of the run are
 		return nil
 	}
 	eachRecord(frames, func(at recordRange, _ []byte, headers protocol.Headers, readable bool) {
