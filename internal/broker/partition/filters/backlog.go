@@ -12,7 +12,7 @@ type BacklogStep struct{ scan scan }
 
 // NewBacklogStep begins at an offset. The queue has a pattern, and the partition is locked.
 func NewBacklogStep(q Queue, from uint64) *BacklogStep {
-	return &BacklogStep{scan{generation: q.Generation, pattern: q.Filter.pattern, base: from, from: from, to: from, copies: q.copiesInStep(from)}}
+	return &BacklogStep{scan{generation: q.Generation, name: q.Name, pattern: q.Filter.pattern, base: from, from: from, to: from, copies: q.copiesInStep(from)}}
 }
 
 // Read reads towards end, and returns how far it has come. The partition is not locked.
