@@ -39,3 +39,17 @@ func TestAnOutdatedCommandSaysSoAndAppliesWithAHigherRevision(t *testing.T) {
 		require.Contains(t, run("cron set t s @daily --revision 3"), "created s")
 	})
 }
+
+func TestAnOutdatedCommandKeepsTheBacklog(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		run := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
+		run("queues create t q")
+		must(t, b, "job\n", "produce", "t", "-H", "type=old")
+		run("queues set t q --match type=new revision=2")
+		run("queues set t q --match type=old revision=1 --filter-backlog")
+		require.Contains(t, run("queues set t q --filter-backlog --dry-run"), "would filter 1 waiting job")
+		run("queues set t q --match type=new revision=2 --filter-backlog")
+		require.Contains(t, run("queues set t q --filter-backlog --dry-run"), "would filter 0 waiting jobs")
+	})
+}

@@ -144,10 +144,9 @@ var Set = cli.Command{
 			}
 			return verb.WithClient(ctx, c, func(cl *client.Client) (err error) {
 				if hasChanges {
-					err = alterSubscription(ctx, c, cl, spec, *dry, !*backlog)
-				}
-				if err == nil && *backlog {
-					err = filterBacklog(ctx, c, cl, *dry, hasChanges)
+					err = alterSubscription(ctx, c, cl, spec, *dry, *backlog)
+				} else {
+					err = filterBacklog(ctx, c, cl, *dry, false)
 				}
 				return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
 			})
@@ -165,7 +164,7 @@ func checkSettings(ctx context.Context, cl *client.Client, topic string, spec *p
 	return queuesettings.Check(spec.Name, spec.Settings, catalog.Millis(ttl))
 }
 
-func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec protocol.SubscriptionSpec, dry, keepsBacklog bool) error {
+func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec protocol.SubscriptionSpec, dry, filtersBacklog bool) error {
 	before, err := cl.DescribeSubscription(ctx, c.Args[0], spec.Name)
 	if err != nil {
 		return err
@@ -209,7 +208,13 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 	if before.Spec.Match != "" && !match.Same(before.Spec.Match, after.Spec.Match) {
 		c.Notice("messages that were already filtered stay out of %s; to get them: millrace queues rewind %s %[1]s --to start", spec.Name, c.Args[0])
 	}
-	if warning := queuesettings.BacklogWarning(c.Args[0], &before, after.Spec.Match); warning != "" && keepsBacklog {
+	if revision.OfQueue(spec.Settings, after.Spec.Settings).Outdated() { // the filter in force is not the one that was named
+		return nil
+	}
+	if filtersBacklog {
+		return filterBacklog(ctx, c, cl, dry, true)
+	}
+	if warning := queuesettings.BacklogWarning(c.Args[0], &before, after.Spec.Match); warning != "" {
 		c.Notice("warning: %s", warning)
 	}
 	return nil
