@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -52,5 +53,9 @@ func (t *Topic) differsForConsumer(s *subscription, spec *protocol.SubscriptionS
 	}
 	unnumbered := *spec
 	unnumbered.Settings = slices.DeleteFunc(slices.Clone(spec.Settings), func(v protocol.Setting) bool { return v.ID == protocol.SettingRevision })
-	return t.differs(s, &unnumbered)
+	err := t.differs(s, &unnumbered)
+	if refusal, ok := errors.AsType[*protocol.Error](err); ok {
+		refusal.Hint = cmp.Or(revision.OfQueue(spec.Settings, s.spec.Settings).WorkerHint(), refusal.Hint)
+	}
+	return err
 }

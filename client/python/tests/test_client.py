@@ -284,6 +284,24 @@ class Async(unittest.IsolatedAsyncioTestCase):
         self.topic = self._testMethodName
         self.job = await self.client.publish(self.topic, "a")
 
+    async def test_workers_of_a_newer_and_an_older_revision(self) -> None:
+        async def work(match: str, revision: int) -> None:
+            job = await self.client.publish(self.topic, "b", headers={"type": "b"})
+            stop = asyncio.Event()
+
+            async def handler(_: Job) -> None:
+                stop.set()
+
+            await self.client.work(self.topic, "q", handler, match=match, revision=revision, stop=stop)
+            self.assertEqual((await self.client.status(self.topic, "q", job)).state, "acked")
+
+        await self.client.ensure_queue(self.topic, "q", match="type=a", revision=1)
+        with self.assertRaisesRegex(MillraceError, "declare revision 2 before it starts"):
+            await self.client.work(self.topic, "q", print, match="type=a,b", revision=2)
+        await self.client.ensure_queue(self.topic, "q", match="type=a,b", revision=2)
+        await work("type=a,b", 2)
+        await work("type=a", 1)
+
     async def test_sigterm_drains_all_workers(self) -> None:
         started = asyncio.Barrier(2)
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"net/http"
+	"strconv"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -30,7 +31,8 @@ func cronRoutes() []*route {
 		newRoute("GET "+one, "getCron", onTopic(protocol.OpCronList), "Show a recurring schedule and its next times", withClient(getCron)),
 		newRoute("POST "+one+"/pause", "pauseCron", onTopic(protocol.OpCronPause), "Pause a recurring schedule\nOccurrences during the pause never fire.", withClient(pauseCron)),
 		newRoute("POST "+one+"/resume", "resumeCron", onTopic(protocol.OpCronPause), "Resume a recurring schedule", withClient(resumeCron)),
-		newRoute("DELETE "+one, "deleteCron", onTopic(protocol.OpCronDelete), "Delete a recurring schedule\nIts messages stay in the topic.", withClient(deleteCron)))
+		newRoute("DELETE "+one, "deleteCron", onTopic(protocol.OpCronDelete), "Delete a recurring schedule\nIts messages stay in the topic.", withClient(deleteCron),
+			describedBy(describeDeleteCron)))
 }
 
 type cronPath struct {
@@ -228,12 +230,23 @@ type deleteCronInput struct {
 	Revision *uint64 `query:"revision" doc:"Keep a schedule that has a higher revision, and keep lower revisions from creating it again. The schedule need not exist."`
 }
 
+const headerRevision = "Millrace-Revision"
+
+func describeDeleteCron(_ *generator, op *operation) {
+	op.Responses["204"].Headers = map[string]parameter{
+		headerRevision: {Description: "With revision: the one in force. If it is higher, nothing has changed.", Schema: &schema{Type: "integer"}},
+	}
+}
+
 func deleteCron(a admin, in *deleteCronInput) (noContent, error) {
 	if in.Revision != nil {
 		if a.r.URL.Query().Has(bindingParameter.Name) {
 			return noContent{}, badRequest(`give either "revision" or "binding"`)
 		}
-		_, err := a.DeleteCronAtRevision(a.ctx, in.Topic, in.Name, *in.Revision)
+		inForce, err := a.DeleteCronAtRevision(a.ctx, in.Topic, in.Name, *in.Revision)
+		if err == nil {
+			a.w.Header().Set(headerRevision, strconv.FormatUint(inForce, 10))
+		}
 		return noContent{}, err
 	}
 	return noContent{}, a.DeleteCron(a.ctx, in.Topic, in.Name)

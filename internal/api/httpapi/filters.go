@@ -3,7 +3,6 @@ package httpapi
 import (
 	"cmp"
 	"errors"
-	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
@@ -39,11 +38,10 @@ func (m settings) parseForQueue() (protocol.TopicSettings, error) {
 func requireFilter(a admin, in *receiveInput) (noContent, error) {
 	filter, err := filterOf(in.Match)
 	spec := protocol.SubscriptionSpec{Name: in.Queue, Match: filter}
-	declared, badRevision := revisionOf(in.Revision)
-	if declared != 0 {
-		spec.Settings = protocol.SubscriptionSettings{{ID: protocol.SettingRevision, Value: declared}}
+	if in.Revision != nil {
+		spec.Settings = protocol.SubscriptionSettings{{ID: protocol.SettingRevision, Value: *in.Revision}}
 	}
-	if err := cmp.Or(err, badRevision, spec.Check()); err != nil {
+	if err := cmp.Or(err, spec.Check()); err != nil {
 		return noContent{}, err
 	}
 	// It looks first, because a worker needs no right to create a queue that exists.
@@ -57,9 +55,7 @@ func requireFilter(a admin, in *receiveInput) (noContent, error) {
 		return noContent{}, err
 	}
 	if refusal := queuesettings.RequireFilter(in.Topic, &info.Spec, filter); refusal != nil {
-		if compared.Declared == 0 && compared.InForce != 0 { // changing the filter could undo a newer deployment
-			refusal.Hint = fmt.Sprintf("the queue has revision %d; give the worker the revision of its own filter, or leave match out", compared.InForce)
-		}
+		refusal.Hint = cmp.Or(compared.WorkerHint(), refusal.Hint)
 		return noContent{}, refusal
 	}
 	host, err := a.broker.Host(a.ctx)

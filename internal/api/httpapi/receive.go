@@ -69,7 +69,8 @@ func (r *receiveResponse) Check() error { return cmp.Or(r.checkLogin(), r.droppe
 func (p queuePath) name() lease.Queue { return lease.Queue{Topic: p.Topic, Name: p.Queue} }
 
 func receive(x *exchange, s *session, in *receiveInput) (received, error) {
-	if err := cmp.Or(in.Wait.atMost("wait", maxWait), in.Visibility.atMost("visibility", maxVisibility)); err != nil {
+	_, badRevision := revisionOf(in.Revision)
+	if err := cmp.Or(in.Wait.atMost("wait", maxWait), in.Visibility.atMost("visibility", maxVisibility), badRevision); err != nil {
 		return received{}, err
 	}
 	if in.Match != nil {

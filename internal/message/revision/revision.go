@@ -37,6 +37,18 @@ func (c Comparison) Warning() string {
 	return fmt.Sprintf("revision %d changes nothing, because revision %d is in force; to apply it, give it a higher number", c.Declared, c.InForce)
 }
 
+// WorkerHint advises a worker that names other settings than its queue has. It is empty if neither has a revision.
+// Otherwise the usual advice, a change without a number, would undo a newer deployment or be undone by an older one.
+func (c Comparison) WorkerHint() string {
+	switch {
+	case c.Declared != 0:
+		return fmt.Sprintf("a worker does not change its queue, so declare revision %d before it starts, with Ensure, ensure_queue or ensureQueue", c.Declared)
+	case c.InForce != 0:
+		return fmt.Sprintf("the queue has revision %d; give the worker the revision of its own filter and settings, or leave those out", c.InForce)
+	}
+	return ""
+}
+
 // Check refuses a number that an application cannot declare. That includes 0, with which an old instance would remove
 // the revision of a newer one.
 func Check(declared uint64) error {

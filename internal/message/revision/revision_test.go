@@ -86,6 +86,35 @@ func TestAnOlderInstanceWorksAndChangesNothing(t *testing.T) {
 	})
 }
 
+func TestARefusedWorkerIsNotAdvisedToChangeTheQueueWithoutARevision(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client()
+		deploy(t, c, "t", 1)
+		// refusalOf returns the hint with which a worker fails; empty if it starts.
+		refusalOf := func(q *client.Queue) string {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			for _, err := range q.Deliveries(ctx) {
+				if ctx.Err() == nil {
+					require.ErrorIs(t, err, protocol.Exists)
+					return protocol.AsError(err).Hint
+				}
+			}
+			return ""
+		}
+		newer := queueOf(t, c, "t", 2)
+		require.Contains(t, refusalOf(newer), "declare revision 2 before it starts, with Ensure")
+		_, err := newer.Ensure(t.Context())
+		require.NoError(t, err)
+		require.Empty(t, refusalOf(newer))
+
+		unnumbered, err := c.Queue("t", "q", client.MaxAttempts(1))
+		require.NoError(t, err)
+		require.Contains(t, refusalOf(unnumbered), "give the worker the revision")
+		require.Empty(t, refusalOf(queueOf(t, c, "t", 1)))
+	})
+}
+
 func TestAChangeWithoutARevisionAppliesUntilTheNextStart(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()

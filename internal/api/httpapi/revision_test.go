@@ -1,0 +1,25 @@
+package httpapi_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestDeletingAScheduleReportsTheRevisionInForce(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		const schedule = " /v1/topics/t/cron/s"
+		a.ok("POST /v1/topics", `{"name":"t"}`)
+		a.ok("PUT"+schedule, `{"cron":"@yearly","revision":2}`)
+		require.Equal(t, "2", a.ok("DELETE"+schedule+"?revision=1").Header.Get("Millrace-Revision"))
+		a.ok("GET"+schedule).has("revision", "2")
+		require.Equal(t, "3", a.ok("DELETE"+schedule+"?revision=3").Header.Get("Millrace-Revision"))
+		a.do("GET"+schedule).problem(404, "UNKNOWN_CRON", "removed by revision 3")
+	})
+}
+
+func TestAReceiveWithoutAFilterRefusesAnInvalidRevision(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.do("POST"+q+"/receive?revision=0").problem(400, "BAD_REQUEST", "from 1")
+	})
+}
