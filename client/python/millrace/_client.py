@@ -357,9 +357,14 @@ def revision_in_force(answer: Fields) -> int:
     return int(answer["settings"].get("revision", 0))
 
 
+def is_revision(value: object) -> bool:
+    """0 is refused, because it would remove the revision of a newer instance."""
+    return type(value) is int and 1 <= value <= 2**53
+
+
 def _setting(name: str, value: Duration) -> object:
-    if name == "revision" and not (type(value) is int and value >= 1):  # 0 would remove that of a newer instance
-        raise MillraceError("BAD_REQUEST", "revision must be a whole number from 1", 400)
+    if name == "revision" and not is_revision(value):
+        raise MillraceError("BAD_REQUEST", "revision must be a whole number from 1 to 2^53", 400)
     if isinstance(value, timedelta) or (name in DURATION_SETTINGS and not isinstance(value, str | bool)):
         if seconds(value) < 0:
             raise MillraceError("BAD_REQUEST", f"{name} must not be negative", 400)

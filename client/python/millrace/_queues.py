@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict, TypeVar, Unpack
 
-from ._client import Client, encode_settings, revision_in_force
+from ._client import Client, encode_settings, is_revision, revision_in_force
 from ._durations import Duration, seconds
 from ._errors import Dead, MillraceError, not_sent, says_exists
 from ._flows import Step
@@ -145,6 +145,8 @@ class Queues:
         topic_settings: Mapping[str, Settings],
         revision: int | None = None,
     ) -> None:
+        if revision is not None and not is_revision(revision):  # enqueue would store jobs without a queue
+            raise ValueError(f"revision must be a whole number from 1 to 2^53, not {revision!r}")
         self.revision = revision
         self._client = client
         self._test_clients: dict[str, Client] = {}  # by URL

@@ -461,6 +461,19 @@ def test_the_fixture_replaces_the_configured_broker(tasks: Any) -> None:
         assert finish(tasks.echo.enqueue(1)).return_value == 1
 
 
+def test_an_older_revision_keeps_the_settings(tasks: Any) -> None:
+    for revision in 1, 2, 1:
+        queues = {"default": {"max_attempts": revision}}
+        with silent_broker(PREFIX="revised", QUEUE_SETTINGS=queues, REVISION=revision), working(default_task_backend):
+            assert finish(tasks.echo.enqueue(1)).return_value == 1
+    with Client() as client:
+        in_force = client.request("GET", "/v1/topics/revised.default/queues/workers")["settings"]
+    assert (in_force["revision"], in_force["max_attempts"]) == ("2", "2")
+    for invalid in 0, "2":
+        with pytest.raises(ImproperlyConfigured, match="REVISION"):
+            Backend("default", {"OPTIONS": {"REVISION": invalid}})
+
+
 def report_timeout(request: HttpRequest) -> HttpResponse:
     return HttpResponse(str(Backend("default", {})._timeout))
 

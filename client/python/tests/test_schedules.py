@@ -92,6 +92,12 @@ def test_an_older_revision_keeps_the_settings(millrace_client: Client, caplog: p
     assert caplog.text.count("revision 2 is newer than 1") == 2
 
 
+@pytest.mark.parametrize("revision", [0, "2", True, 2**53 + 1])
+def test_an_invalid_revision_is_refused_at_once(revision: Any) -> None:
+    with pytest.raises(ValueError, match="revision must be"):
+        Tasks(revision=revision)
+
+
 def test_a_rolling_deploy(deployment: Deployment) -> None:
     old = deployment.start(kept=1, changed=2, removed=3)
     deployment.client.request("POST", CRON + "/declared.changed/pause")

@@ -28,7 +28,7 @@ from django.utils.module_loading import import_string
 
 from .._async import AsyncClient
 from .._batch import Line
-from .._client import Client
+from .._client import Client, is_revision
 from .._durations import Duration, seconds
 from .._errors import Dead, MillraceError
 from .._flows import Step
@@ -117,6 +117,9 @@ class Backend(BaseTaskBackend):
         super().__init__(alias, params)
         if unknown := self.options.keys() - OPTIONS:
             raise ImproperlyConfigured(f"TASKS[{alias!r}] has the options {sorted(unknown)}; use {sorted(OPTIONS)}")
+        revision = self.options.get("REVISION")
+        if revision is not None and not is_revision(revision):
+            raise ImproperlyConfigured(f"the REVISION of TASKS[{alias!r}] must be an int from 1 to 2^53: {revision!r}")
         self._configured_timeout = _timeout_of(alias, self.options)
 
     @property
