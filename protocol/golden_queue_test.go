@@ -125,7 +125,7 @@ func scheduleVectors() []vector {
 	ticket := ScheduleTicket{Partition: 1, Index: 906}
 	moved := ScheduleTicket{Partition: 1, Index: 906, Due: at + 120_000_000_000}
 	return []vector{
-		{"produce-later", "a run of one frame that is due in a minute", produce{LevelDurable, 1, 44, runBytes(later), []data{later}}},
+		{"produce-later", "a run of one frame that is due in a minute", produce{LevelDurable, 0, 1, 44, runBytes(later), []data{later}}},
 		{"ack-ticket", "the run has no offset yet; its ticket is 906", ack{Level: LevelDurable, Flags: AckTicket, Handle: 1, Offset: 906, Records: 1}},
 		{"schedule-cancel", "call ticket 906 off", request{Opcode: OpScheduleCancel, Correlation: 1, Key: "orders", Message: &ticket}},
 		{"schedule-cancel-reply", "it will never fire", response{Opcode: OpScheduleCancel, Correlation: 1, Message: &ScheduleReply{Done: true}}},

@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/runflag"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/wiretest"
@@ -148,14 +149,16 @@ func produceVectors() []vector {
 	one := data{RecordCount: 1, Records: []dataRecord{{Value: []byte("hello")}}}
 	two := data{RecordCount: 2, Records: []dataRecord{{Key: []byte("a"), Value: []byte("first")}, {RelOffset: 1, Key: []byte("b"), Value: []byte("second")}}}
 	return []vector{
-		{"produce", "a run of one frame with one record, acknowledged when durable", produce{LevelDurable, 1, 41, runBytes(one), []data{one}}},
+		{"produce", "a run of one frame with one record, acknowledged when durable", produce{LevelDurable, 0, 1, 41, runBytes(one), []data{one}}},
 		{"produce-two-frames", "a run is appended whole or not at all; the topic's floor decides when it is acknowledged",
-			produce{LevelTopic, 1, 42, runBytes(one, two), []data{one, two}}},
-		{"produce-no-ack", "level none: no ACK follows", produce{LevelNone, 1, 43, runBytes(one), []data{one}}},
+			produce{LevelTopic, 0, 1, 42, runBytes(one, two), []data{one, two}}},
+		{"produce-no-ack", "level none: no ACK follows", produce{LevelNone, 0, 1, 43, runBytes(one), []data{one}}},
+		{"produce-emitted", "a handler of the topic waits for the run, which may exceed max_backlog",
+			produce{LevelDurable, runflag.Emitted, 1, 46, runBytes(one), []data{one}}},
 		{"ack", "the run got offset 5,000 and is durable", ack{Level: LevelDurable, Handle: 1, Offset: 5000, Records: 1}},
 		{"ack-refused", "nothing of run 42 was appended; offset is its sequence",
 			ack{Status: NoSpace, Handle: 1, Offset: 42, Error: &Error{Code: NoSpace, Detail: "orders/3: no space left on device", Hint: "free space; retry"}}},
-		{"produce-again", "a run of two batches of an idempotent producer; the first one was there already", produce{LevelDurable, 1, 45, runBytes(numbered(5), numbered(6)),
+		{"produce-again", "a run of two batches of an idempotent producer; the first one was there already", produce{LevelDurable, 0, 1, 45, runBytes(numbered(5), numbered(6)),
 			[]data{numbered(5), numbered(6)}}},
 		{"ack-duplicate", "it is at its old offset", ack{Level: LevelDurable, Flags: AckDuplicate | AckMore, Handle: 1, Offset: 4990, Records: 1}},
 		{"ack-behind", "the second one got a new offset", ack{Level: LevelDurable, Handle: 1, Offset: 5003, Records: 1}},

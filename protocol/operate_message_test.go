@@ -137,6 +137,8 @@ func operateVectors() []vector {
 		{"group-inspect", "a whole request", request{Opcode: OpGroupInspect, Correlation: 13, Key: "billing", Message: &txn.Part{Total: 19, Data: []byte(`{"verb":"describe"}`)}}},
 		{"group-inspect-reply", "a whole reply", answer(OpGroupInspect, 13, &txn.Part{Total: 17, Data: []byte(`{"state":"Empty"}`)})},
 		{"transact", "the first 4 of 100 bytes", request{Opcode: OpTransact, Correlation: 12, Key: "orders", Message: &txn.Part{Total: 100, Data: []byte("part")}}},
+		{"transact-emitted", "a whole transaction that acks orders/0@5000 and emits an event; its last byte is E",
+			request{Opcode: OpTransact, Correlation: 12, Key: "orders", Message: emittingTransaction()}},
 		{"transact-reply", "success without payload", response{Opcode: OpTransact, Correlation: 12}},
 		{"health", "the first page, of all topics", call(OpHealth, 9, &operate.Health{})},
 		{"health-reply", "one partition is read-only", answer(OpHealth, 9, &operate.HealthReply{
@@ -199,3 +201,11 @@ func FuzzJSONReply(f *testing.F) { fuzzMessage(f, "JSONReply") }
 
 func FuzzRestoreStatus(f *testing.F)      { fuzzMessage(f, "RestoreStatus") }
 func FuzzClusterVerifyReply(f *testing.F) { fuzzMessage(f, "ClusterVerifyReply") }
+
+func emittingTransaction() *txn.Part {
+	var shares txn.Builder
+	_ = shares.Add(txn.Target{Topic: "orders"}, Prelude{}, nil, []byte("shipped"), nil) // it fits
+	input := txn.Input{Name: "shipping", Consumer: 3, Acks: []SettleItem{{Lease: 7, Base: 5000, Records: 1}}}
+	request, _ := (&txn.Request{Session: 9, Sequence: 1, Input: input, Shares: shares.Shares(), Emitted: true}).Encode() // it is valid
+	return &txn.Part{Total: uint32(len(request)), Data: request}
+}

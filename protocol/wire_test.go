@@ -125,6 +125,7 @@ func (r response) decode(b []byte) (wire, error) {
 
 type produce struct {
 	Acks     Level
+	Flags    uint32
 	Handle   uint32
 	Sequence uint64
 	RunBytes uint32
@@ -134,6 +135,7 @@ type produce struct {
 func (p produce) encode() []byte {
 	var h Header
 	h.PutProduce(p.Acks, p.Handle, p.Sequence, p.RunBytes)
+	h.SetRunFlags(p.Flags)
 	return appendFrames(h[:], p.Frames)
 }
 
@@ -142,8 +144,8 @@ func (p produce) decode(b []byte) (wire, error) {
 	if err != nil {
 		return nil, err
 	}
-	got := produce{Acks: h.Level(), Handle: h.Handle(), Sequence: h.Offset(), RunBytes: h.RunBytes()}
-	if h.RunFlags() != 0 || int(got.RunBytes) != len(b)-HeaderSize {
+	got := produce{Acks: h.Level(), Flags: h.RunFlags(), Handle: h.Handle(), Sequence: h.Offset(), RunBytes: h.RunBytes()}
+	if int(got.RunBytes) != len(b)-HeaderSize {
 		return nil, errUnlike
 	}
 	run, err := CheckRun(b[HeaderSize:], DefaultMessageBytes)
