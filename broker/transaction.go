@@ -53,8 +53,8 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
 		source := p.core.BacklogLimiter().AsSource(&m.Input, m.Shares[i].Target.Topic)
 		source.Emitted = m.Emitted
-		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i], source)
-		if e, ok := errors.AsType[*protocol.Error](refusal); ok && e.Code == protocol.SchemaViolation {
+		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i], source, m.Flow != nil)
+		if e, ok := errors.AsType[*protocol.Error](refusal); ok && txn.NamesMessage(e) {
 			e.Actual = uint64(i)
 		} else if ok && e.Setting == "max_backlog" && source.Unlimited() { // a leader of release 0.6.0 ignores the source
 			refusal = nil
@@ -73,7 +73,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 }
 
 // admitShare refuses a share that its target would refuse as a run, and sets the id of the target.
-func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.ShareSource) error {
+func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.ShareSource, ofFlow bool) error {
 	t, err := b.Topic(s.Target.Topic)
 	if err != nil {
 		return err
@@ -84,7 +84,11 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.Sh
 		return err
 	}
 	s.Target.ID = t.id
-	run, err := p.core.CheckShare(s.Frames)
+	check := p.core.CheckShare
+	if ofFlow {
+		check = p.core.CheckSteps
+	}
+	run, err := check(s.Frames)
 	if err == nil && txn.Addressed(s.Frames) {
 		err = p.topic.checkAddressees(s.Frames)
 	}

@@ -107,7 +107,7 @@ type routed struct {
 	partition uint32
 }
 
-// withMessageIndex adds the index of the offending message to a SCHEMA_VIOLATION.
+// withMessageIndex adds the index of the offending message to a refusal that names one.
 func (t *transaction) withMessageIndex(err error) error {
 	if t.ending != nil {
 		return t.ending.plan.Explain(err)

@@ -127,7 +127,12 @@ func (p *Core) Admits(run protocol.Run, source backlog.ShareSource) error {
 
 // CheckShare verifies the frames of a share against the settings and the schema of the partition's topic. It also works
 // on a node that does not lead the partition.
-func (p *Core) CheckShare(frames []byte) (protocol.Run, error) {
+func (p *Core) CheckShare(frames []byte) (protocol.Run, error) { return p.checkShare(frames, false) }
+
+// CheckSteps is CheckShare for the steps with which a job ends.
+func (p *Core) CheckSteps(frames []byte) (protocol.Run, error) { return p.checkShare(frames, true) }
+
+func (p *Core) checkShare(frames []byte, ofFlow bool) (protocol.Run, error) {
 	run, err := txn.Verify(frames, p.topic.Settings().MaxMessageBytes)
 	if err == nil && run.Flags&protocol.FlagDeliverAt != 0 {
 		err = logread.EachFrame(frames, func(f protocol.Frame) error {
@@ -145,7 +150,7 @@ func (p *Core) CheckShare(frames []byte) (protocol.Run, error) {
 	if err := p.served.Destination(); err != nil {
 		return run, err
 	}
-	return run, p.schema.CheckNew(frames)
+	return run, p.schema.CheckNew(frames, ofFlow)
 }
 
 // FollowerMayServe reports whether a replica, which knows nothing of transactions, may serve a subscription from an

@@ -62,10 +62,16 @@ func (b *Builder) Shares() []Share {
 	return b.shares
 }
 
-// Violator returns the index of the message that a SCHEMA_VIOLATION names, among n that were added to a Builder.
+// NamesMessage reports whether a refusal is for one message of a transaction, as those by a schema and by require_match are.
+// Actual is then the index of its share, and From its number in that.
+func NamesMessage(e *protocol.Error) bool {
+	return e.Code == protocol.SchemaViolation || e.Code == protocol.NoDestination && e.From < e.To
+}
+
+// Violator returns the index of the message that a refusal names, among n that were added to a Builder.
 func Violator(err error, n int, target func(i int) Target) (i int, ok bool) {
 	e, ok := errors.AsType[*protocol.Error](err)
-	if !ok || e.Code != protocol.SchemaViolation {
+	if !ok || !NamesMessage(e) {
 		return 0, false
 	}
 	shares, before := make(map[Target]uint64), e.From

@@ -82,7 +82,7 @@ func checkStepHeaders(frames []byte, parent string) error {
 
 // checkCallback applies the rules of a publish now, because nobody could be told of a refusal later.
 func (x *Service) checkCallback(callback protocol.Frame) error {
-	run, err := x.host.CheckShare(callback)
+	run, err := x.host.CheckSteps(callback)
 	if err != nil {
 		return flow.Named(flow.TheCallback, err)
 	}

@@ -20,8 +20,8 @@ type Host interface {
 	// ChangeQueue brings a queue up to date and locks it for a call of change. It then appends the decisions and the callbacks
 	// that they complete, and returns the index at which the log ends.
 	ChangeQueue(ctx context.Context, name string, change func(*Queue) error) (index uint64, err error)
-	// CheckShare applies the rules of a publish to frames.
-	CheckShare(frames []byte) (protocol.Run, error)
+	// CheckSteps applies the rules of a publish to the frames of steps.
+	CheckSteps(frames []byte) (protocol.Run, error)
 	// CheckNotHeld refuses offsets that lie behind an open transaction.
 	CheckNotHeld(offsets []uint64) error
 }

@@ -38,9 +38,10 @@ func (c *Checker) FirstViolation(entries []storage.Entry) (valid int, v *Violati
 	return len(entries), nil
 }
 
-// CheckNew validates verified frames that no table can know as a repeat.
-func (c *Checker) CheckNew(frames []byte) error {
-	v := c.CheckPublished(frames)
+// CheckNew validates verified frames that no table can know as a repeat. ofFlow says that they are the steps with which a job
+// ends.
+func (c *Checker) CheckNew(frames []byte, ofFlow bool) error {
+	v := c.checkWanted(frames, ofFlow)
 	if v == nil {
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -19,8 +20,11 @@ func (c *Checker) RequiresMatch() bool {
 }
 
 // CheckPublished is Check that also applies require_match.
-func (c *Checker) CheckPublished(frames []byte) *Violations {
-	v, unwanted := c.Check(frames), c.findUnwanted(frames)
+func (c *Checker) CheckPublished(frames []byte) *Violations { return c.checkWanted(frames, false) }
+
+// checkWanted is CheckPublished for frames that may be the steps with which a job ends.
+func (c *Checker) checkWanted(frames []byte, ofFlow bool) *Violations {
+	v, unwanted := c.Check(frames), c.findUnwanted(frames, ofFlow)
 	if len(unwanted) == 0 {
 		return v
 	}
@@ -34,7 +38,7 @@ func (c *Checker) CheckPublished(frames []byte) *Violations {
 
 // findUnwanted returns the records of verified frames that require_match refuses. As with a filter, those that cannot be
 // read, steps, and those that are addressed to a queue pass.
-func (c *Checker) findUnwanted(frames []byte) (unwanted []recordRange) {
+func (c *Checker) findUnwanted(frames []byte, ofFlow bool) (unwanted []recordRange) {
 	if !c.RequiresMatch() {
 		return nil
 	}
@@ -44,7 +48,7 @@ func (c *Checker) findUnwanted(frames []byte) (unwanted []recordRange) {
 		return nil
 	}
 	eachRecord(frames, func(at recordRange, _ []byte, headers protocol.Headers, readable bool) {
-		if readable && !c.Topic.Wants(headers) && !c.isStep(headers) {
+		if readable && !c.Topic.Wants(headers) && !c.isStep(headers, ofFlow) {
 			at.unwanted = true
 			unwanted = append(unwanted, at)
 		}
@@ -53,8 +57,11 @@ func (c *Checker) findUnwanted(frames []byte) (unwanted []recordRange) {
 }
 
 // isStep reports whether a job of this topic has returned a message. Such a step is addressed to its queue only later, also
-// when it is redriven.
-func (c *Checker) isStep(headers protocol.Headers) bool {
+// when it is redriven. The header alone does not tell, because a handler may copy it to an event.
+func (c *Checker) isStep(headers protocol.Headers, ofFlow bool) bool {
+	if _, redrives := deadheader.CutRedriven(headers); !ofFlow && redrives == 0 {
+		return false
+	}
 	parent, found := headers.Get(flow.HeaderParent)
 	return found && strings.HasPrefix(string(parent), c.Scope.Topic.Name()+"/")
 }
