@@ -52,7 +52,9 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	}
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
 		source := p.core.BacklogLimiter().AsSource(&m.Input, m.Shares[i].Target.Topic)
-		source.Emitted = m.Emitted
+		if m.Emitted { // also without input, for which the source is the first target
+			source.Emitted, source.SameTopic = true, !elsewhere(m.Shares[i])
+		}
 		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i], source, m.Flow != nil)
 		if e, ok := errors.AsType[*protocol.Error](refusal); ok && txn.NamesMessage(e) {
 			e.Actual = uint64(i)

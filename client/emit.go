@@ -33,8 +33,12 @@ type handledTopic struct{}
 // Such code holds a part of the topic's backlog, so it could wait for ever at max_backlog. A full partition therefore
 // accepts what any producer publishes to that topic with the context, until handlers have multiplied its backlog by ten,
 // and to at least 1,000 messages. A producer keeps its order, so the messages that it has queued earlier are accepted too:
-// do not share it with a bulk publisher. Brokers up to version 0.7.0 make no exception.
+// do not share it with a bulk publisher. With SendAtomic, the first message must be for that topic. Brokers up to version
+// 0.7.0 make no exception.
 func HandlerContext(ctx context.Context, topic string) context.Context {
+	if handles(ctx, topic) { // AckAndSend then allocates nothing for it
+		return ctx
+	}
 	return context.WithValue(ctx, handledTopic{}, topic)
 }
 
@@ -44,15 +48,45 @@ func handles(ctx context.Context, topic string) bool {
 	return ok && handled == topic
 }
 
+// fullTopicError is the error of a publish that max_backlog has refused although a handler of the topic made it.
+type fullTopicError struct {
+	error
+	topic string
+}
+
+// Unwrap returns the publish's error.
+func (e *fullTopicError) Unwrap() error { return e.error }
+
+// markFullTopic lets noteFullTopic recognize the error of a handler's publish to its own topic, if max_backlog caused it.
+func markFullTopic(topic string, err error) error {
+	if !IsBacklogFull(err) {
+		return err
+	}
+	return &fullTopicError{err, topic}
+}
+
 // noteFullTopic keeps the attempt of a job whose handler has failed because it could not publish to its own full topic.
 func (d *Delivery) noteFullTopic(err error) {
 	if failed, ok := errors.AsType[*DeliveryError](err); ok && failed.Topic == d.Topic && IsBacklogFull(failed.Last) {
 		queue.FailedWith(&d.leased, failed.Last)
+	} else if refused, ok := errors.AsType[*fullTopicError](err); ok && refused.topic == d.Topic {
+		queue.FailedWith(&d.leased, refused)
 	}
 }
 
 // takesEmitted reports whether the broker knows runflag.Emitted and txn.Request.Emitted.
 func takesEmitted(features uint64) bool { return features&protocol.FeatureTaggedFields != 0 }
+
+// mayMarkEmitted is takesEmitted for the connection that transactions use.
+func (p *Producer) mayMarkEmitted(ctx context.Context) (bool, error) {
+	c, err := p.c.link.Conn(ctx)
+	return err == nil && takesEmitted(c.Hello.Features), err
+}
+
+// ofHandler reports whether t is a SendAtomic that a handler of its first message's topic has called. t has been routed.
+func (t *transaction) ofHandler(ctx context.Context) bool {
+	return t.input.Name == "" && handles(ctx, t.topic)
+}
 
 // handlerWaitsFor reports whether a handler's message is in r, or is queued behind it. The caller holds mu.
 func (l *pipeline) handlerWaitsFor(r *produceRun) bool {

@@ -133,11 +133,10 @@ func (p *Producer) encodeEnding(ctx context.Context, t *transaction, r txn.Reque
 	}
 	plan := flow.Plan{Kind: t.ending.kind, Result: t.ending.result, Steps: steps, Events: t.ending.events}
 	if plan.Events {
-		c, err := p.c.link.Conn(ctx)
-		if err != nil {
+		var err error
+		if r.Emitted, err = p.mayMarkEmitted(ctx); err != nil {
 			return nil, err
 		}
-		r.Emitted = takesEmitted(c.Hello.Features)
 	}
 	if last := len(steps) - 1; plan.Kind == flow.KindBatch {
 		plan.Steps, plan.Callback = steps[:last], steps[last]

@@ -616,7 +616,11 @@ func (l *pipeline) failRun(r *produceRun, err error) {
 		l.num.gapMayClose = l.num.gapMayClose || b.numbered && b.maybeStored && refusalMayPass
 		l.num.gap = l.num.gap || b.numbered
 		l.num.lastUnknown = l.num.lastUnknown || b.numbered && b.maybeStored
-		l.resolve(b, wire.Part{}, l.refusalError(b, err))
+		failure := l.refusalError(b, err)
+		if b.emitted {
+			failure = markFullTopic(l.topic.name, failure)
+		}
+		l.resolve(b, wire.Part{}, failure)
 	}
 }
 

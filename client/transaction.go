@@ -285,6 +285,11 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 			return nil, err
 		}
 	}
+	if t.ofHandler(ctx) {
+		if r.Emitted, err = p.mayMarkEmitted(ctx); err != nil {
+			return nil, err
+		}
+	}
 	r.Shares = shares.Shares()
 	return r.Encode()
 }
@@ -354,6 +359,9 @@ func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) e
 		return nil
 	case unknown:
 		return fmt.Errorf("client: transaction: %w", outcomes.Unknown(err))
+	}
+	if t.ofHandler(ctx) {
+		err = markFullTopic(t.topic, err)
 	}
 	return fmt.Errorf("client: transaction: %w", t.withMessageIndex(err))
 }

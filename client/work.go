@@ -76,7 +76,7 @@ type Handler func(ctx context.Context, d *Delivery) error
 // the trace. RetryIn, Dead and a panic keep their effect.
 //
 // A handler can publish to its own topic although that is full, if it passes its context; see HandlerContext. If
-// such a publish times out at max_backlog, and the handler returns that error, the message is snoozed too.
+// such a publish fails at max_backlog, and the handler returns that error, the message is snoozed too.
 //
 // The handler's context has the values of ctx. It is cancelled when the handler returns, when the lease is
 // lost (context.Cause then matches protocol.LeaseLost), at its HandlerTimeout, and when DrainTimeout expires.

@@ -19,7 +19,7 @@ func runFlags(h http.Header, topic string) uint32 {
 
 func describeHandlerHeader(_ *generator, op *operation) {
 	op.Parameters = append(op.Parameters, parameter{Name: handlerHeader, In: "header", Schema: &schema{Type: "string"},
-		Description: "The topic of the job that the sender is handling. If that is this topic, the messages can exceed its max_backlog."})
+		Description: "The topic of the job that the sender is handling. If the first message is for that topic, its max_backlog can be exceeded."})
 }
 
 // describeIDAndHandler describes the headers of a route that publishes and takes an Idempotency-Key.

@@ -27,12 +27,15 @@ func TestAHandlerPublishesToItsFullTopic(t *testing.T) {
 		handler := a.with("Millrace-Handler", "t")
 		handler.ok(publish, "plain")
 		handler.lines().ok("POST /v1/topics/t/batch", shippedEvent).has("failed", "")
+		const atomic = `{"messages":[{"topic":"t","value":"atomic","headers":{"type":"shipped"}}]}`
+		a.with("Millrace-Handler", "other").do("POST /v1/transactions", atomic).problem(429, "THROTTLED", "is full")
+		handler.ok("POST /v1/transactions", atomic)
 
 		a.endOne(leased, 0, "ack", `"publish":[`+shippedEvent+`]`)
 		item := `{"items":[{"action":"ack","receipt":"` + leased.get("messages.1.receipt") + `","publish":[` + shippedEvent + `]}]}`
 		a.ok("POST"+q+"/settle", item).has("failed", "")
 		a.do("POST"+q+"/settle", item).has("results.0.error.code", "LEASE_LOST")
-		a.ok("POST"+mailerQueue+"/receive?max=10&wait=2s").has("messages.*.value", "plain shipped shipped shipped")
+		a.ok("POST"+mailerQueue+"/receive?max=10&wait=2s").has("messages.*.value", "plain shipped atomic shipped shipped")
 		a.next("")
 	})
 }

@@ -66,7 +66,7 @@ func routes() []*route {
 			newRoute("POST "+topic+"/batch", "publishBatch", topicWriter, "Publish messages that succeed or fail independently\nThe body is JSON Lines, with at most 10,000 messages. "+
 				"Each has its own options and its own result.", withSession(publishBatch), rawBody, describedBy(describeBatch)),
 			newRoute("POST /v1/transactions", "publishAtomic", someWriter, "Publish messages to several topics, all or none\nThe transaction is durable when the response is sent. "+
-				"Its messages have at most 4 MiB together.", withSession(publishAtomic), bodyLimit(maxBatchBytes)),
+				"Its messages have at most 4 MiB together.", withSession(publishAtomic), describedBy(describeHandlerHeader), bodyLimit(maxBatchBytes)),
 			newRoute("GET "+topic+"/messages", "read", onTopic(protocol.OpSubscribe), "Read, search or follow messages\nAnswers JSON Lines, ordered within each partition. With Accept: text/event-stream it follows "+
 				"the topic and resumes from Last-Event-ID.", withSession(read), describedBy(describeRead)),
 			newRoute("GET /v1/search", "searchKey", onSomeTopic(protocol.OpTrace), "Find a key in all topics that the caller may read\nIt examines the newest messages and the newest 100,000 or 64 MiB of delayed batches, and returns at most 20 "+

@@ -161,6 +161,9 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 	}); err != nil {
 		return err
 	}
+	if source == "" && len(messages) > 0 {
+		r.Emitted = x.r.Header.Get(handlerHeader) == messages[0].topic
+	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
 	err := sendTransaction(ctx, s, source, r, messages, s.Publishable)

@@ -15,7 +15,7 @@ import (
 // publisher. Nodes exchange it as JSON.
 type ShareSource struct {
 	Consumes  bool   `json:"consumes,omitempty"`   // the transaction ends jobs, or advances a group
-	SameTopic bool   `json:"same_topic,omitempty"` // the transaction drains the target's topic
+	SameTopic bool   `json:"same_topic,omitempty"` // the transaction, or the handler that sends it, drains the target's topic
 	Full      bool   `json:"full,omitempty"`       // it drains a full partition of another topic
 	Excess    uint64 `json:"excess,omitempty"`     // messages by which that exceeds its share
 	Emitted   bool   `json:"emitted,omitempty"`    // see txn.Request.Emitted

@@ -51,6 +51,9 @@ var emitters = map[string]emitter{
 		}
 		return nil
 	},
+	"SendAtomic": func(ctx context.Context, _ *client.Delivery, p *client.Producer, events []client.Message) error {
+		return p.SendAtomic(ctx, events...)
+	},
 	"Emit": func(ctx context.Context, d *client.Delivery, _ *client.Producer, events []client.Message) error {
 		return d.Emit(ctx, events...)
 	},
@@ -156,6 +159,34 @@ func TestEndlessEventsStopAtTheCeilingAndLoseNoAttempt(t *testing.T) {
 		info, err := c.DescribeSubscription(t.Context(), "sales", "q")
 		require.NoError(t, err)
 		require.Zero(t, info.Partitions[0].Counts.Dead)
+	})
+}
+
+func TestAProducerThatFailsOnBacklogCostsNoAttemptAtTheCeiling(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client()
+		_, err := c.EnsureTopic(t.Context(), "sales", client.TopicMaxBacklog(1))
+		require.NoError(t, err)
+		shipping, mailer := salesQueue(t, c, "shipping", "type=placed"), salesQueue(t, c, "mailer", "type=shipped")
+		placeUntilFull(t, c, 1)
+		p := producerOf(t, c, client.FailOnBacklog())
+		var shipped client.Batch
+		for range emitCeiling {
+			require.NoError(t, shipped.Add(nil, nil, saleEvent("shipped").Headers...))
+		}
+		_, err = p.SendBatch(client.HandlerContext(t.Context(), "sales"), "sales", 0, &shipped)
+		require.NoError(t, err)
+
+		var refused atomic.Int64
+		startWorkers(t, shipping, 1, func(ctx context.Context, _ *client.Delivery) error {
+			_, err := p.Send(ctx, saleEvent("shipped"))
+			if client.IsBacklogFull(err) {
+				refused.Store(1)
+			}
+			return err
+		})
+		awaitCount(t, 1, &refused)
+		awaitCount(t, emitCeiling+1, startWorkers(t, mailer, 8, nil))
 	})
 }
 
