@@ -190,18 +190,22 @@ func (c *consumer) take(w *worker) (*Delivery, error) {
 			return nil, errStopped
 		}
 		var a arrival
+		released := false
 		if c.ready.Len() > 0 {
 			a = c.ready.Pop()
-			c.handOver(&a, w, now)
+			released = c.handOver(&a, w, now)
 		}
 		credits, conn := c.credits(scratch[:0]), c.sendConn
-		if !w.busy && len(credits) == 0 {
+		if !w.busy && !released && len(credits) == 0 {
 			if c.ready.Len() == 0 {
 				c.changed.Wait()
 			}
 			continue
 		}
 		c.mu.Unlock()
+		if released {
+			c.send()
+		}
 		c.post(conn, credits)
 		if w.busy {
 			return a.d, a.err
@@ -210,13 +214,17 @@ func (c *consumer) take(w *worker) (*Delivery, error) {
 	}
 }
 
-// handOver assigns a to w, unless its lease has been lost. The caller holds mu.
-func (c *consumer) handOver(a *arrival, w *worker, now int64) {
+// handOver assigns a to w, unless its lease has been lost. If it is too late to start, it is released, which costs no
+// attempt while the lease lasts. The caller holds mu, and then calls send.
+func (c *consumer) handOver(a *arrival, w *worker, now int64) (released bool) {
 	switch d := a.d; {
 	case d == nil:
 		c.faults--
 	case d.state != unseen:
-		return
+		return false
+	case d.lease.mayEndSoon(now):
+		c.releaseDelivery(d)
+		return true
 	default:
 		d.state = seen
 		d.handed, c.progress = now, now
@@ -228,6 +236,7 @@ func (c *consumer) handOver(a *arrival, w *worker, now int64) {
 	}
 	w.busy, w.since = true, now
 	c.busy++
+	return false
 }
 
 // stop stops handing out deliveries and releases the unseen ones. It sends UNSUBSCRIBE first, because otherwise the
@@ -321,6 +330,7 @@ func (c *consumer) run() {
 		case <-c.wake:
 		case <-tick.C:
 			c.maintainLeases()
+			c.renewWaitingRequests()
 			c.grow()
 		case <-c.life.Done():
 		}

@@ -25,6 +25,7 @@ type grantRun struct {
 	grants     []granted // by base, without overlap
 	at         int       // index of the grant that matched last
 	received   int64     // when the lease table arrived
+	assured    int64     // see lease
 	damage     error     // error of a damaged frame in the run
 	overrun    bool      // the size of a frame reaches beyond the run, so the frames after it were not seen
 	inProgress bool      // the run's last piece has not arrived yet
@@ -114,6 +115,7 @@ func (r *grantRun) begin(c *consumer, pc *wire.Piece) error {
 	if sum > r.part.credit {
 		return &protocol.Error{Code: protocol.BadFrame, Detail: "messages leased", Actual: uint64(sum), Limit: uint64(r.part.credit), Setting: "credit"}
 	}
+	r.assured = c.assuredUntil(r.part, r.received)
 	r.part.credit -= sum
 	r.part.unsettled += sum
 	for _, g := range r.scratch {
@@ -189,7 +191,7 @@ func (r *grantRun) record(c *consumer, rec *protocol.Record, lane wire.Lane) {
 		d.copyRecord(rec)
 		d.deadline = r.received + int64(r.part.visibility)
 		if g.lease == nil {
-			d.own = lease{id: g.Lease, base: g.Base, part: r.part, deadline: d.deadline}
+			d.own = lease{id: g.Lease, base: g.Base, part: r.part, deadline: d.deadline, assured: r.assured}
 			g.lease = &d.own
 		}
 		d.lease = g.lease
@@ -254,6 +256,7 @@ func (c *consumer) publish(r *grantRun) {
 		running = c.runningInDoubt()
 		c.dropEarlierAttempts(r.fresh, running)
 	}
+	c.cancelLostHandlers()
 	for _, d := range r.fresh {
 		c.hold(d)
 		if c.unsubscribed || running[address{d.lease.part, d.base}] {

@@ -25,6 +25,7 @@ type lease struct {
 
 	// guarded by the consumer's mu
 	deadline   int64 // ns of the client's clock, an estimate
+	assured    int64 // it certainly lasts until then; see assuredUntil
 	needed     int64 // the latest deadline of its deliveries, as of the last call of renew
 	deliveries int   // number of deliveries that are not freed
 	at         int   // index in consumer.leases
@@ -63,7 +64,8 @@ func (c *consumer) maintainLeases() {
 		case l.lost:
 		case l.deadline <= now && (l.needed <= now || l.refused):
 			c.lose(l, errNotExtended(l))
-		case !l.extending && l.deadline-now <= int64(l.part.visibility)/2 && l.needed > l.deadline:
+		case !l.extending && l.deadline-now <= int64(l.part.visibility)/2 && l.needed > l.deadline,
+			!l.extending && c.needsEarlyExtension(l, now):
 			c.requestExtension(l, now)
 			if l.deliveries > 1 {
 				shared = append(shared, l)

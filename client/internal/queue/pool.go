@@ -68,8 +68,9 @@ type request struct {
 	n     int
 	flags uint32
 	lane  protocol.Lane // protocol.Lanes = any
-	sent  int64
-	first bool // the response clears poolPart.unknown
+	asked int64         // when it was sent
+	sent  int64         // the same, or -1 if its answer does not measure a round trip
+	first bool          // the response clears poolPart.unknown
 }
 
 func (r *request) immediate() bool { return r.n > 0 && r.flags&protocol.CreditPrefetch == 0 }
@@ -127,12 +128,17 @@ func (c *consumer) askUnknown(list []credit) []credit {
 		case p.unknown && !p.asking:
 			list = c.ask(list, p, request{lane: protocol.Lanes, first: true})
 		case p.asking && p.request.flags&protocol.CreditWait != 0: // from when it was the only partition
-			p.request.flags &^= protocol.CreditWait
-			p.request.sent = -1
-			list = append(list, credit{conn: p.conn, sub: p.sub, flags: protocol.CreditCancel})
+			list = append(list, p.withdrawRequest())
 		}
 	}
 	return list
+}
+
+// withdrawRequest returns the CREDIT that makes the broker answer the waiting request of p. The caller holds mu.
+func (p *queuePart) withdrawRequest() credit {
+	p.request.flags &^= protocol.CreditWait
+	p.request.sent = -1
+	return credit{conn: p.conn, sub: p.sub, flags: protocol.CreditCancel}
 }
 
 // room returns how many messages may be requested under a window of that size. The caller holds mu.
@@ -237,7 +243,8 @@ func (c *consumer) ask(list []credit, p *queuePart, r request) []credit {
 	if len(c.parts) > 1 {
 		r.flags |= protocol.CreditWatch
 	}
-	r.sent = c.now()
+	r.asked = c.now()
+	r.sent = r.asked
 	p.asking, p.request, p.credit = true, r, int64(r.n)
 	c.pool.requested += r.n
 	c.pool.suspect = c.pool.suspect || r.flags&protocol.CreditSuspect != 0

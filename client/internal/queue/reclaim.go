@@ -43,7 +43,7 @@ func (c *consumer) moveToReclaim(d *Delivery, now int64) bool {
 	}
 	c.leaveLease(d)
 	d.lease = &lease{id: reclaim.Lease(old.id, d.base), base: d.base, part: old.part, replaces: old.id,
-		deadline: old.deadline, needed: d.deadline, interrupted: true}
+		deadline: old.deadline, assured: old.assured, needed: d.deadline, interrupted: true}
 	c.joinLease(d)
 	return true
 }

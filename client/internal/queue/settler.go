@@ -419,8 +419,10 @@ func (c *consumer) completeExtend(s *settle, err error) {
 	switch {
 	case err == nil && s.millis == 0:
 		l.deadline = s.sent + int64(l.part.visibility)
+		l.assured = l.deadline
 	case err == nil:
 		l.deadline = s.sent + int64(s.millis)*1e6
+		l.assured = l.deadline
 	case l.deliveries == 0:
 	case errors.Is(err, protocol.LeaseLost):
 		c.reclaimOrLose(l, err)

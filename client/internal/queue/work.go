@@ -157,6 +157,10 @@ func (w *workerGroup) handle(r *runner, d *Delivery) (abandoned bool) {
 		ctx, release = context.WithTimeoutCause(ctx, timeout, timeoutError(timeout))
 		defer release()
 	}
+	if held := w.c.watch(d, cancel, timeout); !held {
+		cancel(nil)
+		return false
+	}
 	r.swap(job{d: d, ctx: ctx, limited: timeout > 0})
 	err := errExited
 	defer func() {
@@ -170,7 +174,6 @@ func (w *workerGroup) handle(r *runner, d *Delivery) (abandoned bool) {
 			w.mu.Unlock()
 		}
 	}()
-	w.c.watch(d, cancel, timeout)
 	if timeout > 0 || ctx.Err() != nil { // otherwise noteCancelled does it, at no cost for each job
 		defer context.AfterFunc(ctx, func() { w.startGrace(r) })()
 	}
@@ -221,8 +224,8 @@ func panicStack() string {
 	return s
 }
 
-// watch cancels the handler's context when the lease is lost.
-func (c *consumer) watch(d *Delivery, cancel context.CancelCauseFunc, timeout time.Duration) {
+// watch cancels the handler's context when the lease is lost. It returns false if that has happened already.
+func (c *consumer) watch(d *Delivery, cancel context.CancelCauseFunc, timeout time.Duration) (held bool) {
 	c.mu.Lock()
 	if timeout > 0 {
 		d.timeout = max(timeout, timeout+c.cfg.Grace) // the sum may overflow
@@ -232,11 +235,10 @@ func (c *consumer) watch(d *Delivery, cancel context.CancelCauseFunc, timeout ti
 		d.cancel = cancel
 	}
 	c.mu.Unlock()
-	if lost {
-		cancel(protocol.LeaseLost)
-	} else if err != nil {
+	if err != nil {
 		cancel(err)
 	}
+	return !lost
 }
 
 // unwatch notes the return of a handler that settled its delivery itself. That settlement may still fail, or may have

@@ -245,6 +245,9 @@ class Pool:
             log.warning("an idle worker process %s", child.await_exit())
             self._queue.put(run)
             return False
+        if not run.may_start():
+            self._release(run)
+            return True
         with self._lock:
             on_end = self._waiting.pop(run, None)
             if on_end is None:

@@ -1,4 +1,4 @@
-"""Runs handlers: plain ones on threads, and async ones on an event loop. It knows nothing of leases."""
+"""Runs handlers: plain ones on threads, and async ones on an event loop. Of leases, it knows only when they end."""
 
 import asyncio
 import contextvars
@@ -33,10 +33,20 @@ awaits_coroutine = contextvars.ContextVar("awaits_coroutine", default=False)
 class Run:
     """One call of the handler."""
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: Job, leased_until: float) -> None:
         self.job = job
+        self.leased_until = leased_until  # at least; the worker moves it with each extension
         self.started: float | None = None
         self.task: asyncio.Task[Outcome] | None = None
+
+    def may_start(self) -> bool:
+        """Is asked just before the handler runs. Otherwise the job is released."""
+        if self.job.cancelled.is_set():
+            return False
+        if time.monotonic() < self.leased_until:
+            return True
+        log.warning("%s: not started, because its lease may have ended", label(self.job))
+        return False
 
 
 class Runner(Protocol):
@@ -136,7 +146,7 @@ class LocalRunner:
         return context
 
     def _call(self, run: Run, on_end: OnEnd) -> Callback:
-        if run.job.cancelled.is_set():
+        if not run.may_start():
             return lambda: on_end(RELEASE, True)
         set_inherited_daemon(self._daemon)
         run.started = time.monotonic()
@@ -166,9 +176,12 @@ class LocalRunner:
         run.started = run.started or time.monotonic()
         try:
             if result is None:
-                if run.job.cancelled.is_set():
+                if not run.may_start():
                     return RELEASE
                 result = self._handler(run.job)
+            elif inspect.iscoroutine(result) and not run.may_start():  # from a hook or a task; it waited for the loop
+                result.close()
+                return RELEASE
             return returned(run.job, await result if inspect.isawaitable(result) else result)
         except (KeyboardInterrupt, GeneratorExit):
             raise

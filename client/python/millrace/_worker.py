@@ -27,7 +27,9 @@ from ._throttle import Throttle
 from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job
 
 # A stop waits for the pending receive, because jobs in an abandoned response would lose an attempt.
+# A lease is certain only from its request on, so a receive also waits for at most a quarter of the visibility.
 RECEIVE_WAIT = 2
+MIN_RECEIVE_WAIT = 0.25
 OVERLOAD_BACKOFF = 8  # multiplies the pauses between receives that an overloaded broker has refused
 MAX_RECEIVE = 1000
 MAX_SETTLE = 250  # with results, a request stays below the 1 MiB that nginx allows by default
@@ -168,6 +170,7 @@ class Worker:
         self._receives = 0  # requests under way that may bring jobs
         self._throttle = Throttle()
         self._tick = TICK
+        self._receive_wait = MIN_RECEIVE_WAIT  # until the visibility is known
         self._drain_ends: float | None = None
         self._finished = False
         self.failure: Exception | None = None
@@ -363,9 +366,9 @@ class Worker:
                     self._has_room.wait()
                 self._requested += room
                 self._receives += 1
-            # A long poll that is interrupted would check the filter again, which may have been changed meanwhile.
-            wait = 0 if setup.get("match") else RECEIVE_WAIT
-            body = {"max": room, "wait": f"{wait}s", "consumer": self._options.name, **setup}
+                # A long poll that is interrupted would check the filter again, which may have been changed meanwhile.
+                wait = 0 if setup.get("match") else self._receive_wait
+            body = {"max": room, "wait": f"{wait:g}s", "consumer": self._options.name, **setup}
             request = Request("POST", self._path + "/receive", body, wait=RECEIVE_WAIT)
             sent_at = time.monotonic()
             answer: Fields = {}
@@ -389,20 +392,22 @@ class Worker:
 
     def _accept(self, answer: Fields, sent_at: float) -> None:
         now = time.monotonic()
-        leased_at = min(now, sent_at + RECEIVE_WAIT)  # the answer may have arrived while the process was blocked
+        leased_at = min(now, sent_at + self._receive_wait)  # the answer may have arrived while the process was blocked
+        if visibility := answer.get("visibility_seconds", 0):
+            self._receive_wait = min(max(visibility / 4, MIN_RECEIVE_WAIT), RECEIVE_WAIT)
         messages = answer.get("messages") or ()
         retries = any(m["attempt"] > 1 for m in messages)
         overdue = [held for held in self._running | self._unsettled if held.kept_overdue(now)] if retries else []
         for m in messages:
             job = Job._decode(m, attempt=m["attempt"])
-            visibility = answer["visibility_seconds"]
             self._tick = min(TICK, visibility / 10)
             timeout = self._options.timeout_of(job)
             extend_for = self._options.extend_for
             if extend_for and timeout < math.inf:  # a job that may run for an hour needs its lease for an hour
                 extend_for = max(extend_for, timeout)
             start_by = now + max(min(timeout, extend_for), visibility / 2)
-            lease = _Lease(Run(job), m["receipt"], visibility, timeout, sent_at, leased_at, now + extend_for, start_by)
+            run = Run(job, leased_until=sent_at + visibility)
+            lease = _Lease(run, m["receipt"], visibility, timeout, sent_at, leased_at, now + extend_for, start_by)
             if earlier := next((held for held in overdue if held.same_job(job)), None):
                 log.info("%s: released, because the worker has this job from before an outage", lease)
                 self._redelivered.add(lease)
@@ -519,6 +524,7 @@ class Worker:
         lease = entry.lease
         if error is None:
             lease.asked_at = lease.renewed_at = sent_at
+            lease.run.leased_until = sent_at + lease.visibility
             lease.extending = False
         elif lease in self._running:
             if error.retriable:  # _check_lease ends that

@@ -12,6 +12,7 @@ import threading
 import time
 import unittest
 import weakref
+from collections.abc import Callable
 from unittest import mock
 
 from proxy import Exchange, Gate, Proxy
@@ -22,6 +23,30 @@ from millrace import AsyncClient, Client, Dead, Job, MillraceError, _threads
 class Unprintable(BaseException):
     def __str__(self) -> str:
         raise ValueError
+
+
+class Clock:
+    """Lets a test move time.monotonic forward."""
+
+    def __enter__(self) -> "Clock":
+        real, self._skipped = time.monotonic, 0.0
+        self._patch = mock.patch("time.monotonic", lambda: real() + self._skipped)
+        self._patch.start()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._patch.stop()
+
+    def skip(self, seconds: float) -> None:
+        self._skipped += seconds
+
+
+def attempt_of(job: Job) -> str:
+    return f"attempt {job.attempt}"
+
+
+async def awaited_attempt_of(job: Job) -> str:
+    return attempt_of(job)
 
 
 class Workers(unittest.TestCase):
@@ -161,19 +186,19 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         receive = f"/v1/topics/{self.topic}/queues/q/receive"
         messages = self.client.request("POST", receive, {})["messages"]
         sent: list[tuple[str, bool]] = []
-        started = threading.Event()
+        outlasted, clock = threading.Event(), self.enterContext(Clock())
 
         def refuse_all(exchange: Exchange) -> None:
             items = json.loads(exchange.body).get("items", [])
-            if items:  # a job that is lost before it starts never reaches the handler
-                started.wait()
+            if items and not outlasted.is_set():
+                clock.skip(1)  # the lease runs out
+                outlasted.set()
             sent.extend((item["action"], "reclaim" in item) for item in items)
             results = [{"ok": False, "error": {"code": "LEASE_LOST", "status": 409, "detail": "injected"}}] * len(items)
             jobs = [messages.pop()] if messages else []
-            exchange.answer(207 if items else 200, {"results": results, "messages": jobs, "visibility_seconds": 0.001})
+            exchange.answer(207 if items else 200, {"results": results, "messages": jobs, "visibility_seconds": 1})
 
         def handle(job: Job) -> None:
-            started.set()
             job.cancelled.wait()
             self.stop.set()
 
@@ -182,6 +207,34 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         Client(proxy.url).work(self.topic, "q", handle, stop=self.stop, drain_timeout=600)
         self.assertIn(("extend", True), sent)
         self.assertEqual([reclaim for action, reclaim in sent if action == "ack"][-1:], [False])
+
+    def test_a_job_that_arrives_after_its_lease_is_not_started(self) -> None:
+        clock = self.enterContext(Clock())
+        message = self.client.request("POST", f"/v1/topics/{self.topic}/queues/q/receive", {})["messages"][0]
+
+        def first_settlement(handler: Callable[[Job], object], delay: float, processes: bool) -> str:
+            stop, actions, messages = threading.Event(), list[str](), [message]
+
+            def answer(exchange: Exchange) -> None:
+                items = json.loads(exchange.body).get("items", [])
+                actions.extend(item["action"] for item in items if item["action"] != "extend")
+                if actions:
+                    stop.set()
+                jobs = [messages.pop()] if messages else []
+                clock.skip(delay * len(jobs))
+                exchange.answer(
+                    200, {"results": [{"ok": True}] * len(items), "messages": jobs, "visibility_seconds": 20}
+                )
+
+            with Proxy() as proxy:
+                proxy.usually = answer
+                Client(proxy.url).work(self.topic, "q", handler, stop=stop, processes=processes)
+            return actions[0]
+
+        for handler, processes in (attempt_of, False), (awaited_attempt_of, False), (attempt_of, True):
+            with self.subTest(handler=handler.__name__, processes=processes):
+                self.assertEqual(first_settlement(handler, 2, processes), "ack")
+                self.assertEqual(first_settlement(handler, 20, processes), "release")
 
     def test_a_thread_that_cannot_start_costs_no_attempt(self) -> None:
         self.client.ensure_queue(self.topic, "q", visibility=3600)

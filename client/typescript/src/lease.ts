@@ -106,6 +106,11 @@ export class Lease implements Holder {
       this.keepUntil = this.#extendUntil;
       this.#scheduleRenewal(askedAt);
       if (isCallback(job)) job.parts = await this.#readParts(job);
+      if (performance.now() >= this.#confirmedAt + this.visibilityMs) {
+        this.warn('not started', 'its lease may have ended');
+        throw new Release();
+      }
+      if (!this.held) throw new Release(); // it was lost while the parts were read
       if (timeoutMs > 0) this.#timeout = setTimeout(() => this.#timeOut(timeoutMs), timeoutMs);
       const result = await handledTopic.run(job.topic, handler, job);
       if (result && isGeneratorObject(result)) throw new TypeError('the handler returned a generator, whose code has not run');

@@ -44,7 +44,8 @@ export interface WorkOptions {
 }
 
 // A stop waits for the pending receive, because jobs in an abandoned response would lose an attempt. So receives are
-// short, and grow only while the queue stays empty.
+// short, and grow only while the queue stays empty. A lease is certain only from its request on, so they also stay
+// within a quarter of the visibility.
 const MIN_RECEIVE_WAIT_MS = 250;
 const MAX_RECEIVE_WAIT_MS = 2000;
 const MAX_RECEIVE = 1000;
@@ -64,6 +65,7 @@ export class Worker {
   #setup: Pick<WorkOptions, 'create' | 'match' | 'revision'>;
   #receiving = false;
   #receiveWaitMs = MIN_RECEIVE_WAIT_MS;
+  #longestWaitMs = MAX_RECEIVE_WAIT_MS;
   #receiveFailures = 0;
   #scheduled = false;
   /** Set by the stop. */
@@ -170,7 +172,7 @@ export class Worker {
   async #receive(max: number): Promise<void> {
     const askedAt = performance.now();
     // A long poll that is interrupted would check the filter again, which may have been changed meanwhile.
-    const waitMs = this.#setup.match ? 0 : this.#receiveWaitMs;
+    const waitMs = this.#setup.match ? 0 : Math.min(this.#receiveWaitMs, this.#longestWaitMs);
     const body = { max, wait: `${waitMs}ms`, consumer: this.#name, ...this.#setup };
     this.#receiveWaitMs = Math.min(2 * this.#receiveWaitMs, MAX_RECEIVE_WAIT_MS);
     this.#receiving = true;
@@ -197,6 +199,7 @@ export class Worker {
   }
 
   #start({ messages, visibility_seconds }: Received, askedAt: number): void {
+    if (visibility_seconds > 0) this.#longestWaitMs = Math.max(Math.ceil((visibility_seconds * 1000) / 4), MIN_RECEIVE_WAIT_MS);
     const retries = messages?.some(delivery => delivery.attempt > 1);
     const overdue = retries ? [...this.#running, ...this.#settler.unsettled].filter(held => held.keptOverdue) : [];
     for (const delivery of messages ?? []) {

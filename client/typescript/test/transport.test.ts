@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
 import type { AddressInfo } from 'node:net';
-import { test } from 'node:test';
+import { test, type TestContext } from 'node:test';
 import { setImmediate as turn, setTimeout as sleep } from 'node:timers/promises';
 
 import * as millrace from 'millrace-client';
@@ -217,16 +217,46 @@ await test('jobs that end together are acked in the request for the next ones', 
   assert.deepEqual(settles, [[0, 5], [5, 5], [5, 5], [5, 0]]);
 });
 
-await test('a handler that was cancelled does not reclaim its job', async () => {
+/** Returns a function that moves the worker's clock forward. */
+function skipTime(t: TestContext): (ms: number) => void {
+  const real = performance.now.bind(performance);
+  let skipped = 0;
+  t.mock.method(performance, 'now', () => real() + skipped);
+  return ms => void (skipped += ms);
+}
+
+await test('a job is not started after its lease, whether the answer or the job before it was slow', async t => {
+  const skip = skipTime(t);
+  const settle = async (answerMs: number, jobMs: number): Promise<string[]> => {
+    const stop = new AbortController();
+    const messages = times(2, offset => ({ offset, headers: [] }));
+    const actions: string[] = [];
+    const client = clientOf((_, body) => {
+      const { items = [] } = JSON.parse(body) as { items?: { action: string }[] };
+      actions.push(...items.map(({ action }) => action));
+      if (messages.length > 0) skip(answerMs);
+      else stop.abort();
+      return json({ results: items.map(() => ({})), messages: messages.splice(0), visibility_seconds: 20 });
+    });
+    await client.work('t', 'q', () => skip(jobMs), { concurrency: 2, signal: stop.signal });
+    return actions.sort();
+  };
+  assert.deepEqual(await settle(2000, 0), ['ack', 'ack']);
+  assert.deepEqual(await settle(20_000, 0), ['release', 'release']);
+  assert.deepEqual(await settle(0, 20_000), ['ack', 'release']);
+});
+
+await test('a handler that was cancelled does not reclaim its job', async t => {
+  const skip = skipTime(t);
   const stop = new AbortController();
   const messages = [{ headers: [] }];
   const sent = new Set<string>();
-  const client = clientOf(async (_, body) => {
+  const client = clientOf((_, body) => {
     const { items = [] } = JSON.parse(body) as { items?: { action: string; reclaim?: true }[] };
     for (const { action, reclaim } of items) sent.add(reclaim ? `${action} with reclaim` : action);
-    await sleep(5); // the lease runs out
+    if (items.length > 0) skip(1000); // the lease runs out
     const results = items.map(() => ({ error: { code: 'LEASE_LOST', status: 409, detail: 'injected' } }));
-    return json({ results, messages: messages.splice(0), visibility_seconds: 0.001 });
+    return json({ results, messages: messages.splice(0), visibility_seconds: 1 });
   });
   await client.work('t', 'q', async job => {
     await once(job.signal, 'abort');

@@ -216,6 +216,7 @@ func (a *acquisition) pick(t *shareTopic, lane protocol.Lane, n int) (*sharePart
 // ask requests n records. After its answer, the partition reports when it has new ones.
 func (a *acquisition) ask(p *sharePartition, n int, flags uint32) {
 	p.asking, p.turn, p.flags = true, false, flags
+	p.asked = time.Now()
 	a.awaited[p], a.short[p] = true, n
 	p.sub.Request(n, flags|protocol.CreditWatch)
 }

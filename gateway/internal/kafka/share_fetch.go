@@ -68,6 +68,7 @@ func (c *conn) serveShareFetch(ctx context.Context, q *kmsg.ShareFetchRequest, r
 	if q.ShareSessionEpoch == closingEpoch {
 		s.releaseAll(ctx)
 	}
+	a.dropEnded()
 	a.respond(r, acks)
 	return nil
 }

@@ -50,8 +50,9 @@ type poolState struct {
 	turn    bool // other consumers wait until it asks or passes
 	suspect bool // the next message is leased only alone, usually because it is on its last attempt
 
-	flags      uint32 // of the last request
-	passedOver uint64 // the number of the first request that had no room for its next record; 0 = none
+	flags      uint32    // of the last request
+	asked      time.Time // when that was sent
+	passedOver uint64    // the number of the first request that had no room for its next record; 0 = none
 }
 
 // askedAlone reports whether the last request was for a message that needs a response of its own.

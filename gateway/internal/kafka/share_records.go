@@ -17,7 +17,8 @@ import (
 // acquired is a partition's part of a ShareFetch response.
 type acquired struct {
 	batches []acquiredBatch
-	err     error // of records that cannot be read
+	asked   time.Time // when the first was requested; no lock began earlier
+	err     error     // of records that cannot be read
 }
 
 // acquiredBatch is the records of one lease in one frame.
@@ -44,7 +45,7 @@ func (a *acquisition) take(p *sharePartition, d *native.Delivery) (surplus []pro
 		return grants
 	}
 	if a.results[p] == nil {
-		a.results[p] = &acquired{}
+		a.results[p] = &acquired{asked: p.asked}
 	}
 	room, taken := a.room, a.taken
 	unread := d.Frames
@@ -152,6 +153,27 @@ func (a *acquisition) add(p *sharePartition, lease uint64, b acquiredBatch) {
 	a.taken += int(b.end - b.base)
 	a.missing -= int(b.end - b.base)
 	a.room -= b.to - b.from
+}
+
+// dropEnded takes the records out of the response whose locks may have ended, because the broker's answer was late or the
+// response has waited. If the locks still last, the records lose no delivery.
+func (a *acquisition) dropEnded() {
+	for p, got := range a.results {
+		if time.Since(got.asked) < p.topic.lock {
+			continue
+		}
+		var grants []protocol.Grant
+		for _, b := range got.batches {
+			for _, r := range p.locks.overlapping(b.base, b.end) {
+				grants = append(grants, protocol.Grant{Lease: r.lease, Base: r.base, Records: uint32(r.end - r.base)})
+			}
+			p.locks.remove(b.base, b.end, func(uint64) bool { return true })
+		}
+		got.batches = nil
+		if p.sub != nil {
+			p.giveBack(grants)
+		}
+	}
 }
 
 // fill sets the records of a partition. Clients need them in the order of their offsets, which priorities and retries

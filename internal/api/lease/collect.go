@@ -43,7 +43,7 @@ type collector struct {
 	visibility time.Duration // the queue's setting
 
 	taken   []Receipt
-	since   time.Time          // when the first of them arrived
+	since   time.Time          // when the oldest of them was requested; no lease began earlier
 	hurry   context.CancelFunc // ends the waits for other partitions
 	overdue *time.Timer        // calls hurry before the leases of taken have aged; nil while that is empty
 	surplus []span
@@ -66,7 +66,8 @@ type part struct {
 	lanes   laneSet // as reported, or a hint until it is opened
 	unknown bool    // it may have messages, of any lane
 	asking  bool
-	met     uint8 // the flags of the last answer
+	asked   time.Time // when its oldest unused credit was sent
+	met     uint8     // the flags of the last answer
 	failed  bool
 
 	standing bool // it has standing credit
@@ -307,6 +308,9 @@ func ofOnePartition(err error) bool {
 // ask requests n messages. Afterwards the partition reports when it has new ones.
 func (c *collector) ask(p *part, n int, flags uint32) {
 	c.setAsking(p, true)
+	if !p.standing || p.credit == 0 {
+		p.asked = time.Now()
+	}
 	p.met, flags = 0, flags|protocol.CreditWatch
 	if p.standing {
 		p.credit, flags = p.credit+n, 0
@@ -394,7 +398,9 @@ func (c *collector) takeGrants(p *part, d *native.Delivery) {
 				g := &grants[0]
 				receipt := Receipt{p.number, c.consumer, g.Lease, g.Base, p.origin}
 				if len(c.taken) == 0 {
-					c.since, c.overdue = time.Now(), time.AfterFunc(c.visibility/slack, c.hurry)
+					c.since, c.overdue = p.asked, time.AfterFunc(c.visibility/slack, c.hurry)
+				} else if p.asked.Before(c.since) {
+					c.since = p.asked
 				}
 				c.encode(Message{receipt, g.Attempt, prelude.EffectiveLane(), record})
 				c.taken, c.closed = append(c.taken, receipt), c.only != nil

@@ -14,7 +14,7 @@ func (all *Receiver) Hold(request context.Context, s *native.Session, q Queue, r
 	if len(receipts) == 0 {
 		return func() bool { return true }
 	}
-	started := make(chan struct{})
+	started, began := make(chan struct{}), time.Now()
 	timer := time.AfterFunc(visibility/slack, func() {
 		s.Go(func() {
 			close(started)
@@ -22,7 +22,7 @@ func (all *Receiver) Hold(request context.Context, s *native.Session, q Queue, r
 		})
 	})
 	return func() bool {
-		if timer.Stop() {
+		if time.Since(began) < visibility/slack && timer.Stop() { // in a process that was paused, the timer may be late
 			return true
 		}
 		<-started // the session now outlasts the request

@@ -185,7 +185,7 @@ func (r *receive) retry(ctx context.Context, err error) (again bool, final error
 		return r.mayWait(), nil
 	case errors.Is(err, native.ErrGrown), first && errors.Is(err, protocol.UnknownPartition): // the next collector asks again
 		return true, nil
-	case errors.Is(err, protocol.LeaseLost): // the leases ended before their extend, so nothing was received
+	case errors.Is(err, protocol.LeaseLost): // the leases ended before the response, so nothing was received
 		return r.mayWait(), nil
 	case native.Transient(err):
 		select {
@@ -236,6 +236,7 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 	errs := make([]error, len(c.taken))
 	if c.Visibility != 0 || time.Since(c.since) >= c.visibility/slack {
 		ctx, cancel := detach(request)
+		c.since = time.Now()
 		errs = Settle(ctx, c.session, c.Queue, c.taken, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: c.millis()})
 		cancel()
 	}
@@ -245,11 +246,22 @@ func (c *collector) finish(request context.Context, err error, check func() erro
 		}
 	}
 	c.giveBackWithin(request, min(cmp.Or(c.Visibility, c.visibility)/slack, time.Second)) // after the extend, because this may wait for a new leader
-	if err := request.Err(); err != nil {
+	if err := cmp.Or(request.Err(), c.checkLeasesLast()); err != nil {
 		c.all.Release(request, c.session, c.Queue, c.taken)
 		return nil, err
 	}
 	return errs, nil
+}
+
+// checkLeasesLast fails if the leases may have ended while the broker's answers were on their way. A request for the
+// shortest lease only looks at messages, as one for none does in SQS, so it gets them in any case.
+func (c *collector) checkLeasesLast() error {
+	shortest := time.Duration(protocol.SettingVisibility.Spec().Min) * time.Millisecond
+	onlyLooks := c.Visibility != 0 && c.Visibility <= shortest
+	if onlyLooks || time.Since(c.since) < cmp.Or(c.Visibility, c.visibility) {
+		return nil
+	}
+	return protocol.LeaseLost
 }
 
 // detach returns a context for one step that is needed even if the request has ended.
