@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/jobtrack"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -23,18 +25,38 @@ const (
 // at once. A delayed job is cancelled for every queue of the topic. For a job that was redriven, the copy is cancelled.
 // A job that replaced this one under Latest is another request, and stays. For a job that continues in a flow, the current
 // step is cancelled, or the unfinished parts and the callback of its batch. That includes dead steps and their redriven
-// copies, so no redrive resumes the flow. A dead job that is not a step stays dead.
+// copies, so no redrive resumes the flow. If the answer is cancelled, so are all other successors of the flow's jobs, in
+// any topic, with what they have led to. A dead job is cancelled while its letter waits, and a redrive then skips it.
 //
-// It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic.
+// It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic. The
+// same holds for each successor, and one in another topic needs describe there. After an error, cancel the job again.
 //
 // Errors: those of Status; protocol.BadRequest for a delayed job that shares its ticket and is not named by its ID;
 // Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 	status, err := q.cancelCurrent(ctx, job)
-	if err == nil && status.Chained && status.State == protocol.StateCancelled {
-		err = mayBeCancelled(q.cancelEarlierSteps(ctx, job))
+	if err != nil || status.State != protocol.StateCancelled {
+		return status, err
 	}
-	return status, err
+	if status.Chained {
+		err = q.cancelEarlierSteps(ctx, job)
+	}
+	if status.Chained || status.Continued {
+		err = cmp.Or(err, q.cancelBranches(ctx, job))
+	}
+	return status, mayBeCancelled(err)
+}
+
+// cancelBranches cancels the successors that the handle of a cancelled flow does not follow.
+func (q *Queue) cancelBranches(ctx context.Context, job Job) error {
+	tracked, err := q.tracked(job)
+	if err != nil {
+		return err
+	}
+	return q.c.jobs.CancelBranches(ctx, tracked, func(ctx context.Context, s jobtrack.Status) error {
+		status := JobStatus(s.Public())
+		return q.ofStep(s.Topic, s.Queue).cancelOnce(ctx, &status, "")
+	})
 }
 
 // cancelEarlierSteps cancels the dead steps of the batches that a cancelled flow had left behind.
@@ -106,7 +128,7 @@ func (q *Queue) cancelCurrent(ctx context.Context, job Job) (JobStatus, error) {
 		}
 		err = mayBeCancelled(err)
 		staysDead := wasDead && status.State == protocol.StateDead && status.Offset == job.lookup.Offset
-		if staysDead && failed == nil { // it is no step
+		if staysDead && failed == nil { // it has no letter that waits
 			break
 		}
 	}

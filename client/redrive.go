@@ -82,7 +82,7 @@ type RedriveStats struct {
 	Failed   uint64            // could not be republished, and remain dead letters
 	Topics   map[string]uint64 // Redriven by topic
 
-	Cancelled uint64 // steps of cancelled flows, which remain dead letters
+	Cancelled uint64 // cancelled jobs and steps of cancelled flows, which remain dead letters
 }
 
 // Redrive republishes dead letters to their original topic and partition, with their key, value, headers
@@ -90,7 +90,7 @@ type RedriveStats struct {
 // partition no longer exists, one is chosen as for a new message.
 //
 // A step of a flow returns to its flow and its queue, and callbacks are moved after the other letters of their partition.
-// Steps of cancelled flows are skipped, unless Into names another topic.
+// Cancelled jobs and steps of cancelled flows are skipped, unless Into names another topic.
 //
 // A letter is removed only if the queue that failed it gets the copy. It is an error and stays if that queue no longer
 // exists or, without OnlyFailed, if its filter does not match. With Into, one queue of that topic must get the copy, unless
@@ -157,7 +157,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.producers, r.queues = make(map[producerKind]*Producer), make(map[[2]string]describedQueue)
 	r.queuesOfInto = sync.OnceValues(func() ([]describedQueue, error) { return r.listQueuesOfInto(ctx) })
 	r.keysInFlight = make(map[string]*Producer)
-	r.cancelled = cancelledflow.New(c)
+	r.cancelled = cancelledflow.ForRedrive(c)
 	r.full = &fullTopics{topics: make(map[string]fullTopic)}
 	r.begun = c.peer.Now()
 	for i := range info.Partitions {
@@ -319,7 +319,7 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 		case r.drop:
 			r.newest = max(r.newest, uint64(rec.Timestamp))
 			chosen = append(chosen, i)
-		case r.returnsToFlow(rec) && r.cancelled.Letter(ctx, rec.Headers):
+		case r.returnsToOrigin(rec) && r.cancelled.Letter(ctx, rec.Headers):
 			r.stats.Cancelled++
 		default:
 			switch topic, err := r.check(ctx, rec); {
@@ -347,6 +347,9 @@ func (r *redrive) check(ctx context.Context, rec *Record) (topic string, err err
 	m, err := r.message(ctx, rec)
 	if err == nil {
 		_, err = r.addressee(ctx, &m, rec)
+	}
+	if err == nil {
+		err = r.cancelled.Outage(rec.Headers)
 	}
 	if err != nil {
 		return "", err

@@ -36,6 +36,11 @@ func (r *redrive) inThisPass(letter *Record) bool {
 
 // returnsToFlow reports whether a letter is a step, and goes back to the topic in which it died.
 func (r *redrive) returnsToFlow(letter *Record) bool {
+	return flow.IsStep(letter.Headers) && r.returnsToOrigin(letter)
+}
+
+// returnsToOrigin reports whether a letter goes back to the topic in which it died.
+func (r *redrive) returnsToOrigin(letter *Record) bool {
 	origin, _ := letter.Headers.Get(deadheader.OriginTopic)
-	return flow.IsStep(letter.Headers) && (r.o.Into == "" || r.o.Into == string(origin))
+	return r.o.Into == "" || r.o.Into == string(origin)
 }

@@ -81,6 +81,8 @@ const (
 	OpJobResult Opcode = 0x67
 	OpJobFlows  Opcode = 0x6F
 
+	OpJobBranches Opcode = 0x4F
+
 	OpCronPut    Opcode = 0x68
 	OpCronList   Opcode = 0x69
 	OpCronPause  Opcode = 0x6A

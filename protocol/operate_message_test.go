@@ -66,6 +66,8 @@ func operateVectors() []vector {
 		{"other-readers-reply", "the group's name is hidden", answer(OpOtherReaders, 7, &jobwire.Readers{Subscription: "billing", Group: "?"})},
 		{"job-lookup", "one job", request{Opcode: OpJobLookup, Correlation: 7, Key: "orders", Message: &jobwire.Lookups{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Search: jobwire.ForgottenIDs, Jobs: []jobwire.Selector{{Offset: 17, Ticket: 3, ID: "i"}}}}},
 		{"job-lookup-reply", "acked without its result", answer(OpJobLookup, 7, &jobwire.Findings{Jobs: []jobwire.Finding{{Status: jobwire.Status{Offset: 17, State: StateAcked, Attempts: 1, TopicID: 6}, ResultError: "too large"}}})},
+		{"job-branches", "of a job", request{Opcode: OpJobBranches, Correlation: 7, Key: "orders", Message: &jobwire.Branches{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Offset: 17, Skim: true}}},
+		{"job-branches-reply", "two successors in one partition", answer(OpJobBranches, 7, &jobwire.BranchesPage{Offset: 17, State: StateAcked, Successors: 2, Links: []jobwire.Link{{Topic: "mail", Queue: jobwire.Queue{Partition: 2, Name: "q", TopicID: 8}, Offset: NoStop, SourceTopic: 6, SourcePartition: 1, Serial: 9}}})},
 		{"job-find", "of a flow", request{Opcode: OpJobFind, Correlation: 7, Key: "orders", Message: &jobwire.Find{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, SourceTopic: 6, SourcePartition: 2, Serial: 9}}},
 		{"job-find-reply", "found", answer(OpJobFind, 7, &jobwire.Position{Offset: 17})},
 		{"job-parts", "of a flow", request{Opcode: OpJobParts, Correlation: 7, Key: "orders", Message: &jobwire.Parts{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Offset: 17, Returned: true, Skip: 1, Limit: 2}}},

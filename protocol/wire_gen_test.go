@@ -58,6 +58,8 @@ func declaredMessages() map[string]message {
 		"FlowDeadSteps":         new(flow.DeadSteps),
 		"JobFlowsPage":          new(flow.Page),
 		"JobFlows":              new(flow.List),
+		"JobBranches":           new(jobwire.Branches),
+		"JobBranchesPage":       new(jobwire.BranchesPage),
 		"DelayedRead":           new(jobwire.DelayedRead),
 		"JobFind":               new(jobwire.Find),
 		"JobPosition":           new(jobwire.Position),
@@ -243,6 +245,8 @@ func FuzzCronDeclareReply(f *testing.F)      { fuzzMessage(f, "CronDeclareReply"
 func FuzzFlowDeadSteps(f *testing.F)         { fuzzMessage(f, "FlowDeadSteps") }
 func FuzzJobFlowsPage(f *testing.F)          { fuzzMessage(f, "JobFlowsPage") }
 func FuzzJobFlows(f *testing.F)              { fuzzMessage(f, "JobFlows") }
+func FuzzJobBranches(f *testing.F)           { fuzzMessage(f, "JobBranches") }
+func FuzzJobBranchesPage(f *testing.F)       { fuzzMessage(f, "JobBranchesPage") }
 func FuzzDelayedRead(f *testing.F)           { fuzzMessage(f, "DelayedRead") }
 func FuzzJobFind(f *testing.F)               { fuzzMessage(f, "JobFind") }
 func FuzzJobPosition(f *testing.F)           { fuzzMessage(f, "JobPosition") }

@@ -165,7 +165,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(filtered, protocol.OpSchemaList)
 		classify(byKey, protocol.OpTopicDefine, protocol.OpTopicRedefine, protocol.OpTopicLabels, protocol.OpTopicReplicas)
 		classify(filtersFaults, protocol.OpGroupCall, protocol.OpGroupInspect) // TestGroupCallNeedsRightsOnTopics
-		classify(byKey, protocol.OpRoutes, protocol.OpSubscriptionLabel, protocol.OpSubscriptionLabels, protocol.OpOtherReaders, protocol.OpJobStatus, protocol.OpJobWatch, protocol.OpJobLookup, protocol.OpJobFind, protocol.OpJobParts, protocol.OpJobResult, protocol.OpJobFlows, protocol.OpRecordTimes, protocol.OpProducerList)
+		classify(byKey, protocol.OpRoutes, protocol.OpSubscriptionLabel, protocol.OpSubscriptionLabels, protocol.OpOtherReaders, protocol.OpJobStatus, protocol.OpJobWatch, protocol.OpJobLookup, protocol.OpJobFind, protocol.OpJobBranches, protocol.OpJobParts, protocol.OpJobResult, protocol.OpJobFlows, protocol.OpRecordTimes, protocol.OpProducerList)
 		classify(byHandle, protocol.OpSubscribe, protocol.OpGroupSubscribe, protocol.OpProducerInit, protocol.OpProducerClose)
 		classify(filtered, protocol.OpTopicList, protocol.OpGroupList, protocol.OpGroupDescribe, protocol.OpStats)
 		classify(byKey, protocol.OpClusterStatus) // without a key: TestStatusNamesOnlyTopicsThatTheUserMayDescribe

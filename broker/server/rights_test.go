@@ -100,6 +100,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpOtherReaders:         {key: "t", args: &jobwire.OtherReaders{Name: "g"}},
 		protocol.OpProducerList:         {key: "t", args: &txncall.ListProducers{}},
 		protocol.OpRecordTimes:          {key: "t", args: &recordtime.Request{}},
+		protocol.OpJobBranches:          {key: "t", args: &jobwire.Branches{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobFind:              {key: "t", args: &jobwire.Find{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobParts:             {key: "t", args: &jobwire.Parts{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobFlows:             {key: "t", args: &flow.List{Queue: "g", Limit: 1}},

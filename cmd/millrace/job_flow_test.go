@@ -294,3 +294,27 @@ func TestFlowShowsADeadStepOnOneLineAndItsCancellation(t *testing.T) {
 		}
 	})
 }
+
+func TestCommandsCancelAdditionalSuccessorsAndDeadFirstJobs(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		run := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
+		must(t, b, "start\nbad\n", "produce", "t")
+		handlers{
+			"start": func(ctx context.Context, d *client.Delivery) error {
+				return d.Then(ctx, typedJob("slow"), typedJob("slow"))
+			},
+			"slow": func(context.Context, *client.Delivery) error { return client.Snooze(time.Hour, nil) },
+			"bad":  func(ctx context.Context, d *client.Delivery) error { return d.Dead(ctx, "bug") },
+		}.start(t, b, "t", "q")
+		require.Regexp(t, `2 successors\n *1\+1 +t/0@2 +q +slow +retrying`, run("jobs flow q t/0@0"))
+		run("jobs cancel q t/0@0")
+		require.Regexp(t, `"state":"cancelled".*"also":1`, run("jobs flow q t/0@0 -o json"))
+
+		require.Contains(t, run("jobs cancel q t/0@1"), "cancelled")
+		require.Contains(t, run("dlq ls t"), "(flow cancelled)")
+		require.Contains(t, run("dlq redrive t --yes"), "put back 0 dead letters of t, 1 left")
+		run("dlq drop t --yes")
+		require.NotContains(t, run("dlq ls t"), "bug")
+	})
+}

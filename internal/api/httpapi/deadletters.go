@@ -68,7 +68,7 @@ type listLettersInput struct {
 type deadLetter struct {
 	deadletter.Facts
 	Lane          string `json:"lane,omitzero" enum:"critical,high,low,background"`
-	FlowCancelled bool   `json:"flow_cancelled,omitzero" doc:"It is a step of a cancelled flow, so a redrive skips it."`
+	FlowCancelled bool   `json:"flow_cancelled,omitzero" doc:"It was cancelled, or is a step of a cancelled flow, so a redrive skips it."`
 }
 
 type deadLetterList struct {
@@ -190,7 +190,7 @@ type movedLetters struct {
 	Newest   instant `json:"newest,omitzero" doc:"When the last selected letter died. Pass it as until to leave out letters that die after a preview."`
 	Error    string  `json:"error,omitzero" doc:"Why the others were not moved, or would not be. They remain dead letters."`
 
-	Cancelled uint64 `json:"cancelled,omitzero" doc:"Steps of cancelled flows, which a redrive skips. They remain dead letters, and do not count toward limit."`
+	Cancelled uint64 `json:"cancelled,omitzero" doc:"Cancelled jobs and steps of cancelled flows, which a redrive skips. They remain dead letters, and do not count toward limit."`
 }
 
 func (m movedLetters) failures() int {

@@ -140,6 +140,9 @@ type flowStep struct {
 	Parent string     `json:"parent,omitzero" doc:"The address of the job that returned it."`
 	Batch  *flowBatch `json:"batch,omitzero" doc:"The batch that it returned. The next step is the callback, once that is stored."`
 
+	Also      []jobStatus `json:"also,omitzero" doc:"Up to 100 of its successors other than the next step. One in another topic is listed for each queue there that the user may read."`
+	AlsoTotal int         `json:"also_total,omitzero" doc:"The number of those successors."`
+
 	FlowCancelled bool `json:"flow_cancelled,omitzero" doc:"The job is dead and its flow was cancelled, so a redrive skips it."`
 }
 
@@ -159,6 +162,10 @@ func getFlow(x *exchange, s *session, in *flowInput) (out jobFlow, err error) {
 	out.More = more
 	for _, step := range steps {
 		shown := flowStep{Status: trackedStatus(step.Status), Type: step.Status.Type, Parent: step.Status.Parent, FlowCancelled: step.FlowCancelled}
+		shown.AlsoTotal = step.AlsoTotal
+		for _, also := range step.Also {
+			shown.Also = append(shown.Also, trackedStatus(also))
+		}
 		if step.Status.Batch {
 			shown.Batch = flowBatchOf(&step)
 		}

@@ -417,3 +417,27 @@ func TestALimitRefusesOnlyItsItemAndLeavesItLeased(t *testing.T) {
 		a.next("third")
 	})
 }
+
+func TestCancellingAFlowNeedsRightsOnItsAdditionalSuccessors(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		_, err := s.admin.PutUser(t.Context(), "worker", access.UserChange{New: true, Password: new(password)})
+		require.NoError(t, err)
+		root, worker := s.as("root", password), s.as("worker", password)
+		grant := func(topic, queue string) {
+			const rights = 1<<protocol.RightRead | 1<<protocol.RightDescribe
+			require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "worker", Resource: access.ResourceTopic, Pattern: topic, Rights: rights}))
+			require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "worker", Resource: access.ResourceGroup, Pattern: queue, Rights: access.AllRights}))
+		}
+		root.topic("t", 1)
+		root.createQueue("mail", "sender", "")
+		root.endOne(root.startFlow(""), 0, "ack", `"then":[{"value":"side","topic":"mail"},{"value":"next"}]`)
+		root.ok("GET"+q+"/job/flow"+firstJob).has("steps.0.also.*.queue", "sender").has("steps.0.also.*.state", "ready")
+
+		grant("t", "q")
+		worker.ok("GET"+q+"/job/flow"+firstJob).has("steps.0.also_total", "1").has("steps.0.also", "")
+		worker.do("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`).problem(403, "DENIED", "a successor may still run")
+		grant("mail", "sender")
+		worker.ok("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`).has("state", "cancelled")
+		worker.ok("GET"+q+"/job/flow"+firstJob).has("steps.0.also.*.state", "cancelled")
+	})
+}

@@ -174,6 +174,28 @@ func (d *deadSteps) firstRedrivable(equal *equalSteps) *deadStep {
 	return nil
 }
 
+// DeathByAddress enters a dead job that is no step, so that it can be cancelled. No message has its fingerprint: an equal
+// one may be the copy of another job, because the table does not know the deaths of jobs that are not cancelled.
+func DeathByAddress(job uint64) flow.Death {
+	return flow.Death{Offset: job, Fingerprint: job, CallbackOf: flow.NoBatch}
+}
+
+// ForgetByAddress removes the jobs of [base, end) that were entered with DeathByAddress, because they run again.
+func (t *Table) ForgetByAddress(base, end uint64) {
+	if t == nil {
+		return
+	}
+	d := &t.dead
+	for job := range d.byOffset {
+		if fate, _ := t.FateOf(job); fate.ByAddress && base <= job && job < end {
+			d.order.Remove(d.byFingerprint[job])
+			delete(d.byFingerprint, job)
+			delete(d.byOffset, job)
+		}
+	}
+	d.limitCopies()
+}
+
 // ApplyDeadSteps reports a DEAD_STEPS record. Its steps are not settled yet.
 func (t *Table) ApplyDeadSteps(r *flow.DeadSteps, now int64) {
 	d := &t.dead
@@ -241,6 +263,7 @@ type Fate struct {
 	Withheld  bool
 	Waiting   bool   // it is withheld, and will be stored again
 	Cancelled string // why it will not continue; empty = it may
+	ByAddress bool   // it was entered with DeathByAddress, so only its letter tells of a copy
 }
 
 // FateOf returns the fate of the job at an offset, if that is a dead step or a withheld callback.
@@ -251,7 +274,8 @@ func (t *Table) FateOf(job uint64) (fate Fate, known bool) {
 	s := t.dead.byOffset[job]
 	b := t.open[s.CallbackOf]
 	waiting := b != nil && b.Stage == Withheld && b.CallbackAt == job
-	return Fate{Next: s.next, Withheld: s.withheld, Waiting: waiting, Cancelled: t.dead.cancellation(s)}, true
+	byAddress := !s.withheld && s.Death == DeathByAddress(job)
+	return Fate{Next: s.next, Withheld: s.withheld, Waiting: waiting, Cancelled: t.dead.cancellation(s), ByAddress: byAddress}, true
 }
 
 // MayResume reports whether a job is a dead step, or has returned a batch with dead steps, and is not cancelled.

@@ -84,7 +84,6 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 			done++
 		}
 	}
-	hasFlows := q.flows.Batches != nil || st.transactions.Used() // a step may have come from another partition
 	// A crash must not keep a mark without its cancellation.
 	st.collect()
 	marks := st.logCancelledIDs(cancelled, redriven)
@@ -104,7 +103,7 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 		p.rt.Counts.Purged.Add(done)
 	}
 	q.refresh(ready) // a retried message is ready, and the others have freed their keys
-	for i := 0; op == protocol.OpMessageCancel && hasFlows && i < len(m.Offsets); i++ {
+	for i := 0; op == protocol.OpMessageCancel && i < len(m.Offsets); i++ {
 		it := &report.Items[i]
 		continued, err := p.flows.Cancel(ctx, m.Name, m.Offsets[i], it.State, jobwire.ReasonCancelled+by)
 		if err != nil {

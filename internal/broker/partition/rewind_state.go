@@ -105,6 +105,7 @@ func (st *state) replayRewind(f protocol.Frame) error {
 // beginRewind applies the second record of a rewind, live or during replay.
 func (q *queueState) beginRewind(r *protocol.RewindRecord, index uint64) {
 	st, w := q.state, &q.rewinds
+	q.flows.Batches.ForgetByAddress(r.From, r.End)
 	parents := q.flows.Batches.ActiveParents(q.machine)
 	w.unfinished = nil
 	for base, end := range q.machine.UnsettledRanges(r.From, r.End) {

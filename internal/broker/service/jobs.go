@@ -78,6 +78,18 @@ var _ = serve(protocol.OpJobFind, func(c *call, m *jobwire.Find) (Reply, error) 
 	return &reply, nil
 })
 
+var _ = serve(protocol.OpJobBranches, func(c *call, m *jobwire.Branches) (Reply, error) {
+	p, _, err := c.jobPartition(m.Queue)
+	if err != nil {
+		return nil, err
+	}
+	reply, err := p.Jobs().ListBranches(c.ctx, m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &reply, nil
+})
+
 var _ = serve(protocol.OpJobParts, func(c *call, m *jobwire.Parts) (Reply, error) {
 	p, _, err := c.jobPartition(m.Queue)
 	if err != nil {

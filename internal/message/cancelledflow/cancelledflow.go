@@ -1,9 +1,10 @@
-// Package cancelledflow tells whether a dead letter is a step of a cancelled flow. The answer only serves to inform users:
-// the broker never delivers the copy of such a letter.
+// Package cancelledflow tells whether a dead letter is a cancelled job, or a step of a cancelled flow. The broker never
+// delivers the copy of such a step. It does not recognize the copy of another job, so a redrive must leave that letter.
 package cancelledflow
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -18,6 +19,9 @@ import (
 // timeout bounds the wait for a partition, because dead letters can be listed while their source is down.
 const timeout = 3 * time.Second
 
+// quietFor is how long a queue that remembers no dead jobs is asked only about steps. It saves a request for each letter.
+const quietFor = time.Second
+
 type source struct {
 	topic, queue string
 	partition    uint32
@@ -25,33 +29,71 @@ type source struct {
 
 // Checker serves one listing or redrive. It is not safe for concurrent use.
 type Checker struct {
-	broker wirecall.Asker
-	failed map[source]bool // these are not asked again
+	broker  wirecall.Asker
+	patient bool                 // it waits for an answer about a job that is no step as for any request
+	failed  map[source]error     // these are not asked again
+	quiet   map[source]time.Time // when these last remembered no dead jobs
 }
 
-// New returns a Checker.
-func New(b wirecall.Asker) *Checker { return &Checker{broker: b, failed: make(map[source]bool)} }
+// New returns a Checker for a listing.
+func New(b wirecall.Asker) *Checker {
+	return &Checker{broker: b, failed: make(map[source]error), quiet: make(map[source]time.Time)}
+}
 
-// Step reports whether the message that died at origin in a queue belongs to a cancelled flow. It is false if the broker
+// ForRedrive returns a Checker for a redrive.
+func ForRedrive(b wirecall.Asker) *Checker {
+	c := New(b)
+	c.patient = true
+	return c
+}
+
+// Step reports whether the message that died at origin in a queue, or its flow, was cancelled. It is false if the broker
 // does not tell, for example to a user who may not read the queue.
 func (c *Checker) Step(ctx context.Context, origin protocol.Address, queue string, headers protocol.Headers) bool {
-	from := source{origin.Topic, queue, origin.Partition}
-	if !flow.IsStep(headers) || c.failed[from] {
+	from, isStep := source{origin.Topic, queue, origin.Partition}, flow.IsStep(headers)
+	if c.failed[from] != nil || !isStep && time.Since(c.quiet[from]) < quietFor {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+	if isStep || !c.patient {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
 	var report jobwire.Report
 	job := jobwire.Selection{Partition: origin.Partition, Name: queue, Offsets: []uint64{origin.Offset}}
-	if err := c.broker.Ask(ctx, protocol.OpMessageInspect, origin.Topic, &job, &report); err != nil || len(report.Items) != 1 {
-		c.failed[from] = true
+	c.failed[from] = c.broker.Ask(ctx, protocol.OpMessageInspect, origin.Topic, &job, &report)
+	if c.failed[from] != nil || len(report.Items) != 1 {
 		return false
+	}
+	if remembersDeaths := report.Items[0].Done; !remembersDeaths {
+		c.quiet[from] = time.Now()
 	}
 	return strings.HasPrefix(report.Items[0].Error, jobwire.ReasonCancelled)
 }
 
 // Letter is Step for the headers of a dead letter.
 func (c *Checker) Letter(ctx context.Context, headers protocol.Headers) bool {
+	origin, queue, own, isLetter := parse(headers)
+	return isLetter && c.Step(ctx, origin, queue, own)
+}
+
+// Outage returns the error that has kept Letter from answering for a job that is no step, unless that was a refusal. Such
+// a letter must stay, because the job may be cancelled.
+func (c *Checker) Outage(headers protocol.Headers) error {
+	origin, queue, own, isLetter := parse(headers)
+	err := c.failed[source{origin.Topic, queue, origin.Partition}]
+	if err == nil || !isLetter || flow.IsStep(own) {
+		return nil
+	}
+	refusal, answered := errors.AsType[*protocol.Error](err)
+	if answered && !refusal.Retriable() && refusal.Code != protocol.UnknownOutcome {
+		return nil
+	}
+	return err
+}
+
+// parse returns where a letter's job has died, and the headers of that job.
+func parse(headers protocol.Headers) (origin protocol.Address, queue string, own protocol.Headers, isLetter bool) {
 	facts, own := deadheader.Split(headers)
 	text := func(name string) string {
 		value, _ := facts.Get(name)
@@ -59,9 +101,6 @@ func (c *Checker) Letter(ctx context.Context, headers protocol.Headers) bool {
 	}
 	partition, partitionErr := strconv.ParseUint(text(deadheader.OriginPartition), 10, 32)
 	offset, offsetErr := strconv.ParseUint(text(deadheader.OriginOffset), 10, 64)
-	if partitionErr != nil || offsetErr != nil {
-		return false
-	}
-	origin := protocol.Address{Topic: text(deadheader.OriginTopic), Partition: uint32(partition), Offset: offset}
-	return c.Step(ctx, origin, text(deadheader.Subscription), own)
+	origin = protocol.Address{Topic: text(deadheader.OriginTopic), Partition: uint32(partition), Offset: offset}
+	return origin, text(deadheader.Subscription), own, partitionErr == nil && offsetErr == nil
 }

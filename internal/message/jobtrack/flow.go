@@ -126,6 +126,9 @@ type Step struct {
 	States map[protocol.MessageState]int // of the parts of its batch
 	Parts  []Status                      // the first of them
 
+	Also      []Status // the first of the successors that its handle does not follow, once for each queue that gets them
+	AlsoTotal int
+
 	FlowCancelled bool // the job is dead, and its flow was cancelled
 }
 
@@ -141,6 +144,10 @@ func (t *Tracker) Flow(ctx context.Context, job Job, maxSteps, maxParts int) (st
 		}
 		if step.Status.Batch {
 			if err := t.summarize(ctx, &step, maxParts); err != nil {
+				return nil, false, err
+			}
+		} else if step.Status.Continued {
+			if err := t.listAlso(ctx, &step); err != nil {
 				return nil, false, err
 			}
 		}

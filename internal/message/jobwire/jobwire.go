@@ -37,7 +37,7 @@ type Report struct {
 // Item is what a request found and did.
 type Item struct {
 	State protocol.MessageState `wire:"means=message state"` // before the request; dead = it waits for its dead letter; any = it is not in the queue
-	Done  bool                  // the request changed it
+	Done  bool                  // the request changed it; MESSAGE_INSPECT: the queue remembers dead jobs, which may be cancelled
 	Error string                // MESSAGE_INSPECT: the first 256 bytes of the reason of its last failed attempt; or that its transaction was aborted
 }
 

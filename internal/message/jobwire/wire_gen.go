@@ -9,6 +9,96 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+const minSizeBranches = 55 // bytes, with empty strings and lists
+
+const minSizeQueue = 14 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Branches) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Branches) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("JOB_BRANCHES")
+}
+
+func (m *Branches) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Queue.Partition)
+	dst = protocol.AppendStr(dst, m.Queue.Name)
+	dst = binary.BigEndian.AppendUint64(dst, m.Queue.TopicID)
+	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
+	dst = binary.BigEndian.AppendUint64(dst, m.Ticket)
+	dst = binary.BigEndian.AppendUint64(dst, m.SourceTopic)
+	dst = binary.BigEndian.AppendUint32(dst, m.SourcePartition)
+	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
+	dst = binary.BigEndian.AppendUint32(dst, m.From)
+	dst = append(dst, bit.Of[uint8](m.Skim))
+	return dst
+}
+
+func (m *Branches) decode(r *protocol.Fields) {
+	*m = Branches{}
+	m.Queue.Partition = r.U32()
+	m.Queue.Name = r.Str()
+	m.Queue.TopicID = r.U64()
+	m.Offset = r.U64()
+	m.Ticket = r.U64()
+	m.SourceTopic = r.U64()
+	m.SourcePartition = r.U32()
+	m.Serial = r.U64()
+	m.From = r.U32()
+	m.Skim = r.U8() != 0
+}
+
+const minSizeBranchesPage = 30 // bytes, with empty strings and lists
+
+const minSizeLink = 52 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *BranchesPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *BranchesPage) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("JOB_BRANCHES reply")
+}
+
+func (m *BranchesPage) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
+	dst = binary.BigEndian.AppendUint64(dst, m.Ticket)
+	dst = append(dst, uint8(m.State))
+	dst = append(dst, bit.Of[uint8](m.Relaying))
+	dst = binary.BigEndian.AppendUint32(dst, m.Successors)
+	dst = binary.BigEndian.AppendUint32(dst, m.Next)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Links)))
+	for i := range m.Links {
+		itemI := &m.Links[i]
+		dst = itemI.appendTo(dst)
+	}
+	return dst
+}
+
+func (m *BranchesPage) decode(r *protocol.Fields) {
+	*m = BranchesPage{}
+	m.Offset = r.U64()
+	m.Ticket = r.U64()
+	m.State = protocol.MessageState(r.U8())
+	m.Relaying = r.U8() != 0
+	m.Successors = r.U32()
+	m.Next = r.U32()
+	if n := r.Count(MaxBranches, 52); n > cap(m.Links) {
+		m.Links = make([]Link, n)
+	} else {
+		m.Links = m.Links[:n]
+	}
+	for i := range m.Links {
+		itemI := &m.Links[i]
+		itemI.decode(r)
+	}
+}
+
 const minSizeDelayedRead = 16 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
@@ -36,10 +126,6 @@ func (m *DelayedRead) decode(r *protocol.Fields) {
 }
 
 const minSizeDetails = 79 // bytes, with empty strings and lists
-
-const minSizeLink = 52 // bytes, with empty strings and lists
-
-const minSizeQueue = 14 // bytes, with empty strings and lists
 
 func (m *Details) appendTo(dst []byte) []byte {
 	dst = append(dst, 0)

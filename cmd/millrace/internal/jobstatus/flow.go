@@ -33,7 +33,8 @@ var FlowCommand = cli.Command{
 	Summary: "Show the steps of a flow and the parts of its batches",
 	Help: "# Steps\n" +
 		"Name the job as for jobs status. It is step 1, and each further step continues the one before it. The copy of a " +
-		"redriven job, and a job that replaced another, are steps too. Of several successors, the last is shown. If another " +
+		"redriven job, and a job that replaced another, are steps too. Of several successors, the last is the next step. The " +
+		"others of step 2 are listed as 2+1, 2+2 and so on, up to 100; name one to see its own steps. If another " +
 		"job returned step 1, its address is printed first.\n" +
 		"# Batches\n" +
 		"A step that returned a batch counts its parts by state. Part 7 of step 2 is listed as 2.7; if that part has " +
@@ -41,8 +42,8 @@ var FlowCommand = cli.Command{
 		"The table lists unfinished parts first, and then those that failed. JSON and CSV keep the order of the batch.\n" +
 		"# Output and exit codes\n" +
 		"With -o json, one line for each step and each listed part: " +
-		`{"step","part","message","queue","type","state","ended","attempts","progress","error","result","result_bytes","parent","continued_by","parts","part_states","batch_cancelled","flow_cancelled"}. ` +
-		"part is 0 for a step. A result of more than 1,000 bytes has only its size. The exit code is 3 if there is no such job.",
+		`{"step","part","message","queue","type","state","ended","attempts","progress","error","result","result_bytes","parent","continued_by","parts","part_states","batch_cancelled","flow_cancelled","also"}. ` +
+		"part is 0 for a step. An additional successor has its number in both part and also. A result of more than 1,000 bytes has only its size. The exit code is 3 if there is no such job.",
 	Prepare: `millrace produce reports monthly --id report-7 -q; millrace queues create reports builder`,
 	Examples: "millrace jobs flow builder reports --id report-7 # where is this flow?\n" +
 		"millrace jobs flow builder reports/0@0 --state dead --parts 10000 # all parts that have died",
@@ -68,10 +69,11 @@ type flowOptions struct {
 	state        *string
 }
 
-// flowRow is a step, or a part of the batch that the step returned.
+// flowRow is a step, or a part or an additional successor that the step returned.
 type flowRow struct {
 	client.FlowStep
 	step, part int // from 1; part is 0 for a step
+	also       int // equal to part for an additional successor, and otherwise 0
 }
 
 func (r *flowRow) name() string { return place{r.Topic, r.Queue}.name(r.Status) }
@@ -108,6 +110,10 @@ func (o *flowOptions) read(ctx context.Context, t target, unfinishedFirst bool) 
 		for _, step := range f.Steps {
 			last = flowRow{FlowStep: step, step: last.step + 1}
 			rows = append(rows, last)
+			for i, s := range step.Also {
+				also := client.FlowStep{Topic: s.Topic, Queue: s.Queue, Status: s, Type: s.Type}
+				rows = append(rows, flowRow{FlowStep: also, step: last.step, part: i + 1, also: i + 1})
+			}
 			if step.Batch != nil {
 				rows = append(rows, o.partRows(&last, unfinishedFirst)...)
 				step.Batch.Parts = nil // a long flow can have millions
@@ -128,7 +134,7 @@ func (o *flowOptions) read(ctx context.Context, t target, unfinishedFirst bool) 
 func (o *flowOptions) partRows(of *flowRow, unfinishedFirst bool) (rows []flowRow) {
 	for i, part := range of.Batch.Parts {
 		if *o.state == anyState || part.State.String() == *o.state {
-			rows = append(rows, flowRow{client.FlowStep{Topic: of.Topic, Queue: of.Queue, Status: part, Type: part.Type}, of.step, i + 1})
+			rows = append(rows, flowRow{client.FlowStep{Topic: of.Topic, Queue: of.Queue, Status: part, Type: part.Type}, of.step, i + 1, 0})
 		}
 	}
 	if unfinishedFirst {
@@ -141,7 +147,7 @@ func (o *flowOptions) partRows(of *flowRow, unfinishedFirst bool) (rows []flowRo
 
 func printFlowRows(c *cli.Call, rows []flowRow) error {
 	out := c.Rows("step", "part", "message", "queue", "type", "state", "ended", "attempts", "progress", "error", "result", "result_bytes",
-		"parent", "continued_by", "parts", "part_states", "batch_cancelled", "flow_cancelled", "filtered")
+		"parent", "continued_by", "parts", "part_states", "batch_cancelled", "flow_cancelled", "filtered", "also")
 	for _, r := range rows {
 		s, states := r.Status, map[string]int{}
 		if r.Batch != nil {
@@ -150,7 +156,7 @@ func printFlowRows(c *cli.Call, rows []flowRow) error {
 			}
 		}
 		out.Add(r.step, r.part, r.name(), r.Queue, r.Type, s.State.String(), s.Ended(), s.Attempts, s.Progress, s.Error, s.Result, resultBytes(s),
-			r.Parent, jobs.Next(s), s.Parts, states, s.BatchCancelled, r.FlowCancelled, s.Filtered)
+			r.Parent, jobs.Next(s), s.Parts, states, s.BatchCancelled, r.FlowCancelled, s.Filtered, r.also)
 	}
 	return out.Flush()
 }
@@ -162,9 +168,12 @@ func flowText(rows []flowRow) string {
 	var last flowRow
 	for _, r := range rows {
 		number := strconv.Itoa(r.step)
-		if r.part == 0 {
+		switch {
+		case r.part == 0:
 			last = r
-		} else {
+		case r.also != 0:
+			number += "+" + strconv.Itoa(r.also)
+		default:
 			number += "." + strconv.Itoa(r.part)
 		}
 		table.Add([]string{number, r.name(), r.Queue, cmp.Or(excerpt.FirstLine(r.Type, maxDetail), "-"), stateText(r.Status), strconv.Itoa(r.Status.Attempts), r.detail()})
@@ -193,6 +202,10 @@ func (r *flowRow) detail() string {
 		return "(flow cancelled) " + excerpt.FirstLine(s.Error, maxDetail)
 	case r.Batch != nil:
 		return "batch of " + cli.Plural(s.Parts, "part") + stateCounts(r.Batch.States)
+	case r.AlsoTotal > 0:
+		return cli.Plural(r.AlsoTotal+1, "successor")
+	case r.also != 0 && s.Continued:
+		return "has further steps"
 	case s.State == protocol.StateDelayed:
 		return "due at " + recordjson.TimeText(s.NextAttempt)
 	case s.ResultBytes > 0:

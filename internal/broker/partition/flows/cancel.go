@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -53,7 +54,7 @@ type cancellation struct {
 	done          bool // there was something to cancel
 }
 
-// Cancel cancels what continues a job, which a request has found in that state. It reports whether there was anything.
+// Cancel cancels a dead job or what continues a job, which a request has found in that state. It reports whether there was anything.
 func (x *Service) Cancel(ctx context.Context, queue string, job uint64, found protocol.MessageState, reason string) (done bool, err error) {
 	c := cancellation{Service: x, queue: queue, reason: reason}
 	err = c.run(ctx, job, found)
@@ -62,12 +63,16 @@ func (x *Service) Cancel(ctx context.Context, queue string, job uint64, found pr
 
 func (c *cancellation) run(ctx context.Context, job uint64, found protocol.MessageState) error {
 	if found == protocol.StateSettled || found == protocol.StateDead {
-		current := job
+		current, remembered := job, false
 		err := c.repeat(ctx, func(q *Queue) (uint64, bool, error) {
 			current = q.Batches.Latest(current)
 			again, err := c.cancelCurrent(q, current)
+			_, remembered = q.Batches.FateOf(current)
 			return current, again, err
 		})
+		if err == nil && !c.done && !remembered {
+			err = c.cancelLetter(ctx, current)
+		}
 		if err != nil {
 			return err
 		}
@@ -119,12 +124,32 @@ func (c *cancellation) cancelCurrent(q *Queue, job uint64) (again bool, err erro
 			return false, c.log.At(err)
 		}
 		q.LogDeaths(steps)
-		return c.cancelEnded(q, job), nil
+		c.cancelDead(q, job)
 	case q.owner.Machine().Cancel(job, c.reason, q.owner.Now(), q.owner.Decisions()):
 		c.log.Node.Counts.Cancelled.Add(1)
 		c.done = true
 	}
 	return false, nil
+}
+
+// cancelLetter cancels a job that the queue does not remember as a dead step, if its letter waits.
+func (c *cancellation) cancelLetter(ctx context.Context, job uint64) error {
+	waits, err := c.jobs.LetterWaits(ctx, c.queue, job)
+	if err != nil || !waits {
+		return err
+	}
+	return c.repeat(ctx, func(q *Queue) (uint64, bool, error) {
+		c.cancelDead(q, job)
+		return job, false, nil
+	})
+}
+
+// cancelDead cancels a dead job, which the queue then remembers even if it is no step.
+func (c *cancellation) cancelDead(q *Queue, job uint64) {
+	if _, known := q.Batches.FateOf(job); !known && q.log.Allows(meta.LevelDeadSteps) {
+		q.owner.LogDeadSteps(&flow.DeadSteps{Generation: q.generation, Deaths: []flow.Death{batches.DeathByAddress(job)}})
+	}
+	c.cancelEnded(q, job)
 }
 
 // cancelEnded cancels a dead step, or the batch that a job has returned. again says that members may be left.

@@ -56,6 +56,11 @@ func (f *follower) afterRedrive(ctx context.Context, j *jobSearch) (next uint64,
 		}
 		return next, err
 	case fate.Cancelled != "":
+		if fate.ByAddress {
+			if next, err = f.copyOf(ctx, j); next != 0 || err != nil && f.unavailable == nil { // a redrive may have been under way
+				return next, err
+			}
+		}
 		return 0, j.setCancelled(ctx, fate.Cancelled)
 	case fate.Next != 0:
 		return fate.Next, nil
@@ -103,6 +108,20 @@ func (f *follower) followPart(ctx context.Context, part *jobSearch, forCallback 
 		part.Finding = f.lastDeath
 	}
 	return err
+}
+
+// LetterWaits reports whether a job is dead, and its letter can still be redriven.
+func (x *Finder) LetterWaits(ctx context.Context, queue string, job uint64) (bool, error) {
+	j := x.search(x.host.OpenQueueAsItIs(queue)) // the cancellation that asks has waited
+	j.Offset = job
+	err := j.describe(ctx)
+	if err == nil && j.State == protocol.StateDead {
+		_, err = new(follower).copyOf(ctx, &j)
+	}
+	if errors.Is(err, protocol.UnknownJob) {
+		return false, nil
+	}
+	return j.letterWaits, err
 }
 
 // PassedBatches returns the parents of the batches between a job and the end of its flow that a redrive could resume. It

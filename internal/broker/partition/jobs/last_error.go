@@ -34,7 +34,7 @@ func (x *Finder) Inspect(ctx context.Context, m *jobwire.Selection) (report jobw
 			if fate, _ := q.Batches.FateOf(offset); fate.Cancelled != "" {
 				last.Error = fate.Cancelled // see cancelledflow
 			}
-			report.Items = append(report.Items, jobwire.Item{State: q.Machine.State(offset), Error: last.Error})
+			report.Items = append(report.Items, jobwire.Item{State: q.Machine.State(offset), Done: q.Batches.DeadSteps() > 0, Error: last.Error})
 		}
 	})
 	return report, err

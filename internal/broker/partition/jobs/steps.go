@@ -25,12 +25,18 @@ import (
 // relayPoll is when a wait asks again for a successor that is on its way to its partition.
 const relayPoll = 20 * time.Millisecond
 
+// shareLeadTime is how long before the time in its serial a share is expected at the earliest.
+const shareLeadTime = 100 * time.Millisecond
+
 // continuation is what a jobSearch knows of the flow after its job, besides the Details.
 type continuation struct {
 	next    jobwire.Link // without a position
 	local   bool         // next is in the job's queue and partition
 	waiting bool         // the next job is not stored yet
 	layout  flow.Layout  // of its batch
+
+	successors uint32
+	targets    []txn.Target // of the successors
 
 	redrivenCallback bool
 
@@ -59,6 +65,10 @@ func (j *jobSearch) readEnding(f protocol.Frame) error {
 	if j.Batch {
 		j.Parts, j.local = uint32(flow.Messages(r.Shares...)), true
 		return nil
+	}
+	j.successors = uint32(flow.Messages(r.Shares...))
+	for _, share := range r.Shares {
+		j.targets = append(j.targets, share.Target)
 	}
 	to := r.Shares[e.Share].Target
 	j.next.Partition = to.Partition
@@ -232,7 +242,7 @@ func searchShare(ctx context.Context, log *storage.Log, m *jobwire.Find) (jobwir
 	indexAt := func(d time.Duration) uint64 {
 		return logread.IndexBefore(log, max(0, int64(min(m.Serial, math.MaxInt64/2))+int64(d))) + 1
 	}
-	early, late := indexAt(-100*time.Millisecond), indexAt(5*time.Second)
+	early, late := indexAt(-shareLeadTime), indexAt(5*time.Second)
 	search := func(first, last uint64) (jobwire.Position, uint64, error) {
 		return lastOfShare(ctx, log, m, logindex.Range{First: first, Last: last})
 	}

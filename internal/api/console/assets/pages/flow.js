@@ -12,13 +12,15 @@ const shownText = 200; // characters of a result or an error
 // The order in which a batch shows its parts' states: from ended to not begun.
 const partStates = ['acked', 'settled', 'dead', 'expired', 'cancelled', 'retrying', 'leased', 'waiting', 'ready'];
 
-// flowLoader returns a function that loads the flow of a job. Only the last step can change, so it keeps the others.
+// flowLoader returns a function that loads the flow of a job. Only the last step and additional successors can
+// change, so it keeps the steps before those.
 export function flowLoader(view) {
   let steps = [];
   let more = false;
   const loadSteps = async first => {
-    const kept = steps.slice(0, -1);
-    const from = steps.at(-1)?.status ?? first;
+    const changing = steps.findIndex(step => step.also_total && (step.also?.some(job => !job.ended) ?? true));
+    const kept = steps.slice(0, changing); // without one, all but the last
+    const from = steps.at(changing)?.status ?? first;
     const finished = steps.length > 0 && from.state === 'acked' && !from.continued;
     if (finished) return;
     const fresh = await view.get(`${queuePath(from)}/job/flow`, { ...jobQuery(from), limit: shownSteps - kept.length, parts: 0 });
@@ -98,6 +100,15 @@ function batchSummary({ status: job, batch }, page) {
     ]);
 }
 
+const alsoColumns = [['Successor', jobLink], ['Queue', job => job.queue], ['Type', job => job.type],
+  ['State', job => stateBadge(job.filtered ? 'filtered' : job.state)], ['', outcome, 'wide']];
+
+// alsoList shows the successors other than the next step.
+function alsoList({ also = [], also_total: total }) {
+  return h('div.batch', {}, h('div', {}, h('b', {}, `Also ${plural(total, 'successor')}`)),
+    h('div.parts', {}, table(alsoColumns, also, 'They are not stored yet, were removed, or need further rights.')));
+}
+
 // role says how a step follows from the one before it.
 function role(previous) {
   if (!previous) return undefined;
@@ -113,7 +124,7 @@ function stepItem(step, previous, number, page) {
   return h(`li.${stateTones[job.state] ?? ''}`, {},
     h('div.step', {}, h('b', {}, `${number}.`, step.type && ` ${step.type}`), jobLink(job), stateBadge(job.filtered ? 'filtered' : job.state),
       step.flow_cancelled && badge('flow cancelled', 'warn'), muted(remarks.filter(Boolean).join(' · '))),
-    outcome(job), step.batch && batchSummary(step, page));
+    outcome(job), step.batch && batchSummary(step, page), step.also_total && alsoList(step));
 }
 
 // pendingItem stands for a step that is not stored yet, so that the flow does not look finished.

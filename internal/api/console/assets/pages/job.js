@@ -39,7 +39,8 @@ export function statusCard(view, job, ...extras) {
 }
 
 function cancelEffect(job) {
-  if (job.continued) return 'The current step ends, or the unfinished parts of its batch and the callback. Running handlers are told to stop.';
+  if (job.continued) return 'The current step ends, or the unfinished parts of its batch and the callback. So do all other successors. Running handlers are told to stop.';
+  if (job.state === 'dead') return 'A redrive skips its dead letter from now on.';
   if (job.offset === undefined) return 'The job is delayed, so it is cancelled for every queue of the topic.';
   return 'The job ends in this queue. A running handler is told to stop.';
 }
@@ -71,7 +72,8 @@ function liveJob(view, target, selector, lacks) {
   };
   return view.live(2, load, ({ job, flow }) => {
     const trace = withQuery('/trace', { topic: job.topic, partition: job.partition, ...position(job) });
-    return [statusCard(view, job, link(trace, 'Show the trace'), !job.ended && cancelButton(view, job, lacks)),
+    const awaitsRedrive = job.state === 'dead' && flow.steps.length === 1 && !flow.steps[0].flow_cancelled;
+    return [statusCard(view, job, link(trace, 'Show the trace'), (!job.ended || awaitsRedrive) && cancelButton(view, job, lacks)),
       flowCard(job, flow, job.continued && isRunning(flow) && cancelButton(view, job, lacks))];
   });
 }

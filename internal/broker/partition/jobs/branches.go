@@ -1,0 +1,221 @@
+package jobs
+
+import (
+	"context"
+	"math"
+
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A handle follows only the last successor of each job. This file finds the others, one level of the tree at a time,
+// because the client must ask the leader of each partition with its own rights.
+
+// ListBranches executes JOB_BRANCHES.
+//
+// Errors: protocol.UnknownJob; those of LookUp.
+func (x *Finder) ListBranches(ctx context.Context, m *jobwire.Branches) (page jobwire.BranchesPage, err error) {
+	queue, err := x.openForLookups(ctx, m.Name)
+	if err != nil {
+		return page, err
+	}
+	if m.Offset == protocol.NoStop && m.Ticket == 0 {
+		return x.listShare(ctx, m)
+	}
+	j := x.search(queue)
+	j.Offset, j.Ticket = m.Offset, m.Ticket
+	if err := j.reachBranches(ctx, m.Skim); err != nil {
+		return page, err
+	}
+	page = jobwire.BranchesPage{Offset: j.Offset, Ticket: j.Ticket, State: j.State, Successors: j.successors}
+	switch {
+	case j.State == protocol.StateReady:
+		page.State, err = j.stateBeforeLease()
+	case !j.Continued:
+	case j.Batch && j.waiting:
+		page.State = protocol.StateWaiting
+	case j.Batch:
+		err = j.addBatch(ctx, &page, m.From)
+	case x.host.Relaying(j.next.Serial):
+		page.Relaying = true
+	default:
+		j.addTargets(&page, int(m.From))
+	}
+	if err != nil {
+		return page, err
+	}
+	return page, x.awaitDecision(ctx, max(j.decided, j.relied))
+}
+
+// reachBranches describes the job. With skim, it goes on for as long as the flow has a single branch in this partition.
+func (j *jobSearch) reachBranches(ctx context.Context, skim bool) error {
+	moves := follower{moves: jobwire.WithDetails}
+	if skim {
+		moves.moves |= jobwire.Redrives
+	}
+	err := j.run(ctx)
+	for steps := 0; err == nil; steps++ {
+		if err = moves.follow(ctx, j); err != nil {
+			break
+		}
+		isChain := j.successors == 1 && j.Next.Placed()
+		if !skim || !isChain || steps == j.mostReplacements() {
+			break
+		}
+		_, err = j.followStep(ctx)
+	}
+	return err
+}
+
+// stateBeforeLease returns cancelled for a ready member of a cancelled batch. The queue may not have reached it yet, for
+// example behind an open transaction, and cancels it before any lease.
+func (j *jobSearch) stateBeforeLease() (protocol.MessageState, error) {
+	q, err := j.queue.Lock()
+	if err != nil {
+		return j.State, err
+	}
+	defer q.Unlock()
+	if b := q.Batches.Owner(j.Offset); b != nil && b.Stage == batches.Cancelled {
+		return protocol.StateCancelled, nil
+	}
+	return j.State, nil
+}
+
+// addTargets adds a link for each partition that has successors of the job.
+func (j *jobSearch) addTargets(page *jobwire.BranchesPage, from int) {
+	for i := from; i < len(j.targets); i++ {
+		if len(page.Links) == jobwire.MaxBranches {
+			page.Next = uint32(i)
+			return
+		}
+		to, link := j.targets[i], j.next
+		switch {
+		case to.ID == link.SourceTopic: // this topic, which may have been restored under another name
+			link.Topic, link.TopicID, link.Name = j.log.Topic.Name(), j.log.Topic.ID(), j.queue.Name()
+		case to.ID != link.TopicID || to.Partition != link.Partition:
+			link.Topic, link.TopicID, link.Name = to.Topic, to.ID, ""
+		}
+		link.Partition = to.Partition
+		page.Links = append(page.Links, link)
+	}
+}
+
+// addBatch adds the parts of a closed batch from which something may still start, and on the last page its callback.
+func (j *jobSearch) addBatch(ctx context.Context, page *jobwire.BranchesPage, from uint32) error {
+	const partsPerPage = jobwire.MaxBranches - 1
+	var parts []jobSearch
+	for _, offset := range j.layout.Parts.Page(uint64(from), partsPerPage) {
+		parts = append(parts, j.movedTo(offset))
+	}
+	if err := describeAll(ctx, j, parts); err != nil {
+		return err
+	}
+	for i := range parts {
+		part := &parts[i]
+		fate, _, err := part.readFate()
+		if err != nil {
+			return err
+		}
+		mayBeRedriven := part.State == protocol.StateDead && fate.Cancelled == ""
+		if part.Continued || mayBeRedriven || !jobwire.Ended(part.State) {
+			page.Links = append(page.Links, jobwire.Link{Topic: j.next.Topic, Queue: j.next.Queue, Offset: part.Offset})
+		}
+		j.relied = max(j.relied, part.relied, part.decided)
+	}
+	if next := uint64(from) + partsPerPage; next < j.layout.Parts.Count() {
+		page.Next = uint32(next)
+	} else if j.Next.Placed() {
+		page.Links = append(page.Links, j.Next)
+	}
+	return nil
+}
+
+// listShare lists the messages that a transaction has stored in this partition.
+func (x *Finder) listShare(ctx context.Context, m *jobwire.Branches) (page jobwire.BranchesPage, err error) {
+	log := x.log.Storage
+	find := jobwire.Find{SourceTopic: m.SourceTopic, SourcePartition: m.SourcePartition, Serial: m.Serial}
+	_, last, err := searchShare(ctx, log, &find)
+	if err != nil {
+		return page, x.log.At(err)
+	}
+	if last == 0 {
+		return page, x.unknown("no longer has the successors")
+	}
+	positions, err := x.positionsOfShare(ctx, &find, last)
+	if err != nil {
+		return page, x.log.At(err)
+	}
+	page.Offset = protocol.NoStop
+	positions = positions[min(int(m.From), len(positions)):]
+	if len(positions) > jobwire.MaxBranches {
+		positions, page.Next = positions[:jobwire.MaxBranches], m.From+jobwire.MaxBranches
+	}
+	for _, at := range positions {
+		page.Links = append(page.Links, jobwire.Link{Topic: x.log.Topic.Name(), Queue: m.Queue, Offset: at.Offset, Ticket: at.Ticket})
+	}
+	return page, x.awaitDecision(ctx, last)
+}
+
+// positionsOfShare returns the messages of a share whose last frame has that index. If a crash has cut the share,
+// several TXN_RELAY records announce it, so the search begins no later than the time of its decision.
+//
+// Bounds: flow.MaxSteps positions.
+func (x *Finder) positionsOfShare(ctx context.Context, m *jobwire.Find, last uint64) (positions []jobwire.Position, err error) {
+	log := x.log.Storage
+	source := txn.Source{Topic: m.SourceTopic, Partition: m.SourcePartition}
+	first, err := x.announcementBefore(last)
+	if err != nil {
+		return nil, err
+	}
+	decided := logread.IndexBefore(log, max(0, int64(min(m.Serial, math.MaxInt64/2))-int64(shareLeadTime))) + 1
+	within := logindex.Range{First: min(first, decided), Last: last}
+	frames := log.FrameReader()
+	defer frames.Close()
+	_, err = logread.ScanRanges(ctx, log, []logindex.Range{within}, within, func(relay protocol.Frame) (bool, error) {
+		a, ok := txnstate.AnnouncementIn(relay)
+		if !ok || a.Source != source || a.Serial != m.Serial {
+			return false, nil
+		}
+		for i := relay.Index() + 1; i <= min(a.Last, last); i++ {
+			f, err := frames.Read(i)
+			if err != nil || !a.Covers(f) {
+				return false, err
+			}
+			positions = appendPositions(positions, f)
+		}
+		return false, nil
+	})
+	return positions, err
+}
+
+// appendPositions appends the messages of a frame of a share. A delayed one has a frame of its own.
+func appendPositions(list []jobwire.Position, f protocol.Frame) []jobwire.Position {
+	if f.Opcode() != protocol.ControlNone {
+		return append(list, jobwire.Position{Offset: protocol.NoStop, Ticket: f.Index()})
+	}
+	for offset, end := f.Span(); offset < end; offset++ {
+		list = append(list, jobwire.Position{Offset: offset})
+	}
+	return list
+}
+
+// announcementBefore returns the index of the TXN_RELAY record that precedes a frame of a share.
+func (x *Finder) announcementBefore(index uint64) (uint64, error) {
+	frames := x.log.Storage.FrameReader()
+	defer frames.Close()
+	for ; index > 1; index-- {
+		f, err := frames.Read(index)
+		if err != nil {
+			return 0, err
+		}
+		if _, ok := txnstate.AnnouncementIn(f); ok {
+			break
+		}
+	}
+	return index, nil
+}

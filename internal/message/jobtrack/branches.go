@@ -1,0 +1,249 @@
+package jobtrack
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// MaxAlso is how many additional successors of one step Flow lists.
+	MaxAlso = 100
+	// branchesPerRound is how many branches a cancellation ends before it looks at what they have led to.
+	branchesPerRound = 256
+	// branchPause is the time between two questions about a job that is about to change.
+	branchPause = 25 * time.Millisecond
+)
+
+// branch is a job of a flow's tree, or its successors in one partition.
+type branch struct {
+	jobwire.Link
+
+	// bystander marks the jobs that other queues run for a successor whose handle follows one queue of their topic. They
+	// may belong to other services, so a cancellation does not need rights on them.
+	bystander bool
+}
+
+func linkTo(s *Status) jobwire.Link {
+	return jobwire.Link{Topic: s.Topic, Queue: jobwire.Queue{Partition: s.Partition, Name: s.Queue, TopicID: s.TopicID}, Offset: s.Offset, Ticket: s.Ticket}
+}
+
+// isGone reports whether err means that a job can no longer start, because it or its queue was removed.
+func isGone(err error) bool {
+	return errors.Is(err, protocol.UnknownJob) || errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription)
+}
+
+// branchesOf returns all pages of JOB_BRANCHES as one.
+func (t *Tracker) branchesOf(ctx context.Context, l *jobwire.Link, skim bool) (all jobwire.BranchesPage, err error) {
+	m := l.Branches()
+	for m.Skim = skim; ; m.Skim = false {
+		var page jobwire.BranchesPage
+		payload, err := t.ask(ctx, protocol.OpJobBranches, l.Topic, &m)
+		if err == nil {
+			err = page.Decode(payload)
+		}
+		if err == nil && page.Next != 0 && page.Next <= m.From {
+			err = &protocol.Error{Code: protocol.BadFrame, Detail: "JOB_BRANCHES repeats a page"}
+		}
+		if err != nil {
+			return all, err
+		}
+		page.Links = append(all.Links, page.Links...)
+		if all = page; page.Next == 0 {
+			return all, nil
+		}
+		m.Offset, m.Ticket, m.From = page.Offset, page.Ticket, page.Next
+	}
+}
+
+// inEachQueue returns a link that has left its topic once for each queue of the new one.
+func (t *Tracker) inEachQueue(ctx context.Context, b branch) (branches []branch, err error) {
+	if b.Name != "" {
+		branches = append(branches, b)
+	}
+	for m, more := (protocol.SubscriptionList{}), true; more; {
+		var page protocol.SubscriptionListReply
+		payload, err := t.ask(ctx, protocol.OpSubscriptionListPartial, b.Topic, &m)
+		if err == nil {
+			err = page.Decode(payload)
+		}
+		if b.Name != "" && errors.Is(err, protocol.Denied) {
+			break
+		}
+		if err != nil {
+			return branches, err
+		}
+		for i := range page.Items {
+			other := branch{b.Link, b.bystander || b.Name != ""}
+			if other.Name = page.Items[i].Spec.Name; other.Name != b.Name {
+				branches = append(branches, other)
+			}
+			m.After = other.Name
+		}
+		more = page.More && len(page.Items) > 0
+	}
+	return branches, nil
+}
+
+// CancelFunc asks the broker once to cancel a job, which may have moved on meanwhile. It must be safe for concurrent use.
+type CancelFunc func(context.Context, Status) error
+
+// CancelBranches cancels everything that can still start in the tree of a job, whose own chain has been cancelled. A job is
+// cancelled before its successors are listed, so none escapes. After a failure it goes on with the other branches.
+func (t *Tracker) CancelBranches(ctx context.Context, job Job, cancel CancelFunc) (failed error) {
+	job.Follow = 0
+	first, err := t.Status(ctx, job)
+	if err != nil && !isGone(err) {
+		return err
+	}
+	if err != nil { // retention has just removed it
+		return nil
+	}
+	for open := []branch{{Link: linkTo(&first)}}; len(open) > 0 && ctx.Err() == nil; {
+		rest := max(0, len(open)-branchesPerRound) // the newest first, so that few are open at a time
+		round := open[rest:]
+		further, errs := make([][]branch, len(round)), make([]error, len(round))
+		parallel.Range(len(round), fanOut, func(i int) { further[i], errs[i] = t.cancelBranch(ctx, round[i], cancel) })
+		open = append(open[:rest], slices.Concat(further...)...)
+		failed = cmp.Or(failed, cmp.Or(errs...))
+	}
+	return partlyCancelled(cmp.Or(failed, ctx.Err()))
+}
+
+// partlyCancelled says what an error, which may be nil, means for the flow. The HTTP API shows only the text of a refusal.
+func partlyCancelled(err error) error {
+	const outcome = "the flow is cancelled, but a successor may still run"
+	if refusal, ok := errors.AsType[*protocol.Error](err); ok {
+		return flow.Named(outcome, refusal)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", outcome, err)
+	}
+	return nil
+}
+
+// cancelBranch ends a job, and returns what it has led to.
+func (t *Tracker) cancelBranch(ctx context.Context, b branch, cancel CancelFunc) (further []branch, failed error) {
+	links, err := t.endJob(ctx, b.Link, cancel)
+	failed = b.unlessExcused(err)
+	for _, link := range links {
+		next := branch{link, b.bystander}
+		if link.Topic == b.Topic {
+			further = append(further, next)
+			continue
+		}
+		each, err := t.inEachQueue(ctx, next)
+		further, failed = append(further, each...), cmp.Or(failed, b.unlessExcused(err))
+	}
+	return further, failed
+}
+
+// unlessExcused drops the errors that do not fail a cancellation. Release 0.7.0 cannot list branches, and leaves them running.
+func (b *branch) unlessExcused(err error) error {
+	if isGone(err) || errors.Is(err, protocol.Unsupported) || b.bystander && errors.Is(err, protocol.Denied) {
+		return nil
+	}
+	return err
+}
+
+// endJob cancels the job to which a link leads until it has ended and its successors are stored, and returns those.
+func (t *Tracker) endJob(ctx context.Context, l jobwire.Link, cancel CancelFunc) ([]jobwire.Link, error) {
+	if !l.Placed() {
+		page, err := t.branchesOf(ctx, &l, false)
+		return page.Links, err
+	}
+	cancelledDead := uint64(protocol.NoStop)
+	for began, try := t.now(), 0; t.now().Sub(began) < t.timeout; try++ {
+		page, err := t.branchesOf(ctx, &l, true)
+		staysDead := page.State == protocol.StateDead && page.Offset == cancelledDead // it has no letter
+		mayStart := page.State == protocol.StateDead && !staysDead || !jobwire.Ended(page.State)
+		if err != nil || !mayStart && !page.Relaying {
+			return page.Links, err
+		}
+		l.Offset, l.Ticket = page.Offset, page.Ticket
+		if try > 0 {
+			if err := sleep.For(ctx, branchPause); err != nil {
+				return nil, err
+			}
+		}
+		if page.Relaying {
+			continue
+		}
+		s := Status{Topic: l.Topic, Queue: l.Name, Partition: l.Partition}
+		s.TopicID, s.Offset, s.Ticket, s.State = l.TopicID, page.Offset, page.Ticket, page.State
+		err = cancel(ctx, s)
+		if err != nil && !errors.Is(err, protocol.UnknownJob) && !errors.Is(err, protocol.UnknownOutcome) {
+			return nil, err
+		}
+		if err == nil && page.State == protocol.StateDead {
+			cancelledDead = page.Offset
+		}
+	}
+	return nil, &protocol.Error{Code: protocol.UnknownOutcome, Detail: fmt.Sprintf("a job in %s/%d has not ended", l.Topic, l.Partition), Hint: "cancel it again"}
+}
+
+// listAlso sets the additional successors of a step. It leaves out those that were removed, or that the user may not read.
+func (t *Tracker) listAlso(ctx context.Context, step *Step) error {
+	own := linkTo(&step.Status)
+	page, err := t.branchesOf(ctx, &own, false)
+	if err != nil || page.Successors <= 1 {
+		return unlessHidden(err)
+	}
+	step.AlsoTotal = int(page.Successors) - 1
+	for _, link := range page.Links {
+		shares := []branch{{Link: link}}
+		if link.Topic != own.Topic {
+			if shares, err = t.inEachQueue(ctx, shares[0]); unlessHidden(err) != nil {
+				return err
+			}
+		}
+		for _, share := range shares {
+			if err := t.listShare(ctx, step, &share.Link); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// listShare adds the successors in one partition of a queue to step.Also.
+func (t *Tracker) listShare(ctx context.Context, step *Step, share *jobwire.Link) error {
+	if len(step.Also) == MaxAlso {
+		return nil
+	}
+	page, err := t.branchesOf(ctx, share, false)
+	if err != nil {
+		return unlessHidden(err)
+	}
+	successors := page.Links
+	if next := &step.Status.Next; len(successors) > 0 && next.Topic == share.Topic && next.Partition == share.Partition {
+		successors = successors[:len(successors)-1] // the next step
+	}
+	for _, link := range successors[:min(len(successors), MaxAlso-len(step.Also))] {
+		s, err := t.Status(ctx, Job{Follow: jobwire.Redrives | jobwire.WithLabels}.jobAt(link))
+		if unlessHidden(err) != nil {
+			return err
+		}
+		if err == nil {
+			step.Also = append(step.Also, s)
+		}
+	}
+	return nil
+}
+
+// unlessHidden drops the errors after which a flow is shown without some of its additional successors.
+func unlessHidden(err error) error {
+	if isGone(err) || errors.Is(err, protocol.Denied) || errors.Is(err, protocol.Unsupported) {
+		return nil
+	}
+	return err
+}
