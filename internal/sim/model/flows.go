@@ -23,6 +23,7 @@ type FlowJob struct {
 	Name        string
 	Ending      FlowEnding
 	Next        *FlowJob   // its successor or callback
+	Also        *FlowJob   // with Continues, a successor that the handle does not follow; may be nil
 	Parts       []*FlowJob // with ReturnsBatch
 	MaxAttempts int        // its own limit; 0 = the queue's
 	MayExpire   bool
@@ -103,6 +104,7 @@ type FlowSettings struct {
 type Flows struct {
 	FlowSettings
 	Flows      []*Flow
+	Redrives   []Call
 	Conditions Conditions
 
 	Filters Filters // of the queue in which flows start; each wants their first jobs
@@ -126,6 +128,8 @@ type flowCheck struct {
 	*Flows
 	*Verdict
 	flow *Flow
+
+	unreachable bool // a cancellation may not find the job
 }
 
 // Check applies the rules of docs/applications/flows.md, after all work has ended.
@@ -134,7 +138,7 @@ func (h *Flows) Check() (v Verdict) {
 		h.checkOtherEvent(&v, e)
 	}
 	for _, f := range h.Flows {
-		c := flowCheck{h, &v, f}
+		c := flowCheck{Flows: h, Verdict: &v, flow: f}
 		c.checkAborted()
 		if h.mayHaveLostData() || f.Publish.MayRepeat || f.First.leadsTo((*FlowJob).mayBeRedrivenTwice) {
 			continue
@@ -172,7 +176,7 @@ func (c flowCheck) checkJob(j *FlowJob, cancels []Call) {
 		if j.Ending != Fails {
 			confirmed++
 		}
-		for _, stop := range c.flow.Stopped {
+		for _, stop := range c.stops() {
 			c.Require(!stop.DoneBefore(r.Ending.Start), "flow/cancel", "run %d settled job %s after its flow was cancelled", r.Number, j.Name)
 		}
 	}
@@ -180,6 +184,7 @@ func (c flowCheck) checkJob(j *FlowJob, cancels []Call) {
 	if j.Next == nil {
 		return
 	}
+	c.checkAlso(j, cancels)
 	for _, child := range slices.Concat(j.Parts, []*FlowJob{j.Next}) {
 		c.checkCreation(j, child, cancels)
 		c.checkJob(child, cancels)

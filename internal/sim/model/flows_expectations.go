@@ -45,7 +45,7 @@ func (c flowCheck) checkExpectations(j *FlowJob, cancels []Call) {
 
 // checkStart requires that no job starts which was stored after its flow was cancelled. An earlier one may have been prefetched.
 func (c flowCheck) checkStart(j *FlowJob, r *FlowRun) {
-	for _, stop := range c.flow.Stopped {
+	for _, stop := range c.stops() {
 		late := stop.DoneBefore(r.Stored-c.Conditions.Slack) && !c.Conditions.Had("clock_jump")
 		c.Require(!late, "flow/cancel", "run %d started job %s after its flow was cancelled", r.Number, j.Name)
 	}
@@ -72,7 +72,7 @@ func (c flowCheck) mayBeReplaced(j *FlowJob) bool {
 	if !c.Latest || j.Key == "" {
 		return false
 	}
-	if c.Held {
+	if c.Held || c.flow.branches() {
 		return true
 	}
 	hasKey := func(other *FlowJob) bool { return other.Key == j.Key }
@@ -128,7 +128,7 @@ func (f *Flow) wasRedriven() bool {
 
 // leadsTo reports whether the job, or any that follows from it, has a property.
 func (j *FlowJob) leadsTo(has func(*FlowJob) bool) bool {
-	if has(j) || j.Next != nil && j.Next.leadsTo(has) {
+	if has(j) || j.Next != nil && j.Next.leadsTo(has) || j.Also != nil && j.Also.leadsTo(has) {
 		return true
 	}
 	return slices.ContainsFunc(j.Parts, func(part *FlowJob) bool { return part.leadsTo(has) })

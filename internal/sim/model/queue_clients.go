@@ -13,6 +13,7 @@ func (r *replay) checkDeliveries() {
 		if s := d.Settlement; s != nil && s.Outcome == Done {
 			r.require(r.applied[s], "queue/settlement", j, "%s %q by %s was confirmed at %v, and is lost", s.Kind, s.Text, d.Worker, s.End)
 		}
+		r.checkNotLate(j, d)
 		// Without lease_committed, a failure can lose a lease after its job was sent.
 		if !r.LeaseCommitted && !r.topic.Calm(d.At) {
 			continue

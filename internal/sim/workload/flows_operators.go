@@ -142,6 +142,7 @@ func (w *flows) cancelPart(ctx context.Context, f *startedFlow, n int) {
 
 // redrive returns up to limit jobs that a bug has killed; 0 = all.
 func (w *flows) redrive(ctx context.Context, topic string, limit uint64) error {
+	start := w.Now()
 	stats, err := w.admin.Redrive(ctx, topic+".dlq", client.RedriveOptions{
 		Limit:      limit,
 		Atomic:     w.On("flows.redrives.atomic", 50),
@@ -153,6 +154,8 @@ func (w *flows) redrive(ctx context.Context, topic string, limit uint64) error {
 			return true, nil
 		},
 	})
+	call := model.Call{Start: start, End: w.Now(), Outcome: OutcomeOf(err)}
+	w.locked(func() { w.history.Redrives = append(w.history.Redrives, call) })
 	w.Note(w.admin.Name, "redrives %s: %+v, error %v", topic, stats, err)
 	if stats.Redriven > 0 {
 		w.targetOf(topic).Acted(Redrives)

@@ -16,6 +16,7 @@ import (
 type plannedJob struct {
 	*model.FlowJob
 	next  *plannedJob
+	also  *plannedJob
 	parts []*plannedJob
 
 	template    client.Message // without its value
@@ -51,6 +52,10 @@ func (w *flows) plan(rng *rand.Rand, name string, at planning) *plannedJob {
 	switch {
 	case mayGoOn && roll < 40:
 		j.Ending, j.next = model.Continues, w.plan(rng, name+".next", onward)
+		if !at.inBatch && w.On("flows.also", 50) && rng.IntN(2) == 0 {
+			j.also = w.plan(rng, name+".also", onward)
+			j.Also = j.also.FlowJob
+		}
 	case mayGoOn && roll < 75 && at.depth < 3:
 		j.Ending = model.ReturnsBatch
 		for i := range OneOf(rng, 0, 1, 2, 3, 6) {

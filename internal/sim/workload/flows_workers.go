@@ -200,6 +200,9 @@ func (w *flows) countFeatures(d *client.Delivery, j *plannedJob, r *model.FlowRu
 func (j *plannedJob) end(ctx context.Context, d *client.Delivery, run int, result string) error {
 	switch j.Ending {
 	case model.Continues:
+		if j.also != nil {
+			return d.Then(ctx, j.also.message(run, d.Key), j.next.message(run, d.Key))
+		}
 		return d.Then(ctx, j.next.message(run, d.Key))
 	case model.ReturnsBatch:
 		var parts []client.Message

@@ -67,6 +67,9 @@ func (w *jobs) startWorkers(q *jobQueue) {
 			}
 		})
 	}
+	if w.Fault(q.Name+".late_deliveries", 20) {
+		w.Repeat(q.Name+" late deliveries", 2*time.Second, func(ctx context.Context, rng *rand.Rand) { w.delayDeliveries(ctx, q, rng) })
+	}
 	if style.outages {
 		w.Repeat(q.Name+" worker outages", 2*time.Second, func(ctx context.Context, rng *rand.Rand) { w.cutOffWorker(ctx, q, rng) })
 	}

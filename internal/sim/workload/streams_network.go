@@ -23,6 +23,8 @@ type DelayingConn struct {
 	holding bool
 	held    []byte
 	closed  bool
+
+	answersHeldUntil time.Time // guarded by mu; see holdAnswer
 }
 
 // Write implements net.Conn.
@@ -50,6 +52,9 @@ func (c *DelayingConn) Read(b []byte) (n int, err error) {
 	}
 	if !c.isClosed() {
 		n, err = c.Conn.Read(b)
+	}
+	if n > 0 {
+		c.holdAnswer()
 	}
 	if c.isClosed() {
 		return 0, net.ErrClosed
