@@ -97,7 +97,7 @@ func TestADeliveryThatArrivesWithinItsLeaseLosesNoAttempt(t *testing.T) {
 	}
 }
 
-func TestAnIdleWorkerStartsItsJobsWithoutAnotherRequest(t *testing.T) {
+func TestAnIdleWorkerConfirmsTheLeaseAndLosesNoAttempt(t *testing.T) {
 	runLate(t, func(s *lateScene) {
 		s.work("late", 0)
 		const jobs = 8
@@ -108,7 +108,7 @@ func TestAnIdleWorkerStartsItsJobsWithoutAnotherRequest(t *testing.T) {
 		s.expect(slices.Repeat([]string{"late a1"}, jobs)...)
 		stats, err := s.broker.Client().Stats(s.Context())
 		require.NoError(s, err)
-		require.EqualValues(s, jobs, stats.Get("settles"), "only the acks")
+		require.EqualValues(s, 2*jobs, stats.Get("settles"), "an extension and an ack for each job")
 	})
 }
 

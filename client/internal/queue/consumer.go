@@ -64,13 +64,14 @@ type consumer struct {
 
 	// guarded by mu
 	mu           sync.Mutex
-	changed      sync.Cond  // signaled when ready grows, the consumer stops, or the last request on a dead connection ends
+	changed      sync.Cond  // signaled when ready grows, a lease is confirmed, the consumer stops, or the last request on a dead connection ends
 	sendConn     *wire.Conn // conn while settles and credit can be sent, otherwise nil
 	parts        []*queuePart
 	pool         pool
 	window       window
 	batch        openBatch
 	throttle     throttle
+	confirming   bool        // workers may be waiting for an extension; see confirmNext
 	busy         int         // workers that have a message
 	timer        *time.Timer // runs returnWaiting
 	timerSet     bool        // timer is running
@@ -190,20 +191,23 @@ func (c *consumer) take(w *worker) (*Delivery, error) {
 			return nil, errStopped
 		}
 		var a arrival
-		released := false
-		if c.ready.Len() > 0 {
+		mustSend, mustWait := false, c.ready.Len() == 0
+		if !mustWait {
+			mustSend, mustWait = c.confirmNext(now)
+		}
+		if !mustWait {
 			a = c.ready.Pop()
-			released = c.handOver(&a, w, now)
+			mustSend = c.handOver(&a, w, now) || mustSend
 		}
 		credits, conn := c.credits(scratch[:0]), c.sendConn
-		if !w.busy && !released && len(credits) == 0 {
-			if c.ready.Len() == 0 {
+		if !w.busy && !mustSend && len(credits) == 0 {
+			if mustWait {
 				c.changed.Wait()
 			}
 			continue
 		}
 		c.mu.Unlock()
-		if released {
+		if mustSend {
 			c.send()
 		}
 		c.post(conn, credits)
@@ -222,7 +226,7 @@ func (c *consumer) handOver(a *arrival, w *worker, now int64) (released bool) {
 		c.faults--
 	case d.state != unseen:
 		return false
-	case d.lease.mayEndSoon(now):
+	case d.lease.assured <= now:
 		c.releaseDelivery(d)
 		return true
 	default:
@@ -330,7 +334,6 @@ func (c *consumer) run() {
 		case <-c.wake:
 		case <-tick.C:
 			c.maintainLeases()
-			c.renewWaitingRequests()
 			c.grow()
 		case <-c.life.Done():
 		}

@@ -1,7 +1,5 @@
 package queue
 
-import "github.com/millrace-mq/millrace/protocol"
-
 // This file keeps an attempt from starting after its lease has ended. A delivery does not tell how long it was on its way,
 // and the clocks of client and broker need not agree. But no lease begins before the request for it was sent, so it lasts
 // for at least the visibility timeout from then.
@@ -27,20 +25,38 @@ func (c *consumer) needsEarlyExtension(l *lease, now int64) bool {
 	return c.cfg.Extend > 0 && l.assured < l.deadline && l.needed > now && l.mayEndSoon(now)
 }
 
-// renewWaitingRequests withdraws the requests that have waited in the broker for half of the visibility timeout. Their
-// answers cause new ones, so the job that an idle worker finally gets can start at once.
-func (c *consumer) renewWaitingRequests() {
-	var credits []credit
-	c.mu.Lock()
-	now, conn := c.now(), c.sendConn
-	for _, p := range c.parts {
-		waits := p.asking && p.request.flags&protocol.CreditWait != 0
-		if waits && !c.stopping && now-p.request.asked >= int64(p.visibility)/2 {
-			credits = append(credits, p.withdrawRequest())
-		}
+// confirmNext extends the lease of the next ready delivery if it may end soon. If it may have ended already, the workers
+// must wait for the answer. That is usual for an idle consumer of one partition, whose request has waited in the broker.
+// Other requests do not wait, and one partition must not hold up the rest, so handOver releases their deliveries.
+// The caller holds mu, and ready is not empty.
+func (c *consumer) confirmNext(now int64) (mustSend, mustWait bool) {
+	d := c.ready.All()[0].d
+	if d == nil || d.state != unseen {
+		return false, false
 	}
-	c.mu.Unlock()
-	c.post(conn, credits)
+	l := d.lease
+	confirmed, over := l.assured >= l.deadline, min(d.deadline, l.deadline) <= now
+	if confirmed || over || l.refused || !l.mayEndSoon(now) {
+		return false, false
+	}
+	mustWait = l.assured <= now
+	if mustWait && len(c.parts) > 1 {
+		return false, false
+	}
+	if mustSend = !l.extending; mustSend {
+		l.needed = max(l.needed, l.deadline)
+		c.requestExtension(l, now)
+	}
+	c.confirming = c.confirming || mustWait
+	return mustSend, mustWait
+}
+
+// endConfirmation makes the workers that confirmNext has stopped look again. The caller holds mu.
+func (c *consumer) endConfirmation() {
+	if c.confirming {
+		c.confirming = false
+		c.changed.Broadcast()
+	}
 }
 
 // cancelLostHandlers cancels the contexts that runCallbacks has yet to cancel, so that no new delivery starts before that.

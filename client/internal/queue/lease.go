@@ -57,6 +57,7 @@ func (c *consumer) maintainLeases() {
 	now := c.now()
 	c.renew(now, false)
 	c.snoozeAbandoned(now)
+	c.endConfirmation() // its delivery may be given up before the broker answers
 	var shared []*lease
 	for i := len(c.leases) - 1; i >= 0; i-- { // backwards, because lose may remove the lease
 		l := c.leases[i]

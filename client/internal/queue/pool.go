@@ -128,17 +128,12 @@ func (c *consumer) askUnknown(list []credit) []credit {
 		case p.unknown && !p.asking:
 			list = c.ask(list, p, request{lane: protocol.Lanes, first: true})
 		case p.asking && p.request.flags&protocol.CreditWait != 0: // from when it was the only partition
-			list = append(list, p.withdrawRequest())
+			p.request.flags &^= protocol.CreditWait
+			p.request.sent = -1
+			list = append(list, credit{conn: p.conn, sub: p.sub, flags: protocol.CreditCancel})
 		}
 	}
 	return list
-}
-
-// withdrawRequest returns the CREDIT that makes the broker answer the waiting request of p. The caller holds mu.
-func (p *queuePart) withdrawRequest() credit {
-	p.request.flags &^= protocol.CreditWait
-	p.request.sent = -1
-	return credit{conn: p.conn, sub: p.sub, flags: protocol.CreditCancel}
 }
 
 // room returns how many messages may be requested under a window of that size. The caller holds mu.

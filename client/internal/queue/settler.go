@@ -409,6 +409,7 @@ func (d *Delivery) explain(err error) error {
 
 // completeExtend applies the outcome of an extension. The caller holds mu.
 func (c *consumer) completeExtend(s *settle, err error) {
+	c.endConfirmation()
 	l := s.extends
 	l.extending = l.extending && s.byApp // only an automatic extension clears the flag
 	if err != nil && s.d != nil {

@@ -27,7 +27,7 @@ from ._throttle import Throttle
 from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job
 
 # A stop waits for the pending receive, because jobs in an abandoned response would lose an attempt.
-# A lease is certain only from its request on, so a receive also waits for at most a quarter of the visibility.
+# A lease is certain only from its request on, so a receive also waits for at most half of the visibility.
 RECEIVE_WAIT = 2
 MIN_RECEIVE_WAIT = 0.25
 OVERLOAD_BACKOFF = 8  # multiplies the pauses between receives that an overloaded broker has refused
@@ -170,7 +170,7 @@ class Worker:
         self._receives = 0  # requests under way that may bring jobs
         self._throttle = Throttle()
         self._tick = TICK
-        self._receive_wait = MIN_RECEIVE_WAIT  # until the visibility is known
+        self._receive_wait: float = RECEIVE_WAIT  # until the visibility is known
         self._drain_ends: float | None = None
         self._finished = False
         self.failure: Exception | None = None
@@ -394,7 +394,7 @@ class Worker:
         now = time.monotonic()
         leased_at = min(now, sent_at + self._receive_wait)  # the answer may have arrived while the process was blocked
         if visibility := answer.get("visibility_seconds", 0):
-            self._receive_wait = min(max(visibility / 4, MIN_RECEIVE_WAIT), RECEIVE_WAIT)
+            self._receive_wait = min(max(visibility / 2, MIN_RECEIVE_WAIT), RECEIVE_WAIT)
         messages = answer.get("messages") or ()
         retries = any(m["attempt"] > 1 for m in messages)
         overdue = [held for held in self._running | self._unsettled if held.kept_overdue(now)] if retries else []

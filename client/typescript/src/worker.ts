@@ -45,7 +45,7 @@ export interface WorkOptions {
 
 // A stop waits for the pending receive, because jobs in an abandoned response would lose an attempt. So receives are
 // short, and grow only while the queue stays empty. A lease is certain only from its request on, so they also stay
-// within a quarter of the visibility.
+// within half of the visibility.
 const MIN_RECEIVE_WAIT_MS = 250;
 const MAX_RECEIVE_WAIT_MS = 2000;
 const MAX_RECEIVE = 1000;
@@ -199,7 +199,7 @@ export class Worker {
   }
 
   #start({ messages, visibility_seconds }: Received, askedAt: number): void {
-    if (visibility_seconds > 0) this.#longestWaitMs = Math.max(Math.ceil((visibility_seconds * 1000) / 4), MIN_RECEIVE_WAIT_MS);
+    if (visibility_seconds > 0) this.#longestWaitMs = Math.max(Math.ceil((visibility_seconds * 1000) / 2), MIN_RECEIVE_WAIT_MS);
     const retries = messages?.some(delivery => delivery.attempt > 1);
     const overdue = retries ? [...this.#running, ...this.#settler.unsettled].filter(held => held.keptOverdue) : [];
     for (const delivery of messages ?? []) {
