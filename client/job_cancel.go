@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
@@ -29,7 +30,8 @@ const (
 // any topic, with what they have led to. A dead job is cancelled while its letter waits, and a redrive then skips it.
 //
 // It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic. The
-// same holds for each successor, and one in another topic needs describe there. After an error, cancel the job again.
+// same holds for each successor, and one in another topic needs describe there. Without those rights the
+// successor stays, and the Error of the answer names its topic. After an error, cancel the job again.
 //
 // Errors: those of Status; protocol.BadRequest for a delayed job that shares its ticket and is not named by its ID;
 // Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
@@ -42,21 +44,28 @@ func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 		err = q.cancelEarlierSteps(ctx, job)
 	}
 	if status.Chained || status.Continued {
-		err = cmp.Or(err, q.cancelBranches(ctx, job))
+		err = cmp.Or(err, q.cancelBranches(ctx, job, &status))
 	}
 	return status, mayBeCancelled(err)
 }
 
-// cancelBranches cancels the successors that the handle of a cancelled flow does not follow.
-func (q *Queue) cancelBranches(ctx context.Context, job Job) error {
+// cancelBranches cancels the successors that the handle of a cancelled flow does not follow. It notes in the answer where
+// it could not.
+func (q *Queue) cancelBranches(ctx context.Context, job Job, answer *JobStatus) error {
 	tracked, err := q.tracked(job)
 	if err != nil {
 		return err
 	}
-	return q.c.jobs.CancelBranches(ctx, tracked, func(ctx context.Context, s jobtrack.Status) error {
+	unreached, err := q.c.jobs.CancelBranches(ctx, tracked, func(ctx context.Context, s jobtrack.Status) error {
 		status := JobStatus(s.Public())
 		return q.ofStep(s.Topic, s.Queue).cancelOnce(ctx, &status, "")
 	})
+	if len(unreached) > 0 {
+		topics := strings.Join(unreached, ", ")
+		q.c.peer.Log.Warn("the flow is cancelled, but rights are missing to cancel some successors", "topics", topics)
+		answer.Error += "; successors may still run in " + topics + ", where rights or queues are missing"
+	}
+	return err
 }
 
 // cancelEarlierSteps cancels the dead steps of the batches that a cancelled flow had left behind.
@@ -87,7 +96,7 @@ func (q *Queue) ofStep(topic, name string) *Queue {
 
 // mayBeCancelled replaces a retriable error, whose code would promise that nothing was done.
 func mayBeCancelled(err error) error {
-	if code, _ := errors.AsType[protocol.Code](err); code.Retriable() {
+	if err != nil && protocol.AsError(err).Retriable() {
 		return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the job may be cancelled: " + err.Error(), Hint: "cancel it again"}
 	}
 	return err

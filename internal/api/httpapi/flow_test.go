@@ -418,7 +418,7 @@ func TestALimitRefusesOnlyItsItemAndLeavesItLeased(t *testing.T) {
 	})
 }
 
-func TestCancellingAFlowNeedsRightsOnItsAdditionalSuccessors(t *testing.T) {
+func TestCancellingAFlowReportsSuccessorsWithoutRights(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		_, err := s.admin.PutUser(t.Context(), "worker", access.UserChange{New: true, Password: new(password)})
 		require.NoError(t, err)
@@ -435,9 +435,11 @@ func TestCancellingAFlowNeedsRightsOnItsAdditionalSuccessors(t *testing.T) {
 
 		grant("t", "q")
 		worker.ok("GET"+q+"/job/flow"+firstJob).has("steps.0.also_total", "1").has("steps.0.also", "")
-		worker.do("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`).problem(403, "DENIED", "a successor may still run")
+		worker.ok("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`).has("state", "cancelled").
+			has("error", "cancelled by worker; successors may still run in mail, where rights or queues are missing")
+		root.ok("GET"+q+"/job/flow"+firstJob).has("steps.0.also.*.state", "ready")
 		grant("mail", "sender")
-		worker.ok("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`).has("state", "cancelled")
+		worker.ok("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`).has("state", "cancelled").has("error", "cancelled by worker")
 		worker.ok("GET"+q+"/job/flow"+firstJob).has("steps.0.also.*.state", "cancelled")
 	})
 }

@@ -24,14 +24,8 @@ const (
 	branchPause = 25 * time.Millisecond
 )
 
-// branch is a job of a flow's tree, or its successors in one partition.
-type branch struct {
-	jobwire.Link
-
-	// bystander marks the jobs that other queues run for a successor whose handle follows one queue of their topic. They
-	// may belong to other services, so a cancellation does not need rights on them.
-	bystander bool
-}
+// errNoQueue means that a successor is in a topic in which the user sees no queue.
+var errNoQueue = errors.New("no queue is visible")
 
 func linkTo(s *Status) jobwire.Link {
 	return jobwire.Link{Topic: s.Topic, Queue: jobwire.Queue{Partition: s.Partition, Name: s.Queue, TopicID: s.TopicID}, Offset: s.Offset, Ticket: s.Ticket}
@@ -66,32 +60,32 @@ func (t *Tracker) branchesOf(ctx context.Context, l *jobwire.Link, skim bool) (a
 }
 
 // inEachQueue returns a link that has left its topic once for each queue of the new one.
-func (t *Tracker) inEachQueue(ctx context.Context, b branch) (branches []branch, err error) {
-	if b.Name != "" {
-		branches = append(branches, b)
+func (t *Tracker) inEachQueue(ctx context.Context, l jobwire.Link) (links []jobwire.Link, err error) {
+	if l.Name != "" {
+		links = append(links, l)
 	}
 	for m, more := (protocol.SubscriptionList{}), true; more; {
 		var page protocol.SubscriptionListReply
-		payload, err := t.ask(ctx, protocol.OpSubscriptionListPartial, b.Topic, &m)
+		payload, err := t.ask(ctx, protocol.OpSubscriptionListPartial, l.Topic, &m)
 		if err == nil {
 			err = page.Decode(payload)
 		}
-		if b.Name != "" && errors.Is(err, protocol.Denied) {
-			break
-		}
 		if err != nil {
-			return branches, err
+			return links, err
 		}
 		for i := range page.Items {
-			other := branch{b.Link, b.bystander || b.Name != ""}
-			if other.Name = page.Items[i].Spec.Name; other.Name != b.Name {
-				branches = append(branches, other)
+			other := l
+			if other.Name = page.Items[i].Spec.Name; other.Name != l.Name {
+				links = append(links, other)
 			}
 			m.After = other.Name
 		}
 		more = page.More && len(page.Items) > 0
 	}
-	return branches, nil
+	if len(links) == 0 {
+		return nil, errNoQueue
+	}
+	return links, nil
 }
 
 // CancelFunc asks the broker once to cancel a job, which may have moved on meanwhile. It must be safe for concurrent use.
@@ -99,24 +93,30 @@ type CancelFunc func(context.Context, Status) error
 
 // CancelBranches cancels everything that can still start in the tree of a job, whose own chain has been cancelled. A job is
 // cancelled before its successors are listed, so none escapes. After a failure it goes on with the other branches.
-func (t *Tracker) CancelBranches(ctx context.Context, job Job, cancel CancelFunc) (failed error) {
+// It returns the topics with successors that it had to leave for lack of rights, which is no failure.
+func (t *Tracker) CancelBranches(ctx context.Context, job Job, cancel CancelFunc) (unreached []string, failed error) {
 	job.Follow = 0
 	first, err := t.Status(ctx, job)
 	if err != nil && !isGone(err) {
-		return err
+		return nil, err
 	}
 	if err != nil { // retention has just removed it
-		return nil
+		return nil, nil
 	}
-	for open := []branch{{Link: linkTo(&first)}}; len(open) > 0 && ctx.Err() == nil; {
+	for open := []jobwire.Link{linkTo(&first)}; len(open) > 0 && ctx.Err() == nil; {
 		rest := max(0, len(open)-branchesPerRound) // the newest first, so that few are open at a time
 		round := open[rest:]
-		further, errs := make([][]branch, len(round)), make([]error, len(round))
-		parallel.Range(len(round), fanOut, func(i int) { further[i], errs[i] = t.cancelBranch(ctx, round[i], cancel) })
-		open = append(open[:rest], slices.Concat(further...)...)
-		failed = cmp.Or(failed, cmp.Or(errs...))
+		outcomes := make([]branchOutcome, len(round))
+		parallel.Range(len(round), fanOut, func(i int) { outcomes[i] = t.cancelBranch(ctx, round[i], cancel) })
+		open = open[:rest]
+		for _, o := range outcomes {
+			open, unreached = append(open, o.further...), append(unreached, o.unreached...)
+			failed = cmp.Or(failed, o.failed)
+		}
+		slices.Sort(unreached)
+		unreached = slices.Compact(unreached)
 	}
-	return partlyCancelled(cmp.Or(failed, ctx.Err()))
+	return unreached, partlyCancelled(cmp.Or(failed, ctx.Err()))
 }
 
 // partlyCancelled says what an error, which may be nil, means for the flow. The HTTP API shows only the text of a refusal.
@@ -131,28 +131,38 @@ func partlyCancelled(err error) error {
 	return nil
 }
 
-// cancelBranch ends a job, and returns what it has led to.
-func (t *Tracker) cancelBranch(ctx context.Context, b branch, cancel CancelFunc) (further []branch, failed error) {
-	links, err := t.endJob(ctx, b.Link, cancel)
-	failed = b.unlessExcused(err)
-	for _, link := range links {
-		next := branch{link, b.bystander}
-		if link.Topic == b.Topic {
-			further = append(further, next)
-			continue
-		}
-		each, err := t.inEachQueue(ctx, next)
-		further, failed = append(further, each...), cmp.Or(failed, b.unlessExcused(err))
-	}
-	return further, failed
+// branchOutcome is the result of cancelling a job, or its successors in one partition.
+type branchOutcome struct {
+	further   []jobwire.Link // what it has led to
+	unreached []string       // topics
+	failed    error
 }
 
-// unlessExcused drops the errors that do not fail a cancellation. Release 0.7.0 cannot list branches, and leaves them running.
-func (b *branch) unlessExcused(err error) error {
-	if isGone(err) || errors.Is(err, protocol.Unsupported) || b.bystander && errors.Is(err, protocol.Denied) {
-		return nil
+// note takes the result of a request about a topic.
+func (o *branchOutcome) note(topic string, err error) {
+	switch {
+	case isGone(err), errors.Is(err, protocol.Unsupported): // release 0.7.0 cannot list branches, and leaves them running
+	case errors.Is(err, protocol.Denied), errors.Is(err, errNoQueue):
+		o.unreached = append(o.unreached, topic)
+	default:
+		o.failed = cmp.Or(o.failed, err)
 	}
-	return err
+}
+
+// cancelBranch ends the job to which a link leads.
+func (t *Tracker) cancelBranch(ctx context.Context, l jobwire.Link, cancel CancelFunc) (o branchOutcome) {
+	links, err := t.endJob(ctx, l, cancel)
+	o.note(l.Topic, err)
+	for _, link := range links {
+		if link.Topic == l.Topic {
+			o.further = append(o.further, link)
+			continue
+		}
+		each, err := t.inEachQueue(ctx, link)
+		o.further = append(o.further, each...)
+		o.note(link.Topic, err)
+	}
+	return o
 }
 
 // endJob cancels the job to which a link leads until it has ended and its successors are stored, and returns those.
@@ -200,14 +210,14 @@ func (t *Tracker) listAlso(ctx context.Context, step *Step) error {
 	}
 	step.AlsoTotal = int(page.Successors) - 1
 	for _, link := range page.Links {
-		shares := []branch{{Link: link}}
+		shares := []jobwire.Link{link}
 		if link.Topic != own.Topic {
-			if shares, err = t.inEachQueue(ctx, shares[0]); unlessHidden(err) != nil {
+			if shares, err = t.inEachQueue(ctx, link); unlessHidden(err) != nil {
 				return err
 			}
 		}
 		for _, share := range shares {
-			if err := t.listShare(ctx, step, &share.Link); err != nil {
+			if err := t.listShare(ctx, step, &share); err != nil {
 				return err
 			}
 		}
@@ -242,7 +252,7 @@ func (t *Tracker) listShare(ctx context.Context, step *Step, share *jobwire.Link
 
 // unlessHidden drops the errors after which a flow is shown without some of its additional successors.
 func unlessHidden(err error) error {
-	if isGone(err) || errors.Is(err, protocol.Denied) || errors.Is(err, protocol.Unsupported) {
+	if isGone(err) || errors.Is(err, errNoQueue) || errors.Is(err, protocol.Denied) || errors.Is(err, protocol.Unsupported) {
 		return nil
 	}
 	return err

@@ -312,10 +312,9 @@ func (t *Tracker) oneByOne(ctx context.Context, q Queue, jobs []jobwire.Selector
 	return answers
 }
 
-// mayPass reports whether err is an outage.
+// mayPass reports whether err, which is not nil, is an outage.
 func (t *Tracker) mayPass(err error) bool {
-	code, _ := errors.AsType[protocol.Code](err)
-	return code.Retriable() || code == protocol.UnknownOutcome || t.broker.Disconnected(err) || errors.Is(err, context.DeadlineExceeded)
+	return protocol.AsError(err).Retriable() || errors.Is(err, protocol.UnknownOutcome) || t.broker.Disconnected(err) || errors.Is(err, context.DeadlineExceeded)
 }
 
 // idPass is one round of requests for the IDs that no earlier round has found.
