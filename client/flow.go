@@ -227,6 +227,15 @@ type Flow struct {
 	More  bool // it goes on after the last step
 }
 
+// FlowSuccessors are the additional successors of a step.
+type FlowSuccessors struct {
+	Total int
+
+	// Jobs has up to 100 of them, each with its Topic, Queue and Type. One in another topic is listed for each queue there
+	// that the user may read.
+	Jobs []JobStatus
+}
+
 // FlowStep is one job of a Flow.
 type FlowStep struct {
 	Topic, Queue string
@@ -235,10 +244,7 @@ type FlowStep struct {
 	Parent       string     // see HeaderFlowParent; empty for the first job of a flow
 	Batch        *FlowBatch // that the job returned, or nil. Its callback is the next step
 
-	// Also has up to 100 of the successors that are not the next step, each with its Topic, Queue and Type. One in another
-	// topic is listed for each queue there that the user may read. AlsoTotal counts the successors.
-	Also      []JobStatus
-	AlsoTotal int
+	Also *FlowSuccessors // those that are not the next step, or nil
 
 	FlowCancelled bool // the job is dead and its flow was cancelled, so a redrive skips it
 }
@@ -264,9 +270,11 @@ func (q *Queue) Flow(ctx context.Context, job Job, steps, parts int) (Flow, erro
 	for _, step := range found {
 		s := step.Status
 		out := FlowStep{Topic: s.Topic, Queue: s.Queue, Status: JobStatus(s.Public()), Type: s.Type, Parent: s.Parent, FlowCancelled: step.FlowCancelled}
-		out.AlsoTotal = step.AlsoTotal
+		if step.AlsoTotal > 0 {
+			out.Also = &FlowSuccessors{Total: step.AlsoTotal}
+		}
 		for _, also := range step.Also {
-			out.Also = append(out.Also, JobStatus(also.Public()))
+			out.Also.Jobs = append(out.Also.Jobs, JobStatus(also.Public()))
 		}
 		if s.Batch {
 			out.Batch = &FlowBatch{States: step.States, Cancelled: s.Cancelled}

@@ -110,9 +110,8 @@ func (o *flowOptions) read(ctx context.Context, t target, unfinishedFirst bool) 
 		for _, step := range f.Steps {
 			last = flowRow{FlowStep: step, step: last.step + 1}
 			rows = append(rows, last)
-			for i, s := range step.Also {
-				also := client.FlowStep{Topic: s.Topic, Queue: s.Queue, Status: s, Type: s.Type}
-				rows = append(rows, flowRow{FlowStep: also, step: last.step, part: i + 1, also: i + 1})
+			if step.Also != nil {
+				rows = append(rows, alsoRows(&last)...)
 			}
 			if step.Batch != nil {
 				rows = append(rows, o.partRows(&last, unfinishedFirst)...)
@@ -143,6 +142,14 @@ func (o *flowOptions) partRows(of *flowRow, unfinishedFirst bool) (rows []flowRo
 		})
 	}
 	return rows[:min(int64(len(rows)), o.parts)]
+}
+
+func alsoRows(of *flowRow) (rows []flowRow) {
+	for i, s := range of.Also.Jobs {
+		also := client.FlowStep{Topic: s.Topic, Queue: s.Queue, Status: s, Type: s.Type}
+		rows = append(rows, flowRow{FlowStep: also, step: of.step, part: i + 1, also: i + 1})
+	}
+	return rows
 }
 
 func printFlowRows(c *cli.Call, rows []flowRow) error {
@@ -202,8 +209,8 @@ func (r *flowRow) detail() string {
 		return "(flow cancelled) " + excerpt.FirstLine(s.Error, maxDetail)
 	case r.Batch != nil:
 		return "batch of " + cli.Plural(s.Parts, "part") + stateCounts(r.Batch.States)
-	case r.AlsoTotal > 0:
-		return cli.Plural(r.AlsoTotal+1, "successor")
+	case r.Also != nil:
+		return cli.Plural(r.Also.Total+1, "successor")
 	case r.also != 0 && s.Continued:
 		return "has further steps"
 	case s.State == protocol.StateDelayed:

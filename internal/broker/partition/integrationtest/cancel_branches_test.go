@@ -153,8 +153,8 @@ func TestCancellingFindsSuccessorsOnLaterPages(t *testing.T) {
 		})
 		f, err := b.queue.Flow(s.Context(), b.job, 10, 0)
 		require.NoError(s, err)
-		require.Len(s, f.Steps[0].Also, 100)
-		require.Equal(s, 120, f.Steps[0].AlsoTotal)
+		require.Len(s, f.Steps[0].Also.Jobs, 100)
+		require.Equal(s, 120, f.Steps[0].Also.Total)
 		b.cancel(b.job)
 		require.Empty(s, b.resume())
 	})
@@ -167,11 +167,11 @@ func TestAFlowListsItsAdditionalSuccessors(t *testing.T) {
 		f, err := b.queue.Flow(s.Context(), b.job, 10, 0)
 		require.NoError(s, err)
 		var listed []string
-		for _, also := range f.Steps[0].Also {
+		for _, also := range f.Steps[0].Also.Jobs {
 			listed = append(listed, fmt.Sprint(also.Topic, " ", also.Queue, " ", also.Type, " ", also.State))
 		}
 		require.Equal(s, []string{"t q done acked", "t q  cancelled", "t q bug cancelled", "far audit far-slow cancelled", "far q far-slow cancelled"}, listed)
-		require.Equal(s, 4, f.Steps[0].AlsoTotal)
+		require.Equal(s, 4, f.Steps[0].Also.Total)
 		require.Equal(s, "slow", f.Steps[1].Type)
 	})
 }
