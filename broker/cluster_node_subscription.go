@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -186,14 +187,15 @@ func (m *clusterNode) commitChange(ctx context.Context, t *Topic, c meta.Command
 
 func (m *clusterNode) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec, namesFilter bool) error {
 	c := meta.AlterSubscription{Topic: t.id, Generation: s.generation, Spec: full, Revision: s.revision()}
-	changesFilter := full.Match != s.spec.Match
+	changesText := full.Match != s.spec.Match
 	c.Spec.Match = "" // so that it does not undo a concurrent change of the filter
-	if changesFilter {
+	if changesText {
 		c.Spec.Match = cmp.Or(full.Match, protocol.NoFilter)
 	}
-	if changesFilter && m.tracksConfirmations() {
+	if changesText && m.tracksConfirmations() { // even another order of the values can undo a concurrent change
 		c.Unconfirmed = randomID()
 	}
+	changesFilter := !match.Same(full.Match, s.spec.Match)
 	if changesFilter || namesFilter && m.mustAskLeaders(t.meta.Load().Subscription(s.name), anyRequest) {
 		// confirmFilter waits for the leaders. After two such waits, the client would have given up before it gets the reason.
 		return m.propose(ctx, t.name, meta.Command{AlterSubscription: &c})

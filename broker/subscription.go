@@ -133,11 +133,11 @@ func (t *Topic) subscribe(ctx context.Context, spec *protocol.SubscriptionSpec, 
 		}
 		return err
 	}, func(found *subscription) error {
-		s, needsFilter = found, queuesettings.NamesFilter(&found.spec, spec.Match)
+		s, needsFilter = found, declaresFilter(spec, &found.spec)
 		return t.differsForConsumer(s, spec)
 	})
 	if err == nil && needsFilter {
-		err = t.broker.catalog.confirmFilter(ctx, t, spec.Name, nativeConsumer)
+		err = t.broker.catalog.confirmFilter(ctx, t, spec.Name, anyWorker)
 	}
 	return s, created, err
 }
@@ -353,9 +353,9 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 	if err != nil && changed { // it was deleted right afterwards, and a refusal would deny the change
 		return info, outcomes.Unknown(err)
 	}
-	// A request of an older revision does not depend on a newer filter.
-	needsFilter := changed && spec.Match != "" || queuesettings.NamesFilter(&info.Spec, spec.Match)
-	if err == nil && needsFilter {
+	needsFilter := changed && spec.Match != "" || declaresFilter(spec, &info.Spec)
+	created := changed && flags&protocol.SubscriptionAlter == 0 // a partition that lacks the queue skips nothing
+	if err == nil && needsFilter && !created {
 		err = t.confirmRequestedFilter(ctx, spec.Name, changed)
 	}
 	if err == nil && t.awaitExactCounts(ctx, spec.Name) {
@@ -402,7 +402,7 @@ func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes 
 }
 
 func (standalone) alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec, _ bool) error {
-	if full.Match != s.spec.Match {
+	if !match.Same(full.Match, s.spec.Match) {
 		if err := t.requireAllPartitions(s.name); err != nil {
 			return err
 		}

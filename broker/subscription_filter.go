@@ -5,6 +5,8 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -17,9 +19,14 @@ type filterUser uint8
 
 const (
 	anyRequest filterUser = iota
-	// nativeConsumer subscribes again after each failover. It must not depend on all partitions without a known reason.
-	nativeConsumer
+	// anyWorker asks again after each failover, or with each receive. It must not depend on all partitions without a reason.
+	anyWorker
 )
+
+// declaresFilter reports whether a request names the filter that a queue has. One of an older revision depends on no filter.
+func declaresFilter(request, queue *protocol.SubscriptionSpec) bool {
+	return queuesettings.NamesFilter(queue, request.Match) && !revision.OfQueue(request.Settings, queue.Settings).Outdated()
+}
 
 func (m *clusterNode) tracksConfirmations() bool {
 	return m.upgrade.Level() >= meta.LevelFilterConfirmation
@@ -48,7 +55,7 @@ func (m *clusterNode) confirmFilter(ctx context.Context, t *Topic, name string, 
 
 // confirmFilter repairs what an interrupted change has left in the partitions. A consumer does that for its own.
 func (standalone) confirmFilter(_ context.Context, t *Topic, name string, user filterUser) error {
-	if user == nativeConsumer {
+	if user == anyWorker {
 		return nil
 	}
 	t.subs.mu.Lock()
@@ -100,7 +107,7 @@ func (b internals) ConfirmFilter(ctx context.Context, topic, queue string) error
 	if err != nil {
 		return err
 	}
-	return b.catalog.confirmFilter(ctx, t, queue, anyRequest)
+	return b.catalog.confirmFilter(ctx, t, queue, anyWorker)
 }
 
 func (b internals) FilterHeader(topic, queue string) string {

@@ -41,7 +41,7 @@ func (h localHost) Topic(name string) seam.LocalTopic {
 	return seam.Of(h.server.broker).LocalTopic(name)
 }
 
-// ConfirmFilter returns when a queue's filter is in force in every partition.
+// ConfirmFilter makes a worker wait while a change of its queue's filter is unconfirmed.
 func (h localHost) ConfirmFilter(ctx context.Context, topic, queue string) error {
 	return seam.Of(h.server.broker).ConfirmFilter(ctx, topic, queue)
 }

@@ -41,11 +41,12 @@ func requireFilter(a admin, in *receiveInput) (noContent, error) {
 	if in.Revision != nil {
 		spec.Settings = protocol.SubscriptionSettings{{ID: protocol.SettingRevision, Value: *in.Revision}}
 	}
-	if err := cmp.Or(err, spec.Check()); err != nil {
+	if err := cmp.Or(err, spec.Check(), protocol.ValidTopic(in.Topic)); err != nil {
 		return noContent{}, err
 	}
-	// It looks first, because a worker needs no right to create a queue that exists.
-	info, err := a.DescribeSubscription(a.ctx, in.Topic, in.Queue)
+	// It looks first, because a worker needs no right to create a queue that exists. Nor does it need every partition.
+	var info protocol.SubscriptionInfo
+	err = a.Ask(a.ctx, protocol.OpSubscriptionShowPartial, in.Topic, &protocol.SubscriptionName{Name: in.Queue}, &info)
 	missing := errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription)
 	if missing && in.Create {
 		info, err = a.CreateSubscription(a.ctx, in.Topic, spec, true)

@@ -1,9 +1,15 @@
 package httpapi_test
 
 import (
+	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestFilterIsCreatedKeptChangedAndRemoved(t *testing.T) {
@@ -70,5 +76,27 @@ func TestMistakesWithFiltersGetWarnings(t *testing.T) {
 		a.ok("POST"+q+"/filter-backlog").has("filtered", "1")
 		a.ok("POST"+q+"/filter-backlog").has("filtered", "0")
 		a.ok("POST"+q+"/receive").has("messages.0.value", "wanted").has("messages.0.filter_header", "type")
+	})
+}
+
+func TestOnlyAnUnconfirmedFilterMakesAReceiveDependOnAllPartitions(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		const receive = "POST /v1/topics/single/queues/q/receive?wait=10s"
+		on[0].ok("POST /v1/topics", `{"name":"single","settings":{"partitions":2,"replicas":1}}`)
+		on[0].ok("POST /v1/topics/single/queues", `{"name":"q","match":"type=a"}`)
+		reachable, lost := c.Leader("single", 0), c.Leader("single", 1)
+		require.NotSame(t, reachable, lost)
+		a := on[slices.Index(c.Nodes, reachable)]
+		a.ok("POST /v1/topics/single/messages?partition=0&header=type:a", "first")
+		lost.Isolate()
+		testenv.Sleep(10 * time.Second)
+		a.ok(receive, `{"match":"type=a"}`).has("messages.0.value", "first")
+
+		_, err := reachable.Client().AlterSubscription(t.Context(), "single", protocol.SubscriptionSpec{Name: "q", Match: "type=a,b"})
+		require.ErrorIs(t, err, protocol.UnknownOutcome)
+		a.do(receive, `{"match":"type=a,b"}`).problem(503, "NO_QUORUM", "not in force in every partition")
+		c.Heal()
+		c.Settle()
+		a.ok(receive, `{"match":"type=a,b"}`)
 	})
 }

@@ -133,7 +133,7 @@ type AlterSubscription struct {
 	// is refused with protocol.Fenced.
 	Revision uint64 `json:"revision,omitempty"`
 
-	Unconfirmed uint64 `json:"unconfirmed,omitempty"` // see Subscription; 0 = leave it
+	Unconfirmed uint64 `json:"unconfirmed,omitempty"` // see Subscription; ignored if 0, or if the filter keeps its values
 }
 
 // ConfirmFilter records that every partition has stored a change of a filter. It has no effect after a later change. It is

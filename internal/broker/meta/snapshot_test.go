@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"fmt"
 	"os"
 	"reflect"
 	"strings"
@@ -97,4 +98,31 @@ func TestStoredEditOfUsersAndRulesStaysReadable(t *testing.T) {
 	require.Equal(t, "users", string(before.Table))
 	c.Request++
 	require.ErrorIs(t, s.Check(&c), protocol.Fenced)
+}
+
+func TestAStoredLongAndUnconfirmedFilterStaysReadable(t *testing.T) {
+	stored, err := os.ReadFile("testdata/snapshot-7-filter.json")
+	require.NoError(t, err)
+	s, err := FromSnapshot(stored)
+	require.NoError(t, err)
+	require.JSONEq(t, string(stored), string(s.Snapshot()))
+	require.Equal(t, LevelLongFilters, FilterLevel(s.Topic("orders").Subscription("work").Spec.Match))
+
+	const alter = `"alter_subscription":{"topic":7,"generation":1,"spec":{"Name":"work","Match":"%s"},"unconfirmed":%d}`
+	const confirm = `"confirm_filter":{"topic":7,"generation":1,"change":%d}`
+	for i, step := range []struct {
+		command     string
+		unconfirmed uint64
+	}{
+		{fmt.Sprintf(alter, "type=a,b", 12), 12},
+		{fmt.Sprintf(confirm, 11), 12},
+		{fmt.Sprintf(confirm, 12), 0},
+		{fmt.Sprintf(alter, "type=b,a", 13), 0},
+	} {
+		c, err := Decode(fmt.Appendf(nil, `{"request":%d,%s}`, i+1, step.command))
+		require.NoError(t, err)
+		require.Equal(t, LevelFilterConfirmation, c.Level())
+		require.NoError(t, apply(t, s, c))
+		require.Equal(t, step.unconfirmed, s.Topic("orders").Subscription("work").Unconfirmed, step.command)
+	}
 }

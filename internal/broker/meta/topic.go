@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -195,13 +196,14 @@ func (c *AlterSubscription) apply(t *Topic) error {
 	}
 	t.Subscriptions = slices.Clone(t.Subscriptions)
 	spec := &t.Subscriptions[i].Spec
+	formerFilter := spec.Match
 	spec.Settings, spec.DeadLetter = c.Spec.Settings.WithPaused(spec.Settings.Paused()), c.Spec.DeadLetter
 	if c.Spec.Match == protocol.NoFilter {
 		spec.Match = ""
 	} else if c.Spec.Match != "" {
 		spec.Match = c.Spec.Match
 	}
-	if c.Unconfirmed != 0 {
+	if c.Unconfirmed != 0 && !match.Same(formerFilter, spec.Match) {
 		t.Subscriptions[i].Unconfirmed = c.Unconfirmed
 	}
 	return nil

@@ -82,7 +82,7 @@ type Internals interface {
 	// LocalTopic returns what this node has applied of a topic, without waiting. It is zero for an unknown topic.
 	LocalTopic(name string) LocalTopic
 
-	// ConfirmFilter returns when every partition has stored the filter that a queue has now.
+	// ConfirmFilter makes a worker wait while a change of its queue's filter is known to be unconfirmed.
 	ConfirmFilter(ctx context.Context, topic, queue string) error
 	// FilterHeader returns the header that a queue's filter reads, without waiting. It is empty if there is no filter.
 	FilterHeader(topic, queue string) string

@@ -19,10 +19,10 @@ import (
 )
 
 // startsWorker reports whether a worker with a filter gets a job from a partition within some seconds.
-func (s *site) startsWorker(c *client.Client, partition uint32, filter string) bool {
+func (s *site) startsWorker(c *client.Client, partition uint32, filter string, options ...client.QueueOption) bool {
 	ctx, cancel := context.WithTimeout(s.Context(), 20*time.Second)
 	defer cancel()
-	q, err := c.Queue("t", "q", client.Match(filter), client.QueuePartition(partition))
+	q, err := c.Queue("t", "q", append(options, client.Match(filter), client.QueuePartition(partition))...)
 	require.NoError(s, err)
 	for _, err := range q.Deliveries(ctx) {
 		return err == nil
@@ -93,6 +93,65 @@ func TestOnlyAnUnconfirmedFilterMakesWorkersDependOnAllPartitions(t *testing.T) 
 	})
 }
 
+// withALostPartition runs a test with a queue that has the filter type=a,b, and a client that reaches one of two partitions.
+func withALostPartition(t *testing.T, o clustertest.Options, test func(s *site, c *client.Client, served uint32)) {
+	onClusterWith(t, o, []client.TopicOption{client.TopicReplicas(1), client.TopicPartitions(2)}, func(s *site) {
+		s.queue(client.Match("type=a,b"))
+		served := s.send(event("a")).Partition
+		reachable, lost := s.Leader("t", served), s.Leader("t", 1-served)
+		require.NotSame(s, reachable, lost)
+		c := reachable.Client()
+		lost.Isolate()
+		testenv.Sleep(10 * time.Second)
+		test(s, c, served)
+	})
+}
+
+func (s *site) ensureThrough(c *client.Client, options ...client.QueueOption) error {
+	ctx, cancel := context.WithTimeout(s.Context(), 20*time.Second)
+	defer cancel()
+	q, err := c.Queue("t", "q", options...)
+	require.NoError(s, err)
+	_, err = q.Ensure(ctx)
+	return err
+}
+
+func TestEnsuringAnUnchangedFilterNeedsNoOtherPartition(t *testing.T) {
+	for _, filter := range []string{"type=a,b", "type=b,a"} {
+		t.Run(filter, func(t *testing.T) {
+			withALostPartition(t, clustertest.Options{}, func(s *site, c *client.Client, served uint32) {
+				require.NoError(s, s.ensureThrough(c, client.Match(filter)))
+				require.True(s, s.startsWorker(c, served, filter))
+			})
+		})
+	}
+}
+
+func TestAnOlderRevisionDoesNotWaitForAConfirmation(t *testing.T) {
+	withALostPartition(t, clustertest.Options{}, func(s *site, c *client.Client, served uint32) {
+		revision := protocol.SubscriptionSettings{{ID: protocol.SettingRevision, Value: 2}}
+		_, err := c.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a", Settings: revision})
+		require.ErrorIs(s, err, protocol.UnknownOutcome)
+		for _, filter := range []string{"type=a", "type=x"} {
+			require.NoError(s, s.ensureThrough(c, client.Match(filter), client.Revision(1)), filter)
+		}
+		require.True(s, s.startsWorker(c, served, "type=a", client.Revision(1)))
+	})
+}
+
+func TestCreatingAQueueWithAFilterNeedsNoOtherPartitionDuringAnUpgrade(t *testing.T) {
+	withALostPartition(t, heldAt070(), func(s *site, c *client.Client, _ uint32) {
+		_, err := c.CreateSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "new", Match: "type=a"}, true)
+		require.NoError(s, err)
+	})
+}
+
+func heldAt070() clustertest.Options {
+	return clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
+		o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelFilterConfirmation-1
+	}}
+}
+
 func longestFilter() string {
 	filter := "type=a"
 	for i := range match.MaxValues - 1 {
@@ -107,6 +166,19 @@ func TestAFilterWithTheMostValues(t *testing.T) {
 		s.sendEvents("order.type.1022", "order.type.1023", "a")
 		require.Equal(s, []string{"order.type.1022", "a"}, s.received())
 		require.Regexp(s, `and \d+ more have not matched in 3 messages`, s.queueActivity().Diagnosis)
+
+		const others = 8 // for several pages
+		for i := range others {
+			_, err := s.cl.CreateSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: fmt.Sprint("q", i), Match: longestFilter()}, false)
+			require.NoError(s, err)
+		}
+		s.failOver()
+		var listed []string
+		for info, err := range s.cl.Subscriptions(s.Context(), "t") {
+			require.NoError(s, err)
+			listed = append(listed, info.Spec.Match)
+		}
+		require.Equal(s, slices.Repeat([]string{longestFilter()}, 1+others), listed)
 	})
 }
 
@@ -121,10 +193,7 @@ func TestFiltersDuringAnUpgradeThatIsHeldAt070(t *testing.T) {
 	}
 	onChunkSite(t, 1, "0.7.0", func(s *chunkSite) { refusesNewFeatures(s.site) })
 
-	held := clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-		o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelFilterConfirmation-1
-	}}
-	onClusterWith(t, held, []client.TopicOption{client.TopicReplicas(1)}, func(s *site) {
+	onClusterWith(t, heldAt070(), []client.TopicOption{client.TopicReplicas(1)}, func(s *site) {
 		refusesNewFeatures(s)
 		cutOff := s.Leader("t", 0)
 		majority := s.Others(cutOff)[0].Client()
