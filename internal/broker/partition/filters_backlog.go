@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -18,8 +19,8 @@ type backlogFilter struct {
 	done      Purged
 }
 
-// FilterBacklog ends those ready and retrying jobs of a queue as filtered that its present filter would not take. With
-// preview it only counts them. After an error, the result covers the steps that were appended.
+// FilterBacklog ends those ready and retrying jobs of a queue as filtered that its present filter would not take, within the
+// scope of ctx. With preview it only counts them. After an error, the result covers the steps that were appended.
 //
 // It appends ordinary FILTER records about ranges that the queue already has, so statuses and traces need nothing else.
 func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Purged, error) {
@@ -30,7 +31,12 @@ func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Pu
 	if p.served.Replicated() && p.served.Barrier(ctx) != nil { // a former leader may have a former filter
 		return Purged{}, seam.ErrNotLeader
 	}
-	b := backlogFilter{opened: p.openQueue(ctx, named(name), toChange(0)), preview: preview, end: p.tracker.Stable().Offset}
+	limit, err := binding.From(ctx).End(p.number)
+	if err != nil {
+		return Purged{}, err
+	}
+	b := backlogFilter{opened: p.openQueue(ctx, named(name), toChange(0)), preview: preview}
+	b.end = min(p.tracker.Stable().Offset, limit.Offset)
 	for more := true; more && err == nil; {
 		if err = ctx.Err(); err == nil {
 			more, err = b.step(ctx)

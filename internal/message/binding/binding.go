@@ -51,7 +51,7 @@ var Rules = map[protocol.Opcode]Rule{
 	protocol.OpSubscriptionDelete: {Version: Queue},
 	protocol.OpSubscriptionPurge:  {Version: Queue, Ends: true},
 	protocol.OpSubscriptionRewind: {Version: Queue, Ends: true},
-	protocol.OpBacklogFilter:      {Version: Queue},
+	protocol.OpBacklogFilter:      {Version: Queue, Ends: true},
 	protocol.OpMessageDead:        {Version: Queue},
 	protocol.OpMessagePurge:       {Version: Queue},
 	protocol.OpMessageCancel:      {Version: Queue},

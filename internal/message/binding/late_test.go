@@ -321,3 +321,20 @@ func TestTimeoutBeforeTheRequestIsSentSaysThatItHasNoEffect(t *testing.T) {
 		require.NotZero(s, s.state().Stored)
 	})
 }
+
+func TestLateFilteringOfABacklogKeepsNewerJobs(t *testing.T) {
+	inEachLayout(t, func(s *scene) {
+		setFilter := func(filter string) {
+			must(s.admin.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: filter}))
+		}
+		s.filtersLate = true
+		before, after, err := s.delay(protocol.OpBacklogFilter, operations[protocol.OpBacklogFilter].send, func() {
+			setFilter(protocol.NoFilter)
+			s.publish(2)
+			setFilter("type=b")
+		})
+		require.NoError(s, err)
+		require.EqualValues(s, 10, before.Ready)
+		require.EqualValues(s, 4, after.Ready)
+	})
+}
