@@ -8,7 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,9 +36,7 @@ func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue,
 	if cfg.Warning != "" {
 		c.peer.Log.Warn(cfg.Warning, "topic", topic, "subscription", subscription)
 	}
-	if warning := match.Warning(cfg.Spec.Match); warning != "" {
-		c.peer.Log.Warn(warning, "topic", topic, "subscription", subscription)
-	}
+	c.warnOfForeignFilter(topic, &cfg.Spec)
 	cfg.Topic = topic
 	q := &Queue{c: c, cfg: cfg}
 	q.cfg.Wrap = q.wrapDelivery
@@ -62,13 +59,13 @@ func (q *Queue) Ensure(ctx context.Context) (protocol.SubscriptionInfo, error) {
 			return before, err
 		}
 	}
-	info, err := q.c.AlterSubscription(ctx, q.cfg.Topic, q.cfg.Spec)
+	info, err := q.c.makeSubscription(ctx, q.cfg.Topic, &q.cfg.Spec, protocol.SubscriptionAlter)
 	if warning := queuesettings.BacklogWarning(q.cfg.Topic, &before, info.Spec.Match); warning != "" {
 		q.c.peer.Log.Warn(warning, "topic", q.cfg.Topic, "subscription", q.cfg.Spec.Name)
 	}
 	if errors.Is(err, protocol.UnknownTopic) && !q.cfg.NoCreate {
 		if err = q.c.autoCreate(ctx, q.cfg.Topic); err == nil {
-			return q.c.AlterSubscription(ctx, q.cfg.Topic, q.cfg.Spec)
+			return q.c.makeSubscription(ctx, q.cfg.Topic, &q.cfg.Spec, protocol.SubscriptionAlter)
 		}
 	}
 	return info, err

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/revision"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -23,6 +24,7 @@ func (c *Client) CreateSubscription(ctx context.Context, topic string, spec prot
 	if ifMissing {
 		flags = protocol.SubscriptionIfMissing
 	}
+	c.warnOfForeignFilter(topic, &spec)
 	return c.makeSubscription(ctx, topic, &spec, flags)
 }
 
@@ -32,7 +34,15 @@ func (c *Client) CreateSubscription(ctx context.Context, topic string, spec prot
 // Errors: protocol.UnknownTopic, protocol.BadRequest; protocol.UnknownOutcome if the filter that spec gives is not in force
 // in every partition yet. Repeat the call until it succeeds.
 func (c *Client) AlterSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec) (protocol.SubscriptionInfo, error) {
+	c.warnOfForeignFilter(topic, &spec)
 	return c.makeSubscription(ctx, topic, &spec, protocol.SubscriptionAlter)
+}
+
+// warnOfForeignFilter logs a warning if a filter seems to be written for another broker.
+func (c *Client) warnOfForeignFilter(topic string, spec *protocol.SubscriptionSpec) {
+	if warning := match.Warning(spec.Match); warning != "" {
+		c.peer.Log.Warn(warning, "topic", topic, "subscription", spec.Name)
+	}
 }
 
 func (c *Client) makeSubscription(ctx context.Context, topic string, spec *protocol.SubscriptionSpec, flags uint16) (info protocol.SubscriptionInfo, err error) {
