@@ -130,6 +130,30 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         for job, reason in zip(jobs, reasons, strict=True):
             self.assertRegex(self.client.wait(self.topic, "q", job).error or "", reason)
 
+    def test_worker_survives_a_change_of_its_filter_during_its_first_long_poll(self) -> None:
+        proxy = self.enterContext(Proxy())
+
+        def interrupt_long_poll(exchange: Exchange) -> None:
+            if json.loads(exchange.body)["wait"] == "0s":
+                proxy.faults["receive"].append(interrupt_long_poll)
+                exchange.forward()
+                return
+            self.client.ensure_queue(self.topic, "filtered", match="type=a,b")
+            self.client.publish(self.topic, "new", headers={"type": "b"})
+            exchange.close_connection = True
+
+        seen: list[str] = []
+
+        def handler(job: Job) -> None:
+            seen.append(job.text())
+            self.stop.set()
+
+        self.client.ensure_queue(self.topic, "filtered", match="type=a")
+        proxy.faults["receive"].append(interrupt_long_poll)
+        with Client(proxy.url) as client:
+            client.work(self.topic, "filtered", handler, match="type=a", stop=self.stop)
+        self.assertEqual(seen, ["new"])
+
     def test_redriven_job_names_its_copy(self) -> None:
         def handler(_: Job) -> None:
             self.stop.set()
