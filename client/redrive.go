@@ -157,7 +157,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.producers, r.queues = make(map[producerKind]*Producer), make(map[[2]string]describedQueue)
 	r.queuesOfInto = sync.OnceValues(func() ([]describedQueue, error) { return r.listQueuesOfInto(ctx) })
 	r.keysInFlight = make(map[string]*Producer)
-	r.cancelled = cancelledflow.ForRedrive(c)
+	r.cancelled = cancelledflow.ForRedrive(c, time.Now)
 	r.full = &fullTopics{topics: make(map[string]fullTopic)}
 	r.begun = c.peer.Now()
 	for i := range info.Partitions {

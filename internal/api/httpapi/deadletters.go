@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
@@ -89,7 +90,7 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	}
 	var last protocol.Address
 	examined, scanned := 0, 0
-	flows := cancelledflow.New(a.Client)
+	flows := cancelledflow.New(a.Client, time.Now)
 	err = s.Examine(a.ctx, from, func(d *deadletter.Letter) error {
 		selected := s.Match(d)
 		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.share.ReplyFull(size)) {

@@ -30,19 +30,20 @@ type source struct {
 // Checker serves one listing or redrive. It is not safe for concurrent use.
 type Checker struct {
 	broker  wirecall.Asker
+	now     func() time.Time
 	patient bool                 // it waits for an answer about a job that is no step as for any request
 	failed  map[source]error     // these are not asked again
 	quiet   map[source]time.Time // when these last remembered no dead jobs
 }
 
 // New returns a Checker for a listing.
-func New(b wirecall.Asker) *Checker {
-	return &Checker{broker: b, failed: make(map[source]error), quiet: make(map[source]time.Time)}
+func New(b wirecall.Asker, now func() time.Time) *Checker {
+	return &Checker{broker: b, now: now, failed: make(map[source]error), quiet: make(map[source]time.Time)}
 }
 
 // ForRedrive returns a Checker for a redrive.
-func ForRedrive(b wirecall.Asker) *Checker {
-	c := New(b)
+func ForRedrive(b wirecall.Asker, now func() time.Time) *Checker {
+	c := New(b, now)
 	c.patient = true
 	return c
 }
@@ -51,7 +52,7 @@ func ForRedrive(b wirecall.Asker) *Checker {
 // does not tell, for example to a user who may not read the queue.
 func (c *Checker) Step(ctx context.Context, origin protocol.Address, queue string, headers protocol.Headers) bool {
 	from, isStep := source{origin.Topic, queue, origin.Partition}, flow.IsStep(headers)
-	if c.failed[from] != nil || !isStep && time.Since(c.quiet[from]) < quietFor {
+	if c.failed[from] != nil || !isStep && c.now().Sub(c.quiet[from]) < quietFor {
 		return false
 	}
 	if isStep || !c.patient {
@@ -66,7 +67,7 @@ func (c *Checker) Step(ctx context.Context, origin protocol.Address, queue strin
 		return false
 	}
 	if remembersDeaths := report.Items[0].Done; !remembersDeaths {
-		c.quiet[from] = time.Now()
+		c.quiet[from] = c.now()
 	}
 	return strings.HasPrefix(report.Items[0].Error, jobwire.ReasonCancelled)
 }
