@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"cmp"
-	"maps"
 	"net/http"
 	"strconv"
 	"time"
@@ -161,9 +160,7 @@ func (h *headerList) UnmarshalJSON(raw []byte) (err error) {
 }
 
 func (headerList) schema(g *generator) *schema {
-	header := &schema{Type: "object", Properties: bytesProperties("name", "")}
-	maps.Copy(header.Properties, bytesProperties("value", ""))
-	return &schema{AnyOf: []*schema{{Type: "array", Items: g.named("header", header)}, {Type: "object", Description: "Values by name."}}}
+	return &schema{AnyOf: []*schema{{Type: "array", Items: g.header()}, {Type: "object", Description: "Values by name."}}}
 }
 
 type putCronInput struct {

@@ -3,6 +3,8 @@ package httpapi
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"maps"
 	"net/http"
 	"path"
@@ -11,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
@@ -72,7 +75,15 @@ type response struct {
 }
 
 // generator collects the named schemas of a document.
-type generator struct{ schemas map[string]*schema }
+type generator struct {
+	schemas map[string]*schema
+	types   map[string]reflect.Type // what each name stands for
+	err     error                   // two types have one name
+}
+
+func newGenerator() *generator {
+	return &generator{schemas: map[string]*schema{}, types: map[string]reflect.Type{}}
+}
 
 var anyJSON = []string{"string", "object", "array", "number", "boolean", "null"}
 
@@ -116,20 +127,23 @@ func (g *generator) schemaOf(t reflect.Type) *schema {
 		return &schema{Type: "object", AdditionalProperties: g.schemaOf(t.Elem())}
 	case reflect.Struct:
 		if t.PkgPath() == reflect.TypeFor[clusterinfo.Status]().PkgPath() { // its names would collide with this package's
-			return g.named("Cluster"+t.Name(), g.object(t))
+			return g.named("Cluster"+t.Name(), t, g.object(t))
 		}
 		if t.PkgPath() == reflect.TypeFor[activity.Queue]().PkgPath() {
-			return g.named("Activity"+t.Name(), g.object(t))
+			return g.named("Activity"+t.Name(), t, g.object(t))
 		}
-		return g.named(t.Name(), g.object(t))
+		return g.named(t.Name(), t, g.object(t))
 	}
 	return &schema{Type: "integer", Format: "int64"}
 }
 
-// named adds a schema to the components and returns a reference to it.
-func (g *generator) named(name string, s *schema) *schema {
+// named adds the schema of a type to the components and returns a reference to it.
+func (g *generator) named(name string, t reflect.Type, s *schema) *schema {
 	name = strings.ToUpper(name[:1]) + name[1:]
-	g.schemas[name] = s
+	if other := g.types[name]; other != nil && other != t {
+		g.err = errors.Join(g.err, fmt.Errorf("the types %v and %v both have the schema name %s: rename the newer one", other, t, name))
+	}
+	g.schemas[name], g.types[name] = s, t
 	return &schema{Ref: "#/components/schemas/" + name}
 }
 
@@ -226,12 +240,15 @@ func (g *generator) operation(rt *route) *operation {
 
 // openAPI generates the OpenAPI 3.1 document of a route table.
 func openAPI(table []*route, version string) ([]byte, error) {
-	g, paths := &generator{schemas: map[string]*schema{}}, map[string]map[string]*operation{}
+	g, paths := newGenerator(), map[string]map[string]*operation{}
 	for _, rt := range table {
 		if paths[rt.path] == nil {
 			paths[rt.path] = map[string]*operation{}
 		}
 		paths[rt.path][strings.ToLower(rt.method)] = g.operation(rt)
+	}
+	if g.err != nil {
+		return nil, g.err
 	}
 	type object = map[string]any
 	return json.MarshalIndent(object{
@@ -266,15 +283,20 @@ func bytesProperties(name, null string) map[string]*schema {
 	}
 }
 
-// withContentSchema describes the fields of a struct followed by key, value and headers.
-func (g *generator) withContentSchema(fields reflect.Type) *schema {
+// header describes a header of a message.
+func (g *generator) header() *schema {
 	header := &schema{Type: "object", Properties: bytesProperties("name", "")}
 	maps.Copy(header.Properties, bytesProperties("value", ""))
+	return g.named("header", reflect.TypeFor[client.Header](), header)
+}
+
+// withContentSchema describes the fields of a struct followed by key, value and headers.
+func (g *generator) withContentSchema(fields reflect.Type) *schema {
 	s := g.object(fields)
 	maps.Copy(s.Properties, bytesProperties("key", "null if the message has no key."))
 	maps.Copy(s.Properties, bytesProperties("value", "null for a tombstone."))
-	s.Properties["headers"] = &schema{Type: "array", Items: g.named("header", header)}
-	return g.named(fields.Name(), s)
+	s.Properties["headers"] = &schema{Type: "array", Items: g.header()}
+	return g.named(fields.Name(), fields, s)
 }
 
 // inputSchema is withContentSchema for a message that is published, which has more forms than one that is read.

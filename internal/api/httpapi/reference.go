@@ -10,7 +10,7 @@ import (
 
 // Reference describes every route in Markdown, from the same operations as the OpenAPI document.
 func Reference() string {
-	g := &generator{schemas: map[string]*schema{}}
+	g := newGenerator()
 	var index, sections strings.Builder
 	index.WriteString("| route | what it does |\n|---|---|\n")
 	for _, rt := range routes() {
