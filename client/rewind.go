@@ -33,8 +33,9 @@ type Rewound struct {
 }
 
 // RewindQueue makes a queue deliver its messages from a position again, through its present filter. Workers stay
-// connected. In each partition, the running jobs end first, and no other job starts until then. Unfinished jobs stay in
-// the queue, and get all their attempts back. The replayed messages do not count toward max_backlog.
+// connected. In each partition, the running jobs end first, and no other job starts until then. Unfinished jobs get all
+// their attempts back. They stay in the queue, except those from the position on that the filter does not match. The
+// replayed messages do not count toward max_backlog.
 //
 // It checks all partitions before it changes any. If one fails after that, the result has the others, and the error
 // names the partitions for which to repeat the call.

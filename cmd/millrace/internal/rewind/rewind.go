@@ -29,7 +29,8 @@ var Command = cli.Command{
 		"resolved in each partition (millrace help positions).\n" +
 		"# Workers and publishers\n" +
 		"Workers stay connected. In each partition, the running jobs end first, and no other job starts until then. " +
-		"Unfinished jobs stay in the queue, and get all their attempts back. Replayed messages do not count toward max_backlog.\n" +
+		"Unfinished jobs get all their attempts back. They stay in the queue, except those from POSITION on that the filter does not match. " +
+		"Replayed messages do not count toward max_backlog.\n" +
 		"# Confirmation\n" +
 		"Asks for the queue's name on standard input, unless --yes is given. --dry-run shows what would be replayed.",
 	Prepare: `seq 1 9 | millrace produce orders -q; millrace consume orders --queue totals -n 9 > seen`,
