@@ -40,8 +40,9 @@ func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purge
 	if err != nil {
 		return done, err
 	}
+	issued := min(log.Written().Index, limit.Index)
 	if delayed {
-		if err := p.cancelDelayed(ctx, opened, min(log.Written().Index, limit.Index), &done); err != nil {
+		if err := p.cancelDelayed(ctx, opened, issued, &done); err != nil {
 			return done, err
 		}
 	}
@@ -50,7 +51,7 @@ func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purge
 	err = opened.err
 	for more := true; more && err == nil; {
 		if err = ctx.Err(); err == nil {
-			more, err = p.purgeOnce(ctx, opened, end, &done)
+			more, err = p.purgeOnce(ctx, opened, issued, end, &done)
 		}
 	}
 	if done.Index != 0 { // the caller waits for the commit, whatever the topic's durability
@@ -59,9 +60,20 @@ func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purge
 	return done, err
 }
 
+// lockForPurge is lockBound that also refuses if a replay began after the index at which the purge was issued. Replayed
+// messages keep their offsets, so the end of the purge does not protect them.
+func (o openedQueue) lockForPurge(ctx context.Context, issued uint64) (*queueState, error) {
+	q, err := o.lockBound(ctx)
+	if err != nil || q.rewinds.began <= issued {
+		return q, err
+	}
+	defer q.state.Unlock()
+	return nil, q.rewoundSinceIssue()
+}
+
 // purgeOnce appends one step of a purge, and reports whether messages below end are left.
-func (p *Core) purgeOnce(ctx context.Context, opened openedQueue, end uint64, done *Purged) (more bool, err error) {
-	q, err := opened.lockBound(ctx)
+func (p *Core) purgeOnce(ctx context.Context, opened openedQueue, issued, end uint64, done *Purged) (more bool, err error) {
+	q, err := opened.lockForPurge(ctx, issued)
 	if err != nil {
 		return false, err
 	}
@@ -98,7 +110,7 @@ func (p *Core) cancelDelayed(ctx context.Context, opened openedQueue, last uint6
 func (p *Core) cancelOnce(ctx context.Context, opened openedQueue, after, last uint64, done *Purged) (uint64, error) {
 	p.timer.Pause() // a ticket that is firing cannot be cancelled
 	defer p.timer.Resume()
-	q, err := opened.lockBound(ctx)
+	q, err := opened.lockForPurge(ctx, last)
 	if err != nil {
 		return 0, err
 	}

@@ -142,7 +142,8 @@ func (st *state) Queue(generation uint32) (retention.Queue, bool) {
 	if q == nil {
 		return retention.Queue{}, false
 	}
-	return retention.Queue{Generation: generation, Spec: &q.spec, Machine: q.machine, Flows: &q.flows, Worked: &q.worked}, true
+	return retention.Queue{Generation: generation, Spec: &q.spec, Machine: q.machine, Flows: &q.flows, Worked: &q.worked,
+		ReplayFrom: q.rewinds.awaitedFrom()}, true
 }
 
 func (st *state) Consumers(generation uint32) uint32 {

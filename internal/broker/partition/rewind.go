@@ -95,7 +95,9 @@ func (q *queueState) requestRewind(r rewindRequest) (done Rewound, err error) {
 		return Rewound{}, err
 	}
 	q.rewinds.request(&record, done.Index)
-	_ = q.beginRewindIfDue() // the first record stands, and the timer tries again
+	q.part.compaction.QueueCreated()              // a running thinning does not know of the request
+	_ = q.beginRewindIfDue()                      // the first record stands, and the timer tries again
+	done.Index = max(done.Index, q.rewinds.began) // a purge that follows the answer must not seem older than the replay
 	return done, nil
 }
 
@@ -107,7 +109,12 @@ func (q *queueState) repeatedRewind(to protocol.Position) (Rewound, error) {
 	if to == q.rewinds.to {
 		return Rewound{From: q.rewinds.from, Index: q.rewinds.requested}, nil
 	}
-	return Rewound{}, &protocol.Error{Code: protocol.Fenced, Hint: "check the present state before you repeat it",
+	return Rewound{}, q.rewoundSinceIssue()
+}
+
+// rewoundSinceIssue refuses a request that a rewind has overtaken.
+func (q *queueState) rewoundSinceIssue() error {
+	return &protocol.Error{Code: protocol.Fenced, Hint: "check the present state before you repeat it",
 		Detail: fmt.Sprintf("queue %q was rewound after the request was issued, and the request was not applied", q.spec.Name)}
 }
 

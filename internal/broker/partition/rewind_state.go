@@ -3,6 +3,7 @@ package partition
 import (
 	"encoding/binary"
 	"maps"
+	"math"
 	"slices"
 	"sort"
 
@@ -43,6 +44,14 @@ func (w *rewinds) request(r *protocol.RewindRecord, index uint64) {
 		from = min(from, w.from)
 	}
 	w.requested, w.to, w.from, w.waits = index, r.To, from, true
+}
+
+// awaitedFrom returns the position of a rewind that waits, or math.MaxUint64.
+func (w *rewinds) awaitedFrom() uint64 {
+	if !w.waits {
+		return math.MaxUint64
+	}
+	return w.from
 }
 
 // rewindIsDue reports whether a rewind waits, and nothing keeps it from beginning.

@@ -286,6 +286,52 @@ func TestABoundRewindIsAppliedOnceAndNotAfterANewerOne(t *testing.T) {
 	})
 }
 
+func TestAnEarlierPurgeLeavesAReplayAlone(t *testing.T) {
+	withReplays(t, func(s *chunkSite, interrupt func()) {
+		s.queue()
+		s.sendEvents("a", "b")
+		bound, err := binding.Observe(s.Context(), s.cl, protocol.OpSubscriptionPurge, "t", "q")
+		require.NoError(s, err)
+		_, err = s.cl.PurgeSubscription(bound, "t", "q")
+		require.NoError(s, err)
+		s.rewind(protocol.Start)
+		interrupt()
+		_, err = s.cl.PurgeSubscription(bound, "t", "q")
+		require.ErrorIs(s, err, protocol.Fenced)
+		require.Equal(s, []string{"a", "b"}, s.received())
+
+		s.rewind(protocol.Start)
+		purged, err := s.cl.PurgeSubscription(s.Context(), "t", "q")
+		require.NoError(s, err)
+		require.EqualValues(s, 2, purged, "a later purge ends the replay")
+	})
+}
+
+func TestRetainKeepsTheMessagesOfARewindThatWaits(t *testing.T) {
+	const filler, retention = 20, time.Minute
+	onScannerSite(t, 1, []client.TopicOption{client.TopicSegmentBytes(64 << 10), client.TopicRetention(retention)}, func(s *scannerSite) {
+		q := s.queue(client.Retain())
+		s.sendFiller(filler)
+		s.sendEvents("long")
+		finish := make(chan struct{})
+		started := startWorkers(s.T, q, 1, func(_ context.Context, d *client.Delivery) error {
+			if string(d.Value) == "long" {
+				<-finish
+			}
+			return nil
+		})
+		testenv.Sleep(time.Second)
+		s.rewind(protocol.Start)
+		testenv.Sleep(3 * retention) // a step of the clock would end the lease
+		flowSite{chunkSite: s.chunkSite}.pass(0)
+		diagnosis := s.queueActivity().Diagnosis
+		close(finish)
+		require.Contains(s, diagnosis, "A rewind waits")
+		testenv.Sleep(10 * time.Second)
+		require.EqualValues(s, 2*(filler+1), started.Load())
+	})
+}
+
 func TestARewindChangesNothingWhileAPartitionIsDown(t *testing.T) {
 	onCluster(t, []client.TopicOption{client.TopicPartitions(3), client.TopicReplicas(1)}, func(s *site) {
 		s.queue()

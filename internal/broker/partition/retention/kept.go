@@ -54,8 +54,8 @@ func (r *Service) thinningEnd(groups *commits.Groups, overdue storage.End) (inde
 	}
 	st := r.host.Lock()
 	defer st.Unlock()
-	for q := range st.Queues() { // a callback will read its parts
-		stop = min(stop, max(q.Flows.Batches.Oldest(), log.Start()))
+	for q := range st.Queues() {
+		stop = min(stop, max(q.settledFloor(), log.Start()))
 	}
 	if stop == overdue.Offset {
 		return overdue.Index + 1, stop, nil

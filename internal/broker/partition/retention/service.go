@@ -72,13 +72,17 @@ type Queue struct {
 	Machine    *queue.Queue
 	Flows      *flows.Queue
 	Worked     *logindex.Index // where the log has the records of its jobs
+	ReplayFrom uint64          // where a rewind that still waits will begin; math.MaxUint64 = none waits
 }
 
 // Retains reports whether the queue has the setting retain.
 func (q Queue) Retains() bool { return q.Spec.Settings.Get(protocol.SettingRetain) != 0 }
 
-// NeededFloor is the oldest offset that the queue needs: a callback reads its parts after they were settled.
-func (q Queue) NeededFloor() uint64 { return min(q.Machine.Floor(), q.Flows.Batches.Oldest()) }
+// NeededFloor is the oldest offset that the queue needs, settled or not.
+func (q Queue) NeededFloor() uint64 { return min(q.Machine.Floor(), q.settledFloor()) }
+
+// settledFloor is the offset from which the queue may read settled messages again: for a callback, or in a replay.
+func (q Queue) settledFloor() uint64 { return min(q.Flows.Batches.Oldest(), q.ReplayFrom) }
 
 // Service applies retention and trims to one partition. It is safe for concurrent use.
 type Service struct {
