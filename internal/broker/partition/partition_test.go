@@ -32,8 +32,8 @@ type plainTopic struct {
 	settings catalog.Settings
 }
 
-func (*plainTopic) Wants(protocol.Headers) bool { return true }
-
+func (*plainTopic) Wants(protocol.Headers) bool        { return true }
+func (*plainTopic) ShareMark(uint32) string            { return "" }
 func (*plainTopic) FilterOutdated(uint32, string) bool { return false }
 func (*plainTopic) Name() string                       { return "t" }
 func (*plainTopic) ID() uint64                         { return 1 }

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/newqueue"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -78,6 +79,9 @@ func (q *queueState) requestRewind(r rewindRequest) (done Rewound, err error) {
 	}
 	if q.rewinds.requested > r.issued.Index {
 		return q.repeatedRewind(r.to)
+	}
+	if q.backfill != nil { // another rewind has begun since the queue was opened, so the queue looks empty
+		return done, q.part.served.At(newqueue.Refusal(q.spec.Name))
 	}
 	q.extend(q.part.served.Visible().Offset)
 	end := q.machine.End()

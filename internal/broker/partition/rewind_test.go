@@ -1,0 +1,52 @@
+package partition
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/newqueue"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// overtakenWriter calls meanwhile during its next barrier.
+type overtakenWriter struct {
+	seam.Writer
+	meanwhile func()
+}
+
+func (w *overtakenWriter) Barrier(context.Context) error {
+	if meanwhile := w.meanwhile; meanwhile != nil {
+		w.meanwhile = nil
+		meanwhile()
+	}
+	return nil
+}
+
+func TestARewindDoesNotTakeABackfillForAnEmptyQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := openPartition(t)
+		publishKeys(t, p, backfillStepBytes/2, "k")
+		createQueue(t, p)
+		_, err := p.stepBackfill()
+		require.NoError(t, err)
+		synctest.Wait()
+		w := &overtakenWriter{Writer: appender.Standalone(p.log)}
+		p.served.Lead(p.log, w, 0)
+		t.Cleanup(func() { // a replicated partition leaves its log open
+			p.Resign()
+			require.NoError(t, p.log.Close())
+		})
+		w.meanwhile = func() {
+			done, err := p.Rewind(t.Context(), "q", protocol.Start, false)
+			require.NoError(t, err)
+			require.NotZero(t, done.Index)
+		}
+		_, err = p.Rewind(t.Context(), "q", protocol.Start, false)
+		require.True(t, newqueue.Refused(err), "got %v", err)
+	})
+}
