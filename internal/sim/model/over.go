@@ -22,6 +22,20 @@ func (r *replay) checkNotLate(j *job, d *Delivery) {
 	r.require(!late || r.topic.OutageBefore(d.At), "queue/late", j, "%s started attempt %d at %v, after its lease had ended", d.Worker, d.Attempt, d.At)
 }
 
+// cancelsDeadJob reports whether a is a cancellation that may have found its job dead. That leaves no event in the trace.
+func (r *replay) cancelsDeadJob(a *Action) bool {
+	return a.Kind == Cancel && slices.ContainsFunc(slices.Concat(r.partitions...), func(j *job) bool {
+		return j.Number == a.Number && j.state == StateDead
+	})
+}
+
+// mayBeCancelledDead reports whether j is dead, and a cancellation of it began before a status was returned.
+func (r *replay) mayBeCancelledDead(j *job, s Status) bool {
+	return j.state == StateDead && slices.ContainsFunc(r.Actions, func(a *Action) bool {
+		return a.Kind == Cancel && a.Number == j.Number && a.Start <= s.End
+	})
+}
+
 // stops returns the cancellations after which no job of this branch may start or complete. The broker does not recognize
 // the copy of a first job, so a redrive that is under way can still store one.
 func (c flowCheck) stops() []Call {

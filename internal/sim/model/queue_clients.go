@@ -42,7 +42,8 @@ func (r *replay) checkActions() {
 		if a.Kind == PurgeAll {
 			r.checkPurge(a)
 		} else if j := r.originals[a.Number]; j != nil {
-			r.require(r.effects[actionTarget{a.Kind, a.Number}], "queue/operator", j, "%s was confirmed at %v, and is lost", a.Kind, a.End)
+			lasted := r.effects[actionTarget{a.Kind, a.Number}] || r.cancelsDeadJob(a)
+			r.require(lasted, "queue/operator", j, "%s was confirmed at %v, and is lost", a.Kind, a.End)
 		}
 	}
 }
@@ -88,7 +89,10 @@ func (r *replay) checkStatus(s Status) {
 	r.require(s.Filtered == (j.state == StateSettled), "filter/status", j, "its status was %+v", s)
 	want := s
 	want.State, want.Result, want.SupersededBy = j.state, j.result, j.supersededBy
-	if j.state == StateAcked || j.state == StateDead || s.Filtered {
+	if s.State == StateCancelled && r.mayBeCancelledDead(j, s) {
+		want.State = StateCancelled
+	}
+	if want.State == StateAcked || want.State == StateDead || s.Filtered {
 		want.Attempts = j.attempts
 	}
 	r.require(s == want, "queue/status", j, "its status was %+v instead of %+v", s, want)
