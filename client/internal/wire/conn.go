@@ -370,6 +370,7 @@ func refusal(status protocol.Code, payload []byte) error {
 	if err := e.Decode(status, payload); err != nil {
 		return &protocol.Error{Code: status, Detail: "refused; the detail cannot be read: " + err.Error()}
 	}
+	explainNewerSetting(e)
 	return e
 }
 
