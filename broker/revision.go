@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -46,16 +47,17 @@ func (t *Topic) declareSubscription(ctx context.Context, spec *protocol.Subscrip
 	}
 }
 
-// differsForConsumer is differs for a consumer, which changes nothing and so needs no particular revision. mu is held.
+// differsForConsumer is queuesettings.RequireSame for a consumer, which changes nothing and so needs no particular revision. mu is held.
 func (t *Topic) differsForConsumer(s *subscription, spec *protocol.SubscriptionSpec) error {
 	if s.outdates(spec) {
 		return nil
 	}
 	unnumbered := *spec
 	unnumbered.Settings = slices.DeleteFunc(slices.Clone(spec.Settings), func(v protocol.Setting) bool { return v.ID == protocol.SettingRevision })
-	err := t.differs(s, &unnumbered)
-	if refusal, ok := errors.AsType[*protocol.Error](err); ok {
-		refusal.Hint = cmp.Or(revision.OfQueue(spec.Settings, s.spec.Settings).WorkerHint(), refusal.Hint)
+	refusal := queuesettings.RequireSame(t.name, &s.spec, &unnumbered)
+	if refusal == nil {
+		return nil
 	}
-	return err
+	refusal.Hint = cmp.Or(revision.OfQueue(spec.Settings, s.spec.Settings).WorkerHint(), refusal.Hint)
+	return refusal
 }

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/base/shell"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
@@ -151,34 +151,6 @@ func (t *Topic) createIfMissing(ctx context.Context, spec *protocol.Subscription
 		return false, t.broker.catalog.sync(ctx)
 	}
 	return err == nil, err
-}
-
-// differs returns an error if spec names a setting that differs from the existing subscription's. mu is held.
-func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error {
-	refuse := func(what string, has, asked any) error {
-		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s exists with %s = %v, not the requested %v",
-			spec.Name, t.name, what, has, asked), Hint: fmt.Sprintf("omit the setting, or change it with: millrace queues set %s %s NAME=VALUE", t.name, spec.Name)}
-	}
-	if spec.Kind != s.spec.Kind {
-		return refuse("kind", s.spec.Kind, spec.Kind)
-	}
-	if spec.DeadLetter != "" && spec.DeadLetter != s.spec.DeadLetter {
-		return refuse("dead letters", s.spec.DeadLetter, spec.DeadLetter)
-	}
-	if err := queuesettings.RequireFilter(t.name, &s.spec, spec.Match); err != nil {
-		return err
-	}
-	for _, set := range spec.Settings.WithPaused(false) {
-		if has := s.spec.Settings.Get(set.ID); has != set.Value {
-			row := settings.Of(set.ID)
-			if row.Kind == settings.Rate {
-				return refuse(row.Name, parse.FormatRate(has), parse.FormatRate(set.Value))
-			}
-			unit := strings.TrimSuffix(" "+row.Unit, " count")
-			return refuse(row.Name, fmt.Sprint(has, unit), fmt.Sprint(set.Value, unit))
-		}
-	}
-	return nil
 }
 
 // complete validates spec and fills in the defaults.
@@ -344,7 +316,7 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 		changed, err = t.createOrAlter(ctx, spec, flags)
 		return err
 	}, func(s *subscription) error {
-		if err := t.differs(s, spec); !changed && err != nil && !s.outdates(spec) {
+		if err := queuesettings.RequireSame(t.name, &s.spec, spec); !changed && err != nil && !s.outdates(spec) {
 			return err
 		}
 		info = t.describe(s, protocol.MaxSubscriptionPartitions)
@@ -380,7 +352,8 @@ func (t *Topic) createOrAlter(ctx context.Context, spec *protocol.SubscriptionSp
 		return t.createIfMissing(ctx, spec)
 	case s != nil:
 		err = &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s", spec.Name, t.name),
-			Hint: fmt.Sprintf("change it with: millrace queues set %s %s NAME=VALUE", t.name, spec.Name)}
+			Hint: fmt.Sprintf("change it with: millrace queues set %s %s NAME=VALUE; to deliver earlier messages again: millrace queues rewind %[1]s %[2]s --to POSITION",
+				t.name, shell.Word(spec.Name))}
 	default:
 		err = t.createSubscription(ctx, spec)
 	}

@@ -179,7 +179,7 @@ func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus, id string) error {
 			return unsupported
 		}
 		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%d delayed messages share the job's ticket", n),
-			Hint: "name it by its ID, or cancel all of them with millrace delay cancel"}
+			Hint: fmt.Sprintf("name it by its ID, or cancel all of them with millrace delay cancel %s", protocol.Ticket{Topic: topic, Partition: s.Partition, Index: s.Ticket})}
 	}
 	_, err = q.c.CancelScheduled(ctx, topic, s.Partition, s.Ticket)
 	return err

@@ -145,7 +145,8 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 		return r.stats, err
 	}
 	if info.Spec.Settings.Paused() && !o.DryRun {
-		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %s of %s is paused", DeadLetterSubscription, deadLetters), Hint: "resume it first"}
+		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %s of %s is paused", DeadLetterSubscription, deadLetters),
+			Hint: fmt.Sprintf("resume it first: millrace queues resume %s %s", deadLetters, DeadLetterSubscription)}
 	}
 	if err := r.askLevel(ctx); err != nil {
 		return r.stats, err
@@ -749,8 +750,10 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 			err = errors.New("the broker could not read it")
 		}
 		if err != nil {
-			return m, &protocol.Error{Code: protocol.BadRequest, Hint: "dlq export prints what the letter has, dlq drop removes it",
-				Detail: fmt.Sprintf("%s/%d@%d is an incomplete copy of %s: %v", rec.Topic, rec.Partition, rec.Offset, origin, err)}
+			letter := protocol.Address{Topic: rec.Topic, Partition: rec.Partition, Offset: rec.Offset}
+			hint := fmt.Sprintf("millrace dlq export %s --address %s prints what the letter has, and millrace dlq drop %[1]s --address %[2]s removes it", rec.Topic, letter)
+			return m, &protocol.Error{Code: protocol.BadRequest, Hint: hint,
+				Detail: fmt.Sprintf("%s is an incomplete copy of %s: %v", letter, origin, err)}
 		}
 	}
 	target := r.target(ctx, m.Topic)

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/emptyflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -22,7 +23,10 @@ const deadHelp = "The dead letters of TOPIC are in TOPIC" + protocol.DeadLetterS
 	"them. There they wait in the queue dead-letters. --queue selects those of one of TOPIC's queues.\n"
 
 // deadFlags are the flags that choose dead letters.
-type deadFlags struct{ queue, reason, since, contains, pattern string }
+type deadFlags struct {
+	queue, reason, since, contains, pattern, address string
+	cancelled                                        bool
+}
 
 func registerDead(fs *flag.FlagSet) *deadFlags {
 	var d deadFlags
@@ -31,12 +35,20 @@ func registerDead(fs *flag.FlagSet) *deadFlags {
 	fs.StringVar(&d.since, "since", "", "select letters from the last `DURATION`, or since a time")
 	fs.StringVar(&d.contains, "contains", "", "select letters with `TEXT` in their error, key, value or a header's value, in any case")
 	fs.StringVar(&d.pattern, "pattern", "", "select the letters of a `PATTERN` that --group-by pattern -o json prints")
+	fs.StringVar(&d.address, "address", "", "select one letter by its `ADDRESS`, or the letters of the message with that address")
+	fs.BoolVar(&d.cancelled, "cancelled", false, "select the letters of cancelled flows")
+	emptyflag.Refuse(fs, "queue", "address") // an unset variable must not select every letter
 	return &d
 }
 
 // filter builds the filter from the flags.
 func (d *deadFlags) filter(c *cli.Call) (f queues.DeadFilter, err error) {
-	f.Queue, f.Contains, f.Pattern = d.queue, d.contains, d.pattern
+	f.Queue, f.Contains, f.Pattern, f.Cancelled = d.queue, d.contains, d.pattern, d.cancelled
+	if d.address != "" {
+		if f.Address, err = protocol.ParseAddress(d.address); err != nil {
+			return f, cli.Usagef("--address: %w", err)
+		}
+	}
 	if d.reason != "" {
 		if f.Reason, err = regexp.Compile(d.reason); err != nil {
 			return f, cli.Usagef("--reason: %w", err)

@@ -26,6 +26,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/platform"
 	"github.com/millrace-mq/millrace/internal/base/portfile"
+	"github.com/millrace-mq/millrace/internal/base/shell"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -333,9 +334,7 @@ func (d *devCluster) banner(temporary bool) string {
 // shellWords joins arguments, quoting those that a shell would change.
 func shellWords(args []string) string {
 	for i, arg := range args {
-		if strings.ContainsAny(arg, " \t\"'$`\\*?[]{}()<>|&;#~!") {
-			args[i] = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
-		}
+		args[i] = shell.Word(arg)
 	}
 	return strings.Join(args, " ")
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/matchflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/shell"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -151,7 +152,7 @@ func (w *worker) makeGroup(ctx context.Context) error {
 		w.remember(info)
 	}
 	if err == nil && info.Spec.Settings.Paused() {
-		w.c.Notice("queue %s is paused and delivers nothing until: millrace queues resume %s %s", group, topic, group)
+		w.c.Notice("queue %s is paused and delivers nothing until: millrace queues resume %s %s", group, topic, shell.Word(group))
 	}
 	fresh := errors.Is(err, protocol.UnknownTopic)
 	if w.o.queue.noCreate || !fresh && !errors.Is(err, protocol.UnknownSubscription) {

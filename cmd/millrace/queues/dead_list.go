@@ -60,7 +60,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 	}
 	err = errors.Join(err, status.Omitted(s.View), out.Flush())
 	if cancelled > 0 {
-		c.Notice("a redrive skips %s of cancelled flows, which dlq drop removes", cli.Plural(cancelled, "step"))
+		c.Notice("a redrive skips %s of cancelled flows; to remove only those: millrace dlq drop %s", cli.Plural(cancelled, "step"), f.cancelledSelection(c.Args[0]))
 	}
 	return err
 }

@@ -124,7 +124,7 @@ func (m *DeadMove) text(r *deadMoved, left int64) string {
 		text += fmt.Sprintf(", %d left", left)
 	}
 	if r.Cancelled > 0 {
-		text += fmt.Sprintf("; skipped %s of cancelled flows, which dlq drop removes", cli.Plural(int(r.Cancelled), "step"))
+		text += fmt.Sprintf("; skipped %s of cancelled flows; to remove only those: millrace dlq drop %s", cli.Plural(int(r.Cancelled), "step"), m.Filter.cancelledSelection(r.Topic))
 	}
 	return text
 }

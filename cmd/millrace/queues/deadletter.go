@@ -8,6 +8,9 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/base/shell"
+	"github.com/millrace-mq/millrace/internal/message/cancelledflow"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // DeadFilter chooses dead letters.
@@ -19,16 +22,35 @@ type DeadFilter struct {
 	Queue    string // that failed the job; empty = any
 	Pattern  string // of reason and error, as GroupDead prints it; empty = any
 	Contains string // text in the error, key, value or a header's value, in any case
+
+	Address   protocol.Address // of the letter or of its original message; zero = any
+	Cancelled bool             // only the steps of cancelled flows
 }
 
 // Everything reports whether the filter matches all dead letters.
 func (f *DeadFilter) Everything() bool {
-	return f.Reason == nil && f.Since.IsZero() && f.origin+f.Queue+f.Pattern+f.Contains == ""
+	return f.Reason == nil && f.Since.IsZero() && f.origin+f.Queue+f.Pattern+f.Contains+f.Address.Topic == "" && !f.Cancelled
 }
 
 // apply selects among the dead letters of a topic, and narrows the filter to the letters that come from it.
 func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *partial.View, topic string) (deadletter.Selection, error) {
-	s, err := deadletter.Select(ctx, cl, view, topic, deadletter.Filter{Reason: f.Reason, Since: f.Since, Queue: f.Queue, Pattern: f.Pattern, Contains: f.Contains})
+	filter := deadletter.Filter{Reason: f.Reason, Since: f.Since, Queue: f.Queue, Pattern: f.Pattern, Contains: f.Contains}
+	if f.Address.Topic != "" {
+		filter.Addresses = map[protocol.Address]bool{f.Address: true}
+	}
+	if f.Cancelled {
+		flows := cancelledflow.New(cl, time.Now)
+		filter.Also = func(d *deadletter.Letter) bool { return d.FlowCancelled(ctx, flows) }
+	}
+	s, err := deadletter.Select(ctx, cl, view, topic, filter)
 	f.origin = s.Origin
 	return s, err
+}
+
+// cancelledSelection returns the arguments that select the steps of cancelled flows, and no letter of another queue.
+func (f *DeadFilter) cancelledSelection(topic string) string {
+	if f.Queue != "" {
+		return topic + " --cancelled --queue " + shell.Word(f.Queue)
+	}
+	return topic + " --cancelled"
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/matchflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/base/shell"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/revision"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
@@ -206,7 +207,8 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 		return err
 	}
 	if before.Spec.Match != "" && !match.Same(before.Spec.Match, after.Spec.Match) {
-		c.Notice("messages that were already filtered stay out of %s; to get them: millrace queues rewind %s %[1]s --to start", spec.Name, c.Args[0])
+		c.Notice("messages that were already filtered stay out of %s; to get them, and the finished jobs again: millrace queues rewind %s %s --to start",
+			spec.Name, c.Args[0], shell.Word(spec.Name))
 	}
 	if revision.OfQueue(spec.Settings, after.Spec.Settings).Outdated() { // the filter in force is not the one that was named
 		return nil
@@ -274,7 +276,7 @@ func printCreated(ctx context.Context, c *cli.Call, cl *client.Client, info prot
 		return err
 	}
 	if content.unexamined > 0 {
-		c.Notice("these counts may be incomplete, because the filter is still examining messages; see: millrace queues show %s %s", topic, info.Spec.Name)
+		c.Notice("these counts may be incomplete, because the filter is still examining messages; see: millrace queues show %s %s", topic, shell.Word(info.Spec.Name))
 	}
 	return nil
 }

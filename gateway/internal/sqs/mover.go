@@ -238,7 +238,7 @@ func (m *mover) isVisible(ctx context.Context, r *client.Record) (bool, error) {
 func (x *exchange) checkReturn(topic string) error {
 	readers, err := x.readersOf(topic)
 	if readers.Group != "" {
-		return fmt.Errorf("the consumer group %q of %s would read the messages again; to accept that, run: millrace dlq redrive %[2]s --only-failed", readers.Group, topic)
+		return fmt.Errorf("the consumer group %q of %s would read the messages again; to accept that, run: millrace dlq redrive %[2]s --queue %[3]s --only-failed", readers.Group, topic, subscription)
 	}
 	return err
 }

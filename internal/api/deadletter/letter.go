@@ -119,6 +119,8 @@ type Filter struct {
 	Pattern  string // equals the letter's Pattern
 	Contains string // occurs in its error, key, value or a header's value, in any case
 
+	Also func(*Letter) bool // a further condition, which is tested last; nil = none
+
 	Only Locations // Each reads no other letters; nil = all. Match ignores it
 }
 
@@ -142,7 +144,7 @@ func (f *Filter) Match(d *Letter) bool {
 	case f.Pattern != "" && f.Pattern != d.Pattern():
 		return false
 	}
-	return true
+	return f.Also == nil || f.Also(d)
 }
 
 func (d *Letter) contains(text string) bool {

@@ -3,6 +3,7 @@ package health
 import (
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/base/shell"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 )
 
@@ -16,8 +17,8 @@ func DescribeStalls(stalls []activity.NamedQueue, named, namedQueue func(string)
 			more = more || visible || whole
 			continue
 		}
-		list = append(list, fmt.Sprintf("queue %q of topic %s is stalled: no job has finished since a %s was refused with %s; see millrace queues show",
-			q.Name, q.Topic, q.Refusal.Of, q.Refusal.Cause()))
+		list = append(list, fmt.Sprintf("queue %q of topic %s is stalled: no job has finished since a %s was refused with %s; see millrace queues show %s %s",
+			q.Name, q.Topic, q.Refusal.Of, q.Refusal.Cause(), q.Topic, shell.Word(q.Name)))
 	}
 	if more {
 		list = append(list, "refusals have stalled queues that are not shown")

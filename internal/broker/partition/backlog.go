@@ -18,7 +18,7 @@ func (st *state) LongestQueue(end uint64) (longest backlog.Queue, found bool) {
 		taken, ahead := q.countedBacklog(end)
 		n := taken + ahead
 		if !found || n > longest.Unsettled || n == longest.Unsettled && q.spec.Name < longest.Name {
-			longest = backlog.Queue{Name: q.spec.Name, Unsettled: n, Paused: q.spec.Settings.Paused()}
+			longest = backlog.Queue{Name: q.spec.Name, Unsettled: n, Paused: q.spec.Settings.Paused(), HasRate: q.spec.Settings.Get(protocol.SettingRate) != 0}
 			if q.filter.Active() {
 				longest.Unread = ahead
 			}

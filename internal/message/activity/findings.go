@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/shell"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -218,7 +219,7 @@ func (e *evidence) died() finding {
 	clause := percent(share) + " of the jobs die" + e.culprit() + e.example(e.Death)
 	hasLetters := e.Discarded.Last == nil
 	if share >= lossShare && hasLetters && e.Queue != "" {
-		clause += fmt.Sprintf("; millrace dlq ls %s --queue %s lists them", e.Topic, e.Queue)
+		clause += fmt.Sprintf("; millrace dlq ls %s --queue %s lists them", e.Topic, shell.Word(e.Queue))
 	}
 	return finding{Dying, wholeJobs(e.totals().Dead + e.totals().Damaged), share >= lossShare, clause, e.Death}
 }

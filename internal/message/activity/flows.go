@@ -1,6 +1,11 @@
 package activity
 
-import "fmt"
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/base/shell"
+)
 
 const (
 	// LongChain is the step from which the diagnosis names a chain.
@@ -32,8 +37,8 @@ func (e *evidence) longChain() finding {
 	if c == nil {
 		return finding{}
 	}
-	clause := fmt.Sprintf("the flow of job %s has reached step %s and may be a loop (its steps count as publishes; see millrace jobs flows)",
-		e.address(&c.Job), grouped(c.Step))
+	clause := fmt.Sprintf("the flow of job %s has reached step %s and may be a loop (its steps count as publishes; see millrace jobs flows %s %s)",
+		e.address(&c.Job), grouped(c.Step), shell.Word(cmp.Or(e.Queue, "QUEUE")), e.Topic)
 	return finding{Unusual, 1, c.Step >= loopingChain, clause, &c.Job}
 }
 

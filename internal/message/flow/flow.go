@@ -75,7 +75,7 @@ func CheckResult(result string) error {
 func CheckSteps(n uint64) error {
 	if n > MaxSteps {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "successors or parts of one job", Actual: n, Limit: MaxSteps, Setting: "flow_steps",
-			Hint: "let each part return a batch of its own"}
+			Hint: "return fewer, and let each of those return some of the rest"}
 	}
 	return nil
 }

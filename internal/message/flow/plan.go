@@ -104,7 +104,8 @@ func (b *builder) targetOf(s *Step, route Router) (to txn.Target, err error) {
 	to = txn.Target{Topic: cmp.Or(s.Topic, b.job.Topic), Partition: b.job.Partition}
 	sameTopic := to.Topic == b.job.Topic
 	if sameTopic && cmp.Or(s.Queue, b.queue) != b.queue {
-		return to, Refusal("a step in topic %s stays in the queue %q; give another queue a topic of its own", to.Topic, b.queue)
+		const advice = "give another queue a topic of its own, or emit an event, which reaches every queue that wants it"
+		return to, Refusal("a step in topic %s stays in the queue %q; %s", to.Topic, b.queue, advice)
 	}
 	if sameTopic && s.Key == nil {
 		return to, nil

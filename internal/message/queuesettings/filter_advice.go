@@ -3,9 +3,9 @@ package queuesettings
 import (
 	"cmp"
 	"fmt"
-	"strings"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/shell"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -23,7 +23,7 @@ func RequireFilter(topic string, queue *protocol.SubscriptionSpec, asked string)
 	if asked == "" || NamesFilter(queue, asked) {
 		return nil
 	}
-	command := fmt.Sprintf("millrace queues set %s %s --match %s", topic, shellWord(queue.Name), filterArgument(asked))
+	command := fmt.Sprintf("millrace queues set %s %s --match %s", topic, shell.Word(queue.Name), filterArgument(asked))
 	if queue.Match == "" { // otherwise the waiting jobs are ones that somebody has asked for
 		command += " --filter-backlog"
 	}
@@ -40,7 +40,7 @@ func BacklogWarning(topic string, before *protocol.SubscriptionInfo, filter stri
 		return ""
 	}
 	return fmt.Sprintf("the new filter does not apply to %s in the queue; to remove those that do not match, run: millrace queues set %s %s --filter-backlog",
-		plural.Count(waiting, "waiting job"), topic, shellWord(before.Spec.Name))
+		plural.Count(waiting, "waiting job"), topic, shell.Word(before.Spec.Name))
 }
 
 func describeFilter(filter string) string {
@@ -58,13 +58,5 @@ func filterArgument(filter string) string {
 	case len(filter) > maxShownFilter:
 		return "FILTER"
 	}
-	return shellWord(filter)
-}
-
-// shellWord quotes a text if a shell would change it.
-func shellWord(text string) string {
-	if !strings.ContainsAny(text, " \t\"'$`\\*?[]{}()<>|&;#~!") {
-		return text
-	}
-	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
+	return shell.Word(filter)
 }

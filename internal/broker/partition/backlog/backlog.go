@@ -38,6 +38,7 @@ type Queue struct {
 	Unsettled uint64
 	Unread    uint64 // those of Unsettled that its filter has not read yet
 	Paused    bool
+	HasRate   bool // which more workers cannot exceed
 }
 
 // blame says why the queue makes its partition full, and what helps.
@@ -52,6 +53,9 @@ func (q Queue) blame() (cause, remedy string) {
 	cause = fmt.Sprintf("queue %s has %s", q.Name, plural.Count(q.Unsettled, "unsettled message"))
 	if q.Paused {
 		return cause + " and is paused", "resume it"
+	}
+	if q.HasRate {
+		return cause, "raise its rate or add workers"
 	}
 	return cause, "add workers"
 }
