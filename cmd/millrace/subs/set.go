@@ -116,7 +116,8 @@ var Set = cli.Command{
 	Summary: "Change settings of a queue",
 	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace queues set emails mailer max_attempts=10. Prints " +
 		"the old and new values. Running consumers continue with the new settings, and existing leases keep their deadlines. " +
-		"A consumer that starts with a different value is refused, so update or remove the setting in your programs too. " +
+		"A consumer that starts with a different value is refused, so update or remove the setting in your programs too.\n" +
+		"# Filters\n" +
 		"A new --match applies to messages that the queue has not examined yet; filtered messages do not come back. " +
 		"Jobs that are already waiting stay, unless you give --filter-backlog, with the change or afterwards.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
