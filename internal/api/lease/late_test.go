@@ -5,19 +5,17 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // attempts is a response with the attempts of its messages. It calls checked before the leases are extended.
@@ -27,26 +25,30 @@ func (attempts) Encode(m lease.Message) uint16 { return m.Attempt }
 func (attempts) Full() bool                    { return false }
 func (a attempts) Check() error                { a.checked(); return nil }
 
+// watchedConn calls writes before each write.
+type watchedConn struct {
+	net.Conn
+	writes func()
+}
+
+func (c watchedConn) Write(b []byte) (int, error) {
+	c.writes()
+	return c.Conn.Write(b)
+}
+
 func TestAReceiveReturnsNoMessageWhoseLeaseHasEnded(t *testing.T) {
 	const visibility = time.Second
 	for _, late := range []string{"delivery", "extension"} {
 		t.Run(fmt.Sprint("late ", late), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				var network testenv.LateAnswers
-				hold := make(chan time.Duration, 1)
-				holdOnce := func() {
-					if len(hold) > 0 {
-						network.Hold(<-hold)
+				var checks atomic.Int32
+				delayAnswer := func() { // of each request of the first attempt, or of each after its delivery
+					if n := checks.Load(); n == 1 && late == "extension" || n == 0 && late == "delivery" {
+						network.Hold(2 * visibility)
 					}
 				}
-				b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
-					o.FS = vfs.Fault(o.FS, func(op vfs.Op) error {
-						if late == "delivery" && op.Kind == vfs.OpWrite { // of the lease
-							holdOnce()
-						}
-						return nil
-					})
-				}})
+				b := testenv.Start(t)
 				q, err := b.Client().Queue("t", "q", client.Visibility(visibility), client.RetryBackoff(0, 0))
 				require.NoError(t, err)
 				_, err = q.Ensure(t.Context())
@@ -59,19 +61,20 @@ func TestAReceiveReturnsNoMessageWhoseLeaseHasEnded(t *testing.T) {
 				sessions := native.NewSessions[int](native.Options{Handles: 10, Subscriptions: 10})
 				defer sessions.Close()
 				s := sessions.Enter(0, func() native.Dial {
-					return func(ctx context.Context) (net.Conn, error) { return network.Dialer(b.Dial)(ctx, "", "") }
+					return func(ctx context.Context) (net.Conn, error) {
+						conn, err := network.Dialer(b.Dial)(ctx, "", "")
+						return watchedConn{conn, delayAnswer}, err
+					}
 				})
 				defer s.Leave()
 
-				testenv.Sleep(time.Second)
-				hold <- 2 * visibility
-				in := lease.Request{Queue: lease.Queue{Topic: "t", Name: "q"}, Max: 1, Wait: 10 * time.Second}
+				in := lease.Request{Queue: lease.Queue{Topic: "t", Name: "q"}, Max: 1, Wait: time.Minute}
 				if late == "extension" {
 					in.Visibility = visibility
 				}
-				got, _, err := lease.Receive(t.Context(), &lease.Receiver{Log: slog.New(slog.DiscardHandler)}, s, &in, attempts{holdOnce})
+				got, _, err := lease.Receive(t.Context(), &lease.Receiver{Log: slog.New(slog.DiscardHandler)}, s, &in, attempts{func() { checks.Add(1) }})
 				require.NoError(t, err)
-				require.Len(t, got, 1)
+				require.Equal(t, []uint16{2}, got, "the first lease has ended on the way")
 				status, err := q.Status(t.Context(), client.JobAt(0, 0))
 				require.NoError(t, err)
 				require.Equal(t, protocol.StateLeased, status.State)
