@@ -817,6 +817,9 @@ func (r *redrive) target(ctx context.Context, topic string) redriveTarget {
 				t.err = err
 			}
 		}
+		if t.err == nil && r.o.DryRun && r.o.OnlyFailed {
+			t.err = r.requireAlter(ctx, topic)
+		}
 		r.targets[topic] = t
 	}
 	return t

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/base/shell"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
@@ -92,6 +93,16 @@ func (r *redrive) askLevel(ctx context.Context) error {
 	}
 	r.byName = reply.Level >= namedRedrivesLevel
 	return err
+}
+
+// requireAlter predicts the broker's refusal of a copy for one queue. BIND checks the rights of a request without running it.
+func (r *redrive) requireAlter(ctx context.Context, topic string) error {
+	_, err := binding.Observe(ctx, r.c, protocol.OpTopicAlter, topic, "")
+	if !errors.Is(err, protocol.Denied) { // any other failure says nothing about the redrive
+		return nil
+	}
+	return &protocol.Error{Code: protocol.Denied, Detail: "a redrive to only the queue that failed a job needs the right alter on topic " + topic,
+		Hint: fmt.Sprintf("ask for that right, or give the job to all queues (--into %s)", topic)}
 }
 
 // addressee returns the queue that must get a letter's message, or why none would. The lookup is by name, so a recreated

@@ -19,6 +19,8 @@ import (
 
 // adviceFollowedElsewhere has the tests that follow advice outside the tables.
 var adviceFollowedElsewhere = map[string]string{
+	"ask for that right, or give the job":     "TestAServiceRedrivesItsOwnLettersWithFewRights",
+	"for each partition and its start":        "TestAQueueOfLastMessagesIsRewoundByPartition",
 	"redrive it only to that queue (--queue":  "TestTheAdviceForALetterThatStaysWorks",
 	"let the slowest queue catch up":          "TestEndlessEventsStopAtTheCeilingAndLoseNoAttempt",
 	"create it again (millrace queues create": "TestTheAdviceForALetterThatStaysWorks",
@@ -289,7 +291,7 @@ func fullTopic(advice string, prepare []string, remedy func(u *user)) adviceCase
 }
 
 var backlogAdvice = []adviceCase{
-	{"must emit the messages with its ack", func(u *user) {
+	{"or emit the messages with its ack", func(u *user) {
 		u.run("topics create t max_backlog=1", "queues create t q --match "+client.HeaderJobType+"=placed",
 			"queues create t mailer --match "+client.HeaderJobType+"=shipped", "produce t placed -H "+client.HeaderJobType+"=placed")
 		u.try("produce t shipped")

@@ -137,11 +137,11 @@ var dlqShowCommand = cli.Command{
 var dlqRedriveCommand = moveDeadCommand("dlq redrive", "Republish dead letters to their source",
 	deadHelp+"# What a redrive does\n"+
 		"Each letter is published to its original topic and partition, as a new message for all queues. With "+
-		"--only-failed, only the queue that failed it gets it. Stream readers and groups see it either way.\nThe header "+
+		"--only-failed, only the queue that failed it gets it. --queue implies that, unless --into is given. Stream readers and groups see it either way.\nThe header "+
 		"x-redriven counts its redrives. The letter is removed once the new message is durable. It stays if the queue that "+
 		"failed it would not get that message or, with --into, if none of that topic's queues would.",
 	"millrace dlq redrive emails --reason 'exit' --dry-run # show what would be redriven\n"+
-		"millrace dlq redrive emails --queue mailer --only-failed --limit 1 --yes # leaves the other queues alone\n"+
+		"millrace dlq redrive emails --queue mailer --limit 1 --yes # leaves the other queues alone\n"+
 		"millrace dlq redrive emails --rate 100/s --yes # redrive all, at a limited rate", true)
 
 var dlqDropCommand = moveDeadCommand("dlq drop", "Drop dead letters",
@@ -185,6 +185,9 @@ func moveDeadCommand(name, summary, help, examples string, back bool) cli.Comman
 				}
 				if m.OnlyFailed && m.Into != "" {
 					return cli.Usagef("%s: --only-failed cannot be combined with --into", name)
+				}
+				if back && m.Filter.Queue != "" && m.Into == "" {
+					m.OnlyFailed = true
 				}
 				m.Dry = agree.Dry
 				m.Ask = func(n int64) (bool, error) {

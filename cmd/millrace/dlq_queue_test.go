@@ -48,7 +48,7 @@ func TestDlqSelectsTheLettersOfOneQueue(t *testing.T) {
 		require.Equal(t, 3, strings.Count(others, "\n"))
 		require.Contains(t, talk(b, "", "dlq", "redrive", "orders", "--dry-run").stderr, "(3 of billing, 3 of mailer); --queue")
 
-		require.Contains(t, must(t, b, "", "dlq", "redrive", "orders", "--queue", "mailer", "--only-failed", "--limit", "2", "--yes"), "put back 2 ")
+		require.Contains(t, must(t, b, "", "dlq", "redrive", "orders", "--queue", "mailer", "--limit", "2", "--yes"), "put back 2 ")
 		require.Contains(t, must(t, b, "", "dlq", "drop", "orders", "--queue", "mailer", "--yes"), "dropped 1 ")
 		require.EqualValues(t, 2, readyJobs(t, b, "mailer"))
 		require.Zero(t, readyJobs(t, b, "billing"))
@@ -93,7 +93,8 @@ func TestTheAdviceForALetterThatStaysWorks(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			withTwoServices(t, func(t *testing.T, b *brokertest.Broker) {
 				must(t, b, "", c.change...)
-				redrive := []string{"dlq", "redrive", "orders", "--queue", "mailer", "--yes"}
+				must(t, b, "", "dlq", "drop", "orders", "--queue", "billing", "--yes")
+				redrive := []string{"dlq", "redrive", "orders", "--yes"}
 				refused := talk(b, "", redrive...)
 				require.NotZero(t, refused.code)
 				require.Zero(t, readyJobs(t, b, "billing"))

@@ -59,6 +59,9 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 		err = nil
 	}
 	err = errors.Join(err, status.Omitted(s.View), out.Flush())
+	if listedNone := left == most; listedNone && err == nil {
+		noteQueuesWithLetters(ctx, c, s)
+	}
 	if cancelled > 0 {
 		c.Notice("a redrive skips %s of cancelled flows; to remove only those: millrace dlq drop %s", cli.Plural(cancelled, "step"), f.cancelledSelection(c.Args[0]))
 	}
@@ -111,6 +114,9 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 	if err != nil {
 		return err
 	}
+	if len(groups) == 0 {
+		noteQueuesWithLetters(ctx, c, s)
+	}
 	people := c.Output.String() == string(cli.OutputText)
 	now := c.Now()
 	out := c.Rows("count", by, "first", "last", "example")
@@ -146,6 +152,9 @@ func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilt
 	err = errors.Join(err, status.Omitted(s.View), out.Flush())
 	if err == nil {
 		c.Notice("%s", cli.Plural(n, "dead letter"))
+	}
+	if err == nil && n == 0 {
+		noteQueuesWithLetters(ctx, c, s)
 	}
 	return err
 }

@@ -51,6 +51,10 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	if err != nil {
 		return err
 	}
+	reach := deadletter.Reach{Into: m.Into}
+	if m.Back && !m.OnlyFailed {
+		s.Reach = &reach
+	}
 	tally, err := s.Count(ctx, 0)
 	if err != nil {
 		return err
@@ -63,6 +67,10 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	if len(tally.Queues) > 1 {
 		c.Notice("these are the letters of several queues (%s); --queue selects those of one", countsByQueue(tally.Queues))
 	}
+	if expected == 0 {
+		noteQueuesWithLetters(ctx, c, s)
+	}
+	warnOfOtherQueues(c, &reach)
 	if expected > 0 && !m.Dry {
 		if ok, err := m.Ask(expected); err != nil || !ok {
 			return err
@@ -86,6 +94,9 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 			c.Notice("would fail: %s", safetext.Escape(cli.ErrorText(one)))
 		}
 	}
+	if m.OnlyFailed && m.Filter.Queue != "" && errors.Is(err, protocol.Denied) {
+		c.Notice("--queue returns letters only to that queue, which needs the right alter; with --into and their topic, all its queues get them")
+	}
 	list := deadletter.Separate(err)
 	if len(list) > 1 && c.Output != cli.OutputJSON { // the caller prints the last
 		for _, one := range list[:len(list)-1] {
@@ -97,6 +108,34 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 		err = cli.WithCode(cli.ExitNotFound, fmt.Errorf("destinations: %s", err))
 	}
 	return errors.Join(printed, err)
+}
+
+// warnOfOtherQueues names the queues that a redrive gives messages which they did not fail.
+func warnOfOtherQueues(c *cli.Call, reach *deadletter.Reach) {
+	names := reach.Queues()
+	if reach.Incomplete {
+		names = append(names, "any that could not be listed")
+	}
+	switch list := strings.Join(names, ", "); {
+	case list == "":
+	case reach.Into != "":
+		c.Notice("warning: these queues of %s get messages that they did not fail: %s", reach.Into, list)
+	default:
+		c.Notice("warning: other queues get these messages again: %s; --only-failed spares them", list)
+	}
+}
+
+// noteQueuesWithLetters follows an empty result. It names the queues that have letters, in case --queue was mistyped.
+func noteQueuesWithLetters(ctx context.Context, c *cli.Call, s deadletter.Selection) {
+	asked := s.Queue
+	if asked == "" {
+		return
+	}
+	s.Queue, s.Reach = "", nil
+	tally, err := s.Count(ctx, 0)
+	if err == nil && len(tally.Queues) > 0 { // the result stands without the notice
+		c.Notice("found no dead letter of the queue %s, but %s", asked, countsByQueue(tally.Queues))
+	}
 }
 
 // countsByQueue formats a Tally.Queues.

@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/shell"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/revision"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -61,6 +60,11 @@ var Create = cli.Command{
 					c.Notice("created topic %s", c.Args[0])
 				}
 				warnIfOutdated(c, &spec, &info)
+				if isNew := before != nil; isNew {
+					if warning := queuesettings.FullWarning(ctx, cl, c.Args[0], &spec); warning != "" {
+						c.Notice("warning: %s", warning)
+					}
+				}
 				return printCreated(ctx, c, cl, info)
 			})
 		}
@@ -207,9 +211,8 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 	if err := out.Flush(); err != nil {
 		return err
 	}
-	if before.Spec.Match != "" && !match.Same(before.Spec.Match, after.Spec.Match) {
-		c.Notice("messages that were already filtered stay out of %s; to get them, and the finished jobs again: millrace queues rewind %s %s --to start",
-			spec.Name, c.Args[0], shell.Word(spec.Name))
+	if advice := queuesettings.RewindAdvice(c.Args[0], &before, after.Spec.Match); advice != "" {
+		c.Notice("%s", advice)
 	}
 	if revision.OfQueue(spec.Settings, after.Spec.Settings).Outdated() { // the filter in force is not the one that was named
 		return nil

@@ -192,6 +192,8 @@ type movedLetters struct {
 	Error    string  `json:"error,omitzero" doc:"Why the others were not moved, or would not be. They remain dead letters."`
 
 	Cancelled uint64 `json:"cancelled,omitzero" doc:"Cancelled jobs and steps of cancelled flows, which a redrive skips. They remain dead letters, and do not count toward limit."`
+
+	OtherQueues []string `json:"other_queues,omitzero" doc:"Only in the preview of a redrive without only_failed: the queues that would get messages which they did not fail, among those that the caller may describe."`
 }
 
 func (m movedLetters) failures() int {
@@ -221,6 +223,10 @@ func (a admin) moveLetters(in *redriveInput, redrive bool) (out movedLetters, er
 	if err != nil {
 		return out, err
 	}
+	reach := deadletter.Reach{Into: in.Into}
+	if redrive && in.Preview && !in.OnlyFailed {
+		s.Reach = &reach
+	}
 	tally, err := s.Count(a.ctx, in.Limit)
 	if err != nil {
 		return out, err
@@ -235,7 +241,7 @@ func (a admin) moveLetters(in *redriveInput, redrive bool) (out movedLetters, er
 	if in.Preview {
 		var refusals []error
 		refusals, err = deadletter.Refusals(err)
-		out.Moved = 0
+		out.Moved, out.OtherQueues = 0, reach.Queues()
 		if len(refusals) > 0 {
 			out.Refused, out.Error = stats.Failed, errors.Join(refusals...).Error()
 		}

@@ -42,9 +42,26 @@ func TestAServiceRedrivesItsOwnLettersWithFewRights(t *testing.T) {
 		testenv.Sleep(time.Second)
 
 		service.do("POST /v1/topics/t.dlq/dead-letters/redrive", `{"queue":"other"}`).problem(403, "DENIED", "t.dlq")
+		const redrive, preview = "POST /v1/topics/mine.dlq/dead-letters/redrive", `{"queue":"mine","only_failed":true,"preview":true}`
+		root.ok(redrive, `{"queue":"mine","preview":true}`).has("other_queues", "[other]")
+		service.ok(redrive, preview).has("refused", "1")
+		service.ok(redrive, `{"queue":"mine","into":"t","preview":true}`).has("selected", "1").has("refused", "")
 		allow(access.ResourceTopic, "t", protocol.RightWrite, protocol.RightDescribe, protocol.RightAlter)
+		require.NotContains(t, service.ok(redrive, preview).body, "refused")
 		service.ok("POST /v1/topics/mine.dlq/dead-letters/redrive", `{"queue":"mine","only_failed":true}`).has("moved", "1")
 		root.ok("GET /v1/topics/t/queues/mine").has("counts.ready", "1")
 		root.ok("GET /v1/topics/t/dead-letters/reasons").has("total", "1")
+	})
+}
+
+func TestANewQueueThatFillsItsTopicIsWarnedOf(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		root := s.as("root", password)
+		_, err := s.admin.EnsureTopic(t.Context(), "t", client.TopicMaxBacklog(1))
+		require.NoError(t, err)
+		root.ok("POST /v1/topics/t/messages", "x")
+		const create, body = "POST /v1/topics/t/queues", `{"name":"q","if_missing":true}`
+		require.Contains(t, root.ok(create, body).body, "max_backlog allows 1")
+		require.NotContains(t, root.ok(create, body).body, "max_backlog allows", "it is not new")
 	})
 }

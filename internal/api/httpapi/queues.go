@@ -192,8 +192,17 @@ func createQueue(a admin, in *createQueueInput) (queue, error) {
 		return queue{}, err
 	}
 	spec.From = in.From.at(a.now())
+	existed := false
+	if in.IfMissing {
+		_, err := a.DescribeSubscription(a.ctx, in.Topic, in.Name)
+		existed = err == nil
+	}
 	info, err := a.CreateSubscription(a.ctx, in.Topic, spec, in.IfMissing)
-	return in.applied(in.Topic, &info), err
+	q := in.applied(in.Topic, &info)
+	if err == nil && !existed {
+		q.warn(queuesettings.FullWarning(a.ctx, a.Client, in.Topic, &spec))
+	}
+	return q, err
 }
 
 type getQueueInput struct {

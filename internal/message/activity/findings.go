@@ -89,7 +89,7 @@ func wholeJobs(n float64) float64 {
 }
 
 // OwnTopicAdvice is for workers that wait at max_backlog for room which only the end of their jobs would make.
-const OwnTopicAdvice = "a handler that publishes to its own topic must emit the messages with its ack (Emit in the libraries, \"publish\" in HTTP)"
+const OwnTopicAdvice = "a handler that publishes to its own topic must do so in its context (in HTTP, with the header Millrace-Handler), or emit the messages with its ack"
 
 // EmitAdvice is the hint for handlers whose events have reached their ceiling above max_backlog.
 const EmitAdvice = "nothing was stored; let the slowest queue catch up, stop handlers that answer their own events without end, or raise max_backlog"

@@ -29,7 +29,8 @@ func RequireFilter(topic string, queue *protocol.SubscriptionSpec, asked string)
 	}
 	return &protocol.Error{Code: protocol.Exists, Setting: "match",
 		Detail: fmt.Sprintf("queue %s of topic %s exists with %s, but the request asks for %s", queue.Name, topic, describeFilter(queue.Match), describeFilter(asked)),
-		Hint:   "leave match out to accept the queue as it is, or change it with: " + command}
+		Hint: "if a newer deployment has set the filter, keep it, and give each deployment a revision, with which older workers still start; " +
+			"otherwise leave match out to accept the queue as it is, or change it with: " + command}
 }
 
 // BacklogWarning returns a sentence if a queue, as it was before it got a filter, has waiting jobs that may not match.

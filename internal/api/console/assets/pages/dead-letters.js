@@ -22,8 +22,9 @@ export async function moveLetters(view, topic, verb, filter) {
   const { selected, newest } = all;
   if (selected === 0) return notify('No such dead letter is waiting. It may have been redriven or dropped.', 'warn');
   const failed = verb === 'redrive' && !denied && await send('POST', target, { ...filter, preview: true, until: newest, only_failed: true });
-  const describe = ({ refused = 0, cancelled = 0, error }) => [
+  const describe = ({ refused = 0, cancelled = 0, error, other_queues: others }) => [
     note(`${plural(Math.max(0, selected - refused - cancelled), 'dead letter')} of ${topic} ${effect}.`, 'warn'),
+    Boolean(others) && note(`Other queues will get these messages again: ${others.join(', ')}.`, 'warn'),
     cancelled > 0 && note(`${plural(cancelled, 'step')} of cancelled flows will be skipped.`, 'warn'),
     refused > 0 && [note(`${plural(refused, 'dead letter')} cannot be redriven and will stay:`, 'bad'), h('pre', { tabindex: 0 }, error)]];
   const outcome = stack(describe(failed || all));
@@ -62,11 +63,22 @@ export function deadLetterList(view, topic, lacks, ownQueue) {
     ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
   const letters = [['Message', d => traceLink(d.origin)], ['Queue', d => (queue || !d.subscription ? d.subscription : link(view.href({ queue: d.subscription, after: undefined }), d.subscription))], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
     ['Key', d => preview(d, 'key', 40)], ['Error', d => [d.flow_cancelled && [badge('flow cancelled', 'warn'), ' '], mono(d.error || d.reason)], 'wide']];
+  // If the queue in the search has no letters, it may be mistyped, so this looks for queues that have some.
+  const loadReasons = async () => {
+    const list = await view.get(`${target}/reasons`, { queue, contains, by: 'pattern', partial: true });
+    if (list.total > 0 || queue === ownQueue) return list;
+    const sample = await view.get(target, { contains, limit: 50, partial: true });
+    return { ...list, others: [...new Set(sample.dead_letters.map(d => d.subscription).filter(Boolean))].sort() };
+  };
+  const emptyText = ({ others }) => {
+    if (others?.length) return `No dead letter of ${queue} matches. Queues with dead letters include ${others.join(', ')}.`;
+    return contains ? 'No dead letter matches.' : 'There are no dead letters.';
+  };
   return [
     view.filters('Search', field('Error, key or value contains', 'contains', { value: contains }), !ownQueue && field('Queue', 'queue', { value: queue })),
-    view.live(30, () => view.get(`${target}/reasons`, { queue, contains, by: 'pattern', partial: true }), list => [omitted(list),
+    view.live(30, loadReasons, list => [omitted(list),
       card(`${plural(list.total, contains || queue !== ownQueue ? 'matching dead letter' : 'dead letter')}${list.truncated || list.unavailable ? ' or more' : ''}`,
-        table(reasons, list.reasons, orUnknown(list, contains ? 'No dead letter matches.' : 'There are no dead letters.')), list.total > 0 && buttons(() => ({}), contains || queue !== ownQueue ? ' all matches' : ' all'))]),
+        table(reasons, list.reasons, orUnknown(list, emptyText(list))), list.total > 0 && buttons(() => ({}), contains || queue !== ownQueue ? ' all matches' : ' all'))]),
     view.live(30, () => view.get(target, { queue, pattern, contains, after, limit: 50, partial: true }), ({ dead_letters: list, next }) => {
       const shown = table([selection.column(list), ...letters], list, next ? 'No match among these letters. The next page continues the search.' : 'No dead letter matches.', letterDetail);
       return Boolean(list.length > 0 || pattern || after || next) &&
