@@ -44,7 +44,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 		}
 		left--
 		facts, why := d.Facts(), d.Why()
-		if d.FlowCancelled(ctx, flows) {
+		if d.FlowCancelled(ctx, s.View, flows) {
 			cancelled++
 			why = "(flow cancelled) " + why
 		}

@@ -40,7 +40,7 @@ func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *partial
 	}
 	if f.Cancelled {
 		flows := cancelledflow.New(cl, time.Now)
-		filter.Also = func(d *deadletter.Letter) bool { return d.FlowCancelled(ctx, flows) }
+		filter.Also = func(d *deadletter.Letter) bool { return d.FlowCancelled(ctx, view, flows) }
 	}
 	s, err := deadletter.Select(ctx, cl, view, topic, filter)
 	f.origin = s.Origin

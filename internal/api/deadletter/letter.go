@@ -5,10 +5,12 @@ import (
 	"bytes"
 	"context"
 	"regexp"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
 	"github.com/millrace-mq/millrace/internal/message/cancelledflow"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
@@ -68,7 +70,11 @@ func (d *Letter) Why() string {
 }
 
 // FlowCancelled reports whether the letter is known to be a step of a cancelled flow, which a redrive skips.
-func (d *Letter) FlowCancelled(ctx context.Context, flows *cancelledflow.Checker) bool {
+// It does not wait for a partition that view knows to be unavailable.
+func (d *Letter) FlowCancelled(ctx context.Context, view *partial.View, flows *cancelledflow.Checker) bool {
+	if slices.Contains(view.Unavailable(d.Origin.Topic), d.Origin.Partition) {
+		return false
+	}
 	return flows.Step(ctx, d.Origin, d.Subscription, d.Record.Headers)
 }
 

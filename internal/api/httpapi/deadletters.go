@@ -104,7 +104,7 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 		if err != nil {
 			return err
 		}
-		letter := deadLetter{d.Facts(), laneText(d.Lane.Number()), d.FlowCancelled(a.ctx, flows)}
+		letter := deadLetter{d.Facts(), laneText(d.Lane.Number()), d.FlowCancelled(a.ctx, a.available, flows)}
 		out.Letters, size = append(out.Letters, withContent[deadLetter]{letter, content}), size+content.size()
 		return nil
 	})

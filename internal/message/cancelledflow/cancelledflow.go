@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/message/wirecall"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -34,11 +35,19 @@ type Checker struct {
 	patient bool                 // it waits for an answer about a job that is no step as for any request
 	failed  map[source]error     // these are not asked again
 	quiet   map[source]time.Time // when these last remembered no dead jobs
+
+	rights map[string]*preflight.Reply // by the name of a topic or queue
 }
 
 // New returns a Checker for a listing.
 func New(b wirecall.Asker, now func() time.Time) *Checker {
-	return &Checker{broker: b, now: now, failed: make(map[source]error), quiet: make(map[source]time.Time)}
+	return &Checker{
+		broker: b,
+		now:    now,
+		failed: make(map[source]error),
+		quiet:  make(map[source]time.Time),
+		rights: make(map[string]*preflight.Reply),
+	}
 }
 
 // ForRedrive returns a Checker for a redrive.
@@ -60,6 +69,9 @@ func (c *Checker) Step(ctx context.Context, origin protocol.Address, queue strin
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
+	if !c.patient && c.lacksRights(ctx, origin.Topic, queue) {
+		return false
+	}
 	var report jobwire.Report
 	job := jobwire.Selection{Partition: origin.Partition, Name: queue, Offsets: []uint64{origin.Offset}}
 	c.failed[from] = c.broker.Ask(ctx, protocol.OpMessageInspect, origin.Topic, &job, &report)
@@ -70,6 +82,29 @@ func (c *Checker) Step(ctx context.Context, origin protocol.Address, queue strin
 		c.quiet[from] = c.now()
 	}
 	return strings.HasPrefix(report.Items[0].Error, jobwire.ReasonCancelled)
+}
+
+// lacksRights reports whether the user is known not to be allowed to inspect the jobs of a queue. Asking anyway would
+// write a refusal to the audit log for each listing.
+func (c *Checker) lacksRights(ctx context.Context, topic, queue string) bool {
+	ofTopic, ofQueue := c.rightsOn(ctx, topic), c.rightsOn(ctx, queue)
+	if ofTopic == nil || ofQueue == nil {
+		return false
+	}
+	return !ofTopic.TopicRights.Has(protocol.RightRead) || !ofQueue.GroupRights.Has(protocol.RightRead)
+}
+
+// rightsOn returns the user's rights on a name, or nil if the broker does not tell.
+func (c *Checker) rightsOn(ctx context.Context, name string) *preflight.Reply {
+	reply, asked := c.rights[name]
+	if !asked {
+		reply = new(preflight.Reply)
+		if c.broker.Ask(ctx, protocol.OpPreflight, name, &preflight.Request{}, reply) != nil {
+			reply = nil
+		}
+		c.rights[name] = reply
+	}
+	return reply
 }
 
 // Letter is Step for the headers of a dead letter.
