@@ -75,7 +75,7 @@ func (d *Letter) FlowCancelled(ctx context.Context, view *partial.View, flows *c
 	if slices.Contains(view.Unavailable(d.Origin.Topic), d.Origin.Partition) {
 		return false
 	}
-	return flows.Step(ctx, d.Origin, d.Subscription, d.Record.Headers)
+	return flows.Step(ctx, d.Origin, d.Subscription, d.DiedAt(), d.Record.Headers)
 }
 
 // DiedAt is when it died; the zero time where that is not known.
@@ -127,7 +127,7 @@ type Filter struct {
 
 	Also func(*Letter) bool // a further condition, which is tested last; nil = none
 
-	Only Locations // Each reads no other letters; nil = all. Match ignores it
+	Only Locations // Each reads no other letters, and Move moves no others; nil = all. Match ignores it
 }
 
 // Match reports whether the filter selects a letter.

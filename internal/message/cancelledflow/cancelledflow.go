@@ -36,17 +36,19 @@ type Checker struct {
 	failed  map[source]error     // these are not asked again
 	quiet   map[source]time.Time // when these last remembered no dead jobs
 
-	rights map[string]*preflight.Reply // by the name of a topic or queue
+	created map[source]time.Time        // of the queues with cancelled jobs; zero = the user may not ask
+	rights  map[string]*preflight.Reply // by the name of a topic or queue
 }
 
 // New returns a Checker for a listing.
 func New(b wirecall.Asker, now func() time.Time) *Checker {
 	return &Checker{
-		broker: b,
-		now:    now,
-		failed: make(map[source]error),
-		quiet:  make(map[source]time.Time),
-		rights: make(map[string]*preflight.Reply),
+		broker:  b,
+		now:     now,
+		failed:  make(map[source]error),
+		quiet:   make(map[source]time.Time),
+		created: make(map[source]time.Time),
+		rights:  make(map[string]*preflight.Reply),
 	}
 }
 
@@ -59,7 +61,7 @@ func ForRedrive(b wirecall.Asker, now func() time.Time) *Checker {
 
 // Step reports whether the message that died at origin in a queue, or its flow, was cancelled. It is false if the broker
 // does not tell, for example to a user who may not read the queue.
-func (c *Checker) Step(ctx context.Context, origin protocol.Address, queue string, headers protocol.Headers) bool {
+func (c *Checker) Step(ctx context.Context, origin protocol.Address, queue string, died time.Time, headers protocol.Headers) bool {
 	from, isStep := source{origin.Topic, queue, origin.Partition}, flow.IsStep(headers)
 	if c.failed[from] != nil || !isStep && c.now().Sub(c.quiet[from]) < quietFor {
 		return false
@@ -81,7 +83,30 @@ func (c *Checker) Step(ctx context.Context, origin protocol.Address, queue strin
 	if remembersDeaths := report.Items[0].Done; !remembersDeaths {
 		c.quiet[from] = c.now()
 	}
-	return strings.HasPrefix(report.Items[0].Error, jobwire.ReasonCancelled)
+	if !strings.HasPrefix(report.Items[0].Error, jobwire.ReasonCancelled) {
+		return false
+	}
+	// Letters outlast their topic, and in a new topic of that name the address belongs to another job.
+	created, err := c.creationOf(ctx, from)
+	c.failed[from] = err
+	return err == nil && !died.Before(created)
+}
+
+// creationOf returns when a queue was created, or the zero time if the user may not describe it.
+func (c *Checker) creationOf(ctx context.Context, queue source) (time.Time, error) {
+	created, asked := c.created[queue]
+	if asked {
+		return created, nil
+	}
+	var info protocol.SubscriptionInfo
+	err := c.broker.Ask(ctx, protocol.OpSubscriptionShowPartial, queue.topic, &protocol.SubscriptionName{Name: queue.queue}, &info)
+	if err == nil {
+		created = time.Unix(0, int64(info.Created))
+	} else if !errors.Is(err, protocol.Denied) {
+		return created, err
+	}
+	c.created[queue] = created
+	return created, nil
 }
 
 // lacksRights reports whether the user is known not to be allowed to inspect the jobs of a queue. Asking anyway would
@@ -110,7 +135,12 @@ func (c *Checker) rightsOn(ctx context.Context, name string) *preflight.Reply {
 // Letter is Step for the headers of a dead letter.
 func (c *Checker) Letter(ctx context.Context, headers protocol.Headers) bool {
 	origin, queue, own, isLetter := parse(headers)
-	return isLetter && c.Step(ctx, origin, queue, own)
+	stamp, _ := headers.Get(deadheader.DeadAt)
+	died, err := time.Parse(time.RFC3339Nano, string(stamp))
+	if err != nil { // without a time, nothing shows that it is from an earlier queue
+		died = c.now()
+	}
+	return isLetter && c.Step(ctx, origin, queue, died, own)
 }
 
 // Outage returns the error that has kept Letter from answering for a job that is no step, unless that was a refusal. Such
