@@ -112,3 +112,29 @@ func TestTheAdviceForALetterThatStaysWorks(t *testing.T) {
 		})
 	}
 }
+
+// A letter outlasts its topic, so the letters of two jobs can have one origin.
+func TestDlqDropLeavesTheLetterOfAnEarlierTopic(t *testing.T) {
+	for _, selection := range []string{"--cancelled", "--address=orders/0@0"} {
+		t.Run(selection, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				b := testenv.Start(t)
+				failJob := func(value string) {
+					must(t, b, "", "queues", "create", "orders", "mailer")
+					must(t, b, "", "produce", "orders", value)
+					must(t, b, "", "jobs", "dead-letter", "mailer", "orders/0@0")
+					testenv.Sleep(2 * time.Minute)
+				}
+				failJob("earlier")
+				earlier := must(t, b, "", "dlq", "export", "orders")
+				require.NoError(t, b.Client().DeleteTopic(t.Context(), "orders"))
+				failJob("later")
+				must(t, b, "", "jobs", "cancel", "mailer", "orders/0@0")
+
+				require.Contains(t, must(t, b, "", "dlq", "drop", "orders", selection, "--yes"), "dropped 1 ")
+				require.Equal(t, earlier, must(t, b, "", "dlq", "export", "orders"))
+				require.Contains(t, must(t, b, "", "dlq", "redrive", "orders", "--yes"), "put back 1 ")
+			})
+		})
+	}
+}

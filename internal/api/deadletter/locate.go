@@ -90,6 +90,12 @@ func searchFor(origin protocol.Address, from, to protocol.Position) protocol.Tra
 // Locations are the offsets of some letters, in ascending order for each partition of a dead-letter topic.
 type Locations map[place][]uint64
 
+// allow reports whether a letter is one of them. Nil allows all.
+func (l Locations) allow(letter protocol.Address) bool {
+	_, found := slices.BinarySearch(l[place{letter.Topic, letter.Partition}], letter.Offset)
+	return l == nil || found
+}
+
 type place struct {
 	topic     string
 	partition uint32

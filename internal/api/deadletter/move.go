@@ -84,7 +84,7 @@ func (t *Tally) Move(ctx context.Context, redrive bool, o client.RedriveOptions)
 		o.Limit = min(c.letters, left)
 		o.Filter = func(r *client.Record) bool {
 			d := Of(r)
-			if !c.has(&d) || !s.Match(&d) {
+			if !c.has(&d) || !s.Only.allow(d.Address) || !s.Match(&d) {
 				return false
 			}
 			reached++ // after refused letters, it reaches some beyond the limit of Count
