@@ -81,6 +81,7 @@ func TestADeliveryThatArrivesAfterItsLeaseDoesNotStart(t *testing.T) {
 		s.work("late", 0)
 		s.network.Hold(lateVisibility * 3 / 2)
 		s.publish("a", "b")
+		testenv.Sleep(time.Millisecond) // otherwise the other worker can ask before the broker has leased the job
 		s.work("other", 0)
 		s.expect("other a2", "other b1")
 	})
