@@ -15,7 +15,7 @@ func TestLookingEndsWithoutABroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := b.Client()
-		const unknownOpcode = 0x4F // refused as 0.3.0 refuses UNAVAILABLE
+		const unknownOpcode = 0x7FFF // refused as 0.3.0 refuses UNAVAILABLE
 		answered, err := partial.Ask(t.Context(), c, unknownOpcode, "", nil, nil)
 		require.NoError(t, err)
 		require.False(t, answered)
