@@ -48,6 +48,24 @@ func publish(t *testing.T, p *released.Partition, messages int) {
 	}
 }
 
+func TestReleasedContinueFlowTakesOverTheCounters(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, err := broker.Open(broker.Options{FS: vfs.NewMem(), Now: func() int64 { return time.Now().UnixNano() }})
+		require.NoError(t, err)
+		defer func() { require.NoError(t, b.Close()) }()
+		open := func(name string) *released.Partition {
+			topic, err := b.Obtain(name)
+			require.NoError(t, err)
+			p, err := topic.Cron()
+			require.NoError(t, err)
+			return p
+		}
+		earlier, later := open("earlier"), open("later")
+		later.ContinueFlow(earlier)
+		require.Same(t, earlier.Flow(), later.Flow())
+	})
+}
+
 func TestReleasedMethodsPublishAndRead(t *testing.T) {
 	run(t, func(t *testing.T, p *released.Partition, public *broker.Partition) {
 		publish(t, p, 3)
