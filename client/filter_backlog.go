@@ -43,8 +43,7 @@ func (c *Client) FilterBacklog(ctx context.Context, topic, name string, dryRun b
 		err = e
 	}
 	if errors.Is(err, protocol.Unsupported) && filtered == 0 {
-		err = &protocol.Error{Code: protocol.Unsupported, Detail: "the backlog was not filtered: every broker must be newer than version 0.7.0",
-			Hint: "complete the upgrade of all nodes first"}
+		err = fmt.Errorf("filtering a backlog needs a complete upgrade from version 0.7.0, so nothing was changed: %w", err)
 	}
 	return filtered, err
 }
