@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -30,8 +31,11 @@ func (p flowHost) ChangeQueue(ctx context.Context, name string, change func(*flo
 		return 0, err
 	}
 	failed := change(&q.flows)
+	marks := q.idMarks
+	q.idMarks = nil
 	_, _, err = q.state.appendSettled(q)
 	if err == nil {
+		q.state.ids.AddMarks(marks) // only now, because a failed append does not restore the IDs
 		_, err = q.advanceBatches()
 	}
 	index, ready := p.served.Written().Index, q.machine.Ready() > 0
@@ -57,6 +61,10 @@ func (q flowOwner) Collect()                          { q.state.collect() }
 func (q flowOwner) LogDeadSteps(r *flow.DeadSteps)    { q.state.logDeadSteps(r) }
 func (q flowOwner) Feed(frames []byte)                { q.state.feed(frames) }
 func (q flowOwner) NoteEnded(job uint64)              { q.noteChange(jobwire.OffsetsEnded, job, job+1) }
+
+func (q flowOwner) LogCancelledID(job uint64, redriven jobs.Originals) {
+	q.idMarks = append(q.idMarks, q.state.logCancelledIDs([]uint64{job}, redriven)...)
+}
 
 func (q flowOwner) LogCancellation(layout flow.Layout, reason string) {
 	st := q.state

@@ -106,7 +106,7 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 	q.refresh(ready) // a retried message is ready, and the others have freed their keys
 	for i := 0; op == protocol.OpMessageCancel && i < len(m.Offsets); i++ {
 		it := &report.Items[i]
-		continued, err := p.flows.Cancel(ctx, m.Name, m.Offsets[i], it.State, jobwire.ReasonCancelled+by)
+		continued, err := p.flows.Cancel(ctx, m.Name, m.Offsets[i], it.State, jobwire.ReasonCancelled+by, redriven)
 		if err != nil {
 			return report, err
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/base/guarded"
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
@@ -65,6 +66,7 @@ type queueState struct {
 	flows     flows.Queue
 	filter    filters.Filter
 	rewinds   rewinds
+	idMarks   []idtable.Mark // of the dead jobs that ChangeQueue is cancelling
 
 	reported   queue.Memory // what the budget was last told
 	overdrawn  bool         // the last answer of holdsTooMuch

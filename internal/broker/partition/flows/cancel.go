@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -51,12 +52,13 @@ func (q *Queue) CancelLateMembers() {
 type cancellation struct {
 	*Service
 	queue, reason string
+	redriven      jobs.Originals
 	done          bool // there was something to cancel
 }
 
 // Cancel cancels a dead job or what continues a job, which a request has found in that state. It reports whether there was anything.
-func (x *Service) Cancel(ctx context.Context, queue string, job uint64, found protocol.MessageState, reason string) (done bool, err error) {
-	c := cancellation{Service: x, queue: queue, reason: reason}
+func (x *Service) Cancel(ctx context.Context, queue string, job uint64, found protocol.MessageState, reason string, redriven jobs.Originals) (done bool, err error) {
+	c := cancellation{Service: x, queue: queue, reason: reason, redriven: redriven}
 	err = c.run(ctx, job, found)
 	return c.done, err
 }
@@ -161,6 +163,9 @@ func (c *cancellation) cancelEnded(q *Queue, job uint64) (again bool) {
 		c.done = true
 	case q.Batches.MayResume(job):
 		q.owner.LogCancellation(flow.Layout{Parent: job}, c.reason)
+		if _, isDead := q.Batches.FateOf(job); isDead { // otherwise it has succeeded, and only its batch is cancelled
+			q.owner.LogCancelledID(job, c.redriven)
+		}
 		c.done = true
 	}
 	return b != nil && b.Stage == batches.Cancelled

@@ -4,6 +4,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,6 +23,8 @@ type Owner interface {
 	LogCancellation(layout flow.Layout, reason string)
 	// LogDeadSteps does the same for a DEAD_STEPS record.
 	LogDeadSteps(*flow.DeadSteps)
+	// LogCancelledID adds the mark by which a repeat of a job's ID is told of its cancellation. Only in Host.ChangeQueue.
+	LogCancelledID(job uint64, redriven jobs.Originals)
 	// AppendDecisions makes that append. After an error the state has been rebuilt without it.
 	AppendDecisions() error
 

@@ -191,3 +191,28 @@ func TestARedriveSkipsACancelledJobAndNotAnEqualOne(t *testing.T) {
 		require.Equal(s, protocol.StateAcked, status.State)
 	})
 }
+
+func TestTheRepeatOfADeadJobIsToldOfItsCancellation(t *testing.T) {
+	withRecoveries(t, func(s *chunkSite, interrupt func()) {
+		b := startBranching(s, nil)
+		send := func(id string) client.Ack {
+			return s.send(client.Message{Partition: client.Partition(0), ID: id, Value: []byte("bug")})
+		}
+		diedTwice := send("died twice").Job()
+		testenv.Sleep(time.Second)
+		_, err := s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{})
+		require.NoError(s, err)
+		diedOnce := send("died once").Job()
+		send("not cancelled")
+		testenv.Sleep(time.Second)
+
+		b.cancel(diedOnce)
+		b.cancel(diedTwice)
+		interrupt()
+		for _, id := range []string{"died once", "died twice", "not cancelled"} {
+			repeat := send(id)
+			require.True(s, repeat.Duplicate, id)
+			require.Equal(s, id != "not cancelled", repeat.Cancelled, id)
+		}
+	})
+}
