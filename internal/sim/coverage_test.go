@@ -85,6 +85,19 @@ func runRareSettings(t *testing.T, reached map[string]int) {
 	})
 }
 
+// runBacklogFilter runs a seed that applies a filter to a backlog, which needs too many choices for the fixed seeds.
+func runBacklogFilter(t *testing.T, reached map[string]int) {
+	t.Run("backlog filter", func(t *testing.T) {
+		backfill := slices.DeleteFunc(workload.Native(), func(k workload.Kind) bool { return k.Name != "backfill" })
+		result := sim.Run(t, sim.Options{Seed: 1, Workloads: backfill,
+			With:    []string{"backfill", "backfill.filters", "backfill.filter_backlog"},
+			Without: []string{"upgrade_hold"}})
+		assert.Empty(t, result.Violations)
+		assert.NotZero(t, result.Reached["waiting job filtered"])
+		reached["operation BACKLOG_FILTER"] += result.Reached["operation BACKLOG_FILTER"]
+	})
+}
+
 // runRemainingFaults runs a seed for each fault that is too rare for the fixed seeds.
 func runRemainingFaults(t *testing.T, reached map[string]int) {
 	const seedWithFiveNodes = 1

@@ -37,6 +37,7 @@ func TestSimulation(t *testing.T) {
 	// With the ordinary runtime, what a seed reaches differs from run to run.
 	if seeded.Active() && !suite.Selected() && !testing.Short() {
 		runRareSettings(t, reached)
+		runBacklogFilter(t, reached)
 		requireEverythingUsed(t, reached)
 		runRemainingFaults(t, reached)
 	}

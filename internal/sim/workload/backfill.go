@@ -127,7 +127,11 @@ func (w *backfill) createAndFilterBacklog(ctx context.Context, spec protocol.Sub
 	if _, err := w.admin.AlterSubscription(ctx, w.topic, spec); err != nil {
 		return err
 	}
-	_, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
+	filtered, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
+	w.Note(w.admin.Name, "filters %d waiting jobs of queue %s, error %v", filtered, spec.Name, err)
+	if filtered > 0 {
+		w.Reach("waiting job filtered")
+	}
 	return err
 }
 
