@@ -38,7 +38,7 @@ var exemptAdvice = map[string][]string{
 		"and cannot read the topic's older messages", "which cannot read or write the log",
 		"is stalled: no job has finished since", "these counts may be incomplete",
 	},
-	"it needs an older release":        {"upgrade all nodes first", "complete the upgrade of all nodes first"},
+	"it needs an older release":        {"upgrade all nodes first"},
 	"it needs damage in every replica": {"if no replica can read them", "so there is no sound copy"},
 	"it needs a gateway, which is another module": {
 		"millrace has its own dead letters", "would read the messages again", "Empty the queue with PurgeQueue", "which would lose the delayed messages",
