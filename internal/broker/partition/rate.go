@@ -134,8 +134,12 @@ func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, me
 	allowed := uint64(q.allowance())
 	for lane := range ready {
 		ready[lane] = min(ready[lane], allowed)
-		if q.limiter.HoldsLane(protocol.Lane(lane), q.state.now) {
-			ready[lane] = 0
+		if ready[lane] == 0 || !q.limiter.HoldsLane(protocol.Lane(lane), q.state.now) {
+			continue
+		}
+		ready[lane] = 0
+		if q.isStrict() { // a worker would ask for a lower lane, and get it if its request is delayed
+			clear(ready[lane:])
 		}
 	}
 	return ready, met

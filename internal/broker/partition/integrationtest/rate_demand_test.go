@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/lanes"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -120,5 +122,39 @@ func TestStrictLanesHoldUnderARate(t *testing.T) {
 		started := s.take()
 		require.InDelta(t, 16, len(started), 2, "low jobs follow at the rate")
 		require.Equal(t, slices.Repeat([]string{critical}, 6), started[:6])
+	})
+}
+
+// A request for a lower lane that arrives late gets a token, because the higher lane has lost its place by then.
+func TestALowerStrictLaneIsNotOfferedWhileAHigherOneWaitsForTheRate(t *testing.T) {
+	onChunkSite(t, 1, "", func(s *chunkSite) {
+		_, err := s.cl.EnsureTopic(s.Context(), "jobs", client.TopicPartitions(2))
+		require.NoError(s, err)
+		jobQueue(s.T, s.cl, 0, client.StrictLanes(), client.Rate(1, time.Second))
+		publishTenants(s.T, s.cl, 0, protocol.LaneLow, 1, 1)
+		publishTenants(s.T, s.cl, 0, protocol.LaneCritical, 1, 2)
+		topic, err := s.leader().Broker.Topic("jobs")
+		require.NoError(s, err)
+		options := partition.ConsumerOptions{Consumer: 1, Wake: func() {}}
+		c, _, err := partition.Of(topic.Partitions()[0]).Consume(s.Context(), 1, &protocol.SubscriptionSpec{Name: "q"}, options)
+		require.NoError(s, err)
+		pool, _, err := partition.JoinPool(c, &protocol.PoolSubscribe{})
+		require.NoError(s, err)
+		askCritical := func() partition.PoolResult {
+			result, err := pool.Request(partition.PoolRequest{Asked: true, Credit: 1, Flags: lanes.Only(protocol.LaneCritical)}, nil)
+			require.NoError(s, err)
+			return result
+		}
+
+		testenv.Sleep(2 * time.Second)
+		require.Len(s, askCritical().Grants, 1)
+		refused := askCritical()
+		require.Empty(s, refused.Grants)
+		require.Zero(s, refused.Status.Ready[protocol.LaneLow])
+
+		testenv.Sleep(2 * time.Second)
+		last := askCritical()
+		require.Len(s, last.Grants, 1)
+		require.NotZero(s, last.Status.Ready[protocol.LaneLow])
 	})
 }
