@@ -5,14 +5,20 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // branching runs a flow in which every branch stops at a job that waits, is delayed or is dead. The topic "far" has two
@@ -214,5 +220,58 @@ func TestTheRepeatOfADeadJobIsToldOfItsCancellation(t *testing.T) {
 			require.True(s, repeat.Duplicate, id)
 			require.Equal(s, id != "not cancelled", repeat.Cancelled, id)
 		}
+	})
+}
+
+// If a crash loses the cancellation of a dead part, the part can be redriven.
+func TestTheBranchesOfABatchOmitADeadPartOnlyWhenItsCancellationIsCommitted(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var stalled atomic.Bool
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+			o.FS = vfs.Fault(o.FS, func(op vfs.Op) error {
+				if op.Kind == vfs.OpSync && stalled.Swap(false) {
+					time.Sleep(5 * time.Second)
+				}
+				return nil
+			})
+		}})
+		q := jobQueue(t, b.Client(), 1)
+		startWorkers(t, q, 1, func(ctx context.Context, d *client.Delivery) error {
+			switch string(d.Value) {
+			case "part":
+				return d.Dead(ctx, "bug")
+			case "callback":
+				return nil
+			}
+			return d.Batch(ctx, []client.Message{branchStep("part")}, branchStep("callback"))
+		})
+		testenv.Sleep(3 * time.Second)
+		topic, err := b.Broker.Topic("jobs")
+		require.NoError(t, err)
+		list := func() ([]jobwire.Link, error) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			page, err := partition.Of(topic.Partitions()[0]).Jobs().ListBranches(ctx, &jobwire.Branches{Queue: jobwire.Queue{Name: "q"}})
+			return page.Links, err
+		}
+		links, err := list()
+		require.NoError(t, err)
+		require.Len(t, links, 2, "the part and the callback")
+		part, callback := links[0], links[1]
+
+		stalled.Store(true)
+		cancelled := make(chan error, 1)
+		go func() {
+			_, err := q.Cancel(t.Context(), client.JobAt(0, part.Offset))
+			cancelled <- err
+		}()
+		testenv.Sleep(time.Second)
+		_, err = list()
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+
+		require.NoError(t, <-cancelled)
+		links, err = list()
+		require.NoError(t, err)
+		require.Equal(t, []jobwire.Link{callback}, links)
 	})
 }
