@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -257,5 +259,20 @@ func TestTheDiagnosisNamesValuesThatMatchInNoPartition(t *testing.T) {
 		explained := s.queueActivity()
 		require.Equal(s, []string{"order.>", "void*"}, explained.UnmatchedValues)
 		require.Contains(s, explained.Diagnosis, `the filter's values "order.>" and "void*" have not matched in 3 messages`)
+	})
+}
+
+func TestTheUnmatchedValuesOfALongFilterAreBounded(t *testing.T) {
+	const valueBytes = 64
+	const fitting = activity.MaxUnmatchedBytes / valueBytes
+	var values []string
+	for i := range fitting + 1 {
+		values = append(values, fmt.Sprintf("%0*d", valueBytes, i))
+	}
+	onCluster(t, nil, func(s *site) {
+		s.queue(client.Match("type=" + strings.Join(values, ",")))
+		s.send(event("other"))
+		s.received()
+		require.Equal(s, values[:fitting], s.queueActivity().UnmatchedValues)
 	})
 }
