@@ -22,7 +22,7 @@ func TestQueueFilter(t *testing.T) {
 	b.see("dialog .note.bad", "*")
 	b.enter("match", "type=<b>paid</b>,sent.*")
 	b.click("dialog button", "Save")
-	b.see("dialog", "literally")
+	b.see("dialog .note", "literally")
 	b.click("dialog button", "OK")
 	b.see("main", "takes only type=<b>paid</b>,sent.*")
 
@@ -37,7 +37,7 @@ func TestQueueFilter(t *testing.T) {
 
 	b.open("/topics/t/queues/q/settings")
 	b.click("main button", "Filter backlog")
-	b.see("dialog", "does not match 0 waiting jobs")
+	b.see("dialog .note", "does not match 0 waiting jobs")
 	b.click("dialog button", "Filter")
 	b.see("body", "0 jobs filtered")
 	b.click("main button", "Edit filter")
