@@ -42,7 +42,7 @@ var gatedCommands = []struct {
 	{meta.LevelBacklogFilter, "subs set held workers --filter-backlog"},
 	{settings.Of(protocol.SettingTopicRevision).Level, "topics set held revision=2"},
 	{settings.Of(protocol.SettingRevision).Level, "subs set held workers revision=2"},
-	{meta.LevelRevisions, "cron set held numbered @yearly --revision 2"},
+	{meta.LevelRevisions, "cron set held numbered @yearly 1 --revision 2"},
 	{meta.LevelRevisions, "cron rm held former --revision 2"},
 	{settings.Of(protocol.SettingRequireMatch).Level, "topics set held require_match=yes"},
 	{meta.LevelRestores, "topics restore held held.tar --as again"},
