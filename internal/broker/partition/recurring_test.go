@@ -202,6 +202,34 @@ func TestAScheduleFiresOnlyWhileItsOwnerMayPublish(t *testing.T) {
 	})
 }
 
+func TestOnlyARevisionThatIsNotOutdatedRemovesOrRestoresASchedule(t *testing.T) {
+	withInterruptions(t, func(r *running, interrupt func(*running)) {
+		declare := func(m cronwire.Declaration, wantChanged bool, wantInForce uint64) {
+			r.Helper()
+			m.Spec = *everyMinute("s")
+			reply, err := r.p.cron.Declare(r.Context(), &m, "")
+			require.NoError(r, err)
+			require.Equal(r, wantChanged, reply.Changed)
+			require.Equal(r, wantInForce, reply.Revision)
+		}
+		declare(cronwire.Declaration{Revision: 2}, true, 2)
+		declare(cronwire.Declaration{Revision: 1, Remove: true}, false, 2)
+		r.pass(time.Minute)
+		require.Equal(r, 1, r.end())
+
+		declare(cronwire.Declaration{Revision: 3, Remove: true}, true, 3)
+		interrupt(r)
+		declare(cronwire.Declaration{Revision: 3, Remove: true}, false, 3)
+		declare(cronwire.Declaration{Revision: 2}, false, 3)
+		r.pass(time.Minute)
+		require.Equal(r, 1, r.end(), "a removed schedule publishes nothing")
+
+		declare(cronwire.Declaration{Revision: 4}, true, 4)
+		r.pass(time.Minute)
+		require.Equal(r, 2, r.end())
+	})
+}
+
 func TestSchedulesBeyondALimitAreRefused(t *testing.T) {
 	withRunning(t, func(r *running) {
 		put := func(name string, size int) error {
