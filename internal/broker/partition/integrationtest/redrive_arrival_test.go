@@ -189,6 +189,18 @@ func TestAStepOfAnotherQueueReplacesNoRedrivenJob(t *testing.T) {
 	})
 }
 
+func TestAStepOfItsOwnQueueReplacesARedrivenJob(t *testing.T) {
+	onFlowSite(t, 1, client.Latest(), func(s flowSite) {
+		s.enqueue("a", version("v1"))
+		s.take("a", "v1", dying)
+		s.enqueue("a", client.Message{Key: []byte("unrelated"), Value: []byte("first")})
+		s.take("a", "first", continuing(version("step")))
+		s.take("a", "step", succeeding)
+		s.redriveAll()
+		require.Empty(s, s.drain("a"))
+	})
+}
+
 func TestRequireMatchAcceptsACopyThatBypassesTheFilter(t *testing.T) {
 	forEachRedrive(t, []client.RedriveOptions{{}, {OnlyFailed: true}}, func(s flowSite, o client.RedriveOptions) {
 		s.enqueue("a", event("a"))
