@@ -24,7 +24,7 @@ func RequireFilter(topic string, queue *protocol.SubscriptionSpec, asked string)
 		return nil
 	}
 	command := fmt.Sprintf("millrace queues set %s %s --match %s", topic, shell.Word(queue.Name), filterArgument(asked))
-	if queue.Match == "" { // otherwise the waiting jobs are ones that somebody has asked for
+	if queue.Match == "" { // otherwise the waiting jobs have passed an earlier filter
 		command += " --filter-backlog"
 	}
 	return &protocol.Error{Code: protocol.Exists, Setting: "match",
