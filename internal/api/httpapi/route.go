@@ -337,19 +337,35 @@ func setText(field reflect.Value, text string) error {
 func setJSON(field reflect.Value, raw json.RawMessage) error {
 	var err error
 	target := field.Addr().Interface()
-	if text, ok := target.(*string); ok && raw[0] == '"' { // raw is known to be valid, which the decoder would check again
-		var decoded []byte
-		decoded, err = recordjson.Bytes(raw)
-		*text = string(decoded)
-	} else if u, ok := target.(json.Unmarshaler); ok {
+	if u, ok := target.(json.Unmarshaler); ok {
 		err = u.UnmarshalJSON(raw)
-	} else {
+	} else if !setPlain(target, raw) {
 		err = recordjson.Unmarshal(raw, target)
 	}
 	if _, wrong := errors.AsType[*json.UnmarshalTypeError](err); wrong {
 		return fmt.Errorf("%.40s is not %s", raw, expected(field.Type()))
 	}
 	return err
+}
+
+// setPlain decodes the types that the requests of every job have, without checking raw again as encoding/json would.
+// It returns false for other types and for invalid values, whose errors that package then reports.
+func setPlain(target any, raw json.RawMessage) bool {
+	quoted := raw[0] == '"'
+	switch to := target.(type) {
+	case *uint32:
+		n, err := strconv.ParseUint(string(raw), 10, 32)
+		*to = uint32(n)
+		return err == nil
+	case *string:
+		text, err := recordjson.Bytes(raw)
+		*to = string(text)
+		return quoted && err == nil
+	case *duration:
+		text, err := recordjson.Bytes(raw)
+		return quoted && err == nil && to.UnmarshalText(text) == nil
+	}
+	return false
 }
 
 // expected names the JSON form of an input type.

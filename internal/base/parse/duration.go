@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"math/big"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -15,6 +16,9 @@ const day = 24 * time.Hour
 // Duration reads 0 or a sum of numbers with units: 250ms, 1.5s, 1h30m, 30D, 1w, "1 day 12 hours". A day is 24
 // hours. Weeks and days come before smaller units. M means minutes only after hours, since it often means months.
 func Duration(text string) (time.Duration, error) {
+	if d, ok := plainDuration(text); ok {
+		return d, nil
+	}
 	d, err := sumDuration(strings.TrimSpace(text))
 	if errors.Is(err, ErrNegative) {
 		return 0, ErrNegative
@@ -23,6 +27,18 @@ func Duration(text string) (time.Duration, error) {
 		return 0, fmt.Errorf("not a duration (%w)", err)
 	}
 	return d, nil
+}
+
+// plainDuration reads whole milliseconds or seconds, such as the wait of each HTTP receive, without big numbers.
+func plainDuration(text string) (d time.Duration, ok bool) {
+	unit := time.Millisecond
+	digits, found := strings.CutSuffix(text, "ms")
+	if !found {
+		unit = time.Second
+		digits, found = strings.CutSuffix(text, "s")
+	}
+	n, err := strconv.ParseUint(digits, 10, 32) // so that the product fits
+	return time.Duration(n) * unit, found && err == nil
 }
 
 func sumDuration(text string) (time.Duration, error) {

@@ -28,10 +28,12 @@ func TestDuration(t *testing.T) {
 		"0": 0, "1.5s": 1500 * time.Millisecond, ".5s": 500 * time.Millisecond, "1w": 7 * day, "30D": 30 * day, "1 day": day, "1.5d": 36 * time.Hour,
 		" 1 Day 12 hours\r": 36 * time.Hour, "1H30M": 90 * time.Minute, "30m1h": 90 * time.Minute, "010s": 10 * time.Second, "1d0": day,
 		"1_000us": time.Millisecond, "2\u03bcs": 2 * time.Microsecond, "5\u00a0min": 5 * time.Minute, "9223372036854775807ns": 1<<63 - 1,
+		"250ms": 250 * time.Millisecond, "0s": 0, "1m30s": 90 * time.Second, "4294967296s": 1 << 32 * time.Second,
 	}, map[string]string{
 		"": "digit", "10": `try "10s"`, "1h30": "no unit", "1M": "minutes or months", "1 month": "vary in length", "1y": "vary in length",
 		"1,5s": "comma", "-1s": "negative", "1m1d": "before the smaller", "1:30": "unexpected", "1 000s": "unexpected", "1x": "unknown unit",
 		"0.1ns": "less than", "9223372036854775808ns": "292 years", "1.2.3s": "decimal point",
+		"9223372037s": "292 years", "ms": "digit", "+5s": "digit",
 	})
 }
 
