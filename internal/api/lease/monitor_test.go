@@ -31,6 +31,7 @@ type gateway struct {
 	session  *native.Session
 
 	frames      atomic.Int64
+	settleWrite atomic.Int64 // the frames of the last write with a SETTLE
 	open        atomic.Int64 // subscriptions
 	observers   atomic.Int64 // requests for them
 	noObservers bool         // the broker refuses those, as release 0.7.0 does
@@ -43,15 +44,20 @@ type countingConn struct {
 }
 
 func (c *countingConn) Write(b []byte) (int, error) {
-	for rest := b; len(rest) > 0; {
+	frames, settles := int64(0), false
+	for rest := b; len(rest) > 0; frames++ {
 		h := protocol.HeaderOf(rest)
 		start := protocol.HeaderSize + int(h.KeySize())
 		end := start + int(h.PayloadSize())
 		c.frames.Add(1)
 		if h.Magic() == protocol.MagicRequest {
 			c.note(h.Opcode(), rest[start:end])
+			settles = settles || h.Opcode() == protocol.OpSettle
 		}
 		rest = rest[end:]
+	}
+	if settles {
+		c.settleWrite.Store(frames)
 	}
 	return c.Conn.Write(b)
 }
@@ -180,6 +186,18 @@ func TestTheFramesOfAJobDoNotDependOnThePartitions(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestASettlementTakesOneWrite(t *testing.T) {
+	runGateway(t, 1, func(t *testing.T, g *gateway) {
+		g.publish(0)
+		got, _, err := lease.Receive(t.Context(), g.receiver, g.session, &lease.Request{Queue: jobs, Max: 1}, &countedReceipts{})
+		require.NoError(t, err)
+		synctest.Wait()
+		require.Equal(t, []error{nil}, lease.Settle(t.Context(), g.session, jobs, got, protocol.SettleItem{Verb: protocol.SettleAck}))
+		require.EqualValues(t, 3, g.settleWrite.Load(), "with the start and the end of its subscription")
+		require.Zero(t, g.open.Load())
+	})
 }
 
 func TestAMonitorIsNoConsumerLeasesNothingAndEnds(t *testing.T) {

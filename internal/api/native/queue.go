@@ -50,8 +50,8 @@ func (s Settling) Wait(ctx context.Context, reply *protocol.SettleReply) error {
 	return err
 }
 
-// Settle starts a queue subscription for one SETTLE, and sends both together to save a round trip. It calls sent once
-// the subscription has started, and then waits for the response.
+// Settle starts a queue subscription for one SETTLE and ends it, all with one write. It calls sent once the subscription
+// has started, and then waits for the response.
 func (s *Session) Settle(ctx context.Context, topic string, partition uint32, m protocol.QueueSubscribe, items []protocol.SettleItem, reply *protocol.SettleReply, sent func()) error {
 	build := func(id uint32) Message {
 		m.Subscription = id
@@ -59,9 +59,14 @@ func (s *Session) Settle(ctx context.Context, topic string, partition uint32, m 
 	}
 	return s.onHandle(ctx, partitionName{topic, partition}, linkUse{traffic: jobs}, func(h *handle) error {
 		sub := &Subscription{handle: h, session: s, Inbox: NewInbox()}
-		defer sub.unsubscribe()
-		starting := sub.post(protocol.OpQueueSubscribe, build)
-		settling := sub.StartSettle(items)
+		defer sub.release()
+		l, settling := h.link, Settling{sub, &pending{done: make(chan struct{})}}
+		var starting *pending
+		l.together(func() {
+			starting = sub.queueStart(protocol.OpQueueSubscribe, build)
+			l.request(l.nextSequence(), protocol.OpSettle, 0, 0, "", &protocol.Settle{Subscription: sub.id, Items: items}, settling.response.answer)
+			sub.queueEnd(nil)
+		})
 		_, err := starting.wait(ctx)
 		switch {
 		case err == nil:

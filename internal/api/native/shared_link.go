@@ -60,6 +60,7 @@ type sharedLink struct {
 	out      []byte
 	spare    []byte // the buffer of the last write
 	flushing bool   // write is running
+	corked   bool   // see together
 	onRetire func() // nil = nothing
 	err      error  // why it ended
 	retired  bool   // it takes no new operations
@@ -321,7 +322,12 @@ func (l *sharedLink) send(h *protocol.Header, rest []byte, more ...[]byte) {
 	for _, piece := range more {
 		l.out = append(l.out, piece...)
 	}
-	if l.flushing {
+	l.flush()
+}
+
+// flush has the queued frames written; mu is held.
+func (l *sharedLink) flush() {
+	if l.flushing || l.corked {
 		return
 	}
 	if pipe, ok := l.conn.(*inproc.Pipe); ok && len(l.writing) == 0 && pipe.TryWrite(l.out) {
@@ -330,6 +336,18 @@ func (l *sharedLink) send(h *protocol.Header, rest []byte, more ...[]byte) {
 	}
 	l.flushing = true
 	l.running.Go(l.write)
+}
+
+// together locks mu and calls queue, whose frames then leave with one write.
+func (l *sharedLink) together(queue func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.corked = true
+	queue()
+	l.corked = false
+	if l.err == nil {
+		l.flush()
+	}
 }
 
 // nextSequence numbers requests, runs and subscriptions; mu is held. Subscription numbers have 32 bits, so a link
@@ -351,13 +369,18 @@ func (l *sharedLink) request(correlation uint64, op protocol.Opcode, flags uint1
 	if then != nil {
 		l.calls[correlation] = then
 	}
-	rest := []byte(key)
-	if m != nil {
-		rest = m.AppendTo(rest)
+	if l.err != nil {
+		return
 	}
 	var h protocol.Header
-	h.PutRequest(op, flags, 0, correlation, handle, len(key), len(rest)-len(key))
-	l.send(&h, rest)
+	at := len(l.out)
+	l.out = append(append(l.out, h[:]...), key...)
+	args := len(l.out)
+	if m != nil {
+		l.out = m.AppendTo(l.out)
+	}
+	protocol.HeaderOf(l.out[at:]).PutRequest(op, flags, 0, correlation, handle, len(key), len(l.out)-args)
+	l.flush()
 }
 
 // pending is a response that has not arrived yet.

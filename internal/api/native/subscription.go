@@ -45,8 +45,9 @@ type Delivery struct {
 	Reserved  int                 // bytes that Inbox.Reserve has granted
 	Err       error
 
-	free   func()
-	pooled *[]byte // the memory of Frames, with Inbox.Reuses
+	free     func()
+	pooled   *[]byte // the memory of Frames, with Inbox.Reuses
+	verified bool    // all frames have passed protocol.CheckStored
 }
 
 // MaxInbox is how many bytes of leased messages an inbox without Allocate takes before it drops further frames.
@@ -189,6 +190,10 @@ func (l *sharedLink) readDelivery(h *protocol.Header, payload []byte, in *bufio.
 	if d.Frames == nil {
 		_, err = in.Discard(size)
 	} else if _, err = io.ReadFull(in, d.Frames); err == nil && d.free != nil {
+		// Verifying the frames now finds them in the CPU's cache, and saves that time between a request and its response.
+		d.verified = d.EachFrame(func(protocol.Frame) (bool, error) { return true, nil }) == nil
+	}
+	if d.verified { // otherwise the receiver reports the damage
 		d.trim()
 	}
 	l.mu.Lock()
@@ -201,24 +206,19 @@ func (l *sharedLink) readDelivery(h *protocol.Header, payload []byte, in *bufio.
 	return err
 }
 
-// trim moves the messages of a delivery to smaller memory if control records behind them are most of it. In a quiet topic
+// trim moves the messages of a verified delivery to smaller memory if control records behind them are most of it. In a quiet topic
 // with many groups, nearly all frames are their commits.
 func (d *Delivery) trim() {
-	const opcodeEnd = 4 // in a frame's payload
 	end := 0
-	for rest := d.Frames; len(rest) >= protocol.HeaderSize; { // not verified, which would slow down every delivery
+	for rest := d.Frames; len(rest) > 0; {
 		f := protocol.Frame(rest)
-		size := f.Header().FrameSize()
-		if size > uint64(len(rest)) || f.Header().PayloadSize() < opcodeEnd {
-			return
-		}
-		rest = rest[size:]
+		rest = rest[f.Header().FrameSize():]
 		if f.Opcode() == 0 {
 			end = len(d.Frames) - len(rest)
 		}
 	}
-	if 2*end > len(d.Frames) || d.EachFrame(func(protocol.Frame) (bool, error) { return true, nil }) != nil {
-		return // the receiver reports damage
+	if 2*end > len(d.Frames) {
+		return
 	}
 	frames, free := []byte{}, func() {}
 	if end > 0 {
@@ -245,7 +245,7 @@ func (d *Delivery) Free() {
 // EachFrame verifies the frames of a delivery and calls take for each until it returns false.
 func (d *Delivery) EachFrame(take func(protocol.Frame) (bool, error)) error {
 	for rest := d.Frames; len(rest) > 0; {
-		n, err := protocol.CheckStored(rest, protocol.MaxDataFrame)
+		n, err := d.frameSize(rest)
 		if err != nil {
 			name := d.Sub.handle.name
 			e := &protocol.Error{Code: protocol.Corrupt, Detail: fmt.Sprintf("%s/%d: %v", name.topic, name.partition, err)}
@@ -266,15 +266,26 @@ func (d *Delivery) EachFrame(take func(protocol.Frame) (bool, error)) error {
 	return nil
 }
 
-// start sends SUBSCRIBE or QUEUE_SUBSCRIBE and waits for the response. build makes the request for a subscription number.
-func (s *Subscription) start(ctx context.Context, op protocol.Opcode, build func(id uint32) Message) ([]byte, error) {
-	return s.post(op, build).wait(ctx)
+// frameSize verifies the first of some frames of the delivery, unless that has been done, and returns its size.
+func (d *Delivery) frameSize(frames []byte) (int, error) {
+	if d.verified {
+		return int(protocol.HeaderOf(frames).FrameSize()), nil
+	}
+	return protocol.CheckStored(frames, protocol.MaxDataFrame)
 }
 
-// post is start without the wait.
-func (s *Subscription) post(op protocol.Opcode, build func(id uint32) Message) *pending {
-	l, p := s.handle.link, &pending{done: make(chan struct{})}
+// start sends SUBSCRIBE or QUEUE_SUBSCRIBE and waits for the response. build makes the request for a subscription number.
+func (s *Subscription) start(ctx context.Context, op protocol.Opcode, build func(id uint32) Message) ([]byte, error) {
+	l := s.handle.link
 	l.mu.Lock()
+	starting := s.queueStart(op, build)
+	l.mu.Unlock()
+	return starting.wait(ctx)
+}
+
+// queueStart queues the request of start; the link's mu is held.
+func (s *Subscription) queueStart(op protocol.Opcode, build func(id uint32) Message) *pending {
+	l, p := s.handle.link, &pending{done: make(chan struct{})}
 	correlation := l.nextSequence()
 	s.id = uint32(correlation)
 	l.subs[s.id] = s
@@ -287,7 +298,6 @@ func (s *Subscription) post(op protocol.Opcode, build func(id uint32) Message) *
 		s.Items = l.items
 		p.answer(payload, err)
 	})
-	l.mu.Unlock()
 	return p
 }
 
@@ -325,19 +335,31 @@ func (s *Subscription) unsubscribe() *pending {
 	l, p := s.handle.link, &pending{done: make(chan struct{})}
 	l.mu.Lock()
 	s.closed = true
-	err := s.err
+	s.queueEnd(p)
+	l.mu.Unlock()
+	s.release()
+	return p
+}
+
+// queueEnd queues UNSUBSCRIBE; the link's mu is held. response may be nil.
+func (s *Subscription) queueEnd(response *pending) {
+	l := s.handle.link
 	l.request(l.nextSequence(), protocol.OpUnsubscribe, 0, 0, "", &protocol.Unsubscribe{Subscription: s.id}, func(_ []byte, err error) {
 		delete(l.subs, s.id)
 		l.recount()
 		delete(l.calls, uint64(s.id))
-		p.answer(nil, err)
+		if response != nil {
+			response.answer(nil, err)
+		}
 	})
-	l.mu.Unlock()
-	s.handle.release(err)
+}
+
+// release ends the subscription's use of its handle and link.
+func (s *Subscription) release() {
+	s.handle.release(s.Err())
 	if s.session != nil { // a Conn has none
-		s.session.release(l)
+		s.session.release(s.handle.link)
 	}
-	return p
 }
 
 // Settle sends one SETTLE, calls sent, and waits for the response. If the subscription has ended, the error is the
