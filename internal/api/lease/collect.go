@@ -57,6 +57,7 @@ type collector struct {
 	waited  bool  // on every partition of the queue
 
 	unfinished func(context.Context) error // waits for subscriptions that had not ended when the response was closed
+	lingers    bool                        // giveBack may still be running in the background
 }
 
 // part is what a receive knows of one partition.
@@ -78,6 +79,9 @@ type part struct {
 	asked   time.Time // when its oldest unused credit was sent
 	met     uint8     // the flags of the last answer
 	failed  bool
+
+	reported bool    // to this receive
+	backlogs laneSet // in that report
 
 	standing bool // it has standing credit
 	credit   int  // what is left of that; otherwise the size of the last request
@@ -149,7 +153,8 @@ func (c *collector) begin(life context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.parts, c.grown = make([]part, facts.Partitions), facts.Grown
+	c.scheduler = c.all.queues.Get(c.Queue, (*partitionScheduler).init)
+	c.parts, c.grown = c.scheduler.takeParts(int(facts.Partitions)), facts.Grown
 	partial := facts.Led.Partial(facts.Partitions)
 	for i := range c.parts {
 		c.parts[i] = part{number: uint32(i), led: !partial || slices.Contains(facts.Led, uint32(i))}
@@ -160,13 +165,15 @@ func (c *collector) begin(life context.Context) error {
 	if c.anyPart(func(p *part) bool { return p.leader != c.parts[0].leader }) {
 		c.opener.life, c.opener.cancel = context.WithCancel(life)
 	}
-	c.scheduler = c.all.queues.Get(c.Queue, (*partitionScheduler).init)
 	c.usual = c.scheduler.leaders.classify(c.parts)
 	first, n := c.scheduler.begin(c.parts)
 	c.enterMonitor()
 	_, err = c.open(ctx, func(p *part) bool { return c.needsReport(p) && (int(p.number)-first+len(c.parts))%len(c.parts) < n })
 	return err
 }
+
+// concurrent reports whether the process has another receive of the queue in progress.
+func (c *collector) concurrent() bool { return c.place.line.receives.Load() > 1 }
 
 // missing is how many more messages the response takes. Once 0 it stays 0, because await then leaves requests unanswered.
 func (c *collector) missing() int {
@@ -359,6 +366,7 @@ func (c *collector) take(arrived []native.Delivery) {
 
 func (c *collector) takeReport(p *part, status *protocol.PoolStatus) {
 	p.lanes, p.unknown, p.ready = lanesOf(status), false, 0
+	p.reported, p.backlogs = true, backlogsOf(status)
 	for _, n := range status.Ready {
 		p.ready += int(min(n, uint32(c.Max)))
 	}

@@ -167,6 +167,9 @@ func attempt[M any](ctx context.Context, r *receive, out Response[M]) ([]M, erro
 	}
 	r.partly = c.anyPart(isSubscribed)
 	errs, err := c.finish(ctx, err, out.Check)
+	if c.scheduler != nil && !c.lingers {
+		c.scheduler.recycleParts(c.parts)
+	}
 	r.visibility = c.visibility
 	r.mayCreate = r.mayCreate && !c.waited // a queue that is deleted during the wait stays deleted
 	kept := messages[:0]
@@ -376,6 +379,7 @@ func (c *collector) giveBackWithin(request context.Context, limit time.Duration)
 	select {
 	case <-done:
 	case <-time.After(limit):
+		c.lingers = true
 	}
 }
 

@@ -27,16 +27,19 @@ func lanesOf(status *protocol.PoolStatus) (lanes laneSet) {
 // partitionScheduler is shared by the receives of one queue, so that together they serve lanes and partitions as one
 // consumer does.
 type partitionScheduler struct {
-	leaders leaderTimes
-	monitor monitor
+	leaders    leaderTimes
+	monitor    monitor
+	spareParts sync.Pool // of *[]part
 
 	mu        sync.Mutex
+	shared    [protocol.Lanes]sharedTurn
 	lanes     lanes.Scheduler
 	rounds    lanes.Rounds        // replaces next in a fair queue
 	next      [protocol.Lanes]int // the partition that is tried first
 	nextSlow  [protocol.Lanes]int // the same among the slow partitions
 	survey    int                 // the partition that reports next
 	hints     []laneSet           // by partition
+	backlogs  []laneSet           // by partition; see backlogsOf
 	suspectAt time.Time           // before which no suspect is requested
 }
 
@@ -46,6 +49,18 @@ func (s *partitionScheduler) init(serial uint32) {
 		s.next[l] = int(serial % protocol.MaxPartitions)
 	}
 }
+
+// takeParts returns n parts with arbitrary content. With hundreds of partitions, allocating them for each receive would
+// take a quarter of a job's CPU time.
+func (s *partitionScheduler) takeParts(n int) []part {
+	if spare, ok := s.spareParts.Get().(*[]part); ok && len(*spare) == n {
+		return *spare
+	}
+	return make([]part, n)
+}
+
+// recycleParts takes back the result of takeParts.
+func (s *partitionScheduler) recycleParts(parts []part) { s.spareParts.Put(&parts) }
 
 // begin gives parts their hints, and returns which of them have to report: n, from first on.
 func (s *partitionScheduler) begin(parts []part) (first, n int) {
@@ -69,11 +84,14 @@ func (s *partitionScheduler) end(parts []part) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.hints) != len(parts) {
-		s.hints = make([]laneSet, len(parts))
+		s.hints, s.backlogs = make([]laneSet, len(parts)), make([]laneSet, len(parts))
 	}
 	for i := range parts {
 		if (parts[i].opened || parts[i].follows) && !parts[i].reporting {
 			s.hints[i] = parts[i].lanes
+		}
+		if parts[i].reported {
+			s.backlogs[i] = parts[i].backlogs
 		}
 	}
 }
@@ -131,6 +149,12 @@ func (s *partitionScheduler) pick(c *collector, slow bool) turn {
 			return turn{part: &parts[i], lane: lane, n: n, inRound: true}
 		}
 	}
+	shared, now := &s.shared[lane], time.Now()
+	if i := shared.partition; !slow && c.concurrent() && i < min(len(parts), len(s.backlogs)) {
+		if offers(i, lane) && s.backlogs[i].has(lane) && shared.join(n, now) {
+			return turn{part: &parts[i], lane: lane, n: n}
+		}
+	}
 	next := &s.next[lane]
 	if slow {
 		next = &s.nextSlow[lane]
@@ -138,6 +162,9 @@ func (s *partitionScheduler) pick(c *collector, slow bool) turn {
 	for i := range parts {
 		if p := &parts[(*next+i)%len(parts)]; eligible(p) && (p.lanes.has(lane) || p.unknown) {
 			*next = int(p.number) + 1
+			if !slow {
+				*shared = shareTurn(int(p.number), n, now)
+			}
 			return turn{part: p, lane: lane, n: n}
 		}
 	}

@@ -1,0 +1,92 @@
+package lease_test
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/api/lease"
+)
+
+// heldResponse keeps its receive in progress until release is closed.
+type heldResponse struct {
+	countedReceipts
+	release chan struct{}
+}
+
+func (r *heldResponse) Check() error {
+	<-r.release
+	return nil
+}
+
+// holdReceive starts a receive of one job, which lasts until end is called.
+func (g *gateway) holdReceive() (end func()) {
+	response, done := &heldResponse{release: make(chan struct{})}, make(chan struct{})
+	go func() {
+		defer close(done)
+		_, _, err := lease.Receive(g.t.Context(), g.receiver, g.session, &lease.Request{Queue: jobs, Max: 1}, response)
+		assert.NoError(g.t, err)
+	}()
+	synctest.Wait()
+	return func() {
+		close(response.release)
+		<-done
+	}
+}
+
+// fillAndSample publishes n jobs to each of three partitions, and works one of each.
+func (g *gateway) fillAndSample(n int) {
+	for i := range 3 * n {
+		g.publish(i % 3)
+	}
+	require.Equal(g.t, []int{1, 1, 1}, g.turns(3, 0))
+}
+
+// turns works n jobs with a pause before each, and returns how many in a row came from one partition.
+func (g *gateway) turns(n int, pause time.Duration) (lengths []int) {
+	var previous uint32
+	for i := range n {
+		time.Sleep(pause)
+		got := g.work(time.Minute)
+		require.Len(g.t, got, 1)
+		if i == 0 || got[0].Partition != previous {
+			lengths = append(lengths, 0)
+		}
+		lengths[len(lengths)-1]++
+		previous = got[0].Partition
+	}
+	return lengths
+}
+
+func TestConcurrentReceivesShareTheTurnOfAPartition(t *testing.T) {
+	runGateway(t, 3, func(t *testing.T, g *gateway) {
+		g.fillAndSample(300)
+		require.Equal(t, slices.Repeat([]int{1}, 9), g.turns(9, 0), "a single worker")
+
+		time.Sleep(time.Second)
+		defer g.holdReceive()()
+		require.Equal(t, []int{63, 64, 64}, g.turns(191, 0), "the held receive has begun the first turn")
+		require.Equal(t, []int{5, 5, 5}, g.turns(15, 10*time.Millisecond), "a turn lasts 50 ms")
+	})
+}
+
+func TestPartitionsWithFewJobsShareNoTurn(t *testing.T) {
+	runGateway(t, 3, func(t *testing.T, g *gateway) {
+		g.fillAndSample(64)
+		defer g.holdReceive()()
+		require.Equal(t, slices.Repeat([]int{1}, 9), g.turns(9, 0))
+	})
+}
+
+func TestASharedTurnEndsWithTheBacklog(t *testing.T) {
+	runGateway(t, 3, func(t *testing.T, g *gateway) {
+		g.fillAndSample(70)
+		time.Sleep(time.Second)
+		defer g.holdReceive()()
+		require.Equal(t, []int{5, 6, 6, 1, 1, 1}, g.turns(20, 0), "until 63 jobs are left")
+	})
+}
