@@ -34,6 +34,7 @@ type gateway struct {
 	settleWrite atomic.Int64 // the frames of the last write with a SETTLE
 	open        atomic.Int64 // subscriptions
 	observers   atomic.Int64 // requests for them
+	cutSettle   atomic.Bool  // the connection ends instead of the next write with a SETTLE
 	noObservers bool         // the broker refuses those, as release 0.7.0 does
 	conn        atomic.Pointer[countingConn]
 }
@@ -58,6 +59,9 @@ func (c *countingConn) Write(b []byte) (int, error) {
 	}
 	if settles {
 		c.settleWrite.Store(frames)
+	}
+	if settles && c.cutSettle.Swap(false) {
+		assert.NoError(c.t, c.Conn.Close())
 	}
 	return c.Conn.Write(b)
 }
@@ -197,6 +201,23 @@ func TestASettlementTakesOneWrite(t *testing.T) {
 		require.Equal(t, []error{nil}, lease.Settle(t.Context(), g.session, jobs, got, protocol.SettleItem{Verb: protocol.SettleAck}))
 		require.EqualValues(t, 3, g.settleWrite.Load(), "with the start and the end of its subscription")
 		require.Zero(t, g.open.Load())
+	})
+}
+
+// A link that ends answers its requests in any order.
+func TestASettlementIsRepeatedWhenItsLinkEnds(t *testing.T) {
+	runGateway(t, 1, func(t *testing.T, g *gateway) {
+		for range 60 {
+			g.publish(0)
+			got, _, err := lease.Receive(t.Context(), g.receiver, g.session, &lease.Request{Queue: jobs, Max: 1}, &countedReceipts{})
+			require.NoError(t, err)
+			g.cutSettle.Store(true)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			errs := lease.Settle(ctx, g.session, jobs, got, protocol.SettleItem{Verb: protocol.SettleAck})
+			cancel()
+			require.Equal(t, []error{nil}, errs)
+			require.False(t, g.cutSettle.Load())
+		}
 	})
 }
 

@@ -23,6 +23,7 @@ type silence struct {
 	link  *sharedLink
 	input io.Reader
 	heard atomic.Bool // since the last step
+	waits atomic.Bool // for input; otherwise the reader is busy, for example with a wait for memory
 
 	// guarded by the link's mu
 	timer *time.Timer
@@ -43,8 +44,11 @@ func (l *sharedLink) watch(input io.Reader) io.Reader {
 }
 
 func (s *silence) Read(p []byte) (int, error) {
-	defer s.heard.Store(true)
-	return s.input.Read(p)
+	s.waits.Store(true)
+	n, err := s.input.Read(p)
+	s.heard.Store(true)
+	s.waits.Store(false)
+	return n, err
 }
 
 // step reports whether the node has been silent for too long.
@@ -62,7 +66,8 @@ func (s *silence) step() bool {
 			largest = max(largest, r.size)
 		}
 	}
-	if s.heard.Swap(false) || len(l.calls) == 0 && largest == 0 {
+	idle := len(l.calls) == 0 && largest == 0
+	if s.heard.Swap(false) || !s.waits.Load() || idle {
 		s.steps = 0
 	} else if s.steps++; s.steps == 1 {
 		var ping protocol.Header

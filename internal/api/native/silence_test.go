@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -40,5 +41,14 @@ func TestRequestToASilentNodeIsNotDeliveredLater(t *testing.T) {
 		late, err := io.ReadAll(node)
 		require.ErrorIs(t, err, syscall.ECONNRESET)
 		require.Empty(t, late)
+	})
+}
+
+func TestANodeIsNotSilentWhileTheLinkReadsNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &silence{link: &sharedLink{calls: map[uint64]answer{1: nil}}, timer: time.NewTimer(time.Hour)}
+		for range 2 * silenceLimit {
+			require.False(t, s.step())
+		}
 	})
 }

@@ -28,8 +28,9 @@ type Subscription struct {
 	Items uint32 // the item count of the response that started it
 
 	// guarded by the link's mu
-	err    error // why the server ended it
-	closed bool
+	err     error // why the server ended it
+	started bool  // the link waits for a second response, which would end it
+	closed  bool
 }
 
 // Delivery is a DELIVER run, or the error that ended a subscription.
@@ -292,7 +293,7 @@ func (s *Subscription) queueStart(op protocol.Opcode, build func(id uint32) Mess
 	l.recount()
 	l.request(correlation, op, 0, s.handle.id, "", build(s.id), func(payload []byte, err error) {
 		s.err = err
-		if err == nil && !s.closed {
+		if s.started = err == nil && !s.closed; s.started {
 			l.calls[correlation] = s.ended // a second response ends the subscription
 		}
 		s.Items = l.items
@@ -345,9 +346,12 @@ func (s *Subscription) unsubscribe() *pending {
 func (s *Subscription) queueEnd(response *pending) {
 	l := s.handle.link
 	l.request(l.nextSequence(), protocol.OpUnsubscribe, 0, 0, "", &protocol.Unsubscribe{Subscription: s.id}, func(_ []byte, err error) {
+		s.closed = true
 		delete(l.subs, s.id)
 		l.recount()
-		delete(l.calls, uint64(s.id))
+		if s.started { // a failing link and a forwarding node may answer this request before the first
+			delete(l.calls, uint64(s.id))
+		}
 		if response != nil {
 			response.answer(nil, err)
 		}
