@@ -102,6 +102,7 @@ type turn struct {
 	lane    protocol.Lane
 	n       int  // messages
 	inRound bool // it was charged to rounds
+	joined  bool // another receive has begun it; see sharedTurn
 }
 
 // report records the keys of a fair queue's partition.
@@ -152,7 +153,7 @@ func (s *partitionScheduler) pick(c *collector, slow bool) turn {
 	shared, now := &s.shared[lane], time.Now()
 	if i := shared.partition; !slow && c.concurrent() && i < min(len(parts), len(s.backlogs)) {
 		if offers(i, lane) && s.backlogs[i].has(lane) && shared.join(n, now) {
-			return turn{part: &parts[i], lane: lane, n: n}
+			return turn{part: &parts[i], lane: lane, n: n, joined: true}
 		}
 	}
 	next := &s.next[lane]
@@ -180,9 +181,12 @@ func (s *partitionScheduler) charge(lane protocol.Lane, n int) {
 
 // putBack makes the partition of a turn the next of its lane again.
 func (s *partitionScheduler) putBack(last turn) {
+	if last.joined { // the partition has had a turn, and must not get one after another
+		return
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.next[last.lane] = int(last.part.number)
+	s.next[last.lane], s.shared[last.lane] = int(last.part.number), sharedTurn{}
 	if last.inRound {
 		s.rounds.Charge(last.lane, int(last.part.number), -1)
 	}
