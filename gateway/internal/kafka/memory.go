@@ -189,6 +189,14 @@ func (x *exchange) count(n int) {
 
 // unreserve returns n bytes early.
 func (x *exchange) unreserve(n int) {
+	if x.charged-n <= largeRequest { // nothing large is left to copy
+		x.releaseCopy()
+	}
+	x.refund(n)
+}
+
+// refund is unreserve for a buffer whose copy may outlast it.
+func (x *exchange) refund(n int) {
 	x.conn.held.Add(int64(-n))
 	charged := min(n, x.charged)
 	x.charged, x.allowed = x.charged-charged, x.allowed-(n-charged)
@@ -211,7 +219,7 @@ func (x *exchange) borrow(ctx context.Context, n int) (*buffer, error) {
 // giveBack returns a buffer of borrow early.
 func (x *exchange) giveBack(b *buffer) {
 	x.buffers = slices.DeleteFunc(x.buffers, func(other *buffer) bool { return other == b })
-	x.unreserve(b.size)
+	x.refund(b.size)
 	b.free()
 }
 
@@ -222,7 +230,7 @@ func (x *exchange) release() {
 	}
 	x.buffers = nil
 	x.releaseCopy()
-	x.unreserve(x.allowed + x.charged)
+	x.refund(x.allowed + x.charged)
 	if x.favored {
 		x.favored = false
 		x.conn.server.memory.endFavor(x)

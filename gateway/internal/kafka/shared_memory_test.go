@@ -79,6 +79,12 @@ func TestSharedMemoryIsNotPromisedToTwoCopies(t *testing.T) {
 		require.NoError(t, first.reserve(t.Context(), size))
 		require.EqualValues(t, 3*size, process.InFlight(), "a request copies one buffer at a time")
 
+		first.unreserve(size)
+		require.EqualValues(t, 2*size, process.InFlight())
+		first.unreserve(size)
+		require.Zero(t, process.InFlight(), "a JoinGroup waits for long after it has returned its estimate")
+
+		require.NoError(t, first.reserve(t.Context(), size))
 		first.release()
 		require.Zero(t, process.InFlight())
 	})

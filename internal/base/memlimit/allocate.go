@@ -25,6 +25,7 @@ const (
 	// because the kernel may otherwise kill the process.
 	dangerDivisor  = 5
 	maxDangerDelay = 15 * time.Second
+	dangerCheck    = 250 * time.Millisecond // each check is a full collection
 )
 
 var (
@@ -63,9 +64,10 @@ func admit(size int64) {
 	if claim(size, collectAbove()) {
 		return
 	}
-	for began := time.Now(); !collectAndClaim(size); time.Sleep(delayCheck) {
+	for began, pause := time.Now(), delayCheck; !collectAndClaim(size); time.Sleep(pause) {
 		if time.Since(began) >= maxDelay {
 			waitedInVain.Store(new(time.Now()))
+			pause = dangerCheck
 		}
 		last := waitedInVain.Load()
 		waitIsOver := last != nil && time.Since(*last) < delayPause
