@@ -58,7 +58,7 @@ type HelloReply struct {
 	Features      uint64 `wire:"means=features"` // features that the broker supports
 	MaxFrame      uint32 // maximum bytes of a DATA frame
 	MaxControl    uint32 // maximum bytes of any other frame
-	MaxRun        uint32 // maximum bytes of a run, unless it is a single frame
+	MaxRun        uint32 // bytes up to which a new run may have several frames; a repeated one may have 4 MiB
 	PingMillis    uint32 // the broker pings after receiving nothing for this long, and a client after sending nothing
 	NodeID        uint64 // of the broker; stable for the lifetime of its data directory
 	Clock         uint64 `wire:"means=time"` // broker's time, ns since 1970

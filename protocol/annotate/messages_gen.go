@@ -31,7 +31,7 @@ var Messages = []MessageSpec{
 		{"features", "u64", "features", "features that the broker supports", nil},
 		{"maxFrame", "u32", "", "maximum bytes of a DATA frame", nil},
 		{"maxControl", "u32", "", "maximum bytes of any other frame", nil},
-		{"maxRun", "u32", "", "maximum bytes of a run, unless it is a single frame", nil},
+		{"maxRun", "u32", "", "bytes up to which a new run may have several frames; a repeated one may have 4 MiB", nil},
 		{"pingMillis", "u32", "", "the broker pings after receiving nothing for this long, and a client after sending nothing", nil},
 		{"nodeID", "u64", "", "of the broker; stable for the lifetime of its data directory", nil},
 		{"clock", "u64", "time", "broker's time, ns since 1970", nil},
