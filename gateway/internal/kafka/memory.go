@@ -189,8 +189,10 @@ func (x *exchange) count(n int) {
 
 // unreserve returns n bytes early.
 func (x *exchange) unreserve(n int) {
-	if x.charged-n <= largeRequest { // nothing large is left to copy
-		x.releaseCopy()
+	if left := x.charged - n; left > largeRequest {
+		x.limitCopy(left)
+	} else { // nothing large is left to copy
+		x.limitCopy(0)
 	}
 	x.refund(n)
 }
@@ -229,7 +231,7 @@ func (x *exchange) release() {
 		b.free()
 	}
 	x.buffers = nil
-	x.releaseCopy()
+	x.limitCopy(0)
 	x.refund(x.allowed + x.charged)
 	if x.favored {
 		x.favored = false
@@ -259,12 +261,12 @@ func bufferSize(n int) int {
 func newBuffer(n int) *buffer {
 	class := sizeClass(n)
 	if class >= len(buffers) {
-		return &buffer{memlimit.Allocate(n)[:0], n}
+		return &buffer{memlimit.Patient.Allocate(n)[:0], n}
 	}
 	if b, ok := buffers[class].Get().(*buffer); ok {
 		return b
 	}
-	return &buffer{memlimit.Allocate(1 << class)[:0], 1 << class}
+	return &buffer{memlimit.Patient.Allocate(1 << class)[:0], 1 << class}
 }
 
 func (b *buffer) free() {

@@ -197,7 +197,7 @@ func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader
 			err = errors.New("its length does not match its fields, or the batch ends before it")
 		}
 		if err == nil {
-			memlimit.Prepare(len(value))
+			memlimit.Patient.Prepare(len(value))
 			err = frame.Add(key, value, headers)
 		}
 		if err != nil {
@@ -250,7 +250,7 @@ func appendRange(out []byte, f protocol.Frame, from, to uint64) ([]byte, error) 
 		}
 	}
 	if len(f) > largeRequest && cap(out)-len(out) < len(f) { // append would allocate it several times
-		out = append(memlimit.Allocate(len(out) + len(f) + frameOverhead)[:0], out...)
+		out = append(memlimit.Patient.Allocate(len(out) + len(f) + frameOverhead)[:0], out...)
 	}
 	base, end := f.Span()
 	base, end = max(base, from), min(end, to)

@@ -78,11 +78,11 @@ func (b *budget) reserveCopy(x *exchange, size int) {
 	x.forCopy += n
 }
 
-// releaseCopy returns the memory of reserveCopy.
-func (x *exchange) releaseCopy() {
-	if x.forCopy > 0 {
-		x.conn.server.memory.copies.Add(int64(-x.forCopy))
-		x.forCopy = 0
+// limitCopy returns the memory of reserveCopy beyond n bytes.
+func (x *exchange) limitCopy(n int) {
+	if x.forCopy > n {
+		x.conn.server.memory.copies.Add(int64(n - x.forCopy))
+		x.forCopy = n
 	}
 }
 

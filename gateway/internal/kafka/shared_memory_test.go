@@ -81,7 +81,9 @@ func TestSharedMemoryIsNotPromisedToTwoCopies(t *testing.T) {
 
 		first.unreserve(size)
 		require.EqualValues(t, 2*size, process.InFlight())
-		first.unreserve(size)
+		first.unreserve(size / 4)
+		require.EqualValues(t, 2*(size-size/4), process.InFlight(), "a copy is no larger than what the request holds")
+		first.unreserve(size - size/4)
 		require.Zero(t, process.InFlight(), "a JoinGroup waits for long after it has returned its estimate")
 
 		require.NoError(t, first.reserve(t.Context(), size))

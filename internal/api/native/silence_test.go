@@ -3,6 +3,7 @@ package native
 import (
 	"io"
 	"net"
+	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -46,7 +47,9 @@ func TestRequestToASilentNodeIsNotDeliveredLater(t *testing.T) {
 
 func TestANodeIsNotSilentWhileTheLinkReadsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &silence{link: &sharedLink{calls: map[uint64]answer{1: nil}}, timer: time.NewTimer(time.Hour)}
+		s := &silence{link: &sharedLink{calls: map[uint64]answer{1: nil}}, timer: time.NewTimer(time.Hour), input: strings.NewReader("x")}
+		_, err := s.Read(make([]byte, 1))
+		require.NoError(t, err)
 		for range 2 * silenceLimit {
 			require.False(t, s.step())
 		}

@@ -21,11 +21,10 @@ const (
 	collectDivisor = 32
 	delayDivisor   = 8
 
-	// An allocation that would exceed the limit by a fifth, which is nine tenths of the container, waits much longer,
-	// because the kernel may otherwise kill the process.
-	dangerDivisor  = 5
-	maxDangerDelay = 15 * time.Second
-	dangerCheck    = 250 * time.Millisecond // each check is a full collection
+	// A Patient allocation that would exceed the limit by a fifth, which is nine tenths of the container, waits much
+	// longer, because the kernel may otherwise kill the process.
+	dangerDivisor = 5
+	dangerCheck   = 250 * time.Millisecond // between the collections during such waits
 )
 
 var (
@@ -33,45 +32,60 @@ var (
 	allocating atomic.Int64 // bytes that are admitted, and that the runtime may not report yet
 
 	collectedTo  atomic.Int64 // resident bytes after the last collection, or fewer that were seen since
+	collectedAt  atomic.Pointer[time.Time]
 	waitedInVain atomic.Pointer[time.Time]
 )
 
 // Headroom returns by how much the runtime's limit is below what the host allows, as with a low GOMEMLIMIT.
 func Headroom() int64 { return max(0, forHeapOnThisHost()-Current()) }
 
+// Patience is how long an allocation may wait near the container's limit.
+type Patience time.Duration
+
+const (
+	// brief is for callers that others watch or wait for, such as the reader of a link between nodes.
+	brief = Patience(maxDelay)
+	// Patient is for callers that delay only the requests of one client.
+	Patient = Patience(15 * time.Second)
+)
+
 // Allocate is make for a buffer that may be large. Near the container's limit, it collects garbage first.
 //
 // The runtime's limit is soft: allocations continue during a collection. A budget can therefore hand out the bytes of a
 // large message several times before the first buffer is freed.
-func Allocate(size int) []byte {
+func Allocate(size int) []byte { return brief.Allocate(size) }
+
+// Prepare is Allocate for memory that other code is about to allocate.
+func Prepare(size int) { brief.Prepare(size) }
+
+// Allocate is the function of that name with another patience.
+func (p Patience) Allocate(size int) []byte {
 	if size > checkedSize {
-		admit(int64(size))
+		p.admit(int64(size))
 		defer allocating.Add(-int64(size))
 	}
 	return make([]byte, size)
 }
 
-// Prepare is Allocate for memory that other code is about to allocate.
-func Prepare(size int) {
+// Prepare is the function of that name with another patience.
+func (p Patience) Prepare(size int) {
 	if size > checkedSize {
-		admit(int64(size))
+		p.admit(int64(size))
 		allocating.Add(-int64(size))
 	}
 }
 
 // admit adds size to allocating, once there is room or nothing more can be done.
-func admit(size int64) {
+func (p Patience) admit(size int64) {
 	if claim(size, collectAbove()) {
 		return
 	}
-	for began, pause := time.Now(), delayCheck; !collectAndClaim(size); time.Sleep(pause) {
+	for began := time.Now(); !collectAndClaim(size); time.Sleep(delayCheck) {
 		if time.Since(began) >= maxDelay {
 			waitedInVain.Store(new(time.Now()))
-			pause = dangerCheck
 		}
-		last := waitedInVain.Load()
-		waitIsOver := last != nil && time.Since(*last) < delayPause
-		if size <= delayedSize || time.Since(began) >= maxDangerDelay {
+		waitIsOver := within(&waitedInVain, delayPause)
+		if size <= delayedSize || waitIsOver && p == brief || time.Since(began) >= time.Duration(p) {
 			allocating.Add(size)
 			return
 		}
@@ -81,14 +95,23 @@ func admit(size int64) {
 	}
 }
 
+// within reports whether an event has happened less than age ago.
+func within(event *atomic.Pointer[time.Time], age time.Duration) bool {
+	at := event.Load()
+	return at != nil && time.Since(*at) < age
+}
+
 func collectAndClaim(size int64) bool {
 	collecting.Lock()
 	defer collecting.Unlock()
 	if claim(size, collectAbove()) {
 		return true
 	}
-	debug.FreeOSMemory()
-	collectedTo.Store(resident())
+	if tooSoon := within(&waitedInVain, dangerCheck) && within(&collectedAt, dangerCheck); !tooSoon {
+		debug.FreeOSMemory()
+		collectedTo.Store(resident())
+		collectedAt.Store(new(time.Now()))
+	}
 	limit := processLimit()
 	return claim(size, limit+limit/delayDivisor)
 }

@@ -1,6 +1,7 @@
 package memlimit
 
 import (
+	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,16 +19,26 @@ func TestAPastPeakDoesNotPostponeCollections(t *testing.T) {
 
 func TestAnAllocationWaitsLongerNearTheContainersLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(func() { waitedInVain.Store(nil) })
+		t.Cleanup(func() {
+			waitedInVain.Store(nil)
+			collectedAt.Store(nil)
+		})
 		limit := processLimit()
-		virtualWait := func(total int64) time.Duration {
+		virtualWait := func(p Patience, total int64) time.Duration {
 			began := time.Now()
-			Prepare(int(total - resident()))
+			p.Prepare(int(total - resident()))
 			return time.Since(began)
 		}
-		require.Equal(t, maxDelay, virtualWait(limit+limit/6))
-		require.Zero(t, virtualWait(limit+limit/6), "the last wait did not help")
-		require.Equal(t, maxDangerDelay, virtualWait(limit+limit/4))
+		require.Equal(t, maxDelay, virtualWait(Patient, limit+limit/6))
+		require.Zero(t, virtualWait(Patient, limit+limit/6), "the last wait did not help")
+		require.Zero(t, virtualWait(brief, limit+limit/4), "other nodes would take a longer wait for a failure")
+
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		require.Equal(t, time.Duration(Patient), virtualWait(Patient, limit+limit/4))
+		runtime.ReadMemStats(&after)
+		collections := maxDelay/delayCheck + time.Duration(Patient)/dangerCheck
+		require.LessOrEqual(t, after.NumForcedGC-before.NumForcedGC, uint32(collections))
 		require.Zero(t, allocating.Load())
 	})
 }
