@@ -233,6 +233,22 @@ func TestRunsKeepTheirUsualSize(t *testing.T) {
 	}
 }
 
+func TestRunsShrinkWhenTheTopicGetsABacklogLimit(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := newBulkLoad(t, brokertest.Options{})
+		p := producer(t, b.client)
+		b.publish(p, 24*bulkPerMiB)
+		require.Positive(t, b.largeRuns(4*usualRun))
+		_, err := b.admin.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMaxBacklog, Value: 1 << 20}})
+		require.NoError(t, err)
+		time.Sleep(time.Minute) // the producer reads the topic's settings again
+		b.publish(p, 1)
+		before := b.largeRuns(usualRun)
+		b.publish(p, 8*bulkPerMiB)
+		require.Equal(t, before, b.largeRuns(usualRun))
+	})
+}
+
 func TestRunsShrinkWhenTheLinkSlowsDown(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := newBulkLoad(t, brokertest.Options{})

@@ -29,6 +29,7 @@ type gateway struct {
 	producer *client.Producer
 	receiver *lease.Receiver
 	session  *native.Session
+	enter    func(user int) // sets session
 
 	frames      atomic.Int64
 	settleWrite atomic.Int64 // the frames of the last write with a SETTLE
@@ -42,6 +43,19 @@ type gateway struct {
 type countingConn struct {
 	net.Conn
 	*gateway
+	delay atomic.Int64 // by which its input is late
+}
+
+func (g *gateway) dial(ctx context.Context) (net.Conn, error) {
+	conn, err := g.broker.Dial(ctx, "", "")
+	g.conn.Store(&countingConn{Conn: conn, gateway: g})
+	return g.conn.Load(), err
+}
+
+func (c *countingConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	time.Sleep(time.Duration(c.delay.Load()))
+	return n, err
 }
 
 func (c *countingConn) Write(b []byte) (int, error) {
@@ -97,14 +111,11 @@ func runGateway(t *testing.T, partitions int, test func(t *testing.T, g *gateway
 		require.NoError(t, err)
 		sessions := native.NewSessions[int](native.Options{Handles: 1000, Subscriptions: 1000})
 		defer sessions.Close()
-		g.session = sessions.Enter(0, func() native.Dial {
-			return func(ctx context.Context) (net.Conn, error) {
-				conn, err := g.broker.Dial(ctx, "", "")
-				g.conn.Store(&countingConn{conn, g})
-				return g.conn.Load(), err
-			}
-		})
-		defer g.session.Leave()
+		g.enter = func(user int) {
+			g.session = sessions.Enter(user, func() native.Dial { return g.dial })
+			t.Cleanup(g.session.Leave)
+		}
+		g.enter(0)
 		test(t, g)
 		require.NoError(t, g.producer.Close(t.Context()))
 	})
@@ -276,6 +287,33 @@ func TestAReceiveWithoutAWaitFindsTheJobThatWasJustPublished(t *testing.T) {
 			require.Len(t, g.work(0), 1)
 		}
 	})
+}
+
+func TestAReceiveWithoutAWaitFindsAJobWhoseReportIsLate(t *testing.T) {
+	runGateway(t, 4, func(t *testing.T, g *gateway) {
+		g.startMonitor()
+		g.conn.Load().delay.Store(int64(time.Second))
+		g.enter(1)
+		g.publish(2)
+		require.Len(t, g.work(0), 1)
+	})
+}
+
+func TestAWaitingReceiveOfAnotherUserTakesOverFromTheMonitor(t *testing.T) {
+	for partition := range 4 { // it has subscribed to one of them already
+		runGateway(t, 4, func(t *testing.T, g *gateway) {
+			g.startMonitor()
+			ofMonitor := g.conn.Load()
+			g.enter(1)
+			done := g.startWork()
+			require.NoError(t, ofMonitor.Close())
+			synctest.Wait()
+			g.publish(partition)
+			synctest.Wait()
+			require.Len(t, done, 1)
+			require.Len(t, <-done, 1)
+		})
+	}
 }
 
 func TestAWaitingReceiveOutlastsTheConnectionOfTheMonitor(t *testing.T) {
