@@ -5,12 +5,8 @@ import (
 	"time"
 )
 
-const (
-	// storageOverhead is more than a log stores for one message besides its bytes: its frame, and its leases and settlements.
-	storageOverhead = 600
-	// smallestSegment is the size at which the segments of a cleaned topic are sealed.
-	smallestSegment = 64 << 10
-)
+// storageOverhead is more than a log stores for one message besides its bytes: its frame, and its leases and settlements.
+const storageOverhead = 600
 
 // CleanupSettings are the settings that decide what a topic removes. A time or size of 0 is no limit, unless stated.
 type CleanupSettings struct {
@@ -18,6 +14,7 @@ type CleanupSettings struct {
 	Retention         time.Duration
 	RetentionBytes    int
 	Interest          bool // the retention policy
+	SegmentBytes      int  // the size at which a segment is sealed
 
 	DeleteRetention time.Duration // 0 = the next compaction removes a tombstone
 	MinLag          time.Duration
@@ -185,7 +182,7 @@ func (c *cleanupCheck) checkRemovals(scan *Scan) {
 		compacted := !unsettled && c.mayBeCompacted(messages[i:], scan.End)
 		thinned := c.thins() && m.acked <= scan.End && c.retainedSince(m)+c.Retention <= scan.End+c.Slack
 		c.Require(isOldest && trimmed || expired || compacted || thinned, "cleanup/early", "message %d at %v was removed by %v without a cause; the queue needed it: %v", m.Number, m.Address, scan.End, unsettled)
-		mayLeave := trimmed || c.ArchiveBytes > 0 && c.mayExceed(messages[c.firstOfAppend(messages, i):], c.ArchiveBytes-smallestSegment, scan.End) || c.ArchiveRetention > 0 && m.earliest+c.ArchiveRetention <= scan.End+c.Slack
+		mayLeave := trimmed || c.mayOverflowArchive(messages, i, scan.End) || c.ArchiveRetention > 0 && m.earliest+c.ArchiveRetention <= scan.End+c.Slack
 		c.Require(!archived || mayLeave, "archive/complete", "message %d at %v is neither in the log nor in the archive at %v", m.Number, m.Address, scan.End)
 	}
 }
@@ -226,6 +223,13 @@ func (c *cleanupCheck) lateSettlements(m *placed, t time.Duration) (bytes int) {
 		}
 	}
 	return bytes
+}
+
+// mayOverflowArchive reports whether the size limit of the archive may have removed the message at i by t. The archive
+// removes whole segments, so the earlier messages of the same segment count too.
+func (c *cleanupCheck) mayOverflowArchive(messages []*placed, i int, t time.Duration) bool {
+	fromAppend := messages[c.firstOfAppend(messages, i):]
+	return c.ArchiveBytes > 0 && c.mayExceed(fromAppend, c.ArchiveBytes-c.SegmentBytes, t)
 }
 
 // firstOfAppend returns the first of the messages that may have been appended together with the one at i. One append

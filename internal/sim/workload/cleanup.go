@@ -108,6 +108,7 @@ func (w *cleanup) chooseSettings() {
 		Compacts:         policy != protocol.CleanupDelete,
 		Retention:        s.Duration("retention"),
 		RetentionBytes:   s.Get("retention_bytes"),
+		SegmentBytes:     s.Get("segment_bytes"),
 		Held:             w.HeldBefore("0.6.0"),
 		Interest:         s.IsOn("retention_policy"),
 		DeleteRetention:  s.Duration("delete_retention"),
