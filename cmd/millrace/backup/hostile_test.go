@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -257,6 +258,18 @@ func TestTruncatedArchiveIsRefused(t *testing.T) {
 		_, _, err := unpack(t, whole[:n], false)
 		require.Error(t, err, n)
 		require.Equal(t, cli.ExitDamage, cli.CodeOf(err), "%d: %v", n, err)
+	}
+}
+
+func TestAFailedReadIsNotReportedAsDamage(t *testing.T) {
+	whole := sound(t)
+	failure := errors.New("the upload has stopped")
+	skip := func(backupfile.Place, string, int64, io.Reader) error { return nil }
+	for n := 0; n < len(whole); n += 97 {
+		input := io.MultiReader(bytes.NewReader(whole[:n]), iotest.ErrReader(failure))
+		_, err := backupfile.Read(t.Context(), input, skip)
+		require.ErrorIs(t, err, failure, "after %d of %d bytes", n, len(whole))
+		require.NotErrorIs(t, err, backupfile.ErrRefused, "after %d of %d bytes", n, len(whole))
 	}
 }
 

@@ -27,7 +27,7 @@ type Contents struct {
 // The files must not be used until Read returns nil, because corruption may be detected only at the end.
 //
 // Bounds: maxFiles files, whose names are kept in memory; each kind of file has a size limit. Errors: ErrRefused for a
-// truncated, damaged or malicious archive; a newer format; those of take and of the context.
+// truncated, damaged or malicious archive; a newer format; those of r, of take and of the context.
 func Read(ctx context.Context, r io.Reader, take func(p Place, name string, size int64, body io.Reader) error) (Contents, error) {
 	return read(ctx, r, nil, take)
 }
@@ -61,10 +61,7 @@ func read(ctx context.Context, r io.Reader, accept func(Head) error, take func(p
 	if err := a.contents(); err != nil {
 		return a.got, err
 	}
-	if _, err := a.tar.Next(); !errors.Is(err, io.EOF) {
-		return a.got, refuse("unexpected data after the contents")
-	}
-	return a.got, nil
+	return a.got, a.end()
 }
 
 // ErrRefused marks the error of an invalid archive.
@@ -205,7 +202,8 @@ func (a *reader) contents() error {
 	lines := bufio.NewScanner(io.LimitReader(a.tar, maxContents))
 	lines.Buffer(make([]byte, 0, 4<<10), MaxLine)
 	next, ended := 0, false
-	for lines.Scan() {
+	// After a failed read, Scan still returns the incomplete line, which would look like damage.
+	for lines.Scan() && lines.Err() == nil {
 		var l Line
 		if err := json.Unmarshal(bytes.TrimSpace(lines.Bytes()), &l); err != nil {
 			return refuse("%s: %w", ContentsName, err)
@@ -243,6 +241,19 @@ func (a *reader) contents() error {
 		return refuse("%s is truncated", ContentsName)
 	}
 	return nil
+}
+
+// end checks that nothing follows the contents list.
+func (a *reader) end() error {
+	_, err := a.tar.Next()
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	inputFailed := err != nil && !errors.Is(broken(err), ErrRefused)
+	if inputFailed {
+		return err
+	}
+	return refuse("unexpected data after the contents")
 }
 
 // same compares a file with its line.
