@@ -231,6 +231,25 @@ func (c *simCluster) start(ctx context.Context) error {
 	return c.recover(ctx)
 }
 
+// leaderEpochs returns Brokers.LeaderEpoch. It asks the processes that run now, because a restart replaces Member.
+func (c *simCluster) leaderEpochs() func(topic string, partition uint32) uint32 {
+	var members []*cluster.Node
+	for _, n := range c.nodes {
+		if n.Member != nil {
+			members = append(members, n.Member)
+		}
+	}
+	return func(topic string, partition uint32) (newest uint32) {
+		for _, member := range members {
+			if t := member.Topic(topic); t != nil {
+				_, epoch := member.Leader(meta.PartitionID{Topic: t.ID, Partition: partition})
+				newest = max(newest, epoch)
+			}
+		}
+		return newest
+	}
+}
+
 func (c *simCluster) brokers() workload.Brokers {
 	b := workload.Brokers{Dial: c.Dial, Standalone: c.size == standalone, Auth: c.security.auth, Hold: c.hold}
 	if c.hasTinyBudget() {
@@ -238,6 +257,7 @@ func (c *simCluster) brokers() workload.Brokers {
 	}
 	b.Authorities = c.security.authorities
 	b.DelayMarker = c.transactions.delayMarker
+	b.LeaderEpoch = c.leaderEpochs()
 	b.LosesDisks = c.enabled(diskLoss) || c.enabled(damage) || c.hasLongTask(slowReplacement)
 	for _, n := range c.nodes {
 		b.Addrs = append(b.Addrs, n.Addr)

@@ -90,6 +90,10 @@ type Brokers struct {
 	// DelayMarker delays the next END record of a transactional ID in a partition; nil if the nodes are other processes.
 	DelayMarker func(id, topic string, partition uint32, d time.Duration)
 
+	// LeaderEpoch returns the epoch of a partition's newest leader, without a request. It is valid until the first fault,
+	// and nil if the nodes are other processes.
+	LeaderEpoch func(topic string, partition uint32) uint32
+
 	StateBytes int64 // the memory budget if it is tiny, and otherwise 0
 
 	Standalone bool

@@ -219,7 +219,9 @@ func (j *plannedJob) end(ctx context.Context, d *client.Delivery, run int, resul
 }
 
 // reportProgress reports twice, and requires that the status shows the second text unless something has failed.
+// A new leader may show none, because only the former one had it. The balancer moves leaders without a fault.
 func (w *flows) reportProgress(ctx context.Context, q *client.Queue, d *client.Delivery, r *model.FlowRun) {
+	epoch := w.leaderEpochOf(d)
 	var text string
 	for step := range 2 {
 		text = fmt.Sprintf("run %d, step %d", r.Number, step)
@@ -232,8 +234,17 @@ func (w *flows) reportProgress(ctx context.Context, q *client.Queue, d *client.D
 	s, err := q.Status(ctx, client.JobAt(d.Partition, d.Offset))
 	if err == nil && s.State == protocol.StateLeased && w.Conditions().Calm(w.Now()) && w.Conditions().Slack < 100*time.Millisecond {
 		w.Reach("progress shown")
-		w.Require(s.Progress == text, "flow/progress", "%v shows %q, and not %q", d, s.Progress, text)
+		leftWithLeader := s.Progress == "" && w.leaderEpochOf(d) != epoch
+		w.Require(s.Progress == text || leftWithLeader, "flow/progress", "%v shows %q, and not %q", d, s.Progress, text)
 	}
+}
+
+// leaderEpochOf returns the epoch of the leader of a delivery's partition, or 0 if it is unknown.
+func (w *flows) leaderEpochOf(d *client.Delivery) uint32 {
+	if w.LeaderEpoch == nil || !w.Conditions().Calm(w.Now()) {
+		return 0
+	}
+	return w.LeaderEpoch(d.Topic, d.Partition)
 }
 
 // readParts records what a callback sees, and reports whether it can go on.
