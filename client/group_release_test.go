@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/clienttest"
+	"github.com/millrace-mq/millrace/client/internal/group"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -93,6 +95,42 @@ func TestPartitionIsReleasedOnlyAfterItsTransactionIsAnswered(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A coordinator takes a partition, and fails before it records that. Its successor assigns the partition under the same
+// epoch, at a position that does not include the pending offset of the member's transaction.
+func TestMemberRefusesALostEpochInWhichItsTransactionSentAnOffset(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		conn, m := enter(t, listenScript(t))
+		conn.tell(assigned(start(0, 5, 0), start(1, 5, 0)))
+		m.told("assigned t[0 1]")
+		conn.until("subscribe t/0:5 0")
+		conn.Deliver(conn.subs["t/0"], 0, 1, clienttest.Stored(0, "a"))
+		b, _ := m.next()
+		batch := (*group.Batch)(b)
+		in, err := group.NewInput(batch)
+		require.NoError(t, err)
+		for range in.Records(batch, func() bool { return true }) {
+		}
+		_, consumed, err := in.Offset(t.Context())
+		require.NoError(t, err)
+		require.True(t, consumed)
+		in.Committed()
+		m.done()
+
+		conn.tell(&protocol.GroupPush{Lost: append(heldAt(0, 5), heldAt(1, 5)...)})
+		m.told("lost t[0 1]")
+		conn.tell(assigned(start(0, 5, 0), start(1, 5, 0)))
+		m.told("assigned t[1]") // it had no transaction
+		conn.until("released t/0:5")
+
+		conn.tell(assigned(start(0, 5, 0))) // the release was lost
+		conn.until("released t/0:5")
+
+		conn.tell(assigned(start(0, 6, 1)))
+		m.told("assigned t[0]")
+		conn.until("subscribe t/0:6 1")
+	})
 }
 
 func TestMemberLeavesAfterATransactionWithAnUnknownOutcome(t *testing.T) {

@@ -86,6 +86,7 @@ type Member struct {
 	turn            int      // round-robin position in order
 	bySub           map[uint32]*claim
 	handles         map[topicPartition]uint32 // open handles on sendConn
+	offsetEpochs    map[topicPartition]uint32 // the last epoch under which a transactional producer got an offset to commit
 	lastSub         uint32
 	toSubscribe     []*claim          // claims to subscribe to
 	ending          []*claim          // claims that are revoking or settling
@@ -128,7 +129,7 @@ func start(peer *wire.Peer, cfg *Config) *Member {
 		peer: peer, cfg: cfg, id: rand.Uint64N(math.MaxUint64-1) + 1,
 		wake: make(chan struct{}, 1), available: make(chan struct{}, 1), done: make(chan struct{}), backoff: peer.NewBackoff(), commitWait: peer.NewBackoff(),
 		claims: make(map[topicPartition]*claim), bySub: make(map[uint32]*claim), handles: make(map[topicPartition]uint32),
-		topics: make(map[string]memberTopic),
+		topics: make(map[string]memberTopic), offsetEpochs: make(map[topicPartition]uint32),
 	}
 	m.idle.L = &m.mu
 	m.times.HeartbeatMillis, m.times.SessionMillis = uint32(firstHeartbeat.Milliseconds()), uint32(firstSession.Milliseconds())

@@ -235,6 +235,10 @@ func (m *Member) assign(list []protocol.GroupAssigned) (fresh []*claim) {
 				}
 				m.lose(c, nil)
 			}
+			if m.mayHaveStaleStart(at, it.Epoch) { // the release makes the coordinator assign it under a new epoch
+				m.released = append(m.released, &claim{topic: a.Topic, partition: it.Partition, epoch: it.Epoch})
+				continue
+			}
 			c := &claim{m: m, topic: a.Topic, partition: it.Partition, epoch: it.Epoch, from: m.initial(a.Topic), stop: m.cfg.stop(a.Topic, it.Partition), backoff: m.peer.NewBackoff()}
 			if it.Committed != protocol.NoStop {
 				c.started, c.next, c.highest = true, it.Committed, it.Committed
@@ -245,4 +249,13 @@ func (m *Member) assign(list []protocol.GroupAssigned) (fresh []*claim) {
 		}
 	}
 	return fresh
+}
+
+// mayHaveStaleStart reports whether an assignment may start before the offset of one of the member's own transactions.
+// A partition that the member has given up returns under the same epoch if the coordinator failed before it recorded
+// the next owner. The offset may still be pending then, and the broker waits only for those of earlier epochs. The
+// caller holds mu.
+func (m *Member) mayHaveStaleStart(at topicPartition, epoch uint32) bool {
+	last, transacted := m.offsetEpochs[at]
+	return transacted && last == epoch
 }
