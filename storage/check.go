@@ -195,7 +195,8 @@ func (c *checker) segment(e *segmentEntry) (err error) {
 	return c.index(e, b)
 }
 
-// holes reports the holes of the scan as damage or, after the last committed frame, as a note.
+// holes reports the holes of the scan as damage. One after the last committed frame, or in a part that is being
+// truncated, is only a note.
 func (c *checker) holes(e *segmentEntry, name string, sc *scan.Scan) {
 	settled := max(sc.Settled, e.FirstIndex-1, c.durable.Index)
 	if e.Sealed {
@@ -203,7 +204,12 @@ func (c *checker) holes(e *segmentEntry, name string, sc *scan.Scan) {
 	} else if c.m.Closed != nil {
 		settled = c.m.Closed.Index
 	}
+	truncating := !e.Sealed && c.m.CutTo != nil && *c.m.CutTo >= 0 && len(c.newer) == 0 // with a newer file, the manifest is stale
 	for _, h := range sc.Holes {
+		if truncating && h.Pos >= *c.m.CutTo {
+			c.r.Notes = append(c.r.Notes, fmt.Sprintf("%s: its truncation to %d bytes was interrupted; the next start completes it", name, *c.m.CutTo))
+			return
+		}
 		if h.Before.Index+1 > settled {
 			c.r.Notes = append(c.r.Notes, fmt.Sprintf("%s: %d bytes at %d after the last committed frame: a torn tail, or an append in progress", name, h.End-h.Pos, h.Pos))
 			return

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/internal/format/ends"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"
@@ -327,4 +328,24 @@ func TestCheckFindsDamageInAFileNewerThanTheManifest(t *testing.T) {
 	_, report := s.open()
 	require.Len(t, report.Damage, 1)
 	require.False(t, checked.OK(), "%+v", checked)
+}
+
+func TestCheckFindsNoDamageAfterAPowerLossDuringATruncation(t *testing.T) {
+	s := newStoredLog(t, false)
+	s.remove(ends.Name) // the truncation has lowered the end in it
+	s.editManifest(func(m *manifest.Manifest) { m.CutTo = &s.frame })
+	s.overwrite(2, s.frame, make([]byte, s.frame))
+	// An intact frame after the hole says that the frame in the hole was durable.
+	last := protocol.Frame(s.read(s.wals[2])[3*s.frame : 4*s.frame])
+	stamp := protocol.Stamp{Timestamp: last.Header().Timestamp(), Offset: 11, Index: 12, Term: last.Term(), SettledLag: 1}
+	stamp.Apply(last)
+	s.overwrite(2, 3*s.frame, last)
+
+	report := s.check()
+	require.Empty(t, report.Damage)
+	require.Len(t, report.Notes, 1)
+	require.Contains(t, report.Notes[0], "truncation")
+
+	s.damageFrame(2, 0)
+	require.NotEmpty(t, s.check().Damage, "the first frame stays")
 }

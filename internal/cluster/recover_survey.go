@@ -51,6 +51,7 @@ func readSurvivor(d Directory) (*survivor, error) {
 type logCopy struct {
 	at       *survivor
 	segments []manifest.Segment
+	cutTo    *int64 // size to which the last segment is being truncated; nil = it is not
 	start    uint64
 	end      scan.Mark // after the last frame; Index is 0 if there is no copy
 	term     uint32    // of that frame
@@ -111,7 +112,7 @@ func (c *logCopy) read(log vfs.FS) error {
 	} else if err != nil || len(m.Segments) == 0 {
 		return err
 	}
-	c.segments, c.start = m.Segments, m.Segments[0].Base
+	c.segments, c.cutTo, c.start = m.Segments, m.CutTo, m.Segments[0].Base
 	if len(m.Damage) > 0 {
 		c.damage = m.Damage[0].Kind
 	}
@@ -130,7 +131,7 @@ func (c *logCopy) read(log vfs.FS) error {
 	if m.Replica != nil && len(m.Replica.Terms) > 0 {
 		c.term = m.Replica.Terms[len(m.Replica.Terms)-1].Term
 	}
-	sc, err := scanSegment(log, last, func(f protocol.Frame) error { c.term = f.Term(); return nil })
+	sc, err := c.scanSegment(log, last, func(f protocol.Frame) error { c.term = f.Term(); return nil })
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	} else if err != nil {
@@ -145,8 +146,8 @@ func (c *logCopy) read(log vfs.FS) error {
 	return nil
 }
 
-// scanSegment calls each for the intact frames of a segment.
-func scanSegment(log vfs.FS, s manifest.Segment, each func(protocol.Frame) error) (_ *scan.Scan, err error) {
+// scanSegment calls each for the intact frames of a segment that a start would keep.
+func (c *logCopy) scanSegment(log vfs.FS, s manifest.Segment, each func(protocol.Frame) error) (_ *scan.Scan, err error) {
 	file, err := log.Open(s.File())
 	if err != nil {
 		return nil, err
@@ -155,6 +156,9 @@ func scanSegment(log vfs.FS, s manifest.Segment, each func(protocol.Frame) error
 	size, err := file.Size()
 	if err != nil {
 		return nil, err
+	}
+	if !s.Sealed && c.cutTo != nil && *c.cutTo >= 0 {
+		size = min(size, *c.cutTo)
 	}
 	sc, frames := scan.New(file, size, s.Base, s.FirstIndex), window.New(file, size)
 	defer frames.Release()
@@ -190,7 +194,7 @@ func replayMetadata(c logCopy) (state *meta.State, changed uint64, err error) {
 		return nil, 0, fmt.Errorf("it starts at index %d, and no snapshot of the indexes before is readable", c.segments[0].FirstIndex)
 	}
 	for _, s := range c.segments {
-		_, err := scanSegment(vfs.Folder(c.at.view, metaDir), s, func(f protocol.Frame) error {
+		_, err := c.scanSegment(vfs.Folder(c.at.view, metaDir), s, func(f protocol.Frame) error {
 			if f.Index() != applied+1 { // covered by the snapshot, or after a hole
 				return nil
 			}

@@ -447,6 +447,11 @@ func (c *copier) upToCut(k *walk, p *partition) (bad error, last bool, err error
 // judge classifies a frame that remains invalid as a torn tail or as damage.
 func (c *copier) judge(p *partition, h *held, k *walk, bad error) (int64, *Damage, error) {
 	name := path.Join(p.dir, h.name)
+	truncating := p.manifest.CutTo != nil && k.Pos >= *p.manifest.CutTo
+	if truncating && p.manifest.Settled <= k.Index {
+		c.report.note("%s: skipping the bytes after %d, which an interrupted truncation has left", name, k.Pos)
+		return k.Pos, nil, h.file.Sync()
+	}
 	settled, err := k.durableBeyond()
 	if err != nil {
 		return 0, nil, fmt.Errorf("%s: %w", name, err)

@@ -36,6 +36,7 @@ type Manifest struct {
 	Segments []Segment
 	Epoch    uint32
 	Settled  uint64 // index up to which it says that the log was durable
+	CutTo    *int64 // size to which the last segment is being truncated; nil = it is not
 }
 
 // Segment is a manifest entry. The fields after Sealed are set only for sealed segments.
@@ -77,6 +78,7 @@ func decodeManifest(kind string, body []byte, version int) (m Manifest, err erro
 	field("segments", &m.Segments)
 	field("epoch", &m.Epoch)
 	field("closed", &closed)
+	field("cut_to", &m.CutTo)
 	var next uint64
 	field("next_segment", &next)
 	if next > storage.MaxSegmentID {
@@ -167,7 +169,11 @@ func ReadReplaced(tree vfs.FS, name, kind string, newest int) (body []byte, vers
 //
 // Errors: *storage.SealedError when it is damaged; storage.ErrNewer; fs.ErrNotExist when the partition is gone.
 func ReadManifest(tree vfs.FS, dir string) (Manifest, error) {
-	m, err := ReadNaming(tree, path.Join(dir, ManifestName), KindOfManifest)
+	name := path.Join(dir, ManifestName)
+	m, err := ReadNaming(tree, name, KindOfManifest)
+	if m.CutTo != nil && !Exists(tree, name) { // it is the previous copy, and frames may have been appended since
+		m.CutTo = nil
+	}
 	if !errors.Is(err, fs.ErrNotExist) {
 		return m, err
 	}

@@ -94,6 +94,9 @@ func (l *partition) syncDirs() error {
 func (l *partition) commit() error {
 	var version int
 	l.manifest.Damage, l.archive.Damage, l.manifest.CutTo = nil, nil, nil
+	if n := len(l.segments); n > 0 { // a broker completes the truncation of a segment that stays active
+		l.manifest.CutTo = l.segments[n-1].cutTo
+	}
 	l.manifest.Segments, version = entries(l.segments)
 	if err := writeTwice(l.log, manifest.Name, "manifest", version, &l.manifest); err != nil || !l.archiveChanged {
 		return err

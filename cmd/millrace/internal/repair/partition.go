@@ -183,6 +183,10 @@ func (l *partition) readManifest() (why, err error) {
 	if l.manifestLost = !l.current; l.manifestLost { // the log may have been appended to since
 		l.manifest.Closed, l.manifest.Ceiling = nil, 0
 	}
+	hasNewerFiles := l.nextID > l.manifest.NextSegment
+	if l.manifestLost || hasNewerFiles { // its truncation was completed, and other frames may have followed
+		l.manifest.CutTo = nil
+	}
 	return why, nil
 }
 
@@ -230,7 +234,7 @@ func (l *partition) scan(ctx context.Context, s *segment) (*source, error) {
 		l.note(name, "a repair was interrupted", "finish it")
 		name += newSuffix
 	}
-	src, err := scanFile(ctx, l.log, name, &s.Segment, nil)
+	src, err := scanFile(ctx, l.log, name, s, nil)
 	if err == nil {
 		l.plan.progress(src.size)
 	}
@@ -259,6 +263,9 @@ func (l *partition) layOut(ctx context.Context) error {
 		s := next.segment
 		if s == nil {
 			s = &segment{Segment: rest[0], dir: "."}
+			if !s.Sealed {
+				s.cutTo = l.manifest.CutTo
+			}
 			if s.source, err = l.scan(ctx, s); err != nil {
 				return err
 			}

@@ -33,6 +33,7 @@ type segment struct {
 	source *source // the file that its frames are in; nil = it has none
 	write  bool    // it gets a new file and id, with the valid frames of source and no others
 	sealed bool    // the repair seals it in its own file, which may not be durable yet
+	cutTo  *int64  // size to which a broker was truncating its file; nil = none was
 }
 
 func stem(base, id uint64) string { return fmt.Sprintf("%020d-%d", base, id) }
@@ -59,7 +60,7 @@ type source struct {
 }
 
 // scanFile checks every frame of the file name, which should hold segment e, and calls each for the valid ones.
-func scanFile(ctx context.Context, log vfs.FS, name string, e *manifest.Segment, each func(index.Entry) error) (_ *source, err error) {
+func scanFile(ctx context.Context, log vfs.FS, name string, e *segment, each func(index.Entry) error) (_ *source, err error) {
 	f, err := log.Open(name)
 	if err != nil {
 		return nil, err
@@ -72,6 +73,8 @@ func scanFile(ctx context.Context, log vfs.FS, name string, e *manifest.Segment,
 	limit := s.size
 	if e.Sealed {
 		limit = min(limit, e.Size)
+	} else if e.cutTo != nil && *e.cutTo >= 0 {
+		limit = min(limit, *e.cutTo)
 	}
 	s.Scan = scan.New(f, limit, e.Base, e.FirstIndex)
 	if e.Gaps {
@@ -175,7 +178,7 @@ func (s *segment) flush(log vfs.FS) error {
 // check reads the segment back from the file with a suffix, and returns its index.
 func (s *segment) check(ctx context.Context, log vfs.FS, suffix string) (*index.Builder, error) {
 	b := index.NewBuilder(index.Place{FS: log, Name: s.name(idxSuffix), ID: s.ID, Base: s.Base, First: s.FirstIndex})
-	got, err := scanFile(ctx, log, s.name(suffix), &s.Segment, b.Frame)
+	got, err := scanFile(ctx, log, s.name(suffix), s, b.Frame)
 	if err == nil && s.Sealed && !got.fills(&s.Segment) {
 		err = fmt.Errorf("%s does not read back as it was written", got.name)
 	}
