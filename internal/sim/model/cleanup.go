@@ -229,7 +229,8 @@ func (c *cleanupCheck) lateSettlements(m *placed, t time.Duration) (bytes int) {
 // removes whole segments, so the earlier messages of the same segment count too.
 func (c *cleanupCheck) mayOverflowArchive(messages []*placed, i int, t time.Duration) bool {
 	fromAppend := messages[c.firstOfAppend(messages, i):]
-	return c.ArchiveBytes > 0 && c.mayExceed(fromAppend, c.ArchiveBytes-c.SegmentBytes, t)
+	mayBeFull := c.ArchiveBytes > 0 && c.mayExceed(messages, c.ArchiveBytes, t)
+	return mayBeFull && c.mayExceed(fromAppend, c.ArchiveBytes-c.SegmentBytes, t)
 }
 
 // firstOfAppend returns the first of the messages that may have been appended together with the one at i. One append
