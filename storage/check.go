@@ -74,6 +74,9 @@ func Check(fsys vfs.FS, dir string, progress func(bytes int64)) (CheckReport, er
 	if err != nil {
 		return c.r, err
 	}
+	if _, err := c.fs.Stat(manifestName); err != nil { // it is the previous copy, and frames may have been appended since
+		c.m.CutTo = nil
+	}
 	if err := c.readDurable(fsys); err != nil {
 		return c.r, err
 	}

@@ -346,6 +346,12 @@ func TestCheckFindsNoDamageAfterAPowerLossDuringATruncation(t *testing.T) {
 	require.Len(t, report.Notes, 1)
 	require.Contains(t, report.Notes[0], "truncation")
 
+	current := s.read(inLogDir(manifestName))
+	s.remove(inLogDir(manifestName))
+	s.put(inLogDir(manifestName+".prev"), current)
+	require.NotEmpty(t, s.check().Damage, "the truncation in a previous manifest may have been completed long ago")
+	s.put(inLogDir(manifestName), current)
+
 	s.damageFrame(2, 0)
 	require.NotEmpty(t, s.check().Damage, "the first frame stays")
 }

@@ -112,7 +112,10 @@ func (c *logCopy) read(log vfs.FS) error {
 	} else if err != nil || len(m.Segments) == 0 {
 		return err
 	}
-	c.segments, c.cutTo, c.start = m.Segments, m.CutTo, m.Segments[0].Base
+	c.segments, c.start = m.Segments, m.Segments[0].Base
+	if _, err := log.Stat(manifest.Name); err == nil { // frames may have been appended since the previous copy
+		c.cutTo = m.CutTo
+	}
 	if len(m.Damage) > 0 {
 		c.damage = m.Damage[0].Kind
 	}

@@ -48,4 +48,9 @@ func TestSurveyEndsACopyWhereItsInterruptedTruncationDoes(t *testing.T) {
 	require.NoError(t, c.read(log))
 	require.Empty(t, c.damage)
 	require.EqualValues(t, 2, c.end.Index)
+
+	require.NoError(t, log.Rename(manifest.Name, manifest.Name+".prev"))
+	c = logCopy{}
+	require.NoError(t, c.read(log))
+	require.EqualValues(t, 3, c.end.Index, "the truncation in a previous manifest may have been completed long ago")
 }
