@@ -36,6 +36,7 @@ type gateway struct {
 	open        atomic.Int64 // subscriptions
 	observers   atomic.Int64 // requests for them
 	cutSettle   atomic.Bool  // the connection ends instead of the next write with a SETTLE
+	endEarly    atomic.Bool  // the next SETTLE names a subscription that the broker does not have
 	noObservers bool         // the broker refuses those, as release 0.7.0 does
 	conn        atomic.Pointer[countingConn]
 }
@@ -86,6 +87,13 @@ func (g *gateway) note(op protocol.Opcode, payload []byte) {
 		g.open.Add(-1)
 	case protocol.OpQueueSubscribe:
 		g.open.Add(1)
+	case protocol.OpSettle:
+		if g.endEarly.Swap(false) {
+			var m protocol.Settle
+			assert.NoError(g.t, m.Decode(payload))
+			m.Subscription++
+			copy(payload, m.AppendTo(nil))
+		}
 	case protocol.OpPoolSubscribe:
 		g.open.Add(1)
 		var m protocol.PoolSubscribe
@@ -229,6 +237,19 @@ func TestASettlementIsRepeatedWhenItsLinkEnds(t *testing.T) {
 			require.Equal(t, []error{nil}, errs)
 			require.False(t, g.cutSettle.Load())
 		}
+	})
+}
+
+// If a leader resigns between a subscription and its SETTLE, the refusal of the SETTLE can overtake the reason.
+func TestASettlementIsRepeatedWhenItsSubscriptionHasEnded(t *testing.T) {
+	runGateway(t, 1, func(t *testing.T, g *gateway) {
+		g.publish(0)
+		got, _, err := lease.Receive(t.Context(), g.receiver, g.session, &lease.Request{Queue: jobs, Max: 1}, &countedReceipts{})
+		require.NoError(t, err)
+		g.endEarly.Store(true)
+		errs := lease.Settle(t.Context(), g.session, jobs, got, protocol.SettleItem{Verb: protocol.SettleAck})
+		require.Equal(t, []error{nil}, errs)
+		require.False(t, g.endEarly.Load())
 	})
 }
 

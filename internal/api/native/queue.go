@@ -36,7 +36,8 @@ func (s *Subscription) StartSettle(items []protocol.SettleItem) Settling {
 	return Settling{s, s.handle.link.post(protocol.OpSettle, "", &protocol.Settle{Subscription: s.id, Items: items})}
 }
 
-// Wait waits for the response. If the subscription has ended, the error is the reason for that.
+// Wait waits for the response. If the subscription has ended, the error is the reason for that. If the reason has not
+// arrived, it is NotLeader, so that the caller subscribes again and either succeeds or learns the reason.
 func (s Settling) Wait(ctx context.Context, reply *protocol.SettleReply) error {
 	payload, err := s.response.wait(ctx)
 	switch {
@@ -45,7 +46,7 @@ func (s Settling) Wait(ctx context.Context, reply *protocol.SettleReply) error {
 	case errors.Is(err, ErrLinkClosed) || ctx.Err() != nil:
 		return unknownOutcome(err)
 	case errors.Is(err, protocol.UnknownSubscription):
-		return cmp.Or(s.sub.Err(), err)
+		return cmp.Or[error](s.sub.Err(), &protocol.Error{Code: protocol.NotLeader, Detail: "the subscription has ended"})
 	}
 	return err
 }
