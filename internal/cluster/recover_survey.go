@@ -113,7 +113,7 @@ func (c *logCopy) read(log vfs.FS) error {
 		return err
 	}
 	c.segments, c.start = m.Segments, m.Segments[0].Base
-	if _, err := log.Stat(manifest.Name); err == nil { // frames may have been appended since the previous copy
+	if _, err := log.Stat(manifest.Name); err == nil { // a previous manifest's truncation may be complete
 		c.cutTo = m.CutTo
 	}
 	if len(m.Damage) > 0 {

@@ -421,6 +421,10 @@ func (c *copier) measure(ctx context.Context, p *partition, h *held, k *walk) (s
 // progress.
 func (c *copier) upToCut(k *walk, p *partition) (bad error, last bool, err error) {
 	for {
+		if p.truncatesAt(k) {
+			c.report.note("%s: skipping the frames after index %d, which an interrupted truncation has left", p.dir, k.Index)
+			return nil, false, nil
+		}
 		f, bad, err := k.next()
 		switch {
 		case err != nil:
@@ -444,14 +448,15 @@ func (c *copier) upToCut(k *walk, p *partition) (bad error, last bool, err error
 	}
 }
 
+// truncatesAt reports whether the broker was removing all that follows the position of k in the active segment.
+func (p *partition) truncatesAt(k *walk) bool {
+	size := p.manifest.CutTo
+	return size != nil && k.Pos == *size && p.manifest.Settled <= k.Index
+}
+
 // judge classifies a frame that remains invalid as a torn tail or as damage.
 func (c *copier) judge(p *partition, h *held, k *walk, bad error) (int64, *Damage, error) {
 	name := path.Join(p.dir, h.name)
-	truncating := p.manifest.CutTo != nil && k.Pos >= *p.manifest.CutTo
-	if truncating && p.manifest.Settled <= k.Index {
-		c.report.note("%s: skipping the bytes after %d, which an interrupted truncation has left", name, k.Pos)
-		return k.Pos, nil, h.file.Sync()
-	}
 	settled, err := k.durableBeyond()
 	if err != nil {
 		return 0, nil, fmt.Errorf("%s: %w", name, err)

@@ -15,11 +15,21 @@ import (
 )
 
 func TestWhatAnInterruptedTruncationHasLeftIsNoDamage(t *testing.T) {
+	requireEndAtTruncation(t, tearSecondFrame)
+}
+
+func TestIntactFramesAfterAnInterruptedTruncationAreNotCopied(t *testing.T) {
+	requireEndAtTruncation(t, func(segment []byte) int64 { return int64(protocol.HeaderOf(segment).FrameSize()) })
+}
+
+// requireEndAtTruncation backs up a log that was being truncated after the first frame of its last segment. interrupt
+// may change that segment, and returns the size to which it was being truncated.
+func requireEndAtTruncation(t *testing.T, interrupt func(segment []byte) int64) {
 	l := startLog(t)
 	l.append(28)
 	var cut int64
 	changed(t, l.disk, path.Join(l.dir, "00000000000000000024-3.wal"), func(b []byte) {
-		cut = tearSecondFrame(b)
+		cut = interrupt(b)
 	})
 	name := path.Join(l.dir, manifest.Name)
 	var m manifest.Manifest
