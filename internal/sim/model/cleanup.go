@@ -226,7 +226,8 @@ func (c *cleanupCheck) lateSettlements(m *placed, t time.Duration) (bytes int) {
 }
 
 // mayOverflowArchive reports whether the size limit of the archive may have removed the message at i by t. The archive
-// removes whole segments, so the earlier messages of the same segment count too.
+// removes whole segments, so the earlier messages of the same segment count too. If a segment can exceed the limit, any
+// message may therefore leave an archive that is full.
 func (c *cleanupCheck) mayOverflowArchive(messages []*placed, i int, t time.Duration) bool {
 	fromAppend := messages[c.firstOfAppend(messages, i):]
 	mayBeFull := c.ArchiveBytes > 0 && c.mayExceed(messages, c.ArchiveBytes, t)

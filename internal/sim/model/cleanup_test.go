@@ -22,6 +22,7 @@ func TestArchiveLimitRemovesWholeSegments(t *testing.T) {
 		"an old segment":            {64 << 10, 130 << 10, oldest, true},
 		"a segment below the limit": {64 << 10, 130 << 10, newest, false},
 		"a segment above the limit": {1 << 20, 130 << 10, newest, true},
+		"an archive with room":      {1 << 20, 600 << 10, newest, false},
 		"no limit":                  {1 << 20, 0, oldest, false},
 	} {
 		check := &cleanupCheck{Cleanup: &Cleanup{}}
