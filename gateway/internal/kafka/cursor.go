@@ -318,8 +318,9 @@ func (cur *cursor) takeFrame(out *fetchedBatches, limit int, f protocol.Frame, m
 
 // readAhead is the memory of a connection's deliveries. It is safe for concurrent use.
 //
-// A delivery cannot wait, so it is dropped if the budget has no room. The Fetch that notices this waits for a loan like
-// any other request, and subscribes again.
+// A delivery cannot wait for the budget, so it is dropped if that has no room. The Fetch that notices this waits for a
+// loan like any other request, and subscribes again. A large buffer may still wait near the container's limit, which
+// delays only this client, because each has its own links.
 type readAhead struct {
 	conn *conn
 
