@@ -64,8 +64,9 @@ type Inbox struct {
 	Handle func(Delivery)
 
 	// Allocate, if it is set before the first subscription, provides the memory for the frames of a delivery, or nil to
-	// drop them. Delivery.Free calls free. Neither may block. Deliveries that arrive after UnsubscribeAll are freed.
-	// With Allocate, a delivery may lack the control records behind its last message.
+	// drop them. Delivery.Free calls free. While Allocate waits, the link reads nothing, so it may wait only if no other
+	// client uses the link. Deliveries that arrive after UnsubscribeAll are freed. With Allocate, a delivery may lack
+	// the control records behind its last message.
 	Allocate func(size int) (frames []byte, free func())
 
 	// Reserve, if it is set before the first subscription, is asked before the frames of a large delivery are allocated.
@@ -366,8 +367,7 @@ func (s *Subscription) release() {
 	}
 }
 
-// Settle sends one SETTLE, calls sent, and waits for the response. If the subscription has ended, the error is the
-// reason for that.
+// Settle sends one SETTLE, calls sent, and waits for the response. Its errors are those of Settling.Wait.
 func (s *Subscription) Settle(ctx context.Context, items []protocol.SettleItem, reply *protocol.SettleReply, sent func()) error {
 	settling := s.StartSettle(items)
 	sent()
