@@ -286,7 +286,9 @@ func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
 			}
 		}
 		if cur.queued, d.Frames = cur.queued-len(f), d.Frames[len(f):]; len(d.Frames) == 0 {
-			out.deliveries, cur.queue = append(out.deliveries, *d), cur.queue[1:]
+			out.deliveries = append(out.deliveries, *d)
+			*d = native.Delivery{} // the queue's array would keep the buffer alive after the budget has released it
+			cur.queue = cur.queue[1:]
 		}
 	}
 	switch {
