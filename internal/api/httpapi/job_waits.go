@@ -81,7 +81,9 @@ func (w *waitStream) take() (lines []waitLine, done bool) {
 	if i := slices.IndexFunc(w.lines[:n], func(l waitLine) bool { return l.large != nil }); i >= 0 {
 		n = i + 1
 	}
-	lines, w.lines = w.lines[:n], w.lines[n:]
+	lines = slices.Clone(w.lines[:n])
+	clear(w.lines[:n]) // the array would keep their results alive until the request ends
+	w.lines = w.lines[n:]
 	if len(w.lines) > 0 {
 		wakeup.Send(w.arrived)
 	}
