@@ -88,7 +88,9 @@ func expandSnappy(dst, src []byte) ([]byte, error) { return xerial.DecodeCapped(
 func expandGzip(dst, src []byte) ([]byte, error) {
 	r := gzipReaders.Get().(*gzip.Reader)
 	defer gzipReaders.Put(r)
-	if err := r.Reset(bytes.NewReader(src)); err != nil {
+	source := bytes.NewReader(src)
+	defer source.Reset(nil) // the pooled reader would keep the request alive
+	if err := r.Reset(source); err != nil {
 		return nil, err
 	}
 	return readInto(dst, r)
@@ -100,7 +102,9 @@ func expandLZ4(dst, src []byte) ([]byte, error) {
 	}
 	r := lz4Readers.Get().(*lz4.Reader)
 	defer lz4Readers.Put(r)
-	r.Reset(bytes.NewReader(src))
+	source := bytes.NewReader(src)
+	defer source.Reset(nil) // as in expandGzip
+	r.Reset(source)
 	return readInto(dst, r)
 }
 

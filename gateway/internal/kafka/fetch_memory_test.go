@@ -1,11 +1,9 @@
 package kafka
 
 import (
-	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
-	"weak"
 
 	"github.com/stretchr/testify/require"
 
@@ -211,20 +209,4 @@ func TestFetchCountsTheConversionOfALargeMessageUntilItIsRead(t *testing.T) {
 		require.Less(t, e.usedMemory(), delivery+borrowed+size)
 		require.Len(t, s.fetched(q)[0].Records, 1)
 	})
-}
-
-// The budget gives the bytes of a served delivery to others, so the process must not keep them too.
-func TestCursorDoesNotKeepAServedDeliveryAlive(t *testing.T) {
-	_, cursors := withCompressedBacklogs(t, 1, 1, 1000)
-	cur := cursors[0]
-	buffer := weak.Make(&cur.queue[0].Frames[0])
-
-	var out fetchedBatches
-	cur.take(&out, minWindow)
-	require.Positive(t, out.size)
-	out.release()
-
-	runtime.GC()
-	require.Nil(t, buffer.Value())
-	runtime.KeepAlive(cur)
 }

@@ -178,9 +178,7 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 			send(ctx, ready)
 			p.complete(ctx, ready)
 			for _, b := range ready {
-				if b.buffer != nil {
-					p.x.giveBack(b.buffer)
-				}
+				p.releaseRun(b)
 			}
 			ready, held = nil, 0
 		}
@@ -194,6 +192,14 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 		}
 		return nil
 	}, nil
+}
+
+// releaseRun returns the memory of a batch that has been answered, before its request ends.
+func (p *publication) releaseRun(b *batch) {
+	if b.buffer != nil {
+		p.x.giveBack(b.buffer)
+	}
+	b.buffer, b.Bytes = nil, nil // the request's list of batches would keep them alive
 }
 
 // list returns the batches of a request, and gives each its place in the response and its line or an error.

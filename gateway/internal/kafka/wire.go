@@ -165,7 +165,7 @@ func (x *exchange) respond() error {
 	c.server.counters.countErrors(x.r)
 	c.server.counters.sent.Add(uint64(len(b)))
 
-	x.q, x.r = nil, nil
+	x.q, x.r, x.finish = nil, nil, nil
 	x.release() // only the encoded response stays in memory while the client reads it
 	x.count(cap(b))
 	c.writing.transfer(len(b), x.charged > 0)
