@@ -50,8 +50,8 @@ func (s *partitionScheduler) init(serial uint32) {
 	}
 }
 
-// takeParts returns n parts with arbitrary content. With hundreds of partitions, allocating them for each receive would
-// take a quarter of a job's CPU time.
+// takeParts returns n empty parts. With hundreds of partitions, allocating them for each receive would take a quarter of
+// a job's CPU time.
 func (s *partitionScheduler) takeParts(n int) []part {
 	if spare, ok := s.spareParts.Get().(*[]part); ok && len(*spare) == n {
 		return *spare
@@ -60,7 +60,10 @@ func (s *partitionScheduler) takeParts(n int) []part {
 }
 
 // recycleParts takes back the result of takeParts.
-func (s *partitionScheduler) recycleParts(parts []part) { s.spareParts.Put(&parts) }
+func (s *partitionScheduler) recycleParts(parts []part) {
+	clear(parts) // their subscriptions would keep the request and its response alive
+	s.spareParts.Put(&parts)
+}
 
 // begin gives parts their hints, and returns which of them have to report: n, from first on.
 func (s *partitionScheduler) begin(parts []part) (first, n int) {

@@ -158,6 +158,7 @@ func (g *group) dropIfUnused() {
 func (w *wait) end(err error) {
 	w.remove()
 	w.report(Answer{Status: w.last, Err: err})
+	w.last = Status{} // the caller may hold stop, and so the result, for minutes
 }
 
 // markDue schedules a lookup that starts after this call.
