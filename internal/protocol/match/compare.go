@@ -10,7 +10,7 @@ import (
 // Len returns the number of values.
 func (p *Pattern) Len() int { return len(p.exact) + len(p.prefixes) }
 
-// Matches reports whether the pattern accepts a value of its header. It takes two binary searches.
+// Matches reports whether the pattern accepts a value of its header. It takes at most two binary searches.
 func (p *Pattern) Matches(value []byte) bool {
 	_, isExact := p.findExact(value)
 	return isExact || p.findPrefix(value) >= 0
@@ -35,6 +35,9 @@ func (p *Pattern) Mark(value []byte, matched *ValueSet) bool {
 	if isExact {
 		matched.add(exact)
 	}
+	if len(p.prefixes) == 0 {
+		return isExact
+	}
 	longest := p.findPrefix(value)
 	for i := longest; i >= 0 && !matched.has(len(p.exact)+i); i = p.shorter[i] {
 		matched.add(len(p.exact) + i)
@@ -58,7 +61,23 @@ func (p *Pattern) Unmarked(matched *ValueSet) iter.Seq[string] {
 	}
 }
 
+// maxScanned is the number of exact values up to which testing each for equality is faster than a binary search. Most
+// filters have that few.
+const maxScanned = 4
+
 func (p *Pattern) findExact(value []byte) (position int, found bool) {
+	if len(p.exact) > maxScanned {
+		return p.searchExact(value)
+	}
+	for i, exact := range p.exact {
+		if exact == string(value) {
+			return i, true
+		}
+	}
+	return 0, false
+}
+
+func (p *Pattern) searchExact(value []byte) (position int, found bool) {
 	i := sort.Search(len(p.exact), func(i int) bool { return p.exact[i] >= string(value) })
 	return i, i < len(p.exact) && p.exact[i] == string(value)
 }
