@@ -440,6 +440,26 @@ func TestProduceTakesACompressedMessageAsLargeAsItsTopicAllows(t *testing.T) {
 	})
 }
 
+func TestProduceReturnsTheMemoryOfEachStoredPart(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const partitions = 40
+		e := start(t)
+		e.createTopic("orders", partitions, client.TopicCompression(protocol.CompressionNone))
+		e.createTopic("full", 1, client.TopicMaxBacklog(1))
+		s, toFull := e.socket(), batchWith("job").request()
+		toFull.Topics[0].Topic = "full"
+		s.send(toFull)
+		requireStoredAt(t, 0, s.produced())
+
+		q := batchWith(strings.Repeat("0", 900<<10)).compressed(t, kgo.ZstdCompression()).request(partitions)
+		q.Topics = append(q.Topics, toFull.Topics...) // its last part waits for room in the backlog
+		s.send(q)
+
+		require.Positive(t, e.usedMemory())
+		require.Less(t, e.usedMemory(), maxConverted)
+	})
+}
+
 func TestProduceStoresARequestThatExpandsFarInParts(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const partitions = 40
