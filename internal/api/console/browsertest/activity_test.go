@@ -2,6 +2,7 @@ package browsertest
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -14,6 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -45,6 +48,18 @@ func slowWorker(t *testing.T, c *client.Client) (stop func()) {
 	return func() { cancel(); wg.Wait() }
 }
 
+// shippingHistory returns the points that the queue's charts start with.
+func shippingHistory(t *testing.T, url string) []activity.QueuePoint {
+	response, err := http.Get(url + "v1/topics/orders/queues/shipping/history")
+	require.NoError(t, err)
+	defer response.Body.Close()
+	require.Equal(t, http.StatusOK, response.StatusCode)
+
+	var history activity.QueueHistory
+	require.NoError(t, json.NewDecoder(response.Body).Decode(&history))
+	return history.Points
+}
+
 // anyLine holds when a chart has a line. A series can start with a single point, if that point lacks a node's share.
 const anyLine = `[...document.querySelectorAll('.plot polyline')].some(line => line.points.length > 1)`
 
@@ -66,12 +81,13 @@ func TestActivityOfAClusterIsExplained(t *testing.T) {
 	b.until(`/Published.s[1-9].*Acked.s[1-9].*Oldest ready job\d.*Time in handler\d/.test(find('.tiles', 'Published').textContent)`)
 	b.see("tr", "shipping@worker-1:4711connectednow")
 	b.until(`/ago1orders.\d@\d+ for \d/.test(find('tr', 'labels.py')?.textContent)`)
-	b.see("tr", "labels.pysilent") // after 30 s, so the history has a point
+	b.see("tr", "labels.pysilent")
 
+	// Points are taken at fixed times of the clock, so the queue's age does not say whether it has one.
+	system.Await(t, "the first point of the queue's history", func() bool { return len(shippingHistory(t, url)) > 0 })
 	b.navigate("about:blank")
 	b.navigate(url + "#/topics/orders/queues/shipping")
 	b.see(".diagnosis", "")
-	b.until(`fetch('v1/topics/orders/queues/shipping/history').then(r => r.json()).then(h => h.points.length > 0 || Promise.reject(new Error('no history')))`)
 	b.until(anyLine)
 	b.wholePage("backlog")
 	b.open("/")
