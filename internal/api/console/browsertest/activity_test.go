@@ -63,6 +63,14 @@ func shippingHistory(t *testing.T, url string) []activity.QueuePoint {
 // anyLine holds when a chart has a line. A series can start with a single point, if that point lacks a node's share.
 const anyLine = `[...document.querySelectorAll('.plot polyline')].some(line => line.points.length > 1)`
 
+// historyIsDrawn holds when a queue's chart shows more times than the page has sampled itself.
+const historyIsDrawn = `(() => {
+	const lines = [...document.querySelector('.plot')?.querySelectorAll('polyline') ?? []];
+	const times = new Set(lines.flatMap(line => [...line.points].map(point => point.x)));
+	const samples = performance.getEntriesByType('resource').filter(request => request.name.endsWith('/activity'));
+	return samples.length > 0 && times.size > samples.length;
+})()`
+
 func TestActivityOfAClusterIsExplained(t *testing.T) {
 	c, url := startCluster(t)
 	ensureTopic(t, c, "orders", client.TopicPartitions(6))
@@ -88,6 +96,7 @@ func TestActivityOfAClusterIsExplained(t *testing.T) {
 	b.navigate("about:blank")
 	b.navigate(url + "#/topics/orders/queues/shipping")
 	b.see(".diagnosis", "")
+	b.until(historyIsDrawn)
 	b.until(anyLine)
 	b.wholePage("backlog")
 	b.open("/")
