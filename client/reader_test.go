@@ -370,6 +370,47 @@ func TestReadBacksOffWhileItsSubscriptionKeepsEnding(t *testing.T) {
 	})
 }
 
+func TestReadBacksOffWhileOneOfItsPartitionsKeepsFailing(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := listenScript(t)
+		_, c := dial(t, s)
+		ctx, cancel := context.WithCancel(context.Background())
+		r := startReading(ctx, c, "t")
+		defer func() {
+			cancel()
+			for range r.events {
+			}
+		}()
+		conn := s.Greet()
+		var next uint64
+		// interrupt delivers a message of partition 1, ends the subscription of partition 0 after the given time, and
+		// returns the pause before the next connection.
+		interrupt := func(after time.Duration) time.Duration {
+			conn.Open(2) // learns how many there are
+			conn.Open(2)
+			conn.Open(2)
+			_, failing := conn.AwaitSubscribe()
+			conn.Reply(failing, &protocol.SubscribeReply{Stop: protocol.NoStop})
+			healthy := conn.Subscribe(protocol.SubscribeReply{Start: next, Stop: protocol.NoStop})
+			conn.Deliver(healthy.Subscription, 0, next+1, clienttest.Stored(next, "v"))
+			r.expect(t, fmt.Sprintf("1@%d=v", next))
+			next++
+			testenv.Sleep(after)
+			ended := time.Now()
+			conn.Refuse(failing, &protocol.Error{Code: protocol.Throttled})
+			conn = s.Greet()
+			return time.Since(ended)
+		}
+		require.Zero(t, interrupt(0))
+		second := interrupt(0)
+		require.Positive(t, second)
+		interrupt(0)
+		interrupt(0)
+		require.Greater(t, interrupt(0), second, "the pause grows")
+		require.Zero(t, interrupt(4*time.Second), "a later fault is a new one")
+	})
+}
+
 func TestReadSurvivesMalformedInput(t *testing.T) { hostileBytesToAReader(t, false) }
 
 func hostileBytesToAReader(t *testing.T, checkMemory bool) {

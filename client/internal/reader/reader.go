@@ -154,7 +154,8 @@ type reader struct {
 	read    uint64           // number of records read
 	backoff wire.Backoff
 
-	interrupted bool // the broker has ended a subscription, and sent no data since
+	interrupted   *part // the partition whose subscription the broker has ended last, until its data arrives again
+	interruptedAt time.Time
 
 	topic      wire.Identity
 	growth     wire.Growth
@@ -307,10 +308,12 @@ func (r *reader) handleEnd(p *part, err error) error {
 	}
 	if wire.Retriable(err) {
 		// The first attempt is immediate, as after a change of leader. A lasting fault must not cause a busy loop.
-		if r.interrupted {
-			return r.retryUnless(false, err)
+		repeated := r.recentlyInterrupted()
+		r.interrupted, r.interruptedAt = p, time.Now()
+		if repeated {
+			return r.retryUnless(isFinal(err), err)
 		}
-		r.interrupted = true
+		r.backoff.Reset()
 		r.disconnect()
 		return nil
 	}

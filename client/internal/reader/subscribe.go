@@ -52,9 +52,9 @@ func (r *reader) fetchPieces() error {
 			continue
 		}
 		r.pieces, r.at, r.pos = pieces, 0, 0
-		if slices.ContainsFunc(pieces, hasData) {
+		if slices.ContainsFunc(pieces, r.showsRecovery) {
 			r.backoff.Reset()
-			r.interrupted = false
+			r.interrupted = nil
 		}
 		if len(pieces) > 0 {
 			return nil
@@ -68,7 +68,16 @@ func (r *reader) fetchPieces() error {
 	}
 }
 
-func hasData(pc wire.Piece) bool { return len(pc.Data) > 0 }
+// showsRecovery reports whether a piece ends the backoff. While one partition keeps failing, data of the others does not.
+func (r *reader) showsRecovery(pc wire.Piece) bool {
+	return len(pc.Data) > 0 && (!r.recentlyInterrupted() || r.subs[pc.Sub] == r.interrupted)
+}
+
+// recentlyInterrupted reports whether the fault that ended a subscription may still last. An idle partition sends no
+// data that would show its recovery, so it also counts as recovered once twice the longest pause has passed.
+func (r *reader) recentlyInterrupted() bool {
+	return r.interrupted != nil && time.Since(r.interruptedAt) < 2*r.peer.BackoffHigh
+}
 
 // stopError returns the reason to stop reading, or nil. It marks the partitions that have reached their end position as
 // done, and returns io.EOF once all are.
