@@ -2,12 +2,16 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"path"
 	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/window"
 )
@@ -52,4 +56,15 @@ func segmentDamage(ctx context.Context, f storage.ImageFile) error {
 		pos += int64(len(frame))
 	}
 	return nil
+}
+
+// codeOfFailedRead tells damage from a read that may succeed later. A file is damaged if it is shorter than it was at
+// the cut, or if it has been unreadable for longer than readers are asked to try again.
+func codeOfFailedRead(err error) protocol.Code {
+	read, watched := errors.AsType[*diskwatch.ReadError](err)
+	lasting := watched && !read.Retry
+	if lasting || errors.Is(err, io.EOF) {
+		return protocol.Corrupt
+	}
+	return protocol.StorageFailed
 }

@@ -359,7 +359,7 @@ func (b *heldBackup) read(m *clusterinfo.BackupRead) (_ []byte, f storage.ImageF
 		return nil, f, nil
 	}
 	if _, err := f.File.ReadAt(data, int64(m.Position)); err != nil {
-		return nil, f, &protocol.Error{Code: protocol.Corrupt, Detail: fmt.Sprintf("%s: %v", f.Name, err)}
+		return nil, f, &protocol.Error{Code: codeOfFailedRead(err), Detail: fmt.Sprintf("%s: %v", f.Name, err)}
 	}
 	return data, f, nil
 }

@@ -104,8 +104,8 @@ func (f *follower) interval() time.Duration {
 }
 
 // misconfigured reports whether the error of the first round suggests a wrong source, store or credential, in which
-// case the command exits instead of retrying. A cluster that is busy with other backups, lacks a quorum or does not
-// answer in time may recover, and so does not count.
+// case the command exits instead of retrying. A cluster that is busy with other backups, lacks a quorum, cannot
+// read a file or does not answer in time may recover, and so does not count.
 func (f *follower) misconfigured(err error) bool {
 	if err == nil || f.origin != "" { // both the source and the store have answered
 		return false
@@ -113,7 +113,8 @@ func (f *follower) misconfigured(err error) bool {
 	// Nodes hold the files of a backup that was killed for another minute.
 	busy := errors.Is(err, protocol.Quota) && protocol.AsError(err).Setting == clusterinfo.BackupsLimit
 	unanswered := errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.UnknownOutcome) || cli.CodeOf(err) == cli.ExitTimeout
-	return !busy && !unanswered
+	unreadable := errors.Is(err, protocol.StorageFailed) || errors.Is(err, protocol.Corrupt)
+	return !busy && !unanswered && !unreadable
 }
 
 // warn prints a line even with --quiet.

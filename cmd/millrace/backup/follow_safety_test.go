@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -294,6 +296,70 @@ func TestDamagedLeaderIsRebuiltAndTheBackupGoesOn(t *testing.T) {
 		got := s.command(t.Context(), "cluster", "backup", filepath.Join(t.TempDir(), "all.tar"))
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
 		require.Contains(t, got.stderr, "starting again")
+	})
+}
+
+func TestPassingReadErrorOfANodeIsNoDamage(t *testing.T) {
+	for _, suffix := range []string{".state", backupfile.LogSuffix} {
+		t.Run(suffix, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				var failing atomic.Bool
+				fault := func(_ *clustertest.Node, op vfs.Op) error {
+					if failing.Load() && op.Kind == vfs.OpRead && strings.HasPrefix(op.Name, "topics/") && strings.HasSuffix(op.Name, suffix) {
+						return syscall.EIO
+					}
+					return nil
+				}
+				s, store := clusterSite(t, clustertest.Options{Fault: fault}), t.TempDir()
+				made(t, s.cl, "t", partitions(1), protocol.Setting{ID: protocol.SettingSegmentBytes, Value: 64 << 10})
+				for range 3 {
+					sent(t, s.cl, "t", strings.Repeat("old", 15<<10))
+				}
+				// A group's offset needs a checkpoint before the log can be trimmed.
+				require.NoError(t, s.cl.CommitGroup(t.Context(), "g", "t", map[uint32]uint64{0: 3}))
+				_, err := s.cl.TrimTopic(t.Context(), "t", 0, protocol.End, false)
+				require.NoError(t, err)
+				sent(t, s.cl, "t", "new")
+				testenv.Sleep(3 * time.Second)
+
+				failing.Store(true)
+				got := s.command(t.Context(), "cluster", "backup", filepath.Join(t.TempDir(), "all.tar"))
+				require.Equal(t, cli.ExitRuntime, got.code, got.stderr)
+				f := s.follower(store)
+				err = f.round(t.Context())
+				require.ErrorIs(t, err, protocol.StorageFailed)
+				require.False(t, f.misconfigured(err), "a backup that starts now keeps trying")
+
+				failing.Store(false)
+				s.point(f)
+				require.EqualValues(t, 1, must(t, "restore", store, t.TempDir()).Partitions[0].Records)
+			})
+		})
+	}
+}
+
+func TestSegmentThatStaysUnreadableIsMissingFromPoints(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var failing atomic.Bool
+		fault := func(_ *clustertest.Node, op vfs.Op) error {
+			if failing.Load() && op.Kind == vfs.OpRead && strings.HasPrefix(op.Name, "topics/bad.") && strings.HasSuffix(op.Name, backupfile.LogSuffix) {
+				return syscall.EIO
+			}
+			return nil
+		}
+		s := clusterSite(t, clustertest.Options{Fault: fault})
+		for _, topic := range []string{"bad", "good"} {
+			made(t, s.cl, topic, partitions(1), protocol.Setting{ID: protocol.SettingReplicas, Value: 1})
+			sent(t, s.cl, topic, "a")
+		}
+		f := s.follower(t.TempDir())
+		s.point(f)
+		sent(t, s.cl, "bad", "b")
+
+		failing.Store(true)
+		require.ErrorIs(t, f.round(t.Context()), protocol.StorageFailed)
+		testenv.Sleep(time.Minute)
+		require.ErrorIs(t, f.round(t.Context()), errPartial)
 	})
 }
 
