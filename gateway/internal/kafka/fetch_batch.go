@@ -58,7 +58,7 @@ const maxJoined = 16 << 10
 const maxJoinedMillis = 1 << 43
 
 // joinable reports whether a frame may share its batch with others: it is small, and has a plain record at each of its
-// offsets.
+// offsets. Frames with an application's own codec do not get here, because the subscription refuses them.
 func joinable(f protocol.Frame) bool {
 	return len(f) <= maxJoined/2 && f.Opcode() == 0 && f.Prelude().Layout == protocol.LayoutPlain
 }

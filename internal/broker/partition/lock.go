@@ -64,7 +64,9 @@ func (p *Core) openState() (*state, error) {
 		}
 		unavailable := p.partLog.At(fmt.Errorf("%w: cannot rebuild its queues: %w", code.ErrUnavailable, err))
 		if read, ok := errors.AsType[*diskwatch.ReadError](err); ok && read.Retry {
-			return nil, passingFailure{unavailable, code.CodeOf(read)}
+			forClients := code.CodeOf(read)
+			forClients.Detail = code.CodeOf(unavailable).Detail // it names the partition and the rebuild
+			return nil, passingFailure{unavailable, forClients}
 		}
 		return nil, unavailable
 	}
