@@ -30,3 +30,9 @@ func TestAFullMemoryBudgetOfTheBrokerRefusesNewTopicsAndGroups(t *testing.T) {
 		require.Equal(t, kerr.InvalidCommitOffsetSize, g.commitAs(&kmsg.JoinGroupResponse{Generation: -1}, nil))
 	})
 }
+
+func TestRequestOfAStreamingProducerHasAPooledBuffer(t *testing.T) {
+	const request = 10_000 * 1100 // franz-go buffers 10,000 records by default
+	require.Less(t, sizeClass(request), len(buffers))
+	require.Equal(t, bufferSize(request), cap(newBuffer(request).bytes), "the budget counts all of it")
+}

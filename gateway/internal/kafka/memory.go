@@ -261,8 +261,10 @@ type buffer struct {
 	size  int
 }
 
-// buffers has a pool for each capacity up to 8 MiB. Larger buffers are left to the garbage collector.
-var buffers [24]sync.Pool
+// buffers has a pool for each capacity up to 16 MiB. Larger buffers are left to the garbage collector. A producer that
+// fills a batch of 1 MB for each of many partitions sends requests above 8 MiB, and new memory for each of them would
+// cost a tenth of the CPU time in page faults and clearing.
+var buffers [25]sync.Pool
 
 func sizeClass(n int) int { return bits.Len(uint(max(n, 512) - 1)) }
 
