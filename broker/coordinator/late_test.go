@@ -68,6 +68,29 @@ func TestAPartitionBornAfterItsGroupBeginsAtItsStart(t *testing.T) {
 	}
 }
 
+// The grant of an added partition can fail while its member leaves. The release is then the partition's first OWNER record.
+func TestAnAddedPartitionWhoseFirstRecordIsAReleaseBeginsAtItsStart(t *testing.T) {
+	var c clock
+	disk := vfs.NewMem()
+	b := groupBroker(t, disk, &c, 1)
+	topic, err := b.Topic("t")
+	require.NoError(t, err)
+	added := topic.Partitions()[0]
+	publish(t, added, "first")
+	release := &protocol.OwnerRecord{Group: "g", Epoch: 2}
+	for range 2 { // a coordinator repeats a record whose outcome it does not know
+		_, err = own(added, release, true)
+		require.NoError(t, err)
+		require.EqualValues(t, 2, stateOf(added, "g").Epoch)
+	}
+	require.NoError(t, b.close())
+
+	b = groupBroker(t, disk, &c, 1)
+	one := member(t, b, "g", 1, "t")
+	settleGroup(t, b, &c, []*fakeMember{one}, func() bool { return len(one.own()) == 1 })
+	require.Equal(t, protocol.GroupStart{Epoch: 3, Committed: 0}, one.at("t/0"))
+}
+
 // The same for a topic that is made again while the group has members: what was published before they notice is theirs.
 func TestATopicMadeAgainWhileItsGroupLivesBeginsAtItsStart(t *testing.T) {
 	var c clock

@@ -173,6 +173,16 @@ func (c *Groups) Reposition(r *protocol.OwnerRecord, to *uint64) (index uint64, 
 	return c.Own(r, to)
 }
 
+// Begin appends the OWNER record r together with the group's first position in the partition. Unlike in Reposition, a
+// record without a member is no seek, and keeps its epoch.
+func (c *Groups) Begin(r *protocol.OwnerRecord, start uint64) (index uint64, err error) {
+	if _, err := c.partLog.Ready(); err != nil {
+		return 0, err
+	}
+	index, _, err = c.own(r, &start, false)
+	return index, err
+}
+
 // Owners lists the groups in which a member owns the partition.
 func (c *Groups) Owners() (list []protocol.OwnerRecord) {
 	_, all := c.Snapshot()

@@ -86,6 +86,12 @@ func (c *Commits) setClaims(group string, list []*Claim) {
 // Durability: that of index. Errors: protocol.Fenced, with the newest epoch, unless the record is newer or repeats the
 // newest; protocol.Quota; those of the log.
 func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before offset.State, err error) {
+	isSeek := to != nil && r.Member == 0
+	return c.own(r, to, isSeek)
+}
+
+// own is Own for a caller that says whether the call is a seek.
+func (c *Commits) own(r *protocol.OwnerRecord, to *uint64, isSeek bool) (index uint64, before offset.State, err error) {
 	c.mu.Lock()
 	if c.dropped {
 		c.mu.Unlock()
@@ -101,8 +107,8 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 	c.touch(e)
 	before = e.State()
 	owner := before.Owner
-	needsOwnerRecord := to == nil || r.Member != 0 || owner.Epoch != 0 // whether an OWNER record is needed
-	if to != nil && r.Member == 0 && needsOwnerRecord {
+	needsOwnerRecord := !isSeek || owner.Epoch != 0
+	if isSeek && needsOwnerRecord {
 		r.Epoch = owner.Epoch + 1
 	}
 	// Refuse an older epoch. The present epoch is accepted only as a repetition by the same member, and never if it is 0.
@@ -116,7 +122,7 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 		c.out = protocol.AppendControl(c.out, protocol.ControlOwner, nil, r.AppendTo(nil))
 	}
 	// A new member's default position says nothing about the work of an open transaction, as a seek does.
-	initial := r.Member != 0 && before.Committed == offset.None && len(c.pending.byGroup[r.Group]) > 0
+	initial := !isSeek && before.Committed == offset.None && len(c.pending.byGroup[r.Group]) > 0
 	if to != nil {
 		var key []byte
 		if initial {
