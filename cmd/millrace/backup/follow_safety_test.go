@@ -359,7 +359,9 @@ func TestSegmentThatStaysUnreadableIsMissingFromPoints(t *testing.T) {
 		failing.Store(true)
 		require.ErrorIs(t, f.round(t.Context()), protocol.StorageFailed)
 		testenv.Sleep(time.Minute)
-		require.ErrorIs(t, f.round(t.Context()), errPartial)
+		err := f.round(t.Context())
+		require.ErrorIs(t, err, errPartial)
+		require.ErrorIs(t, err, protocol.Corrupt)
 	})
 }
 

@@ -108,7 +108,7 @@ func (n *increment) copy(ctx context.Context) (missing []string, damage, err err
 	missing = slices.Clone(n.missing)
 	for _, t := range n.sorted() {
 		switch err := n.topic(ctx, t); {
-		case errors.As(err, new(*Damage)), errors.Is(err, protocol.Corrupt):
+		case errors.As(err, new(*Damage)), errors.Is(err, protocol.Corrupt), errors.Is(err, protocol.StorageFailed):
 			err = n.reportDamage(ctx, err)
 			missing, damage = append(missing, t.Name), cmp.Or(damage, err)
 		case err != nil:
