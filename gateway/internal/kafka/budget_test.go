@@ -31,8 +31,26 @@ func TestAFullMemoryBudgetOfTheBrokerRefusesNewTopicsAndGroups(t *testing.T) {
 	})
 }
 
-func TestRequestOfAStreamingProducerHasAPooledBuffer(t *testing.T) {
-	const request = 10_000 * 1100 // franz-go buffers 10,000 records by default
-	require.Less(t, sizeClass(request), len(buffers))
-	require.Equal(t, bufferSize(request), cap(newBuffer(request).bytes), "the budget counts all of it")
+func TestLargeRequestsHaveAPooledBufferUnlessTheBudgetIsReduced(t *testing.T) {
+	const streaming = 10_000 * 1100 // franz-go buffers 10,000 records by default
+	for _, c := range []struct {
+		budget, request, capacity int
+		pooled                    bool
+	}{
+		{DefaultMemory, 4<<20 + 1, 8 << 20, true},
+		{DefaultMemory, 8 << 20, 8 << 20, true},
+		{DefaultMemory, streaming, 16 << 20, true},
+		{DefaultMemory, 16<<20 + 1, 16<<20 + 1, false},
+		{DefaultMemory, 32 << 20, 32 << 20, false},
+		{DefaultMemory / 2, streaming, streaming, false},
+	} {
+		s, _ := sharingServer(c.budget)
+		x := &exchange{conn: &conn{server: s}}
+		b, err := x.borrow(t.Context(), c.request)
+		require.NoError(t, err)
+		require.Equal(t, c.capacity, cap(b.bytes))
+		require.Equal(t, c.capacity, x.charged, "the budget counts all of it")
+		require.Equal(t, c.pooled, poolOf(b.size) != nil)
+		x.release()
+	}
 }

@@ -225,10 +225,11 @@ func (x *exchange) refund(n int) {
 // borrow reserves an empty buffer with room for at least n bytes. It is reused after giveBack, or once the response is
 // written.
 func (x *exchange) borrow(ctx context.Context, n int) (*buffer, error) {
-	if err := x.reserve(ctx, bufferSize(n)); err != nil {
+	size := x.conn.server.memory.requestBufferSize(n)
+	if err := x.reserve(ctx, size); err != nil {
 		return nil, err
 	}
-	b := newBuffer(n)
+	b := newBuffer(size)
 	x.buffers = append(x.buffers, b)
 	return b, nil
 }
@@ -261,39 +262,59 @@ type buffer struct {
 	size  int
 }
 
-// buffers has a pool for each capacity up to 16 MiB. Larger buffers are left to the garbage collector. A producer that
-// fills a batch of 1 MB for each of many partitions sends requests above 8 MiB, and new memory for each of them would
-// cost a tenth of the CPU time in page faults and clearing.
+const (
+	largestRounded = 8 << 20 // the largest buffer that is always rounded up to a power of two
+	largestReused  = 16 << 20
+)
+
+// buffers has a pool for each power of two up to largestReused. Other buffers are left to the garbage collector.
 var buffers [25]sync.Pool
 
 func sizeClass(n int) int { return bits.Len(uint(max(n, 512) - 1)) }
 
+// poolOf returns the pool of the buffers with a capacity, or nil if there is none.
+func poolOf(capacity int) *sync.Pool {
+	class := sizeClass(capacity)
+	if capacity > largestReused || capacity != 1<<class {
+		return nil
+	}
+	return &buffers[class]
+}
+
 // bufferSize returns the capacity of a buffer for n bytes.
 func bufferSize(n int) int {
-	if class := sizeClass(n); class < len(buffers) {
-		return 1 << class
+	if n > largestRounded {
+		return n
 	}
-	return n
+	return 1 << sizeClass(n)
 }
 
-// newBuffer returns an empty buffer with room for at least n bytes. Sizes are rounded up to a power of two so that
-// buffers can be reused from pools, except for those above the largest pool. It reserves nothing from the budget;
-// exchange.borrow does.
+// requestBufferSize is bufferSize for a request. A producer that fills a batch of 1 MB for each of many partitions sends
+// requests above largestRounded, and new memory for each would cost a tenth of the CPU time in page faults and clearing. So
+// these get a pooled buffer too, except with a reduced budget, into which the rounded size may never fit.
+func (b *budget) requestBufferSize(n int) int {
+	if n > largestRounded && n <= largestReused && b.limit >= DefaultMemory {
+		return largestReused
+	}
+	return bufferSize(n)
+}
+
+// newBuffer returns an empty buffer with room for at least n bytes, from a pool if it can. It reserves nothing from the
+// budget; exchange.borrow does.
 func newBuffer(n int) *buffer {
-	class := sizeClass(n)
-	if class >= len(buffers) {
-		return &buffer{memlimit.Patient.Allocate(n)[:0], n}
+	size := bufferSize(n)
+	if pool := poolOf(size); pool != nil {
+		if b, ok := pool.Get().(*buffer); ok {
+			return b
+		}
 	}
-	if b, ok := buffers[class].Get().(*buffer); ok {
-		return b
-	}
-	return &buffer{memlimit.Patient.Allocate(1 << class)[:0], 1 << class}
+	return &buffer{memlimit.Patient.Allocate(size)[:0], size}
 }
 
-// free returns the buffer to its pool, unless it is too large for one or an append has replaced its memory.
+// free returns the buffer to its pool, unless it has none or an append has replaced its memory.
 func (b *buffer) free() {
-	if class := sizeClass(b.size); class < len(buffers) && cap(b.bytes) == b.size {
+	if pool := poolOf(b.size); pool != nil && cap(b.bytes) == b.size {
 		b.bytes = b.bytes[:0]
-		buffers[class].Put(b)
+		pool.Put(b)
 	}
 }

@@ -46,7 +46,7 @@ func TestProduceReleasesTheRunOfAnAnsweredBatch(t *testing.T) {
 	p := &produceCall{x: &exchange{conn: &conn{server: s}}}
 	var b batch
 	var err error
-	b.buffer, err = p.x.borrow(t.Context(), 1<<len(buffers)) // too large for a pool
+	b.buffer, err = p.x.borrow(t.Context(), largestReused+1) // too large for a pool
 	require.NoError(t, err)
 	b.Bytes = b.buffer.bytes[:1]
 	run := weak.Make(&b.Bytes[0])
