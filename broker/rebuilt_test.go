@@ -54,6 +54,7 @@ func TestQueuesThatCannotBeBuiltDecideAndSaveNothing(t *testing.T) {
 			_, _, err = w.Lease(1, nil)
 			require.ErrorIs(t, err, ErrUnavailable)
 			require.Equal(t, protocol.Throttled, CodeOf(err).Code, "the read has only just failed, so a worker tries again")
+			require.ErrorContains(t, CodeOf(err), "cannot rebuild its queues")
 			item := protocol.SettleItem{Verb: protocol.SettleAck, Lease: out[0].Lease, Base: out[0].Base, Records: 1}
 			_, err = w.Settle([]protocol.SettleItem{item}, new(protocol.SettleReply))
 			require.ErrorIs(t, err, ErrUnavailable)

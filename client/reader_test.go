@@ -408,6 +408,7 @@ func TestReadBacksOffWhileOneOfItsPartitionsKeepsFailing(t *testing.T) {
 		interrupt(0)
 		require.Greater(t, interrupt(0), second, "the pause grows")
 		require.Zero(t, interrupt(4*time.Second), "a later fault is a new one")
+		require.Less(t, interrupt(0), 3*second, "its pauses begin short again")
 	})
 }
 

@@ -54,3 +54,15 @@ func TestLargeRequestsHaveAPooledBufferUnlessTheBudgetIsReduced(t *testing.T) {
 		x.release()
 	}
 }
+
+func TestAFreedBufferIsReused(t *testing.T) {
+	// A sync.Pool may drop any one buffer, and often does under the race detector.
+	for range 100 {
+		first := newBuffer(largestReused)
+		first.free()
+		if newBuffer(largestReused) == first {
+			return
+		}
+	}
+	t.Fatal("every buffer was allocated")
+}
