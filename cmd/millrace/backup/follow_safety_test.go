@@ -358,8 +358,12 @@ func TestSegmentThatStaysUnreadableIsMissingFromPoints(t *testing.T) {
 
 		failing.Store(true)
 		require.ErrorIs(t, f.round(t.Context()), protocol.StorageFailed)
+		err := s.follower(t.TempDir()).round(t.Context())
+		require.ErrorIs(t, err, errPartial, "a new chain has no history to check, and takes the other topics at once")
+		require.ErrorIs(t, err, protocol.StorageFailed)
+
 		testenv.Sleep(time.Minute)
-		err := f.round(t.Context())
+		err = f.round(t.Context())
 		require.ErrorIs(t, err, errPartial)
 		require.ErrorIs(t, err, protocol.Corrupt)
 	})
