@@ -11,7 +11,8 @@ const plumbing = /^(x-(?!job-type$|cron-name$)|traceparent$|tracestate$|baggage$
 function matchFor({ name, value }) {
   const spellable = text => Boolean(text) && !/\p{Cc}/u.test(text);
   const escaped = text => text.replace(/[,*=\\ ]/g, '\\$&');
-  return spellable(name) && spellable(value) ? `${escaped(name)}=${escaped(value)}` : undefined;
+  const endsLikeOperator = /[!<>~^]$/.test(name); // the broker refuses a filter such as a!=b
+  return spellable(name) && spellable(value) && !endsLikeOperator ? `${escaped(name)}=${escaped(value)}` : undefined;
 }
 
 function chip(view, header) {

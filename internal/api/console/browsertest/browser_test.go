@@ -169,6 +169,12 @@ func (b *browser) until(expression string, args ...string) json.RawMessage {
 func (b *browser) open(page string) {
 	b.t.Helper()
 	b.until(`(delete document.querySelector('main').dataset.page, location.hash === '#' + %s ? dispatchEvent(new Event('hashchange')) : location.hash = %[1]s)`, page)
+	b.awaitPage()
+}
+
+// awaitPage waits until the page and all its live regions have loaded, which they do in any order.
+func (b *browser) awaitPage() {
+	b.t.Helper()
 	b.until(`document.querySelector('main').dataset.page && !document.querySelector('[aria-busy]')`)
 }
 
@@ -184,9 +190,22 @@ func (b *browser) seeNo(selector, text string) {
 }
 
 // click activates an enabled element. It is one step in the page, because live regions replace their elements.
+// If the address changes, click waits until the new page has loaded, so that the next step sees all of it.
 func (b *browser) click(selector, text string) {
 	b.t.Helper()
-	b.until(`(e => e && !e.disabled && (observer.disconnect(), e.focus(), e.click(), true))(find(%s, %s))`, selector, text)
+	outcome := b.until(`(e => {
+		if (!e || e.disabled) return false;
+		observer.disconnect();
+		const address = location.hash;
+		e.focus();
+		e.click();
+		if (location.hash === address) return 'stayed';
+		delete document.querySelector('main').dataset.page;
+		return 'left';
+	})(find(%s, %s))`, selector, text)
+	if string(outcome) == `"left"` {
+		b.awaitPage()
+	}
 }
 
 // enter replaces the value of the field with that name.

@@ -295,6 +295,8 @@ func markup(t *testing.T, b *browser, server *broker) {
 	b.click("main a", name)
 	b.see("h1", name)
 	b.click(".tabs a", "Dead letters")
+	b.see(".chip", text)
+	b.seeNo(".chip a", text) // no filter can name a header that ends with ">"
 	b.click("main a", text)
 	b.see("h2", "selected error")
 	b.see("tr:has(.toggle)", text)
