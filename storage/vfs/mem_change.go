@@ -14,7 +14,8 @@ type change struct {
 	pair *change  // the other half of a rename; the link directly precedes the unlink in memDisk.pending
 
 	// guarded by the disk's mu
-	done bool // it is durable
+	done bool    // it is durable
+	copy *change // while CrashClean runs
 }
 
 // link returns the half of a rename that creates the new name, or nil if c is not part of a rename.

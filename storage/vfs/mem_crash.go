@@ -26,7 +26,8 @@ func (m *Mem) Crash(rng *rand.Rand) *Mem {
 func (m *Mem) CrashClean() *Mem {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
-	c := &clone{nodes: make(map[*memNode]*memNode), changes: make(map[*change]*change)}
+	var c clone
+	defer c.forget()
 	d := &memDisk{root: c.node(m.disk.root), free: m.disk.free, total: m.disk.total, capacity: m.disk.capacity}
 	for _, p := range m.disk.pending {
 		d.pending = append(d.pending, c.change(p))
@@ -205,10 +206,21 @@ func (c *crash) tear(sector, written []byte) {
 	}
 }
 
-// clone copies a tree, including its unsynced state.
+// clone copies a tree, including its unsynced state. Each original points to its copy meanwhile, because a map of
+// pointers has room for only a few thousand in a seeded run.
 type clone struct {
-	nodes   map[*memNode]*memNode
-	changes map[*change]*change
+	nodes   []*memNode // the originals
+	changes []*change
+}
+
+// forget removes the originals' pointers to their copies.
+func (c *clone) forget() {
+	for _, n := range c.nodes {
+		n.copy = nil
+	}
+	for _, p := range c.changes {
+		p.copy = nil
+	}
 }
 
 // node returns the copy of a file or directory, which it makes at the first call. Frozen content is shared instead of
@@ -217,11 +229,12 @@ func (c *clone) node(n *memNode) *memNode {
 	if n == nil {
 		return nil
 	}
-	if made := c.nodes[n]; made != nil {
-		return made
+	if n.copy != nil {
+		return n.copy
 	}
 	made := &memNode{dir: n.dir, removed: n.removed}
-	c.nodes[n] = made
+	n.copy = made
+	c.nodes = append(c.nodes, n)
 	if n.dir {
 		made.names, made.durable = c.names(n.names), c.names(n.durable)
 		if n.placed != nil {
@@ -252,11 +265,12 @@ func (c *clone) names(names map[string]*memNode) map[string]*memNode {
 // change returns the copy of a pending directory change, which it makes at the first call. The copy is recorded before
 // its references are followed, because the halves of a rename refer to each other.
 func (c *clone) change(p *change) *change {
-	if made := c.changes[p]; made != nil {
-		return made
+	if p.copy != nil {
+		return p.copy
 	}
 	made := &change{name: p.name, done: p.done}
-	c.changes[p] = made
+	p.copy = made
+	c.changes = append(c.changes, p)
 	made.dir, made.node = c.node(p.dir), c.node(p.node)
 	if p.pair != nil {
 		made.pair = c.change(p.pair)

@@ -22,7 +22,8 @@ type memNode struct {
 	// immutable
 	dir bool
 
-	counted uint64 // memDisk.counts when its size was last added up
+	counted uint64   // memDisk.counts when its size was last added up
+	copy    *memNode // while CrashClean runs
 
 	// of a directory
 	names   map[string]*memNode // as seen now
