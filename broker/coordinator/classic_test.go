@@ -46,6 +46,7 @@ func TestOneUserCannotFillTheBoundsOfClassicGroups(t *testing.T) {
 		full := func(user, group, request string) bool {
 			reply, err := w.Call(t.Context(), protocol.OpGroupCall, user, group, []byte(request), nil)
 			require.NoError(t, err)
+			synctest.Wait() // a group whose last member has left returns its memory afterwards
 			return string(reply) == `{"outcome":"full"}`
 		}
 		w.classicMembers.Add("many", meta.MaxRosterMembers/2-1)
@@ -69,7 +70,6 @@ func TestOneUserCannotFillTheBoundsOfClassicGroups(t *testing.T) {
 		_, _, err = w.Join("g", native, MemberOptions{User: "founder"})
 		require.ErrorIs(t, err, protocol.Quota)
 		require.False(t, full("founder", "f", `{"verb":"remove","member":1}`))
-		synctest.Wait()
 		require.False(t, full("founder", "g", join))
 
 		require.False(t, full("other", "e", join))
