@@ -245,6 +245,8 @@ func (g *coordinator) syncTopic(now int64, t *broker.Topic, read snapshot, resto
 func (g *coordinator) noteLate(topic string, states []state, first int) {
 	// The group has begun if it was waiting for the recreated topic, or has both an owner record and a commit in it.
 	began := g.awaited[topic] || slices.ContainsFunc(states, func(s state) bool { return s.Epoch != 0 && s.Committed != offset.None })
+	// A partition that the group already reads may have such a commit, although its leader cannot be asked.
+	began = began || slices.ContainsFunc(states[:first], func(s state) bool { return s.unanswered })
 	delete(g.awaited, topic)
 	for n := first; began && n < len(states); n++ {
 		if !states[n].knows() {

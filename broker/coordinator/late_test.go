@@ -1,7 +1,10 @@
 package coordinator
 
 import (
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -134,4 +137,51 @@ func TestAMemberThatReturnsNeitherMakesNorNeedsATopicThatIsGone(t *testing.T) {
 	publish(t, topic.Partitions()[0], "first")
 	settleGroup(t, b, &c, []*fakeMember{one}, func() bool { return len(one.own()) == 2 })
 	require.Equal(t, protocol.GroupStart{Epoch: 2, Committed: 0}, one.at("u/0"))
+}
+
+// splitCluster is a cluster in which partition 0 can lose its leader while the others keep theirs.
+type splitCluster struct {
+	hungCluster
+	firstIsDown atomic.Bool
+}
+
+func (c *splitCluster) Leader(_ uint64, partition uint32) uint64 {
+	if partition == 0 && c.firstIsDown.Load() {
+		return 0
+	}
+	return soundNode
+}
+
+func TestAPartitionAddedWhileTheOlderOnesHaveNoLeaderBeginsAtItsStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, err := broker.Open(broker.Options{FS: vfs.NewMem(), Now: func() int64 { return time.Now().UnixNano() }, Upkeep: time.Hour})
+		require.NoError(t, err)
+		topic, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
+		require.NoError(t, err)
+		c := &splitCluster{}
+		w := &world{b, NewMember(b, nil, c)}
+		defer func() { require.NoError(t, w.close()) }()
+
+		starts := make(chan protocol.GroupStart, 2)
+		_, _, err = w.Join("g", &protocol.GroupJoin{Member: 1, SessionMillis: 300_000, Topics: []string{"t"}}, MemberOptions{
+			Push: func(p *protocol.GroupPush) {
+				for _, a := range p.Assign {
+					for _, start := range a.Items {
+						starts <- start
+					}
+				}
+			},
+			End: func(*protocol.Error) {},
+		})
+		require.NoError(t, err)
+		require.Equal(t, protocol.GroupStart{Epoch: 1, Committed: offset.None}, <-starts)
+		publish(t, topic.Partitions()[0], "a")
+		require.NoError(t, commit(topic.Partitions()[0], "g", 1, 1))
+
+		c.firstIsDown.Store(true)
+		topic, err = b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
+		require.NoError(t, err)
+		publish(t, topic.Partitions()[1], "first")
+		require.Equal(t, protocol.GroupStart{Partition: 1, Epoch: 1, Committed: 0}, <-starts)
+	})
 }

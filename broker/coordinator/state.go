@@ -23,10 +23,12 @@ type state struct {
 	Idle     time.Duration `json:"idle,omitempty"`      // see commits.Groups.Idle; older nodes report 0
 
 	Lag *commits.Lag `json:"lag,omitempty"` // only for Describe, and only if the partition can be read
+
+	unanswered bool // see unknown
 }
 
 // unknown is the state of a partition that has no reachable leader.
-var unknown = state{Committed: offset.None}
+var unknown = state{Committed: offset.None, unanswered: true}
 
 // stateOf reads a group's state in a partition that this node leads.
 func stateOf(p *broker.Partition, group string) state {
