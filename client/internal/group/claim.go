@@ -45,8 +45,10 @@ type claim struct {
 	next         uint64            // first offset not yet passed to the loop
 	hasBatch     bool              // the loop has a batch of this claim
 	sub          uint32            // subscription id on the current connection; 0 = none
+	behind       bool              // the broker has stored records that have not arrived
 	retryAt      int64             // when to subscribe
 	backoff      wire.Backoff      // between attempts to subscribe
+	interruption *interruption     // the latest; nil = none
 	pieces       wire.Fifo[wire.Piece]
 	credit       int64 // bytes that the broker may still send
 	unread       int64 // bytes received and not consumed
@@ -394,6 +396,9 @@ func (m *Member) handleSubscribed(conn *wire.Conn, c *claim, sub uint32, k *wire
 	if c.sub == sub && reply.Start > c.next {
 		c.next = reply.Start
 	}
+	if c.sub == sub {
+		c.behind = reply.Start < min(reply.End, reply.Stop)
+	}
 	c.backoff.Reset()
 	m.mu.Unlock()
 	if first {
@@ -418,6 +423,9 @@ func (m *Member) handleEnd(p *wire.Piece) error {
 		// Drop the handle, so that handleReadError gives up the claim instead of retrying it in a new topic of the same
 		// name.
 		m.dropHandle(topicPartition{c.topic, c.partition})
+		m.clearSubscription(c)
+	case wire.Retriable(p.Err), errors.Is(p.Err, protocol.Corrupt):
+		m.noteInterruption(c)
 		m.clearSubscription(c)
 	default:
 		m.clearSubscription(c)
@@ -462,7 +470,7 @@ func (m *Member) handleReadError(conn *wire.Conn, c *claim, err error) {
 		if from, to := wire.DamagedRange(e, c.next, c.stop); from < to {
 			m.skip(c, from, to, err)
 		} else {
-			c.retryAt = m.now() + int64(c.backoff.Next()) // the damage covers no message that could be skipped
+			m.backOff(c) // the damage covers no message that could be skipped
 		}
 		m.toSubscribe = append(m.toSubscribe, c)
 	case (e.Code == protocol.OffsetOutOfRange || e.Code == protocol.LostSuffix) && c.started && c.next < e.From:
@@ -479,7 +487,7 @@ func (m *Member) handleReadError(conn *wire.Conn, c *claim, err error) {
 		m.toSubscribe = append(m.toSubscribe, c)
 	case e.Code.Retriable() || e.Code == protocol.UnknownHandle || e.Code == protocol.Throttled:
 		m.dropHandle(topicPartition{c.topic, c.partition})
-		c.retryAt = m.now() + int64(c.backoff.Next())
+		m.backOff(c)
 		m.toSubscribe = append(m.toSubscribe, c)
 	default:
 		fatal = true

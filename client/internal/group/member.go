@@ -346,6 +346,7 @@ func (m *Member) receive() (some bool, err error) {
 		if errors.Is(err, protocol.BadFrame) || errors.Is(err, protocol.TooLarge) || errors.Is(err, protocol.Unsupported) {
 			m.drainAll() // a bad frame broke the connection; keep the data that came before it
 		}
+		m.noteLostConnection()
 		m.dropAndWait(err)
 		return true, nil
 	}
@@ -403,6 +404,7 @@ func (m *Member) handleData(p *wire.Piece) {
 		return
 	}
 	c.unread += n
+	c.behind = !p.Last || p.Flags&(protocol.DeliverEnd|protocol.DeliverDone) == 0
 	c.pieces.Push(*p)
 	m.mu.Unlock()
 	m.backoff.Reset()
