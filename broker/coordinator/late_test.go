@@ -152,36 +152,74 @@ func (c *splitCluster) Leader(_ uint64, partition uint32) uint64 {
 	return soundNode
 }
 
-func TestAPartitionAddedWhileTheOlderOnesHaveNoLeaderBeginsAtItsStart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		b, err := broker.Open(broker.Options{FS: vfs.NewMem(), Now: func() int64 { return time.Now().UnixNano() }, Upkeep: time.Hour})
-		require.NoError(t, err)
-		topic, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
-		require.NoError(t, err)
-		c := &splitCluster{}
-		w := &world{b, NewMember(b, nil, c)}
-		defer func() { require.NoError(t, w.close()) }()
-
-		starts := make(chan protocol.GroupStart, 2)
-		_, _, err = w.Join("g", &protocol.GroupJoin{Member: 1, SessionMillis: 300_000, Topics: []string{"t"}}, MemberOptions{
-			Push: func(p *protocol.GroupPush) {
-				for _, a := range p.Assign {
-					for _, start := range a.Items {
-						starts <- start
-					}
+// joinForStarts joins the group g as member 1, and returns the starts of the partitions that it is assigned.
+func joinForStarts(t *testing.T, w *world, flags uint16, held ...protocol.GroupHeld) <-chan protocol.GroupStart {
+	starts := make(chan protocol.GroupStart, 2)
+	join := &protocol.GroupJoin{Member: 1, SessionMillis: 300_000, Topics: []string{"t"}, Flags: flags, Held: held}
+	options := MemberOptions{
+		Push: func(p *protocol.GroupPush) {
+			for _, a := range p.Assign {
+				for _, start := range a.Items {
+					starts <- start
 				}
-			},
-			End: func(*protocol.Error) {},
-		})
-		require.NoError(t, err)
-		require.Equal(t, protocol.GroupStart{Epoch: 1, Committed: offset.None}, <-starts)
-		publish(t, topic.Partitions()[0], "a")
-		require.NoError(t, commit(topic.Partitions()[0], "g", 1, 1))
+			}
+		},
+		End: func(*protocol.Error) {},
+	}
+	require.Eventually(t, func() bool {
+		_, _, err := w.Join("g", join, options)
+		return err == nil
+	}, time.Hour, time.Second)
+	return starts
+}
 
-		c.firstIsDown.Store(true)
-		topic, err = b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
-		require.NoError(t, err)
-		publish(t, topic.Partitions()[1], "first")
-		require.Equal(t, protocol.GroupStart{Partition: 1, Epoch: 1, Committed: 0}, <-starts)
-	})
+func TestAPartitionAddedWhileTheOlderOnesHaveNoLeaderBeginsAtItsStart(t *testing.T) {
+	for _, coordinator := range []string{"same", "new"} {
+		t.Run(coordinator, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b, err := broker.Open(broker.Options{FS: vfs.NewMem(), Now: func() int64 { return time.Now().UnixNano() }, Upkeep: time.Hour})
+				require.NoError(t, err)
+				topic, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
+				require.NoError(t, err)
+				c := &splitCluster{}
+				w := &world{b, NewMember(b, nil, c)}
+				defer func() { require.NoError(t, w.close()) }()
+
+				var starts <-chan protocol.GroupStart
+				if coordinator == "same" {
+					starts = joinForStarts(t, w, 0)
+					require.Equal(t, protocol.GroupStart{Epoch: 1, Committed: offset.None}, <-starts)
+				} else {
+					_, err = own(topic.Partitions()[0], &protocol.OwnerRecord{Group: "g", Member: 1, Epoch: 1}, false)
+					require.NoError(t, err)
+				}
+				publish(t, topic.Partitions()[0], "a")
+				require.NoError(t, commit(topic.Partitions()[0], "g", 1, 1))
+
+				c.firstIsDown.Store(true)
+				topic, err = b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
+				require.NoError(t, err)
+				publish(t, topic.Partitions()[1], "first")
+				if coordinator == "new" {
+					starts = joinForStarts(t, w, protocol.GroupReturns, protocol.GroupHeld{Topic: "t", Items: []protocol.GroupPartition{{Epoch: 1}}})
+				}
+				require.Equal(t, protocol.GroupStart{Partition: 1, Epoch: 1, Committed: 0}, <-starts)
+			})
+		})
+	}
+}
+
+// A coordinator that could not ask a partition's leader takes the partition for an added one.
+func TestAPartitionThatTheGroupHasOwnedIsNotReadFromItsStart(t *testing.T) {
+	var c clock
+	b := groupBroker(t, vfs.NewMem(), &c, 1)
+	topic, err := b.Topic("t")
+	require.NoError(t, err)
+	p := topic.Partitions()[0]
+	publish(t, p, "from before the group")
+	_, err = own(p, &protocol.OwnerRecord{Group: "g", Member: 1, Epoch: 1}, false)
+	require.NoError(t, err)
+	_, err = own(p, &protocol.OwnerRecord{Group: "g", Member: 2, Epoch: 2}, true)
+	require.NoError(t, err)
+	require.Equal(t, offset.None, stateOf(p, "g").Committed)
 }
