@@ -183,17 +183,26 @@ func TestGroupBackoffOfAPartitionEndsWithItsFault(t *testing.T) {
 	}
 }
 
-func TestGroupSubscribesAtOnceAfterASingleReconnect(t *testing.T) {
+func TestGroupKeepsTheRecordsThatArrivedBeforeAReadError(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		s := listenScript(t)
-		conn, _ := enter(t, s)
+		conn, m := enter(t, listenScript(t))
+		conn.silent[protocol.OpGroupSubscribe] = true
 		conn.tell(assigned(start(0, 1, 0)))
-		conn.until("subscribe t/0:1 0")
-		conn.Drop()
-		conn = newTeller(t, s.Greet())
-		defer conn.Drop()
-		connected := time.Now()
-		conn.until("subscribe t/0:1 0")
-		require.Zero(t, time.Since(connected), "the member chooses no further pause")
+		for len(conn.held) == 0 {
+			conn.read()
+		}
+		request := conn.held[0]
+		conn.Reply(request, &protocol.SubscribeReply{Stop: protocol.NoStop, End: 100})
+		conn.Deliver(conn.subs["t/0"], 0, 100, clienttest.Stored(0, "a"))
+		m.next()
+
+		// The loop is still busy with the first record.
+		conn.Deliver(conn.subs["t/0"], 0, 100, clienttest.Stored(1, "b"))
+		conn.Refuse(request, &protocol.Error{Code: protocol.Throttled})
+		testenv.Sleep(time.Millisecond)
+		m.done()
+		_, batch := m.next()
+		require.Equal(t, "t/0:1 [1,2)", batch)
+		m.done()
 	})
 }

@@ -406,8 +406,8 @@ func (m *Member) handleSubscribed(conn *wire.Conn, c *claim, sub uint32, k *wire
 	}
 }
 
-// handleEnd handles the error with which the broker has ended a subscription. After damaged or removed records, the
-// loop first gets the data that has already arrived.
+// handleEnd handles the error with which the broker has ended a subscription. After damaged or removed records, and
+// after a read error, which is THROTTLED at first, the loop first gets the data that has already arrived.
 //
 // Errors: those that end the member.
 func (m *Member) handleEnd(p *wire.Piece) error {
@@ -416,7 +416,7 @@ func (m *Member) handleEnd(p *wire.Piece) error {
 	switch {
 	case c == nil:
 		// The subscription is no longer in use.
-	case isGap(p.Err) && c.pending():
+	case (isGap(p.Err) || errors.Is(p.Err, protocol.Throttled)) && c.pending():
 		m.drain(c)
 		c = nil
 	case errors.Is(p.Err, protocol.UnknownTopic):

@@ -3,7 +3,7 @@ package group
 import "github.com/millrace-mq/millrace/client/internal/wire"
 
 // This file slows the retries of a partition whose subscriptions are accepted but keep ending, as at an unreadable
-// segment. Only that partition waits, so the member reads the others meanwhile.
+// segment. Each partition has its own pause, so the member reads the others meanwhile.
 
 // interruption is a series of subscriptions to one partition that have ended without progress.
 type interruption struct {
