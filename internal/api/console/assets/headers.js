@@ -3,6 +3,7 @@ import { field, h, link, muted } from './dom.js';
 import { ownHeaders, preview } from './message.js';
 
 const columnWidth = 22; // characters
+const maxFilterBytes = 16384;
 
 // These say little about what a message is, so a list shows them last.
 const plumbing = /^(x-(?!job-type$|cron-name$)|traceparent$|tracestate$|baggage$|content-type$|aws\.)/i;
@@ -12,7 +13,9 @@ function matchFor({ name, value }) {
   const spellable = text => Boolean(text) && !/\p{Cc}/u.test(text);
   const escaped = text => text.replace(/[,*=\\ ]/g, '\\$&');
   const endsLikeOperator = /[!<>~^]$/.test(name); // the broker refuses a filter such as a!=b
-  return spellable(name) && spellable(value) && !endsLikeOperator ? `${escaped(name)}=${escaped(value)}` : undefined;
+  if (!spellable(name) || !spellable(value) || endsLikeOperator) return undefined;
+  const match = `${escaped(name)}=${escaped(value)}`;
+  return new TextEncoder().encode(match).length <= maxFilterBytes ? match : undefined;
 }
 
 function chip(view, header) {

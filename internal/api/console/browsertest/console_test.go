@@ -278,12 +278,15 @@ func markup(t *testing.T, b *browser, server *broker) {
 	delayed := message
 	delayed.Delay = time.Hour
 	publish(t, server.Client, message, client.Message{Topic: "markup", Key: []byte{0xff, 0}, Value: []byte{0xfe, 1}}, client.Message{Topic: "markup", Key: []byte("gone")}, delayed)
+	publish(t, server.Client, client.Message{Topic: "markup", Value: []byte("v"), Headers: []client.Header{{Name: "long", Value: []byte(strings.Repeat("é", 8200))}}})
 	work(t, server.Client, "markup", name, 1, func(*client.Delivery) error { return client.Dead(errors.New(text)) }, client.Holder(text))
 
 	b.open("/topics/markup")
 	b.see("td", text[:40])
 	b.see("td", "binary fe 01")
 	b.see("td", "tombstone")
+	b.see(".chip", "long=é")
+	b.seeNo(".chip a", "long=é") // too long for a filter
 	b.open("/trace?topic=markup&offset=0")
 	b.see(".timeline .mono", text)
 	b.see(".facts dt", text)
