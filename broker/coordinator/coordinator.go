@@ -248,26 +248,7 @@ func (g *coordinator) noteLate(topic string, states []state, first int) {
 	// A partition that the group already reads may have such a commit, although its leader cannot be asked.
 	began = began || slices.ContainsFunc(states[:first], func(s state) bool { return s.unanswered })
 	delete(g.awaited, topic)
-	if began {
-		g.markLate(topic, states, first)
-	}
-}
-
-// noteHeld is noteLate for a member that returns with partitions of a topic. It shows a new coordinator that the group
-// reads those, even if their leaders cannot be asked. mu is held.
-func (g *coordinator) noteHeld(topic string, states []state, held []group.Grant) {
-	began := slices.ContainsFunc(held, func(h group.Grant) bool {
-		return h.Topic == topic && int64(h.Number) < int64(len(states)) && states[h.Number].unanswered
-	})
-	if began {
-		g.markLate(topic, states, 0)
-	}
-}
-
-// markLate marks the partitions from first on that do not know the group. One whose leader cannot be asked is marked
-// too, and that leader decides; see own. mu is held.
-func (g *coordinator) markLate(topic string, states []state, first int) {
-	for n := first; n < len(states); n++ {
+	for n := first; began && n < len(states); n++ {
 		if !states[n].knows() {
 			g.late[group.Partition{Topic: topic, Number: uint32(n)}] = true
 		}

@@ -585,13 +585,9 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	if err := g.charge(o.User); err != nil {
 		return nil, none, err
 	}
-	held := grantsOf(m.Held)
 	for _, t := range topics {
 		if err := g.syncTopic(now, t, read, s.leaders != nil); err != nil {
 			return nil, none, err
-		}
-		if s.leaders != nil {
-			g.noteHeld(t.Name(), read(t), held)
 		}
 	}
 	// A returning member's topic was deleted. The group waits for it to be created again.
@@ -607,7 +603,7 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	k.times.HandoffMillis = cmp.Or(millis(int64(details.Handoff)), k.times.HandoffMillis)
 	g.members[k.number] = k
 	events, err := g.machine.Join(now, group.Join{Member: m.Member, Connection: k.number, Instance: m.Instance, Client: details.Client, Handoff: int64(details.Handoff), Assignors: details.Assignors,
-		Topics: m.Topics, Returns: returns, Session: int64(m.SessionMillis) * int64(time.Millisecond), Patient: m.Flags&protocol.GroupPatient != 0, Held: held, Flags: m.Flags,
+		Topics: m.Topics, Returns: returns, Session: int64(m.SessionMillis) * int64(time.Millisecond), Patient: m.Flags&protocol.GroupPatient != 0, Held: grantsOf(m.Held), Flags: m.Flags,
 		Details: kept, Replaces: details.Replaces})
 	if err != nil {
 		delete(g.members, k.number)

@@ -116,15 +116,15 @@ func (c *claim) endTransaction() {
 	}
 }
 
-// drain ends the subscription of a claim at damage, but keeps the data before it for the loop. The next subscription
-// starts after that data, so it meets the same damage only when no intact record precedes it. The caller holds mu.
+// drain ends the subscription of a claim at damage or a read error, but keeps the data before it for the loop. The next
+// subscription starts after that data, so it meets the same fault only when no intact record precedes it. The caller holds mu.
 func (m *Member) drain(c *claim) {
 	delete(m.bySub, c.sub)
 	c.sub, c.credit, c.draining = 0, 0, true
 }
 
-// resume schedules a new subscription for a partition whose previous one ended at damage, once the loop has taken all
-// data from before the damage; see drain. The caller holds mu.
+// resume schedules a new subscription for a partition whose previous one was drained, once the loop has taken all
+// of its data. The caller holds mu.
 func (m *Member) resume(c *claim) {
 	if c.draining && !c.pending() {
 		c.draining = false

@@ -37,8 +37,8 @@ func TestAPartitionIsBehindUntilADeliveryReachesItsEnd(t *testing.T) {
 	m := idler(0)
 	c := m.order[0]
 	c.sub, m.bySub[1] = 1, c
-	m.handleData(&wire.Piece{Sub: 1, Last: true})
+	m.handleData(&wire.Piece{Sub: 1, Data: []byte{0}, Last: true})
 	require.True(t, c.behind)
-	m.handleData(&wire.Piece{Sub: 1, Last: true, Flags: protocol.DeliverEnd})
+	m.handleData(&wire.Piece{Sub: 1, Data: []byte{0}, Last: true, Flags: protocol.DeliverEnd})
 	require.False(t, c.behind)
 }
