@@ -255,6 +255,27 @@ func (g *coordinator) noteLate(topic string, states []state, first int) {
 	}
 }
 
+// noteHeld is noteLate for a member that returns with partitions. It shows a new coordinator that the group reads their
+// topics, even if their leaders cannot be asked. mu is held.
+func (g *coordinator) noteHeld(held []protocol.GroupHeld, read snapshot) {
+	for _, h := range held {
+		t := g.topics[h.Topic].topic
+		if t == nil {
+			continue
+		}
+		states := read(t)
+		began := slices.ContainsFunc(h.Items, func(p protocol.GroupPartition) bool {
+			return int64(p.Partition) < int64(len(states)) && states[p.Partition].unanswered
+		})
+		for n := 0; began && n < len(states); n++ {
+			// An unanswered partition may be an old one without a commit, whose history the group must not read.
+			if !states[n].knows() && !states[n].unanswered {
+				g.late[group.Partition{Topic: h.Topic, Number: uint32(n)}] = true
+			}
+		}
+	}
+}
+
 // watch has the coordinator review a topic whenever it changes; mu is held.
 func (g *coordinator) watch(topic string) {
 	if !g.watched[topic] {

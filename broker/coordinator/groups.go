@@ -590,6 +590,9 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 			return nil, none, err
 		}
 	}
+	if s.leaders != nil {
+		g.noteHeld(m.Held, read)
+	}
 	// A returning member's topic was deleted. The group waits for it to be created again.
 	for _, topic := range missing {
 		g.await(topic)

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -204,22 +205,10 @@ func TestAPartitionAddedWhileTheOlderOnesHaveNoLeaderBeginsAtItsStart(t *testing
 					starts = joinForStarts(t, w, protocol.GroupReturns, protocol.GroupHeld{Topic: "t", Items: []protocol.GroupPartition{{Epoch: 1}}})
 				}
 				require.Equal(t, protocol.GroupStart{Partition: 1, Epoch: 1, Committed: 0}, <-starts)
+				g := w.lockExisting("g")
+				defer g.unlock()
+				require.NotContains(t, g.late, group.Partition{Topic: "t"}, "the older partition keeps its start")
 			})
 		})
 	}
-}
-
-// A coordinator that could not ask a partition's leader takes the partition for an added one.
-func TestAPartitionThatTheGroupHasOwnedIsNotReadFromItsStart(t *testing.T) {
-	var c clock
-	b := groupBroker(t, vfs.NewMem(), &c, 1)
-	topic, err := b.Topic("t")
-	require.NoError(t, err)
-	p := topic.Partitions()[0]
-	publish(t, p, "from before the group")
-	_, err = own(p, &protocol.OwnerRecord{Group: "g", Member: 1, Epoch: 1}, false)
-	require.NoError(t, err)
-	_, err = own(p, &protocol.OwnerRecord{Group: "g", Member: 2, Epoch: 2}, true)
-	require.NoError(t, err)
-	require.Equal(t, offset.None, stateOf(p, "g").Committed)
 }
