@@ -91,6 +91,42 @@ func TestFailedReadSuspendsNoRuleOfAQueue(t *testing.T) {
 	}
 }
 
+func TestFailedReadDoesNotSuspendAJobsOwnLimitOnAttempts(t *testing.T) {
+	for name, nacks := range map[string]bool{"nack": true, "expired lease": false} {
+		runSubtest(t, name, func(t *testing.T) {
+			fault := segmentFault{kind: vfs.OpRead}
+			c := fault.start(t).Client()
+			options := []client.QueueOption{client.Visibility(time.Second)}
+			if !nacks {
+				options = append(options, client.AutoExtend(0))
+			}
+			q := controlledQueue(t, c, "t", options...)
+			_, err := q.Ensure(t.Context())
+			require.NoError(t, err)
+			sendWithKey(t, c, client.Message{Value: []byte("job")}.WithMaxAttempts(1))
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			runs := 0
+			for d, err := range q.Deliveries(ctx) {
+				if err != nil {
+					break
+				}
+				runs++
+				fault.firstSegment.Store(true)
+				time.AfterFunc(3*time.Second, func() { fault.firstSegment.Store(false) })
+				if nacks {
+					require.NoError(t, d.Nack(t.Context(), "failed"))
+				}
+				testenv.Sleep(5 * time.Second)
+			}
+			require.Equal(t, 1, runs)
+			info, err := c.DescribeSubscription(t.Context(), "t", "q")
+			require.NoError(t, err)
+			require.EqualValues(t, 1, info.Partitions[0].Counts.Dead)
+		})
+	}
+}
+
 func TestJobThatStaysUnreadableIsReportedAndCanBePurged(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		fault := segmentFault{kind: vfs.OpRead}

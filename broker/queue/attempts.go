@@ -1,10 +1,32 @@
 package queue
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // AttemptLimits returns a message's own limit on attempts, which replaces Config.MaxAttempts, or 0 if it has none. It is
 // called only for messages that fail. nil = no message has one.
 type AttemptLimits func(offset uint64) uint16
+
+// LimitReader reads the limits of the leased messages [base, end), which have failed. After an error their outcome is
+// not decided: a nack is refused with that error, and an expired lease lasts for another second. nil = no message has
+// its own limit.
+type LimitReader func(base, end uint64) (AttemptLimits, error)
+
+// limitRetry is the time by which an error of a LimitReader prolongs an expired lease, in ns.
+const limitRetry = int64(time.Second)
+
+func (read LimitReader) of(base, end uint64) (AttemptLimits, error) {
+	if read == nil {
+		return nil, nil
+	}
+	return read(base, end)
+}
+
+// read is the LimitReader of limits that are always known.
+func (own AttemptLimits) read(_, _ uint64) (AttemptLimits, error) { return own, nil }
 
 // limitOf returns the limit on attempts of the message at base: its own limit if it has one, and otherwise the queue's.
 // The messages [base, stop) have the same limit, so the caller can record their failure as one range. stop is at most

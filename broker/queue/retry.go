@@ -21,6 +21,11 @@ func (q *Queue) Tick(now int64, most int, rec *protocol.SettleRecord) (more bool
 
 // TickWithLimits is Tick for messages that may have their own limits on attempts.
 func (q *Queue) TickWithLimits(now int64, most int, own AttemptLimits, rec *protocol.SettleRecord) (more bool) {
+	return q.TickWithLimitReader(now, most, own.read, rec)
+}
+
+// TickWithLimitReader is TickWithLimits for limits whose reading can fail.
+func (q *Queue) TickWithLimitReader(now int64, most int, limits LimitReader, rec *protocol.SettleRecord) (more bool) {
 	rec.Generation = q.generation
 	q.endDueDelays(now, most)
 	moreQuiet := q.endQuietPeriods(now, most)
@@ -28,7 +33,7 @@ func (q *Queue) TickWithLimits(now int64, most int, own AttemptLimits, rec *prot
 		if most <= 0 || len(rec.Items) >= RecordItems {
 			return true
 		}
-		q.expireLease((*q.deadlines)[0], own, now, rec)
+		q.expireLease((*q.deadlines)[0], limits, now, rec)
 	}
 	return moreQuiet || q.delays.anyDue(now)
 }
@@ -58,7 +63,13 @@ func shiftTime(t, by int64) int64 {
 // expireLease ends a lease whose deadline has passed. Each of its messages counts a failed attempt, and is retried
 // after its backoff or dies; the outcomes are appended to rec. The ranges that will be retried are remembered, so that
 // ReleaseAfter can refund the attempt if the consumer never started them.
-func (q *Queue) expireLease(h *hold, own AttemptLimits, now int64, rec *protocol.SettleRecord) {
+func (q *Queue) expireLease(h *hold, limits LimitReader, now int64, rec *protocol.SettleRecord) {
+	own, err := limits.of(h.base, h.end())
+	if err != nil {
+		h.due = addSaturating(now, limitRetry)
+		q.deadlines.fix(h)
+		return
+	}
 	for n := h.left; n > 0; {
 		base, end := h.nextRange(h.base, h.end())
 		limit, end := q.limitOf(own, base, end)

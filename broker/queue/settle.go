@@ -36,9 +36,14 @@ func (q *Queue) Settle(consumer uint64, it *protocol.SettleItem, now int64, rec 
 	return q.SettleWithLimits(consumer, it, nil, now, rec)
 }
 
-// SettleWithLimits is Settle for messages that may have their own limits on attempts. It turns the consumer's verb into
-// the outcome that is logged, and applies that outcome. A release or a snooze gives the attempt back.
+// SettleWithLimits is Settle for messages that may have their own limits on attempts.
 func (q *Queue) SettleWithLimits(consumer uint64, it *protocol.SettleItem, own AttemptLimits, now int64, rec *protocol.SettleRecord) error {
+	return q.SettleWithLimitReader(consumer, it, own.read, now, rec)
+}
+
+// SettleWithLimitReader is SettleWithLimits for limits whose reading can fail. It turns the consumer's verb into the
+// outcome that is logged, and applies that outcome. A release or a snooze gives the attempt back.
+func (q *Queue) SettleWithLimitReader(consumer uint64, it *protocol.SettleItem, limits LimitReader, now int64, rec *protocol.SettleRecord) error {
 	h, err := q.leaseFor(consumer, it)
 	if err != nil {
 		return err
@@ -64,6 +69,10 @@ func (q *Queue) SettleWithLimits(consumer uint64, it *protocol.SettleItem, own A
 	case protocol.SettleDead:
 		q.markDead(&s, ReasonRejected+it.Reason)
 	case protocol.SettleNack:
+		own, err := limits.of(s.Base, s.End())
+		if err != nil {
+			return err
+		}
 		rec.Generation = q.generation
 		q.nack(s, it, own, now, rec)
 		return nil

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -23,24 +24,33 @@ func (q *queueState) tick(now int64) (more bool) {
 	var cursor logread.Cursor
 	limits := q.attemptLimits(&cursor)
 	for done := 0; done < tickItems && cursor.Bytes < tickBytes; done += tickSlice {
-		if !q.machine.TickWithLimits(now, tickSlice, limits, &st.record) {
+		if !q.machine.TickWithLimitReader(now, tickSlice, limits, &st.record) {
 			return false
 		}
 	}
 	return true
 }
 
-// attemptLimits returns the function with which the state machine gets a job's own limit on attempts, from its header
-// x-max-attempts. It is called only for failed jobs, so jobs that succeed pay nothing for it. A job that cannot be read
-// has the queue's limit. The caller closes the state's reader afterwards.
-func (q *queueState) attemptLimits(c *logread.Cursor) queue.AttemptLimits {
-	return func(offset uint64) uint16 {
+// attemptLimits returns the function with which the state machine gets the jobs' own limits on attempts, from their
+// header x-max-attempts. It is called only for failed jobs, so jobs that succeed pay nothing for it. It fails while a
+// read error may still pass. After that, a job that cannot be read has the queue's limit. The caller closes the state's
+// reader afterwards.
+func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
+	return func(base, end uint64) (queue.AttemptLimits, error) {
 		c.Reader = q.state.reader()
-		headers := c.At(offset).Headers
-		if first, _, _, _ := headers.Next(); string(first) == queueing.HeaderOriginTopic { // the limit is that of the letter's job
-			return 0
+		limits := make([]uint16, end-base)
+		for offset := base; offset < end; offset++ {
+			headers := c.At(offset).Headers
+			mayPass := logread.IsDiskFailure(c.Err) && code.CodeOf(c.Err).Code == protocol.Throttled
+			if mayPass {
+				return nil, q.part.partLog.At(c.Err)
+			}
+			// The header of a dead letter is the limit of the letter's job.
+			if first, _, _, _ := headers.Next(); string(first) != queueing.HeaderOriginTopic {
+				limits[offset-base] = flow.MaxAttempts(headers)
+			}
 		}
-		return flow.MaxAttempts(headers)
+		return func(offset uint64) uint16 { return limits[offset-base] }, nil
 	}
 }
 

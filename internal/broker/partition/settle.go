@@ -98,12 +98,12 @@ func (c *consumerState) applyItem(it *protocol.SettleItem) error {
 // settleLeased passes an item to the state machine. Only a failure reads the log, for the jobs' own limits on attempts.
 func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem) error {
 	st := q.state
-	var limits queue.AttemptLimits
+	var limits queue.LimitReader
 	if it.Verb == protocol.SettleNack {
 		defer st.closeReader()
 		limits = q.attemptLimits(new(logread.Cursor))
 	}
-	return q.machine.SettleWithLimits(consumer, it, limits, st.now, &st.record)
+	return q.machine.SettleWithLimitReader(consumer, it, limits, st.now, &st.record)
 }
 
 // mayReclaim reports whether an item whose lease has expired may take its message back and still be applied. The client
