@@ -37,12 +37,15 @@ func (q *queueState) tick(now int64) (more bool) {
 // reader afterwards.
 func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
 	return func(base, end uint64) (queue.AttemptLimits, error) {
+		// A failing read can be slow, and the lock is held, so the cursor's first such error stands for all jobs.
+		if mayPass(c.Err) {
+			return nil, q.part.partLog.At(c.Err)
+		}
 		c.Reader = q.state.reader()
 		limits := make([]uint16, end-base)
 		for offset := base; offset < end; offset++ {
 			headers := c.At(offset).Headers
-			mayPass := logread.IsDiskFailure(c.Err) && code.CodeOf(c.Err).Code == protocol.Throttled
-			if mayPass {
+			if mayPass(c.Err) {
 				return nil, q.part.partLog.At(c.Err)
 			}
 			// The header of a dead letter is the limit of the letter's job.
@@ -52,6 +55,11 @@ func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
 		}
 		return func(offset uint64) uint16 { return limits[offset-base] }, nil
 	}
+}
+
+// mayPass reports whether err is a read error after which clients are asked to try again.
+func mayPass(err error) bool {
+	return logread.IsDiskFailure(err) && code.CodeOf(err).Code == protocol.Throttled
 }
 
 // noteProgress keeps the progress text that a worker may send with the extension of a lease, so that the job's status
