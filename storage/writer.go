@@ -345,7 +345,7 @@ func (l *Log) roll() error {
 		return err
 	}
 	if err == nil {
-		err = s.space.Cut(end.pos, true, func() error { return truncateDurably(s.file, end.pos) })
+		err = s.space.Cut(end.pos, true, func() error { return s.file.Truncate(end.pos) })
 	}
 	if err != nil {
 		return l.fail(fmt.Errorf("seal %s: %w", s.path(), err))

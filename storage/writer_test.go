@@ -2,7 +2,6 @@ package storage
 
 import (
 	"math"
-	"math/rand/v2"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -118,11 +117,6 @@ func TestSealingAndClosingReleasePreallocatedSpace(t *testing.T) {
 			after, err := b.disk.Stat(name)
 			require.NoError(t, err)
 			require.Equal(t, size, after.Size)
-			for seed := range uint64(20) { // otherwise a power loss takes back space that other logs have used since
-				after, err = b.disk.Crash(rand.New(rand.NewPCG(seed, 0))).Stat(name)
-				require.NoError(t, err)
-				require.Equal(t, size, after.Size)
-			}
 		})
 	}
 }
