@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"math/rand/v2"
 	"syscall"
 	"testing"
 
@@ -34,4 +35,26 @@ func TestFreeSpaceFollowsFromTheFiles(t *testing.T) {
 	require.Zero(t, free(m), "the file is still open")
 	require.NoError(t, f.Close())
 	require.EqualValues(t, capacity, free(m))
+}
+
+func TestALostTruncationTakesNoFreeSpaceAway(t *testing.T) {
+	m := NewMem()
+	m.SetCapacity(4 * memPage)
+	f, err := m.Create("a")
+	require.NoError(t, err)
+	require.NoError(t, f.Allocate(0, 4*memPage))
+	require.NoError(t, f.Sync())
+	require.NoError(t, m.SyncDir("."))
+	require.NoError(t, f.Truncate(memPage))
+	lost := 0
+	for seed := range uint64(20) {
+		image := m.Crash(rand.New(rand.NewPCG(seed, 0)))
+		if image.Used() > memPage {
+			lost++
+		}
+		free, _, err := image.Space()
+		require.NoError(t, err)
+		require.EqualValues(t, 3*memPage, free)
+	}
+	require.Positive(t, lost)
 }

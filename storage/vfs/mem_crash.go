@@ -18,7 +18,14 @@ func (m *Mem) Crash(rng *rand.Rand) *Mem {
 		image: make(map[*memNode]*memNode),
 	}
 	c.replay(m.disk.pending)
-	return newMem(&memDisk{root: c.node(m.disk.root), free: m.disk.free, total: m.disk.total, capacity: m.disk.capacity})
+	image := &memDisk{root: c.node(m.disk.root), free: m.disk.free, total: m.disk.total, capacity: m.disk.capacity}
+	// A real file system reuses no block before its release is durable, so a power loss takes no free space away. Here
+	// lost truncations and removals bring files back whose space may be in use again, so the disk grows by as much.
+	if image.capacity > 0 {
+		before := m.disk.used()
+		image.capacity += max(image.used(), before) - before
+	}
+	return newMem(image)
 }
 
 // CrashClean returns the state after a process crash: everything that was written. Unsynced data stays unsynced, so a
