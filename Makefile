@@ -22,7 +22,7 @@ ONLY        ?=
 RUNS        ?= 20
 TIMEOUT     ?= 10m
 CPU         ?= 1
-VERSION     ?= 0.9.0-dev
+VERSION     ?= 0.10.0-dev
 CACHE       ?= yes
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
