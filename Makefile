@@ -458,7 +458,7 @@ benchmarks: bench-tools ## Measure the published tables, and rewrite the README 
 	$(if $(ROWS)$(FLAGS),,bin/peers docs)
 
 bench-against: peers-build ## Compare every row with the build in AGAINST (default: the last release; ROWS=LIST, FLAGS=...)
-	bin/peers run -rows '$(or $(ROWS),all)' -against '$(or $(AGAINST),bin/tools/.release-0.8.0)' $(FLAGS)
+	bin/peers run -rows '$(or $(ROWS),all)' -against '$(or $(AGAINST),bin/tools/.release-0.9.0)' $(FLAGS)
 
 bench-docs: bin/peers ## Rewrite the tables of the README and the manual from bench/receipts
 	bin/peers docs

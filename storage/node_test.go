@@ -57,7 +57,7 @@ func TestLevelOfADirectoryNeverFalls(t *testing.T) {
 	for _, c := range []struct {
 		level  uint32
 		format int
-	}{{4, 1}, {nodefile.LevelRefusedBy050, 5}, {nodefile.LevelRefusedBy060, 6}, {nodefile.LevelRefusedBy070, 7}, {nodefile.RefusedLevel, 8}, {1, 8}} {
+	}{{4, 1}, {nodefile.LevelRefusedBy050, 5}, {nodefile.LevelRefusedBy060, 6}, {nodefile.LevelRefusedBy070, 7}, {nodefile.LevelRefusedBy080, 8}, {nodefile.RefusedLevel, 9}, {1, 9}} {
 		s, err := tryStore(t, disk, StoreOptions{Now: newClock().now, Level: c.level})
 		require.NoError(t, err)
 		requireNodeFormat(t, disk, c.format)

@@ -68,6 +68,7 @@ func TestTheHoldOfAStandaloneBrokerMovesForwardButNotBack(t *testing.T) {
 		{"0.6.0", "0.6.0", 5}, {"0.5.0", "0.6.0", 5},
 		{"0.7.0", "0.7.0", 6}, {"0.6.0", "0.7.0", 6},
 		{"0.8.0", "0.8.0", 7}, {"0.7.0", "0.8.0", 7},
+		{"0.9.0", "0.9.0", 8}, {"0.8.0", "0.9.0", 8},
 	} {
 		b, err := broker.Open(broker.Options{FS: disk, Now: func() int64 { return 1 }, Upkeep: -1, UpgradeHold: run.hold})
 		require.NoError(t, err)

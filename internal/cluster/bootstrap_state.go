@@ -25,11 +25,11 @@ import (
 // The CLUSTER file is a sealed file whose body is a bootstrapState as JSON. It is written before NODE names the
 // cluster, and again when the node's metadata is rebuilt, when the cluster's level changes, or by a recovery, which
 // gives it version 2. It has version 3 once the data may depend on metadata level 5, 4 from level 6, 5 from level 7,
-// and 6 from level 8.
+// 6 from level 8, and 7 from level 9.
 const (
 	clusterFile        = "CLUSTER"
 	clusterFileKind    = "cluster"
-	clusterFileVersion = 6
+	clusterFileVersion = 7
 )
 
 // bootstrapState is what a member must know before it can read or receive the metadata log: which cluster it belongs
@@ -88,6 +88,8 @@ func writeBootstrapState(disk vfs.FS, f *bootstrapState) error {
 	version := 1
 	switch {
 	case f.Reached >= nodefile.RefusedLevel:
+		version = 7
+	case f.Reached >= nodefile.LevelRefusedBy080:
 		version = 6
 	case f.Reached >= nodefile.LevelRefusedBy070:
 		version = 5

@@ -102,7 +102,7 @@ func (n *Node) checkLevel(level meta.Level, absent absence) error {
 // release would copy and deliver aborted messages.
 //
 // The metadata does not show whether the logs hold workflow steps that 0.6.0 would misread, merged segments that 0.7.0
-// cannot follow, or records of level 8. So a joining node must have the level that the cluster has reached in any case.
+// cannot follow, or records of later levels. So a joining node must have the level that the cluster has reached in any case.
 func (n *Node) minLevel(joining bool) (level meta.Level) {
 	if highest := n.upgrade.highest(); joining && highest >= meta.LevelStepPlacement {
 		return min(highest, nodefile.RefusedLevel)

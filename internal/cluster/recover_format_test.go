@@ -40,6 +40,10 @@ func TestFoundingAfterTheUpgradeFrom050IsRead(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNewer, "release 0.5.0 would deliver aborted messages")
 }
 
+func TestFoundingOfLevel9IsReadAndKeepsRelease090Out(t *testing.T) {
+	requireFoundingKeepsOut(t, "testdata/level9", 9, 6)
+}
+
 func TestFoundingOfLevel8IsReadAndKeepsRelease080Out(t *testing.T) {
 	requireFoundingKeepsOut(t, "testdata/level8", 8, 5)
 }

@@ -55,6 +55,8 @@ func TestAnOlderReleaseJoinsOnlyUntilTheUpgradeIsComplete(t *testing.T) {
 		{peer.Build{Level: 7}, 6, false},
 		{peer.Build{Level: 8, Hold: 7}, 7, true},
 		{peer.Build{Level: 8}, 7, false},
+		{peer.Build{Level: 9, Hold: 8}, 8, true},
+		{peer.Build{Level: 9}, 8, false},
 	} {
 		next := test.members
 		run(t, func(t *testing.T, c *clustertest.Cluster) {

@@ -285,13 +285,24 @@ func TestOnlyBackupsOfLevel8HaveAFormatThatRelease080Refuses(t *testing.T) {
 	require.Greater(t, head.Format, backupfile.Level7Format)
 }
 
-// The fixture has three messages.
-func TestArchiveOfFormat7IsRestored(t *testing.T) {
-	archive, err := os.ReadFile("testdata/format7.tar")
-	require.NoError(t, err)
-	require.Contains(t, string(pieces(t, archive)[0].body), `"format":7`)
-	dir := filepath.Join(t.TempDir(), "restored")
-	r := must(t, "restore", "testdata/format7.tar", dir)
-	verified(t, dir)
-	require.EqualValues(t, 3, r.Partitions[0].End)
+func TestOnlyBackupsOfLevel9HaveAFormatThatRelease090Refuses(t *testing.T) {
+	var head backupfile.Head
+	head.SetLevel(8)
+	require.Equal(t, backupfile.Level8Format, head.Format)
+	head.SetLevel(9)
+	require.Greater(t, head.Format, backupfile.Level8Format)
+}
+
+// Each fixture has three messages.
+func TestArchivesOfFormats7And8AreRestored(t *testing.T) {
+	for _, format := range []string{"7", "8"} {
+		file := "testdata/format" + format + ".tar"
+		archive, err := os.ReadFile(file)
+		require.NoError(t, err)
+		require.Contains(t, string(pieces(t, archive)[0].body), `"format":`+format)
+		dir := filepath.Join(t.TempDir(), "restored")
+		r := must(t, "restore", file, dir)
+		verified(t, dir)
+		require.EqualValues(t, 3, r.Partitions[0].End)
+	}
 }

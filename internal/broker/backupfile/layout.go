@@ -38,6 +38,9 @@ const (
 
 	// Level8Format is the same for metadata level 8 and release 0.8.0.
 	Level8Format = 7
+
+	// Level9Format is the same for metadata level 9 and release 0.9.0.
+	Level9Format = 8
 )
 
 // The archive's metadata entries.
@@ -83,8 +86,11 @@ func (h *Head) SetLevel(level meta.Level) {
 	if level >= meta.LevelRewinds {
 		h.Format = Level7Format
 	}
-	if level >= nodefile.RefusedLevel {
+	if level >= nodefile.LevelRefusedBy080 {
 		h.Format = Level8Format
+	}
+	if level >= nodefile.RefusedLevel {
+		h.Format = Level9Format
 	}
 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// The newest formats that the releases 0.5.0 to 0.8.0 read.
-const newestOf050, newestOf060, newestOf070, newestOf080 = 4, 5, 6, 7
+// The newest formats that the releases 0.5.0 to 0.9.0 read.
+const newestOf050, newestOf060, newestOf070, newestOf080, newestOf090 = 4, 5, 6, 7, 8
 
 func openAtLevel(disk vfs.FS, level uint32) (*storage.Store, error) {
 	return storage.OpenStore(disk, storage.StoreOptions{Now: func() int64 { return 1 }, Level: level})
@@ -26,6 +26,7 @@ func TestALevelRaisesTheFormatOfBothCopies(t *testing.T) {
 	requireRaisedFormat(t, 6, newestOf060, "testdata/NODE-6")
 	requireRaisedFormat(t, 7, newestOf070, "testdata/NODE-7")
 	requireRaisedFormat(t, 8, newestOf080, "testdata/NODE-8")
+	requireRaisedFormat(t, 9, newestOf090, "testdata/NODE-9")
 }
 
 func requireRaisedFormat(t *testing.T, raised uint32, olderFormat int, fixtureName string) {

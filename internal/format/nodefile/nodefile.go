@@ -6,7 +6,8 @@
 // is permanent: the directory may hold records or settings that version 0.1.0 would skip or misread. Format 5 is
 // permanent too: a standalone broker has reached a level at which version 0.5.0 would deliver aborted messages.
 // Format 6 is the same for version 0.6.0, which would misread the steps of flows, and format 7 for version 0.7.0,
-// which would skip the records of level 7. Format 8 keeps version 0.8.0 from the data of level 8.
+// which would skip the records of level 7. Format 8 keeps version 0.8.0 from the data of level 8, and format 9 keeps
+// version 0.9.0 from that of level 9.
 package nodefile
 
 import (
@@ -24,7 +25,7 @@ import (
 const (
 	Name    = "NODE"
 	Kind    = "node"
-	Version = 8
+	Version = 9
 )
 
 // From these metadata levels on, NODE, or a member's CLUSTER file, has a format that older releases refuse. They would
@@ -33,7 +34,8 @@ const (
 	LevelRefusedBy050 = 5
 	LevelRefusedBy060 = 6
 	LevelRefusedBy070 = 7
-	RefusedLevel      = 8 // by all releases up to 0.8.0
+	LevelRefusedBy080 = 8
+	RefusedLevel      = 9 // by all releases up to 0.9.0
 )
 
 // Node is the content of NODE.
@@ -78,6 +80,8 @@ func Write(disk vfs.FS, n Node) error {
 	version := 1
 	switch {
 	case n.Level >= RefusedLevel:
+		version = 9
+	case n.Level >= LevelRefusedBy080:
 		version = 8
 	case n.Level >= LevelRefusedBy070:
 		version = 7

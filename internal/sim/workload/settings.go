@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/setting"
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -38,8 +39,13 @@ func (e *Env) TopicSettings(topic string) *Settings {
 	return s
 }
 
-// HeldBefore reports whether the features of a release are refused at the start, because the upgrade is held.
-func (e *Env) HeldBefore(release string) bool { return e.Hold != "" && e.Hold < release }
+// HeldBefore reports whether the features of a release are refused at the start, because the upgrade is held. The
+// release may be the next one, which every hold precedes.
+func (e *Env) HeldBefore(release string) bool {
+	held, isHeld := releases.Find(e.Hold)
+	first, isReleased := releases.Find(release)
+	return isHeld && (!isReleased || held.Level < first.Level)
+}
 
 // QueueSettings returns the default settings of a queue.
 func (e *Env) QueueSettings(queue string) *Settings {
