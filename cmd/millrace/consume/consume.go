@@ -49,10 +49,10 @@ var Command = cli.Command{
 		"A missing queue is created unless --no-create is given, starting at --from or the start of the topic. It runs " +
 		"until it is interrupted, has -n messages, or has been idle for --idle; in the last case it exits 4 if it has " +
 		"fewer than -n messages.\n" +
-		"To take only some messages, use -n. With | head, the worker acknowledges more than you see.\n" +
 		"With --no-ack it prints up to 1,000 ready messages and releases them without using an attempt; peek shows " +
 		"messages without leasing them.\n" +
 		cmdutil.MatchHelp + " The worker creates a missing queue with this filter, and is refused if the queue has a different one.\n" +
+		pipeHelp +
 		"# Running a command for each job\n" +
 		"With --queue, --exec CMD runs the command with sh -c for each message, with the value on its standard input and " +
 		"MILLRACE_TOPIC, MILLRACE_PARTITION, MILLRACE_OFFSET, MILLRACE_KEY, MILLRACE_LANE, MILLRACE_GROUP and " +

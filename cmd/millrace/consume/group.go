@@ -55,6 +55,7 @@ type groupConsumer struct {
 	c       *cli.Call // its outputs can be shared by several goroutines
 	o       *consumeOptions
 	out     recordPrinter // nil with --exec
+	pipe    *pipe         // that out writes to; nil = none
 	client  *client.Client
 	link    *verb.Link
 	stops   map[string][]uint64 // offsets of --to, by topic and partition; nil = no end
@@ -109,7 +110,14 @@ func consumeGroup(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 		if m.out == nil {
 			return m.execute(ctx)
 		}
-		return errors.Join(m.run(ctx), m.out.flush())
+		if !o.count {
+			m.pipe = openPipe(c.Stdout)
+		}
+		// Postpone SIGPIPE until the messages that were read are committed.
+		resume := deferSIGPIPE(c.Stdout)
+		err = errors.Join(m.run(ctx), m.out.flush())
+		resume(err)
+		return err
 	}, client.Name(memberName()))
 }
 
@@ -331,7 +339,10 @@ func (m *groupConsumer) processBatch(parent context.Context, b *client.GroupBatc
 			break
 		}
 	}
-	if m.out != nil {
+	if errors.Is(err, errUnread) { // an ordinary stop
+		err = nil
+	}
+	if m.out != nil && m.pipe == nil { // a pipe's reader has every message before next
 		if err == nil && !m.o.count { // --count prints only at the end
 			err = m.out.flush() // write the output before committing it
 		}
@@ -349,7 +360,7 @@ func (m *groupConsumer) processBatch(parent context.Context, b *client.GroupBatc
 // group cannot skip a message and come back to it.
 func (m *groupConsumer) processRecord(parent context.Context, b *client.GroupBatch, rec *client.Record) error {
 	if m.out != nil {
-		return m.out.print(rec)
+		return m.print(parent, rec)
 	}
 	m.running.Store(true)
 	defer m.running.Store(false)
@@ -367,6 +378,17 @@ func (m *groupConsumer) processRecord(parent context.Context, b *client.GroupBat
 	}
 	m.c.Notice("%s exit 0  %s", at, cli.HumanSpan(m.c.Now().Sub(began)))
 	return m.commit(parent, b, rec.Offset+uint64(rec.Span))
+}
+
+// print prints a message. If the output is a pipe, it waits until the program has read the message.
+func (m *groupConsumer) print(stop context.Context, rec *client.Record) error {
+	if err := m.out.print(rec); err != nil || m.pipe == nil {
+		return err
+	}
+	if err := m.out.flush(); err != nil {
+		return err
+	}
+	return m.pipe.awaitRead(stop)
 }
 
 // runCommand runs the command for a message, and repeats a start that fails until parent ends.

@@ -138,6 +138,9 @@ func consumeQueue(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 		if o.exec != "" {
 			return w.advise(w.execute(ctx, q))
 		}
+		if !o.count && !o.queue.noAck {
+			w.pipe = openPipe(c.Stdout)
+		}
 		// Postpone SIGPIPE until the messages that were not printed have been given back.
 		resume := deferSIGPIPE(c.Stdout)
 		err = errors.Join(w.print(ctx, q), w.out.flush())
@@ -249,6 +252,7 @@ type worker struct {
 	link        *verb.Link
 	state       *partitionCheck
 	out         recordPrinter
+	pipe        *pipe // that out writes to; nil = none
 
 	config atomic.Pointer[queue.Config] // the last known settings of the queue, or nil
 
@@ -288,8 +292,9 @@ func (w *worker) print(parent context.Context, q *client.Queue) error {
 			w.kept = append(w.kept, d)
 			continue
 		case err == nil:
-			failed = w.printAndAck(d)
-			printed++
+			if failed = w.printAndAck(parent, d); failed == nil {
+				printed++
+			}
 		}
 		if err != nil { // the loop is stopping
 			failed = errors.Join(failed, w.releaseKept(parent))
@@ -316,9 +321,9 @@ func (w *worker) print(parent context.Context, q *client.Queue) error {
 	return nil
 }
 
-// printAndAck prints a message, and acks it without waiting for the answer. With --no-ack, or if printing fails, it
-// keeps the message for releaseKept.
-func (w *worker) printAndAck(d *client.Delivery) error {
+// printAndAck prints a message, and acks it without waiting for the answer. With --no-ack, if printing fails, or if the
+// program behind a pipe does not read the message, it keeps the message for releaseKept.
+func (w *worker) printAndAck(stop context.Context, d *client.Delivery) error {
 	switch out := w.out.(type) {
 	case *jsonRecords:
 		out.attempt = d.Attempt
@@ -328,6 +333,9 @@ func (w *worker) printAndAck(d *client.Delivery) error {
 	err := w.out.print(&d.Record)
 	if err == nil && !w.o.count {
 		err = w.out.flush() // write the output before acking it
+	}
+	if err == nil {
+		err = w.pipe.awaitRead(stop)
 	}
 	if err != nil || w.o.queue.noAck {
 		w.kept = append(w.kept, d)
