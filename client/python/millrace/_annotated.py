@@ -12,7 +12,7 @@ import sys
 import types
 import typing
 from collections import abc
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -198,21 +198,42 @@ def _value_of_alias(alias: Hint) -> Hint:
         return Any
 
 
-def is_beyond_json(hint: Hint, enclosing: tuple[Hint, ...] = ()) -> bool:
+def is_beyond_json(hint: Hint) -> bool:
     """Reports whether an annotation names a type, other than a plain tuple, that JSON does not have."""
+    return any(map(_is_foreign, _parts_of(hint)))
+
+
+def has_tuples_or_keys(hint: Hint) -> bool:
+    """Reports whether an annotation names a tuple, or a dictionary whose keys are not text."""
+    for part in _parts_of(hint):
+        kind, arguments = _kind_of(part), get_args(part)
+        has_other_keys = kind in _DICTS and arguments and arguments[0] not in (str, Any)
+        if kind is tuple or has_other_keys:
+            return True
+    return False
+
+
+def _parts_of(hint: Hint, enclosing: tuple[Hint, ...] = ()) -> Iterator[Hint]:
+    """Yields an annotation, and those of its arguments and of a TypedDict's members at any depth."""
     hint = _unwrapped(hint)
     if hint in enclosing:
-        return False
+        return
+    yield hint
+    kind = _kind_of(hint)
+    if kind is Literal:
+        return
+    members = _member_hints(kind).values() if _is_typed_dict(kind) else ()
+    for part in *members, *get_args(hint):
+        yield from _parts_of(part, (*enclosing, hint))
+
+
+def _is_foreign(hint: Hint) -> bool:
     kind = _kind_of(hint)
     if kind is Literal:
         return any(isinstance(choice, Enum) for choice in get_args(hint))
-    if _is_typed_dict(kind):
-        return any(is_beyond_json(member, (*enclosing, hint)) for member in _member_hints(kind).values())
     if isinstance(kind, type) and (kind in _PARSERS or kind in _SETS or issubclass(kind, Enum)):
         return True
-    if _is_model(kind) or _is_named_tuple(kind) or dataclasses.is_dataclass(kind):
-        return True
-    return any(is_beyond_json(argument, (*enclosing, hint)) for argument in get_args(hint))
+    return _is_model(kind) or _is_named_tuple(kind) or dataclasses.is_dataclass(kind)
 
 
 def load(data: object, hint: Hint) -> object:

@@ -7,10 +7,9 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from ._annotated import Hint, difference, dump, evaluate, is_beyond_json, is_json, load
+from ._annotated import Hint, difference, dump, evaluate, has_tuples_or_keys, is_beyond_json, is_json, load
 from ._outcome import message_of
 from ._queues import ResultUnavailable, TaskCall
-from ._threads import log
 from ._types import to_plain_json
 
 # The field of a message that lists the arguments which the caller gave as JSON, whatever their annotations say.
@@ -41,11 +40,10 @@ def _is_encodable(value: object) -> bool:
 class TaskTypes:
     """The conversions of one function. A sender restores each value once, to see that it would arrive unchanged."""
 
-    def __init__(self, name: str, function: Callable[..., object], strict: bool) -> None:
+    def __init__(self, name: str, function: Callable[..., object], strict: bool = True) -> None:
         self.name = name
         self.function = function
         self._strict = strict
-        self._warned: set[Place] = set()
         self._hints: dict[str, Hint] = {}
 
     @functools.cached_property
@@ -61,8 +59,7 @@ class TaskTypes:
         hint = evaluate(annotation, _globals_of(self.function))
         if hint is Any:  # a later call may find the names
             return Any
-        # Programs rely on getting a list for tuple[int, int], and text keys for dict[int, str].
-        is_restored = annotation is not signature.empty and (self._strict or is_beyond_json(hint))
+        is_restored = is_beyond_json(hint) or (self._strict and has_tuples_or_keys(hint))
         self._hints[name] = hint if is_restored else Any
         return self._hints[name]
 
@@ -108,7 +105,7 @@ class TaskTypes:
             if hint is Any or (isinstance(as_json, list) and place in as_json):
                 continue
             try:
-                values[place] = load(values[place], hint)
+                values[place] = _restore(values[place], hint)
             except (TypeError, ValueError, OverflowError) as error:
                 raise TypeError(self._misfit(place, error)) from None
         return _split(values)
@@ -116,16 +113,16 @@ class TaskTypes:
     def dump_result(self, value: object) -> object:
         hint = self._hint(RESULT)
         data, is_restorable = self._dump(value, hint, RESULT)
-        if hint is not Any and not is_restorable:  # a result has no field in which to say so
-            problem = f"{self._label(RESULT)} is read by its annotation, which does not describe it"
-            self._refuse_or_warn(RESULT, problem, TypeError)
+        if self._strict and hint is not Any and not is_restorable:  # a result has no field in which to say so
+            raise TypeError(f"{self._label(RESULT)} is read by its annotation, which does not describe it")
         return data
 
     def load_result(self, data: object) -> object:
         try:
-            return load(data, self._hint(RESULT))
+            return _restore(data, self._hint(RESULT))
         except (TypeError, ValueError, OverflowError) as error:
-            self._refuse_or_warn(RESULT, self._misfit(RESULT, error), ResultUnavailable)
+            if self._strict:
+                raise ResultUnavailable(self._misfit(RESULT, error)) from None
             return data
 
     def _dump(self, value: object, hint: Hint, place: Place) -> tuple[object, bool]:
@@ -140,28 +137,14 @@ class TaskTypes:
         except TypeError as error:
             raise TypeError(f"{self._label(place)} has no JSON form: {error}") from None
         try:
-            change = difference(value, load(data, hint))
+            change = difference(value, _restore(data, hint))
         except (TypeError, ValueError, OverflowError) as error:
             change = f"{type(value).__name__} does not fit the annotation ({message_of(error)})"
         if change is None or is_plain:
             return data, change is None
-        problem = f"{self._label(place)}: {change}; {self._advice(value)}"
-        if not _is_encodable(value):
-            raise TypeError(problem)
-        self._refuse_or_warn(place, problem, TypeError)
+        if self._strict or not _is_encodable(value):
+            raise TypeError(f"{self._label(place)}: {change}; annotate it with its exact type, imported at run time")
         return data, False
-
-    def _advice(self, value: object) -> str:
-        advice = "annotate it with its exact type, imported at run time"
-        return advice if self._strict or not _is_encodable(value) else advice + ", and use Tasks(strict_types=True)"
-
-    def _refuse_or_warn(self, place: Place, problem: str, error: type[Exception]) -> None:
-        """Only `strict_types` may refuse what release 0.8.0 accepts."""
-        if self._strict:
-            raise error(problem)
-        if place not in self._warned:
-            self._warned.add(place)
-            log.warning("%s", problem)
 
     def _misfit(self, place: Place, error: Exception) -> str:
         return f"{self._label(place)} does not fit its annotation: {message_of(error)}"
@@ -170,6 +153,19 @@ class TaskTypes:
         if place == RESULT:
             return f"the result of {self.name}"
         return f"argument {place + 1 if isinstance(place, int) else repr(place)} of {self.name}"
+
+
+def _restore(data: object, hint: Hint) -> object:
+    """Is `load`, except that data which does not fit mere tuples and keys stays as it is.
+
+    Senders without strict types store such data without listing it in AS_JSON, and their calls must run.
+    """
+    try:
+        return load(data, hint)
+    except (TypeError, ValueError):
+        if is_beyond_json(hint):
+            raise
+        return data
 
 
 def _globals_of(function: Callable[..., object]) -> dict[str, Any]:

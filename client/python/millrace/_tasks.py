@@ -64,8 +64,8 @@ class Tasks:
     1. Raise it when they change, so that a worker with older code cannot undo them. With `complete`, a worker
     returns the settings that they omit to their defaults, so that a rollback restores the earlier ones.
 
-    Arguments and results keep their types by the annotations. With `strict_types`, so do plain tuples and dictionaries
-    with numbers as keys, and a value that would change its type is always refused, not only logged.
+    Arguments and results keep their types by the annotations, or are refused. With `strict_types=False`, plain tuples
+    arrive as lists and dictionary keys as text.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Tasks:
         queues: Mapping[str, Settings] | None = None,
         topics: Mapping[str, Settings] | None = None,
         revision: int | None = None,
-        strict_types: bool = False,
+        strict_types: bool = True,
         complete: bool = False,
     ) -> None:
         if not isinstance(client, Client | None):

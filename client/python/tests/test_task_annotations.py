@@ -36,20 +36,20 @@ def test_an_annotation_may_refer_to_itself() -> None:
     def function(comment: Comment) -> None: ...
 
     thread = Comment(replies=[Comment(replies=[], day=DAY)], day=DAY)
-    assert delivered(TaskTypes("f", function, False), thread) == thread
+    assert delivered(TaskTypes("f", function), thread) == thread
 
 
 def test_a_member_whose_value_is_none_keeps_its_type() -> None:
     def function(answer: Answer) -> None: ...
 
-    assert delivered(TaskTypes("f", function, False), Answer.UNKNOWN) is Answer.UNKNOWN
+    assert delivered(TaskTypes("f", function), Answer.UNKNOWN) is Answer.UNKNOWN
 
 
 def test_a_name_that_is_defined_after_the_first_call_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def function(id: object) -> None: ...
 
     function.__annotations__["id"] = "DefinedLater"
-    types = TaskTypes("f", function, False)
+    types = TaskTypes("f", function)
     assert delivered(types, "text") == "text"
     monkeypatch.setitem(globals(), "DefinedLater", UUID)
     assert delivered(types, ID) == ID
@@ -58,7 +58,7 @@ def test_a_name_that_is_defined_after_the_first_call_is_found(monkeypatch: pytes
 def test_a_partial_function_has_the_names_of_its_module() -> None:
     def function(prefix: str, id: UUID) -> None: ...
 
-    assert delivered(TaskTypes("f", functools.partial(function, "order"), False), ID) == ID
+    assert delivered(TaskTypes("f", functools.partial(function, "order")), ID) == ID
 
 
 def test_a_value_that_contains_itself_is_refused() -> None:
@@ -67,11 +67,11 @@ def test_a_value_that_contains_itself_is_refused() -> None:
     items: list[object] = []
     items.append(items)
     with pytest.raises(ValueError, match="argument 1 of f contains itself"):
-        TaskTypes("f", function, False).call([items], {})
+        TaskTypes("f", function).call([items], {})
 
 
 def test_a_number_beyond_the_range_of_its_type_names_the_argument() -> None:
     def function(delay: timedelta) -> None: ...
 
     with pytest.raises(TypeError, match="argument 1 of f does not fit its annotation"):
-        TaskTypes("f", function, False).arguments(TaskCall("f", [1e30], {}, {}))
+        TaskTypes("f", function).arguments(TaskCall("f", [1e30], {}, {}))

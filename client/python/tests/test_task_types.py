@@ -118,7 +118,7 @@ ORDER = Order(ID, [Line(Decimal("1.10"))], Order(ID, []))
 CUSTOMER = Customer(id=ID, Since=NOON)
 
 
-def types_of(annotation: object, strict: bool = False) -> TaskTypes:
+def types_of(annotation: object, strict: bool = True) -> TaskTypes:
     def function(value: object) -> object:
         return value
 
@@ -190,6 +190,9 @@ def test_a_time_in_a_repeated_hour_keeps_its_instant() -> None:
         (date, NOON, "datetime does not fit the annotation"),
         (dict[str | UUID, int], {ID: 1, str(ID): 2}, "another value"),
         (Login, Login(password=pydantic.SecretStr("hunter2")), "SecretStr would arrive with another value"),
+        (str, Level.HIGH, "Level would arrive as str"),
+        (object, (1, 2), "tuple would arrive as list"),
+        (dict, {1: "a"}, "int would arrive as str"),
         (bytes, b"", "has no JSON form"),
     ],
 )
@@ -210,30 +213,43 @@ def test_json_arrives_as_it_was_given_whatever_the_annotation(annotation: object
 
 
 @pytest.mark.parametrize(
-    ("annotation", "value", "released"), [(tuple[int, int], (1, 2), [1, 2]), (dict[int, str], {1: "a"}, {"1": "a"})]
+    ("annotation", "value", "plain"),
+    [
+        (tuple[int, int], (1, 2), [1, 2]),
+        (tuple, (1, 2), [1, 2]),
+        (dict[int, str], {1: "a"}, {"1": "a"}),
+        (list[dict[int, str]] | None, [{1: "a"}], [{"1": "a"}]),
+    ],
 )
-def test_plain_tuples_and_keys_are_restored_only_with_strict_types(
-    annotation: object, value: object, released: object, caplog: pytest.LogCaptureFixture
-) -> None:
-    assert delivered(types_of(annotation, strict=True), value)[0] == [value]
-    assert not caplog.records
+def test_plain_tuples_and_keys_are_restored(annotation: object, value: object, plain: object) -> None:
     types = types_of(annotation)
-    for _ in range(2):
-        assert delivered(types, value)[0] == [released]
-    (warning,) = caplog.messages
-    assert "would arrive as" in warning and "strict_types=True" in warning
+    assert delivered(types, value)[0] == [value]
+    assert types.load_result(types.dump_result(value)) == value
+    assert delivered(types, plain)[0] == [plain]
+    assert delivered(types_of(annotation, strict=False), value)[0] == [plain]
 
 
-def test_strict_types_refuses_what_is_otherwise_logged(caplog: pytest.LogCaptureFixture) -> None:
-    assert delivered(types_of(str), Level.HIGH)[0] == ["high"]
-    assert types_of(date).dump_result("never") == types_of(date).load_result("never") == "never"
-    assert len(caplog.messages) == 3
-    with pytest.raises(TypeError, match="Level would arrive as str"):
-        types_of(str, strict=True).call([Level.HIGH], {})
+@pytest.mark.parametrize(
+    ("annotation", "data"),
+    [(tuple[int, int], [1, 2, 3]), (dict[int, int], {"all": 1}), (list[int], "1,2"), (Literal["a"], "b")],
+)
+def test_stored_json_that_contradicts_a_plain_annotation_still_runs(annotation: object, data: object) -> None:
+    types = types_of(annotation)
+    assert types.arguments(TaskCall("f", [data], {}, {})) == ([data], {})
+    assert types.load_result(data) == data
+
+
+def test_a_result_must_fit_its_annotation() -> None:
     with pytest.raises(TypeError, match="does not describe it"):
-        types_of(date, strict=True).dump_result("never")
+        types_of(date).dump_result("never")
     with pytest.raises(ResultUnavailable, match="does not fit its annotation"):
-        types_of(date, strict=True).load_result("never")
+        types_of(date).load_result("never")
+
+
+def test_without_strict_types_json_changes_what_it_can_encode() -> None:
+    assert repr(delivered(types_of(str, strict=False), Level.HIGH)[0]) == "['high']"
+    types = types_of(date, strict=False)
+    assert types.dump_result("never") == types.load_result("never") == "never"
 
 
 def test_a_model_keeps_which_optional_fields_are_set() -> None:
@@ -263,12 +279,12 @@ def test_variable_arguments() -> None:
     def function(level: Level, /, *days: date, size: Size, **ids: UUID) -> None: ...
 
     args, kwargs = [Level.HIGH, NOON.date(), NOON.date()], {"size": Size.LARGE, "level": ID}
-    assert repr(delivered(TaskTypes("f", function, False), *args, **kwargs)) == repr((args, kwargs))
+    assert repr(delivered(TaskTypes("f", function), *args, **kwargs)) == repr((args, kwargs))
 
 
 def test_decorators() -> None:
     def decorated(function: Callable[..., object]) -> TaskTypes:
-        return TaskTypes("f", functools.wraps(function)(lambda *args, **kwargs: None), False)
+        return TaskTypes("f", functools.wraps(function)(lambda *args, **kwargs: None))
 
     def plain(id: UUID) -> None: ...
 
@@ -315,6 +331,11 @@ def undeclared() -> object:
     return ID
 
 
+@app.task
+def amount_due(customer: int, cents: int, credits: dict[int, int]) -> tuple[int, int]:
+    return customer, cents - credits.get(customer, 0)
+
+
 def test_through_the_broker(millrace_client: Client) -> None:
     async def greeted() -> list[Customer]:
         return await (await greet.aenqueue(CUSTOMER)).aresult(60)
@@ -323,6 +344,7 @@ def test_through_the_broker(millrace_client: Client) -> None:
         handle = ship.enqueue(ORDER, level=Level.HIGH)
         assert assert_type(handle.result(60), Order) == app.handle(handle.id).result(60) == ORDER
         assert Tasks().handle(handle.id).result(60)["id"] == str(ID)  # a process without the function
+        assert amount_due.enqueue(7, 1000, {7: 400}).result(60) == (7, 600)
         assert asyncio.run(greeted()) == [CUSTOMER]
         assert repr(bill.enqueue(ORDER).result(60)) == repr(checkout.enqueue(ORDER).result(60)) == "Decimal('3.30')"
         with pytest.raises(ResultUnavailable, match="UUID would arrive as str"):
