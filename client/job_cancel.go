@@ -23,18 +23,21 @@ const (
 
 // Cancel ends a job in any state, and returns its status afterwards: cancelled, or the state in which it had already
 // ended. It is safe to repeat. The context of a running handler ends when its lease is next extended; its key is free
-// at once. A delayed job is cancelled for every queue of the topic. For a job that was redriven, the copy is cancelled.
+// at once. For a job that was redriven, the copy is cancelled.
 // A job that replaced this one under Latest is another request, and stays. For a job that continues in a flow, the current
 // step is cancelled, or the unfinished parts and the callback of its batch. That includes dead steps and their redriven
 // copies, so no redrive resumes the flow. If the answer is cancelled, so are all other successors of the flow's jobs, in
 // any topic, with what they have led to. A dead job is cancelled while its letter waits, and a redrive then skips it.
 //
+// A delayed job has not entered any queue yet, so it is cancelled only if no other queue or group would get it.
+// Client.CancelScheduled cancels it for all of them.
+//
 // It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic. The
 // same holds for each successor, and one in another topic needs describe there. Without those rights the
 // successor stays, and the Error of the answer names its topic. After an error, cancel the job again.
 //
-// Errors: those of Status; protocol.BadRequest for a delayed job that shares its ticket and is not named by its ID;
-// Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
+// Errors: those of Status; protocol.BadRequest for a delayed job that others would get, or that shares its ticket and is
+// not named by its ID; Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 	status, err := q.cancelCurrent(ctx, job)
 	if err != nil || status.State != protocol.StateCancelled {
@@ -123,6 +126,12 @@ func (q *Queue) cancelCurrent(ctx context.Context, job Job) (JobStatus, error) {
 		if chained { // the current step of the flow may be in another queue
 			q, job.topic, job.lookup.ID = q.ofStep(status.Topic, status.Queue), "", ""
 		}
+		// A step belongs to its flow, which is cancelled in every queue.
+		if status.State == protocol.StateDelayed && !chained {
+			if err := q.requireSoleReader(ctx, &status); err != nil {
+				return status, err
+			}
+		}
 		// cancelOnce gets a copy of the status, which it marks as cancelled if it ends a leased job.
 		target := status
 		cancelErr := q.cancelOnce(ctx, &target, job.lookup.ID)
@@ -161,6 +170,25 @@ func (q *Queue) cancelCurrent(ctx context.Context, job Job) (JobStatus, error) {
 		}
 	}
 	return status, err
+}
+
+// requireSoleReader refuses to cancel the delayed job s if its partition has another queue or a group, which would lose
+// the message too.
+func (q *Queue) requireSoleReader(ctx context.Context, s *JobStatus) error {
+	topic, name := q.cfg.Topic, q.cfg.Spec.Name
+	var others jobwire.Readers
+	err := q.c.Ask(ctx, protocol.OpOtherReaders, topic, &jobwire.OtherReaders{Partition: s.Partition, Name: name}, &others)
+	if err != nil || others == (jobwire.Readers{}) {
+		return err
+	}
+	other := "the queue " + others.Subscription
+	if others.Subscription == "" {
+		other = "the group " + others.Group
+	}
+	ticket := protocol.Ticket{Topic: topic, Partition: s.Partition, Index: s.Ticket}
+	return &protocol.Error{Code: protocol.BadRequest,
+		Detail: fmt.Sprintf("the job is delayed, so cancelling it in %s would also take it from %s", name, other),
+		Hint:   fmt.Sprintf("cancel it for all readers of the topic with millrace delay cancel %s", ticket)}
 }
 
 // cancelOnce sends the cancellation that fits the job's state in s: for a message in a queue, or for a delayed one. A

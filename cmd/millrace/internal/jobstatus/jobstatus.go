@@ -72,7 +72,8 @@ var CancelCommand = cli.Command{
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Cancel a job in any state",
 	Help: "Names the job and prints its status as jobs status does. A running handler is told when its lease is next extended. " +
-		"A delayed job is cancelled for every queue of the topic. For a job that was redriven, the copy is cancelled.\n" +
+		"A delayed job is refused if the topic has another queue or a group; millrace delay cancel cancels it for all. " +
+		"For a job that was redriven, the copy is cancelled.\n" +
 		"# Flows\n" +
 		"For a job that has continued, the current step of its flow is cancelled, or the unfinished parts and the callback " +
 		"of its batch. Cancelling a part ends only that part, and the callback still runs.\n" +
