@@ -298,11 +298,11 @@ func TestPauseLastsUntilResume(t *testing.T) {
 }
 
 func (p pressed) redriveFailed() (uint64, error) {
-	stats, err := p.c.Redrive(p.Context(), "t.dlq", client.RedriveOptions{OnlyFailed: true})
+	stats, err := p.c.Redrive(p.Context(), "t.dlq", client.RedriveOptions{})
 	return stats.Redriven, err
 }
 
-func TestRedriveOnlyFailedReachesOneSubscription(t *testing.T) {
+func TestARedriveReachesOnlyTheQueueThatFailed(t *testing.T) {
 	for _, restart := range []string{"none", "crash", "clean"} {
 		t.Run(restart, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -337,7 +337,7 @@ func TestRedriveOnlyFailedReachesOneSubscription(t *testing.T) {
 					require.NoError(t, err)
 					read++
 				}
-				require.Equal(t, 6, read)
+				require.Equal(t, 3, read, "a reader gets no copy")
 			})
 		})
 	}

@@ -19,6 +19,8 @@ import (
 // are followed at once, and new partitions are picked up within 15 s and read from their start. A *Record
 // is valid until the next iteration. CreditBytes limits how much is read ahead.
 //
+// Messages that are meant for one queue are skipped; see IncludeQueueOnly.
+//
 // Each loop has its own connection, so a slow one delays nothing else. Lost connections and transient
 // errors are retried without gaps or duplicates until ctx ends. Every frame's checksum is verified.
 //
@@ -41,6 +43,15 @@ func (c *Client) Read(ctx context.Context, topic string, opts ...ReadOption) ite
 func IncludeDeleted() ReadOption {
 	return func(c *reader.Config) error {
 		c.History = true
+		return nil
+	}
+}
+
+// IncludeQueueOnly also reads the messages that are meant for one queue: the steps of its flows, and the copies of its
+// redriven dead letters. Use it to audit a log, or to read a job by its address.
+func IncludeQueueOnly() ReadOption {
+	return func(c *reader.Config) error {
+		c.QueueOnly = true
 		return nil
 	}
 }

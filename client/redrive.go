@@ -57,17 +57,16 @@ type RedriveOptions struct {
 	Rate   float64            // messages per second; 0 = no limit
 	Limit  uint64             // messages to redrive; 0 = no limit
 	Filter func(*Record) bool // selects letters, as FailedBy does by queue; nil = all
-	Into   string             // destination topic; empty = each letter's origin
+	Into   string             // a topic whose queues and readers all get the copies; empty = the queue that failed each
 	DryRun bool               // only counts; letters that the destination would refuse count as failed
 
-	// OnlyFailed returns each message only to the subscription that failed it. The topic's other subscriptions count
-	// the copy as acked; stream readers and groups still see it. It needs the right to alter the topic, and cannot be
-	// combined with Into.
+	// OnlyFailed states the default, that each message returns only to the queue that failed it. It cannot be combined
+	// with Into.
 	OnlyFailed bool
 
 	// Atomic acks letters and publishes their copies in transactions, so that no crash can move one twice. A letter of
-	// about 4 MiB or more, or one that fits max_message_bytes only when compressed, moves as without Atomic. With
-	// OnlyFailed it needs brokers whose upgrade from release 0.4.0 is finished.
+	// about 4 MiB or more, or one that fits max_message_bytes only when compressed, moves as without Atomic.
+	// Without Into it needs brokers whose upgrade from release 0.4.0 is finished.
 	Atomic bool
 
 	// Confirm, if it is not nil, is called just before a selected letter is republished, which may be long after
@@ -85,16 +84,16 @@ type RedriveStats struct {
 	Cancelled uint64 // cancelled jobs and steps of cancelled flows, which remain dead letters
 }
 
-// Redrive republishes dead letters to their original topic and partition, with their key, value, headers
-// and lane. It adds the counter header x-redriven, unless that would make the message too large. If the
-// partition no longer exists, one is chosen as for a new message.
+// Redrive returns each dead letter to the queue that failed it, whatever that queue's filter is. The topic's other queues,
+// groups and readers do not get the copy. It is published to the original partition, with the key, value, headers and
+// lane, and the counter header x-redriven unless that would make the message too large. If the partition no longer
+// exists, one is chosen as for a new message.
 //
 // A step of a flow returns to its flow and its queue, and callbacks are moved after the other letters of their partition.
 // Cancelled jobs and steps of cancelled flows are skipped, unless Into names another topic.
 //
 // A letter is removed only if the queue that failed it gets the copy. It is an error and stays if that queue no longer
-// exists or, without OnlyFailed, if its filter does not match. With Into, one queue of that topic must get the copy, unless
-// it has none.
+// exists. With Into, one queue of that topic must get the copy, unless it has none.
 //
 // A letter is acked only after its copy is durable, so none is lost. When ctx ends, Redrive waits up to 3 s
 // for the copies that it has sent, and acks their letters. After a crash between the two, the next Redrive
@@ -313,7 +312,7 @@ func (r *redrive) pages(ctx context.Context, part *protocol.SubscriptionPartitio
 func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) (chosen []int, next uint64, err error) {
 	end := ready[len(ready)-1] + 1
 	next = ready[0] + 1
-	for rec, err := range r.c.Read(ctx, r.topic, OfPartition(partition), From(protocol.At(ready[0])), Until(protocol.At(end)), SkipCorrupt()) {
+	for rec, err := range r.c.Read(ctx, r.topic, OfPartition(partition), From(protocol.At(ready[0])), Until(protocol.At(end)), SkipCorrupt(), IncludeQueueOnly()) {
 		if damage, ok := errors.AsType[*CorruptError](err); ok {
 			// Only damage to a ready letter is a failure, and the first scan has reported it.
 			if i, _ := slices.BinarySearch(ready, damage.From); i < len(ready) && ready[i] < damage.To && !r.secondScan {
@@ -847,7 +846,7 @@ func (r *redrive) originalHeaders(ctx context.Context, origin protocol.Address, 
 	if err := r.target(ctx, origin.Topic).err; err != nil {
 		return nil, err
 	}
-	for rec, err := range r.c.Read(ctx, origin.Topic, OfPartition(origin.Partition), From(protocol.At(origin.Offset)), Until(protocol.End)) {
+	for rec, err := range r.c.Read(ctx, origin.Topic, OfPartition(origin.Partition), From(protocol.At(origin.Offset)), Until(protocol.End), IncludeQueueOnly()) {
 		if err != nil {
 			return nil, err
 		}
@@ -879,9 +878,6 @@ func (r *redrive) target(ctx context.Context, topic string) redriveTarget {
 			if r.o.DryRun {
 				t.err = err
 			}
-		}
-		if t.err == nil && r.o.DryRun && r.o.OnlyFailed {
-			t.err = r.requireAlter(ctx, topic)
 		}
 		r.targets[topic] = t
 	}

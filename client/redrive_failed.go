@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/base/safetext"
-	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
@@ -19,8 +18,6 @@ const namedRedrivesLevel rpc.PreflightLevel = 7
 
 // FailedBy returns a filter for RedriveOptions and DropDeadLetters that selects the letters of one queue. All queues of a
 // topic share a dead-letter topic by default.
-//
-// Without OnlyFailed, every queue of the topic gets the messages again. Queue.Redrive reaches only one queue.
 func FailedBy(queue string) func(*Record) bool {
 	return func(letter *Record) bool { return queueOfLetter(letter) == queue }
 }
@@ -102,44 +99,26 @@ func (r *redrive) askLevel(ctx context.Context) error {
 	return err
 }
 
-// requireAlter checks, for a dry run, that the user has the right alter on the topic. A real redrive to only one queue
-// would be refused without it. It sends BIND, which checks the rights of a request without running it.
-func (r *redrive) requireAlter(ctx context.Context, topic string) error {
-	_, err := binding.Observe(ctx, r.c, protocol.OpTopicAlter, topic, "")
-	if !errors.Is(err, protocol.Denied) { // any other failure says nothing about the redrive
-		return nil
-	}
-	return &protocol.Error{Code: protocol.Denied, Detail: "a redrive to only the queue that failed a job needs the right alter on topic " + topic,
-		Hint: fmt.Sprintf("ask for that right, or give the job to all queues (--into %s)", topic)}
-}
-
 // addressee returns the queue that must get the copy m of a letter, which is normally the queue that failed the job. It
-// fails if that queue is gone or its filter would keep the copy out, because the letter would then be removed and never
-// run. The lookup is by name, so a recreated queue gets the letters of its predecessor.
+// fails if that queue is gone, because the letter would then be removed and never run. The lookup is by name, so a
+// recreated queue gets the letters of its predecessor.
 func (r *redrive) addressee(ctx context.Context, m *Message, letter *Record) (addressee, error) {
-	name := queueOfLetter(letter)
-	switch {
-	case r.o.Into != "":
+	if r.o.Into != "" {
 		return r.addresseeInto(m, letter)
-	case name == "" && r.o.OnlyFailed:
-		return addressee{}, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s/%d@%d names no queue", letter.Topic, letter.Partition, letter.Offset)}
-	case name == "":
-		return addressee{}, nil
+	}
+	name := queueOfLetter(letter)
+	if name == "" {
+		return addressee{}, &protocol.Error{Code: protocol.BadRequest, Hint: "name a topic to redrive it into",
+			Detail: fmt.Sprintf("%s/%d@%d names no queue", letter.Topic, letter.Partition, letter.Offset)}
 	}
 	q := r.describeQueue(ctx, m.Topic, name)
 	switch {
 	case errors.Is(q.err, protocol.UnknownSubscription):
 		return addressee{}, queueGone(m.Topic, name)
-	case r.o.OnlyFailed && r.byName:
+	case r.byName:
 		return addressee{mark: protocol.MarkOnlyName, name: name}, nil
-	case r.o.OnlyFailed:
-		return addressee{mark: protocol.MarkOnlyGeneration, generation: q.generation}, q.err
-	case !q.accepts(m) && !r.returnsToFlow(letter):
-		return addressee{}, &protocol.Error{Code: protocol.BadRequest,
-			Detail: fmt.Sprintf("queue %s failed this job, but its filter would now keep it out", name),
-			Hint:   fmt.Sprintf("redrive it only to that queue (--queue %s --only-failed), which bypasses the filter, or to the queues that it matches (--queue %[1]s --into %s)", safetext.ShellWord(name), m.Topic)}
 	}
-	return r.allAnd(name), nil
+	return addressee{mark: protocol.MarkOnlyGeneration, generation: q.generation}, q.err
 }
 
 // addresseeInto picks one of the queues that want a message in the topic of RedriveOptions.Into. A topic without queues
@@ -151,15 +130,15 @@ func (r *redrive) addresseeInto(m *Message, letter *Record) (addressee, error) {
 	}
 	own := queueOfLetter(letter)
 	ownExists := slices.ContainsFunc(queues, func(q describedQueue) bool { return q.name == own })
-	if ownExists && r.returnsToFlow(letter) {
-		return r.allAnd(own), nil
+	if ownExists && r.returnsToFlow(letter) && r.byName { // only its own queue can continue the flow
+		return addressee{mark: protocol.MarkOnlyName, name: own}, nil
 	}
 	if i := slices.IndexFunc(queues, func(q describedQueue) bool { return q.accepts(m) }); i >= 0 {
 		return r.allAnd(queues[i].name), nil
 	}
 	return addressee{}, &protocol.Error{Code: protocol.BadRequest,
 		Detail: fmt.Sprintf("the filter of every queue of %s would keep this job out", m.Topic),
-		Hint:   "give a queue a filter that matches it, or redrive it only to the queue that failed it (--only-failed)"}
+		Hint:   "give a queue a filter that matches it, or leave out --into to return it to the queue that failed it"}
 }
 
 // allAnd returns the addressee of a copy that every queue of the topic may take, and that the named queue must get. An
@@ -219,9 +198,9 @@ func (r *redrive) listQueuesOfInto(ctx context.Context) (queues []describedQueue
 // producer keep their order. So if a copy with this key is in flight on a producer other than p, it waits for the moves
 // in flight.
 func (r *redrive) keepKeyOrder(ctx context.Context, p *Producer, key []byte) {
-	// Order does not matter without a key or without copies. With OnlyFailed, no queue gets the copies of two
+	// Order does not matter without a key or without copies. Without Into, no queue gets the copies of two
 	// producers.
-	if key == nil || r.drop || r.o.OnlyFailed {
+	if key == nil || r.drop || r.o.Into == "" {
 		return
 	}
 	if last := r.keysInFlight[string(key)]; last != nil && last != p {

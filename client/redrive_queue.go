@@ -9,9 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Redrive returns this queue's dead letters to this queue only. The letters of other queues stay, and other queues do
-// not get the messages again. It is Client.Redrive on the queue's present dead-letter topic with OnlyFailed, so it needs
-// the right to alter the topic, and o.Into must be empty. o.Filter chooses among the queue's letters.
+// Redrive returns this queue's dead letters to it. The letters of other queues stay. It is Client.Redrive on the queue's
+// present dead-letter topic, and o.Into must be empty. o.Filter chooses among the queue's letters.
 //
 // Errors: those of Client.DescribeSubscription and Client.Redrive.
 func (q *Queue) Redrive(ctx context.Context, o RedriveOptions) (RedriveStats, error) {

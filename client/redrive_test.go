@@ -88,7 +88,7 @@ func TestRedriveRepublishesMessagesUnchanged(t *testing.T) {
 		requireReady(t, c, 0)
 		next := map[uint32]uint64{0: 2, 1: 2}
 		again := map[uint32]int{}
-		for rec, err := range c.Read(within(t), "t", client.From(protocol.At(2)), client.Until(protocol.End)) {
+		for rec, err := range c.Read(within(t), "t", client.From(protocol.At(2)), client.Until(protocol.End), client.IncludeQueueOnly()) {
 			require.NoError(t, err)
 			require.Equal(t, next[rec.Partition], rec.Offset)
 			next[rec.Partition]++
@@ -107,7 +107,7 @@ func TestRedriveRepublishesMessagesUnchanged(t *testing.T) {
 		bury(t, c, 4)
 		_, err = c.Redrive(within(t), "t.dlq", client.RedriveOptions{})
 		require.NoError(t, err)
-		for rec, err := range c.Read(within(t), "t", client.From(protocol.At(4)), client.Until(protocol.End)) {
+		for rec, err := range c.Read(within(t), "t", client.From(protocol.At(4)), client.Until(protocol.End), client.IncludeQueueOnly()) {
 			require.NoError(t, err)
 			n, _ := rec.Headers.Get(client.HeaderRedriven)
 			require.Equal(t, "2", string(n), "counted, and once only")

@@ -193,7 +193,7 @@ func shareOf(total uint64, info protocol.TopicInfo) uint64 {
 // Tombstones have no value to check, and a frame in the producer's own compression counts as a failure.
 func (c *Client) checkPartition(ctx context.Context, check *SchemaCheck, schema *jsonschema.Schema, from protocol.Address, end uint64) error {
 	at := from
-	for f, err := range c.Frames(ctx, from.Topic, OfPartition(from.Partition), From(protocol.At(from.Offset)), Until(protocol.At(end))) {
+	for f, err := range c.Frames(ctx, from.Topic, OfPartition(from.Partition), From(protocol.At(from.Offset)), Until(protocol.At(end)), IncludeQueueOnly()) {
 		// Retention has removed the first messages, so start again at the first that remains.
 		if e, ok := errors.AsType[*protocol.Error](err); ok && e.Code == protocol.OffsetOutOfRange && e.From > from.Offset {
 			if from.Offset = e.From; from.Offset >= end {

@@ -8,7 +8,7 @@ import (
 )
 
 // RunRedrive is the flag of a PRODUCE run in which every frame is for one subscription, as Prelude.RedriveTo or
-// Prelude.RedriveOnlyFor sets. It needs the right to alter the topic.
+// Prelude.RedriveOnlyFor sets. It needs the right to read the queue dead-letters.
 const RunRedrive uint32 = 1
 
 // RunRedriveAll is the flag of a PRODUCE run in which every frame names a subscription, as Prelude.RedriveFor sets. It
@@ -37,7 +37,7 @@ const (
 const redriveTicket = 1 << 61
 
 // RedriveTo addresses the frame to the subscription with that generation. Other subscriptions count its messages as
-// acked without delivering them. Stream readers and groups get them as usual.
+// acked without delivering them. Stream readers and groups skip them.
 func (p *Prelude) RedriveTo(generation uint32) {
 	p.Flags, p.Ticket = p.Flags|FlagTicket, redriveTicket|uint64(generation)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -230,9 +231,9 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 	}
 	for i := 0; i < len(m.Shares) && err == nil; i++ {
 		err = c.transactionNeeds(protocol.RightWrite, access.ResourceTopic, m.Shares[i].Target.Topic)
-		// A message that is addressed to only some of the topic's queues also needs the right to alter it; see mayRedrive.
+		// A message that is addressed to one queue only also needs the right to take dead letters; see mayRedrive.
 		if err == nil && txn.Addressed(m.Shares[i].Frames) && !txn.RedrivenForAll(m.Shares[i].Frames) {
-			err = c.transactionNeeds(protocol.RightAlter, access.ResourceTopic, m.Shares[i].Target.Topic)
+			err = c.transactionNeeds(protocol.RightRead, access.ResourceGroup, settingrules.DeadLetterQueue)
 		}
 	}
 	if err != nil {

@@ -169,6 +169,28 @@ func TestHermitAndNativeClientsReadEachOther(t *testing.T) {
 	})
 }
 
+func TestHermitConsumersSkipWhatIsMeantForOneQueue(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := startBroker(t)
+		p := connect(t, b)
+		handle := p.open("t", 0).Handle
+		p.must(p.call(protocol.OpSubscriptionCreate, 0, 0, "t", &protocol.SubscriptionSpec{Name: "q"}))
+		var batch protocol.Batch
+		batch.Prelude.RedriveOnlyFor("q")
+		require.NoError(t, batch.Add(nil, []byte("copy"), nil))
+		r := run(protocol.LevelDurable, handle, 1, batch.Seal())
+		protocol.HeaderOf(r).SetRunFlags(protocol.RunRedrive)
+		p.write(r)
+		_, refused := p.ack(handle)
+		require.Nil(t, refused)
+		p.publish(handle, protocol.LevelTopic, "event")
+
+		offset, _, payload, _ := dialHermit(t, b.Addr(), consumeHello("g", "t")).frame()
+		require.Equal(t, "event", payload)
+		require.EqualValues(t, 1, offset)
+	})
+}
+
 func TestHermitLoadIsPipelinedAndWholeBatchesComeBack(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 		t.Run(level.String(), func(t *testing.T) {

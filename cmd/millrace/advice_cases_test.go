@@ -19,13 +19,11 @@ import (
 
 // adviceFollowedElsewhere has the tests that follow advice outside the tables.
 var adviceFollowedElsewhere = map[string]string{
-	"ask for that right, or give the job":     "TestAServiceRedrivesItsOwnLettersWithFewRights",
 	"cancel the leased jobs, or withdraw":     "TestARewindBehindALongJobIsReportedAndWithdrawn",
 	"let them be written, or complete":        "TestDuringAHoldARewindBehindALetterIsReportedAndEndsWithTheUpgrade",
 	" with %s":                                "TestARewindBehindALongJobIsReportedAndWithdrawn",
 	"rewind %s %s --withdraw":                 "TestARewindBehindALongJobIsReportedAndWithdrawn",
 	"for each partition and its start":        "TestAQueueOfLastMessagesIsRewoundByPartition",
-	"redrive it only to that queue (--queue":  "TestTheAdviceForALetterThatStaysWorks",
 	"let the slowest queue catch up":          "TestEndlessEventsStopAtTheCeilingAndLoseNoAttempt",
 	"create it again (millrace queues create": "TestTheAdviceForALetterThatStaysWorks",
 }
@@ -46,7 +44,7 @@ var exemptAdvice = map[string][]string{
 	"it needs an older release":        {"upgrade all nodes first"},
 	"it needs damage in every replica": {"if no replica can read them", "so there is no sound copy"},
 	"it needs a gateway, which is another module": {
-		"millrace has its own dead letters", "would read the messages again", "Empty the queue with PurgeQueue", "which would lose the delayed messages",
+		"millrace has its own dead letters", "Empty the queue with PurgeQueue", "which would lose the delayed messages",
 	},
 	"it is about transactions":                                   {"only a reader of uncommitted messages", "end that transaction (see", "must join its group and commit"},
 	"it states a limit, and names no command, method or setting": {"0 to %d hours", "nest fewer batches"},
@@ -94,7 +92,7 @@ var settingAdvice = []adviceCase{
 		u.run("produce t old -k k", "queues create t q")
 		u.kills("t", "q", 1)
 		u.try("queues set t.dlq dead-letters latest=yes")
-		u.run("queues set t q latest=yes", "produce t new -k k", "dlq redrive t --only-failed --yes")
+		u.run("queues set t q latest=yes", "produce t new -k k", "dlq redrive t --yes")
 		u.receives("t", "q", "new")
 	}},
 	{"select letters when you list or redrive them", func(u *user) {
@@ -339,7 +337,7 @@ var letterAdvice = []adviceCase{
 		cancelledAndDead(u)
 		u.try("dlq ls t --queue q")
 		require.Contains(u, u.confirms("dlq drop"), "dropped 1 dead letter")
-		u.run("dlq redrive t --only-failed --yes")
+		u.run("dlq redrive t --yes")
 		u.receives("t", "q", "keep")
 		require.Contains(u, u.run("dlq ls t --queue other"), "(flow cancelled)")
 	}},
@@ -347,7 +345,7 @@ var letterAdvice = []adviceCase{
 		cancelledAndDead(u)
 		u.try("dlq redrive t --dry-run")
 		require.Contains(u, u.confirms("dlq drop"), "dropped 2 dead letters")
-		u.run("dlq redrive t --only-failed --yes")
+		u.run("dlq redrive t --yes")
 		u.receives("t", "q", "keep")
 	}},
 	{"prints what the letter has", func(u *user) {
@@ -372,10 +370,17 @@ var letterAdvice = []adviceCase{
 		u.run("produce t a b -H type=a", "queues create t q", "queues create archive q --match type=b")
 		u.kills("t", "q", 2)
 		u.try("dlq redrive t --into archive --yes")
-		u.run("dlq redrive t --limit 1 --yes " + u.finds(`\((--only-failed)\)`))
+		u.run("dlq redrive t --limit 1 --yes")
 		u.receives("t", "q", "a")
 		u.run("queues set archive q --match type=a,b", "dlq redrive t --into archive --yes")
 		u.receives("archive", "q", "b")
+	}},
+	{"cancel it for all readers of the topic", func(u *user) {
+		u.run("queues create t q", "queues create t other", "produce t job --delay 1m")
+		u.try("jobs cancel q " + regexp.MustCompile(`t/0#\d+`).FindString(u.run("delay ls t")))
+		u.follows("delay cancel")
+		testenv.Sleep(2 * time.Minute)
+		u.receives("t", "other")
 	}},
 	{"resume it first", func(u *user) {
 		u.run("produce t job", "queues create t q")

@@ -77,7 +77,6 @@ func TestTheDiagnosisLeadsToTheLettersOfItsQueue(t *testing.T) {
 }
 
 func TestTheAdviceForALetterThatStaysWorks(t *testing.T) {
-	narrow := []string{"queues", "set", "orders", "mailer", "--match", "type=refunded"}
 	remove := []string{"queues", "rm", "orders", "mailer", "--yes"}
 	for _, c := range []struct {
 		name     string
@@ -85,8 +84,6 @@ func TestTheAdviceForALetterThatStaysWorks(t *testing.T) {
 		advice   string
 		receiver string
 	}{
-		{"past the filter", narrow, `\((--queue \S+ --only-failed)\)`, "mailer"},
-		{"to the queues that match", narrow, `\((--queue \S+ --into \S+)\)`, "billing"},
 		{"to the remaining queues", remove, `\((--queue \S+ --into \S+)\)`, "billing"},
 		{"to a new queue", remove, `\(millrace (queues create [^)]+)\)`, "mailer"},
 	} {

@@ -175,7 +175,7 @@ func TestDeadLettersInACustomTopicAreFound(t *testing.T) {
 		testenv.Sleep(settle)
 		require.Contains(t, must(t, b, "", "dlq", "ls", "jobs"), "graveyard/0@0  jobs/0@0")
 		must(t, b, "", "dlq", "redrive", "jobs", "--yes")
-		require.Equal(t, "a\na\n", must(t, b, "", "consume", "jobs"))
+		require.Equal(t, "a\n", must(t, b, "", "consume", "jobs", "--queue", "w", "-n", "1"))
 	})
 }
 

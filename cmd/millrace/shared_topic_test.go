@@ -12,19 +12,20 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
-func TestARedriveNamesTheOtherQueuesThatItReaches(t *testing.T) {
+func TestARedriveSparesTheOtherQueuesAndReaders(t *testing.T) {
 	withTwoServices(t, func(t *testing.T, b *brokertest.Broker) {
-		notices := func(line string) string { return talk(b, "", strings.Fields(line)...).stderr }
-		must(t, b, "", strings.Fields("dlq drop orders --queue billing --yes")...)
-		must(t, b, "", strings.Fields("queues create orders audit --from end --match type=placed")...)
-		must(t, b, "", strings.Fields("queues create orders refunds --from end --match type=refunded")...)
+		run := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
+		run("dlq drop orders --queue billing --yes")
+		run("dlq redrive orders --yes")
+		require.EqualValues(t, 3, readyJobs(t, b, "mailer"))
+		require.Zero(t, readyJobs(t, b, "billing"))
 
-		require.Contains(t, notices("dlq redrive orders --dry-run"), "again: audit, billing;")
-		require.Regexp(t, `(?s)again: audit, billing;.*Type orders`, notices("dlq redrive orders"))
-		require.Contains(t, notices("dlq redrive orders --queue mailer --into orders --dry-run"), "did not fail: audit, billing\n")
-		for _, line := range []string{"redrive orders --only-failed", "redrive orders --queue mailer", "drop orders"} {
-			require.NotContains(t, notices("dlq "+line+" --dry-run"), "warning", line)
-		}
+		require.Contains(t, run("consume orders --count"), `"records":3`)
+		require.Equal(t, 3, strings.Count(run("consume orders -g audit --to end -o json"), "\n"))
+		run("replay orders --into again")
+		require.Contains(t, run("consume again --count"), `"records":3`)
+		require.Contains(t, run("jobs status mailer orders/0@3"), "ready")
+		require.Contains(t, run("trace orders/0@3"), "mailer")
 	})
 }
 

@@ -4,7 +4,10 @@
 // Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package latest
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // Range is the part of the log that one round covers.
 type Range struct {
@@ -111,9 +114,10 @@ func (j *Judge) Keys() int { return j.keys.used }
 
 // Learn records the offset of each record of f as the latest of its key. It returns false when the key map is full, and
 // the window then ends before the record that did not fit. Aborted frames and frames after the range are ignored,
-// because they supersede nothing.
+// because they supersede nothing. Neither does a frame that is meant for one queue: readers skip it, and would be left
+// without its keys.
 func (j *Judge) Learn(f protocol.Frame) bool {
-	if f.Index() > j.r.Index || j.aborted(f) {
+	if f.Index() > j.r.Index || j.aborted(f) || flow.QueueOnly(f) {
 		return true
 	}
 	for it := protocol.Records(f); it.Next(); {
@@ -166,10 +170,11 @@ func (j *Judge) Look(f protocol.Frame) Verdict {
 	}
 	before, n := j.Tally, 0
 	j.live, j.next = j.live[:0], 0
+	learned := !flow.QueueOnly(f)
 	it := protocol.Records(f)
 	for it.Next() {
 		r := &it.Record
-		keep := j.keep(r)
+		keep := j.keep(r, learned)
 		j.live = append(j.live, keep)
 		if keep {
 			n++
@@ -248,11 +253,11 @@ func (j *Judge) removable(f protocol.Frame) bool {
 // keep reports whether a record is kept. A record without a key and the last record of the range always are. Any other
 // is removed if a later record has its key. A tombstone is also removed after its grace period, unless an older value
 // of its key may still exist (Blind).
-func (j *Judge) keep(r *protocol.Record) bool {
+func (j *Judge) keep(r *protocol.Record, learned bool) bool {
 	switch {
 	case r.Key == nil || r.Offset+uint64(r.Span) == j.r.End:
 		return true
-	case j.keys.used > 0 && r.Offset < j.to && j.superseded(r):
+	case j.keys.used > 0 && r.Offset < j.to && j.superseded(r, learned):
 		return false
 	case r.Value != nil || j.Blind:
 		return true
@@ -264,10 +269,10 @@ func (j *Judge) keep(r *protocol.Record) bool {
 }
 
 // superseded reports whether a later record in this round's window has the key of r, which must lie before the window's
-// end. For a record inside the window, Learn has already marked the answer in a bitmap. Only the key of an older record
-// has to be hashed and looked up.
-func (j *Judge) superseded(r *protocol.Record) bool {
-	if r.Offset >= j.r.Clean {
+// end. For a record inside the window, Learn has already marked the answer in a bitmap. Only the key of an older record,
+// or of one that Learn has ignored, has to be hashed and looked up.
+func (j *Judge) superseded(r *protocol.Record, learned bool) bool {
+	if learned && r.Offset >= j.r.Clean {
 		return j.keys.supersededIn(r.Offset)
 	}
 	return j.keys.superseded(j.hash.sum(r.Key), r.Offset)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -112,6 +113,9 @@ func (r *Reader) Next() (bool, error) {
 // knownFlags are the prelude flags whose fields this version can skip.
 const knownFlags = protocol.FlagProducer | protocol.FlagDeliverAt | protocol.FlagExpireAt | protocol.FlagLane | protocol.FlagTicket
 
+// maxPrelude bounds the bytes of a prelude with all of knownFlags.
+const maxPrelude = 64
+
 // open verifies the frame at p and locates its records. A large opaque frame is not verified, because it is sent
 // without being read. A frame with an application's codec yields no records, and a compressed frame is an error.
 func (r *Reader) open(p *Place) error {
@@ -144,13 +148,18 @@ func (r *Reader) open(p *Place) error {
 	}
 	codec, opcode, prelude := b[0]>>4, binary.BigEndian.Uint16(b[2:]), protocol.Prelude{Flags: b[1]}
 	p.layout, p.timestamp = protocol.Layout(b[0]&0x0F), p.head.Timestamp()
-	var scratch [64]byte
+	var scratch [maxPrelude]byte
+	start := p.at
 	if p.at += int64(len(prelude.AppendTo(scratch[:0]))); p.at > p.end || prelude.Flags&^knownFlags != 0 {
 		return r.malformed(p, "prelude")
 	}
+	queueOnly, err := r.queueOnly(p, start)
+	if err != nil {
+		return err
+	}
 	switch {
-	case opcode != 0:
-		// A control record has no messages.
+	case opcode != 0 || queueOnly:
+		// A control record has no messages, and those that are meant for one queue are not for consumers.
 	case p.layout >= protocol.LayoutCompressed && p.layout <= protocol.LayoutKafka:
 		// A batch that ends before the consumer's first offset can be skipped.
 		if p.head.Offset()+uint64(p.head.RecordCount()) > r.from {
@@ -179,6 +188,19 @@ func (r *Reader) open(p *Place) error {
 		return r.malformed(p, "layout")
 	}
 	return nil
+}
+
+// queueOnly reports whether the frame at p, whose prelude lies between start and p.at, is meant for one queue. The frame
+// may be larger than the window, so the prelude is decoded in an empty frame.
+func (r *Reader) queueOnly(p *Place, start int64) (bool, error) {
+	size := int(p.at - start)
+	b, err := r.View(start, size)
+	if err != nil {
+		return false, err
+	}
+	var empty [protocol.HeaderSize + maxPrelude + protocol.TailSize]byte
+	copy(empty[protocol.HeaderSize:], b[:size])
+	return flow.QueueOnly(empty[:]), nil
 }
 
 func (r *Reader) malformed(p *Place, what string) error {

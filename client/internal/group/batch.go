@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -88,8 +89,8 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 		for rest := b.data; len(rest) > 0 && !b.over; {
 			f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
 			rest = rest[len(f):]
-			// Skip the broker's own frames, and records before the batch.
-			if base, end := f.Span(); f.Opcode() != 0 || end <= b.first {
+			// Skip the broker's own frames, records before the batch, and those that are meant for one queue.
+			if base, end := f.Span(); f.Opcode() != 0 || end <= b.first || flow.QueueOnly(f) {
 				continue
 			} else if base >= b.end.Load() {
 				break

@@ -1,6 +1,9 @@
 package group
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // maxBatchBytes bounds the decompressed size of a batch with more than one record. The broker applies the same limit
 // to a delivery, but counts stored bytes and cannot split a frame.
@@ -22,7 +25,7 @@ func (b *Batch) fitting(whole uint64) uint64 {
 		f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
 		rest = rest[len(f):]
 		base, end := f.Span()
-		if f.Opcode() != 0 || end <= b.first {
+		if f.Opcode() != 0 || end <= b.first || flow.QueueOnly(f) {
 			continue
 		}
 		if size := f.DecompressedSize(); b.bytes+size <= b.limit {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -31,6 +32,7 @@ type Config struct {
 	MaxRecords  uint64 // 0 = no limit
 	SkipCorrupt bool   // continue after damaged records
 	History     bool   // include the archive
+	QueueOnly   bool   // include the messages that are meant for one queue
 	Follower    bool   // read from the replicas on the connected node
 }
 
@@ -259,6 +261,10 @@ func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
 	r.pos += n
 	// Skip the broker's own frames, and frames outside the range to read.
 	if f.Opcode() != 0 || end <= p.next || base >= p.stop {
+		return nil, nil
+	}
+	if !r.cfg.QueueOnly && flow.QueueOnly(f) {
+		p.next, p.lastEnd, p.lastTime = min(end, p.stop), end, f.Header().Timestamp()
 		return nil, nil
 	}
 	if wire.CodecOf(f) != 0 {

@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -68,6 +69,11 @@ func (p *part) simpleFrame(b []byte, verified bool) protocol.Frame {
 	case count == 0 || count > simpleRecords || h.Offset() != p.next || p.next+count > p.stop,
 		h.Magic() != protocol.MagicData || h.KeySize() != 0 || size < least || size > uint64(len(b)),
 		binary.BigEndian.Uint32(b[protocol.HeaderSize:]) != simplePrelude:
+		return nil
+	}
+	// Of the frames with this prelude, only one without a producer ID can be meant for one queue.
+	hasProducer := binary.BigEndian.Uint64(b[protocol.HeaderSize+protocol.PreludeSize:]) != 0
+	if !hasProducer && flow.QueueOnly(b[:size]) {
 		return nil
 	}
 	at, end := uint64(simpleStart), size-protocol.TailSize

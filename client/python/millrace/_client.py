@@ -226,7 +226,7 @@ class Client:
         limit: int | None = None,
         preview: bool = False,
     ) -> Redriven:
-        """Returns the queue's dead letters to this queue only. It needs the right to alter the topic.
+        """Returns the queue's dead letters to this queue only.
 
         `reason` is a regular expression for "reason: error", and `contains` is text in the error or the message.
         `since` and `until` limit the time at which a job died. With `preview`, the letters are only counted.

@@ -200,7 +200,7 @@ export class Client {
     await this.#http.send({ method: 'POST', path: topicPath(topic, 'queues', queue, 'resume'), signal });
   }
 
-  /** Returns the queue's dead letters to this queue only. It needs the right to alter the topic. */
+  /** Returns the queue's dead letters to this queue only. */
   async redriveQueue(topic: string, queue: string, options: RedriveOptions = {}): Promise<Redriven> {
     return admin.redriveQueue(this.#http, topic, queue, options);
   }

@@ -27,7 +27,7 @@ type DeadMove struct {
 	Rate   float64 // per second; 0 = no limit; only with Back
 	Dry    bool    // count only
 
-	OnlyFailed bool // only to the subscription that failed each; only with Back
+	OnlyFailed bool // the default; only with Back
 
 	// Ask is called with the number of dead letters before any is changed. Returning false cancels the operation.
 	Ask func(n int64) (bool, error)
@@ -44,8 +44,8 @@ type deadMoved struct {
 }
 
 // MoveDead redrives or drops dead letters of the topic c.Args[0], and prints how many. It first counts the selected
-// letters, warns about other queues that would get them, and calls m.Ask. It then moves no more than that count, even
-// if further letters have arrived. In a dry run, a refusal is only reported, and does not fail the command.
+// letters and calls m.Ask. It then moves no more than that count, even if further letters have arrived. In a dry run, a
+// refusal is only reported, and does not fail the command.
 //
 // Errors: those of the client, after printing the partial result.
 func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) error {
@@ -53,11 +53,7 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	if err != nil {
 		return err
 	}
-	// Count the selected letters, warn, and ask.
-	reach := deadletter.Reach{Into: m.Into}
-	if m.Back && !m.OnlyFailed { // while counting, also find the other queues that would get the copies
-		s.Reach = &reach
-	}
+	// Count the selected letters, and ask.
 	tally, err := s.Count(ctx, 0)
 	if err != nil {
 		return err
@@ -73,14 +69,13 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	if expected == 0 {
 		noteQueuesWithLetters(ctx, c, s)
 	}
-	warnOfOtherQueues(c, &reach)
 	if expected > 0 && !m.Dry {
 		if ok, err := m.Ask(expected); err != nil || !ok {
 			return err
 		}
 	}
 	// Move the letters, and print the result.
-	stats, err := tally.Move(ctx, m.Back, client.RedriveOptions{Rate: m.Rate, Limit: uint64(expected), Into: m.Into, OnlyFailed: m.OnlyFailed, DryRun: m.Dry})
+	stats, err := tally.Move(ctx, m.Back, client.RedriveOptions{Rate: m.Rate, Limit: uint64(expected), Into: m.Into, DryRun: m.Dry})
 	result.Moved, result.Cancelled = int64(stats.Redriven), stats.Cancelled
 	left := result.Chosen - result.Moved
 	// Fewer letters were moved than expected, so a concurrent redrive has taken some. Count again how many are left.
@@ -99,9 +94,6 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 			c.Notice("would fail: %s", safetext.Escape(cli.ErrorText(one)))
 		}
 	}
-	if m.OnlyFailed && m.Filter.Queue != "" && errors.Is(err, protocol.Denied) {
-		c.Notice("--queue returns letters only to that queue, which needs the right alter; with --into and their topic, all its queues get them")
-	}
 	// Print all errors but the last, which the caller prints.
 	list := deadletter.Separate(err)
 	if len(list) > 1 && c.Output != cli.OutputJSON {
@@ -117,22 +109,6 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	return errors.Join(printErr, err)
 }
 
-// warnOfOtherQueues warns before a redrive about the queues that will get the messages although they did not fail them.
-// A redrive publishes to the topic again, so by default every queue of the topic gets the copy.
-func warnOfOtherQueues(c *cli.Call, reach *deadletter.Reach) {
-	names := reach.Queues()
-	if reach.Incomplete {
-		names = append(names, "any that could not be listed")
-	}
-	switch list := strings.Join(names, ", "); {
-	case list == "":
-	case reach.Into != "":
-		c.Notice("warning: these queues of %s get messages that they did not fail: %s", reach.Into, list)
-	default:
-		c.Notice("warning: other queues get these messages again: %s; --only-failed spares them", list)
-	}
-}
-
 // noteQueuesWithLetters is called when a command has found no dead letters. If --queue was given, it names the queues
 // that do have letters, in case the name was mistyped.
 func noteQueuesWithLetters(ctx context.Context, c *cli.Call, s deadletter.Selection) {
@@ -140,7 +116,7 @@ func noteQueuesWithLetters(ctx context.Context, c *cli.Call, s deadletter.Select
 	if asked == "" {
 		return
 	}
-	s.Queue, s.Reach = "", nil
+	s.Queue = ""
 	tally, err := s.Count(ctx, 0)
 	if err == nil && len(tally.Queues) > 0 { // the result stands without the notice
 		c.Notice("found no dead letter of the queue %s, but %s", asked, countsByQueue(tally.Queues))

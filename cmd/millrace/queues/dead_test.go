@@ -176,8 +176,11 @@ func TestLettersOfTheReleaseAndHandMadeOnesAreRedriven(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
 		store(t, c, []client.Message{letterOf(1, "old", "a", "1", "x-dead-error", "mine", "x-redriven", "2"),
-			{Topic: "t.dlq", Value: []byte("by hand"), Headers: headers("a", "1", "x-origin-partition", "2", "x-origin-topic", "t")}})
-		mustMove(t, c, 2, queues.DeadMove{Back: true})
+			{Topic: "t.dlq", Value: []byte("by hand"), Headers: headers("a", "1", "x-origin-partition", "2", "x-origin-topic", "t", "x-subscription", "w")},
+			{Topic: "t.dlq", Value: []byte("of no queue"), Headers: headers("x-origin-partition", "2", "x-origin-topic", "t")}})
+		moved, err := move(t, c, queues.DeadMove{Back: true})
+		require.ErrorContains(t, err, "names no queue")
+		require.Equal(t, 2, moved)
 		require.ElementsMatch(t, []client.Message{
 			{Partition: client.Partition(1), Value: []byte("old"), Headers: headers("a", "1", "x-dead-error", "mine", "x-redriven", "3")},
 			{Partition: client.Partition(2), Value: []byte("by hand"), Headers: headers("a", "1", "x-redriven", "1")},
@@ -272,7 +275,7 @@ func TestConcurrentRedrivesMoveEachLetterOnce(t *testing.T) {
 		_, err := c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{}) // what one of them held while another passed
 		require.NoError(t, err)
 		var values []string
-		for rec, err := range c.Read(t.Context(), "t", client.From(protocol.Start), client.Until(protocol.End)) {
+		for rec, err := range c.Read(t.Context(), "t", client.From(protocol.Start), client.Until(protocol.End), client.IncludeQueueOnly()) {
 			require.NoError(t, err)
 			values = append(values, string(rec.Value))
 		}
@@ -407,7 +410,7 @@ func TestALetterThatFitsOnlyCompressedIsRedriven(t *testing.T) {
 			require.ErrorIs(t, err, protocol.TooLarge)
 			require.EqualValues(t, 1, stats.Failed)
 			var got []string
-			for r, err := range c.Read(t.Context(), "t", client.From(protocol.Start), client.Until(protocol.End)) {
+			for r, err := range c.Read(t.Context(), "t", client.From(protocol.Start), client.Until(protocol.End), client.IncludeQueueOnly()) {
 				require.NoError(t, err)
 				_, counted := r.Headers.Get(client.HeaderRedriven)
 				require.True(t, counted)

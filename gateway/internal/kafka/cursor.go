@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -289,10 +290,11 @@ func (cur *cursor) take(out *fetchedBatches, limit int) {
 // takeQueue moves frames from the queue to out, as batches, until limit is reached. Without mayShare, it stops at a
 // frame that needs no conversion.
 //
-// If the last frames have no records for the client, because they were aborted or compacted, it adds a batch that moves
-// the client past them. The client would otherwise fetch the same offset for ever.
+// If the last frames have no records for the client, because they were aborted or compacted or are meant for one queue,
+// it adds a batch that moves the client past them. The client would otherwise fetch the same offset for ever.
 func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
-	// told is the offset at which the batches so far leave the client. aborted says that messages after it were aborted.
+	// told is the offset at which the batches so far leave the client. aborted says that messages after it were aborted,
+	// or are meant for one queue, which the client is told in the same way.
 	told := cur.next
 	aborted := false
 	for len(cur.queue) > 0 {
@@ -316,7 +318,7 @@ func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
 			cur.countFrame(f, -1)
 			_, end := f.Span()
 			cur.next = max(cur.next, end)
-			aborted = aborted || txn.IsAborted(f)
+			aborted = aborted || txn.IsAborted(f) || flow.QueueOnly(f)
 			if out.size > before {
 				told, aborted = cur.next, false
 			}
@@ -355,8 +357,12 @@ func (cur *cursor) takeJoined(out *fetchedBatches, limit int, frames []byte) int
 }
 
 // takeFrame adds the batch of a frame of messages to out: the stored one if the client can read it, or else a converted
-// one. It returns errNoRoom if the batch exceeds limit, or is a stored one and mayShare is false.
+// one. It adds nothing for a frame that is meant for one queue. It returns errNoRoom if the batch exceeds limit, or is a
+// stored one and mayShare is false.
 func (cur *cursor) takeFrame(out *fetchedBatches, limit int, f protocol.Frame, mayShare bool) error {
+	if flow.QueueOnly(f) {
+		return nil
+	}
 	batch := unchangedBatch(f, cur.next, cur.codec)
 	if batch == nil {
 		longer, err := appendFetched(out.made, out.size, limit, f, cur.next, cur.codec)

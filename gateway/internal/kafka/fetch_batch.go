@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -57,10 +58,15 @@ const maxJoined = 16 << 10
 // the batch's first timestamp, which goes wrong if that is negative or they are more than 292 years apart.
 const maxJoinedMillis = 1 << 43
 
-// joinable reports whether a frame may share its batch with others: it is small, and has a plain record at each of its
-// offsets. Frames with an application's own codec do not get here, because the subscription refuses them.
+// joinable reports whether a frame may share its batch with others: it is small, and has a plain record for the consumer
+// at each of its offsets. Frames with an application's own codec do not get here, because the subscription refuses them.
 func joinable(f protocol.Frame) bool {
-	return len(f) <= maxJoined/2 && f.Opcode() == 0 && f.Prelude().Layout == protocol.LayoutPlain
+	if len(f) > maxJoined/2 || f.Opcode() != 0 {
+		return false
+	}
+	prelude := f.Prelude()
+	_, queueOnly := flow.Addressee(&prelude)
+	return prelude.Layout == protocol.LayoutPlain && !queueOnly
 }
 
 // appendJoined converts the joinable frames at the start of frames to one batch of at most room bytes, because a client

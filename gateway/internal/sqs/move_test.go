@@ -70,8 +70,7 @@ func TestMoveTaskReachesOnlyTheQueueThatFailed(t *testing.T) {
 		require.Equal(t, "403 AccessDenied", refusal(s.as("sender", secret).startMove("", 0)))
 		require.Equal(t, "FAILED 0/1", s.as("worker", secret).move(""), "it may not write")
 		require.NoError(t, s.admin.CommitGroup(ctx, "readers", "jobs", map[uint32]uint64{0: 0}))
-		require.Equal(t, "FAILED 0/1", e.move(""))
-		require.Contains(t, *e.taskAfter(0).FailureReason, `group "readers"`)
+		require.Equal(t, "COMPLETED 1/1", e.move(""), "a group does not get the copy")
 	})
 }
 

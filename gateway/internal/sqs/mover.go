@@ -206,20 +206,9 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 		refused = cmp.Or(refused, err)
 		return err == nil
 	}
-	// First redrive the letters that return to their own topic. verdicts caches whether each topic can take them. Letters
-	// without an origin pass here, because Redrive reports them.
-	verdicts := map[string]error{"": nil}
-	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: m.task.Resume != nil, OnlyFailed: true, Confirm: visible, Filter: func(r *client.Record) bool {
-		d := deadletter.Of(r)
-		if !returns(d) || !selected(r) {
-			return false
-		}
-		verdict, known := verdicts[d.Origin.Topic]
-		if !known {
-			verdict = m.step(ctx, func(x *exchange) error { return x.checkReturn(d.Origin.Topic) })
-			verdicts[d.Origin.Topic], refused = verdict, cmp.Or(refused, verdict)
-		}
-		return verdict == nil
+	// First redrive the letters that return to their own topic.
+	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: m.task.Resume != nil, Confirm: visible, Filter: func(r *client.Record) bool {
+		return returns(deadletter.Of(r)) && selected(r)
 	}})
 	if stats.Cancelled > 0 {
 		refused = cmp.Or(refused, fmt.Errorf("did not move %d of the messages, because their flows were cancelled; delete them, or move them to another queue", stats.Cancelled))
@@ -266,13 +255,4 @@ func (m *mover) isVisible(ctx context.Context, r *client.Record) (bool, error) {
 		return x.ask(protocol.OpPeek, 0, r.Topic, &protocol.Peek{Partition: r.Partition, Name: subscription, State: protocol.StateAny, From: r.Offset, Limit: 1}, &page)
 	})
 	return len(page.Items) == 1 && page.Items[0].Offset == r.Offset && page.Items[0].State != protocol.StateLeased, err
-}
-
-// checkReturn refuses to return letters to a topic with a consumer group, because groups read every copy in the log.
-func (x *exchange) checkReturn(topic string) error {
-	readers, err := x.readersOf(topic)
-	if readers.Group != "" {
-		return fmt.Errorf("the consumer group %q of %s would read the messages again; to accept that, run: millrace dlq redrive %[2]s --queue %[3]s --only-failed", readers.Group, topic, subscription)
-	}
-	return err
 }

@@ -74,8 +74,6 @@ type Selection struct {
 	Client *client.Client
 	View   *manage.Availability // the partitions to leave out
 	Topics []string             // that hold the letters
-
-	Reach *Reach // Count adds the letters to it; nil = none
 }
 
 // Select selects among the dead letters of a topic. Its errors are those of Topics.

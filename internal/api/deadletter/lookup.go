@@ -48,7 +48,7 @@ func readRange(ctx context.Context, cl *client.Client, topic string, partition u
 	}
 	last := offsets[len(offsets)-1]
 	for r, err := range cl.Read(ctx, topic, client.OfPartition(partition), client.From(protocol.At(offsets[0])),
-		client.Until(protocol.At(last+1)), client.SkipCorrupt(), client.CreditBytes(readAhead)) {
+		client.Until(protocol.At(last+1)), client.SkipCorrupt(), client.IncludeQueueOnly(), client.CreditBytes(readAhead)) {
 		// The read goes on behind the damage, and gone then reports the offsets within it.
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged {
 			continue

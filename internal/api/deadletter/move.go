@@ -59,10 +59,6 @@ func (s Selection) Count(ctx context.Context, limit uint64) (*Tally, error) {
 			if d.Subscription != "" && (len(t.Queues) < maxQueues || t.Queues[d.Subscription] > 0) {
 				t.Queues[d.Subscription]++
 			}
-			// A preview also wants to know which other queues would get the copies.
-			if s.Reach != nil {
-				s.Reach.add(ctx, s.Client, d)
-			}
 			c.ends[d.Address.Partition] = d.Address.Offset + 1
 			c.newest = later(c.newest, d.DiedAt())
 			if c.letters++; c.letters == limit {

@@ -205,8 +205,8 @@ type dropInput struct {
 
 type redriveInput struct {
 	dropInput
-	Into       string `query:"into" json:"into" doc:"Publish to this topic instead of each letter's source."`
-	OnlyFailed bool   `query:"only_failed" json:"only_failed" doc:"Return each message only to the queue that failed it. Needs the right to alter the topic."`
+	Into       string `query:"into" json:"into" doc:"Publish to this topic, for all its queues and readers, instead of returning each letter to the queue that failed it."`
+	OnlyFailed bool   `query:"only_failed" json:"only_failed" doc:"Changes nothing, but cannot be combined with into."`
 }
 
 type movedLetters struct {
@@ -217,10 +217,6 @@ type movedLetters struct {
 	Error    string  `json:"error,omitzero" doc:"Why the others were not moved, or would not be. They remain dead letters."`
 
 	Cancelled uint64 `json:"cancelled,omitzero" doc:"Cancelled jobs and steps of cancelled flows, which a redrive skips. They remain dead letters, and do not count toward limit."`
-
-	OtherQueues []string `json:"other_queues,omitzero" doc:"Only in the preview of a redrive without only_failed: the queues that would get messages which they did not fail, among those that the caller may describe."`
-
-	Warning string `json:"warning,omitzero" doc:"The request selected the letters of one queue, but other queues get the messages too."`
 }
 
 // failures is not 0 if some letters could not be moved, which makes the status 207. The letters that a preview expects
@@ -269,7 +265,7 @@ func redriveQueue(a admin, in *redriveQueueInput) (movedLetters, error) {
 		return movedLetters{}, nil
 	}
 	s := deadletter.Selection{Filter: filter, Client: a.Client, View: a.available, Topics: []string{letters}}
-	return a.moveSelected(s, &redriveInput{dropInput: dropInput{Limit: in.Limit, Preview: in.Preview}, OnlyFailed: true}, true)
+	return a.moveSelected(s, &redriveInput{dropInput: dropInput{Limit: in.Limit, Preview: in.Preview}}, true)
 }
 
 func drop(a admin, in *dropInput) (movedLetters, error) {
@@ -293,13 +289,6 @@ func (a admin) moveLetters(in *redriveInput, redrive bool) (out movedLetters, er
 
 // moveSelected is moveLetters for a selection that is already made.
 func (a admin) moveSelected(s deadletter.Selection, in *redriveInput, redrive bool) (out movedLetters, err error) {
-	reach := deadletter.Reach{Into: in.Into}
-	// A preview also lists the other queues that would get the copies, and a request that names a queue is warned of
-	// them. With only_failed there are none.
-	namesQueue := in.Queue != "" && in.Into == ""
-	if redrive && !in.OnlyFailed && (in.Preview || namesQueue) {
-		s.Reach = &reach
-	}
 	tally, err := s.Count(a.ctx, in.Limit)
 	if err != nil {
 		return out, err
@@ -309,16 +298,13 @@ func (a admin) moveSelected(s deadletter.Selection, in *redriveInput, redrive bo
 			return out, err
 		}
 	}
-	stats, err := tally.Move(a.ctx, redrive, client.RedriveOptions{Limit: in.Limit, Into: in.Into, OnlyFailed: in.OnlyFailed, DryRun: in.Preview})
+	stats, err := tally.Move(a.ctx, redrive, client.RedriveOptions{Limit: in.Limit, Into: in.Into, DryRun: in.Preview})
 	out = movedLetters{Selected: tally.Selected, Moved: stats.Redriven, Newest: instantOf(tally.Newest), Cancelled: stats.Cancelled}
-	if others := reach.Queues(); namesQueue && len(others) > 0 {
-		out.Warning = "other queues get these messages again: " + strings.Join(others, ", ") + `; "only_failed":true spares them`
-	}
 	// In a preview, letters that would be refused are part of the answer and no failure of the request.
 	if in.Preview {
 		var refusals []error
 		refusals, err = deadletter.Refusals(err)
-		out.Moved, out.OtherQueues = 0, reach.Queues()
+		out.Moved = 0
 		if len(refusals) > 0 {
 			out.Refused, out.Error = stats.Failed, errors.Join(refusals...).Error()
 		}

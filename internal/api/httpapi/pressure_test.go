@@ -30,7 +30,7 @@ func TestAFullTopicAnswers429AndAQueuePauses(t *testing.T) {
 	})
 }
 
-func TestOnlyFailedNeedsTheRightToAlter(t *testing.T) {
+func TestARedriveNeedsNoRightToAlter(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		const other, redrive = " /v1/topics/t/queues/other", "POST /v1/topics/t/dead-letters/redrive"
 		root, viewer := s.as("root", password), s.as("viewer", password)
@@ -45,12 +45,16 @@ func TestOnlyFailedNeedsTheRightToAlter(t *testing.T) {
 		allow(access.ResourceTopic, protocol.RightWrite)
 		allow(access.ResourceGroup, protocol.RightRead)
 		viewer.do("POST"+q+"/pause").problem(403, "DENIED", "create")
-		viewer.do(redrive, `{"all":true,"only_failed":true}`).problem(403, "DENIED", "alter")
 		viewer.do(redrive, `{"all":true,"only_failed":true,"into":"u"}`).problem(400, "BAD_REQUEST", "into")
-		allow(access.ResourceTopic, protocol.RightWrite, protocol.RightAlter)
-		viewer.ok(redrive, `{"all":true,"only_failed":true}`).has("moved", "1")
+		viewer.ok(redrive, `{"all":true}`).has("moved", "1")
 		root.ok("GET"+q).has("counts.ready", "1")
 		root.ok("GET"+other).has("counts.ready", "0").has("counts.acked", "2")
+
+		const copied = "GET /v1/topics/t/messages?partition=0&from=1"
+		skipped := root.ok(copied)
+		require.Empty(t, skipped.body)
+		require.Equal(t, "false", skipped.Header.Get("Millrace-More"))
+		require.Contains(t, root.ok(copied+"&include_queue_only=true").body, "x-redriven")
 	})
 }
 

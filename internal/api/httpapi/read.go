@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/humanize"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -41,6 +42,8 @@ type readInput struct {
 	Key      *string   `query:"key" long:"yes" doc:"Only messages with this key."`
 	Contains string    `query:"contains" doc:"Only messages whose value contains this text."`
 	headerChoice
+
+	QueueOnly bool `query:"include_queue_only" doc:"Also the messages that are meant for one queue: steps of flows, and redriven dead letters."`
 }
 
 // message names the fields of a message besides key, value and headers.
@@ -429,7 +432,9 @@ func (r *reader) take(in *httplimit.Intake, d *native.Delivery) error {
 			r.scanned += f.DecompressedSize()
 		}
 		prelude, records := f.Prelude(), protocol.Records(f)
-		for complete && records.Next() {
+		_, queueOnly := flow.Addressee(&prelude)
+		wanted := !queueOnly || r.in.QueueOnly
+		for wanted && complete && records.Next() {
 			record := &records.Record
 			if record.Offset < p.next.Value || record.Offset >= p.end {
 				continue

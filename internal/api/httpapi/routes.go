@@ -135,9 +135,9 @@ func routes() []*route {
 				"A page examines at most 100,000 letters or 64 MiB, so it can be empty and still have next.", withPartial(listDeadLetters)),
 			newRoute("GET "+topic+"/dead-letters/reasons", "listDeadLetterReasons", onDeadLetters, "Count dead letters by reason", withPartial(listReasons)),
 			newRoute("POST "+topic+"/dead-letters/redrive", "redriveDeadLetters", onDeadLetters, "Publish dead letters to their source again\n"+
-				"Without only_failed, every queue of the topic gets them. For one queue, use redriveQueue.", withClient(redrive)),
+				"Only the queue that failed a letter gets it, unless into names a topic.", withClient(redrive)),
 			newRoute("POST "+queue+"/redrive", "redriveQueue", onQueue(protocol.OpSubscriptionShow, protocol.RightDescribe), "Return a queue's dead letters to that queue only\n"+
-				"It also needs the rights of redriveDeadLetters with only_failed.", withClient(redriveQueue)),
+				"It also needs the rights of redriveDeadLetters.", withClient(redriveQueue)),
 			newRoute("POST "+topic+"/dead-letters/drop", "dropDeadLetters", onDeadLetters, "Discard dead letters", withClient(drop))),
 		tagged("groups",
 			newRoute("GET /v1/groups", "listGroups", onSomeGroup(protocol.OpGroupList), "List consumer groups with their lag\nA page examines at most 1,000 groups for topic, so it can be empty and still have next.", withClient(listGroups)),

@@ -205,8 +205,6 @@ func (p *Core) readMarks(generation uint32, after, last uint64) (marksRead, erro
 		}
 		if prelude := f.Prelude(); prelude.Opcode == protocol.ControlNone {
 			if m, matters := markFor(generation, f, &prelude); matters {
-				// In a compacted topic, a message for another queue may have replaced the original, so it is not skipped.
-				m.skip = m.skip && !p.partLog.Compacts()
 				read.marks = append(read.marks, m)
 			}
 			read.marks = appendStepMarks(read.marks, generation, f, &prelude)

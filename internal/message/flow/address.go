@@ -55,6 +55,14 @@ func Addressee(p *protocol.Prelude) (generation uint32, addressed bool) {
 	return p.RedrivenTo()
 }
 
+// QueueOnly reports whether a frame of messages is meant for one queue. Its messages are no events of the topic, so
+// stream readers and groups pass over them. The broker sends frames unread, so each kind of reader does that itself.
+func QueueOnly(f protocol.Frame) bool {
+	prelude := f.Prelude()
+	_, addressed := Addressee(&prelude)
+	return addressed
+}
+
 // Delayed reports whether any of some verified frames is delayed.
 func Delayed(frames []byte) bool {
 	for f, rest := protocol.Frame(nil), frames; len(rest) > 0; {

@@ -91,7 +91,7 @@ func CheckFilter(queue string) error {
 	switch queue {
 	case DeadLetterQueue:
 		return refuse("a redrive needs every dead letter, so "+queue+" cannot have a filter",
-			"select letters when you list or redrive them, as in: millrace dlq redrive TOPIC --only-failed --queue QUEUE")
+			"select letters when you list or redrive them, as in: millrace dlq redrive TOPIC --queue QUEUE")
 	case jobwire.SQSSubscription:
 		return refuse("SQS clients expect every message, so the queue "+queue+" cannot have a filter", "create another queue on the topic")
 	}

@@ -95,7 +95,6 @@ var queueCases = []testCase{
 
 	{"a rejected job is dead at once, and a redrive returns it", []Feature{Queues, Rejecting, Redriving}, func(s *scene) {
 		s.queue("q")
-		s.queue("other")
 		s.put(1, client.Normal, "a")
 		s.work(Worker{Start: func(j Job) Step {
 			if j.Offset < 2 {
@@ -107,10 +106,8 @@ var queueCases = []testCase{
 		require.Contains(s, header(s.letter("a"), queueing.HeaderDeadError), Reason)
 		s.ok(s.in.Driver.Redrive(s.Context(), s.at, false))
 		s.awaitCounts("q", counts{Dead: 2})
-		s.awaitCounts("other", counts{Ready: 2})
 		s.ok(s.in.Driver.Redrive(s.Context(), s.at, true))
 		s.awaitCounts("q", counts{Dead: 2, Acked: 1})
-		s.awaitCounts("other", counts{Ready: 2, Acked: 1})
 		s.ran("a#1", "a#1", "a#1")
 	}},
 

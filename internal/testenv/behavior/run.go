@@ -17,9 +17,9 @@ type testCase struct {
 }
 
 func (in Interface) cases() []testCase {
-	cases := slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases, controlCases, handleCases, outageCases, filterCases)
+	cases := slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases, controlCases, handleCases, outageCases, filterCases, isolationCases)
 	if in.Flows {
-		cases = append(cases, flowCases...)
+		cases = slices.Concat(cases, flowCases, flowIsolationCases)
 	}
 	if in.Declare != nil {
 		cases = append(cases, declarationCases...)

@@ -112,6 +112,9 @@ const levelOf050 releases.Level = 4
 // levelOf080 is that of the last release without complete declarations, and the routes that Administering needs.
 const levelOf080 releases.Level = 7
 
+// isolationLevel is that of the first release with Isolation.
+const isolationLevel releases.Level = 9
+
 // lackedBy returns the features that came after a release.
 func lackedBy(release releases.Release) (features []Feature) {
 	if release.Level < meta.LevelReclaim {
@@ -128,6 +131,9 @@ func lackedBy(release releases.Release) (features []Feature) {
 	}
 	if release.Level <= levelOf080 {
 		features = append(features, Completing, Administering)
+	}
+	if release.Level < isolationLevel {
+		features = append(features, Isolation)
 	}
 	return features
 }

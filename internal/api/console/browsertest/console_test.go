@@ -95,7 +95,7 @@ func failedJob(t *testing.T, b *browser, server *broker) {
 	b.see("pre", `"to": "user-2@example.com"`)
 	b.screenshot("trace")
 	b.click("main button", "Redrive")
-	b.see("dialog p", "1 dead letter of emails will be published")
+	b.see("dialog p", "1 dead letter of emails will return")
 	b.click("dialog button", "Redrive")
 	b.see("#notices", "Redrove 1 dead letter.")
 

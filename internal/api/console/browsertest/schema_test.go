@@ -58,7 +58,7 @@ func TestRedriveDialogShowsRefusedLetters(t *testing.T) {
 	b.open("/topics/t/dead-letters")
 	b.see("h2", "3 dead letters")
 	b.click("main button", "Redrive all")
-	b.see("dialog .note.warn", "1 dead letter of t will be published")
+	b.see("dialog .note.warn", "1 dead letter of t will return")
 	b.see("dialog .note.bad", "2 dead letters cannot be redriven")
 	b.see("dialog pre", "<b>id")
 	b.screenshot("redrive-refused")
@@ -71,7 +71,7 @@ func TestRedriveDialogShowsRefusedLetters(t *testing.T) {
 	b.seeNo("dialog .note", "cannot")
 }
 
-func TestRedriveDialogPreviewsTheChosenDestination(t *testing.T) {
+func TestRedriveDialogReturnsALetterPastANewFilter(t *testing.T) {
 	server := startBroker(t, t.TempDir(), nil)
 	ensureTopic(t, server.Client, "t", client.TopicPartitions(1))
 	publish(t, server.Client, client.Message{Topic: "t", Value: []byte("job")})
@@ -82,11 +82,7 @@ func TestRedriveDialogPreviewsTheChosenDestination(t *testing.T) {
 	_, err := server.Client.AlterSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=other"})
 	require.NoError(t, err)
 	b.click("main button", "Redrive all")
-	b.see("dialog .note.warn", "1 dead letter of t will be published")
-	b.enter("to", "all") // such a copy would not pass the new filter
-	b.see("dialog .note.bad", "1 dead letter cannot be redriven")
-	b.enter("to", "failed")
-	b.see("dialog .note.warn", "1 dead letter of t will be published")
+	b.see("dialog .note.warn", "1 dead letter of t will return")
 	b.seeNo("dialog .note", "cannot")
 	b.click("dialog button", "Redrive")
 	b.see("#notices", "Redrove 1 dead letter.")

@@ -169,11 +169,9 @@ func TestOnlyARedriveToOneQueueBypassesItsFilter(t *testing.T) {
 		s.enqueue("a", event("a"))
 		s.take("a", "a", dying)
 		s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b"))
-		for _, refused := range []client.RedriveOptions{{DryRun: true}, {}, {Atomic: true}, {Into: "a"}} {
-			_, err := s.cl.Redrive(s.Context(), "dead", refused)
-			require.ErrorContains(s, err, "--only-failed")
-		}
-		stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{OnlyFailed: true})
+		_, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{Into: "a"})
+		require.ErrorContains(s, err, "leave out --into")
+		stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{})
 		require.NoError(s, err)
 		require.EqualValues(s, 1, stats.Redriven)
 		require.Len(s, s.drain("a"), 1)
@@ -181,7 +179,7 @@ func TestOnlyARedriveToOneQueueBypassesItsFilter(t *testing.T) {
 }
 
 func TestTheStepsOfAQueueAndTheirCopiesBypassItsFilter(t *testing.T) {
-	for _, o := range []client.RedriveOptions{{}, {OnlyFailed: true}, {Atomic: true}} {
+	for _, o := range []client.RedriveOptions{{}, {Into: "t"}, {Atomic: true}} {
 		onChunkSite(t, 1, "", func(s *chunkSite) {
 			r := startRepair(s, repairScript{"start": "bug > join", "bug": "next"})
 			s.queue(client.Match("type=none"))

@@ -40,7 +40,7 @@ func forEachRedrive(t *testing.T, kinds []client.RedriveOptions, test func(s flo
 	for _, o := range kinds {
 		for _, o.Atomic = range []bool{false, true} {
 			for _, nodes := range []int{1, 3} {
-				t.Run(fmt.Sprintf("only_failed=%t,into=%s,atomic=%t,nodes=%d", o.OnlyFailed, o.Into, o.Atomic, nodes), func(t *testing.T) {
+				t.Run(fmt.Sprintf("into=%s,atomic=%t,nodes=%d", o.Into, o.Atomic, nodes), func(t *testing.T) {
 					onFlowSite(t, nodes, client.Match("type=a"), func(s flowSite) { test(s, o) })
 				})
 			}
@@ -59,13 +59,13 @@ func TestARedriveArrivesAlthoughTheFilterChangesMeanwhile(t *testing.T) {
 		require.NoError(s, err)
 		require.EqualValues(s, 1, stats.Redriven)
 		require.Equal(s, []string{"a"}, s.drain("a"))
-		require.Equal(s, []string{"a"}, s.drain("related"))
+		require.Equal(s, o.Into != "", len(s.drain("related")) == 1, "only a redrive into the topic reaches other queues")
 		require.Empty(s, s.drain("unrelated"))
 	})
 }
 
 func TestALetterStaysIfItsQueueIsRemovedMeanwhile(t *testing.T) {
-	forEachRedrive(t, []client.RedriveOptions{{}, {OnlyFailed: true}}, func(s flowSite, o client.RedriveOptions) {
+	forEachRedrive(t, []client.RedriveOptions{{}}, func(s flowSite, o client.RedriveOptions) {
 		s.addQueue("other", client.Match("type=x"))
 		for _, kind := range []string{"a", "x", "a", "x"} {
 			s.enqueue("a", event(kind))
@@ -80,7 +80,7 @@ func TestALetterStaysIfItsQueueIsRemovedMeanwhile(t *testing.T) {
 }
 
 func TestARedriveFindsItsQueueInARecreatedTopic(t *testing.T) {
-	forEachRedrive(t, []client.RedriveOptions{{OnlyFailed: true}}, func(s flowSite, o client.RedriveOptions) {
+	forEachRedrive(t, []client.RedriveOptions{{}}, func(s flowSite, o client.RedriveOptions) {
 		s.enqueue("a", event("a"))
 		s.take("a", "a", dying)
 		_, err := s.redriveDuring(o, func() {
@@ -103,7 +103,7 @@ func TestARedriveFallsBackWhileAnUpgradeIsHeld(t *testing.T) {
 		require.NoError(s, err)
 		s.addQueue("q")
 		s.enqueue("a", event("a"))
-		for _, o := range []client.RedriveOptions{{}, {OnlyFailed: true}, {Into: "a"}} {
+		for _, o := range []client.RedriveOptions{{}, {Into: "a"}} {
 			s.take("q", "a", dying)
 			_, err := s.redriveDuring(o, func() {})
 			require.NoError(s, err)
@@ -139,7 +139,8 @@ func TestTheCopiesOfAKeyKeepTheirOrderAcrossQueues(t *testing.T) {
 			s.enqueue("a", event(kind))
 			s.take(map[byte]string{'a': "a", 'x': "other"}[kind[0]], kind, dying)
 		}
-		s.redriveAll()
+		_, err := s.redriveDuring(client.RedriveOptions{Into: "a"}, func() {})
+		require.NoError(s, err)
 		s.addQueue("all")
 		require.Equal(s, kinds, s.drain("all")[len(kinds):])
 	})
@@ -153,7 +154,8 @@ func TestARedrivenJobIsReplacedAlthoughItsOriginalWasFiltered(t *testing.T) {
 		s.enqueue("a", event("new"))
 		s.take("view", "new", succeeding)
 		s.addQueue("view", client.Latest(), client.Match("type=old,new"))
-		s.redriveAll()
+		_, err := s.redriveDuring(client.RedriveOptions{Into: "a"}, func() {})
+		require.NoError(s, err)
 		require.Empty(s, s.drain("view"))
 		require.Equal(s, []string{"old"}, s.drain("a"))
 	})
@@ -202,7 +204,7 @@ func TestAStepOfItsOwnQueueReplacesARedrivenJob(t *testing.T) {
 }
 
 func TestRequireMatchAcceptsACopyThatBypassesTheFilter(t *testing.T) {
-	forEachRedrive(t, []client.RedriveOptions{{}, {OnlyFailed: true}}, func(s flowSite, o client.RedriveOptions) {
+	forEachRedrive(t, []client.RedriveOptions{{}}, func(s flowSite, o client.RedriveOptions) {
 		s.enqueue("a", event("a"))
 		s.take("a", "a", dying)
 		_, err := s.cl.AlterTopic(s.Context(), "a", protocol.TopicSettings{{ID: protocol.SettingRequireMatch, Value: 1}})

@@ -236,7 +236,7 @@ func (j *jobSearch) describe(ctx context.Context) error {
 	if f, err := frames.Offset(j.Offset); err == nil {
 		within.First = f.Index()
 		prelude := f.Prelude()
-		if to, addressed := flow.Addressee(&prelude); addressed && to != j.generation && !j.log.Compacts() {
+		if to, addressed := flow.Addressee(&prelude); addressed && to != j.generation {
 			return j.finder.unknown("has offset %d only for another queue, to which it was redriven or whose flow it belongs to", j.Offset)
 		}
 	}

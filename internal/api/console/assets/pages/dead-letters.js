@@ -1,6 +1,6 @@
 // Dead letters, grouped by reason.
 import { getAll, path, send } from '../api.js';
-import { actions, ask, badge, button, card, field, fill, h, heading, link, mono, note, notify, stack, table } from '../dom.js';
+import { actions, ask, badge, button, card, field, h, heading, link, mono, note, notify, stack, table } from '../dom.js';
 import { count, plural, relative, time } from '../format.js';
 import { headerColumns, headerField } from '../headers.js';
 import { content, preview, traceLink } from '../message.js';
@@ -9,7 +9,7 @@ import { Selection } from '../selection.js';
 import { holdsDeadLetters, unsettled } from '../queue.js';
 
 const verbs = {
-  redrive: ['Redrive', 'will be published to the source topic again', 'Redrove'],
+  redrive: ['Redrive', 'will return, each to the queue that failed it', 'Redrove'],
   drop: ['Drop', 'will be discarded', 'Dropped'],
 };
 
@@ -18,26 +18,15 @@ const verbs = {
 export async function moveLetters(view, topic, verb, filter) {
   const [confirm, effect, past] = verbs[verb];
   const target = path`/topics/${topic}/dead-letters/${verb}`;
-  const denied = verb === 'redrive' && topic.endsWith('.dlq') && (await view.rights({ topic: topic.replace(/\.dlq$/, '') }))('topic', 'alter');
-  const all = await send('POST', target, { ...filter, preview: true });
-  const { selected, newest } = all;
+  const { selected, newest, refused = 0, cancelled = 0, error } = await send('POST', target, { ...filter, preview: true });
   if (selected === 0) return notify('No such dead letter is waiting. It may have been redriven or dropped.', 'warn');
-  const failed = verb === 'redrive' && !denied && await send('POST', target, { ...filter, preview: true, until: newest, only_failed: true });
-  const describe = ({ refused = 0, cancelled = 0, error, other_queues: others }) => [
-    note(`${plural(Math.max(0, selected - refused - cancelled), 'dead letter')} of ${topic} ${effect}.`, 'warn'),
-    Boolean(others) && note(`Other queues will get these messages again: ${others.join(', ')}.`, 'warn'),
-    cancelled > 0 && note(`${plural(cancelled, 'step')} of cancelled flows will be skipped.`, 'warn'),
-    refused > 0 && [note(`${plural(refused, 'dead letter')} cannot be redriven and will stay:`, 'bad'), h('pre', { tabindex: 0 }, error)]];
-  const outcome = stack(describe(failed || all));
-  const destinations = [['failed', filter.queue ? `Only ${filter.queue}, which failed them` : 'Only the queue that failed each'], ['all', 'Every queue of the topic']];
   const result = await ask({
     title: `${confirm} dead letters`, confirm, danger: true,
-    body: [outcome,
-      verb === 'redrive' && field('Deliver to', 'to', { choices: destinations.slice(denied ? 1 : 0),
-        onchange: event => fill(outcome, describe({ failed, all }[event.target.value])),
-        help: denied ? 'Queues that have processed these messages will get them again. To spare them, you need the right "alter" on the topic.'
-          : 'Stream readers and consumer groups see the copies either way.' })],
-    submit: ({ to }) => send('POST', target, { ...filter, all: true, until: newest, limit: selected, only_failed: to === 'failed' || undefined }),
+    body: stack([
+      note(`${plural(Math.max(0, selected - refused - cancelled), 'dead letter')} of ${topic} ${effect}.`, 'warn'),
+      cancelled > 0 && note(`${plural(cancelled, 'step')} of cancelled flows will be skipped.`, 'warn'),
+      refused > 0 && [note(`${plural(refused, 'dead letter')} cannot be redriven and will stay:`, 'bad'), h('pre', { tabindex: 0 }, error)]]),
+    submit: () => send('POST', target, { ...filter, all: true, until: newest, limit: selected }),
   });
   if (!result) return;
   const skipped = result.cancelled ? `Skipped ${plural(result.cancelled, 'step')} of cancelled flows. ` : '';
