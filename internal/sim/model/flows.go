@@ -39,6 +39,7 @@ type FlowJob struct {
 	Letter       string   // the reason of a dead letter that no bug explains
 	Read         bool     // a reader or another queue has got it
 	LeftItsQueue bool     // another queue of its parent's topic has got it
+	ReadAsEvent  bool     // a reader has got it as a step of its parent's topic, or as a redriven copy
 }
 
 // FlowRun is one run of a handler.

@@ -60,10 +60,8 @@ type Message struct {
 	Sequence uint64        // the place of its publish in the partition's log; for a delayed job, that precedes its offset
 	Redriven bool
 	Redrives int    // how often
-	OnlyFor  string // the queue to which it was redriven; empty = all
-
-	MeantFor   string // the queue whose letter it was; empty = it was not redriven
-	DuringHold bool   // the run began with an upgrade held before release 0.8.0
+	OnlyFor  string // the queue to which it was redriven; empty = it is for all
+	Read     bool   // a stream reader has got it
 }
 
 // QueueSettings are the settings of a queue that have a rule here.
@@ -260,6 +258,7 @@ func (e Event) String() string {
 // Check returns the rules that the history breaks.
 func (t *JobTopic) Check() (v Verdict) {
 	t.checkPublishes(&v)
+	t.checkIsolation(&v)
 	if v.Failed() || t.TraceIncomplete { // the rules of queues assume a correct log
 		return v
 	}

@@ -80,22 +80,12 @@ func (t *JobTopic) checkCopies(v *Verdict, p *Publish, copies int) {
 	switch {
 	case cancelled:
 		v.Require(copies == 0, "delay/cancel", "job %d was released although it was cancelled", p.Number)
-	case copies == 0 && t.mayBeCancelledWhileDelayed(p):
+	case copies == 0 && p.Change != nil && p.Change.Due == Never && p.Change.Outcome != Refused:
+	case copies == 0 && p.Due != 0 && t.mayBeCancelledInAQueue(p):
+		v.Require(len(t.Queues) == 1 || p.Outcome != Done, "isolation/cancel", "delayed job %d was cancelled in one queue, and is gone for all", p.Number)
 	default:
 		v.Require(p.AllowsCount(copies), "publish/once", "job %d is stored %d times; its publish was %v", p.Number, copies, p.Outcome)
 	}
-}
-
-// mayBeCancelledWhileDelayed reports whether a client tried to cancel a delayed job. That applies to every queue.
-func (t *JobTopic) mayBeCancelledWhileDelayed(p *Publish) bool {
-	if p.Due == 0 {
-		return false
-	}
-	if p.Change != nil && p.Change.Due == Never && p.Change.Outcome != Refused {
-		return true
-	}
-	cancels := func(a *Action) bool { return a.Kind == Cancel && a.Number == p.Number && a.Outcome != Refused }
-	return slices.ContainsFunc(t.Queues, func(q *Queue) bool { return slices.ContainsFunc(q.Actions, cancels) })
 }
 
 // checkDue checks the time at which a delayed job was released.

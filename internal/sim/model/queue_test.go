@@ -46,6 +46,8 @@ func TestEachRuleNoticesItsViolation(t *testing.T) {
 		"publish/id":          func(t *JobTopic, _ *Queue) { t.Publishes[0].Repeats = []Repeat{{Call: Call{Outcome: Done}}} },
 		"delay/early":         func(t *JobTopic, _ *Queue) { t.Publishes[0].Due = time.Second },
 		"delay/cancel":        func(t *JobTopic, _ *Queue) { t.Publishes[0].Change = &DelayChange{Call{Outcome: Done}, Never} },
+		"isolation/reader":    func(t *JobTopic, q *Queue) { t.Stored[0].OnlyFor, t.Stored[0].Read = q.Name, true },
+		"isolation/queue":     func(t *JobTopic, _ *Queue) { t.Stored[0].OnlyFor = "other" },
 		"queue/attempts":      func(_ *JobTopic, q *Queue) { q.MaxAttempts = 1 },
 		"queue/backoff":       func(_ *JobTopic, q *Queue) { q.BackoffMin = time.Second },
 		"queue/visibility":    func(_ *JobTopic, q *Queue) { q.Visibility = time.Minute },
@@ -65,6 +67,11 @@ func TestEachRuleNoticesItsViolation(t *testing.T) {
 		"queue/status":        func(_ *JobTopic, q *Queue) { q.Statuses = []Status{{Number: 1, State: StateDead}} },
 		"queue/handle": func(_ *JobTopic, q *Queue) {
 			q.Statuses = []Status{{Number: 0, Address: Address{Offset: 1}, HasOffset: true, Follows: Moves{true, true}, State: StateAcked}}
+		},
+		"isolation/cancel": func(t *JobTopic, q *Queue) {
+			t.Stored, t.Publishes[1].Due = t.Stored[:1], time.Hour
+			t.Queues = append(t.Queues, &Queue{Name: "other"})
+			q.Actions = []*Action{{Call{Outcome: Done}, Cancel, 1}}
 		},
 		"queue/dead-letter": func(_ *JobTopic, q *Queue) { q.Letters = []Letter{{Intact: true, Attempts: 2}} },
 		"queue/counts":      func(_ *JobTopic, q *Queue) { q.Counts.Acked++ },

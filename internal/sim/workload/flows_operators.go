@@ -144,10 +144,9 @@ func (w *flows) cancelPart(ctx context.Context, f *startedFlow, n int) {
 func (w *flows) redrive(ctx context.Context, topic string, limit uint64) error {
 	start := w.Now()
 	stats, err := w.admin.Redrive(ctx, topic+".dlq", client.RedriveOptions{
-		Limit:      limit,
-		Atomic:     w.On("flows.redrives.atomic", 50),
-		OnlyFailed: w.On("flows.redrives.only_failed", 30),
-		Filter:     isKilledByBug,
+		Limit:  limit,
+		Atomic: w.On("flows.redrives.atomic", 50),
+		Filter: isKilledByBug,
 		Confirm: func(letter *client.Record) (bool, error) {
 			j, _ := w.jobOf(letter)
 			w.locked(func() { j.Redriven = append(j.Redriven, letter.Offset) })
@@ -199,7 +198,10 @@ func (w *flows) readStream(ctx context.Context, options ...client.ReadOption) er
 		}
 		w.near.Used(StreamReader)
 		j, _ := w.jobOf(r)
-		w.locked(func() { j.Read = true })
+		parent, _ := r.Headers.Get(client.HeaderFlowParent)
+		_, redriven := r.Headers.Get(client.HeaderRedriven)
+		queueOnly := redriven || strings.HasPrefix(string(parent), flowsTopic+"/")
+		w.locked(func() { j.Read, j.ReadAsEvent = true, j.ReadAsEvent || queueOnly })
 	}
 	return nil
 }

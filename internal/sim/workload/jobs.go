@@ -39,8 +39,6 @@ type jobQueue struct {
 	outputs string        // the topic that transactions write to
 	workers []*Process
 	target  *Target
-
-	redriveOnlyFailed bool
 }
 
 func newJobs(e *Env) Workload { return &jobs{Env: e} }

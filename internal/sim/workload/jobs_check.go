@@ -59,8 +59,8 @@ func (w *jobs) readFinalState(ctx context.Context) error {
 }
 
 // ReadAll calls each for every message that a topic has now.
-func (p *Process) ReadAll(ctx context.Context, topic string, each func(*client.Record)) error {
-	for r, err := range p.Read(ctx, topic, client.From(protocol.Start), client.Until(protocol.End)) {
+func (p *Process) ReadAll(ctx context.Context, topic string, each func(*client.Record), options ...client.ReadOption) error {
+	for r, err := range p.Read(ctx, topic, append(options, client.From(protocol.Start), client.Until(protocol.End))...) {
 		if err != nil {
 			return err
 		}
@@ -70,6 +70,11 @@ func (p *Process) ReadAll(ctx context.Context, topic string, each func(*client.R
 }
 
 func (w *jobs) readJobs(ctx context.Context) (map[model.Address]*model.Message, error) {
+	read := map[model.Address]bool{}
+	err := w.admin.ReadAll(ctx, jobsTopic, func(r *client.Record) { read[model.Address{Partition: r.Partition, Offset: r.Offset}] = true })
+	if err != nil {
+		return nil, err
+	}
 	stored := map[model.Address]*model.Message{}
 	w.history.Stored = nil
 	return stored, w.admin.ReadAll(ctx, jobsTopic, func(r *client.Record) {
@@ -79,15 +84,13 @@ func (w *jobs) readJobs(ctx context.Context) (map[model.Address]*model.Message, 
 		m.Number, m.Intact = w.identify(r)
 		m.Redrives = int(headerNumber(r, "x-redriven"))
 		m.Redriven = m.Redrives > 0
-		if q := w.queues[0]; m.Redriven {
-			m.MeantFor, m.DuringHold = q.Name, w.HeldBefore("0.8.0")
-			if q.redriveOnlyFailed {
-				m.OnlyFor = q.Name
-			}
+		m.Read = read[m.Address]
+		if m.Redriven {
+			m.OnlyFor = w.queues[0].Name
 		}
 		stored[m.Address] = m
 		w.history.Stored = append(w.history.Stored, m)
-	})
+	}, client.IncludeQueueOnly())
 }
 
 // longestTrace is below the most events that the trace of one message has, which include some that are not about queues.

@@ -35,7 +35,6 @@ func (w *jobs) startOperators(q *jobQueue) {
 	}
 	maybe("delay_changes", 50, 500*time.Millisecond, w.changeDelay)
 	if q.DeadLetters && w.On("redrives", 25) {
-		q.redriveOnlyFailed = w.On("redrives.only_failed", 50)
 		w.Repeat("redrives", 4*time.Second, func(ctx context.Context, rng *rand.Rand) { w.redrive(ctx, rng, q) })
 	}
 	if p, err := w.admin.NewProducer(); w.Require(err == nil, "client", "new producer: %v", err) {
@@ -195,7 +194,7 @@ func (w *jobs) list(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 	w.Require(slices.IsSorted(offsets), "queue/peek", "queue %s lists %v", q.Name, offsets)
 }
 
-// redrive returns a few dead letters to the topic.
+// redrive returns a few dead letters to their queue.
 func (w *jobs) redrive(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -210,7 +209,7 @@ func (w *jobs) redrive(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 	var stats client.RedriveStats
 	var err error
 	done.Call, err = w.Call(func() (err error) {
-		stats, err = w.admin.Redrive(ctx, q.letters, client.RedriveOptions{Limit: 5, OnlyFailed: q.redriveOnlyFailed, Atomic: atomic, Confirm: confirm})
+		stats, err = w.admin.Redrive(ctx, q.letters, client.RedriveOptions{Limit: 5, Atomic: atomic, Confirm: confirm})
 		return err
 	})
 	w.Note("operator", "redrives %d letters, error %v", stats.Redriven, err)
