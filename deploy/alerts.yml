@@ -347,7 +347,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} messages were dead-lettered in 10 minutes"
-          action: "Run millrace dlq ls TOPIC --queue QUEUE to see the reasons. After fixing the cause, run millrace dlq redrive TOPIC --queue QUEUE --only-failed."
+          action: "Run millrace dlq ls TOPIC --queue QUEUE to see the reasons. After fixing the cause, run millrace dlq redrive TOPIC --queue QUEUE."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#jobs-become-dead-letters"
 
       - alert: MillraceMessagesDiscarded
