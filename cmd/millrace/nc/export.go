@@ -41,7 +41,7 @@ var Export = cli.Command{
 			out := c.Stdout
 			toFile := len(c.Args) > 1 && c.Args[1] != "-"
 			if toFile {
-				f, err := os.Create(c.Args[1])
+				f, err := os.OpenFile(c.Args[1], os.O_WRONLY|os.O_CREATE|os.O_TRUNC, privateFile)
 				if err != nil {
 					return err
 				}
@@ -111,3 +111,6 @@ var Wireshark = cli.Command{
 		}
 	},
 }
+
+// privateFile is the mode of a recording or capture, which contains payloads.
+const privateFile os.FileMode = 0o600

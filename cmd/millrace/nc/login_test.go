@@ -118,6 +118,13 @@ func TestRecordedSessionContainsNoCredentials(t *testing.T) {
 	stop()
 	require.Equal(t, cli.ExitOK, <-done)
 
+	capture := recorded + ".pcap"
+	require.Equal(t, cli.ExitOK, run(t, "", "", "nc", "export", recorded, capture).code)
+	for _, withPayloads := range []string{recorded, capture} {
+		info, err := os.Stat(withPayloads)
+		require.NoError(t, err)
+		require.Equal(t, os.FileMode(0o600), info.Mode().Perm(), withPayloads)
+	}
 	bytes, err := os.ReadFile(recorded)
 	require.NoError(t, err)
 	decoded := run(t, b.Addr(), "", "nc", "decode", recorded)

@@ -56,7 +56,7 @@ var Tap = cli.Command{
 			}
 			t := &tapping{print: newPrinter(c, displayOptions{heads: !*full}), feeds: map[streamKey]*stream.Feed{}, veils: map[streamKey]*stream.Veil{}, asked: map[asked]time.Time{}, show: splitNames(*only)}
 			if *record != "" {
-				file, err := os.OpenFile(*record, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+				file, err := os.OpenFile(*record, os.O_WRONLY|os.O_CREATE|os.O_EXCL, privateFile)
 				if err != nil {
 					return errors.Join(err, l.Close())
 				}

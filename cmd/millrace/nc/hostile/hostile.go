@@ -20,7 +20,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/base/netutil"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
@@ -85,9 +84,8 @@ type suiteRun struct {
 	names  names
 	good   *client.Client
 	others map[string]bool // topics that already existed
-	known  map[string]bool // users, and rules, that already existed
-	rules  map[access.Rule]bool
-	sent   uint64 // messages of the well-behaved client
+	known  map[string]bool // users that already existed
+	sent   uint64          // messages of the well-behaved client
 	rnd    *rand.Rand
 	result Result
 }
@@ -115,7 +113,7 @@ func Run(ctx context.Context, o Options) (Result, error) {
 }
 
 // begin connects the well-behaved client, and creates the topic and the queue that the malformed requests refer to. It
-// notes the existing topics, users and rules, so that the cleanup spares them. It then checks that the broker works,
+// notes the existing topics and users, so that the cleanup spares them. It then checks that the broker works,
 // and samples its memory for comparison at the end.
 func (r *suiteRun) begin(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Patience)
@@ -197,9 +195,9 @@ func (r *suiteRun) end(ctx context.Context) error {
 	return errors.Join(err, r.good.Close())
 }
 
-// forget removes the users and rules that the cases made: every rule that did not exist at the start, and the users
-// named after this run. A mutation can shorten a name, so a new user whose name is a prefix of the run's is removed
-// too.
+// forget removes the users and rules that the cases made: those named after this run. A mutation can shorten a name, so
+// a new user whose name is a prefix of the run's is removed too. A rule has the run's name twice, and a mutation changes
+// only one field.
 func (r *suiteRun) forget(ctx context.Context) (err error) {
 	for u, failed := range r.good.Users(ctx) {
 		if failed != nil {
@@ -213,27 +211,21 @@ func (r *suiteRun) forget(ctx context.Context) (err error) {
 		if failed != nil {
 			return failed
 		}
-		if !r.rules[rule] {
+		if strings.HasPrefix(rule.Name, r.names.user) || strings.HasPrefix(rule.Pattern, r.names.topic) {
 			err = errors.Join(err, r.good.DeleteRule(ctx, rule))
 		}
 	}
 	return err
 }
 
-// remember records the existing users and rules.
+// remember records the existing users.
 func (r *suiteRun) remember(ctx context.Context) error {
-	r.known, r.rules = map[string]bool{}, map[access.Rule]bool{}
+	r.known = map[string]bool{}
 	for u, err := range r.good.Users(ctx) {
 		if err != nil {
 			return err
 		}
 		r.known[u.Name] = true
-	}
-	for rule, err := range r.good.Rules(ctx) {
-		if err != nil {
-			return err
-		}
-		r.rules[rule] = true
 	}
 	return nil
 }

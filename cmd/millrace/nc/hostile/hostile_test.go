@@ -3,6 +3,7 @@ package hostile
 import (
 	"context"
 	"io"
+	"log/slog"
 	"net"
 	"sync"
 	"testing"
@@ -10,11 +11,17 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/modeltest"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/annotate"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // Each run sends a different sample of the cases to a real broker. millrace nc malform sends all of them.
@@ -36,6 +43,37 @@ func TestBrokerRefusesMalformedFrames(t *testing.T) {
 	require.Equal(t, r.Cases, r.Refused+r.Closed+r.Accepted)
 	require.Greater(t, r.Refused, r.Cases/4)
 	require.Greater(t, len(seen), 40)
+}
+
+func TestRulesThatAnAdminAddsDuringARunStay(t *testing.T) {
+	system.Test(t)
+	users, err := guard.Open(vfs.NewMem(), func() int64 { return time.Now().UnixNano() }, slog.New(slog.DiscardHandler))
+	require.NoError(t, err)
+	put, err := (&access.UserChange{New: true, Roles: new(access.RoleAdmin), Password: new("root's")}).Request([]byte("0123456789abcdef"))
+	require.NoError(t, err)
+	require.NoError(t, users.Change(func(t *auth.Table) (*auth.Table, error) {
+		next, _, err := t.PutUser("root", &put, 1)
+		return next, err
+	}))
+	b := brokertest.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Auth, o.Guard = true, users }})
+	r := &suiteRun{good: b.Client(client.User("root", "root's")), names: names{topic: "nc-malform-1", user: "nc-malform-1"}}
+	require.NoError(t, r.remember(t.Context()))
+	denyReading := func(pattern string) access.Rule {
+		rule := access.Rule{Deny: true, Subject: access.SubjectEveryone, Resource: access.ResourceTopic, Match: access.MatchExact,
+			Pattern: pattern, Rights: access.RightsOf(protocol.RightRead)}
+		require.NoError(t, r.good.PutRule(t.Context(), rule))
+		return rule
+	}
+	ofAdmin := denyReading("salaries")
+	denyReading(r.names.text("ACL_PUT", "pattern"))
+
+	require.NoError(t, r.forget(t.Context()))
+	var left []access.Rule
+	for rule, err := range r.good.Rules(t.Context()) {
+		require.NoError(t, err)
+		left = append(left, rule)
+	}
+	require.Equal(t, []access.Rule{ofAdmin}, left)
 }
 
 // The broker must also accept most of the unmodified requests.

@@ -195,11 +195,14 @@ func fill(fields []annotate.MessageField, prefix, op string, n names) (words []s
 // queue. Requests that create or delete a queue get another name, so that the queue which other cases use stays.
 func (n names) text(op, field string) string {
 	switch strings.ToLower(field) {
-	case "topic":
+	case "topic", "pattern":
 		return n.topic
 	case "group":
 		return n.group
 	case "name":
+		if strings.HasPrefix(op, "ACL_") || strings.HasPrefix(op, "RULE_") {
+			return n.user
+		}
 		if op == "SUBSCRIPTION_CREATE" || op == "SUBSCRIPTION_DELETE" {
 			return n.subscription + "2"
 		}
