@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -24,6 +25,8 @@ type publication struct {
 	usedProducer bool // it may have learned the topic's settings before the page was read
 	strict       bool
 	readAt       time.Time // just before the page was read
+
+	blocked blockedKeys // by the refusals of this page
 
 	// The results. Other rows of the page stay as they are.
 	published        published
@@ -45,7 +48,9 @@ type outgoing struct {
 // producer alone does not keep the order: a message with an ID whose outcome is unknown can be stored after later ones.
 func (p *publication) publish(ctx context.Context, page []row) {
 	started := time.Now()
+	p.blocked = blockedKeys{}
 	for _, step := range p.plan(page) {
+		step = slices.DeleteFunc(step, func(o *outgoing) bool { return p.isHeld(o.row) })
 		p.sendAndIsolate(ctx, step)
 		refused := len(p.refusals)
 		for _, o := range step {
@@ -58,6 +63,16 @@ func (p *publication) publish(ctx context.Context, page []row) {
 	}
 }
 
+func (p *publication) refuse(r *row, err error) {
+	p.refusals = append(p.refusals, refusal{r.seq, err})
+	p.blocked.add(digestOfKey(r), r.seq)
+}
+
+// isHeld reports whether an earlier row of the page has r's key and was refused.
+func (p *publication) isHeld(r *row) bool {
+	return len(p.blocked) > 0 && p.blocked.holds(digestOfKey(r), r.seq)
+}
+
 // plan decodes the rows, and puts the nth row of each key into the nth step. Rows without a key have no order.
 func (p *publication) plan(page []row) (steps [][]*outgoing) {
 	now := time.Now()
@@ -66,7 +81,7 @@ func (p *publication) plan(page []row) (steps [][]*outgoing) {
 		r := &page[i]
 		m, err := decode(p.topic, r, now)
 		if err != nil {
-			p.refusals = append(p.refusals, refusal{r.seq, err})
+			p.refuse(r, err)
 			if p.strict {
 				break
 			}
@@ -154,7 +169,7 @@ func (p *publication) record(o *outgoing) {
 		// waits for the next round, whose new producer asks the broker. All other refusals come from the broker itself.
 		p.needsNewProducer = true
 	case isRowFault(o):
-		p.refusals = append(p.refusals, refusal{o.row.seq, o.err})
+		p.refuse(o.row, o.err)
 	default:
 		p.err = cmp.Or(p.err, o.err)
 	}

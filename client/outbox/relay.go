@@ -33,8 +33,8 @@ const (
 type RelayOptions struct {
 	Table Table
 
-	// Strict stops a topic while it has a refused row, so that no row overtakes an earlier one with its key. By default
-	// later rows pass. A topic that is stopped counts as paused.
+	// Strict stops a topic while it has a refused row, for topics whose order matters across keys. By default
+	// only the later rows with its key wait. A topic that is stopped counts as paused.
 	Strict bool
 
 	PollInterval time.Duration // 0 = DefaultPollInterval
@@ -47,9 +47,10 @@ type RelayOptions struct {
 // Several relays can serve one table, because the broker recognizes the IDs of repeated messages. A message can still be
 // stored twice after an outage of the relay, the broker or the database that outlasts the topic's id_window.
 //
-// A row that is at fault itself, such as one that is too large, is set aside: see Table.Refused and Table.Retry. Any
-// other error pauses only the row's topic, which is retried without limit. So does a topic that is missing, has an
-// id_window below a minute, or has replica_ack=leader. A relay creates neither topics nor its table.
+// A row that is at fault itself, such as one that is too large, is set aside: see Table.Refused and Table.Retry. Later
+// rows with its key wait until it is retried or deleted. Any other error pauses only the row's topic, which is retried
+// without limit. So does a topic that is missing, has an id_window below a minute, or has replica_ack=leader. A relay
+// creates neither topics nor its table.
 //
 // Nothing is published while row-level security applies to the database's user. A broker that keeps its data only in
 // memory makes nothing durable: the relay logs one warning, and still deletes the rows.

@@ -27,7 +27,7 @@ const (
 	maxRefusalChars = 1000
 )
 
-// row is a waiting row of a known topic.
+// row is a row of a known topic.
 type row struct {
 	seq     int64
 	created float64 // seconds since 1970
@@ -102,16 +102,48 @@ func (q queries) waitingTopics(ctx context.Context, db *sql.DB) ([]string, error
 	return collect(ctx, db, query, nil, func(rows *sql.Rows, topic *string) error { return rows.Scan(topic) })
 }
 
-// page returns the oldest waiting rows of a topic. With strict, it returns none while the topic has a refused row.
+// page returns the oldest waiting rows of a topic, or none while the topic has a refused row.
 //
 // It always reads from the start. A cursor would skip a row whose transaction commits after that of a later row.
-func (q queries) page(ctx context.Context, db *sql.DB, topic string, strict bool) ([]row, error) {
+func (q queries) page(ctx context.Context, db *sql.DB, topic string) ([]row, error) {
+	noneRefused := "NOT EXISTS (SELECT 1 FROM " + q.table + " WHERE topic = $1 AND refusal IS NOT NULL)"
+	return q.readRows(ctx, db, "refusal IS NULL AND "+noneRefused, topic)
+}
+
+// rowsWithNumbers returns a page of the rows with the given numbers, which ascend, whether they are waiting or refused.
+func (q queries) rowsWithNumbers(ctx context.Context, db *sql.DB, topic string, seqs []int64) ([]row, error) {
+	return q.readRows(ctx, db, q.seqInList+" AND seq BETWEEN $3 AND $4", topic, q.listOf(seqs), seqs[0], seqs[len(seqs)-1])
+}
+
+// list returns the oldest rows of a topic, waiting and refused ones, as of one moment. Each half reads its own index.
+func (q queries) list(ctx context.Context, db *sql.DB, topic string, limit int) ([]listedRow, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	unlessRefused := ""
-	if strict {
-		unlessRefused = "AND NOT EXISTS (SELECT 1 FROM " + q.table + " WHERE topic = $1 AND refusal IS NOT NULL)"
+	half := func(refusal string) string {
+		return fmt.Sprintf(`SELECT * FROM (
+			SELECT seq, %s AS created, refusal IS NOT NULL AS refused FROM %s
+			WHERE topic = $1 AND refusal %s ORDER BY seq LIMIT (SELECT %d)
+		) AS half`, q.created, q.table, refusal, limit)
 	}
+	query := fmt.Sprintf("%s UNION ALL %s ORDER BY seq LIMIT %d", half("IS NULL"), half("IS NOT NULL"), limit)
+	return collect(ctx, db, query, []any{topic}, func(rows *sql.Rows, l *listedRow) error {
+		return rows.Scan(&l.seq, &l.created, &l.refused)
+	})
+}
+
+// listOf returns the argument of seqInList.
+func (q queries) listOf(seqs []int64) string {
+	numbers := make([]string, len(seqs))
+	for i, seq := range seqs {
+		numbers[i] = strconv.FormatInt(seq, 10)
+	}
+	return q.listStart + strings.Join(numbers, ",") + q.listEnd
+}
+
+// readRows returns a page of the oldest rows that meet a condition. The first of its arguments is the topic.
+func (q queries) readRows(ctx context.Context, db *sql.DB, condition string, args ...any) ([]row, error) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
 	// The limit is a subquery to hide it from PostgreSQL's planner, which then prefers the index's order. Statistics
 	// from before a burst would otherwise make it sort all of the topic's rows for each page.
 	query := fmt.Sprintf(`
@@ -120,13 +152,13 @@ func (q queries) page(ctx context.Context, db *sql.DB, topic string, strict bool
 			SELECT *, sum(size) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) - size AS bytes_before
 			FROM (
 				SELECT seq, %s AS created, %s AS size, message FROM %s
-				WHERE topic = $1 AND refusal IS NULL %s
+				WHERE topic = $1 AND %s
 				ORDER BY seq LIMIT (SELECT %d)
 			) AS oldest
 		) AS summed
 		WHERE bytes_before < %d ORDER BY seq`,
-		recordjson.MaxLine, q.created, q.size, q.table, unlessRefused, pageRows, pageBytes)
-	return collect(ctx, db, query, []any{topic}, func(rows *sql.Rows, r *row) error {
+		recordjson.MaxLine, q.created, q.size, q.table, condition, pageRows, pageBytes)
+	return collect(ctx, db, query, args, func(rows *sql.Rows, r *row) error {
 		return rows.Scan(&r.seq, &r.created, &r.size, &r.line)
 	})
 }
@@ -167,19 +199,16 @@ func (p *published) add(r *row) {
 func (q queries) delete(ctx context.Context, db *sql.DB, topic string, p published) error {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	numbers := make([]string, len(p.seqs))
 	first, last := int64(math.MaxInt64), int64(0)
-	for i, seq := range p.seqs {
+	for _, seq := range p.seqs {
 		first, last = min(first, seq), max(last, seq)
-		numbers[i] = strconv.FormatInt(seq, 10)
 	}
-	list := q.listStart + strings.Join(numbers, ",") + q.listEnd
 
 	const rounding = 0.0001 // seconds that the time may have lost on its way from the database
 
 	// Without the range, statistics from before a burst would make PostgreSQL compare all rows of the topic with the list.
 	condition := fmt.Sprintf(`topic = $1 AND %s AND seq BETWEEN $3 AND $4 AND %s <= $5`, q.seqInList, q.created)
-	args := []any{topic, list, first, last, p.newest + rounding}
+	args := []any{topic, q.listOf(p.seqs), first, last, p.newest + rounding}
 	return q.write(ctx, db, func(conn *sql.Conn) error {
 		result, err := conn.ExecContext(ctx, "DELETE FROM "+q.table+" WHERE "+condition, args...)
 		if err != nil {

@@ -41,7 +41,8 @@ type topicRelay struct {
 	producer     *client.Producer // nil until the topic has passed a check
 	checked      time.Time        // when it last did
 	usedProducer bool             // it has had a page, and so may have cached the topic's settings
-	undeleted    published        // kept through an outage of the database, which may outlast the topic's id_window
+	skipped      skippedRows
+	undeleted    published // kept through an outage of the database, which may outlast the topic's id_window
 }
 
 // run relays rounds until ctx ends.
@@ -100,15 +101,9 @@ func (t *topicRelay) round(ctx context.Context) (found bool, err error) {
 	}
 	r := t.relay
 	p := publication{topic: t.name, producer: t.producer, usedProducer: t.usedProducer, strict: r.options.Strict, readAt: time.Now()}
-	page, err := r.queries.page(ctx, r.db, t.name, r.options.Strict)
-	if err != nil {
-		return false, fmt.Errorf("reading rows: %w", err)
-	}
-	if len(page) == 0 {
-		if r.options.Strict {
-			return false, r.queries.checkStrict(ctx, r.db, t.name)
-		}
-		return false, nil
+	page, found, err := t.nextPage(ctx)
+	if err != nil || len(page) == 0 {
+		return found, err
 	}
 
 	p.publish(ctx, page)
@@ -123,6 +118,26 @@ func (t *topicRelay) round(ctx context.Context) (found bool, err error) {
 		t.closeProducer(ctx)
 	}
 	return true, err
+}
+
+// nextPage returns the rows that may be published now. found is also true if it has only read rows that must wait.
+func (t *topicRelay) nextPage(ctx context.Context) (page []row, found bool, err error) {
+	r := t.relay
+	page, err = r.queries.page(ctx, r.db, t.name)
+	switch {
+	case err != nil:
+		return nil, false, fmt.Errorf("reading rows: %w", err)
+	case len(page) > 0:
+		t.skipped = nil
+		return page, true, nil
+	case r.options.Strict:
+		return nil, false, r.queries.checkStrict(ctx, r.db, t.name)
+	}
+	page, found, err = t.skipped.page(ctx, r.queries, r.db, t.name)
+	if err != nil {
+		return nil, false, fmt.Errorf("reading rows: %w", err)
+	}
+	return page, found, nil
 }
 
 // check returns why it is not safe to publish to the topic now, or nil.

@@ -33,7 +33,7 @@ var outboxRelay = cli.Command{
 		"millrace-gateway outbox relay --database-url-file db.url --http 127.0.0.1:7659 # with metrics and health",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		r := relayCommand{database: databaseFlags(fs)}
-		fs.BoolVar(&r.options.Strict, "strict", false, "stop a topic while it has a refused row, so that no later row overtakes it")
+		fs.BoolVar(&r.options.Strict, "strict", false, "stop a whole topic while it has a refused row; by default only the later rows with its key wait")
 		cli.DurationVar(fs, &r.options.PollInterval, "poll", outbox.DefaultPollInterval, "look for new rows every `DURATION`")
 		fs.StringVar(&r.http, "http", off, "serve /livez, /healthz and /metrics at `ADDRESS`")
 		cli.DurationVar(fs, &r.maxAge, "max-age", 5*time.Minute, "report as unhealthy a row that has waited for longer than `DURATION`")

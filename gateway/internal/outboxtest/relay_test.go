@@ -7,6 +7,7 @@ import (
 	"database/sql"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -101,7 +102,7 @@ func TestRowsAtFaultAreSetAsideAndCanBeRetried(t *testing.T) {
 		sale(`"value":6,"partition":9`)
 		f.addLine("sales", `{"value":7}`)
 		f.addLine("no topic", `{"value":8}`)
-		sale(`"value":9,"key":"k"`)
+		sale(`"value":9,"key":"other"`)
 
 		f.relay(defaults)
 		f.awaitRows("sales", 0, 6)
@@ -183,8 +184,8 @@ func TestRowKeepsItsPlaceWhileTheSizeLimitIsReadAgain(t *testing.T) {
 		require.NoError(f, f.alter("sales", client.TopicMaxMessageBytes(4096)))
 		allowed := strings.Repeat("2", 2000)
 		f.add(message("sales", "k", allowed), message("sales", "k", strings.Repeat("3", 5000)), message("sales", "k", "4"))
-		f.awaitRows("sales", 0, 1)
-		require.Equal(f, []string{"1", allowed, "4"}, f.values("sales"))
+		f.awaitRows("sales", 1, 1)
+		require.Equal(f, []string{"1", allowed}, f.values("sales"))
 	})
 }
 
@@ -199,6 +200,44 @@ func TestTopicThatIsRecreatedWithFewerPartitionsRefusesNoRow(t *testing.T) {
 		f.add(sequences("sales", 20, 2)...)
 		f.awaitRows("sales", 0, 0)
 		f.requireSequences("sales", 40)
+	})
+}
+
+func TestRefusedRowHoldsBackOnlyItsKey(t *testing.T) {
+	withEachDatabase(t, func(f *fixture) {
+		f.topic("sales", client.TopicMaxMessageBytes(1024))
+		f.add(message("sales", "large", strings.Repeat("x", 2000)), message("sales", "large", "after the large"))
+		f.addLine("sales", `{"key":"typo","value":1,"vaule":1}`)
+		const held = 1100 // more than a page
+		f.add(slices.Repeat([]client.Message{message("sales", "typo", "after the typo")}, held)...)
+		f.add(message("sales", "other", "passes"))
+		f.relay(defaults)
+		f.awaitRows("sales", held+1, 2)
+
+		f.relayWith(f.broker.Client(), defaults) // it knows of the refusals only from the table
+		f.add(message("sales", "large", "last"), message("sales", "other", "passes too"))
+		f.awaitRows("sales", held+2, 2)
+		require.Equal(f, []string{"passes", "passes too"}, f.values("sales"))
+
+		f.exec(`UPDATE millrace_outbox SET message = '{"key":"large","value":"corrected"}' WHERE seq = 1`)
+		f.retry(outbox.Filter{Seq: 1})
+		f.awaitRows("sales", held, 1)
+		require.Equal(f, []string{"corrected", "after the large", "last"}, f.values("sales")[2:])
+
+		f.exec(`DELETE FROM millrace_outbox WHERE refusal IS NOT NULL`)
+		f.awaitRows("sales", 0, 0)
+		require.Len(f, f.values("sales"), 5+held)
+	})
+}
+
+func TestTooManyHeldRowsPauseTheirTopic(t *testing.T) {
+	withSQLite(t, func(f *fixture) {
+		f.topic("sales")
+		f.addLine("sales", `{"key":"k"}`)
+		f.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 21000)
+			INSERT INTO millrace_outbox (topic, message) SELECT 'sales', '{"key":"k","value":1}' FROM n`)
+		relay, _ := f.relay(defaults)
+		require.ErrorContains(f, f.awaitPause(relay, "sales"), "more than 20000 rows were refused or wait")
 	})
 }
 

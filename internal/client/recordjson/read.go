@@ -129,6 +129,22 @@ func (o Object) Message() (m client.Message, err error) {
 	return m, err
 }
 
+// Key returns the key of a line that may be wrong in other ways, or nil if it has none that can be read.
+func Key(line []byte) []byte {
+	if len(line) == 0 || checkJSONObject(line) != nil {
+		return nil
+	}
+	object, err := parseJSONObject(line, maxFields)
+	if err != nil {
+		return nil
+	}
+	key, err := object.bytes("key")
+	if err != nil {
+		return nil
+	}
+	return key
+}
+
 // checkJSONObject explains why a line is not exactly one JSON object.
 func checkJSONObject(line []byte) error {
 	if line[0] != '{' {

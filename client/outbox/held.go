@@ -1,0 +1,122 @@
+package outbox
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"database/sql"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/client/recordjson"
+)
+
+// A refused row holds back the later rows with its key. Those are not marked in the table, so they continue by
+// themselves once the refused row is retried or deleted, and no cleanup of refused rows can remove them.
+
+// maxSkipped is how many refused and held rows of a topic the relay passes to reach other keys. Each round lists them.
+const maxSkipped = 20_000
+
+// rowID identifies a row, also in a database that was restored and uses its numbers again.
+type rowID struct {
+	seq     int64
+	created float64
+}
+
+// listedRow is a waiting or refused row without its message.
+type listedRow struct {
+	rowID
+	refused bool
+}
+
+// keyDigest stands for a key of any length. The zero value means no key, or one that cannot be read.
+type keyDigest [sha256.Size]byte
+
+func digestOfKey(r *row) keyDigest {
+	key := recordjson.Key(bytes.TrimSpace(r.line))
+	if key == nil {
+		return keyDigest{}
+	}
+	return sha256.Sum256(key)
+}
+
+// blockedKeys has the number of the oldest refused row of each key.
+type blockedKeys map[keyDigest]int64
+
+func (b blockedKeys) add(key keyDigest, seq int64) {
+	oldest, known := b[key]
+	if key != (keyDigest{}) && (!known || seq < oldest) {
+		b[key] = seq
+	}
+}
+
+func (b blockedKeys) holds(key keyDigest, seq int64) bool {
+	oldest, known := b[key]
+	return known && oldest < seq
+}
+
+// skippedRows has the keys of a topic's refused and held rows, so that each of their messages is read only once.
+type skippedRows map[rowID]keyDigest
+
+// page returns the oldest waiting rows of a topic that no refused row holds back. It reports whether it has read any
+// message, because more rows may follow even if all of those are skipped.
+func (s *skippedRows) page(ctx context.Context, q queries, db *sql.DB, topic string) (page []row, found bool, err error) {
+	listed, err := q.list(ctx, db, topic, min(len(*s), maxSkipped)+pageRows)
+	if err != nil {
+		return nil, false, err
+	}
+	blocked, unread := s.keep(listed)
+	if len(unread) == 0 {
+		return nil, false, s.checkLimit()
+	}
+	rows, err := q.rowsWithNumbers(ctx, db, topic, unread[:min(len(unread), pageRows)])
+	if err != nil {
+		return nil, false, err
+	}
+
+	refused := make(map[rowID]bool, len(listed))
+	for _, l := range listed {
+		refused[l.rowID] = l.refused
+	}
+	for _, r := range rows {
+		id, key := rowID{r.seq, r.created}, digestOfKey(&r)
+		switch {
+		case refused[id]:
+			blocked.add(key, r.seq)
+			(*s)[id] = key
+		case blocked.holds(key, r.seq):
+			(*s)[id] = key
+		default:
+			page = append(page, r)
+		}
+	}
+	return page, len(rows) > 0, nil
+}
+
+// keep forgets the rows that are gone or may continue. It returns the keys that the others block, and the numbers of the
+// listed rows whose messages must be read.
+func (s *skippedRows) keep(listed []listedRow) (blocked blockedKeys, unread []int64) {
+	kept := make(skippedRows, len(*s))
+	blocked = blockedKeys{}
+	for _, l := range listed {
+		key, known := (*s)[l.rowID]
+		switch {
+		case known && l.refused:
+			blocked.add(key, l.seq)
+			kept[l.rowID] = key
+		case known && blocked.holds(key, l.seq):
+			kept[l.rowID] = key
+		default:
+			unread = append(unread, l.seq)
+		}
+	}
+	*s = kept
+	return blocked, unread
+}
+
+// checkLimit fails if skipped rows fill the whole listing, so that the relay cannot see the rows behind them.
+func (s skippedRows) checkLimit() error {
+	if len(s) < maxSkipped+pageRows {
+		return nil
+	}
+	return fmt.Errorf("more than %d rows were refused or wait behind a refused row with their key: retry or delete the refused ones", maxSkipped)
+}
