@@ -173,7 +173,7 @@ func addGroupChange(q *kafkawire.ShareRequest, change configChange) error {
 		}
 		return nil
 	case strings.HasPrefix(change.name, "errors.deadletterqueue."):
-		return errors.New("millrace has its own dead letters: use millrace queues set TOPIC GROUP --dead-letters NAME")
+		return errors.New("dead letters go to TOPIC.dlq; to change that, use millrace queues set TOPIC GROUP --dead-letters NAME")
 	case config == nil:
 		return errors.New("millrace does not support this group config")
 	case change.op != kmsg.IncrementalAlterConfigOpSet:

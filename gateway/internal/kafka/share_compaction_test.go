@@ -125,6 +125,27 @@ func TestShareRecordsAreCompactedWhileTheyAreLocked(t *testing.T) {
 	}
 }
 
+func TestAShareGroupGetsDeadLettersUntilAnOperatorRemovesThem(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t).withCompactedShare(1)
+		e.publishJobs("rejected", "failing")
+		k := e.taker()
+		require.Equal(t, "0-1#1", k.take(2))
+		require.NoError(t, k.settle(ackOf(0, 1, ackReject, ackRelease)))
+		for range 4 {
+			require.NotEmpty(t, k.take(1))
+			require.NoError(t, k.settle(ackOf(1, 1, ackRelease)))
+		}
+		testenv.Sleep(time.Minute)
+		require.Equal(t, []string{"rejected", "failing"}, valuesOf(poll(t, e.franz(kgo.ConsumeTopics("orders.dlq")), 2)))
+
+		e.ensureWorkers(client.NoDeadLetters())
+		join := &kmsg.ShareGroupHeartbeatRequest{GroupID: "workers", MemberID: "later", SubscribedTopicNames: []string{"orders"}}
+		require.Zero(t, e.shareAdmin().ask(join).(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)
+		require.Equal(t, protocol.NoDeadLetter, e.ensureWorkers().Spec.DeadLetter)
+	})
+}
+
 func TestAShareGroupWithDeadLettersAndBackoffDoesNotHoldBackCompaction(t *testing.T) {
 	for name, publish := range framings {
 		t.Run(name, func(t *testing.T) {

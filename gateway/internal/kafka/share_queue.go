@@ -25,7 +25,7 @@ func (b *broker) createShareQueue(ctx context.Context, group, topic string, conf
 // createShareQueueAt creates the queue that holds a share group's state in a topic, starting at the position from, with
 // the settings that the group's configs give. If the queue exists, it is left as it is and created is false.
 func (b *broker) createShareQueueAt(ctx context.Context, group, topic string, configs groupValues, from protocol.Position) (created bool, err error) {
-	// Kafka delivers a released message again at once, and keeps no dead letters.
+	// Kafka delivers a released message again at once. The broker adds the dead-letter topic when a member joins.
 	settings := append(configs.settings(), protocol.Setting{ID: protocol.SettingBackoffMin}, protocol.Setting{ID: protocol.SettingBackoffMax})
 	spec := protocol.SubscriptionSpec{Name: group, From: from, Settings: settings, DeadLetter: protocol.NoDeadLetter}
 	err = b.ask(ctx, protocol.OpSubscriptionCreate, 0, topic, &spec, nil)

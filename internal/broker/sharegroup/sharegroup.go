@@ -148,7 +148,7 @@ func (s *Groups) exists(name string) bool {
 }
 
 // findQueues lists a share group's topics in r.Topics if they have the group's queue, and in r.Missing if they do not.
-// It labels a queue as belonging to a share group when it first finds it. Topics that do not exist are left out.
+// It adopts a queue when it first finds it. Topics that do not exist are left out.
 func (s *Groups) findQueues(ctx context.Context, name string, topics []string, r *kafkawire.ShareReply) error {
 	for _, topic := range topics {
 		t := clusterapi.Of(s.broker).LocalTopic(topic)
@@ -156,8 +156,8 @@ func (s *Groups) findQueues(ctx context.Context, name string, topics []string, r
 			continue
 		}
 		set, err := s.labelsOf(topic, name)
-		if err == nil && set[settingrules.ShareGroup] == "" {
-			err = s.mark(ctx, topic, name)
+		if err == nil && set[settingrules.ShareAdopted] == "" {
+			err = s.adopt(ctx, topic, name)
 		}
 		switch {
 		case err == nil:
@@ -171,14 +171,38 @@ func (s *Groups) findQueues(ctx context.Context, name string, topics []string, r
 	return nil
 }
 
-// mark labels the queue name of a topic as belonging to a share group. The label is stored, so the group still exists
+// adopt labels the queue name of a topic as belonging to a share group. The label is stored, so the group still exists
 // and is listed while it has no members.
-func (s *Groups) mark(ctx context.Context, topic, name string) error {
+//
+// A queue that a gateway has created gets the usual dead-letter topic here. The gateway cannot name that topic itself:
+// its client may lack the right, and the missing dead letters are what tells its queues from native ones.
+func (s *Groups) adopt(ctx context.Context, topic, name string) error {
+	// The labels are read after the settings, so a concurrent adoption that has changed those has left its mark.
 	spec, err := s.specOf(topic, name)
 	if err != nil {
 		return err
 	}
-	return s.broker.LabelSubscription(ctx, topic, name, nil, settingrules.Labels{settingrules.ShareGroup: settingrules.ShareMark(&spec)})
+	set, err := s.labelsOf(topic, name)
+	if err != nil || set[settingrules.ShareAdopted] != "" {
+		return err
+	}
+	mark := set[settingrules.ShareGroup]
+	if mark == "" || settingrules.CreatedByShareGroup(mark, &spec) && mark != settingrules.ShareCreated {
+		mark = settingrules.ShareMark(&spec)
+		if err := s.broker.LabelSubscription(ctx, topic, name, nil, settingrules.Labels{settingrules.ShareGroup: mark}); err != nil {
+			return err
+		}
+	}
+	letters := settingrules.DefaultDeadLetter(topic)
+	needsLetters := mark == settingrules.ShareCreated && spec.DeadLetter == protocol.NoDeadLetter
+	mayHaveLetters := letters != protocol.NoDeadLetter && protocol.ValidClientTopic(letters) == nil
+	if needsLetters && mayHaveLetters {
+		change := &protocol.SubscriptionSpec{Name: name, DeadLetter: letters}
+		if _, err := s.broker.CreateSubscription(ctx, topic, change, protocol.SubscriptionAlter); err != nil {
+			return err
+		}
+	}
+	return s.broker.LabelSubscription(ctx, topic, name, nil, settingrules.Labels{settingrules.ShareAdopted: "true"})
 }
 
 func (s *Groups) specOf(topic, name string) (protocol.SubscriptionSpec, error) {

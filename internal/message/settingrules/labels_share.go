@@ -5,10 +5,14 @@ import "github.com/millrace-mq/millrace/protocol"
 // ShareGroup is the label of a queue that a Kafka share group has used. Other queues are not shown to Kafka's tools.
 const ShareGroup = "kafka.share"
 
+// ShareAdopted is the label of a share group's queue whose dead letters have been set up. Later changes of its
+// dead-letter topic are an operator's, and stay.
+const ShareAdopted = "kafka.share.adopted"
+
 // The values of the label ShareGroup. Release 0.5.0 writes only shareUsed, and accepts any value.
 const (
 	shareUsed    = "true"
-	shareCreated = "created" // it stays a share group's own queue when it gets dead letters or a backoff
+	ShareCreated = "created" // it stays a share group's own queue when it gets dead letters or a backoff
 )
 
 // ShareMark returns the value of the label ShareGroup for a queue that a share group uses for the first time. It
@@ -16,7 +20,7 @@ const (
 // would hide that.
 func ShareMark(spec *protocol.SubscriptionSpec) string {
 	if hasShareDefaults(spec) {
-		return shareCreated
+		return ShareCreated
 	}
 	return shareUsed
 }
@@ -25,7 +29,7 @@ func ShareMark(spec *protocol.SubscriptionSpec) string {
 // has joined. mark is the queue's label ShareGroup. Release 0.5.0 writes shareUsed for both, so with that mark the
 // queue's settings decide.
 func CreatedByShareGroup(mark string, spec *protocol.SubscriptionSpec) bool {
-	return mark == shareCreated || mark == shareUsed && hasShareDefaults(spec)
+	return mark == ShareCreated || mark == shareUsed && hasShareDefaults(spec)
 }
 
 // hasShareDefaults reports whether a queue has no dead letters and no backoff. A gateway creates queues with the same
