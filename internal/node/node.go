@@ -63,7 +63,16 @@ type Node struct {
 	Addr    string          // for clients
 	Serving context.Context // ends, with the cause, when the server stops accepting clients
 
-	StopAPI func(context.Context) error // set by api.Serve
+	StopAPI  func(context.Context) error // set by api.Serve
+	LimitAPI func(server.Limits)         // set by api.Serve
+}
+
+// SetLimits changes the limits of the node's TCP and HTTP clients. None may be 0.
+func (n *Node) SetLimits(l server.Limits) {
+	n.Server.Reconfigure(l)
+	if n.LimitAPI != nil {
+		n.LimitAPI(l)
+	}
 }
 
 // OpenDisk opens the data directory dir, or a file system in memory if inMemory, its size in bytes, is not 0. It

@@ -60,7 +60,7 @@ func (r *running) reload(next *config.Config, log *slog.Logger) ([]config.Change
 	}
 	r.journal.Configure(level)
 	r.node.Broker.Reconfigure(liveOptions(next))
-	r.node.Server.Reconfigure(serverLimits(next))
+	r.node.SetLimits(serverLimits(next))
 	if r.member != nil {
 		r.member.SetBalance(balanceModes[next.Cluster.Balance])
 	}

@@ -151,6 +151,12 @@ func Start(l net.Listener, o Options) *Server {
 	return s
 }
 
+// SetLimits replaces the options Connections, Handles and Subscriptions. None may be 0.
+func (s *Server) SetLimits(connections, handles, subscriptions int) {
+	s.connections.SetLimit(connections)
+	s.sessions.SetLimits(handles, subscriptions)
+}
+
 // report logs why an accept loop ended, unless it was closed.
 func (s *Server) report(err error) {
 	if !errors.Is(err, net.ErrClosed) && !errors.Is(err, http.ErrServerClosed) {

@@ -28,7 +28,7 @@ const minStrangers = 128
 // then admitted for that request's client. At a limit, the oldest stranger is closed to make room for a new connection.
 // Refusing the new one would let strangers keep every user out.
 type Connections struct {
-	Limit     int    // at a time
+	Limit     int    // at a time; once connections arrive, only SetLimit changes it
 	Strangers int    // of those, without an authenticated request
 	Setting   string // the name of Limit in errors
 
@@ -48,6 +48,13 @@ type slot struct {
 	client   Client        // once it is admitted
 	operator bool
 	bytes    int64 // that it counts in Memory
+}
+
+// SetLimit changes Limit. A lower limit closes no admitted connection.
+func (all *Connections) SetLimit(limit int) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.Limit = limit
 }
 
 // bytesOf returns the memory of a connection.

@@ -51,6 +51,7 @@ type Options struct {
 // shared is what all sessions have in common.
 type shared struct {
 	options    Options
+	limits     atomic.Pointer[linkLimits]
 	topicEpoch atomic.Uint64
 	rotations  Table[string, atomic.Uint32] // by topic
 	done       chan struct{}                // closed by Sessions.Close
@@ -70,7 +71,17 @@ type Sessions[K comparable] struct {
 
 // NewSessions returns an empty table. Its owner calls Sweep periodically, and Close in the end.
 func NewSessions[K comparable](o Options) *Sessions[K] {
-	return &Sessions[K]{shared: shared{options: o, done: make(chan struct{})}, byKey: map[K]*Session{}}
+	all := &Sessions[K]{shared: shared{options: o, done: make(chan struct{})}, byKey: map[K]*Session{}}
+	all.SetLimits(o.Handles, o.Subscriptions)
+	return all
+}
+
+// linkLimits are the server's current limits per connection.
+type linkLimits struct{ handles, subscriptions int }
+
+// SetLimits replaces Options.Handles and Options.Subscriptions, after the server has changed its limits.
+func (all *Sessions[K]) SetLimits(handles, subscriptions int) {
+	all.limits.Store(&linkLimits{handles, subscriptions})
 }
 
 // Session holds the connections to the broker, called links, that all requests of one identity at one address share. It

@@ -49,8 +49,8 @@ func (l *sharedLink) accepts(t traffic) bool {
 func (s *Session) hasRoom(l *sharedLink, name partitionName) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	o := &s.options
-	return !l.retired && l.users < o.Subscriptions && (len(l.handles)+l.users < o.Handles || l.handles[name] != nil)
+	limits := s.limits.Load()
+	return !l.retired && l.users < limits.subscriptions && (len(l.handles)+l.users < limits.handles || l.handles[name] != nil)
 }
 
 // pick returns an open link that has room and suits the operation, or nil if a new one should be opened. Runs that are

@@ -4,6 +4,7 @@ package api
 import (
 	"net"
 
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/api/console"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
@@ -28,5 +29,7 @@ func Serve(n *node.Node, l net.Listener, hosts ...string) {
 	if m := n.Options.Member; m != nil {
 		o.Upgraded, o.Logins = m.AcceptsEventIDs, m
 	}
-	n.StopAPI = httpapi.Start(l, o).Shutdown
+	api := httpapi.Start(l, o)
+	n.StopAPI = api.Shutdown
+	n.LimitAPI = func(l server.Limits) { api.SetLimits(l.Connections, l.Handles, l.Subscriptions) }
 }

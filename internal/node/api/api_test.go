@@ -79,3 +79,37 @@ func TestAPIOfAMemberEndsWithIt(t *testing.T) {
 		})
 	}
 }
+
+func TestChangedLimitsApplyToHTTPClients(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		n, err := node.Start(node.Options{
+			Broker: broker.Options{FS: vfs.NewMem(), Now: func() int64 { return time.Now().UnixNano() }},
+			Listen: func(*server.Options) (net.Listener, error) { return memnet.Listen("127.0.0.1:0") },
+		})
+		require.NoError(t, err)
+		defer func() { require.NoError(t, n.Close()) }()
+		url := serve(t, n)
+		require.True(t, succeeded(web.Post(url, "text/plain", strings.NewReader("a"))))
+
+		const polls = 4
+		answeredPolls := func() (answered int) {
+			results := make(chan bool, polls)
+			for range polls {
+				go func() { results <- succeeded(web.Get(url + "?from=latest&wait=20s")) }()
+				synctest.Wait()
+			}
+			for range polls {
+				if <-results {
+					answered++
+				}
+			}
+			return answered
+		}
+		n.SetLimits(server.Limits{Connections: 2, Handles: 100, Subscriptions: 100})
+		require.Equal(t, 2, answeredPolls())
+
+		// The API must open further connections to the broker, which allows one reader on each.
+		n.SetLimits(server.Limits{Connections: 100, Handles: 100, Subscriptions: 1})
+		require.Equal(t, polls, answeredPolls())
+	})
+}
