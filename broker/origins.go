@@ -11,11 +11,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// The origins of a topic are the topics whose messages it has received as dead letters, directly or through other
-// dead-letter topics. Access control needs them, because a deny on a topic holds for its dead letters. They are
-// saved in the TOPIC file before the first letter is written and stay until the topic is deleted: letters outlive
-// the subscription and the topic that they come from. That T is an origin of T.dlq follows from the name and is
-// not recorded. The list also stores relayMark, which is not a topic.
+// The origins of a topic are the topics whose messages it has received as dead letters, directly or through other dead-
+// letter topics, and the topic of which it is a restored copy. Access control needs them, because a deny on a topic
+// holds for its dead letters. They are saved in the TOPIC file before the first letter is written and stay until the
+// topic is deleted: letters outlive the subscription and the topic that they come from. That T is an origin of T.dlq
+// follows from the name and is not recorded. The list also stores relayMark, which is not a topic.
 
 const (
 	maxOrigins = 10_000 // of one topic; more are replaced by anyOrigin

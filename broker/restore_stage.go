@@ -143,11 +143,12 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 	}
 	mt := t.metadata()
 	mt.Name, mt.ID, mt.Epochs = s.Name, s.ID, t.spent()
-	// A dead-letter topic is restored under another name. The deny rules of its origin must still apply to it, and only
-	// the old name showed that origin, so the origin is now recorded.
-	if origin, ok := strings.CutSuffix(s.Source, protocol.DeadLetterSuffix); ok && s.Name != s.Source && !slices.Contains(mt.Origins, anyOrigin) {
-		mt.Origins = slices.Concat(mt.Origins, []string{origin}) // its denies must still apply, and only the old name said so
-		slices.Sort(mt.Origins)
+	// Deny rules go by name. Those of the old name must still cover the messages, so it is recorded as an origin.
+	renamed := s.Name != s.Source
+	if renamed && !slices.Contains(mt.Origins, anyOrigin) {
+		mt.Origins = slices.Compact(slices.Sorted(slices.Values(append([]string{s.Source}, mt.Origins...))))
+	}
+	if origin, holdsLetters := strings.CutSuffix(s.Source, protocol.DeadLetterSuffix); renamed && holdsLetters {
 		s.note("its dead letters still name %s as their origin, so a redrive sends them there", origin)
 	}
 	// Count the messages, and the transactions that have not reached their target partitions.

@@ -286,6 +286,10 @@ func TestDenyOfOneRightHoldsWhereAnotherIsAllowed(t *testing.T) {
 			return reply.Items[0].Key
 		}
 		require.Empty(t, delayedKey(denied(protocol.RightRead, "pay")))
+		w.user("publisher", access.RoleProducer)
+		require.Empty(t, delayedKey(w.login("publisher")), "keys need the right to read, not only the absence of a deny")
+		w.user("reader", access.RoleConsumer)
+		require.Equal(t, "secret", delayedKey(w.login("reader")))
 
 		denied(protocol.RightDescribe, "pay")
 		p := w.as("no-describe")
@@ -310,8 +314,6 @@ func TestDenyOfOneRightHoldsWhereAnotherIsAllowed(t *testing.T) {
 		require.NoError(t, firstRead(ctx, w.login("support"), "failed"))
 		err = w.login("support").Ask(ctx, protocol.OpGroupDelete, "g", nil, &protocol.GroupDeleted{})
 		require.ErrorIs(t, err, protocol.Denied, "it has offsets in a topic that the user may not read")
-		w.user("producer", access.RoleProducer)
-		require.Equal(t, "secret", delayedKey(w.login("producer")))
 	})
 }
 

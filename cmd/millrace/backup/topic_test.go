@@ -270,11 +270,13 @@ func TestCopyKeepsItsDeadLettersApart(t *testing.T) {
 		require.Equal(s, []string{"b"}, values(s.T, s.cl, "copy.dlq"))
 
 		s.restored(archive, "orders.dlq", "--as", "letters")
-		info, err := s.cl.DescribeTopic(s.Context(), "letters")
-		require.NoError(s, err)
-		saved, err := catalog.Read(s.disks()[0], catalog.Dir("letters", info.ID), "letters", info.ID)
-		require.NoError(s, err)
-		require.Equal(s, "orders", saved.Origins, "a deny on orders still covers its letters")
+		for name, source := range map[string]string{"copy": "orders", "letters": "orders.dlq"} {
+			info, err := s.cl.DescribeTopic(s.Context(), name)
+			require.NoError(s, err)
+			saved, err := catalog.Read(s.disks()[0], catalog.Dir(name, info.ID), name, info.ID)
+			require.NoError(s, err)
+			require.Equal(s, source, saved.Origins, "a deny on orders still covers the messages")
+		}
 
 		require.NoError(s, s.cl.DeleteTopic(s.Context(), "orders"))
 		require.NoError(s, s.cl.DeleteTopic(s.Context(), "orders.dlq"))

@@ -91,7 +91,7 @@ var _ = serve(protocol.OpScheduleList, func(c *call, m *protocol.ScheduleList) (
 	if err != nil {
 		return nil, err
 	}
-	if c.denied(protocol.RightRead, p.Topic().Name()) { // keys are data
+	if !c.mayRead(p.Topic().Name()) { // keys are data
 		for i := range reply.Items {
 			reply.Items[i].HasKey, reply.Items[i].Key = false, ""
 		}
