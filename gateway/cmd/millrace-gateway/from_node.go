@@ -18,16 +18,9 @@ const (
 )
 
 // takeDefaults gives the flags that are missing their values from the node's configuration. Kafka clients then reach the
-// gateway at the same interfaces, by the same name and with the same protection as the node's own clients.
+// gateway at the same interfaces and by the same name as the node's own clients.
 func (g nodeGateway) takeDefaults(cfg *config.Config) error {
 	g.insecure = g.insecureWith(cfg)
-	if cfg.Security.TLSOn() && g.listenCert == "" && g.listenKey == "" && g.listenCA == "" {
-		g.sharesCertificate = true
-		g.listenCert, g.listenKey = cfg.Security.Cert, cfg.Security.Key
-		if cfg.Security.ClientCA != off {
-			g.listenCA = cfg.Security.ClientCA
-		}
-	}
 	if err := g.setDefault(statusFlag, withPort(cfg.Listen.HTTP, statusPort)); err != nil {
 		return err
 	}

@@ -89,6 +89,16 @@ func TestGatewayWatchesOnlyACertificateOfItsOwn(t *testing.T) {
 	require.Len(t, g.Certificates(), 1)
 }
 
+func TestListenersInheritTheNodesTLSWithoutFromNode(t *testing.T) {
+	cfg := clusterMember()
+	cfg.Security.Cert, cfg.Security.Key = certificate(t, "node")
+	cfg.Security.ClientCA = cfg.Security.Cert
+	g, err := configureFromNode(t, cfg, "--from-node=false --kafka :9092 --kafka-advertise mq1:9092")
+	require.NoError(t, err)
+	require.NotNil(t, g.clientTLS)
+	require.Equal(t, cfg.Security.ClientCA, g.listenCA)
+}
+
 func TestRestartCheckTakesInsecureFromTheNextConfiguration(t *testing.T) {
 	g, err := configureFromNode(t, clusterMember(), "")
 	require.NoError(t, err)

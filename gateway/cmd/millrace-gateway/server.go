@@ -34,8 +34,8 @@ func serverCommand() cli.Command {
 		"gateway reaches the node in memory, which takes less CPU. The two fail and restart together, and share one " +
 		"memory limit. The port file also has the addresses kafka, sqs and " + statusFlag + ".\n" +
 		"# Authentication\n" +
-		"Each client logs in as its own user of the broker. tls.cert applies to Kafka and SQS clients only with " +
-		"--from-node; otherwise use --listen-cert. If a cluster has TLS and --nodes-ca is not given, this node forwards to the leaders.\n" +
+		"Each client logs in as its own user of the broker. The node's TLS also applies to Kafka and SQS clients, " +
+		"unless --listen-cert gives them their own. If a cluster has TLS and --nodes-ca is not given, this node forwards to the leaders.\n" +
 		command.Help
 	return command
 }
@@ -52,7 +52,7 @@ func newNodeGateway(fs *flag.FlagSet) serve.Gateway {
 	g := newGateway(fs, false)
 	g.useLocalNode()
 	fs.BoolVar(&g.fromNode, "from-node", false, "serve Kafka on port "+kafkaPort+" and --"+statusFlag+" on "+statusPort+
-		", with the node's interfaces, advertised host and TLS, and find the other gateways among the cluster's members; other flags override each")
+		", with the node's interfaces and advertised host, and find the other gateways among the cluster's members; other flags override each")
 	fs.StringVar(&g.httpAddr, statusFlag, off, "serve the gateway's /livez, /readyz, /healthz and /metrics at `ADDRESS`")
 	fs.StringVar(&g.ca, "nodes-ca", "", "use TLS to the other nodes, and trust the authorities in the PEM `FILE`; "+textfile.SystemCA+" = those of the host")
 	fs.StringVar(&g.cert, "nodes-cert", "", "PEM `FILE` of a client certificate for the other nodes, which is never a login")
@@ -66,6 +66,7 @@ func newNodeGateway(fs *flag.FlagSet) serve.Gateway {
 // cluster uses TLS and the gateway has no TLS flags for the other nodes, it connects only to its own node, which
 // forwards to the leaders.
 func (g nodeGateway) Configure(cfg *config.Config) error {
+	g.inheritTLS(cfg)
 	if g.fromNode {
 		if err := g.takeDefaults(cfg); err != nil {
 			return err
@@ -78,6 +79,20 @@ func (g nodeGateway) Configure(cfg *config.Config) error {
 		return err
 	}
 	return g.checkAuth(cfg)
+}
+
+// inheritTLS gives the gateway's listeners the node's TLS, unless they have their own. Plaintext listeners would let
+// clients bypass the node's encryption and its check of certificates.
+func (g nodeGateway) inheritTLS(cfg *config.Config) {
+	hasOwn := g.listenCert != "" || g.listenKey != "" || g.listenCA != ""
+	if hasOwn || !cfg.Security.TLSOn() {
+		return
+	}
+	g.sharesCertificate = true
+	g.listenCert, g.listenKey = cfg.Security.Cert, cfg.Security.Key
+	if cfg.Security.ClientCA != off {
+		g.listenCA = cfg.Security.ClientCA
+	}
 }
 
 // checkAuth refuses a gateway that other machines can reach if its node has no authentication, since everyone would get
@@ -122,8 +137,7 @@ func (g nodeGateway) serves(protocol string) bool {
 }
 
 // Start implements serve.Gateway. It attaches the gateway to the running node n and opens its listeners. It returns
-// their addresses, and a channel that reports a listener's failure. It warns if the node uses TLS and a listener beyond
-// loopback does not, because an operator may assume that the node's certificate covers both.
+// their addresses, and a channel that reports a listener's failure.
 func (g nodeGateway) Start(n *node.Node, log *slog.Logger) (ports serve.GatewayPorts, failed <-chan error, err error) {
 	g.log = log
 	g.maxConnections = n.Options.Server.Connections // it leaves descriptors for storage
@@ -139,11 +153,6 @@ func (g nodeGateway) Start(n *node.Node, log *slog.Logger) (ports serve.GatewayP
 	}
 	if err := g.serveClients(); err != nil {
 		return ports, nil, err
-	}
-	for _, l := range g.listeners {
-		if n.Options.Server.TLS != nil && g.clientTLS == nil && !config.Loopback(l.addr) {
-			log.Warn("tls.cert does not apply to "+l.clients+" clients, so their traffic is not encrypted: set --listen-cert and --listen-key, or --from-node", "addr", g.ports[l.name])
-		}
 	}
 	log.Info("the gateway is listening", "listen", g.ports, "tls", g.clientTLS != nil)
 	return serve.GatewayPorts{Kafka: g.ports["kafka"], SQS: g.ports["sqs"], Status: g.ports[statusFlag]}, g.failed, nil

@@ -149,7 +149,7 @@ func TestServersFormAClusterWithTLSAndSCRAM(t *testing.T) {
 	millrace(t, "cluster", "init", "--data-dir", dir)
 	start := func(dir string, args ...string) *system.Server {
 		secure := []string{"--peer", anyPort, "--auth", "on", "--tls.cert", cert, "--tls.key", key, "--cluster.tls_ca", cert,
-			"--listen-cert", cert, "--listen-key", key}
+			"--cluster.tls_names", "127.0.0.1"} // the gateways inherit the nodes' certificate
 		return launchServer(t, dir, append(secure, args...)...).Ready(t)
 	}
 	a := start(dir, "--nodes-ca", cert)
