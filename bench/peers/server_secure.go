@@ -32,7 +32,7 @@ func (r *run) startSecureCluster(ctx context.Context, s *server, nodes int, embe
 		program := "millrace"
 		args := []string{"server", "--data-dir", "data", "--auth", "on", "--http", "off",
 			"--listen", clients[i], "--peer", peers[i], "--join", strings.Join(peers, ","),
-			"--tls.cert", cert, "--tls.key", cert, "--cluster.tls_ca", cert}
+			"--tls.cert", cert, "--tls.key", cert, "--cluster.tls_ca", cert, "--cluster.tls_names", "127.0.0.1"}
 		if embedded {
 			program = "millrace-gateway"
 			args = append(args, "--kafka", gateways[i], "--kafka-advertise", gateways[i], "--kafka-gateways", strings.Join(gateways, ","),

@@ -61,16 +61,16 @@ var clusterKeys = []Key{
 		Doc:   "File with a second secret that is accepted from other nodes, so that the secret can be changed one node at a time. An empty file means none. The file is reloaded when it changes.",
 		field: func(c *Config) any { return &c.Cluster.SecondSecretFile }},
 	{Name: "cluster.tls_ca", Kind: KindString, Default: "off",
-		Doc:   "PEM file of the authorities that issue the nodes' certificates. Nodes then use mutual TLS. Without cluster.tls_names, every server certificate of these authorities is accepted as a node's. The file is reloaded when it changes.",
+		Doc:   "PEM file of the authorities that issue the nodes' certificates. Nodes then use mutual TLS. It requires cluster.tls_names. The file is reloaded when it changes.",
 		field: func(c *Config) any { return &c.Cluster.TLSCA }},
 	{Name: "cluster.tls_cert", Kind: KindString, Default: "off",
-		Doc:   "PEM file with the certificate that this node presents to other nodes, followed by any intermediates. It requires cluster.tls_ca and cluster.tls_names. The file is reloaded when it changes. off = use tls.cert.",
+		Doc:   "PEM file with the certificate that this node presents to other nodes, followed by any intermediates. It requires cluster.tls_ca. The file is reloaded when it changes. off = use tls.cert.",
 		field: func(c *Config) any { return &c.Cluster.TLSCert }},
 	{Name: "cluster.tls_key", Kind: KindString, Default: "off",
 		Doc:   "PEM file of the private key of cluster.tls_cert.",
 		field: func(c *Config) any { return &c.Cluster.TLSKey }},
 	{Name: "cluster.tls_names", Kind: KindString, Default: "off", Reloadable: true,
-		Doc:   "Comma-separated DNS names, IP addresses or URIs. A certificate is accepted as a node's only if it has one of them as a subject alternative name. The first label of a DNS name may be a wildcard. off = any name.",
+		Doc:   "Comma-separated DNS names, IP addresses or URIs. A certificate is accepted as a node's only if it has one of them as a subject alternative name. The first label of a DNS name may be a wildcard. cluster.tls_ca requires it.",
 		field: func(c *Config) any { return &c.Cluster.TLSNames }},
 	{Name: "cluster.tls_mode", Kind: KindChoice, Default: "required", Choices: []string{"required", "optional"},
 		Doc:   "Whether a node with cluster.tls_ca refuses nodes without TLS. With optional it uses plaintext with them, so that rolling restarts can turn TLS on or off. That requires cluster.secret_file.",
@@ -167,8 +167,8 @@ func (c *Config) checkPeerTLS(add func(key, message string)) {
 	if k.TLSCert == "off" && !c.Security.TLSOn() {
 		add("cluster.tls_ca", "tls.cert is off: the node has no certificate to present; set cluster.tls_cert")
 	}
-	if k.TLSCert != "off" && k.TLSNames == "off" {
-		add("cluster.tls_cert", "set cluster.tls_names to the names in the nodes' certificates, so that no other certificate of their authority counts as a node's")
+	if k.TLSNames == "off" {
+		add("cluster.tls_ca", "set cluster.tls_names to the names in the nodes' certificates, so that no other certificate of their authority counts as a node's")
 	}
 	if k.TLSMode == "optional" && k.SecretFile == "off" {
 		add("cluster.tls_mode", "anyone could act as a node by connecting in plaintext: set cluster.secret_file")

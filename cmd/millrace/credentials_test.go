@@ -36,7 +36,7 @@ func TestReloadNamesChangedFiles(t *testing.T) {
 	ca, password := writeSecret(t, "ca", authority), writeSecret(t, "password", "one")
 	first, second := writeSecret(t, "first", oldSecret), writeSecret(t, "second", "")
 	require.Equal(t, cli.ExitOK, runLine(commands, nil, "cluster", "init", "--data-dir", dir).code)
-	p := launchBroker(t, dir, "--peer", "127.0.0.1:0", "--tls.cert", cert, "--tls.key", key, "--cluster.tls_ca", ca,
+	p := launchBroker(t, dir, "--peer", "127.0.0.1:0", "--tls.cert", cert, "--tls.key", key, "--cluster.tls_ca", ca, "--cluster.tls_names", "127.0.0.1",
 		"--cluster.secret_file", first, "--cluster.second_secret_file", second, "--cluster.admin_password_file", password)
 	reload := func(code cli.ExitCode, want ...string) {
 		t.Helper()

@@ -194,6 +194,7 @@ func (s *site) addNodes(count int, flags string) {
 		n.addFlags("--config millrace.conf --storage.reserve_bytes 16MiB --listen.insecure on --http :7655 --api :7680 --listen " + n.addr + ":7654 " + flags)
 		if s.secured {
 			n.addFlags("--auth on --tls.cert cert --tls.key key --cluster.tls_ca cert --cluster.admin_password_file admin-password")
+			n.addFlags("--cluster.tls_names " + n.addr) // the nodes share one certificate
 		}
 		if count > 1 {
 			n.addFlags("--cluster.bootstrap on --cluster.secret_file cluster-secret --peer " + n.addr + ":7656 --join " + strings.Join(peers, ","))

@@ -281,7 +281,7 @@ func TestChartRunsAClusterWithTLSAndTheAPI(t *testing.T) {
 	cert := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 	tls := map[string]string{"ca.crt": cert, "tls.crt": cert, "tls.key": string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))}
 
-	r := render(t, "{secretName: mine, tls: {secretName: certificate, peers: true}, api: {enabled: true}, gateway: {enabled: true}, config: {limits.inflight_bytes: 134217728}}")
+	r := render(t, "{secretName: mine, tls: {secretName: certificate, peers: true, peerNames: [millrace.queues.svc]}, api: {enabled: true}, gateway: {enabled: true}, config: {limits.inflight_bytes: 134217728}}")
 	mounted := map[string]map[string]string{"mine": secrets, "certificate": tls}
 	c := r.cluster(t, mounted)
 	authority := files(t, 0, 0o644, tls)
@@ -364,6 +364,7 @@ func TestChartRefusesBadValues(t *testing.T) {
 		"tls.peers=true":         "tls.peers needs tls.secretName",
 		`config.cluster\.join=a`: "the chart sets cluster.join",
 
+		"tls.peers=true,tls.secretName=a":    "tls.peers needs tls.peerNames",
 		`zoneLabel=a,config.cluster\.zone=a`: "the chart sets cluster.zone",
 
 		"gateway.enabled=true,tls.secretName=a,tls.peerSecretName=b":    "set tls.gatewaySecretName",

@@ -21,7 +21,7 @@ func TestACertificateWithoutTheAdvertisedHostIsReported(t *testing.T) {
 		{member + "cluster.advertise_client = a.mq.test:7654", ""},
 		{member + "cluster.advertise_client = other.test:7654", "other.test"},
 		{member + "listen.client = localhost:7654", "localhost"},
-		{member + "cluster.tls_ca = " + ca.File(), "127.0.0.1"},
+		{member + "cluster.tls_names = *.mq.test\ncluster.tls_ca = " + ca.File(), "127.0.0.1"},
 	} {
 		cfg, err := config.Load(config.Sources{Text: fmt.Appendf(nil, "tls.cert = %s\ntls.key = %s\n%s", cert, cert, c.settings)})
 		require.NoError(t, err)

@@ -235,8 +235,8 @@ func (c *credentials) reload(cfg *config.Config) (changes []config.Change, err e
 	var next peerCredentials
 	problems, digests := next.read(cfg), digestFiles(cfg)
 	problems = append(problems, checkPeerCertificate(cfg, next.trust)...)
-	if cfg.Cluster.TLSCert != "off" && cfg.Cluster.TLSNames == "off" {
-		problems = append(problems, problemOf(cfg, "cluster.tls_names", errors.New("cluster.tls_cert is still in use, so this change needs a restart")))
+	if cfg.Cluster.TLSCA != "off" && cfg.Cluster.TLSNames == "off" {
+		problems = append(problems, problemOf(cfg, "cluster.tls_names", errors.New("cluster.tls_ca is still in use, so this change needs a restart")))
 	}
 	// Find the files that have new content under the same name.
 	for _, key := range fileKeys {

@@ -88,6 +88,7 @@ func TestPeerAuthoritiesFollowTheirFile(t *testing.T) {
 		certs[i] = contentOf(t, cert)
 		nodes[i] = memberCredentials(t, func(cfg *config.Config) {
 			cfg.Security.Cert, cfg.Security.Key, cfg.Cluster.TLSCA = cert, key, writeSecret(t, "ca", certs[i])
+			cfg.Cluster.TLSNames = "127.0.0.1"
 		})
 	}
 	dialer, acceptor := nodes[0].peerTLS(), nodes[1].peerTLS()

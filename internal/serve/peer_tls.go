@@ -102,10 +102,10 @@ func readPeerChain(cfg *config.Config) (chain []*x509.Certificate, err error) {
 }
 
 // checkPeerCertificate reports a problem if nodes with the same configuration would refuse this node's certificate, so
-// that the mistake is found before the node is cut off. The check applies only if cluster.tls_ca and cluster.tls_names
-// are both set. A certificate that is merely outside its validity period passes, since the clock may be wrong.
+// that the mistake is found before the node is cut off. A certificate that is merely outside its validity period
+// passes, since the clock may be wrong.
 func checkPeerCertificate(cfg *config.Config, trust peer.Trust) config.Problems {
-	if trust.Authorities == nil || trust.Names == nil { // configurations of 0.7.0 start without this check
+	if trust.Authorities == nil {
 		return nil
 	}
 	key := peerCertificateKey(cfg)
@@ -130,9 +130,6 @@ func peerTLSWarnings(cfg *config.Config) (warnings []string) {
 	}
 	if cfg.Cluster.TLSMode == "optional" {
 		warnings = append(warnings, "other nodes may connect in plaintext: set cluster.tls_mode = required once every node has TLS")
-	}
-	if cfg.Cluster.TLSNames == "off" {
-		warnings = append(warnings, "every server certificate from cluster.tls_ca counts as a node's, even if a client or a gateway holds it: set cluster.tls_names")
 	}
 	return warnings
 }

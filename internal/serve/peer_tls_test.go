@@ -44,14 +44,15 @@ func TestPeerTLSKeysAreCheckedTogether(t *testing.T) {
 	const pair = "cluster.tls_cert = c\ncluster.tls_key = k\n"
 	const complete = pair + "cluster.tls_ca = a\ncluster.tls_names = n\n"
 	for text, want := range map[string]string{
-		complete:                                 "",
-		complete + "cluster.tls_mode = optional": "cluster.secret_file",
-		pair + "cluster.tls_ca = a":              "set cluster.tls_names",
-		pair + "cluster.tls_names = n":           "cluster.tls_ca is off",
-		"cluster.tls_key = k":                    "must be set together",
-		"cluster.tls_names = a,,b":               "is not a DNS name",
-		"cluster.tls_names = mq*.example.com":    "is not a DNS name",
-		"cluster.tls_names = mq1 mq2":            "is not a DNS name",
+		complete:                                        "",
+		complete + "cluster.tls_mode = optional":        "cluster.secret_file",
+		pair + "cluster.tls_ca = a":                     "set cluster.tls_names",
+		"tls.cert = c\ntls.key = k\ncluster.tls_ca = a": "set cluster.tls_names",
+		pair + "cluster.tls_names = n":                  "cluster.tls_ca is off",
+		"cluster.tls_key = k":                           "must be set together",
+		"cluster.tls_names = a,,b":                      "is not a DNS name",
+		"cluster.tls_names = mq*.example.com":           "is not a DNS name",
+		"cluster.tls_names = mq1 mq2":                   "is not a DNS name",
 	} {
 		_, err := config.Load(config.Sources{Text: []byte(text)})
 		if want == "" {

@@ -49,7 +49,8 @@ func newSecurity(r *run) security {
 	s.server = &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{certificate}, CurvePreferences: curves}
 	s.server = s.authorities.ServerTLS(s.server)
 	s.client = &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: authorities, CurvePreferences: curves}
-	s.peers = peer.MutualTLS(func() (*tls.Certificate, error) { return &certificate, nil }, func() peer.Trust { return peer.Trust{Authorities: authorities} })
+	trust := peer.Trust{Authorities: authorities, Names: []string{"127.0.0.1"}}
+	s.peers = peer.MutualTLS(func() (*tls.Certificate, error) { return &certificate, nil }, func() peer.Trust { return trust })
 	s.peers.CurvePreferences = curves
 	return s
 }

@@ -43,7 +43,7 @@ tls:
   peerNames: []
   # To turn TLS between nodes on or off in a running cluster, upgrade with optional first.
   peerMode: required
-  # Mutual TLS between nodes with secretName. Prefer peerSecretName.
+  # Mutual TLS between nodes with secretName. It needs peerNames. Prefer peerSecretName.
   peers: false
   # A Secret whose ca.crt must have signed the certificate of every client of the nodes.
   clientCASecretName: ""

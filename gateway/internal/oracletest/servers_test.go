@@ -124,7 +124,7 @@ func startCluster(t *testing.T) *cluster {
 	for i := range 3 {
 		dir := t.TempDir()
 		args := []string{"server", "--data-dir", dir, "--auth", "on", "--listen", anyPort, "--peer", anyPort, "--http", "off", "--api", anyPort,
-			"--tls.cert", cert, "--tls.key", key, "--cluster.tls_ca", cert}
+			"--tls.cert", cert, "--tls.key", key, "--cluster.tls_ca", cert, "--cluster.tls_names", "127.0.0.1"}
 		if i == 0 {
 			succeed(t, exec.Command(broker, "user", "add", "admin", "--role", "admin", "--new-password", password, "--data-dir", dir))
 			succeed(t, exec.Command(broker, "cluster", "init", "--data-dir", dir))

@@ -39,7 +39,7 @@ func startSecureCluster(t *testing.T, topic string) *secureCluster {
 		dir := t.TempDir()
 		c.addrs = append(c.addrs, freeport.Reserve(t))
 		args := []string{"server", "--data-dir", dir, "--auth", "on", "--listen", c.addrs[i], "--peer", freeport.Reserve(t), "--http", "off", "--api", "off",
-			"--tls.cert", c.caFile, "--tls.key", c.caFile, "--cluster.tls_ca", c.caFile}
+			"--tls.cert", c.caFile, "--tls.key", c.caFile, "--cluster.tls_ca", c.caFile, "--cluster.tls_names", "127.0.0.1"}
 		if i == 0 {
 			output(t, c.millrace("user", "add", "admin", "--role", "admin", "--new-password", c.passwordFile, "--data-dir", dir))
 			output(t, c.millrace("user", "add", "relay", "--new-password", c.passwordFile, "--data-dir", dir))

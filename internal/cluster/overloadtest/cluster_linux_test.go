@@ -57,7 +57,7 @@ func startCluster(t *testing.T, l limits, flags ...string) *cluster {
 		addrs := system.FreeAddrs(t, "127.0.0.1", 3)
 		args := []string{"server", "--data-dir", t.TempDir(), "--listen", addrs[0], "--http", addrs[1], "--api", addrs[2],
 			"--peer", peer, "--join", strings.Join(peers, ","), "--cluster.bootstrap", "on",
-			"--tls.cert", c.certFile, "--tls.key", c.keyFile, "--cluster.tls_ca", c.caFile,
+			"--tls.cert", c.certFile, "--tls.key", c.keyFile, "--cluster.tls_ca", c.caFile, "--cluster.tls_names", "127.0.0.1",
 			"--auth", "on", "--cluster.admin_password_file", c.passwordFile}
 		start := func() container { return startContainer(t, l, program, append(args, flags...)...) }
 		c.start = append(c.start, start)

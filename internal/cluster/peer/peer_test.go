@@ -294,7 +294,7 @@ func TestSeedOfAnotherClusterIsLoggedThoughNoMemberIsMissing(t *testing.T) {
 func newTLS(t *testing.T) (own func() (*tls.Certificate, error), trust func() Trust) {
 	public, private, err := ed25519.GenerateKey(nil)
 	require.NoError(t, err)
-	template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour)}
+	template := &x509.Certificate{DNSNames: []string{"node"}, NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
 	require.NoError(t, err)
 	parsed, err := x509.ParseCertificate(der)
@@ -303,7 +303,7 @@ func newTLS(t *testing.T) (own func() (*tls.Certificate, error), trust func() Tr
 	pool.AddCert(parsed)
 	return func() (*tls.Certificate, error) {
 		return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}, nil
-	}, func() Trust { return Trust{Authorities: pool} }
+	}, func() Trust { return Trust{Authorities: pool, Names: []string{"node"}} }
 }
 
 func TestHandshakeRefusals(t *testing.T) {

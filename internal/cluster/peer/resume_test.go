@@ -27,7 +27,7 @@ func TestStreamsResumeTLSUntilTheAuthorityChanges(t *testing.T) {
 		p := startPair(t, func(a, b *Options, _ []meta.Node) {
 			certB, trustB := newTLS(t)
 			a.TLS = MutualTLS(func() (*tls.Certificate, error) { return dialerCert.Load(), nil }, trustB)
-			b.TLS = MutualTLS(certB, func() Trust { return Trust{Authorities: acceptorTrust.Load()} })
+			b.TLS = MutualTLS(certB, func() Trust { return Trust{Authorities: acceptorTrust.Load(), Names: []string{"node"}} })
 		})
 		resumes := func() bool {
 			nc, err := p.a.Stream(t.Context(), 2)

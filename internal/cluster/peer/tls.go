@@ -28,7 +28,7 @@ func MutualTLS(certificate func() (*tls.Certificate, error), trust func() Trust)
 // Trust says which certificates belong to nodes.
 type Trust struct {
 	Authorities *x509.CertPool
-	Names       []string // a certificate must have one of these subject alternative names; nil = any
+	Names       []string // a certificate must have one of these subject alternative names
 }
 
 // Verify checks a certificate that is followed by its intermediates. It must be valid for a server, also when the dialer
@@ -39,7 +39,7 @@ func (t Trust) Verify(chain []*x509.Certificate) error {
 	}
 	leaf := chain[0]
 	listed := slices.ContainsFunc(t.Names, func(name string) bool { return hasName(leaf, name) })
-	if t.Names != nil && !listed {
+	if !listed {
 		return fmt.Errorf("cluster.tls_names lists none of the certificate's subject alternative names %q", alternativeNames(leaf))
 	}
 	o := x509.VerifyOptions{Roots: t.Authorities, Intermediates: x509.NewCertPool()}

@@ -141,6 +141,9 @@ caSecret: {{ . | quote }}
 {{- if not .Values.tls.secretName -}}
 {{- fail "tls.peers needs tls.secretName" -}}
 {{- end -}}
+{{- if not .Values.tls.peerNames -}}
+{{- fail "tls.peers needs tls.peerNames: a name in the certificate of tls.secretName that its authority issues only to nodes" -}}
+{{- end -}}
 {{- $_ := set $keys "cluster.tls_ca" "/etc/millrace/tls/ca.crt" -}}
 {{- end -}}
 {{- if hasKey $keys "cluster.tls_ca" -}}
