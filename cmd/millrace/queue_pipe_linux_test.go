@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
@@ -43,6 +44,59 @@ func TestAClosedPipeCostsUnstartedMessagesNoAttempt(t *testing.T) {
 	_, stderr = consume("--queue", "exec", "--exec", "echo done")
 	require.Contains(t, stderr, "the output of the commands is closed")
 	require.Contains(t, p.ask("subs", "show", "t", "exec", "-o", "json").stdout, `{"accepted":8,"ready":7,"leased":0,`)
+}
+
+// pipeKinds make the two ends of each kind of output that a program can read from.
+var pipeKinds = map[string]func(fds []int) error{
+	"pipe": func(fds []int) error { return syscall.Pipe2(fds, syscall.O_CLOEXEC) },
+	"socket": func(fds []int) error {
+		pair, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+		copy(fds, pair[:])
+		return err
+	},
+}
+
+func TestOnlyWhatTheProgramHasReadIsAckedOrCommitted(t *testing.T) {
+	t.Parallel()
+	p := launchBroker(t, t.TempDir())
+	require.Equal(t, cli.ExitOK, p.ask("produce", "t", "a", "b", "c", "d", "e", "f").code)
+	for kind, open := range pipeKinds {
+		for _, mode := range []string{"--queue", "--group"} {
+			for _, end := range []string{"close", "stop"} {
+				name := kind + mode + "-" + end
+				fds := make([]int, 2)
+				require.NoError(t, open(fds))
+				r, w := os.NewFile(uintptr(fds[0]), "r"), os.NewFile(uintptr(fds[1]), "w")
+				cmd := exec.CommandContext(t.Context(), system.Binary(t), "consume", "t", "-a", p.ports.Client, mode, name)
+				cmd.Env, cmd.Stdout = []string{"PATH=" + os.Getenv("PATH")}, w
+				require.NoError(t, cmd.Start())
+				require.NoError(t, w.Close())
+
+				// The program has a large buffer, as most do, and gives up when the third message is waiting.
+				buffer := make([]byte, 4096)
+				for _, want := range []string{"a\n", "b\n"} {
+					n, err := r.Read(buffer)
+					require.NoError(t, err, name)
+					require.Equal(t, want, string(buffer[:n]), name)
+				}
+				require.Eventually(t, func() bool {
+					unread, err := unix.IoctlGetUint32(fds[0], unix.TIOCINQ)
+					return err == nil && unread > 0
+				}, patience, look, name)
+				if end == "close" {
+					require.NoError(t, r.Close())
+					require.Error(t, cmd.Wait(), name)
+				} else {
+					require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
+					require.NoError(t, cmd.Wait(), name)
+					require.NoError(t, r.Close())
+				}
+
+				rest := p.ask("consume", "t", mode, name, "-n", "4")
+				require.ElementsMatch(t, []string{"c", "d", "e", "f"}, strings.Fields(rest.stdout), "%s: %s", name, rest.stderr)
+			}
+		}
+	}
 }
 
 func TestACommandIsKilledAfterTheExecLimit(t *testing.T) {
