@@ -27,7 +27,7 @@ func TestProduceWithAnIDCanBeRepeated(t *testing.T) {
 
 		must(t, b, "", "topics", "create", "copy")
 		must(t, b, "", "replay", "t", "--into", "copy")
-		must(t, b, "", "replay", "t", "--into", "copy")
+		must(t, b, "", "replay", "t", "--into", "copy", "--resume=false")
 		require.Len(t, must(t, b, "", "consume", "copy", "--from", "start", "--to", "end"), 2*len("one\nx\nx\ny\ntwo\n"))
 	})
 }

@@ -32,15 +32,14 @@ var Replay = cli.Command{
 		"Messages with a key go to that key's partition in OTHER. Others keep their partition number, modulo the " +
 		"partitions of OTHER. Each source partition stays in order. A missing OTHER is created with as many partitions " +
 		"as TOPIC.\n" +
-		"# Continuing a replay\n" +
-		"A lost connection causes no duplicates. To continue an interrupted replay, repeat the command with --resume: it " +
-		"reads OTHER first and copies only what is missing. If two replays copy the same source partition into the same " +
-		"topic, the later one stops the earlier. Replays of different partitions run side by side. Duplicates from " +
-		"repeating a replay without --resume are counted as doubled.\n" +
+		"# Repeating a replay\n" +
+		"A replay reads OTHER first and copies only what is missing, so an interrupted one can be repeated. A lost " +
+		"connection causes no duplicates. If two replays copy the same source partition into the same topic, the later " +
+		"one stops the earlier. Replays of different partitions run side by side.\n" +
 		"# Output and exit codes\n" +
 		"With -o json: " +
 		`{"topic","into","partitions":[{"partition","from","to","copied","there","doubled"}],"records","bytes","there","doubled","damaged","invalid","dry_run","seconds"}; ` +
-		`"there" counts the copies that --resume found in OTHER.` + "\n" +
+		`"there" counts the copies that OTHER already had, and "doubled" its second copies.` + "\n" +
 		"The exit code is 6 if there is damage; --skip-corrupt skips it.",
 	Prepare: `seq 1 9 | millrace produce orders -q`,
 	Examples: "millrace replay orders --into orders-again --from -15m --dry-run # count without copying\n" +
@@ -54,7 +53,7 @@ var Replay = cli.Command{
 		fs.StringVar(&o.into, "into", "", "`TOPIC` that the messages are copied into")
 		verb.PartitionVar(fs, &part, "copy only partition `N`")
 		fs.BoolVar(&o.dry, "dry-run", false, "read and count, and copy nothing")
-		fs.BoolVar(&o.resume, "resume", false, "continue an interrupted replay, copying only what is missing")
+		fs.BoolVar(&o.resume, "resume", true, "copy only what OTHER lacks; --resume=false copies every message again")
 		fs.BoolVar(&o.skip, "skip-corrupt", false, "skip damaged messages")
 		fs.BoolVar(&o.skipInvalid, "skip-invalid", false, "skip and name the messages that the schema or require_match of OTHER refuses")
 		fs.BoolVar(&o.deleted, "include-deleted", false, "also copy the archive of what retention and compaction removed")

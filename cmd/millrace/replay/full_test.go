@@ -53,7 +53,7 @@ func TestAnInterruptEndsAReplayIntoAFullTarget(t *testing.T) {
 		go func() { done <- talk(ctx, b, "from", "--into", "to") }()
 		select {
 		case got := <-done:
-			require.Contains(t, got.stderr, "--resume")
+			require.Contains(t, got.stderr, "repeat the command")
 		case <-time.After(time.Minute):
 			t.Fatal("the replay is still running")
 		}

@@ -50,7 +50,7 @@ func TestResumeDoesNotCountCopiesOfADeletedTopic(t *testing.T) {
 		testenv.Sleep(time.Second)
 		require.NoError(t, cl.DeleteTopic(t.Context(), "t"))
 		fillTwoPartitions(t, cl, "t")
-		require.EqualValues(t, 10, must(t, b, "t", "--into", "u", "--resume").Records)
-		require.Zero(t, must(t, b, "t", "--into", "u", "--resume").Records)
+		require.EqualValues(t, 10, must(t, b, "t", "--into", "u").Records)
+		require.Zero(t, must(t, b, "t", "--into", "u").Records)
 	})
 }

@@ -57,8 +57,8 @@ type offsetRange struct {
 	From      uint64 `json:"from"`
 	To        uint64 `json:"to"`      // exclusive
 	Copied    int64  `json:"copied"`  // messages
-	There     int64  `json:"there"`   // already copied, as found by --resume
-	Doubled   int64  `json:"doubled"` // duplicate copies found by --resume
+	There     int64  `json:"there"`   // already copied
+	Doubled   int64  `json:"doubled"` // second copies that were found
 
 	since uint64           // append time of its first message, ns since 1970; 0 = unknown
 	seen  *seen            // nil = the destination was not scanned
@@ -96,6 +96,9 @@ type replay struct {
 
 	topicID, intoID uint64 // of the two topics when it began
 
+	compacted bool // the destination topic is
+	repeated  bool // the destination remembers an earlier replay of the source
+
 	schema  schemawire.Enforced // of the destination topic when it began
 	invalid error               // of the message that schema stopped the replay at
 
@@ -110,7 +113,7 @@ type replay struct {
 }
 
 // run performs a replay and prints its result, also a partial one. After copying, it verifies that the destination is
-// still the same topic. If the replay is incomplete, the error says with which flags to continue. If it is complete but
+// still the same topic. If the replay is incomplete, the error says how to continue. If it is complete but
 // has skipped damage, the exit code reports that.
 func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *options) error {
 	r := &replay{c: c, cl: cl, link: l, o: o, pace: pace.New(cmp.Or(o.records, o.bytes), c.Now),
@@ -133,13 +136,13 @@ func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *o
 	case err == nil && r.invalid != nil && o.dry:
 		err = fmt.Errorf("the replay would stop: %w; --skip-invalid leaves out such messages", r.invalid)
 	case err == nil && r.invalid != nil:
-		err = fmt.Errorf("the replay is incomplete: %w; repeat the command with --resume --skip-invalid to leave out such messages, or change the schema of %s and repeat it with --resume", r.invalid, o.into)
+		err = fmt.Errorf("the replay is incomplete: %w; repeat the command with --skip-invalid to leave out such messages, or change the schema of %s and repeat it", r.invalid, o.into)
 	case errors.Is(err, protocol.SchemaViolation):
-		err = fmt.Errorf("the replay is incomplete: %w; the schema changed during the replay, and later messages may have been copied; repeat the command with --resume --skip-invalid to leave out such messages", err)
+		err = fmt.Errorf("the replay is incomplete: %w; the schema changed during the replay, and later messages may have been copied; repeat the command with --skip-invalid to leave out such messages", err)
 	case isUnwanted(err):
-		err = fmt.Errorf("the replay is incomplete: %w; later messages may have been copied; repeat the command with --resume --skip-invalid to leave out such messages", err)
+		err = fmt.Errorf("the replay is incomplete: %w; later messages may have been copied; repeat the command with --skip-invalid to leave out such messages", err)
 	case err != nil && !o.dry:
-		err = fmt.Errorf("the replay is incomplete; repeat the command with --resume to continue: %w", err)
+		err = fmt.Errorf("the replay is incomplete; repeat the command to continue: %w", err)
 	}
 	if err == nil && r.facts.Damaged > 0 {
 		err = cli.WithCode(cli.ExitDamage, nil)
@@ -155,7 +158,7 @@ func (r *replay) print(w io.Writer) {
 		word = "would copy"
 	}
 	fmt.Fprintf(w, "%s %s, %s, of %s into %s", word, cli.Plural(int(f.Records), "record"), cli.HumanSize(f.Bytes), f.Topic, f.Into)
-	if r.o.resume {
+	if f.There > 0 {
 		fmt.Fprintf(w, "; %d %s already present", f.There, humanize.Plural(f.There, "was", "were"))
 	}
 	if f.Doubled > 0 {
@@ -172,7 +175,7 @@ func (r *replay) print(w io.Writer) {
 
 // prepare does everything before the first message is copied. It resolves the source ranges, creates a missing
 // destination with the source's partitions and key hash, stops any earlier replay of the same source, and reads the
-// destination's schema. With --resume it then scans the destination for existing copies, which must come after stopping
+// destination's schema. It then scans the destination for existing copies, which must come after stopping
 // that replay, since it could still add some. A dry run changes nothing.
 func (r *replay) prepare(ctx context.Context) error {
 	if err := r.resolve(ctx); err != nil {
@@ -189,9 +192,7 @@ func (r *replay) prepare(ctx context.Context) error {
 		}
 		r.to, r.intoID = uint32(len(into.Partitions)), into.ID
 		r.hash = settingrules.KeyHash(into.Settings)
-		if err == nil {
-			err = r.compacted(into.Settings)
-		}
+		r.compacted = compacts(into.Settings)
 		if err == nil {
 			err = r.claim(ctx)
 		}
@@ -202,23 +203,29 @@ func (r *replay) prepare(ctx context.Context) error {
 	if err := r.fetchSchema(ctx); err != nil || !r.o.resume {
 		return err
 	}
+	return r.findCopies(ctx)
+}
+
+// findCopies finds the messages that the destination already has. It refuses to repeat a replay into a compacted topic:
+// copies that compaction removed would be copied again, which would put an old value after a newer one with the same key.
+func (r *replay) findCopies(ctx context.Context) error {
 	if err := r.dateRanges(ctx); err != nil {
 		return err
 	}
 	err := lookBack(ctx, r.c, r.cl, r.o.topic, r.o.into, r.facts.Partitions)
-	doubled := int64(0)
-	for _, s := range r.facts.Partitions {
-		doubled += s.Doubled
-	}
-	if doubled > 0 && err == nil {
-		r.c.Notice("%s already has %d duplicate %s of messages of %s: it was copied more than once; --resume adds none",
-			r.o.into, doubled, humanize.Plural(doubled, "copy", "copies"), r.o.topic)
+	hasCopies := slices.ContainsFunc(r.facts.Partitions, func(s *offsetRange) bool { return s.seen.any() })
+	switch {
+	case errors.Is(err, protocol.Denied):
+		err = fmt.Errorf("%w; --resume=false copies every message without looking for earlier copies", err)
+	case err == nil && r.compacted && (r.repeated || hasCopies):
+		err = fmt.Errorf("%s was copied into it before, and it is compacted, so missing copies cannot be told from replaced ones; "+
+			"--resume=false copies every message again", r.o.topic)
 	}
 	return other(r.o.into, err)
 }
 
 // fetchSchema reads the destination's schema, so that send can stop at an invalid message before sending it. If the
-// broker refused it instead, the producer would go on with the later messages, and --resume would then store it out of
+// broker refused it instead, the producer would go on with the later messages, and a repeat would then store it out of
 // order. With --skip-invalid that does not matter, and validation is left to the broker. A dry run always needs the
 // schema, but goes on without it if the user may not read it.
 func (r *replay) fetchSchema(ctx context.Context) (err error) {
@@ -232,15 +239,10 @@ func (r *replay) fetchSchema(ctx context.Context) (err error) {
 	return err
 }
 
-// compacted refuses to resume into a compacted topic. Copies that compaction removed would be copied again, which would
-// put an old value after a newer one with the same key.
-func (r *replay) compacted(settings protocol.TopicSettings) error {
-	for _, s := range settings {
-		if r.o.resume && s.ID == protocol.SettingCleanup && protocol.Cleanup(s.Value)&protocol.CleanupCompact != 0 {
-			return fmt.Errorf("--resume does not work with a compacted target, because compaction removes copies: copy into a topic with cleanup=delete, or copy everything again without --resume")
-		}
-	}
-	return nil
+// compacts reports whether a topic with these settings is compacted.
+func compacts(settings protocol.TopicSettings) bool {
+	cleanup, _ := settings.Get(protocol.SettingCleanup)
+	return protocol.Cleanup(cleanup)&protocol.CleanupCompact != 0
 }
 
 // claim starts a named producer for each source partition, and claims its name in every destination partition. This
@@ -252,7 +254,6 @@ func (r *replay) claim(ctx context.Context) error {
 	if n := len(r.facts.Partitions) * int(r.to); n > maxClaims {
 		return fmt.Errorf("copying %d partitions into %d makes %d pairs, and the limit is %d: copy fewer partitions at a time with --partition", len(r.facts.Partitions), r.to, n, maxClaims)
 	}
-	before := false
 	for _, s := range r.facts.Partitions {
 		p, err := r.cl.NewProducer(client.ProducerName(r.o.name(s.Partition)), client.BatchBytes(1<<20), client.Durable(protocol.LevelDurable),
 			client.DeliveryTimeout(sendFor))
@@ -264,10 +265,7 @@ func (r *replay) claim(ctx context.Context) error {
 		if err != nil {
 			return r.fenced(err)
 		}
-		before = before || used
-	}
-	if before && !r.o.resume {
-		r.c.Notice("%s was copied into %s before, and is now copied again; --resume skips messages that are already present", r.o.topic, r.o.into)
+		r.repeated = r.repeated || used
 	}
 	return nil
 }
@@ -450,7 +448,7 @@ func (r *replay) frames(ctx context.Context, s *offsetRange) iter.Seq2[protocol.
 	return r.cl.Frames(ctx, r.o.topic, read...)
 }
 
-// dateRanges records the append time of the first readable message in each source range, for --resume. A copy in the
+// dateRanges records the append time of the first readable message in each source range. A copy in the
 // destination that is older than that must come from a deleted topic of the same name, and does not count as already
 // copied.
 func (r *replay) dateRanges(ctx context.Context) error {
@@ -542,7 +540,7 @@ func (r *replay) frame(ctx context.Context, s *offsetRange, f protocol.Frame, at
 }
 
 // send copies one record to the destination, with its priority, what is left of its time to live, and a header with its
-// original address, by which --resume recognizes the copy. It first checks the record against the destination's schema,
+// original address, by which a repeat recognizes the copy. It first checks the record against the destination's schema,
 // and waits for the rate limit. The publish is asynchronous, and the record is counted when it is acknowledged. A dry
 // run only counts it.
 func (r *replay) send(ctx context.Context, s *offsetRange, prelude *protocol.Prelude, rec *protocol.Record) error {

@@ -219,7 +219,7 @@ func TestRatesAreOfMessagesOrOfBytes(t *testing.T) {
 		cl := open(t, b)
 		send(t, cl, client.Message{Topic: "t", Value: make([]byte, 1000)}, client.Message{Topic: "t", Value: make([]byte, 1000)})
 		require.GreaterOrEqual(t, must(t, b, "t", "--into", "u", "--rate", "10KB/s").Seconds, 0.19)
-		require.GreaterOrEqual(t, must(t, b, "t", "--into", "u", "--rate", "10/s").Seconds, 0.19)
+		require.GreaterOrEqual(t, must(t, b, "t", "--into", "v", "--rate", "10/s").Seconds, 0.19)
 	})
 }
 
@@ -266,19 +266,19 @@ func TestRepeatedlyInterruptedReplayCopiesEachMessageOnce(t *testing.T) {
 		for step := 1; step <= 3; step++ { // each is stopped when it has copied something
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan outcome, 1)
-			go func() { done <- talk(ctx, b, "t", "--into", "u", "--resume", "--rate", "2000/s") }()
+			go func() { done <- talk(ctx, b, "t", "--into", "u", "--rate", "2000/s") }()
 			testenv.Sleep(time.Second)
 			cancel()
 			got := <-done
 			require.Equal(t, cli.ExitRuntime, got.code)
-			require.Contains(t, got.stderr, "--resume to continue")
+			require.Contains(t, got.stderr, "repeat the command to continue")
 		}
-		f := must(t, b, "t", "--into", "u", "--resume")
+		f := must(t, b, "t", "--into", "u")
 		require.EqualValues(t, 20_000, f.Records+f.There)
 		require.Positive(t, f.Records)
 		require.Greater(t, f.There, int64(3000))
 		exactly(t, cl, "u")
-		require.EqualValues(t, 20_000, must(t, b, "t", "--into", "u", "--resume").There)
+		require.EqualValues(t, 20_000, must(t, b, "t", "--into", "u").There)
 	})
 }
 
@@ -315,7 +315,7 @@ func TestLaterReplayFencesEarlierOne(t *testing.T) {
 				rate = nil
 			}
 			go func() {
-				newer <- talk(context.Background(), b, append([]string{"t", "--into", "u", "--resume"}, rate...)...)
+				newer <- talk(context.Background(), b, append([]string{"t", "--into", "u"}, rate...)...)
 			}()
 			got := <-older
 			require.Equal(t, cli.ExitRuntime, got.code)
@@ -325,7 +325,7 @@ func TestLaterReplayFencesEarlierOne(t *testing.T) {
 		got := <-older
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
 		exactly(t, cl, "u")
-		require.Zero(t, must(t, b, "t", "--into", "u", "--resume").Doubled)
+		require.Zero(t, must(t, b, "t", "--into", "u").Doubled)
 	})
 }
 
@@ -341,11 +341,11 @@ func TestPartitionReplayFencesTopicReplay(t *testing.T) {
 				older <- talk(context.Background(), b, append(args[0], "t", "--into", "u", "--rate", "2000/s")...)
 			}()
 			testenv.Sleep(time.Second)
-			must(t, b, append(args[1], "t", "--into", "u", "--resume")...)
+			must(t, b, append(args[1], "t", "--into", "u")...)
 			got := <-older
 			require.Equal(t, cli.ExitRuntime, got.code)
 			require.Contains(t, got.stderr, "another replay of t into u has started")
-			must(t, b, "t", "--into", "u", "--resume")
+			must(t, b, "t", "--into", "u")
 			exactly(t, cl, "u")
 			require.NoError(t, cl.DeleteTopic(t.Context(), "u"))
 		}
@@ -371,19 +371,16 @@ func TestReplayReportsDuplicateCopies(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
 		filled(t, cl, 100)
-		first := talk(t.Context(), b, "t", "--into", "u")
-		require.NotContains(t, first.stderr, "before")
-		second := talk(t.Context(), b, "t", "--into", "u", "--partition", "1", "--to", "2")
-		require.Contains(t, second.stderr, "t was copied into u before")
+		require.EqualValues(t, 100, must(t, b, "t", "--into", "u").Records)
+		require.EqualValues(t, 2, must(t, b, "t", "--into", "u", "--partition", "1", "--to", "2", "--resume=false").Records)
 		for _, more := range [][]string{{"--dry-run"}, nil} {
-			f := must(t, b, append(more, "t", "--into", "u", "--resume")...)
+			f := must(t, b, append(more, "t", "--into", "u")...)
 			require.EqualValues(t, 100, f.There)
 			require.EqualValues(t, 2, f.Doubled)
 			require.Zero(t, f.Records)
 		}
-		got := talk(t.Context(), b, "t", "--into", "u", "--resume")
+		got := talk(t.Context(), b, "t", "--into", "u")
 		require.Contains(t, got.stdout, "100 were already present, with 2 more copies of the same messages")
-		require.Contains(t, got.stderr, "u already has 2 duplicate copies")
 	})
 }
 
@@ -471,7 +468,7 @@ func TestACompactedTopicIsReplayedWithItsGaps(t *testing.T) {
 }
 
 // Copies that compaction removed would look as if they had never been made.
-func TestResumeIntoACompactedTopicIsRefused(t *testing.T) {
+func TestARepeatIntoACompactedTopicIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		cl := open(t, b)
@@ -479,7 +476,7 @@ func TestResumeIntoACompactedTopicIsRefused(t *testing.T) {
 		made(t, cl, "u", protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact | protocol.CleanupDelete)})
 		send(t, cl, client.Message{Topic: "t", Key: []byte("a"), Value: []byte("1")}, client.Message{Topic: "t", Key: []byte("a"), Value: []byte("2")})
 		require.EqualValues(t, 2, must(t, b, "t", "--into", "u").Records)
-		got := talk(t.Context(), b, "t", "--into", "u", "--resume")
+		got := talk(t.Context(), b, "t", "--into", "u")
 		require.Equal(t, cli.ExitRuntime, got.code)
 		require.Contains(t, got.stderr, "compacted")
 		require.Len(t, records(t, cl, "u"), 2)

@@ -46,7 +46,7 @@ func TestReplayStopsAtAnInvalidMessageAndResumesInOrder(t *testing.T) {
 		require.Equal(t, []string{"1", ""}, values())
 
 		set(client.SchemaWarn)
-		must(t, b, "t", "--into", "u", "--resume", "--partition", "0")
+		must(t, b, "t", "--into", "u", "--partition", "0")
 		require.Equal(t, []string{"1", "", "-1", "2"}, values())
 	})
 }
@@ -67,9 +67,9 @@ func TestSkipInvalidSkipsWhatNoQueueWants(t *testing.T) {
 		got := talk(t.Context(), b, "t", "--into", "u")
 		require.Equal(t, cli.ExitRuntime, got.code, got.stderr)
 		require.Contains(t, got.stderr, "t/0@1 was refused")
-		require.Contains(t, got.stderr, "--resume --skip-invalid")
+		require.Contains(t, got.stderr, "--skip-invalid")
 
-		require.Equal(t, 1, must(t, b, "t", "--into", "u", "--resume", "--skip-invalid").Invalid)
+		require.Equal(t, 1, must(t, b, "t", "--into", "u", "--skip-invalid").Invalid)
 		require.Len(t, records(t, cl, "u"), 2)
 	})
 }

@@ -47,6 +47,9 @@ func (s *seen) add(offset uint64) bool {
 	return fresh
 }
 
+// any reports whether a copy was found.
+func (s *seen) any() bool { return s != nil && len(s.blocks) > 0 }
+
 func (s *seen) has(offset uint64) bool {
 	if s == nil || offset < s.from || offset >= s.to {
 		return false
@@ -56,7 +59,7 @@ func (s *seen) has(offset uint64) bool {
 	return b != nil && b[i%seenBlock/64]&(1<<(i%64)) != 0
 }
 
-// lookBack prepares --resume. It reads the whole destination topic into, and marks in each range of parts the source
+// lookBack reads the whole destination topic into, and marks in each range of parts the source
 // offsets that already have a copy, as named by the copies' header. A second copy of an offset is counted as doubled.
 // Copies that are older than the range's first message come from an earlier topic of the same name, and are ignored.
 //
@@ -65,7 +68,7 @@ func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into s
 	byNumber := map[uint32]*offsetRange{}
 	for _, s := range parts {
 		if s.To-s.From > maxSeen {
-			return fmt.Errorf("partition %d: --resume can track at most %d offsets, but there are %d: choose a shorter range", s.Partition, int64(maxSeen), s.To-s.From)
+			return fmt.Errorf("partition %d: a replay can track at most %d offsets, but there are %d: choose a shorter range", s.Partition, int64(maxSeen), s.To-s.From)
 		}
 		s.seen = &seen{from: s.From, to: s.To}
 		byNumber[s.Partition] = s
