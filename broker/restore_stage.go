@@ -219,16 +219,15 @@ func (s *stagedTopic) noteDeadLetters(others []string) {
 	}
 }
 
-// noteExpiry adds a note for the operator if restored messages are so old that they will be removed soon after the
-// restore.
+// noteExpiry tells the client if most of the restored messages are so old that they would be removed at once.
 func (s *stagedTopic) noteExpiry(t *Topic) error {
 	var old backupfile.Expiry
 	for _, p := range t.Partitions() {
-		if err := old.Count(p.core.Log(), p.core.PartLog().Start(), *t.Settings(), time.Unix(0, s.broker.Now())); err != nil {
+		if err := old.Count(p.core.Log(), p.core.PartLog().Start(), *t.Settings(), s.result.Cut, time.Unix(0, s.broker.Now())); err != nil {
 			return err
 		}
 	}
-	s.result.Notes = append(s.result.Notes, old.Notes()...)
+	s.result.Expiring = old.Losses()
 	return nil
 }
 

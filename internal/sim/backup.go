@@ -192,7 +192,7 @@ func (w *backups) restorableOf(p backupstore.Point) restorable {
 // restoreTopic restores the jobs into the running brokers, under a new name.
 func (w *backups) restoreTopic(ctx context.Context, from restorable) error {
 	as := fmt.Sprint("backup.copy-", len(w.restores))
-	err := w.execute(ctx, &command{args: append([]string{"topics", "restore", backupTopic, "--as", as}, from.source()...), stdin: from.archive})
+	err := w.execute(ctx, &command{args: append([]string{"topics", "restore", backupTopic, "--as", as, "--allow-expiry"}, from.source()...), stdin: from.archive})
 	w.restores = append(w.restores, topicRestore{from, as, err == nil})
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -14,12 +15,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // The timeout and polling interval of the tests.
@@ -167,25 +171,61 @@ func testGoesOn(t *testing.T, running bool) {
 	}
 }
 
-// TestRestoreWarnsOfMissingAdmin: users are not copied, and a broker with auth = on does not start without one.
-func TestRestoreWarnsOfMissingAdmin(t *testing.T) {
+func TestABackupHasTheUsersUnlessTheyAreLeftOut(t *testing.T) {
 	b := brokertest.Start(t)
 	sent(t, open(t, b.Addr()), "a", "1")
 	b.Stop()
-	name := filepath.Join(b.Dir(), guard.File)
-	require.NoError(t, os.WriteFile(name, []byte("what only this broker may know"), 0o600))
-	file, to := filepath.Join(t.TempDir(), "b.tar"), filepath.Join(t.TempDir(), "restored")
-	require.Contains(t, strings.Join(must(t, "backup", b.Dir(), file).Notes, "\n"), "(ACCESS) are not in the archive")
-	archive, err := os.ReadFile(file)
+	plain := filepath.Join(t.TempDir(), "plain.tar")
+	require.Empty(t, must(t, "backup", b.Dir(), plain).Notes, "there are no users")
+	require.Empty(t, must(t, "restore", plain, filepath.Join(t.TempDir(), "other")).Notes)
+
+	users := func(dir string) *guard.Guard {
+		disk, err := vfs.OS(dir)
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, disk.Close()) })
+		g, err := guard.Open(disk, func() int64 { return 1 }, nil)
+		require.NoError(t, err)
+		return g
+	}
+	g := users(b.Dir())
+	g.AllowEdits()
+	for _, name := range []string{"root", "shop", "billing"} { // the last ones are appended as edits
+		put, err := (&access.UserChange{New: true}).Request(make([]byte, 16))
+		require.NoError(t, err)
+		require.NoError(t, g.Change(func(table *auth.Table) (*auth.Table, error) {
+			next, _, err := table.PutUser(name, &put, 1)
+			return next, err
+		}))
+	}
+	want, err := g.Table().Encode()
 	require.NoError(t, err)
-	require.NotContains(t, string(archive), "what only")
+
+	// The archive goes to a file that a shell has made readable for everyone.
+	file, to := filepath.Join(t.TempDir(), "b.tar"), filepath.Join(t.TempDir(), "restored")
+	out, err := os.Create(file)
+	require.NoError(t, err)
+	require.NoError(t, out.Chmod(0o644))
+	require.Zero(t, cli.Run(t.Context(), []cli.Command{Backup}, []string{"backup", b.Dir(), "-"}, cli.World{Stdout: out, Stderr: io.Discard, Now: time.Now}))
+	info, err := out.Stat()
+	require.NoError(t, errors.Join(err, out.Close()))
+	require.EqualValues(t, 0o600, info.Mode().Perm())
+	must(t, "restore", file, to)
+	got, err := users(to).Table().Encode()
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+
+	m, err := pathSource(b.Dir(), true, time.Now)(t.Context(), nil)
+	require.NoError(t, err)
+	require.NotEmpty(t, m.access, "a continuous backup has them too")
+	require.NoError(t, m.close())
+
+	// A file that cannot be copied stops the backup, unless it is left out.
+	require.NoError(t, os.WriteFile(filepath.Join(b.Dir(), guard.File), []byte("what only this broker may know"), 0o600))
+	require.Contains(t, run(t.Context(), nil, "backup", b.Dir(), file).stderr, "--no-users")
+	must(t, "backup", b.Dir(), file, "--no-users")
+	to = filepath.Join(t.TempDir(), "without")
 	require.Contains(t, strings.Join(must(t, "restore", file, to).Notes, "\n"), "millrace user add NAME --role admin")
 	require.NoFileExists(t, filepath.Join(to, guard.File))
-
-	require.NoError(t, os.Remove(name))
-	plain := filepath.Join(t.TempDir(), "plain.tar")
-	require.Empty(t, must(t, "backup", b.Dir(), plain).Notes, "authentication was off")
-	require.Empty(t, must(t, "restore", plain, filepath.Join(t.TempDir(), "other")).Notes)
 }
 
 func TestBackupSelectsTopicsAndReportsMissingOnes(t *testing.T) {

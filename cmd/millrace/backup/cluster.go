@@ -27,7 +27,7 @@ var Cluster = cli.Command{
 	Help: "# What is backed up\n" +
 		"It needs the admin right, and writes the same kind of archive as backup: all partitions as of one moment, " +
 		"committed data only, with everything that was acknowledged before it started.\n" +
-		"The archive includes users, tokens and rules with their password keys, unless --no-users is given.\n" +
+		usersHelp +
 		"# During the backup\n" +
 		"Every partition needs a leader at the start, and appends pause for two round trips between the nodes. Later " +
 		"changes of leader do not matter. The backup fails if a node stops before its files have been read.\n" +
@@ -44,7 +44,6 @@ export MILLRACE_ADDR=$(grep -o '"client":"[^"]*' nodes.json | tail -1 | cut -d'"
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		var o backupOptions
 		o.define(fs)
-		fs.BoolVar(&o.noUsers, "no-users", false, "leave out users, tokens and rules")
 		return func(ctx context.Context, c *cli.Call) error {
 			c.Stderr = logqueue.Attach(c.Stderr, logqueue.CommandWait)
 			if err := o.check(fs, c.Args); err != nil {

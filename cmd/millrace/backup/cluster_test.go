@@ -254,14 +254,14 @@ func TestClusterBackupThatFailsLeavesNothing(t *testing.T) {
 
 func TestArchiveOfAClusterIsRestored(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "restored")
-	r := must(t, "restore", "testdata/format3.tar", dir)
+	r := must(t, "restore", "testdata/format3.tar", dir, "--allow-expiry")
 	verified(t, dir)
 	require.EqualValues(t, 3, r.Partitions[0].Records)
 	require.FileExists(t, filepath.Join(dir, "ACCESS"))
 	require.Contains(t, strings.Join(r.Notes, "\n"), "passwords and tokens are those of the backup")
 
 	require.NoError(t, os.Remove(filepath.Join(dir, "ACCESS")))
-	r = must(t, "restore", "testdata/format3.tar", dir, "--topic", "orders", "--as", "copy")
+	r = must(t, "restore", "testdata/format3.tar", dir, "--allow-expiry", "--topic", "orders", "--as", "copy")
 	require.Contains(t, strings.Join(r.Notes, "\n"), "not restored into an existing data directory")
 	require.NoFileExists(t, filepath.Join(dir, "ACCESS"))
 }

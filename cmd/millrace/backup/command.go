@@ -14,7 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
@@ -41,9 +40,9 @@ var Backup = cli.Command{
 		"The backup is a snapshot at one point in time, the cut. It holds everything that was acknowledged as durable " +
 		"before backup started, and nothing appended after the cut.\n" +
 		"That includes topic settings, queue state, committed offsets, delayed messages and producer state, as well as " +
-		"archive/ and quarantine/. It excludes LOCK, NODE and ACCESS, which holds users and their password keys. The " +
-		"broker may be running or stopped. Segments that retention or compaction remove meanwhile are copied as they " +
-		"were.\n" +
+		"archive/ and quarantine/. The broker may be running or stopped. Segments that retention or compaction remove " +
+		"meanwhile are copied as they were.\n" +
+		usersHelp +
 		"# The file\n" +
 		"FILE is a tar file, or - for standard output.\n" +
 		"Every frame is verified. Damage stops the backup, unless --allow-damage is given. The archive is written as " +
@@ -61,7 +60,7 @@ var Backup = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		var o backupOptions
 		o.define(fs)
-		fs.BoolVar(&o.survivor, "survivor", false, "copy a stopped member of a cluster that has lost its majority, with the users")
+		fs.BoolVar(&o.survivor, "survivor", false, "copy a stopped member of a cluster that has lost its majority")
 		return func(ctx context.Context, c *cli.Call) error {
 			c.Stderr = logqueue.Attach(c.Stderr, logqueue.CommandWait)
 			if err := o.check(fs, c.Args[1:]); err != nil {
@@ -99,9 +98,10 @@ var Restore = cli.Command{
 		"# Selecting topics\n" +
 		"With --topic, only those topics are restored, and DATA_DIR may also be the data directory of a stopped " +
 		"standalone broker that has no topic of that name. For a cluster or a running broker, use topics restore. --as " +
-		"renames the topic. An archive of cluster backup gives a standalone broker's directory, with the users if that " +
-		"is new.\n" +
+		"renames the topic. An archive of cluster backup gives a standalone broker's directory. Only a new directory " +
+		"gets the backup's users.\n" +
 		storeHelp +
+		expiryHelp +
 		"# Failures\n" +
 		"An archive that is damaged, truncated, of a newer format or holds foreign files is refused, and nothing is " +
 		"left. A killed restore leaves only DATA_DIR/restore-*.unfinished. A restore from a STORE that was interrupted " +
@@ -116,6 +116,7 @@ var Restore = cli.Command{
 		topicsVar(fs, &o.topics, "restore only `TOPIC`; repeatable")
 		fs.StringVar(&o.as, "as", "", "restore the topic under `NAME`")
 		fs.BoolVar(&o.allow, "allow-damage", false, "restore an archive of damaged data made with backup --allow-damage")
+		allowExpiryVar(fs, &o.allowExpiry)
 		o.point.define(fs)
 		fs.BoolVar(&o.point.partial, "allow-partial", false, "use a point of a STORE even if it lacks topics")
 		settings := verb.NewSettings(protocol.Settings)
@@ -216,7 +217,7 @@ type backupOptions struct {
 	rate    int64    // bytes per second; 0 = no limit
 	allow   bool     // damage
 
-	noUsers  bool // of a cluster
+	noUsers  bool
 	survivor bool // the directory is a member's
 	followOptions
 }
@@ -226,6 +227,7 @@ func (o *backupOptions) define(fs *flag.FlagSet) {
 	topicsVar(fs, &o.topics, "copy only `TOPIC`; repeatable")
 	rateVar(fs, &o.rate, "copy at most `SIZE` per second, such as 50MiB; 0 = no limit")
 	fs.BoolVar(&o.allow, "allow-damage", false, "copy damaged data and report where it is")
+	fs.BoolVar(&o.noUsers, "no-users", false, "leave out users, tokens and rules")
 	o.followOptions.define(fs)
 }
 
@@ -243,7 +245,7 @@ func backup(ctx context.Context, c *cli.Call, o *backupOptions) (err error) {
 		if isInside(o.follow, dir) {
 			warn(c, "the store %s is inside the data directory, and would be lost with it; choose another disk", o.follow)
 		}
-		return follow(ctx, c, pathSource(dir, c.Now), directoryName(dir), o)
+		return follow(ctx, c, pathSource(dir, !o.noUsers, c.Now), directoryName(dir), o)
 	}
 	o.dataDir = dir
 	work := backupStandalone
@@ -264,6 +266,11 @@ func backupStandalone(ctx context.Context, c *cli.Call, tree vfs.FS, o *backupOp
 	if err != nil {
 		return nil, err
 	}
+	if !o.noUsers {
+		if err := m.addUsers(tree); err != nil {
+			return nil, errors.Join(err, m.close())
+		}
+	}
 	report, err := writeArchive(ctx, c, c.Args[1], m, o)
 	return report, errors.Join(err, m.close())
 }
@@ -272,9 +279,6 @@ func backupStandalone(ctx context.Context, c *cli.Call, tree vfs.FS, o *backupOp
 // archive lacks, or holds that is secret.
 func writeArchive(ctx context.Context, c *cli.Call, file string, m *cutSnapshot, o *backupOptions) (*Report, error) {
 	report := &Report{File: file, Cut: m.head.Cut, Partitions: []PartitionCopy{}, Damage: []Damage{}, Notes: []string{}}
-	if m.head.Access {
-		report.note("users, tokens and rules (%s) are not in the archive: store a copy of that file securely, or create them again", guard.File)
-	}
 	if m.access != nil {
 		report.note("the archive holds users, tokens and rules with their password keys; store it securely")
 	}
@@ -333,11 +337,21 @@ func write(c *cli.Call, file string, work func(io.Writer) error) error {
 	return toFile(file, work)
 }
 
-// toStdout writes an archive to standard output, which must not be a terminal.
+// toStdout writes an archive to standard output, which must not be a terminal. A file that the shell has created is made
+// private first, like one that is named.
 func toStdout(c *cli.Call, work func(io.Writer) error) error {
-	if f, ok := safetext.Raw(c.Stdout).(*os.File); ok {
-		if info, err := f.Stat(); err == nil && info.Mode()&os.ModeCharDevice != 0 {
-			return cli.Usagef("backup: standard output is a terminal; specify a file")
+	f, ok := safetext.Raw(c.Stdout).(*os.File)
+	if !ok {
+		return work(c.Stdout)
+	}
+	switch info, err := f.Stat(); {
+	case err != nil:
+		return err
+	case info.Mode()&os.ModeCharDevice != 0:
+		return cli.Usagef("backup: standard output is a terminal; specify a file")
+	case info.Mode().IsRegular() && info.Mode().Perm()&0o077 != 0:
+		if err := f.Chmod(0o600); err != nil {
+			return fmt.Errorf("others could read the backup: %w; name the file instead of redirecting to it", err)
 		}
 	}
 	return work(c.Stdout)

@@ -14,8 +14,8 @@
 //	millrace-contents                    JSON, a line each: every file with its size and SHA-256, every
 //	                                     partition with its range, all damage, and at last the totals
 //
-// LOCK and NODE are left out, so a restored directory gets a new identity. An archive of a cluster may have ACCESS
-// after its first entry. The nodes make its cut, and a virtualTree presents their files as one stopped broker's.
+// LOCK and NODE are left out, so a restored directory gets a new identity. An archive may have ACCESS after its first
+// entry. The nodes of a cluster make its cut, and a virtualTree presents their files as one stopped broker's.
 //
 // # The cut
 //

@@ -366,7 +366,7 @@ func TestStoreOfVersion1IsRestored(t *testing.T) {
 	store := t.TempDir()
 	require.NoError(t, os.CopyFS(store, os.DirFS("testdata/store1")))
 	records := func(flags ...string) int64 {
-		return must(t, append([]string{"restore", store, t.TempDir()}, flags...)...).Partitions[0].Records
+		return must(t, append([]string{"restore", store, t.TempDir(), "--allow-expiry"}, flags...)...).Partitions[0].Records
 	}
 	require.EqualValues(t, 2, records())
 	require.Contains(t, run(t.Context(), nil, "backups", "ls", store).stdout, "1/2")
@@ -433,7 +433,7 @@ func TestStoreBesideTheDataIsNotInsideIt(t *testing.T) {
 }
 
 func TestProgressOfARestoreEndsAtItsTotal(t *testing.T) {
-	got := run(t.Context(), nil, "restore", "testdata/store1", t.TempDir(), "--progress", "json", "-q")
+	got := run(t.Context(), nil, "restore", "testdata/store1", t.TempDir(), "--progress", "json", "-q", "--allow-expiry")
 	lines := slices.Collect(strings.Lines(got.stderr))
 	var last struct{ Done, Total int64 }
 	require.NoError(t, json.Unmarshal([]byte(lines[len(lines)-1]), &last))

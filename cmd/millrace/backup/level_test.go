@@ -234,7 +234,7 @@ func TestArchiveOfFormat4IsRestored(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(pieces(t, archive)[0].body), `"format":4`)
 	dir := filepath.Join(t.TempDir(), "restored")
-	r := must(t, "restore", "testdata/format4.tar", dir)
+	r := must(t, "restore", "testdata/format4.tar", dir, "--allow-expiry")
 	verified(t, dir)
 	require.EqualValues(t, 80, r.Partitions[0].End)
 }
@@ -245,7 +245,7 @@ func TestArchiveOfFormat5IsRestored(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(pieces(t, archive)[0].body), `"format":5`)
 	dir := filepath.Join(t.TempDir(), "restored")
-	r := must(t, "restore", "testdata/format5.tar", dir)
+	r := must(t, "restore", "testdata/format5.tar", dir, "--allow-expiry")
 	verified(t, dir)
 	require.EqualValues(t, 7, r.Partitions[0].End)
 }
@@ -272,7 +272,7 @@ func TestArchiveOfFormat6IsRestored(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(pieces(t, archive)[0].body), `"format":6`)
 	dir := filepath.Join(t.TempDir(), "restored")
-	r := must(t, "restore", "testdata/format6.tar", dir)
+	r := must(t, "restore", "testdata/format6.tar", dir, "--allow-expiry")
 	verified(t, dir)
 	require.EqualValues(t, 3, r.Partitions[0].End)
 }
@@ -301,7 +301,7 @@ func TestArchivesOfFormats7And8AreRestored(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, string(pieces(t, archive)[0].body), `"format":`+format)
 		dir := filepath.Join(t.TempDir(), "restored")
-		r := must(t, "restore", file, dir)
+		r := must(t, "restore", file, dir, "--allow-expiry")
 		verified(t, dir)
 		require.EqualValues(t, 3, r.Partitions[0].End)
 	}

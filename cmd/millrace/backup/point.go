@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/flagcheck"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
@@ -35,7 +34,6 @@ type pointOptions struct {
 
 func (o *pointOptions) define(fs *flag.FlagSet) {
 	fs.StringVar(&o.at, "at", "", "restore from a STORE as of `TIME`: "+atForms)
-	flagcheck.RefuseEmpty(fs, "at")
 }
 
 func badAt(why error) error {

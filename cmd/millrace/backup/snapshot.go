@@ -40,7 +40,7 @@ type snapshot struct {
 	clock  uint64            // what the clock showed at the cut; less than cut if it was set back
 
 	journalDamage []Damage
-	access        []byte // the ACCESS file of a cluster; nil = it is not copied
+	access        []byte // the ACCESS file; nil = it is not copied
 }
 
 // topic is a topic of the snapshot.

@@ -94,7 +94,7 @@ func openDirectory(ctx context.Context, dir string) (vfs.FS, error) {
 
 // pathSource returns a source that opens the data directory dir anew for each snapshot. If the directory is moved away
 // and replaced, a continuous backup then reads the new one, and not the old one through an open handle.
-func pathSource(dir string, now func() time.Time) source {
+func pathSource(dir string, users bool, now func() time.Time) source {
 	return func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
 		tree, err := openDirectory(ctx, dir)
 		if err != nil {
@@ -105,6 +105,11 @@ func pathSource(dir string, now func() time.Time) source {
 			return nil, errors.Join(err, tree.Close())
 		}
 		m.end = func() { _ = tree.Close() } // nothing was written
+		if users {
+			if err := m.addUsers(tree); err != nil {
+				return nil, errors.Join(err, m.close())
+			}
+		}
 		return m, nil
 	}
 }

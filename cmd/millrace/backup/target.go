@@ -38,6 +38,8 @@ type restoreOptions struct {
 	allow  bool     // damage
 	now    func() time.Time
 
+	allowExpiry bool
+
 	stored   *pointArchive // the archive, if it comes from a store
 	point    pointOptions
 	settings protocol.TopicSettings // retention and ttl
@@ -46,7 +48,7 @@ type restoreOptions struct {
 // restore creates a data directory from an archive, or adds topics to an existing one.
 //
 // Durability: everything is durable when it returns nil. Errors leave the directory unchanged, or remove it if restore
-// created it. The exceptions are a killed process, an interrupted restore from a store, and a disk failure while several
+// created it. The exceptions are a killed process, a restore from a store that can be continued, and a disk failure while several
 // topics are added: those already added remain, complete.
 func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) (report *Report, err error) {
 	if tree := backupfile.Mounted(ctx, dir); tree != nil {
@@ -88,6 +90,9 @@ func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o
 		if err := r.unpack(ctx, from, options); err != nil {
 			return err
 		}
+		if err := checkExpiry(r.expiring, o.allowExpiry); err != nil {
+			return err
+		}
 		if !existing {
 			if r.access != nil {
 				r.report.note("users, passwords and tokens are those of the backup, and cluster.admin_password_file does not change them; " +
@@ -123,6 +128,8 @@ type restorer struct {
 	access []byte // the body of its ACCESS file; nil = it has none
 	topics []catalog.Topic
 	report *Report
+
+	expiring []string // see backupfile.Expiry
 }
 
 // unpack extracts and verifies the selected topics in the staging directory, ends the transactions that were open in
@@ -141,9 +148,9 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 		return err
 	}
 	r.raised, r.access, r.topics = got.Head.Format >= backupfile.RaisedFormat, got.Access, got.Topics
-	r.level = got.Head.Level
+	r.level, r.expiring = got.Head.Level, got.Expiring
 	r.report = &Report{Cut: got.Head.Cut, Topics: len(got.Topics), Files: got.Files, Bytes: got.Bytes,
-		Partitions: append([]PartitionCopy{}, got.Partitions...), Damage: append([]Damage{}, got.Damage...), Notes: append([]string{}, got.Expiring...)}
+		Partitions: append([]PartitionCopy{}, got.Partitions...), Damage: append([]Damage{}, got.Damage...), Notes: []string{}}
 	r.report.Notes = append(r.report.Notes, got.Head.Gaps(got.Partitions)...)
 	r.report.Notes = append(r.report.Notes, got.Notes...)
 	if got.Head.Access && !backupfile.Exists(r.tree, guard.File) {

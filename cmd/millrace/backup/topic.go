@@ -35,6 +35,7 @@ var RestoreTopic = cli.Command{
 		"The broker checks the archive as restore does, and copies the topic to the nodes of its replicas. Only then is " +
 		"the topic created, in one step, so an interrupted restore can be run again.\n" +
 		storeHelp +
+		expiryHelp +
 		"# Output and exit codes\n" +
 		"With -o json: " +
 		`{"topic","id","cut","partitions","records","bytes","subscriptions","pending_transactions","notes":[]}. The exit ` +
@@ -46,6 +47,8 @@ var RestoreTopic = cli.Command{
 		as := fs.String("as", "", "restore the topic under `NAME`")
 		var point pointOptions
 		point.define(fs)
+		var allowExpiry bool
+		allowExpiryVar(fs, &allowExpiry)
 		var rate int64
 		rateVar(fs, &rate, "send at most `SIZE` per second, such as 50MiB; 0 = no limit")
 		settings := verb.NewSettings(protocol.Settings)
@@ -64,7 +67,7 @@ var RestoreTopic = cli.Command{
 			if err != nil {
 				return from.finish(err)
 			}
-			r := topicRestore{c: c, cl: cl, name: name, from: from, size: from.size, pace: pace.New(float64(rate), c.Now)}
+			r := topicRestore{c: c, cl: cl, name: name, from: from, size: from.size, pace: pace.New(float64(rate), c.Now), allowExpiry: allowExpiry}
 			result, err := r.run(ctx, &clusterinfo.RestoreBegin{Source: c.Args[0], Settings: settings.List})
 			if err = errors.Join(from.finish(err), cl.Close()); err != nil {
 				return err
@@ -102,6 +105,8 @@ type topicRestore struct {
 	size int64 // of the archive; 0 = unknown
 	pace *pace.Pace
 
+	allowExpiry bool
+
 	id     clusterinfo.RestoreID
 	status clusterinfo.RestoreStatus // of the last poll
 }
@@ -124,6 +129,9 @@ func (r *topicRestore) run(ctx context.Context, m *clusterinfo.RestoreBegin) (*c
 	err := r.upload(ctx)
 	if err == nil {
 		err = r.await(ctx)
+	}
+	if err == nil {
+		err = checkExpiry(r.status.Result.Expiring, r.allowExpiry)
 	}
 	if err != nil {
 		r.c.Notice("%s was not restored", r.name)

@@ -335,7 +335,7 @@ func TestRestoreIsAudited(t *testing.T) {
 
 func TestVerifyIgnoresAnUnfinishedCopy(t *testing.T) {
 	dir := t.TempDir()
-	must(t, "restore", "testdata/format3.tar", dir)
+	must(t, "restore", "testdata/format3.tar", dir, "--allow-expiry")
 	log := filepath.Join(dir, backupfile.SeedRoot, "orders.0000000000000001", "0")
 	require.NoError(t, os.MkdirAll(log, 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(log, "00000000000000000000-0.wal"), []byte("half"), 0o600))

@@ -347,11 +347,12 @@ func TestPendingTransactionIsReportedAndNotCompleted(t *testing.T) {
 	})
 }
 
-func TestRestoreWarnsOfRetentionAndCanChangeIt(t *testing.T) {
+func TestRestoreCanChangeARetentionThatIsTooShort(t *testing.T) {
 	onEachSite(t, func(s *site) {
 		archive := s.deleted(2, protocol.Setting{ID: protocol.SettingRetention, Value: 5000})
 		testenv.Sleep(6 * time.Second)
-		require.Contains(s, s.restored(archive, "orders"), "retention may remove 2 old records")
+		require.Contains(s, s.restore(archive, "orders").stderr, "retention would remove 2 of 2 records")
+		require.False(s, s.has("orders"))
 		require.NotContains(s, s.restored(archive, "orders", "--as", "kept", "--set", "retention=1h"), "retention")
 		require.Contains(s, s.restore(archive, "orders", "--as", "wide", "--set", "partitions=3").stderr, "number of partitions")
 		testenv.Sleep(25 * time.Second)

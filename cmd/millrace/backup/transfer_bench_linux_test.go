@@ -54,7 +54,7 @@ func (f *followBench) client() *client.Client {
 // source is that of a follower in this process.
 func (f *followBench) source() source {
 	if *benchNodes == 0 {
-		return pathSource(f.data, time.Now)
+		return pathSource(f.data, true, time.Now)
 	}
 	return (&clusterSource{cl: f.client(), now: time.Now}).cut
 }

@@ -44,8 +44,8 @@ func (t *virtualTree) Open(name string) (vfs.File, error) {
 	return f, err
 }
 
-// snapshot takes a snapshot of the tree, with the options that are set in s. Unlike that of a real data directory, it
-// includes the users' file ACCESS, if the tree has one. The caller releases the result.
+// snapshot takes a snapshot of the tree, with the options that are set in s. It includes the users'
+// file ACCESS, if the tree has one. The caller releases the result.
 func (t *virtualTree) snapshot(ctx context.Context, s snapshot) (*snapshot, error) {
 	s.tree = t
 	err := s.take(ctx)

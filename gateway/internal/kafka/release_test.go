@@ -85,7 +85,7 @@ func restoreStored(t *testing.T, archive string) string {
 	data := filepath.Join(t.TempDir(), "data")
 	var out strings.Builder
 	world := cli.World{Stdout: &out, Stderr: &out, Now: time.Now}
-	require.Zero(t, cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", archive, data}, world), out.String())
+	require.Zero(t, cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", archive, data, "--allow-expiry"}, world), out.String())
 	return data
 }
 

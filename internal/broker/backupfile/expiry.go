@@ -11,20 +11,30 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Expiry counts the restored records that are older than their topic's settings allow.
-type Expiry struct{ retention, ttl uint64 }
+// Expiry counts the restored records of a topic that have outlived its retention or TTL since the backup. The broker
+// would remove or expire them as soon as it starts. Records that were too old in the backup already do not count: a queue
+// holds them, or they were due for removal.
+type Expiry struct{ retention, ttl aging }
 
-// Count counts the records of a restored log, from the offset start on, that are already older than the topic's
-// retention or TTL. The broker would remove or expire those records as soon as it starts, so the restore warns of them.
-// Retention counts only if the topic's cleanup policy deletes.
-func (e *Expiry) Count(log *storage.Log, start uint64, s catalog.Settings, now time.Time) error {
-	count := func(total *uint64, limit time.Duration) error {
+// aging counts the records that were within a limit at the backup's cut, and those of them that are beyond it now.
+type aging struct{ young, aged uint64 }
+
+// Count counts the records of a restored log, from the offset start on. Retention counts only if the topic's cleanup
+// policy deletes.
+func (e *Expiry) Count(log *storage.Log, start uint64, s catalog.Settings, cut, now time.Time) error {
+	count := func(a *aging, limit time.Duration) error {
 		if limit == 0 || int64(limit) > now.UnixNano() { // no limit, or one that reaches back before 1970
 			return nil
 		}
-		kept, err := log.SeekTime(now.Add(-limit).UnixNano())
-		*total += kept - min(kept, start)
-		return err
+		youngAtCut, errAtCut := log.SeekTime(max(0, cut.Add(-limit).UnixNano()))
+		youngNow, errNow := log.SeekTime(now.Add(-limit).UnixNano())
+		if err := errors.Join(errAtCut, errNow); err != nil {
+			return err
+		}
+		first := max(start, youngAtCut)
+		a.young += max(first, log.Written().Offset) - first
+		a.aged += max(first, youngNow) - first
+		return nil
 	}
 	if s.Cleanup&protocol.CleanupDelete == 0 {
 		s.Retention = 0
@@ -32,14 +42,20 @@ func (e *Expiry) Count(log *storage.Log, start uint64, s catalog.Settings, now t
 	return errors.Join(count(&e.retention, s.Retention), count(&e.ttl, s.TTL))
 }
 
-// Notes returns a warning, with its remedy, if retention or the TTL would remove restored records as soon as the broker
-// starts.
-func (e *Expiry) Notes() (notes []string) {
-	if e.retention > 0 {
-		notes = append(notes, fmt.Sprintf("retention may remove %s at once; to prevent that, restore with --set retention=DURATION", humanize.Count(e.retention, "old record")))
+// isMost reports whether at least half of the records have aged. A busy topic loses its oldest records all the time, so
+// a smaller share is no reason to refuse a restore.
+func (a aging) isMost() bool { return a.aged > 0 && 2*a.aged >= a.young }
+
+// Losses says, with the remedy, which limits would take most of the topic at once. A restore is then refused, unless the
+// user allows that.
+func (e *Expiry) Losses() (losses []string) {
+	if a := e.retention; a.isMost() {
+		losses = append(losses, fmt.Sprintf("retention would remove %d of %s at once; keep them with --set retention=DURATION",
+			a.aged, humanize.Count(a.young, "record")))
 	}
-	if e.ttl > 0 {
-		notes = append(notes, fmt.Sprintf("ttl expires the unfinished jobs among %s at once; to prevent that, restore with --set ttl=0", humanize.Count(e.ttl, "old record")))
+	if a := e.ttl; a.isMost() {
+		losses = append(losses, fmt.Sprintf("ttl would expire the unfinished jobs among %d of %s at once; keep them with --set ttl=0",
+			a.aged, humanize.Count(a.young, "record")))
 	}
-	return notes
+	return losses
 }

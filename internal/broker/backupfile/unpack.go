@@ -57,8 +57,8 @@ type Unpacked struct {
 	Skipped    []string // the archive's other topics
 	Partitions []PartitionCopy
 	Damage     []Damage
-	Expiring   []string // warnings of old records, each with its topic
-	Notes      []string // other warnings
+	Expiring   []string // see Expiry.Losses; each with its topic
+	Notes      []string // warnings
 	Files      int
 	Bytes      int64
 
@@ -318,8 +318,8 @@ func (r *restorer) finish(ctx context.Context) error {
 		return err
 	}
 	for _, t := range r.topics {
-		for _, note := range t.expiry.Notes() {
-			r.report.Expiring = append(r.report.Expiring, t.name+": "+note)
+		for _, loss := range t.expiry.Losses() {
+			r.report.Expiring = append(r.report.Expiring, t.name+": "+loss)
 		}
 	}
 	slices.Sort(r.report.Expiring)
@@ -415,7 +415,7 @@ func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*r
 			return err
 		}
 		end, t := log.Written(), owners[dir]
-		_ = t.expiry.Count(log, log.Start(), t.known.Settings, r.Now()) // Check reports what cannot be read
+		_ = t.expiry.Count(log, log.Start(), t.known.Settings, r.report.Head.Cut, r.Now()) // Check reports what cannot be read
 		if !r.mayBeOpen {
 			r.mayBeOpen, err = tracker.MayHaveOpenTransactions(stage, dir, log)
 		}

@@ -78,6 +78,9 @@ type RestoreResult struct {
 	Subscriptions int       `json:"subscriptions"`
 	Pending       uint64    `json:"pending_transactions"`
 	Notes         []string  `json:"notes"`
+
+	// Expiring says which limits would remove most of the topic at once. The client commits only if the user allows that.
+	Expiring []string `json:"expiring,omitempty"`
 }
 
 // encodedStatus says how far a restore has come.
