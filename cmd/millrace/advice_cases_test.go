@@ -520,6 +520,13 @@ var flowAdvice = []adviceCase{
 		u.try("jobs purge 'my q' t --id order-7 --yes")
 		require.Regexp(u, `t/0@1 +my q +part`, u.follows("jobs flow"))
 	}},
+	{"or end only this part with", func(u *user) {
+		u.run("produce t first")
+		u.ends("t", "q", batchOf(2, typedJob("part"), typedJob("callback")))
+		u.try("jobs purge q t/0@1 --yes")
+		u.follows("jobs cancel")
+		u.receives("t", "q", "part", "callback")
+	}},
 	{"millrace jobs flows %s %s", func(u *user) {
 		u.run("produce t again")
 		handlers{"again": func(ctx context.Context, d *client.Delivery) error {

@@ -108,10 +108,6 @@ func TestCommandsShowAndFollowAFlow(t *testing.T) {
 		require.Regexp(t, `(?s)"part":1,.*"part":2,.*"part":3,`, run("jobs flow q orders/0@0 -o json"))
 		require.Regexp(t, `\norders/0@0 .* ago +3 +albums/0@0 +split +1 +0 +1\n$`, run("jobs flows builder albums"))
 		require.Empty(t, run("jobs flows q orders -o json"))
-		const warning = "its callback will start"
-		require.Contains(t, talk(b, "", "queues", "purge", "albums", "builder").stderr, warning)
-		require.Contains(t, talk(b, "", "jobs", "purge", "builder", "albums/0@3").stderr, warning)
-		require.NotContains(t, talk(b, "", "queues", "purge", "orders", "q").stderr, warning)
 		dead := strings.Split(run("jobs flow builder albums/0@0 --state dead -o json"), "\n")
 		require.Len(t, dead, 3)
 		require.Contains(t, dead[0], `"parent":"orders/0@0","continued_by":"","parts":3,"part_states":{"acked":1,"dead":1,"leased":1}`)

@@ -79,7 +79,7 @@ func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, exampl
 							return err
 						}
 						effect := fmt.Sprintf("This discards %s of the queue %s of %s.", cli.Plural(len(addresses), "message"), queue, topic)
-						ok, err := agree.Ask(c, queue, effect+cmdutil.CallbackWarning(ctx, cl, topic, queue))
+						ok, err := agree.Ask(c, queue, effect)
 						if err != nil {
 							return err
 						}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,7 +21,7 @@ var Purge = cli.Command{
 	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in " +
 		"other queues. A worker's later ack gets LEASE_LOST.\n" +
 		"Delayed messages that are not due yet are kept. So are messages behind an open transaction, and those that arrive after the command has started.\n" +
-		"Purging the parts of a batch starts its callback. Use jobs cancel to end a whole flow.\n" +
+		"A batch whose parts are purged is cancelled, so its callback does not run.\n" +
 		"Asks for the queue's name on standard input, unless --yes is given. --dry-run shows what would be purged.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: `millrace queues purge emails mailer --yes # workers continue with new messages`,
@@ -53,7 +52,7 @@ func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Cons
 	if binding.From(ctx) == nil { // an older broker
 		later = ", and any that arrive before you answer"
 	}
-	warning := cmdutil.CallbackWarning(ctx, cl, topic, name) + info.filterWarning()
+	warning := info.filterWarning()
 	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the queue %s of %s (%d ready, %d leased, %d retrying)%s.",
 		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying, later)+warning+kept)
 	if err != nil {

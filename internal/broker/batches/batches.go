@@ -82,6 +82,9 @@ func (b *Batch) Members() flow.Ranges { return b.members }
 // Inner yields the open batches that members of b have returned.
 func (b *Batch) Inner() iter.Seq[*Batch] { return maps.Values(b.inner) }
 
+// Outer returns the batch of which b's parent is a part, or nil.
+func (b *Batch) Outer() *Batch { return b.owner }
+
 // Jobs is what a Table needs to know of its queue. Offsets that the queue has not reached count as unsettled.
 type Jobs interface {
 	Unsettled(base, end uint64) (count, last uint64)
@@ -224,6 +227,25 @@ func (t *Table) Owner(job uint64) *Batch {
 		}
 	}
 	return nil
+}
+
+// Waiting yields the batches that owe a callback and have an unsettled part in [base, end), each with an offset at or
+// before that part. A batch can be yielded more than once. The caller may cancel batches meanwhile.
+func (t *Table) Waiting(base, end uint64, jobs Jobs) iter.Seq2[uint64, *Batch] {
+	return func(yield func(uint64, *Batch) bool) {
+		if t == nil {
+			return
+		}
+		for _, e := range t.overlapping(base, end) {
+			if e.batch.removed || !e.batch.Stage.OwesCallback() {
+				continue
+			}
+			first := max(base, e.Base)
+			if count, _ := jobs.Unsettled(first, min(end, e.End)); count > 0 && !yield(first, e.batch) {
+				return
+			}
+		}
+	}
 }
 
 // hasCallback reports whether job, an unsettled member of b, is b's callback and not a part. In the stage Called, the

@@ -66,6 +66,11 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 	if user != "" {
 		by = " by " + user
 	}
+	if op == protocol.OpMessagePurge {
+		if part, ok := q.flows.CancelBeforeDiscard(m.Offsets); !ok {
+			return report, opened.refusePart(q, part)
+		}
+	}
 	// Apply the action to each job.
 	var cancelled []uint64
 	for _, offset := range m.Offsets {
@@ -123,6 +128,20 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 	}
 	log.RequestSync()
 	return report, p.partLog.WaitDurable(ctx, index)
+}
+
+// refusePart unlocks the queue, with the decisions that locking it has made, and returns the refusal to purge a part of a
+// batch without the others.
+func (o openedQueue) refusePart(q *queueState, part uint64) error {
+	_, ready, err := q.state.appendSettled(q)
+	q.state.unlock(q)
+	if err != nil {
+		return err
+	}
+	q.refresh(ready)
+	at := protocol.Address{Topic: o.part.topic.Name(), Partition: o.part.number, Offset: part}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s is one part of a larger batch, whose callback would run without it", at),
+		Hint: fmt.Sprintf("cancel the flow's first job to end all of it, or end only this part with: millrace jobs cancel %s %s", safetext.ShellWord(o.id.name), at)}
 }
 
 // lockForAction is lockBound that also applies the TTL and the setting latest. A job that an operator ends has then replaced

@@ -82,7 +82,8 @@ func (p *Core) purgeOnce(ctx context.Context, opened openedQueue, issued, end ui
 	}
 	st := q.state
 	q.extend(end)
-	n := q.machine.Purge(min(end, q.machine.Floor()+purgeStep), st.now, &st.record)
+	stepEnd := q.flows.CancelBeforePurge(min(end, q.machine.Floor()+purgeStep))
+	n := q.machine.Purge(stepEnd, st.now, &st.record)
 	more = q.machine.Floor() < end
 	index, ready, err := st.appendSettled(q)
 	st.unlock(q)

@@ -274,7 +274,9 @@ func (c flowCheck) fits(j *FlowJob, cancels []Call, s FlowStatus) bool {
 		return rejected || j.mayHaveDied(s.End) && !repaired || winner == nil && (exhausted || expired)
 	case StateCancelled:
 		batchWasOpen := j.Ending == ReturnsBatch && (len(j.Next.Runs) == 0 || c.flow.wasRedriven())
-		return anyPossible(s.End, cancels) && (winner == nil || batchWasOpen || j.Ending == Rejects)
+		// A purge cancels the batches whose parts it removes.
+		mayBeCancelled := anyPossible(s.End, cancels) || anyPossible(s.End, c.Purges)
+		return mayBeCancelled && (winner == nil || batchWasOpen || j.Ending == Rejects)
 	case StateExpired:
 		return winner == nil && c.mayExpire(j, s.End)
 	case StateWaiting:

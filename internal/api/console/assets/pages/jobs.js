@@ -29,13 +29,6 @@ function report({ done, messages }, past) {
   notify([`${plural(done, 'message')} ${past}.`, ...notes].join(' '), others.has('failed') ? 'bad' : others.size > 0 ? 'warn' : 'good');
 }
 
-// callbackWarning is absent if the queue has no open batches, or if the broker does not tell.
-async function callbackWarning(view, target) {
-  const activity = await view.get(`${target}/activity`).catch(error => (error.status >= 400 ? undefined : Promise.reject(error)));
-  const waiting = activity?.last_minute?.sections.flatMap(section => section.lines).find(line => line.name === 'callbacks')?.count;
-  return waiting > 0 && note(`${plural(waiting, 'callback')} ${waiting === 1 ? 'waits' : 'wait'} for parts. A part that ends here lets its callback start without its result. To prevent that, cancel its flow first, under Flows.`, 'warn');
-}
-
 async function act(view, target, selection, verb) {
   const [confirm, , past, effect] = verbs[verb];
   const messages = selection.ids;
@@ -43,7 +36,7 @@ async function act(view, target, selection, verb) {
   const submit = () => sendBound('POST', `${target}/messages/${verb}`, { messages });
   const leased = verb === 'cancel' ? 'Running handlers are told to stop.' : 'Those that a worker holds are left alone.';
   const result = await (effect
-    ? ask({ title: confirm, confirm, danger: true, submit, body: [note(`${plural(messages.length, 'message')} ${effect}. ${leased}`, 'warn'), await callbackWarning(view, target)] })
+    ? ask({ title: confirm, confirm, danger: true, submit, body: [note(`${plural(messages.length, 'message')} ${effect}. ${leased}`, 'warn')] })
     : submit());
   if (!result) return;
   report(result, past);
@@ -59,7 +52,6 @@ async function purgeAll(view, target) {
     body: [view.query.match && note('The search by header does not limit this.', 'warn'),
       note(`This discards ${count(counts.ready)} ready, ${count(counts.leased)} leased and ${count(counts.retrying)} retrying messages.${filterWarning(match)} They stay in the topic and in other queues.`, 'warn'),
       held > 0 && note(`It keeps ${plural(held, 'message')} behind an open transaction.`, 'warn'),
-      await callbackWarning(view, target),
       field("Type the queue's name to confirm", 'name', { required: true })],
     submit: typed => (typed.name === name ? sendBound('POST', `${target}/purge`, {}) : Promise.reject(new Error('The name does not match.'))),
   });
