@@ -30,7 +30,7 @@ const oneSchedule = "millrace topics create reports; millrace cron set reports n
 var cronSetCommand = cli.Command{
 	Name:    "cron set",
 	Args:    "TOPIC NAME WHEN [VALUE]",
-	MinArgs: 3, MaxArgs: -1,
+	MinArgs: 3, MaxArgs: -1, EmptyArgs: true,
 	Summary: "Create or update a recurring schedule",
 	Help: "# Occurrences\n" +
 		"The broker publishes the message once for each occurrence, with the headers x-cron-name and x-cron-time. WHEN " +

@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
-	"github.com/millrace-mq/millrace/internal/base/flagcheck"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,7 +36,6 @@ func registerDead(fs *flag.FlagSet) *deadFlags {
 	fs.StringVar(&d.pattern, "pattern", "", "select the letters of a `PATTERN` that --group-by pattern -o json prints")
 	fs.StringVar(&d.address, "address", "", "select one letter by its `ADDRESS`, or the letters of the message with that address")
 	fs.BoolVar(&d.cancelled, "cancelled", false, "select the letters of cancelled flows")
-	flagcheck.RefuseEmpty(fs, "queue", "address") // an unset variable must not select every letter
 	return &d
 }
 

@@ -78,23 +78,22 @@ func TestAQueueWithoutAFilterIsNamedAsVoidingRequireMatch(t *testing.T) {
 	})
 }
 
-func TestSplitKeyWarnsOnceOfEachSignOfAnotherSeparator(t *testing.T) {
+func TestSplitKeyRefusesEachSignOfAnotherSeparator(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		for input, want := range map[string][]string{
-			"a,1;2\n\nb,2\n":           nil,
-			"a;1\nb;2\n":               {`get no key; the first is "a;1"`},
-			"a;1,5\nb;2\nc;3,5\nd;4\n": {`the key "a;1" contains ";"`, `the first is "b;2"`},
-			"\"a,b\",1\n":              {"does not interpret quotes"},
+		must(t, b, "a,1;2\nb,2\n", "produce", "t", "--split-key", ",")
+		for input, want := range map[string]string{
+			"a;1\nb;2\n":   `"a;1" lacks the separator ","`,
+			"a;1,5\nb;2\n": `the key "a;1" contains ";"`,
+			"\"a,b\",1\n":  "begins with a quote",
 		} {
 			for _, flags := range []string{"", " --atomic"} {
-				got := talk(b, input, strings.Fields("produce t --split-key ,"+flags)...)
-				require.Zero(t, got.code, got.stderr)
-				require.Equal(t, len(want), strings.Count(got.stderr, "warning:"), got.stderr)
-				for _, text := range want {
-					require.Contains(t, got.stderr, text)
-				}
+				got := talk(b, input, strings.Fields("produce t -q --split-key ,"+flags)...)
+				require.NotZero(t, got.code)
+				require.Contains(t, got.stderr, want)
+				require.Contains(t, got.stderr, "line 1")
 			}
 		}
+		require.Equal(t, "a b ", must(t, b, "", "consume", "t", "-f", "%k "))
 	})
 }

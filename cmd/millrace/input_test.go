@@ -34,11 +34,12 @@ func TestProduceReadsTypedInput(t *testing.T) {
 			{"\xff\xfe\x01\x00\n", "", "|\xff\xfe\x01\x00|;", "not valid UTF-16"},
 			{"a\x00b\x00", "", "|a\x00b\x00|;", "without a byte order mark"},
 			{"a\rb\r", "", "|a\rb\r|;", "no LF"},
-			{"k\tv\\tw\nk\\tv\nv\nk\t\n", `--split-key \t`, `k|v\tw|;k|v|;|v|;k||;`, "get no key"},
+			{"k\tv\\tw\nk\\tv\nk\t\n", `--split-key \t`, `k|v\tw|;k|v|;k||;`, ""},
+			{"a,b:v\n", "--split-key : --raw", "a,b|v|;", ""},
 			{"v", "-H url=http://x -H a=b=c -H u:http://x?a=b -H s://x=y", "|v|url=http://x,a=b=c,u=http://x?a=b,s=//x=y;", ""},
 			{`{ "value" : [ "}\\" , {"a":[]} ] , "headers" : [ ] }` + "\r" + `{"v\u0061lue":"a\",:"}` + "\r", "--input json", `|[ "}\\" , {"a":[]} ]|;|a",:|;`, ""},
 			{`{"topic":"old","partition":3,"value":"v"}`, "--input json", "|v|;", ""},
-			{"v", "-H t=12:30", "|v|t=12=30;", `named "t=12"`},
+			{"v", "-H t:12:30", "|v|t=12:30;", ""},
 			{"\ufeff" + `{"key":7,"value":{"a": 1},"headers":{"h":"\ud83d\ude00\\ud83d"}}` + "\r\n\r\n", "--input json -H i:j", `7|{"a": 1}|h=😀\ud83d,i=j;`, ""},
 		} {
 			topic := fmt.Sprint("t", n)
@@ -48,6 +49,7 @@ func TestProduceReadsTypedInput(t *testing.T) {
 			require.Contains(t, got.stderr, c.warning)
 			require.Equal(t, c.warning != "", strings.Contains(got.stderr, "warning"), got.stderr)
 		}
+		require.Contains(t, talk(b, "", "produce", "h", "v", "-H", "type=order:placed").stderr, "write type:order:placed")
 		must(t, b, "", "produce", "h", "v", "-H", "url=http://x")
 		require.Equal(t, `[{"name":"url","value":"http://x"}]`, must(t, b, "", "consume", "h", "-f", "%h{json}"))
 	})

@@ -205,8 +205,8 @@ func TestBothInterfacesTraceAHeaderInEitherForm(t *testing.T) {
 		b := testenv.Start(t)
 		send := serveHTTP(t, b)
 		long := "long=" + strings.Repeat("x", 300)
-		for _, header := range []string{"url:http://x/y=1", "spaced: v", "a:b=c", "a=b:c", "kind:welcome", "long:" + long[5:] + ":y"} {
-			must(t, b, "", "produce", "z", "m", "--partition", "0", "-H", header)
+		for _, header := range [][2]string{{"url", "http://x/y=1"}, {"spaced", "v"}, {"a", "b=c"}, {"a=b", "c"}, {"kind", "welcome"}, {"long", long[5:] + ":y"}} {
+			must(t, b, `{"value":"m","headers":{"`+header[0]+`":"`+header[1]+`"}}`, "produce", "z", "--partition", "0", "--input", "json")
 		}
 		must(t, b, "", "produce", "z", "m", "--partition", "0", "-H", "a:b:c")
 		for _, c := range []struct{ header, byCommand, byHTTP string }{

@@ -102,19 +102,19 @@ func TestProduceWithoutAcknowledgementHasNoOffset(t *testing.T) {
 func TestProduceReadsLines(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		got := talk(b, "k1=a=b\n=c\nplain\n\nlast", "produce", "t", "--split-key", "=", "--partition", "0")
+		got := talk(b, "k1=a=b\n=c\nk2=\nk3=last", "produce", "t", "--split-key", "=", "--partition", "0")
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
 		require.Empty(t, got.stdout)
-		require.Contains(t, got.stderr, "5 messages acknowledged, 0 failed")
-		require.Equal(t, "k1|a=b\n|c\n|plain\n|\n|last\n", must(t, b, "", "consume", "t", "-f", `%k|%s\n`))
-		require.Equal(t, "2\n0\n-1\n-1\n-1\n", must(t, b, "", "consume", "t", "-f", `%K\n`))
+		require.Contains(t, got.stderr, "4 messages acknowledged, 0 failed")
+		require.Equal(t, "k1|a=b\n|c\nk2|\nk3|last\n", must(t, b, "", "consume", "t", "-f", `%k|%s\n`))
+		require.Equal(t, "2\n0\n2\n2\n", must(t, b, "", "consume", "t", "-f", `%K\n`))
 
 		out := must(t, b, "x\ny\n", "produce", "t", "-", "--count", "500", "-q", "-o", "json")
 		var facts streamFacts
 		require.NoError(t, json.Unmarshal([]byte(out), &facts))
 		require.Equal(t, int64(1000), facts.Records)
 		require.Equal(t, int64(1000), facts.Bytes)
-		require.Equal(t, strings.Repeat("x\n", 500)+strings.Repeat("y\n", 500), must(t, b, "", "consume", "t", "--from", "5"))
+		require.Equal(t, strings.Repeat("x\n", 500)+strings.Repeat("y\n", 500), must(t, b, "", "consume", "t", "--from", "4"))
 		must(t, b, "", "produce", "t", "once", "--count", "3", "-q")
 		require.Equal(t, "once\nonce\nonce\n", must(t, b, "", "consume", "t", "--from", "-3"))
 	})

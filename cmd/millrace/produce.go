@@ -24,7 +24,7 @@ import (
 var produceCommand = cli.Command{
 	Name:    "produce",
 	Args:    "TOPIC [MESSAGE ... | -]",
-	MinArgs: 1, MaxArgs: -1,
+	MinArgs: 1, MaxArgs: -1, EmptyArgs: true,
 	Summary: "Send messages to a topic",
 	Help: "# Input\n" +
 		"Sends each MESSAGE argument and each --file as one message. With -, or with no messages and standard input not " +
@@ -90,7 +90,7 @@ var produceCommand = cli.Command{
 		fs.BoolVar(&o.tombstone, "tombstone", false, "send the key without a value, which removes it from a compacted topic")
 		fs.StringVar(&o.splitKey, "split-key", "", "use the text before the first `SEPARATOR` of a line as its key; \\t is a tab")
 		o.input = cli.ChoiceVar(fs, "input", "lines", "`FORMAT` of standard input: lines or json", "json")
-		fs.BoolVar(&o.raw, "raw", false, "keep the bytes of lines: do not remove a CR or BOM, do not decode UTF-16")
+		fs.BoolVar(&o.raw, "raw", false, "keep the bytes of lines: do not remove a CR or BOM, do not decode UTF-16, accept any key from --split-key")
 		fs.Var(&o.headers, "header", "header of the messages, `NAME:VALUE` or NAME=VALUE (NAME:VALUE if the value has a colon other than in ://); repeatable")
 		cli.Alias(fs, "H", "header")
 		fs.Var(&o.files, "file", "send `FILE` as one message; repeatable")
@@ -187,14 +187,18 @@ type headersFlag []client.Header
 
 // Set adds a header that is written as NAME:VALUE or NAME=VALUE. The first colon normally separates the name from the
 // value. The = does so if there is no colon, or if the first colon belongs to a URL, as in source=https://example.com.
+// Any other = before the first colon is ambiguous.
 func (h *headersFlag) Set(text string) error {
 	name, value, ok := strings.Cut(text, ":")
 	if i := strings.IndexByte(name, '='); i > 0 && (!ok || strings.HasPrefix(value, "//")) {
 		*h = append(*h, client.Header{Name: text[:i], Value: []byte(text[i+1:])})
 		return nil
 	}
-	if !ok || name == "" {
+	if !ok || name == "" || name[0] == '=' {
 		return errors.New("not NAME:VALUE or NAME=VALUE")
+	}
+	if strings.Contains(name, "=") {
+		return fmt.Errorf("either = or : could end the name; write %s", strings.Replace(text, "=", ":", 1))
 	}
 	*h = append(*h, client.Header{Name: name, Value: []byte(strings.TrimPrefix(value, " "))})
 	return nil
@@ -260,7 +264,7 @@ func produce(ctx context.Context, c *cli.Call, o *produceOptions) error {
 	if o.splitKey != "" && (!lines || o.key.given) {
 		return cli.Usagef("produce: --split-key is for lines of standard input, and cannot be used with --key")
 	}
-	if err := o.prepareInput(c, lines); err != nil {
+	if err := o.prepareInput(lines); err != nil {
 		return err
 	}
 	if err := recordjson.CheckID(o.id.text); o.id.given && err != nil {
@@ -317,9 +321,8 @@ func produce(ctx context.Context, c *cli.Call, o *produceOptions) error {
 }
 
 // prepareInput rejects combinations of input flags that conflict, and derives the separators of --split-key, in which
-// \t stands for a tab. It also warns about a header such as a=b:c, which is split at the colon although the user may
-// have meant the =. lines says that the messages come from standard input.
-func (o *produceOptions) prepareInput(c *cli.Call, lines bool) error {
+// \t stands for a tab. lines says that the messages come from standard input.
+func (o *produceOptions) prepareInput(lines bool) error {
 	switch {
 	case o.atomic && o.id.given:
 		return cli.Usagef("produce: --atomic cannot be used with --id")
@@ -330,17 +333,12 @@ func (o *produceOptions) prepareInput(c *cli.Call, lines bool) error {
 	case o.json() && (o.raw || o.key.given || o.splitKey != ""):
 		return cli.Usagef("produce: --input json cannot be used with --raw, --key or --split-key")
 	}
-	o.splitter.warn = c.Notice
+	o.splitter.anyKey = o.raw
 	if tabbed := strings.ReplaceAll(o.splitKey, `\t`, "\t"); tabbed != o.splitKey {
 		o.splitter.separators = append(o.splitter.separators, []byte(tabbed))
 	}
 	if o.splitKey != "" {
 		o.splitter.separators = append(o.splitter.separators, []byte(o.splitKey))
-	}
-	for _, h := range o.headers {
-		if name, _, ok := strings.Cut(h.Name, "="); ok && name != "" {
-			c.Notice("warning: -H splits at the first colon, so the header is named %q; for a header %q, write %s:VALUE", h.Name, name, name)
-		}
 	}
 	return nil
 }
@@ -418,18 +416,14 @@ func readMessageFile(name string) (b []byte, err error) {
 }
 
 // message builds the message for one argument, file or line, with the key, headers, priority and due time that the
-// flags ask for. With --split-key, the text before the separator becomes the key; a line without the separator is sent
-// whole.
-func (o *produceOptions) message(topic string, value []byte) client.Message {
-	m := client.Message{Topic: topic, Value: value, Headers: o.headers, Lane: client.Lane(o.lane), DeliverAt: o.due, TTL: o.ttl}
+// flags ask for. key is that of the input, or nil.
+func (o *produceOptions) message(topic string, key, value []byte) client.Message {
+	m := client.Message{Topic: topic, Key: key, Value: value, Headers: o.headers, Lane: client.Lane(o.lane), DeliverAt: o.due, TTL: o.ttl}
 	if o.delay != 0 {
 		m.DeliverAt = o.now().Add(o.delay)
 	}
 	if o.key.given {
 		m.Key = []byte(o.key.text)
-	}
-	if o.splitKey != "" {
-		m.Key, m.Value = o.splitter.split(value)
 	}
 	if o.partition.Given {
 		m.Partition = client.Partition(o.partition.Number)
@@ -515,7 +509,7 @@ func (e *eachSender) send(ctx context.Context, values [][]byte, names []string) 
 	}
 	for n, value := range values {
 		began := e.c.Now()
-		m := e.o.message(e.c.Args[0], value)
+		m := e.o.message(e.c.Args[0], nil, value)
 		m.ID = e.o.idOf(int64(n) + 1)
 		ack, err := e.producer.Send(ctx, m)
 		if err != nil {

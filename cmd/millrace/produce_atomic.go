@@ -38,7 +38,7 @@ type transactionFacts struct {
 func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values [][]byte, lines bool) (*transaction, error) {
 	t := &transaction{o: o, topic: c.Args[0]}
 	for _, value := range values {
-		if err := t.add(o.message(t.topic, value)); err != nil {
+		if err := t.addPlain(value); err != nil {
 			return nil, fmt.Errorf("nothing was sent: %w", err)
 		}
 	}
@@ -54,7 +54,7 @@ func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values
 		if o.json() {
 			err = t.addJSON(line)
 		} else {
-			err = t.add(o.message(t.topic, line))
+			err = t.addPlain(line)
 		}
 		if err == nil {
 			number++
@@ -65,6 +65,15 @@ func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values
 		return nil, fmt.Errorf("stopped at line %d of standard input, and nothing was sent: %w", number, err)
 	}
 	return t, nil
+}
+
+// addPlain adds the message for a line or value.
+func (t *transaction) addPlain(text []byte) error {
+	key, value, err := t.o.splitter.split(text)
+	if err != nil {
+		return err
+	}
+	return t.add(t.o.message(t.topic, key, value))
 }
 
 // addJSON adds the messages of a line of JSON input. No JSON string contains a CR, so a CR also separates messages.

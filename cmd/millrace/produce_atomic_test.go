@@ -14,7 +14,7 @@ func TestProduceAtomicStoresAllOrNothing(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		require.Contains(t, must(t, b, "", "produce", "a", "--atomic", "1", "2"), "2 messages in 1 topic")
-		must(t, b, "k:3\n\n", "produce", "a", "--atomic", "--split-key", ":")
+		must(t, b, "k:3\nk:\n", "produce", "a", "--atomic", "--split-key", ":")
 		const lines = `{"value":"4"}` + "\n\n" + `{"topic":"b","value":"5"}` + "\n"
 		for _, c := range []struct{ in, flags, say string }{
 			{lines + "{\n", "--input json", "line 4 of standard input, and nothing was sent"},
@@ -31,7 +31,7 @@ func TestProduceAtomicStoresAllOrNothing(t *testing.T) {
 			require.Contains(t, got.stderr, c.say)
 		}
 		require.Contains(t, must(t, b, lines, "produce", "a", "--atomic", "--input", "json", "--line-topics", "-o", "json"), `"records":2,"topics":2`)
-		require.Equal(t, "|1;|2;k|3;|;|4;", must(t, b, "", "consume", "a", "-f", "%k|%s;"))
+		require.Equal(t, "|1;|2;k|3;k|;|4;", must(t, b, "", "consume", "a", "-f", "%k|%s;"))
 		require.Equal(t, "5;", must(t, b, "", "consume", "b", "-f", "%s;"))
 	})
 }

@@ -1,43 +1,41 @@
 package main
 
-import "bytes"
+import (
+	"bytes"
+	"fmt"
+)
 
 // usualSeparators are those of the files that spreadsheets and databases export.
 const usualSeparators = ",;\t"
 
-// keySplitter takes the keys of --split-key from lines. It warns once of each sign that the input has another separator.
+// keySplitter takes the keys of --split-key from lines, and refuses each sign that the input has another separator.
 type keySplitter struct {
 	separators [][]byte // the first that a line contains splits it; none without --split-key
-	warn       func(format string, args ...any)
-
-	warnedOfMissing, warnedOfSuspect bool
+	anyKey     bool     // of --raw
 }
 
-// split returns the key and the value of a line. One without the separator has no key, and is sent whole.
-func (s *keySplitter) split(line []byte) (key, value []byte) {
+// split returns the key and the value of a line. Without --split-key, the line is the value.
+func (s *keySplitter) split(line []byte) (key, value []byte, err error) {
+	if len(s.separators) == 0 {
+		return nil, line, nil
+	}
 	for _, separator := range s.separators {
 		if key, value, found := bytes.Cut(line, separator); found {
-			s.checkKey(key)
-			return key, value
+			return key, value, s.checkKey(key)
 		}
 	}
-	if !s.warnedOfMissing && len(line) > 0 {
-		s.warnedOfMissing = true
-		s.warn("warning: lines without the separator %q of --split-key get no key; the first is %.60q", s.separators[0], line)
-	}
-	return nil, line
+	return nil, nil, fmt.Errorf("%.60q lacks the separator %q of --split-key", line, s.separators[0])
 }
 
-// checkKey warns of a key that seems to be several columns, or a part of a quoted one.
-func (s *keySplitter) checkKey(key []byte) {
-	if s.warnedOfSuspect {
-		return
+// checkKey refuses a key that seems to be several columns, or a part of a quoted one.
+func (s *keySplitter) checkKey(key []byte) error {
+	switch i := bytes.IndexAny(key, usualSeparators); {
+	case s.anyKey:
+		return nil
+	case i >= 0:
+		return fmt.Errorf("the key %.60q contains %q; give that to --split-key if it separates the columns, or accept such keys with --raw", key, key[i:i+1])
+	case bytes.HasPrefix(key, []byte(`"`)):
+		return fmt.Errorf("the key %#.60q begins with a quote, which --split-key does not interpret; use --input json, or accept such keys with --raw", key)
 	}
-	if i := bytes.IndexAny(key, usualSeparators); i >= 0 {
-		s.warnedOfSuspect = true
-		s.warn("warning: the key %.60q contains %q; if that separates the columns, give it to --split-key", key, key[i:i+1])
-	} else if bytes.HasPrefix(key, []byte(`"`)) {
-		s.warnedOfSuspect = true
-		s.warn("warning: --split-key does not interpret quotes, so the key is %#.60q", key)
-	}
+	return nil
 }

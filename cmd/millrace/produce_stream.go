@@ -101,10 +101,10 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) (failu
 		})
 	case lines:
 		in := lineReader{raw: s.o.raw, longest: protocol.MaxMessageBytes, warn: s.c.Notice}
-		err = in.each(s.c.Input(ctx), func(line []byte) error { return s.send(ctx, s.message(line)) })
+		err = in.each(s.c.Input(ctx), func(line []byte) error { return s.sendPlain(ctx, line) })
 	default:
 		for i := 0; i < len(values) && err == nil; i++ {
-			err = s.send(ctx, s.message(values[i]))
+			err = s.sendPlain(ctx, values[i])
 		}
 	}
 	s.readAll = err == nil
@@ -238,11 +238,15 @@ func (s *stream) report(facts streamFacts) error {
 	return nil
 }
 
-// message builds the message for the next line or value.
-func (s *stream) message(value []byte) client.Message {
-	m := s.o.message(s.c.Args[0], value)
+// sendPlain sends the message for the next line or value.
+func (s *stream) sendPlain(ctx context.Context, text []byte) error {
+	key, value, err := s.o.splitter.split(text)
+	if err != nil {
+		return err
+	}
+	m := s.o.message(s.c.Args[0], key, value)
 	m.ID = s.o.idOf(s.submitted + 1)
-	return m
+	return s.send(ctx, m)
 }
 
 // sendJSON sends the message of one line of --input json. A blank line sends nothing but is counted, so that line
@@ -275,8 +279,8 @@ func (o *produceOptions) jsonMessage(topic string, line []byte) (m client.Messag
 	if err != nil {
 		return m, false, err
 	}
-	m = o.message(topic, read.Value)
-	m.ID, m.Key, m.Headers = read.ID, read.Key, append(read.Headers, m.Headers...)
+	m = o.message(topic, read.Key, read.Value)
+	m.ID, m.Headers = read.ID, append(read.Headers, m.Headers...)
 	if !o.laneGiven {
 		m.Lane = read.Lane
 	}

@@ -94,7 +94,7 @@ func TestWorkerRejectsIncompatibleFlags(t *testing.T) {
 			"consume t --queue g --workers 3":           "requires --exec",
 			"consume t --queue g --exec true --no-ack":  "--no-ack cannot be used with --exec",
 			"consume t --queue g --exec true -f %s":     "cannot be used with --exec",
-			"consume t --queue g --exec= --workers 3":   "no command",
+			"consume t --queue g --exec= --workers 3":   "the value is empty",
 			"consume t --queue g --visibility 1ms":      "100ms to",
 			"consume t --queue g --workers 0 --exec a":  "1 to 1000",
 			"consume t --queue g --from nowhere":        "-100",

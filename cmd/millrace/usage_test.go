@@ -52,19 +52,18 @@ func TestSwappedTopicAndQueueAreExplained(t *testing.T) {
 	})
 }
 
-func TestRepeatedFlagWarnsAndTakesTheLastValue(t *testing.T) {
+func TestARepeatedFlagMustKeepItsValue(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		got := talk(b, "", "produce", "-k", "a", "t", "-q", "--key=b", "x", "-k", "c")
-		require.Equal(t, "millrace: warning: --key is given more than once; only the last value is used\n", got.stderr)
-		require.Equal(t, "c", must(t, b, "", "consume", "t", "--from", "start", "-n", "1", "-f", "%k"))
-		for _, line := range []string{"produce t x -k a --key a", "produce t x --header a:1 --header b:2", "produce t -k -k x",
-			"produce t -k a key x", "queues create t q --max-attempts 1 --max-attempts 2"} {
-			require.NotContains(t, talk(b, "", strings.Fields(line)...).stderr, "warning", line)
+		got := talk(b, "", "produce", "-k", "a", "t", "-q", "--key=b", "x")
+		require.Equal(t, cli.ExitUsage, got.code)
+		require.Contains(t, got.stderr, "--key is given twice")
+		for _, line := range []string{"produce t x -k a --key a", "produce t x --header a:1 --header b:2", "produce t -k -k x", "produce t -k a key x"} {
+			must(t, b, "", strings.Fields(line)...)
 		}
 	})
-	require.NotContains(t, runLine(commands, nil, "help", "-o", "csv", "--", "-o", "json").stderr, "warning")
-	require.Regexp(t, "twice|more than once", runLine(commands, nil, "config", "show", "--data-dir", "/a", "--storage.data_dir", "/b").stderr)
+	require.NotContains(t, runLine(commands, nil, "help", "-o", "csv", "--", "-o", "json").stderr, "twice")
+	require.Regexp(t, "twice", runLine(commands, nil, "config", "show", "--data-dir", "/a", "--storage.data_dir", "/b").stderr)
 }
 
 func TestListFlagsAreMarkedRepeatable(t *testing.T) {
@@ -130,21 +129,27 @@ func TestNegativeValuesAreRefusedWithTheReason(t *testing.T) {
 	})
 }
 
-func TestEmptyAndReplacedValuesCauseAWarning(t *testing.T) {
+func TestEmptyAndReplacedValuesAreRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		for line, want := range map[string]string{
-			"queues create t a -q --from=":                               "millrace: warning: --from has an empty value\n",
-			"queues create t b -q --set dead_letters=x --dead-letters y": "millrace: warning: dead_letters is given more than once; only the last value is used\n",
-			"queues create t c -q --set dead_letters=x --user=":          "",
+			"queues create t a --from=":                               "--from: the value is empty",
+			"queues create t a dead_letters=":                         "dead_letters: the value is empty",
+			"queues create t a --set dead_letters=x --dead-letters y": "dead_letters is given twice",
+			"produce t x --at=":                                       "--at: the value is empty",
+			"produce t x -k=":                                         "--key: the value is empty",
+			"dlq drop t --yes --contains=":                            "--contains: the value is empty",
+			"user token app --revoke=":                                "--revoke: the value is empty",
+			"topics rm t --yes --context=":                            "--context: the value is empty",
 		} {
 			got := talk(b, "", strings.Fields(line)...)
-			require.Equal(t, cli.ExitOK, got.code, got.stderr)
-			require.Equal(t, want, got.stderr, line)
+			require.Equal(t, cli.ExitUsage, got.code, line)
+			require.Contains(t, got.stderr, want, line)
 		}
-		for _, line := range []string{"produce t x --at=", "dlq drop t --yes --since=", "user token app --revoke=", "debug log-level info --for="} {
-			require.Contains(t, talk(b, "", strings.Fields(line)...).stderr, "has an empty value", line)
-		}
-		require.NotContains(t, talk(b, "", "dlq", "redrive", "t", "--yes", "--rate=").stderr, "warning")
+		require.Contains(t, talk(b, "", "cluster", "remove", "").stderr, "argument 1 is empty")
+		require.Equal(t, cli.ExitNotFound, talk(b, "", "topics", "show", "t").code, "nothing was done")
+
+		must(t, b, "", "produce", "t", "")
+		must(t, b, "", "replay", "t", "--into", "u", "--rate=")
 	})
 }

@@ -150,7 +150,9 @@ var Consumer = cli.Command{
 	Name:    "bench-consumer-process",
 	Summary: "Consume for bench e2e, by JSON on stdin and stdout",
 	Hidden:  true,
-	Setup: func(*flag.FlagSet) cli.RunFunc {
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		// The parent passes every connection setting, so that the environment fills in none.
+		fs.VisitAll(func(f *flag.Flag) { f.Usage += "; empty = none" })
 		return func(ctx context.Context, c *cli.Call) error {
 			login, err := c.Login()
 			if err != nil {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -21,7 +20,8 @@ import (
 // Setup declares the command's flags as local variables and returns the function that runs it; it is called for help
 // and documents as well. A flag.Value with a method Argument() string supplies its own placeholder for help; flags with
 // a dot in their name are configuration keys, which help mentions without listing them. A flag that collects
-// several values says "repeatable" in its usage; repeating another one prints a warning.
+// several values says "repeatable" in its usage; repeating another one with a different value is an error. So is an
+// empty value, unless the usage says what "empty =" means.
 //
 // Help is always shown after the summary, usage, examples and flags. Each of its lines is a paragraph. A line that
 // begins with "# " is a heading, and one that begins with two spaces keeps its layout. Text before the first heading
@@ -30,6 +30,7 @@ type Command struct {
 	Name             string // one word, or group and verb
 	Args             string // usage of the positional arguments
 	MinArgs, MaxArgs int    // MaxArgs -1 = any number
+	EmptyArgs        bool   // an argument may be empty; otherwise that is refused, as it comes from an unset variable
 	Summary          string // one line, without a full stop
 	Help             string // the rules, for --help and the documents
 	Examples         string // lines of shell, each with a comment that says what it does; a test runs them
@@ -63,7 +64,6 @@ func Run(ctx context.Context, table []Command, args []string, w World) ExitCode 
 
 // dispatch finds the command that args name, parses its flags and arguments, resolves the connection settings, and runs
 // it. With a help flag it prints the command's help instead, and parses the other flags again so that -o still applies.
-// It also warns about flags that are repeated or empty.
 func (c *Call) dispatch(ctx context.Context, args []string) error {
 	cmd, rest, err := c.find(args)
 	if err != nil {
@@ -88,9 +88,11 @@ func (c *Call) dispatch(ctx context.Context, args []string) error {
 			cmd.Name, atLeast(cmd), Plural(len(c.Args), "argument"), cmd.usage())
 	case cmd.MaxArgs >= 0 && len(c.Args) > cmd.MaxArgs:
 		return Usagef("%s: unexpected argument %q; usage: %s", cmd.Name, c.Args[cmd.MaxArgs], cmd.usage())
+	case !cmd.EmptyArgs && slices.Contains(c.Args, ""):
+		return Usagef("%s: argument %d is empty; usage: %s", cmd.Name, slices.Index(c.Args, "")+1, cmd.usage())
 	}
-	for _, warning := range slices.Concat(flagcheck.RepeatWarnings(fs, rest), flagcheck.EmptyWarnings(fs)) {
-		fmt.Fprintln(c.Stderr, "millrace: warning:", warning) // even with --quiet
+	if err := flagcheck.Check(fs, rest); err != nil {
+		return Usagef("%s: %w", cmd.Name, err)
 	}
 	if !cmd.Offline {
 		if err := c.resolveSettings(fs); err != nil {

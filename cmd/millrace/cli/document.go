@@ -18,9 +18,8 @@ func Document(table []Command, topics ...Topic) string {
 		"error as `{\"error\":\"…\",\"code\":\"UNKNOWN_TOPIC\",\"exit\":3}`.\n" +
 		"\n" +
 		"`millrace subs` is an alias of `millrace queues`.\n\n" +
-		"A flag that is marked repeatable collects its values. A topic or queue setting is refused if it is given twice, " +
-		"except with `--dead-letters`. " +
-		"Any other flag takes its last value, and prints a warning, even with `--quiet`, if an earlier one differs.\n\n")
+		"A flag that is marked repeatable collects its values. Any other flag is refused if it is given with different " +
+		"values. An empty value is refused, unless the flag's description gives it a meaning.\n\n")
 	b.WriteString("## Flags of every command\n\n")
 	writeFlagTable(&b, globalFacts())
 	b.WriteString("## Flags of commands that connect to a broker\n\nOther commands refuse them.\n\n")

@@ -185,8 +185,6 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 	switch {
 	case len(c.Args) > 1 && !grouped:
 		errs = append(errs, errors.New("reading several topics requires -g"))
-	case o.exec == "" && cli.Given(fs, "exec"):
-		errs = append(errs, errors.New("--exec: no command"))
 	case o.exec == "" && cli.Given(fs, "workers"):
 		errs = append(errs, errors.New("--workers requires --exec"))
 	case o.exec == "" && cli.Given(fs, "exec-limit"):

@@ -48,7 +48,7 @@ const namesMost = 1000
 // Complete is called by the completion scripts. It prints the completions of the last word, one per line, and ignores
 // errors.
 var Complete = cli.Command{
-	Name: "complete", Args: "WORD…", MaxArgs: -1, Hidden: true,
+	Name: "complete", Args: "WORD…", MaxArgs: -1, EmptyArgs: true, Hidden: true,
 	Summary: "Print the completions of the last word",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {

@@ -59,15 +59,8 @@ func (v *Settings) put(spec *protocol.SettingSpec, text string) error {
 	return nil
 }
 
-// Warn prints the warnings about the settings, after all flags are parsed: that a rate was rounded, and that a setting
-// of Texts was given as NAME=VALUE and then replaced by its own flag.
+// Warn says that a rate was rounded, after all flags are parsed.
 func (v *Settings) Warn(c *cli.Call) {
-	for name, given := range v.setTexts {
-		if replaced := *v.Texts[name] != given; replaced {
-			// Unlike a notice, this is printed even with --quiet, as for any repeated flag.
-			fmt.Fprintf(c.Stderr, "millrace: warning: %s is given more than once; only the last value is used\n", name)
-		}
-	}
 	if v.rateWarning != "" {
 		c.Notice("warning: %s", v.rateWarning)
 	}
@@ -88,7 +81,9 @@ func (v *Settings) Set(text string) error {
 		if *text != "" {
 			return fmt.Errorf("%s is given twice", name)
 		}
-		*text = strings.TrimSpace(value)
+		if *text = strings.TrimSpace(value); *text == "" {
+			return fmt.Errorf("%s: the value is empty", name)
+		}
 		if v.setTexts == nil {
 			v.setTexts = map[string]string{}
 		}
@@ -128,9 +123,6 @@ func (o *oneSetting) Set(text string) error {
 
 // String is empty: there is no default.
 func (o *oneSetting) String() string { return "" }
-
-// RefusesRepeats implements flagcheck.Refuser.
-func (o *oneSetting) RefusesRepeats() {}
 
 // IsBoolFlag lets a switch stand without a value.
 func (o *oneSetting) IsBoolFlag() bool {
@@ -195,6 +187,11 @@ func (v *Settings) Arguments(verb string, args []string) error {
 	for _, arg := range args {
 		if err := v.Set(arg); err != nil {
 			errs = append(errs, err)
+		}
+	}
+	for name, given := range v.setTexts {
+		if replacedByFlag := *v.Texts[name] != given; replacedByFlag {
+			errs = append(errs, fmt.Errorf("%s is given twice", name))
 		}
 	}
 	if err := errors.Join(errs...); err != nil {

@@ -37,7 +37,7 @@ func TestGatewayExplainsWhyItCannotStart(t *testing.T) {
 		"check --addr " + open.HTTP:        {cli.ExitUnreachable, []string{"--addr", open.HTTP, "--timeout", "100ms", "--wait", "1ms"}},
 		"another address with --kafka":     {cli.ExitRuntime, []string{"--kafka", open.HTTP}},
 	} {
-		p := launch(t, system.Gateway(t), append([]string{"--addr", open.Client, "--kafka", anyPort}, c.args...)...)
+		p := launch(t, system.Gateway(t), system.WithDefaults(c.args, "--addr", open.Client, "--kafka", anyPort)...)
 		require.EqualValues(t, c.code, p.Wait(t), "%s: %s", c.args, &p.Stderr)
 		require.Contains(t, p.Stderr.String(), want)
 		require.NoFileExists(t, p.PortFile)

@@ -39,7 +39,7 @@ func startGateway(t testing.TB, args ...string) *system.Server {
 func startBroker(t *testing.T, flags ...string) *system.Server {
 	dir := t.TempDir()
 	millrace(t, "user", "add", "admin", "--role", "admin", "--new-password", writeFile(t, password), "--data-dir", dir)
-	return system.Serve(t, system.Binary(t), append([]string{"server", "--data-dir", dir, "--listen", anyPort, "--http", "off"}, flags...)...)
+	return system.Serve(t, system.Binary(t), append([]string{"server", "--data-dir", dir}, system.WithDefaults(flags, "--listen", anyPort, "--http", "off")...)...)
 }
 
 // millrace returns the output of a command that must succeed.

@@ -95,10 +95,11 @@ func run(ctx context.Context, args []string) error {
 		return cli.Usagef("unexpected argument %q; see --help", cmp.Or(fs.Arg(0), command))
 	}
 
-	g.log = newLog()
-	for _, warning := range flagcheck.RepeatWarnings(fs, args) {
-		g.log.Warn(warning)
+	if err := flagcheck.Check(fs, args); err != nil {
+		return cli.Usagef("%w", err)
 	}
+
+	g.log = newLog()
 	stopWatchdog := serve.StartWatchdog(getenv, func(err error) { g.log.Warn("cannot notify the service manager", "error", err) })
 	defer stopWatchdog()
 	return start(ctx)

@@ -92,8 +92,8 @@ var outboxRetry = cli.Command{
 		database, filter := databaseFlags(fs), filterFlags(fs)
 		return database.use(func(ctx context.Context, c *cli.Call, db *sql.DB) error {
 			// An unset variable in a script must not retry every row.
-			if cli.Given(fs, "seq") && filter.Seq < 1 || cli.Given(fs, "topic") && filter.Topic == "" {
-				return cli.Usagef("outbox retry: --seq must be at least 1, and --topic must not be empty")
+			if cli.Given(fs, "seq") && filter.Seq < 1 {
+				return cli.Usagef("outbox retry: --seq must be at least 1")
 			}
 			retried, err := database.table.Retry(ctx, db, *filter)
 			if err != nil {

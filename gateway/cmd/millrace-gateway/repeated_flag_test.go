@@ -1,22 +1,20 @@
 package main
 
 import (
-	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
-func TestRepeatedFlagIsLogged(t *testing.T) {
-	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
-	require.NoError(t, err)
-	defer log.Close()
-	stderr = log
-	defer func() { stderr = os.Stderr }()
-
-	require.Error(t, run(t.Context(), []string{"--kafka", "127.0.0.1:0", "--kafka", "off"}), "no protocol is left to serve")
-	text, err := os.ReadFile(log.Name())
-	require.NoError(t, err)
-	require.Contains(t, string(text), "--kafka is given more than once")
+func TestRepeatedAndEmptyFlagsAreRefused(t *testing.T) {
+	for want, args := range map[string][]string{
+		"--kafka is given twice":            {"--kafka", "127.0.0.1:0", "--kafka", "off"},
+		"--listen-cert: the value is empty": {"--listen-cert", ""},
+	} {
+		err := run(t.Context(), args)
+		require.ErrorContains(t, err, want)
+		require.Equal(t, cli.ExitUsage, cli.CodeOf(err))
+	}
 }

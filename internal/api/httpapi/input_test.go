@@ -39,6 +39,11 @@ func TestEveryRouteRefusesWhatItWouldIgnore(t *testing.T) {
 		}
 		for _, c := range []struct{ line, body, detail string }{
 			{"DELETE /v1/topics/t", `{"preview":true}`, `"preview"`},
+			{"POST /v1/topics/t/dead-letters/drop", `{"all":true,"contains":""}`, `"contains": is empty`},
+			{"POST /v1/topics/t/dead-letters/drop?reason=x&queue=", "", `"queue": is empty`},
+			{"POST /v1/topics/t/dead-letters/drop?all=", "", `"all": is empty`},
+			{"POST /v1/topics/t/queues/q/redrive", `{"reason":""}`, `"reason": is empty`},
+			{"POST /v1/topics/t/messages?header=type=order:placed", "x", "not name:value"},
 			{"GET /v1/topics/t/dead-letters", `{"reason":"x"}`, `"reason"`},
 			{"GET /v1/topics/t/trace?offset=0&from=end", "", `"from"`},
 			{"PUT /v1/topics/t/cron/n", `{"every":"24h","zone":"Asia/Tokyo"}`, `"zone"`},

@@ -125,7 +125,7 @@ func (in *publishInput) check(h http.Header, now time.Time) (*publication, error
 	}
 	for _, header := range in.Headers {
 		name, value, ok := strings.Cut(header, ":")
-		if !ok {
+		if !ok || strings.Contains(name, "=") { // type=order:placed was meant as the header type
 			return nil, badRequest(`"header": %.100q is not name:value`, header)
 		}
 		if p.defaults.headers, err = p.defaults.headers.Append(name, []byte(value)); err != nil {

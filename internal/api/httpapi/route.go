@@ -191,6 +191,9 @@ func (rt *route) decode(x *exchange, into reflect.Value) error {
 		default:
 			continue
 		}
+		if err == nil && rt.method != http.MethodGet && in.isEmpty(field, x.r.URL.RawQuery) {
+			err = errors.New("is empty; give a value, or omit it")
+		}
 		if err == nil {
 			err = in.check(field)
 		}
@@ -199,6 +202,25 @@ func (rt *route) decode(x *exchange, into reflect.Value) error {
 		}
 	}
 	return nil
+}
+
+// isEmpty reports whether a parameter that was given has an empty value, as from an unset variable. A selector would
+// then select everything, and a switch such as ?all= would be on. An input whose empty text has a meaning, such as a
+// key, is a pointer.
+func (in *input) isEmpty(field reflect.Value, rawQuery string) bool {
+	switch {
+	case in.query == "":
+		return false
+	case field.Kind() == reflect.String:
+		return field.Len() == 0
+	case field.Kind() == reflect.Bool:
+		for pair := range strings.SplitSeq(rawQuery, "&") {
+			if name, ok := strings.CutSuffix(pair, "="); ok && name == in.query {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // withoutRedundant drops one of the values of an input that is in both the query and the body, if it is the default or

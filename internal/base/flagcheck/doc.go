@@ -1,3 +1,3 @@
-// Package flagcheck finds mistakes in a command line that package flag accepts in silence: repeated flags and empty
-// values.
+// Package flagcheck refuses the mistakes in a command line that package flag accepts in silence: empty values and
+// repeated flags.
 package flagcheck

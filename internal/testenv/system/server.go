@@ -3,6 +3,7 @@ package system
 import (
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -61,6 +62,18 @@ func (s *Server) Ready(t testing.TB) *Server {
 func Serve(t testing.TB, program string, args ...string) *Server {
 	t.Helper()
 	return StartServer(t, exec.Command(program, args...)).Ready(t)
+}
+
+// WithDefaults appends to args each pair of a flag and its value whose flag args does not have. The programs refuse a flag
+// with two values.
+func WithDefaults(args []string, defaults ...string) []string {
+	all := slices.Clone(args)
+	for pair := range slices.Chunk(defaults, 2) {
+		if !slices.Contains(args, pair[0]) {
+			all = append(all, pair...)
+		}
+	}
+	return all
 }
 
 // Dev serves `millrace dev` on free ports. It must stop cleanly when the test ends; a kill would not wait for its nodes.

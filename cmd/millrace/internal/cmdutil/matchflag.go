@@ -53,6 +53,3 @@ func (v *MatchFlag) Warn(c *cli.Call) {
 
 // String returns the filter.
 func (v *MatchFlag) String() string { return v.text }
-
-// RefusesRepeats implements flagcheck.Refuser.
-func (v *MatchFlag) RefusesRepeats() {}

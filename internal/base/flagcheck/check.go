@@ -2,20 +2,18 @@ package flagcheck
 
 import (
 	"flag"
+	"fmt"
 	"reflect"
-	"slices"
 	"strings"
 )
 
-// This file finds the values that package flag drops because their flag is given again. Released command
-// lines rely on the last value winning, so a repeat gets a warning and not an error.
-
-// Refuser is a flag.Value that reports a repeat as an error itself.
-type Refuser interface{ RefusesRepeats() }
-
-// RepeatWarnings returns a warning for each flag that has different values in args, which fs has parsed without an error.
-// A flag that collects its values must have "repeatable" in its usage. Values are left out, since they may be secret.
-func RepeatWarnings(fs *flag.FlagSet, args []string) (warnings []string) {
+// Check refuses the first flag in args that has an empty value, or several different ones. fs has parsed args without an
+// error. An empty value usually comes from an unset shell variable, and the command would run as if the flag had been
+// omitted. Of several values, only the last would count.
+//
+// A flag's usage makes the exceptions: "empty =" gives that value a meaning, and "repeatable" marks a flag that collects
+// its values. Errors leave the values out, since they may be secret.
+func Check(fs *flag.FlagSet, args []string) error {
 	values := map[string]string{}
 	for i := 0; i < len(args) && args[i] != "--"; i++ {
 		name, value, joined := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
@@ -30,18 +28,17 @@ func RepeatWarnings(fs *flag.FlagSet, args []string) (warnings []string) {
 			i++
 			value = args[i]
 		}
-		if _, refuses := f.Value.(Refuser); refuses || strings.Contains(f.Usage, "repeatable") {
-			continue
-		}
 		name = longestName(fs, f)
 		earlier, repeated := values[name]
 		values[name] = value
-		warning := name + " is given more than once; only the last value is used"
-		if repeated && earlier != value && !slices.Contains(warnings, warning) {
-			warnings = append(warnings, warning)
+		switch {
+		case value == "" && !strings.Contains(f.Usage, "empty ="):
+			return fmt.Errorf("%s: the value is empty; give one, or omit the flag", name)
+		case repeated && earlier != value && !strings.Contains(f.Usage, "repeatable"):
+			return fmt.Errorf("%s is given twice, with different values", name)
 		}
 	}
-	return warnings
+	return nil
 }
 
 func isBool(f *flag.Flag) bool {
