@@ -228,7 +228,7 @@ func (x *exchange) makeTopic(name string, given protocol.TopicSettings) error {
 // setRetention applies a queue's MessageRetentionPeriod, given as the topic settings ttl and retention, to a topic
 // whose settings are current. Lowering a setting could make other users of the topic lose messages, so that is done
 // only if the queue is the topic's only use. Otherwise a shorter period is refused, and a period that is not shorter
-// only raises settings.
+// only raises the retention. A longer ttl is refused too, since other queues would deliver jobs that are meant to expire.
 func (x *exchange) setRetention(name string, current, given protocol.TopicSettings) error {
 	var raised, lowered protocol.TopicSettings
 	for _, s := range given {
@@ -236,6 +236,16 @@ func (x *exchange) setRetention(name string, current, given protocol.TopicSettin
 			lowered = append(lowered, s)
 		} else if s.Value > old {
 			raised = append(raised, s)
+		}
+	}
+	if _, prolongs := raised.Get(protocol.SettingTTL); prolongs {
+		other, err := x.otherUse(name, current)
+		if err != nil {
+			return err
+		}
+		if other != "" {
+			return unsupportedOperation.errorf("The topic also has %s, whose messages would outlive their ttl. Leave out MessageRetentionPeriod, or first run: %s",
+				other, retentionCommand(name, given))
 		}
 	}
 	if len(lowered) > 0 {

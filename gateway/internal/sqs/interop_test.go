@@ -142,7 +142,24 @@ func TestRetentionIsNotShortenedForOtherReaders(t *testing.T) {
 		require.Empty(t, e.set(q, "MessageRetentionPeriod", "120"))
 		require.NoError(t, c.CommitGroup(ctx, "readers", "own", map[uint32]uint64{0: 0}))
 		require.Equal(t, refused, e.set(q, "MessageRetentionPeriod", "60"))
-		require.Empty(t, e.set(q, "MessageRetentionPeriod", "180"))
+	})
+}
+
+func TestTTLIsNotRaisedForOtherQueues(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		const refused = "AWS.SimpleQueueService.UnsupportedOperation"
+		ctx := t.Context()
+		before := must(c.CreateTopic(ctx, "codes", protocol.TopicSettings{{ID: protocol.SettingTTL, Value: 300_000}}, false)).Settings
+		must(c.CreateSubscription(ctx, "codes", protocol.SubscriptionSpec{Name: "sms"}, false))
+		_, err := e.CreateQueue(ctx, &sdk.CreateQueueInput{QueueName: new("codes"), Attributes: map[string]string{"MessageRetentionPeriod": "345600"}})
+		require.ErrorContains(t, err, `the queue "sms", whose messages would outlive their ttl`)
+		require.Equal(t, refused, e.set(e.create("codes", nil), "MessageRetentionPeriod", "600"))
+		require.Equal(t, before, must(c.DescribeTopic(ctx, "codes")).Settings)
+
+		own := e.create("own", nil)
+		require.Empty(t, e.set(own, "MessageRetentionPeriod", "400000"))
+		must(c.CreateSubscription(ctx, "own", protocol.SubscriptionSpec{Name: "audit"}, false))
+		require.Equal(t, refused, e.set(own, "MessageRetentionPeriod", "500000"))
 	})
 }
 
@@ -153,7 +170,7 @@ func TestSharedTopicTakesAnUnchangedOrLongerRetention(t *testing.T) {
 		{0, 7 * day, 8 * day, 0, 8 * day},
 		{0, 0, 14 * day, 0, 0},
 		{60, 7 * day, 60, 60, 7 * day},
-		{60, 0, 120, 120, 0},
+		{120, 60, 120, 120, 120},
 	} {
 		standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
 			ctx, period := t.Context(), fmt.Sprint(test.period)
