@@ -113,6 +113,20 @@ func (t *topicConfig) parse(text string) (uint64, error) {
 	}
 }
 
+// isOutOfRange reports whether text is a size that parse replaces with another, which then applies instead.
+func (t *topicConfig) isOutOfRange(text string) bool {
+	size, err := t.form.parse(text)
+	switch spec := t.setting.Spec(); {
+	case err != nil:
+		return false
+	case t.setting == protocol.SettingMaxMessageBytes: // maxBatchOf enforces a size below the minimum
+		return size > spec.Max
+	case t.setting == protocol.SettingSegmentBytes:
+		return size < spec.Min || size > spec.Max
+	}
+	return false
+}
+
 // configForm converts between Kafka's text and our number.
 type configForm struct {
 	kind   kmsg.ConfigType

@@ -137,10 +137,12 @@ func (c *conn) configsOf(d definition) (configs []describedConfig) {
 // describeSetting returns the value and the source of a Kafka config that corresponds to a setting of the broker. The
 // text that a Kafka client has set is shown unchanged while it still means the setting's value. If the setting was
 // changed in another way, such as on the command line, its value is formatted, and the source is inferred by comparing
-// it with the defaults.
+// it with the defaults. A size outside the broker's range is shown as the one in force.
 func (d *definition) describeSetting(t *topicConfig) (string, kmsg.ConfigSource) {
 	value, text := settingOf(d.settings, t.setting), d.Labels[labelPrefix+t.name]
 	switch meant, err := t.parse(text); {
+	case err == nil && meant == value && t.isOutOfRange(text):
+		return t.form.format(value), kmsg.ConfigSourceDynamicTopicConfig
 	case err == nil && meant == value:
 		return text, kmsg.ConfigSourceDynamicTopicConfig
 	case value != settingOf(d.Defaults, t.setting):

@@ -55,8 +55,8 @@ func (e *env) alterOrders(changes ...kadm.AlterConfig) error {
 }
 
 func TestConfigsAreReadBackAsTheyWereSet(t *testing.T) {
-	usual := map[string]string{"cleanup.policy": "delete,compact", "retention.ms": "604800000", "retention.bytes": "0", "segment.bytes": "1024",
-		"delete.retention.ms": "9223372036854775807", "max.message.bytes": "104857600", "min.cleanable.dirty.ratio": "0.001", "min.insync.replicas": "1",
+	usual := map[string]string{"cleanup.policy": "delete,compact", "retention.ms": "604800000", "retention.bytes": "0", "segment.bytes": "1048576",
+		"delete.retention.ms": "9223372036854775807", "max.message.bytes": "100", "min.cleanable.dirty.ratio": "0.001", "min.insync.replicas": "1",
 		"min.compaction.lag.ms": "60000", "max.compaction.lag.ms": "86400000", "compression.type": "lz4", "flush.ms": "1000", "preallocate": "True",
 		"leader.replication.throttled.replicas": "", "local.retention.ms": "-2", "message.format.version": "3.0-IV1", "unclean.leader.election.enable": "true"}
 	for _, begin := range setups {
@@ -90,6 +90,14 @@ func TestConfigsAreReadBackAsTheyWereSet(t *testing.T) {
 			require.ErrorContains(t, e.native.Ask(t.Context(), protocol.OpTopicRedefine, "orders", grow, nil), "cannot add partitions")
 		})
 	}
+}
+
+func TestConfigsShowTheSizesInForce(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		require.NoError(t, e.define("orders", map[string]string{"max.message.bytes": "104857600", "segment.bytes": "1024"}))
+		require.Equal(t, map[string]string{"max.message.bytes": "52428800", "segment.bytes": "65536"}, e.overrides())
+	})
 }
 
 func TestConfigsReturnToTheBrokersDefault(t *testing.T) {
