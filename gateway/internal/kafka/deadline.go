@@ -10,10 +10,11 @@ const (
 	idleTimeout = 10 * time.Minute // between requests, as in Kafka
 	lingerTime  = time.Second      // for a client to read its last response
 
-	// A client has transferTimeout to send a request or take a response, plus the time that the size needs at minRate.
-	// While other requests wait for memory, it has only contendedTimeout.
+	// Requests and responses move in steps of at most transferStep bytes. Each step has its own deadline, so a client
+	// that makes progress can take any time for the whole. It has transferTimeout for a step, and only contendedTimeout
+	// while other requests wait for memory.
+	transferStep     = 256 << 10
 	transferTimeout  = 30 * time.Second
-	minRate          = 64 << 10 // bytes per second
 	contendedTimeout = 5 * time.Second
 )
 
@@ -49,15 +50,15 @@ func closeIfMemoryNeeded(c *conn) error {
 // set closes the connection after d, unless stop comes first.
 func (t *deadline) set(d time.Duration, cause error) { t.arm(d, d, cause, nil) }
 
-// transfer arms the deadline for a client that is to send or receive n bytes, allowing more time for more bytes. holds
-// says that the bytes count against the gateway's memory budget. In that case a slow client is cut off after
-// contendedTimeout if other requests are waiting for memory.
-func (t *deadline) transfer(n int, holds bool) {
+// transfer arms the deadline for one step of a request or response. holds says that its bytes count against the
+// gateway's memory budget. In that case a slow client is cut off after contendedTimeout if other requests are waiting
+// for memory.
+func (t *deadline) transfer(holds bool) {
 	var early earlyClose
 	if holds {
 		early = closeIfMemoryNeeded
 	}
-	t.arm(contendedTimeout, transferTimeout+time.Duration(n/minRate)*time.Second, errSlow, early)
+	t.arm(contendedTimeout, transferTimeout, errSlow, early)
 }
 
 // arm closes the connection with cause after d. Once check has passed, it also calls early once a second, which may

@@ -8,7 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
 )
 
 // This file writes a Fetch response from the memory in which its batches are. kmsg would copy them.
@@ -196,8 +195,5 @@ func (x *exchange) respondFetch(r *kmsg.FetchResponse, records [][][]byte, holds
 	c.server.counters.sent.Add(uint64(size))
 	x.r = nil
 
-	c.writing.transfer(size, holds || x.charged > 0)
-	defer c.writing.stop()
-	_, err := tlsio.WriteBuffers(c.nc, &out)
-	return err
+	return c.writeBuffersInSteps(out, holds || x.charged > 0)
 }

@@ -14,7 +14,7 @@ const (
 	windowPerMillisecond = 2 << 20
 
 	// windowTime is the time in which a client must be able to take a window above minWindow. A slow client gains
-	// nothing from a larger one, and would hold its memory beyond contendedTimeout.
+	// nothing from a larger one, and would hold its memory for long.
 	windowTime = time.Second
 
 	// growthDivisor is the budget divided by the bytes by which all windows together exceed minWindow.

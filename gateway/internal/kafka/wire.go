@@ -6,15 +6,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
 )
 
 const (
@@ -147,13 +144,7 @@ func (x *exchange) read(size int) ([]byte, error) {
 			x.giveBack(have)
 		}
 		have = more
-		missing := have.bytes[len(have.bytes):room]
-		// The read has to wait for the client, so it gets a deadline. That ends early if the request holds memory that
-		// others are waiting for.
-		if len(missing) > c.in.Buffered() {
-			c.reading.transfer(len(missing), x.charged > 0)
-		}
-		if _, err := io.ReadFull(c.in, missing); err != nil {
+		if err := c.readSteps(have.bytes[len(have.bytes):room], x.charged > 0); err != nil {
 			return nil, err
 		}
 		have.bytes = have.bytes[:room]
@@ -183,8 +174,5 @@ func (x *exchange) respond() error {
 	x.q, x.r, x.finish = nil, nil, nil
 	x.release() // only the encoded response stays in memory while the client reads it
 	x.count(cap(b))
-	c.writing.transfer(len(b), x.charged > 0)
-	defer c.writing.stop()
-	_, err := tlsio.Write(c.nc, b)
-	return err
+	return c.writeSteps(b, x.charged > 0)
 }
