@@ -134,12 +134,12 @@ var dlqShowCommand = cli.Command{
 
 var dlqRedriveCommand = moveDeadCommand("dlq redrive", "Republish dead letters to their source",
 	deadHelp+"# What a redrive does\n"+
-		"Each letter is published to its original topic and partition, as a new message for all queues. With "+
-		"--only-failed, only the queue that failed it gets it. --queue implies that, unless --into is given. Stream readers and groups see it either way.\nThe header "+
+		"Each letter returns to the queue that failed it, as a new message in its original partition. The topic's other "+
+		"queues, groups and readers do not get it. With --into, it is a new message for all that read that topic.\nThe header "+
 		"x-redriven counts its redrives. The letter is removed once the new message is durable. It stays if the queue that "+
 		"failed it would not get that message or, with --into, if none of that topic's queues would.",
 	"millrace dlq redrive emails --reason 'exit' --dry-run # show what would be redriven\n"+
-		"millrace dlq redrive emails --queue mailer --limit 1 --yes # leaves the other queues alone\n"+
+		"millrace dlq redrive emails --queue mailer --limit 1 --yes # one letter of one queue\n"+
 		"millrace dlq redrive emails --rate 100/s --yes # redrive all, at a limited rate", true)
 
 var dlqDropCommand = moveDeadCommand("dlq drop", "Drop dead letters",
@@ -167,11 +167,11 @@ func moveDeadCommand(name, summary, help, examples string, back bool) cli.Comman
 		Setup: func(fs *flag.FlagSet) cli.RunFunc {
 			d := registerDead(fs)
 			m := queues.DeadMove{Back: back}
-			rate := new(string)
+			rate, onlyFailed := new(string), new(bool)
 			if back {
 				fs.StringVar(rate, "rate", "", "at most `N` per second, such as 100 or 100/s; empty = no limit")
-				fs.StringVar(&m.Into, "into", "", "publish to `TOPIC` instead of each letter's source")
-				fs.BoolVar(&m.OnlyFailed, "only-failed", false, "return each message only to the queue that failed it; needs the right to alter the topic")
+				fs.StringVar(&m.Into, "into", "", "publish to `TOPIC`, for all its queues and readers")
+				fs.BoolVar(onlyFailed, "only-failed", false, "changes nothing, but cannot be combined with --into")
 			}
 			cli.CountVar(fs, &m.Limit, "limit", 0, "at most `N` letters; 0 = all")
 			agree := verb.ConsentFlags(fs, done)
@@ -182,11 +182,8 @@ func moveDeadCommand(name, summary, help, examples string, back bool) cli.Comman
 				if m.Rate, err = parseRate(*rate); err != nil {
 					return cli.Usagef("%s: --rate: %w", name, err)
 				}
-				if m.OnlyFailed && m.Into != "" {
+				if *onlyFailed && m.Into != "" {
 					return cli.Usagef("%s: --only-failed cannot be combined with --into", name)
-				}
-				if back && m.Filter.Queue != "" && m.Into == "" { // the letters of one queue return only to that queue
-					m.OnlyFailed = true
 				}
 				m.Dry = agree.Dry
 				m.Ask = func(n int64) (bool, error) {

@@ -137,7 +137,7 @@ func TestDeadLettersAreListedRedrivenDroppedAndExported(t *testing.T) {
 		require.Equal(t, cli.ExitRuntime, got.code)
 		require.Contains(t, got.stderr, "This puts back 6 dead letters of jobs.")
 		require.Equal(t, "put back 2 dead letters of jobs, 1 left\n", must(t, b, "jobs\n", "dlq", "redrive", "jobs", "--reason", "rest 0", "--limit", "2", "--rate", "1000/s"))
-		require.Equal(t, "6 key h=1,x-redriven=1 2\n7 key h=1,x-redriven=1 4\n", must(t, b, "", "consume", "jobs", "--from", "6", "-f", `%o %k %h %s\n`))
+		require.Equal(t, "6 key h=1,x-redriven=1 2\n7 key h=1,x-redriven=1 4\n", must(t, b, "", "consume", "jobs", "--include-queue-only", "--from", "6", "-f", `%o %k %h %s\n`))
 		require.Regexp(t, `REDRIVEN`, must(t, b, "", "trace", "jobs/0@6"))
 		testenv.Sleep(settle)
 		require.Equal(t, "4 ready 2 acked", account(t, b, "jobs.dlq", "dead-letters"), "no attempt is lost")

@@ -21,6 +21,7 @@ func TestARedriveSparesTheOtherQueuesAndReaders(t *testing.T) {
 		require.Zero(t, readyJobs(t, b, "billing"))
 
 		require.Contains(t, run("consume orders --count"), `"records":3`)
+		require.Contains(t, run("consume orders --count --include-queue-only"), `"records":6`)
 		require.Equal(t, 3, strings.Count(run("consume orders -g audit --to end -o json"), "\n"))
 		run("replay orders --into again")
 		require.Contains(t, run("consume again --count"), `"records":3`)

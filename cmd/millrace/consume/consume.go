@@ -90,6 +90,7 @@ var Command = cli.Command{
 		fs.BoolVar(&o.follow, "follow", false, "keep waiting for new messages")
 		fs.BoolVar(&o.skipCorrupt, "skip-corrupt", false, "skip damaged messages")
 		fs.BoolVar(&o.includeDeleted, "include-deleted", false, "also read the archive of what retention and compaction removed")
+		fs.BoolVar(&o.queueOnly, "include-queue-only", false, "also read the steps of flows and redriven dead letters, which are meant for one queue")
 		fs.BoolVar(&o.follower, "from-follower", false, "in a cluster, read the replicas on the node of --addr instead of the leaders")
 		fs.StringVar(&o.fromSnapshot, "from-snapshot", "", "start at the oldest message of a `DAY` (UTC) in the topic or its archive, and include archived messages")
 		fs.BoolVar(&o.wait, "wait", false, "wait for the broker and for the topic, each without limit unless --timeout is given")
@@ -130,6 +131,7 @@ type consumeOptions struct {
 	group                      groupOptions
 	queue                      queueOptions
 	includeDeleted, follower   bool
+	queueOnly                  bool
 	fromSnapshot               string // a day; empty = not given
 }
 
@@ -279,6 +281,9 @@ func consume(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 	}
 	if o.follower {
 		opts = append(opts, client.FromFollower())
+	}
+	if o.queueOnly {
+		opts = append(opts, client.IncludeQueueOnly())
 	}
 	if o.includeDeleted {
 		opts = append(opts, client.IncludeDeleted())

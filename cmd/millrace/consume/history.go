@@ -21,7 +21,7 @@ const historyHelp = "# Reading removed messages\n" +
 	"is none, the error lists days that have messages.\n"
 
 // historyFlags are incompatible with -g and --queue.
-var historyFlags = []string{"include-deleted", "from-snapshot"}
+var historyFlags = []string{"include-deleted", "from-snapshot", "include-queue-only"}
 
 const dateForm = "2006-01-02"
 

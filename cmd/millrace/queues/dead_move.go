@@ -27,8 +27,6 @@ type DeadMove struct {
 	Rate   float64 // per second; 0 = no limit; only with Back
 	Dry    bool    // count only
 
-	OnlyFailed bool // the default; only with Back
-
 	// Ask is called with the number of dead letters before any is changed. Returning false cancels the operation.
 	Ask func(n int64) (bool, error)
 }
