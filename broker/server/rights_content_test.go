@@ -48,6 +48,30 @@ func TestPurgeOfDelayedMessagesNeedsTheRightToWrite(t *testing.T) {
 	})
 }
 
+func TestAPublisherCannotHideAMessageFromOtherReaders(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		w := newDenyWorld(t)
+		_, err := w.root.CreateSubscription(t.Context(), "mine", protocol.SubscriptionSpec{Name: "q"}, true)
+		require.NoError(t, err)
+		publishToQueue := func(user string, rules ...access.Rule) *protocol.Error {
+			p := w.withToken(user, append(rules, on(access.ResourceTopic, "mine", protocol.RightWrite)))
+			handle := p.open("mine", 0).Handle
+			var batch protocol.Batch
+			batch.Prelude.RedriveOnlyFor("q")
+			require.NoError(t, batch.Add(nil, []byte("x"), nil))
+			r := run(protocol.LevelDurable, handle, 1, batch.Seal())
+			protocol.HeaderOf(r).SetRunFlags(protocol.RunRedrive)
+			p.write(r)
+			_, refused := p.ack(handle)
+			return refused
+		}
+		refused := publishToQueue("publisher")
+		require.NotNil(t, refused)
+		require.Equal(t, protocol.Denied, refused.Code)
+		require.Nil(t, publishToQueue("operator", on(access.ResourceGroup, client.DeadLetterSubscription, protocol.RightRead)))
+	})
+}
+
 func TestSchemaListOmitsTopicsThatTheUserMayNotDescribe(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		w := newDenyWorld(t)

@@ -114,15 +114,14 @@ func TestMoveTaskIsResumedOnlyAsItsKeyStartedIt(t *testing.T) {
 	}
 }
 
-func TestAtomicRedriveToOneQueueNeedsTheRightToAlter(t *testing.T) {
+func TestAtomicRedriveToOneQueueNeedsNoRightToAlter(t *testing.T) {
 	withAuthentication(t, func(t *testing.T, s authFixture) {
 		e := s.as("owner", secret)
 		dead, q := e.withDeadLetters()
 		e.fail(q, "a")
 		must(s.admin.PutUser(t.Context(), "worker", access.UserChange{Roles: new(access.RoleConsumer | access.RoleProducer)}))
-		require.Equal(t, "FAILED 0/1", s.as("worker", secret).move(""))
-		require.Contains(t, *e.taskAfter(0).FailureReason, "alter")
-		require.Equal(t, "1 0 0", e.counts(dead))
+		require.Equal(t, "COMPLETED 1/1", s.as("worker", secret).move(""))
+		require.Equal(t, "0 0 0", e.counts(dead))
 	})
 }
 

@@ -55,7 +55,7 @@ func send(t *testing.T, p *client.Producer, m client.Message) error {
 }
 
 func values(t *testing.T, c *client.Client, topic string) (list []string) {
-	for r, err := range c.Read(t.Context(), topic, client.From(protocol.Start), client.Until(protocol.End)) {
+	for r, err := range c.Read(t.Context(), topic, client.From(protocol.Start), client.Until(protocol.End), client.IncludeQueueOnly()) {
 		require.NoError(t, err)
 		list = append(list, string(r.Value))
 	}
