@@ -58,6 +58,12 @@ func Addressee(p *protocol.Prelude) (generation uint32, addressed bool) {
 // QueueOnly reports whether a frame of messages is meant for one queue. Its messages are no events of the topic, so
 // stream readers and groups pass over them. The broker sends frames unread, so each kind of reader does that itself.
 func QueueOnly(f protocol.Frame) bool {
+	// Readers ask for every frame, so the usual one, with a producer ID and no ticket, is not decoded.
+	fields := f[protocol.HeaderSize+int(f.Header().KeySize()):]
+	numbered := fields[1]&(protocol.FlagProducer|protocol.FlagTicket) == protocol.FlagProducer
+	if numbered && binary.BigEndian.Uint64(fields[protocol.PreludeSize:]) != 0 {
+		return false
+	}
 	prelude := f.Prelude()
 	_, addressed := Addressee(&prelude)
 	return addressed
