@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -18,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,8 +39,18 @@ func TestSuspendedProcessesLoseAndRepeatNothing(t *testing.T) {
 	require.Equal(t, cli.ExitOK, p.ask("topics", "create", "t").code)
 	feed := &lineFeed{}
 	producer := launch(t, feed, "produce", "t", "-", "-a", p.ports.Client, "--timeout", "60s")
-	consumer := launch(t, nil, "consume", "t", "-g", "g", "--from", "start", "-a", p.ports.Client)
-	read := func() int { return strings.Count(consumer.Stdout.String(), "\n") }
+	output, err := os.Create(filepath.Join(t.TempDir(), "output")) // through a pipe, the member could not keep up
+	require.NoError(t, err)
+	defer output.Close()
+	member := exec.Command(system.Binary(t), "consume", "t", "-g", "g", "--from", "start", "-a", p.ports.Client)
+	member.Stdout = output
+	consumer := &process{Process: system.Start(t, member)}
+	printed := func() string {
+		text, err := os.ReadFile(output.Name())
+		require.NoError(t, err)
+		return string(text)
+	}
+	read := func() int { return strings.Count(printed(), "\n") }
 	for _, list := range [][]*process{{p}, {producer}, {consumer}, {p, producer, consumer}} {
 		before, seen := p.records(), read()
 		require.Eventually(t, func() bool {
@@ -63,7 +75,7 @@ func TestSuspendedProcessesLoseAndRepeatNothing(t *testing.T) {
 	require.Eventually(t, func() bool { return read() >= all }, patience, look)
 	consumer.Signal(t, syscall.SIGTERM)
 	require.Equal(t, cli.ExitOK, consumer.wait(t), consumer.Stderr.String())
-	for i, line := range strings.Split(strings.TrimSpace(consumer.Stdout.String()), "\n") {
+	for i, line := range strings.Split(strings.TrimSpace(printed()), "\n") {
 		number, _, _ := strings.Cut(line, " ")
 		require.Equal(t, strconv.Itoa(i), number, "each line once, in order")
 	}
