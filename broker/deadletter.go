@@ -54,7 +54,8 @@ func (standalone) letterMark(p *Partition) uint64 {
 
 // DeadLetterTopic returns the topic for t's dead letters. If needed, it creates that topic and its queue, with settings
 // derived from t: the same partitions, twice the retention but at least 14 days, and room for the reason in each
-// message. It records t as an origin first, so that t's access rules cover the letters.
+// message. The queue keeps a letter past that retention until it is redriven or dropped. It records t as an origin
+// first, so that t's access rules cover the letters.
 func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error) {
 	b := t.broker
 	to, err := b.Topic(name)

@@ -106,7 +106,7 @@ func TestPolicyOfATopicCanBeChanged(t *testing.T) {
 	var c clock
 	b := open(t, at(vfs.NewMem(), &c))
 	p := small(t, b, time.Hour, 0, ofInterest)
-	consume(t, p, group("g"), 1)
+	consume(t, p, group("g", uint64(protocol.SettingRetain), 0), 1)
 	fill(t, p, "m", 3)
 	c.ns.Add(2 * 3600 * second)
 	tend(b)
@@ -232,7 +232,7 @@ func TestRetentionWritesLettersFirstWhateverTheCrash(t *testing.T) {
 	var c clock
 	b := open(t, at(disk, &c))
 	p := small(t, b, time.Hour, 0)
-	w, _ := consume(t, p, group("g", uint64(protocol.SettingDeadExpired), 1), 1)
+	w, _ := consume(t, p, group("g", uint64(protocol.SettingDeadExpired), 1, uint64(protocol.SettingRetain), 0), 1)
 	fill(t, p, "m", 3)
 	for _, g := range lease(t, w, 5) {
 		settle(t, w, protocol.SettleAck, g, 0)
@@ -291,7 +291,7 @@ func TestRetentionWaitsForLettersThatCannotBeWritten(t *testing.T) {
 		return nil
 	}), &c))
 	p := small(t, b, time.Hour, 0)
-	w, _ := consume(t, p, group("g", uint64(protocol.SettingDeadExpired), 1), 1)
+	w, _ := consume(t, p, group("g", uint64(protocol.SettingDeadExpired), 1, uint64(protocol.SettingRetain), 0), 1)
 	fill(t, p, "m", 3)
 	grants := lease(t, w, 1)
 	full.Store("full", true)
@@ -326,7 +326,7 @@ func TestDamageDoesNotHoldRetentionForEver(t *testing.T) {
 	var c clock
 	b := open(t, at(disk, &c))
 	p := small(t, b, time.Hour, 0)
-	consume(t, p, group("g", uint64(protocol.SettingDeadExpired), 1), 1)
+	consume(t, p, group("g", uint64(protocol.SettingDeadExpired), 1, uint64(protocol.SettingRetain), 0), 1)
 	fill(t, p, "m", 3)
 	require.NoError(t, b.Close())
 	rot(t, disk, p.dir, "m 0 xxx")
@@ -352,8 +352,8 @@ func TestRetainSparesUnsettledMessagesFromAgeButNotFromSize(t *testing.T) {
 		var c clock
 		b := open(t, at(vfs.NewMem(), &c))
 		p := small(t, b, time.Hour, size)
-		w, _ := consume(t, p, group("kept", uint64(protocol.SettingRetain), 1), 1)
-		consume(t, p, group("other"), 2)
+		w, _ := consume(t, p, group("kept"), 1)
+		consume(t, p, group("other", uint64(protocol.SettingRetain), 0), 2)
 		fill(t, p, "m", 10)
 		tend(b)
 		bySize := p.Start()

@@ -55,7 +55,7 @@ func TestPlacesOfMessagesThatRetentionRemovedAreFree(t *testing.T) {
 		require.NoError(t, err)
 		p := obtain(t, b, "t")
 		publish(t, p, "0", "1", "2", "3", "4", "5", "6", "7", "8", "9")
-		w, rung := consume(t, p, group("g", uint64(protocol.SettingMaxInFlight), 10, uint64(protocol.SettingVisibility), 12*3600*1000), 1)
+		w, rung := consume(t, p, group("g", uint64(protocol.SettingMaxInFlight), 10, uint64(protocol.SettingVisibility), 12*3600*1000, uint64(protocol.SettingRetain), 0), 1)
 		gone := lease(t, w, 100)
 		require.Len(t, offsets(gone), 10)
 		publish(t, p, "a", "b", "c", "d", "e", "f", "g", "h", "i", "j")

@@ -61,7 +61,7 @@ func (t *Topic) differsForConsumer(s *subscription, spec *protocol.SubscriptionS
 	}
 	unnumbered := *spec
 	unnumbered.Settings = slices.DeleteFunc(slices.Clone(spec.Settings), func(v protocol.Setting) bool { return v.ID == protocol.SettingRevision })
-	refusal := settingrules.RequireSameQueue(t.name, &s.spec, &unnumbered)
+	refusal := settingrules.RequireSameQueue(t.name, new(t.specInForce(s)), &unnumbered)
 	if refusal == nil {
 		return nil
 	}

@@ -279,7 +279,7 @@ func TestExpiredWorkIsForeseenAndLoggedOnceAMinute(t *testing.T) {
 	c := new(clock)
 	b, log := logging(t, vfs.NewMem(), c)
 	p := small(t, b, time.Hour, 256<<10)
-	consume(t, p, group("g"), 1)
+	consume(t, p, group("g", uint64(protocol.SettingRetain), 0), 1)
 	used := func() (u retention.Used) {
 		p.core.Retention().EachUsed(anyhow, func(_ string, got retention.Used) { u = got })
 		return u

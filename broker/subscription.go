@@ -178,7 +178,7 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 	full.Settings = spec.Settings.WithPaused(false)
 	for i := range protocol.QueueSettings {
 		id := protocol.QueueSettings[i].ID
-		if _, named := protocol.TopicSettings(spec.Settings).Get(id); !named {
+		if _, named := protocol.TopicSettings(spec.Settings).Get(id); !named && !settings.Of(id).AsNamed {
 			full.Settings = append(full.Settings, protocol.Setting{ID: id, Value: spec.Settings.Get(id)})
 		}
 	}
@@ -340,7 +340,7 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 		changed, err = t.createOrAlter(ctx, spec, flags)
 		return err
 	}, func(s *subscription) error {
-		if err := settingrules.RequireSameQueue(t.name, &s.spec, spec); !changed && err != nil && !s.outdates(spec) {
+		if err := settingrules.RequireSameQueue(t.name, new(t.specInForce(s)), spec); !changed && err != nil && !s.outdates(spec) {
 			return err
 		}
 		info = t.describe(s, protocol.MaxSubscriptionPartitions)

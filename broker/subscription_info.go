@@ -4,13 +4,14 @@ import (
 	"context"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // describe returns a queue's counts and consumers, summed over all partitions. The details of up to parts partitions
 // are included; callers that need only the totals pass 0. subs.mu is held.
 func (t *Topic) describe(s *subscription, parts int) protocol.SubscriptionInfo {
-	info := protocol.SubscriptionInfo{Generation: s.generation, Created: s.created, Spec: s.spec}
+	info := protocol.SubscriptionInfo{Generation: s.generation, Created: s.created, Spec: t.specInForce(s)}
 	seen := make(map[uint64]int) // a consumer has its number in every partition that it shares
 	for _, p := range t.Partitions() {
 		part, ok := p.core.QueueInfo(s.generation, seen)
@@ -26,6 +27,11 @@ func (t *Topic) describe(s *subscription, parts int) protocol.SubscriptionInfo {
 		}
 	}
 	return info
+}
+
+// specInForce returns the definition of a queue as clients see it. mu is held.
+func (t *Topic) specInForce(s *subscription) protocol.SubscriptionSpec {
+	return settingrules.InForce(t.labelTable()[s.labelKey()][settingrules.ShareGroup], s.spec)
 }
 
 // awaitExactCounts waits until a new queue has read the topic's older messages, because its counts are estimates until

@@ -28,7 +28,7 @@ func TestOneStartExpiresAndCompacts(t *testing.T) {
 			topic, err := b.Create(name, append(settings, protocol.Setting{ID: protocol.SettingPartitions, Value: 3}))
 			require.NoError(t, err)
 			if name != "compacted" { // which keeps what a queue has not settled
-				_, err = b.CreateSubscription(ctx, name, &protocol.SubscriptionSpec{Name: "q", From: protocol.Start}, 0)
+				_, err = b.CreateSubscription(ctx, name, group("q", uint64(protocol.SettingRetain), 0), 0)
 				require.NoError(t, err)
 			}
 			for _, p := range topic.Partitions() {

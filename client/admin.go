@@ -54,6 +54,9 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 	if err := settingrules.KnownTopicSettings(settings).Check(); err != nil {
 		return protocol.TopicInfo{}, err
 	}
+	if err := settingrules.CheckLimits(nil, settings); err != nil {
+		return protocol.TopicInfo{}, err
+	}
 	c.warnOfNanoseconds(name, settings)
 	payload := settings.AppendTo(nil)
 	// Both attempts share one sender, so that the second supersedes the first.
@@ -84,6 +87,9 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 		c.warnIfOutdated(compared, "topic", name)
 		return info, nil
 	}
+	if err := settingrules.CheckLimits(info.Settings, settings); err != nil {
+		return info, err
+	}
 	for _, s := range settings {
 		if v, differs := settingrules.TopicDiffers(info.Settings, s); differs {
 			what := fmt.Sprint("setting ", s.ID)
@@ -97,14 +103,31 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 }
 
 // AlterTopic changes the settings named; the others keep their values. Build them with TopicSettings.
+//
+// Errors: protocol.BadRequest for a limit on age or size in a topic whose cleanup is only compact.
 func (c *Client) AlterTopic(ctx context.Context, name string, settings protocol.TopicSettings) (protocol.TopicInfo, error) {
 	if err := settingrules.KnownTopicSettings(settings).Check(); err != nil {
+		return protocol.TopicInfo{}, err
+	}
+	if err := c.checkLimits(ctx, name, settings); err != nil {
 		return protocol.TopicInfo{}, err
 	}
 	c.warnOfNanoseconds(name, settings)
 	info, err := c.topicInfo(ctx, protocol.OpTopicAlter, name, settings.AppendTo(nil))
 	c.warnIfOutdated(settingrules.CompareTopicRevision(settings, info.Settings), "topic", name)
 	return info, err
+}
+
+// checkLimits refuses changes that set a limit which the topic would never apply.
+func (c *Client) checkLimits(ctx context.Context, name string, changes protocol.TopicSettings) error {
+	var before protocol.TopicSettings
+	if settingrules.LimitsDependOnTopic(changes) {
+		// A lower limit may be what a troubled topic needs, so the change is tried even if the topic cannot be described.
+		if info, err := c.DescribeTopic(ctx, name); err == nil {
+			before = info.Settings
+		}
+	}
+	return settingrules.CheckLimits(before, changes)
 }
 
 // DeleteTopic removes a topic with all of its records. It is refused with protocol.BadRequest while the topic holds, or

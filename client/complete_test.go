@@ -31,11 +31,11 @@ func TestEnsureWarnsOfWhatStays(t *testing.T) {
 			require.NoError(t, err)
 			return log.String()
 		}
-		require.Empty(t, ensure(client.Rate(5, time.Second), client.Retain(), client.Match("type=a"), client.Revision(2), client.Complete()))
+		require.Empty(t, ensure(client.Rate(5, time.Second), client.NoRetain(), client.Match("type=a"), client.Revision(2), client.Complete()))
 		require.Empty(t, ensure(), "it only needs the queue to exist")
 		require.NotContains(t, ensure(client.Revision(1)), "stay")
-		require.Contains(t, ensure(client.MaxAttempts(3)), "rate=5/s retain=yes match=type=a; to restore their defaults, add client.Complete()")
-		require.Contains(t, ensure(client.Complete()), `could remove or move messages: retain=yes"`)
+		require.Contains(t, ensure(client.MaxAttempts(3)), "rate=5/s retain=no match=type=a; to restore their defaults, add client.Complete()")
+		require.Empty(t, ensure(client.Complete()))
 		require.Contains(t, ensure(client.Revision(1)), "revision 2 is in force")
 	})
 }
@@ -64,11 +64,11 @@ func TestACompleteTopicGetsTheBrokersDefaultsAndLosesNoMessages(t *testing.T) {
 		require.Equal(t, second, ensure(client.TopicRevision(1), client.TopicComplete()))
 
 		ensure(client.TopicRevision(3))
-		require.Contains(t, log.String(), "retention=0 max_message_bytes=9000 ttl=1h cleanup=compact require_match=yes; to restore")
+		require.Contains(t, log.String(), "max_message_bytes=9000 ttl=1h cleanup=compact require_match=yes; to restore")
 
 		want["revision"], want["partitions"], want["retention"], want["cleanup"] = 3, 4, 0, uint64(protocol.CleanupCompact)
 		require.Equal(t, want, ensure(client.TopicPartitions(2), client.TopicRevision(3), client.TopicComplete()))
-		require.Contains(t, log.String(), "could remove or move messages: retention=0 cleanup=compact partitions=4")
+		require.Contains(t, log.String(), "could remove or move messages: cleanup=compact partitions=4")
 
 		_, err := client.TopicSettings(client.TopicComplete())
 		require.ErrorIs(t, err, protocol.BadRequest)

@@ -126,7 +126,7 @@ func TestArchiveThatWouldKeepNothingIsRefused(t *testing.T) {
 		require.NoError(t, err)
 		_, err = c.AlterTopic(within(t), "t", protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 5000}})
 		require.ErrorAs(t, err, &e)
-		_, err = c.AlterTopic(within(t), "t", protocol.TopicSettings{{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}, {ID: protocol.SettingRetention, Value: 5000}})
+		_, err = c.AlterTopic(within(t), "t", protocol.TopicSettings{{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}, {ID: protocol.SettingArchiveRetention, Value: 1000}})
 		require.NoError(t, err, "compaction takes young ones, too")
 	})
 }

@@ -16,6 +16,15 @@ import (
 )
 
 func TestPartitionStopsWritingOnceRetentionHasEmptiedIt(t *testing.T) {
+	requireIdleUnderRetention(t, 2, client.NoRetain())
+}
+
+func TestPartitionStopsWritingWhileAQueueKeepsItsJobs(t *testing.T) {
+	requireIdleUnderRetention(t, 0)
+}
+
+// requireIdleUnderRetention checks that an idle partition gains no segments, and where it starts after two messages.
+func requireIdleUnderRetention(t *testing.T, start uint64, queue ...client.QueueOption) {
 	testenv.Run(t, func(t *testing.T) {
 		var segments atomic.Int64
 		c := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
@@ -28,7 +37,7 @@ func TestPartitionStopsWritingOnceRetentionHasEmptiedIt(t *testing.T) {
 		}}).Client()
 		_, err := c.EnsureTopic(t.Context(), "t", client.TopicRetention(time.Second))
 		require.NoError(t, err)
-		_, err = controlledQueue(t, c, "t").Ensure(t.Context())
+		_, err = controlledQueue(t, c, "t", queue...).Ensure(t.Context())
 		require.NoError(t, err)
 		sendWithKey(t, c, client.Message{Value: []byte("first")})
 		testenv.Sleep(time.Minute)
@@ -40,6 +49,6 @@ func TestPartitionStopsWritingOnceRetentionHasEmptiedIt(t *testing.T) {
 		testenv.Sleep(time.Minute)
 		info, err := c.DescribeTopic(t.Context(), "t")
 		require.NoError(t, err)
-		require.EqualValues(t, 2, info.Partitions[0].Start, "retention continues with the next message")
+		require.Equal(t, start, info.Partitions[0].Start)
 	})
 }

@@ -186,7 +186,9 @@ const (
 	SettingKeyInFlight SettingID = 270
 	SettingLatest      SettingID = 271
 	SettingQuiet       SettingID = 272
-	SettingRetain      SettingID = 273
+
+	// SettingRetain is on by default. Brokers list it to clients with FeatureJobControl, if it was named or is off.
+	SettingRetain SettingID = 273
 
 	// Brokers list this only while it is not 0, and only to clients with FeatureBackoffFreesKey.
 	SettingBackoffFreesKey SettingID = 274

@@ -86,6 +86,8 @@ type queueRow struct {
 	paused uint64
 	oldest int64 // when its oldest ready message was appended, ns since 1970; 0 = there is none
 	used   retention.Used
+
+	retainedBytes uint64 // that retention or compaction would free without it
 }
 
 type memberRow struct {
@@ -247,6 +249,12 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 			q := t.queue(name(subscription))
 			q.used.Age, q.used.Size = max(q.used.Age, used.Age), max(q.used.Size, used.Size)
 		})
+		for h := range core.Holds() {
+			if byQueue := h.Subscription != "" && !h.By.IsTransaction(); byQueue && h.Lasting {
+				t.queue(name(h.Subscription)).retainedBytes += h.Bytes
+				break // retention and compaction wait for the same segments
+			}
+		}
 		t.delayed += uint64(delayed)
 		if !ok {
 			d.skipped++

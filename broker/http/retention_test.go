@@ -17,7 +17,7 @@ func TestUnsettledMessagesReportHowMuchOfTheirRetentionIsUsed(t *testing.T) {
 		cl := b.Client()
 		_, err := cl.EnsureTopic(t.Context(), "t", client.TopicRetention(100*time.Second), client.TopicRetentionBytes(256<<10))
 		require.NoError(t, err)
-		q, err := cl.Queue("t", "q")
+		q, err := cl.Queue("t", "q", client.NoRetain())
 		require.NoError(t, err)
 		_, err = q.Ensure(t.Context())
 		require.NoError(t, err)
@@ -38,5 +38,29 @@ func TestUnsettledMessagesReportHowMuchOfTheirRetentionIsUsed(t *testing.T) {
 		_, err = cl.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingRetentionPolicy, Value: uint64(protocol.RetainInterest)}})
 		require.NoError(t, err)
 		require.Zero(t, used("age")+used("size"), "this policy keeps unsettled messages")
+	})
+}
+
+func TestAMetricNamesTheQueueThatKeepsDiskSpace(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		f, b := launch(t, Options{})
+		cl := b.Client()
+		_, err := cl.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q"}, false)
+		require.NoError(t, err)
+		p, err := cl.NewProducer()
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), client.Message{Topic: "t", Value: make([]byte, 64<<10)})
+		require.NoError(t, err)
+		require.NoError(t, p.Close(t.Context()))
+		const metric = "millrace_queue_retained_bytes"
+		require.Zero(t, f.numbers("/metrics").Value(metric))
+
+		b.Advance(8 * 24 * time.Hour)
+		require.Greater(t, f.numbers("/metrics?detail=topic").Value(metric, "topic", "t", "subscription", "q"), float64(64<<10))
+
+		_, err = cl.PurgeSubscription(t.Context(), "t", "q")
+		require.NoError(t, err)
+		testenv.Sleep(20 * time.Second)
+		require.Zero(t, f.numbers("/metrics").Value(metric))
 	})
 }

@@ -160,6 +160,11 @@ var sources = map[*metrics.Family]source{
 		sc.w.Float(q.used.Age, t.name, q.name, "age")
 		sc.w.Float(q.used.Size, t.name, q.name, "size")
 	}),
+	metrics.QueueRetainedBytes: perQueue(func(sc *scrape, t *topicRow, q *queueRow) {
+		if q.retainedBytes > 0 || !sc.detail.want.detail {
+			sc.w.Uint(q.retainedBytes, t.name, q.name)
+		}
+	}),
 
 	metrics.QueueState: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
 		sc.w.Uint(1, topic, queue, string(f.State))

@@ -185,6 +185,8 @@ var (
 
 	QueueRetentionUsed = gauge("millrace_queue_retention_used_ratio", "How much of the topic's retention limit (age or size) the oldest unsettled message has used, in the worst partition. From 1 on, retention can remove it; 0 = the limit cannot remove any.", "topic", "subscription", "limit").detailed()
 
+	QueueRetainedBytes = gauge("millrace_queue_retained_bytes", "Bytes that retention or compaction would free but for the queue's unfinished jobs. A partition counts for its slowest queue. With metrics.detail = topic, absent while there are none.", "topic", "subscription").detailed()
+
 	QueueState      = gauge("millrace_queue_state", "1 for the kind of the queue's diagnosis, such as healthy, no_worker, stalled, failing or falling_behind. Like the next five, it exists only with metrics.detail = topic, and one node of a cluster exports it for the whole queue.", "topic", "subscription", "state").detailed()
 	QueueSuspended  = gauge("millrace_queue_rule_suspended", "1 for each rule that is suspended, or was in the last 10 s: fair, independent_keys, latest, order or priorities for lack of memory, and key_limit while batches have keys of other partitions. Otherwise absent.", "topic", "subscription", "rule").detailed()
 	QueueRate       = gauge("millrace_queue_records_per_second", "Messages that were published, acked, failed or expired, as the mean of the last minute.", "topic", "subscription", "event").detailed()

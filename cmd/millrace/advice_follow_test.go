@@ -37,7 +37,7 @@ type adviceCase struct {
 }
 
 func allAdviceCases() []adviceCase {
-	return slices.Concat(settingAdvice, existsAdvice, queueAdvice, backlogAdvice, letterAdvice, flowAdvice)
+	return slices.Concat(settingAdvice, existsAdvice, queueAdvice, backlogAdvice, letterAdvice, flowAdvice, holdAdvice)
 }
 
 func TestFollowingAdviceGivesTheUserWhatTheyWanted(t *testing.T) {

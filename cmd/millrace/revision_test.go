@@ -63,9 +63,9 @@ func TestSetWarnsOfWhatStaysUnlessItIsAChangeByHand(t *testing.T) {
 			return got.stdout, got.stderr
 		}
 		run("topics create t partitions=4 max_ids=777 retention=30d revision=2")
-		run("queues create t q --match type=new --dead-letters other rate=5/s retain=yes revision=2")
+		run("queues create t q --match type=new --dead-letters other rate=5/s retain=no revision=2")
 		for _, c := range []struct{ set, change, stays, reset, protected string }{
-			{"queues set t q ", "max_attempts=3", "rate=5/s retain=yes dead_letter=other match=type=new;", `(?s)rate +5/s +0.*dead_letters +other +t.dlq.*match +type=new +none`, "retain=yes\n"},
+			{"queues set t q ", "max_attempts=3", "rate=5/s retain=no dead_letter=other match=type=new;", `(?s)rate +5/s +0.*retain +no +yes.*dead_letters +other +t.dlq.*match +type=new +none`, ""},
 			{"topics set t ", "ttl=1h", "retention=30d max_ids=777;", `max_ids +777 +1000000`, "retention=30d\n"},
 		} {
 			_, warning := run(c.set + c.change)
@@ -75,7 +75,8 @@ func TestSetWarnsOfWhatStaysUnlessItIsAChangeByHand(t *testing.T) {
 			for _, dry := range []string{" --dry-run", ""} {
 				table, warning := run(c.set + c.change + " revision=3 --complete" + dry)
 				require.Regexp(t, c.reset, table)
-				require.Contains(t, warning, "could remove or move messages: "+c.protected)
+				_, protected, _ := strings.Cut(warning, "could remove or move messages: ")
+				require.Equal(t, c.protected, protected)
 			}
 			table, _ := run(c.set + c.change + " --complete")
 			require.NotRegexp(t, c.reset, table)

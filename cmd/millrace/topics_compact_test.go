@@ -75,10 +75,10 @@ func TestCommandsFailWithAReasonIfNothingCanBeWritten(t *testing.T) {
 		b.DiskFull(true)
 		testenv.Sleep(5 * time.Second)
 		for line, reason := range map[string]string{
-			"topics compact t --wait":   "no space left on device",
-			"topics set t retention=1h": "no space left on device",
-			"queues purge jobs q --yes": "the disk is full",
-			"dlq drop jobs --yes":       "no space left on device",
+			"topics compact t --wait":    "no space left on device",
+			"topics set t min_dirty=10%": "no space left on device",
+			"queues purge jobs q --yes":  "the disk is full",
+			"dlq drop jobs --yes":        "no space left on device",
 		} {
 			got := talk(b, "", strings.Fields(line)...)
 			require.NotEqual(t, cli.ExitOK, got.code, line)

@@ -50,7 +50,7 @@ func TestAChangeOfSettingsSaysWhatItRemoves(t *testing.T) {
 			"retention=1h retention_bytes=250KiB":          "removes 7 messages",
 			"retention=1h archive=yes":                     "moves 7 messages (68.9 KiB) of t to its archive\n",
 			"retention=1h archive=yes archive_bytes=64KiB": "removes 7 messages (68.9 KiB) from the archive of t\n",
-			"cleanup=compact":                              "t keeps only the latest message of each key\n",
+			"cleanup=compact":                              "t keeps only the latest message of each key; it has up to 49 messages\n",
 		} {
 			require.Contains(t, warningsOf(t, b, "topics set t --dry-run "+settings), want, settings)
 		}
@@ -59,7 +59,7 @@ func TestAChangeOfSettingsSaysWhatItRemoves(t *testing.T) {
 		}
 		require.Equal(t, before, must(t, b, "", "topics", "show", "t", "-o", "json"))
 
-		require.Contains(t, warningsOf(t, b, "topics set t retention_bytes=100KiB"), "warning: this change removes 25 messages")
+		require.Contains(t, warningsOf(t, b, "topics set t retention_bytes=100KiB --yes"), "warning: this change removes 25 messages")
 		refused := talk(b, "", "topics", "set", "t", "retention=1s", "partitions=1")
 		require.NotEqual(t, cli.ExitOK, refused.code)
 		require.NotContains(t, refused.stderr, "removes")
@@ -85,15 +85,15 @@ func TestARemovalIsAnUpperBoundWhileAQueueMayHoldMessages(t *testing.T) {
 func TestLimitsThatBeginToApplySayWhatTheyRemove(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		must(t, b, "", "topics", "create", "t", "cleanup=compact", "retention=1h")
+		must(t, b, "", "topics", "create", "t", "retention=1h")
+		must(t, b, "", "topics", "set", "t", "cleanup=compact")
 		must(t, b, "", "topics", "create", "a", "archive=yes", "retention=1h")
 		produceEach(t, b, "t", 0, 5)
 		produceEach(t, b, "a", 0, 5)
 		b.Advance(3 * time.Hour)
 		testenv.Sleep(time.Minute)
-		require.NotContains(t, warningsOf(t, b, "topics set t retention=1m --dry-run"), "removes")
 		require.Contains(t, warningsOf(t, b, "topics set t cleanup=compact,delete --dry-run"), "removes 5 messages")
-		require.Regexp(t, `removes 5 messages \(.*\) from the archive of a`, warningsOf(t, b, "topics set a archive_retention=2h"))
+		require.Regexp(t, `removes 5 messages \(.*\) from the archive of a`, warningsOf(t, b, "topics set a archive_retention=2h --yes"))
 		testenv.Sleep(time.Minute)
 		require.Zero(t, parsed(t, must(t, b, "", "topics", "show", "a", "-o", "json"))["archived_bytes"])
 	})
@@ -120,30 +120,82 @@ func TestARemovalIsCountedOnEveryLeader(t *testing.T) {
 		dead.Kill()
 		c.Leader("", 0)
 		testenv.Sleep(5 * time.Second)
-		warnings := run("topics set t retention_bytes=100KiB")
+		warnings := run("topics set t retention_bytes=100KiB --yes")
 		require.Contains(t, warnings, "removes 4 messages")
 		require.Contains(t, warnings, "may remove messages from 1 partition of t in which they could not be counted")
 	})
 }
 
-func TestALimitWithoutEffectGivesAWarning(t *testing.T) {
+func TestALimitWithoutEffectIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		require.Empty(t, warningsOf(t, b, "topics create t cleanup=compact"))
 		require.Empty(t, warningsOf(t, b, "topics create both cleanup=compact,delete retention_bytes=1GiB"))
-		for _, step := range []struct{ line, want string }{
-			{"topics create new cleanup=compact retention=1h", "limit retention has"},
-			{"topics create new cleanup=compact retention=1h --if-missing", "limit retention has"},
-			{"topics set t retention_bytes=20MiB", "limit retention_bytes has"},
-			{"topics set t retention=5s", "limit retention has"},
-			{"topics set both cleanup=compact", "limits retention and retention_bytes have"},
+		for _, refused := range []string{
+			"topics create new cleanup=compact retention=1h",
+			"topics create t retention=7d --if-missing",
+			"topics set t retention_bytes=20MiB",
+			"topics set t retention=30d",
+			"topics set both cleanup=compact retention=30d",
 		} {
-			for _, line := range []string{step.line + " --dry-run", step.line} {
-				require.Regexp(t, step.want+" no effect .* set cleanup=compact,delete\n$", warningsOf(t, b, line), line)
+			for _, line := range []string{refused + " --dry-run", refused} {
+				got := talk(b, "", strings.Fields(line)...)
+				require.NotEqual(t, cli.ExitOK, got.code, line)
+				require.Regexp(t, `(?s)has no effect with cleanup=compact.*set cleanup=compact,delete`, got.stderr, line)
 			}
 		}
-		for _, harmless := range []string{"retention=0", "cleanup=compact", "segment_bytes=64MiB", "cleanup=compact,delete retention=1h"} {
-			require.Empty(t, warningsOf(t, b, "topics set t "+harmless), harmless)
+		for _, harmless := range []string{"t retention=0", "t cleanup=compact,delete retention=1h", "both cleanup=compact", "both --complete"} {
+			require.NotContains(t, warningsOf(t, b, "topics set "+harmless), "effect", harmless)
+		}
+	})
+}
+
+// requireAsks checks that a command changes nothing without an answer, says what it would remove, and takes the name.
+func requireAsks(t *testing.T, b *brokertest.Broker, line, name, removal string) {
+	t.Helper()
+	for _, answer := range []string{"", "other\n"} {
+		got := talk(b, answer, strings.Fields(line)...)
+		require.NotEqual(t, cli.ExitOK, got.code, line)
+		require.Contains(t, got.stderr, removal)
+		require.Contains(t, got.stderr, "nothing was done")
+	}
+	got := talk(b, name+"\n", strings.Fields(line)...)
+	require.Equal(t, cli.ExitOK, got.code, got.stderr)
+	require.Contains(t, got.stderr, removal, "the refused attempts have changed nothing")
+	require.NotContains(t, warningsOf(t, b, line), removal)
+}
+
+func TestAChangeThatRemovesMessagesAsksFirst(t *testing.T) {
+	for _, c := range []struct{ line, name, removal string }{
+		{"topics set t retention=1m", "t", "removes up to 3 messages"},
+		{"topics set t retention_bytes=25KiB", "t", "removes 3 messages"},
+		{"topics set t ttl=1m", "t", "expires up to 3 unfinished jobs"},
+		{"topics set t cleanup=compact", "t", "it has up to 5 messages"},
+		{"queues set t q retain=no", "q", "removes up to 3 unfinished jobs of q"},
+		{"queues set t q latest=yes", "q", "removes up to 4 unfinished jobs of q"},
+		{"queues set t q disconnect_timeout=1d", "q", "removes up to 5 unfinished jobs of q"},
+	} {
+		t.Run(c.line, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				b := testenv.Start(t)
+				must(t, b, "", "topics", "create", "t", "retention=1h")
+				must(t, b, "", "queues", "create", "t", "q")
+				produceEach(t, b, "t", 0, 3)
+				testenv.Sleep(61 * time.Minute)
+				produceEach(t, b, "t", 0, 2)
+				requireAsks(t, b, c.line, c.name, c.removal)
+			})
+		})
+	}
+}
+
+func TestAChangeThatRemovesNothingDoesNotAsk(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "queues", "create", "t", "q")
+		produceEach(t, b, "t", 0, 1)
+		for _, line := range []string{"topics set t retention=1h ttl=1h retention_bytes=1MiB", "queues set t q retain=no latest=yes"} {
+			require.Empty(t, warningsOf(t, b, line), line)
 		}
 	})
 }

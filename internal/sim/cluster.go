@@ -133,6 +133,12 @@ func (c *simCluster) chooseLatency() func() time.Duration {
 }
 
 func (c *simCluster) configureBroker(o *broker.Options) {
+	o.StateBytes = c.stateBytes
+	o.UpgradeHold = c.starting.hold
+	o.OnStorageError = c.exitOf(c.starting)
+	if c.run.onlyDefaults {
+		return
+	}
 	choices := c.run.Choices
 	o.JournalBytes = cmp.Or(choices.Limit(workload.JournalBytes), c.run.journalBytes)
 	o.WriteBehind = workload.Pick[int64](choices, "write_behind", 30, 0, 64<<10)
@@ -149,16 +155,15 @@ func (c *simCluster) configureBroker(o *broker.Options) {
 		o.ReserveBytes = smallReserve
 		o.HoldReserve = choices.On("filling.reserve_file", 60)
 	}
-	o.StateBytes = c.stateBytes
-	o.UpgradeHold = c.starting.hold
-	o.OnStorageError = c.exitOf(c.starting)
 }
 
 func (c *simCluster) hasTinyBudget() bool { return c.stateBytes < ampleBudget }
 
 func (c *simCluster) configureServer(o *server.Options) {
 	o.Auth, o.TLS = c.security.auth, c.security.server
-	o.ConnInflightBytes = c.run.Limit(workload.ConnInflightBytes)
+	if !c.run.onlyDefaults {
+		o.ConnInflightBytes = c.run.Limit(workload.ConnInflightBytes)
+	}
 	n := c.starting
 	o.Refuse = func(operation string) error {
 		c.run.Reach("operation " + operation)
@@ -173,22 +178,25 @@ func (c *simCluster) configureMember(n *clustertest.Node, o *cluster.Options) {
 	c.run.Require(err == nil, "simulation", "upgrade hold: %v", err)
 	o.Build = peer.Build{Level: meta.CurrentLevel, Hold: hold}
 	o.Auth, o.TLS = c.security.auth, c.security.peers
+	o.Fail = c.exitOf(c.starting)
+	o.Zone = c.zoneOf(n.Index)
+	if c.scrubsOften() { // the faults that damage files need that
+		o.ScrubInterval = 4 * time.Second
+	}
+	if c.run.onlyDefaults {
+		return
+	}
 	o.Balance = workload.Pick(choices, "balance", 30, cluster.BalanceAll, cluster.BalanceLeaders, cluster.BalanceOff)
 	if c.balancesAll {
 		o.Balance = cluster.BalanceAll
 	}
 	o.SnapshotBytes = workload.Pick(choices, "snapshot_bytes", 50, 0, 1)
-	o.Fail = c.exitOf(c.starting)
-	if c.scrubsOften() {
-		o.ScrubInterval = 4 * time.Second
-	}
 	if c.slowScrub {
 		o.ScrubInterval, o.ScrubRate = 24*time.Hour, slowRate
 	}
 	if c.slowCopy || choices.On("copy_rate", 30) {
 		o.CopyRate, o.AdaptiveCopy = slowRate, c.adaptiveCopy()
 	}
-	o.Zone = c.zoneOf(n.Index)
 }
 
 // zoneOf returns the zone of the node with an index, or "" if the seed has no zones.

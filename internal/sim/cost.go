@@ -183,7 +183,7 @@ func (c *simCluster) footprint() (f footprint) {
 // idle lets periods pass without clients, each longer than any retention. The clocks skip most of each period, and every
 // skip is followed by maintenance.
 func (c *simCluster) idle(periods int) {
-	const period = 15 * 24 * time.Hour // dead letters stay for 14 days
+	const period = 15 * 24 * time.Hour // dead-letter topics have a retention of 14 days
 	for range periods {
 		c.Advance(period)
 		c.pass(22 * time.Second)

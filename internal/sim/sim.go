@@ -49,6 +49,7 @@ type run struct {
 	env     *workload.Env
 
 	journalBytes int64 // if the seed does not make that limit tiny; 0 = the default
+	onlyDefaults bool  // no broker, topic or queue gets a setting
 }
 
 // Run runs one seed.
@@ -56,11 +57,12 @@ func Run(t *testing.T, o Options) (result Result) {
 	t.Helper()
 	seeded.Run(t, o.Seed, func(t *testing.T) {
 		r := &run{Choices: workload.NewChoices(o.Seed, o.With, o.Without), History: workload.NewHistory(), t: t}
+		kinds := r.chooseDefaults(o.Workloads)
 		r.favorFileRaces()
-		r.favorSecurity(o.Workloads)
+		r.favorSecurity(kinds)
 		r.cluster = newCluster(r, o.NodeLog)
 		defer func() { result = r.result() }()
-		r.execute(o.Workloads)
+		r.execute(kinds)
 		if !r.Failed() && r.Phase("compare the replicas", r.cluster.compareReplicas) {
 			r.Phase("verify the files", r.cluster.checkFiles)
 		}
@@ -102,6 +104,9 @@ func (r *run) execute(kinds []workload.Kind) {
 		return
 	}
 	r.cluster.countStats()
+	if r.onlyDefaults { // the other phases need settings
+		return
+	}
 	if r.cluster.hasTinyBudget() { // the topics of the other phases would not fit
 		r.checkDelivery()
 		return
@@ -135,7 +140,7 @@ func (r *run) execute(kinds []workload.Kind) {
 // favorFileRaces brings together what a race for the files of a log needs. Drawn independently, those choices would meet
 // in too few seeds.
 func (r *run) favorFileRaces() {
-	if !r.On("file_races", 15) {
+	if r.onlyDefaults || !r.On("file_races", 15) {
 		return
 	}
 	r.Favor(95, "nodes", "faults", "cleanup", "cleanup.large_values", "held_calls")

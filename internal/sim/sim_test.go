@@ -22,7 +22,7 @@ func workloads() []workload.Kind {
 	if seeded.Active() {
 		kinds = append(kinds, sim.Backups())
 	}
-	return append(kinds, workload.Memory())
+	return append(kinds, workload.Memory(), sim.Defaults())
 }
 
 func TestMain(m *testing.M) {
@@ -63,6 +63,17 @@ func TestSuspendedRules(t *testing.T) {
 	}
 	reach([]string{"work.fair", "work.latest", "work.key_in_flight"}, nil, model.SuspendedFair, model.SuspendedIndependentKeys, model.SuspendedLatest)
 	reach(nil, []string{"work.key_in_flight"}, model.SuspendedPriorities) // a limit for each key keeps all priorities
+}
+
+// The fixed seeds may have too few of these.
+func TestDefaultsKeepUnfinishedWork(t *testing.T) {
+	const seedWithThreeNodes = 10
+	for _, without := range [][]string{{"faults", "upgrade_hold", "nodes"}, {"faults", "upgrade_hold"}} {
+		o := sim.Options{Seed: seedWithThreeNodes, Workloads: suite.Workloads, With: []string{"defaults"}, Without: without}
+		result := sim.Run(t, o)
+		require.Empty(t, result.Violations)
+		require.NotZero(t, result.Reached["letter redriven after weeks"])
+	}
 }
 
 // The fixed seeds may not choose these checks.

@@ -38,14 +38,14 @@ class Blocking(unittest.TestCase):
             self.assertEqual(self.client.request("GET", f"/v1/topics/{self.topic}/queues/q").get("match"), expected)
 
     def test_a_declaration_warns_of_what_stays(self) -> None:
-        self.client.ensure_queue(self.topic, "q", match="type=a", rate="5/s", retain=True)
+        self.client.ensure_queue(self.topic, "q", match="type=a", rate="5/s", retain=False)
         with self.assertNoLogs("millrace"):
             self.client.ensure_queue(self.topic, "q")
         with self.assertLogs("millrace", "WARNING") as logs:
             self.client.ensure_queue(self.topic, "q", max_attempts=3)
+        self.assertRegex(logs.output[0], "rate=5/s retain=no match=type=a; .* complete=True")
+        with self.assertNoLogs("millrace"):
             self.client.ensure_queue(self.topic, "q", max_attempts=3, complete=True)
-        self.assertRegex(logs.output[0], "rate=5/s retain=yes match=type=a; .* complete=True")
-        self.assertRegex(logs.output[1], "remove or move messages: retain=yes$")
 
     def test_an_older_revision_works_and_changes_nothing(self) -> None:
         self.assertEqual(self.client.ensure_queue(self.topic, "q", match="type=a", revision=1), 1)

@@ -74,13 +74,13 @@ await test('ensureQueue sets, keeps and removes a filter', async () => {
 });
 
 await test('a declaration warns of what stays', async () => {
-  await client.ensureQueue('kept', 'q', { rate: '5/s', retain: true }, { match: 'type=a' });
+  await client.ensureQueue('kept', 'q', { rate: '5/s', retain: false }, { match: 'type=a' });
   await client.ensureQueue('kept', 'q');
   await client.ensureQueue('kept', 'q', { max_attempts: 3 });
   await client.ensureQueue('kept', 'q', { max_attempts: 3 }, { complete: true });
   const [partial = '', complete = ''] = warnings.splice(0).filter(line => line.includes('of kept'));
-  assert.match(partial, /rate=5\/s retain=yes match=type=a; .* complete: true/);
-  assert.match(complete, /remove or move messages: retain=yes$/);
+  assert.match(partial, /rate=5\/s retain=no match=type=a; .* complete: true/);
+  assert.equal(complete, '');
 });
 
 await test('an older revision works and changes nothing', async () => {

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/manage"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
@@ -122,6 +123,8 @@ var Set = cli.Command{
 	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace queues set emails mailer max_attempts=10. Prints " +
 		"the old and new values. Running consumers continue with the new settings, and existing leases keep their deadlines. " +
 		"A consumer that starts with a different value is refused, so update or remove the setting in your programs too.\n" +
+		"# Confirmation\n" +
+		"If the change removes unfinished jobs, as latest=yes or retain=no can, the command says how many and asks for the queue's name, unless --yes is given.\n" +
 		"# Filters\n" +
 		"A new --match applies to messages that the queue has not examined yet; filtered messages do not come back. " +
 		"Jobs that are already waiting stay, unless you give --filter-backlog, with the change or afterwards.",
@@ -134,8 +137,8 @@ var Set = cli.Command{
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them")
 		o.match.Register(fs)
 		backlog := fs.Bool("filter-backlog", false, "also end the waiting jobs that do not match the filter")
-		dry := fs.Bool("dry-run", false, "show what would change, and do nothing")
-		complete := fs.Bool("complete", false, "return what is not named to its default, also the filter; a pause and retain stay")
+		agree := verb.ConsentFlags(fs, "changed")
+		complete := fs.Bool("complete", false, "return what is not named to its default, also the filter; a pause stays")
 		return func(ctx context.Context, c *cli.Call) error {
 			spec, err := o.spec("queues set", c)
 			if err != nil {
@@ -149,14 +152,14 @@ var Set = cli.Command{
 				return cli.Usagef("queues set: --filter-backlog needs a filter, and --match none removes it")
 			case *backlog && *complete && spec.Match == "":
 				return cli.Usagef("queues set: --filter-backlog needs a filter, and --complete without --match removes it")
-			case *backlog && *dry && spec.Match != "":
+			case *backlog && agree.Dry && spec.Match != "":
 				return cli.Usagef("queues set: --filter-backlog --dry-run counts with the filter that the queue has; set --match first")
 			}
 			return verb.WithClient(ctx, c, func(cl *client.Client) (err error) {
 				if hasChanges {
-					err = alterSubscription(ctx, c, cl, spec, alteration{dry: *dry, filtersBacklog: *backlog, complete: *complete})
+					err = alterSubscription(ctx, c, cl, spec, alteration{agree: agree, filtersBacklog: *backlog, complete: *complete})
 				} else {
-					err = filterBacklog(ctx, c, cl, *dry, false)
+					err = filterBacklog(ctx, c, cl, agree.Dry, false)
 				}
 				return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
 			})
@@ -177,9 +180,9 @@ func checkSettings(ctx context.Context, cl *client.Client, topic string, spec *p
 
 // alteration says how queues set applies a definition.
 type alteration struct {
-	dry            bool // compute and check the result without changing anything
-	filtersBacklog bool // also apply the filter to the messages that are already in the queue
-	complete       bool // return what the definition does not name to its default
+	agree          *verb.Consent // a dry run computes and checks the result without changing anything
+	filtersBacklog bool          // also apply the filter to the messages that are already in the queue
+	complete       bool          // return what the definition does not name to its default
 }
 
 // alterSubscription changes a queue's settings, dead-letter topic or filter, and prints each before and after.
@@ -193,11 +196,19 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 	if how.complete { // for the preview and the table; the broker completes the request itself
 		spec = settingrules.CompleteQueue(c.Args[0], &before.Spec, &declared)
 	}
+	if warnings := manage.PreviewQueueChange(ctx, cl, c.Args[0], &before, spec.Settings); len(warnings) > 0 {
+		for _, text := range warnings {
+			c.Notice("warning: %s", text)
+		}
+		if ctx, err = verb.ConfirmRemovingChange(ctx, c, cl, how.agree, c.Args[0], spec.Name); err != nil {
+			return err
+		}
+	}
 	after := before
 	switch {
 	case settingrules.CompareQueueRevision(spec.Settings, before.Spec.Settings).Outdated():
 		// The settings have an older revision than the queue's, so the broker would change nothing.
-	case how.dry:
+	case how.agree.Dry:
 		after.Spec.Settings = settingrules.ApplyToQueue(before.Spec.Settings, spec.Settings)
 		if err := checkSettings(ctx, cl, c.Args[0], &after.Spec); err != nil {
 			return err
@@ -252,7 +263,7 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 		}
 	}
 	if how.filtersBacklog {
-		return filterBacklog(ctx, c, cl, how.dry, true)
+		return filterBacklog(ctx, c, cl, how.agree.Dry, true)
 	}
 	if warning := settingrules.BacklogWarning(c.Args[0], &before, after.Spec.Match); warning != "" {
 		c.Notice("warning: %s", warning)

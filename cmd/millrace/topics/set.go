@@ -49,8 +49,6 @@ var Create = cli.Command{
 				}
 				if compared := settingrules.CompareTopicRevision(settings.List, info.Settings); compared.Outdated() {
 					c.Notice("warning: %s", compared.Warning())
-				} else {
-					warnOfLimits(c, info.Settings, settings.List)
 				}
 				return printTopic(c, awaitStart(c, info, func() (protocol.TopicInfo, error) { return cl.DescribeTopic(ctx, name) }))
 			})
@@ -67,14 +65,14 @@ var Set = cli.Command{
 	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace topics set orders retention=30d partitions=24. " +
 		"Prints the old and new values. Partitions can be raised, not lowered. Running clients follow within 15 s, and keys " +
 		"move to other partitions; for a compacted topic the command warns of that, also with --dry-run.\n" +
-		"If the change removes messages, as a lower retention does, a warning on standard error says how many. Use --dry-run to see it first.",
+		"If the change removes messages, as a lower retention or ttl can, the command says how many and asks for the topic's name, unless --yes is given.",
 	Prepare: `millrace topics create orders`,
 	Examples: "millrace topics set orders retention=30d max_message_bytes=2MiB # prints the old and new values\n" +
 		"millrace topics set orders retention_bytes=1GiB --dry-run # show how many messages would be removed\n" +
 		"millrace topics set orders partitions=4 --dry-run # show what would change",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		settings := verb.TopicSettingFlags(fs)
-		dry := fs.Bool("dry-run", false, "show what would change, and do nothing")
+		agree := verb.ConsentFlags(fs, "changed")
 		complete := fs.Bool("complete", false, "return other settings to the broker's defaults, except where that would remove or move messages")
 		return func(ctx context.Context, c *cli.Call) error {
 			if err := settings.Arguments("topics set", c.Args[1:]); err != nil {
@@ -83,21 +81,21 @@ var Set = cli.Command{
 			if len(settings.List) == 0 && !*complete {
 				return cli.Usagef("topics set: no setting to change; give NAME=VALUE")
 			}
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return declareTopic(ctx, c, cl, settings.List, *complete, *dry) })
+			return verb.WithClient(ctx, c, func(cl *client.Client) error { return declareTopic(ctx, c, cl, settings.List, *complete, agree) })
 		}
 	},
 }
 
 // declareTopic is alterTopic, and warns of the settings that stay if the declaration is complete or has a revision.
 // Otherwise it is a change by hand, which is meant to keep the rest.
-func declareTopic(ctx context.Context, c *cli.Call, cl *client.Client, declared protocol.TopicSettings, complete, dry bool) (err error) {
+func declareTopic(ctx context.Context, c *cli.Call, cl *client.Client, declared protocol.TopicSettings, complete bool, agree *verb.Consent) (err error) {
 	changes := declared
 	if complete {
 		if changes, err = manage.CompleteTopicChange(ctx, cl, c.Args[0], declared); err != nil {
 			return err
 		}
 	}
-	if err := alterTopic(ctx, c, cl, changes, complete, dry); err != nil {
+	if err := alterTopic(ctx, c, cl, changes, complete, agree); err != nil {
 		return err
 	}
 	if warning := settingrules.RequireMatchWarning(ctx, cl, c.Args[0], changes); warning != "" {
@@ -115,11 +113,11 @@ func declareTopic(ctx context.Context, c *cli.Call, cl *client.Client, declared 
 	return nil
 }
 
-// alterTopic changes a topic's settings, or with dry only checks the change, and prints each setting before and after.
-// It warns if the change moves keys or removes messages, also when it is unknown whether the change took effect. The
+// alterTopic changes a topic's settings, or in a dry run only checks the change, and prints each setting before and after.
+// It warns if the change moves keys, and asks first if it removes messages. The
 // broker ignores settings whose revision is lower than the topic's; that is checked again afterwards, since another
 // change may have come between.
-func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings protocol.TopicSettings, complete, dry bool) error {
+func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings protocol.TopicSettings, complete bool, agree *verb.Consent) error {
 	before, err := cl.DescribeTopic(ctx, c.Args[0])
 	if err != nil {
 		return err
@@ -128,31 +126,29 @@ func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings pr
 		return printOutdated(c, compared)
 	}
 	warnOfMovedKeys(c, before, settings)
-	if dry {
+	removal := manage.PreviewSettingsChange(ctx, cl, &before, settings)
+	if agree.Dry || removal.NeedsConsent() { // nobody should confirm a change that the broker refuses
 		if err := manage.CheckSettingsChange(c.Args[0], before.Settings, settings); err != nil {
 			return err
 		}
 	}
-	removal := manage.PreviewSettingsChange(ctx, cl, &before, settings)
+	warn(c, removal.Warnings())
 	unchanged := complete && !settingrules.ChangesTopic(before.Settings, settings)
-	if dry || unchanged {
-		warn(c, removal.Warnings())
-		warnOfLimits(c, before.Settings, settings)
+	if agree.Dry || unchanged {
 		return printChanges(c, changesOf(before.Settings, settings))
 	}
-	after, err := cl.AlterTopic(ctx, c.Args[0], settings)
-	if errors.Is(err, protocol.UnknownOutcome) {
-		warn(c, removal.Warnings())
-		warnOfLimits(c, before.Settings, settings)
+	if removal.NeedsConsent() {
+		if ctx, err = verb.ConfirmRemovingChange(ctx, c, cl, agree, c.Args[0], ""); err != nil {
+			return err
+		}
 	}
+	after, err := cl.AlterTopic(ctx, c.Args[0], settings)
 	if err != nil {
 		return err
 	}
 	if compared := settingrules.CompareTopicRevision(settings, after.Settings); compared.Outdated() {
 		return printOutdated(c, compared)
 	}
-	warn(c, removal.Warnings())
-	warnOfLimits(c, before.Settings, settings)
 	// Show the values that the broker has stored.
 	var applied protocol.TopicSettings
 	for _, s := range settings {
@@ -167,14 +163,6 @@ func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings pr
 func warn(c *cli.Call, warnings []string) {
 	for _, text := range warnings {
 		c.Notice("warning: %s", text)
-	}
-}
-
-// warnOfLimits warns if a limit among the settings of a topic will have no effect once the asked settings are applied
-// to those before.
-func warnOfLimits(c *cli.Call, before, asked protocol.TopicSettings) {
-	if warning := settingrules.LimitWarning(before, asked); warning != "" {
-		c.Notice("warning: %s", warning)
 	}
 }
 
@@ -202,11 +190,13 @@ func warnOfMovedKeys(c *cli.Call, info protocol.TopicInfo, asked protocol.TopicS
 // tryCreate is the dry run of creating a topic, and gives the same errors as a real one. With ifMissing, an existing
 // topic is accepted if it has the requested settings.
 func tryCreate(ctx context.Context, c *cli.Call, cl *client.Client, settings protocol.TopicSettings, ifMissing bool) error {
+	if err := settingrules.CheckLimits(nil, settings); err != nil {
+		return err
+	}
 	name := c.Args[0]
 	info, err := cl.DescribeTopic(ctx, name)
 	switch {
 	case errors.Is(err, protocol.UnknownTopic):
-		warnOfLimits(c, settings, settings)
 		return printChanges(c, changesOf(nil, settings))
 	case err != nil:
 		return err
@@ -222,7 +212,9 @@ func tryCreate(ctx context.Context, c *cli.Call, cl *client.Client, settings pro
 			return fmt.Errorf("%w: %s has %s = %s, not the requested %s", client.ErrTopicDiffers, name, spec.Name, verb.SettingText(spec, v), verb.SettingText(spec, s.Value))
 		}
 	}
-	warnOfLimits(c, info.Settings, settings)
+	if err := settingrules.CheckLimits(info.Settings, settings); err != nil {
+		return err
+	}
 	return printTopic(c, info)
 }
 

@@ -57,13 +57,26 @@ func TestACompactionReportsItsOwnResult(t *testing.T) {
 	})
 }
 
-func TestALimitWithoutEffectGivesAWarning(t *testing.T) {
+func TestALimitWithoutEffectIsRefused(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
-		const warning = "the limit retention has no effect with cleanup=compact; to apply it, set cleanup=compact,delete"
-		a.ok("POST /v1/topics", `{"name":"t","settings":{"cleanup":"compact","retention":"1h"}}`).has("warning", warning)
-		a.ok("PATCH /v1/topics/t?preview=true", `{"settings":{"retention":"5s"}}`).has("warning", warning)
-		a.ok("PATCH /v1/topics/t", `{"settings":{"retention":"5s"}}`).has("warning", warning)
-		a.ok("PATCH /v1/topics/t", `{"settings":{"cleanup":"compact,delete","retention":"1h"}}`).has("warning", "")
-		a.ok("PATCH /v1/topics/t", `{"settings":{"cleanup":"compact"}}`).has("warning", warning)
+		a.do("POST /v1/topics", `{"name":"t","settings":{"cleanup":"compact","retention":"1h"}}`).problem(400, "BAD_REQUEST", "has no effect")
+		a.ok("POST /v1/topics", `{"name":"t","settings":{"cleanup":"compact"}}`)
+		a.do("PATCH /v1/topics/t?preview=true", `{"settings":{"retention":"5s"}}`).problem(400, "BAD_REQUEST", "has no effect")
+		a.do("PATCH /v1/topics/t", `{"settings":{"retention":"5s"}}`).problem(400, "BAD_REQUEST", "has no effect")
+		a.ok("PATCH /v1/topics/t", `{"settings":{"cleanup":"compact,delete","retention":"1h"}}`).has("settings.retention", "1h")
+	})
+}
+
+func TestAPreviewCountsTheJobsThatASettingRemoves(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+		for range 3 {
+			a.ok("POST /v1/topics/t/messages", "job")
+		}
+		testenv.Sleep(2 * time.Second)
+		a.ok("PATCH /v1/topics/t?preview=true", `{"settings":{"ttl":"1s"}}`).has("removal.expired_jobs", "3")
+		const warning = "this change removes up to 2 unfinished jobs of q: all but the newest of each key"
+		a.ok("PATCH /v1/topics/t/queues/q?preview=true", `{"settings":{"latest":true}}`).has("warning", warning)
+		a.ok("GET /v1/topics/t/queues/q").has("settings.latest", "")
 	})
 }

@@ -241,7 +241,8 @@ func getQueue(a admin, in *getQueueInput) (queue, error) {
 type alterQueueInput struct {
 	queuePath
 	queueSettings
-	Complete bool `json:"complete" doc:"The request is the whole definition: other settings, the filter and the dead-letter topic return to their defaults. A pause and retain stay."`
+	Complete bool `json:"complete" doc:"The request is the whole definition: other settings, the filter and the dead-letter topic return to their defaults. A pause stays."`
+	Preview  bool `query:"preview" json:"preview" doc:"Change nothing. The answer is the queue as it is, and its warning counts the unfinished jobs that the settings would remove."`
 }
 
 // alterQueue changes the named settings of an existing queue, and answers 404 for a missing one. It warns if a new
@@ -254,6 +255,13 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 	before, err := a.DescribeSubscription(a.ctx, in.Topic, in.Queue) // AlterSubscription would create a missing queue
 	if err != nil {
 		return queue{}, err
+	}
+	if in.Preview {
+		unchanged := queueOf(in.Topic, &before)
+		for _, text := range manage.PreviewQueueChange(a.ctx, a.Client, in.Topic, &before, spec.Settings) {
+			unchanged.warn(text)
+		}
+		return unchanged, nil
 	}
 	spec.Kind = before.Spec.Kind
 	alter := a.AlterSubscription

@@ -1,8 +1,6 @@
 package httpapi
 
 import (
-	"strings"
-
 	"github.com/millrace-mq/millrace/internal/api/manage"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
@@ -23,6 +21,7 @@ type removal struct {
 	ArchiveBytes    uint64   `json:"archive_bytes"`
 	AtMost          bool     `json:"at_most" doc:"The numbers are upper bounds, because messages may be held back or compacted already."`
 	Compacts        bool     `json:"compacts" doc:"The topic will keep only the latest message of each key. What that removes is not counted."`
+	ExpiredJobs     uint64   `json:"expired_jobs" doc:"At most this many unfinished jobs of all queues are older than the new ttl."`
 	Uncounted       int      `json:"uncounted_partitions" doc:"Partitions that the numbers lack, such as those without a leader."`
 	Warnings        []string `json:"warnings" doc:"The same in words."`
 }
@@ -60,13 +59,10 @@ func alterTopic(a admin, in *alterTopicInput) (topic, error) {
 			return topic{}, err
 		}
 	}
-	if !described {
-		before = info // it still shows whether the new limits apply
-	}
 	after, err := topicOf(info, nil)
 	after.Removal = removed
 	after.Kept = manage.KeptInTopic(a.ctx, a.Client, &info, declared)
-	after.Warning = changeWarning(a, &before, changes)
+	after.Warning = settingrules.RequireMatchWarning(a.ctx, a.Client, in.Topic, changes)
 	return after, err
 }
 
@@ -81,24 +77,8 @@ func previewTopicChange(a admin, name string, changes protocol.TopicSettings) (t
 	}
 	unchanged, err := topicOf(info, nil)
 	unchanged.Removal = removalOf(a, &info, changes)
-	unchanged.Warning = changeWarning(a, &info, changes)
+	unchanged.Warning = settingrules.RequireMatchWarning(a.ctx, a.Client, name, changes)
 	return unchanged, err
-}
-
-// changeWarning warns of settings in a change that have no effect.
-func changeWarning(a admin, before *protocol.TopicInfo, changes protocol.TopicSettings) string {
-	limits := limitWarning(before.Settings, changes)
-	unfiltered := settingrules.RequireMatchWarning(a.ctx, a.Client, before.Name, changes)
-	return strings.Trim(limits+"; "+unfiltered, "; ")
-}
-
-// limitWarning warns if a change sets a retention limit that has no effect, because the topic's cleanup lacks delete. A
-// request with an outdated revision is not applied, so it gets no warning.
-func limitWarning(before, changes protocol.TopicSettings) string {
-	if settingrules.CompareTopicRevision(changes, before).Outdated() {
-		return ""
-	}
-	return settingrules.LimitWarning(before, changes)
 }
 
 // removalOf asks how many messages a change of a topic's settings, such as a shorter retention, would remove. It
@@ -113,5 +93,5 @@ func removalOf(a admin, info *protocol.TopicInfo, changes protocol.TopicSettings
 		return nil
 	}
 	return &removal{Messages: r.Messages, Bytes: r.Bytes, Archived: r.Archives, ArchiveMessages: r.ArchiveMessages, ArchiveBytes: r.ArchiveBytes,
-		AtMost: r.AtMost(), Compacts: r.Compacts, Uncounted: r.Uncounted, Warnings: warnings}
+		AtMost: r.AtMost(), Compacts: r.Compacts, ExpiredJobs: r.ExpiredJobs, Uncounted: r.Uncounted, Warnings: warnings}
 }

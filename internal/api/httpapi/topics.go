@@ -204,7 +204,7 @@ type topic struct {
 	Holds         []hold            `json:"holds" doc:"What holds back retention or compaction."`
 
 	Removal *removal `json:"removal,omitzero" doc:"Only after alterTopic, if the change removes messages or may do so, and the caller may describe the topic."`
-	Warning string   `json:"warning,omitzero" doc:"After a creation, a change or its preview: retention or retention_bytes has no effect, because cleanup lacks delete; or require_match has none, because a queue has no filter."`
+	Warning string   `json:"warning,omitzero" doc:"After a change or its preview: require_match has no effect, because a queue has no filter."`
 	Kept    []string `json:"kept,omitzero" doc:"After a creation or change: the settings that the request did not name and that are not at their defaults, as NAME=VALUE."`
 }
 
@@ -278,7 +278,6 @@ func createTopic(a admin, in *createTopicInput) (topic, error) {
 		return topic{}, err
 	}
 	created, err := topicOf(info, nil)
-	created.Warning = limitWarning(info.Settings, list)
 	created.Kept = manage.KeptInTopic(a.ctx, a.Client, &info, list)
 	return created, err
 }

@@ -1,8 +1,10 @@
 package manage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
@@ -26,7 +28,7 @@ func CheckSettingsChange(name string, have, asked protocol.TopicSettings) error 
 	if err != nil {
 		return err
 	}
-	return settingrules.CheckLags(after.List())
+	return cmp.Or(settingrules.CheckLags(after.List()), settingrules.CheckLimits(have, asked))
 }
 
 // Removal is what a change of settings removes from all partitions of a topic.
@@ -35,7 +37,10 @@ type Removal struct {
 	Compacts  bool // the topic becomes compacted
 	Uncounted int  // partitions whose figures are missing
 
-	topic string
+	ExpiredJobs uint64 // at most this many unfinished jobs are older than a lower ttl
+
+	topic  string
+	stored uint64 // the offsets that the topic has now
 }
 
 // PreviewSettingsChange asks what some changes remove from a described topic. It cannot fail: a partition that gives no answer,
@@ -43,6 +48,13 @@ type Removal struct {
 func PreviewSettingsChange(ctx context.Context, cl *client.Client, info *protocol.TopicInfo, changes protocol.TopicSettings) Removal {
 	stricter := settingrules.StricterAfter(info.Settings, changes)
 	total := Removal{Compacts: stricter.Compaction, topic: info.Name}
+	for _, p := range info.Partitions {
+		total.stored += p.End - p.Start
+	}
+	if stricter.TTL {
+		ttl, _ := changes.Get(protocol.SettingTTL)
+		total.countExpiredJobs(ctx, cl, info, catalog.Millis(ttl))
+	}
 	if !stricter.Retention && !stricter.Archive {
 		return total
 	}
@@ -61,7 +73,23 @@ func PreviewSettingsChange(ctx context.Context, cl *client.Client, info *protoco
 	for _, answer := range answers {
 		total.add(answer)
 	}
+	total.Uncounted = min(total.Uncounted, len(info.Partitions)) // both counts may have missed a partition
 	return total
+}
+
+// countExpiredJobs counts the unfinished jobs of all queues that are older than ttl.
+func (r *Removal) countExpiredJobs(ctx context.Context, cl *client.Client, info *protocol.TopicInfo, ttl time.Duration) {
+	for listed, err := range cl.Subscriptions(ctx, info.Name) {
+		var queue protocol.SubscriptionInfo
+		if err == nil {
+			queue, err = cl.DescribeSubscription(ctx, info.Name, listed.Spec.Name) // a list lacks the partitions
+		}
+		if err != nil {
+			r.Uncounted = len(info.Partitions)
+			return
+		}
+		r.ExpiredJobs += unfinishedOlderThan(ctx, cl, info.Name, &queue, ttl)
+	}
 }
 
 // add adds what a change of settings would remove from one partition to the totals. p is nil if the partition gave no
@@ -78,6 +106,12 @@ func (r *Removal) add(p *settingrules.Removal) {
 	r.Archives = r.Archives || p.Archives
 	r.Held = r.Held || p.Held
 	r.Gaps = r.Gaps || p.Gaps && p.Messages+p.ArchiveMessages > 0
+}
+
+// NeedsConsent reports whether the change may remove something that the topic has now.
+func (r *Removal) NeedsConsent() bool {
+	counted := r.Messages + r.ArchiveMessages + r.ExpiredJobs
+	return counted > 0 || r.Uncounted > 0 || r.Compacts && r.stored > 0
 }
 
 // AtMost reports whether fewer messages may be removed than are counted.
@@ -99,12 +133,19 @@ func (r *Removal) Warnings() (list []string) {
 	if r.ArchiveMessages > 0 {
 		list = append(list, fmt.Sprintf("this change removes %s from the archive of %s", r.amount(r.ArchiveMessages, r.ArchiveBytes), r.topic))
 	}
+	if r.ExpiredJobs > 0 {
+		list = append(list, fmt.Sprintf("this change expires up to %s of %s", humanize.Count(r.ExpiredJobs, "unfinished job"), r.topic))
+	}
 	if r.Uncounted > 0 {
 		list = append(list, fmt.Sprintf("this change may remove messages from %s of %s in which they could not be counted",
 			humanize.Count(r.Uncounted, "partition"), r.topic))
 	}
 	if r.Compacts {
-		list = append(list, fmt.Sprintf("after this change, %s keeps only the latest message of each key", r.topic))
+		text := fmt.Sprintf("after this change, %s keeps only the latest message of each key", r.topic)
+		if r.stored > 0 {
+			text += "; it has up to " + humanize.Count(r.stored, "message")
+		}
+		list = append(list, text)
 	}
 	return list
 }

@@ -3,7 +3,9 @@ package health
 import (
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/settingrules"
 )
 
 // Hold is a queue that is behind or a transaction that is old, and so holds back the retention or the compaction of its
@@ -50,16 +52,22 @@ func (h *Hold) describe(namedQueue, namedID func(string) bool) string {
 		}
 		return fmt.Sprintf("%s holds back the %s of topic %s; see millrace transactions ls --topic %s", activity.TransactionName(name), work, h.Topic, h.Topic)
 	}
-	queue := "a queue"
+	queue, argument := "a queue", "QUEUE"
 	if namedQueue(name) {
-		queue = "queue " + name
+		queue, argument = "queue "+name, safetext.ShellWord(name)
 	}
 	if h.Flow {
-		return fmt.Sprintf("an open flow of %s is older than the retention of topic %s, which keeps its steps; see millrace topics show %s", queue, h.Topic, h.Topic)
+		return fmt.Sprintf("an open flow of %s is older than the retention of topic %s, which keeps its steps; "+
+			"cancel it, or redrive or drop its dead letters; see millrace topics show %s", queue, h.Topic, h.Topic)
 	}
-	advice := "run its workers, or purge or delete it"
-	if h.NoSpace {
+	var advice string
+	switch {
+	case h.NoSpace:
 		advice = "its jobs have no disk space to end, so add or free some"
+	case name == settingrules.DeadLetterQueue:
+		advice = fmt.Sprintf("redrive its letters, or discard them with: millrace queues purge %s %s", h.Topic, argument)
+	default:
+		advice = fmt.Sprintf("run its workers, or discard its jobs with: millrace queues purge %s %s; if it is abandoned: millrace queues rm %[1]s %[2]s", h.Topic, argument)
 	}
 	return fmt.Sprintf("%s holds back the %s of topic %s; %s; see millrace topics show %s", queue, work, h.Topic, advice, h.Topic)
 }

@@ -12,8 +12,8 @@ func TestHoldsAreNamedWithinRightsAndLimits(t *testing.T) {
 	only := func(want string) func(string) bool { return func(name string) bool { return name == want } }
 	holds := []Hold{{Topic: "a", Name: []byte("q"), Compaction: true}, {Topic: "b", Name: []byte("r")}}
 	const (
-		first  = "queue q holds back the compaction of topic a; run its workers, or purge or delete it; see millrace topics show a"
-		second = "a queue holds back the retention of topic b; run its workers, or purge or delete it; see millrace topics show b"
+		first  = "queue q holds back the compaction of topic a; run its workers, or discard its jobs with: millrace queues purge a q; if it is abandoned: millrace queues rm a q; see millrace topics show a"
+		second = "a queue holds back the retention of topic b; run its workers, or discard its jobs with: millrace queues purge b QUEUE; if it is abandoned: millrace queues rm b QUEUE; see millrace topics show b"
 		others = "queues or transactions that are not shown hold back compaction or retention"
 	)
 	require.Equal(t, []string{first, second}, DescribeHolds(holds, all, only("q"), all, true))

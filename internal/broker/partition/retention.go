@@ -165,7 +165,7 @@ func (st *state) Queue(generation uint32) (retention.Queue, bool) {
 		return retention.Queue{}, false
 	}
 	return retention.Queue{Generation: generation, Spec: &q.spec, Machine: q.machine, Flows: &q.flows, OutcomeIndex: &q.outcomeIndex,
-		ReplayFrom: q.rewinds.awaitedFrom()}, true
+		ReplayFrom: q.rewinds.awaitedFrom(), ShareMark: q.part.topic.ShareMark(generation)}, true
 }
 
 func (st *state) Consumers(generation uint32) uint32 {

@@ -20,9 +20,7 @@ func CompleteQueue(topic string, queue, declared *protocol.SubscriptionSpec) pro
 	change := *declared
 	change.Settings = slices.Clone(declared.Settings)
 	for _, s := range undeclaredInQueue(queue, declared) {
-		if s.ID != protocol.SettingRetain { // without it, retention removes unsettled jobs
-			change.Settings = append(change.Settings, protocol.Setting{ID: s.ID, Value: s.ID.Spec().Default})
-		}
+		change.Settings = append(change.Settings, protocol.Setting{ID: s.ID, Value: s.ID.Spec().Default})
 	}
 	change.DeadLetter = cmp.Or(declared.DeadLetter, DefaultDeadLetter(topic))
 	change.Match = cmp.Or(declared.Match, protocol.NoFilter)
@@ -118,9 +116,13 @@ func undeclaredInQueue(queue, declared *protocol.SubscriptionSpec) (list []proto
 	return list
 }
 
-// undeclaredInTopic is undeclaredInQueue for a topic.
+// undeclaredInTopic is undeclaredInQueue for a topic. It leaves out the limits that the topic does not apply.
 func undeclaredInTopic(current, declared, defaults protocol.TopicSettings) (list []protocol.Setting) {
+	cleanup := cleanupAfter(current, declared)
 	for _, row := range protocol.Settings {
+		if !Applies(cleanup, row.ID) {
+			continue
+		}
 		_, named := declared.Get(row.ID)
 		value := valueOrDefault(current, row.ID)
 		if !named && value != valueOrDefault(defaults, row.ID) && row.ID != protocol.SettingTopicRevision {

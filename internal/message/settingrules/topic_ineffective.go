@@ -2,35 +2,47 @@ package settingrules
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// LimitWarning returns a warning if a topic's retention or retention_bytes has no effect after a change, because its
-// cleanup policy does not delete. It names the limits that the change sets, and those that applied until now. It is
-// empty if there are none. For a creation, before is the settings of the new topic.
-func LimitWarning(before, changes protocol.TopicSettings) string {
+// A topic whose cleanup lacks delete has no limit on age or size. The broker stores such limits all the same, because
+// Kafka's clients set them. The Go client, through which every other interface changes topics, refuses them.
+
+// Applies reports whether a setting has an effect in a topic with that cleanup.
+func Applies(cleanup protocol.Cleanup, id protocol.SettingID) bool {
+	isLimit := id == protocol.SettingRetention || id == protocol.SettingRetentionBytes
+	return !isLimit || cleanup&protocol.CleanupDelete != 0
+}
+
+// ineffective reports whether a topic with that cleanup would ignore s. A limit of 0 asks for none, which it obeys.
+func ineffective(cleanup protocol.Cleanup, s protocol.Setting) bool {
+	return s.Value != 0 && !Applies(cleanup, s.ID)
+}
+
+// LimitsDependOnTopic reports whether CheckLimits needs the topic's current settings to judge the changes.
+func LimitsDependOnTopic(changes protocol.TopicSettings) bool {
+	_, namesCleanup := changes.Get(protocol.SettingCleanup)
+	return !namesCleanup && slices.ContainsFunc(changes, func(s protocol.Setting) bool { return ineffective(protocol.CleanupCompact, s) })
+}
+
+// CheckLimits refuses changes that set a limit which the topic would never apply. before is nil for a new topic. Changes
+// with an outdated revision pass, because the broker ignores them.
+//
+// Errors: protocol.BadRequest.
+func CheckLimits(before, changes protocol.TopicSettings) error {
+	if CompareTopicRevision(changes, before).Outdated() {
+		return nil
+	}
 	cleanup := cleanupAfter(before, changes)
-	if cleanup&protocol.CleanupDelete != 0 {
-		return ""
-	}
-	had := protocol.Cleanup(valueOrDefault(before, protocol.SettingCleanup))
-	applied := had&protocol.CleanupDelete != 0
-	var names []string
-	for _, id := range []protocol.SettingID{protocol.SettingRetention, protocol.SettingRetentionBytes} {
-		limit, changed := changes.Get(id)
-		if !changed && applied {
-			limit = valueOrDefault(before, id)
-		}
-		if limit != 0 { // 0 means no limit
-			names = append(names, id.Spec().Name)
+	for _, s := range changes {
+		if ineffective(cleanup, s) {
+			name := s.ID.Spec().Name
+			return &protocol.Error{Code: protocol.BadRequest, Setting: name,
+				Detail: fmt.Sprintf("%s has no effect with cleanup=%s", name, cleanup),
+				Hint:   fmt.Sprintf("set cleanup=compact,delete to apply the limit, or leave out %s", name)}
 		}
 	}
-	switch len(names) {
-	case 0:
-		return ""
-	case 1:
-		return fmt.Sprintf("the limit %s has no effect with cleanup=%s; to apply it, set cleanup=compact,delete", names[0], cleanup)
-	}
-	return fmt.Sprintf("the limits %s and %s have no effect with cleanup=%s; to apply them, set cleanup=compact,delete", names[0], names[1], cleanup)
+	return nil
 }

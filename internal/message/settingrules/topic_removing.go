@@ -50,10 +50,11 @@ type Stricter struct {
 	Retention  bool // the limits of the log
 	Archive    bool // the limits of the archive
 	Compaction bool // the topic becomes compacted
+	TTL        bool // queues deliver messages for a shorter time
 }
 
 // StricterAfter reports which of a topic's ways to remove data would remove more after the changes: retention, the
-// archive's retention or compaction.
+// archive's retention, compaction or the time to live.
 func StricterAfter(before, changes protocol.TopicSettings) (s Stricter) {
 	had := protocol.Cleanup(valueOrDefault(before, protocol.SettingCleanup))
 	cleanup := cleanupAfter(before, changes)
@@ -66,6 +67,8 @@ func StricterAfter(before, changes protocol.TopicSettings) (s Stricter) {
 			s.Retention = true
 		case protocol.SettingArchiveRetention, protocol.SettingArchiveBytes:
 			s.Archive = true
+		case protocol.SettingTTL:
+			s.TTL = true
 		}
 	}
 	gained := cleanup &^ had

@@ -22,6 +22,10 @@ type Row struct {
 	// Level is the lowest metadata level that can store it: for a new setting, the last one in releases.txt plus one.
 	Level releases.Level
 
+	// AsNamed says that the setting is stored if, and only if, a user has named it. Its absence then stands for a default
+	// that depends on the queue, and a named value means the same to every release.
+	AsNamed bool
+
 	// A new setting needs neither of these.
 	Always  bool   // it is stored and listed even at its default; others are not, so that older releases can read the rest
 	Feature uint64 // the bit in HELLO by which a client from before FeatureTagged says that it knows the setting
@@ -91,7 +95,7 @@ func Of[ID ~uint16](id ID) *Row { return byID[uint16(id)] }
 // Omitted reports whether the setting is left out of stored and described lists when it has this value. Most settings
 // are left out at their default, so that an older release, which does not know them, can still read the list as long as
 // nobody uses them.
-func (r *Row) Omitted(value uint64) bool { return !r.Always && value == r.Default }
+func (r *Row) Omitted(value uint64) bool { return !r.Always && !r.AsNamed && value == r.Default }
 
 // The bits of HELLO by which released clients say which settings they know. Package protocol has the same values.
 const (

@@ -120,8 +120,12 @@ func (x *exporter) writeTopic(ctx context.Context, name string) error {
 	if err := x.client.Ask(ctx, protocol.OpTopicLabels, name, nil, &reply); err != nil && !errors.Is(err, protocol.Unsupported) {
 		return err
 	}
+	cleanup, _ := info.Settings.Get(protocol.SettingCleanup)
 	var list []protocol.Setting
 	for _, spec := range protocol.Settings {
+		if !settingrules.Applies(protocol.Cleanup(cleanup), spec.ID) { // apply would refuse it
+			continue
+		}
 		value, isListed := info.Settings.Get(spec.ID)
 		if !isListed {
 			value = spec.Default

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/manage"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
@@ -119,6 +120,9 @@ func (p *plan) planQueue(ctx context.Context, q *queue) error {
 
 	p.checkRevision(q.section, settingrules.CompareQueueRevision(q.spec.Settings, have.Spec.Settings))
 	p.noteQueue(q, &have)
+	for _, warning := range manage.PreviewQueueChange(ctx, p.client, q.topic, &have, q.spec.Settings) {
+		p.note(q.section, "%s", warning)
+	}
 	p.addStep(q.section, update, q.changes(&have.Spec), func(ctx context.Context) error { return p.alterQueue(ctx, q, state, &have) })
 	return nil
 }

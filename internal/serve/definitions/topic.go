@@ -1,6 +1,7 @@
 package definitions
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,13 +51,12 @@ func (p *plan) planTopic(ctx context.Context, t *topic) error {
 	if n, isChanged := request.Get(protocol.SettingPartitions); isChanged && n < uint64(len(state.info.Partitions)) {
 		blamed = "partitions"
 	}
-	p.conflict(t.section, blamed, manage.CheckSettingsChange(t.name, have, request))
+	// The request lacks a limit that the topic has already, so the limits of the whole section are checked too.
+	p.conflict(t.section, blamed, cmp.Or(manage.CheckSettingsChange(t.name, have, request), settingrules.CheckLimits(have, t.settings)))
 	p.noteKeptSettings(t.section, have)
 	removal := manage.PreviewSettingsChange(ctx, p.client, state.info, request)
-	for _, warning := range append(removal.Warnings(), settingrules.LimitWarning(have, request)) {
-		if warning != "" {
-			p.note(t.section, "%s", warning)
-		}
+	for _, warning := range removal.Warnings() {
+		p.note(t.section, "%s", warning)
 	}
 	p.addStep(t.section, update, changes, func(ctx context.Context) error {
 		ctx, err := binding.Observe(ctx, p.client, protocol.OpTopicAlter, t.name, "")

@@ -37,7 +37,7 @@ func (w *cleanup) change(ctx context.Context, change removalChange) error {
 	s := &Settings{env: w.Env, owner: w.topic, table: w.settings.table}
 	change.applyTo(s)
 	w.locked(func() { w.history.Earlier = append(w.history.Earlier, withRemovals(w.history.CleanupSettings, s)) })
-	_, err := w.admin.AlterTopic(ctx, w.topic, s.List)
+	err := w.admin.alterLikeKafka(ctx, w.topic, s.List)
 	w.Note(w.admin.Name, "sets %+v, error %v", change, err)
 	return err
 }
@@ -60,10 +60,7 @@ func (w *cleanup) endChanges(ctx context.Context) error {
 	for _, name := range []string{"cleanup", "retention_bytes"} {
 		final = append(final, protocol.Setting{ID: w.settings.spec(name).ID, Value: uint64(w.settings.Get(name))})
 	}
-	return Eventually(ctx, func() error {
-		_, err := w.admin.AlterTopic(ctx, w.topic, final)
-		return err
-	})
+	return Eventually(ctx, func() error { return w.admin.alterLikeKafka(ctx, w.topic, final) })
 }
 
 // withRemovals returns all with the cleanup and retention_bytes of s.

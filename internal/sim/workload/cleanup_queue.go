@@ -40,10 +40,8 @@ func (w *cleanup) startQueues(ctx context.Context) error {
 	s.Set("backoff_max", "1s")
 	s.Maybe("dead_expired", 40)
 	s.Maybe("disconnect_timeout", 20)
-	if w.thinning {
-		s.Set("retain", "yes")
-	} else if !w.HeldBefore("0.5.0") {
-		s.Maybe("retain", 35)
+	if !w.thinning && !w.HeldBefore("0.5.0") {
+		s.Maybe("retain", 55)
 	}
 	w.history.HasQueue, w.history.Retain, w.history.DeadExpired = true, s.IsOn("retain"), s.IsOn("dead_expired")
 	if err := w.createQueue(ctx, indexQueue, s, indexLetters); err != nil {

@@ -125,7 +125,8 @@ func (w *flows) settingsSoFar() model.FlowSettings {
 	s := model.FlowSettings{Held: w.HeldBefore("0.7.0"), Retain: true}
 	for _, t := range []*Target{w.near, w.far} {
 		removesAny := t.Ever("retention_bytes", "cleanup") || len(t.Calls(Trims)) > 0
-		sparesJobs := t.Always("retain") || t.Always("retention_policy")
+		retains := !t.Ever("retain") // it is on by default
+		sparesJobs := retains || t.Always("retention_policy")
 		weakDurability := slices.Min(t.Values("durability")) < int(protocol.LevelDurable)
 
 		s.MaxAttempts = append(s.MaxAttempts, t.Values("max_attempts")...)
@@ -136,7 +137,7 @@ func (w *flows) settingsSoFar() model.FlowSettings {
 		s.Compacted = s.Compacted || t.Ever("cleanup")
 		s.Forgets = s.Forgets || removesAny || t.Ever("retention")
 		s.RemovesJobs = s.RemovesJobs || removesAny || t.Ever("retention") && !sparesJobs
-		s.Retain = s.Retain && t.Always("retain") && !removesAny
+		s.Retain = s.Retain && retains && !removesAny
 		s.Volatile = s.Volatile || weakDurability || t.Ever("replica_ack")
 	}
 	return s

@@ -64,7 +64,7 @@ func (t *KeptTopic) Limit(ctx context.Context, l model.Limits) error {
 // Set changes settings that remove no message.
 func (t *KeptTopic) Set(ctx context.Context, namesAndValues ...string) error {
 	return Eventually(ctx, func() error {
-		_, err := t.AlterTopic(ctx, t.Topic, t.parse(namesAndValues).List)
+		err := t.alterLikeKafka(ctx, t.Topic, t.parse(namesAndValues).List)
 		t.env.Note(t.Name, "sets %v, error %v", namesAndValues, err)
 		return err
 	})

@@ -20,7 +20,7 @@ const (
 	HeldKey = "held"
 )
 
-// KeptQueue is a queue with retain on a KeptTopic, and its worker.
+// KeptQueue is a queue on a KeptTopic, and its worker.
 type KeptQueue struct {
 	topic *KeptTopic
 
@@ -54,7 +54,6 @@ func (q *KeptQueue) create(ctx context.Context) error {
 	s.Set("visibility", "2s")
 	s.Set("max_attempts", "0")
 	s.Set("backoff_max", "1s")
-	s.Set("retain", "yes")
 	spec := protocol.SubscriptionSpec{Name: keptQueue, From: protocol.Start, Settings: s.List, DeadLetter: protocol.NoDeadLetter}
 	_, err := t.CreateSubscription(ctx, t.Topic, spec, true)
 	return err

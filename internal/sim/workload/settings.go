@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/base/releases"
+	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -112,9 +113,23 @@ func (s *Settings) spec(name string) *protocol.SettingSpec {
 
 // CreateTopic creates the topic that the settings were made for.
 func (s *Settings) CreateTopic(ctx context.Context, p *Process) error {
-	_, err := p.CreateTopic(ctx, s.owner, s.List, true)
+	applied := s.List
+	hasIdleLimits := settingrules.CheckLimits(nil, s.List) != nil
+	if hasIdleLimits {
+		applied = slices.DeleteFunc(slices.Clone(s.List), func(v protocol.Setting) bool { return !settingrules.Applies(protocol.CleanupCompact, v.ID) })
+	}
+	_, err := p.CreateTopic(ctx, s.owner, applied, true)
+	if err == nil && hasIdleLimits {
+		err = p.alterLikeKafka(ctx, s.owner, s.List)
+	}
 	if err != nil {
 		return fmt.Errorf("create topic %s: %w", s.owner, err)
 	}
 	return nil
+}
+
+// alterLikeKafka changes a topic's settings as the gateway does. Unlike AlterTopic, it can give a compacted topic limits,
+// which apply once its cleanup includes delete.
+func (p *Process) alterLikeKafka(ctx context.Context, topic string, settings protocol.TopicSettings) error {
+	return p.Ask(ctx, protocol.OpTopicAlter, topic, &settings, nil)
 }

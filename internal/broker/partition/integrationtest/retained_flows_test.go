@@ -155,7 +155,7 @@ func TestACallbackThatIsRedrivenAfterTheRetention(t *testing.T) {
 		s.requireState(job, protocol.StateAcked)
 		s.requireFreed()
 	})
-	onFlowSite(t, 1, client.MaxAttempts(3), func(s flowSite) {
+	onFlowSite(t, 1, client.NoRetain(), func(s flowSite) {
 		s.withDeadCallback()
 		_, err := s.redriveCallback()
 		require.ErrorIs(s, err, protocol.UnknownJob, "without retain")
@@ -230,7 +230,7 @@ func TestATrimEndsTheHoldOfAFlow(t *testing.T) {
 }
 
 func TestAFlowOfAQueueWithoutRetainHoldsNothing(t *testing.T) {
-	onFlowSite(t, 1, client.MaxAttempts(3), func(s flowSite) {
+	onFlowSite(t, 1, client.NoRetain(), func(s flowSite) {
 		s.enqueue("a", step("first"))
 		audit, err := s.cl.Queue("a", "audit", client.Retain())
 		require.NoError(s, err)

@@ -184,7 +184,7 @@ func TestAReplayedJobThatExpiresGetsALetterOnlyIfItHadNotFinished(t *testing.T) 
 	} {
 		t.Run(name, func(t *testing.T) {
 			withReplays(t, func(s *chunkSite, interrupt func()) {
-				q := s.queue(client.DeadExpired())
+				q := s.queue(client.DeadExpired(), client.NoRetain())
 				for _, value := range []string{"acked", "unfinished", "acked too"} {
 					s.send(client.Message{Value: []byte(value), TTL: c.ownTTL})
 				}

@@ -91,6 +91,8 @@ func TestAReplayedDyingJobThatIsReplacedGetsItsLetter(t *testing.T) {
 
 func TestRetentionWaitsForTheLetterOfAReplayedDyingJob(t *testing.T) {
 	withRefusedLettersAndRecoveries(t, func(s *chunkSite, q *client.Queue, interrupt func()) {
+		s.queue(client.NoRetain())
+		s.queueOf(s.cl, "other", client.NoRetain())
 		s.sendEvents("poison", "good")
 		s.rejectPoison(q, 2)
 		s.rewind(protocol.Start)

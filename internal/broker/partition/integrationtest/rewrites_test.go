@@ -163,8 +163,8 @@ func TestARewriteNeverEndsARunningFlow(t *testing.T) {
 			t.Run(fmt.Sprint(name, " retain=", retains), func(t *testing.T) {
 				withLimitedTopic(t, 3, readersLimit, func(s *site, _ *client.Client) {
 					var options []client.QueueOption
-					if retains {
-						options = append(options, client.Retain())
+					if !retains {
+						options = append(options, client.NoRetain())
 					}
 					q := s.queueOf(s.cl, "q", options...)
 					first := s.send(step("welcome")).Job()

@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // PreviewChange tells an operator what a change of the topic's settings would remove from the log and its archive,
@@ -40,14 +41,21 @@ func (r *Service) PreviewChange(changes protocol.TopicSettings) (removal setting
 	}
 	removal.Messages = excess.Start - start
 	removal.Bytes = uint64(excess.Bytes)
-	removal.Held, err = r.mayHoldBefore(excess.Start, &after)
+	// No queue holds back what exceeds the size limit.
+	bySize := storage.Excess{}
+	if size != 0 {
+		if bySize, err = log.Excess(0, size, r.partLog.LogOptions(&after)); err != nil {
+			return removal, r.partLog.At(err)
+		}
+	}
+	removal.Held, err = r.mayHoldBefore(excess.Start, &after, bySize.Start < excess.Start)
 	return removal, err
 }
 
 // mayHoldBefore reports, for a preview, whether retention under the settings s might be kept from removing all messages
 // before an offset. The possible causes are an open transaction, a clock that cannot be trusted, a queue that keeps its
-// jobs, and a waiting delayed message.
-func (r *Service) mayHoldBefore(offset uint64, s *catalog.Settings) (bool, error) {
+// jobs, and a waiting delayed message. byAge says that some of the messages exceed only the age limit.
+func (r *Service) mayHoldBefore(offset uint64, s *catalog.Settings, byAge bool) (bool, error) {
 	if r.tracker.Stable().Offset < offset || r.partLog.Storage.ClockAhead() {
 		return true, nil
 	}
@@ -58,7 +66,7 @@ func (r *Service) mayHoldBefore(offset uint64, s *catalog.Settings) (bool, error
 	defer st.Unlock()
 	for q := range st.Queues() {
 		keepsUnsettled := s.Policy == protocol.RetainInterest || q.needsLetters()
-		if q.Retains() || keepsUnsettled && q.OldestNeeded() < offset { // retain also keeps jobs that have ended
+		if byAge && q.Retains() || keepsUnsettled && q.OldestNeeded() < offset { // retain also keeps jobs that have ended
 			return true, nil
 		}
 	}

@@ -84,13 +84,7 @@ func (r *Service) removeOverdue(ctx context.Context, s *catalog.Settings, b boun
 			r.flows.forget()
 			return nil
 		}
-		// Recovery replays the log from the older checkpoint, so both must lie after the segments that go.
-		if r.checkpoints.RecoveryPin() <= end.Index {
-			if err := r.checkpoints.AdvanceBoth(false, 0); err != nil { // past the sealed segments
-				return err
-			}
-		}
-		needs, err := r.needsWithin(ctx, s, b, end)
+		needs, err := r.needsAfterCheckpoints(ctx, s, b, end)
 		if err != nil {
 			return err
 		}
@@ -119,6 +113,9 @@ func (r *Service) removeOverdue(ctx context.Context, s *catalog.Settings, b boun
 			if needs.unsettled, stuck, err = r.releaseHolds(ctx, needs.end, needs.unsettledPin, needs.unsettled, &budget); err != nil {
 				return err
 			}
+			if stuck {
+				stuck = !r.expireRetained(ctx, end, needs.other, &budget)
+			}
 			if !stuck {
 				continue
 			}
@@ -126,6 +123,20 @@ func (r *Service) removeOverdue(ctx context.Context, s *catalog.Settings, b boun
 		r.reportHolder(cmp.Or(needs.unsettled, needs.other), over)
 		return nil
 	}
+}
+
+// needsAfterCheckpoints is needsWithin, once recovery needs none of the segments that may go. Recovery replays the log
+// from the older checkpoint, so both must lie after them. Segments that a queue keeps anyway cause no checkpoint: its
+// record would become overdue in turn, and an idle partition would gain segments for ever.
+func (r *Service) needsAfterCheckpoints(ctx context.Context, s *catalog.Settings, b bounds, end storage.End) (overdueNeeds, error) {
+	needs, err := r.needsWithin(ctx, s, b, end)
+	if err != nil || r.checkpoints.RecoveryPin() > needs.end.Index {
+		return needs, err
+	}
+	if err := r.checkpoints.AdvanceBoth(false, 0); err != nil { // past the sealed segments
+		return needs, err
+	}
+	return r.needsWithin(ctx, s, b, end)
 }
 
 // endOfBookkeeping returns the last index of a log that holds nothing but a few records that retention and replication
@@ -179,6 +190,22 @@ func (r *Service) releaseHolds(ctx context.Context, end storage.End, keep uint64
 		h = delayed
 	}
 	return h, !moved, err
+}
+
+// expireRetained ends the jobs whose time to live has passed, within budget, if h says that a queue's unfinished jobs
+// keep the segments up to end. Nothing else looks at a queue that has no workers. It reports whether a queue has advanced.
+func (r *Service) expireRetained(ctx context.Context, end storage.End, h *protocol.PartitionHold, budget *int) bool {
+	heldByJobs := h != nil && (h.By == protocol.HeldByInterest || h.By == protocol.HeldByBatch)
+	if !heldByJobs || *budget <= 0 || ctx.Err() != nil {
+		return false
+	}
+	advanced, err := r.host.Expire(ctx, end.Offset, false) // false = only what has expired
+	if err != nil {
+		// The round goes on, because on a full disk it matters most that it names the queue.
+		r.partLog.Node.Log.Debug("cannot record expired jobs", "topic", r.partLog.Topic.Name(), "partition", r.partLog.Number, "error", err)
+	}
+	*budget -= int(min(advanced, expireRound))
+	return advanced > 0
 }
 
 // retainArchive applies the archive's own retention limits.

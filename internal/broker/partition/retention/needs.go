@@ -120,7 +120,7 @@ func (r *Service) Pin(rewrite Rewrite) (uint64, error) {
 	floor, hasQueues := uint64(math.MaxUint64), false
 	for q := range st.Queues() {
 		hasQueues = true
-		if r.holdsCompaction(q) {
+		if q.holdsCompaction() {
 			floor = min(floor, max(q.OldestNeeded(), r.partLog.Storage.Start()))
 		}
 	}
@@ -138,15 +138,15 @@ func (r *Service) FollowersPin() uint64 {
 
 // holdsCompaction reports whether compaction must keep the queue's unsettled messages. A share group's own queue lets
 // them go, because in Kafka no reader changes what a topic keeps.
-func (r *Service) holdsCompaction(q Queue) bool {
+func (q Queue) holdsCompaction() bool {
 	wantsEveryMessage := q.Retains() || q.Machine.KeepsExpired()
-	return wantsEveryMessage || !settingrules.CreatedByShareGroup(r.partLog.Topic.ShareMark(q.Generation), q.Spec)
+	return wantsEveryMessage || !settingrules.CreatedByShareGroup(q.ShareMark, q.Spec)
 }
 
 // CompactionHolder returns the slowest queue or the oldest transaction, and the index at which that stops compaction by key.
 // The holder is nil if there is none.
 func (r *Service) CompactionHolder() (pin uint64, holder *protocol.PartitionHold, err error) {
-	pin, holder, err = r.oldestUnsettled(protocol.HeldByCompaction, r.holdsCompaction)
+	pin, holder, err = r.oldestUnsettled(protocol.HeldByCompaction, Queue.holdsCompaction)
 	if open, transaction := r.tracker.Pin(); transaction != nil && open <= pin { // also if the queue waits for it
 		pin, holder = open, transaction
 		holder.By = protocol.HeldByCompactionTransaction

@@ -31,11 +31,16 @@ func (r *Service) needsWithin(ctx context.Context, s *catalog.Settings, b bounds
 	if n.end, n.other, err = r.spareRetained(ctx, end, b); err != nil {
 		return n, err
 	}
-	if open, transaction := r.tracker.Pin(); transaction != nil && open <= n.end.Index {
+	open, transaction := r.tracker.Pin()
+	switch {
+	case transaction == nil:
+	case open <= n.end.Index:
 		if n.end, err = endBefore(r.partLog.Storage, open); err != nil {
 			return n, err
 		}
 		n.other = transaction
+	case n.other != nil && n.other.By == protocol.HeldByInterest && n.other.Offset >= transaction.Offset:
+		n.other = transaction // the queue only waits for it
 	}
 	n.pin = min(n.unsettledPin, r.checkpoints.Pin(), n.end.Index+1)
 	return n, nil

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -27,11 +28,13 @@ type recentEnd struct {
 	at         int64 // ns since 1970
 }
 
-// keepsOutcome reports whether a settlement ends jobs whose outcome is kept. A purge and a time to live are meant to
-// discard jobs, so they keep nothing.
+// keepsOutcome reports whether a settlement ends jobs whose outcome is kept. A purge, a time to live and the drop of
+// a dead letter are meant to discard jobs, so they keep nothing.
 func keepsOutcome(it *protocol.Settled) bool {
 	switch jobs.StateAfter(it.Verb) {
-	case protocol.StateAcked, protocol.StateDead:
+	case protocol.StateAcked:
+		return it.Reason != queueing.ReasonDropped
+	case protocol.StateDead:
 		return true
 	case protocol.StateExpired:
 		return strings.HasPrefix(it.Reason, jobwire.ReasonCancelled) || strings.HasPrefix(it.Reason, jobwire.ReasonSuperseded)

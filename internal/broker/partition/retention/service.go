@@ -1,9 +1,10 @@
 // Package retention removes the segments that exceed a topic's age or size limit, unless something holds them, and those
 // that an operator trims. It also tells every rewrite what the partition must keep; see needs.go.
 //
-// Delayed messages are relocated. Unsettled messages hold their segments under the interest policy; otherwise they expire,
-// and become dead letters first if the subscription asks for that. A subscription with retain holds them against age only,
-// and also the jobs that it has ended within the age limit, or whose flows go on.
+// Delayed messages are relocated. A subscription with retain, which is the default, holds its unsettled messages against
+// the age limit, and also the jobs that it has ended within that limit, or whose flows go on. Under the interest policy
+// unsettled messages hold their segments against both limits. Otherwise they expire, and become dead letters first if the
+// subscription asks for that.
 //
 // A pin is the first index of the log that must stay. Thinning rewrites the segments that are past retention with only
 // the messages that such a subscription needs, so that one slow job does not keep a whole segment. Pruning removes the
@@ -29,6 +30,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/broker/partition/tracker"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -85,10 +87,11 @@ type Queue struct {
 	Flows        *flows.Queue
 	OutcomeIndex *logindex.Index // where the log has the records of its jobs
 	ReplayFrom   uint64          // where a rewind that still waits will begin; math.MaxUint64 = none waits
+	ShareMark    string          // its label settingrules.ShareGroup
 }
 
-// Retains reports whether the queue has the setting retain.
-func (q Queue) Retains() bool { return q.Spec.Settings.Get(protocol.SettingRetain) != 0 }
+// Retains reports whether the setting retain is on for the queue, as it is by default.
+func (q Queue) Retains() bool { return settingrules.Retains(q.ShareMark, q.Spec) }
 
 // OldestNeeded is the oldest offset that the queue needs, settled or not.
 func (q Queue) OldestNeeded() uint64 { return min(q.Machine.Floor(), q.oldestReread()) }

@@ -2,11 +2,10 @@
 import { boundAt, send } from '../api.js';
 import { actions, ask, button, card, facts, field, mono, muted, note, notify, table } from '../dom.js';
 
-const warningsOf = topic => [...(topic.removal?.warnings ?? []), topic.warning].filter(Boolean);
+const warningsOf = preview => [...(preview.removal?.warnings ?? []), preview.warning].filter(Boolean);
 
-// changeWarnings returns what a change of a topic would remove, and which limits would have no effect. Without a preview,
-// as on an older node, the change decides.
-const changeWarnings = (target, settings) => send('PATCH', target, { settings, preview: true }).then(warningsOf, () => []);
+// changeWarnings returns what a change of a topic or a queue would remove. If that is unknown, it fails, and so does the change.
+const changeWarnings = (target, settings) => send('PATCH', target, { settings, preview: true }).then(warningsOf);
 
 const sentence = text => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
@@ -22,7 +21,7 @@ export async function settingsTable(view, kind, target, denied) {
         spec.warning && note(spec.warning, 'warn')],
       submit: async form => {
         const settings = { [spec.name]: form.value };
-        const warnings = kind === 'topic' ? await changeWarnings(target, settings) : [];
+        const warnings = await changeWarnings(target, settings);
         return warnings.length > 0 ? { unconfirmed: settings, warnings } : save(settings);
       },
     });

@@ -1,0 +1,80 @@
+package manage
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/humanize"
+	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// PreviewQueueChange describes the unfinished jobs that a described queue would lose by some changes of its settings. The
+// list is empty if it loses none. It cannot fail: where it gets no answer, it counts all unfinished jobs.
+func PreviewQueueChange(ctx context.Context, cl *client.Client, topic string, queue *protocol.SubscriptionInfo, changes protocol.SubscriptionSettings) (warnings []string) {
+	before := queue.Spec.Settings
+	if settingrules.CompareQueueRevision(changes, before).Outdated() {
+		return nil
+	}
+	after := settingrules.ApplyToQueue(before, changes)
+	warn := func(jobs uint64, format string, args ...any) {
+		if jobs > 0 {
+			warnings = append(warnings, fmt.Sprintf("this change removes up to %s of %s: ", humanize.Count(jobs, "unfinished job"), queue.Spec.Name)+fmt.Sprintf(format, args...))
+		}
+	}
+	if after.Get(protocol.SettingRetain) < before.Get(protocol.SettingRetain) {
+		warn(pastRetention(ctx, cl, topic, queue), "those that are older than the retention of %s", topic)
+	}
+	if after.Get(protocol.SettingLatest) > before.Get(protocol.SettingLatest) {
+		jobs := unfinished(&queue.Counts)
+		warn(jobs-min(jobs, 1), "all but the newest of each key")
+	}
+	was, timeout := before.Get(protocol.SettingDisconnectTimeout), after.Get(protocol.SettingDisconnectTimeout)
+	if shortens := timeout != 0 && (was == 0 || timeout < was); shortens && queue.Consumers == 0 {
+		warn(unfinished(&queue.Counts), "the queue is deleted once it has had no consumer for %s", parse.FormatDuration(catalog.Millis(timeout)))
+	}
+	return warnings
+}
+
+func unfinished(c *protocol.QueueCounts) uint64 { return c.Ready + c.Leased + c.Retrying }
+
+// pastRetention returns at most how many of a queue's jobs only its setting retain keeps.
+func pastRetention(ctx context.Context, cl *client.Client, topic string, queue *protocol.SubscriptionInfo) uint64 {
+	info, err := cl.DescribeTopic(ctx, topic)
+	if err != nil {
+		return unfinished(&queue.Counts)
+	}
+	retention, _ := info.Settings.Get(protocol.SettingRetention)
+	cleanup, _ := info.Settings.Get(protocol.SettingCleanup)
+	if retention == 0 || !settingrules.Applies(protocol.Cleanup(cleanup), protocol.SettingRetention) {
+		return 0
+	}
+	return unfinishedOlderThan(ctx, cl, topic, queue, catalog.Millis(retention))
+}
+
+// unfinishedOlderThan returns at most how many of a queue's unfinished jobs have that age. Those of a partition that does
+// not answer all count.
+func unfinishedOlderThan(ctx context.Context, cl *client.Client, topic string, queue *protocol.SubscriptionInfo, age time.Duration) (jobs uint64) {
+	offsets, err := cl.Offsets(ctx, topic, protocol.Since(time.Now().Add(-age)))
+	if err != nil {
+		return unfinished(&queue.Counts)
+	}
+	firstYounger := make(map[uint32]uint64)
+	for _, o := range offsets {
+		if o.Status == protocol.OK {
+			firstYounger[o.Partition] = o.Offset
+		}
+	}
+	for _, p := range queue.Partitions {
+		older := unfinished(&p.Counts)
+		if end, known := firstYounger[p.Partition]; known {
+			older = min(older, end-min(end, p.Floor))
+		}
+		jobs += older
+	}
+	return jobs
+}
