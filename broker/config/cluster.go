@@ -61,7 +61,7 @@ var clusterKeys = []Key{
 		Doc:   "File with a second secret that is accepted from other nodes, so that the secret can be changed one node at a time. An empty file means none. The file is reloaded when it changes.",
 		field: func(c *Config) any { return &c.Cluster.SecondSecretFile }},
 	{Name: "cluster.tls_ca", Kind: KindString, Default: "off",
-		Doc:   "PEM file of the authorities that issue the nodes' certificates. Nodes then use mutual TLS. It requires cluster.tls_names. The file is reloaded when it changes.",
+		Doc:   "PEM file of the authorities that issue the nodes' certificates. Nodes then use mutual TLS. It requires cluster.tls_names. The file is reloaded when it changes. With tls.cert and a listen.peer beyond loopback, the key must be given, even if it is off.",
 		field: func(c *Config) any { return &c.Cluster.TLSCA }},
 	{Name: "cluster.tls_cert", Kind: KindString, Default: "off",
 		Doc:   "PEM file with the certificate that this node presents to other nodes, followed by any intermediates. It requires cluster.tls_ca. The file is reloaded when it changes. off = use tls.cert.",
@@ -144,7 +144,8 @@ func (c *Config) checkCluster(problems *Problems) {
 }
 
 // checkPeerTLS calls add for each mistake in the keys cluster.tls_*, which set up TLS between nodes. Besides incomplete
-// settings, it refuses those that would have no effect, and those that would let a stranger pass as a node.
+// settings, it refuses those that would have no effect, those that would let a stranger pass as a node, and TLS for
+// clients alone unless the operator has chosen that.
 func (c *Config) checkPeerTLS(add func(key, message string)) {
 	k := &c.Cluster
 	if (k.TLSCert == "off") != (k.TLSKey == "off") {
@@ -161,6 +162,12 @@ func (c *Config) checkPeerTLS(add func(key, message string)) {
 			if c.Text(key) != lookup(key).Default {
 				add(key, "cluster.tls_ca is off, so nodes do not use TLS")
 			}
+		}
+		exposed := c.Listen.Peer != "off" && !Loopback(c.Listen.Peer)
+		chosen := c.origins["cluster.tls_ca"] != Origin{}
+		if exposed && c.Security.TLSOn() && !chosen {
+			add("listen.peer", "tls.cert covers only clients, so messages would travel between nodes in clear text: "+
+				"set cluster.tls_ca, or write cluster.tls_ca = off if the network encrypts them")
 		}
 		return
 	}

@@ -23,3 +23,15 @@ func TestClusterKeysAreCheckedTogether(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"a:7656", "b:7656"}, c.Cluster.Seeds())
 }
+
+func TestTLSForClientsAloneMustBeChosen(t *testing.T) {
+	load := func(more string) error {
+		_, err := Load(Sources{Text: []byte("tls.cert = c\ntls.key = k\ncluster.secret_file = s\n" + more)})
+		return err
+	}
+	require.ErrorContains(t, load("listen.peer = :7656"), "between nodes in clear text")
+	require.NoError(t, load("listen.peer = :7656\ncluster.tls_ca = off"))
+	require.NoError(t, load("listen.peer = :7656\ncluster.tls_ca = ca\ncluster.tls_names = node"))
+	require.NoError(t, load("listen.peer = 127.0.0.1:7656"))
+	require.NoError(t, load(""))
+}

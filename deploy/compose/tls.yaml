@@ -4,6 +4,7 @@ x-node: &node
   environment:
     MILLRACE_TLS_CERT: /run/secrets/tls.crt
     MILLRACE_TLS_KEY: /run/secrets/tls.key
+    MILLRACE_CLUSTER_TLS_CA: "off" # the nodes' own traffic does not leave this host
   secrets: [tls.crt, tls.key]
 
 services:
