@@ -95,7 +95,7 @@ func TestChartServesSQSInTheNodes(t *testing.T) {
 
 func TestChartExposesTheGatewaysInTheNodes(t *testing.T) {
 	r := render(t, `{gateway: {inNodes: true, args: [--kafka-connections=5]}, serviceMonitor: {enabled: true},
- tls: {secretName: nodes, publicName: mq.example.com, gatewaySecretName: own, gatewayClientCASecretName: clients}}`)
+ tls: {secretName: nodes, peerMode: plaintext, publicName: mq.example.com, gatewaySecretName: own, gatewayClientCASecretName: clients}}`)
 	require.NotContains(t, r, "StatefulSet/millrace-gateway")
 	require.Contains(t, r["Service/millrace"].Spec.Ports, struct{ Name string }{"kafka"})
 	scraped := r["ServiceMonitor/millrace-nodes"].Spec.Endpoints[1]

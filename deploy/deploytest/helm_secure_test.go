@@ -82,9 +82,28 @@ func TestChartTurnsOnPeerTLSByRollingUpdates(t *testing.T) {
 	}
 }
 
+func TestChartGatewaysRequireTheCertificatesThatNodesRequire(t *testing.T) {
+	const values = "gateway.enabled=true,gateway.inNodes=true,tls.secretName=nodes,tls.peerSecretName=peers,tls.gatewaySecretName=own," +
+		"tls.clientCASecretName=of-nodes,tls.clientSecretName=pods,tls.gatewayClientCASecretName="
+	for _, template := range []string{"templates/gateway.yaml", "templates/statefulset.yaml"} {
+		with := func(name string) string {
+			return run(t, "helm", "template", chart, "-s", template, "--set", values+name)
+		}
+		require.Contains(t, with(""), "--listen-client-ca=")
+		require.Equal(t, with("of-nodes"), with(""))
+		require.Contains(t, with("of-gateways"), "of-gateways")
+		require.NotContains(t, with("none"), "--listen-client-ca=")
+	}
+}
+
+func TestChartTellsTheNodesThatPlaintextIsChosen(t *testing.T) {
+	r := render(t, "tls: {secretName: nodes, peerMode: plaintext}")
+	require.Contains(t, r.pods(t, map[string]map[string]string{"millrace": secrets, "nodes": {}})[0].env, "MILLRACE_CLUSTER_TLS_CA=off")
+}
+
 // The Secret of a public authority has no ca.crt, and its certificate has no name within Kubernetes.
 func TestChartUsesAPublicName(t *testing.T) {
-	r := render(t, "{tls: {secretName: nodes, gatewaySecretName: own, publicName: mq.example.com}, gateway: {enabled: true}, backup: {enabled: true}}")
+	r := render(t, "{tls: {secretName: nodes, peerMode: plaintext, gatewaySecretName: own, publicName: mq.example.com}, gateway: {enabled: true}, backup: {enabled: true}}")
 	mounted := map[string]map[string]string{"millrace": secrets, "own": {}}
 	require.Subset(t, r.podsOf(t, "millrace-gateway", mounted)[0].command, []string{"--addr=mq.example.com:7654", "--tls-ca=system"})
 	require.Subset(t, r.podsOf(t, "millrace-backup", mounted)[0].env, []string{"MILLRACE_ADDR=mq.example.com:7654", "MILLRACE_TLS_CA=system"})

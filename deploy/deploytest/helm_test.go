@@ -367,15 +367,24 @@ func TestChartRefusesBadValues(t *testing.T) {
 		"tls.peers=true,tls.secretName=a":    "tls.peers needs tls.peerNames",
 		`zoneLabel=a,config.cluster\.zone=a`: "the chart sets cluster.zone",
 
-		"gateway.enabled=true,tls.secretName=a,tls.peerSecretName=b":    "set tls.gatewaySecretName",
-		"backup.enabled=true,tls.secretName=a,tls.clientCASecretName=b": "set tls.clientSecretName",
+		"gateway.enabled=true,tls.secretName=a,tls.peerSecretName=b": "set tls.gatewaySecretName",
 
-		"gateway.inNodes=true,tls.secretName=a,tls.publicName=b": "set tls.gatewaySecretName",
-		"gateway.inNodes=true,tls.gatewaySecretName=a":           "set tls.secretName",
-		"gateway.inNodes=true,tls.gatewayClientCASecretName=a":   "needs tls.secretName",
-		"gateway.inNodes=true,gateway.sqs.enabled=true":          "needs gateway.sqs.secretName",
+		"backup.enabled=true,tls.secretName=a,tls.peerSecretName=p,tls.clientCASecretName=b": "set tls.clientSecretName",
 
-		"gateway.inNodes=true,tls.secretName=a,tls.clientCASecretName=b,service.type=LoadBalancer": "set tls.gatewayClientCASecretName",
+		"gateway.inNodes=true,tls.gatewaySecretName=a":         "set tls.secretName",
+		"gateway.inNodes=true,tls.gatewayClientCASecretName=a": "needs tls.secretName",
+		"gateway.inNodes=true,gateway.sqs.enabled=true":        "needs gateway.sqs.secretName",
+
+		"gateway.inNodes=true,tls.secretName=a,tls.peerSecretName=p,tls.publicName=b": "set tls.gatewaySecretName",
+
+		"tls.secretName=a":                            "between nodes in clear text",
+		"tls.secretName=a,tls.peerMode=optional":      "between nodes in clear text",
+		"tls.peerSecretName=a,tls.peerMode=plaintext": "contradicts",
+		"tls.peerNames={a}":                           "tls.peerNames needs tls.peerSecretName",
+
+		"backup.store=s3://b/p":                              "needs backup.enabled=true",
+		"networkPolicy.limitEgress=true":                     "needs networkPolicy.enabled=true",
+		"networkPolicy.clients[0].ipBlock.cidr=192.0.2.0/24": "needs networkPolicy.enabled=true",
 
 		"tls.clientCASecretName=a":                "tls.clientCASecretName needs tls.secretName",
 		`podLabels.app\.kubernetes\.io/name=a`:    "podLabels: the chart sets",

@@ -37,11 +37,12 @@ tls:
   # What the gateways present to Kafka and SQS clients. It needs no ca.crt. Empty means that they share secretName and
   # its key, which peerSecretName does not allow. Gateways in the nodes use it only with publicName.
   gatewaySecretName: ""
-  # Mutual TLS between nodes.
+  # Mutual TLS between nodes. secretName needs it, unless peerMode is plaintext.
   peerSecretName: ""
   # cluster.tls_names: the names that make a certificate a node's. With peerSecretName, empty means millrace-node.
   peerNames: []
-  # To turn TLS between nodes on or off in a running cluster, upgrade with optional first.
+  # To turn TLS between nodes on or off in a running cluster, upgrade with optional first. With secretName, plaintext
+  # accepts that nodes do not use TLS between them, for a network that encrypts by itself.
   peerMode: required
   # Mutual TLS between nodes with secretName. It needs peerNames. Prefer peerSecretName.
   peers: false
@@ -49,7 +50,8 @@ tls:
   clientCASecretName: ""
   # The certificate that the gateways, the backup, the outbox relay and apply then present to the nodes.
   clientSecretName: ""
-  # A Secret whose ca.crt must have signed the certificate of every client of the gateways.
+  # A Secret whose ca.crt must have signed the certificate of every client of the gateways. Empty means
+  # clientCASecretName, and none admits clients without a certificate.
   gatewayClientCASecretName: ""
 
 # Limits who can connect to the pods. It has no effect unless the network plugin enforces policies.
@@ -82,7 +84,7 @@ serviceMonitor:
   # Series for each topic, queue and group.
   topics: false
 
-# The HTTP API and the web console, on port 7680.
+# The HTTP API and the web console, on port 7680. Python and TypeScript clients log in only with tls.secretName.
 api:
   enabled: false
   # Names by which clients reach it, apart from those of the Service.

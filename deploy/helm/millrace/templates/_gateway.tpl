@@ -11,23 +11,29 @@
 {{- end -}}
 {{- end -}}
 
+{{/* The Secret whose ca.crt must have signed the certificates of the gateways' clients, if there is one. */}}
+{{- define "millrace.gatewayClientCA" -}}
+{{- $name := .Values.tls.gatewayClientCASecretName | default .Values.tls.clientCASecretName | default "" -}}
+{{- if ne $name "none" -}}
+{{- $name -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The Secrets that a node mounts for its gateway, by the volume's name. */}}
 {{- define "millrace.nodeGatewaySecrets" -}}
 {{- $tls := .Values.tls -}}
-{{- if and $tls.gatewayClientCASecretName (not $tls.secretName) -}}
-{{- fail "with gateway.inNodes, tls.gatewayClientCASecretName needs tls.secretName" -}}
+{{- $clientCA := include "millrace.gatewayClientCA" . -}}
+{{- if and $clientCA (not $tls.secretName) -}}
+{{- fail "with gateway.inNodes, a client authority needs tls.secretName" -}}
 {{- end -}}
 {{- if and $tls.gatewaySecretName (not $tls.secretName) -}}
 {{- fail "gateway.inNodes uses the nodes' certificate, so Kafka clients would have no TLS: set tls.secretName" -}}
-{{- end -}}
-{{- if and $tls.clientCASecretName (not $tls.gatewayClientCASecretName) (ne .Values.service.type "ClusterIP") -}}
-{{- fail (printf "with gateway.inNodes, the %s Service would admit clients without a certificate: set tls.gatewayClientCASecretName" .Values.service.type) -}}
 {{- end -}}
 {{- if and $tls.publicName (not $tls.gatewaySecretName) -}}
 {{- fail (printf "Kafka clients connect to each pod by its name, which a public certificate lacks: set tls.gatewaySecretName to a certificate for *.%s and the client Service" (include "millrace.domain" .)) -}}
 {{- end -}}
 sqs: {{ include "millrace.sqsKeys" . | quote }}
-gateway-client-ca: {{ $tls.gatewayClientCASecretName | default "" | quote }}
+gateway-client-ca: {{ $clientCA | quote }}
 gateway-tls: {{ if $tls.publicName }}{{ $tls.gatewaySecretName | quote }}{{ else }}""{{ end }}
 {{- end -}}
 
@@ -39,7 +45,7 @@ gateway-tls: {{ if $tls.publicName }}{{ $tls.gatewaySecretName | quote }}{{ else
 {{- $service := printf "%s.%s" $name .Release.Namespace -}}
 - server
 - --from-node
-{{- /* With these flags, it does not take tls.client_ca from the node: the gateways have their own value for that. */}}
+{{- /* With these flags, it takes no TLS from the node, so the client authority is given too. */}}
 {{- if .Values.tls.secretName }}
 {{- $volume := ternary "tls" "gateway-tls" (empty (get $secrets "gateway-tls")) }}
 - --listen-cert=/etc/millrace/{{ $volume }}/tls.crt

@@ -146,13 +146,23 @@ caSecret: {{ . | quote }}
 {{- end -}}
 {{- $_ := set $keys "cluster.tls_ca" "/etc/millrace/tls/ca.crt" -}}
 {{- end -}}
+{{- $peerMode := .Values.tls.peerMode | default "required" -}}
 {{- if hasKey $keys "cluster.tls_ca" -}}
 {{- with .Values.tls.peerNames -}}
 {{- $_ := set $keys "cluster.tls_names" (join "," .) -}}
 {{- end -}}
-{{- if eq (.Values.tls.peerMode | default "required") "optional" -}}
+{{- if eq $peerMode "optional" -}}
 {{- $_ := set $keys "cluster.tls_mode" "optional" -}}
+{{- else if eq $peerMode "plaintext" -}}
+{{- fail "tls.peerMode=plaintext contradicts tls.peerSecretName and tls.peers" -}}
 {{- end -}}
+{{- else if .Values.tls.peerNames -}}
+{{- fail "tls.peerNames needs tls.peerSecretName" -}}
+{{- else if and .Values.tls.secretName (not (hasKey (.Values.config | default dict) "cluster.tls_ca")) -}}
+{{- if ne $peerMode "plaintext" -}}
+{{- fail "with tls.secretName alone, messages would travel between nodes in clear text: set tls.peerSecretName, or tls.peerMode=plaintext if the network encrypts them" -}}
+{{- end -}}
+{{- $_ := set $keys "cluster.tls_ca" "off" -}}
 {{- end -}}
 {{- range $key, $value := .Values.config -}}
 {{- if or (hasKey $keys $key) (eq $key "cluster.join") (and $.Values.zoneLabel (eq $key "cluster.zone")) -}}

@@ -4,6 +4,9 @@
 {{- $resources := dict "requests" (dict "cpu" "100m" "memory" "256Mi") "limits" (dict "memory" "512Mi") -}}
 {{- $backup = mergeOverwrite (dict "every" "5s" "keep" "7d" "storage" (dict "size" "200Gi") "resources" $resources) $backup -}}
 {{- end -}}
+{{- if and $backup.store (not $backup.enabled) }}
+{{- fail "backup.store needs backup.enabled=true; to turn the backup off, clear backup.store too" }}
+{{- end }}
 {{- if and $backup.enabled (not (include "millrace.restoring" .)) }}
 {{- $broker := include "millrace.name" . }}
 {{- $name := printf "%s-backup" $broker }}

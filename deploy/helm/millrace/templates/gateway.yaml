@@ -19,8 +19,9 @@
 {{- end }}
 {{- $secrets := dict "tls" $upstream.caSecret "gateway-tls" .Values.tls.gatewaySecretName "sqs" $keys }}
 {{- $_ := set $secrets "client-tls" $upstream.clientSecret }}
-{{- $_ := set $secrets "client-ca" .Values.tls.gatewayClientCASecretName }}
-{{- if and .Values.tls.gatewayClientCASecretName (not (or .Values.tls.gatewaySecretName .Values.tls.secretName)) }}
+{{- $clientCA := include "millrace.gatewayClientCA" . }}
+{{- $_ := set $secrets "client-ca" $clientCA }}
+{{- if and $clientCA (not (or .Values.tls.gatewaySecretName .Values.tls.secretName)) }}
 {{- fail "tls.gatewayClientCASecretName needs tls.gatewaySecretName" }}
 {{- end }}
 {{- $selector := dict "app.kubernetes.io/name" "millrace-gateway" "app.kubernetes.io/instance" .Release.Name }}
@@ -122,7 +123,7 @@ spec:
             - --listen-cert=/etc/millrace/tls/tls.crt
             - --listen-key=/etc/millrace/tls/tls.key
             {{- end }}
-            {{- if .Values.tls.gatewayClientCASecretName }}
+            {{- if $clientCA }}
             - --listen-client-ca=/etc/millrace/client-ca/ca.crt
             {{- end }}
             {{- range $gateway.args }}

@@ -8,6 +8,11 @@ podSelector:
 {{- end -}}
 
 {{- $policy := .Values.networkPolicy | default dict -}}
+{{- range $limit := list "clients" "monitoring" "limitEgress" "egress" }}
+{{- if and (get $policy $limit) (not $policy.enabled) }}
+{{- fail (printf "networkPolicy.%s needs networkPolicy.enabled=true" $limit) }}
+{{- end }}
+{{- end }}
 {{- if $policy.enabled }}
 {{- if and $policy.egress (not $policy.limitEgress) }}
 {{- fail "networkPolicy.egress needs networkPolicy.limitEgress=true" }}
