@@ -20,5 +20,5 @@ for (let cursor = ""; ; ) {
     const message = JSON.parse(line);
     console.log(message.key, message.value);
   }
-  cursor = response.headers.get("Millrace-Cursor") + (response.headers.get("Millrace-Cursor-Suffix") ?? "");
+  cursor = response.headers.get("Millrace-Cursor");
 }

@@ -280,7 +280,7 @@ export class Client {
     const answer = await this.#http.send({ method: 'GET', path: topicPath(topic, 'messages'), query, waitMs: wholeMs('waitMs', waitMs ?? 0), signal });
     return {
       messages: answer.text.split('\n').filter(Boolean).map(line => decodeMessage(JSON.parse(line) as MessageJSON)),
-      cursor: answer.header('millrace-cursor') + answer.header('millrace-cursor-suffix'),
+      cursor: answer.header('millrace-cursor'),
       more: answer.header('millrace-more') === 'true',
     };
   }

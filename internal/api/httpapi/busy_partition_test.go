@@ -17,7 +17,7 @@ func TestPagesReachAPartitionBesideABusyOne(t *testing.T) {
 				a.ok(postMessages+"?partition=0", "small")
 				cursor = a.ok(fmt.Sprint(getMessages, "?limit=", limit, "&cursor=", cursor)).Header.Get("Millrace-Cursor")
 			}
-			require.Regexp(t, `\.1$`, cursor, "limit %d", limit)
+			require.Regexp(t, `\.1~`, cursor, "limit %d", limit)
 		}, withBudget)
 	}
 }
@@ -32,7 +32,7 @@ func TestPagesAreFullWhicheverPartitionIsFirst(t *testing.T) {
 		for page := 1; page <= 10; page++ {
 			a.ok(postMessages+"?partition=0", "new")
 			cursor = a.ok(getMessages + "?limit=10&cursor=" + cursor).Header.Get("Millrace-Cursor")
-			require.Equal(t, fmt.Sprint(page, ".", 9*page), cursor)
+			require.Regexp(t, fmt.Sprintf(`^%d\.%d~`, page, 9*page), cursor)
 		}
 	})
 }

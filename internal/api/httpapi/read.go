@@ -228,11 +228,13 @@ func (r *reader) poll(topic uint64) error {
 	h["Content-Type"], h["Cache-Control"] = typeLines, noStore
 	// The length lets a client notice a truncated page, whose cursor would skip messages.
 	h.Set("Content-Length", strconv.Itoa(r.out.size()))
-	h.Set(headerCursor, string(r.appendCursor(nil)))
-	// A client can append this suffix to its cursor, so that a later read notices if the topic was created again.
+	cursor := r.appendCursor(nil)
+	// With the topic's ID, a later read notices if the topic was created again.
 	if topic = cmp.Or(r.topic, topic, r.localID()); topic != 0 && r.canMarkIDs() {
-		h.Set(headerSuffix, topicMark+strconv.FormatUint(topic, 10))
+		cursor = strconv.AppendUint(append(cursor, topicMark...), topic, 10)
 	}
+	h.Set(headerCursor, string(cursor))
+	h.Set(headerSuffix, "") // released programs append it to the cursor, and may fail without the header
 	h.Set(headerMore, strconv.FormatBool(r.more || err != nil))
 	if err := r.transmit(r.out.size(), r.out.writeTo); err != nil {
 		r.options.Log.Debug("HTTP response not sent", "peer", r.r.RemoteAddr, "error", err)
@@ -571,8 +573,8 @@ func describeRead(g *generator, op *operation) {
 			"a stream that cannot start because of an error that may pass gets 200 and that event.",
 		Content: map[string]media{mediaLines: each, mediaEvents: each},
 		Headers: map[string]parameter{
-			headerCursor: {Description: "Pass it as cursor to continue.", Schema: &schema{Type: "string"}},
-			headerSuffix: {Description: "Append it to the cursor to get 416 if the topic is deleted and created again. Absent while a node runs 0.2.0.", Schema: &schema{Type: "string"}},
+			headerCursor: {Description: "Pass it as cursor to continue. That read gets 416 if the topic was deleted and created again.", Schema: &schema{Type: "string"}},
+			headerSuffix: {Description: "Always empty.", Schema: &schema{Type: "string"}},
 			headerMore:   {Description: "true if the read stopped at a limit, not at its end.", Schema: &schema{Type: "boolean"}},
 		},
 	}

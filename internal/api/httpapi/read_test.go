@@ -28,6 +28,12 @@ func (a *api) readAll(line string) (values []string, pages int) {
 	}
 }
 
+// offsets returns the cursor of a page without the topic's ID.
+func (r reply) offsets() string {
+	offsets, _, _ := strings.Cut(r.Header.Get("Millrace-Cursor"), "~")
+	return offsets
+}
+
 // killLinks ends the API's connections to the broker, as the loss of a node does.
 func (a *api) killLinks() {
 	c := a.broker.Client()
@@ -79,7 +85,7 @@ func TestLargeMessagesEndAResponseEarly(t *testing.T) {
 			a.ok("POST /v1/topics/t/messages", strings.Repeat("x", 1<<20))
 		}
 		r := a.ok("GET /v1/topics/t/messages")
-		require.Equal(t, "8 8 true", fmt.Sprint(strings.Count(r.body, "\n"), " ", r.Header.Get("Millrace-Cursor"), " ", r.Header.Get("Millrace-More")))
+		require.Equal(t, "8 8 true", fmt.Sprint(strings.Count(r.body, "\n"), " ", r.offsets(), " ", r.Header.Get("Millrace-More")))
 		require.Equal(t, 8, strings.Count(a.ok("POST /v1/topics/t/queues/q/receive?max=10").body, `"receipt"`))
 		a.ok("GET /v1/topics/t/queues/q").has("counts.leased", "8").has("counts.ready", "2")
 	})
@@ -89,7 +95,7 @@ func TestLongPollsWaitForAMessage(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 3)
 		empty := a.ok("GET /v1/topics/t/messages?wait=2m").has("*.value", "")
-		require.Equal(t, "0.0.0", empty.Header.Get("Millrace-Cursor"))
+		require.Equal(t, "0.0.0", empty.offsets())
 
 		waiting := a.start("GET /v1/topics/t/messages?wait=1m&key=wanted&limit=2")
 		a.ok("POST /v1/topics/t/messages?key=other&partition=0", "not selected")
@@ -97,7 +103,7 @@ func TestLongPollsWaitForAMessage(t *testing.T) {
 		require.Empty(t, waiting)
 		a.lines().ok("POST /v1/topics/t/messages?key=wanted&partition=2", `{"value":"a"}`, `{"value":"b"}`, `{"value":"c"}`)
 		r := (<-waiting).has("*.value", "a b")
-		require.Equal(t, "1.0.2 true", r.Header.Get("Millrace-Cursor")+" "+r.Header.Get("Millrace-More"))
+		require.Equal(t, "1.0.2 true", r.offsets()+" "+r.Header.Get("Millrace-More"))
 
 		waiting = a.start("GET /v1/topics/t/messages?from=end&wait=1m")
 		a.ok("DELETE /v1/topics/t")

@@ -78,7 +78,7 @@ export async function publishLine(topic, line) {
 export async function readMessages(topic, query, signal) {
   const { text, headers } = await request('GET', path`/topics/${topic}/messages`, { query, signal });
   const messages = text.split('\n').filter(Boolean).map(line => JSON.parse(line));
-  return { messages, cursor: headers.get('Millrace-Cursor') + (headers.get('Millrace-Cursor-Suffix') ?? ''), more: headers.get('Millrace-More') === 'true' };
+  return { messages, cursor: headers.get('Millrace-Cursor'), more: headers.get('Millrace-More') === 'true' };
 }
 
 const maxPages = 20;

@@ -101,7 +101,7 @@ func TestBehindNginx(t *testing.T) {
 	}
 	for _, prefix := range []string{"/millrace", "/defaults"} {
 		text, header := call(200, "GET", prefix+"/v1/topics/t/messages", "")
-		require.Equal(t, "2 2", fmt.Sprint(strings.Count(text, "\n"), " ", header.Get("Millrace-Cursor")), text)
+		require.Regexp(t, "^2 2~", fmt.Sprint(strings.Count(text, "\n"), " ", header.Get("Millrace-Cursor")), text)
 		text, _ = call(200, "GET", prefix+"/v1/topics/t/messages?wait=10ms&cursor=2", "")
 		require.Empty(t, text)
 		text, _ = call(200, "GET", prefix+"/v1/openapi.json", "")
