@@ -13,7 +13,7 @@ import (
 const envPrefix = "MILLRACE_"
 
 // otherEnv lists the MILLRACE_ variables that configure the command line instead of a key.
-var otherEnv = []string{"MILLRACE_ADDR", "MILLRACE_CONTEXT", "MILLRACE_CONFIG", "MILLRACE_USER", "MILLRACE_PASSWORD_FILE", "MILLRACE_TOKEN_FILE", "MILLRACE_TLS_CA", "MILLRACE_CLIENT_CERT", "MILLRACE_CLIENT_KEY", "MILLRACE_URL", "MILLRACE_TOKEN"}
+var otherEnv = []string{"MILLRACE_ADDR", "MILLRACE_CONTEXT", "MILLRACE_CONFIG", "MILLRACE_USER", "MILLRACE_PASSWORD_FILE", "MILLRACE_TOKEN_FILE", "MILLRACE_TLS_CA", "MILLRACE_CLIENT_CERT", "MILLRACE_CLIENT_KEY", "MILLRACE_URL", "MILLRACE_TOKEN", "MILLRACE_INSECURE_LOGIN"}
 
 // Sources is what Load reads. Everything in it is optional.
 type Sources struct {

@@ -38,13 +38,15 @@ def resolve(urls: str | Sequence[str] | None, token: str | None, tls: ssl.SSLCon
     urls = urls.replace(",", " ").split() if isinstance(urls, str) else [url.strip() for url in urls]
     if token is None:
         token = os.environ.get("MILLRACE_TOKEN") or None
-    if tls:  # it may have a client certificate, whose user a login from a file would replace
-        if token is None:
-            _warn_of_unused_login()
-        return Access(urls, bearer(token or ""), tls)
-    authorization = _login_from_file(urls) if token is None else bearer(token)
-    uses_tls = any(urlsplit(url).scheme == "https" for url in urls)
-    return Access(urls, authorization, _tls_context() if uses_tls else None)
+    if tls and token is None:  # it may have a client certificate, whose user a login from a file would replace
+        _warn_of_unused_login()
+        token = ""
+    authorization = _login_from_file() if token is None else bearer(token)
+    if authorization():
+        _refuse_clear_text(urls)
+    if not tls and any(urlsplit(url).scheme == "https" for url in urls):
+        tls = _tls_context()
+    return Access(urls, authorization, tls)
 
 
 def bearer(token: str) -> Authorization:
@@ -65,14 +67,11 @@ def _warn_of_unused_login() -> None:
             log.warning("%s is ignored because of ssl=; pass token=, or set MILLRACE_TLS_CA instead of ssl=", variable)
 
 
-def _login_from_file(urls: Sequence[str]) -> Authorization:
+def _login_from_file() -> Authorization:
     if os.environ.get("MILLRACE_TOKEN_FILE"):
         return _SecretFile("MILLRACE_TOKEN_FILE", _bearer_header)
     user = os.environ.get("MILLRACE_USER")
     if not (user and os.environ.get("MILLRACE_PASSWORD_FILE")):
-        return bearer("")
-    if not all(map(_is_private, urls)):
-        log.warning("MILLRACE_PASSWORD_FILE is ignored: a password is sent only over https, or to this machine")
         return bearer("")
     return _SecretFile("MILLRACE_PASSWORD_FILE", lambda password: _basic_header(user, password))
 
@@ -81,12 +80,21 @@ def _basic_header(user: str, password: str) -> str:
     return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
 
 
-def _is_private(url: str) -> bool:
-    parts = urlsplit(url)
-    if parts.scheme == "https" or parts.hostname == "localhost":
-        return True
+def _refuse_clear_text(urls: Sequence[str]) -> None:
+    """Anyone who sees a token or a password can use it."""
+    if os.environ.get("MILLRACE_INSECURE_LOGIN") == "on":
+        return
+    for parts in map(urlsplit, urls):
+        if parts.scheme == "http" and parts.hostname and not _is_loopback(parts.hostname):
+            raise ValueError(
+                f"a token or password would reach {parts.hostname} in clear text: use https://, "
+                "or set MILLRACE_INSECURE_LOGIN=on if a service mesh encrypts the connection"
+            )
+
+
+def _is_loopback(host: str) -> bool:
     try:
-        return ipaddress.ip_address(parts.hostname or "").is_loopback
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:
         return False
 

@@ -119,10 +119,27 @@ class LoginFiles(unittest.TestCase):
         self.file.write_text("second")
         self.assertEqual(login(), "Bearer second")
 
-    def test_a_password_does_not_leave_the_machine_without_tls(self) -> None:
-        with self.assertLogs("millrace", "WARNING"):
-            login = self.login("http://a.test", MILLRACE_USER="u", MILLRACE_PASSWORD_FILE=str(self.file))
-        self.assertEqual(login(), "")
+    def test_no_secret_leaves_the_machine_without_tls(self) -> None:
+        file = str(self.file)
+        logins = [
+            {"MILLRACE_TOKEN": "first"},
+            {"MILLRACE_TOKEN_FILE": file},
+            {"MILLRACE_USER": "u", "MILLRACE_PASSWORD_FILE": file},
+        ]
+        for login in logins:
+            for urls in "http://a.test", "HTTP://192.0.2.1", "https://b.test,http://a.test", "http://localhost.test":
+                with self.assertRaisesRegex(ValueError, "in clear text"):
+                    self.login(urls, MILLRACE_INSECURE_LOGIN="off", **login)
+                self.assertTrue(self.login(urls, MILLRACE_INSECURE_LOGIN="on", **login)())
+            self.assertTrue(self.login("https://a.test http://localhost http://127.0.0.2 http://[::1]:1", **login)())
+        self.assertEqual(self.login("http://a.test")(), "")
+
+    def test_a_given_token_needs_an_https_url(self) -> None:
+        self.enterContext(mock.patch.dict(os.environ, clear=True))
+        for kind in Client, AsyncClient:
+            for context in None, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT):
+                with self.assertRaisesRegex(ValueError, "a.test in clear text"):
+                    kind("http://a.test", token="given", ssl=context)
 
     def test_a_login_file_that_ssl_turns_off_is_reported(self) -> None:
         self.enterContext(mock.patch.dict(os.environ, {"MILLRACE_TOKEN_FILE": str(self.file)}, clear=True))
