@@ -145,7 +145,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the disk will be full within a day at the current rate"
-          action: "Lower retention_bytes of the largest topics, or add disk space."
+          action: "Run millrace health, which names queues that keep old messages. Otherwise lower the retention of the largest topics, or add disk space."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#a-full-disk"
 
       - alert: MillraceCertificateExpiresSoon
@@ -357,6 +357,15 @@ groups:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} messages were discarded without a dead letter in 10 minutes"
           action: "The broker's log names the queue and the last message. Run millrace trace on it, and give the queue a dead-letter topic to keep such messages."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#jobs-are-discarded"
+
+      - alert: MillraceQueueKeepsDiskSpace
+        expr: millrace_queue_retained_bytes > 16 * 1024 * 1024
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the unfinished jobs of queue {{ $labels.subscription }} keep {{ $value | humanize1024 }}B of {{ $labels.topic }} on disk"
+          action: "Run its workers, or redrive its dead letters. To discard the jobs, run millrace queues purge {{ $labels.topic }} {{ $labels.subscription }}. If the queue is abandoned, run millrace queues rm {{ $labels.topic }} {{ $labels.subscription }}."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#a-queue-keeps-disk-space"
 
       - alert: MillraceMessagesExpireSoon
         expr: millrace_queue_retention_used_ratio > 0.5

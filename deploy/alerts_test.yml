@@ -267,6 +267,20 @@ tests:
         eval_time: 102m
       - expr: ALERTS{instance!=""}
         eval_time: 165m
+  # An abandoned queue is named with the command that frees its space. A few old jobs are not reported.
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_queue_retained_bytes{instance="a", topic="t", subscription="abandoned"}', values: 1073741824x30}
+      - {series: 'millrace_queue_retained_bytes{instance="a", topic="u", subscription="slow"}', values: 4096x30}
+    alert_rule_test:
+      - alertname: MillraceQueueKeepsDiskSpace
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {instance: a, topic: t, subscription: abandoned, severity: warning}
+            exp_annotations:
+              summary: "a: the unfinished jobs of queue abandoned keep 1GiB of t on disk"
+              action: "Run its workers, or redrive its dead letters. To discard the jobs, run millrace queues purge t abandoned. If the queue is abandoned, run millrace queues rm t abandoned."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#a-queue-keeps-disk-space"
   # A stalled queue is reported while retention has removed nothing, for either limit. One that keeps up is not.
   - interval: 1m
     input_series:

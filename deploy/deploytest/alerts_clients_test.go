@@ -35,9 +35,10 @@ func (s *site) openClient() *client.Client {
 }
 
 var clientFaults = []fault{
-	{"no consumers", "QueueWaits GroupLagGrows GroupStands MessagesExpireSoon MessagesExpireUnsettled",
+	{"no consumers", "QueueWaits GroupLagGrows GroupStands QueueKeepsDiskSpace MessagesExpireSoon MessagesExpireUnsettled",
 		nodes(1, "", "$M produce t a; $M consume t -g g -n 1; $M topics create short retention=20s segment_age=5s"), func(s *site) {
-			s.sh("$M queues create t q; $M queues create short q")
+			s.sh("$M queues create t q; $M queues create short q retain=no")
+			s.sh("$M topics create kept retention=5s; $M queues create kept q; head -c 900000 /dev/urandom > large; $M produce kept --file large --count 20")
 			s.feed("$M produce t -")
 			s.feed("$M produce short -")
 		}},

@@ -48,7 +48,7 @@ var diskFaults = []fault{
 		s.spawn("$M topics create t")
 	}},
 	{"failing retention", "MaintenanceFails", nodes(1, "", segments("t")), func(s *site) {
-		s.sh("$M topics set t retention=30s")
+		s.sh("$M topics set t retention=30s --yes")
 		s.nodes[0].inject("renameat,renameat2", "error=EACCES")
 	}},
 	{"full disk", "DiskFull DiskFillsUp", nodes(1, "", ""), func(s *site) { s.nodes[0].fillDisk() }},

@@ -9,7 +9,7 @@ def send_mail(job: millrace.Job) -> str:
 
 
 client = millrace.Client()
-client.ensure_queue("emails", "mailer", visibility="10s", max_attempts=10, retain=True)
+client.ensure_queue("emails", "mailer", visibility="10s", max_attempts=10)
 if addresses := sys.argv[1:]:
     jobs = [client.publish("emails", {"to": to}, id=f"welcome-{to}") for to in addresses]
     for job in jobs:

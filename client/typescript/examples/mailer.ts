@@ -7,7 +7,7 @@ function sendMail(job: Job): string {
 }
 
 const client = new Client();
-await client.ensureQueue('emails', 'mailer', { visibility: '10s', max_attempts: 10, retain: true });
+await client.ensureQueue('emails', 'mailer', { visibility: '10s', max_attempts: 10 });
 const addresses = process.argv.slice(2);
 if (addresses.length > 0) {
   const jobs = [];

@@ -42,7 +42,7 @@ millrace queues set emails mailer max_attempts=1
 millrace consume emails --queue mailer -n 1 --exec false || true
 await prints emails/0@0 millrace dlq ls emails --queue mailer
 prints emails/0@0 follow backlog/jobs-become-dead-letters
-follow backlog/jobs-are-about-to-expire
+follow backlog/a-queue-keeps-disk-space
 follow backlog/delayed-or-recurring-jobs-are-late
 millrace consume orders --group billing --from start -n 2
 follow backlog/a-group-lags
