@@ -55,6 +55,7 @@ func TestARedriveNeedsNoRightToAlter(t *testing.T) {
 		require.Empty(t, skipped.body)
 		require.Equal(t, "false", skipped.Header.Get("Millrace-More"))
 		require.Contains(t, root.ok(copied+"&include_queue_only=true").body, "x-redriven")
+		require.Contains(t, root.ok(copied+"&limit=1").body, "x-redriven", "its address finds it")
 	})
 }
 

@@ -43,7 +43,14 @@ type readInput struct {
 	Contains string    `query:"contains" doc:"Only messages whose value contains this text."`
 	headerChoice
 
-	QueueOnly bool `query:"include_queue_only" doc:"Also the messages that are meant for one queue: steps of flows, and redriven dead letters."`
+	QueueOnly bool `query:"include_queue_only" doc:"Also the messages that are meant for one queue: steps of flows, and redriven dead letters. A request for one address (partition, an offset as from, and limit 1) implies it."`
+}
+
+// namesOneMessage reports whether the request looks up a message by its address, as clients do for a job, instead of
+// reading a stream.
+func (in *readInput) namesOneMessage(from protocol.Position) bool {
+	byAddress := in.Partition != nil && from.Kind == protocol.PositionOffset && in.Cursor == ""
+	return byAddress && in.Limit == 1 && in.Wait == 0
 }
 
 // message names the fields of a message besides key, value and headers.
@@ -115,6 +122,7 @@ func read(x *exchange, s *session, in *readInput) (sent, error) {
 	if in.From != nil {
 		from = in.From.at(x.now())
 	}
+	in.QueueOnly = in.QueueOnly || in.namesOneMessage(from)
 	if in.To != nil && in.Wait != 0 {
 		return sent{}, badRequest(`give either "to" or "wait"`)
 	}

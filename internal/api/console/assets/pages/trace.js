@@ -50,7 +50,7 @@ async function result(view) {
   const { topic, offset, ticket, key, header, id } = view.query;
   const partition = view.query.partition ?? (offset || ticket ? 0 : undefined);
   const lacks = await view.rights({ topic });
-  const messageAt = async () => (await readMessages(topic, { partition, from: offset, to: Number(offset) + 1, limit: 1, include_queue_only: true }, view.signal)).messages[0];
+  const messageAt = async () => (await readMessages(topic, { partition, from: offset, to: Number(offset) + 1, limit: 1 }, view.signal)).messages[0];
   const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header, id, partial: true }), ({ jobs = [], events, truncated, unavailable }) => {
     const byMessage = Map.groupBy(events, e => (ticket || offset ? 0 : `${e.partition}@${e.offset}#${e.ticket}`));
     const cards = [...byMessage.values()].map(list => {
