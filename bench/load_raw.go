@@ -88,7 +88,7 @@ func rawRun(shape *Shape, payloads *Payloads, id uint32, frames int) ([]byte, er
 
 // greet sends HELLO, authenticates if required, and opens partition 0 of the topic.
 func (p *rawPublisher) greet(topic string, enter func(net.Conn, *protocol.Reader) error) error {
-	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureLZ4, Client: "bench-raw"}
+	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureLZ4 | protocol.FeatureKeyHash, Client: "bench-raw"}
 	reply, err := p.ask(protocol.OpHello, "", hello.AppendTo(nil))
 	if err != nil {
 		return err

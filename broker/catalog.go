@@ -364,7 +364,7 @@ func (b *Broker) newSettings(name string, settings protocol.TopicSettings, set s
 	if err := cmp.Or(protocol.ValidClientTopic(name), set.Check(), settingrules.CheckLags(settings)); err != nil {
 		return nil, err
 	}
-	s, err := catalog.SettingsOf(settings, b.live.Load().Topic)
+	s, err := catalog.SettingsOf(settings, b.topicDefaults())
 	if err != nil {
 		return nil, err
 	}
@@ -379,7 +379,7 @@ func (b *Broker) newSettings(name string, settings protocol.TopicSettings, set s
 // CreateConfigTopic creates the topic that the Kafka gateway uses for its configs, with one partition. Its name is
 // reserved, so Create would refuse it.
 func (b internals) CreateConfigTopic() error {
-	s, err := catalog.SettingsOf(protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}}, b.live.Load().Topic)
+	s, err := catalog.SettingsOf(protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}}, b.topicDefaults())
 	if err != nil {
 		return err
 	}
@@ -506,9 +506,9 @@ func (b *Broker) checkTopicLimit(why purpose) error {
 }
 
 // CheckRoom returns the error that the limits on topics and partitions would give if the topic were created with these
-// settings, or altered to them. It changes nothing.
+// settings, or altered to them, or else that of CheckRerouting. It changes nothing.
 func (b internals) CheckRoom(topic string, settings protocol.TopicSettings) error {
-	s, err := catalog.SettingsOf(settings, b.live.Load().Topic)
+	s, err := catalog.SettingsOf(settings, b.topicDefaults())
 	if err != nil {
 		return err
 	}
@@ -518,9 +518,9 @@ func (b internals) CheckRoom(topic string, settings protocol.TopicSettings) erro
 		return cmp.Or(b.checkTopicLimit(forClients), b.checkPartitionLimit(total, forClients))
 	}
 	if _, set := settings.Get(protocol.SettingPartitions); !set {
-		return nil
+		return t.CheckRerouting(settings)
 	}
-	return b.checkPartitionLimit(total-t.Settings().Partitions, forClients)
+	return cmp.Or(b.checkPartitionLimit(total-t.Settings().Partitions, forClients), t.CheckRerouting(settings))
 }
 
 // newID returns a random ID for a new topic, and reserves it. It avoids the IDs of all directories that the broker has

@@ -116,7 +116,7 @@ func (b internals) Redefine(ctx context.Context, topic string, m *settingrules.T
 
 // TopicLabels returns the default settings for new topics, and the labels of the topic unless its name is empty.
 func (b internals) TopicLabels(topic string) (*settingrules.TopicLabelReply, error) {
-	defaults, err := catalog.SettingsOf(nil, b.live.Load().Topic)
+	defaults, err := catalog.SettingsOf(nil, b.topicDefaults())
 	if err != nil || topic == "" {
 		return &settingrules.TopicLabelReply{Defaults: defaults.List()}, err
 	}

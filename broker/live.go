@@ -2,10 +2,12 @@ package broker
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -46,6 +48,17 @@ func (b *Broker) Reconfigure(l Live) {
 	l.complete()
 	b.live.Store(&l)
 	b.rt.Memory.SetLimit(b.memoryBudget(l.StateBytes))
+}
+
+// topicDefaults returns the settings of a new topic that names none: those of the configuration, and then the built-in
+// key hash. Below the level of that setting, a topic can only have xxh64.
+func (b *Broker) topicDefaults() protocol.TopicSettings {
+	configured := b.live.Load().Topic
+	row := settings.Of(protocol.SettingKeyHash)
+	if b.upgrade.Level() < row.Level {
+		return slices.Concat(protocol.TopicSettings{{ID: protocol.SettingKeyHash, Value: row.Default}}, configured)
+	}
+	return slices.Concat(configured, protocol.TopicSettings{{ID: protocol.SettingKeyHash, Value: row.Initial()}})
 }
 
 func (b internals) AutoCreates(topic string) bool { return b.live.Load().AutoCreate(topic) }

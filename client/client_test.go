@@ -24,7 +24,7 @@ func TestSendThenReadBack(t *testing.T) {
 			ack, err := p.Send(within(t), client.Message{Topic: "t", Key: []byte{byte(i)}, Value: []byte(v), Headers: []client.Header{{Name: "h", Value: []byte{byte(i)}}}})
 			require.NoError(t, err)
 			require.Equal(t, "t", ack.Topic)
-			require.Equal(t, protocol.PartitionOf([]byte{byte(i)}, 3), ack.Partition)
+			require.Equal(t, protocol.KeyHashMurmur2.Partition([]byte{byte(i)}, 3), ack.Partition)
 			sent[v] = true
 		}
 		require.NoError(t, p.Close(within(t)))

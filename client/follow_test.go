@@ -47,7 +47,7 @@ func requireRouted(t *testing.T, p *client.Producer, partitions uint32) {
 		key := fmt.Append(nil, i)
 		ack, err := p.Send(within(t), client.Message{Topic: "t", Key: key, Value: key})
 		require.NoError(t, err)
-		require.Equal(t, protocol.PartitionOf(key, partitions), ack.Partition, "key %s", key)
+		require.Equal(t, protocol.KeyHashMurmur2.Partition(key, partitions), ack.Partition, "key %s", key)
 	}
 }
 
@@ -181,7 +181,7 @@ func TestProducerFollowsManyTopics(t *testing.T) {
 		c := testenv.Start(t).Client()
 		p := producer(t, c)
 		key := []byte("key")
-		require.NotZero(t, protocol.PartitionOf(key, 3))
+		require.NotZero(t, protocol.KeyHashMurmur2.Partition(key, 3))
 		each := func(want uint32, then func(name string)) {
 			for i := range 70 {
 				ack, err := p.Send(within(t), client.Message{Topic: fmt.Sprint("t", i), Key: key})
@@ -195,7 +195,7 @@ func TestProducerFollowsManyTopics(t *testing.T) {
 			require.NoError(t, err)
 		})
 		testenv.Sleep(6 * time.Second)
-		each(protocol.PartitionOf(key, 3), func(string) {})
+		each(protocol.KeyHashMurmur2.Partition(key, 3), func(string) {})
 	})
 }
 

@@ -21,7 +21,7 @@ type KeyHash uint8
 // The hashes of keys.
 const (
 	KeyHashXXH64   KeyHash = iota // that of PartitionOf
-	KeyHashMurmur2                // the default of Kafka's Java client
+	KeyHashMurmur2                // the default of new topics, and of Kafka's Java client
 	KeyHashCRC32                  // the default of librdkafka
 )
 

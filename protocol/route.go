@@ -2,7 +2,8 @@ package protocol
 
 import "github.com/cespare/xxhash/v2"
 
-// PartitionOf returns the partition of a key on a topic with the default KeyHash: xxh64(key) mod partitions.
+// PartitionOf returns xxh64(key) mod partitions. That is the partition of a message that has an ID and no key, and of a
+// key on a topic with KeyHashXXH64. For the key of any topic, use [KeyHash.Partition].
 func PartitionOf(key []byte, partitions uint32) uint32 {
 	if partitions <= 1 {
 		return 0

@@ -188,7 +188,7 @@ var keys = slices.Concat([]Key{
 	{Name: "topic.max_message_bytes", Kind: KindSize, Default: "1MiB", Min: kib, Max: protocol.MaxMessageBytes, Unit: "bytes", Reloadable: true,
 		Doc:   "Default maximum size of a message (key, headers and value) in new topics.",
 		field: func(c *Config) any { return &c.Topic.MaxMessageBytes }},
-	{Name: "topic.key_hash", Kind: KindChoice, Default: "xxh64", Choices: settingrules.KeyHashNames, Reloadable: true,
+	{Name: "topic.key_hash", Kind: KindChoice, Default: "murmur2", Choices: settingrules.KeyHashNames, Reloadable: true,
 		Doc:   "Default hash that chooses the partition of a key in a new topic. murmur2 agrees with Kafka's Java client, and crc32 with librdkafka.",
 		field: func(c *Config) any { return &c.Topic.KeyHash }},
 	{Name: "groups.expiry", Kind: KindDuration, Default: "0s", Min: int64(time.Minute), Max: int64(100 * year), Zero: "never",

@@ -54,7 +54,7 @@ func TestCompressionIsStoredOnlyIfTheTopicEnablesIt(t *testing.T) {
 		require.False(t, listed, "the topic was never compressed")
 		for id, topic := range []string{"off", "on"} {
 			h, _ := p.call(protocol.OpOpen, 0, 0, topic, &protocol.Open{})
-			require.EqualValues(t, id, h.RecordCount(), topic)
+			require.Equal(t, uint32(id)|protocol.KeyHashMurmur2.Opened(), h.RecordCount(), topic)
 			handle := p.open(topic, 0).Handle
 			sent := p.publishCompressed(handle, 0, 50)
 			p.subscribe(handle, uint32(id+1), protocol.Subscribe{From: protocol.Start, Credit: 1 << 20})

@@ -29,7 +29,7 @@ func TestIDsLetAnOlderClientCopyTopicSettings(t *testing.T) {
 		p := connect(t, b)
 		for _, op := range []protocol.Opcode{protocol.OpTopicCreate, protocol.OpTopicAlter} {
 			var info protocol.TopicInfo
-			require.NoError(t, info.Decode(p.must(p.call(op, 0, 0, "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}, {ID: protocol.SettingReplicas, Value: 3}}))))
+			require.NoError(t, info.Decode(p.must(p.call(op, 0, 0, "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}, {ID: protocol.SettingReplicas, Value: 3}, {ID: protocol.SettingKeyHash}}))))
 			require.NotEmpty(t, info.Settings)
 			for _, s := range append(info.Settings, p.info("t").Settings...) {
 				require.Less(t, s.ID, protocol.SettingReplicas)

@@ -8,10 +8,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// checkKeys refuses verified frames in which a client that predates key_hash has placed a key by the default hash
+// checkKeys refuses verified frames in which a client that predates key_hash has placed a key by xxh64
 // instead of the topic's. The key's messages would be split between two partitions, and lose their order.
 func (c *conn) checkKeys(s *broker.Settings, partition uint32, frames []byte) error {
-	if s.KeyHash == protocol.KeyHashXXH64 || c.obeysKeyHash.Load() {
+	if s.KeyHash == protocol.KeyHashXXH64 || s.Partitions == 1 || c.obeysKeyHash.Load() {
 		return nil
 	}
 	n := uint32(s.Partitions)

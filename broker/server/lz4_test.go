@@ -67,7 +67,7 @@ func TestLZ4IsStoredUnlessTheTopicOrAHoldForbidsIt(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = c.hold }})
 			p := dial(t, b.Addr()).greetWith(protocol.FeatureLZ4, 0)
-			p.create("t", protocol.Setting{ID: protocol.SettingMaxMessageBytes, Value: 1024})
+			p.create("t", protocol.Setting{ID: protocol.SettingMaxMessageBytes, Value: 1024}, protocol.Setting{ID: protocol.SettingKeyHash})
 			h, _ := p.call(protocol.OpTopicAlter, 0, 0, "t", protocol.TopicSettings{{ID: protocol.SettingCompression, Value: uint64(c.setting)}})
 			require.True(t, c.hold != "" || h.Status() == 0)
 			h, _ = p.call(protocol.OpOpen, 0, 0, "t", &protocol.Open{})
@@ -101,7 +101,7 @@ func TestOpenReportsMaxBacklog(t *testing.T) {
 			p.create("t", protocol.Setting{ID: protocol.SettingMaxBacklog, Value: 1000},
 				protocol.Setting{ID: protocol.SettingCompression, Value: uint64(setting)})
 			h, _ := p.call(protocol.OpOpen, 0, 0, "t", &protocol.Open{})
-			require.Equal(t, want, h.RecordCount())
+			require.Equal(t, want|protocol.KeyHashMurmur2.Opened(), h.RecordCount())
 		})
 	}
 }

@@ -48,6 +48,31 @@ func TestAHeldUpgradeRefusesUnderscoresAndKeyHashes(t *testing.T) {
 	})
 }
 
+func TestANewTopicHashesAsKafkaAndAnOldOneKeepsItsHash(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		hold := "0.4.0" // its topics store no hash, like all that have xxh64
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = hold }})
+		_, err := b.Client().EnsureTopic(t.Context(), "old", client.TopicPartitions(7))
+		require.NoError(t, err)
+		hold = ""
+		b.Restart(true)
+
+		c := b.Client()
+		p, err := c.NewProducer()
+		require.NoError(t, err)
+		defer p.Close(t.Context())
+		for topic, hash := range map[string]protocol.KeyHash{"old": protocol.KeyHashXXH64, "new": protocol.KeyHashMurmur2} {
+			_, err := c.EnsureTopic(t.Context(), topic, client.TopicPartitions(7), client.TopicTTL(time.Hour))
+			require.NoError(t, err)
+			for i := range byte(20) {
+				ack, err := p.Send(t.Context(), client.Message{Topic: topic, Key: []byte{i}})
+				require.NoError(t, err)
+				require.Equal(t, hash.Partition([]byte{i}, 7), ack.Partition, topic)
+			}
+		}
+	})
+}
+
 func TestProducersObeyTheKeyHash(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		ctx, c := t.Context(), clustertest.Start(t).Client()

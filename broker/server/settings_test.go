@@ -81,7 +81,7 @@ func TestEachReleasedFeatureShowsItsSettings(t *testing.T) {
 			if slices.Contains(known, 18) {
 				want = append(want, 18)
 			}
-			require.Equal(t, append(want, 19, 29), settingIDs(topic.Settings), "changed ones are listed to all: %x", features)
+			require.Equal(t, append(want, 19, 27, 29), settingIDs(topic.Settings), "changed ones are listed to all: %x", features)
 
 			var defaults settingrules.TopicLabelReply
 			require.NoError(t, defaults.Decode(p.must(p.call(protocol.OpTopicLabels, 0, 0, "t", nil))))

@@ -136,7 +136,7 @@ func settingsTable(table []protocol.SettingSpec) string {
 	var b strings.Builder
 	b.WriteString("| setting | default | values | what it does |\n|---|---|---|---|\n")
 	for _, s := range table {
-		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s |\n", s.Name, setting.Text(&s, s.Default),
+		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s |\n", s.Name, setting.Text(&s, setting.Row(&s).Initial()),
 			cli.MarkdownCell(setting.Bounds(&s)), cli.MarkdownCell(s.Text))
 	}
 	return b.String()

@@ -76,7 +76,7 @@ func TestStoppedProduceNamesTheStoredLines(t *testing.T) {
 		var want lineOutcomes
 		for line := int64(1); line <= 20; line++ {
 			input += fmt.Sprintf("%d:v\n", line)
-			if protocol.PartitionOf(fmt.Append(nil, line), 2) == 1 {
+			if protocol.KeyHashMurmur2.Partition(fmt.Append(nil, line), 2) == 1 {
 				want.Stored.add(line, line)
 			} else {
 				want.NotStored.add(line, line)

@@ -19,7 +19,7 @@ import (
 // cronKey returns a key that is routed to one of two partitions.
 func cronKey(partition uint32) []byte {
 	for i := 0; ; i++ {
-		if key := fmt.Append(nil, i); protocol.PartitionOf(key, 2) == partition {
+		if key := fmt.Append(nil, i); protocol.KeyHashMurmur2.Partition(key, 2) == partition {
 			return key
 		}
 	}

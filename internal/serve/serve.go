@@ -288,7 +288,7 @@ func brokerOptions(c *cli.Call, cfg *config.Config, log *slog.Logger, r *running
 }
 
 // topicDefaults returns the settings that new topics get from the configuration. The number of replicas is included
-// only in a cluster, and the key hash only if it is not the standard one.
+// only in a cluster.
 func topicDefaults(cfg *config.Config) protocol.TopicSettings {
 	t := &cfg.Topic
 	defaults := protocol.TopicSettings{
@@ -303,7 +303,7 @@ func topicDefaults(cfg *config.Config) protocol.TopicSettings {
 	if cfg.Listen.Peer != "off" {
 		defaults = append(defaults, protocol.Setting{ID: protocol.SettingReplicas, Value: uint64(t.Replicas)})
 	}
-	if hash := slices.Index(settingrules.KeyHashNames, t.KeyHash); hash > 0 { // older gateways do not know the setting
+	if hash := slices.Index(settingrules.KeyHashNames, t.KeyHash); hash >= 0 {
 		defaults = append(defaults, protocol.Setting{ID: protocol.SettingKeyHash, Value: uint64(hash)})
 	}
 	return defaults

@@ -184,10 +184,7 @@ func (r *replay) prepare(ctx context.Context) error {
 	if !r.o.dry {
 		into, err := r.cl.DescribeTopic(ctx, r.o.into)
 		if errors.Is(err, protocol.UnknownTopic) {
-			settings := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(r.to)}}
-			if r.hash != protocol.KeyHashXXH64 { // older brokers refuse the setting
-				settings = append(settings, protocol.Setting{ID: protocol.SettingKeyHash, Value: uint64(r.hash)})
-			}
+			settings := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(r.to)}, {ID: protocol.SettingKeyHash, Value: uint64(r.hash)}}
 			into, err = r.cl.CreateTopic(ctx, r.o.into, settings, true)
 		}
 		r.to, r.intoID = uint32(len(into.Partitions)), into.ID

@@ -125,7 +125,7 @@ func TestReplayPreservesMessagesAndRecordsTheirOrigin(t *testing.T) {
 				require.True(t, ok)
 				require.Equal(t, a.Partition, r.Partition, "messages without a key stay in their partition")
 			} else {
-				require.Equal(t, protocol.PartitionOf(r.Key, 3), r.Partition)
+				require.Equal(t, protocol.KeyHashMurmur2.Partition(r.Key, 3), r.Partition)
 			}
 		}
 		slices.Sort(want)

@@ -157,9 +157,9 @@ func (v *Settings) Flag(fs *flag.FlagSet, spec *protocol.SettingSpec, what strin
 	if row.Kind == settings.Durability {
 		values = strings.Join(row.Words, ", ")
 	}
-	usage := fmt.Sprintf("%s (`%s`: %s; %s%s)", spec.Text, row.Argument, values, what, SettingText(spec, spec.Default))
+	usage := fmt.Sprintf("%s (`%s`: %s; %s%s)", spec.Text, row.Argument, values, what, SettingText(spec, row.Initial()))
 	if row.Kind == settings.Switch {
-		usage = fmt.Sprintf("%s (%s%s)", spec.Text, what, SettingText(spec, spec.Default))
+		usage = fmt.Sprintf("%s (%s%s)", spec.Text, what, SettingText(spec, row.Initial()))
 	}
 	fs.Var(&oneSetting{v, spec}, cmp.Or(row.Flag, strings.ReplaceAll(spec.Name, "_", "-")), usage)
 }

@@ -292,7 +292,7 @@ func denyReader(t *testing.T, transfer bool) {
 		s.ask(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("\x00ann\x00" + annsPassword)})
 		q := fetchFrom(0)
 		p := &q.Topics[0].Partitions[0]
-		p.Partition, p.PartitionMaxBytes = int32(protocol.PartitionOf([]byte("k"), 3)), 100<<10
+		p.Partition, p.PartitionMaxBytes = int32(protocol.KeyHashMurmur2.Partition([]byte("k"), 3)), 100<<10
 		p.FetchOffset = s.fetch(q).next
 		require.NotZero(t, p.FetchOffset)
 		synctest.Wait()

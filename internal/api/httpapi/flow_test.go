@@ -332,7 +332,7 @@ func TestARedriveSkipsTheStepsOfACancelledFlow(t *testing.T) {
 
 // keyOf returns a key of one of the six partitions of runCluster.
 func keyOf(partition uint32) (key string) {
-	for i := 0; key == "" || protocol.PartitionOf([]byte(key), 6) != partition; i++ {
+	for i := 0; key == "" || protocol.KeyHashMurmur2.Partition([]byte(key), 6) != partition; i++ {
 		key = fmt.Sprint(i)
 	}
 	return key

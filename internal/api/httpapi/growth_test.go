@@ -28,7 +28,7 @@ func TestKeysFollowPartitionsThatWereChangedElsewhere(t *testing.T) {
 		check := func(partitions uint32) {
 			t.Helper()
 			synctest.Wait()
-			a.ok("POST /v1/topics/k/messages?key=0", "v").has("partition", fmt.Sprint(protocol.PartitionOf([]byte("0"), partitions)))
+			a.ok("POST /v1/topics/k/messages?key=0", "v").has("partition", fmt.Sprint(protocol.KeyHashMurmur2.Partition([]byte("0"), partitions)))
 			a.fill("k", 20).has("count", "20")
 		}
 		other.topic("k", 2)

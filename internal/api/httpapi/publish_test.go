@@ -42,7 +42,7 @@ func TestKeysGoWhereTheGoClientSendsThem(t *testing.T) {
 		a.topic("t", 16)
 		check := func(partitions uint32) {
 			for i, got := range strings.Fields(a.fill("t", 100).get("results.*.partition")) {
-				require.Equal(t, fmt.Sprint(protocol.PartitionOf(fmt.Append(nil, i), partitions)), got)
+				require.Equal(t, fmt.Sprint(protocol.KeyHashMurmur2.Partition(fmt.Append(nil, i), partitions)), got)
 			}
 		}
 		check(16)

@@ -3,7 +3,11 @@
 // It does not import package protocol, which derives its tables from it.
 package settings
 
-import "github.com/millrace-mq/millrace/internal/base/releases"
+import (
+	"cmp"
+
+	"github.com/millrace-mq/millrace/internal/base/releases"
+)
 
 //go:generate go test -count=1 -run ^TestClientsKnowTheDurations$ . -update
 
@@ -12,7 +16,8 @@ type Row struct {
 	ID   uint16 // its protocol.SettingID
 	Name string
 	Type
-	Default  uint64
+	Default  uint64 // also what a stored or described list means if it omits the setting
+	ForNew   uint64 // what a new topic gets instead of Default; optional
 	Min, Max uint64
 	Zero     string // what 0 means where Min is 0
 	Text     string // for help and the reference
@@ -30,6 +35,9 @@ type Row struct {
 	Always  bool   // it is stored and listed even at its default; others are not, so that older releases can read the rest
 	Feature uint64 // the bit in HELLO by which a client from before FeatureTagged says that it knows the setting
 }
+
+// Initial returns the value that a new topic or queue gets if nobody chooses one.
+func (r *Row) Initial() uint64 { return cmp.Or(r.ForNew, r.Default) }
 
 // Type says how users write a value.
 type Type struct {

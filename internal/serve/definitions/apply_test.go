@@ -192,6 +192,15 @@ func TestExportAppliedToAnEmptyClusterHasNoDrift(t *testing.T) {
 	})
 }
 
+func TestAnExportKeepsTheKeyHashOfATopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		source := guarded(t)
+		source.apply(cli.ExitOK, "[topic old]\nkey_hash = xxh64\n[topic new]\n")
+		require.Contains(t, source.export("old"), "key_hash = xxh64")
+		require.Contains(t, source.export("new"), "key_hash = murmur2")
+	})
+}
+
 func TestOtherSpellingsAreNoChange(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, file := standalone(t), shopFile(t)

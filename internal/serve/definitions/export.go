@@ -110,7 +110,7 @@ func (x *exporter) writeTopics(ctx context.Context, patterns []string) error {
 }
 
 // writeTopic writes the settings that differ from the built-in defaults or from this broker's, so that the file gives
-// the same topic on a broker with either.
+// the same topic on a broker with either. It always writes those that decide the partition of a key.
 func (x *exporter) writeTopic(ctx context.Context, name string) error {
 	info, err := x.client.DescribeTopic(ctx, name)
 	if err != nil {
@@ -131,7 +131,8 @@ func (x *exporter) writeTopic(ctx context.Context, name string) error {
 			value = spec.Default
 		}
 		brokerDefault, hasDefault := reply.Defaults.Get(spec.ID)
-		if value != spec.Default || hasDefault && value != brokerDefault || spec.ID == protocol.SettingPartitions {
+		placesKeys := spec.ID == protocol.SettingPartitions || spec.ID == protocol.SettingKeyHash
+		if value != spec.Default || hasDefault && value != brokerDefault || placesKeys {
 			list = append(list, protocol.Setting{ID: spec.ID, Value: value})
 		}
 	}

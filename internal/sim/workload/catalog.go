@@ -52,7 +52,7 @@ func tunedCatalog() []catalogEntry {
 	return []catalogEntry{
 		{"partitions", ordinary, 70, []string{"2", "3", "2", "3", "2", "12"}},
 		{"replicas", ordinary, 10, []string{"1", "2", "5"}},
-		{"key_hash", ordinary, 10, []string{"murmur2", "crc32"}},
+		{"key_hash", ordinary, 10, []string{"xxh64", "crc32"}},
 		{"segment_bytes", neutral, 20, []string{"64KiB"}},
 		{"segment_age", neutral, 50, []string{"1s", "3s"}},
 		{"compress", ordinary, 5, yes},

@@ -125,6 +125,11 @@ func (p *plan) settings(dir, name string, id uint64) (catalog.Topic, error) {
 			return t, err
 		}
 		t.Made = partitions
+		// The hash of a new topic is the likeliest. An upgrade may be held, so a topic that needs none gets none.
+		if partitions > 1 {
+			t.Settings.KeyHash = protocol.KeyHashMurmur2
+			action += " (set key_hash=xxh64 if the topic is from release 0.9.0 or earlier)"
+		}
 	}
 	// A topic is saved twice when it is created, first with Made 0. Any other copy may predate a change.
 	caveat := ""

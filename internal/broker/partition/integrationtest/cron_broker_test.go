@@ -51,7 +51,7 @@ func describe(t *testing.T, c *client.Client, name string) client.CronInfo {
 // keyFor returns a key that is routed to a partition.
 func keyFor(partition, of uint32) []byte {
 	for i := 0; ; i++ {
-		if key := fmt.Append(nil, i); protocol.PartitionOf(key, of) == partition {
+		if key := fmt.Append(nil, i); protocol.KeyHashMurmur2.Partition(key, of) == partition {
 			return key
 		}
 	}

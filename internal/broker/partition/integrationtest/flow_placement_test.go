@@ -129,7 +129,7 @@ func TestASideSuccessorOfAPartKeepsTheOrderOfItsKey(t *testing.T) {
 		})
 		publishFirstJob(t, c, stepWithKey("earlier", "k"))
 		start := step("start")
-		start.Partition = client.Partition(1 - protocol.PartitionOf([]byte("k"), 2))
+		start.Partition = client.Partition(1 - protocol.KeyHashMurmur2.Partition([]byte("k"), 2))
 		requireFlowResult(t, q, publishFirstJob(t, c, start), "")
 		require.Equal(t, []string{"earlier", "side"}, []string{<-ended, <-ended})
 	})
@@ -212,7 +212,7 @@ func TestStepsInheritTheKeyAndPriorityOfTheirJob(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			c := testenv.Start(t, brokertest.Options{}).Client()
 			q := partitionedQueue(t, c, 4, option)
-			home := protocol.PartitionOf([]byte("tenant"), 4)
+			home := protocol.KeyHashMurmur2.Partition([]byte("tenant"), 4)
 			var mu sync.Mutex
 			seen := map[string]string{}
 			handle := func(ctx context.Context, d *client.Delivery) error {

@@ -250,7 +250,7 @@ func TestRedrivenStepsStayInThePartitionOfTheirBatch(t *testing.T) {
 	for _, option := range []client.QueueOption{client.Ordered(), client.Latest()} {
 		onChunkSite(t, 1, "", func(s *chunkSite) {
 			require.NoError(s, s.cl.DeleteTopic(s.Context(), "t"))
-			_, err := s.cl.EnsureTopic(s.Context(), "t", client.TopicPartitions(4))
+			_, err := s.cl.EnsureTopic(s.Context(), "t", client.TopicPartitions(4), client.TopicKeyHash(protocol.KeyHashXXH64))
 			require.NoError(s, err)
 			require.NotZero(s, protocol.PartitionOf([]byte("k"), 4))
 			r := startRepair(s, nestedRepair, option)
