@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
@@ -52,6 +53,7 @@ type clusterConn struct {
 // through any node, so each new access table is applied to the open connections.
 func (s *Server) joinCluster(c forward.Cluster) {
 	s.router = forward.New(forward.Options{Cluster: c, Serve: s.ServeForwarded, Buffers: s.buffers, Log: s.log, Topics: s.topicRefs,
+		DependsOnKeys: clusterapi.Of(s.broker).DependsOnKeys,
 		Topic: func(name string) (forward.Topic, error) {
 			t, err := s.broker.Topic(name)
 			if err != nil {

@@ -10,26 +10,24 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
-func TestAddingPartitionsToACompactedTopicWarns(t *testing.T) {
+func TestACompactedTopicGetsMorePartitionsByTheAdviceOfTheRefusal(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "topics", "create", "prices", "--cleanup", "compact")
-		must(t, b, "", "topics", "create", "orders")
-		for _, step := range []struct {
-			args  string
-			warns bool
-		}{
-			{"prices partitions=2 --dry-run", true},
-			{"prices partitions=2", true},
-			{"prices partitions=2", false},
-			{"prices retention=1d", false},
-			{"orders partitions=2", false},
-			{"orders partitions=3 cleanup=compact", true},
-			{"prices partitions=3 cleanup=delete", false},
-		} {
-			got := talk(b, "", strings.Fields("topics set "+step.args)...)
-			require.Equal(t, cli.ExitOK, got.code, got.stderr)
-			require.Equal(t, step.warns, strings.Contains(got.stderr, "is compacted"), "%s: %s", step.args, got.stderr)
+		must(t, b, "a:1\nb:2\nc:3\n", "produce", "prices", "--split-key", ":")
+		advice := []string{"topics create prices.new partitions=4 key_hash=murmur2 cleanup=compact", "replay prices --into prices.new --from start --to end"}
+		for _, line := range []string{"topics set prices partitions=4 --dry-run", "topics set prices partitions=4"} {
+			got := talk(b, "", strings.Fields(line)...)
+			require.NotEqual(t, cli.ExitOK, got.code, line)
+			require.Contains(t, got.stderr, "millrace "+strings.Join(advice, "; then millrace "))
 		}
+		for _, line := range advice {
+			must(t, b, "", strings.Fields(line)...)
+		}
+		for _, key := range []string{"a", "b"} {
+			must(t, b, "", "produce", "prices.new", "-k", key, "--tombstone")
+		}
+		must(t, b, "", "topics", "compact", "prices.new", "--wait")
+		require.Equal(t, []string{"3"}, strings.Fields(must(t, b, "", "consume", "prices.new", "--from", "start", "--to", "end")))
 	})
 }

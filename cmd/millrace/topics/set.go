@@ -113,10 +113,9 @@ func declareTopic(ctx context.Context, c *cli.Call, cl *client.Client, declared 
 	return nil
 }
 
-// alterTopic changes a topic's settings, or in a dry run only checks the change, and prints each setting before and after.
-// It warns if the change moves keys, and asks first if it removes messages. The
-// broker ignores settings whose revision is lower than the topic's; that is checked again afterwards, since another
-// change may have come between.
+// alterTopic changes a topic's settings, or in a dry run only checks the change, and prints each setting before and
+// after. It asks first if the change removes messages. The broker ignores settings whose revision is lower than the
+// topic's; that is checked again afterwards, since another change may have come between.
 func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings protocol.TopicSettings, complete bool, agree *verb.Consent) error {
 	before, err := cl.DescribeTopic(ctx, c.Args[0])
 	if err != nil {
@@ -125,10 +124,12 @@ func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings pr
 	if compared := settingrules.CompareTopicRevision(settings, before.Settings); compared.Outdated() {
 		return printOutdated(c, compared)
 	}
-	warnOfMovedKeys(c, before, settings)
 	removal := manage.PreviewSettingsChange(ctx, cl, &before, settings)
 	if agree.Dry || removal.NeedsConsent() { // nobody should confirm a change that the broker refuses
 		if err := manage.CheckSettingsChange(c.Args[0], before.Settings, settings); err != nil {
+			return err
+		}
+		if err := manage.CheckMovingKeys(ctx, cl, c.Args[0], settings); err != nil {
 			return err
 		}
 	}
@@ -172,19 +173,6 @@ func printOutdated(c *cli.Call, compared settingrules.RevisionComparison) error 
 	c.Notice("warning: %s", compared.Warning())
 	kept := protocol.TopicSettings{{ID: protocol.SettingTopicRevision, Value: compared.InForce}}
 	return printChanges(c, changesOf(kept, kept))
-}
-
-// warnOfMovedKeys warns if the settings add partitions to a topic that is or becomes compacted.
-func warnOfMovedKeys(c *cli.Call, info protocol.TopicInfo, asked protocol.TopicSettings) {
-	cleanup, ok := asked.Get(protocol.SettingCleanup)
-	if !ok {
-		cleanup, _ = info.Settings.Get(protocol.SettingCleanup)
-	}
-	if n, _ := asked.Get(protocol.SettingPartitions); n > uint64(len(info.Partitions)) && cleanup&uint64(protocol.CleanupCompact) != 0 {
-		c.Notice("warning: %s is compacted, and going from %d to %d partitions moves keys. Compaction works within a partition, so the old value of a moved key "+
-			"is never replaced or deleted. To avoid that, create a topic with %d partitions and copy the messages with millrace replay",
-			info.Name, len(info.Partitions), n, n)
-	}
 }
 
 // tryCreate is the dry run of creating a topic, and gives the same errors as a real one. With ifMissing, an existing

@@ -387,6 +387,25 @@ func TestATopicThatIsNamedTwiceIsNotChanged(t *testing.T) {
 	})
 }
 
+func TestACompactedTopicWithRecordsGainsNoPartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		_, err := e.native.EnsureTopic(t.Context(), "plans", client.TopicCleanup(protocol.CleanupCompact))
+		require.NoError(t, err)
+		p, err := e.native.NewProducer()
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), client.Message{Topic: "plans", Key: []byte("k"), Value: []byte("gold")})
+		require.NoError(t, err)
+		require.NoError(t, p.Close(t.Context()))
+		for _, validateOnly := range []bool{true, false} {
+			q := kmsg.CreatePartitionsRequest{ValidateOnly: validateOnly, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "plans", Count: 2}}}
+			refused := e.socket().ask(&q).(*kmsg.CreatePartitionsResponse).Topics[0]
+			require.NotZero(t, refused.ErrorCode)
+			require.Contains(t, *refused.ErrorMessage, "millrace replay plans")
+		}
+	})
+}
+
 func TestTopicsMayBeginWithAnUnderscore(t *testing.T) {
 	for _, begin := range setups {
 		testenv.Run(t, func(t *testing.T) {

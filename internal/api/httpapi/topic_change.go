@@ -75,6 +75,9 @@ func previewTopicChange(a admin, name string, changes protocol.TopicSettings) (t
 	if err := manage.CheckSettingsChange(name, info.Settings, changes); err != nil {
 		return topic{}, err
 	}
+	if err := manage.CheckMovingKeys(a.ctx, a.Client, name, changes); err != nil {
+		return topic{}, err
+	}
 	unchanged, err := topicOf(info, nil)
 	unchanged.Removal = removalOf(a, &info, changes)
 	unchanged.Warning = settingrules.RequireMatchWarning(a.ctx, a.Client, name, changes)

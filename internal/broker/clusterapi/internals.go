@@ -45,8 +45,11 @@ type Internals interface {
 	// CreateSubscriptionAt creates a subscription from the complete spec of an earlier one, with a first offset for each
 	// partition. An offset outside the log is moved to its nearer end. The subscription is not paused.
 	CreateSubscriptionAt(ctx context.Context, topic string, spec protocol.SubscriptionSpec, starts []uint64) error
-	// CheckRoom returns QUOTA if creating or altering a topic would now exceed the limit on topics or partitions.
+	// CheckRoom returns QUOTA if creating or altering a topic would now exceed the limit on topics or partitions, and
+	// BAD_REQUEST if a partition on this node could not let its keys move.
 	CheckRoom(topic string, settings protocol.TopicSettings) error
+	// DependsOnKeys reports whether a topic, after the changes, needs all messages of a key in one partition.
+	DependsOnKeys(topic string, changes protocol.TopicSettings) bool
 	// DeleteTopic is Delete within the binding.Scope of ctx. With force it also discards the messages of transactions
 	// that have not reached other topics.
 	DeleteTopic(ctx context.Context, topic string, force bool) error

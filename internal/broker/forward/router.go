@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/socket"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // maxBuffer is the most memory that one link holds, in bytes. An idle link holds none.
@@ -21,6 +22,8 @@ type Options struct {
 	Topic func(name string) (Topic, error)
 	// Topics lists all topics.
 	Topics func() []Topic
+	// DependsOnKeys reports whether a topic, after the changes, needs all messages of a key in one partition. It may be nil.
+	DependsOnKeys func(topic string, changes protocol.TopicSettings) bool
 	// Serve takes a link from this node to itself.
 	Serve func(nc net.Conn)
 	// Buffers is the budget that forwarded bytes count against.

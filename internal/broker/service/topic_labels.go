@@ -30,7 +30,10 @@ var _ = serve(protocol.OpTopicDefine, func(c *call, m *settingrules.TopicDefinit
 })
 
 var _ = serve(protocol.OpTopicRedefine, func(c *call, m *settingrules.TopicDefinition) (Reply, error) {
-	// Only the route of TOPIC_ALTER asks the leaders whether message IDs may move to other partitions.
+	// Only the route of TOPIC_ALTER asks the leaders whether keys and message IDs may move to other partitions.
+	if _, set := m.Settings.Get(protocol.SettingKeyHash); set {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "TOPIC_REDEFINE cannot change key_hash", Setting: "key_hash", Hint: "use TOPIC_ALTER"}
+	}
 	if _, set := m.Settings.Get(protocol.SettingPartitions); set {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "TOPIC_REDEFINE cannot add partitions", Setting: "partitions", Hint: "use TOPIC_ALTER"}
 	}

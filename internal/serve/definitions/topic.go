@@ -52,7 +52,11 @@ func (p *plan) planTopic(ctx context.Context, t *topic) error {
 		blamed = "partitions"
 	}
 	// The request lacks a limit that the topic has already, so the limits of the whole section are checked too.
-	p.conflict(t.section, blamed, cmp.Or(manage.CheckSettingsChange(t.name, have, request), settingrules.CheckLimits(have, t.settings)))
+	refusal := cmp.Or(manage.CheckSettingsChange(t.name, have, request), settingrules.CheckLimits(have, t.settings))
+	if refusal == nil {
+		refusal = manage.CheckMovingKeys(ctx, p.client, t.name, request)
+	}
+	p.conflict(t.section, blamed, refusal)
 	p.noteKeptSettings(t.section, have)
 	removal := manage.PreviewSettingsChange(ctx, p.client, state.info, request)
 	for _, warning := range removal.Warnings() {

@@ -1,0 +1,80 @@
+package broker
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// CheckRerouting refuses to add partitions or change key_hash if that would harm a partition on this node. Keys and
+// message IDs then go to other partitions, which know nothing of their earlier messages: a repeated ID would be stored
+// again, a queue would run the jobs of a key out of order, and compaction would keep a key's old value. The topic's
+// settings count as they will be after the changes. A partition that could not be opened is assumed to be harmed.
+//
+// Errors: protocol.BadRequest.
+func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
+	// A request with an older revision changes nothing.
+	if t.outdates(changes) {
+		return nil
+	}
+	s, err := t.altered(changes)
+	// Pass invalid changes, which Alter reports, and changes that move no key to another partition.
+	if err != nil || s.Partitions == t.Settings().Partitions && (s.KeyHash == t.Settings().KeyHash || s.Partitions == 1) {
+		return nil
+	}
+	for _, p := range t.Partitions() {
+		if err := t.checkReroutingOf(p, &s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkReroutingOf is CheckRerouting for one partition, and the settings s after the change.
+func (t *Topic) checkReroutingOf(p *Partition, s *Settings) error {
+	unavailable := p.core.PartLog().Unavailable()
+	switch {
+	case unavailable == nil:
+		if err := p.core.CheckMovingKeys(s); err != nil {
+			return err
+		}
+		return p.core.CheckRerouting(s.IDWindow)
+	case !errors.Is(unavailable, ErrUnavailable): // another node leads it
+		return nil
+	case t.dependsOnKeys(s):
+		return &protocol.Error{Code: protocol.BadRequest, Setting: "partitions", Hint: "restore or repair it",
+			Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while one with the earlier messages of its keys is not served: %s", t.name, CodeOf(unavailable).Detail)}
+	case min(s.IDWindow, t.Settings().IDWindow) > 0:
+		return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
+			Detail: "topic " + t.name + " cannot gain partitions or change key_hash while one that may remember message IDs is not served: " + CodeOf(unavailable).Detail,
+			Hint:   "restore or repair it; or accept duplicates by setting id_window=0 in the same request, and restore the window afterwards"}
+	}
+	return nil
+}
+
+// dependsOnKeys reports whether the topic, with the settings s, needs all messages of a key in one partition.
+func (t *Topic) dependsOnKeys(s *Settings) bool {
+	if s.Cleanup&protocol.CleanupCompact != 0 {
+		return true
+	}
+	t.subs.mu.Lock()
+	defer t.subs.mu.Unlock()
+	for _, q := range t.subs.byName {
+		if partition.KeySetting(q.spec.Settings) != "" {
+			return true
+		}
+	}
+	return false
+}
+
+// DependsOnKeys reports whether a topic, after the changes, is compacted or has a queue with a rule for the jobs of a key.
+func (b internals) DependsOnKeys(topic string, changes protocol.TopicSettings) bool {
+	t, exists := b.topics.get(topic)
+	if !exists {
+		return false
+	}
+	s, err := t.altered(changes)
+	return err == nil && t.dependsOnKeys(&s)
+}

@@ -1,0 +1,104 @@
+package partition
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file decides whether a partition can do without the later messages of its keys, before a change of the topic sends
+// those to other partitions.
+
+// publishersStopped is how long a partition must have had no message for its publishers to count as stopped. Running ones
+// do not all notice the change at once, and meanwhile send a key to two partitions.
+const publishersStopped = 5 * time.Second
+
+// KeySetting returns the name of a setting by which a queue relates the jobs of a key, or "" if it has none.
+func KeySetting(s protocol.SubscriptionSettings) string {
+	for _, id := range []protocol.SettingID{protocol.SettingOrdered, protocol.SettingKeyInFlight, protocol.SettingLatest} {
+		if s.Get(id) != 0 {
+			return id.Spec().Name
+		}
+	}
+	return ""
+}
+
+// CheckMovingKeys refuses the settings after, which move keys to other partitions, if the partition has messages that
+// must meet the later ones of their key: any message of a compacted topic, or an unfinished job of a queue with a
+// KeySetting.
+//
+// Errors: protocol.BadRequest; those of the state.
+func (p *Core) CheckMovingKeys(after *catalog.Settings) error {
+	if after.Cleanup&protocol.CleanupCompact != 0 {
+		return p.checkEmpty(after)
+	}
+	for _, q := range p.listQueues() {
+		if err := p.checkDrained(q.generation); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkEmpty refuses to move the keys of a compacted topic, unless the partition has no message.
+func (p *Core) checkEmpty(after *catalog.Settings) error {
+	st, err := p.openAvailable()
+	if err != nil {
+		return err
+	}
+	defer st.Unlock()
+	if p.partLog.Start() >= p.partLog.Written().Offset && st.delays.Len() == 0 {
+		return nil
+	}
+	name := p.topic.Name()
+	return &protocol.Error{Code: protocol.BadRequest, Setting: "partitions",
+		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash, because it is compacted, and a key that moves would keep its old value even if it is deleted", name),
+		Hint: fmt.Sprintf("stop publishing, and move to a new topic: millrace topics create %[1]s.new partitions=%[2]d key_hash=%[3]s cleanup=compact; "+
+			"then millrace replay %[1]s --into %[1]s.new --from start --to end", name, after.Partitions, after.KeyHash)}
+}
+
+// checkDrained refuses to move the keys of a queue with a KeySetting while it has jobs, or publishers that are running.
+func (p *Core) checkDrained(generation uint32) error {
+	opened := p.openQueue(context.Background(), numbered(generation), toCount)
+	st, err := p.openAvailable()
+	if err != nil {
+		return err
+	}
+	defer st.UnlockAll()
+	q := opened.in(st)
+	if q == nil || KeySetting(q.spec.Settings) == "" {
+		return nil
+	}
+	var obstacle string
+	switch {
+	case q.hasUnfinishedJobs():
+		obstacle = "has unfinished jobs"
+	case st.delays.Len() > 0:
+		obstacle = "waits for delayed jobs"
+	case p.publishedSince(st.now - int64(publishersStopped)):
+		obstacle = "is still getting jobs"
+	default:
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Setting: "partitions",
+		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while its queue %q %s, because the setting %s would not hold for a key that moves",
+			p.topic.Name(), q.spec.Name, obstacle, KeySetting(q.spec.Settings)),
+		Hint: fmt.Sprintf("stop publishing for at least %v, let the workers finish all jobs, and try again", publishersStopped)}
+}
+
+// hasUnfinishedJobs also counts the messages that the queue has not taken yet, such as those of open transactions.
+func (q *queueState) hasUnfinishedJobs() bool {
+	p := q.part
+	q.extend(p.tracker.Stable().Offset)
+	c := q.machine.Counts()
+	return c.Ready+c.Leased+c.Retrying > 0 || q.machine.End() < p.partLog.Written().Offset
+}
+
+// publishedSince reports whether the partition is known to have got a message since a time, in ns since 1970.
+func (p *Core) publishedSince(since int64) bool {
+	first, err := p.log.SeekTime(since)
+	return err == nil && first < p.log.Visible().Offset && !p.log.ClockAhead()
+}
