@@ -55,7 +55,7 @@ func TestWaitingRequestsFollowTheirTopic(t *testing.T) {
 		stream, waiting, began := a.follow("GET /v1/topics/k/messages"), wait(), time.Now()
 		other.ok("PATCH /v1/topics/k", `{"settings":{"partitions":4}}`)
 		other.ok("POST /v1/topics/k/messages?partition=3", "new")
-		require.Equal(t, "0.0.0.1", (<-waiting[0]).has("*.value", "new").Header.Get("Millrace-Cursor"))
+		require.Equal(t, "0.0.0.1", (<-waiting[0]).has("*.value", "new").offsets())
 		a.ok("POST /v1/topics/k/queues/q/ack", (<-waiting[1]).has("messages.*.value", "new").receipts())
 		require.Contains(t, stream.next(), `"value":"new"`)
 
@@ -70,15 +70,15 @@ func TestWaitingRequestsFollowTheirTopic(t *testing.T) {
 	})
 }
 
-func TestACursorWithItsSuffixNoticesARecreatedTopic(t *testing.T) {
+func TestACursorNoticesARecreatedTopic(t *testing.T) {
 	runElsewhere(t, func(t *testing.T, a, other *api) {
 		const read = "GET /v1/topics/k/messages?limit=1&cursor="
-		next := func(r reply) string {
-			return read + r.Header.Get("Millrace-Cursor") + r.Header.Get("Millrace-Cursor-Suffix")
-		}
+		next := func(r reply) string { return read + r.Header.Get("Millrace-Cursor") }
 		other.fill("k", 3)
 		third := next(other.ok(next(a.ok(read).has("*.value", "0"))).has("*.value", "1"))
-		second := next(a.ok(read))
+		first := a.ok(read)
+		second := next(first)
+		require.Equal(t, []string{""}, first.Header.Values("Millrace-Cursor-Suffix"), "a program may append it")
 		other.ok("DELETE /v1/topics/k")
 		other.fill("k", 3)
 		for _, line := range []string{second, third} {
