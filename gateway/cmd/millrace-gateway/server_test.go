@@ -26,8 +26,8 @@ import (
 
 // launchServer starts the command server on free ports.
 func launchServer(t *testing.T, dir string, args ...string) *system.Server {
-	base := []string{"server", "--data-dir", dir, "--listen", anyPort, "--http", anyPort, "--kafka", anyPort}
-	return launch(t, system.Gateway(t), append(base, args...)...)
+	args = system.WithDefaults(args, "--data-dir", dir, "--listen", anyPort, "--http", anyPort, "--kafka", anyPort)
+	return launch(t, system.Gateway(t), append([]string{"server"}, args...)...)
 }
 
 func franzClient(t *testing.T, addr string, options ...kgo.Opt) *kgo.Client {

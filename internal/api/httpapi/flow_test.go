@@ -133,8 +133,8 @@ func TestTenThousandPartsFit(t *testing.T) {
 		a.ok("POST"+q+"/ack", first.receipts(batchOf(strings.Repeat(part+",", 9_999)+part)))
 		a.ok("GET"+q+"/job?offset=0&follow=true").has("progress", "0 of 10000 parts")
 		a.ok("POST" + q + "/purge")
-		a.next("callback")
-		a.ok("GET"+q+"/job/flow?offset=0&parts=0").has("steps.0.batch.states.expired", "10000")
+		a.next("")
+		a.ok("GET"+q+"/job/flow?offset=0&parts=0").has("steps.0.batch.states.expired", "10000").has("steps.0.batch.cancelled", "true")
 	})
 }
 
