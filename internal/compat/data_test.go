@@ -46,10 +46,10 @@ var (
 	journal020 = fixture{name: "0.2.0/journal", format: 3, killed: true}
 	cluster020 = fixture{name: "0.2.0/cluster", format: 4, killed: true, features: true}
 
-	standaloneFixtures = append(fixturesSince030("clean", "killed"),
-		fixture{name: "0.1.0/clean", format: 1}, killed010, fixture{name: "0.2.0/clean", format: 4, features: true}, killed020, journal020)
-	clusterFixtures = append(fixturesSince030("cluster"), fixture{name: "0.2.0/member", format: 2}, cluster020)
-	backupFixtures  = append(fixturesSince030("killed", "cluster"), killed020, cluster020)
+	standaloneFixtures = slices.Concat(fixturesSince030("clean", "killed"), heldBrokers,
+		[]fixture{{name: "0.1.0/clean", format: 1}, killed010, {name: "0.2.0/clean", format: 4, features: true}, killed020, journal020})
+	clusterFixtures = slices.Concat(fixturesSince030("cluster"), heldClusters, []fixture{{name: "0.2.0/member", format: 2}, cluster020})
+	backupFixtures  = slices.Concat(fixturesSince030("killed", "cluster"), heldBrokers, heldClusters, []fixture{killed020, cluster020})
 )
 
 // fixturesSince030 returns the archives with these names of 0.3.0 and every later release.
@@ -76,8 +76,10 @@ type formats struct {
 // formatsOf returns zeros for a release before 0.6.0, which wrote the oldest formats that the features in use allowed.
 func formatsOf(r Release) formats {
 	switch {
+	case r.Since("0.9.0"):
+		return formats{node: 8, cluster: 6, backup: 7}
 	case r.Since("0.8.0"):
-		return formats{node: 7, cluster: 5, backup: 6}
+		return formats080
 	case r.Since("0.7.0"):
 		return formats{node: 6, cluster: 4, backup: 5}
 	case r.Since("0.6.0"):

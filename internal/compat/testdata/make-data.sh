@@ -1,11 +1,11 @@
 #!/bin/bash
 # Writes the data directories of a release into the directory VERSION. data_test.go asserts what they hold.
-# It needs curl, openssl and the Python environments of .ci/tools. The version "unreleased" is the commit HEAD.
+# It needs curl, openssl, and Node.js and the Python environments of .ci/tools. The version "unreleased" is the commit HEAD.
 #
 #   make-data.sh VERSION [ARCHIVE...]
 set -euo pipefail
 here=$(dirname "$(realpath "$0")") work=$(mktemp -d)
-version=$1 out=$here/$1 bin=$work/bin/millrace tools=$here/../../../bin/tools
+version=$1 out=$here/$1 bin=$work/bin/millrace old=$work/old/bin/millrace tools=$here/../../../bin/tools
 shift
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
 
@@ -26,9 +26,10 @@ port() { sed "s/.*\"$2\":\"\([^\"]*\)\".*/\1/" "$1.ports"; }
 
 synced() { curl -fs "http://$(port "$1" http)/syncz" >/dev/null; }
 
-# start: runs a broker on each of $dirs. A member keeps its peer address, in DIR.peer.
+# start: runs a broker on each of $dirs. A member keeps its peer address, in DIR.peer. The one in the directory
+# $stays_old runs the program $old.
 start() {
-	local dir own
+	local dir own program
 	brokers=()
 	for dir in $dirs; do
 		own=(--http off)
@@ -36,8 +37,10 @@ start() {
 			own=(--http 127.0.0.1:0 --api 127.0.0.1:0 --cluster.secret_file secret --peer "$(cat "$dir.peer" 2>/dev/null || echo 127.0.0.1:0)")
 			[ "$dir" = "${dirs%% *}" ] || own+=(--join "$(port data peer)")
 		fi
+		program=$bin
+		[ "$dir" != "$stays_old" ] || program=$old
 		rm -f "$dir.ports"
-		"$bin" server --data-dir "$dir" --listen 127.0.0.1:0 --auth "$auth" --port-file "$dir.ports" --drain.timeout 1s "${own[@]}" "${small[@]}" 2>>log >/dev/null &
+		"$program" server --data-dir "$dir" --listen 127.0.0.1:0 --auth "$auth" --port-file "$dir.ports" --drain.timeout 1s "${own[@]}" "${small[@]}" 2>>log >/dev/null &
 		brokers+=($!)
 		await test -s "$dir.ports"
 		[ "$members" -eq 0 ] || port "$dir" peer >"$dir.peer"
@@ -134,19 +137,19 @@ prepare() {
 	[ "$members" -eq 0 ] || m cluster init --data-dir data
 }
 
-# pack: writes the archive $kind.
+# pack: writes the archive $name.
 pack() {
 	date -u +%Y-%m-%dT%H:%M:%S.%NZ >stopped
-	for lock in */LOCK; do : >"$lock"; done # it names this host
-	rm -f ./*.ports ./*.password secret log
-	tar --sort=name --owner=0 --group=0 --numeric-owner -cf - -- * | gzip -9n >"$out/$kind.tar.gz"
+	find . -name LOCK -exec truncate -s 0 {} + # it names this host
+	rm -f ./*/admin.sock ./*.ports ./*.password secret log
+	tar --sort=name --owner=0 --group=0 --numeric-owner -cf - -- * | gzip -9n >"$out/$name.tar.gz"
 }
 
 # pending MEMBERS: crashes a broker between deciding a transaction and delivering it.
 pending() {
 	local members=$1 bin=$work/faults/bin/millrace
 	mkdir -p "$work/faults"
-	[ -e "$bin" ] || GOFLAGS=-tags=faults "$here/build-release.sh" "$version" "$work/faults"
+	[ -e "$bin" ] || GOFLAGS="${GOFLAGS:-} -tags=faults" "$here/build-release.sh" "$version" "$work/faults"
 	prepare
 	MILLRACE_FAULT=txn-decided start
 	m topics create source
@@ -190,6 +193,7 @@ store() {
 
 	# What comes before this restart is in checkpoints. In a killed directory, what follows is only in the logs.
 	stop TERM
+	$between_rounds
 	start
 
 	features 2
@@ -691,12 +695,91 @@ store_access() {
 	in_two_rounds "$1" member 1 cluster backup
 }
 
-# archive NAME: writes NAME.tar.gz.
+# store_backlog DIR MEMBERS: with default settings only, lets three jobs use up their attempts in one of two queues, and
+# leaves 100 jobs with keys in both.
+store_backlog() {
+	local dirs=$1 members=$2 small=()
+	[ "$members" -eq 0 ] || m cluster init --data-dir "$dirs"
+	start
+	m topics create backlog -p 4
+	m queues create backlog billing
+	m queues create backlog mailer
+	m produce backlog poison-{0,1,2} --partition 0
+	m consume backlog --queue mailer -n 3
+	m consume backlog --queue billing --exec 'exit 1' --idle 12s 2>/dev/null || true # longer than the last backoff
+	await shows '"dead":3' queues show backlog billing
+	for n in $(seq 0 99); do echo "k$n=job-$n"; done | m produce backlog --split-key =
+	stop TERM
+}
+
+# withdrawn_round NUMBER: withdraws a rewind after the first of its four jobs, and publishes a new job.
+withdrawn_round() {
+	m produce "views-$1" a b c d
+	m consume "views-$1" --queue q -n 4
+	m queues rewind "views-$1" q --to start --yes
+	m consume "views-$1" --queue q -n 1
+	m queues rewind "views-$1" q --withdraw --yes
+	m produce "views-$1" new
+}
+
+# store_definitions: applies shop.conf, and exports the result as exported.conf.
+store_definitions() {
+	prepare
+	start
+	cp "$here/shop.conf" .
+	m apply -f shop.conf --yes
+	"$bin" export -q >exported.conf
+	stop TERM
+}
+
+# store_outbox: writes the schemas of an outbox, and the file messages. Its lines are that column of the rows that the
+# Go, Python and TypeScript clients insert.
+store_outbox() {
+	"$work/bin/outboxclient" >messages
+	PYTHONPATH=$work/client/python "$tools/.python/bin/python3" -B - >>messages <<'PY'
+from millrace.outbox import AsyncpgOutbox
+
+print(AsyncpgOutbox().insert("sales", {"total": 5}, id="from-python", key="ann", headers={"type": "sold"}, priority="high")[2])
+PY
+	(
+		cd "$work/client/typescript"
+		"$here/../../../client/typescript/node_modules/.bin/tsc" --noCheck --module nodenext --target es2022 src/outbox.ts
+		node --input-type=module - <<'JS'
+import { Outbox } from './src/outbox.js';
+
+const options = { id: 'from-typescript', key: 'ann', headers: { type: 'sold' }, priority: 'high' };
+console.log((await new Outbox().insert('sales', 'é', options)).values[1]);
+JS
+	) >>messages
+}
+
+# store_mid_upgrade STATE: stores a cluster that release 0.8.0 ran for the first round. In the second, two members are
+# upgraded, and the third is still old or down.
+store_mid_upgrade() {
+	local third=$1 new=$bin bin=$old between_rounds=upgrade_two_members
+	mkdir -p "$work/old"
+	[ -e "$old" ] || "$here/build-release.sh" 0.8.0 "$work/old"
+	store 3 yes KILL cluster backup
+}
+
+upgrade_two_members() {
+	bin=$new
+	case $third in
+	old) stays_old=data3 ;;
+	down) dirs="data data2" ;;
+	esac
+}
+
+# archive NAME: writes NAME.tar.gz. The name held-VERSION-OTHER is the archive OTHER with upgrade.hold at that version.
 archive() {
-	local kind=$1 dirs=data members=0 auth=off
-	unset MILLRACE_USER MILLRACE_PASSWORD_FILE
-	mkdir -p "$work/stored/$kind"
-	cd "$work/stored/$kind"
+	local name=$1 kind=$1 dirs=data members=0 auth=off stays_old='' between_rounds=:
+	unset MILLRACE_USER MILLRACE_PASSWORD_FILE MILLRACE_UPGRADE_HOLD
+	if [[ $name == held-* ]]; then
+		IFS=- read -r _ MILLRACE_UPGRADE_HOLD kind <<<"$name"
+		export MILLRACE_UPGRADE_HOLD
+	fi
+	mkdir -p "$work/stored/$name"
+	cd "$work/stored/$name"
 	echo sixteen bytes or more >secret
 	case $version/$kind in
 	0.1.0/clean) store 0 no TERM ;;
@@ -729,7 +812,7 @@ archive() {
 		store_access revoked_round
 		;;
 	*/scan-point) store_scan_point ;;
-	*/keys | */share)
+	*/keys | */share | */withdrawn)
 		in_two_rounds "${kind}_round" data 0 backup data
 		in_two_rounds "${kind}_round" member 1 cluster backup
 		;;
@@ -740,6 +823,15 @@ archive() {
 		store_points data 0 backup data
 		store_points member 1 cluster backup
 		;;
+	*/backlog)
+		store_backlog data 0
+		store_backlog member 1
+		m backup data data.tar
+		;;
+	*/definitions) store_definitions ;;
+	*/outbox) store_outbox ;;
+	0.9.0/member-old) store_mid_upgrade old ;;
+	0.9.0/member-down) store_mid_upgrade down ;;
 	*)
 		echo "unknown archive: $kind" >&2
 		exit 2
@@ -779,6 +871,13 @@ fi
 if since 0.8.0; then
 	archives+=(revoked)
 	programs+=(rewindclient)
+fi
+if since 0.9.0; then
+	archives+=(backlog definitions outbox withdrawn)
+	programs+=(outboxclient)
+fi
+if [ "$version" = 0.9.0 ]; then # the last release that can write data for the releases before it
+	archives+=(held-0.3.0-{killed,cluster} held-0.8.0-{killed,cluster,unfinished} member-old member-down)
 fi
 [ $# -eq 0 ] || archives=("$@")
 
