@@ -150,10 +150,10 @@ race-all: ## Run nearly all virtual-time tests under the race detector (40 minut
 	CGO_ENABLED=1 $(GOTEST) -race -short -skip '$(RACE_SLOW_TESTS)' $$($(GO) list ./... | grep -v -E '$(SERIAL)|$(RACE_SLOW_PACKAGES)')
 	cd gateway && CGO_ENABLED=1 $(GOTEST) -race -short ./...
 
-compat: ## Check APIs, stored data, clients and upgrades against every release (needs the git history)
+compat: ## Check every release's stored data, and the newest one's names, programs and upgrade (needs the git history)
 	$(MAKE) -j 2 --output-sync compat-broker compat-gateway
 
-# The two run side by side, because their tests mostly wait. The timeout includes compiling every release.
+# The two run side by side, because their tests mostly wait. The timeout includes compiling the release.
 .PHONY: compat-broker compat-gateway
 compat-broker compat-gateway: TIMEOUT := 20m
 compat-broker:
@@ -161,6 +161,21 @@ compat-broker:
 
 compat-gateway:
 	cd gateway && $(GOTEST) -tags compat -parallel 4 -skip '$(SKIP)' ./internal/compat
+
+# The tests that compare a listing with its snapshot. Both modules run even if the first fails.
+LISTINGS := 'Kept$$|ProgramsOfTheRelease/kept$$'
+define check-listings
+status=0; \
+$(GOTEST) -tags compat,clients -parallel 4 -run $(LISTINGS) ./internal/compat $(1) || status=1; \
+cd gateway && $(GOTEST) -tags compat -parallel 4 -run $(LISTINGS) ./internal/compat $(1) && exit $$status
+endef
+
+.PHONY: compat-diff compat-update
+compat-diff: ## List the names and defaults of the newest release that have gone or changed (needs the git history and .ci/tools sdk)
+	$(call check-listings)
+
+compat-update: ## Remove those that CHANGELOG.md names under Unreleased from the snapshots, and list the others
+	$(call check-listings,-update)
 
 api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator
 	cd internal/api/httpapi/conformance && $(GOTEST) ./...

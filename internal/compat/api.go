@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -17,9 +18,19 @@ import (
 // Module is the path of the module whose API is listed.
 const Module = "github.com/millrace-mq/millrace"
 
-// LoadPackages returns the packages of the module in root that another module can import, as built for Linux.
+// promisedPackages are those that the manual shows to applications, and those whose types they expose.
+var promisedPackages = []string{".", "./client", "./client/outbox", "./protocol", "./protocol/access", "./broker/brokertest", "./broker", "./broker/server"}
+
+// onlyName has the packages of which one name is promised, because brokertest.Options exposes it.
+var onlyName = map[string]string{"broker": "Options", "broker/server": "Options"}
+
+// brokersSide matches the packages that implement the broker. Options lead to their types, whose members are not promised.
+var brokersSide = regexp.MustCompile(`^(internal/)?(broker|cluster|format|node|storage)(/|$)`)
+
+// LoadPackages returns the promised packages of the module in root, as built for Linux.
 func LoadPackages(root string) ([]*types.Package, error) {
-	cmd := exec.Command("go", "list", "-export", "-deps", "-trimpath", "-buildvcs=false", "-f", "{{.ImportPath}}\t{{.Name}}\t{{.Export}}", "./...")
+	cmd := exec.Command("go", "list", "-export", "-deps", "-trimpath", "-buildvcs=false", "-f", "{{.ImportPath}}\t{{.DepOnly}}\t{{.Export}}")
+	cmd.Args = append(cmd.Args, promisedPackages...)
 	var stderr bytes.Buffer
 	cmd.Dir, cmd.Stderr, cmd.Env = root, &stderr, append(os.Environ(), "GOOS=linux")
 	out, err := cmd.Output()
@@ -30,9 +41,9 @@ func LoadPackages(root string) ([]*types.Package, error) {
 	var public []string
 	for line := range strings.Lines(string(out)) {
 		fields := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
-		path, name, export := fields[0], fields[1], fields[2]
+		path, isDependency, export := fields[0], fields[1] == "true", fields[2]
 		exports[path] = export
-		if inModule(path) && name != "main" && export != "" && !isInternal(path) {
+		if !isDependency {
 			public = append(public, path)
 		}
 	}
@@ -49,39 +60,31 @@ func LoadPackages(root string) ([]*types.Package, error) {
 
 func inModule(path string) bool { return path == Module || strings.HasPrefix(path, Module+"/") }
 
-func isInternal(path string) bool { return strings.Contains(path+"/", "/internal/") }
-
 // API lists the exported API of packages. A type is listed under the name that the release's listing has for it,
 // wherever it is declared now; release is nil when the release itself is listed.
-func API(packages []*types.Package, release Listing) Listing { return listAPI(packages, release).facts }
-
-func listAPI(packages []*types.Package, release Listing) *api {
-	a := &api{facts: Listing{}, internal: make(map[string][]*types.TypeName), names: make(map[*types.TypeName]string), found: make(map[*types.TypeName]bool)}
+func API(packages []*types.Package, release Listing) Listing {
+	a := &api{facts: Listing{}, names: make(map[*types.TypeName]string), found: make(map[*types.TypeName]bool)}
 	a.nameTypes(packages, typeNames(release))
 	for _, p := range packages {
-		a.add("package %s %s", shortPath(p), p.Name())
+		a.facts.add("package %s %s", shortPath(p), p.Name())
 		for _, o := range exported(p) {
 			a.object(o)
 		}
 	}
 	for i := 0; i < len(a.reached); i++ { // describing a type may reach further ones
-		a.describe(a.reached[i])
+		o := a.reached[i].Obj()
+		if a.names[o] != "" || !brokersSide.MatchString(shortPath(o.Pkg())) {
+			a.describe(a.reached[i])
+		}
 	}
-	return a
+	return a.facts
 }
 
 type api struct {
-	facts    Listing
-	internal map[string][]*types.TypeName // by fact: the types that it uses and that an internal package declares
-	used     []*types.TypeName            // the same, of the fact that is being written
-	names    map[*types.TypeName]string
-	reached  []*types.Named // the defined types of this module that the API uses
-	found    map[*types.TypeName]bool
-}
-
-func (a *api) add(format string, args ...any) {
-	fact := fmt.Sprintf(format, args...)
-	a.facts[fact], a.internal[fact], a.used = true, append(a.internal[fact], a.used...), nil
+	facts   Listing
+	names   map[*types.TypeName]string
+	reached []*types.Named // the defined types of this module that the API uses
+	found   map[*types.TypeName]bool
 }
 
 // typeNames returns the names of the types in an API listing.
@@ -96,7 +99,11 @@ func typeNames(l Listing) map[string]bool {
 	return names
 }
 
+// exported returns the promised names of a package.
 func exported(p *types.Package) (list []types.Object) {
+	if name, limited := onlyName[shortPath(p)]; limited {
+		return []types.Object{p.Scope().Lookup(name)}
+	}
 	for _, name := range p.Scope().Names() {
 		if token.IsExported(name) {
 			list = append(list, p.Scope().Lookup(name))
@@ -150,21 +157,20 @@ func (a *api) object(o types.Object) {
 	name := qualified(o)
 	switch o := o.(type) {
 	case *types.Const:
-		a.add("const %s %s = %s", name, a.text(o.Type()), o.Val().ExactString())
+		a.facts.add("const %s %s = %s", name, a.text(o.Type()), o.Val().ExactString())
 	case *types.Var:
-		a.add("var %s %s", name, a.text(o.Type()))
+		a.facts.add("var %s %s", name, a.text(o.Type()))
 	case *types.Func:
-		a.add("func %s%s", name, a.signature(o.Signature()))
+		a.facts.add("func %s%s", name, a.signature(o.Signature()))
 	case *types.TypeName:
 		target := a.text(o.Type())
 		if a.names[definition(o)] != name {
-			a.add("alias %s = %s", name, target)
+			a.facts.add("alias %s = %s", name, target)
 		}
-		a.used = nil // without an alias, the type's own line stands for the name
 	}
 }
 
-// nameOf returns the name of a defined type of this module. A type without a public name is ~Name.
+// nameOf returns the name of a defined type of this module. A type without a promised name is ~Name.
 func (a *api) nameOf(o *types.TypeName) string { return cmp.Or(a.names[o], "~"+o.Name()) }
 
 // formerNames keeps the listing the same for all releases of Go. Each value became an alias of its key.
@@ -180,8 +186,6 @@ func (a *api) name(t *types.Named) string {
 		return o.Name()
 	case !inModule(o.Pkg().Path()):
 		return cmp.Or(formerNames[qualified(o)], qualified(o))
-	case isInternal(o.Pkg().Path()):
-		a.used = append(a.used, o)
 	}
 	if !a.found[o] {
 		a.found[o] = true
@@ -196,21 +200,21 @@ func (a *api) describe(t *types.Named) {
 	parameters := a.typeParameters(t.TypeParams())
 	switch u := t.Underlying().(type) {
 	case *types.Struct:
-		a.add("type %s %sstruct", name, parameters)
+		a.facts.add("type %s %sstruct", name, parameters)
 		a.fields(name, t, u, map[*types.Struct]bool{})
 	case *types.Interface:
-		a.add("type %s %s%s", name, parameters, a.text(u)) // one line, so that an added method changes it
+		a.facts.add("type %s %s%s", name, parameters, a.text(u)) // one line, so that an added method changes it
 		return
 	default:
-		a.add("type %s %s%s", name, parameters, a.text(u))
+		a.facts.add("type %s %s%s", name, parameters, a.text(u))
 	}
 	if types.Comparable(t) {
-		a.add("comparable %s", name)
+		a.facts.add("comparable %s", name)
 	}
 	for receiver, of := range map[string]types.Type{name: t, "*" + name: types.NewPointer(t)} {
 		for m := range types.NewMethodSet(of).Methods() {
 			if f := m.Obj().(*types.Func); f.Exported() {
-				a.add("method (%s) %s%s", receiver, f.Name(), a.signature(f.Signature()))
+				a.facts.add("method (%s) %s%s", receiver, f.Name(), a.signature(f.Signature()))
 			}
 		}
 	}
@@ -228,7 +232,7 @@ func (a *api) fields(name string, t *types.Named, s *types.Struct, seen map[*typ
 			if len(index) > 1 {
 				kind = "promoted"
 			}
-			a.add("%s %s.%s %s", kind, name, f.Name(), a.text(f.Type()))
+			a.facts.add("%s %s.%s %s", kind, name, f.Name(), a.text(f.Type()))
 		}
 		inner := f.Type().Underlying()
 		if p, ok := inner.(*types.Pointer); ok {

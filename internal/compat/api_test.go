@@ -1,7 +1,6 @@
 package compat
 
 import (
-	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -90,52 +89,11 @@ func TestAPIGateTellsBreakingChangesFromCompatibleOnes(t *testing.T) {
 	}
 }
 
-func TestAPIGateWantsAdditionsListedAndRefusesInternalTypes(t *testing.T) {
-	const (
-		source = "type Message = moved.Message\ntype Options struct{ Hook moved.Hook }\n"
-		moved  = "type Message struct{}\ntype Hook struct{ State State }\ntype State int\ntype Secret struct{}\n"
-	)
-	replace(t, &applicationPackages, []string{"p"})
-	release := API(checked(t, source, moved), nil)
-	for name, c := range map[string]struct {
-		public, internal string
-		listed           string
-		want             Additions
-	}{
-		"nothing new":              {},
-		"unlisted":                 {public: "func New() {}", want: Additions{Unlisted: []string{"func p.New()"}}},
-		"listed":                   {public: "func New() {}", listed: "func p.New()"},
-		"listed, then removed":     {listed: "func p.New()", want: Additions{Stale: []string{"func p.New()"}}},
-		"released public name":     {public: "func Send(Message) {}", listed: "func p.Send(p.Message)"},
-		"method of a leaked type":  {internal: "func (*Hook) Get() State { return 0 }", want: Additions{Unlisted: []string{"method (*~Hook) Get() (~State)"}}},
-		"public type of same name": {public: "type State bool", listed: "alias p.State = ~State\ntype ~State bool // needed"},
-		"leaked type": {public: "var Default moved.Hook", listed: "var p.Default ~Hook",
-			want: Additions{Exposing: []string{"var p.Default ~Hook (exposes internal/moved.Hook)"}}},
-		"new alias": {public: "type Token = moved.Secret", listed: "type p.Token struct\ncomparable p.Token",
-			want: Additions{Exposing: []string{"type p.Token struct (exposes internal/moved.Secret)"}}},
-		"through a leaked type": {internal: "func (*Hook) Keys() []Secret { return nil }", listed: "comparable ~Secret // needed",
-			want: Additions{Exposing: []string{"method (*~Hook) Keys() ([]~Secret) (exposes internal/moved.Secret)", "type ~Secret struct (exposes internal/moved.Secret)"}}},
-	} {
-		got := CheckAdditions(checked(t, source+c.public, moved+c.internal), release, Parse(c.listed))
-		require.Equal(t, fmt.Sprintf("%+v", c.want), fmt.Sprintf("%+v", got), name)
-	}
-}
-
-func TestAPIGateWantsAReasonOutsideApplicationPackages(t *testing.T) {
-	for path, needsReason := range map[string]bool{
-		"": false, "/client": false, "/protocol": false, "/broker/brokertest": false,
-		"/broker": true, "/protocol/operate": true, "/cmd/millrace/added": true,
-	} {
-		p := types.NewPackage(Module+path, "millrace")
-		release := API([]*types.Package{p}, nil)
-		p.Scope().Insert(types.NewVar(token.NoPos, p, "Added", types.Typ[types.Int]))
-		check := func(line string) Additions { return CheckAdditions([]*types.Package{p}, release, Parse(line)) }
-		fact := check("").Unlisted[0]
-		for _, line := range []string{fact, fact + " // "} {
-			require.Equal(t, needsReason, len(check(line).Unexplained) > 0, line)
-		}
-		require.Equal(t, fmt.Sprint(Additions{}), fmt.Sprint(check(fact+" // a new configuration key")))
-	}
+func TestAPIOmitsTheMembersOfTheBrokersOwnTypes(t *testing.T) {
+	api := promised(t, "api.txt").String()
+	require.Contains(t, api, "field broker.Options.UpgradeHold string")
+	require.Contains(t, api, "field broker/brokertest.Broker.Broker *~Broker")
+	require.NotContains(t, api, "method (*~Broker)")
 }
 
 func TestTypeThatGoHasMovedKeepsItsFormerName(t *testing.T) {

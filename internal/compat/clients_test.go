@@ -11,11 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
-
-const firstWithClients = "0.4.0"
 
 // listers print the listings of the clients in the current directory.
 var listers = map[string]string{
@@ -49,41 +46,43 @@ func checkOutClients(t *testing.T, r Release) string {
 
 func TestSDKNamesAndDefaultsOfTheReleaseAreKept(t *testing.T) {
 	for name, script := range listers {
-		today := Parse(shell(t, root, script))
-		for _, r := range releasesSince(firstWithClients) {
-			t.Run(r.Version+"/"+name, func(t *testing.T) { requireNone(t, Missing(released(t, r, name), today)) })
-		}
+		requireKept(t, name, Parse(shell(t, root, script)))
 	}
 }
 
 func TestSDKGateFailsOnChangesButNotOnAdditions(t *testing.T) {
-	r := releasesSince(firstWithClients)[0]
-	dir := checkOutClients(t, r)
+	dir := checkOutClients(t, releasesSince("0.9.0")[0]) // the edits below depend on its source
+	release := map[string]Listing{}
+	for name, script := range listers {
+		release[name] = Parse(shell(t, dir, script))
+	}
 	shell(t, dir, `
 cd client/python/millrace
 sed -i '/"Release",/d' __init__.py
-sed -i 's/extend_for: Duration = 600/extend_for: Duration = 60/; s/limit: int = 100/&, needed: int/; s/create: bool = True,/& added: int = 0,/' _sync.py
-sed -i 's/^Duration = /&str | /' _types.py
+sed -i 's/extend_for: Duration = 600/extend_for: Duration = 60/; s/limit: int = 100$/&, needed: int/; s/create: bool = True,/& added: int = 0,/' _client.py
+sed -i 's/^Duration = /&bytes | /' _durations.py
 mv _types.py _moved.py
-sed -i 's/\._types/._moved/' *.py
+sed -i 's/from \._types/from ._moved/' *.py
 cd ../../typescript/src
-sed -i 's/extendForMs = 600_000/extendForMs = 60_000/; s/concurrency?: number;/concurrency?: number | string; added?: number;/' worker.ts
+sed -i 's/drainTimeoutMs = 30_000/drainTimeoutMs = 3_000/; s/concurrency?: number;/concurrency?: number | string; added?: number;/' worker.ts
 sed -i 's/deadLetter?: string;/& needed: string;/; s/ | .skip.;/;/' client.ts
 mv message.ts moved.ts
 sed -i 's/message\.js/moved.js/' *.ts`)
 	for name, want := range map[string]string{
 		"python.txt": `Client.follow requires (topic)
 Client.work(extend_for) defaults to 600
+Client.work_many(extend_for) defaults to 600
 Release is a BaseException
 Release is a Exception
 Release is a object
 exports Release`,
-		"typescript.txt": `Client().ensureQueue(3) requires {}
+		"typescript.txt": `Client().ensureQueue(3) requires {revision}
+Client().ensureQueue(3) requires {}
 Client().ensureSchedule(3).missed: "skip"
 ScheduleOptions.missed: "skip"
-option extendForMs defaults to 600000`,
+option drainTimeoutMs defaults to 30000`,
 	} {
-		require.Equal(t, want, strings.Join(Missing(released(t, r, name), Parse(shell(t, dir, listers[name]))), "\n"))
+		require.Equal(t, want, strings.Join(Missing(release[name], Parse(shell(t, dir, listers[name]))), "\n"))
 	}
 }
 
@@ -123,68 +122,17 @@ exec "$NODE" test/client.test.js`,
 
 func TestSDKsOfTheReleasePassTheirTestsOnTodaysBroker(t *testing.T) {
 	binary := system.Binary(t)
-	for _, r := range releasesSince(firstWithClients) {
-		for language, script := range releasedTests {
-			t.Run(r.Version+"/"+language, func(t *testing.T) {
-				if r != newest && !soak.Enabled() {
-					t.Skip("needs TEST_SOAK")
-				}
-				t.Parallel() // they mostly wait
-				dir := checkOutClients(t, r)
-				broker, err := startServer(binary, dir, apiFlags...)
-				require.NoError(t, err)
-				defer func() { require.NoError(t, broker.stop()) }()
-				token, err := run(binary, dir, adminEnv(broker.Client), "", "user", "token", "admin", "-q")
-				require.NoError(t, err)
-				require.Zero(t, token.exit, token.stderr)
-				shell(t, dir, script, "MILLRACE_URL=http://"+broker.API, "MILLRACE_TOKEN="+token.stdout)
-			})
-		}
-	}
-}
-
-// releasedWorkers change a setting of the queue q, and print its first job.
-var releasedWorkers = map[string]string{
-	"python": `PYTHONPATH=client/python "$PYTHON" -B - <<'END'
-import threading
-import millrace
-
-def handle(job):
-    print(job.text())
-    stop.set()
-
-client, stop = millrace.Client(), threading.Event()
-client.ensure_queue("t", "q", max_attempts=3)
-for event in "placed", "paid":
-    client.publish("t", event, headers={"type": event})
-client.work("t", "q", handle, stop=stop)
-END`,
-	"typescript": `cd client/typescript
-"$ROOT/client/typescript/node_modules/.bin/tsc" --noCheck --module nodenext --target es2022 src/index.ts
-"$NODE" --input-type=module - <<'END'
-import { Client } from './src/index.js';
-
-const client = new Client(), stop = new AbortController();
-await client.ensureQueue('t', 'q', { max_attempts: 3 });
-for (const type of ['placed', 'paid']) await client.publish('t', type, { headers: { type } });
-await client.work('t', 'q', job => {
-  console.log(job.text());
-  stop.abort();
-}, { signal: stop.signal });
-END`,
-}
-
-func TestSDKWorkersOfTheReleaseKeepAFilter(t *testing.T) {
-	binary := system.Binary(t)
-	lastWithoutFilters := releasesSince("0.6.0")[0]
-	for language, script := range releasedWorkers {
+	for language, script := range releasedTests {
 		t.Run(language, func(t *testing.T) {
-			dir := checkOutClients(t, lastWithoutFilters)
-			broker, err := launch(binary, dir, append(apiFlags, "--auth", "off")...)
+			t.Parallel() // they mostly wait
+			dir := checkOutClients(t, newest)
+			broker, err := startServer(binary, dir, apiFlags...)
 			require.NoError(t, err)
 			defer func() { require.NoError(t, broker.stop()) }()
-			shell(t, dir, `"$MILLRACE" queues create t q --match type=paid`, "MILLRACE="+binary, "MILLRACE_ADDR="+broker.Client)
-			require.Equal(t, "paid\n", shell(t, dir, script, "MILLRACE_URL=http://"+broker.API))
+			token, err := run(binary, dir, adminEnv(broker.Client), "", "user", "token", "admin", "-q")
+			require.NoError(t, err)
+			require.Zero(t, token.exit, token.stderr)
+			shell(t, dir, script, "MILLRACE_URL=http://"+broker.API, "MILLRACE_TOKEN="+token.stdout)
 		})
 	}
 }

@@ -230,7 +230,7 @@ func contents(t *testing.T, c *client.Client) Listing {
 func partitionContents(ctx context.Context, l Listing, c *client.Client, topic string, n uint32) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	for r, err := range c.Read(ctx, topic, client.OfPartition(n), client.From(protocol.Start), client.Until(protocol.End), client.IncludeDeleted()) {
+	for r, err := range c.Read(ctx, topic, client.OfPartition(n), client.From(protocol.Start), client.Until(protocol.End), client.IncludeDeleted(), client.IncludeQueueOnly()) {
 		if err != nil {
 			l.add("%s/%d: %v", topic, n, err)
 			break

@@ -1,9 +1,9 @@
 // Package compat holds the gates that keep this tree compatible with the releases; docs/contributing/compatibility-gates.md
 // describes them.
 //
-// A listing is a sorted set of one-line facts about a public surface. The same code lists each release, once,
-// and this tree, in every test run; a gate fails when a fact of a release is no longer true. The generator is
-// compiled inside each release's tree, so the non-test files here may use only what the oldest release exports.
+// A listing is a sorted set of one-line facts about a public surface. The same code lists the newest release, once, into
+// a snapshot, and this tree in every test run. A gate fails when a fact of its snapshot is not true of this tree. The
+// generator is compiled inside the release's tree, so the non-test files here may use only what that release has.
 package compat
 
 import (

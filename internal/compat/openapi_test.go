@@ -61,7 +61,7 @@ func TestOpenAPIGateLetsARequiredFieldOfARequestBecomeOptional(t *testing.T) {
 }
 
 func TestSessionUsesEveryRouteOfTheHTTPAPI(t *testing.T) {
-	listing := released(t, newest, "session.txt").String()
+	listing := promised(t, "session.txt").String()
 	operations := regexp.MustCompile(`(?m)^OpenAPI (\w+) /v1(\S+): operation `).FindAllStringSubmatch(listing, -1)
 	require.NotEmpty(t, operations)
 	operations = slices.DeleteFunc(operations, func(m []string) bool { return m[2] == "/openapi.json" })

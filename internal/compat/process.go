@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -104,8 +105,7 @@ func launch(binary, dir string, flags ...string) (_ *server, err error) {
 	}
 	defer func() { err = errors.Join(err, notices.Close()) }()
 
-	s := &server{cmd: exec.Command(binary, "server", "--data-dir", "data", "--auth", "on", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--port-file", "ports.json")}
-	s.cmd.Args = append(s.cmd.Args, flags...)
+	s := &server{cmd: exec.Command(binary, serverArgs(flags)...)}
 	s.cmd.Dir, s.cmd.Env, s.cmd.Stderr = dir, []string{"NOTIFY_SOCKET=" + socket}, &s.log
 	if err := s.cmd.Start(); err != nil {
 		return nil, err
@@ -114,6 +114,19 @@ func launch(binary, dir string, flags ...string) (_ *server, err error) {
 		return nil, errors.Join(err, s.stop())
 	}
 	return s, nil
+}
+
+// serverArgs returns the arguments of a broker. Each of flags is followed by its value, which replaces an earlier one.
+func serverArgs(flags []string) []string {
+	values := map[string]string{"--data-dir": "data", "--auth": "on", "--listen": "127.0.0.1:0", "--http": "127.0.0.1:0", "--port-file": "ports.json"}
+	for pair := range slices.Chunk(flags, 2) {
+		values[pair[0]] = pair[1]
+	}
+	args := []string{"server"}
+	for flag, value := range values {
+		args = append(args, flag, value)
+	}
+	return args
 }
 
 // awaitReady waits for the notice that a service manager would get, and reads the port file.

@@ -16,8 +16,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -26,14 +24,14 @@ func TestCommandsAndFlagsOfTheReleaseAreKept(t *testing.T) {
 	t.Parallel()
 	today, err := Commands(system.Binary(t), t.TempDir())
 	require.NoError(t, err)
-	eachRelease(t, func(t *testing.T, r Release) { requireNone(t, Missing(released(t, r, "commands.txt"), today)) })
+	requireKept(t, "commands.txt", today)
 }
 
 func TestOutputOfTheReleaseIsKept(t *testing.T) {
 	t.Parallel()
-	today, err := Session(newest, system.Binary(t), system.Binary(t), t.TempDir())
+	today, err := Session(system.Binary(t), system.Binary(t), t.TempDir())
 	require.NoError(t, err)
-	eachRelease(t, func(t *testing.T, r Release) { requireNone(t, Missing(released(t, r, "session.txt"), today)) })
+	requireKept(t, "session.txt", today)
 }
 
 // edited returns a program that runs today's binary and passes the output of one command through sed.
@@ -51,41 +49,36 @@ func TestCommandGatesFailOnChangedOutput(t *testing.T) {
 
 	today, err := Commands(renamedFlag, t.TempDir())
 	require.NoError(t, err)
-	require.Equal(t, []string{`command produce: flag --ttl takes a value: true, default "0"`}, Missing(released(t, newest, "commands.txt"), today))
+	require.Contains(t, Missing(promised(t, "commands.txt"), today), `command produce: flag --ttl takes a value: true, default "0"`)
 
-	// The pipe also turns every exit code of the command into 0.
-	today, err = Session(oldest, system.Binary(t), changedFields, t.TempDir())
+	s := newSession(t.TempDir())
+	broker, err := startServer(system.Binary(t), s.dir)
 	require.NoError(t, err)
-	const line = "check lag billing --crit 6: "
-	require.Equal(t, []string{line + ".lag float64", line + ".worst string", line + "exit 2"}, Missing(released(t, oldest, "session.txt"), today))
+	defer func() { require.NoError(t, broker.stop()) }()
+	require.NoError(t, s.connect(broker))
+	const line = "check lag billing --crit 6"
+	require.NoError(t, s.commands(changedFields, online[:slices.Index(online, line+" -o json")+1]))
+	// The pipe also turns every exit code of the command into 0.
+	require.Equal(t, []string{line + ": .lag float64", line + ": .worst string", line + ": exit 2"}, Missing(promisedOf(t, line), s.facts))
 }
 
-// buildRelease builds a release's binary, and the programs in testdata with its packages. It returns their directory.
-func buildRelease(t *testing.T, r Release) string {
-	tree := t.TempDir()
-	args := []string{r.Version, tree, "releaseclient"}
-	if r.Since("0.2.0") {
-		args = append(args, "featureclient")
-	}
-	args = append(args, unfinishedClients(r)...)
-	out, err := exec.CommandContext(t.Context(), filepath.Join("testdata", "build-release.sh"), args...).CombinedOutput()
-	require.NoError(t, err, "%s\nThis gate needs git, tar and the commit %s; in a shallow clone run git fetch --unshallow.", out, r.Commit)
-	return filepath.Join(tree, "bin")
-}
-
-func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
-	t.Parallel()
-	// The newest release has the longest tests, which run while the older ones are compiled.
-	inParallel(t, newest.Version, func(t *testing.T) { testReleasedPrograms(t, newest, buildRelease(t, newest)) })
-	inParallel(t, "older", func(t *testing.T) {
-		for _, r := range Releases[:len(Releases)-1] {
-			t.Run(r.Version, func(t *testing.T) {
-				bin := buildRelease(t, r)
-				t.Parallel() // not earlier: builds that wait for each other would keep other tests from running
-				testReleasedPrograms(t, r, bin)
-			})
-		}
+// promisedOf returns the facts of session.txt about some of the session's lines.
+func promisedOf(t *testing.T, lines ...string) Listing {
+	facts := promised(t, "session.txt")
+	maps.DeleteFunc(facts, func(fact string, _ bool) bool {
+		return !slices.ContainsFunc(lines, func(line string) bool { return strings.HasPrefix(fact, strings.TrimSuffix(line, " -o json")+": ") })
 	})
+	require.NotEmpty(t, facts)
+	return facts
+}
+
+// buildRelease builds the newest release's binary, and the programs in testdata with its packages. It returns their directory.
+func buildRelease(t *testing.T) string {
+	tree := t.TempDir()
+	args := append([]string{newest.Version, tree, "releaseclient", "featureclient"}, unfinishedClients...)
+	out, err := exec.CommandContext(t.Context(), filepath.Join("testdata", "build-release.sh"), args...).CombinedOutput()
+	require.NoError(t, err, "%s\nThis gate needs git, tar and the commit %s; in a shallow clone run git fetch --unshallow.", out, newest.Commit)
+	return filepath.Join(tree, "bin")
 }
 
 // inParallel runs a subtest beside the others, which all mostly wait.
@@ -96,43 +89,28 @@ func inParallel(t *testing.T, name string, test func(*testing.T)) {
 	})
 }
 
-func testReleasedPrograms(t *testing.T, r Release, bin string) {
-	inParallel(t, "CLI", func(t *testing.T) {
-		got, err := Session(r, system.Binary(t), filepath.Join(bin, "millrace"), t.TempDir())
+func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
+	t.Parallel()
+	bin := buildRelease(t)
+	old := filepath.Join(bin, "millrace")
+	inParallel(t, "output of the CLI is kept", func(t *testing.T) {
+		got, err := Session(system.Binary(t), old, t.TempDir())
 		require.NoError(t, err)
-		requireNone(t, Missing(released(t, r, "session.txt"), got))
+		requireKept(t, "session.txt", got)
 	})
-	inParallel(t, "today's client on the release's broker", func(t *testing.T) { followReleasedBroker(t, filepath.Join(bin, "millrace")) })
-	inParallel(t, "LZ4 frames", func(t *testing.T) { readLZ4WithRelease(t, filepath.Join(bin, "millrace")) })
-	inParallel(t, "filters", func(t *testing.T) { workFilteredQueueWithRelease(t, filepath.Join(bin, "millrace")) })
-	inParallel(t, "transactions", func(t *testing.T) { readCommittedWithRelease(t, filepath.Join(bin, "millrace")) })
 	inParallel(t, "Go client", func(t *testing.T) {
 		dir := t.TempDir()
 		broker, err := startServer(system.Binary(t), dir, apiFlags...)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, broker.stop()) }()
 		runReleasedClient(t, bin, dir, broker.Client)
-		if r.Since("0.2.0") {
-			runFeatureClient(t, bin, dir, broker.Client)
-		}
-		leaveUnfinished(t, r, bin, dir, broker, "1")
+		runFeatureClient(t, bin, dir, broker.Client)
+		leaveUnfinished(t, bin, dir, broker, "1")
 	})
-	old := filepath.Join(bin, "millrace")
-	upgrades := r == newest || soak.Enabled()
-	lastWithOlderFormats := r.Level == nodefile.RefusedLevel-1
-	if r.Level >= meta.AssumedLevel && (upgrades || lastWithOlderFormats) {
-		inParallel(t, "way back of a broker", func(t *testing.T) { holdAndGoBack(t, r, old, startStandalone(t, old)) })
-	}
-	if !upgrades {
-		return
-	}
-	if r.Since("0.2.0") {
-		inParallel(t, "rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
-	}
-	if r.Level >= meta.AssumedLevel {
-		inParallel(t, "upgrade with a member down", func(t *testing.T) { upgradeWithAMemberDown(t, r, old) })
-		inParallel(t, "way back of a cluster", func(t *testing.T) { holdAndGoBack(t, r, old, startCluster(t, old, t.TempDir())) })
-	}
+	inParallel(t, "rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, old) })
+	inParallel(t, "upgrade with a member down", func(t *testing.T) { upgradeWithAMemberDown(t, old) })
+	inParallel(t, "way back of a broker", func(t *testing.T) { holdAndGoBack(t, old, startStandalone(t, old)) })
+	inParallel(t, "way back of a cluster", func(t *testing.T) { holdAndGoBack(t, old, startCluster(t, old, t.TempDir())) })
 	inParallel(t, "on a cluster", func(t *testing.T) {
 		if !soak.Enabled() {
 			t.Skip("needs TEST_SOAK: on a busy machine, elections between real processes change the output")
@@ -141,16 +119,9 @@ func testReleasedPrograms(t *testing.T, r Release, bin string) {
 		s := newSession(dir)
 		s.env = adminEnv(startCluster(t, system.Binary(t), dir)[2].Client)
 		lines := slices.Concat(online, cleanup)
-		require.NoError(t, s.commands(filepath.Join(bin, "millrace"), lines))
-		want := released(t, r, "session.txt")
-		maps.DeleteFunc(want, func(fact string, _ bool) bool {
-			return !slices.ContainsFunc(lines, func(line string) bool { return strings.HasPrefix(fact, strings.TrimSuffix(line, " -o json")+": ") })
-		})
-		require.NotEmpty(t, want)
-		if missing := Missing(want, s.facts); len(missing) > 0 {
-			t.Log("new facts:\n" + strings.Join(Missing(s.facts, want), "\n"))
-			requireNone(t, missing)
-		}
+		require.NoError(t, s.commands(old, lines))
+		want := promisedOf(t, lines...)
+		require.Empty(t, Missing(want, s.facts), "new facts:\n%s", strings.Join(Missing(s.facts, want), "\n"))
 
 		dir = t.TempDir()
 		runReleasedClient(t, bin, dir, startCluster(t, system.Binary(t), dir)[2].Client)

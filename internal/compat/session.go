@@ -98,8 +98,8 @@ var online = []string{
 	"consume prices -n 1 --timeout 300ms -o json",
 }
 
-// onlineSince020 follows online, with what 0.2.0 added.
-var onlineSince020 = []string{
+// onlineEvents follows online.
+var onlineEvents = []string{
 	"topics create events -p 2 --compress --max-backlog 2 --id-window 1h -o json",
 	"subs create events slow -o json",
 	"subs pause events slow -o json",
@@ -122,8 +122,8 @@ var onlineSince020 = []string{
 	"topics list none -o csv",
 }
 
-// onlineSince030 follows apiRequests, with what 0.3.0 added. The file schema.json holds sessionSchema.
-var onlineSince030 = []string{
+// onlineSchemas follows apiRequests. The file schema.json holds sessionSchema.
+var onlineSchemas = []string{
 	"topics create invoices --log-append-time -o json",
 	"subs create invoices clerks -o json",
 	"produce invoices 1 2 3 [] -k invoice -o json",
@@ -150,8 +150,8 @@ var onlineSince030 = []string{
 	"topics rm invoices --force --yes -o json",
 }
 
-// onlineSince040 follows requestsSince030, with what 0.4.0 added.
-var onlineSince040 = []string{
+// onlineJobs follows requestsSchemas.
+var onlineJobs = []string{
 	"topics create mail --min-compaction-lag 1m --max-compaction-lag 1h -o json",
 	"subs create mail senders --rate 1000/s -o json",
 	"produce mail hello --id greeting -o json",
@@ -161,8 +161,8 @@ var onlineSince040 = []string{
 	"jobs status senders mail --id missing -o json",
 }
 
-// onlineSince050 follows requestsSince040, with what 0.5.0 added.
-var onlineSince050 = []string{
+// onlineKeys follows requestsJobs.
+var onlineKeys = []string{
 	"topics create edits --compression lz4 --key-hash murmur2 -o json",
 	"topics create _private -o json",
 	"queues create edits editors --fair --key-in-flight 2 --latest --quiet-period 1ms --retain -o json",
@@ -180,8 +180,8 @@ var onlineSince050 = []string{
 	"queues rm edits editors --yes -o json",
 }
 
-// onlineSince060 follows requestsSince060, whose flow it shows. The transaction of openTransaction is open.
-var onlineSince060 = []string{
+// onlineFlows follows requestsFlows, whose flow it shows. The transaction of openTransaction is open.
+var onlineFlows = []string{
 	"jobs flow makers albums/0@0 -o json",
 	"jobs status makers albums/0@0 -o json",
 	"jobs status makers albums/0@0 --follow -o json",
@@ -206,8 +206,8 @@ var onlineSince060 = []string{
 	"acl add teller write transaction:teller -o json",
 }
 
-// onlineSince070 follows requestsSince070, with what 0.7.0 added.
-var onlineSince070 = []string{
+// onlineFilters follows requestsFilters.
+var onlineFilters = []string{
 	"queues create payments refunds --match type=refund.* --inherit-key --inherit-priority -o json",
 	"produce payments paid -H type:paid -o json",
 	"produce payments refund -H type:refund.full --id refund -o json",
@@ -231,8 +231,8 @@ var onlineSince070 = []string{
 	"acl add teller write certificate:shop -o json",
 }
 
-// onlineSince080 follows requestsSince080, with what 0.8.0 added. The file kafka.acls holds sessionACLs.
-var onlineSince080 = []string{
+// onlineRewinds follows requestsRewinds. The file kafka.acls holds sessionACLs.
+var onlineRewinds = []string{
 	"topics create sales --require-match --revision 2 -o json",
 	"topics set sales retention=1d revision=1 -o json",
 	"queues create sales totals --match type=sold,void --revision 2 -o json",
@@ -268,6 +268,40 @@ var onlineSince080 = []string{
 	"health --ready -o json",
 }
 
+// onlineDeclarations follows requestsDeclarations. The file stock.conf holds sessionDefinitions.
+var onlineDeclarations = []string{
+	"apply -f stock.conf --dry-run -o json",
+	"apply -f stock.conf --check -o json",
+	"apply -f stock.conf -o json",
+	"apply -f stock.conf --check --no-users -o json",
+	"export stock",
+	"queues set stock pickers visibility=1m -o json",
+	"apply -f stock.conf --strict --no-users -o json",
+	"queues set stock pickers max_attempts=3 --complete -o json",
+	"topics set stock retention=60d --complete -o json",
+	"produce stock bolt --partition 0 -o json",
+	"topics set stock retention=1s --dry-run -o json",
+	"jobs status pickers stock/0@0 --wait 30s --require-worker -o json",
+	"consume stock --queue pickers -n 1 -f %s",
+	"queues rewind stock pickers --to start --yes -o json",
+	"queues rewind stock pickers --withdraw --yes -o json",
+}
+
+const sessionDefinitions = `[topic stock]
+partitions = 2
+retention = 30d
+
+[queue stock pickers]
+max_attempts = 10
+
+[schedule stock count]
+cron = 0 9 29 2 *
+value = count
+
+[user picker]
+allow = read,describe topic:stock
+`
+
 // revokedFingerprint belongs to no certificate.
 const revokedFingerprint = "tbs-sha256:5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e"
 
@@ -275,8 +309,8 @@ const revokedFingerprint = "tbs-sha256:5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5e5
 const sessionACLs = "Current ACLs for resource `ResourcePattern(resourceType=TOPIC, name=views, patternType=LITERAL)`:\n" +
 	"\t(principal=User:teller, host=*, operation=READ, permissionType=ALLOW)\n"
 
-// onMemberSince040 follows onMember.
-var onMemberSince040 = []string{
+// onMemberRestores follows onMember.
+var onMemberRestores = []string{
 	"topics restore replicated cluster.tar -o json",
 	"topics restore missing cluster.tar -o json",
 	"topics restore replicated cluster.tar --as restored -o json",
@@ -301,23 +335,23 @@ var offline = []string{
 	"version -o json",
 }
 
-// offlineSince020 follows offline.
-var offlineSince020 = []string{
+// offlineTools follows offline.
+var offlineTools = []string{
 	"cron next @daily -o json",
 	"repair data --dry-run -o json",
 	"cluster init --data-dir restored -o json",
 }
 
-// offlineSince050 follows offlineSince020. The directory store has one point of a continuous backup.
-var offlineSince050 = []string{
+// offlineStore follows offlineTools. The directory store has one point of a continuous backup.
+var offlineStore = []string{
 	"backups ls store -o json",
 	"backups verify store -o json",
 	"backups verify store --max-age 1ms -o json",
 	"restore store from-store --at 1/1 -o json",
 }
 
-// offlineSince080 follows offlineSince050. Its commands only write files.
-var offlineSince080 = []string{
+// offlineCertificates follows offlineStore. Its commands only write files.
+var offlineCertificates = []string{
 	"cluster prepare prepared 127.0.0.1 127.0.0.2 127.0.0.3 -o json",
 	"cluster issue prepared --node 127.0.0.4 -o json",
 	"cluster issue prepared --renew -o json",
@@ -343,97 +377,78 @@ var (
 
 // Session runs the commands of cli against a broker run by brokerBinary, in the empty directory dir, and lists
 // what scripts can observe: exit codes, output, JSON fields with their types, HTTP routes and scraped series.
-// It uses the features of release r. The session of a release includes those of the earlier ones.
-func Session(r Release, brokerBinary, cli, dir string) (Listing, error) {
+func Session(brokerBinary, cli, dir string) (Listing, error) {
 	s := newSession(dir)
-	if err := s.standalone(r, brokerBinary, cli); err != nil || !r.Since("0.2.0") {
-		return s.facts, err
+	if err := s.standalone(brokerBinary, cli); err != nil {
+		return nil, err
 	}
 	s.dir = filepath.Join(dir, "member")
 	if err := os.Mkdir(s.dir, 0o700); err != nil {
 		return nil, err
 	}
-	return s.facts, s.member(r, brokerBinary, cli)
+	return s.facts, s.member(brokerBinary, cli)
 }
 
 var apiFlags = []string{"--api", "127.0.0.1:0"}
 
-func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
-	var flags []string
-	if r.Since("0.2.0") {
-		flags = apiFlags
+// sessionFiles are the files that the commands read, by their paths.
+var sessionFiles = map[string]string{
+	"schema.json":  sessionSchema,
+	"kafka.acls":   sessionACLs,
+	"stock.conf":   sessionDefinitions,
+	"damaged/NODE": "garbage",
+}
+
+func (s *session) writeFiles() error {
+	for name, text := range sessionFiles {
+		file := filepath.Join(s.dir, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(text), 0o600)); err != nil {
+			return err
+		}
 	}
-	broker, err := startServer(brokerBinary, s.dir, flags...)
+	return nil
+}
+
+func (s *session) standalone(brokerBinary, cli string) (err error) {
+	broker, err := startServer(brokerBinary, s.dir, apiFlags...)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, broker.stop()) }()
-	if err := errors.Join(s.connect(broker), s.commands(cli, online), s.get("GET ", broker.HTTP, routes)); err != nil {
+	err = errors.Join(
+		s.writeFiles(),
+		s.connect(broker),
+		s.commands(cli, online),
+		s.get("GET ", broker.HTTP, routes),
+		s.commands(cli, onlineEvents),
+		s.requests(broker.API, apiRequests),
+		s.describedAPI(broker.API),
+		s.commands(cli, onlineSchemas),
+		s.requests(broker.API, requestsSchemas),
+		s.commands(cli, onlineJobs),
+		s.requests(broker.API, requestsJobs),
+		s.commands(cli, onlineKeys),
+		s.requests(broker.API, requestsKeys),
+		s.flowsAndTransactions(broker, cli),
+		s.requests(broker.API, requestsFilters),
+		s.commands(cli, onlineFilters),
+		s.requests(broker.API, requestsRewinds),
+		s.commands(cli, onlineRewinds),
+		s.requests(broker.API, requestsDeclarations),
+		s.commands(cli, onlineDeclarations),
+		s.commands(cli, cleanup),
+		broker.stop(),
+	)
+	if err != nil {
 		return err
 	}
-	afterwards := offline
-	if r.Since("0.2.0") {
-		afterwards = slices.Concat(offline, offlineSince020)
-		if err := errors.Join(s.commands(cli, onlineSince020), s.requests(broker.API, apiRequests), s.describedAPI(broker.API)); err != nil {
-			return err
-		}
-	}
-	if r.Since("0.3.0") {
-		if err := os.WriteFile(filepath.Join(s.dir, "schema.json"), []byte(sessionSchema), 0o600); err != nil {
-			return err
-		}
-		if err := errors.Join(s.commands(cli, onlineSince030), s.requests(broker.API, requestsSince030)); err != nil {
-			return err
-		}
-	}
-	if r.Since("0.4.0") {
-		if err := errors.Join(s.commands(cli, onlineSince040), s.requests(broker.API, requestsSince040)); err != nil {
-			return err
-		}
-	}
-	if r.Since("0.5.0") {
-		if err := errors.Join(s.commands(cli, onlineSince050), s.requests(broker.API, requestsSince050)); err != nil {
-			return err
-		}
-	}
-	if r.Since("0.6.0") {
-		if err := s.flowsAndTransactions(broker, cli); err != nil {
-			return err
-		}
-	}
-	if r.Since("0.7.0") {
-		if err := errors.Join(s.requests(broker.API, requestsSince070), s.commands(cli, onlineSince070)); err != nil {
-			return err
-		}
-	}
-	if r.Since("0.8.0") {
-		if err := os.WriteFile(filepath.Join(s.dir, "kafka.acls"), []byte(sessionACLs), 0o600); err != nil {
-			return err
-		}
-		if err := errors.Join(s.requests(broker.API, requestsSince080), s.commands(cli, onlineSince080)); err != nil {
-			return err
-		}
-	}
-	if err := errors.Join(s.commands(cli, cleanup), broker.stop()); err != nil {
+	if err := storePoint(brokerBinary, s.dir, nil, "backup data"); err != nil {
 		return err
 	}
-	if r.Since("0.5.0") {
-		afterwards = slices.Concat(afterwards, offlineSince050)
-		if err := storePoint(brokerBinary, s.dir, nil, "backup data"); err != nil {
-			return err
-		}
-	}
-	if r.Since("0.8.0") {
-		afterwards = slices.Concat(afterwards, offlineSince080)
-	}
-	damaged := filepath.Join(s.dir, "damaged")
-	if err := errors.Join(os.Mkdir(damaged, 0o700), os.WriteFile(filepath.Join(damaged, "NODE"), []byte("garbage"), 0o600)); err != nil {
-		return err
-	}
-	return s.commands(brokerBinary, afterwards)
+	return s.commands(brokerBinary, slices.Concat(offline, offlineTools, offlineStore, offlineCertificates))
 }
 
-// flowsAndTransactions uses what 0.6.0 added.
+// flowsAndTransactions runs its requests and commands while a transaction is open.
 func (s *session) flowsAndTransactions(broker *server, cli string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -441,7 +456,7 @@ func (s *session) flowsAndTransactions(broker *server, cli string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(openTransaction(ctx, c), s.requests(broker.API, requestsSince060), s.commands(cli, onlineSince060), c.Close())
+	return errors.Join(openTransaction(ctx, c), s.requests(broker.API, requestsFlows), s.commands(cli, onlineFlows), c.Close())
 }
 
 // openTransaction leaves a transaction of the ID teller open in the topic transfers. No command or route can do that.
@@ -458,7 +473,7 @@ func openTransaction(ctx context.Context, c *client.Client) error {
 	return err
 }
 
-func (s *session) member(r Release, brokerBinary, cli string) (err error) {
+func (s *session) member(brokerBinary, cli string) (err error) {
 	flags, err := foundCluster(brokerBinary, s.dir)
 	if err != nil {
 		return err
@@ -469,16 +484,9 @@ func (s *session) member(r Release, brokerBinary, cli string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, node.stop()) }()
-	var later []string
-	if r.Since("0.4.0") {
-		later = onMemberSince040
-	}
-	stopped := []string{"cluster recover --data-dir data -o json"}
-	if r.Since("0.5.0") {
-		stopped = slices.Insert(stopped, 0, "backup data survivor.tar --survivor -o json")
-	}
+	stopped := []string{"backup data survivor.tar --survivor -o json", "cluster recover --data-dir data -o json"}
 	return errors.Join(node.await("/syncz"), s.connect(node), s.commands(cli, onMember), s.requests(node.API, memberRequests),
-		s.get("member: GET ", node.HTTP, memberRoutes), s.commands(cli, later), node.stop(), s.commands(brokerBinary, stopped))
+		s.get("member: GET ", node.HTTP, memberRoutes), s.commands(cli, onMemberRestores), node.stop(), s.commands(brokerBinary, stopped))
 }
 
 type session struct {

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// apiRequests uses every HTTP route of a standalone broker of 0.2.0. A line is the method, the path below /v1, and
+// apiRequests uses the basic HTTP routes of a standalone broker. A line is the method, the path below /v1, and
 // a body. RECEIPT and TICKET stand for the last ones that were returned.
 var apiRequests = []string{
 	`POST /topics {"name":"web","settings":{"partitions":2}}`,
@@ -78,8 +78,8 @@ var apiRequests = []string{
 	`POST /logout`,
 }
 
-// requestsSince030 uses the routes that 0.3.0 added.
-var requestsSince030 = []string{
+// requestsSchemas uses the routes of schemas, searches and overviews.
+var requestsSchemas = []string{
 	`POST /topics {"name":"bills"}`,
 	`POST /topics/bills/queues {"name":"q"}`,
 	`POST /topics/bills/publish {"text":"1"}`,
@@ -105,8 +105,8 @@ var requestsSince030 = []string{
 	`POST /topics/bills/queues/q/purge`,
 }
 
-// requestsSince040 uses the routes that 0.4.0 added.
-var requestsSince040 = []string{
+// requestsJobs uses the routes of snoozes and results.
+var requestsJobs = []string{
 	`POST /topics/mail/messages two`,
 	`POST /topics/mail/queues/senders/receive {"wait":"30s"}`,
 	`GET /topics/mail/queues/senders/job?partition=0&offset=1`,
@@ -118,8 +118,8 @@ var requestsSince040 = []string{
 	`GET /groups/billing/activity`,
 }
 
-// requestsSince050 uses the routes that 0.5.0 added.
-var requestsSince050 = []string{
+// requestsKeys uses the routes of batches of requests, and cancels jobs.
+var requestsKeys = []string{
 	`POST /topics/edits/queues {"name":"web"}`,
 	`POST /topics/edits/batch {"value":"one","id":"one"}`,
 	`POST /topics/edits/queues/web/receive {"max":1,"wait":"30s"}`,
@@ -132,9 +132,9 @@ var requestsSince050 = []string{
 	`GET /binding?operation=purgeQueue&topic=edits&name=web`,
 }
 
-// requestsSince060 uses the routes that 0.6.0 added. It leaves a chain whose batch has one unfinished part. LARGE stands
+// requestsFlows uses the routes of flows. It leaves a chain whose batch has one unfinished part. LARGE stands
 // for a large result.
-var requestsSince060 = []string{
+var requestsFlows = []string{
 	`POST /topics {"name":"albums"}`,
 	`POST /topics/albums/queues {"name":"makers"}`,
 	`POST /topics/albums/messages?max_attempts=3 album`,
@@ -155,8 +155,8 @@ var requestsSince060 = []string{
 	`GET /topics/transfers/open-transactions`,
 }
 
-// requestsSince070 uses the route and the fields that 0.7.0 added. It leaves an open batch with a dead part.
-var requestsSince070 = []string{
+// requestsFilters uses the routes of filters. It leaves an open batch with a dead part.
+var requestsFilters = []string{
 	`POST /topics {"name":"payments"}`,
 	`POST /topics {"name":"prints"}`,
 	`POST /topics {"name":"prints.dlq"}`,
@@ -175,8 +175,8 @@ var requestsSince070 = []string{
 	`PATCH /topics/prints/queues/printers {"match":"type=order,reprint"}`,
 }
 
-// requestsSince080 uses the routes and the fields that 0.8.0 added. Its rewind waits for a running job.
-var requestsSince080 = []string{
+// requestsRewinds uses the routes of revisions and rewinds. Its rewind waits for a running job.
+var requestsRewinds = []string{
 	`POST /topics {"name":"views","settings":{"revision":2}}`,
 	`POST /topics {"name":"views","settings":{"revision":1,"retention":"1d"},"if_missing":true}`,
 	`POST /topics/views/queues {"name":"counters","match":"type=view,click","settings":{"revision":2}}`,
@@ -194,6 +194,33 @@ var requestsSince080 = []string{
 	`PUT /topics/views/cron/leap {"cron":"0 9 29 2 *","value":"v","revision":2}`,
 	`PUT /topics/views/cron/leap {"cron":"0 9 29 2 *","value":"old","revision":1}`,
 	`DELETE /topics/views/cron/leap?revision=3`,
+}
+
+// requestsDeclarations uses complete declarations, previews, and the routes about one queue's workers and ended jobs.
+var requestsDeclarations = []string{
+	`POST /topics {"name":"tours"}`,
+	`POST /topics {"name":"tours.dlq"}`,
+	`PATCH /topics/tours {"settings":{"retention":"30d"},"complete":true}`,
+	`POST /topics/tours/queues {"name":"guides","settings":{"max_attempts":3}}`,
+	`PATCH /topics/tours/queues/guides {"settings":{"visibility":"1m"},"complete":true}`,
+	`POST /topics/tours/messages?header=type:walk first`,
+	`GET /topics/tours/messages?from=start&match=type=walk`,
+	`GET /topics/tours/queues/guides/job?partition=0&offset=0&wait=30s&require_worker=true`,
+	`POST /topics/tours/queues/guides/receive {"max":1,"wait":"30s","consumer":"ann"}`,
+	`POST /topics/tours/queues/guides/ack {"receipts":["RECEIPT"],"result":"walked"}`,
+	`GET /topics/tours/queues/guides/job?partition=0&offset=0&wait=30s`,
+	`GET /topics/tours/queues/guides/finished?state=acked`,
+	`POST /topics/tours/messages second`,
+	`POST /topics/tours/queues/guides/receive {"max":1,"wait":"30s","consumer":"ann"}`,
+	`POST /topics/tours/queues/guides/rewind {"to":"start"}`,
+	`POST /topics/tours/queues/guides/withdraw-rewind {"preview":true}`,
+	`POST /topics/tours/queues/guides/withdraw-rewind`,
+	`POST /topics/tours/queues/guides/dead {"receipts":["RECEIPT"],"reason":"rain"}`,
+	`GET /topics/tours.dlq/messages?from=start&wait=30s`,
+	`POST /topics/tours/queues/guides/redrive {"reason":"rain"}`,
+	`POST /topics/tours/queues/guides/leave {"consumer":"ann"}`,
+	`PATCH /topics/tours {"settings":{"retention":"1s"},"preview":true}`,
+	`POST /topics/prices/compact {"wait":true}`,
 }
 
 // memberRequests are the routes that need a cluster. NODE stands for the member's client address.

@@ -22,9 +22,9 @@ import (
 // backlogJobs is the number of jobs that store_backlog in make-data.sh leaves, each with a key of its own.
 const backlogJobs = 100
 
-// finishBacklog requires that both queues get every waiting job, that the dead letters return to their queue, and that
+// workOffBacklog requires that both queues get every waiting job, that the dead letters return to their queue, and that
 // each key keeps its partition.
-func finishBacklog(t *testing.T, c *client.Client) {
+func workOffBacklog(t *testing.T, c *client.Client) {
 	var jobs []string
 	for n := range backlogJobs {
 		jobs = append(jobs, fmt.Sprintf("job-%d#1", n))
@@ -79,7 +79,19 @@ func eachCopy(t *testing.T, archive string, test func(*testing.T, *client.Client
 	}
 }
 
-func TestBacklogOfTheReleaseOpensWhole(t *testing.T) { eachCopy(t, "backlog", finishBacklog) }
+func TestBacklogOfTheReleaseOpensWhole(t *testing.T) { eachCopy(t, "backlog", workOffBacklog) }
+
+// The release would have removed the jobs after 7 days, and the dead letters after 14.
+func TestBacklogOfTheReleaseOutlastsItsRetention(t *testing.T) {
+	eachArchive(t, "0.9.0", "backlog", func(t *testing.T, dir string) {
+		b := testenv.Start(t, brokertest.Options{Dir: filepath.Join(dir, "data")})
+		for range 30 {
+			b.Advance(24 * time.Hour)
+			testenv.Sleep(time.Minute) // for a round of retention
+		}
+		workOffBacklog(t, b.Client())
+	})
+}
 
 func TestRewindsThatTheReleaseWithdrewStayWithdrawn(t *testing.T) {
 	eachCopy(t, "withdrawn", func(t *testing.T, c *client.Client) {

@@ -31,9 +31,9 @@ const (
 	poll           = 20 * time.Millisecond
 )
 
-// upgradeOneNodeAtATime follows the runbook in docs/operations/runbooks.md on a cluster of the binary old, under load. After each
-// step the upgraded node and an old one each lead everything in turn.
-func upgradeOneNodeAtATime(t *testing.T, r Release, old string) {
+// upgradeOneNodeAtATime follows the runbook in docs/operations/runbooks.md on a cluster of the binary old, under load and with
+// a backlog. After each step the upgraded node and an old one each lead everything in turn.
+func upgradeOneNodeAtATime(t *testing.T, old string) {
 	nodes := startCluster(t, old, t.TempDir())
 	var addrs []string
 	for _, n := range nodes {
@@ -61,10 +61,11 @@ func upgradeOneNodeAtATime(t *testing.T, r Release, old string) {
 		require.NoError(t, err)
 		require.Contains(t, got.stderr, "does not match version 1 of the schema")
 	}
-	l := startLoad(t, r, c)
+	l := startLoad(t, c)
 	defer l.stop()
 
-	work := carryWork(t, r, old, nodes[0], c)
+	work := carryWork(t, old, nodes[0], c)
+	work.leaveBacklog()
 	work.leave("before")
 
 	var topics []string
@@ -81,12 +82,7 @@ func upgradeOneNodeAtATime(t *testing.T, r Release, old string) {
 			topic := fmt.Sprintf("step-%d-%d", i, turn)
 			oldCLI(nodes[(i+turn+2)%len(nodes)].Client, "produce", topic, topic, "--no-routing")
 			topics = append(topics, topic)
-			if r.Since("0.3.0") {
-				requireSchema(n.Client, topic)
-			} else if i+1 < len(nodes) {
-				require.Contains(t, setSchema(n.Client, topic).stderr, "upgrade all nodes first")
-				require.Contains(t, setSchema(nodes[i+1].Client, topic).stderr, "UNSUPPORTED")
-			}
+			requireSchema(n.Client, topic)
 		}
 		if i == 0 {
 			work.leave("mixed")
@@ -96,6 +92,7 @@ func upgradeOneNodeAtATime(t *testing.T, r Release, old string) {
 	l.account(t, c)
 	work.finish("mixed")
 	work.commit()
+	workOffBacklog(t, c)
 	for _, topic := range topics {
 		require.Equal(t, topic, oldCLI(all, "consume", topic, "--to", "end", "-f", "%s"))
 	}
@@ -131,19 +128,14 @@ type load struct {
 	worked, group [loadPartitions]map[uint64]bool
 }
 
-// startLoad uses LZ4 and a fair queue if release r has them.
-func startLoad(t *testing.T, r Release, c *client.Client) *load {
+// startLoad uses LZ4 and a fair queue.
+func startLoad(t *testing.T, c *client.Client) *load {
 	ctx, cancel := context.WithCancel(t.Context())
 	l := &load{cancel: cancel, finish: make(chan struct{})}
-	topicOptions := []client.TopicOption{client.TopicPartitions(loadPartitions), client.TopicSegmentBytes(64 << 10)}
-	var queueOptions []client.QueueOption
-	if r.Since("0.5.0") {
-		topicOptions = append(topicOptions, client.TopicCompression(protocol.CompressionLZ4))
-		queueOptions = append(queueOptions, client.Fair())
-	}
-	_, err := c.EnsureTopic(ctx, loadTopic, topicOptions...)
+	_, err := c.EnsureTopic(ctx, loadTopic, client.TopicPartitions(loadPartitions), client.TopicSegmentBytes(64<<10),
+		client.TopicCompression(protocol.CompressionLZ4))
 	require.NoError(t, err)
-	q, err := c.Queue(loadTopic, "workers", queueOptions...)
+	q, err := c.Queue(loadTopic, "workers", client.Fair())
 	require.NoError(t, err)
 	_, err = q.Ensure(ctx)
 	require.NoError(t, err)

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -28,20 +27,16 @@ import (
 type lister struct {
 	t     *testing.T
 	facts compat.Listing
-	steps []sqsStep
 }
 
 func (l lister) add(format string, args ...any) { l.facts[fmt.Sprintf(format, args...)] = true }
 
-// list returns what scripts and clients can observe of a gateway in front of a broker, with the features of r.
-func list(t *testing.T, r compat.Release, p programs) compat.Listing {
-	l := lister{t, compat.Listing{}, sqsSteps}
-	if r.Since("0.4.0") {
-		l.steps = slices.Concat(sqsSteps, sqsStepsSince040)
-	}
+// list returns what scripts and clients can observe of a gateway in front of a broker.
+func list(t *testing.T, p programs) compat.Listing {
+	l := lister{t, compat.Listing{}}
 	broker := start(t, p.broker, "server", "--data-dir", t.TempDir(), "--listen", anyPort)
 	gateway := start(t, p.gateway, "--addr", broker.Client, "--kafka", anyPort, "--sqs", anyPort)
-	l.commandLine(r, p.gateway)
+	l.commandLine(p.gateway)
 	l.kafka(gateway.Kafka)
 	l.sqsJSON(gateway.SQS)
 	l.sqsQuery(gateway.SQS)
@@ -53,11 +48,8 @@ func list(t *testing.T, r compat.Release, p programs) compat.Listing {
 
 var flagLine = regexp.MustCompile(`(?m)^  (--\S+)( \S+)?  .*?(?: \(environment: (\w+)\))?(?: \(default (.*)\))?$`)
 
-func (l lister) commandLine(r compat.Release, binary string) {
-	helps := []string{"--help", "dev --help"}
-	if r.Since("0.6.0") {
-		helps = append(helps, "server --help")
-	}
+func (l lister) commandLine(binary string) {
+	helps := []string{"--help", "dev --help", "server --help", "outbox relay --help", "outbox refused --help", "outbox retry --help", "outbox schema --help"}
 	for _, line := range helps {
 		for _, m := range flagLine.FindAllStringSubmatch(output(l.t, binary, strings.Fields(line)...), -1) {
 			l.add("%s: flag %s takes a value: %t, default %q", line, m[1], m[2] != "", m[4])
@@ -118,7 +110,7 @@ func (l lister) monitoring(addr string) {
 
 type sqsStep struct{ name, json, query string }
 
-// sqsSteps use every action that 0.3.0 serves, with their parameters in both protocols. QUEUE and RECEIPT stand for
+// sqsSteps use every action, with their parameters in both protocols. QUEUE and RECEIPT stand for
 // the last ones that were returned. Words after the action tell its steps apart.
 var sqsSteps = []sqsStep{
 	{"CreateQueue", `"QueueName":"dead"`, "QueueName=dead"},
@@ -149,10 +141,11 @@ var sqsSteps = []sqsStep{
 		"QUEUE&ENTRY.1.Id=a&ENTRY.1.ReceiptHandle=RECEIPT&ENTRY.2.Id=b&ENTRY.2.ReceiptHandle=x"},
 	{"PurgeQueue", `QUEUE`, "QUEUE"},
 	{"DeleteQueue", `QUEUE`, "QUEUE"},
-}
 
-// sqsStepsSince040 start no task, because the fields of a task depend on its progress.
-var sqsStepsSince040 = []sqsStep{
+	{"CreateQueue of a FIFO queue", `"QueueName":"q.fifo","Attributes":{"FifoQueue":"true"}`, "QueueName=q.fifo&Attribute.1.Name=FifoQueue&Attribute.1.Value=true"},
+	{"GetQueueAttributes of a FIFO queue", `QUEUE,"AttributeNames":["MillraceGroupBatches"]`, "QUEUE&AttributeName.1=MillraceGroupBatches"},
+
+	// These start no task, because the fields of a task depend on its progress.
 	{"ListMessageMoveTasks", `"SourceArn":"` + arnPrefix + `dead"`, "SourceArn=" + arnPrefix + "dead"},
 	{"StartMessageMoveTask of no queue", `"SourceArn":"` + arnPrefix + `missing"`, "SourceArn=" + arnPrefix + "missing"},
 	{"CancelMessageMoveTask of no task", `"TaskHandle":"x"`, "TaskHandle=x"},
@@ -172,7 +165,7 @@ func valueOf(field, body string) string {
 
 func (l lister) sqsJSON(addr string) {
 	var queue, receipt string
-	for _, step := range l.steps {
+	for _, step := range sqsSteps {
 		action, _, _ := strings.Cut(step.name, " ")
 		header := http.Header{"Content-Type": {"application/x-amz-json-1.0"}, "X-Amz-Target": {"AmazonSQS." + action}}
 		content := strings.NewReplacer("QUEUE", `"QueueUrl":"`+queue+`"`, "RECEIPT", receipt).Replace(step.json)
@@ -187,7 +180,7 @@ func (l lister) sqsJSON(addr string) {
 
 func (l lister) sqsQuery(addr string) {
 	var queue, receipt string
-	for _, step := range l.steps {
+	for _, step := range sqsSteps {
 		action, _, _ := strings.Cut(step.name, " ")
 		header := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}}
 		content := strings.NewReplacer("QUEUE", "QueueUrl="+url.QueryEscape(queue), "RECEIPT", url.QueryEscape(receipt), "ENTRY", action+"RequestEntry").Replace(step.query)

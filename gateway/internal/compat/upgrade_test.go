@@ -21,7 +21,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/millrace-mq/millrace/internal/compat"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
@@ -32,11 +31,10 @@ const (
 )
 
 // upgrade replaces the brokers of a release one at a time, behind a gateway of each version. Before and after each
-// step, each gateway continues a Kafka group, a share group if the release has them, and deletes an SQS message where
-// the other one left off. A held upgrade and the way back come first: franz-go sends commit metadata, which release
-// 0.3.0 could not read. If the release has transactions, each gateway has one open during every step. If it has
-// Kafka's ACLs, each gateway adds a user at every step, whom the other one logs in after the next.
-func upgrade(t *testing.T, r compat.Release, old, current programs, size int) {
+// step, each gateway continues a Kafka group and a share group, and deletes an SQS message where the other one left
+// off. A held upgrade and the way back come first. Each gateway has a transaction open during every step, and adds a
+// user whom the other one logs in after the next.
+func upgrade(t *testing.T, old, current programs, size int) {
 	nodes := startBrokers(t, old.broker, size)
 	released, todays := connect(t, old.gateway, nodes), connect(t, current.gateway, nodes)
 
@@ -51,41 +49,30 @@ func upgrade(t *testing.T, r compat.Release, old, current programs, size int) {
 	released.consume("dormant", values)
 	released.consume("active", values)
 	first, receipt := released.sendAndReceive(queue, "first"), released.sendAndReceive(queue, "second")
-	hasShareGroups := r.Since("0.5.0")
-	if hasShareGroups {
-		released.configureShareGroup("share.auto.offset.reset", "earliest")
-		released.share(values)
-	}
+	released.configureShareGroup("share.auto.offset.reset", "earliest")
+	released.share(values)
 	readerOf := map[*transactor]clients{}
-	if r.Since("0.6.0") {
-		readerOf[released.startTransactions("released")] = todays
-		readerOf[todays.startTransactions("todays")] = released
-	}
+	readerOf[released.startTransactions("released")] = todays
+	readerOf[todays.startTransactions("todays")] = released
 	var unread []string
 	var addedFor map[clients]string // the user that the other gateway has added
 	takeTurns := func(step int) {
-		if r.Since("0.7.0") {
-			for g, user := range addedFor {
-				g.requireUser(user)
-			}
-			addedFor = map[clients]string{
-				todays:   released.addUser(fmt.Sprint("released-", step)),
-				released: todays.addUser(fmt.Sprint("todays-", step)),
-			}
+		for g, user := range addedFor {
+			g.requireUser(user)
+		}
+		addedFor = map[clients]string{
+			todays:   released.addUser(fmt.Sprint("released-", step)),
+			released: todays.addUser(fmt.Sprint("todays-", step)),
 		}
 		for transactions, reader := range readerOf {
 			transactions.step(reader)
 		}
-		if r.Since("0.4.0") {
-			commitBeyondTheEnd(t, r, released, todays, int64(1000+step))
-		}
+		commitBeyondTheEnd(t, released, todays, int64(1000+step))
 		for turn, g := range []clients{todays, released} {
 			name := fmt.Sprintf("step %d, turn %d", step, turn)
 			values := g.produce(name)
 			g.consume("active", values, kgo.ServerSideBalancer()) // it falls back until broker and gateway have the protocol
-			if hasShareGroups {
-				g.share(values)
-			}
+			g.share(values)
 			unread = append(unread, values...)
 			g.settle(queue, receipt)
 			receipt = g.sendAndReceive(queue, name)
@@ -99,21 +86,17 @@ func upgrade(t *testing.T, r compat.Release, old, current programs, size int) {
 		awaitSynced(t, nodes)
 	}
 	for _, n := range nodes {
-		replace(n, current.broker, "--upgrade.hold", r.Version)
+		replace(n, current.broker, "--upgrade.hold", newest.Version)
 	}
 	takeTurns(1)
 	todays.consume("held", slices.Concat(values, unread)) // its last commit is through today's gateway
 	_, err = kadm.NewClient(todays.producer).CreateTopic(t.Context(), 1, -1, map[string]*string{"retention.ms": new("3600000")}, "configured")
 	require.NoError(t, err)
-	if hasShareGroups {
-		todays.configureShareGroup("share.heartbeat.interval.ms", "4000")
-	}
+	todays.configureShareGroup("share.heartbeat.interval.ms", "4000")
 	for _, n := range nodes {
 		replace(n, old.broker)
 	}
-	if hasShareGroups {
-		require.Subset(t, released.shareGroupConfigs(), map[string]string{"share.auto.offset.reset": "earliest", "share.heartbeat.interval.ms": "4000"})
-	}
+	require.Subset(t, released.shareGroupConfigs(), map[string]string{"share.auto.offset.reset": "earliest", "share.heartbeat.interval.ms": "4000"})
 	read := len(unread)
 	takeTurns(2)
 	released.consume("held", unread[read:])
@@ -134,21 +117,16 @@ func upgrade(t *testing.T, r compat.Release, old, current programs, size int) {
 	require.Subset(t, left.Attributes, map[string]string{"ApproximateNumberOfMessages": "0", "ApproximateNumberOfMessagesNotVisible": "0"})
 }
 
-// commitBeyondTheEnd commits through today's gateway, and reads the offset through both. A gateway that does not know
-// such commits reports the native offset, so that its consumers skip nothing.
-func commitBeyondTheEnd(t *testing.T, r compat.Release, released, todays clients, offset int64) {
+// commitBeyondTheEnd commits through today's gateway, and reads the offset through both.
+func commitBeyondTheEnd(t *testing.T, released, todays clients, offset int64) {
 	var offsets kadm.Offsets
 	offsets.Add(kadm.Offset{Topic: topic, At: offset})
 	require.NoError(t, kadm.NewClient(todays.producer).CommitAllOffsets(t.Context(), "beyond", offsets))
-	want := map[clients]int64{todays: offset, released: 0}
-	if r.Since("0.9.0") {
-		want[released] = offset
-	}
-	for g, at := range want {
+	for _, g := range []clients{todays, released} {
 		found, err := kadm.NewClient(g.producer).FetchOffsets(t.Context(), "beyond")
 		require.NoError(t, err)
 		require.NoError(t, found.Error())
-		require.Equal(t, at, found[topic][0].At)
+		require.Equal(t, offset, found[topic][0].At)
 		require.True(t, utf8.ValidString(found[topic][0].Metadata))
 	}
 }

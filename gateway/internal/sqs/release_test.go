@@ -21,13 +21,18 @@ import (
 // The queue is that of since030 in internal/compat/testdata/make-data.sh.
 func TestQueueOfTheReleaseOpensWhole(t *testing.T) {
 	system.DependOnSources()
-	var names []string
+	batchSizes := map[string]int{} // by archive: how many messages of one group a receive returns, of two
 	for _, r := range compat.Releases {
+		size := 1 // the workers of such a queue may rely on that
+		if r.Since("0.9.0") {
+			size = 2
+		}
 		if r.Since("0.3.0") {
-			names = append(names, r.Version+"/clean", r.Version+"/killed")
+			batchSizes[r.Version+"/clean"] = size
+			batchSizes[r.Version+"/killed"] = size
 		}
 	}
-	for _, name := range names {
+	for name, batchSize := range batchSizes {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				dir := t.TempDir()
@@ -57,7 +62,9 @@ func TestQueueOfTheReleaseOpensWhole(t *testing.T) {
 
 				e.sendInGroup(q, "g1", "a")
 				e.sendInGroup(q, "g1", "b")
-				require.Equal(t, "a", *e.one(q).Body, "its workers may rely on getting one message of a group")
+				got := e.receive(q, 20)
+				require.Len(t, got, batchSize)
+				require.Equal(t, "a", *got[0].Body)
 			})
 		})
 	}

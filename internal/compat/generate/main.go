@@ -1,8 +1,7 @@
-// Command generate writes the listings of the tree that it is compiled in. testdata/make-listings.sh runs it
-// inside the release. Each LISTING is a file of facts from another program, which is added to the file of the same name
-// in TESTDATA.
+// Command generate writes the listings of the tree that it is compiled in to the directory TESTDATA.
+// testdata/make-listings.sh runs it inside the newest release.
 //
-//	generate VERSION TREE BINARY TESTDATA [LISTING...]
+//	generate TREE BINARY TESTDATA
 package main
 
 import (
@@ -10,52 +9,38 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"github.com/millrace-mq/millrace/internal/compat"
 )
 
 func main() {
-	if len(os.Args) < 5 {
-		fmt.Fprintln(os.Stderr, "usage: generate VERSION TREE BINARY TESTDATA [LISTING...]")
+	if len(os.Args) != 4 {
+		fmt.Fprintln(os.Stderr, "usage: generate TREE BINARY TESTDATA")
 		os.Exit(2)
 	}
-	if err := generate(os.Args[1], os.Args[2], os.Args[3], os.Args[4], os.Args[5:]); err != nil {
+	if err := generate(os.Args[1], os.Args[2], os.Args[3]); err != nil {
 		fmt.Fprintln(os.Stderr, "generate:", err)
 		os.Exit(1)
 	}
 }
 
-func generate(version, tree, binary, testdata string, others []string) (err error) {
-	i := slices.IndexFunc(compat.Releases, func(r compat.Release) bool { return r.Version == version })
-	if i < 0 {
-		return fmt.Errorf("%s is not in releases.txt", version)
-	}
-	release := compat.Releases[i]
+func generate(tree, binary, testdata string) (err error) {
 	dir, err := os.MkdirTemp("", "compat")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	packages, errAPI := compat.LoadPackages(tree)
-	records, errRecords := compat.Records(os.DirFS(tree))
 	commands, errCommands := compat.Commands(binary, dir)
-	session, errSession := compat.Session(release, binary, binary, dir)
-	if err := errors.Join(errAPI, errRecords, errCommands, errSession); err != nil {
+	session, errSession := compat.Session(binary, binary, dir)
+	if err := errors.Join(errAPI, errCommands, errSession); err != nil {
 		return err
 	}
 	listings := map[string]compat.Listing{
-		"api.txt": compat.API(packages, nil), "tables.txt": compat.Tables(), "records.txt": records, "commands.txt": commands, "session.txt": session,
-	}
-	for _, file := range others {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			return err
-		}
-		listings[filepath.Base(file)] = compat.Parse(string(text))
+		"api.txt": compat.API(packages, nil), "tables.txt": compat.Tables(), "commands.txt": commands, "session.txt": session,
 	}
 	for name, l := range listings {
-		if err := compat.WriteListing(filepath.Join(testdata, name), release, l); err != nil {
+		if err := os.WriteFile(filepath.Join(testdata, name), []byte(l.String()), 0o644); err != nil {
 			return err
 		}
 	}

@@ -9,13 +9,8 @@ if git cat-file -e "HEAD:internal/compat/testdata/$version" 2>/dev/null; then
 	exit 1
 fi
 PATH=$PWD/bin/tools/.python/bin:$PATH # it has Node.js if the system's is too old
-"$here/make-listings.sh" "$version"
+"$here/make-listings.sh"
 "$here/make-data.sh" "$version"
-
-# The additions that the release listed are now part of its API. Those of later commits stay.
-git show "$commit:internal/compat/testdata/api-added.txt" |
-	awk -F ' // ' 'FILENAME == "-" { released[$1]; next } !($1 in released)' - "$here/api-added.txt" >"$here/api-added.new"
-mv "$here/api-added.new" "$here/api-added.txt"
 
 IFS=. read -r major minor _ <<<"$version"
 next=$major.$((minor + 1)).0-dev
