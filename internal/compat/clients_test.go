@@ -120,12 +120,29 @@ node_modules/.bin/tsc --noCheck --module nodenext --target es2022 test/client.te
 exec "$NODE" test/client.test.js`,
 }
 
+// outdatedTests are the tests of the released clients that expect a default which the changelog replaces.
+var outdatedTests = []string{
+	"test_redriven_job_names_its_copy",  // a read skips a redriven copy
+	"a declaration warns of what stays", // retain is on
+}
+
+// skipOutdatedTests disables those tests in the checked-out clients.
+func skipOutdatedTests(t *testing.T, dir string) {
+	for _, name := range outdatedTests {
+		shell(t, dir, `
+grep -qF "$NAME" client/python/tests/*.py client/typescript/test/*.ts
+sed -i "s/def $NAME(/def outdated_$NAME(/" client/python/tests/*.py
+sed -i "s/test('$NAME'/test.skip('$NAME'/" client/typescript/test/*.ts`, "NAME="+name)
+	}
+}
+
 func TestSDKsOfTheReleasePassTheirTestsOnTodaysBroker(t *testing.T) {
 	binary := system.Binary(t)
 	for language, script := range releasedTests {
 		t.Run(language, func(t *testing.T) {
 			t.Parallel() // they mostly wait
 			dir := checkOutClients(t, newest)
+			skipOutdatedTests(t, dir)
 			broker, err := startServer(binary, dir, apiFlags...)
 			require.NoError(t, err)
 			defer func() { require.NoError(t, broker.stop()) }()
