@@ -64,7 +64,7 @@ func TestCompressionIsStoredOnlyIfTheTopicEnablesIt(t *testing.T) {
 			require.Equal(t, topic == "on", runs[0].frames[0].Compressed())
 		}
 		h, _ := connect(t, b).call(protocol.OpOpen, 0, 0, "on", &protocol.Open{})
-		require.Zero(t, h.RecordCount(), "an older client gets the response that it knows")
+		require.Zero(t, h.RecordCount()&protocol.OpenedCompress, "an older client is not told to compress")
 	})
 }
 

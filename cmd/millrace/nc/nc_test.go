@@ -161,7 +161,7 @@ func framesOf(text string) (list []string) {
 }
 
 func TestReplayReportsDifferences(t *testing.T) {
-	b := brokertest.Start(t)
+	b := startAsRecorded(t)
 	file := filepath.Join(sessionDir, "stream.mrs")
 	got := run(t, b.Addr(), "", "nc", "replay", file, "--expect", "--strict")
 	require.Equal(t, cli.ExitOK, got.code, got.stdout+got.stderr)

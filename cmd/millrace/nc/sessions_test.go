@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -202,10 +203,17 @@ func run(t testing.TB, addr, stdin string, args ...string) outcome {
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
+// startAsRecorded starts a broker whose topics have the key hash that the recorded clients use.
+func startAsRecorded(t *testing.T) *brokertest.Broker {
+	return brokertest.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+		o.Topic = append(o.Topic, protocol.Setting{ID: protocol.SettingKeyHash, Value: uint64(protocol.KeyHashXXH64)})
+	}})
+}
+
 // write records a scene.
 func write(t *testing.T, file string, scene func(*testing.T, string)) {
 	t.Helper()
-	b := brokertest.Start(t)
+	b := startAsRecorded(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	out, err := os.Create(file)
@@ -239,7 +247,7 @@ func TestRecordedSessionsReplayIdentically(t *testing.T) {
 	for name := range scenes {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := brokertest.Start(t)
+			b := startAsRecorded(t)
 			in, err := os.Open(filepath.Join(sessionDir, name+".mrs"))
 			require.NoError(t, err)
 			defer func() { require.NoError(t, in.Close()) }()
