@@ -23,8 +23,8 @@ func (r *Record) MessageID() string {
 	return string(id)
 }
 
-// IDConflictError reports that a message was not stored, because its partition has one with the same ID and another
-// key or value. It matches protocol.IDConflict.
+// IDConflictError reports that a message was not stored, because its partition has one with the same ID that was
+// cancelled, or that has another key, value or headers. It matches protocol.IDConflict.
 type IDConflictError struct {
 	ID    string // the message ID that was used twice
 	First Ack    // where the earlier message is
@@ -35,12 +35,15 @@ func (e *IDConflictError) Error() string { return "client: " + e.Unwrap().Error(
 
 // Unwrap returns the refusal as a *protocol.Error.
 func (e *IDConflictError) Unwrap() error {
-	state, hint := "", "give each message its own ID"
+	state, hint := "has another key, value or headers", "give each message its own ID"
 	if e.First.Cancelled {
-		state, hint = "was cancelled and ", "free the ID, or use another"
+		state, hint = "was cancelled", "use another ID"
+	}
+	if e.First.Cancelled && e.First.Scheduled() { // the answer does not say whether it became due first
+		hint += fmt.Sprintf("; or, if it was cancelled before it was due, free the ID: millrace delay cancel --free-id %v", e.First)
 	}
 	return &protocol.Error{Code: protocol.IDConflict, Hint: hint,
-		Detail: fmt.Sprintf("ID %q was already used for %v, which %shas another key or value", e.ID, e.First, state)}
+		Detail: fmt.Sprintf("ID %q was already used for %v, which %s", e.ID, e.First, state)}
 }
 
 // errNoIDs is the refusal of a broker that predates message IDs.
@@ -150,9 +153,9 @@ func (l *pipeline) conflict(ids *protocol.RecordIter, i int, at *wire.Part) erro
 	for ids.Next() && ids.Record.Offset < uint64(i) {
 	}
 	id, _ := ids.Record.Headers.Get(protocol.IDHeader)
-	e := &IDConflictError{ID: string(id), First: Ack{Topic: l.topic.name, Partition: l.partition, Level: at.Level, Offset: at.Base}}
+	e := &IDConflictError{ID: string(id), First: Ack{Topic: l.topic.name, Partition: l.partition, Level: at.Level, Offset: at.Base, Cancelled: at.Cancelled}}
 	if at.Ticket {
-		e.First.Offset, e.First.Ticket, e.First.Cancelled = 0, at.Base, at.Cancelled
+		e.First.Offset, e.First.Ticket = 0, at.Base
 	}
 	return e
 }

@@ -54,8 +54,6 @@ func outcomeText(ack client.Ack, err error) string {
 	switch {
 	case err != nil:
 		return protocol.AsError(err).Code.Name()
-	case ack.Duplicate && ack.Cancelled:
-		return "cancelled " + ack.String()
 	case ack.Duplicate:
 		return "=" + ack.String()
 	}
@@ -112,6 +110,68 @@ func TestIDsInOneBatchHaveSeparateOutcomes(t *testing.T) {
 		undelivered, ok := errors.AsType[*client.UndeliveredError](p.Flush(x.Context()))
 		require.True(x, ok)
 		require.EqualValues(x, 2, undelivered.Refused)
+	})
+}
+
+func TestTheIDOfAJobThatWasCancelledOutOfASharedTicketIsAConflict(t *testing.T) {
+	runIDs(t, func(x *idTopic) {
+		q, err := x.c.Queue("t", "q")
+		require.NoError(x, err)
+		_, err = q.Ensure(x.Context())
+		require.NoError(x, err)
+		cancelled, kept := withID("a=1"), withID("b=1")
+		cancelled.DeliverAt = time.Now().Add(time.Hour)
+		kept.DeliverAt = cancelled.DeliverAt
+		tickets := x.publish([]client.Message{cancelled, kept}, client.ShareTickets())
+		require.Equal(x, tickets[0], tickets[1])
+		_, err = q.Cancel(x.Context(), client.JobWithID("a"))
+		require.NoError(x, err)
+		for _, clean := range []bool{false, true, true} { // from memory, the log, and a checkpoint
+			require.Equal(x, "a!"+tickets[0]+" ="+tickets[0], x.send("a=1 b=1"))
+			x.b.Restart(clean)
+		}
+	})
+}
+
+// withHeaders is withID for a message with the headers "NAME=VALUE NAME=VALUE …".
+func withHeaders(text, headers string) client.Message {
+	m := withID(text)
+	for field := range strings.FieldsSeq(headers) {
+		name, value, _ := strings.Cut(field, "=")
+		m.Headers = append(m.Headers, client.Header{Name: name, Value: []byte(value)})
+	}
+	return m
+}
+
+func TestAnIDWithOtherHeadersIsAConflictUnlessTheyAreForTracing(t *testing.T) {
+	runIDs(t, func(x *idTopic) {
+		x.publish([]client.Message{withHeaders("a=1", "type=placed shop=eu traceparent=1"), withID("b=1")})
+		for _, clean := range []bool{false, true, true} { // from memory, the log, and a checkpoint
+			for headers, want := range map[string]string{
+				"shop=eu type=placed": "=t/0@0",
+				"type=placed traceparent=2 shop=eu X-B3-TraceId=2 baggage=2": "=t/0@0",
+				"type=refunded shop=eu":       "a!t/0@0",
+				"type=eu shop=placed":         "a!t/0@0",
+				"type=placed":                 "a!t/0@0",
+				"type=placed shop=eu extra=1": "a!t/0@0",
+			} {
+				require.Equal(x, []string{want}, x.publish([]client.Message{withHeaders("a=1", headers)}), headers)
+			}
+			require.Equal(x, []string{"b!t/0@1"}, x.publish([]client.Message{withHeaders("b=1", "type=placed")}))
+			x.b.Restart(clean)
+		}
+	})
+}
+
+func TestARepeatIsADuplicateAcrossTheUpgradeThatComparesHeaders(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		hold := "0.9.0"
+		x := newIDTopic(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = hold }}))
+		first := withHeaders("a=1", "type=placed")
+		require.Equal(x, []string{"t/0@0", "=t/0@0"}, x.publish([]client.Message{first, withID("a=1")}), "0.9.0 remembers no headers")
+		hold = ""
+		x.b.Restart(true)
+		require.Equal(x, []string{"=t/0@0"}, x.publish([]client.Message{first}))
 	})
 }
 

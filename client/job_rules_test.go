@@ -149,9 +149,8 @@ func TestRepeatOfACancelledJobIsToldSo(t *testing.T) {
 		}
 		requireFlags := func() {
 			for id, cancelled := range map[string]bool{"kept": false, "ready": true, "due": true} {
-				ack := send(id, time.Time{})
-				require.True(t, ack.Duplicate, id)
-				require.Equal(t, cancelled, ack.Cancelled, id)
+				ack, err := p.Send(t.Context(), client.Message{Topic: "t", ID: id})
+				require.Equal(t, cancelled, testenv.RefusedAsCancelled(t, ack, err), id)
 			}
 		}
 		requireFlags()

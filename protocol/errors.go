@@ -102,7 +102,7 @@ var Errors = []ErrorSpec{
 	{UnknownHandle, "UNKNOWN_HANDLE", false, "no OPEN on this connection returned that handle"},
 	{UnknownSubscription, "UNKNOWN_SUBSCRIPTION", false, "the topic has no such queue, or it was removed"},
 	{UnknownUser, "UNKNOWN_USER", false, "the broker has no such user, token or rule"},
-	{IDConflict, "ID_CONFLICT", false, "a message with the same ID and another key or value is already stored"},
+	{IDConflict, "ID_CONFLICT", false, "the ID belongs to a message that was cancelled, or that has another key, value or headers"},
 	{UnknownCron, "UNKNOWN_CRON", false, "the topic has no such recurring schedule"},
 	{SchemaViolation, "SCHEMA_VIOLATION", false, "a value does not match its topic's schema; nothing was stored. from and to number the first records of the run that have the violation, actual the share of a transaction, epoch the schema's version, and setting the rule, a space and the path"},
 	{UnknownSchema, "UNKNOWN_SCHEMA", false, "the topic has no schema, or does not keep that version"},

@@ -17,11 +17,11 @@ const (
 	MaxID = 255
 )
 
-// AckConflict in the flags of an ACK means that the records were not stored, because messages with their IDs and
-// another key or value were. The offset or ticket is that of those messages.
+// AckConflict in the flags of an ACK means that the records were not stored, because their IDs belong to messages that
+// were cancelled, or that have another key, value or headers. The offset or ticket is that of those messages.
 const AckConflict uint8 = 8
 
-// AckCancelled accompanies AckDuplicate or AckConflict if the earlier messages were cancelled, while they were delayed or in a queue.
+// AckCancelled accompanies AckConflict if the earlier messages were cancelled, while they were delayed or in a queue.
 const AckCancelled uint8 = 16
 
 // CancelFreeIDs in the flags of SCHEDULE_CANCEL lets the IDs of the batch be used again. It also applies to a batch

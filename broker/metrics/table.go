@@ -243,7 +243,7 @@ var (
 	ProducerRepeats   = counter("millrace_producer_duplicates_total", "Ranges of duplicate batches that were not appended again.").of("duplicates")
 	_                 = gauge("millrace_message_ids", "Message IDs that are remembered, in all partitions.").of("ids")
 	_                 = counter("millrace_message_id_repeats_total", "Messages that were not stored again because their ID was known.").of("id_repeats")
-	_                 = counter("millrace_message_id_conflicts_total", "Messages that were refused because their ID belongs to another key or value.").of("id_conflicts")
+	_                 = counter("millrace_message_id_conflicts_total", "Messages that were refused because their ID belongs to a cancelled or different message.").of("id_conflicts")
 	_                 = counter("millrace_message_id_limit_total", "Runs that were refused because a partition had reached max_ids.").of("id_refusals")
 	ProducerRefusals  = counter("millrace_producer_sequence_refusals_total", "Producer runs refused as out of sequence or fenced.").of("sequence_refusals")
 	SlowConsumers     = counter("millrace_slow_consumers_total", "Connections closed because they read nothing for too long.").of("connections_cut_stalled")

@@ -52,11 +52,11 @@ var produceCommand = cli.Command{
 		"# Sending a message only once\n" +
 		"With --id a message is stored once, however often you repeat the command within the topic's id_window (10 " +
 		`minutes by default). A repeat prints the first address and "duplicate". If that message was cancelled, while ` +
-		`delayed or as a job of a queue, it adds "cancelled" and warns. If it was still delayed, delay cancel ` +
+		`delayed or as a job of a queue, the repeat fails with ID_CONFLICT. If it was still delayed, delay cancel ` +
 		`--free-id makes the ID available again.` + "\n" +
 		`With several messages or with standard input, message or line N gets the ID "ID#N". A JSON line can have its ` +
 		`own "id".` + "\n" +
-		"Each partition has its own IDs. Reusing an ID for another key or value is an error within one partition. But " +
+		"Each partition has its own IDs. Reusing an ID for another key, value or headers is an error within one partition. But " +
 		"another key or --partition can lead to another partition, where the ID is new.\n" +
 		"# Delayed messages\n" +
 		"With --delay or --at a message is invisible and has no offset until it is due. Its ticket is printed, also for " +
@@ -451,7 +451,6 @@ type sentFacts struct {
 	Ticket    string   `json:"ticket,omitempty"`    // only for a delayed message
 	Due       string   `json:"due,omitempty"`       // when it is due
 	Duplicate bool     `json:"duplicate,omitempty"` // its ID was known, and the position is that of the first message
-	Cancelled bool     `json:"cancelled,omitempty"` // that message was cancelled
 }
 
 // describeSent returns the JSON facts and the text for an acknowledged message: its address or, if it is delayed, its
@@ -477,9 +476,6 @@ func describeSent(ack client.Ack, m *client.Message, now time.Time) (facts sentF
 	}
 	if facts.Duplicate {
 		location += "  duplicate"
-	}
-	if facts.Cancelled = ack.Cancelled; facts.Cancelled {
-		location += "  cancelled"
 	}
 	return facts, location
 }
@@ -520,9 +516,6 @@ func (e *eachSender) send(ctx context.Context, values [][]byte, names []string) 
 			return err
 		}
 		e.link.Accepted()
-		if ack.Cancelled {
-			warnCancelled(e.c, m.ID, ack)
-		}
 		if err := e.print(ack, &m, began); err != nil {
 			return err
 		}
@@ -554,18 +547,6 @@ func (e *eachSender) print(ack client.Ack, m *client.Message, began time.Time) e
 	return e.c.Object(facts, func(w io.Writer) {
 		fmt.Fprintf(w, "%s  %s  %s  %.1f ms\n", location, cli.HumanSize(int64(facts.Bytes)), facts.Level, took)
 	})
-}
-
-// warnCancelled warns that the broker dropped a message as a duplicate of the message at first, which has the same ID
-// and was cancelled. The publish succeeds although nothing will be delivered, so the warning is printed even with -q.
-func warnCancelled(c *cli.Call, id string, first client.Ack) {
-	if !first.Scheduled() { // only the ID of a delayed message can be freed
-		fmt.Fprintf(c.Stderr, "warning: nothing was stored for ID %q, which belongs to the cancelled job %v; use another ID\n", id, first)
-		return
-	}
-	// The answer does not say whether the message became due before it was cancelled.
-	fmt.Fprintf(c.Stderr, "warning: nothing will be delivered for ID %q, which belongs to a cancelled message; "+
-		"use another ID, or if the message was cancelled before it was due: millrace delay cancel --free-id %v\n", id, first)
 }
 
 // withRefusal adds to an error how long the broker has been refusing messages.

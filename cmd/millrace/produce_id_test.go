@@ -32,7 +32,7 @@ func TestProduceWithAnIDCanBeRepeated(t *testing.T) {
 	})
 }
 
-func TestTheIDOfACancelledMessageWarnsUntilItIsFreed(t *testing.T) {
+func TestTheIDOfACancelledMessageFailsUntilItIsFreed(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "topics", "create", "t", "-p", "4")
@@ -44,14 +44,14 @@ func TestTheIDOfACancelledMessageWarnsUntilItIsFreed(t *testing.T) {
 		must(t, b, "", "delay", "cancel", freed, "--free-id")
 		for _, clean := range []bool{false, true, true} { // from memory, the log, and a checkpoint
 			got := talk(b, "", "produce", "t", "v", "--id", "kept", "-q")
-			require.Contains(t, got.stdout, kept+"  duplicate  cancelled")
+			require.NotEqual(t, cli.ExitOK, got.code)
+			require.Contains(t, got.stderr, "ID_CONFLICT")
 			require.Contains(t, got.stderr, "millrace delay cancel --free-id "+kept)
 			b.Restart(clean)
 		}
-		got := talk(b, `{"id":"kept","value":"v"}`+"\n"+`{"id":"freed","value":"new"}`, "produce", "t", "--input", "json", "-o", "json")
-		require.Contains(t, got.stdout, `"duplicates":1,"cancelled":1`)
-		require.Contains(t, got.stderr, `warning: nothing will be delivered for ID "kept"`)
-		require.Contains(t, got.stderr, "use another ID, or if the message was cancelled before it was due: millrace delay cancel --free-id "+kept)
+		got := talk(b, `{"id":"freed","value":"new"}`+"\n"+`{"id":"kept","value":"v"}`, "produce", "t", "--input", "json", "-o", "json")
+		require.NotEqual(t, cli.ExitOK, got.code)
+		require.Contains(t, got.stderr, "1 message acknowledged, 1 failed: ID_CONFLICT")
 		require.Contains(t, talk(b, "", "produce", "t", "other", "--id", "kept").stderr, "which was cancelled")
 
 		must(t, b, "", "delay", "cancel", kept, "--free-id")

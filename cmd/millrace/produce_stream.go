@@ -49,7 +49,6 @@ type stream struct {
 
 	unconfirmed bool  // guarded by mu: a message was sent with level none
 	duplicates  int64 // guarded by mu: acknowledged messages whose ID was known
-	cancelled   int64 // guarded by mu: those of them that repeat a cancelled message
 }
 
 // streamFacts is the result of a stream.
@@ -62,7 +61,6 @@ type streamFacts struct {
 	Errors  map[string]int64 `json:"errors,omitempty"` // failed messages by code
 
 	Duplicates int64 `json:"duplicates,omitempty"` // of Records: their IDs were known
-	Cancelled  int64 `json:"cancelled,omitempty"`  // of Duplicates: the first message was cancelled
 
 	lineOutcomes // only if it stopped
 }
@@ -116,7 +114,7 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) (failu
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	facts := streamFacts{Records: s.acked, Failed: s.failed, Bytes: s.bytes, Seconds: s.c.Now().Sub(began).Seconds(), Errors: s.errors, Duplicates: s.duplicates, Cancelled: s.cancelled}
+	facts := streamFacts{Records: s.acked, Failed: s.failed, Bytes: s.bytes, Seconds: s.c.Now().Sub(began).Seconds(), Errors: s.errors, Duplicates: s.duplicates}
 	if facts.Seconds > 0 {
 		facts.Rate = float64(s.acked) / facts.Seconds
 	}
@@ -213,7 +211,7 @@ func (s *stream) stopped(at int64, lines bool, err error) error {
 func (s *stream) report(facts streamFacts) error {
 	switch s.c.Output {
 	case cli.OutputCSV: // one row, with the columns it always had
-		facts.Errors, facts.Duplicates, facts.Cancelled, facts.lineOutcomes = nil, 0, 0, lineOutcomes{}
+		facts.Errors, facts.Duplicates, facts.lineOutcomes = nil, 0, lineOutcomes{}
 		return s.c.Object(facts, nil)
 	case cli.OutputJSON:
 		return s.c.Object(facts, nil)
@@ -229,9 +227,6 @@ func (s *stream) report(facts streamFacts) error {
 	repeats := ""
 	if facts.Duplicates > 0 {
 		repeats = " (" + cli.Plural(int(facts.Duplicates), "duplicate") + ")"
-	}
-	if facts.Cancelled > 0 {
-		repeats = fmt.Sprintf(" (%s, %d cancelled)", cli.Plural(int(facts.Duplicates), "duplicate"), facts.Cancelled)
 	}
 	s.c.Notice("%s acknowledged%s, %s, %s, %s, %s/s", cli.Plural(int(facts.Records), "message"), repeats, failed,
 		cli.HumanSize(facts.Bytes), cli.HumanSeconds(facts.Seconds), cli.HumanCount(facts.Rate))
@@ -336,7 +331,7 @@ func (s *stream) ticket(ack client.Ack, m *client.Message) error {
 
 // acknowledged adds an acknowledged message of size bytes to the totals and the progress bar, and tells the link that
 // the broker accepts messages. It notes a message that was sent with level none, since a later report cannot list such
-// lines as stored. It warns if the message's ID belongs to a cancelled message.
+// lines as stored.
 func (s *stream) acknowledged(ack client.Ack, size int64, id string) {
 	s.link.Accepted()
 	s.mu.Lock()
@@ -346,10 +341,6 @@ func (s *stream) acknowledged(ack client.Ack, size int64, id string) {
 	s.unconfirmed = s.unconfirmed || ack.Level == protocol.LevelNone
 	if ack.Duplicate && id != "" {
 		s.duplicates++
-	}
-	if ack.Cancelled {
-		s.cancelled++
-		warnCancelled(s.c, id, ack)
 	}
 	s.progress.Add(1)
 }

@@ -95,8 +95,8 @@ func TestCancelledAndFreedIDsSurviveFailover(t *testing.T) {
 		c.Nodes[0].Kill()
 		c.Settle()
 
-		kept.Duplicate, kept.Cancelled = true, true
-		require.Equal(t, kept, send("kept"))
+		repeat, err := p.Send(t.Context(), client.Message{Topic: "t", ID: "kept", Value: []byte("v"), Delay: time.Hour})
+		require.True(t, testenv.RefusedAsCancelled(t, repeat, err))
 		require.False(t, send("freed").Duplicate)
 	})
 }

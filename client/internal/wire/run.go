@@ -53,7 +53,7 @@ type Part struct {
 	// For a run with IDs, whose parts need not be whole frames:
 	Records   int
 	Conflict  bool // their IDs belong to other messages, which are at Base
-	Cancelled bool // the delayed messages at Base were cancelled
+	Cancelled bool // with Conflict: the messages at Base were cancelled
 }
 
 // Run is the frames under one PRODUCE header. It is appended whole or not at all. It gets one ACK, or several if a
@@ -137,7 +137,7 @@ func (r *Run) answer(h *protocol.Header, refused error) error {
 func (r *Run) answerIDs(h *protocol.Header) error {
 	flags := h.AckFlags()
 	p := Part{Base: h.Offset(), Records: int(h.RecordCount()), Level: h.Level(), Ticket: flags&protocol.AckTicket != 0,
-		Duplicate: flags&protocol.AckDuplicate != 0, Conflict: flags&protocol.AckConflict != 0, Cancelled: flags&protocol.AckCancelled != 0}
+		Duplicate: flags&protocol.AckDuplicate != 0, Conflict: flags&(protocol.AckConflict|protocol.AckCancelled) != 0, Cancelled: flags&protocol.AckCancelled != 0}
 	// The last ACK of a run without a refusal must cover all remaining records.
 	left, mustComplete := r.Records-r.answered, flags&protocol.AckMore == 0 && r.Refused == nil
 	if p.Records <= 0 || p.Records > left || mustComplete && p.Records < left || p.Ticket && p.Base == 0 {

@@ -52,8 +52,8 @@ func (m *newMessage) identify(id string) error {
 }
 
 // conflict is the error of a message whose ID belongs to the message at first.
-func (p *publication) conflict(m *newMessage, first result) error {
-	e := client.IDConflictError{ID: m.id, First: client.Ack{Topic: p.topic, Partition: *first.Partition, Ticket: first.Ticket, Cancelled: first.Cancelled}}
+func (p *publication) conflict(m *newMessage, first result, cancelled bool) error {
+	e := client.IDConflictError{ID: m.id, First: client.Ack{Topic: p.topic, Partition: *first.Partition, Ticket: first.Ticket, Cancelled: cancelled}}
 	if first.Offset != nil {
 		e.First.Offset = *first.Offset
 	}
@@ -63,6 +63,6 @@ func (p *publication) conflict(m *newMessage, first result) error {
 func describeIdempotencyKey(_ *generator, op *operation) {
 	op.Parameters = append(op.Parameters, parameter{Name: idempotencyKey, In: "header", Schema: &schema{Type: "string"},
 		Description: fmt.Sprintf("The message's ID, at most %d bytes. A repeat within the topic's id_window is not stored again and gets the first position. "+
-			"Each partition has its own IDs. Within one, an ID that is reused for another key or value gets 422; in another partition it is new. "+
+			"Each partition has its own IDs. Within one, the ID of a cancelled message gets 422, as does one that is reused for another key, value or headers; in another partition it is new. "+
 			"In a batch, line N without an id gets the ID KEY#N.", protocol.MaxID)})
 }

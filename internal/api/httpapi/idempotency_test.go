@@ -33,16 +33,16 @@ func TestAnIdempotencyKeyStoresAMessageOnce(t *testing.T) {
 	})
 }
 
-func TestARepeatOfACancelledMessageSaysSo(t *testing.T) {
+func TestARepeatOfACancelledMessageIsAConflict(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		const post = "POST /v1/topics/t/messages"
 		key := a.with("Idempotency-Key", "a")
 		cancel := "DELETE /v1/topics/t/delayed/0/" + key.ok(post+"?delay=1h", "v").get("ticket")
-		key.ok(post, "v").has("duplicate", "true").has("cancelled", "")
+		key.ok(post, "v").has("duplicate", "true")
 		a.ok(cancel).has("done", "true")
-		key.ok(post, "v").has("duplicate", "true").has("cancelled", "true")
+		key.do(post+"?delay=2h", "v").problem(422, "ID_CONFLICT", "which was cancelled")
 		key.do(post, "other").problem(422, "ID_CONFLICT", "cancelled")
-		a.lines().ok(post, `{"id":"b","value":"v"}`, `{"id":"a","value":"v"}`).has("results.0.cancelled", "").has("results.1.cancelled", "true")
+		a.lines().do(post, `{"id":"b","value":"v"}`, `{"id":"a","value":"v"}`).has("results.0.offset", "0").has("results.1.code", "ID_CONFLICT")
 		a.ok(cancel+"?free_id=true").has("done", "true")
 		key.ok(post, "v").has("duplicate", "").has("offset", "1")
 	})

@@ -48,7 +48,6 @@ type result struct {
 	Offset    *uint64 `json:"offset,omitzero"`
 	Ticket    uint64  `json:"ticket,omitzero" doc:"Of a delayed message, which has no offset yet."`
 	Duplicate bool    `json:"duplicate,omitzero" doc:"Its ID was known, and the position is that of the first message."`
-	Cancelled bool    `json:"cancelled,omitzero" doc:"That first message was cancelled, so nothing will be delivered."`
 	Line      int     `json:"line,omitzero" doc:"Of a message that failed, from 1."`
 	Code      string  `json:"code,omitzero" doc:"With UNKNOWN_OUTCOME or STORAGE_FAILED it may have taken effect."`
 	Detail    string  `json:"detail,omitzero"`

@@ -53,7 +53,6 @@ type published struct {
 	Offset    *uint64  `json:"offset,omitzero" doc:"Of a single message that is not delayed."`
 	Ticket    uint64   `json:"ticket,omitzero" doc:"Of a single delayed message."`
 	Duplicate bool     `json:"duplicate,omitzero" doc:"Of a single message: its ID was known, and the position is that of the first message."`
-	Cancelled bool     `json:"cancelled,omitzero" doc:"Of a duplicate: the first message was cancelled, while it was delayed or in a queue."`
 	Level     string   `json:"level" enum:"written,durable,quorum" doc:"The durability that was reached."`
 	Count     int      `json:"count" doc:"Messages stored, including duplicates."`
 	TopicID   id       `json:"topic_id,omitzero" doc:"Pass it with a position when you ask for a job's status."`
@@ -468,7 +467,7 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 	// A message without a line number is no batch. Its position goes to the top level of the response.
 	if messages[0].line == 0 {
 		out.Partition, out.Offset, out.Ticket, out.Results = results[0].Partition, results[0].Offset, results[0].Ticket, nil
-		out.Duplicate, out.Cancelled = results[0].Duplicate, results[0].Cancelled
+		out.Duplicate = results[0].Duplicate
 	}
 	// No message is known to be stored, so the request fails. An error that leaves the outcome open is preferred, because
 	// a caller who reads only the code must not conclude that nothing was stored.
@@ -495,12 +494,12 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 func (p *publication) acknowledged(r *native.Run, m *newMessage, partition *uint32, position *uint64) (result, error) {
 	var flags uint8
 	*position, flags = r.Next(m.endsFrame)
-	stored := result{OK: true, Partition: partition, Offset: position, Duplicate: flags&protocol.AckDuplicate != 0, Cancelled: flags&protocol.AckCancelled != 0}
+	stored := result{OK: true, Partition: partition, Offset: position, Duplicate: flags&protocol.AckDuplicate != 0}
 	if flags&protocol.AckTicket != 0 {
 		stored.Offset, stored.Ticket = nil, *position
 	}
-	if flags&protocol.AckConflict != 0 {
-		return result{}, p.conflict(m, stored)
+	if cancelled := flags&protocol.AckCancelled != 0; cancelled || flags&protocol.AckConflict != 0 {
+		return result{}, p.conflict(m, stored, cancelled)
 	}
 	return stored, nil
 }

@@ -76,7 +76,6 @@ type publishResult struct {
 	Offset    *uint64  `json:"offset,omitzero"`
 	Ticket    uint64   `json:"ticket,omitzero" doc:"Of a delayed message, which has no offset yet."`
 	Duplicate bool     `json:"duplicate,omitzero" doc:"Its ID was known, and the position is that of the first message."`
-	Cancelled bool     `json:"cancelled,omitzero" doc:"That first message was cancelled, so nothing will be delivered."`
 	Error     *problem `json:"error,omitzero"`
 
 	invalid bool // it was refused without being sent to the server
@@ -332,7 +331,7 @@ func (b *batch) storeRun(ctx context.Context, pb *partitionBatch, indexes []int,
 			b.fail(err, i)
 			continue
 		}
-		b.results[i] = publishResult{OK: true, Partition: r.Partition, Offset: r.Offset, Ticket: r.Ticket, Duplicate: r.Duplicate, Cancelled: r.Cancelled}
+		b.results[i] = publishResult{OK: true, Partition: r.Partition, Offset: r.Offset, Ticket: r.Ticket, Duplicate: r.Duplicate}
 	}
 	pb.topicID = cmp.Or(pb.topicID, run.TopicID)
 	pb.level = run.Level

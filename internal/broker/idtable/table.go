@@ -10,7 +10,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Fingerprint stands for a message: a 96-bit hash of its ID, and a 32-bit hash of its key and value.
+// Fingerprint stands for a message: a 96-bit hash of its ID, and a 32-bit hash of its content.
 type Fingerprint struct {
 	id      [12]byte
 	content uint32
@@ -25,6 +25,19 @@ func FingerprintOf(id, key, value []byte) (f Fingerprint) {
 	binary.BigEndian.PutUint32(f.id[8:], uint32(second.Sum64()))
 	f.content = uint32((fieldSum(key)*0x9E3779B185EBCA87 + fieldSum(value)) >> 32)
 	return f
+}
+
+// WithHeaders returns f with the sum of a message's HeaderSums added to its content. It differs from f even if there are
+// no headers, so that an entry never matches both forms.
+func (f Fingerprint) WithHeaders(sum uint64) Fingerprint {
+	f.content ^= uint32(sum>>32) | 1
+	return f
+}
+
+// HeaderSum hashes one header. Checkpoints store the result, so the function must not change.
+func HeaderSum(name, value []byte) uint64 {
+	mixed := xxhash.Sum64(name)*0x9E3779B185EBCA87 + xxhash.Sum64(value)
+	return (mixed ^ mixed>>32) * 0xC2B2AE3D27D4EB4F // not linear, so that two headers cannot swap their values
 }
 
 // fieldSum hashes a message's key or value. A missing one gives 0, so that it differs from an empty one.
@@ -48,7 +61,7 @@ type Verdict uint8
 const (
 	New      Verdict = iota // the ID was unknown
 	Repeat                  // the ID is known with the same content
-	Conflict                // the ID is known with other content
+	Conflict                // the ID is known with other content, or its message was cancelled
 )
 
 // Table maps IDs to positions. The zero value is empty. A message is entered in two steps, because its position is
@@ -130,6 +143,11 @@ func (t *Table) firstPending() number { return t.entries.end() - number(t.pendin
 // too. next is the message's position relative to the start of the append. pending reports that the returned position
 // is such a relative one.
 func (t *Table) Offer(f Fingerprint, next Position) (v Verdict, at Position, pending bool) {
+	return t.OfferEither(f, f, next)
+}
+
+// OfferEither is Offer for a message whose original may have been entered with another form of its fingerprint.
+func (t *Table) OfferEither(f, other Fingerprint, next Position) (v Verdict, at Position, pending bool) {
 	s, tag := t.index.find(&t.entries, &f)
 	if s.free() {
 		t.index.fill(s, tag, t.entries.push(f))
@@ -138,13 +156,17 @@ func (t *Table) Offer(f Fingerprint, next Position) (v Verdict, at Position, pen
 	}
 	n := s.number()
 	v = Repeat
-	if t.entries.fingerprint(n).content != f.content {
+	if content := t.entries.fingerprint(n).content; content != f.content && content != other.content {
 		v = Conflict
 	}
 	if i := n - t.firstPending(); i < number(t.pending.count) {
 		return v, t.pending.at(int(i)), true
 	}
-	return v, t.withMark(f, t.entries.position(n)), false
+	at = t.withMark(f, t.entries.position(n))
+	if at&Cancelled != 0 { // a success would tell the publisher that the message is going to be delivered
+		v = Conflict
+	}
+	return v, at, false
 }
 
 // Lookup returns the position of the message with an ID, if the table remembers it. It must not be called while IDs are

@@ -3,6 +3,7 @@ package partition
 import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
@@ -49,6 +50,22 @@ func (st *state) AppendReplacement(ticket uint64, record []byte) (uint64, error)
 	st.mentionTicket(ticket) // wakes those who wait for the job
 	st.mentions.Store(index, index)
 	return index, nil
+}
+
+// AppendIDMark records that one message of a delayed batch was cancelled, so that a repeat of its ID is told so. It returns
+// the index of the record, or 0 if the ID is not remembered for that ticket.
+func (st *state) AppendIDMark(id []byte, ticket uint64) (uint64, error) {
+	at, found := st.ids.Table.Lookup(id)
+	if !found || at != idtable.Ticket|idtable.Position(ticket) {
+		return 0, nil
+	}
+	mark := idtable.MarkOf(id, at)
+	st.out = ids.AppendMark(st.out, mark)
+	index, err := st.appendRecords(true)
+	if err == nil {
+		st.ids.AddMarks([]idtable.Mark{mark})
+	}
+	return index, err
 }
 
 // ApplyDue tells the queues about delayed messages that have become due and were just appended. It also notes their

@@ -13,7 +13,7 @@ func (p *Core) expireIDs() {
 }
 
 // RememberedIDs is the number of message IDs that the partition holds.
-func (p *Core) RememberedIDs() int { return int(p.idCount.Load()) }
+func (p *Core) RememberedIDs() int { return int(p.sharedIDs.Size.Load()) }
 
 // CheckRerouting checks, before a change that sends message IDs to other partitions, that no remembered ID would be
 // missed as a duplicate. It locks the state for ids.Window.CheckRerouting, which has the rule.

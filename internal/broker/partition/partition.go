@@ -51,9 +51,9 @@ type Core struct {
 	log      *storage.Log // partLog.Storage
 	appender *appender.Appender
 
-	partLog partlog.Log
-	schema  schema.Checker
-	idCount atomic.Int64 // of state.ids, so that metrics do not wait for a slow append
+	partLog   partlog.Log
+	schema    schema.Checker
+	sharedIDs ids.Shared // of state.ids, so that metrics do not wait for a slow append
 
 	scratchChunks checkpoint.ChunkLoader // replaces the log in a partition that only checks a checkpoint
 
@@ -120,7 +120,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Core {
 	p.jobs = jobs.NewFinder(&p.partLog, &p.tracker, p.delays, jobHost{p})
 	p.flows = flows.New(&p.partLog, p.appender, p.jobs, flowHost{p})
 	p.filters = rt.Filters.NewScanner(&p.partLog, &p.tracker, filterHost{p})
-	st.ids = ids.New(&p.partLog.Scope, &p.idCount)
+	st.ids = ids.New(&p.partLog.Scope, &p.sharedIDs)
 	p.transactions = rt.Relays.NewService(&p.partLog, p.appender, &p.groups, &p.producers, &p.tracker, transactionHost{p})
 	st.transactions = p.transactions.NewState()
 	p.coordinator = coordinator.New(&p.partLog, p.transactions, coordinatorHost{p})

@@ -158,7 +158,7 @@ func (b *publication) check(first *protocol.Run) error {
 	if b.ids == nil {
 		return nil
 	}
-	if err := b.ids.Read(first, p.topic.Settings()); err != nil {
+	if err := b.ids.Read(first, &p.partLog.Scope, &p.sharedIDs); err != nil {
 		return p.partLog.At(err)
 	}
 	if err := p.rt.RaiseFormat(); err != nil { // an older version would forget the IDs

@@ -68,7 +68,6 @@ func TestRetryOfAnInterruptedCancellationMarksTheIDsOfAllCopies(t *testing.T) {
 		testenv.Sleep(time.Minute)
 		require.NoError(t, r.cancelAll(0))
 		repeat, err := r.p.Send(t.Context(), client.Message{Topic: "t", ID: "9"})
-		require.NoError(t, err)
-		require.True(t, repeat.Cancelled)
+		require.True(t, testenv.RefusedAsCancelled(t, repeat, err))
 	})
 }

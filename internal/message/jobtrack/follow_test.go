@@ -538,9 +538,7 @@ func TestRepeatIsToldThatTheRedrivenCopyOfItsJobWasCancelled(t *testing.T) {
 			}
 			for id, want := range map[string]bool{"cancelled": true, "delayed": true, "kept": false, "reused": false} {
 				repeat, err := s.p.Send(s.Context(), client.Message{Topic: "t", ID: id})
-				require.NoError(s, err)
-				require.True(s, repeat.Duplicate, id)
-				require.Equal(s, want, repeat.Cancelled, id)
+				require.Equal(s, want, testenv.RefusedAsCancelled(s, repeat, err), id)
 			}
 		})
 	}

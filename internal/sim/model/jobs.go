@@ -42,7 +42,7 @@ type Repeat struct {
 	OtherValue bool
 	Duplicate  bool // the answer had the first position
 	Conflict   bool // the answer was ID_CONFLICT
-	Cancelled  bool // with Duplicate: the answer said that the job was cancelled
+	Cancelled  bool // with Conflict: the answer said that the job was cancelled
 }
 
 // DelayChange cancels a delayed job or gives it another due time. Done means that the job was still waiting.

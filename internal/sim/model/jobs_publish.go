@@ -46,7 +46,7 @@ func (t *JobTopic) checkPublishes(v *Verdict) {
 	for _, p := range t.Publishes {
 		t.checkCopies(v, p, copies[p.Number])
 		for _, r := range p.Repeats {
-			recognized := r.Duplicate && !r.OtherValue || r.Conflict && r.OtherValue
+			recognized := r.Duplicate && !r.OtherValue || r.Conflict && (r.OtherValue || r.Cancelled)
 			v.Require(r.Outcome != Done || recognized, "publish/id", "the repeat of job %d got %+v", p.Number, r)
 			t.checkRepeatOfCancelled(v, p, r)
 		}
@@ -55,7 +55,7 @@ func (t *JobTopic) checkPublishes(v *Verdict) {
 
 // checkRepeatOfCancelled requires that the answer to a repeat says whether the job was cancelled, in any queue.
 func (t *JobTopic) checkRepeatOfCancelled(v *Verdict, p *Publish, r Repeat) {
-	if r.Outcome != Done || !r.Duplicate {
+	if r.Outcome != Done {
 		return
 	}
 	var cancels []Call

@@ -204,12 +204,12 @@ func (w *jobs) repeatID(ctx context.Context, rng *rand.Rand, p *client.Producer)
 		return err
 	})
 	w.Note("operator", "repeats job %d: %v, error %v", j.Number, ack, err)
-	repeat.Duplicate, repeat.Cancelled = ack.Duplicate && ack.Job() == j.ack.Job(), ack.Cancelled
-	if ack.Cancelled && !ack.Scheduled() {
-		w.Reach("repeat of a job that was cancelled in a queue")
-	}
-	if repeat.Conflict = errors.Is(err, protocol.IDConflict); repeat.Conflict {
-		repeat.Outcome = model.Done
+	repeat.Duplicate = ack.Duplicate && ack.Job() == j.ack.Job()
+	if conflict, is := errors.AsType[*client.IDConflictError](err); is {
+		repeat.Outcome, repeat.Conflict, repeat.Cancelled = model.Done, true, conflict.First.Cancelled
+		if repeat.Cancelled && !conflict.First.Scheduled() {
+			w.Reach("repeat of a job that was cancelled in a queue")
+		}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -124,6 +124,9 @@ const (
 	Sets       Feature = "handlers of several jobs"    // Worker.SetSize; only with Interface.Handlers
 	Completing Feature = "complete declarations"       // Declaration.Complete, which 0.8.0 lacks
 	Outages    Feature = "outlasting outages"          // the worker repeats its requests, and reclaims its jobs
+
+	SharedInFlight Feature = "one max_in_flight for all partitions"   // 0.9.0 applies it to each
+	StrictIDs      Feature = "conflicts of headers and cancelled IDs" // 0.9.0 takes them for duplicates
 )
 
 // Message is what a driver publishes.
@@ -143,10 +146,10 @@ const HeaderName = "h"
 
 // Receipt is the answer to a publish.
 type Receipt struct {
-	Partition            uint32
-	Offset               uint64 // 0 if it is delayed
-	Ticket               uint64 // 0 unless it is delayed
-	Duplicate, Cancelled bool
+	Partition uint32
+	Offset    uint64 // 0 if it is delayed
+	Ticket    uint64 // 0 unless it is delayed
+	Duplicate bool
 }
 
 // Record is a message as a reader or worker gets it.

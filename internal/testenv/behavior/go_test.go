@@ -77,7 +77,7 @@ func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, 
 	}
 	err = withProducer(ctx, e, func(_ *client.Client, p *client.Producer) error {
 		ack, err := p.Send(ctx, message)
-		r = Receipt{Partition: ack.Partition, Offset: ack.Offset, Ticket: ack.Ticket, Duplicate: ack.Duplicate, Cancelled: ack.Cancelled}
+		r = Receipt{Partition: ack.Partition, Offset: ack.Offset, Ticket: ack.Ticket, Duplicate: ack.Duplicate}
 		return err
 	})
 	return r, err

@@ -139,16 +139,28 @@ var publishCases = []testCase{
 		require.Equal(s, []string{"a"}, valuesOf(s.stored(Topic)))
 	}},
 
-	{"the ID of a cancelled message stays taken until it is freed", []Feature{IDs, Delays, Cancelling}, func(s *scene) {
+	{"an ID with another header is a conflict", []Feature{IDs, StrictIDs, Filters}, func(s *scene) {
+		m := Message{Value: "a", ID: "id", Header: "placed"}
+		s.publish(m)
+		require.True(s, s.publish(m).Duplicate)
+		m.Header = "refunded"
+		_, err := s.in.Driver.Publish(s.Context(), s.at, m)
+		require.ErrorContains(s, err, "ID_CONFLICT")
+	}},
+
+	{"the ID of a cancelled message stays taken until it is freed", []Feature{IDs, StrictIDs, Delays, Cancelling}, func(s *scene) {
 		m := Message{Value: "a", ID: "id"}
 		want := s.publish(Message{Value: "a", ID: "id", Delay: time.Hour})
 		want.Duplicate = true
 		require.Equal(s, want, s.publish(m))
 		require.True(s, s.cancel(want, false))
-		want.Cancelled = true
-		require.Equal(s, want, s.publish(m))
+		requireConflict := func() {
+			_, err := s.in.Driver.Publish(s.Context(), s.at, Message{Value: "a", ID: "id", Delay: 2 * time.Hour})
+			require.ErrorContains(s, err, "ID_CONFLICT")
+		}
+		requireConflict()
 		s.kill()
-		require.Equal(s, want, s.publish(m))
+		requireConflict()
 		require.Empty(s, s.stored(Topic))
 		require.True(s, s.cancel(want, true))
 		require.Equal(s, Receipt{Partition: want.Partition}, s.publish(m))

@@ -132,6 +132,9 @@ func lackedBy(release releases.Release) (features []Feature) {
 	if release.Level <= levelOf080 {
 		features = append(features, Completing, Administering)
 	}
+	if release.Level < meta.LevelSharedInFlight {
+		features = append(features, SharedInFlight, StrictIDs)
+	}
 	if release.Level < isolationLevel {
 		features = append(features, Isolation)
 	}

@@ -1,6 +1,7 @@
 package delays
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 
@@ -72,7 +73,7 @@ func (s *Service) CancelOne(ctx context.Context, ticket, idHash uint64) (bool, e
 		st.Unlock()
 		return false, nil
 	}
-	record, err := s.recordWithout(t, idHash)
+	record, id, err := s.recordWithout(t, idHash)
 	if err == nil && record == nil { // it is the batch's only message
 		st.Unlock()
 		return s.Cancel(ctx, ticket)
@@ -86,41 +87,46 @@ func (s *Service) CancelOne(ctx context.Context, ticket, idHash uint64) (bool, e
 		return false, err
 	}
 	st.Delays().Add(t)
+	marked, err := st.AppendIDMark(id, ticket)
 	st.Unlock()
-	return true, s.log.WaitDurable(ctx, t.Carried)
+	if err != nil {
+		return true, err
+	}
+	return true, s.log.WaitDurable(ctx, max(t.Carried, marked))
 }
 
 // recordWithout cancels one message of a delayed batch: it returns a SCHEDULE record for the same ticket without the
-// message whose ID has that hash, or nil if no other message is left.
-func (s *Service) recordWithout(t schedule.Ticket, idHash uint64) ([]byte, error) {
+// message whose ID has that hash, or nil if no other message is left. It also returns that ID.
+func (s *Service) recordWithout(t schedule.Ticket, idHash uint64) (record, cancelledID []byte, err error) {
 	frames := s.log.Storage.FrameReader()
 	defer frames.Close()
 	f, err := logread.Scheduled(frames, t)
 	if err != nil {
-		return nil, s.log.At(err)
+		return nil, nil, s.log.At(err)
 	}
 	rest := protocol.Batch{Prelude: f.Prelude()}
 	rest.Prelude.Layout, rest.Prelude.Codec = protocol.LayoutPlain, 0
-	records, found := protocol.Records(f), false
+	records := protocol.Records(f)
 	for records.Next() {
 		r := &records.Record
 		if id, has := r.Headers.Get(protocol.IDHeader); has && jobwire.HashID(id) == idHash {
-			found = true
+			cancelledID = bytes.Clone(id)
 		} else if err := rest.Add(r.Key, r.Value, r.Headers); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
 	switch {
 	case records.Err() != nil:
-		return nil, records.Err()
-	case !found:
-		return nil, &protocol.Error{Code: protocol.UnknownJob, Detail: fmt.Sprintf("%s/%d#%d has no message with that ID", s.log.Topic.Name(), s.log.Number, t.Index)}
+		return nil, nil, records.Err()
+	case cancelledID == nil:
+		return nil, nil, &protocol.Error{Code: protocol.UnknownJob, Detail: fmt.Sprintf("%s/%d#%d has no message with that ID", s.log.Topic.Name(), s.log.Number, t.Index)}
 	case rest.Len() == 0:
-		return nil, nil
+		return nil, cancelledID, nil
 	}
-	record, err := protocol.AppendSchedule(nil, protocol.AppendLike(nil, rest.Seal(), f))
+	record, err = protocol.AppendSchedule(nil, protocol.AppendLike(nil, rest.Seal(), f))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return protocol.AppendCarried(nil, record, t.Index, uint64(t.Due))
+	record, err = protocol.AppendCarried(nil, record, t.Index, uint64(t.Due))
+	return record, cancelledID, err
 }

@@ -28,6 +28,8 @@ type Locked interface {
 	AppendCancels(key []byte, records ...protocol.CancelRecord) (index uint64, err error)
 	// AppendReplacement appends a SCHEDULE record that takes the place of a ticket's earlier one.
 	AppendReplacement(ticket uint64, record []byte) (index uint64, err error)
+	// AppendIDMark records that the message with an ID was cancelled, without the rest of its ticket.
+	AppendIDMark(id []byte, ticket uint64) (index uint64, err error)
 	// ApplyDue tells the queues of fired frames that were just appended.
 	ApplyDue(run protocol.Run)
 	Unlock()

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/base/humanize"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
@@ -22,6 +21,7 @@ func InRun(r *protocol.Run) bool {
 // offered is one record of a run with IDs, and what the table said about it.
 type offered struct {
 	fingerprint idtable.Fingerprint
+	otherForm   idtable.Fingerprint // see fingerprints
 	position    idtable.Position
 	verdict     idtable.Verdict
 	relative    bool // position counts from the start of the append
@@ -44,7 +44,7 @@ var idRuns = sync.Pool{New: func() any { return new(Run) }}
 // hash computes the fingerprint of each message in a run, and collects them in r.records. A frame may state how many
 // partitions its producer believed the topic to have. It returns that number if it differs from partitions, because the
 // messages may then have reached the wrong partition, and otherwise partitions.
-func (r *Run) hash(run []byte, partitions int) (routed int) {
+func (r *Run) hash(run []byte, partitions int, withHeaders bool) (routed int) {
 	routed = partitions
 	for len(run) > 0 {
 		f := protocol.Frame(run[:protocol.HeaderOf(run).FrameSize()])
@@ -54,7 +54,8 @@ func (r *Run) hash(run []byte, partitions int) (routed int) {
 		}
 		it := protocol.Records(f)
 		for first := true; it.Next(); first = false {
-			r.records = append(r.records, offered{fingerprint: fingerprint(&it.Record), first: first})
+			entered, other := fingerprints(&it.Record, withHeaders)
+			r.records = append(r.records, offered{fingerprint: entered, otherForm: other, first: first})
 		}
 	}
 	return routed
@@ -75,7 +76,7 @@ func (r *Run) offerTo(t *idtable.Table, delayed bool, limit int) bool {
 		if delayed && o.first && frameHasNew { // the records of a frame share a ticket
 			next, frameHasNew = next+1, false
 		}
-		if o.verdict, o.position, o.relative = t.Offer(o.fingerprint, next); o.verdict != idtable.New {
+		if o.verdict, o.position, o.relative = t.OfferEither(o.fingerprint, o.otherForm, next); o.verdict != idtable.New {
 			continue
 		}
 		if t.Len() > limit {
@@ -164,11 +165,12 @@ func (r *Run) Release() {
 // Read computes the fingerprints of a run's IDs, before any lock is taken. It refuses a redrive. It also refuses a run
 // that the producer routed for another number of partitions than the topic has, because the earlier copies of its IDs
 // may be in another partition.
-func (r *Run) Read(run *protocol.Run, s *catalog.Settings) error {
+func (r *Run) Read(run *protocol.Run, in *env.Scope, shared *Shared) error {
+	s := in.Topic.Settings()
 	if run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"}
 	}
-	if routed := r.hash(run.Bytes, s.Partitions); routed != s.Partitions && s.IDWindow > 0 {
+	if routed := r.hash(run.Bytes, s.Partitions, shared.comparesHeaders(in)); routed != s.Partitions && s.IDWindow > 0 {
 		return &protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
 			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", humanize.Count(routed, "partition"), s.Partitions)}
 	}

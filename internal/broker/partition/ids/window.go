@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -24,14 +25,29 @@ type Window struct {
 	settings *catalog.Settings // that the last expiry used, so that offer takes id_window and max_ids from one version
 	restored bool              // the partition is open; the table is never ahead of the log, so a rebuild leaves it alone
 
-	size *atomic.Int64 // follows Table.Len, for readers without the lock
+	shared *Shared
 }
 
 // IDMemory is what the budget must have to admit one ID, in bytes. The table reports its exact size.
 const IDMemory = 35
 
-// New returns an empty Window that keeps the number of its IDs in size.
-func New(scope *env.Scope, size *atomic.Int64) *Window { return &Window{Scope: scope, size: size} }
+// Shared is the part of a Window that is used without the lock.
+type Shared struct {
+	Size    atomic.Int64 // follows Table.Len
+	headers atomic.Bool  // meta.LevelHeadersInIDs has been reached
+}
+
+// comparesHeaders reports whether new IDs are remembered with the headers of their messages. The level never falls, and
+// finding it takes a lock of the cluster, so the answer is kept.
+func (s *Shared) comparesHeaders(in *env.Scope) bool {
+	if !s.headers.Load() && in.Allows(meta.LevelHeadersInIDs) {
+		s.headers.Store(true)
+	}
+	return s.headers.Load()
+}
+
+// New returns an empty Window that keeps shared up to date.
+func New(scope *env.Scope, shared *Shared) *Window { return &Window{Scope: scope, shared: shared} }
 
 // EndRestore is called when the partition has been opened. From then on the table ignores checkpoints, which are read
 // again only to rebuild the queues. It also reports the size of the restored table.
@@ -46,7 +62,7 @@ const FreeKey = "free"
 // publish reports the table's size after a change: to the counter that metrics read without the lock, and to the memory
 // budget.
 func (m *Window) publish() {
-	m.size.Store(int64(m.Table.Len()))
+	m.shared.Size.Store(int64(m.Table.Len()))
 	m.Memory.Set(budget.IDs, m.Table.Bytes())
 }
 
@@ -177,22 +193,16 @@ func (m *Window) Replay(f protocol.Frame) bool {
 		return false
 	}
 	put, at := m.recaller(), int64(min(f.Header().Timestamp(), math.MaxInt64))
+	withHeaders := m.shared.comparesHeaders(m.Scope)
 	for it := protocol.Records(messages); it.Next(); {
 		position := idtable.Position(it.Record.Offset)
 		if delayed {
 			position = idtable.Ticket | idtable.Position(f.Index())
 		}
-		put(fingerprint(&it.Record), position, at)
+		entered, _ := fingerprints(&it.Record, withHeaders)
+		put(entered, position, at)
 	}
 	return true
-}
-
-// fingerprint hashes a message's ID, which is its first header, with its key and value, so that a repeat can be told
-// from another message with the same ID. The other headers are left out, because tracing and retry counters change them
-// from one attempt to the next.
-func fingerprint(r *protocol.Record) idtable.Fingerprint {
-	_, id, _, _ := r.Headers.Next()
-	return idtable.FingerprintOf(id, r.Key, r.Value)
 }
 
 // CheckRerouting refuses if the partition holds IDs that are younger than window. After a topic has gained

@@ -201,9 +201,10 @@ func TestARedriveSkipsACancelledJobAndNotAnEqualOne(t *testing.T) {
 func TestTheRepeatOfADeadJobIsToldOfItsCancellation(t *testing.T) {
 	withRecoveries(t, func(s *chunkSite, interrupt func()) {
 		b := startBranching(s, nil)
-		send := func(id string) client.Ack {
-			return s.send(client.Message{Partition: client.Partition(0), ID: id, Value: []byte("bug")})
+		message := func(id string) client.Message {
+			return client.Message{Topic: "t", Partition: client.Partition(0), ID: id, Value: []byte("bug")}
 		}
+		send := func(id string) client.Ack { return s.send(message(id)) }
 		diedTwice := send("died twice").Job()
 		testenv.Sleep(time.Second)
 		_, err := s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{})
@@ -215,10 +216,11 @@ func TestTheRepeatOfADeadJobIsToldOfItsCancellation(t *testing.T) {
 		b.cancel(diedOnce)
 		b.cancel(diedTwice)
 		interrupt()
+		p, err := s.cl.NewProducer()
+		require.NoError(s, err)
 		for _, id := range []string{"died once", "died twice", "not cancelled"} {
-			repeat := send(id)
-			require.True(s, repeat.Duplicate, id)
-			require.Equal(s, id != "not cancelled", repeat.Cancelled, id)
+			repeat, err := p.Send(s.Context(), message(id))
+			require.Equal(s, id != "not cancelled", testenv.RefusedAsCancelled(s, repeat, err), id)
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 )
 
@@ -39,8 +40,8 @@ func TestStoredChunksOpenWhole(t *testing.T) {
 
 		require.Equal(s, 1, s.part().Producers().Len(), "those that have closed are forgotten")
 		require.Equal(s, fixtureIDs, s.publishIDs(0, fixtureIDs), "known IDs")
-		cancelled := s.send(client.Message{ID: "cancelled", Delay: time.Hour})
-		require.True(s, cancelled.Duplicate && cancelled.Cancelled)
+		repeat, err := s.producer.Send(s.Context(), client.Message{Topic: "t", ID: "cancelled", Delay: time.Hour})
+		require.True(s, testenv.RefusedAsCancelled(s, repeat, err))
 		require.False(s, s.send(client.Message{ID: "freed"}).Duplicate)
 		delayed, err := s.cl.ScheduleStats(s.Context(), "t")
 		require.NoError(s, err)
