@@ -29,20 +29,26 @@ func (m *Message) SetHeader(name string, value []byte) {
 }
 
 // PartitionRef is a choice of partition; the zero value leaves it to the producer.
-type PartitionRef struct{ n uint32 } // number + 1; 0 = none chosen
+type PartitionRef struct{ n uint64 } // number + 1; 0 = none chosen
 
 // Partition chooses partition n for a message that is published.
 //
 // To consume one partition, use [OfPartition] for a read and [QueuePartition] for a queue. [TopicPartitions] sets
 // how many partitions a topic has.
-func Partition(n uint32) PartitionRef { return PartitionRef{n + 1} }
+func Partition(n uint32) PartitionRef { return PartitionRef{uint64(n) + 1} }
 
 // Number returns the partition, and whether one was chosen.
 func (p PartitionRef) Number() (n uint32, chosen bool) {
 	if p.n == 0 {
 		return 0, false
 	}
-	return p.n - 1, true
+	return uint32(p.n - 1), true
+}
+
+// orZero returns the chosen partition, or 0 if there is none.
+func (p PartitionRef) orZero() uint32 {
+	n, _ := p.Number()
+	return n
 }
 
 // Message is what a producer sends. A nil Key means no key, and a nil Value is a tombstone.
@@ -177,7 +183,7 @@ func (m *Message) check() error {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "headers", Actual: uint64(n), Limit: protocol.MaxHeaders, Setting: "headers"}
 	}
 	if m.Partition.n > protocol.MaxPartitions {
-		return badPartition(m.Topic, m.Partition.n-1)
+		return badPartition(m.Topic, m.Partition.orZero())
 	}
 	return nil
 }

@@ -6,7 +6,7 @@ import "time"
 const intervalsPerTimeout = 30
 
 // bufferGrowth sizes the buffer of a producer that sends LZ4. The buffer counts uncompressed bytes, so the default keeps
-// too little in flight. But time in the buffer counts toward DeliveryTimeout, so the buffer grows only to the bytes that
+// too little in flight. But time in the buffer delays every message, so the buffer grows only to the bytes that
 // were recently delivered within one short interval. A topic with max_backlog does not count, because it is fast only
 // until it is full.
 //

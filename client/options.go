@@ -335,7 +335,7 @@ func BatchRecords(n int) ProducerOption {
 // Bytes are counted before compression. So the default grows to the bytes that are acknowledged per second
 // for topics with protocol.CompressionLZ4 and without max_backlog, at most 32 MiB. It grows less with a
 // DeliveryTimeout below 30 s. All topics of the producer share the buffer. If one suddenly slows down, a
-// larger buffer takes longer to drain, which counts toward DeliveryTimeout. MaxBuffered sets a fixed size.
+// larger buffer takes longer to drain. MaxBuffered sets a fixed size.
 func MaxBuffered(records, bytes int) ProducerOption {
 	return func(c *producerConfig) error {
 		c.maxRecords, c.maxBytes, c.maxBytesLZ4 = records, bytes, bytes
@@ -369,8 +369,9 @@ func Durable(level protocol.Level) ProducerOption {
 	}
 }
 
-// DeliveryTimeout limits the time from Send or Async to the acknowledgement, including retries. It is
-// measured per batch, from its first message. The default is 30 s.
+// DeliveryTimeout limits how long a message waits without progress, including retries. The default is 30 s.
+// It counts from the first message of a batch, and starts again whenever the broker stores messages that are
+// ahead of it, in its partition or on its connection. To limit the whole time, pass a context to Send or Close.
 func DeliveryTimeout(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
 		c.timeout = d

@@ -68,16 +68,17 @@ type pipeline struct {
 	failed   []*batch // to be retried when nothing is in flight
 
 	// guarded by mu: numbering and errors
-	num         numbering
-	membership  membership
-	loss        lossDetector
-	backoff     wire.Backoff
-	resumeAt    int64 // the end of the backoff
-	lastErr     error // the most recent refusal or connection error
-	lastResult  error // the answer to the most recent run, other than OUT_OF_SEQUENCE
-	backlog     backlogWait
-	maxRunBytes int            // the broker's limit
-	claims      []chan<- claim // Claim calls that wait for PRODUCER_INIT
+	num          numbering
+	membership   membership
+	loss         lossDetector
+	backoff      wire.Backoff
+	resumeAt     int64 // the end of the backoff
+	lastErr      error // the most recent refusal or connection error
+	lastResult   error // the answer to the most recent run, other than OUT_OF_SEQUENCE
+	progressedAt int64 // when a run was last stored, of this pipeline or ahead of it on the link
+	backlog      backlogWait
+	maxRunBytes  int            // the broker's limit
+	claims       []chan<- claim // Claim calls that wait for PRODUCER_INIT
 
 	unansweredAttempt bool // guarded by mu: a run was once lost or had an unknown outcome, so it may still arrive
 
@@ -260,7 +261,7 @@ func (l *pipeline) newBatch(epoch uint32, size int) *batch {
 	if l.bulk {
 		l.p.lastBulk = b.created
 	}
-	l.p.alarm.At(b.created + int64(l.p.cfg.timeout))
+	l.p.alarm.At(b.created + int64(l.p.cfg.timeout/checksPerTimeout))
 	if l.p.cfg.linger > 0 {
 		l.p.alarm.At(b.created + int64(l.p.cfg.linger))
 	}
@@ -462,6 +463,7 @@ func (l *pipeline) answered(result *wire.Run, now int64) {
 	if r.Refused == nil {
 		l.topic.pacer.observe(r.sentAt, now)
 		l.resizeRuns(r, now)
+		l.noteStored(r, now)
 		l.acked(r)
 	} else {
 		l.refused(r, r.Refused)

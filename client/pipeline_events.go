@@ -175,9 +175,9 @@ func (l *pipeline) undelivered(b *batch, reason error) error {
 	return e
 }
 
-// tick runs on the producer's timer. It ends an expired backoff, fails the batches that are older than DeliveryTimeout,
-// and sends a batch whose Linger is over. A pipeline that has been idle also returns to small buffers and runs. It
-// returns the next deadline, or 0 if there is none.
+// tick runs on the producer's timer. It ends an expired backoff, fails the batches that have seen no progress for
+// DeliveryTimeout, and sends a batch whose Linger is over. A pipeline that has been idle also returns to small buffers
+// and runs. It returns the next deadline, or 0 if there is none.
 func (l *pipeline) tick(now int64) (next int64) {
 	l.p.mu.Lock()
 	if l.paused && l.inFlight.Len() == 0 {
@@ -188,7 +188,8 @@ func (l *pipeline) tick(now int64) (next int64) {
 		}
 	}
 	cutoff := now - int64(l.p.cfg.timeout) // batches created at or before this time have expired
-	if l.backlog.renewed > cutoff {        // WaitOnBacklog has restarted the timeout, so nothing expires
+	restarted := l.timeoutStart()
+	if restarted > cutoff { // progress has restarted the timeout, so nothing expires
 		cutoff = 0
 	}
 	l.expireInFlight(cutoff)
@@ -201,7 +202,8 @@ func (l *pipeline) tick(now int64) (next int64) {
 	}
 	// Find the next timeout, and check whether Linger is over.
 	if created := l.oldest(); created != 0 {
-		next = sooner(next, max(created, l.backlog.renewed)+int64(l.p.cfg.timeout))
+		next = sooner(next, max(created, restarted)+int64(l.p.cfg.timeout))
+		next = sooner(next, now+max(int64(l.p.cfg.timeout/checksPerTimeout), 1))
 	}
 	if linger := int64(l.p.cfg.linger); linger > 0 && !l.lingerExpired && !l.empty() {
 		b := l.nextBatch()

@@ -55,7 +55,7 @@ type Producer struct {
 	alarm        wire.Alarm
 	lastTopic    atomic.Pointer[topic] // caches the most recently used topic
 	budget       wire.Budget
-	progressedAt atomic.Int64          // the latest topic.progressedAt of all topics
+	progressedAt atomic.Int64          // when a run was last stored, or the latest topic.progressedAt
 	fenced       atomic.Pointer[error] // the error that fenced the producer; nil if it is not fenced
 
 	flushing    chan struct{} // capacity 1: a semaphore that serializes Flush
@@ -146,8 +146,8 @@ func (c *Client) newProducer(cfg producerConfig) (*Producer, error) {
 }
 
 // Async copies a message into the producer's buffer and returns. If done is not nil, it is called exactly
-// once with the outcome. If the buffer is full, Async waits up to DeliveryTimeout unless FailWhenFull is
-// set.
+// once with the outcome. If the buffer is full, Async waits for room until the producer has made no
+// progress for DeliveryTimeout, unless FailWhenFull is set.
 //
 // If Async returns an error, the message was not accepted and done is not called. Errors: ErrClosed,
 // ErrBufferFull, TooLarge, BadName, UnknownPartition, BadRequest (lane, Delay, DeliverAt, TTL), Fenced.
@@ -180,7 +180,7 @@ func (p *Producer) Send(ctx context.Context, m Message) (Ack, error) {
 		p.spareWaiters.Keep(w, maxSpareWaiters)
 		return Ack{}, err
 	}
-	return p.await(ctx, w, m.Topic, max(m.Partition.n, 1)-1)
+	return p.await(ctx, w, m.Topic, m.Partition.orZero())
 }
 
 // now returns the producer's monotonic clock in ns. It is never 0, because 0 means "never".
@@ -569,7 +569,7 @@ func (p *Producer) reserve(ctx context.Context, limit time.Duration, n, bytes in
 	if limit == 0 {
 		return p.awaitRoom(ctx, n, bytes)
 	}
-	// With WaitOnBacklog, the timeout starts again whenever consumers make progress, so the wait may be repeated.
+	// The timeout starts again whenever the producer makes progress, or with WaitOnBacklog the consumers do.
 	for left := limit; left > 0; left = p.timeoutLeft(p.progressedAt.Load()) {
 		wait, cancel := context.WithTimeoutCause(ctx, left, ErrBufferFull)
 		err := p.awaitRoom(wait, n, bytes)

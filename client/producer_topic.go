@@ -68,7 +68,7 @@ func (w *waitingMessage) records() int {
 }
 
 // partition returns the explicit partition, or 0 if there is none.
-func (w *waitingMessage) partition() uint32 { return max(w.m.Partition.n, 1) - 1 }
+func (w *waitingMessage) partition() uint32 { return w.m.Partition.orZero() }
 
 // pipeline returns the pipeline of partition n, and creates it on first use. It returns nil instead of creating one
 // after the topic was aborted.
@@ -132,7 +132,7 @@ func (t *topic) allPipelines() (pipelines []*pipeline) {
 // a message with an ID, choose therefore records n in a, which is sent to the broker.
 func (t *topic) choose(m *Message, a *attributes, n uint32) uint32 {
 	if m.Partition.n != 0 {
-		return m.Partition.n - 1
+		return m.Partition.orZero()
 	}
 	if a.ids {
 		a.routed = uint16(n)

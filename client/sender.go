@@ -19,6 +19,10 @@ type sender struct {
 	queued bool        // the connection will call Take
 	users  int         // pipelines on conn
 
+	// guarded by Producer.mu
+	storedAt   int64 // when the last run was acknowledged as stored
+	storedUpTo int64 // the latest time at which such a run was sent
+
 	taken []*produceRun // owned by the connection's writer
 }
 

@@ -259,7 +259,7 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 	}
 	return bytes, txn.Precheck(&t.input, len(t.messages), bytes, func(i int) (txn.Target, bool) {
 		m := &t.messages[i]
-		return txn.Target{Topic: m.Topic, Partition: m.Partition.n - 1}, m.Partition.n != 0
+		return txn.Target{Topic: m.Topic, Partition: m.Partition.orZero()}, m.Partition.n != 0
 	})
 }
 
@@ -286,7 +286,7 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 		// is.
 		to := txn.Target{Topic: m.Topic, Partition: meta.led.InTurn(turn, meta.partitions)}
 		if m.Partition.n != 0 {
-			to.Partition = m.Partition.n - 1
+			to.Partition = m.Partition.orZero()
 		} else if m.Key != nil {
 			to.Partition = p.cfg.partitionOf(meta.keyHash, m.Key, meta.partitions)
 		}

@@ -33,7 +33,7 @@ type publication struct {
 	refusals         []refusal
 	err              error // the first failure that is not a row's fault
 	volatile         bool  // the broker has confirmed a message without making it durable
-	needsNewProducer bool  // a row was too large by a limit that may be out of date
+	needsNewProducer bool  // it was closed, or a row was too large by a limit that may be out of date
 }
 
 // outgoing is a row with its message.
@@ -148,6 +148,9 @@ func (p *publication) send(ctx context.Context, rows []*outgoing) {
 		case a := <-answers:
 			a.to.level, a.to.err = a.level, a.err
 		case <-ctx.Done():
+			// A producer that makes progress would go on sending, until a repeat is no longer recognized.
+			_ = p.producer.Close(ctx) // the rows of unconfirmed messages are still in the table
+			p.needsNewProducer = true
 			return
 		}
 	}
