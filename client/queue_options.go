@@ -3,6 +3,7 @@ package client
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"time"
@@ -41,7 +42,7 @@ func newQueueConfig(name string, opts []QueueOption) (queue.Config, error) {
 	c := queue.Config{
 		Spec:   protocol.SubscriptionSpec{Name: name, From: protocol.Start},
 		Holder: defaultHolder(),
-		Extend: 10 * time.Minute,
+		Extend: math.MaxInt64,
 		Drain:  30 * time.Second,
 		Grace:  time.Second,
 	}
@@ -325,9 +326,10 @@ func QueuePartition(n uint32) QueueOption {
 	}
 }
 
-// AutoExtend extends the lease of an unsettled delivery whenever half of the visibility has passed, for up
-// to limit after the handler or loop received it. Prefetched messages are extended as long as any delivery
-// was received within limit. The default is 10 min, and 0 turns it off.
+// AutoExtend limits how long the lease of an unsettled delivery is extended, after the handler or loop received
+// it. By default there is no limit, and 0 turns extensions off. A lease is extended whenever half of the visibility
+// has passed. Prefetched messages are released, without using an attempt, once no delivery was received for limit
+// or 10 min, whichever is shorter.
 //
 // While the broker cannot be reached, the handler goes on. Afterwards the delivery keeps its attempt, unless
 // another consumer has taken the message.

@@ -13,6 +13,10 @@ import (
 // This file keeps a consumer's leases alive. A delivery is unseen until the application receives it, and is freed when
 // it no longer counts against the consumer's limit on messages. c.held lists the deliveries that are not freed.
 
+// maxUnseenWait is how long a consumer keeps prefetched messages while the application takes none. Other consumers
+// must get them if its handlers hang.
+const maxUnseenWait = 10 * time.Minute
+
 // lease is a lease that has unsettled deliveries.
 //
 // The broker has one deadline for all messages of a lease, and each delivery has one of its own. The consumer keeps the
@@ -80,7 +84,7 @@ func (c *consumer) maintainLeases() {
 	// A delivery has its own deadline, which may pass while its lease is kept for others.
 	for i := len(c.held) - 1; i >= 0; i-- {
 		d := c.held[i]
-		tooLateToStart := d.state == unseen && d.lease.deadline <= now
+		tooLateToStart := d.state == unseen && (d.lease.deadline <= now || c.hasWaitedTooLong(d, now))
 		if (d.deadline <= now || tooLateToStart) && d.state < settling && !d.lease.lost {
 			c.expire(d)
 		}
@@ -90,6 +94,13 @@ func (c *consumer) maintainLeases() {
 	c.findCancelled(sharedLeases)
 	c.refill()
 	c.runCallbacks()
+}
+
+// hasWaitedTooLong reports whether the unseen delivery d is no longer extended, and must be released soon so that it
+// loses no attempt. The caller holds mu.
+func (c *consumer) hasWaitedTooLong(d *Delivery, now int64) bool {
+	endsSoon := d.deadline-now <= int64(d.lease.part.visibility)/4
+	return c.cfg.Extend > 0 && endsSoon && !c.autoExtends(d, now)
 }
 
 // isDueForExtension reports whether at most half of the visibility timeout is left, and a delivery needs l for longer.
@@ -127,7 +138,7 @@ func (c *consumer) autoExtends(d *Delivery, now int64) bool {
 	}
 	limit := int64(c.cfg.Extend)
 	if d.state == unseen {
-		return now-c.progress < limit
+		return now-c.progress < min(limit, int64(maxUnseenWait))
 	}
 	if limit > 0 {
 		limit = max(limit, int64(d.timeout))

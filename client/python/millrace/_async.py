@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import math
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
@@ -189,7 +190,7 @@ class AsyncClient:
         processes: bool | Processes = False,
         timeout: Duration | None = None,
         drain_timeout: Duration = 30,
-        extend_for: Duration = 600,
+        extend_for: Duration = math.inf,
         create: bool = True,
         match: str | None = None,
         revision: int | None = None,
@@ -214,7 +215,7 @@ class AsyncClient:
         concurrency: int = 1,
         timeout: Duration | None = None,
         drain_timeout: Duration = 30,
-        extend_for: Duration = 600,
+        extend_for: Duration = math.inf,
         create: bool = True,
         match: str | None = None,
         revision: int | None = None,

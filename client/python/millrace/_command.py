@@ -100,7 +100,6 @@ def serve(
             processes=False if args.threads else processes,
             timeout=args.timeout,
             drain_timeout=args.drain_timeout,
-            extend_for=math.inf,
             create=False,
             stop=stop,
         )

@@ -42,6 +42,7 @@ LEAVE_TIMEOUT = 1.0
 RECLAIM_PAUSE = 0.2
 LIMIT_PAUSE = 0.5  # at most, between the tries of a settlement that a limit refuses
 PROGRESS_INTERVAL = 1.0  # seconds between the extensions that report progress
+MAX_START_WAIT = 600.0  # after which other workers get a job that a blocked event loop has not started
 TICK = 0.05  # seconds between checks of the time and of a stop
 
 
@@ -104,7 +105,7 @@ class _Lease:
             extend_for = max(extend_for, timeout)
         self.timeout = timeout
         self.extend_until = self.keep_until = now + extend_for
-        self.start_by = now + max(min(timeout, extend_for), self.visibility / 2)
+        self.start_by = now + max(min(timeout, extend_for, MAX_START_WAIT), self.visibility / 2)
 
     def has_new_progress(self, now: float) -> bool:
         return self.run.job._progress.text != self.progress and self.progress_at <= now < self.extend_until

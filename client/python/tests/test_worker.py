@@ -232,6 +232,29 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         self.assertIn(("extend", True), sent)
         self.assertEqual([reclaim for action, reclaim in sent if action == "ack"][-1:], [False])
 
+    def test_a_lease_is_extended_for_as_long_as_the_handler_runs(self) -> None:
+        clock = self.enterContext(Clock())
+        messages = self.client.request("POST", f"/v1/topics/{self.topic}/queues/q/receive", {})["messages"]
+        extensions = threading.Semaphore(0)
+        extended: list[bool] = []
+
+        def answer(exchange: Exchange) -> None:
+            items = json.loads(exchange.body).get("items", [])
+            jobs = [messages.pop()] if messages else []
+            exchange.answer(200, {"results": [{"ok": True}] * len(items), "messages": jobs, "visibility_seconds": 3600})
+            if any(item["action"] == "extend" for item in items):
+                extensions.release()
+
+        def handle(_: Job) -> None:
+            clock.skip(1800)
+            extended.append(extensions.acquire(timeout=20))
+            self.stop.set()
+
+        proxy = self.enterContext(Proxy())
+        proxy.usually = answer
+        Client(proxy.url).work(self.topic, "q", handle, stop=self.stop)
+        self.assertEqual(extended, [True])
+
     def test_a_job_that_arrives_after_its_lease_is_not_started(self) -> None:
         clock = self.enterContext(Clock())
         message = self.client.request("POST", f"/v1/topics/{self.topic}/queues/q/receive", {})["messages"][0]

@@ -22,13 +22,12 @@ export interface LeaseContext {
   logger: Logger;
   /** 0 = none. */
   timeoutMs: number;
-  extendForMs?: number;
+  extendForMs: number;
   /** The handler has ignored its cancellation. */
   onAbandoned: (lease: Lease) => void;
   onReturned: (lease: Lease) => void;
 }
 
-const EXTEND_FOR_MS = 600_000;
 /** How long a cancelled handler has to return. */
 export const GRACE_MS = 1000;
 const MAX_RESULT_BYTES = 1 << 20;
@@ -112,7 +111,7 @@ export class Lease implements Holder {
       const job = jobOf(this.delivery, this.context.queue, this.#controller, text => this.#setProgress(text));
       this.timeoutMs = timeoutOf(job) ?? this.context.timeoutMs;
       this.#confirmedAt = askedAt;
-      this.#keepFor(this.#extendForMs(this.timeoutMs));
+      this.#keepFor(this.context.extendForMs);
       if (isCallback(job)) job.parts = await this.#readParts(job);
       if (!this.mayStart()) throw new Release();
       this.#startTimeout(this.timeoutMs);
@@ -141,7 +140,7 @@ export class Lease implements Holder {
   }
 
   startInSet(timeoutMs: number, onCancel: (reason: Error) => void): void {
-    this.#keepFor(this.#extendForMs(timeoutMs));
+    this.#keepFor(this.context.extendForMs);
     this.#startTimeout(timeoutMs);
     this.#onCancelInSet = onCancel;
   }
@@ -194,10 +193,6 @@ export class Lease implements Holder {
   warn(what: string, error: unknown): void {
     const { topic, partition, offset, attempt } = this.delivery;
     this.context.logger.warn(`millrace: ${topic}/${partition}@${offset}, attempt ${attempt}: ${what}: ${String(error)}`);
-  }
-
-  #extendForMs(timeoutMs: number): number {
-    return this.context.extendForMs ?? Math.max(EXTEND_FOR_MS, timeoutMs);
   }
 
   #keepFor(ms: number): void {
@@ -298,7 +293,7 @@ export class Lease implements Holder {
   #settle(settlement: Settlement): void {
     this.#settled = true;
     // The outcome of a job that has used up extendForMs still waits for the broker.
-    if (this.keepUntil > 0) this.keepUntil = performance.now() + (this.context.extendForMs ?? EXTEND_FOR_MS);
+    if (this.keepUntil > 0) this.keepUntil = performance.now() + this.context.extendForMs;
     this.held = false;
     this.#extending = false; // keep() must not wait for an earlier extension, which may be in a long backoff
     clearTimeout(this.#renewal);

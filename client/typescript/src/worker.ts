@@ -31,7 +31,7 @@ export interface WorkOptions {
   timeoutMs?: number;
   /** How long jobs may run after a stop, before they are cancelled and released. Default: 30 s. */
   drainTimeoutMs?: number;
-  /** How long the lease of a job is extended. Default: 10 min, or its timeout if that is longer. */
+  /** How long the lease of a job is extended. Default: as long as its handler runs. */
   extendForMs?: number;
   /** Create a missing topic and queue. Default: true. */
   create?: boolean;
@@ -90,10 +90,10 @@ export class Worker {
     private readonly path: string,
     private readonly queue: string,
     handler: ((job: ActiveJob) => unknown) | Collector,
-    { concurrency = 1, timeoutMs, drainTimeoutMs = 30_000, extendForMs, create = true, match, revision, name, ...rest }: Omit<WorkOptions, 'signal'>,
+    { concurrency = 1, timeoutMs, drainTimeoutMs = 30_000, extendForMs = Infinity, create = true, match, revision, name, ...rest }: Omit<WorkOptions, 'signal'>,
   ) {
     refuseUnknown(rest);
-    if (!(Number.isInteger(concurrency) && concurrency > 0 && drainTimeoutMs >= 0 && (extendForMs ?? 0) >= 0 && (timeoutMs ?? 0) >= 0)) {
+    if (!(Number.isInteger(concurrency) && concurrency > 0 && drainTimeoutMs >= 0 && extendForMs >= 0 && (timeoutMs ?? 0) >= 0)) {
       throw new RangeError('concurrency must be a positive integer, and timeoutMs, drainTimeoutMs and extendForMs must not be negative');
     }
     this.#concurrency = concurrency;

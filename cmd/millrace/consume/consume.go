@@ -60,7 +60,7 @@ var Command = cli.Command{
 		"Exit code 0 acknowledges the message, and 65 dead-letters it. Any other code (conventionally 75) fails the " +
 		"attempt: the message is retried after the queue's backoff, and dead-lettered after its last attempt. The end of " +
 		"the command's standard error is the reason.\n" +
-		"The lease is extended while the command runs, for at most --exec-limit. When the lease then expires, the " +
+		"The lease is extended while the command runs. --exec-limit limits that: when the lease then expires, the " +
 		"command gets SIGTERM, and SIGKILL 0.5 s later. That attempt counts. -n counts acknowledged and dead messages.\n" +
 		"With --snooze, exit code 75 uses no attempt. With --result, output that is longer than 1 MiB or is not " +
 		"UTF-8 is reported and not kept; the message is still acknowledged.\n" +

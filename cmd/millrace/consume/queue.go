@@ -39,7 +39,7 @@ type queueOptions struct {
 func (q *queueOptions) register(fs *flag.FlagSet) {
 	fs.StringVar(&q.name, "queue", "", "work the topic's queue `QUEUE`")
 	cli.CountVar(fs, &q.workers, "workers", 1, "run `N` commands at a time")
-	cli.DurationVar(fs, &q.execLimit, "exec-limit", 10*time.Minute, "extend the lease of a running command for at most `DURATION`; 0 = no limit")
+	cli.DurationVar(fs, &q.execLimit, "exec-limit", 0, "extend the lease of a running command for at most `DURATION`; 0 = no limit")
 	cli.DurationVar(fs, &q.snooze, "snooze", 0, "exit code 75 puts the message back for `DURATION` without using an attempt")
 	fs.BoolVar(&q.result, "result", false, "keep the command's standard output as the job's result (millrace jobs status)")
 	q.settings = verb.NewSettings(protocol.QueueSettings)
