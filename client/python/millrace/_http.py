@@ -38,6 +38,10 @@ MAX_UNREAD_BODY = 200 << 10  # bytes; beyond 256 KiB, a broker without the route
 
 # In seconds.
 ANSWER_TIMEOUT = 12.0  # longer than an election
+# An upload is invisible once the system has buffered it. So a request gets one more timeout for this many bytes, which
+# matches the slowest rate that the broker accepts.
+BYTES_PER_TIMEOUT = 768 << 10
+MAX_UPLOAD_TIMEOUTS = 3
 CONNECT_TIMEOUT = 3.0
 PROBE_AFTER = 2.25  # longer than a worker's receive
 PROBE_TIMEOUT = 1.25
@@ -266,10 +270,12 @@ class Transport:
             except UnknownOutcomeError as error:
                 raise not_sent(f"there was {error.detail}") from error
 
+        upload_time = min(timeout, ANSWER_TIMEOUT) * min(len(data) / BYTES_PER_TIMEOUT, MAX_UPLOAD_TIMEOUTS)
+
         def on_silence(silence: float) -> None:
             if node.frozen_at > began:
                 raise Silence("it is silent while another node answers")
-            if silence >= timeout or time_left() <= 0:
+            if silence >= timeout + upload_time or time_left() <= 0:
                 raise Silence(f"timed out after {silence:.1f}s")
             if silence >= PROBE_AFTER and time_left() > PROBE_TIMEOUT:
                 self._check_frozen(node)

@@ -55,6 +55,7 @@ class Call:
         self.unsent = list(reversed(lines))  # the next one is last
         self.unknown: dict[int, tuple[UnknownOutcomeError, float]] = {}  # the first such attempt, and its start
         self.deadline = 0.0
+        self.retrying = False  # a message of its last batch has failed
         self.cancelled = False
         self.on_done: Callback = lambda: None
 
@@ -110,6 +111,7 @@ class _Topic:
         self.ready = collections.deque([call])
         self.paused: list[Call] = []  # apart, so that a full partition does not hold up the others
         self.resume_at = 0.0
+        self.waiting_deadline = 0.0  # calls that only wait for their turn do not time out while others make progress
         self.pauses = backoff()
         self.sender = 0  # a thread's identifier
         self.leader: Call | None = call  # until its caller has handed the topic over
@@ -122,6 +124,8 @@ class _Topic:
         size = 0
         while self.ready:
             call = self.ready[0]
+            if not call.retrying:
+                call.deadline = max(call.deadline, self.waiting_deadline)
             if call.cancelled or not call.unsent or now > call.deadline:
                 self.ready.popleft().on_done()
                 continue
@@ -277,6 +281,7 @@ class Publisher:
             if isinstance(result, Published):
                 call.results[i] = result
                 call.deadline = extended  # a long list does not time out while it makes progress
+                topic.waiting_deadline = extended
             elif call.fail(i, result, began) and self._transport.worth_retrying(result):
                 retries[call].append(i)
                 cause = cause or result
@@ -290,6 +295,7 @@ class Publisher:
                     topic.resume_at = now + next(topic.pauses) + (1 if cause.status == 429 else 0)
             for call, again in retries.items():
                 call.unsent += reversed(again)
+                call.retrying = bool(again)
                 if again and topic.resume_at < call.deadline:
                     topic.paused.append(call)
                 elif call.unsent and not again:

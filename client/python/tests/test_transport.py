@@ -9,6 +9,7 @@ import ssl
 import threading
 import time
 import unittest
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
 from unittest import mock
@@ -19,7 +20,7 @@ from proxy import Exchange, Gate, Proxy, refuse
 from millrace import AsyncClient, BatchError, Client, MillraceError, Outgoing, Published, UnknownOutcomeError
 from millrace._connection import Connection, Response, connect
 from millrace._http import Node, Request, Transport, suggests_overload
-from millrace._publisher import Publisher
+from millrace._publisher import MAX_BYTES, NOT_TRIED, Call, Publisher
 
 
 class Case(unittest.IsolatedAsyncioTestCase):
@@ -35,6 +36,40 @@ class Case(unittest.IsolatedAsyncioTestCase):
 
     def stored(self) -> list[str]:
         return [m.text() for m in self.direct.read(self.topic, limit=10_000).messages]
+
+
+class SlowLink(unittest.TestCase):
+    def test_calls_wait_for_their_turn_while_others_are_stored(self) -> None:
+        now = 0.0
+        publisher = Publisher(Transport(["http://a.test"], lambda: "", None, 30))
+        stored = Published.__new__(Published)
+
+        def send(_topic: str, batch: list[object]) -> list[Published]:
+            nonlocal now
+            now += 20
+            return [stored] * len(batch)
+
+        calls = [Call("t", {0: mock.Mock(content=bytes(MAX_BYTES))}, [NOT_TRIED]) for _ in range(4)]
+        with mock.patch("time.monotonic", lambda: now), mock.patch.object(publisher, "_attempt", send):
+            topic = publisher._join(calls[0])
+            assert topic
+            topic.sender = 0
+            for call in calls[1:]:
+                publisher._join(call)
+            while topic.ready:
+                publisher._step(topic, alone=False)
+        self.assertTrue(all(call.results[0] is stored for call in calls))
+
+    def test_a_large_request_has_time_for_its_upload(self) -> None:
+        def after_20s(_node: Node, _data: bytes, on_silence: Callable[[float], None], _on_line: object) -> Response:
+            on_silence(20)
+            return Response()
+
+        transport = Transport(["http://a.test"], lambda: "", None, 30)
+        with mock.patch.object(transport, "_transfer", after_20s):
+            transport.exchange(Request("POST", "/v1/x", {"value": "x" * MAX_BYTES}))
+            with self.assertRaises(TimeoutError):
+                transport.exchange(Request("POST", "/v1/x", {"value": "x"}))
 
 
 class WrongPort(unittest.TestCase):

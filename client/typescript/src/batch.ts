@@ -129,9 +129,12 @@ export class PublishBatch {
   }
 
   async #try(): Promise<void> {
+    const first = this.#sentAt === undefined;
     this.#sentAt ??= performance.now();
     const path = `${this.path}/batch`;
     const post = (): Promise<void> => {
+      // The wait behind other batches must not use up the time for retries.
+      if (first) this.#deadline = performance.now() + this.http.timeoutMs;
       const entries = this.#sendable(this.#entries);
       return this.#post(entries, { method: 'POST', path, lines: entries.map(entry => entry.line).join('\n') });
     };

@@ -249,7 +249,7 @@ export class Transport {
         this.nodes.ended(exchange, node);
         resolve(exchange);
       }, request);
-      this.nodes.watch(exchange, node, timeoutMs);
+      this.nodes.watch(exchange, node, timeoutMs, body?.length ?? 0);
       exchange.start({ origin: node.origin, path, method: request.method, headers, body, headersTimeout: 0, bodyTimeout: 0 }, this.#fetch, dispatcher);
     });
     return abortable(ended, request.signal, () => exchange.cancel('aborted'));

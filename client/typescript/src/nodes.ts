@@ -14,6 +14,14 @@ const PROBE_OTHERS_MS = 2800;
 const FROZEN_MS = 3800;
 /** The least pause after a failed probe, because each one costs an overloaded node a new connection. */
 const PROBE_PAUSE_MS = 3000;
+/**
+ * The progress of an upload is invisible. So a request gets one more timeout for this many bytes that share the link,
+ * which matches the slowest rate that the broker accepts.
+ */
+const BYTES_PER_TIMEOUT = 768 << 10;
+const MAX_UPLOAD_TIMEOUTS = 3;
+/** The number of uploads that are assumed to share the link with a request, at most. */
+const MAX_SHARING = 32;
 
 /** Its times are those of the clock of Nodes. */
 export class Node {
@@ -38,9 +46,19 @@ export class Node {
 interface Watched {
   node: Node;
   timeoutMs: number;
+  /** Of the request's body. */
+  bytes: number;
+  /** The most bytes that open requests have had together since it began. */
+  sharedBytes: number;
   /** How much of the response had arrived at the time `since`. */
   parts: number;
   since: number;
+}
+
+/** A small request is not prolonged by the others, because it does not wait for them on a fair link. */
+function patienceMs({ timeoutMs, bytes, sharedBytes }: Watched): number {
+  const aheadBytes = Math.min(sharedBytes, bytes * MAX_SHARING);
+  return timeoutMs * (1 + Math.min(aheadBytes / BYTES_PER_TIMEOUT, MAX_UPLOAD_TIMEOUTS));
 }
 
 /** Uses one node until a request to it fails, and then the next. */
@@ -72,9 +90,9 @@ export class Nodes {
     if (this.#current === node) this.#current = this.#all[(this.#all.indexOf(node) + 1) % this.#all.length] as Node;
   }
 
-  /** Cancels the exchange if it makes no progress for `timeoutMs`, or if its node freezes. */
-  watch(exchange: Exchange, node: Node, timeoutMs: number): void {
-    this.#open.set(exchange, { node, timeoutMs, parts: 0, since: this.#clock + TICK_MS });
+  /** Cancels the exchange if it makes no progress for `timeoutMs` and the time for uploads, or if its node freezes. */
+  watch(exchange: Exchange, node: Node, timeoutMs: number, bytes: number): void {
+    this.#open.set(exchange, { node, timeoutMs, bytes, sharedBytes: 0, parts: 0, since: this.#clock + TICK_MS });
     if (this.#ticker) return;
     this.#tickedAt = performance.now();
     this.#ticker = setInterval(() => this.#tick(), TICK_MS).unref();
@@ -92,12 +110,15 @@ export class Nodes {
     const now = performance.now();
     this.#clock += Math.min(now - this.#tickedAt, 2 * TICK_MS);
     this.#tickedAt = now;
+    let openBytes = 0;
+    for (const { bytes } of this.#open.values()) openBytes += bytes;
     for (const [exchange, watched] of this.#open) {
+      watched.sharedBytes = Math.max(watched.sharedBytes, openBytes);
       if (exchange.parts > watched.parts) {
         watched.parts = exchange.parts;
         watched.since = this.#clock;
         watched.node.answeredAt = this.#clock;
-      } else if (this.#clock - watched.since > watched.timeoutMs) {
+      } else if (this.#clock - watched.since > patienceMs(watched)) {
         exchange.cancel(TIMED_OUT);
       }
     }

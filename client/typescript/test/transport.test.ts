@@ -315,6 +315,36 @@ function skipTime(t: TestContext): (ms: number) => void {
   return ms => void (skipped += ms);
 }
 
+await test('a lease is extended for as long as its handler runs', async t => {
+  const skip = skipTime(t);
+  const stop = new AbortController();
+  const messages = [{ offset: 0, headers: [] }];
+  const extensions = new EventTarget();
+  const client = clientOf((_, body) => {
+    const { items = [] } = JSON.parse(body) as { items?: { action: string }[] };
+    if (items.some(({ action }) => action === 'extend')) extensions.dispatchEvent(new Event('extend'));
+    return json({ results: items.map(() => ({})), messages: messages.splice(0), visibility_seconds: 3 });
+  });
+  let extended = 0;
+  await client.work('t', 'q', async ({ signal }) => {
+    try {
+      skip(3_600_000);
+      for (; extended < 2; extended++) await once(extensions, 'extend', { signal });
+    } finally {
+      stop.abort();
+    }
+  }, { signal: stop.signal });
+  assert.equal(extended, 2);
+});
+
+await test('uploads that share a slow link get more time than a small request', async () => {
+  const client = clientOf(async (_, body, signal) => {
+    if (body) await sleep(1000, undefined, { signal });
+    return stored(body);
+  }, { timeoutMs: 1200 });
+  await Promise.all(times(8, () => client.publish('t', 'x'.repeat(600_000))));
+});
+
 await test('a job is not started after its lease, whether the answer or the job before it was slow', async t => {
   const skip = skipTime(t);
   const settle = async (answerMs: number, jobMs: number): Promise<string[]> => {
