@@ -115,9 +115,10 @@ func (j jsonTopic) group(n int) (values []string) {
 		require.NoError(j, err)
 		var kept [][]byte
 		for rec := range b.Records() {
-			if kept = append(kept, rec.Value); len(kept) == 30 {
+			if len(kept) == 30 {
 				break
 			}
+			kept = append(kept, rec.Value)
 		}
 		for _, v := range kept {
 			values = append(values, string(v))

@@ -74,12 +74,12 @@ func ExampleGroup_Batches() {
 			log.Fatal(err)
 		}
 		for rec := range batch.Records() {
+			if ctx.Err() != nil {
+				break // this record and the rest of the batch stay uncommitted
+			}
 			fmt.Printf("%d %s\n", rec.Offset, rec.Value)
 			if string(rec.Value) == "bread" {
 				cancel() // enough for an example
-			}
-			if ctx.Err() != nil {
-				break // the rest of the batch stays uncommitted
 			}
 		}
 	}

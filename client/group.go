@@ -67,10 +67,9 @@ func (c *Client) JoinGroup(name string, topics []string, opts ...GroupOption) (*
 // partition under one owner epoch. It and its records are valid until the next iteration. GroupCredit
 // limits how much is read ahead.
 //
-// Asking for the next batch commits, in the background, the records that GroupBatch.Records yielded.
-// Records that it did not yield, because the inner loop ended early or never ran, become the partition's
-// next batch unless the program committed past them. The record at which the inner loop ends counts as
-// yielded, so test for shutdown after handling a record, not before. Delivery is at least once: if the
+// Asking for the next batch commits, in the background, the records that the loop over
+// GroupBatch.Records has finished. The record at which it breaks or returns, and those after it, become the
+// partition's next batch unless the program committed past them. Delivery is at least once: if the
 // member dies, records after the last commit are processed again. GroupBatch.Commit, GroupBatch.CommitAt
 // and Group.Commit commit synchronously, with or without ManualCommit.
 //
@@ -168,11 +167,11 @@ func (b *GroupBatch) End() uint64 { return b.in().End() }
 // Held reports whether this member still owns the partition and has not been asked to release it.
 func (b *GroupBatch) Held() bool { return b.in().Held() }
 
-// Records yields the records in offset order. It ends early if the partition is revoked. Records that it
-// did not yield are never committed automatically. It continues after the context of Batches has ended, so
-// a loop that must stop promptly checks that context after each record.
+// Records yields the records in offset order. It ends early if the partition is revoked. If the loop
+// breaks or returns, the current record and the later ones come again. Records continues after the context of
+// Batches has ended, so a loop that must stop promptly checks that context before each record.
 //
-// A *Record is valid until the next one; use Clone to keep it.
+// The records may be collected. They are valid until the loop asks for the next batch.
 func (b *GroupBatch) Records() iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		for r := range b.in().Records() {

@@ -45,10 +45,10 @@ func committedOffsets(t *testing.T, c *client.Client) (list []uint64) {
 	return list
 }
 
-func TestGroupCommitsOnlyYieldedRecords(t *testing.T) {
+func TestGroupCommitsOnlyFinishedRecords(t *testing.T) {
 	three := func(b *client.GroupBatch, then func()) {
 		for rec := range b.Records() {
-			if rec.Offset == 2 {
+			if rec.Offset == 3 {
 				then()
 				return
 			}
@@ -102,6 +102,32 @@ func TestGroupCommitsOnlyYieldedRecords(t *testing.T) {
 	}
 }
 
+func TestGroupRepeatsTheRecordAtWhichTheLoopBreaks(t *testing.T) {
+	for name, opts := range map[string][]client.GroupOption{"automatic": nil, "manual": {client.ManualCommit()}} {
+		runSubtest(t, name, func(t *testing.T) {
+			c := testenv.Start(t).Client()
+			createFilled(t, c, 1, 5, "m")
+			fails := map[uint64]bool{0: true, 2: true, 4: true} // once each
+			var handled []uint64
+			ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+			defer stop()
+			for b, err := range joinGroup(t, c, opts...).Batches(ctx) {
+				if err != nil {
+					break
+				}
+				for rec := range b.Records() {
+					if fails[rec.Offset] {
+						delete(fails, rec.Offset)
+						break
+					}
+					handled = append(handled, rec.Offset)
+				}
+			}
+			require.Equal(t, []uint64{0, 1, 2, 3, 4}, handled)
+		})
+	}
+}
+
 func TestGroupYieldsUnreadRecordsAsTheNextBatch(t *testing.T) {
 	for name, opts := range map[string][]client.GroupOption{"automatic": nil, "manual": {client.ManualCommit()}} {
 		t.Run(name, func(t *testing.T) {
@@ -129,10 +155,11 @@ func TestGroupYieldsUnreadRecordsAsTheNextBatch(t *testing.T) {
 					}
 					for rec := range b.Records() {
 						require.Equal(t, next[rec.Partition], rec.Offset)
-						next[rec.Partition]++
-						if take--; take == 0 {
+						if take == 0 {
 							break
 						}
+						take--
+						next[rec.Partition]++
 					}
 					if opts != nil {
 						require.NoError(t, b.CommitAt(ctx, next[b.Partition()]))
@@ -145,16 +172,23 @@ func TestGroupYieldsUnreadRecordsAsTheNextBatch(t *testing.T) {
 	}
 }
 
-func TestGroupWarnsOnceOfALoopThatTakesNoRecord(t *testing.T) {
+func TestGroupWarnsOnceOfALoopThatFinishesNoRecord(t *testing.T) {
 	for name, tc := range map[string]struct {
 		body     func(*testing.T, *client.GroupBatch)
 		warnings int
 	}{
 		"never iterates": {func(*testing.T, *client.GroupBatch) {}, 1},
 		"commits":        {func(t *testing.T, b *client.GroupBatch) { require.NoError(t, b.Commit(t.Context())) }, 0},
-		"takes one": {func(_ *testing.T, b *client.GroupBatch) {
+		"breaks at the first": {func(_ *testing.T, b *client.GroupBatch) {
 			for range b.Records() {
 				break
+			}
+		}, 1},
+		"finishes one": {func(_ *testing.T, b *client.GroupBatch) {
+			for rec := range b.Records() {
+				if rec.Offset > b.First() {
+					break
+				}
 			}
 		}, 0},
 	} {
@@ -171,7 +205,7 @@ func TestGroupWarnsOnceOfALoopThatTakesNoRecord(t *testing.T) {
 					tc.body(t, b)
 				}
 			}
-			require.Equal(t, tc.warnings, strings.Count(log.String(), "took no record"), log.String())
+			require.Equal(t, tc.warnings, strings.Count(log.String(), "finished no record"), log.String())
 		})
 	}
 }

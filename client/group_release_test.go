@@ -110,7 +110,7 @@ func TestMemberRefusesALostEpochInWhichItsTransactionSentAnOffset(t *testing.T) 
 		batch := (*group.Batch)(b)
 		in, err := group.NewInput(batch)
 		require.NoError(t, err)
-		for range in.Records(batch, func() bool { return true }) {
+		for range in.Records(batch, func() bool { return true }, new(atomic.Uint64)) {
 		}
 		_, consumed, err := in.Offset(t.Context())
 		require.NoError(t, err)

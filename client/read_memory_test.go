@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -92,6 +93,83 @@ func TestReadingLargeFramesReusesMemory(t *testing.T) {
 	})
 }
 
+// numberedValue is a value of that size which differs for each offset.
+func numberedValue(offset uint64, size int) []byte { return fmt.Appendf(nil, "%0*d", size, offset) }
+
+// publishNumbered creates topic t, and publishes records with numberedValue in frames of perFrame records.
+func publishNumbered(t *testing.T, c *client.Client, topic []client.TopicOption, records, perFrame, size int) {
+	_, err := c.EnsureTopic(within(t), "t", topic...)
+	require.NoError(t, err)
+	p := producer(t, c, client.BatchRecords(perFrame))
+	for offset := range uint64(records) {
+		require.NoError(t, p.Async(client.Message{Topic: "t", Value: numberedValue(offset, size)}, nil))
+	}
+	require.NoError(t, p.Close(within(t)))
+}
+
+func TestCollectedRecordsStayValid(t *testing.T) {
+	for _, shape := range []struct{ records, perFrame, size, recent int }{
+		{records: 5000, perFrame: 3, size: 100, recent: 1000},
+		{records: 5000, perFrame: 500, size: 100, recent: 1000},
+		{records: 600, perFrame: 7, size: 10_000, recent: 100},
+	} {
+		forEachReader(t, func(t *testing.T, name string, topic []client.TopicOption) {
+			testenv.Run(t, func(t *testing.T) {
+				c, err := client.Open(invariants.WithPoison(within(t)), testenv.Start(t).Addr(), onMemnet)
+				require.NoError(t, err)
+				defer c.Close()
+				publishNumbered(t, c, topic, shape.records, shape.perFrame, shape.size)
+				var all []*client.Record
+				requireValid := func(from, to int) {
+					for i := from; i < to; i++ {
+						if all[i].Offset != uint64(i) || all[i].Topic != "t" || !bytes.Equal(numberedValue(uint64(i), shape.size), all[i].Value) {
+							t.Fatalf("record %d has changed after %d records", i, len(all))
+						}
+					}
+				}
+				if name == "group" {
+					for b, err := range joinGroup(t, c).Batches(within(t)) {
+						require.NoError(t, err)
+						all = slices.AppendSeq(all, b.Records())
+						requireValid(int(b.First()), int(b.End()))
+						if len(all) == shape.records {
+							break
+						}
+					}
+					return
+				}
+				for r, err := range c.Read(within(t), "t", client.Until(protocol.End), client.CreditBytes(64<<10)) {
+					require.NoError(t, err)
+					all = append(all, r)
+					oldest := max(0, len(all)-shape.recent)
+					requireValid(oldest, oldest+1)
+				}
+				requireValid(shape.records-shape.recent, shape.records)
+			})
+		})
+	}
+}
+
+func TestReadingAllocatesNothingPerRecord(t *testing.T) {
+	forEachReader(t, func(t *testing.T, name string, topic []client.TopicOption) {
+		system.Isolated(t, func(t *testing.T) {
+			const records = 200_000
+			_, c := openTCP(t)
+			publishNumbered(t, c, topic, records, 1000, 100)
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			for r := range recordReaders[name](t, c) {
+				if r.Offset == records-1 {
+					break
+				}
+			}
+			runtime.ReadMemStats(&after)
+			require.Less(t, after.Mallocs-before.Mallocs, uint64(records/20))
+			require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(records*80), "less than a Record for each")
+		})
+	})
+}
+
 func TestPoisonShowsARecordThatIsKeptTooLong(t *testing.T) {
 	forEachReader(t, func(t *testing.T, name string, topic []client.TopicOption) {
 		testenv.Run(t, func(t *testing.T) {
@@ -105,13 +183,14 @@ func TestPoisonShowsARecordThatIsKeptTooLong(t *testing.T) {
 				require.True(t, bytes.Equal(kilobyteValue, r.Value))
 				if r.Offset == 999 {
 					kept = r.Value
-					publishFrames(t, c, topic, 1, 10) // too short to overwrite that value
+					publishFrames(t, c, topic, 4, 1000)
 				}
-				if r.Offset == 1000 {
+				released := kept != nil && !bytes.Equal(kilobyteValue, kept)
+				if released || r.Offset == 4999 {
 					break
 				}
 			}
-			require.Equal(t, bytes.Repeat([]byte{invariants.PoisonByte}, len(kilobyteValue)), kept)
+			require.NotEqual(t, kilobyteValue, kept)
 		})
 	})
 }

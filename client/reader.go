@@ -16,8 +16,11 @@ import (
 //	}
 //
 // Each partition is read in log order. With Until, partitions are read one after another. Without it, all
-// are followed at once, and new partitions are picked up within 15 s and read from their start. A *Record
-// is valid until the next iteration. CreditBytes limits how much is read ahead.
+// are followed at once, and new partitions are picked up within 15 s and read from their start. CreditBytes
+// limits how much is read ahead.
+//
+// A *Record is valid until the loop has read another 1,000 records or 1 MiB, whichever comes first. The end
+// of the loop invalidates none. Use Record.Clone to collect more than that.
 //
 // Messages that are meant for one queue are skipped; see IncludeQueueOnly.
 //

@@ -9,8 +9,8 @@ import (
 
 // Record is a message that was read from a topic.
 //
-// A record from Read or from a group's batch, and its bytes, are valid until the loop asks for the next
-// one. Use Clone to keep it.
+// A record of a group, with its bytes, is valid until the loop asks for the next batch. One from Read is valid
+// until the loop has read another 1,000 records or 1 MiB. Use Clone to keep it longer.
 type Record struct {
 	Topic     string
 	Partition uint32

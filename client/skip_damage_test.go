@@ -159,11 +159,13 @@ var skipConsumers = map[string]func(context.Context, *testing.T, *client.Client,
 			if r.took(t, err) {
 				continue
 			}
+			handled := false
 			for rec := range b.Records() {
-				r.add(rec)
-				if rec.Offset%3 == 0 {
+				if rec.Offset%3 == 1 && handled {
 					break
 				}
+				r.add(rec)
+				handled = true
 			}
 		}
 		require.Equal(t, []uint64{skipEnd, skipEnd}, committedOffsets(t, c))

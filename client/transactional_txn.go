@@ -26,8 +26,9 @@ type Transaction struct {
 	ctx      context.Context // of its TXN_ADD requests; ends with the transaction
 	cancel   context.CancelFunc
 
-	started atomic.Bool // the coordinator may know of it
-	closed  atomic.Bool // Commit or Abort was called; set under mu
+	started atomic.Bool   // the coordinator may know of it
+	closed  atomic.Bool   // Commit or Abort was called; set under mu
+	sent    atomic.Uint64 // calls of Send and Async
 
 	// guarded by sender.mu
 	used    []*pipeline // the pipelines that have asked to join the transaction
@@ -96,6 +97,7 @@ func (t *Transaction) enter(m *Message) error {
 	}
 	if t.failure == nil {
 		t.calls++
+		t.sent.Add(1)
 	}
 	return t.failure
 }
@@ -132,6 +134,9 @@ func (t *Transaction) failed() error {
 // transaction's input. Commit commits the group's offset after the last record that was yielded. After an abort the
 // member gets the records again, so the loop over Batches can simply continue.
 //
+// The loop may break before or after it handles a record, and then Commit. That record comes again if the transaction
+// has sent no message since the record was yielded, and has consumed no later one of the partition.
+//
 // A transaction may consume any number of batches, from any partitions. If the member loses one of those partitions
 // first, Commit aborts with ErrFenced, and the next owner gets the records. If the outcome of Commit is unknown, Batches
 // ends with that error, and calling it again continues from the committed offsets.
@@ -144,7 +149,7 @@ func (t *Transaction) Consume(b *GroupBatch) iter.Seq[*Record] {
 		if in == nil {
 			return
 		}
-		for rec := range in.Records(b.in(), t.isOpen) {
+		for rec := range in.Records(b.in(), t.isOpen, &t.sent) {
 			if !yield((*Record)(rec)) {
 				return
 			}
@@ -269,6 +274,7 @@ func (t *Transaction) storeOffsets(ctx context.Context) error {
 		byGroup[at.group] = append(byGroup[at.group], txncall.Offset{Partition: at.Partition, Offset: offset})
 	}
 	for at, in := range t.inputs {
+		in.GiveBackUnhandled(t.sent.Load())
 		offset, consumed, err := in.Offset(ctx)
 		if err != nil {
 			return err

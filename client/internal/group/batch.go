@@ -32,15 +32,15 @@ type Batch struct {
 	end atomic.Uint64 // one past the batch's last offset
 
 	// owned by the loop
-	data   []byte // whole frames that were verified
-	spare  uint64 // number of offsets in data that cutToLimit left for later batches
-	limit  int    // for cutToLimit, in decompressed bytes
-	bytes  int    // what cutToLimit counted toward the limit
-	first  uint64 // the batch's first offset; never changed
-	handed uint64 // Records has handed out every record before this offset
-	rec    wire.Record
-	damage error // found while iterating over the records
-	over   bool
+	data    []byte // whole frames that were verified
+	spare   uint64 // number of offsets in data that cutToLimit left for later batches
+	limit   int    // for cutToLimit, in decompressed bytes
+	bytes   int    // what cutToLimit counted toward the limit
+	first   uint64 // the batch's first offset; never changed
+	handled uint64 // the loop has finished every record before this offset
+	taken   bool   // the loop has iterated over the records
+	damage  error  // found while iterating over the records
+	over    bool
 
 	explicitOnly bool // owned by the loop: a transaction was attempted, so only explicit commits count
 
@@ -82,10 +82,12 @@ func (b *Batch) CommitAt(ctx context.Context, offset uint64) error {
 }
 
 // Records iterates over the records. If the partition is revoked or lost, the iteration stops before the next record,
-// and the batch ends there.
+// and the batch ends there. A record counts as handled once the loop asks for the next, so not if the loop breaks.
 func (b *Batch) Records() iter.Seq[*wire.Record] {
 	return func(yield func(*wire.Record) bool) {
-		rec := &b.rec
+		b.taken = true
+		c := b.claim
+		yielded := uint(0)
 		for rest := b.data; len(rest) > 0 && !b.over; {
 			f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
 			rest = rest[len(f):]
@@ -95,22 +97,28 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 			} else if base >= b.end.Load() {
 				break
 			}
-			rec.Lane = wire.LaneIn(f)
+			lane := wire.LaneIn(f)
 			it := protocol.Records(b.decompressed(f))
-			for it.Next() {
-				if it.Record.Offset+uint64(it.Record.Span) <= b.first || it.Record.Offset >= b.end.Load() {
+			for {
+				rec := c.m.records.at(yielded)
+				if !it.NextInto(&rec.Record) || rec.Offset >= b.end.Load() {
+					break
+				}
+				end := rec.Offset + uint64(rec.Span)
+				if end <= b.first {
 					continue
 				}
-				b.claim.m.steps.Add(1) // shows checkStuck that the loop makes progress
-				if b.claim.quit.Load() {
-					b.end.Store(max(it.Record.Offset, b.first))
+				c.m.noteStep()
+				if c.quit.Load() {
+					b.end.Store(max(rec.Offset, b.first))
 					return
 				}
-				rec.Record = it.Record
-				b.handed = max(b.handed, it.Record.Offset+uint64(it.Record.Span)) // finish commits up to here
+				rec.Topic, rec.Partition, rec.Lane = c.topic, c.partition, lane
+				yielded++
 				if !yield(rec) {
 					return
 				}
+				b.handled = max(b.handled, end) // finish commits up to here
 			}
 			if err := it.Err(); err != nil && b.damage == nil {
 				base, end := f.Span()
@@ -118,7 +126,7 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 			}
 		}
 		if !b.over {
-			b.handed = b.end.Load() // the batch may end with offsets that have no record
+			b.handled = b.end.Load() // the batch may end with offsets that have no record
 		}
 	}
 }
@@ -148,7 +156,6 @@ func (b *Batch) decompressed(f protocol.Frame) protocol.Frame {
 func (b *Batch) remainder(offset uint64) *Batch {
 	r := &Batch{claim: b.claim, piece: b.piece, size: b.size, data: b.data, first: offset, limit: b.limit}
 	r.end.Store(b.end.Load() + b.spare)
-	r.rec.Topic, r.rec.Partition = b.rec.Topic, b.rec.Partition
 	for len(r.data) > 0 {
 		f := protocol.Frame(r.data[:protocol.HeaderOf(r.data).FrameSize()])
 		if _, end := f.Span(); end > offset {
@@ -170,7 +177,7 @@ func (b *Batch) beginsWith(plain protocol.Frame) bool {
 	return plain != nil && len(b.data) > 0 && protocol.HeaderOf(b.data).Offset() == plain.Header().Offset()
 }
 
-// untouchedPause delays the return of a batch from which the loop took nothing, so that such a loop does not spin.
+// untouchedPause delays the return of a batch of which the loop finished nothing, so that such a loop does not spin.
 const untouchedPause = 50 * time.Millisecond
 
 // take finishes the loop's current batch, and waits for the next one. The member continues after a *wire.CorruptError
@@ -263,7 +270,7 @@ func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 		case c.rest != nil && (m.sendConn == nil || m.goAway):
 			// The member has no usable connection, so the partition may have another owner by now. The remainder waits.
 			continue
-		case c.rest != nil && c.restAt > m.now(): // the loop took none of it last time; the pause avoids a busy loop
+		case c.rest != nil && c.restAt > m.now(): // the loop finished none of it last time; the pause avoids a busy loop
 			wait = untouchedPause
 			continue
 		case c.rest != nil:
@@ -271,7 +278,6 @@ func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 		case c.pieces.Len() > 0:
 			b = &Batch{claim: c, piece: c.pieces.Pop(), sub: c.sub, first: c.next, limit: maxBatchBytes}
 			b.size = int64(len(b.piece.Data))
-			b.rec.Topic, b.rec.Partition = c.topic, c.partition
 		default:
 			continue
 		}
@@ -427,7 +433,7 @@ func (m *Member) autoCommit(c *claim, offset uint64) {
 	}
 }
 
-// finish ends the current batch. The records that the loop received are committed. Those that it neither received nor
+// finish ends the current batch. The records that the loop handled are committed. Those that it neither handled nor
 // committed explicitly become the partition's next batch, so that no later commit skips them.
 //
 // Errors: the damage that was found in the batch.
@@ -437,18 +443,18 @@ func (m *Member) finish() error {
 	if b == nil {
 		return nil
 	}
-	m.steps.Add(1) // progress, for checkStuck
+	m.noteStep()
 	m.busy.Store(false)
 	c, end := b.claim, b.end.Load()
 	m.mu.Lock()
 	// done is the offset up to which the loop has dealt with the batch.
-	done := min(max(b.first, b.handed, c.explicit), end)
-	if m.cfg.Manual && b.handed == 0 { // the loop took no record: the application may commit the batch later, from any goroutine
+	done := min(max(b.first, b.handled, c.explicit), end)
+	if m.cfg.Manual && !b.taken { // the loop took no record: the application may commit the batch later, from any goroutine
 		done = end
 	}
 	if b.explicitOnly { // a transaction was attempted, so receiving a record does not commit it
 		done = min(max(b.first, c.explicit), end)
-	} else if done > b.first && b.handed >= done {
+	} else if done > b.first && b.handled >= done {
 		m.autoCommit(c, done)
 	}
 	// Keep the records from done on as the partition's next batch.
@@ -456,14 +462,14 @@ func (m *Member) finish() error {
 	if done < end+b.spare && c.phase == held { // spare counts the offsets that the size limit left for later batches
 		c.rest, c.restAt = b.remainder(done), 0
 		if untouched = done == b.first; untouched {
-			c.restAt = m.now() + int64(untouchedPause) // a loop that never takes a record must not spin
+			c.restAt = m.now() + int64(untouchedPause) // a loop that never finishes a record must not spin
 		}
 	}
 	abandoned := c.phase >= settling // the partition was given up or lost before the loop finished the batch
 	m.mu.Unlock()
 	if untouched && !m.warned && !b.explicitOnly {
 		m.warned = true
-		m.peer.Log.Warn("the loop took no record of a batch, so the batch is not committed and comes again; iterate over its Records, or Commit it to skip it",
+		m.peer.Log.Warn("the loop finished no record of a batch, so the batch is not committed and comes again; iterate over its Records without a break, or Commit it to skip it",
 			"group", m.cfg.Group, "partition", c.name(), "from", b.first, "to", end)
 	}
 	if abandoned {

@@ -18,6 +18,16 @@ type Input struct {
 	claim *claim
 	from  uint64
 	to    atomic.Uint64
+
+	// guarded by the member's mu
+	lastBreak breakPoint
+	givenBack bool // the record of lastBreak is not part of the input, and must come again
+}
+
+// breakPoint is a record at which the loop has stopped iterating.
+type breakPoint struct {
+	offset, end uint64
+	sent        uint64 // the transaction's number of messages before the loop got the record
 }
 
 // NewInput returns an empty Input that begins with b. It returns nil if b must be left alone, because an aborted
@@ -65,9 +75,9 @@ func (in *Input) Check(b *Batch) error {
 	return nil
 }
 
-// Records yields those of b that the input does not have yet, and adds each. It stops when open returns false. The
-// loop calls it.
-func (in *Input) Records(b *Batch, open func() bool) iter.Seq[*wire.Record] {
+// Records yields those of b that the input does not have yet, and adds each. It stops when open returns false. sent
+// counts the transaction's messages. The loop calls it.
+func (in *Input) Records(b *Batch, open func() bool, sent *atomic.Uint64) iter.Seq[*wire.Record] {
 	return func(yield func(*wire.Record) bool) {
 		defer in.markProcessed()
 		for rec := range b.Records() {
@@ -79,13 +89,35 @@ func (in *Input) Records(b *Batch, open func() bool) iter.Seq[*wire.Record] {
 				return
 			}
 			in.to.Store(end)
+			current := breakPoint{offset: rec.Offset, end: end, sent: sent.Load()}
 			if !yield(rec) {
+				in.noteBreak(current)
 				return
 			}
 		}
 		if !b.over && open() { // the batch may end with offsets that have no record
 			in.to.Store(max(in.to.Load(), b.End()))
 		}
+	}
+}
+
+func (in *Input) noteBreak(at breakPoint) {
+	in.claim.m.mu.Lock()
+	defer in.claim.m.mu.Unlock()
+	in.lastBreak = at
+}
+
+// GiveBackUnhandled takes the input's last record out of it, if the loop broke there and the transaction has sent
+// nothing since the loop got it. sent is the transaction's final number of messages. Any later message may be the
+// record's output, which must not be published twice.
+func (in *Input) GiveBackUnhandled(sent uint64) {
+	in.claim.m.mu.Lock()
+	defer in.claim.m.mu.Unlock()
+	at := in.lastBreak
+	endsAtBreak := at.end > in.from && at.end == in.to.Load()
+	if endsAtBreak && at.sent == sent {
+		in.to.Store(max(at.offset, in.from))
+		in.givenBack = true
 	}
 }
 
@@ -145,6 +177,10 @@ func (in *Input) Committed() {
 		c.wants, c.want = true, to
 		c.explicit = max(c.explicit, to)
 		c.highest = max(c.highest, to)
+	}
+	if in.givenBack {
+		c.rewinds, c.rewindTo = true, to
+		concurrent.Wake(c.m.available)
 	}
 }
 

@@ -48,8 +48,8 @@ type Member struct {
 	done      chan struct{} // closed when run returns
 
 	// atomic, published by the loop
-	busy  atomic.Bool   // the loop has a batch
-	steps atomic.Uint64 // number of records and batches that the loop has taken
+	busy    atomic.Bool // the loop has a batch
+	stepped atomic.Bool // the loop has taken a record or a batch since the last checkStuck
 
 	// owned by run
 	conn        *wire.Conn // nil = not connected
@@ -66,12 +66,12 @@ type Member struct {
 	heartbeatAt int64                  // next heartbeat
 	topics      map[string]memberTopic // by name
 	leaveSent   bool                   // GROUP_LEAVE was sent
-	lastSteps   uint64                 // steps at the last check
 	progressAt  int64                  // when the loop last made progress or had no batch
 
 	// owned by the loop
 	batch     *Batch // the current batch; nil = none
 	buffer    []byte // for the decompressed frames of the next batch
+	records   recordStore
 	skipped   *claim // claim whose damage was just reported to the loop; nil = none
 	skippedTo uint64 // end of that damage
 	warned    bool   // the warning about an untouched batch was logged
@@ -482,12 +482,19 @@ func (m *Member) handleGoAway() {
 	}
 }
 
+// noteStep shows checkStuck that the loop makes progress. It rarely writes, because that would slow down every record.
+func (m *Member) noteStep() {
+	if !m.stepped.Load() {
+		m.stepped.Store(true)
+	}
+}
+
 // checkStuck gives up all partitions if the loop has made no progress with its batch for Config.Hold, because other
 // members may be waiting for them. The loop gets ErrStuck when it returns. The check runs at least once per heartbeat.
 func (m *Member) checkStuck(now int64) {
-	steps := m.steps.Load()
-	if !m.busy.Load() || steps != m.lastSteps {
-		m.lastSteps, m.progressAt = steps, now
+	stepped := m.stepped.Swap(false)
+	if !m.busy.Load() || stepped {
+		m.progressAt = now
 		return
 	}
 	if m.cfg.Hold <= 0 || now-m.progressAt <= int64(m.cfg.Hold) {

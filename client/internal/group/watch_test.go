@@ -34,7 +34,7 @@ func TestGroupMaxHoldDetectsStuckLoop(t *testing.T) {
 	look(m, func() {}, 1, 50, 100)
 	require.NoError(t, m.err, "it waits for a batch")
 	m.busy.Store(true)
-	look(m, func() { m.steps.Add(1) }, 101, 150, 200)
+	look(m, m.noteStep, 101, 150, 200)
 	require.NoError(t, m.err, "it takes records, however slowly")
 	look(m, func() {}, 205, 210)
 	require.NoError(t, m.err)
@@ -67,11 +67,11 @@ func TestGroupMaxHoldCountsEachRecordAsProgress(t *testing.T) {
 	for range b.Records() {
 		break
 	}
-	require.EqualValues(t, 1, m.steps.Load())
+	require.True(t, m.stepped.Swap(false))
 	n := 0
 	for range b.Records() {
+		require.True(t, m.stepped.Swap(false))
 		n++
 	}
 	require.Equal(t, 3, n)
-	require.EqualValues(t, 4, m.steps.Load())
 }

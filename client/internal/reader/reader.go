@@ -36,23 +36,21 @@ type Config struct {
 	Follower    bool   // read from the replicas on the connected node
 }
 
-// Records iterates over records; see client.Client.Read. It yields the same *R each time, and decodes into the
-// wire.Record that view returns for it, so that the application's type costs nothing per record.
+// Records iterates over records; see client.Client.Read. It yields values of type R, and decodes into the
+// wire.Record that view returns for each, so that the application's type costs nothing per record.
 func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func(*R) *wire.Record) iter.Seq2[*R, error] {
 	return func(yield func(*R, error) bool) {
 		r := newReader(ctx, peer, cfg)
 		defer r.disconnect()
-		out := new(R)
-		rec := view(out)
-		rec.Topic = cfg.Topic
+		places := &ring[R]{topic: cfg.Topic, view: view}
 		for {
 			p, f, err := r.next()
 			// After the frame that next has returned, take the fast path for any simple frames that follow it.
 			if err == nil {
-				err = yieldRecords(r, p, f, rec, out, yield)
+				err = yieldRecords(r, p, f, places, yield)
 			}
 			if err == nil {
-				err = yieldSimple(r, p, rec, out, yield)
+				err = yieldSimple(r, p, places, yield)
 			}
 			switch {
 			case err == nil:
@@ -68,20 +66,26 @@ func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func
 // yieldRecords yields the records of f that lie between p.next and p.stop.
 //
 // Errors: io.EOF if the application left the loop or MaxRecords is reached; *wire.CorruptError.
-func yieldRecords[R any](r *reader, p *part, f protocol.Frame, rec *wire.Record, out *R, yield func(*R, error) bool) error {
-	rec.Partition, rec.Lane = p.number, wire.LaneIn(f)
+func yieldRecords[R any](r *reader, p *part, f protocol.Frame, places *ring[R], yield func(*R, error) bool) error {
+	lane := wire.LaneIn(f)
 	_, end := f.Span()
 	from, stop := p.next, p.stop
 	p.next = min(end, stop)
 	it := protocol.Records(f)
-	for it.NextInto(&rec.Record) {
+	for {
+		next := places.at(r.read)
+		rec := next.rec
+		if !it.NextInto(&rec.Record) {
+			break
+		}
 		if rec.Offset+uint64(rec.Span) <= from {
 			continue
 		}
 		if rec.Offset >= stop {
 			break
 		}
-		if !yield(out, nil) {
+		rec.Partition, rec.Lane = p.number, lane
+		if !yield(next.out, nil) {
 			return io.EOF
 		}
 		if r.read++; r.read == r.cfg.MaxRecords {
@@ -169,6 +173,7 @@ type reader struct {
 	pos     int          // bytes consumed of the current piece
 	lastSub uint32
 
+	recent       recentBuffers[wire.Piece]
 	decompressor decompressor
 }
 
@@ -276,7 +281,7 @@ func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
 	return f, nil
 }
 
-// decode returns the decompressed form of a frame that has a codec; the result is valid until the next call. following
+// decode returns the decompressed form of a frame that has a codec, which is valid while it is recent. following
 // is the data after the frame, which may be decompressed ahead in parallel. A codec of the application's own is passed
 // through by Frames, and is an error for Read. A frame that fails to decompress is reported as damage and skipped.
 func (r *reader) decode(p *part, f protocol.Frame, following []byte) (protocol.Frame, error) {
@@ -288,7 +293,7 @@ func (r *reader) decode(p *part, f protocol.Frame, following []byte) (protocol.F
 		}
 		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("%s/%d: frame at offset %d is compressed with codec %d", r.cfg.Topic, p.number, base, wire.CodecOf(f))}
 	}
-	plain, err := r.decompressor.take(f, following)
+	plain, err := r.decompressor.take(f, following, r.read)
 	if err != nil {
 		damage := &wire.CorruptError{Topic: r.cfg.Topic, Partition: p.number, From: p.next, To: min(end, p.stop), Err: err}
 		p.next = damage.To
@@ -326,9 +331,9 @@ func (r *reader) handleEnd(p *part, err error) error {
 	return fmt.Errorf("client: read %s/%d: %w", r.cfg.Topic, p.number, err)
 }
 
-// finish moves on from a piece of data that has been read, and frees it. The broker sends only as many bytes as it has
-// credit for, so the bytes are credited back, in one frame for each half of the partition's window. p is nil if the
-// piece's subscription has ended.
+// finish moves on from a piece of data that has been read, and frees those without recent records. The broker sends
+// only as many bytes as it has credit for, so the bytes are credited back, in one frame for each half of the partition's
+// window. p is nil if the piece's subscription has ended.
 func (r *reader) finish(pc *wire.Piece, p *part) {
 	if r.at == len(r.pieces) { // disconnected meanwhile
 		return
@@ -340,9 +345,27 @@ func (r *reader) finish(pc *wire.Piece, p *part) {
 			p.owed = 0
 		}
 	}
-	r.inbox.Done(pc)
+	if r.pos == 0 { // no record refers to it
+		r.inbox.Done(pc)
+	} else {
+		r.keepRecent(pc)
+	}
 	r.at++
 	r.pos = 0
+}
+
+// keepRecent takes the current piece from the inbox, and frees the earlier ones that have no recent records.
+func (r *reader) keepRecent(pc *wire.Piece) {
+	r.inbox.Hand(pc)
+	r.recent.add(*pc, r.pos, r.read)
+	*pc = wire.Piece{}
+	for {
+		unused, ok := r.recent.takeUnused(r.read)
+		if !ok {
+			return
+		}
+		unused.Drop()
+	}
 }
 
 // giveCredit lets the broker send n more bytes of a partition.

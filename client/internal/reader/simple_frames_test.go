@@ -26,9 +26,11 @@ func TestSimpleFramesReadLikeOthers(t *testing.T) {
 			got = append(got, *r)
 			return true
 		}
-		rec, fast, general := &wire.Record{Lane: wire.High}, &part{stop: stop}, &part{stop: stop}
+		fast, general := &part{stop: stop}, &part{stop: stop}
+		places := &ring[wire.Record]{view: func(r *wire.Record) *wire.Record { return r }}
+		places.at(0).rec.Lane = wire.High
 		r := &reader{cfg: &Config{MaxRecords: limit}, pieces: []wire.Piece{{Data: data}}}
-		result := yieldSimple(r, fast, rec, rec, collect)
+		result := yieldSimple(r, fast, places, collect)
 		if r.pos == 0 {
 			return false
 		}
@@ -37,7 +39,7 @@ func TestSimpleFramesReadLikeOthers(t *testing.T) {
 		f, err := r.frame(general, &r.pieces[0])
 		require.NoError(t, err)
 		require.NotNil(t, f)
-		require.Equal(t, result, yieldRecords(r, general, f, rec, rec, collect))
+		require.Equal(t, result, yieldRecords(r, general, f, places, collect))
 		require.Equal(t, want, got)
 		require.Equal(t, general, fast)
 		return true

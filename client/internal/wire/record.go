@@ -8,7 +8,7 @@ import (
 
 // Record is a message that was read from a topic.
 //
-// Ownership: the record and its bytes are valid until the loop asks for the next one. Use Clone to keep it.
+// Ownership: the record and its bytes are reused; see client.Record. Use Clone to keep it.
 type Record struct {
 	Topic     string
 	Partition uint32

@@ -203,16 +203,19 @@ func (m *member) process(batch *client.GroupBatch) *model.Batch {
 		w.history.Batches = append(w.history.Batches, b)
 	})
 	w.Note(m.Name, "gets %d@%d to %d in epoch %d", b.Partition, b.First, batch.End(), b.Epoch)
-	var kept []client.Record // their bytes must stay as they are until the batch ends
+	var kept []*client.Record // they must stay as they are until the batch ends
 	defer func() {
 		for i := range kept {
-			w.Require(w.entryOf(&kept[i]).Intact, "group/record-bytes", "%s: %d@%d changed during its batch", m.Name, b.Partition, kept[i].Offset)
+			w.Require(w.entryOf(kept[i]).Intact, "group/record-bytes", "%s: %d@%d changed during its batch", m.Name, b.Partition, kept[i].Offset)
 		}
 	}()
 	for r := range batch.Records() {
+		if w.style.partials && len(b.Entries) > 0 && m.rng.IntN(4) == 0 {
+			break // r must come again
+		}
 		e := w.entryOf(r)
 		if e.Intact {
-			kept = append(kept, *r)
+			kept = append(kept, r)
 		}
 		w.locked(func() { b.Entries = append(b.Entries, e) })
 		if w.style.stalls && w.Loaded() && m.rng.IntN(50) == 0 {
@@ -221,9 +224,6 @@ func (m *member) process(batch *client.GroupBatch) *model.Batch {
 			Sleep(m.Alive, Between(m.rng, 300*time.Millisecond, 3*time.Second))
 		}
 		Sleep(m.Alive, Between(m.rng, 0, OneOf(m.rng, 0, w.paced(30*time.Millisecond))))
-		if w.style.partials && m.rng.IntN(4) == 0 {
-			break
-		}
 	}
 	return b
 }

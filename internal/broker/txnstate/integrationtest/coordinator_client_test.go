@@ -397,6 +397,46 @@ func TestMemberGetsTheInputOfAnAbortedTransactionAgain(t *testing.T) {
 	})
 }
 
+func TestTransactionRepeatsTheRecordOfABreakOnlyWithoutOutput(t *testing.T) {
+	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
+		fill(t, c, 1, 6)
+		p, next := transactionalProducer(t, c, "x"), member(t, c)
+
+		// The loop breaks before it handles the record, also if that is the first.
+		for range 2 {
+			tx := begin(t, p)
+			for rec := range tx.Consume(next()) {
+				if rec.Offset == 2 {
+					break
+				}
+				require.NoError(t, tx.Async(message("a"+string(rec.Value)), nil))
+			}
+			require.NoError(t, tx.Commit(t.Context()))
+		}
+
+		// It sends the output after the break.
+		tx := begin(t, p)
+		var value string
+		for rec := range tx.Consume(next()) {
+			value = string(rec.Value)
+			break
+		}
+		require.NoError(t, tx.Async(message("a"+value), nil))
+		require.NoError(t, tx.Commit(t.Context()))
+
+		// It breaks after the output.
+		tx = begin(t, p)
+		require.Equal(t, "3", copyRecords(t, tx, next(), 1))
+		require.NoError(t, tx.Commit(t.Context()))
+		tx = begin(t, p)
+		require.Equal(t, "4 5", copyRecords(t, tx, next(), 9))
+		require.NoError(t, tx.Commit(t.Context()))
+
+		require.Equal(t, []uint64{6}, committed(t, b.Broker, "in"))
+		require.Equal(t, []string{"a0", "a1", "a2", "a3", "a4", "a5"}, readIsolated(t, c, "a"))
+	})
+}
+
 func TestMemberThatLostItsPartitionCannotCommit(t *testing.T) {
 	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
 		fill(t, c, 2, 1)
