@@ -160,8 +160,8 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
             raise Dead
 
         self.client.work(self.topic, "q", handler, stop=self.stop)
-        while not self.client.read(self.topic, start="1", wait=0.1).messages:  # the letter is written a little later
-            self.client.request("POST", f"/v1/topics/{self.topic}/dead-letters/redrive", {"all": True})
+        while not self.client.redrive_queue(self.topic, "q").moved:  # the letter is written a little later
+            pass
         self.assertEqual(self.client.status(self.topic, "q", self.job).redriven_to, f"{self.topic}/0@1")
 
     def test_failed_job_frees_its_memory_without_the_collector(self) -> None:

@@ -112,7 +112,7 @@ func TestAtomicRedriveIsFollowedUnlessItsCopiesAreAlike(t *testing.T) {
 		}
 		s.work(ack)
 		offsets := map[string]uint64{}
-		for r, err := range s.c.Read(s.Context(), "t", client.From(protocol.At(8)), client.Until(protocol.End)) {
+		for r, err := range s.c.Read(s.Context(), "t", client.From(protocol.At(8)), client.Until(protocol.End), client.IncludeQueueOnly()) {
 			require.NoError(s, err)
 			id, _ := r.Headers.Get(protocol.IDHeader)
 			offsets[string(id)] = r.Offset
