@@ -20,14 +20,10 @@ export function bearer(token?: string): Authorization {
   return () => header;
 }
 
-export function loginFromFile(urls: readonly string[], warn: (message: string) => void): Authorization {
+export function loginFromFile(): Authorization {
   const { MILLRACE_TOKEN_FILE: tokenFile, MILLRACE_USER: user, MILLRACE_PASSWORD_FILE: passwordFile } = process.env;
   if (tokenFile) return secretFile('MILLRACE_TOKEN_FILE', tokenFile, bearerHeader);
   if (!user || !passwordFile) return bearer();
-  if (!urls.every(isPrivate)) {
-    warn('millrace: MILLRACE_PASSWORD_FILE is ignored: a password is sent only over https, or to this machine');
-    return bearer();
-  }
   return secretFile('MILLRACE_PASSWORD_FILE', passwordFile, password => `Basic ${Buffer.from(`${user}:${password}`).toString('base64')}`);
 }
 
@@ -35,6 +31,16 @@ export function warnOfUnusedLogin(warn: (message: string) => void): void {
   for (const variable of ['MILLRACE_TOKEN_FILE', 'MILLRACE_PASSWORD_FILE']) {
     if (process.env[variable]) warn(`millrace: ${variable} is ignored because of the option fetch; pass the option token`);
   }
+}
+
+/** Anyone who sees a token or a password can use it. */
+export function refuseClearText(urls: readonly string[]): void {
+  const exposed = urls.find(url => !isPrivate(url));
+  if (!exposed || process.env.MILLRACE_INSECURE_LOGIN === 'on') return;
+  throw new TypeError(
+    `a token or password would reach ${new URL(exposed).hostname} in clear text: use https://, ` +
+      'or set MILLRACE_INSECURE_LOGIN=on if a service mesh encrypts the connection',
+  );
 }
 
 function isPrivate(url: string): boolean {

@@ -3,7 +3,7 @@ import { randomBytes } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 
 import { abortable } from './abort.js';
-import { type Authorization, bearer, loginFromFile, tlsFromEnvironment, warnOfUnusedLogin } from './environment.js';
+import { type Authorization, bearer, loginFromFile, refuseClearText, tlsFromEnvironment, warnOfUnusedLogin } from './environment.js';
 import { errorOf, MillraceError, type Problem, stillUnknown, UnknownOutcomeError } from './errors.js';
 import { Exchange, handshakeUnanswered, JSON_LINES, type LineReader, type Method } from './exchange.js';
 import type { Hook } from './hook.js';
@@ -134,7 +134,8 @@ export class Transport {
     this.logger = logger;
     this.nodes = new Nodes(list, node => this.#exchange(node, { method: 'GET', path: '/v1/me' }, PROBE_TIMEOUT_MS));
     // A given fetch may have a client certificate, whose user a login from a file would replace.
-    this.#authorization = token === undefined && !fetch ? loginFromFile(list, message => logger.warn(message)) : bearer(token);
+    this.#authorization = token === undefined && !fetch ? loginFromFile() : bearer(token);
+    if (this.#authorization()) refuseClearText(list);
     if (token === undefined && fetch) warnOfUnusedLogin(message => logger.warn(message));
     const tls = !fetch && list.some(isHttps) ? tlsFromEnvironment() : undefined;
     this.#https = tls && new HttpsDispatcher(tls);

@@ -2,9 +2,11 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
 import type { AddressInfo } from 'node:net';
+import { tmpdir } from 'node:os';
 import { test, type TestContext } from 'node:test';
 import { setImmediate as turn, setTimeout as sleep } from 'node:timers/promises';
 
@@ -16,6 +18,7 @@ type Broker = (url: URL, body: string, signal: AbortSignal) => Response | Promis
 function clientOf(broker: Broker, options: ClientOptions = {}): Client {
   return new Client({
     urls: 'http://a.invalid',
+    token: '',
     logger: { warn: () => undefined },
     fetch: async (url, init) => broker(url as URL, (init?.body ?? '') as string, init?.signal as AbortSignal),
     ...options,
@@ -124,15 +127,37 @@ await test('addresses are separated by commas or spaces', async () => {
   assert.throws(() => new Client(' , '), /each URL/);
 });
 
+await test('no secret leaves the machine without TLS', t => {
+  const original = process.env;
+  const dir = mkdtempSync(`${tmpdir()}/login`);
+  t.after(() => void (process.env = original));
+  t.after(() => rmSync(dir, { recursive: true }));
+  const file = `${dir}/secret`;
+  writeFileSync(file, 'secret');
+  for (const login of [{ MILLRACE_TOKEN: 'secret' }, { MILLRACE_TOKEN_FILE: file }, { MILLRACE_USER: 'u', MILLRACE_PASSWORD_FILE: file }]) {
+    for (const urls of ['http://a.invalid', 'HTTP://192.0.2.1', 'https://b.invalid,http://a.invalid', 'http://localhost.invalid']) {
+      process.env = { ...login, MILLRACE_INSECURE_LOGIN: 'off' };
+      assert.throws(() => new Client(urls), /in clear text/);
+      process.env.MILLRACE_INSECURE_LOGIN = 'on';
+      new Client(urls);
+    }
+    process.env = login;
+    new Client('https://a.invalid http://localhost http://127.0.0.2 http://[::1]:1');
+  }
+  process.env = {};
+  new Client('http://a.invalid');
+  assert.throws(() => clientOf(() => json({}), { token: 'given' }), /a.invalid in clear text/);
+});
+
 await test('a login file that fetch turns off is reported', t => {
   const original = process.env;
   t.after(() => void (process.env = original));
   process.env = { MILLRACE_TOKEN_FILE: 'token' };
   const warnings: string[] = [];
   const logger = { warn: (text: string) => warnings.push(text) };
-  clientOf(() => json({}), { logger, token: 'given' });
+  clientOf(() => json({}), { logger, token: 'given', urls: 'https://a.invalid' });
   assert.equal(warnings.length, 0);
-  clientOf(() => json({}), { logger });
+  clientOf(() => json({}), { logger, token: undefined });
   assert.match(String(warnings[0]), /MILLRACE_TOKEN_FILE is ignored/);
 });
 
