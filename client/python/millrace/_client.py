@@ -324,7 +324,7 @@ class Client:
         r = self._session().http.send(request)
         return Page(
             [Message._decode(json.loads(line)) for line in r.body.splitlines()],
-            (r.headers[b"millrace-cursor"] + r.headers.get(b"millrace-cursor-suffix", b"")).decode(),
+            r.headers[b"millrace-cursor"].decode(),
             r.headers.get(b"millrace-more") == b"true",
         )
 
