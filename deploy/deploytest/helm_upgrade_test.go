@@ -32,7 +32,7 @@ func TestReleasedChartUpgradesWithItsValues(t *testing.T) {
 		"podLabels.team=shop,gateway.enabled=true,gateway.podLabels.team=shop",
 		"tls.peerSecretName=peers,serviceMonitor.enabled=true",
 		"gateway.enabled=true,secondSecret=true",
-		"gateway.inNodes=true,tls.secretName=nodes",
+		"gateway.inNodes=true,tls.secretName=nodes,tls.peerMode=plaintext",
 		"gateway.enabled=true,gateway.replicas=3,gateway.resources.limits.memory=2Gi,gateway.sqs.enabled=true,gateway.sqs.secretName=keys",
 	} {
 		upgrade := func(mode string) string {
