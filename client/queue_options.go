@@ -228,14 +228,21 @@ func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
 // excludes Latest. Every node must be newer than 0.5.0.
 func BackoffFreesKey() QueueOption { return setting(protocol.SettingBackoffFreesKey, 1) }
 
-// InheritKey gives a successor, part or callback without a key the key of the job that returned it. A tenant's flow then
-// counts as that tenant's work for Fair and KeyInFlight. Steps in other topics inherit nothing. It cannot be combined
-// with Latest.
+// InheritKey gives every successor, part or callback without a key the key of the job that returned it. That is the
+// default, except for the parts of a batch in a queue with Ordered. Steps in other topics
+// inherit nothing. It cannot be combined with Latest.
 func InheritKey() QueueOption { return setting(protocol.SettingInheritKey, 1) }
 
-// InheritPriority gives a successor, part or callback in the lane Normal the lane of the job that returned it. Steps in
-// other topics inherit nothing.
+// NoInheritKey leaves a step without a key unless it names one, so that Fair and KeyInFlight do not count it as its job's
+// tenant.
+func NoInheritKey() QueueOption { return setting(protocol.SettingInheritKey, 0) }
+
+// InheritPriority gives a successor, part or callback in the lane Normal the lane of the job that returned it, which is the
+// default. Steps in other topics inherit nothing.
 func InheritPriority() QueueOption { return setting(protocol.SettingInheritPriority, 1) }
+
+// NoInheritPriority leaves a step in the lane Normal unless it names another.
+func NoInheritPriority() QueueOption { return setting(protocol.SettingInheritPriority, 0) }
 
 // StrictLanes delivers a lower lane only when all higher ones are empty, instead of giving each a share.
 func StrictLanes() QueueOption { return setting(protocol.SettingStrictLanes, 1) }

@@ -193,7 +193,7 @@ const (
 	// Brokers list this only while it is not 0, and only to clients with FeatureBackoffFreesKey.
 	SettingBackoffFreesKey SettingID = 274
 
-	// Brokers list these only while they are not 0, and only to clients with FeatureInheritance.
+	// These are on by default. Brokers list them to clients with FeatureInheritance, if they were named.
 	SettingInheritKey      SettingID = 275
 	SettingInheritPriority SettingID = 276
 )

@@ -253,7 +253,7 @@ func TestTheDiagnosisNamesABatchThatEscapesFairTurns(t *testing.T) {
 			b := testenv.Start(t)
 			must(t, b, "", "produce", "t", "split", "-k", "a")
 			must(t, b, "", "produce", "t", "split", "-k", "b")
-			must(t, b, "", "queues", "create", "t", "q", c.setting, "max_in_flight=8")
+			must(t, b, "", "queues", "create", "t", "q", c.setting, "max_in_flight=8", "inherit_key=no")
 			handlers{
 				"split": func(ctx context.Context, d *client.Delivery) error {
 					part := typedJob("part")

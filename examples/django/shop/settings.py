@@ -26,7 +26,7 @@ TASKS = {
             "PREFIX": "shop",
             "ON_COMMIT": True,
             "TOPIC_SETTINGS": {"default": {"partitions": 4}},
-            "QUEUE_SETTINGS": {"default": {"fair": True, "inherit_key": True}, "mail": {"rate": "5/s"}},
+            "QUEUE_SETTINGS": {"default": {"fair": True}, "mail": {"rate": "5/s"}},
         },
     }
 }

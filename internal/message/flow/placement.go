@@ -16,6 +16,7 @@ type Placement struct {
 	RouteSideSteps bool
 
 	Key          []byte        // for the steps without one; may be nil
+	KeylessParts bool          // the parts of a batch do not get Key, but its callback does
 	KeyPartition uint32        // of Key
 	Lane         protocol.Lane // for the steps with the normal priority
 }
@@ -41,7 +42,11 @@ func (p *Placement) Apply(shares []txn.Share, e *Ending) ([]txn.Share, error) {
 			return nil, err
 		}
 		e.Callback = callback[0].Frames
-		parts, _, err := p.rebuild(shares)
+		ofParts := *p
+		if p.KeylessParts {
+			ofParts.Key = nil
+		}
+		parts, _, err := ofParts.rebuild(shares)
 		return parts, err
 	}
 	followedLast := slices.Concat(shares[:e.Share], shares[e.Share+1:], shares[e.Share:e.Share+1])

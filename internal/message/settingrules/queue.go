@@ -46,6 +46,7 @@ func WithTaggedFilter(spec protocol.SubscriptionSpec) protocol.SubscriptionSpec 
 // Errors: protocol.BadRequest.
 func CheckQueue(queue string, s protocol.SubscriptionSettings, ttl time.Duration) error {
 	on := func(id protocol.SettingID) bool { return s.Get(id) != 0 }
+	namedInheritKey, _ := protocol.TopicSettings(s).Get(protocol.SettingInheritKey) // the default yields to latest
 	backoffs := protocol.SubscriptionSettings{
 		{ID: protocol.SettingBackoffMin, Value: s.Get(protocol.SettingBackoffMin)},
 		{ID: protocol.SettingBackoffMax, Value: s.Get(protocol.SettingBackoffMax)},
@@ -62,7 +63,7 @@ func CheckQueue(queue string, s protocol.SubscriptionSettings, ttl time.Duration
 		return refuse("with backoff_frees_key, a retry could run after a newer message of its key, which latest is meant to prevent", "set latest=no or backoff_frees_key=no")
 	case on(protocol.SettingBackoffFreesKey) && !on(protocol.SettingKeyInFlight):
 		return refuse("backoff_frees_key needs key_in_flight, because without that limit a retry holds up no message", "set key_in_flight, or backoff_frees_key=no")
-	case on(protocol.SettingInheritKey) && on(protocol.SettingLatest):
+	case namedInheritKey != 0 && on(protocol.SettingLatest):
 		return refuse("with inherit_key, the successors of a job would share its key, so latest could discard them", "set latest=no or inherit_key=no; steps can still name their keys")
 	case on(protocol.SettingQuiet) && !on(protocol.SettingLatest):
 		return refuse("quiet needs latest, because it waits for a newer message to replace the ready one", "set latest=yes or quiet=0")

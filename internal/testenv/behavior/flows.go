@@ -116,8 +116,8 @@ var flowCases = []testCase{
 		s.ran("a#1", "quick#1", "stuck#1")
 	}},
 
-	{"a batch can count as the work of its job's key", []Feature{Queues, JobControl, Flows, Inheriting}, func(s *scene) {
-		s.queue("q", "key_in_flight=1", "inherit_key=yes", "inherit_priority=yes")
+	{"a batch counts as the work of its job's key", []Feature{Queues, JobControl, Flows, Inheriting}, func(s *scene) {
+		s.queue("q", "key_in_flight=1")
 		s.putKeyed("a1")
 		s.work(Worker{Slots: 3, Drain: moment, Start: steps{
 			"a1":    {Batch: &Batch{Parts: []string{"first", "second"}, Callback: "callback"}},
@@ -127,6 +127,16 @@ var flowCases = []testCase{
 		s.awaitRuns(2)
 		s.sleep(moment)
 		s.ran("a1#1", "first#1")
+	}},
+
+	{"the parts of a batch run side by side in an ordered queue", []Feature{Queues, JobControl, Flows, Inheriting}, func(s *scene) {
+		s.queue("q", "ordered=yes")
+		s.putKeyed("a1")
+		s.work(Worker{Slots: 3, Drain: moment, Start: steps{
+			"a1":    {Batch: &Batch{Parts: []string{"first", "second"}, Callback: "callback"}},
+			"first": endless,
+		}.start})
+		s.awaitCounts("q", counts{Acked: 2, Leased: 1})
 	}},
 
 	{"a status shows the progress of the running attempt", []Feature{Queues, Statuses, Flows}, func(s *scene) {

@@ -62,7 +62,9 @@ func (s *stepSource) placement() (flow.Placement, error) {
 	// The limit of a key holds only in its partition. Under latest, a step outside its batch could be replaced.
 	limitsKeys := s.has(protocol.SettingOrdered) || s.has(protocol.SettingKeyInFlight)
 	placement.RouteSideSteps = limitsKeys && !s.has(protocol.SettingLatest)
-	if !s.has(protocol.SettingInheritKey) && !s.has(protocol.SettingInheritPriority) {
+	inheritsKey, partsToo := s.inheritsKey()
+	placement.KeylessParts = !partsToo
+	if !inheritsKey && !s.has(protocol.SettingInheritPriority) {
 		return placement, nil
 	}
 	frames := s.log.Storage.FrameReader()
@@ -74,7 +76,7 @@ func (s *stepSource) placement() (flow.Placement, error) {
 	if err != nil {
 		return placement, s.log.At(err)
 	}
-	if s.has(protocol.SettingInheritKey) {
+	if inheritsKey {
 		placement.Key = bytes.Clone(record.Key)
 		placement.KeyPartition = PartitionOfKey(s.log.Topic, record.Key)
 	}
@@ -82,6 +84,17 @@ func (s *stepSource) placement() (flow.Placement, error) {
 		placement.Lane = lane
 	}
 	return placement, nil
+}
+
+// inheritsKey reports whether the steps get their job's key, and whether that includes the parts of a batch. Unless the
+// queue names inherit_key, they do not where a shared key does harm.
+func (s *stepSource) inheritsKey() (steps, parts bool) {
+	if value, named := protocol.TopicSettings(s.settings).Get(protocol.SettingInheritKey); named {
+		return value != 0, value != 0
+	}
+	replaces := s.has(protocol.SettingLatest) // steps would replace each other
+	// In an ordered queue, parts would run one at a time, and one that waits for another would stop the key for good.
+	return !replaces, !replaces && !s.has(protocol.SettingOrdered)
 }
 
 // PartitionOfKey returns the partition to which producers send a key.

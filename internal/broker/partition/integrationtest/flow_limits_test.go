@@ -268,7 +268,7 @@ func TestARefusedJobLendsItsKeyToTheStepsThatFreeTheLimit(t *testing.T) {
 
 func checkLentKey(s *site, rules []client.QueueOption, nested bool) {
 	ctx := s.Context()
-	q := s.queue(append(rules, client.Prefetch(30), client.AutoExtend(time.Hour))...)
+	q := s.queue(append(rules, client.NoInheritKey(), client.Prefetch(30), client.AutoExtend(time.Hour))...)
 	next, stop := s.consume(q)
 	defer stop()
 	expect := func(value string) *client.Delivery {

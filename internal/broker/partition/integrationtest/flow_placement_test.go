@@ -208,7 +208,7 @@ func TestLatestSparesAnOpenBatchButNotAChain(t *testing.T) {
 }
 
 func TestStepsInheritTheKeyAndPriorityOfTheirJob(t *testing.T) {
-	for inherited, option := range map[string]client.QueueOption{"tenant normal": client.InheritKey(), " high": client.InheritPriority(), " normal": client.Fair()} {
+	for inherited, option := range map[string]client.QueueOption{"tenant normal": client.NoInheritPriority(), " high": client.NoInheritKey(), "tenant high": client.Fair()} {
 		testenv.Run(t, func(t *testing.T) {
 			c := testenv.Start(t, brokertest.Options{}).Client()
 			q := partitionedQueue(t, c, 4, option)
