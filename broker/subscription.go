@@ -189,6 +189,7 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 		full.Match = ""
 	}
 	if full.Match != "" {
+		full.Match = match.Stored(full.Match)
 		if err := cmp.Or(settingrules.CheckFilter(full.Name), t.broker.requireLevel(meta.FilterLevel(full.Match))); err != nil {
 			return full, err
 		}
@@ -227,6 +228,9 @@ func (t *Topic) checkQueuesAllow(ttl time.Duration) error {
 
 // createSubscription creates a subscription with the defaults that spec omits. It is called within an edit.
 func (t *Topic) createSubscription(ctx context.Context, spec *protocol.SubscriptionSpec) error {
+	if err := settingrules.CheckNewFilter("", spec.Match); err != nil {
+		return err
+	}
 	full, err := t.complete(spec)
 	if err != nil {
 		return err
@@ -393,6 +397,9 @@ func (t *Topic) createOrAlter(ctx context.Context, spec *protocol.SubscriptionSp
 // alterSubscription merges changes into the current definition of s, and stores the result. Settings that changes omits
 // keep their values, and so does a pause. It is called within an edit.
 func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes *protocol.SubscriptionSpec) error {
+	if err := settingrules.CheckNewFilter(s.spec.Match, changes.Match); err != nil {
+		return err
+	}
 	next := s.spec
 	next.Settings = settingrules.ApplyToQueue(s.spec.Settings, changes.Settings)
 	next.DeadLetter = cmp.Or(changes.DeadLetter, next.DeadLetter)

@@ -10,12 +10,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Complete says that the other options are the queue's whole definition. Queue.Ensure then returns every other setting
-// to its default, and removes a filter or a dead-letter topic that they do not name, so that a rollback restores the
-// earlier queue. Use it with Revision, in the one program that owns the queue.
+// Complete says that the other options are the queue's whole definition, as Revision does. Queue.Ensure then returns every
+// other setting to its default, and removes a filter or a dead-letter topic that they do not name. Use it in the one
+// program that owns the queue.
 //
-// A paused queue stays paused. Retain stays too, with a warning, because jobs could be removed without it. Brokers up to
-// version 0.8.0 refuse Ensure with protocol.Unsupported.
+// A paused queue stays paused. A setting whose default could lose jobs stays too, with a warning.
 func Complete() QueueOption {
 	return func(c *queue.Config) error {
 		queue.MarkComplete(c)
@@ -32,7 +31,6 @@ func TopicComplete() TopicOption { return TopicOption{complete: true} }
 //
 // Errors: those of AlterSubscription; protocol.Unsupported from a broker up to version 0.8.0.
 func (c *Client) DeclareSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec) (protocol.SubscriptionInfo, error) {
-	c.warnOfForeignFilter(topic, &spec)
 	return c.changeSubscription(ctx, topic, &spec, true)
 }
 
@@ -75,35 +73,24 @@ func (c *Client) completeTopic(ctx context.Context, info protocol.TopicInfo, dec
 			return info, err
 		}
 	}
-	c.warnOfKept(settingrules.KeptInTopic(info.Settings, declared, defaults), true, "", "topic", info.Name)
+	c.warnOfKept(settingrules.KeptInTopic(info.Settings, declared, defaults), "topic", info.Name)
 	return info, nil
 }
 
-// warnOfKeptInTopic logs the settings that a topic keeps after an EnsureTopic without TopicComplete.
-func (c *Client) warnOfKeptInTopic(ctx context.Context, info *protocol.TopicInfo, declared protocol.TopicSettings) {
-	// Without options, the program only needs the topic to exist.
-	if len(declared) == 0 {
-		return
+// declare creates the queue, or changes it to what its options say.
+func (q *Queue) declare(ctx context.Context) (protocol.SubscriptionInfo, error) {
+	topic, declared := q.cfg.Topic, &q.cfg.Spec
+	complete := queue.IsComplete(&q.cfg) || settingrules.HasRevision(declared.Settings)
+	info, err := q.c.changeSubscription(ctx, topic, declared, complete)
+	if err == nil && complete {
+		q.c.warnOfKept(settingrules.KeptInQueue(topic, &info.Spec, declared), "topic", topic, "subscription", declared.Name)
 	}
-	if defaults, err := c.TopicDefaults(ctx, info.Name); err == nil { // an error only costs the warning
-		c.warnOfKept(settingrules.KeptInTopic(info.Settings, declared, defaults), false, "client.TopicComplete()", "topic", info.Name)
-	}
-}
-
-// warnOfKept logs the settings that stay although the program does not declare them.
-func (q *Queue) warnOfKept(stored *protocol.SubscriptionSpec) {
-	declared, complete := &q.cfg.Spec, queue.IsComplete(&q.cfg)
-	// Without options, the program only needs the queue to exist.
-	if !complete && len(declared.Settings) == 0 && declared.Match == "" && declared.DeadLetter == "" {
-		return
-	}
-	kept := settingrules.KeptInQueue(q.cfg.Topic, stored, declared)
-	q.c.warnOfKept(kept, complete, "client.Complete()", "topic", q.cfg.Topic, "subscription", declared.Name)
+	return info, err
 }
 
 // warnOfKept logs settingrules.KeptWarning. subject is the log attributes that name the topic or queue.
-func (c *Client) warnOfKept(kept []string, complete bool, option string, subject ...any) {
-	if warning := settingrules.KeptWarning(kept, complete, option); warning != "" {
+func (c *Client) warnOfKept(kept []string, subject ...any) {
+	if warning := settingrules.KeptWarning(kept); warning != "" {
 		c.peer.Log.Warn(warning, subject...)
 	}
 }

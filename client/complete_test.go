@@ -19,7 +19,7 @@ func warningsTo(log *bytes.Buffer) client.Option {
 	return client.Logger(slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelWarn})))
 }
 
-func TestEnsureWarnsOfWhatStays(t *testing.T) {
+func TestARevisionMakesEnsureComplete(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var log bytes.Buffer
 		c := testenv.Start(t).Client(warningsTo(&log))
@@ -31,11 +31,20 @@ func TestEnsureWarnsOfWhatStays(t *testing.T) {
 			require.NoError(t, err)
 			return log.String()
 		}
-		require.Empty(t, ensure(client.Rate(5, time.Second), client.NoRetain(), client.Match("type=a"), client.Revision(2), client.Complete()))
-		require.Empty(t, ensure(), "it only needs the queue to exist")
+		filter := func() string {
+			info, err := c.DescribeSubscription(t.Context(), "t", "q")
+			require.NoError(t, err)
+			return info.Spec.Match
+		}
+		require.Empty(t, ensure(client.Rate(5, time.Second), client.DeadExpired(), client.Match("type=a"), client.Revision(2)))
+		require.Empty(t, ensure(client.MaxAttempts(3)))
 		require.NotContains(t, ensure(client.Revision(1)), "stay")
-		require.Contains(t, ensure(client.MaxAttempts(3)), "rate=5/s retain=no match=type=a; to restore their defaults, add client.Complete()")
-		require.Empty(t, ensure(client.Complete()))
+		require.Equal(t, "type=a", filter())
+		for _, complete := range []client.QueueOption{client.Revision(2), client.Complete()} {
+			ensure(client.Match("type=a"))
+			require.Contains(t, ensure(complete), `could remove or move messages: dead_expired=yes"`)
+			require.Empty(t, filter())
+		}
 		require.Contains(t, ensure(client.Revision(1)), "revision 2 is in force")
 	})
 }
@@ -63,11 +72,8 @@ func TestACompleteTopicGetsTheBrokersDefaultsAndLosesNoMessages(t *testing.T) {
 			client.TopicRetention(0), client.TopicCleanup(protocol.CleanupCompact), client.TopicRevision(2))
 		require.Equal(t, second, ensure(client.TopicRevision(1), client.TopicComplete()))
 
-		ensure(client.TopicRevision(3))
-		require.Contains(t, log.String(), "max_message_bytes=9000 ttl=1h cleanup=compact require_match=yes; to restore")
-
 		want["revision"], want["partitions"], want["retention"], want["cleanup"] = 3, 4, 0, uint64(protocol.CleanupCompact)
-		require.Equal(t, want, ensure(client.TopicPartitions(2), client.TopicRevision(3), client.TopicComplete()))
+		require.Equal(t, want, ensure(client.TopicPartitions(2), client.TopicRevision(3)))
 		require.Contains(t, log.String(), "could remove or move messages: cleanup=compact partitions=4")
 
 		_, err := client.TopicSettings(client.TopicComplete())

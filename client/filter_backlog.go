@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// FilterBacklog applies a queue's filter to the jobs that were already waiting when the queue got it. Ready and retrying jobs
-// that do not match end as filtered, and it returns their number. With dryRun it only counts them. Leased jobs stay with their
-// workers. It is safe to repeat, and needs the same rights as PurgeSubscription.
+// FilterBacklog ends the ready and retrying jobs that do not match a queue's filter, and returns their number. With dryRun it
+// only counts them. A change of the filter does that by itself, so this is needed only for a queue that got its filter
+// from release 0.9.0 or earlier. It is safe to repeat, and needs the same rights as PurgeSubscription.
 //
 // Errors: protocol.BadRequest if the queue has no filter; protocol.UnknownSubscription; protocol.Unsupported unless every
 // node is newer than 0.7.0. The number covers the partitions that have succeeded.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -36,7 +35,6 @@ func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue,
 	if cfg.Warning != "" {
 		c.peer.Log.Warn(cfg.Warning, "topic", topic, "subscription", subscription)
 	}
-	c.warnOfForeignFilter(topic, &cfg.Spec)
 	cfg.Topic = topic
 	q := &Queue{c: c, cfg: cfg}
 	q.cfg.Wrap = q.wrapDelivery
@@ -44,33 +42,21 @@ func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue,
 }
 
 // Ensure creates the subscription, or changes the settings that the queue's options name if it exists. Call it
-// before Work or Deliveries in a program that owns those settings. Settings that no option names keep their
-// values, with a warning, unless Complete is set. BeginAt applies only to a new subscription. A missing topic is
-// created unless NoCreate is set. With Revision, an older instance of the program changes nothing.
-// It logs a warning if jobs are waiting that a new filter may not want; see Client.FilterBacklog.
+// before Work or Deliveries in a program that owns those settings. With Revision or Complete, the settings that no
+// option names return to their defaults; otherwise they keep their values. BeginAt applies only to a new subscription. A
+// missing topic is created unless NoCreate is set. A new filter also ends the waiting jobs that do not match.
 //
 // Errors: those of AlterSubscription; protocol.UnknownSubscription with NoCreate.
 func (q *Queue) Ensure(ctx context.Context) (protocol.SubscriptionInfo, error) {
-	var before protocol.SubscriptionInfo
-	// NoCreate needs proof that the queue exists, and the warning needs its old filter.
-	if q.cfg.NoCreate || q.cfg.Spec.Match != "" {
-		var err error
-		before, err = q.c.DescribeSubscription(ctx, q.cfg.Topic, q.cfg.Spec.Name)
-		// Without NoCreate, an error here only costs the warning.
-		if err != nil && q.cfg.NoCreate {
-			return before, err
+	if q.cfg.NoCreate {
+		if info, err := q.c.DescribeSubscription(ctx, q.cfg.Topic, q.cfg.Spec.Name); err != nil {
+			return info, err
 		}
 	}
-	info, err := q.c.changeSubscription(ctx, q.cfg.Topic, &q.cfg.Spec, queue.IsComplete(&q.cfg))
-	if warning := settingrules.BacklogWarning(q.cfg.Topic, &before, info.Spec.Match); warning != "" {
-		q.c.peer.Log.Warn(warning, "topic", q.cfg.Topic, "subscription", q.cfg.Spec.Name)
-	}
-	if err == nil {
-		q.warnOfKept(&info.Spec)
-	}
+	info, err := q.declare(ctx)
 	if errors.Is(err, protocol.UnknownTopic) && !q.cfg.NoCreate {
 		if err = q.c.autoCreate(ctx, q.cfg.Topic); err == nil {
-			return q.c.changeSubscription(ctx, q.cfg.Topic, &q.cfg.Spec, queue.IsComplete(&q.cfg))
+			return q.declare(ctx)
 		}
 	}
 	return info, err

@@ -13,9 +13,9 @@ import (
 )
 
 // Revision numbers the settings, filter and dead-letter topic that the other options declare, from 1. Raise it whenever
-// they change, so that an older instance of the program cannot undo them. If the queue has a higher revision, Ensure
-// changes nothing and logs a warning, and consumers accept the queue as it is. The result of Ensure has the number in
-// force as protocol.SettingRevision. Every node must be newer than 0.7.0.
+// they change, so that an older instance of the program cannot undo them. It implies Complete. If the queue has a higher
+// revision, Ensure changes nothing and logs a warning, and consumers accept the queue as it is. The result of Ensure has
+// the number in force as protocol.SettingRevision. Every node must be newer than 0.8.0.
 func Revision(n uint64) QueueOption {
 	return func(c *queue.Config) error {
 		if err := settingrules.CheckRevision(n); err != nil {
@@ -26,6 +26,7 @@ func Revision(n uint64) QueueOption {
 }
 
 // TopicRevision is Revision for EnsureTopic, whose result has the number in force as protocol.SettingTopicRevision.
+// It implies TopicComplete.
 func TopicRevision(n uint64) TopicOption {
 	return TopicOption{setting: protocol.Setting{ID: protocol.SettingTopicRevision, Value: n}, err: settingrules.CheckRevision(n)}
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -24,7 +23,6 @@ func (c *Client) CreateSubscription(ctx context.Context, topic string, spec prot
 	if ifMissing {
 		flags = protocol.SubscriptionIfMissing
 	}
-	c.warnOfForeignFilter(topic, &spec)
 	return c.makeSubscription(ctx, topic, &spec, flags)
 }
 
@@ -34,15 +32,7 @@ func (c *Client) CreateSubscription(ctx context.Context, topic string, spec prot
 // Errors: protocol.UnknownTopic, protocol.BadRequest; protocol.UnknownOutcome if the filter that spec gives is not in force
 // in every partition yet. Repeat the call until it succeeds.
 func (c *Client) AlterSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec) (protocol.SubscriptionInfo, error) {
-	c.warnOfForeignFilter(topic, &spec)
 	return c.makeSubscription(ctx, topic, &spec, protocol.SubscriptionAlter)
-}
-
-// warnOfForeignFilter logs a warning if a filter seems to be written for another broker.
-func (c *Client) warnOfForeignFilter(topic string, spec *protocol.SubscriptionSpec) {
-	if warning := match.Warning(spec.Match); warning != "" {
-		c.peer.Log.Warn(warning, "topic", topic, "subscription", spec.Name)
-	}
 }
 
 // makeSubscription sends SUBSCRIPTION_CREATE, whose flags say whether an existing subscription is refused, accepted or

@@ -39,8 +39,8 @@ func TopicSettings(opts ...TopicOption) (protocol.TopicSettings, error) {
 }
 
 // EnsureTopic creates a topic, or changes the named settings of one that exists. Every instance of a program
-// can call it at start. With TopicRevision, an older instance changes nothing. Other settings keep their values, with a
-// warning, unless TopicComplete is set.
+// can call it at start. With TopicRevision, an older instance changes nothing. With TopicRevision or TopicComplete,
+// other settings return to the broker's defaults; otherwise they keep their values.
 //
 // Errors: those of TopicSettings; protocol.BadRequest if the topic has more partitions than TopicPartitions says, or
 // has fewer and remembers message IDs; protocol.Denied for a change without the right alter.
@@ -59,16 +59,13 @@ func (c *Client) EnsureTopic(ctx context.Context, name string, opts ...TopicOpti
 	if warning := settingrules.RequireMatchWarning(ctx, c, name, settings); warning != "" {
 		c.peer.Log.Warn(warning, "topic", name)
 	}
-	if complete {
+	if complete || settingrules.HasRevision(settings) {
 		return c.completeTopic(ctx, info, settings)
 	}
 	if differs {
-		info, err = c.AlterTopic(ctx, name, settings)
+		return c.AlterTopic(ctx, name, settings)
 	}
-	if err == nil {
-		c.warnOfKeptInTopic(ctx, &info, settings)
-	}
-	return info, err
+	return info, nil
 }
 
 func topicValue(id protocol.SettingID, value uint64) TopicOption {

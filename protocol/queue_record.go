@@ -155,7 +155,7 @@ func (a SubscriptionAction) String() string {
 type SubscriptionRecord struct {
 	Action     SubscriptionAction `wire:"means=subscription action"`
 	Generation uint32
-	At         uint64           `wire:"means=time"` // when it was created, ns since 1970
+	At         uint64           `wire:"means=time"` // when it was created, ns since 1970; if later, when it was altered, and its filter applies to the waiting jobs
 	Start      uint64           // its first offset in this partition
 	Spec       SubscriptionSpec `wire:"name=subscriptionspec"`
 }

@@ -50,7 +50,7 @@ type SubscriptionPurge struct {
 }
 
 // QueueCounts holds a queue's message counts. At all times, accepted = ready + leased + retrying + acked + dead +
-// expired.
+// expired + filtered, so the number of messages that its filter kept out follows from the others.
 //
 //wire:part
 type QueueCounts struct {
@@ -58,7 +58,7 @@ type QueueCounts struct {
 	Ready    uint64 // deliverable now
 	Leased   uint64 // held by a consumer
 	Retrying uint64 // waiting for the next attempt, or to be dead-lettered
-	Acked    uint64 // including those that its filter kept out
+	Acked    uint64
 	Dead     uint64
 	Expired  uint64 // removed by their time to live, by retention or by a purge before they were acked
 }
@@ -74,9 +74,14 @@ func (m *QueueCounts) Add(o QueueCounts) {
 	m.Expired += o.Expired
 }
 
-// Balanced reports whether Accepted equals the sum of the other counts.
-func (m *QueueCounts) Balanced() bool {
-	return m.Accepted == m.Ready+m.Leased+m.Retrying+m.Acked+m.Dead+m.Expired
+// Filtered returns the number of messages that the queue's filter kept out.
+func (m QueueCounts) Filtered() uint64 { return m.Accepted - min(m.Accepted, m.entered()) }
+
+// Balanced reports whether Accepted equals the sum of the other counts and Filtered.
+func (m *QueueCounts) Balanced() bool { return m.Accepted >= m.entered() }
+
+func (m QueueCounts) entered() uint64 {
+	return m.Ready + m.Leased + m.Retrying + m.Acked + m.Dead + m.Expired
 }
 
 // SubscriptionInfo describes a queue, with all of its settings.

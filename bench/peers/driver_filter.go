@@ -71,7 +71,7 @@ func (m native) workFilter(ctx context.Context, topic, eventType string, n int) 
 			return err
 		}
 		info, err := c.DescribeSubscription(ctx, topic, eventType)
-		if err == nil && info.Counts.Acked != info.Counts.Accepted {
+		if err == nil && info.Counts.Acked+info.Counts.Filtered() != info.Counts.Accepted {
 			return fmt.Errorf("queue %s is not empty: %+v", eventType, info.Counts)
 		}
 		return err

@@ -175,8 +175,8 @@ var (
 	GroupCommitted  = counter("millrace_group_committed_total", "Offsets committed by groups.").of("commits")
 	GroupFenced     = counter("millrace_group_fenced_commits_total", "Commits refused because another member owns the partition.")
 
-	QueueRecords  = gauge("millrace_queue_records", "Messages by state: ready, leased, retrying, acked, dead, expired. Their sum is what the queue accepted.", "topic", "subscription", "state").detailed()
-	QueueAccepted = gauge("millrace_queue_accepted_records", "Messages that a queue accepted: ready + leased + retrying + acked + dead + expired.", "topic", "subscription").detailed()
+	QueueRecords  = gauge("millrace_queue_records", "Messages by state: ready, leased, retrying, acked, dead, expired. With millrace_queue_filtered_records, their sum is what the queue accepted.", "topic", "subscription", "state").detailed()
+	QueueAccepted = gauge("millrace_queue_accepted_records", "Messages that a queue accepted: ready + leased + retrying + acked + dead + expired + filtered.", "topic", "subscription").detailed()
 	QueuePaused   = gauge("millrace_queue_paused", "1 if the queue is paused, else 0.", "topic", "subscription").detailed()
 	QueueOldest   = gauge("millrace_queue_oldest_ready_timestamp_seconds", "Append time of the oldest ready message, in Unix time; 0 = none is ready. Excludes dead letters.", "topic", "subscription").detailed()
 
@@ -194,7 +194,7 @@ var (
 	QueueHandler    = gauge("millrace_queue_handler_seconds", "Mean time from lease to ack or failure in the last minute; absent if workers settled nothing.", "topic", "subscription").detailed()
 	QueueDrain      = gauge("millrace_queue_drain_seconds", "Estimated time until no message waits; absent if the backlog does not shrink.", "topic", "subscription").detailed()
 	QueueDemand     = gauge("millrace_queue_demand", "Jobs that are running or that more workers could start now: the number to scale workers by. Exported like millrace_queue_state, and absent unless all partitions were measured.", "topic", "subscription").detailed()
-	QueueFiltered   = gauge("millrace_queue_filtered_records", "Of the acked messages in millrace_queue_records, those that the queue's filter kept out; absent while there are none.", "topic", "subscription").detailed()
+	QueueFiltered   = gauge("millrace_queue_filtered_records", "Messages that the queue's filter kept out; absent while there are none.", "topic", "subscription").detailed()
 	QueueUnexamined = gauge("millrace_queue_unexamined_records", "Messages that the queue's filter has not examined yet; absent while there are none.", "topic", "subscription").detailed()
 
 	QueuesStalled = gauge("millrace_queues_stalled_by_refusals", "Queues in which no job finishes because the broker refuses their workers' requests. Each node counts those of the whole cluster.").of("queues_stalled_by_refusals")

@@ -587,7 +587,7 @@ func (r *restorer) checkCounts() {
 	}
 	c := q.Counts()
 	switch {
-	case q.acked+q.dead+q.expired != q.floor-q.start+r.done+r.repeated, !c.Balanced(), q.sequence >= 1<<48:
+	case q.acked+q.dead+q.expired != q.floor-q.start+r.done+r.repeated, !c.Balanced(), c.Filtered() != 0, q.sequence >= 1<<48:
 		r.fail("inconsistent message counts")
 	case q.floor < q.end && q.chunkOf(q.floor) != nil && q.chunkOf(q.floor).done != nil && q.chunkOf(q.floor).done.has(int(q.floor%chunkSize)):
 		r.fail("a settled message at the floor")

@@ -52,7 +52,7 @@ func TestAFilterPassesFramesWithAnUnknownCodec(t *testing.T) {
 
 		info, err := b.Client().CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"}, false)
 		require.NoError(t, err)
-		require.Equal(t, protocol.QueueCounts{Accepted: 4, Ready: 3, Acked: 1}, info.Counts)
+		require.Equal(t, protocol.QueueCounts{Accepted: 4, Ready: 3}, info.Counts)
 	})
 }
 
@@ -93,6 +93,6 @@ func TestAFilterExaminesAHugeFrameInSeveralSteps(t *testing.T) {
 		synctest.Wait()
 		info, err := c.DescribeSubscription(t.Context(), "t", "q")
 		require.NoError(t, err)
-		require.Equal(t, protocol.QueueCounts{Accepted: messages, Ready: messages / 2, Acked: messages / 2}, info.Counts)
+		require.Equal(t, protocol.QueueCounts{Accepted: messages, Ready: messages / 2}, info.Counts)
 	})
 }

@@ -167,7 +167,7 @@ var existsAdvice = []adviceCase{
 		u.try("consume t --queue q --match type=b")
 		u.follows("queues set")
 		u.run("produce t new -H type=b")
-		u.receives("t", "q", "waiting", "new")
+		u.receives("t", "q", "new")
 	}},
 	{"a worker does not change its queue", func(u *user) {
 		oldWorker, newWorker := oldAndNewWorker(u, client.Match("type=a"), client.Match("type=a,b"))
@@ -230,16 +230,10 @@ var queueAdvice = []adviceCase{
 		u.confirms("queues rewind")
 		u.receives("t", "my q", "handled", "filtered")
 	}},
-	{"the new filter does not apply to", func(u *user) {
-		u.run("queues create t 'my q'", "produce t wanted -H type=a", "produce t other -H type=b")
-		u.try("queues set t 'my q' --match type=a")
-		u.follows("queues set")
-		u.receives("t", "my q", "wanted")
-	}},
 	{"give it one first", func(u *user) {
 		u.run("queues create t q", "produce t wanted -H type=a", "produce t other -H type=b")
 		u.try("queues set t q --filter-backlog")
-		u.run("queues set t q --match type=a", "queues set t q --filter-backlog")
+		u.run("queues set t q --match type=a")
 		u.receives("t", "q", "wanted")
 	}},
 	{"To replay messages for its workers", func(u *user) {
@@ -542,7 +536,7 @@ var flowAdvice = []adviceCase{
 		require.Empty(u, u.run(list+" -o json"))
 	}},
 	{"parts without a key share one fair turn", func(u *user) {
-		u.run("queues create t q fair=yes max_in_flight=2", "produce t split -k a", "produce t split -k b")
+		u.run("queues create t q fair=yes max_in_flight=2 inherit_key=no", "produce t split -k a", "produce t split -k b")
 		handlers{
 			"split": batchOf(40, typedJob("part"), typedJob("callback")),
 			"part":  func(ctx context.Context, _ *client.Delivery) error { return concurrent.Sleep(ctx, time.Second) },

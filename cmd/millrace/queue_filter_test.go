@@ -116,32 +116,32 @@ func advisedCommand(t *testing.T, text string) []string {
 }
 
 func TestAdviceLeadsToAQueueWithOnlyMatches(t *testing.T) {
-	for _, mistake := range []string{"consume t --queue q --match type=a*", "queues set t q --match type=a*"} {
-		testenv.Run(t, func(t *testing.T) {
-			b := testenv.Start(t)
-			output := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
-			output("topics create t partitions=3")
-			output("queues create t q --ordered")
-			output("produce t one two three -H type=c")
-			output("produce t wanted -H type=a")
-
-			advice := talk(b, "", strings.Fields(mistake)...).stderr
-			require.Regexp(t, "EXISTS|does not apply to 4 waiting jobs", advice)
-			followed := talk(b, "", advisedCommand(t, advice)...)
-			require.Contains(t, followed.stdout+followed.stderr, "filtered 3 waiting jobs")
-			require.Equal(t, "wanted\n", output("consume t --queue q --match type=a* --no-ack"))
-			require.Contains(t, talk(b, "", "queues", "ls", "t").stderr, "3 of 3 acked were filtered")
-			require.EqualValues(t, 3, parsed(t, output("queues ls -o json"))["filtered"])
-		})
-	}
-}
-
-func TestEachCommandWarnsOfAForeignWildcard(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		for _, command := range []string{"queues create t q", "queues set t q", "consume t --queue q --no-ack"} {
+		output := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
+		output("topics create t partitions=3")
+		output("queues create t q --ordered")
+		output("produce t one two three -H type=c")
+		output("produce t wanted -H type=a")
+
+		advice := talk(b, "", strings.Fields("consume t --queue q --match type=a*")...).stderr
+		require.Contains(t, advice, "EXISTS")
+		must(t, b, "", advisedCommand(t, advice)...)
+		require.Equal(t, "wanted\n", output("consume t --queue q --match type=a* --no-ack"))
+		require.Contains(t, talk(b, "", "queues", "ls", "t").stderr, "3 of 4 accepted were filtered")
+		shown := parsed(t, output("queues show t q -o json"))
+		require.EqualValues(t, 3, shown["filtered"])
+		require.EqualValues(t, 0, shown["acked"])
+	})
+}
+
+func TestEachCommandRefusesAForeignWildcard(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "queues", "create", "t", "old")
+		for _, command := range []string{"queues create t q", "queues set t old", "consume t --queue q --no-ack"} {
 			got := talk(b, "", strings.Fields(command+" --match type=order.>")...)
-			require.Equal(t, cli.ExitOK, got.code)
+			require.NotEqual(t, cli.ExitOK, got.code)
 			require.Equal(t, 1, strings.Count(got.stderr, "you probably mean type=order.*"), got.stderr)
 		}
 	})

@@ -46,15 +46,15 @@ func TestAnOutdatedCommandKeepsTheBacklog(t *testing.T) {
 		run := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
 		run("queues create t q")
 		must(t, b, "job\n", "produce", "t", "-H", "type=old")
-		run("queues set t q --match type=new revision=2")
-		run("queues set t q --match type=old revision=1 --filter-backlog")
-		require.Contains(t, run("queues set t q --filter-backlog --dry-run"), "would filter 1 waiting job")
+		run("queues set t q revision=2")
+		run("queues set t q --match type=new revision=1 --filter-backlog")
+		require.EqualValues(t, 1, parsed(t, run("queues show t q -o json"))["ready"])
 		run("queues set t q --match type=new revision=2 --filter-backlog")
-		require.Contains(t, run("queues set t q --filter-backlog --dry-run"), "would filter 0 waiting jobs")
+		require.EqualValues(t, 0, parsed(t, run("queues show t q -o json"))["ready"])
 	})
 }
 
-func TestSetWarnsOfWhatStaysUnlessItIsAChangeByHand(t *testing.T) {
+func TestSetWithARevisionIsComplete(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		run := func(line string) (stdout, stderr string) {
@@ -64,16 +64,14 @@ func TestSetWarnsOfWhatStaysUnlessItIsAChangeByHand(t *testing.T) {
 		}
 		run("topics create t partitions=4 max_ids=777 retention=30d revision=2")
 		run("queues create t q --match type=new --dead-letters other rate=5/s retain=no revision=2")
-		for _, c := range []struct{ set, change, stays, reset, protected string }{
-			{"queues set t q ", "max_attempts=3", "rate=5/s retain=no dead_letter=other match=type=new;", `(?s)rate +5/s +0.*retain +no +yes.*dead_letters +other +t.dlq.*match +type=new +none`, ""},
-			{"topics set t ", "ttl=1h", "retention=30d max_ids=777;", `max_ids +777 +1000000`, "retention=30d\n"},
+		for _, c := range []struct{ set, change, reset, protected string }{
+			{"queues set t q ", "max_attempts=3", `(?s)rate +5/s +0.*retain +no +yes.*dead_letters +other +t.dlq.*match +type=new +none`, ""},
+			{"topics set t ", "ttl=1h", `max_ids +777 +1000000`, "retention=30d\n"},
 		} {
 			_, warning := run(c.set + c.change)
 			require.NotContains(t, warning, "stay")
-			_, warning = run(c.set + c.change + " revision=3")
-			require.Contains(t, warning, "does not name them: "+c.stays)
 			for _, dry := range []string{" --dry-run", ""} {
-				table, warning := run(c.set + c.change + " revision=3 --complete" + dry)
+				table, warning := run(c.set + c.change + " revision=3" + dry)
 				require.Regexp(t, c.reset, table)
 				_, protected, _ := strings.Cut(warning, "could remove or move messages: ")
 				require.Equal(t, c.protected, protected)

@@ -683,12 +683,12 @@ var Messages = []MessageSpec{
 		{"subscription", "str", "", "whose backlog that is, or empty", nil},
 		{"group", "str", "", "likewise; without either, the retained messages count", nil},
 	}},
-	{"QueueCounts", "holds a queue's message counts. At all times, accepted = ready + leased + retrying + acked + dead + expired", []MessageField{
+	{"QueueCounts", "holds a queue's message counts. At all times, accepted = ready + leased + retrying + acked + dead + expired + filtered, so the number of messages that its filter kept out follows from the others", []MessageField{
 		{"accepted", "u64", "", "messages since its start", nil},
 		{"ready", "u64", "", "deliverable now", nil},
 		{"leased", "u64", "", "held by a consumer", nil},
 		{"retrying", "u64", "", "waiting for the next attempt, or to be dead-lettered", nil},
-		{"acked", "u64", "", "including those that its filter kept out", nil},
+		{"acked", "u64", "", "", nil},
 		{"dead", "u64", "", "", nil},
 		{"expired", "u64", "", "removed by their time to live, by retention or by a purge before they were acked", nil},
 	}},
@@ -828,7 +828,7 @@ var Messages = []MessageSpec{
 	{"SubscriptionRecord", "the body of a SUBSCRIPTION record, which is written to each partition of the topic", []MessageField{
 		{"action", "u8", "subscription action", "", nil},
 		{"generation", "u32", "", "", nil},
-		{"at", "u64", "time", "when it was created, ns since 1970", nil},
+		{"at", "u64", "time", "when it was created, ns since 1970; if later, when it was altered, and its filter applies to the waiting jobs", nil},
 		{"start", "u64", "", "its first offset in this partition", nil},
 		{"subscriptionspec", "subscriptionspec", "", "", nil},
 	}},

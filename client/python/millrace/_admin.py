@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal
 
-from ._declarations import send_change, warn_of_kept
+from ._declarations import is_complete, send_change, warn_of_kept
 from ._durations import seconds
 from ._errors import FinalError, MillraceError, NoWorkerError, says_exists
 from ._http import Request, Transport, backoff, parse, time_limit, topic_path
@@ -33,8 +33,8 @@ class TopicInfo:
 class QueueInfo:
     """A queue's definition, the numbers of its jobs in each state, and its workers.
 
-    `acked`, `dead` and `expired` are totals over the queue's life. `acked` includes the messages that the filter kept
-    out, and `dead` the jobs that were redriven or dropped since. A preview of `redrive_queue` counts those that remain.
+    `acked`, `dead`, `expired` and `filtered` are totals over the queue's life. `dead` includes the jobs that were
+    redriven or dropped since. A preview of `redrive_queue` counts those that remain.
     """
 
     topic: str
@@ -52,6 +52,7 @@ class QueueInfo:
     expired: int
     workers: int
     diagnosis: str  # one sentence for people
+    filtered: int = 0  # messages that the filter kept out
 
 
 @dataclass(frozen=True)
@@ -87,6 +88,7 @@ def _get(http: Transport, path: str, query: Fields | None = None) -> Fields:
 
 
 def ensure_topic(http: Transport, topic: str, settings: Fields, complete: bool) -> TopicInfo:
+    complete = is_complete(settings, complete)
     creation = {"name": topic, "settings": settings, "if_missing": True}
     try:
         answer: Fields = parse(http.send(Request("POST", "/v1/topics", creation)).body)
@@ -97,8 +99,8 @@ def ensure_topic(http: Transport, topic: str, settings: Fields, complete: bool) 
         needs_change = True
     if needs_change:
         answer = send_change(http, topic_path(topic), {"settings": settings}, complete)
-    if complete or settings:  # otherwise the caller only needs the topic to exist
-        warn_of_kept(f"topic {topic}", answer.get("kept", ()), complete)
+    if complete:
+        warn_of_kept(f"topic {topic}", answer)
     in_force = int(answer["settings"].get("revision", 0))
     warnings = [answer.get("warning"), *answer.get("removal", {}).get("warnings", ())]
     if settings.get("revision", in_force) < in_force:
@@ -128,6 +130,7 @@ def describe_queue(http: Transport, topic: str, queue: str) -> QueueInfo:
         expired=counts["expired"],
         workers=activity["worker_count"],
         diagnosis=activity["diagnosis"],
+        filtered=counts.get("filtered", 0),
     )
 
 

@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from . import _admin
 from ._admin import QueueInfo, Redriven, ScheduleInfo, TopicInfo
-from ._declarations import send_change, warn_of_kept
+from ._declarations import is_complete, send_change, warn_of_kept
 from ._durations import Duration, encode_duration, seconds
 from ._environment import Access, resolve
 from ._errors import MillraceError, says_exists
@@ -142,8 +142,8 @@ class Client:
         """Creates the topic, or changes the given settings, such as partitions=8 or retention=timedelta(days=30).
 
         A change needs the right alter. Partitions cannot be removed, nor added while the topic remembers message IDs.
-        `revision` is as for `ensure_queue`.
-        With `complete`, other settings return to the broker's defaults, unless that would remove or move messages.
+        `revision` is as for `ensure_queue`. With it, or with `complete`, other settings return to the broker's
+        defaults, unless that would remove or move messages.
         """
         if revision is not None:
             settings["revision"] = revision
@@ -168,10 +168,12 @@ class Client:
         `match` is a filter, such as "type=order.refunded,payment.*", or "-" to remove it.
         `revision` numbers this declaration, from 1. If the queue has a higher number, nothing changes and a warning is
         logged. With a revision, the result is the number in force.
-        With `complete`, the settings, filter and dead-letter topic that the call omits return to their defaults.
+        With `revision` or `complete`, the settings, filter and dead-letter topic that the call omits return to their
+        defaults.
         """
         if revision is not None:
             settings["revision"] = revision
+        complete = is_complete(settings, complete)
         body = {"settings": encode_settings(settings), "dead_letter": dead_letter, "match": match}
         http = self._session().http
         creation = {**body, "name": queue, "from": encode_position(start), "if_missing": True}
@@ -184,8 +186,8 @@ class Client:
             needs_change = True
         if needs_change:
             answer = send_change(http, topic_path(topic, "queues", queue), body, complete)
-        if complete or settings or dead_letter or match:  # otherwise the caller only needs the queue to exist
-            warn_of_kept(f"queue {queue} of {topic}", answer.get("kept", ()), complete)
+        if complete:
+            warn_of_kept(f"queue {queue} of {topic}", answer)
         if warning := answer.get("warning"):
             log.warning("queue %s of %s: %s", queue, topic, warning)
         return None if revision is None else revision_in_force(answer)

@@ -1,11 +1,16 @@
 """What declarations of queues and topics share. The broker decides which settings return to their defaults."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 
 from ._errors import MillraceError
 from ._http import Request, Transport, parse
 from ._threads import log
 from ._types import Fields
+
+
+def is_complete(settings: Mapping[str, object], complete: bool) -> bool:
+    """A revision stands for a whole definition."""
+    return complete or "revision" in settings
 
 
 def send_change(http: Transport, path: str, body: Fields, complete: bool) -> Fields:
@@ -20,15 +25,7 @@ def send_change(http: Transport, path: str, body: Fields, complete: bool) -> Fie
         raise
 
 
-def warn_of_kept(subject: str, settings: Sequence[str], complete: bool) -> None:
-    """Logs the settings, each NAME=VALUE, that stay although the declaration does not name them."""
-    kept = " ".join(settings)
-    if kept and complete:
+def warn_of_kept(subject: str, answer: Fields) -> None:
+    """Logs the settings that stay although a complete declaration does not name them."""
+    if kept := " ".join(answer.get("kept", ())):
         log.warning("%s: these settings stay, because resetting them could remove or move messages: %s", subject, kept)
-    elif kept:
-        log.warning(
-            "%s: these settings stay, because the declaration does not name them: %s; "
-            "to restore their defaults, declare it with complete=True",
-            subject,
-            kept,
-        )

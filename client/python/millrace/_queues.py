@@ -7,13 +7,13 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict, TypeVar, Unpack
 
+from ._admin import ensure_topic
 from ._client import Client, encode_settings, is_revision, revision_in_force
-from ._declarations import send_change, warn_of_kept
+from ._declarations import is_complete, send_change, warn_of_kept
 from ._durations import Duration, seconds
 from ._errors import Dead, MillraceError, not_sent, says_exists
 from ._flows import Step
 from ._http import Request, parse, topic_path
-from ._settings import DURATION_SETTINGS
 from ._threads import log
 from ._types import ID, Fields, Job, Key, Priority, Published, Status, to_plain_json
 
@@ -106,16 +106,6 @@ def with_defaults(settings: Settings, defaults: Settings) -> Settings:
     return merged
 
 
-def is_default(setting: str, defaults: Settings) -> bool:
-    """Returns whether a setting, written as NAME=VALUE by the broker, has its value in `defaults`."""
-    name, _, text = setting.partition("=")
-    if name not in defaults:
-        return False
-    if name in DURATION_SETTINGS:
-        return seconds(text) == seconds(defaults[name])
-    return text == ("yes" if defaults[name] is True else str(defaults[name]))
-
-
 def new_id() -> str:
     """Returns a UUID of version 8 as 32 hexadecimal digits.
 
@@ -161,7 +151,7 @@ class Queues:
         if revision is not None and not is_revision(revision):  # enqueue would store jobs without a queue
             raise ValueError(f"revision must be a whole number from 1 to 2^53, not {revision!r}")
         self.revision = revision
-        self._complete = complete
+        self._complete = complete or revision is not None
         self._client = client
         self._test_clients: dict[str, Client] = {}  # by URL
         self._prefix = prefix
@@ -223,23 +213,26 @@ class Queues:
         if topic_differs:
             self._alter_topic(queue)
         self._create(queue)
-        if self._complete and not topic_differs:  # the topic exists now, also if the code has no settings for it
+        if self._topic_is_complete(queue) and not topic_differs:  # it exists now, also if the code has no settings
             self._alter_topic(queue)
         self._alter(queue)
 
+    def _topic_is_complete(self, queue: str) -> bool:
+        return is_complete(self._topic_settings.get(queue, {}), self._complete)
+
     def _alter(self, queue: str) -> None:
         settings = self._numbered(self._settings.get(queue, {}))
-        if self._complete:  # the defaults of tasks differ from the broker's
+        complete = is_complete(settings, self._complete)
+        if complete:  # the defaults of tasks differ from the broker's
             settings = with_defaults(settings, self._defaults)
         if not settings:
             return
         path = topic_path(self.topic(queue), "queues", QUEUE)
-        answer = send_change(self.client._session().http, path, {"settings": encode_settings(settings)}, self._complete)
+        answer = send_change(self.client._session().http, path, {"settings": encode_settings(settings)}, complete)
         subject = f"the queue of {self.topic(queue)}"
         self._warn_if_outdated(subject, settings, answer)
-        defaults = with_defaults(settings, self._defaults)
-        kept = [setting for setting in answer.get("kept", ()) if not is_default(setting, defaults)]
-        warn_of_kept(subject, kept, self._complete)
+        if complete:
+            warn_of_kept(subject, answer)
 
     def _numbered(self, settings: Settings) -> Settings:
         """Adds the application's revision to settings in the code."""
@@ -258,8 +251,6 @@ class Queues:
         try:
             answer = parse(self.client._session().http.send(Request("POST", "/v1/topics", body)).body)
             self._warn_if_outdated(f"the topic {self.topic(queue)}", settings, answer)
-            if not self._complete:  # otherwise a worker resets them
-                warn_of_kept(f"the topic {self.topic(queue)}", answer.get("kept", ()), complete=False)
             matches = True
         except MillraceError as error:
             matches = False
@@ -271,17 +262,27 @@ class Queues:
         return matches
 
     def _alter_topic(self, queue: str) -> None:
-        """Only warns if it is refused: few workers have the right, and a busy topic cannot gain partitions."""
-        body = {"settings": encode_settings(self._numbered(self._topic_settings.get(queue, {})))}
+        """Raises if the topic does not get the settings in the code, apart from its partitions and its revision."""
+        topic, complete = self.topic(queue), self._topic_is_complete(queue)
+        settings = self._numbered(self._topic_settings.get(queue, {}))
+        http = self.client._session().http
         try:
-            answer = send_change(self.client._session().http, topic_path(self.topic(queue)), body, self._complete)
-            warn_of_kept(f"the topic {self.topic(queue)}", answer.get("kept", ()), self._complete)
+            answer = send_change(http, topic_path(topic), {"settings": encode_settings(settings)}, complete)
         except MillraceError as error:
-            if error.retriable:
-                raise
-            if error.code == "DENIED" and queue not in self._topic_settings:  # the topic is left to its operator
+            denied = error.code == "DENIED"
+            if denied and queue not in self._topic_settings:  # the topic is left to its operator
                 return
-            log.warning("cannot apply the topic settings in the code to %s: %s", self.topic(queue), error)
+            # A busy topic cannot gain partitions, and few workers have the right to store a revision.
+            optional = ("partitions", "revision") if denied else ("partitions",)
+            required = {name: value for name, value in settings.items() if name not in optional}
+            if error.retriable or required == settings:
+                raise
+            partitions = ensure_topic(http, topic, encode_settings(required), complete).partitions
+            if str(settings.get("partitions", partitions)) != str(partitions):
+                log.warning("the topic %s keeps its %d partitions: %s", topic, partitions, error)
+            return
+        if complete:
+            warn_of_kept(f"the topic {topic}", answer)
 
     def _create(self, queue: str) -> None:
         settings = with_defaults(self._numbered(self._settings.get(queue, {})), self._defaults)

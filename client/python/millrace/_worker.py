@@ -404,8 +404,6 @@ class Worker:
             try:
                 answer = parse(self._transport.send_once(request).body)
                 pauses = backoff()
-                if warning := answer.get("warning"):
-                    log.warning("%s", warning)
                 setup = {"create": False}  # recreating a deleted queue would run all jobs of the topic again
             except MillraceError as error:
                 if not error.retriable:

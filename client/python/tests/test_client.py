@@ -37,15 +37,15 @@ class Blocking(unittest.TestCase):
             self.client.ensure_queue(self.topic, "q", match=match)
             self.assertEqual(self.client.request("GET", f"/v1/topics/{self.topic}/queues/q").get("match"), expected)
 
-    def test_a_declaration_warns_of_what_stays(self) -> None:
-        self.client.ensure_queue(self.topic, "q", match="type=a", rate="5/s", retain=False)
+    def test_a_declaration_with_a_revision_is_complete(self) -> None:
+        self.client.ensure_queue(self.topic, "q", match="type=a", dead_expired=True)
         with self.assertNoLogs("millrace"):
-            self.client.ensure_queue(self.topic, "q")
-        with self.assertLogs("millrace", "WARNING") as logs:
             self.client.ensure_queue(self.topic, "q", max_attempts=3)
-        self.assertRegex(logs.output[0], "rate=5/s retain=no match=type=a; .* complete=True")
-        with self.assertNoLogs("millrace"):
-            self.client.ensure_queue(self.topic, "q", max_attempts=3, complete=True)
+        self.assertEqual(self.client.describe_queue(self.topic, "q").match, "type=a")
+        with self.assertLogs("millrace", "WARNING") as logs:
+            self.client.ensure_queue(self.topic, "q", max_attempts=3, revision=1)
+        self.assertRegex(logs.output[0], "remove or move messages: dead_expired=yes$")
+        self.assertIsNone(self.client.describe_queue(self.topic, "q").match)
 
     def test_an_older_revision_works_and_changes_nothing(self) -> None:
         self.assertEqual(self.client.ensure_queue(self.topic, "q", match="type=a", revision=1), 1)
@@ -95,15 +95,16 @@ class Blocking(unittest.TestCase):
             self.assertEqual(self.client.withdraw_rewind(self.topic, "q", preview=preview).messages, 1)
             self.assertEqual(self.client.status(self.topic, "q", second).state, state)
 
-    def test_a_new_filter_warns_of_the_backlog_and_can_be_applied_to_it(self) -> None:
+    def test_a_new_filter_applies_to_the_backlog(self) -> None:
         self.client.ensure_queue(self.topic, "q")
         unwanted = self.client.publish(self.topic, "unwanted", headers={"type": "b"})
-        with self.assertLogs("millrace") as logs:
+        with self.assertRaisesRegex(MillraceError, r"probably mean type=a\.\*"):
             self.client.ensure_queue(self.topic, "q", match="type=a.>")
-        self.assertRegex(logs.output[0], r"probably mean type=a\.\*.*1 waiting job")
-        self.assertEqual(self.client.filter_backlog(self.topic, "q", dry_run=True), 1)
-        self.assertEqual(self.client.filter_backlog(self.topic, "q"), 1)
+        self.client.ensure_queue(self.topic, "q", match="type=a.*")
         self.assertTrue(self.client.status(self.topic, "q", unwanted).filtered)
+        self.assertEqual(self.client.filter_backlog(self.topic, "q"), 0)
+        info = self.client.describe_queue(self.topic, "q")
+        self.assertEqual((info.acked, info.filtered), (0, 1))
 
     def test_a_handler_sees_the_header_that_the_filter_has_read(self) -> None:
         path = f"/v1/topics/{self.topic}/messages?header=type:a&header=type:b&header=x:1&header=x:2"
@@ -115,9 +116,7 @@ class Blocking(unittest.TestCase):
             seen.extend([job.headers["type"], job.headers["x"]])
             stop.set()
 
-        with self.assertLogs("millrace") as logs:
-            self.client.work(self.topic, "q", handle, match="type=a,c.#", stop=stop)
-        self.assertIn("probably mean type=a,c.*", "".join(logs.output))
+        self.client.work(self.topic, "q", handle, match="type=a,c.*", stop=stop)
         self.assertEqual(seen, ["a", "2"])
 
     def test_uuids_dates_and_decimals(self) -> None:

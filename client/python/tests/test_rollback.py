@@ -20,9 +20,8 @@ def test_a_rollback_restores_the_defaults_of_tasks(millrace_client: Client, capl
     queues: dict[str, Any] = {"default": {"rate": "5/s", "max_attempts": 2}}
     topics = {"default": {"max_backlog": 10}}
     second = deploy(millrace_client, Tasks(queues=queues, topics=topics, revision=2))
-    assert deploy(millrace_client, Tasks(revision=1, complete=True)) == second != first
+    assert deploy(millrace_client, Tasks(revision=1)) == second != first
     assert "stay" not in caplog.text
 
-    assert deploy(millrace_client, Tasks(revision=3)) == second
-    assert "does not name them: max_attempts=2 rate=5/s;" in caplog.text
-    assert deploy(millrace_client, Tasks(revision=3, complete=True)) == first
+    assert deploy(millrace_client, Tasks()) == second
+    assert deploy(millrace_client, Tasks(revision=3)) == first

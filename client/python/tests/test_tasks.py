@@ -140,6 +140,14 @@ def test_a_renamed_task_runs_under_its_aliases() -> None:
         after.task(aliases="older")(until)
 
 
+def test_a_worker_fails_if_its_topic_settings_are_refused(millrace_client: Client) -> None:
+    queues: dict[str, Any] = {"default": {"latest": True, "quiet": "1m"}}
+    Tasks(queues=queues)._queues.prepare("default")
+    for topic in {"ttl": "1s"}, {"ttl": "1s", "partitions": "2"}:
+        with pytest.raises(millrace.MillraceError, match="would expire first"):
+            Tasks(queues=queues, topics={"default": topic})._queues.prepare("default")
+
+
 def test_topic_settings(millrace_client: Client, caplog: pytest.LogCaptureFixture) -> None:
     def deploy(**settings: int | str) -> Tasks:
         return Tasks(topics={"default": settings})
@@ -152,8 +160,8 @@ def test_topic_settings(millrace_client: Client, caplog: pytest.LogCaptureFixtur
     deploy(partitions=3, retention="1d").task(abs).enqueue(1)
     assert topic() == ("3", "7d")
     deploy(partitions=3, retention="1d")._queues.prepare("default")
-    deploy(partitions=4)._queues.prepare("default")  # refused, because the topic remembers IDs
-    assert topic() == ("3", "1d") and "cannot apply the topic settings" in caplog.text
+    deploy(partitions=4, retention="2d")._queues.prepare("default")  # the topic remembers IDs
+    assert topic() == ("3", "2d") and "keeps its 3 partitions" in caplog.text
     with pytest.raises(millrace.MillraceError, match="partitons"):
         deploy(partitons=3).task(abs).enqueue(1)
 

@@ -1,7 +1,7 @@
 // Requests that manage topics, queues and schedules, and their results.
 import { isDate } from 'node:util/types';
 
-import { type Declared, sendChange, warnOfKept } from './declarations.js';
+import { type Declared, isComplete, sendChange, warnOfKept } from './declarations.js';
 import { MillraceError, saysExists } from './errors.js';
 import { type Request, topicPath, type Transport } from './http.js';
 import { refuseUnknown } from './options.js';
@@ -30,11 +30,12 @@ export interface QueueInfo {
   ready: number;
   leased: number;
   retrying: number;
-  /** Including the messages that the filter kept out. */
   acked: number;
   /** All jobs that have ever died. A preview of `redriveQueue` counts those that were not redriven or dropped since. */
   dead: number;
   expired: number;
+  /** Messages that the filter kept out. */
+  filtered: number;
   workers: number;
   /** One sentence for people. */
   diagnosis: string;
@@ -92,7 +93,7 @@ interface TopicJSON extends Declared {
 interface QueueJSON extends Pick<QueueInfo, 'paused' | 'match' | 'settings'> {
   created: string;
   dead_letter: string;
-  counts: Pick<QueueInfo, 'ready' | 'leased' | 'retrying' | 'acked' | 'dead' | 'expired'>;
+  counts: Pick<QueueInfo, 'ready' | 'leased' | 'retrying' | 'acked' | 'dead' | 'expired'> & { filtered?: number };
 }
 
 interface ScheduleJSON extends Pick<ScheduleInfo, 'topic' | 'name' | 'zone' | 'missed' | 'paused' | 'problem'> {
@@ -118,9 +119,9 @@ export async function ensureTopic(http: Transport, topic: string, settings: { re
   } catch (error) {
     if (!saysExists(error)) throw error;
   }
-  if (!answer || complete) answer = (await sendChange(http, path, { settings }, complete, signal)) as TopicJSON;
-  // Without settings, the caller only needs the topic to exist.
-  if (complete || Object.keys(settings).length > 0) warnOfKept(http, `topic ${topic}`, answer, complete);
+  const whole = isComplete(settings, complete);
+  if (!answer || whole) answer = (await sendChange(http, path, { settings }, whole, signal)) as TopicJSON;
+  if (whole) warnOfKept(http, `topic ${topic}`, answer);
   const revision = Number(answer.settings.revision ?? 0);
   const warnings = [answer.warning, ...(answer.removal?.warnings ?? [])];
   if (Number(settings.revision ?? revision) < revision) warnings.push(`nothing was changed, because the newer revision ${revision} is in force`);
@@ -134,7 +135,7 @@ export async function describeQueue(http: Transport, topic: string, name: string
   const path = topicPath(topic, 'queues', name);
   const queue = await ask<QueueJSON>(http, { method: 'GET', path, signal });
   const activity = await ask<{ worker_count: number; diagnosis: string }>(http, { method: 'GET', path: `${path}/activity`, signal });
-  const { ready, leased, retrying, acked, dead, expired } = queue.counts;
+  const { ready, leased, retrying, acked, dead, expired, filtered = 0 } = queue.counts;
   return {
     topic,
     name,
@@ -143,7 +144,7 @@ export async function describeQueue(http: Transport, topic: string, name: string
     match: queue.match,
     deadLetter: queue.dead_letter,
     settings: queue.settings,
-    ready, leased, retrying, acked, dead, expired,
+    ready, leased, retrying, acked, dead, expired, filtered,
     workers: activity.worker_count,
     diagnosis: activity.diagnosis,
   };

@@ -1,6 +1,6 @@
 import * as admin from './admin.js';
 import type { QueueInfo, Redriven, RedriveOptions, ScheduleInfo, TopicInfo } from './admin.js';
-import { type Declared, sendChange, warnOfKept } from './declarations.js';
+import { type Declared, isComplete, sendChange, warnOfKept } from './declarations.js';
 import { BatchError, retriable, saysExists } from './errors.js';
 import type { Method } from './exchange.js';
 import { around, copyMessage } from './hook.js';
@@ -40,7 +40,7 @@ export interface RevisionOptions extends Abortable {
 }
 
 export interface TopicOptions extends RevisionOptions {
-  /** Other settings return to the broker's defaults, unless that would remove or move messages. */
+  /** Other settings return to the broker's defaults, unless that would remove or move messages. A revision implies it. */
   complete?: boolean;
 }
 
@@ -65,7 +65,7 @@ export interface QueueOptions extends Abortable {
   match?: string;
   /** Numbers this declaration, from 1. If the queue has a higher number, nothing changes and a warning is logged. */
   revision?: number;
-  /** The settings, filter and dead-letter topic that the call omits return to their defaults. */
+  /** The settings, filter and dead-letter topic that the call omits return to their defaults. A revision implies it. */
   complete?: boolean;
 }
 
@@ -173,9 +173,9 @@ export class Client {
     } catch (error) {
       if (!saysExists(error)) throw error;
     }
-    if (!answer || complete) answer = await sendChange(this.#http, path, fields, complete, signal);
-    const onlyNeedsToExist = !complete && Object.keys(fields.settings).length === 0 && !deadLetter && !match;
-    if (!onlyNeedsToExist) warnOfKept(this.#http, `queue ${queue} of ${topic}`, answer, complete);
+    const whole = isComplete(fields.settings, complete);
+    if (!answer || whole) answer = await sendChange(this.#http, path, fields, whole, signal);
+    if (whole) warnOfKept(this.#http, `queue ${queue} of ${topic}`, answer);
     const { warning, settings: inForce } = answer;
     if (warning) this.#http.logger.warn(`millrace: queue ${queue} of ${topic}: ${warning}`);
     return revision === undefined ? undefined : Number(inForce.revision ?? 0);

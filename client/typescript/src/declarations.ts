@@ -10,6 +10,11 @@ export interface Declared {
   kept?: string[];
 }
 
+/** A revision stands for a whole definition. */
+export function isComplete(settings: { revision?: unknown }, complete: boolean): boolean {
+  return complete || settings.revision !== undefined;
+}
+
 /** Changes an existing queue or topic. */
 export async function sendChange(http: Transport, path: string, fields: object, complete: boolean, signal?: AbortSignal): Promise<Declared> {
   // Older brokers refuse the field, even if it is false.
@@ -24,12 +29,8 @@ export async function sendChange(http: Transport, path: string, fields: object, 
   }
 }
 
-/** Logs the settings that stay although the declaration does not name them. */
-export function warnOfKept(http: Transport, subject: string, { kept = [] }: Declared, complete: boolean): void {
+/** Logs the settings that stay although a complete declaration does not name them. */
+export function warnOfKept(http: Transport, subject: string, { kept = [] }: Declared): void {
   if (kept.length === 0) return;
-  const list = kept.join(' ');
-  const why = complete
-    ? `resetting them could remove or move messages: ${list}`
-    : `the declaration does not name them: ${list}; to restore their defaults, declare it with complete: true`;
-  http.logger.warn(`millrace: ${subject}: these settings stay, because ${why}`);
+  http.logger.warn(`millrace: ${subject}: these settings stay, because resetting them could remove or move messages: ${kept.join(' ')}`);
 }

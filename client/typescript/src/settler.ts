@@ -14,7 +14,6 @@ export type Delivery = MessageJSON & { receipt: string; attempt: number };
 export interface Received {
   messages?: Delivery[];
   visibility_seconds: number;
-  warning?: string;
 }
 
 export interface Settlement {

@@ -215,7 +215,6 @@ export class Worker {
     try {
       const { text } = await this.http.sendOnce({ method: 'POST', path: `${this.path}/receive`, body, waitMs });
       const received = JSON.parse(text) as Received;
-      if (received.warning) this.http.logger.warn(`millrace: ${received.warning}`);
       this.#start(received, askedAt);
       this.#receiveFailures = 0;
       this.#setup = { create: false }; // recreating a deleted queue would run all jobs of the topic again

@@ -41,11 +41,11 @@ await test('a new filter is applied to the backlog, and a handler sees the heade
   await client.ensureQueue('backlog', 'q');
   await client.publish('backlog', 'unwanted', { headers: { type: 'b' } });
   await client.request('POST', '/v1/topics/backlog/messages?header=type:a&header=type:b&header=x:1&header=x:2', {});
-  const match = 'type=a,c.#';
+  const match = 'type=a,c.*';
   await client.ensureQueue('backlog', 'q', {}, { match });
-  assert.match(warnings.pop() ?? '', /2 waiting jobs/);
-  assert.equal(await client.filterBacklog('backlog', 'q', { dryRun: true }), 1);
-  assert.equal(await client.filterBacklog('backlog', 'q'), 1);
+  const { acked, filtered } = await client.describeQueue('backlog', 'q');
+  assert.deepEqual([acked, filtered], [0, 1]);
+  assert.equal(await client.filterBacklog('backlog', 'q'), 0);
   const stop = new AbortController();
   const seen: unknown[] = [];
   const handle = ({ headers }: Job): void => {
@@ -54,7 +54,7 @@ await test('a new filter is applied to the backlog, and a handler sees the heade
   };
   await client.work('backlog', 'q', handle, { match, signal: stop.signal });
   assert.deepEqual(seen, ['a', '2']);
-  assert.match(warnings.pop() ?? '', /probably mean type=a,c\.\*/);
+  await assert.rejects(client.ensureQueue('backlog', 'q', {}, { match: 'type=a,c.#' }), /probably mean type=a,c\.\*/);
 });
 
 await test('ensureQueue changes only the given settings', async () => {
@@ -73,14 +73,13 @@ await test('ensureQueue sets, keeps and removes a filter', async () => {
   }
 });
 
-await test('a declaration warns of what stays', async () => {
-  await client.ensureQueue('kept', 'q', { rate: '5/s', retain: false }, { match: 'type=a' });
-  await client.ensureQueue('kept', 'q');
+await test('a declaration with a revision is complete', async () => {
+  await client.ensureQueue('kept', 'q', { dead_expired: true }, { match: 'type=a' });
   await client.ensureQueue('kept', 'q', { max_attempts: 3 });
-  await client.ensureQueue('kept', 'q', { max_attempts: 3 }, { complete: true });
-  const [partial = '', complete = ''] = warnings.splice(0).filter(line => line.includes('of kept'));
-  assert.match(partial, /rate=5\/s retain=no match=type=a; .* complete: true/);
-  assert.equal(complete, '');
+  assert.equal((await client.describeQueue('kept', 'q')).match, 'type=a');
+  await client.ensureQueue('kept', 'q', { max_attempts: 3 }, { revision: 1 });
+  assert.equal((await client.describeQueue('kept', 'q')).match, undefined);
+  assert.match(warnings.splice(0).filter(line => line.includes('of kept')).join('\n'), /^[^\n]*remove or move messages: dead_expired=yes$/);
 });
 
 await test('an older revision works and changes nothing', async () => {

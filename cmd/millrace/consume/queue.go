@@ -113,7 +113,6 @@ func consumeQueue(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 	if err != nil {
 		return err
 	}
-	o.queue.match.Warn(c)
 	w := worker{c: c, o: o, maxMessages: o.maxMessages}
 	if o.exec == "" {
 		if w.out, err = newRecordPrinter(c, o); err != nil {

@@ -62,8 +62,8 @@ func (n *listNotes) eachQueue(ctx context.Context, c *cli.Call, cl *client.Clien
 			*n = append(*n, fmt.Sprintf("%s of %s: %s", safetext.Escape(s.Spec.Name), topic, held))
 		}
 		n.addFilter(c, topic, &s.Spec, f.Unexamined)
-		if f.KeptOut > 0 && c.Output != cli.OutputJSON && !c.Quiet {
-			*n = append(*n, fmt.Sprintf("%s of %s: %d of %d acked were filtered", safetext.Escape(s.Spec.Name), topic, f.KeptOut, s.Counts.Acked))
+		if filtered := s.Counts.Filtered(); filtered > 0 && c.Output != cli.OutputJSON && !c.Quiet {
+			*n = append(*n, fmt.Sprintf("%s of %s: %d of %d accepted were filtered", safetext.Escape(s.Spec.Name), topic, filtered, s.Counts.Accepted))
 		}
 	}
 	return nil

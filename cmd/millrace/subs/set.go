@@ -93,7 +93,6 @@ func (o *subscriptionOptions) spec(name string, c *cli.Call) (protocol.Subscript
 		return protocol.SubscriptionSpec{}, err
 	}
 	o.settings.Warn(c)
-	o.match.Warn(c)
 	spec := protocol.SubscriptionSpec{Name: c.Args[1], DeadLetter: o.dead, Match: o.match.String(), Settings: protocol.SubscriptionSettings(o.settings.List)}
 	if o.dead == noDeadLetters {
 		spec.DeadLetter = protocol.NoDeadLetter
@@ -126,8 +125,7 @@ var Set = cli.Command{
 		"# Confirmation\n" +
 		"If the change removes unfinished jobs, as latest=yes or retain=no can, the command says how many and asks for the queue's name, unless --yes is given.\n" +
 		"# Filters\n" +
-		"A new --match applies to messages that the queue has not examined yet; filtered messages do not come back. " +
-		"Jobs that are already waiting stay, unless you give --filter-backlog, with the change or afterwards.",
+		"A new --match also ends the waiting jobs that do not match. Filtered messages come back only with queues rewind.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: "millrace queues set emails mailer max_attempts=10 backoff_max=5m # prints the old and new values",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -136,14 +134,15 @@ var Set = cli.Command{
 		o.settings.Texts = map[string]*string{deadLettersName: &o.dead}
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them")
 		o.match.Register(fs)
-		backlog := fs.Bool("filter-backlog", false, "also end the waiting jobs that do not match the filter")
+		backlog := fs.Bool("filter-backlog", false, "end the waiting jobs that do not match a filter that was set by release 0.9.0 or earlier")
 		agree := verb.ConsentFlags(fs, "changed")
-		complete := fs.Bool("complete", false, "return what is not named to its default, also the filter; a pause stays")
+		complete := fs.Bool("complete", false, "return what is not named to its default, also the filter; a pause stays; revision=N implies it")
 		return func(ctx context.Context, c *cli.Call) error {
 			spec, err := o.spec("queues set", c)
 			if err != nil {
 				return err
 			}
+			*complete = *complete || settingrules.HasRevision(spec.Settings)
 			hasChanges := *complete || len(spec.Settings) > 0 || spec.DeadLetter != "" || spec.Match != ""
 			switch {
 			case !hasChanges && !*backlog:
@@ -151,7 +150,7 @@ var Set = cli.Command{
 			case *backlog && spec.Match == protocol.NoFilter:
 				return cli.Usagef("queues set: --filter-backlog needs a filter, and --match none removes it")
 			case *backlog && *complete && spec.Match == "":
-				return cli.Usagef("queues set: --filter-backlog needs a filter, and --complete without --match removes it")
+				return cli.Usagef("queues set: --filter-backlog needs a filter, and a revision or --complete without --match removes it")
 			case *backlog && agree.Dry && spec.Match != "":
 				return cli.Usagef("queues set: --filter-backlog --dry-run counts with the filter that the queue has; set --match first")
 			}
@@ -255,18 +254,13 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 	if before.Spec.Match != "" {
 		warnIfUnfiltered(ctx, c, cl, &after.Spec)
 	}
-	// Without a revision, the command is a change by hand, which is meant to keep the rest.
-	if how.complete || declared.Settings.Get(protocol.SettingRevision) != 0 {
-		kept := settingrules.KeptInQueue(c.Args[0], &after.Spec, &spec)
-		if warning := settingrules.KeptWarning(kept, how.complete, "--complete"); warning != "" {
+	if how.complete {
+		if warning := settingrules.KeptWarning(settingrules.KeptInQueue(c.Args[0], &after.Spec, &spec)); warning != "" {
 			c.Notice("warning: %s", warning)
 		}
 	}
 	if how.filtersBacklog {
 		return filterBacklog(ctx, c, cl, how.agree.Dry, true)
-	}
-	if warning := settingrules.BacklogWarning(c.Args[0], &before, after.Spec.Match); warning != "" {
-		c.Notice("warning: %s", warning)
 	}
 	return nil
 }
@@ -309,7 +303,9 @@ func filterBacklog(ctx context.Context, c *cli.Call, cl *client.Client, dry, aft
 	}
 	line := fmt.Sprintf("%s %s of %s of %s", done, cli.Plural(int(filtered), "waiting job"), name, topic)
 	if afterTable {
-		c.Notice("%s", line)
+		if filtered > 0 { // the change of the filter has ended the others
+			c.Notice("%s", line)
+		}
 		return nil
 	}
 	return c.Object(filteredBacklog{topic, name, filtered, dry}, func(w io.Writer) { fmt.Fprintln(w, line) })

@@ -32,7 +32,7 @@ var Ls = cli.Command{
 		"and retrying jobs. state is the kind of the diagnosis that queues show prints.\n" +
 		"# The queues of a topic\n" +
 		"With a topic, it also counts the jobs that have ended: each message that a queue accepted is ready, leased, " +
-		"retrying, acked, dead or expired. CSV then has neither state nor workers.",
+		"retrying, acked, dead, expired or filtered. CSV then has neither state nor workers.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: "millrace queues ls # the state and backlog of all queues\nmillrace queues ls emails # all counters of one topic's queues",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
@@ -66,7 +66,7 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 	err = notes.eachQueue(ctx, c, cl, view, c.Args[0], func(s *protocol.SubscriptionInfo, f *activity.Figures) {
 		n := s.Counts
 		row := []any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
-			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined, f.KeptOut}
+			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined, n.Filtered()}
 		out.Add(withoutKindInText(c, row[:len(columns)])...)
 	})
 	if err != nil {
@@ -107,11 +107,11 @@ var Show = cli.Command{
 	Summary: "Show a queue's diagnosis, last minute, workers, counters and settings",
 	Help: "# JSON output\n" +
 		"With -o json: " +
-		`{"accepted","ready","leased","retrying","acked","dead","expired","topic","subscription","kind","generation","created","consumers","paused","dead_letters","match","settings":{…},"partitions":[{"partition","consumers","start","floor","end","accepted",…}],"activity":{…}}.` + "\n" +
+		`{"accepted","ready","leased","retrying","acked","dead","expired","filtered","topic","subscription","kind","generation","created","consumers","paused","dead_letters","match","settings":{…},"partitions":[{"partition","consumers","start","floor","end","accepted",…}],"activity":{…}}.` + "\n" +
 		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates, last_minute and " +
-		"workers. accepted is always the sum of the six others. Below floor everything is settled.",
+		"workers. accepted is always the sum of the seven others. Below floor everything is settled.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
-	Examples: `millrace queues show emails mailer # accepted = ready + leased + retrying + acked + dead + expired`,
+	Examples: `millrace queues show emails mailer # accepted = ready + leased + retrying + acked + dead + expired + filtered`,
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
@@ -145,6 +145,11 @@ type queueFacts struct {
 	Acked    uint64 `json:"acked"`
 	Dead     uint64 `json:"dead"`
 	Expired  uint64 `json:"expired"`
+	Filtered uint64 `json:"filtered"`
+}
+
+func queueFactsOf(c protocol.QueueCounts) queueFacts {
+	return queueFacts{c.Accepted, c.Ready, c.Leased, c.Retrying, c.Acked, c.Dead, c.Expired, c.Filtered()}
 }
 
 // subscriptionFacts is the JSON form of a subscription. The names of the counts are stable.
@@ -176,7 +181,7 @@ type subscriptionPlace struct {
 }
 
 func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscriptionFacts {
-	f := subscriptionFacts{queueFacts: queueFacts(info.Counts), Topic: topic, Subscription: info.Spec.Name, Kind: info.Spec.Kind.String(),
+	f := subscriptionFacts{queueFacts: queueFactsOf(info.Counts), Topic: topic, Subscription: info.Spec.Name, Kind: info.Spec.Kind.String(),
 		Generation: info.Generation, Created: queues.TimeText(info.Created), Consumers: info.Consumers, DeadLetters: deadletter.TopicOf(topic, &info.Spec),
 		Paused: info.Spec.Settings.Paused(), Match: info.Spec.Match, Settings: map[string]uint64{}, Partitions: []subscriptionPlace{}}
 	for i := range protocol.QueueSettings {
@@ -184,7 +189,7 @@ func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscript
 		f.Settings[spec.Name] = info.Spec.Settings.Get(spec.ID)
 	}
 	for _, p := range info.Partitions {
-		f.Partitions = append(f.Partitions, subscriptionPlace{p.Partition, p.Consumers, p.Start, p.Floor, p.End, queueFacts(p.Counts)})
+		f.Partitions = append(f.Partitions, subscriptionPlace{p.Partition, p.Consumers, p.Start, p.Floor, p.End, queueFactsOf(p.Counts)})
 	}
 	return f
 }
@@ -207,7 +212,7 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 			fmt.Fprintf(w, "without %s: ", manage.PartitionsInWords(unavailable))
 		}
 		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %s + %d dead + %d expired%s\n\n",
-			n.Accepted, n.Ready, n.Leased, n.Retrying, ackedText(n.Acked, facts.Match, explained), n.Dead, n.Expired, withdrawnText(explained))
+			n.Accepted, n.Ready, n.Leased, n.Retrying, ackedText(&n), n.Dead, n.Expired, withdrawnText(explained))
 		if explained != nil {
 			printActivity(w, explained)
 		}
@@ -229,18 +234,12 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 	})
 }
 
-// ackedText returns the acked and the filtered messages for queues show. The broker counts both as acked, and the
-// queue's activity q has the number of filtered ones. If q is nil, it can only say that the filter match may have kept
-// some out.
-func ackedText(acked uint64, match string, q *activity.Queue) string {
-	if q == nil && match != "" {
-		return fmt.Sprintf("%d acked or filtered", acked)
+// ackedText returns the acked messages for queues show, and the filtered ones if there are any.
+func ackedText(n *queueFacts) string {
+	if n.Filtered == 0 {
+		return fmt.Sprintf("%d acked", n.Acked)
 	}
-	if q == nil || q.Filtered == 0 {
-		return fmt.Sprintf("%d acked", acked)
-	}
-	filtered := min(q.Filtered, acked) // the two are not read at the same instant
-	return fmt.Sprintf("%d acked + %d filtered", acked-filtered, filtered)
+	return fmt.Sprintf("%d acked + %d filtered", n.Acked, n.Filtered)
 }
 
 // withdrawnText returns what follows the number of expired jobs in queues show, since cancelled and replaced jobs count

@@ -73,11 +73,12 @@ var Set = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		settings := verb.TopicSettingFlags(fs)
 		agree := verb.ConsentFlags(fs, "changed")
-		complete := fs.Bool("complete", false, "return other settings to the broker's defaults, except where that would remove or move messages")
+		complete := fs.Bool("complete", false, "return other settings to the broker's defaults, except where that would remove or move messages; revision=N implies it")
 		return func(ctx context.Context, c *cli.Call) error {
 			if err := settings.Arguments("topics set", c.Args[1:]); err != nil {
 				return err
 			}
+			*complete = *complete || settingrules.HasRevision(settings.List)
 			if len(settings.List) == 0 && !*complete {
 				return cli.Usagef("topics set: no setting to change; give NAME=VALUE")
 			}
@@ -86,7 +87,7 @@ var Set = cli.Command{
 	},
 }
 
-// declareTopic is alterTopic, and warns of the settings that stay if the declaration is complete or has a revision.
+// declareTopic is alterTopic, and warns of the settings that stay if the declaration is complete.
 // Otherwise it is a change by hand, which is meant to keep the rest.
 func declareTopic(ctx context.Context, c *cli.Call, cl *client.Client, declared protocol.TopicSettings, complete bool, agree *verb.Consent) (err error) {
 	changes := declared
@@ -101,12 +102,12 @@ func declareTopic(ctx context.Context, c *cli.Call, cl *client.Client, declared 
 	if warning := settingrules.RequireMatchWarning(ctx, cl, c.Args[0], changes); warning != "" {
 		c.Notice("warning: %s", warning)
 	}
-	if revision, _ := declared.Get(protocol.SettingTopicRevision); revision == 0 && !complete {
+	if !complete {
 		return nil
 	}
 	if info, err := cl.DescribeTopic(ctx, c.Args[0]); err == nil { // an error only costs the warning
 		kept := manage.KeptInTopic(ctx, cl, &info, slices.Concat(changes, declared))
-		if warning := settingrules.KeptWarning(kept, complete, "--complete"); warning != "" {
+		if warning := settingrules.KeptWarning(kept); warning != "" {
 			c.Notice("warning: %s", warning)
 		}
 	}

@@ -29,7 +29,7 @@ func (c *headerChoice) pattern() (*match.Pattern, error) {
 		return nil, nil
 	}
 	pattern, err := match.Parse(c.Match)
-	if err != nil {
+	if err = cmp.Or(err, match.RefuseForeign(c.Match)); err != nil {
 		return nil, badRequest(`"match": give HEADER=VALUE; %v`, err)
 	}
 	return pattern, nil
@@ -41,6 +41,11 @@ func revisionOf(field *uint64) (uint64, error) {
 		return 0, nil
 	}
 	return *field, settingrules.CheckRevision(*field)
+}
+
+// isComplete reads the field complete, which a revision among the settings turns on by default.
+func isComplete(field *bool, declared []protocol.Setting) bool {
+	return valueOr(field, settingrules.HasRevision(declared))
 }
 
 // parseForQueue is parse with a hint for match, which the command line takes as a setting.

@@ -61,19 +61,17 @@ func TestFilteredMessagesCountInTheShareOfRefusedPublishes(t *testing.T) {
 	})
 }
 
-func TestMistakesWithFiltersGetWarnings(t *testing.T) {
+func TestAFilterAppliesAsWrittenOrIsRefused(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		const meant = "you probably mean type=a.*"
-		require.Contains(t, a.ok("POST /v1/topics/t/queues", `{"name":"other","match":"type=a.#"}`).body, meant)
-		require.Contains(t, a.ok("POST /v1/topics/t/queues/other/receive", `{"match":"type=a.#"}`).body, meant)
+		a.do("POST /v1/topics/t/queues", `{"name":"other","match":"type=a.#"}`).problem(400, "BAD_REQUEST", meant)
+		a.do("POST /v1/topics/t/queues/other/receive", `{"match":"type=a.#","create":true}`).problem(400, "BAD_REQUEST", meant)
 
 		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
 		a.ok("POST /v1/topics/t/messages?header=type:b", "unwanted")
 		a.ok("POST /v1/topics/t/messages?header=type:a&header=type:b", "wanted")
-		require.Contains(t, a.ok("PATCH"+q, `{"match":"type=a"}`).body, "does not apply to 2 waiting jobs")
-		require.NotContains(t, a.ok("PATCH"+q, `{"match":"type=a,c"}`).body, "warning")
-		a.ok("POST"+q+"/filter-backlog", `{"dry_run":true}`).has("filtered", "1")
-		a.ok("POST"+q+"/filter-backlog").has("filtered", "1")
+		a.do("GET"+q+"/messages?match=type%3Da.%23").problem(400, "BAD_REQUEST", meant)
+		a.ok("PATCH"+q, `{"match":"type=a"}`).has("counts.ready", "1").has("counts.filtered", "1").has("counts.acked", "0")
 		a.ok("POST"+q+"/filter-backlog").has("filtered", "0")
 		a.ok("POST"+q+"/receive").has("messages.0.value", "wanted").has("messages.0.filter_header", "type")
 	})

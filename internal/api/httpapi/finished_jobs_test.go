@@ -42,7 +42,7 @@ func TestFinishedJobsHaveTheirOutcomes(t *testing.T) {
 		a.ok("GET"+q+"/finished?state=dead").has("jobs.*.value", "order.lost")
 		a.ok("GET"+q+"/finished?state=filtered").has("jobs.*.value", "user.created")
 		a.ok("GET"+q+"/finished?match=type=order.p*,order.waiting").has("jobs.*.value", "order.paid")
-		a.ok("GET /v1/topics/t/queues?activity=true").has("queues.0.counts.acked", "3").has("queues.0.filtered", "1")
+		a.ok("GET /v1/topics/t/queues?activity=true").has("queues.0.counts.acked", "2").has("queues.0.filtered", "1")
 
 		a.do("GET /v1/topics/t/queues/other/finished").problem(404, "UNKNOWN_SUBSCRIPTION", "")
 		for _, after := range []string{"x", "0", "1.5", "-1.5", "0.x", "0.1.2"} {

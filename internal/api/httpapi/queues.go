@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -19,9 +18,14 @@ type queueCounts struct {
 	Ready    uint64 `json:"ready"`
 	Leased   uint64 `json:"leased"`
 	Retrying uint64 `json:"retrying"`
-	Acked    uint64 `json:"acked" doc:"Including messages that the queue's filter kept out."`
+	Acked    uint64 `json:"acked"`
 	Dead     uint64 `json:"dead" doc:"Including dead letters that were redriven or dropped since."`
 	Expired  uint64 `json:"expired"`
+	Filtered uint64 `json:"filtered" doc:"Messages that the queue's filter kept out."`
+}
+
+func queueCountsOf(c protocol.QueueCounts) queueCounts {
+	return queueCounts{c.Accepted, c.Ready, c.Leased, c.Retrying, c.Acked, c.Dead, c.Expired, c.Filtered()}
 }
 
 type queue struct {
@@ -36,11 +40,11 @@ type queue struct {
 	Counts     queueCounts       `json:"counts"`
 	Demand     *uint64           `json:"demand,omitzero" doc:"The jobs that are running or that more workers could start now: the number to scale workers by. Only when one queue is shown, and absent unless all partitions were measured."`
 	Held       uint64            `json:"behind_transaction,omitzero" doc:"Jobs in and behind open transactions, which the counts leave out. A list has it only with activity=true."`
-	Filtered   uint64            `json:"filtered,omitzero" doc:"In a list with activity=true: of the messages that count as acked, those that the filter kept out."`
+	Filtered   uint64            `json:"filtered,omitzero" doc:"In a list with activity=true: the same as in counts."`
 	Settings   map[string]string `json:"settings"`
 	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
 	Activity   *activity.Figures `json:"activity,omitzero" doc:"In a list with activity=true."`
-	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded or is probably a mistake, a newer revision is in force, or a new filter does not apply to the waiting jobs."`
+	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded or is probably a mistake, or a newer revision is in force."`
 	Kept       []string          `json:"kept,omitzero" doc:"After a creation or change: what the request did not name and is not at its default, as NAME=VALUE."`
 	binaryName
 	omissions
@@ -57,9 +61,9 @@ type queuePartition struct {
 func queueOf(topic string, info *protocol.SubscriptionInfo) queue {
 	q := queue{Topic: topic, Name: info.Spec.Name, binaryName: binaryNameOf(info.Spec.Name), Kind: info.Spec.Kind.String(), Created: instant(info.Created), Consumers: info.Consumers,
 		Paused: info.Spec.Settings.Paused(), DeadLetter: info.Spec.DeadLetter, Match: info.Spec.Match,
-		Counts: queueCounts(info.Counts), Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
+		Counts: queueCountsOf(info.Counts), Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
 	for _, p := range info.Partitions {
-		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, queueCounts(p.Counts)})
+		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, queueCountsOf(p.Counts)})
 	}
 	return q
 }
@@ -170,7 +174,6 @@ func (in *queueSettings) applied(topic string, declared *protocol.SubscriptionSp
 	q := queueOf(topic, info)
 	q.Kept = settingrules.KeptInQueue(topic, &info.Spec, declared)
 	q.warn(parse.RateWarning(string(in.Settings["rate"])))
-	q.warn(match.Warning(valueOr(in.Match, "")))
 	// The command line takes this word for no topic. Here, that would discard the letters that released programs keep.
 	if in.DeadLetter == "none" {
 		q.warn(`dead letters go to a topic named "none"; to discard them, give "-" instead`)
@@ -241,12 +244,11 @@ func getQueue(a admin, in *getQueueInput) (queue, error) {
 type alterQueueInput struct {
 	queuePath
 	queueSettings
-	Complete bool `json:"complete" doc:"The request is the whole definition: other settings, the filter and the dead-letter topic return to their defaults. A pause stays."`
-	Preview  bool `query:"preview" json:"preview" doc:"Change nothing. The answer is the queue as it is, and its warning counts the unfinished jobs that the settings would remove."`
+	Complete *bool `json:"complete" doc:"The default is true if the settings name a revision. The request is the whole definition: other settings, the filter and the dead-letter topic return to their defaults. A pause stays."`
+	Preview  bool  `query:"preview" json:"preview" doc:"Change nothing. The answer is the queue as it is, and its warning counts the unfinished jobs that the settings would remove."`
 }
 
-// alterQueue changes the named settings of an existing queue, and answers 404 for a missing one. It warns if a new
-// filter does not apply to jobs that are already waiting.
+// alterQueue changes the named settings of an existing queue, and answers 404 for a missing one.
 func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 	spec, err := in.spec(in.Queue)
 	if err != nil {
@@ -265,12 +267,11 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 	}
 	spec.Kind = before.Spec.Kind
 	alter := a.AlterSubscription
-	if in.Complete {
+	if isComplete(in.Complete, spec.Settings) {
 		alter = a.DeclareSubscription
 	}
 	info, err := alter(a.ctx, in.Topic, spec)
 	q := in.applied(in.Topic, &spec, &info)
-	q.warn(settingrules.BacklogWarning(in.Topic, &before, info.Spec.Match))
 	if err == nil && before.Spec.Match != "" {
 		q.warn(settingrules.UnfilteredWarning(a.ctx, a.Client, in.Topic, &info.Spec))
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -33,7 +32,6 @@ type leasedMessage struct {
 type received struct {
 	Messages   []withContent[leasedMessage] `json:"messages"`
 	Visibility float64                      `json:"visibility_seconds" doc:"How long the leases last."`
-	Warning    string                       `json:"warning,omitzero" doc:"The filter in match is probably a mistake."`
 }
 
 func (r received) visibility() time.Duration {
@@ -86,7 +84,6 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 	}
 	out, err := in.leaseWithRoom(x, s)
 	if err == nil {
-		out.Warning = match.Warning(valueOr(in.Match, ""))
 		in.handOut(x, s, out, func() bool { return x.sendJSON(http.StatusOK, typeJSON, out) })
 	}
 	return out, err

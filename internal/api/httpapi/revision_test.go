@@ -32,6 +32,18 @@ func TestACompleteChangeOfATopicRestoresDefaultsAndReportsWhatStays(t *testing.T
 	})
 }
 
+func TestARevisionMakesAChangeCompleteUnlessItSaysOtherwise(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.ok("POST /v1/topics", `{"name":"t","settings":{"max_ids":777,"retention":"30d"}}`)
+		a.ok("PATCH /v1/topics/t", `{"settings":{"revision":1},"complete":false}`).has("settings.max_ids", "777")
+		a.ok("PATCH /v1/topics/t", `{"settings":{"revision":2}}`).has("settings.max_ids", "1000000").has("settings.retention", "30d")
+
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"max_attempts":0,"inherit_key":true}}`)
+		a.ok("PATCH"+q, `{"settings":{"revision":1,"latest":true},"dead_letter":"-"}`).has("kept", "[max_attempts=0]")
+		a.ok("PATCH"+q, `{"settings":{"revision":2}}`).has("settings.max_attempts", "5").has("settings.inherit_key", "yes")
+	})
+}
+
 func TestAnOutdatedChangeOfAQueueWarnsOnlyOfItsRevision(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 1)

@@ -8,8 +8,8 @@ import (
 
 type alterTopicInput struct {
 	topicPath
-	Settings settings `json:"settings" required:"yes" doc:"Settings that are not named keep their values, unless complete is set."`
-	Complete bool     `json:"complete" doc:"Other settings return to the broker's defaults, except where that would remove or move messages. This needs the right describe, and alter only if something changes."`
+	Settings settings `json:"settings" required:"yes" doc:"Settings that are not named keep their values, unless the request is complete."`
+	Complete *bool    `json:"complete" doc:"The default is true if the settings name a revision. Other settings return to the broker's defaults, except where that would remove or move messages. This needs the right describe, and alter only if something changes."`
 	Preview  bool     `query:"preview" json:"preview" doc:"Validate the settings and report the removal, without changing anything. This needs the right describe."`
 }
 
@@ -29,15 +29,16 @@ type removal struct {
 // alterTopic changes a topic's settings. A lower retention removes messages, so it describes the topic first and
 // reports what the change removes.
 func alterTopic(a admin, in *alterTopicInput) (topic, error) {
-	mayChangeNothing := in.Complete && !in.Preview
+	declared, err := in.Settings.parse(protocol.Settings)
+	complete := isComplete(in.Complete, declared)
+	mayChangeNothing := complete && !in.Preview
 	if !mayChangeNothing {
 		if err := a.authorize(&topicAlterer); err != nil {
 			return topic{}, err
 		}
 	}
-	declared, err := in.Settings.parse(protocol.Settings)
 	changes := declared
-	if err == nil && in.Complete {
+	if err == nil && complete {
 		changes, err = manage.CompleteTopicChange(a.ctx, a.Client, in.Topic, declared)
 	}
 	if err != nil {
@@ -53,7 +54,7 @@ func alterTopic(a admin, in *alterTopicInput) (topic, error) {
 		removed = removalOf(a, &before, changes)
 	}
 	info := before
-	if unchanged := in.Complete && described && !settingrules.ChangesTopic(before.Settings, changes); !unchanged {
+	if unchanged := complete && described && !settingrules.ChangesTopic(before.Settings, changes); !unchanged {
 		defer a.sessions.TopicsChanged()
 		if info, err = a.AlterTopic(a.ctx, in.Topic, changes); err != nil {
 			return topic{}, err

@@ -140,6 +140,10 @@ const LevelBacklogFilter Level = 7
 // checkpoint section of what a replay has taken over. Release 0.8.0 would run the jobs of those letters again.
 const LevelRewindExits Level = 8
 
+// LevelSavedBacklogs allows the checkpoint section of the jobs that a narrowed filter has yet to examine. Release 0.9.0
+// refuses that section.
+const LevelSavedBacklogs Level = 9
+
 // FilterLevel returns the lowest level that can store a filter.
 func FilterLevel(filter string) Level {
 	if match.IsLong(filter) {

@@ -62,6 +62,9 @@ func (st *state) sections() []checkpoint.Section {
 
 		// 31: the finished jobs and the waiting dead letters that replays have taken over
 		{Tag: 31, Save: st.saveInheritances, Restore: st.restoreInheritances},
+
+		// 32: the jobs that a narrowed filter has yet to examine
+		{Tag: 32, Save: st.saveBacklogs, Restore: st.restoreBacklogs},
 	}
 }
 

@@ -47,7 +47,7 @@ func (st *state) FilteredQueues() iter.Seq[filters.Queue] {
 // forScanner describes the queue to package filters, which compares messages with its pattern. The description includes
 // the redriven copies of the queue's steps, which pass whatever the pattern says.
 func (q *queueState) forScanner() filters.Queue {
-	return filters.Queue{Generation: q.generation, Name: q.spec.Name, Filter: &q.filter, Copies: q.flows.Batches.Copies()}
+	return filters.Queue{Generation: q.generation, Name: q.spec.Name, Filter: &q.filter, Backlog: &q.backlog, Copies: q.flows.Batches.Copies()}
 }
 
 func (st *state) FilterOf(generation uint32) *filters.Filter {
@@ -132,7 +132,7 @@ func (st *state) replayFilter(f protocol.Frame) error {
 // are in neither count.
 func (q *queueState) applyFilter(r *protocol.FilterRecord, index uint64) (passed, filtered uint64) {
 	st := q.state
-	isNewRange := r.End() > q.filter.Limit() // otherwise it comes from FilterBacklog
+	isNewRange := r.End() > q.filter.Limit() // otherwise it is about the backlog
 	before := q.waitingJobs()
 	q.filter.Advance(r.End())
 	q.cover(storage.End{Offset: r.End(), Index: index})
@@ -176,10 +176,12 @@ func (q *queueState) startScanner() {
 	}
 }
 
-// waitsForFilter reports whether leases must wait for the queue's filter to catch up. With the setting latest a newer
-// job replaces an older one of the same key, and that newer job may be among the messages that the filter has not
-// examined.
-func (q *queueState) waitsForFilter() bool { return q.filter.CatchingUp() && q.filteredLatest.Load() }
+// waitsForFilter reports whether leases must wait for the queue's filter to catch up. After the filter has narrowed, a
+// ready job may not match. With the setting latest a newer job replaces an older one of the same key, and that newer job
+// may be among the messages that the filter has not examined.
+func (q *queueState) waitsForFilter() bool {
+	return q.backlogIsDue() || q.filter.CatchingUp() && q.filteredLatest.Load()
+}
 
 // unexamined counts the readable messages that have not entered the queue because its filter has not decided on them
 // yet.
@@ -191,6 +193,14 @@ func (q *queueState) unexamined() uint64 {
 	return stable - min(stable, q.machine.End())
 }
 
+// reportedCounts returns the queue's counts for users. The state machine settles a filtered message as if it were acked,
+// but no worker has handled it.
+func (q *queueState) reportedCounts() protocol.QueueCounts {
+	c := q.counts()
+	c.Acked -= min(c.Acked, q.filter.Filtered())
+	return c
+}
+
 // readFilter describes the queue's filter for its diagnosis.
 func (q *queueState) readFilter() activity.FilterReading {
 	r := activity.FilterReading{Filtered: q.filter.Filtered(), Behind: q.filter.Behind()}
@@ -200,7 +210,7 @@ func (q *queueState) readFilter() activity.FilterReading {
 }
 
 // filterRecords reads the queue's FILTER records about the offsets [from, end), which say what its filter has kept out.
-// The queue's index narrows the search to parts of the log. The records can overlap; see FilterBacklog.
+// The queue's index narrows the search to parts of the log. The records can overlap; see filters.Backlog.
 func (h *queueHandle) filterRecords(from, end uint64) (records []protocol.FilterRecord, err error) {
 	var ranges []logindex.Range
 	st := h.part.lockState()

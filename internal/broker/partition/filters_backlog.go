@@ -2,14 +2,141 @@ package partition
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+// This file applies a queue's filter to the jobs that entered before it was set; see filters.Backlog. That takes the same
+// FILTER records as for new messages, about ranges that the queue already has, so statuses and traces need nothing else.
+
+// backlogIsDue reports whether the queue may have waiting jobs that its filter does not take.
+func (q *queueState) backlogIsDue() bool {
+	base, end := q.backlog.Due(q.machine.End())
+	return base < end
+}
+
+// NextInBacklog passes over the settled messages, so that they are not read at all.
+func (st *state) NextInBacklog(generation uint32) (from, end uint64, due bool) {
+	q := st.queues[generation]
+	q.extend(st.part.tracker.Stable().Offset)
+	base, end := q.backlog.Due(q.machine.End())
+	if base >= end {
+		return 0, 0, false
+	}
+	from = end
+	if st.part.partLog.Allows(meta.LevelBacklogFilter) {
+		from = q.firstUnsettled(base, end)
+	}
+	q.backlog.Examined(base, from)
+	return from, end, true
+}
+
+// firstUnsettled returns the first unsettled offset in [from, end), or end.
+func (q *queueState) firstUnsettled(from, end uint64) uint64 {
+	unsettled, _ := q.machine.Peek(protocol.StateAny, from, 1, nil)
+	if len(unsettled) == 0 {
+		return end
+	}
+	return min(unsettled[0].Offset, end)
+}
+
+func (st *state) LogBacklog(generation uint32, step *filters.BacklogStep) (more bool) {
+	q := st.queues[generation]
+	if q.canApply(step) {
+		q.endUnmatched(step)
+	}
+	return q.backlogIsDue()
+}
+
+// canApply reports whether a step, which was read without the lock, is still valid: the queue was not rewound, and has
+// the same pattern.
+func (q *queueState) canApply(step *filters.BacklogStep) bool {
+	_, to := step.Range()
+	return to <= q.machine.End() && step.UsesPatternOf(&q.filter)
+}
+
+// endUnmatched ends the waiting jobs of a step that do not match, encodes the FILTER record, and returns their number.
+// Running jobs may finish.
+func (q *queueState) endUnmatched(step *filters.BacklogStep) uint64 {
+	waiting, running := q.jobsIn(step.Range())
+	decisions := step.Decisions()
+	for _, offset := range running {
+		if decisions.Filtered(offset) {
+			q.backlog.Watch(offset)
+		}
+	}
+	q.backlog.Examined(step.Range())
+	record, filtered := step.Record(waiting)
+	if filtered == 0 {
+		return 0
+	}
+	// ended leaves out jobs that are dying again. The others had entered the queue, so its account needs an end for them.
+	_, ended := q.applyFilter(&record, q.part.partLog.Visible().Index)
+	q.meter.Add(activity.JobPurged, ended)
+	q.state.encodeFilter(&record, ended)
+	return filtered
+}
+
+// jobsIn returns the jobs in [from, to) that are ready or in a backoff, and those that are leased. Jobs that wait for
+// their dead letters are in neither list.
+func (q *queueState) jobsIn(from, to uint64) (waiting, running []uint64) {
+	items, _ := q.machine.Peek(protocol.StateAny, from, int(to-from), nil)
+	for _, it := range items {
+		isDying := it.State == protocol.StateRetrying && it.At == 0
+		switch {
+		case it.Offset >= to || isDying:
+		case it.State == protocol.StateLeased:
+			running = append(running, it.Offset)
+		default:
+			waiting = append(waiting, it.Offset)
+		}
+	}
+	return waiting, running
+}
+
+// noteReturnedJobs has the scanner examine the jobs that were running when the filter narrowed, if the decisions return
+// them to the queue.
+func (q *queueState) noteReturnedJobs(decisions []protocol.Settled) {
+	if q.backlog.NoteDecisions(decisions, q.machine.Floor()) {
+		q.startScanner()
+	}
+}
+
+// saveBacklogs appends the checkpoint section.
+//
+//	any number of ( generation u32 | part )
+func (st *state) saveBacklogs(dst []byte) []byte {
+	if !st.part.partLog.Allows(meta.LevelSavedBacklogs) {
+		return dst
+	}
+	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
+		if b := &st.queues[generation].backlog; b.Used() {
+			dst = checkpoint.AppendPart(binary.BigEndian.AppendUint32(dst, generation), b.AppendSnapshot)
+		}
+	}
+	return dst
+}
+
+func (st *state) restoreBacklogs(b []byte) (err error) {
+	for c := (checkpoint.Reader{Rest: b}); err == nil && len(c.Rest) > 0; {
+		q := st.queues[c.U32()]
+		if q == nil {
+			return checkpoint.ErrFormat
+		}
+		err = q.backlog.Restore(c.Part())
+	}
+	return err
+}
 
 // backlogFilter is one call of FilterBacklog.
 type backlogFilter struct {
@@ -19,11 +146,9 @@ type backlogFilter struct {
 	done      Purged
 }
 
-// FilterBacklog applies a queue's present filter to the jobs that entered before it was set: the ready and retrying
-// jobs that do not match end as filtered. It stays within the scope of ctx. With preview it only counts them. After an
+// FilterBacklog examines all of a queue's waiting jobs now, including those that release 0.9.0 has left in it after a
+// change of the filter. It stays within the scope of ctx. With preview it only counts those that do not match. After an
 // error, the result covers the steps that were appended.
-//
-// It appends the same FILTER records as the scanner, about ranges that the queue already has, so statuses and traces need nothing else.
 func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Purged, error) {
 	log, err := p.partLog.Ready()
 	if err != nil {
@@ -67,23 +192,18 @@ func (b *backlogFilter) step(ctx context.Context) (more bool, err error) {
 		return false, err
 	}
 	st := q.state
-	wasRewound := to > q.machine.End()
-	if wasRewound || !step.UsesPatternOf(&q.filter) { // the next step plans again
+	if !q.canApply(step) { // the next step plans again
 		st.Unlock()
 		return true, nil
 	}
-	record, filtered := step.Record(q.waitingOffsets(b.next, to))
 	b.next = to
-	if b.preview || filtered == 0 {
+	waiting, _ := q.jobsIn(step.Range())
+	if _, filtered := step.Record(waiting); b.preview || filtered == 0 {
 		st.Unlock()
 		b.done.Messages += filtered
 		return true, nil
 	}
-	// The count leaves out jobs that are dying again. The others had entered the queue, so its account needs an end for
-	// them.
-	_, ended := q.applyFilter(&record, part.partLog.Visible().Index)
-	q.meter.Add(activity.JobPurged, ended) // they have entered the queue, so its account needs an end for them
-	st.encodeFilter(&record, ended)
+	filtered := q.endUnmatched(step)
 	index, ready, err := st.appendSettled(q)
 	st.unlock(q)
 	if err != nil {
@@ -115,23 +235,8 @@ func (b *backlogFilter) plan(ctx context.Context) (*filters.BacklogStep, error) 
 	}
 	q.extend(b.end)
 	b.end = min(b.end, q.machine.End()) // the scanner examines the later ones
-	unsettled, _ := q.machine.Peek(protocol.StateAny, b.next, 1, nil)
-	if len(unsettled) == 0 || unsettled[0].Offset >= b.end {
+	if b.next = q.firstUnsettled(b.next, b.end); b.next >= b.end {
 		return nil, nil
 	}
-	b.next = unsettled[0].Offset
 	return filters.NewBacklogStep(q.forScanner(), b.next), nil
-}
-
-// waitingOffsets returns the jobs in [from, to) that a new filter may still end: those that are ready or in a backoff.
-// Running jobs and those that wait for their dead letters are left out.
-func (q *queueState) waitingOffsets(from, to uint64) (offsets []uint64) {
-	items, _ := q.machine.Peek(protocol.StateAny, from, int(to-from), nil)
-	for _, it := range items {
-		isDying := it.State == protocol.StateRetrying && it.At == 0
-		if it.Offset < to && it.State != protocol.StateLeased && !isDying {
-			offsets = append(offsets, it.Offset)
-		}
-	}
-	return offsets
 }

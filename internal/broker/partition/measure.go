@@ -50,7 +50,7 @@ func (p *Core) EachQueue(wait func() bool, f func(subscription string, c protoco
 	end := log.Visible().Offset
 	for _, q := range st.queues {
 		q.extend(end)
-		f(q.spec.Name, q.counts(), q.oldestReady())
+		f(q.spec.Name, q.reportedCounts(), q.oldestReady())
 	}
 	return st.delays.Len(), true
 }

@@ -67,6 +67,7 @@ type queueState struct {
 	progress     map[uint64]string // by offset, of leased jobs and those that a limit delays
 	flows        flows.Queue
 	filter       filters.Filter
+	backlog      filters.Backlog
 	rewinds      rewinds
 	idMarks      []idtable.Mark // of the dead jobs that ChangeQueue is cancelling
 

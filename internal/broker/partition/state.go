@@ -194,6 +194,7 @@ func (st *state) encode(record *protocol.SettleRecord) {
 	if q := st.queues[record.Generation]; q != nil {
 		q.metered().Count(record.Items)
 		st.mentionOutcomes(q, record.Items)
+		q.noteReturnedJobs(record.Items)
 	}
 	for i := range record.Items {
 		st.dying = st.dying || record.Items[i].Verb == protocol.SettledDying

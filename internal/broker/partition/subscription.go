@@ -22,6 +22,7 @@ func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error)
 		// A replay may have given the queue all that is written, so a first filter can begin only after that.
 		r = new(*r)
 		r.Start = p.log.Written().Offset
+		r.At = max(uint64(p.rt.Now()), r.At+1) // see filtersBacklog
 	}
 	index, changed, removed, err := st.appendSubscription(r)
 	st.UnlockAll()
@@ -82,8 +83,12 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 		}
 		return q
 	case r.Action == protocol.SubscriptionAltered && q != nil:
+		formerFilter := q.spec.Match
 		q.setSpec(r.Spec)
 		q.filter.Set(r.Spec.Match, max(r.Start, q.machine.Start()))
+		if r.Spec.Match == "" || q.filtersBacklog(r) {
+			q.backlog.FilterChanged(formerFilter, r.Spec.Match, q.filter.Limit())
+		}
 		q.machine.SetConfig(config)
 		q.noteSuspension()
 	case r.Action == protocol.SubscriptionCreated && q == nil:
@@ -99,6 +104,12 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 		q.skipEarlierCopies()
 	}
 	return nil
+}
+
+// filtersBacklog reports whether the filter in the record of a change applies to the waiting jobs. Releases up to 0.9.0
+// kept those, so their replay must end none. Their records have the time of the queue's creation, and not of the change.
+func (q *queueState) filtersBacklog(change *protocol.SubscriptionRecord) bool {
+	return change.At > q.created
 }
 
 // replaysHistory reports whether a new queue with that start position was asked to go back to old messages. Such
@@ -163,7 +174,7 @@ func (p *Core) QueueInfo(generation uint32, seen map[uint64]int) (info protocol.
 		_, ready, err = st.appendSettled(q)
 	}
 	info = protocol.SubscriptionPartition{Partition: p.number, Consumers: q.countConsumers(seen), Start: q.machine.Start(),
-		Floor: q.machine.Floor(), End: end, Counts: q.counts()}
+		Floor: q.machine.Floor(), End: end, Counts: q.reportedCounts()}
 	st.unlock(q)
 	if err == nil {
 		q.wakeNext(ready)

@@ -15,7 +15,7 @@ type Queue struct {
 	Figures
 	Cancelled  uint64   `json:"cancelled" doc:"Of the jobs that the queue counts as expired, those that were cancelled."`
 	Superseded uint64   `json:"superseded" doc:"Of the same jobs, those that a newer job of their key replaced."`
-	Filtered   uint64   `json:"filtered,omitzero" doc:"Of the messages that the queue counts as acked, those that its filter kept out."`
+	Filtered   uint64   `json:"filtered,omitzero" doc:"Messages that the queue's filter kept out."`
 	Workers    []Worker `json:"workers" doc:"At most 100: first those that are present, then by the age of their oldest lease."`
 
 	UnmatchedValues []string `json:"unmatched_values,omitempty" doc:"The values of the filter that no message has matched since the filter was set, or since the partitions got their leaders. At most 4,096 bytes."`

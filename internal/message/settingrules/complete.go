@@ -20,11 +20,33 @@ func CompleteQueue(topic string, queue, declared *protocol.SubscriptionSpec) pro
 	change := *declared
 	change.Settings = slices.Clone(declared.Settings)
 	for _, s := range undeclaredInQueue(queue, declared) {
-		change.Settings = append(change.Settings, protocol.Setting{ID: s.ID, Value: s.ID.Spec().Default})
+		if !savesJobs(s, declared) {
+			change.Settings = append(change.Settings, protocol.Setting{ID: s.ID, Value: queueDefault(s.ID, declared)})
+		}
 	}
 	change.DeadLetter = cmp.Or(declared.DeadLetter, DefaultDeadLetter(topic))
 	change.Match = cmp.Or(declared.Match, protocol.NoFilter)
 	return change
+}
+
+// savesJobs reports whether a queue's setting keeps jobs that the declared queue would lose with the default.
+func savesJobs(s protocol.Setting, declared *protocol.SubscriptionSpec) bool {
+	switch s.ID {
+	case protocol.SettingDeadExpired:
+		return s.Value != 0
+	case protocol.SettingMaxAttempts:
+		triesLonger := s.Value == 0 || s.Value > s.ID.Spec().Default
+		return triesLonger && declared.DeadLetter == protocol.NoDeadLetter
+	}
+	return false
+}
+
+// queueDefault returns the value that a declaration means by omitting a setting.
+func queueDefault(id protocol.SettingID, declared *protocol.SubscriptionSpec) uint64 {
+	if id == protocol.SettingInheritKey && declared.Settings.Get(protocol.SettingLatest) != 0 {
+		return 0
+	}
+	return id.Spec().Default
 }
 
 // CompleteTopic is CompleteQueue for a topic that has the settings current, on a broker with these defaults. A topic
@@ -91,25 +113,20 @@ func KeptInTopic(current, declared, defaults protocol.TopicSettings) []string {
 	return assignments(kept)
 }
 
-// KeptWarning words the result of KeptInQueue or KeptInTopic, and is empty if that is. option is how the caller's user
-// would make the declaration complete.
-func KeptWarning(kept []string, complete bool, option string) string {
-	list := strings.Join(kept, " ")
-	switch {
-	case len(kept) == 0:
+// KeptWarning words the result of KeptInQueue or KeptInTopic for a complete declaration, and is empty if that is.
+func KeptWarning(kept []string) string {
+	if len(kept) == 0 {
 		return ""
-	case complete:
-		return "these settings stay, because resetting them could remove or move messages: " + list
 	}
-	return "these settings stay, because the declaration does not name them: " + list + "; to restore their defaults, add " + option
+	return "these settings stay, because resetting them could remove or move messages: " + strings.Join(kept, " ")
 }
 
 // undeclaredInQueue returns the queue's settings that are neither named nor at their defaults.
 func undeclaredInQueue(queue, declared *protocol.SubscriptionSpec) (list []protocol.Setting) {
 	for _, row := range protocol.QueueSettings {
 		_, named := protocol.TopicSettings(declared.Settings).Get(row.ID)
-		value := queue.Settings.Get(row.ID)
-		if !named && value != row.Default && row.ID != protocol.SettingRevision {
+		value, stored := protocol.TopicSettings(queue.Settings).Get(row.ID)
+		if stored && !named && value != queueDefault(row.ID, declared) && row.ID != protocol.SettingRevision {
 			list = append(list, protocol.Setting{ID: row.ID, Value: value})
 		}
 	}

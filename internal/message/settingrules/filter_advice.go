@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/base/humanize"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
@@ -18,30 +17,30 @@ func NamesFilter(queue *protocol.SubscriptionSpec, asked string) bool {
 	return asked != "" && match.Same(asked, cmp.Or(queue.Match, protocol.NoFilter))
 }
 
+// CheckNewFilter refuses a filter in the syntax of another system, unless the queue has it already. current is empty for a
+// new queue.
+//
+// Errors: protocol.BadRequest.
+func CheckNewFilter(current, asked string) error {
+	if match.Same(current, asked) {
+		return nil
+	}
+	if err := match.RefuseForeign(asked); err != nil {
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "invalid filter: " + err.Error(), Setting: "match"}
+	}
+	return nil
+}
+
 // RequireFilter returns protocol.Exists if a request names another filter than an existing queue has, and otherwise nil.
 func RequireFilter(topic string, queue *protocol.SubscriptionSpec, asked string) *protocol.Error {
 	if asked == "" || NamesFilter(queue, asked) {
 		return nil
 	}
 	command := fmt.Sprintf("millrace queues set %s %s --match %s", topic, safetext.ShellWord(queue.Name), filterArgument(asked))
-	if queue.Match == "" { // otherwise the waiting jobs have passed an earlier filter
-		command += " --filter-backlog"
-	}
 	return &protocol.Error{Code: protocol.Exists, Setting: "match",
 		Detail: fmt.Sprintf("queue %s of topic %s exists with %s, but the request asks for %s", queue.Name, topic, describeFilter(queue.Match), describeFilter(asked)),
 		Hint: "if a newer deployment has set the filter, keep it, and give each deployment a revision, with which older workers still start; " +
 			"otherwise leave match out to accept the queue as it is, or change it with: " + command}
-}
-
-// BacklogWarning returns a sentence if a queue, as it was before it got a filter, has waiting jobs that may not match.
-// Otherwise the result is empty.
-func BacklogWarning(topic string, before *protocol.SubscriptionInfo, filter string) string {
-	waiting := before.Counts.Ready + before.Counts.Retrying
-	if waiting == 0 || !match.Narrows(before.Spec.Match, filter) {
-		return ""
-	}
-	return fmt.Sprintf("the new filter does not apply to %s in the queue; to remove those that do not match, run: millrace queues set %s %s --filter-backlog",
-		humanize.Count(waiting, "waiting job"), topic, safetext.ShellWord(before.Spec.Name))
 }
 
 func describeFilter(filter string) string {
@@ -60,5 +59,5 @@ func filterArgument(filter string) string {
 	case len(filter) > maxShownFilter:
 		return "FILTER"
 	}
-	return safetext.ShellWord(filter)
+	return safetext.ShellWord(match.Escaped(filter))
 }

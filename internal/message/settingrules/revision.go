@@ -2,6 +2,7 @@ package settingrules
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -25,6 +26,15 @@ func CompareTopicRevision(declared, inForce protocol.TopicSettings) (c RevisionC
 // CompareQueueRevision compares the settings of a request with those of its queue.
 func CompareQueueRevision(declared, inForce protocol.SubscriptionSettings) RevisionComparison {
 	return RevisionComparison{declared.Get(protocol.SettingRevision), inForce.Get(protocol.SettingRevision)}
+}
+
+// HasRevision reports whether the settings of a queue or a topic name a revision. Such a declaration is complete: the
+// number stands for one definition, whatever the earlier ones have set.
+func HasRevision(declared []protocol.Setting) bool {
+	return slices.ContainsFunc(declared, func(s protocol.Setting) bool {
+		isRevision := s.ID == protocol.SettingRevision || s.ID == protocol.SettingTopicRevision
+		return isRevision && s.Value != 0
+	})
 }
 
 // Outdated reports whether the request must have no effect. One without a revision is never outdated.

@@ -23,7 +23,7 @@ const (
 	maxHeader = 255 // protocol.MaxHeaderName
 )
 
-// special has the characters that a backslash makes literal.
+// special has the characters that a filter's own syntax uses. A backslash makes them literal; see also isOptionalEscape.
 const special = `,*=\ `
 
 // Pattern is a parsed filter. It is immutable.
@@ -126,7 +126,7 @@ func parseWord(text string) (literal string, isPrefix bool, err error) {
 	for i := 0; i < len(text); i++ {
 		isLast := i == len(text)-1
 		switch c := text[i]; {
-		case c == '\\' && (isLast || strings.IndexByte(special, text[i+1]) < 0):
+		case c == '\\' && (isLast || strings.IndexByte(special, text[i+1]) < 0 && !isOptionalEscape(text[i:])):
 			return "", false, errors.New(`has a backslash that escapes nothing (a literal one is \\)`)
 		case c == '\\':
 			i++

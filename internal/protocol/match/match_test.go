@@ -48,7 +48,16 @@ func TestMatchingAllocatesNothing(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(10, func() { p.Mark(value, marked) }))
 }
 
-func TestWarningsSuggestFiltersThatWork(t *testing.T) {
+func TestRefusalsSuggestFiltersThatWork(t *testing.T) {
+	refusal := func(written string) string {
+		err := RefuseForeign(written)
+		require.Error(t, err, written)
+		escaped := Escaped(written)
+		require.NoError(t, RefuseForeign(escaped))
+		require.True(t, Same(written, escaped), escaped)
+		require.Equal(t, written, Stored(escaped))
+		return err.Error()
+	}
 	for written, meant := range map[string]string{
 		"type=order.>":                 "type=order.*",
 		"type=order.#,payment.*":       "type=order.*,payment.*",
@@ -63,19 +72,24 @@ func TestWarningsSuggestFiltersThatWork(t *testing.T) {
 		"type='order.placed','a'":      "type=order.placed,a",
 		`"type=order.placed"`:          "type=order.placed",
 	} {
-		_, suggested, _ := strings.Cut(Warning(written), "you probably mean ")
+		_, suggested, _ := strings.Cut(refusal(written), "you probably mean ")
+		suggested, _, _ = strings.Cut(suggested, ";")
 		require.Equal(t, meant, suggested, written)
-		require.Empty(t, Warning(suggested))
+		require.NoError(t, RefuseForeign(suggested))
 		p, err := Parse(suggested)
 		require.NoError(t, err)
 		require.True(t, p.Matches([]byte("order.placed")), suggested)
 	}
 	for _, written := range []string{"type=%.placed", "type=order/+/eu", "type=order.[a-z]+", "type=order.{a,b}", "type=order.pa?d"} {
-		require.Contains(t, Warning(written), "only exact values and prefixes", written)
+		require.Contains(t, refusal(written), "only exact values and prefixes", written)
 	}
 	for _, plain := range []string{"", "-", "type=*", "type=order.*,a b", "lang=c#,c++", "type=application/ld+json", "name=o'brien", `type=a\,b`} {
-		require.Empty(t, Warning(plain), plain)
+		require.NoError(t, RefuseForeign(plain), plain)
+		require.Equal(t, plain, Stored(plain))
 	}
+	require.Contains(t, refusal(`type=a\\|b`), `write a\\\|b`)
+	_, err := Parse(`type=order\..*`)
+	require.ErrorContains(t, err, "escapes nothing")
 }
 
 func TestNarrows(t *testing.T) {

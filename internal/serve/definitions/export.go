@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -152,7 +153,7 @@ func (x *exporter) writeQueues(ctx context.Context, topic string) error {
 		x.header(kindQueue, topic, q.Spec.Name)
 		x.writeSettings(nonDefault(q.Spec.Settings))
 		if q.Spec.Match != "" {
-			x.line(keyMatch, quoteValue(keyMatch, q.Spec.Match))
+			x.line(keyMatch, quoteValue(keyMatch, match.Escaped(q.Spec.Match)))
 		}
 		if hasOwnDeadLetters(topic, &q.Spec) {
 			x.line(keyDeadLetters, deadLettersText(topic, &q.Spec))

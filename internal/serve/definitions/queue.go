@@ -47,7 +47,6 @@ func (s *Set) readQueue(sec *section, found *problems) {
 	sec.readEntries(keys, found, func(e entry) (err error) {
 		switch e.key {
 		case keyMatch:
-			s.warn(e.at, match.Warning(e.value))
 			return q.readFilter(e.value)
 		case keyDeadLetters:
 			if q.spec.DeadLetter = e.value; e.value == none {
@@ -104,6 +103,12 @@ func (p *plan) planQueue(ctx context.Context, q *queue) error {
 			return err
 		}
 	}
+	p.conflict(q.section, keyMatch, settingrules.CheckNewFilter(have.Spec.Match, q.spec.Match))
+	if exists && settingrules.HasRevision(q.spec.Settings) {
+		completed := *q
+		completed.spec = settingrules.CompleteQueue(q.topic, &have.Spec, &q.spec)
+		q = &completed
+	}
 	ttl, _ := state.after.Get(protocol.SettingTTL)
 	after := settingrules.ApplyToQueue(have.Spec.Settings, q.spec.Settings)
 	p.conflict(q.section, "", cmp.Or(q.spec.Check(), settingrules.CheckQueue(q.spec.Name, after, catalog.Millis(ttl))))
@@ -151,10 +156,10 @@ func (q *queue) changes(have *protocol.SubscriptionSpec) (changes []change) {
 			changes = append(changes, c)
 		}
 	}
-	if q.has(keyMatch) && !settingrules.NamesFilter(have, q.spec.Match) {
+	if q.spec.Match != "" && !settingrules.NamesFilter(have, q.spec.Match) {
 		changes = append(changes, change{keyMatch, filterText(have.Match), filterText(q.spec.Match), true})
 	}
-	if was, is := deadLettersText(q.topic, have), deadLettersText(q.topic, &q.spec); q.has(keyDeadLetters) && was != is {
+	if was, is := deadLettersText(q.topic, have), deadLettersText(q.topic, &q.spec); q.spec.DeadLetter != "" && was != is {
 		changes = append(changes, change{keyDeadLetters, was, is, is == none})
 	}
 	return changes
@@ -175,11 +180,11 @@ func weakensQueue(s protocol.Setting, old uint64) bool {
 
 // noteQueue notes what applying the section leaves as it is.
 func (p *plan) noteQueue(q *queue, have *protocol.SubscriptionInfo) {
-	p.noteKeptSettings(q.section, have.Spec.Settings)
-	if have.Spec.Match != "" && !q.has(keyMatch) {
+	p.noteKeptSettings(q.section, have.Spec.Settings, q.spec.Settings)
+	if have.Spec.Match != "" && q.spec.Match == "" {
 		p.noteKept(q.section, keyMatch, have.Spec.Match)
 	}
-	if hasOwnDeadLetters(q.topic, &have.Spec) && !q.has(keyDeadLetters) {
+	if hasOwnDeadLetters(q.topic, &have.Spec) && q.spec.DeadLetter == "" {
 		p.noteKept(q.section, keyDeadLetters, deadLettersText(q.topic, &have.Spec))
 	}
 	if q.has(keyStart) {
@@ -187,9 +192,6 @@ func (p *plan) noteQueue(q *queue, have *protocol.SubscriptionInfo) {
 	}
 	if q.has(keyKind) && q.spec.Kind != have.Spec.Kind {
 		p.note(q.section, "kind has no effect, because the queue exists")
-	}
-	if warning := settingrules.BacklogWarning(q.topic, have, q.spec.Match); warning != "" && q.has(keyMatch) {
-		p.note(q.section, "%s", warning)
 	}
 }
 

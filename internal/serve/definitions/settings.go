@@ -60,11 +60,11 @@ func nonDefault(list []protocol.Setting) []protocol.Setting {
 	})
 }
 
-// noteKeptSettings notes the settings of an object that its section does not name.
-func (p *plan) noteKeptSettings(s *section, have []protocol.Setting) {
+// noteKeptSettings notes the settings of an object that applying its section does not set.
+func (p *plan) noteKeptSettings(s *section, have, applied []protocol.Setting) {
 	for _, kept := range nonDefault(have) {
-		if name := kept.ID.Spec().Name; !s.has(name) {
-			p.noteKept(s, name, settingText(kept.ID, kept.Value))
+		if _, isSet := protocol.TopicSettings(applied).Get(kept.ID); !isSet {
+			p.noteKept(s, kept.ID.Spec().Name, settingText(kept.ID, kept.Value))
 		}
 	}
 }

@@ -34,6 +34,11 @@ func (p *plan) planTopic(ctx context.Context, t *topic) error {
 	if err != nil {
 		return err
 	}
+	if state.info != nil && settingrules.HasRevision(t.settings) {
+		if t, err = p.completed(ctx, t, state.info); err != nil {
+			return err
+		}
+	}
 	state.after = slices.Concat(t.settings, state.after) // Get finds the first
 	if state.info == nil {
 		p.conflict(t.section, "", manage.CheckSettingsChange(t.name, nil, t.settings))
@@ -57,7 +62,7 @@ func (p *plan) planTopic(ctx context.Context, t *topic) error {
 		refusal = manage.CheckMovingKeys(ctx, p.client, t.name, request)
 	}
 	p.conflict(t.section, blamed, refusal)
-	p.noteKeptSettings(t.section, have)
+	p.noteKeptSettings(t.section, have, t.settings)
 	removal := manage.PreviewSettingsChange(ctx, p.client, state.info, request)
 	for _, warning := range removal.Warnings() {
 		p.note(t.section, "%s", warning)
@@ -74,6 +79,22 @@ func (p *plan) planTopic(ctx context.Context, t *topic) error {
 		return err
 	})
 	return p.noteUndeclared(ctx, t)
+}
+
+// completed returns a section with a revision as the change that also resets what it omits.
+func (p *plan) completed(ctx context.Context, t *topic, info *protocol.TopicInfo) (*topic, error) {
+	defaults, err := p.client.TopicDefaults(ctx, t.name)
+	if err != nil {
+		return nil, err
+	}
+	whole := *t
+	whole.settings = slices.Clone(t.settings) // with a lower number of partitions, which is a conflict
+	for _, s := range settingrules.CompleteTopic(info.Settings, t.settings, defaults) {
+		if _, named := protocol.TopicSettings(t.settings).Get(s.ID); !named {
+			whole.settings = append(whole.settings, s)
+		}
+	}
+	return &whole, nil
 }
 
 // changes compares the section with a topic's settings. The request has those that differ, and the revision.

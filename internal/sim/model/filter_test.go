@@ -19,7 +19,7 @@ func withFilteredMessage() (*JobTopic, *Queue) {
 	t.Stored = append(t.Stored, &Message{Address: address, Number: 2, Intact: true, Sequence: 2, At: 5 * ms})
 	q.Trace = append(q.Trace, Event{Address: address, Kind: Filtered, Sequence: 4, At: 7 * ms})
 	q.Statuses = []Status{{Number: 2, State: StateSettled, Filtered: true}}
-	q.Counts = Counts{Accepted: 3, Acked: 3}
+	q.Counts = Counts{Accepted: 3, Acked: 2, Filtered: 1}
 	return t, q
 }
 

@@ -207,10 +207,10 @@ func (s Status) String() string {
 }
 
 // Counts are the counters of a queue.
-type Counts struct{ Accepted, Unsettled, Acked, Dead, Expired int }
+type Counts struct{ Accepted, Unsettled, Acked, Dead, Expired, Filtered int }
 
 // Withdrawn counts the jobs that were cancelled or replaced, which also count as expired, and the messages that were
-// filtered, which also count as acked.
+// filtered.
 type Withdrawn struct{ Cancelled, Replaced, Filtered int }
 
 // Letter is a dead letter.

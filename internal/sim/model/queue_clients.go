@@ -116,7 +116,7 @@ func (r *replay) checkTotals() {
 	for _, j := range r.filtered {
 		r.require(letters[j.Address] == 0, "filter/unused", j, "it has a dead letter")
 	}
-	want := Counts{Accepted: len(r.filtered), Acked: len(r.filtered)}
+	want := Counts{Accepted: len(r.filtered), Filtered: len(r.filtered)}
 	withdrawn := Withdrawn{Filtered: len(r.filtered)}
 	for _, j := range slices.Concat(r.partitions...) {
 		want.Accepted++

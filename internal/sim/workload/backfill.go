@@ -127,12 +127,18 @@ func (w *backfill) createAndFilterBacklog(ctx context.Context, spec protocol.Sub
 	if _, err := w.admin.AlterSubscription(ctx, w.topic, spec); err != nil {
 		return err
 	}
-	filtered, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
-	w.Note(w.admin.Name, "filters %d waiting jobs of queue %s, error %v", filtered, spec.Name, err)
-	if filtered > 0 {
+	// During a hold, a checkpoint does not save which jobs the filter has yet to examine.
+	if w.HeldBefore("0.10.0") || len(w.history.Queues)%2 == 0 {
+		filtered, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
+		w.Note(w.admin.Name, "filters %d waiting jobs of queue %s, error %v", filtered, spec.Name, err)
+		if err != nil {
+			return err
+		}
+	}
+	if info, err := w.admin.DescribeSubscription(ctx, w.topic, spec.Name); err == nil && info.Counts.Filtered() > 0 {
 		w.Reach("waiting job filtered")
 	}
-	return err
+	return nil
 }
 
 // Drain implements Workload.
@@ -147,7 +153,7 @@ func (w *backfill) Drain(ctx context.Context) error {
 				return err
 			}
 			w.Require(info.Counts.Balanced(), "queue/counts", "the counters of queue %s do not add up: %+v", q.Name, info.Counts)
-			if info.Counts.Acked < info.Counts.Accepted {
+			if info.Counts.Acked+info.Counts.Filtered() < info.Counts.Accepted {
 				return fmt.Errorf("queue %s has %+v", q.Name, info.Counts)
 			}
 		}

@@ -91,7 +91,7 @@ func tunedCatalog() []catalogEntry {
 		{"strict_lanes", ordinary, 20, yes},
 		{"dead_expired", ordinary, 20, yes},
 		{"rate", ordinary, 15, []string{"15/s", "40/s"}},
-		{"retain", ordinary, 45, []string{"no"}},
+		{"retain", ordinary, 45, yes},
 		{"fair", ordinary, 30, yes},
 		{"ordered", ordinary, 15, yes},
 		{"key_in_flight", ordinary, 25, []string{"1", "2"}},

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -8,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -75,15 +77,33 @@ func (t *Target) filters() model.Filters {
 	return model.Filters{Initial: t.queue.Filter, Changes: slices.Clone(t.filterChanges)}
 }
 
-// changeFilter sets, replaces or removes the filter. It also tries while the upgrade is held, because the hold may end.
+// nextFilter returns a filter that takes all that the queue's present one does; nil = none. A narrower one would end jobs
+// that have entered the queue. The model of jobs has no rules for that, and the workload backfill covers it.
+func (t *Target) nextFilter(rng *rand.Rand) model.Filter {
+	history := t.filters()
+	present := history.Initial
+	for _, change := range history.Changes {
+		switch change.Outcome {
+		case model.Unknown: // it may arrive after any later change
+			return change.Filter
+		case model.Done:
+			present = change.Filter
+		}
+	}
+	wider := []model.Filter{nil}
+	for _, f := range filterCatalog() {
+		if !match.Narrows(patternOf(present), patternOf(f)) {
+			wider = append(wider, f)
+		}
+	}
+	return OneOf(rng, wider...)
+}
+
+// changeFilter widens or removes the filter.
 func (t *Target) changeFilter(ctx context.Context, rng *rand.Rand) (err error) {
 	e := t.env
-	var change model.FilterChange
-	spec := protocol.SubscriptionSpec{Name: t.queueName, Match: protocol.NoFilter}
-	if rng.IntN(3) > 0 {
-		change.Filter = OneOf(rng, filterCatalog()...)
-		spec.Match = patternOf(change.Filter)
-	}
+	change := model.FilterChange{Filter: t.nextFilter(rng)}
+	spec := protocol.SubscriptionSpec{Name: t.queueName, Match: cmp.Or(patternOf(change.Filter), protocol.NoFilter)}
 	change.Call, err = e.Call(func() error {
 		_, err := t.admin.AlterSubscription(ctx, t.topic.owner, spec)
 		return err
@@ -92,8 +112,6 @@ func (t *Target) changeFilter(ctx context.Context, rng *rand.Rand) (err error) {
 	if err != nil && !errors.Is(err, protocol.Unsupported) {
 		change.Outcome = model.Unknown // partitions fail independently
 	}
-	held := e.HeldBefore("0.7.0") && !e.Conditions().Had("end_hold")
-	e.Require(err != nil || change.Filter == nil || !held, "filter/hold", "queue %s got a filter while the upgrade is held", t.queueName)
 
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -221,5 +221,5 @@ func (w *jobs) counts(ctx context.Context, q *jobQueue) (model.Counts, error) {
 	c := info.Counts
 	w.Require(c.Balanced(), "queue/counts", "the counters of queue %s do not add up: %+v", q.Name, c)
 	return model.Counts{Accepted: int(c.Accepted), Unsettled: int(c.Ready + c.Leased + c.Retrying),
-		Acked: int(c.Acked), Dead: int(c.Dead), Expired: int(c.Expired)}, err
+		Acked: int(c.Acked), Dead: int(c.Dead), Expired: int(c.Expired), Filtered: int(c.Filtered())}, err
 }

@@ -60,8 +60,8 @@ var adminCases = []testCase{
 			s.ok(ensure(step.declared))
 			s.soon("the topic's settings", func() bool { return s.settingsOf("orders") == step.want })
 		}
-		require.ErrorContains(s, ensure(TopicSettings{1, time.Hour, 3}), "partitions")
-		require.Equal(s, second, s.settingsOf("orders"))
+		s.ok(ensure(TopicSettings{2, 48 * time.Hour, 3})) // a rollback, which cannot remove partitions
+		s.soon("the topic's settings", func() bool { return s.settingsOf("orders") == TopicSettings{3, 48 * time.Hour, 3} })
 	}},
 
 	{"a paused queue finishes its leased jobs and starts no others", []Feature{Queues, Administering}, func(s *scene) {

@@ -15,7 +15,7 @@ type Declaration struct {
 
 // declarationCases cover rollbacks. The queue begins with the settings of the deployment that is rolled back.
 var declarationCases = []testCase{
-	{"a complete declaration restores the defaults and keeps a pause", []Feature{Queues, Completing}, func(s *scene) {
+	{"a declaration with a revision restores the defaults and keeps a pause", []Feature{Queues, Completing}, func(s *scene) {
 		s.queue("earlier", "max_attempts=3", "revision=3")
 		spec := s.spec("q", []string{"max_attempts=8", "rate=1/h", "visibility=1h", "match=h=placed", "revision=2"})
 		spec.DeadLetter = "elsewhere"
@@ -23,7 +23,7 @@ var declarationCases = []testCase{
 		s.ok(err)
 		s.ok(s.admin.PauseSubscription(s.Context(), Topic, "q"))
 
-		s.declare(Declaration{MaxAttempts: 3, Revision: 3, Complete: true})
+		s.declare(Declaration{MaxAttempts: 3, Revision: 3})
 		got, want := s.describe("q").Spec, s.describe("earlier").Spec
 		require.ElementsMatch(s, want.Settings.WithPaused(true), got.Settings)
 		require.Equal(s, want.DeadLetter, got.DeadLetter)
@@ -37,17 +37,17 @@ var declarationCases = []testCase{
 		s.awaitRuns(2)
 	}},
 
-	{"an outdated or partial declaration restores nothing", []Feature{Completing}, func(s *scene) {
-		s.queue("q", "max_attempts=8", "rate=1/h", "match=h=placed", "revision=2")
+	{"a declaration loses no jobs by what it omits, and an outdated one changes nothing", []Feature{Completing}, func(s *scene) {
+		s.queue("q", "max_attempts=8", "rate=1/h", "dead_expired=yes", "match=h=placed", "revision=2")
 		before := s.describe("q").Spec
-		s.declare(Declaration{MaxAttempts: 3, Revision: 1, Complete: true})
+		s.declare(Declaration{MaxAttempts: 3, Revision: 1})
 		require.Equal(s, before, s.describe("q").Spec)
 
-		s.declare(Declaration{MaxAttempts: 3, Revision: 3})
+		s.declare(Declaration{MaxAttempts: 3, Revision: 3, Complete: true})
 		after := s.describe("q").Spec
 		require.EqualValues(s, 3, after.Settings.Get(protocol.SettingMaxAttempts))
-		require.EqualValues(s, 24, after.Settings.Get(protocol.SettingRate))
-		require.Equal(s, "h=placed", after.Match)
+		require.Zero(s, after.Settings.Get(protocol.SettingRate))
+		require.EqualValues(s, 1, after.Settings.Get(protocol.SettingDeadExpired))
 	}},
 }
 

@@ -118,8 +118,8 @@ const (
 	Flows      Feature = "flows"                       // Interface.Flows, which 0.5.0 lacks
 	SharedRate Feature = "one rate for all partitions" // 0.4.0 divides it among them
 	FreedKeys  Feature = "freeing a key in backoff"    // backoff_frees_key, which 0.5.0 lacks
-	Inheriting Feature = "steps that inherit"          // inherit_key and inherit_priority, which 0.6.0 lacks
-	Filters    Feature = "filters"                     // they see Message.Header; 0.6.0 lacks them
+	Inheriting Feature = "steps that inherit"          // by default, which 0.9.0 lacks
+	Filters    Feature = "filters"                     // they see Message.Header; 0.9.0 counts differently, and keeps the backlog
 	Matching   Feature = "working with a filter"       // Worker.Match, and a filter on the driver's queue
 	Sets       Feature = "handlers of several jobs"    // Worker.SetSize; only with Interface.Handlers
 	Completing Feature = "complete declarations"       // Declaration.Complete, which 0.8.0 lacks

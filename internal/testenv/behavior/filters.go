@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// filterCases cover queues that take only some messages. A filtered message counts as acked.
+// filterCases cover queues that take only some messages.
 var filterCases = []testCase{
 	{"filters see the header of a message", []Feature{Filters}, func(s *scene) {
 		s.queue("q")
@@ -16,25 +16,47 @@ var filterCases = []testCase{
 		s.publishEvents("paid", "packed", "paid.late", "Paid", "é")
 		s.publish(Message{Value: "paid"})
 		s.awaitCounts("q", counts{Ready: 6})
-		s.awaitCounts("exact", counts{Ready: 2, Acked: 4})
-		s.awaitCounts("prefix", counts{Ready: 3, Acked: 3})
+		s.awaitFiltered("exact", 4, counts{Ready: 2})
+		s.awaitFiltered("prefix", 3, counts{Ready: 3})
 	}},
 
 	{"a worker creates its queue with a filter and outlasts a change", []Feature{Queues, Filters, Matching}, func(s *scene) {
 		s.publishEvents("placed", "paid")
 		s.work(Worker{Match: "h=paid"})
 		s.awaitRuns(1)
-		s.awaitCounts("q", counts{Acked: 2})
+		s.awaitFiltered("q", 1, counts{Acked: 1})
 
 		s.alterQueue("q", "match=h=placed,sent")
 		s.sleep(s.ample(moment)) // for the change to reach every leader
 		s.publishEvents("paid", "sent")
-		s.awaitCounts("q", counts{Acked: 4})
+		s.awaitFiltered("q", 2, counts{Acked: 2})
 		s.alterQueue("q", "match=-")
 		s.sleep(s.ample(moment))
 		s.publishEvents("lost")
-		s.awaitCounts("q", counts{Acked: 5})
+		s.awaitFiltered("q", 2, counts{Acked: 3})
 		s.ran("paid#1", "sent#1", "lost#1")
+	}},
+
+	{"a new filter ends the waiting jobs that do not match", []Feature{Queues, Filters, Matching}, func(s *scene) {
+		s.queue("q")
+		s.publishEvents("placed", "refunded", "placed")
+		s.alterQueue("q", "match=h=refunded")
+		s.work(Worker{Match: "h=refunded"})
+		s.awaitFiltered("q", 2, counts{Acked: 1})
+		s.awaitRuns(1)
+		s.ran("refunded#1")
+	}},
+
+	{"another system's wildcard is refused unless it is escaped", []Feature{Queues, Filters, Matching}, func(s *scene) {
+		s.publishEvents("order.placed", "order.#")
+		ctx, cancel := context.WithTimeout(s.Context(), patience)
+		defer cancel()
+		err := s.in.Driver.Work(ctx, s.at, Worker{Queue: "q", Match: "h=order.#", Slots: 1, Drain: moment})
+		require.ErrorContains(s, err, "you probably mean h=order.*")
+
+		s.work(Worker{Match: `h=order.\#`})
+		s.awaitRuns(1)
+		s.awaitFiltered("q", 1, counts{Acked: 1})
 	}},
 
 	{"a worker with another or a bad filter is refused", []Feature{Queues, Filters, Matching}, func(s *scene) {

@@ -371,7 +371,10 @@ func (httpDriver) Redrive(ctx context.Context, e Endpoint, onlyFailed bool) erro
 }
 
 func declareOverHTTP(ctx context.Context, e Endpoint, d Declaration) error {
-	body := fields{"settings": fields{"max_attempts": d.MaxAttempts, "revision": d.Revision}, "complete": d.Complete}
+	body := fields{"settings": fields{"max_attempts": d.MaxAttempts, "revision": d.Revision}}
+	if d.Complete {
+		body["complete"] = true
+	}
 	return request{method: "PATCH", path: topicPath + "/queues/q", body: marshal(body)}.call(ctx, e, nil)
 }
 

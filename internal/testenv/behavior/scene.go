@@ -217,7 +217,13 @@ func (s *scene) eventually(done func() bool) bool {
 // awaitCounts waits until a queue has these counters. Accepted is their sum.
 func (s *scene) awaitCounts(queue string, want counts) {
 	s.Helper()
-	want.Accepted = want.Ready + want.Leased + want.Retrying + want.Acked + want.Dead + want.Expired
+	s.awaitFiltered(queue, 0, want)
+}
+
+// awaitFiltered is awaitCounts for a queue whose filter has kept some messages out.
+func (s *scene) awaitFiltered(queue string, filtered uint64, want counts) {
+	s.Helper()
+	want.Accepted = want.Ready + want.Leased + want.Retrying + want.Acked + want.Dead + want.Expired + filtered
 	var got counts
 	s.eventually(func() bool { got = s.describe(queue).Counts; return got == want })
 	require.Equal(s, want, got, "counters of %s after the jobs %v", queue, s.jobs())

@@ -126,7 +126,7 @@ func lackedBy(release releases.Release) (features []Feature) {
 	if release.Level <= levelOf050 {
 		features = append(features, Following, Flows, FreedKeys)
 	}
-	if release.Level < meta.LevelStepPlacement {
+	if release.Level < meta.LevelSavedBacklogs {
 		features = append(features, Inheriting, Filters)
 	}
 	if release.Level <= levelOf080 {

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"flag"
 
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -20,7 +18,7 @@ const MatchNone = "none"
 // MatchHelp is the section about filters in the help of a command.
 const MatchHelp = "# Filters\n" +
 	"With --match 'type=order.refunded,payment.*', the queue takes only the messages whose header type has one of " +
-	"these values. A final * makes a value a prefix. Other messages are not delivered, and count as acked."
+	"these values. A final * makes a value a prefix. Other messages are not delivered, and count as filtered."
 
 // MatchFlag is the filter as protocol.SubscriptionSpec.Match takes it. It is empty if the flag was not given.
 type MatchFlag struct{ text string }
@@ -42,13 +40,6 @@ func (v *MatchFlag) Set(text string) error {
 	}
 	v.text = text
 	return nil
-}
-
-// Warn says if the filter seems to be written for another broker.
-func (v *MatchFlag) Warn(c *cli.Call) {
-	if warning := match.Warning(v.text); warning != "" {
-		c.Notice("warning: %s", warning)
-	}
 }
 
 // String returns the filter.

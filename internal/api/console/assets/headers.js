@@ -11,7 +11,7 @@ const plumbing = /^(x-(?!job-type$|cron-name$)|traceparent$|tracestate$|baggage$
 // matchFor returns the filter that selects a header's value, or undefined if a filter cannot spell it.
 function matchFor({ name, value }) {
   const spellable = text => Boolean(text) && !/\p{Cc}/u.test(text);
-  const escaped = text => text.replace(/[,*=\\ ]/g, '\\$&');
+  const escaped = text => text.replace(/[,*=\\ '"`|()[\]{}^?>#+%$]/g, '\\$&');
   const endsLikeOperator = /[!<>~^]$/.test(name); // the broker refuses a filter such as a!=b
   if (!spellable(name) || !spellable(value) || endsLikeOperator) return undefined;
   const match = `${escaped(name)}=${escaped(value)}`;

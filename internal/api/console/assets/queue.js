@@ -4,9 +4,6 @@ import { link } from './dom.js';
 
 export const unsettled = ({ counts, behind_transaction: held = 0 }) => counts.ready + counts.leased + counts.retrying + held;
 
-// The broker's count of acked messages includes those that the queue's filter kept out.
-export const ackedByWorkers = (counts, filtered = 0) => Math.max(0, counts.acked - filtered);
-
 // The broker keeps the letters of a dead-letter topic in a queue of this name.
 export const holdsDeadLetters = queue => queue.name === 'dead-letters';
 

@@ -22,8 +22,9 @@ func TestQueueFilter(t *testing.T) {
 	b.see("dialog .note.bad", "*")
 	b.enter("match", "type=<b>paid</b>,sent.*")
 	b.click("dialog button", "Save")
-	b.see("dialog .note", "literally")
-	b.click("dialog button", "OK")
+	b.see("dialog .note.bad", "another system's pattern")
+	b.enter("match", `type=<b\>paid</b\>,sent.*`)
+	b.click("dialog button", "Save")
 	b.see("main", "takes only type=<b>paid</b>,sent.*")
 
 	publish(t, server.Client, client.Message{Topic: "t", Value: []byte("unwanted")})
@@ -36,10 +37,6 @@ func TestQueueFilter(t *testing.T) {
 	b.see("main td", "filter")
 
 	b.open("/topics/t/queues/q/settings")
-	b.click("main button", "Filter backlog")
-	b.see("dialog .note", "does not match 0 waiting jobs")
-	b.click("dialog button", "Filter")
-	b.see("body", "0 jobs filtered")
 	b.click("main button", "Edit filter")
 	b.enter("match", "")
 	b.click("dialog button", "Save")

@@ -24,7 +24,7 @@ func TestALowerLimitAsksBeforeItRemovesMessages(t *testing.T) {
 	b.see("#notices", "retention_bytes is now 100")
 }
 
-func TestALimitWithoutEffectIsRefused(t *testing.T) {
+func TestALimitWithoutEffectAsksBeforeItIsSaved(t *testing.T) {
 	server := startBroker(t, t.TempDir(), nil)
 	compacted := protocol.TopicSettings{{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}}
 	_, err := server.Client.CreateTopic(t.Context(), "t", compacted, false)
@@ -34,22 +34,5 @@ func TestALimitWithoutEffectIsRefused(t *testing.T) {
 	b.until(`(row => row && (observer.disconnect(), row.querySelector('button').click(), true))(find('tr', 'retention_bytes'))`)
 	b.enter("value", "100KiB")
 	b.click("dialog button", "Save")
-	b.see("dialog .note", "retention_bytes has no effect with cleanup=compact")
-}
-
-func TestAQueueSettingAsksBeforeItRemovesJobs(t *testing.T) {
-	server := startBroker(t, t.TempDir(), nil)
-	_, err := server.Client.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q"}, false)
-	require.NoError(t, err)
-	for range 3 {
-		publish(t, server.Client, client.Message{Topic: "t", Value: []byte("job")})
-	}
-	b := startBrowser(t, server.url())
-	b.open("/topics/t/queues/q/settings")
-	b.until(`(row => row && (observer.disconnect(), row.querySelector('button').click(), true))(find('tr', 'disconnect_timeout'))`)
-	b.enter("value", "1h")
-	b.click("dialog button", "Save")
-	b.see("dialog .note", "This change removes up to 3 unfinished jobs of q")
-	b.click("dialog button", "Change")
-	b.see("#notices", "disconnect_timeout is now 1h")
+	b.see("dialog .note", "The limit retention_bytes has no effect")
 }

@@ -337,7 +337,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(204, "POST"+queue+"/leave", `{"consumer":"worker-1"}`)
 	c.call(200, "POST"+queue+"/rewind", `{"to":"start"}`)
 	c.call(200, "POST"+queue+"/withdraw-rewind", `{"preview":true}`)
-	c.call(200, "PATCH"+queue, `{"match":"type=a.>"}`)
+	c.call(200, "PATCH"+queue, `{"match":"type=a.*"}`)
 	c.call(200, "POST"+queue+"/filter-backlog", `{"dry_run":true}`)
 	c.call(204, "DELETE"+queue)
 	c.call(204, "DELETE"+topic)

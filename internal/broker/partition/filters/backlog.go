@@ -28,6 +28,9 @@ func (b *BacklogStep) Read(s *Scanner, end uint64) (to uint64, err error) {
 // UsesPatternOf reports whether a filter has not changed since the step began.
 func (b *BacklogStep) UsesPatternOf(f *Filter) bool { return f.pattern == b.scan.pattern }
 
+// Range returns the offsets [from, to) that the step has read.
+func (b *BacklogStep) Range() (from, to uint64) { return b.scan.from, b.scan.to }
+
 // Decisions returns what the pattern says of each message that the step has read.
 func (b *BacklogStep) Decisions() protocol.FilterRecord {
 	c := &b.scan
@@ -49,4 +52,49 @@ func (b *BacklogStep) Record(waiting []uint64) (r protocol.FilterRecord, filtere
 	}
 	r.Passed = string(passed)
 	return r, filtered
+}
+
+// stepBacklog examines the next part of a queue's Backlog, and ends the waiting jobs in it that do not match.
+func (s *Scanner) stepBacklog(queue Selector) (left outcome, err error) {
+	if !s.hasBacklog.Load() {
+		return left, nil
+	}
+	step, end, err := s.planBacklog(queue)
+	if step == nil {
+		return left, err
+	}
+	if step.scan.from < end {
+		_, left.readErr = step.Read(s, end)
+	}
+	st, err := s.host.OpenAvailableForChange()
+	if err != nil {
+		return left, err
+	}
+	generation := step.scan.generation
+	if st.FilterOf(generation) == nil {
+		st.Unlock()
+		return left, nil
+	}
+	more := st.LogBacklog(generation, step)
+	left.unread = more && left.readErr == nil
+	return left, st.AppendAndUnlock([]uint32{generation})
+}
+
+// planBacklog prepares the next step in a queue's Backlog, which may read up to end. It returns nil if nothing is due, or
+// if the filter may be outdated.
+func (s *Scanner) planBacklog(queue Selector) (step *BacklogStep, end uint64, err error) {
+	st, err := s.host.OpenAvailable()
+	if err != nil {
+		return nil, 0, err
+	}
+	defer st.Unlock()
+	for q := range st.FilteredQueues() {
+		if !queue.selects(q) || !q.Backlog.Pending() || st.FilterOutdated(q.Generation) {
+			continue
+		}
+		if from, end, due := st.NextInBacklog(q.Generation); due {
+			return NewBacklogStep(q, from), end, nil
+		}
+	}
+	return nil, 0, nil
 }

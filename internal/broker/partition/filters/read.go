@@ -32,6 +32,7 @@ type scan struct {
 	copies     []flow.Range // see Queue.Copies
 	mayWait    bool         // see maxWaitRounds
 	outdated   bool         // see Locked.FilterOutdated
+	hasBacklog bool         // see Backlog.Pending
 
 	to     uint64 // how far it has read
 	passed []byte // protocol.FilterRecord.Passed

@@ -4,6 +4,8 @@
 // partition's lock, once for all queues at that position, and appends its decisions as FILTER records. They are logged
 // because replay reads no ordinary messages. A FILTER record precedes every lease of its range, so it needs no flush.
 //
+// When a filter narrows, the Scanner also examines the jobs that the queue already has, its Backlog.
+//
 // Workers run the scanners in the background. A request that needs a current queue does steps itself. Steps may therefore
 // run concurrently: the first to finish counts, and the others are discarded.
 package filters
@@ -58,6 +60,10 @@ type Locked interface {
 	FilterOutdated(generation uint32) bool
 	// LogFilter applies a record, and adds it to the next append.
 	LogFilter(*protocol.FilterRecord)
+	// NextInBacklog returns the offsets that are due in the Backlog of an existing queue, from its first unsettled job on.
+	NextInBacklog(generation uint32) (from, end uint64, due bool)
+	// LogBacklog is LogFilter for a step in that Backlog. It reports whether more is due.
+	LogBacklog(generation uint32, step *BacklogStep) (more bool)
 	// AppendAndUnlock makes that append, and wakes the consumers of some queues. After an error the state has been rebuilt
 	// without the records.
 	AppendAndUnlock(changed []uint32) error
@@ -69,6 +75,7 @@ type Queue struct {
 	Generation uint32
 	Name       string
 	Filter     *Filter
+	Backlog    *Backlog
 	Copies     flow.Ranges // redriven copies of its steps, which pass although they need not be addressed to it
 }
 
@@ -80,9 +87,10 @@ type Scanner struct {
 	host    Host
 	pending *wait.Pool[*Scanner] // of its worker
 
-	inUse   atomic.Bool // some queue may have a filter; written under the partition's lock
-	failing atomic.Bool // the last round has failed
-	resting bool        // it has failed to change the state; only its worker uses this
+	inUse      atomic.Bool // some queue may have a filter; written under the partition's lock
+	hasBacklog atomic.Bool // some queue may have a pending Backlog; likewise
+	failing    atomic.Bool // the last round has failed
+	resting    bool        // it has failed to change the state; only its worker uses this
 
 	waiter wait.Waiter
 	parked atomic.Bool   // waiter is parked, or about to be
@@ -93,6 +101,7 @@ type Scanner struct {
 // examine. The caller holds the partition's lock.
 func (s *Scanner) Start() {
 	s.inUse.Store(true)
+	s.hasBacklog.Store(true)
 	s.pending.Put(s)
 }
 
@@ -120,6 +129,7 @@ func (s *Scanner) plan() (scans []scan, stable uint64, err error) {
 	slices.SortFunc(outdated, byPosition)
 	scans = append(scans, outdated...)
 	s.inUse.Store(len(scans) > 0)
+	s.hasBacklog.Store(slices.ContainsFunc(scans, func(c scan) bool { return c.hasBacklog }))
 	return scans, s.tracker.Stable().Offset, nil
 }
 
@@ -161,6 +171,7 @@ func newScan(st Locked, q Queue) scan {
 	f := q.Filter
 	c := scan{generation: q.Generation, name: q.Name, pattern: f.pattern, base: f.examined, from: f.scanned, to: f.scanned}
 	c.outdated = st.FilterOutdated(q.Generation)
+	c.hasBacklog = q.Backlog.Pending()
 	c.mayWait = !f.lag.reachedEnd && f.Behind() && f.lag.waited < maxWaitRounds
 	c.copies = q.copiesInStep(c.from)
 	return c
@@ -213,6 +224,14 @@ func (s *Scanner) round(recordAll bool) (outcome, error) {
 	left, err := s.apply(scans, stable, recordAll)
 	left.unread = left.unread || anyWaits
 	left.readErr = readErr
+	for i := 0; i < readers && err == nil; i++ {
+		if scans[i].hasBacklog {
+			var backlog outcome
+			backlog, err = s.stepBacklog(Numbered(scans[i].generation))
+			left.unread = left.unread || backlog.unread
+			left.readErr = cmp.Or(left.readErr, backlog.readErr)
+		}
+	}
 	return left, err
 }
 
@@ -320,7 +339,8 @@ func (s *Scanner) refresh(queue Selector, recordAll bool) {
 	if !s.inUse.Load() {
 		return
 	}
-	const attempts = 3 // the step that finished first may have begun before the call
+	_, _ = s.stepBacklog(queue) // the worker meets the same error, and reports it
+	const attempts = 3          // the step that finished first may have begun before the call
 	for range attempts {
 		left, _, err := s.stepFor(queue, protocol.NoStop, recordAll)
 		if err != nil || !left.discarded { // the worker meets the same error, and reports it
@@ -336,6 +356,9 @@ func (s *Scanner) refresh(queue Selector, recordAll bool) {
 func (s *Scanner) Await(ctx context.Context, name string, end uint64) error {
 	if !s.inUse.Load() {
 		return nil
+	}
+	if _, err := s.stepBacklog(Named(name)); err != nil {
+		return err
 	}
 	end = min(end, s.tracker.Stable().Offset)
 	clock := s.log.Node.Clock

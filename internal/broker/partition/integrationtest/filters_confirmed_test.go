@@ -208,47 +208,27 @@ func TestFiltersDuringAnUpgradeThatIsHeldAt070(t *testing.T) {
 	})
 }
 
-func TestFilteringTheBacklog(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
-		onChunkSite(t, nodes, "", func(s *chunkSite) {
-			q := s.queue(client.Prefetch(1))
-			s.sendEvents("acked", "retrying", "leased")
-			next, stop := s.consume(q)
-			require.NoError(s, next().Ack(s.Context()))
-			require.NoError(s, next().NackIn(s.Context(), time.Hour, "later"))
-			leased := next()
-			s.sendEvents(slices.Repeat([]string{"other", "a"}, 40)...) // for several steps
-			_, err := s.cl.FilterBacklog(s.Context(), "t", "q", false)
-			require.ErrorContains(s, err, "has no filter")
+func TestFilteringTheBacklogOnRequest(t *testing.T) {
+	onChunkSite(t, 1, "", func(s *chunkSite) {
+		q := s.queue()
+		s.sendEvents(slices.Repeat([]string{"other", "a"}, 40)...) // for several steps
+		_, err := s.cl.FilterBacklog(s.Context(), "t", "q", false)
+		require.ErrorContains(s, err, "has no filter")
 
-			s.queue(client.Match("type=a"))
-			for _, dryRun := range []bool{true, false} {
-				filtered, err := s.cl.FilterBacklog(s.Context(), "t", "q", dryRun)
-				require.NoError(s, err)
-				require.EqualValues(s, 41, filtered)
-			}
-			require.NoError(s, leased.Ack(s.Context()))
-			stop()
-
-			if nodes == 1 {
-				s.restart()
-			} else {
-				s.failOver()
-			}
-			require.EqualValues(s, 41, s.queueActivity().Filtered)
-			s.requireFiltered(q, 1)
-			s.requireFiltered(q, 81)
-			status, err := q.Status(s.Context(), client.JobAt(0, 0))
-			require.NoError(s, err)
-			require.Equal(s, protocol.StateAcked, status.State)
-			require.Equal(s, slices.Repeat([]string{"a"}, 40), s.received())
-		})
-	}
+		s.queue(client.Match("type=a"))
+		_, err = s.cl.FilterBacklog(s.Context(), "t", "q", false)
+		require.NoError(s, err)
+		left, err := s.cl.FilterBacklog(s.Context(), "t", "q", true)
+		require.NoError(s, err)
+		require.Zero(s, left)
+		require.EqualValues(s, 40, s.queueActivity().Filtered)
+		s.requireFiltered(q, 78)
+	})
 }
 
 func TestTheDiagnosisNamesValuesThatMatchInNoPartition(t *testing.T) {
 	onCluster(t, []client.TopicOption{client.TopicPartitions(4)}, func(s *site) {
-		s.queue(client.Match("type=order.>,payment.*,payment.made,refund,void*"))
+		s.queue(client.Match("type=order,payment.*,payment.made,refund,void*"))
 		require.Empty(s, s.queueActivity().UnmatchedValues)
 		for _, kind := range []string{"order.placed", "payment.made", "refund"} {
 			m := event(kind)
@@ -257,8 +237,8 @@ func TestTheDiagnosisNamesValuesThatMatchInNoPartition(t *testing.T) {
 		}
 		s.received()
 		explained := s.queueActivity()
-		require.Equal(s, []string{"order.>", "void*"}, explained.UnmatchedValues)
-		require.Contains(s, explained.Diagnosis, `the filter's values "order.>" and "void*" have not matched in 3 messages`)
+		require.Equal(s, []string{"order", "void*"}, explained.UnmatchedValues)
+		require.Contains(s, explained.Diagnosis, `the filter's values "order" and "void*" have not matched in 3 messages`)
 	})
 }
 

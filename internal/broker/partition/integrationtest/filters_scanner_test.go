@@ -239,7 +239,7 @@ func TestMatchesExpireOnceTheyAreExamined(t *testing.T) {
 		testenv.Sleep(2 * time.Second)
 		s.counts()
 		resume()
-		require.Equal(s, protocol.QueueCounts{Accepted: 12, Acked: 11, Expired: 1}, s.counts())
+		require.Equal(s, protocol.QueueCounts{Accepted: 12, Expired: 1}, s.counts())
 	})
 }
 

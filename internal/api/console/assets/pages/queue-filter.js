@@ -1,7 +1,6 @@
 // The filter of a queue.
 import { boundAt } from '../api.js';
 import { ask, button, card, field, h, mono, muted, note, notify } from '../dom.js';
-import { plural } from '../format.js';
 
 const noFilter = '-';
 
@@ -12,7 +11,7 @@ async function changeFilter(view, target, match) {
     title: 'Edit the filter', confirm: 'Save',
     body: [
       field('Filter', 'match', { value: match, placeholder: 'type=order.refunded,payment.*', help }),
-      note('This queue never delivers a message that it has filtered, even if you change the filter back. A worker that starts with a different filter is refused.', 'warn'),
+      note('The filter also applies to the jobs that are waiting. Only a rewind brings back a filtered message, even if you change the filter back. A worker that starts with a different filter is refused.', 'warn'),
     ],
     submit: form => sendBound('PATCH', target, { match: form.match || noFilter }),
   });
@@ -22,27 +21,12 @@ async function changeFilter(view, target, match) {
   if (done.warning) await ask({ title: 'The filter is saved, with a warning', confirm: 'OK', body: note(done.warning, 'warn'), submit: () => true });
 }
 
-async function filterBacklog(view, target) {
-  const sendBound = await boundAt('filterBacklog', target);
-  const request = dryRun => sendBound('POST', `${target}/filter-backlog`, { dry_run: dryRun });
-  const preview = await request(true);
-  const done = await ask({
-    title: 'Filter the backlog', confirm: 'Filter', danger: true,
-    body: note(`The filter does not match ${plural(preview.filtered, 'waiting job')}. This queue will not deliver them.`, 'warn'),
-    submit: () => request(false),
-  });
-  if (!done) return;
-  notify(`${plural(done.filtered, 'job')} filtered.`);
-  view.refresh();
-}
-
 // filterCard shows the filter of the queue at target.
 export function filterCard(view, target, denied) {
   const load = async () => ({ match: (await view.get(target, { partial: true })).match });
   return view.live(10, load, ({ match }) => {
     const text = match ? ['The queue takes only ', mono(match)] : muted('The queue takes every message.');
     const edit = button('Edit filter', () => changeFilter(view, target, match), { denied });
-    const apply = match && button('Filter backlog', () => filterBacklog(view, target), { denied });
-    return card('Filter', h('div.pad', {}, text), apply, edit);
+    return card('Filter', h('div.pad', {}, text), edit);
   });
 }

@@ -3,7 +3,6 @@ import { path } from '../api.js';
 import { h, link, mono, muted, tiles } from '../dom.js';
 import { count, duration } from '../format.js';
 import { atLeast } from '../partial.js';
-import { ackedByWorkers } from '../queue.js';
 import { diagnosisNote, queueDiagnosis } from './diagnosis.js';
 
 function countTiles(target, q, { counts, unavailable }) {
@@ -21,7 +20,7 @@ function countTiles(target, q, { counts, unavailable }) {
     unlessZero('Behind a transaction', q.behind_transaction, transactions, 'warn'),
     q.behind_transaction > 0 && ['Transaction open for', duration(q.behind_transaction_seconds)],
     unlessZero('Wait for the filter', q.unexamined, `${target}/activity`),
-    tile('Acked', counts && ackedByWorkers(counts, q.filtered), `${target}/finished?state=acked`),
+    tile('Acked', counts?.acked, `${target}/finished?state=acked`),
     tile('Dead', dead, `${target}/dead-letters`),
     unlessZero(q.superseded > 0 ? 'Expired or replaced' : 'Expired', expired, `${target}/finished?state=expired`, q.expired_per_second && 'bad'),
     unlessZero('Cancelled', q.cancelled, `${target}/finished?state=cancelled`),
@@ -36,8 +35,7 @@ const filterLine = (target, match) =>
 export function queueSummary(view, topic, name, lacks) {
   const target = path`/topics/${topic}/queues/${name}`;
   const load = async () => {
-    // The counts include partitions that an older release leads, but cannot be read without a quorum. They are read
-    // first, so that no message that is filtered meanwhile appears as acked.
+    // The counts include partitions that an older release leads, but cannot be read without a quorum.
     const { counts, unavailable, match } = await view.get(target, { partial: true }).catch(() => ({}));
     return { q: { ...await view.get(`${target}/activity`), topic, name }, described: { counts, unavailable, match } };
   };

@@ -3,7 +3,7 @@ import { boundAt, getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, h, heading, link, muted, note, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
-import { ackedByWorkers, filterWarning, holdsDeadLetters, queueLink, unsettled } from '../queue.js';
+import { filterWarning, holdsDeadLetters, queueLink, unsettled } from '../queue.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { diagnosisBadge } from './diagnosis.js';
@@ -20,10 +20,12 @@ const shownQueues = 200;
 
 const countColumn = (title, countOf) => [title, q => (countOf(q) || q.unavailable ? atLeast(q.unavailable, count(countOf(q))) : muted('0')), 'number'];
 
-const countColumns = (ackedTitle = 'Acked') => [
+const countColumns = () => [
   countColumn('Ready', q => q.counts.ready), countColumn('Leased', q => q.counts.leased), countColumn('Retrying', q => q.counts.retrying),
-  countColumn(ackedTitle, q => ackedByWorkers(q.counts, q.filtered)), countColumn('Dead', q => q.counts.dead), countColumn('Expired', q => q.counts.expired),
+  countColumn('Acked', q => q.counts.acked), countColumn('Dead', q => q.counts.dead), countColumn('Expired', q => q.counts.expired),
 ];
+
+const filteredColumns = rows => (rows.some(q => q.counts.filtered) ? [countColumn('Filtered', q => q.counts.filtered)] : []);
 
 // queueList shows the queues of the list at target, the largest backlog first.
 export function queueList(view, target, query) {
@@ -36,7 +38,6 @@ export function queueList(view, target, query) {
   const columns = [['Queue', q => [queueLink(q), q.match && h('span', { title: q.match }, ' ', badge('filter'))]], ['Topic', q => link(path`/topics/${q.topic}`, q.topic), 'wide'],
     ['State', q => [diagnosisBadge(q.activity), q.behind_transaction > 0 && muted(` ${count(q.behind_transaction)} behind a transaction`)]],
     ['Workers', q => atLeast(q.unavailable, count(q.activity?.worker_count)), 'number'], ...countColumns()];
-  const filteredColumns = queues => (queues.some(q => q.filtered) ? [countColumn('Filtered', q => q.filtered ?? 0)] : []);
   return view.live(5, load, ({ queues, total, complete, unavailable }) => [omitted({ unavailable }), card(plural(total, 'queue'), table([...columns, ...filteredColumns(queues)], queues, 'There are no queues.'),
     (total > queues.length || !complete) && muted(`The ${queues.length} largest backlogs${complete ? '' : ' among the first queues'}`))], { scans: true });
 }
@@ -65,11 +66,10 @@ function pauseSwitch(view, target, denied) {
     (paused ? actions(badge('paused', 'warn'), button('Resume', change('resume'), { denied })) : button('Pause', change('pause'), { denied })));
 }
 
-// partitionList cannot tell acked messages from filtered ones, because the broker does so only for the whole queue.
 function partitionList(view, target) {
   const columns = [['Partition', p => p.partition], ['Consumers', p => count(p.consumers), 'number'], ['Oldest unsettled', p => count(p.floor), 'number']];
-  const load = async () => ({ ...await view.get(target, { partial: true }), hasFiltered: (await view.get(`${target}/activity`)).filtered > 0 });
-  return view.live(3, load, q => [omitted(q), card('', table([...columns, ...countColumns(q.hasFiltered ? 'Acked or filtered' : 'Acked')], q.partitions ?? []))]);
+  return view.live(3, () => view.get(target, { partial: true }), ({ partitions = [], ...q }) =>
+    [omitted(q), card('', table([...columns, ...countColumns(), ...filteredColumns(partitions)], partitions))]);
 }
 
 const queueSettings = async (view, target, denied) => [filterCard(view, target, denied), await settingsTable(view, 'queue', target, denied)];

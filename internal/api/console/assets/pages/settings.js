@@ -5,7 +5,7 @@ import { actions, ask, button, card, facts, field, mono, muted, note, notify, ta
 const warningsOf = preview => [...(preview.removal?.warnings ?? []), preview.warning].filter(Boolean);
 
 // changeWarnings returns what a change of a topic or a queue would remove. If that is unknown, it fails, and so does the change.
-const changeWarnings = (target, settings) => send('PATCH', target, { settings, preview: true }).then(warningsOf);
+const changeWarnings = (target, settings) => send('PATCH', target, { settings, complete: false, preview: true }).then(warningsOf);
 
 const sentence = text => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
@@ -14,7 +14,8 @@ export async function settingsTable(view, kind, target, denied) {
   const specs = (await view.get('/settings'))[kind];
   const edit = async (spec, value) => {
     const sendBound = await boundAt(kind === 'queue' ? 'alterQueue' : 'alterTopic', target);
-    const save = settings => sendBound('PATCH', target, { settings });
+    // A change of the revision alone must not reset the other settings.
+    const save = settings => sendBound('PATCH', target, { settings, complete: false });
     let done = await ask({
       title: `Change ${spec.name}`, confirm: 'Save',
       body: [muted(spec.description), facts([['Now', value], ['Allowed', spec.values]]), field('New value', 'value', { value, choices: spec.choices, required: true }),
