@@ -97,7 +97,7 @@ class Overload(unittest.TestCase):
 
         self.enterContext(mock.patch("millrace._worker.OVERLOAD_BACKOFF", 1e6))
         with mock.patch.object(Transport, "send_once", side_effect=throttle) as send, self.assertLogs("millrace"):
-            Client("http://a.test").work("t", "q", print, stop=stop)
+            Client("http://a.test", token="").work("t", "q", print, stop=stop)
         self.assertEqual([call.args[0].path.rpartition("/")[2] for call in send.call_args_list], ["receive", "leave"])
 
 

@@ -291,7 +291,7 @@ function settlingInLines(jobs: number) {
     });
     return new Response(body, { headers: { 'Content-Type': inLines ? 'application/x-ndjson' : 'application/json' } });
   };
-  const client = new Client({ urls: 'http://a.invalid', logger: { warn: text => warnings.push(text) }, fetch });
+  const client = new Client({ urls: 'https://a.invalid', logger: { warn: text => warnings.push(text) }, fetch });
   return { client, unconfirmed, settled, warnings };
 }
 
@@ -432,7 +432,7 @@ await test("requests bypass Node's own fetch, and keep its User-Agent", async t 
 
 await test('a header that is added to one request does not reach the next', async () => {
   const client = new Client({
-    urls: 'http://a.invalid',
+    urls: 'https://a.invalid',
     fetch: (url, init) => {
       const headers = init?.headers as { added?: string };
       headers.added ??= (url as URL).pathname;
