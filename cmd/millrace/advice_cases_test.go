@@ -147,7 +147,7 @@ var existsAdvice = []adviceCase{
 			worker := u.queue("t", name, options...)
 			u.cannotStart(worker)
 			u.acks(u.queue("t", name))
-			u.follows("queues set")
+			u.confirms("queues set")
 			u.acks(worker)
 		}
 	}},
