@@ -219,10 +219,14 @@ func Latest() QueueOption { return setting(protocol.SettingLatest, 1) }
 func Quiet(d time.Duration) QueueOption { return durationSetting(protocol.SettingQuiet, d) }
 
 // Retain counts the topic's retention from the end of each job, so that it spares unsettled messages and recent results.
-// The topic's size limit and times to live still apply.
+// That is the default, except in SQS queues and share groups. The topic's size limit and times to live still apply.
 //
 // [TopicRetention] sets the retention itself.
 func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
+
+// NoRetain lets the topic's retention remove the queue's unfinished jobs, without a dead letter unless DeadExpired is set.
+// It is for a queue whose old messages have no value, such as updates of a cache. By default, jobs stay until they end.
+func NoRetain() QueueOption { return setting(protocol.SettingRetain, 0) }
 
 // BackoffFreesKey lets other messages of a key run while one waits for a retry or is snoozed. It needs KeyInFlight and
 // excludes Latest. Every node must be newer than 0.5.0.
