@@ -48,7 +48,7 @@ func declaredValues(spec *protocol.SettingSpec) []string {
 
 // tunedCatalog returns the settings whose values were chosen to fit the workloads. One that needs another comes after it.
 func tunedCatalog() []catalogEntry {
-	yes := []string{"yes"}
+	yes, no := []string{"yes"}, []string{"no"}
 	return []catalogEntry{
 		{"partitions", ordinary, 70, []string{"2", "3", "2", "3", "2", "12"}},
 		{"replicas", ordinary, 10, []string{"1", "2", "5"}},
@@ -91,14 +91,14 @@ func tunedCatalog() []catalogEntry {
 		{"strict_lanes", ordinary, 20, yes},
 		{"dead_expired", ordinary, 20, yes},
 		{"rate", ordinary, 15, []string{"15/s", "40/s"}},
-		{"retain", ordinary, 45, yes},
+		{"retain", ordinary, 45, no},
 		{"fair", ordinary, 30, yes},
 		{"ordered", ordinary, 15, yes},
 		{"key_in_flight", ordinary, 25, []string{"1", "2"}},
 		{"latest", ordinary, 25, yes},
 		{"quiet", ordinary, 30, []string{"100ms", "600ms"}},
 		{"backoff_frees_key", ordinary, 30, yes},
-		{"inherit_key", ordinary, 30, yes},
+		{"inherit_key", ordinary, 30, no},
 	}
 }
 
