@@ -39,10 +39,17 @@ func (q *Queue) limitOf(own AttemptLimits, base, end uint64) (limit uint16, stop
 	for stop < end && own(stop) == limit {
 		stop++
 	}
-	if limit == 0 {
-		limit = q.c.MaxAttempts
+	return q.c.AttemptLimit(limit), stop
+}
+
+// AttemptLimit returns the limit on attempts of a message whose own limit is own. 0 means none for both.
+func (c *Config) AttemptLimit(own uint16) uint16 {
+	// Such a queue never skips a message of a key, and no publisher may change that.
+	allowsNoGaps := c.Ordered && c.MaxAttempts == 0
+	if own == 0 || allowsNoGaps {
+		return c.MaxAttempts
 	}
-	return limit, stop
+	return own
 }
 
 // nack records a failed attempt for the leased messages that all describes. Each is retried after a delay, or dies if

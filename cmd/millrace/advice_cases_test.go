@@ -44,7 +44,7 @@ var exemptAdvice = map[string][]string{
 	"it needs an older release":        {"upgrade all nodes first"},
 	"it needs damage in every replica": {"if no replica can read them", "so there is no sound copy"},
 	"it needs a gateway, which is another module": {
-		"millrace has its own dead letters", "Empty the queue with PurgeQueue", "which would lose the delayed messages",
+		"dead letters go to TOPIC.dlq", "Empty the queue with PurgeQueue", "which would lose the delayed messages",
 	},
 	"it is about transactions":                                   {"only a reader of uncommitted messages", "end that transaction (see", "must join its group and commit"},
 	"it states a limit, and names no command, method or setting": {"0 to %d hours", "nest fewer batches"},

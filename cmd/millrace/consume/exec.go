@@ -383,13 +383,11 @@ func (w *worker) lastAttempt(ctx context.Context, d *client.Delivery) bool {
 
 // attemptLimit returns the job's own limit on attempts, or else that of its queue. 0 means none, or that it is not known.
 func attemptLimit(config *queue.Config, d *client.Delivery) int {
-	if own := flow.MaxAttempts(d.Headers); own > 0 {
+	own := flow.MaxAttempts(d.Headers)
+	if config == nil {
 		return int(own)
 	}
-	if config == nil {
-		return 0
-	}
-	return int(config.MaxAttempts)
+	return int(config.AttemptLimit(own))
 }
 
 // backoffText says when a job is retried after the given failed attempt: " in 5s", or " within 5s" if the queue's

@@ -98,6 +98,7 @@ type FlowSettings struct {
 	Forgets     bool // jobs that have ended may be removed
 	RemovesJobs bool // so may those that have not
 	Retain      bool // all queues had it all the time, and nothing overrode it
+	NoGaps      bool // a queue may have been ordered and without a limit, and so ignored the jobs' own limits
 	Volatile    bool // an outage may lose what was confirmed
 }
 
@@ -303,7 +304,7 @@ func (j *FlowJob) confirmedRun(t time.Duration) *FlowRun {
 // mayHaveSettled reports whether a handler can have ended the job by t.
 func (j *FlowJob) mayHaveSettled(t time.Duration) bool {
 	return slices.ContainsFunc(j.Runs, func(r *FlowRun) bool {
-		return r.Ending != nil && r.Ending.PossibleBy(t) && (j.Ending != Fails || r.Attempt == j.MaxAttempts)
+		return r.Ending != nil && r.Ending.PossibleBy(t) && (j.Ending != Fails || r.Attempt >= j.MaxAttempts)
 	})
 }
 

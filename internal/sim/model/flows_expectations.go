@@ -106,6 +106,9 @@ func (c flowCheck) mayExpire(j *FlowJob, t time.Duration) bool {
 
 // attemptLimits returns the limits that may have applied to a job; 0 = none.
 func (c flowCheck) attemptLimits(j *FlowJob) []int {
+	if j.MaxAttempts > 0 && c.NoGaps {
+		return []int{j.MaxAttempts, 0}
+	}
 	if j.MaxAttempts > 0 {
 		return []int{j.MaxAttempts}
 	}

@@ -213,6 +213,9 @@ func (j *plannedJob) end(ctx context.Context, d *client.Delivery, run int, resul
 	case model.Rejects:
 		return d.Dead(ctx, "rejected")
 	case model.Fails:
+		if d.Attempt > j.MaxAttempts { // the queue ignores the job's limit, which the model checks
+			return d.Dead(ctx, "failed")
+		}
 		return d.Nack(ctx, "failed")
 	}
 	return d.AckWithResult(ctx, result)

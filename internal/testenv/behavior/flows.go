@@ -162,4 +162,15 @@ var flowCases = []testCase{
 			s.status(Lookup{Receipt: s.publish(Message{Value: "a", MaxAttempts: own}), Wait: time.Minute}, "dead", want)
 		}
 	}},
+
+	{"a job's own attempts leave no gap in an ordered queue without a limit", []Feature{Queues, Statuses, Flows}, func(s *scene) {
+		s.queue("q", "ordered=yes", "max_attempts=0", "backoff_min=0")
+		s.work(Worker{Start: func(j Job) Step {
+			if j.Attempt < 3 {
+				return Step{Result: Fail}
+			}
+			return Step{}
+		}})
+		s.status(Lookup{Receipt: s.publish(Message{Key: "k", Value: "a", MaxAttempts: 1}), Wait: time.Minute}, "acked", 3)
+	}},
 }
