@@ -251,6 +251,7 @@ func (b *Broker) startWorkers() {
 	b.joined.Go(func() { b.rt.DeadLetters.Run(ctx) })
 	b.joined.Go(func() { b.rt.Compactor.Run(ctx) })
 	b.joined.Go(func() { b.rt.RunBackfills(ctx) })
+	b.joined.Go(func() { b.rt.RunSlots(ctx) })
 	b.joined.Go(func() { b.rt.Filters.Run(ctx) })
 	b.joined.Go(func() { b.rt.Relays.Run(ctx, b.relay) })
 	select {

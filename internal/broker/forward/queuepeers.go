@@ -3,6 +3,7 @@ package forward
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -16,8 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file carries the requests between the partitions of a queue: for its rate, and for the quarantine of jobs
-// that may kill their workers. It has no state; the rules are in package partition.
+// This file carries the requests between the partitions of a queue: for its rate, its max_in_flight, and the
+// quarantine of jobs that may kill their workers. It has no state; the rules are in package partition.
 
 // patience bounds a call to another node. The deliveries of one connection wait meanwhile.
 const patience = 500 * time.Millisecond
@@ -41,6 +42,13 @@ func ConnectQueuePeers(b *broker.Broker, cluster Cluster) {
 	}))
 	cluster.Handle(nodeop.Suspects, leadercall.Handler(func(_ context.Context, q *clusterapi.SuspectQuery, _ []byte) (queue.Suspects, error) {
 		return p.localSuspects(*q), nil
+	}))
+	cluster.Handle(nodeop.Slots, leadercall.Handler(func(_ context.Context, q *clusterapi.SlotQuery, _ []byte) (clusterapi.SlotCount, error) {
+		return p.localSlots(*q), nil
+	}))
+	cluster.Handle(nodeop.SlotFreed, leadercall.Handler(func(_ context.Context, at *clusterapi.QueuePlace, _ []byte) (struct{}, error) {
+		p.localSlotFreed(*at)
+		return struct{}{}, nil
 	}))
 }
 
@@ -89,6 +97,68 @@ func (p peers) localTokens(r clusterapi.TokenRequest) (clusterapi.TokenGrant, er
 		return clusterapi.TokenGrant{}, &protocol.Error{Code: protocol.UnknownTopic, Detail: r.Topic}
 	}
 	return partition.Of(parts[0]).GrantTokens(r)
+}
+
+// Slots counts the slots of a queue's max_in_flight in its other partitions, with one call to each of their leaders.
+func (p peers) Slots(q clusterapi.SlotQuery) (sum clusterapi.SlotCount) {
+	led := map[uint64][]uint32{} // by node; 0 = this one, or none
+	for _, part := range p.partitions(q.QueuePlace) {
+		if n := part.Number(); n != q.Partition {
+			node := p.remoteLeader(q.TopicID, n)
+			led[node] = append(led[node], n)
+		}
+	}
+	nodes := slices.Sorted(maps.Keys(led))
+	counts := make([]clusterapi.SlotCount, len(nodes))
+	concurrent.Range(len(nodes), len(nodes), func(i int) {
+		part := q
+		part.Partitions = led[nodes[i]]
+		counts[i] = p.slotsAt(nodes[i], part)
+	})
+	for _, count := range counts {
+		sum.Add(count)
+	}
+	return sum
+}
+
+// slotsAt asks one node about the partitions that q lists. Node 0 is this one.
+func (p peers) slotsAt(node uint64, q clusterapi.SlotQuery) clusterapi.SlotCount {
+	if node == 0 {
+		return p.localSlots(q)
+	}
+	count, err := call[clusterapi.SlotCount](p.cluster, node, nodeop.Slots, q)
+	if err != nil {
+		return clusterapi.SlotCount{Missing: len(q.Partitions)}
+	}
+	return count
+}
+
+// localSlots counts the slots of the partitions that q lists. Those that this node does not serve are missing.
+func (p peers) localSlots(q clusterapi.SlotQuery) (sum clusterapi.SlotCount) {
+	parts := p.partitions(q.QueuePlace)
+	for _, n := range q.Partitions {
+		if int(n) < len(parts) {
+			sum.Add(partition.Of(parts[n]).CountSlots(q.Generation, q.Turn))
+		} else {
+			sum.Missing++
+		}
+	}
+	return sum
+}
+
+// SlotFreed tells a partition that waits for a slot to ask again.
+func (p peers) SlotFreed(at clusterapi.QueuePlace) {
+	if node := p.remoteLeader(at.TopicID, at.Partition); node != 0 {
+		_, _ = call[struct{}](p.cluster, node, nodeop.SlotFreed, at) // it also asks again by itself
+		return
+	}
+	p.localSlotFreed(at)
+}
+
+func (p peers) localSlotFreed(at clusterapi.QueuePlace) {
+	if parts := p.partitions(at); int(at.Partition) < len(parts) {
+		partition.Of(parts[at.Partition]).SlotFreed(at.Generation)
+	}
 }
 
 // Suspects counts a worker's suspects, the jobs that may be killing their workers, in the queue's other partitions on

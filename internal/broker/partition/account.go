@@ -57,6 +57,10 @@ func (q *queueState) readAccount(r *activity.Reading, window *meter.Interval, de
 	wanted := r.Leased + c[activity.WaitsForWorker]
 	allowed := max(r.Leased, q.spec.Settings.Get(protocol.SettingMaxInFlight))
 	r.BeyondLimit = wanted - min(wanted, allowed)
+	q.configureSlots()
+	if q.limiter.Slots.Shared() && q.part.topic.ShareMark(q.generation) == "" {
+		r.SharedLimit = q.spec.Settings.Get(protocol.SettingMaxInFlight)
+	}
 
 	if c[activity.ResultDropped] > 0 {
 		a.Dropped = q.meter.DroppedResult(q.part.number)

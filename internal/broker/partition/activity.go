@@ -97,7 +97,7 @@ func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r 
 	counts, settings, window := q.counts(), q.spec.Settings, q.meter.Last(meter.PastIntervals, now)
 	r = activity.Reading{Partitions: 1, Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
 		Paused: settings.Paused(), Ordered: q.machine.LimitsKeys(), DeadLetters: q.holdsLetters.Load(),
-		Limited: counts.Leased >= settings.Get(protocol.SettingMaxInFlight)}
+		Limited: counts.Leased >= settings.Get(protocol.SettingMaxInFlight) || q.limiter.Slots.Waiting(now)}
 	if window.Length < activity.Interval { // too short a time to tell the queue's rates
 		r.Unmeasured = r.Ready
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/broker/partition/inflight"
 	"github.com/millrace-mq/millrace/internal/broker/partition/meter"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -53,6 +54,7 @@ type Consumer struct {
 	queue   *queueHandle
 	locked  concurrent.GuardedRef[state, consumerState]
 	options ConsumerOptions
+	slots   *inflight.Gate
 	turn    wait.Turn // its entry in the queue's waiting list
 }
 
@@ -114,6 +116,8 @@ func (o openedQueue) join(spec *protocol.SubscriptionSpec, options ConsumerOptio
 	if !options.Detached {
 		c.visibility = q.visibility()
 	}
+	q.configureSlots()
+	c.slots = q.limiter.Slots.Gate()
 	q.consumers[c] = struct{}{}
 	q.connections[options.Consumer]++
 	p.topic.SubscriptionUsed(generation)

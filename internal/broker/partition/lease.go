@@ -59,10 +59,11 @@ func (h *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Gr
 	return grants, wait, err
 }
 
-// beginLease does the stages that must not hold the lock: they read the log, or ask another partition for tokens. The
-// caller returns the tokens that it does not spend.
+// beginLease does the stages that must not hold the lock: they read the log, or ask other partitions for slots and
+// tokens. The caller returns the tokens that it does not spend.
 func (h *Consumer) beginLease(credit int, skip [protocol.Lanes]bool) leasing {
 	h.queue.findReplacements()
+	h.claimSlots(credit, skip)
 	return leasing{permit: h.drawTokens(credit, skip)}
 }
 
@@ -105,7 +106,7 @@ func (l *leasing) retryIfReadySinceDraw() {
 // as expiries.
 func (l *leasing) grant(credit int, filter queue.Filter, dst []protocol.Grant) (grants []protocol.Grant, wait uint64, err error) {
 	q := l.consumer.queue
-	credit = l.limitByRate(credit)
+	credit = l.limitByRate(l.limitBySlots(credit))
 	if err := q.checkSpaceToLease(); err != nil {
 		return dst, 0, err
 	}
@@ -117,6 +118,11 @@ func (l *leasing) grant(credit int, filter queue.Filter, dst []protocol.Grant) (
 	q.flows.CancelLateMembers()
 	q.flows.WithdrawCallbacks()
 	leased := l.pick(credit, filter)
+	if credit > 0 {
+		q.limiter.Slots.EndTurn()
+	} else if q.limiter.Slots.HoldsBack(q.leased(), q.state.now) {
+		l.met |= queue.MetMaxInFlight
+	}
 	q.requestRedriveSearch()
 	q.requestKeyReading()
 

@@ -207,6 +207,7 @@ func (q *queueState) endChange() int64 {
 	}
 	q.meter.NoteReturned(q.machine, q.state.now)
 	q.reportMemory()
+	q.noteSlots()
 	return q.nextDue()
 }
 

@@ -87,6 +87,9 @@ func (h *Consumer) wantedTokens(credit int, skip [protocol.Lanes]bool) (want int
 			total = ready[demand.Lane]
 		}
 	}
+	if c.sharesSlots() {
+		credit = min(credit, q.limiter.Slots.Room(q.leased()))
+	}
 	return int(min(uint64(credit), total, q.consumerShare())), demand
 }
 
@@ -137,10 +140,14 @@ func (p *Core) GrantTokens(r clusterapi.TokenRequest) (clusterapi.TokenGrant, er
 }
 
 // leasable returns how many messages of each lane the consumer could lease now. It adds the partition's own limits to
-// those of queue.Queue.Leasable: a stopped queue has none, and a rate allows only as many as it has tokens.
+// those of queue.Queue.Leasable: a stopped queue has none, nor has one that waits for a slot, and a rate allows only as many
+// as it has tokens.
 func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, met queue.Outcome) {
 	if stopped, met := q.stopped(); stopped {
 		return ready, met
+	}
+	if q.limiter.Slots.HoldsBack(q.leased(), q.state.now) {
+		return ready, queue.MetMaxInFlight
 	}
 	ready, met = q.machine.Leasable(consumer)
 	allowed := uint64(q.allowance())

@@ -25,7 +25,7 @@ import (
 )
 
 // Runtime is the state that all partitions of a broker share: counters, the offset table, and the work lists of
-// the background loops. It starts no goroutine; the broker runs Timers.Run, RunBackfills, DeadLetters.Run, Cron.Run,
+// the background loops. It starts no goroutine; the broker runs Timers.Run, RunBackfills, RunSlots, DeadLetters.Run, Cron.Run,
 // Relays.Run, Filters.Run and Compactor.Run.
 //
 // Ownership: safe for concurrent use.
@@ -44,6 +44,7 @@ type Runtime struct {
 
 	backfills  *wait.Pool[*Core] // partitions that may have a queue to backfill
 	urgent     *wait.Pool[*Core]
+	freedSlots *wait.Pool[*queueHandle]              // queues that may have a slot for a waiting partition
 	preparing  chan struct{}                         // a semaphore of MaxPreparations
 	queuePeers atomic.Pointer[clusterapi.QueuePeers] // nil = each partition decides alone
 
@@ -73,6 +74,7 @@ func NewRuntime(c env.Config) *Runtime {
 		preparing:   make(chan struct{}, MaxPreparations),
 		Relays:      transactions.NewRelays(),
 		backfills:   wait.NewPool[*Core](),
+		freedSlots:  wait.NewPool[*queueHandle](),
 		DeadLetters: letters.NewMover()}
 }
 

@@ -10,6 +10,9 @@ func (r *Reading) demand(c Coverage) *uint64 {
 	}
 	counts := &r.Account.Counts
 	startable := counts[WaitsForWorker] - min(counts[WaitsForWorker], r.BeyondLimit)
+	if r.SharedLimit > 0 {
+		startable = min(startable, r.SharedLimit-min(r.SharedLimit, r.Leased))
+	}
 	if r.Rate > 0 {
 		startable = min(startable, r.runningAtRate())
 	}

@@ -124,7 +124,8 @@ type Reading struct {
 	Transaction *OpenTransaction `json:",omitempty"` // the oldest that keeps jobs from the queue
 	Held        Held             `json:",omitzero"`
 
-	BeyondLimit uint64 `json:",omitzero"` // of the jobs that wait for a worker, those that max_in_flight would keep back
+	BeyondLimit uint64 `json:",omitzero"` // of the jobs that wait for a worker, those that max_in_flight would keep back in their partition
+	SharedLimit uint64 `json:",omitzero"` // max_in_flight, if it is one limit for several partitions
 
 	KeyInFlight uint64 // the setting
 	Quiet       uint64 // of Ready, those in the quiet period of their key
@@ -151,7 +152,7 @@ type Reading struct {
 	Workers                map[string]WorkerReading `json:",omitempty"` // by name
 
 	Paused, Ordered, DeadLetters bool
-	Limited                      bool // max_in_flight is reached in a partition
+	Limited                      bool // max_in_flight is reached
 	ConsumerLimited              bool // so is consumer_in_flight
 }
 
@@ -240,6 +241,7 @@ func (r *Reading) Add(o *Reading) {
 	r.Filter.add(o.Filter, r.Partitions == o.Partitions)
 	r.UnreadKeys += o.UnreadKeys
 	r.BeyondLimit += o.BeyondLimit
+	r.SharedLimit = max(r.SharedLimit, o.SharedLimit)
 	r.Latest = r.Latest || o.Latest
 	r.Transaction = older(r.Transaction, o.Transaction)
 	r.BackfillFails = r.BackfillFails || o.BackfillFails

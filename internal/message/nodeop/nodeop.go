@@ -53,6 +53,10 @@ const (
 	Tokens   protocol.Opcode = 0xF0 // a clusterapi.TokenRequest
 	Suspects protocol.Opcode = 0xF1 // a clusterapi.SuspectQuery
 
+	// Between the partitions of a queue, from meta.LevelSharedInFlight on.
+	Slots     protocol.Opcode = 0xF2 // a clusterapi.SlotQuery
+	SlotFreed protocol.Opcode = 0xF3 // a clusterapi.QueuePlace
+
 	Memory protocol.Opcode = 0xF8 // the reply is a budget.Report. Release 0.5.0 answers UNSUPPORTED
 
 	// Access has a version of the users and rules, u64. The reply is empty, or a newer version and its table. Release

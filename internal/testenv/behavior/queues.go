@@ -193,6 +193,16 @@ var queueCases = []testCase{
 		s.startedAfter("c#1", s.startOf("a#1"), time.Second)
 	}},
 
+	{"max_in_flight is one limit for all partitions", []Feature{Queues, SharedInFlight}, func(s *scene) {
+		s.queue("q", "max_in_flight=1")
+		s.fill(0, 3)
+		s.work(Worker{Slots: 3, Start: always(Step{Takes: time.Second})})
+		s.awaitCounts("q", counts{Acked: 3})
+		jobs := s.jobs()
+		s.startedAfter(jobs[1], s.startOf(jobs[0]), time.Second)
+		s.startedAfter(jobs[2], s.startOf(jobs[1]), time.Second)
+	}},
+
 	{"a worker that holds a lease is a consumer", []Feature{Queues}, func(s *scene) {
 		s.queue("q", "disconnect_timeout="+s.ample(2*time.Second).String())
 		s.put(1, client.Normal, "a")

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/inflight"
 	"github.com/millrace-mq/millrace/internal/broker/partition/partlog"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -22,6 +23,9 @@ const (
 // the whole queue, and the others ask it. While they cannot, each enforces an equal part of the rate. The zero value is
 // full. Its state is not logged, and its times are ns since 1970.
 type Limiter struct {
+	// Slots is the other limit that the partitions share. Next, EndWaits and Shift include it.
+	Slots inflight.Slots
+
 	PerDay uint64 // of the whole queue; 0 = no limit
 	tokens float64
 	filled int64 // when tokens was computed
@@ -63,6 +67,7 @@ func (l *Limiter) holdBackLane(lane protocol.Lane, now int64, wait time.Duration
 // EndWaits clears the waits for tokens that are over by now, so that Next no longer asks for the timer. The partition's
 // timer calls it just before it wakes the consumers.
 func (l *Limiter) EndWaits(now int64) {
+	l.Slots.EndWait(now)
 	l.waiting = l.waiting && l.wake > now
 	for lane, wake := range l.laneWakes {
 		if wake <= now {
@@ -120,6 +125,7 @@ func (l *Limiter) Limiting(now int64) bool { return l.PerDay != 0 && now < l.wak
 func (l *Limiter) Shift(by int64) {
 	l.filled, l.wake, l.leasedAt = l.filled+by, l.wake+by, l.leasedAt+by
 	l.waitList, l.demands = nil, nil
+	l.Slots.Shift(by)
 	for lane, wake := range l.laneWakes {
 		if wake != 0 {
 			l.laneWakes[lane] += by
@@ -177,9 +183,9 @@ func (l *Limiter) commitStalled(log *partlog.Log, now int64) bool {
 
 // Next is when consumers that were held back are to be woken, or math.MaxInt64.
 func (l *Limiter) Next() int64 {
-	next := int64(math.MaxInt64)
+	next := l.Slots.Next()
 	if l.waiting {
-		next = l.wake
+		next = min(next, l.wake)
 	}
 	for _, wake := range l.laneWakes {
 		if wake != 0 {
