@@ -81,10 +81,10 @@ type Message struct {
 
 	// ID is an optional idempotency key of at most protocol.MaxID bytes. Within the topic's id_window (10
 	// minutes by default), a partition stores one message for each ID, whichever process sends it. A repeat
-	// gets the first message's position and Ack.Duplicate. The same ID with another key or value fails with an
-	// *IDConflictError. Each partition has its own IDs: a message whose Key or Partition leads to another partition
-	// is stored there. Cancelling a delayed message keeps its ID; see Ack.Cancelled and Client.CancelAndFreeID.
-	// Readers get the ID from Record.MessageID.
+	// gets the first message's position and Ack.Duplicate. The same ID with another key, value or headers fails
+	// with an *IDConflictError; tracing headers may differ. So does the ID of a cancelled message; see
+	// Client.CancelAndFreeID. Each partition has its own IDs: a message whose Key or Partition leads to another
+	// partition is stored there. Readers get the ID from Record.MessageID.
 	ID string
 }
 
@@ -96,7 +96,7 @@ type Ack struct {
 	Offset    uint64         // for a batch, of its first record; NoOffset with level none; 0 if scheduled
 	Ticket    uint64         // the ID of a scheduled message (the index of its SCHEDULE record), or 0
 	Duplicate bool           // an earlier attempt, or a message with the same ID, was stored; Offset and Ticket refer to that
-	Cancelled bool           // with Duplicate: that earlier message was cancelled, while it was delayed or in a queue
+	Cancelled bool           // only in IDConflictError.First: that message was cancelled, while it was delayed or in a queue
 }
 
 // Scheduled reports whether the message is delayed, and so has a ticket instead of an offset.
@@ -295,7 +295,6 @@ type batch struct {
 	ticket    uint64 // of a scheduled batch
 	level     protocol.Level
 	duplicate bool
-	cancelled bool
 	err       error
 
 	unreported  int  // failed records without a recipient

@@ -85,7 +85,7 @@ func (x *idTopic) send(text string) string {
 
 func (x *idTopic) stored(topic string) string {
 	var list []string
-	for r, err := range x.c.Read(x.Context(), topic, client.Until(protocol.End)) {
+	for r, err := range x.c.Read(x.Context(), topic, client.Until(protocol.End), client.IncludeQueueOnly()) {
 		require.NoError(x, err)
 		list = append(list, r.MessageID()+"="+string(r.Value))
 	}

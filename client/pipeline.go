@@ -531,7 +531,7 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 		l.p.failTransaction(err)
 	}
 	b.base, b.level, b.err = at.Base, at.Level, err
-	b.duplicate, b.cancelled = at.Duplicate, at.Cancelled
+	b.duplicate = at.Duplicate
 	// Only acknowledged batches count for bufferGrowth.
 	b.growsBuffer = err == nil && at.Base != NoOffset && l.topic.growsBuffer.Load()
 	if at.Ticket {
@@ -579,7 +579,7 @@ func (b *batch) ack(l *pipeline, i int) Ack {
 	default:
 		a.Offset = b.base + uint64(i)
 	}
-	a.Duplicate, a.Cancelled = b.duplicate, b.cancelled
+	a.Duplicate = b.duplicate
 	return a
 }
 

@@ -100,7 +100,8 @@ func topicSwitch(id protocol.SettingID, on bool) TopicOption {
 }
 
 // TopicPartitions sets the number of partitions. It can be raised but not lowered, and raising it moves keys
-// to other partitions.
+// to other partitions. The broker refuses that if the topic is compacted and has messages, or while a queue with [Ordered],
+// [KeyInFlight] or [Latest] has jobs.
 //
 // [Partition] chooses one of them for a message.
 func TopicPartitions(n int) TopicOption { return topicCount(protocol.SettingPartitions, int64(n)) }
