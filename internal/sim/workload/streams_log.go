@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	// numberHeader has the number of a message. It is a header because a tombstone has no value.
-	numberHeader = "n"
+	// numberHeader has the number of a message. It is a header because a tombstone has no value. The name is one
+	// that may differ between the repeats of a message ID.
+	numberHeader = "x-request-id"
 	// maxSends keeps a seed fast.
 	maxSends = 600
 	// addedPartitions is how many partitions a topic can gain during a run.
