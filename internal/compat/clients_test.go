@@ -122,8 +122,9 @@ exec "$NODE" test/client.test.js`,
 
 // outdatedTests are the tests of the released clients that expect a default which the changelog replaces.
 var outdatedTests = []string{
-	"test_redriven_job_names_its_copy",  // a read skips a redriven copy
-	"a declaration warns of what stays", // retain is on
+	"test_redriven_job_names_its_copy",       // a read skips a redriven copy
+	"test_a_declaration_warns_of_what_stays", // retain is on
+	"a declaration warns of what stays",      // likewise
 }
 
 // skipOutdatedTests disables those tests in the checked-out clients.
