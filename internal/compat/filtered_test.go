@@ -46,7 +46,7 @@ func (u unfinished) finishQueue(name, filter string, jobs []string) {
 	info, err := u.c.DescribeSubscription(u.t.Context(), topic, name)
 	require.NoError(u.t, err)
 	require.Equal(u.t, filter, info.Spec.Match, name)
-	require.Equal(u.t, info.Counts.Accepted, info.Counts.Acked, name)
+	require.Equal(u.t, protocol.QueueCounts{Accepted: info.Counts.Accepted, Acked: info.Counts.Acked}, info.Counts, "%s has other jobs", name)
 }
 
 // finishDeadSteps requires that one redrive completes the failed flow, and leaves the letter of the cancelled one.
