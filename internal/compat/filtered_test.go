@@ -3,6 +3,7 @@ package compat
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/stretchr/testify/require"
 
@@ -23,7 +24,10 @@ func (u unfinished) hasFilters() bool { return u.release.Since("0.7.0") }
 // finishFiltered requires that the queues keep the stored decisions of their filters, and apply the present filters to
 // the messages that were in and behind the transaction cashier. That transaction has ended.
 func (u unfinished) finishFiltered(committed bool) {
-	changed := []string{"paid 1#1", "refund.full 2#1", "refund.full 4#1"}
+	changed := []string{"refund.full 2#1", "refund.full 4#1"}
+	if !u.filteredItsBacklog() {
+		changed = append(changed, "paid 1#1")
+	}
 	removed := []string{"paid 1#1", "paid 2#1", "refund.full 2#1", "paid 4#1", "refund.full 4#1"}
 	if committed {
 		changed = append(changed, "refund.full 3#1")
@@ -37,6 +41,15 @@ func (u unfinished) finishFiltered(committed bool) {
 		require.True(u.t, statusOf(u.t, u.c, topic, "changed", client.JobAt(0, offset)).Filtered, "offset %d", offset)
 	}
 	require.True(u.t, statusOf(u.t, u.c, topic, "removed", client.JobAt(0, 1)).Filtered)
+}
+
+// upgradedRounds are the rounds of the upgrade tests in which today's broker can be the one that changes a filter.
+var upgradedRounds = []string{"mixed", "checkpointed", "logged", "complete"}
+
+// filteredItsBacklog reports whether today's broker narrowed the filter of the queue changed, and so ended its first job.
+// If a release narrowed it, that job must stay.
+func (u unfinished) filteredItsBacklog() bool {
+	return slices.Contains(upgradedRounds, u.round) && statusOf(u.t, u.c, u.named("payments"), "changed", client.JobAt(0, 0)).Filtered
 }
 
 // finishQueue requires that a queue of the topic payments has this filter, and exactly these jobs.
