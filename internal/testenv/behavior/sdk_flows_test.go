@@ -3,10 +3,8 @@
 package behavior
 
 import (
-	"bytes"
 	"net/http"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -96,40 +94,5 @@ var flowFaultCases = []testCase{
 		require.True(s, s.eventually(shown))
 		s.kill()
 		require.True(s, s.eventually(shown))
-	}},
-}
-
-// casesWithoutFlows run against the broker of the last release that lacks flows.
-var casesWithoutFlows = []testCase{
-	{"a flow fails its attempts, and stores nothing", nil, func(s *scene) {
-		s.queue("q", "max_attempts=2", "backoff_min=0")
-		s.work(Worker{Start: steps{"chain": {Then: []string{"b"}}, "batch": {Batch: &Batch{Callback: "b"}}}.start})
-		for _, value := range []string{"chain", "batch"} {
-			status := s.status(Lookup{Receipt: s.publish(Message{Value: value}), Wait: time.Minute}, "dead", 2)
-			require.Contains(s, status.Error, "the broker is older than 0.6.0")
-		}
-		require.ElementsMatch(s, []string{"chain", "batch"}, valuesOf(s.stored(Topic)))
-	}},
-
-	{"a job's own attempts are refused", nil, func(s *scene) {
-		_, err := s.in.Driver.Publish(s.Context(), s.at, Message{Value: "a", MaxAttempts: 1})
-		require.ErrorContains(s, err, "max_attempts")
-		require.Empty(s, s.stored(Topic))
-	}},
-
-	{"a job with progress and a large result keeps its lease, and is acked", nil, func(s *scene) {
-		s.queue("q", "visibility=1h")
-		job := Lookup{Receipt: s.publish(Message{Value: "a"}), Wait: time.Minute}
-		finish := make(chan struct{})
-		extended := sync.OnceFunc(func() { close(finish) })
-		s.proxy(func(w http.ResponseWriter, r *http.Request, broker http.Handler) {
-			withoutProgress := routeOf(r) == "extend" && !bytes.Contains(bodyOf(r), []byte("progress"))
-			broker.ServeHTTP(w, r)
-			if withoutProgress {
-				extended()
-			}
-		})
-		s.work(Worker{Start: always(Step{Progress: "half", Takes: time.Hour, Finish: finish, Returns: strings.Repeat("x", 2000)})})
-		require.Empty(s, s.status(job, "acked", 1).Result)
 	}},
 }

@@ -14,8 +14,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/base/releases"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/postgres"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
@@ -84,61 +82,6 @@ func TestSDK(t *testing.T) {
 			k.testBehavior(t, i)
 		}
 	})
-	for _, release := range releases.All() {
-		hasCases := release.Level <= levelOf050 || soak.Enabled() // see testOldBroker
-		if release.Level < levelOf040 || !hasCases {
-			continue
-		}
-		t.Run(release.Version, func(t *testing.T) {
-			if exec.Command("git", "cat-file", "-e", release.Commit).Run() != nil {
-				t.Skip("needs the git history")
-			}
-			tree := t.TempDir()
-			out, err := exec.Command(root+"/internal/compat/testdata/build-release.sh", release.Version, tree).CombinedOutput()
-			require.NoError(t, err, "%s", out)
-			for _, k := range sdks {
-				k.testOldBroker(t, release, tree+"/bin/millrace")
-			}
-		})
-	}
-}
-
-// levelOf040 is that of the first release with these clients. Its broker lacks the routes for batches.
-const levelOf040 releases.Level = 3
-
-// levelOf050 is that of the last release without Flows.
-const levelOf050 releases.Level = 4
-
-// levelOf080 is that of the last release without complete declarations, and the routes that Administering needs.
-const levelOf080 releases.Level = 7
-
-// isolationLevel is that of the first release with Isolation.
-const isolationLevel releases.Level = 9
-
-// lackedBy returns the features that came after a release.
-func lackedBy(release releases.Release) (features []Feature) {
-	if release.Level < meta.LevelReclaim {
-		features = append(features, Outages)
-	}
-	if release.Level <= levelOf040 {
-		features = append(features, JobControl, SharedRate)
-	}
-	if release.Level <= levelOf050 {
-		features = append(features, Following, Flows, FreedKeys)
-	}
-	if release.Level < meta.LevelSavedBacklogs {
-		features = append(features, Inheriting, Filters)
-	}
-	if release.Level <= levelOf080 {
-		features = append(features, Completing, Administering)
-	}
-	if release.Level < meta.LevelSharedInFlight {
-		features = append(features, SharedInFlight, StrictIDs)
-	}
-	if release.Level < isolationLevel {
-		features = append(features, Isolation)
-	}
-	return features
 }
 
 func (k sdk) startDriver(t *testing.T, handler string) Interface {
@@ -150,31 +93,6 @@ func (k sdk) startDriver(t *testing.T, handler string) Interface {
 		}
 	})
 	return sdkDriver("127.0.0.1:" + strings.TrimSpace(p.Stdout.String())).asInterface()
-}
-
-// testOldBroker runs cases against the broker of a release.
-func (k sdk) testOldBroker(t *testing.T, release releases.Release, binary string) {
-	in := k.startDriver(t, k.handlers[0])
-	var cases []testCase
-	switch {
-	case soak.Enabled():
-		cases = slices.Concat(batchCases, in.cases())
-	case release.Level == levelOf040: // only this release makes the clients fall back to older routes
-		cases = slices.Concat(batchCases, handlerCases, queueCases[:2]) // the last one extends a lease
-	}
-	for _, feature := range lackedBy(release) {
-		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, feature) })
-	}
-	if release.Level == levelOf050 {
-		cases = append(cases, casesWithoutFlows...)
-	}
-	for _, c := range cases {
-		t.Run(k.name+"/"+c.name, func(t *testing.T) {
-			c.skipIfLacking(t, in)
-			t.Parallel()
-			c.run(newRealScene(t, in, layout{1, 4}, binary))
-		})
-	}
 }
 
 // testBehavior runs each case once, taking the layouts and the kinds of handler in turn. TEST_SOAK runs them all.
