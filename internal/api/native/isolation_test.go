@@ -8,7 +8,7 @@ import (
 )
 
 func TestCostlyRunsShareABoundedNumberOfLinks(t *testing.T) {
-	s := &Session{shared: &shared{options: Options{Handles: 100, Subscriptions: 100}}}
+	s := &Session{shared: &NewSessions[int](Options{Handles: 100, Subscriptions: 100}).shared}
 	pick := func(topic string) *sharedLink { return s.pick(partitionName{}, linkUse{costlyRuns, topic}) }
 	for i := range maxIsolated {
 		topic := strconv.Itoa(i)
