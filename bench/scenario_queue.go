@@ -177,7 +177,7 @@ func (c *workerPool) verify(ctx context.Context, run *Run, accounts []*Accountin
 func misbooked(counts protocol.QueueCounts, delivered, acked uint64) uint64 {
 	apart := func(a, b uint64) uint64 { return max(a, b) - min(a, b) }
 	n := apart(counts.Accepted, delivered) + apart(counts.Acked, acked) + counts.Dead + counts.Expired
-	if !counts.Balanced() {
+	if !counts.Balanced() || counts.Filtered() != 0 {
 		n = max(n, 1)
 	}
 	return n

@@ -83,7 +83,7 @@ func account(t testing.TB, p *Partition, name string) protocol.QueueCounts {
 	t.Helper()
 	info, err := p.topic.Subscription(&protocol.SubscriptionName{Name: name})
 	require.NoError(t, err)
-	require.True(t, info.Counts.Balanced(), "%+v", info.Counts)
+	require.True(t, info.Counts.Balanced() && info.Counts.Filtered() == 0, "%+v", info.Counts)
 	return info.Counts
 }
 

@@ -29,7 +29,7 @@ func subscriptionOf(t testing.TB, c *client.Client, topic string) protocol.Queue
 	for info, err := range c.Subscriptions(within(t), topic) {
 		require.NoError(t, err)
 		if info.Spec.Name == "g" {
-			require.True(t, info.Counts.Balanced())
+			require.True(t, info.Counts.Balanced() && info.Counts.Filtered() == 0)
 			return info.Counts
 		}
 	}

@@ -74,7 +74,7 @@ func requireReady(t *testing.T, c *client.Client, want uint64) {
 	testenv.Sleep(10 * time.Second)
 	info, err := c.DescribeSubscription(within(t), "t.dlq", client.DeadLetterSubscription)
 	require.NoError(t, err)
-	require.True(t, info.Counts.Balanced())
+	require.True(t, info.Counts.Balanced() && info.Counts.Filtered() == 0)
 	require.Zero(t, info.Counts.Leased+info.Counts.Retrying)
 	require.Equal(t, want, info.Counts.Ready)
 }

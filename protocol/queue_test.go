@@ -230,9 +230,11 @@ func TestAccountsAddUpAndStayBalanced(t *testing.T) {
 	b := a
 	b.Add(a)
 	require.Equal(t, QueueCounts{42, 2, 4, 6, 8, 10, 12}, b)
-	for _, off := range []QueueCounts{{1, 0, 0, 0, 0, 0, 0}, {0, 0, 0, 1, 0, 0, 0}} {
-		require.False(t, off.Balanced())
-	}
+	require.Zero(t, b.Filtered())
+	filtered, off := QueueCounts{Accepted: 3, Acked: 1}, QueueCounts{Retrying: 1}
+	require.True(t, filtered.Balanced())
+	require.EqualValues(t, 2, filtered.Filtered())
+	require.False(t, off.Balanced())
 }
 
 func TestSubscriptionSettingsHaveDefaultsAndOverrides(t *testing.T) {

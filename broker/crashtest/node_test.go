@@ -212,7 +212,7 @@ func (n *node) tryAccount(topic, name string) (counts protocol.QueueCounts, err 
 		return counts, err
 	}
 	var info protocol.SubscriptionInfo
-	if err = info.Decode(payload); err == nil && !info.Counts.Balanced() {
+	if err = info.Decode(payload); err == nil && (!info.Counts.Balanced() || info.Counts.Filtered() != 0) {
 		n.t.Errorf("the account of %s is not balanced: %+v", name, info.Counts)
 	}
 	return info.Counts, err

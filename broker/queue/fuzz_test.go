@@ -35,7 +35,7 @@ func FuzzRestore(f *testing.F) {
 			return
 		}
 		counts := q.Counts()
-		if !counts.Balanced() {
+		if !counts.Balanced() || counts.Filtered() != 0 {
 			t.Fatal("it does not balance")
 		}
 		again, err := Restore(q.AppendSnapshot(nil), c)
@@ -56,7 +56,7 @@ func FuzzRestore(f *testing.F) {
 		rec.Items = rec.Items[:0]
 		q.Expire(q.Floor(), min(q.Floor()+100_000, q.End()), 5, &rec)
 		q.Bury(q.Floor(), min(q.Floor()+100_000, q.End()), "poison", &rec)
-		if counts := q.Counts(); !counts.Balanced() {
+		if counts := q.Counts(); !counts.Balanced() || counts.Filtered() != 0 {
 			t.Fatalf("it does not balance: %+v", counts)
 		}
 	})

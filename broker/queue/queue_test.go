@@ -521,7 +521,7 @@ func TestSnapshotDamageIsRefused(t *testing.T) {
 			flipped[n] ^= 1 << bit
 			if q, err := Restore(flipped, wide()); err == nil {
 				c := q.Counts()
-				require.True(t, c.Balanced())
+				require.True(t, c.Balanced() && c.Filtered() == 0)
 			}
 		}
 	}

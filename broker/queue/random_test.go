@@ -648,7 +648,7 @@ func (r *modelCheck) restart(replay bool) {
 
 // check compares account, floor, and now and then everything.
 func (r *modelCheck) check(step int) {
-	if c := r.q.Counts(); c != r.m.counts() || !c.Balanced() || r.q.Floor() != r.m.floor {
+	if c := r.q.Counts(); c != r.m.counts() || !c.Balanced() || c.Filtered() != 0 || r.q.Floor() != r.m.floor {
 		r.fatalf("step %d: %+v at %d, want %+v at %d", step, c, r.q.Floor(), r.m.counts(), r.m.floor)
 	}
 	if step%16 != 0 {

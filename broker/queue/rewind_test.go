@@ -46,7 +46,7 @@ func TestRewindsKeepTheOtherMessagesTheCountsAndTheHistory(t *testing.T) {
 			q.Shrink()
 
 			counts := q.Counts()
-			require.True(t, counts.Balanced())
+			require.True(t, counts.Balanced() && counts.Filtered() == 0)
 			require.Equal(t, counts, restored.Counts())
 			require.Equal(t, dead, counts.Dead)
 			got := map[uint64]bool{}

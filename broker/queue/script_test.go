@@ -65,7 +65,7 @@ func transcript(t *testing.T, text string) string {
 			s.do(t, words)
 			if s.q != nil {
 				c := s.q.Counts()
-				require.True(t, c.Balanced(), line)
+				require.True(t, c.Balanced() && c.Filtered() == 0, line)
 			}
 		}
 	}

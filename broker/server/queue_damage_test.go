@@ -36,7 +36,7 @@ func (p *peer) counts(topic, name string) protocol.QueueCounts {
 	p.t.Helper()
 	var info protocol.SubscriptionInfo
 	require.NoError(p.t, info.Decode(p.must(p.call(protocol.OpSubscriptionShow, 0, 0, topic, &protocol.SubscriptionName{Name: name}))))
-	require.True(p.t, info.Counts.Balanced(), "%+v", info.Counts)
+	require.True(p.t, info.Counts.Balanced() && info.Counts.Filtered() == 0, "%+v", info.Counts)
 	return info.Counts
 }
 

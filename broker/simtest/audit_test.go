@@ -417,7 +417,7 @@ func (a *audit) queue(p *broker.Partition) {
 		require.False(a.t, a.known.queue, "%s: %v", a.note, err)
 		return
 	}
-	require.True(a.t, info.Counts.Balanced(), "%s: %+v", a.note, info.Counts)
+	require.True(a.t, info.Counts.Balanced() && info.Counts.Filtered() == 0, "%s: %+v", a.note, info.Counts)
 	require.Equal(a.t, p.Visible().Offset-a.known.queueStart, info.Counts.Accepted, a.note)
 	c, err := consume(p, 99)
 	require.NoError(a.t, err, a.note)
@@ -445,7 +445,7 @@ func (a *audit) queue(p *broker.Partition) {
 	}
 	info, err = p.Topic().Subscription(&protocol.SubscriptionName{Name: workers})
 	require.NoError(a.t, err, a.note)
-	require.True(a.t, info.Counts.Balanced(), "%s: %+v", a.note, info.Counts)
+	require.True(a.t, info.Counts.Balanced() && info.Counts.Filtered() == 0, "%s: %+v", a.note, info.Counts)
 	require.EqualValues(a.t, len(out), info.Counts.Leased, a.note)
 	require.GreaterOrEqual(a.t, info.Counts.Acked, uint64(len(a.known.acked)), a.note)
 	letters := map[string]bool{}

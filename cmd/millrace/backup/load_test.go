@@ -250,7 +250,7 @@ func jobsAccounted(t *testing.T, cl *client.Client, before *ledger) {
 	info, err := cl.DescribeSubscription(t.Context(), "jobs", "workers")
 	require.NoError(t, err)
 	c := info.Counts
-	require.True(t, c.Balanced(), "%+v", c)
+	require.True(t, c.Balanced() && c.Filtered() == 0, "%+v", c)
 	require.GreaterOrEqual(t, int(c.Accepted), before.jobs)
 	open := map[uint64]bool{}
 	for item, err := range cl.Peek(t.Context(), "jobs", 0, "workers", protocol.StateAny, 0) {
