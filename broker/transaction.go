@@ -199,7 +199,8 @@ func (t *Topic) checkAddressees(frames []byte) error {
 			return yield(s.generation, s.name)
 		})
 	}
-	topic := redrives.Topic{Name: t.name, Queues: queues, RequireLevel: t.broker.requireLevel}
+	compacts := t.Settings().Cleanup&protocol.CleanupCompact != 0
+	topic := redrives.Topic{Name: t.name, Compacts: compacts, Queues: queues, RequireLevel: t.broker.requireLevel}
 	if err := topic.Admit(frames); err != nil {
 		return err
 	}

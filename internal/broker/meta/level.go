@@ -151,6 +151,10 @@ const LevelSharedInFlight Level = 9
 // repeat of such a message for a conflict.
 const LevelHeadersInIDs Level = 9
 
+// LevelCompactedRedrives allows a redrive to one queue of a compacted topic. The compaction of release 0.9.0 would let
+// the copy, which readers skip, replace its key's value.
+const LevelCompactedRedrives Level = 9
+
 // FilterLevel returns the lowest level that can store a filter.
 func FilterLevel(filter string) Level {
 	if match.IsLong(filter) {

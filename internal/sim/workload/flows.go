@@ -91,6 +91,7 @@ func (w *flows) createTargets(ctx context.Context) (err error) {
 	strongest := ordinary
 	if w.On("flows.lossy", 25) {
 		strongest = lossy
+		w.redrives = w.redrives && !w.HeldBefore("0.10.0") // a compacted topic would refuse them
 	}
 	return errors.Join(w.near.drawSettings(ctx, strongest), w.far.drawSettings(ctx, strongest))
 }

@@ -12,6 +12,7 @@ import (
 // Topic is what the marks of redriven frames are checked against.
 type Topic struct {
 	Name         string
+	Compacts     bool
 	Queues       iter.Seq2[uint32, string] // generations and names
 	RequireLevel func(meta.Level) error
 }
@@ -32,7 +33,7 @@ func (t Topic) Admit(frames []byte) error {
 
 // admitFrame checks that the queue to which a frame is redriven exists, and passes any other frame. The frame names the
 // queue by generation (ID) or by name. Names need a completed upgrade, and the name in a frame for only that queue is
-// replaced with the generation.
+// replaced with the generation. In a compacted topic, any frame for only one queue needs a completed upgrade.
 func (t Topic) admitFrame(f protocol.Frame) error {
 	prelude := f.Prelude()
 	mark := prelude.RedriveMark()
@@ -42,6 +43,11 @@ func (t Topic) admitFrame(f protocol.Frame) error {
 	addressee, numbered := prelude.RedrivenTo()
 	if !numbered {
 		if err := t.RequireLevel(meta.LevelNamedRedrives); err != nil {
+			return err
+		}
+	}
+	if t.Compacts && mark != protocol.MarkAllAndName {
+		if err := t.RequireLevel(meta.LevelCompactedRedrives); err != nil {
 			return err
 		}
 	}
