@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
@@ -10,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -81,11 +83,52 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 	if _, err := to.noteOrigin(t.Topic); err != nil {
 		return nil, err
 	}
-	spec := protocol.SubscriptionSpec{Name: settingrules.DeadLetterQueue, From: protocol.Start, DeadLetter: protocol.NoDeadLetter}
+	spec := to.letterQueueSpec()
 	if _, _, err := to.subscribe(ctx, &spec, true); err != nil && !errors.Is(err, protocol.Exists) { // Exists: a user gave it other settings
 		return nil, err
 	}
 	return b.catalog.letters(to, t.Topic), nil
+}
+
+// letterQueueSpec returns the definition of the queue that holds the dead letters which t receives. If t has workers of its
+// own, nobody settles the messages in that queue, so it must not keep them past the retention.
+func (t *Topic) letterQueueSpec() protocol.SubscriptionSpec {
+	spec := protocol.SubscriptionSpec{Name: settingrules.DeadLetterQueue, From: protocol.Start, DeadLetter: protocol.NoDeadLetter}
+	noRetain := []protocol.Setting{{ID: protocol.SettingRetain, Value: 0}}
+	if t.hasOwnWorkers() && t.broker.requireLevel(meta.QueueLevel(noRetain)) == nil {
+		spec.Settings = noRetain
+	}
+	return spec
+}
+
+// hasOwnWorkers reports whether an ordinary queue takes every message of t. A queue of TOPIC.dlq does not count: it may
+// only report the letters, which still wait for a redrive.
+func (t *Topic) hasOwnWorkers() bool {
+	if strings.HasSuffix(t.name, protocol.DeadLetterSuffix) {
+		return false
+	}
+	for _, value := range t.subs.byGen.Range {
+		s := value.(*subscription)
+		builtIn := s.name == settingrules.DeadLetterQueue || s.name == jobwire.SQSSubscription
+		if !builtIn && *s.filter.Load() == "" {
+			return true
+		}
+	}
+	return false
+}
+
+// DeadLetterTopics implements clusterapi.Internals.
+func (b internals) DeadLetterTopics(topic string) (names []string) {
+	t, exists := b.topics.get(topic)
+	if !exists {
+		return nil
+	}
+	for _, value := range t.subs.byGen.Range {
+		if name := *value.(*subscription).deadLetter.Load(); name != protocol.NoDeadLetter {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // LetterFate finds out what became of a job's dead letter. The partition that gets the letter depends on how many the

@@ -43,6 +43,8 @@ type subscription struct {
 
 	filter  atomic.Pointer[string]        // a copy of spec.Match, for the partitions
 	pattern atomic.Pointer[match.Pattern] // of spec.Match, for flows; nil = none
+
+	deadLetter atomic.Pointer[string] // a copy of spec.DeadLetter, for the rights of redrives
 }
 
 // setSpec replaces the queue's definition in the topic's table. If the filter changes, it also updates the copies that
@@ -50,6 +52,7 @@ type subscription struct {
 func (s *subscription) setSpec(spec protocol.SubscriptionSpec) {
 	changesFilter := spec.Match != s.spec.Match
 	s.spec = spec
+	s.deadLetter.Store(new(spec.DeadLetter))
 	if changesFilter {
 		s.publishPattern()
 	}
@@ -87,6 +90,7 @@ func (l *subscriptions) add(s *subscription) {
 		l.byName = make(map[string]*subscription)
 	}
 	s.publishPattern()
+	s.deadLetter.Store(new(s.spec.DeadLetter))
 	l.byName[s.name] = s
 	l.byGen.Store(s.generation, s)
 	l.count.Store(int32(len(l.byName)))

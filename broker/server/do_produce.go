@@ -227,7 +227,7 @@ func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker
 		return refused, false
 	}
 	if h.RunFlags()&protocol.RunRedrive != 0 {
-		if refused := c.mayRedrive(); refused != nil {
+		if refused := c.mayRedrive(d.topic().Name()); refused != nil {
 			return refused, false
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/flow"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -231,9 +230,11 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 	}
 	for i := 0; i < len(m.Shares) && err == nil; i++ {
 		err = c.transactionNeeds(protocol.RightWrite, access.ResourceTopic, m.Shares[i].Target.Topic)
-		// A message that is addressed to one queue only also needs the right to take dead letters; see mayRedrive.
+		// A message that is addressed to one queue only needs the rights of a redrive too.
 		if err == nil && txn.Addressed(m.Shares[i].Frames) && !txn.RedrivenForAll(m.Shares[i].Frames) {
-			err = c.transactionNeeds(protocol.RightRead, access.ResourceGroup, settingrules.DeadLetterQueue)
+			if refused := c.mayRedrive(m.Shares[i].Target.Topic); refused != nil {
+				return refused
+			}
 		}
 	}
 	if err != nil {

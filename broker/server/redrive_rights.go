@@ -1,20 +1,45 @@
 package server
 
 import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// mayRedrive refuses messages for one queue only, unless the user may take dead letters, as every redrive does. The
-// right to write is not enough, because it would let any publisher hide messages from the topic's other readers.
-func (c *conn) mayRedrive() *protocol.Error {
-	const letters = settingrules.DeadLetterQueue
-	if c.gate == nil || c.gate.View().Allows(access.ResourceGroup, letters, protocol.RightRead) {
+// mayRedrive refuses messages for one queue only, unless the user may take the dead letters of that topic. The right to
+// write is not enough, because it would let any publisher hide messages from the topic's other readers.
+func (c *conn) mayRedrive(topic string) *protocol.Error {
+	if c.gate == nil {
+		return nil
+	}
+	on, name := c.unreadableLetters(topic)
+	if name == "" {
 		return nil
 	}
 	if c.refreshRights() {
-		return c.mayRedrive()
+		return c.mayRedrive(topic)
 	}
-	return protocol.AsError(c.gate.Denied("PRODUCE to one queue", protocol.RightRead, access.ResourceGroup, letters))
+	return protocol.AsError(c.gate.Denied("PRODUCE to one queue", protocol.RightRead, on, name))
+}
+
+// unreadableLetters returns what the user must be allowed to read for a redrive to a topic; the name is empty if no right
+// is missing. The dead-letter topic of any of its queues will do. A user who may alter the topic needs none, and so can
+// redrive from a topic that the queues have stopped using.
+func (c *conn) unreadableLetters(topic string) (on access.Resource, name string) {
+	view := c.gate.View()
+	if !view.Allows(access.ResourceGroup, settingrules.DeadLetterQueue, protocol.RightRead) {
+		return access.ResourceGroup, settingrules.DeadLetterQueue
+	}
+	sources := clusterapi.Of(c.server.broker).DeadLetterTopics(topic)
+	if len(sources) == 0 {
+		sources = []string{topic + protocol.DeadLetterSuffix}
+	}
+	readable := func(source string) bool { return view.Allows(access.ResourceTopic, source, protocol.RightRead) }
+	if slices.ContainsFunc(sources, readable) || view.Allows(access.ResourceTopic, topic, protocol.RightAlter) {
+		return access.ResourceTopic, ""
+	}
+	return access.ResourceTopic, slices.Min(sources)
 }

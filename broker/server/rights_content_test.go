@@ -68,7 +68,18 @@ func TestAPublisherCannotHideAMessageFromOtherReaders(t *testing.T) {
 		refused := publishToQueue("publisher")
 		require.NotNil(t, refused)
 		require.Equal(t, protocol.Denied, refused.Code)
-		require.Nil(t, publishToQueue("operator", on(access.ResourceGroup, client.DeadLetterSubscription, protocol.RightRead)))
+
+		letters := on(access.ResourceGroup, client.DeadLetterSubscription, protocol.RightRead)
+		refused = publishToQueue("stranger", letters, on(access.ResourceTopic, "pay.dlq", protocol.RightRead))
+		require.NotNil(t, refused)
+		require.Equal(t, protocol.Denied, refused.Code)
+		require.Contains(t, refused.Detail, "mine.dlq")
+		require.Nil(t, publishToQueue("operator", letters, on(access.ResourceTopic, "mine.dlq", protocol.RightRead)))
+
+		_, err = w.root.AlterSubscription(t.Context(), "mine", protocol.SubscriptionSpec{Name: "q", DeadLetter: "failed"})
+		require.NoError(t, err)
+		require.Nil(t, publishToQueue("successor", letters, on(access.ResourceTopic, "failed", protocol.RightRead)))
+		require.Nil(t, publishToQueue("owner", letters, on(access.ResourceTopic, "*", protocol.RightAlter)))
 	})
 }
 

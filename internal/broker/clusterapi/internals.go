@@ -61,6 +61,8 @@ type Internals interface {
 	Schema(topic string) (h schemawire.History, violations uint64)
 	// HasQueues reports whether this node knows of a queue of a topic. It does not block.
 	HasQueues(topic string) bool
+	// DeadLetterTopics returns the dead-letter topic of each queue of a topic that has one. It does not block.
+	DeadLetterTopics(topic string) []string
 	// AutoCreates reports whether auto_create matches a topic.
 	AutoCreates(topic string) bool
 	// TopicsOfGroup returns the names of the topics that know a group, in no order.

@@ -2,6 +2,7 @@ package integrationtest
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -105,6 +106,46 @@ func TestARedrivenCopyReplacesNoValueInACompactedTopic(t *testing.T) {
 			require.NotEqual(s, "replaced", string(r.Value), "a later value removes the copy too")
 		}
 	})
+}
+
+func TestARedriveToOneQueueOfACompactedTopicWaitsForTheUpgrade(t *testing.T) {
+	onChunkSite(t, 1, "0.9.0", func(site *chunkSite) {
+		s := flowSite{site, map[string]*client.Queue{}}
+		_, err := s.cl.EnsureTopic(s.Context(), "kv", client.TopicCleanup(protocol.CleanupCompact))
+		require.NoError(s, err)
+		s.queues["kv"] = ensuredQueue(s.T, s.cl, "kv", "q", client.DeadLetters("dead"), client.Prefetch(1))
+		s.enqueue("kv", client.Message{Key: []byte("k"), Value: []byte("v")})
+		s.take("kv", "v", dying)
+		testenv.Sleep(time.Second)
+		for _, atomic := range []bool{false, true} {
+			stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{Atomic: atomic})
+			require.ErrorIs(s, err, protocol.Unsupported)
+			require.Zero(s, stats.Redriven)
+		}
+		stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{Into: "kv"})
+		require.NoError(s, err)
+		require.EqualValues(s, 1, stats.Redriven, "the letter has stayed")
+	})
+}
+
+func TestLettersDoNotHoldATopicThatHasItsOwnWorkers(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
+			ensuredQueue(s.T, s.cl, "retries", "workers")
+			ensuredQueue(s.T, s.cl, "urgent", "some", client.Match("type=urgent"))
+			ensuredQueue(s.T, s.cl, "watched.dlq", "alerts")
+			for target, retain := range map[string]uint64{"retries": 0, "urgent": 1, "watched.dlq": 1, "unused": 1} {
+				source := "to-" + strings.TrimSuffix(target, ".dlq")
+				s.queues[source] = ensuredQueue(s.T, s.cl, source, "q", client.DeadLetters(target))
+				s.enqueue(source, client.Message{Value: []byte("job")})
+				s.take(source, "job", dying)
+				testenv.Sleep(5 * time.Second)
+				info, err := s.cl.DescribeSubscription(s.Context(), target, client.DeadLetterSubscription)
+				require.NoError(s, err)
+				require.Equal(s, retain, info.Spec.Settings.Get(protocol.SettingRetain), target)
+			}
+		})
+	}
 }
 
 func TestADelayedJobIsNotCancelledForOtherReaders(t *testing.T) {
