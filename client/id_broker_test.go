@@ -149,6 +149,7 @@ func TestAnIDWithOtherHeadersIsAConflictUnlessTheyAreForTracing(t *testing.T) {
 		for _, clean := range []bool{false, true, true} { // from memory, the log, and a checkpoint
 			for headers, want := range map[string]string{
 				"shop=eu type=placed": "=t/0@0",
+				"shop=eu type=placed aws.message-id=2 aws.trace-header=2":    "=t/0@0",
 				"type=placed traceparent=2 shop=eu X-B3-TraceId=2 baggage=2": "=t/0@0",
 				"type=refunded shop=eu":       "a!t/0@0",
 				"type=eu shop=placed":         "a!t/0@0",

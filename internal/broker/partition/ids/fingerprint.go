@@ -16,6 +16,7 @@ var attemptHeaders = [...]string{
 	"x-amzn-trace-id", "x-cloud-trace-context", "x-datadog-", "dd-pathway-", "x-dynatrace", "x-instana-",
 	"elastic-apm-traceparent", "newrelic", "sentry-trace", "diagnostic-id", "x-request-id", "x-correlation-id",
 	"x-result-id", "x-call-digest", // Django's, which depend on when and how a call was enqueued
+	"aws.message-id", "aws.trace-header", // the SQS gateway's, which are new for each request
 }
 
 // describesAttempt reports whether a header is one of attemptHeaders, in any case.
