@@ -75,7 +75,8 @@ type Judge struct {
 	spent   func(protocol.Frame) bool
 	hash    *keyHash
 	keys    keyTable
-	pending []keySlot // fingerprints that are batched for insertion into keys
+	pending []keySlot           // fingerprints that are batched for insertion into keys
+	deleted map[keySum]struct{} // keys whose tombstones Look has passed in this round; at most maxDeleted
 	r       Range
 	to      uint64
 
@@ -87,6 +88,9 @@ type Judge struct {
 	next int
 }
 
+// maxDeleted bounds Judge.deleted to a few MiB. Copies of further keys stay.
+const maxDeleted = 1 << 16
+
 // NewJudge returns a judge with a new secret for key fingerprints. spent reports which control records, and which
 // tickets of released frames, are no longer needed; nil = none. Once it is true for a record it must stay true, and
 // it may be true for a record that names a ticket only if it is true for the earlier SCHEDULE records.
@@ -95,7 +99,7 @@ func NewJudge(spent func(protocol.Frame) bool) (*Judge, error) {
 		spent = func(protocol.Frame) bool { return false }
 	}
 	h, err := newKeyHash()
-	return &Judge{spent: spent, hash: h, pending: make([]keySlot, 0, 64)}, err
+	return &Judge{spent: spent, hash: h, deleted: map[keySum]struct{}{}, pending: make([]keySlot, 0, 64)}, err
 }
 
 // Begin starts a round.
@@ -104,6 +108,7 @@ func NewJudge(spent func(protocol.Frame) bool) (*Judge, error) {
 func (j *Judge) Begin(r Range, memory int64) {
 	j.r, j.to, j.Blind, j.Stuck = r, r.End, false, false
 	j.keys.reset(memory)
+	clear(j.deleted)
 }
 
 // To is the offset at which the window ends.
@@ -174,6 +179,9 @@ func (j *Judge) Look(f protocol.Frame) Verdict {
 	it := protocol.Records(f)
 	for it.Next() {
 		r := &it.Record
+		if learned {
+			j.noteTombstone(r)
+		}
 		keep := j.keep(r, learned)
 		j.live = append(j.live, keep)
 		if keep {
@@ -253,11 +261,16 @@ func (j *Judge) removable(f protocol.Frame) bool {
 // keep reports whether a record is kept. A record without a key and the last record of the range always are. Any other
 // is removed if a later record has its key. A tombstone is also removed after its grace period, unless an older value
 // of its key may still exist (Blind).
+//
+// A copy for one queue, which is not learned, is also removed if a tombstone has deleted its key. It does not simply
+// expire: after a compaction by release 0.9.0 it can be the only record of its key.
 func (j *Judge) keep(r *protocol.Record, learned bool) bool {
 	switch {
 	case r.Key == nil || r.Offset+uint64(r.Span) == j.r.End:
 		return true
 	case j.keys.used > 0 && r.Offset < j.to && j.superseded(r, learned):
+		return false
+	case !learned && j.isDeleted(r.Key):
 		return false
 	case r.Value != nil || j.Blind:
 		return true
@@ -266,6 +279,18 @@ func (j *Judge) keep(r *protocol.Record, learned bool) bool {
 	}
 	j.Tally.Waiting++ // a later round may remove this tombstone
 	return true
+}
+
+// noteTombstone remembers the key of r if r is a tombstone.
+func (j *Judge) noteTombstone(r *protocol.Record) {
+	if r.Value == nil && r.Key != nil && len(j.deleted) < maxDeleted {
+		j.deleted[j.hash.sum(r.Key)] = struct{}{}
+	}
+}
+
+func (j *Judge) isDeleted(key []byte) bool {
+	_, deleted := j.deleted[j.hash.sum(key)]
+	return deleted
 }
 
 // superseded reports whether a later record in this round's window has the key of r, which must lie before the window's

@@ -241,3 +241,23 @@ func TestJudgeRemovesControlRecordsWhenSpentAndExpired(t *testing.T) {
 	j.Segment(6, true)
 	require.Equal(t, Whole, j.Look(f), "a place stays as it is")
 }
+
+func TestJudgeRemovesTheCopyOfADeletedKeyButNotAKeysOnlyRecord(t *testing.T) {
+	var none, copied protocol.Prelude
+	copied.RedriveTo(1)
+	frames := []protocol.Frame{
+		frameOf(t, 0, 1, none, "deleted"),
+		frameOf(t, 1, 2, copied, "deleted=old", "only=value"),
+		frameOf(t, 3, 3, none, "=end"),
+	}
+	for clean, first := range map[uint64][]string{0: {"#1 0:deleted="}, 3: nil} {
+		j, err := NewJudge(nil)
+		require.NoError(t, err)
+		j.Begin(Range{Clean: clean, End: 4, Index: 3}, 1<<20)
+		for _, f := range frames {
+			require.True(t, j.Learn(f))
+		}
+		j.Segment(3, true)
+		require.Equal(t, append(first, "#2 2:only=value", "#3 3:=end"), left(t, j, frames))
+	}
+}
