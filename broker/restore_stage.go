@@ -219,7 +219,7 @@ func (s *stagedTopic) noteDeadLetters(others []string) {
 	}
 }
 
-// noteExpiry tells the client if most of the restored messages are so old that they would be removed at once.
+// noteExpiry tells the client if restored messages are so old that they would be removed at once.
 func (s *stagedTopic) noteExpiry(t *Topic) error {
 	var old backupfile.Expiry
 	for _, p := range t.Partitions() {
@@ -228,6 +228,7 @@ func (s *stagedTopic) noteExpiry(t *Topic) error {
 		}
 	}
 	s.result.Expiring = old.Losses()
+	s.result.Notes = append(s.result.Notes, old.Notes()...)
 	return nil
 }
 

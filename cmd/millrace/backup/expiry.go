@@ -8,13 +8,13 @@ import (
 )
 
 const expiryHelp = "# Old backups\n" +
-	"A restore is refused if retention or ttl would take at least half of a topic's messages at once. Keep them with " +
+	"A restore is refused if retention would take at least half of a topic's messages at once, or ttl any. Keep them with " +
 	"--set retention=DURATION or --set ttl=0, or give them up with --allow-expiry.\n"
 
 var errExpiring = errors.New("the backup is too old for its topics' settings")
 
 func allowExpiryVar(fs *flag.FlagSet, allow *bool) {
-	fs.BoolVar(allow, "allow-expiry", false, "restore even if retention or ttl then removes most of a topic")
+	fs.BoolVar(allow, "allow-expiry", false, "restore even if retention or ttl then removes messages")
 }
 
 // checkExpiry refuses a restore that has any of the losses of backupfile.Expiry, unless they are allowed.

@@ -51,8 +51,27 @@ func TestTheUsualAgingOfABusyTopicIsRestored(t *testing.T) {
 		archive := s.backUp()
 		restore := func() outcome { return run(t.Context(), bytes.NewReader(archive), "restore", "-", t.TempDir()) }
 		testenv.Sleep(3500 * time.Millisecond)
-		require.Zero(t, restore().code)
+		got := restore()
+		require.Zero(t, got.code)
+		require.Contains(t, got.stdout+got.stderr, "3 of 9 records")
 		testenv.Sleep(3 * time.Second)
 		require.Contains(t, restore().stderr, "6 of 9 records")
+	})
+}
+
+func TestARestoreIsRefusedIfTheTTLWouldExpireAnyJob(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standaloneSite(t, nil)
+		_, err := s.cl.CreateTopic(t.Context(), "orders", protocol.TopicSettings{{ID: protocol.SettingTTL, Value: 10_000}}, false)
+		require.NoError(t, err)
+		for range 9 {
+			sent(t, s.cl, "orders", "m")
+			testenv.Sleep(time.Second)
+		}
+		archive := s.backUp()
+		testenv.Sleep(3500 * time.Millisecond)
+		got := run(t.Context(), bytes.NewReader(archive), "restore", "-", t.TempDir())
+		require.Equal(t, cli.ExitRuntime, got.code)
+		require.Contains(t, got.stderr, "3 of 9 records")
 	})
 }

@@ -46,16 +46,28 @@ func (e *Expiry) Count(log *storage.Log, start uint64, s catalog.Settings, cut, 
 // a smaller share is no reason to refuse a restore.
 func (a aging) isMost() bool { return a.aged > 0 && 2*a.aged >= a.young }
 
-// Losses says, with the remedy, which limits would take most of the topic at once. A restore is then refused, unless the
-// user allows that.
+// Losses says, with the remedy, whether retention would take most of the topic at once, or the TTL any part of it, which
+// also ends unfinished jobs. A restore is then refused, unless the user allows that.
 func (e *Expiry) Losses() (losses []string) {
-	if a := e.retention; a.isMost() {
-		losses = append(losses, fmt.Sprintf("retention would remove %d of %s at once; keep them with --set retention=DURATION",
-			a.aged, humanize.Count(a.young, "record")))
+	if e.retention.isMost() {
+		losses = append(losses, e.retentionLoss())
 	}
-	if a := e.ttl; a.isMost() {
+	if a := e.ttl; a.aged > 0 {
 		losses = append(losses, fmt.Sprintf("ttl would expire the unfinished jobs among %d of %s at once; keep them with --set ttl=0",
 			a.aged, humanize.Count(a.young, "record")))
 	}
 	return losses
+}
+
+// Notes says, with the remedy, what retention would remove if that is too little to be among the Losses.
+func (e *Expiry) Notes() []string {
+	if e.retention.aged == 0 || e.retention.isMost() {
+		return nil
+	}
+	return []string{e.retentionLoss()}
+}
+
+func (e *Expiry) retentionLoss() string {
+	return fmt.Sprintf("retention would remove %d of %s at once; keep them with --set retention=DURATION",
+		e.retention.aged, humanize.Count(e.retention.young, "record"))
 }

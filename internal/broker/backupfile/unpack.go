@@ -321,8 +321,12 @@ func (r *restorer) finish(ctx context.Context) error {
 		for _, loss := range t.expiry.Losses() {
 			r.report.Expiring = append(r.report.Expiring, t.name+": "+loss)
 		}
+		for _, note := range t.expiry.Notes() {
+			r.report.Notes = append(r.report.Notes, t.name+": "+note)
+		}
 	}
 	slices.Sort(r.report.Expiring)
+	slices.Sort(r.report.Notes)
 	r.planTransactions()
 	return r.sync()
 }
