@@ -19,14 +19,32 @@ type Placement struct {
 	KeylessParts bool          // the parts of a batch do not get Key, but its callback does
 	KeyPartition uint32        // of Key
 	Lane         protocol.Lane // for the steps with the normal priority
+
+	// MustInherit refuses steps that cannot be given Key or Lane because of an application's codec. Otherwise they
+	// inherit nothing.
+	MustInherit bool
 }
 
 // Changes reports whether Apply may alter the steps in shares: they inherit a key or a priority, or some must be moved
 // back to the job's partition. If not, the caller can skip rebuilding their frames.
-func (p *Placement) Changes(shares []txn.Share) bool {
+func (p *Placement) Changes(shares []txn.Share, e *Ending) bool {
 	leavesHome := func(s txn.Share) bool { return s.Target.Topic == p.Home.Topic && s.Target != p.Home }
 	inherits := p.Key != nil || p.Lane != protocol.LaneNormal
+	if inherits && !p.MustInherit {
+		inherits = !slices.ContainsFunc(shares, hasCodec) && !hasCodec(txn.Share{Frames: e.Callback})
+	}
 	return inherits || p.StayHome && slices.ContainsFunc(shares, leavesHome)
+}
+
+// hasCodec reports whether a share has a frame whose messages only the application can read.
+func hasCodec(s txn.Share) bool {
+	for f, rest := protocol.Frame(nil), s.Frames; len(rest) > 0; {
+		f, rest = txn.CutFrame(rest)
+		if it := protocol.Records(f); !it.Next() {
+			return true
+		}
+	}
+	return false
 }
 
 // Apply gives a job's steps the key and priority that they inherit, moves them to the partitions where they must run,

@@ -9,13 +9,21 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestPlacementRefusesStepsThatItCannotRead(t *testing.T) {
+func TestStepsWithACodecAreRefusedOnlyIfTheyMustInherit(t *testing.T) {
 	p := Placement{Home: txn.Target{Topic: "t"}, Key: []byte("k"), Lane: protocol.LaneNormal}
 	var b txn.Builder
 	require.NoError(t, b.Add(p.Home, protocol.Prelude{}, nil, []byte("step"), nil))
 	shares := b.Shares()
+	then := &Ending{Kind: KindThen}
+	require.True(t, p.Changes(shares, then))
+
 	shares[0].Frames[protocol.HeaderSize] |= 3 << 4 // an application's codec
-	_, err := p.Apply(shares, &Ending{Kind: KindThen})
+	require.False(t, p.Changes(shares, then))
+	require.False(t, p.Changes(nil, &Ending{Kind: KindBatch, Callback: shares[0].Frames}))
+
+	p.MustInherit = true
+	require.True(t, p.Changes(shares, then))
+	_, err := p.Apply(shares, then)
 	require.ErrorContains(t, err, "plain messages")
 }
 

@@ -41,6 +41,11 @@ func (x *Service) newStepSource(in *txn.Input, kind flow.Kind) (stepSource, erro
 
 func (s *stepSource) has(id protocol.SettingID) bool { return s.settings.Get(id) != 0 }
 
+func (s *stepSource) names(id protocol.SettingID) bool {
+	_, named := protocol.TopicSettings(s.settings).Get(id)
+	return named
+}
+
 // ownFrames returns the frames of the steps in the job's topic, including a callback.
 func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte) {
 	for _, share := range m.Shares {
@@ -83,6 +88,9 @@ func (s *stepSource) placement() (flow.Placement, error) {
 	if s.has(protocol.SettingInheritPriority) {
 		placement.Lane = lane
 	}
+	mustInheritKey := placement.Key != nil && s.names(protocol.SettingInheritKey)
+	mustInheritLane := placement.Lane != protocol.LaneNormal && s.names(protocol.SettingInheritPriority)
+	placement.MustInherit = mustInheritKey || mustInheritLane
 	return placement, nil
 }
 
@@ -106,7 +114,7 @@ func PartitionOfKey(t env.Topic, key []byte) uint32 {
 // them to the right partitions. An inherited key makes a message larger, so the size limits are checked again.
 func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
 	placement, err := s.placement()
-	if err != nil || !placement.Changes(m.Shares) {
+	if err != nil || !placement.Changes(m.Shares, e) {
 		return err
 	}
 	shares, err := placement.Apply(m.Shares, e)
