@@ -38,11 +38,11 @@ func (t *Topic) declareSubscription(ctx context.Context, spec *protocol.Subscrip
 		if err := t.checkScope(ctx, s); err != nil || s.outdates(spec) {
 			return false, err
 		}
-		change := *spec
+		alter := t.alterSubscription
 		if complete {
-			change = settingrules.CompleteQueue(t.name, &s.spec, spec)
+			alter = t.redefineSubscription
 		}
-		err := t.alterSubscription(ctx, s, &change)
+		err := alter(ctx, s, spec)
 		if overtaken := t.broker.catalog.replicated() && errors.Is(err, protocol.Fenced); !overtaken {
 			return err == nil, err
 		}
@@ -50,6 +50,22 @@ func (t *Topic) declareSubscription(ctx context.Context, spec *protocol.Subscrip
 			return false, err
 		}
 	}
+}
+
+// redefineSubscription is alterSubscription for a complete declaration, which can also remove stored settings.
+func (t *Topic) redefineSubscription(ctx context.Context, s *subscription, declared *protocol.SubscriptionSpec) error {
+	if err := settingrules.CheckNewFilter(s.spec.Match, declared.Match); err != nil {
+		return err
+	}
+	next := s.spec
+	next.Settings = settingrules.SettingsAfterComplete(t.name, &s.spec, declared)
+	next.DeadLetter, next.Match = declared.DeadLetter, declared.Match
+	next, err := t.complete(&next)
+	if err != nil {
+		return err
+	}
+	next.Settings = next.Settings.WithPaused(s.spec.Settings.Paused())
+	return t.broker.catalog.alterSubscription(ctx, t, s, next, true)
 }
 
 // differsForConsumer returns an error if a consumer asks for other settings than its queue has. The revision itself

@@ -73,8 +73,9 @@ func TestACompleteTopicGetsTheBrokersDefaultsAndLosesNoMessages(t *testing.T) {
 		require.Equal(t, second, ensure(client.TopicRevision(1), client.TopicComplete()))
 
 		want["revision"], want["partitions"], want["retention"], want["cleanup"] = 3, 4, 0, uint64(protocol.CleanupCompact)
+		want["require_match"] = 1
 		require.Equal(t, want, ensure(client.TopicPartitions(2), client.TopicRevision(3)))
-		require.Contains(t, log.String(), "could remove or move messages: cleanup=compact partitions=4")
+		require.Contains(t, log.String(), "could remove or move messages: cleanup=compact require_match=yes partitions=4")
 
 		_, err := client.TopicSettings(client.TopicComplete())
 		require.ErrorIs(t, err, protocol.BadRequest)

@@ -40,7 +40,7 @@ func TestARevisionMakesAChangeCompleteUnlessItSaysOtherwise(t *testing.T) {
 
 		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"max_attempts":0,"inherit_key":true}}`)
 		a.ok("PATCH"+q, `{"settings":{"revision":1,"latest":true},"dead_letter":"-"}`).has("kept", "[max_attempts=0]")
-		a.ok("PATCH"+q, `{"settings":{"revision":2}}`).has("settings.max_attempts", "5").has("settings.inherit_key", "yes")
+		a.ok("PATCH"+q, `{"settings":{"revision":2}}`).has("settings.max_attempts", "5").has("settings.inherit_key", "")
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -13,7 +14,7 @@ import (
 // the declaration into an ordinary change that also names the defaults of the settings that it omits.
 //
 // Leaving a setting out must not do what cannot be undone, because an operator may have set it to save data. So a setting
-// stays if its default would remove or move messages.
+// stays if its default would remove or move messages, or protect them less.
 
 // CompleteQueue returns the change that makes a queue what declared says and nothing more. The change names no pause.
 func CompleteQueue(topic string, queue, declared *protocol.SubscriptionSpec) protocol.SubscriptionSpec {
@@ -29,14 +30,26 @@ func CompleteQueue(topic string, queue, declared *protocol.SubscriptionSpec) pro
 	return change
 }
 
+// SettingsAfterComplete returns the settings that a queue stores after a complete declaration. Those that are stored only
+// if they are named are left out instead of being reset, because naming their default means more than omitting them.
+func SettingsAfterComplete(topic string, queue, declared *protocol.SubscriptionSpec) protocol.SubscriptionSettings {
+	next := ApplyToQueue(queue.Settings, CompleteQueue(topic, queue, declared).Settings).WithPaused(false)
+	return slices.DeleteFunc(next, func(s protocol.Setting) bool {
+		_, named := protocol.TopicSettings(declared.Settings).Get(s.ID)
+		stored := protocol.Setting{ID: s.ID, Value: queue.Settings.Get(s.ID)}
+		return settings.Of(s.ID).AsNamed && !named && !savesJobs(stored, declared)
+	})
+}
+
 // savesJobs reports whether a queue's setting keeps jobs that the declared queue would lose with the default.
 func savesJobs(s protocol.Setting, declared *protocol.SubscriptionSpec) bool {
 	switch s.ID {
-	case protocol.SettingDeadExpired:
+	case protocol.SettingDeadExpired, protocol.SettingLeaseCommitted, protocol.SettingRetain:
 		return s.Value != 0
 	case protocol.SettingMaxAttempts:
 		triesLonger := s.Value == 0 || s.Value > s.ID.Spec().Default
-		return triesLonger && declared.DeadLetter == protocol.NoDeadLetter
+		leavesNoGap := s.Value == 0 && declared.Settings.Get(protocol.SettingOrdered) != 0
+		return leavesNoGap || triesLonger && declared.DeadLetter == protocol.NoDeadLetter
 	}
 	return false
 }
@@ -44,6 +57,9 @@ func savesJobs(s protocol.Setting, declared *protocol.SubscriptionSpec) bool {
 // queueDefault returns the value that a declaration means by omitting a setting.
 func queueDefault(id protocol.SettingID, declared *protocol.SubscriptionSpec) uint64 {
 	if id == protocol.SettingInheritKey && declared.Settings.Get(protocol.SettingLatest) != 0 {
+		return 0
+	}
+	if id == protocol.SettingRetain && declared.Name == jobwire.SQSSubscription {
 		return 0
 	}
 	return id.Spec().Default
@@ -57,7 +73,7 @@ func CompleteTopic(current, declared, defaults protocol.TopicSettings) protocol.
 		reset := protocol.Setting{ID: s.ID, Value: valueOrDefault(defaults, s.ID)}
 		// Any cleanup is assumed, because the change may set another.
 		removes := removesMore(reset, s.Value, protocol.CleanupDelete|protocol.CleanupCompact)
-		if !removes && !placesMessages(s.ID) {
+		if !removes && !protectsLess(reset, s.Value) && !placesMessages(s.ID) {
 			change = append(change, reset)
 		}
 	}
@@ -147,6 +163,18 @@ func undeclaredInTopic(current, declared, defaults protocol.TopicSettings) (list
 		}
 	}
 	return list
+}
+
+// protectsLess reports whether changing a topic's setting from the value old lets a message be lost or stored twice
+// although its publish has succeeded.
+func protectsLess(change protocol.Setting, old uint64) bool {
+	switch change.ID {
+	case protocol.SettingDurability, protocol.SettingIDWindow, protocol.SettingDestination, protocol.SettingRequireMatch:
+		return change.Value < old
+	case protocol.SettingReplicaAck:
+		return change.Value > old // from quorum to leader
+	}
+	return false
 }
 
 // placesMessages reports whether a setting of topics decides in which partitions or on which nodes messages are.

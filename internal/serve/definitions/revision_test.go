@@ -12,11 +12,11 @@ import (
 func TestASectionWithARevisionIsComplete(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := standalone(t)
-		s.apply(cli.ExitOK, "[topic a]\nretention = 30d\nmax_ids = 777\n[queue a q]\nmatch = type=a\nrate = 5/s\ndead_letters = other")
+		s.apply(cli.ExitOK, "[topic a]\nretention = 30d\nmax_ids = 777\n[queue a q]\nmatch = type=a\nrate = 5/s\ninherit_key = no\ndead_letters = other")
 		const second = "[topic a]\nrevision = 2\n[queue a q]\nrevision = 2"
 		require.Contains(t, s.apply(cli.ExitRuntime, second).stderr, "add --yes")
 		s.apply(cli.ExitOK, second, "--yes")
-		require.NotRegexp(t, "max_ids|match|rate|other", s.export())
+		require.NotRegexp(t, "max_ids|match|rate|other|inherit_key", s.export())
 		require.Contains(t, s.export(), "retention = 30d")
 		s.apply(cli.ExitOK, second, "--check")
 	})
