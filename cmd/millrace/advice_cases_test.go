@@ -159,13 +159,13 @@ var existsAdvice = []adviceCase{
 	{"leave match out to accept the queue as it is", func(u *user) {
 		u.run("queues create t 'my q'", "produce t other -H type=b", "produce t wanted -H type=a.1")
 		u.try("consume t --queue 'my q' --match type=a.*")
-		u.follows("queues set")
+		u.confirms("queues set")
 		u.receives("t", "my q", "wanted")
 	}},
 	{"millrace queues set %s %s --match %s", func(u *user) {
 		u.run("queues create t q --match type=a", "produce t waiting -H type=a")
 		u.try("consume t --queue q --match type=b")
-		u.follows("queues set")
+		u.confirms("queues set")
 		u.run("produce t new -H type=b")
 		u.receives("t", "q", "new")
 	}},
@@ -233,7 +233,7 @@ var queueAdvice = []adviceCase{
 	{"give it one first", func(u *user) {
 		u.run("queues create t q", "produce t wanted -H type=a", "produce t other -H type=b")
 		u.try("queues set t q --filter-backlog")
-		u.run("queues set t q --match type=a")
+		u.run("queues set t q --match type=a --yes")
 		u.receives("t", "q", "wanted")
 	}},
 	{"To replay messages for its workers", func(u *user) {

@@ -41,7 +41,7 @@ func TestFilterIsShownChangedAndRemoved(t *testing.T) {
 		for _, line := range []string{"queues ls", "queues ls t", "queues show t q"} {
 			require.Equal(t, "type=a,b*", parsed(t, output(line+" -o json"))["match"], line)
 		}
-		require.Regexp(t, `match +type=a,b\* +type=c\n`, output("queues set t q match=type=c"))
+		require.Regexp(t, `match +type=a,b\* +type=c\n`, output("queues set t q match=type=c --yes"))
 		require.Regexp(t, `match +type=c +none\n`, output("queues set t q --set match=none"))
 	})
 }
@@ -126,7 +126,7 @@ func TestAdviceLeadsToAQueueWithOnlyMatches(t *testing.T) {
 
 		advice := talk(b, "", strings.Fields("consume t --queue q --match type=a*")...).stderr
 		require.Contains(t, advice, "EXISTS")
-		must(t, b, "", advisedCommand(t, advice)...)
+		must(t, b, "q\n", advisedCommand(t, advice)...)
 		require.Equal(t, "wanted\n", output("consume t --queue q --match type=a* --no-ack"))
 		require.Contains(t, talk(b, "", "queues", "ls", "t").stderr, "3 of 4 accepted were filtered")
 		shown := parsed(t, output("queues show t q -o json"))

@@ -172,6 +172,7 @@ func TestAChangeThatRemovesMessagesAsksFirst(t *testing.T) {
 		{"topics set t ttl=1m", "t", "expires up to 3 unfinished jobs"},
 		{"topics set t cleanup=compact", "t", "it has up to 5 messages"},
 		{"queues set t q retain=no", "q", "removes up to 3 unfinished jobs of q"},
+		{"queues set t q --match type=a", "q", "removes up to 5 unfinished jobs of q"},
 		{"queues set t q latest=yes", "q", "removes up to 4 unfinished jobs of q"},
 		{"queues set t q disconnect_timeout=1d", "q", "removes up to 5 unfinished jobs of q"},
 	} {

@@ -195,7 +195,11 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 	if how.complete { // for the preview and the table; the broker completes the request itself
 		spec = settingrules.CompleteQueue(c.Args[0], &before.Spec, &declared)
 	}
-	if warnings := manage.PreviewQueueChange(ctx, cl, c.Args[0], &before, spec.Settings); len(warnings) > 0 {
+	previewed := spec
+	if how.filtersBacklog { // the flag already asks for what the filter removes
+		previewed.Match = ""
+	}
+	if warnings := manage.PreviewQueueChange(ctx, cl, c.Args[0], &before, &previewed); len(warnings) > 0 {
 		for _, text := range warnings {
 			c.Notice("warning: %s", text)
 		}

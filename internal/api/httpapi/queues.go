@@ -260,7 +260,7 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 	}
 	if in.Preview {
 		unchanged := queueOf(in.Topic, &before)
-		for _, text := range manage.PreviewQueueChange(a.ctx, a.Client, in.Topic, &before, spec.Settings) {
+		for _, text := range manage.PreviewQueueChange(a.ctx, a.Client, in.Topic, &before, &spec) {
 			unchanged.warn(text)
 		}
 		return unchanged, nil

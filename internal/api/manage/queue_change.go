@@ -10,21 +10,25 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/humanize"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// PreviewQueueChange describes the unfinished jobs that a described queue would lose by some changes of its settings. The
+// PreviewQueueChange describes the unfinished jobs that a described queue would lose by a change of its definition. The
 // list is empty if it loses none. It cannot fail: where it gets no answer, it counts all unfinished jobs.
-func PreviewQueueChange(ctx context.Context, cl *client.Client, topic string, queue *protocol.SubscriptionInfo, changes protocol.SubscriptionSettings) (warnings []string) {
+func PreviewQueueChange(ctx context.Context, cl *client.Client, topic string, queue *protocol.SubscriptionInfo, change *protocol.SubscriptionSpec) (warnings []string) {
 	before := queue.Spec.Settings
-	if settingrules.CompareQueueRevision(changes, before).Outdated() {
+	if settingrules.CompareQueueRevision(change.Settings, before).Outdated() {
 		return nil
 	}
-	after := settingrules.ApplyToQueue(before, changes)
+	after := settingrules.ApplyToQueue(before, change.Settings)
 	warn := func(jobs uint64, format string, args ...any) {
 		if jobs > 0 {
 			warnings = append(warnings, fmt.Sprintf("this change removes up to %s of %s: ", humanize.Count(jobs, "unfinished job"), queue.Spec.Name)+fmt.Sprintf(format, args...))
 		}
+	}
+	if match.Narrows(queue.Spec.Match, change.Match) && settingrules.CheckFilter(queue.Spec.Name) == nil {
+		warn(unfinished(&queue.Counts), "those that do not match the new filter")
 	}
 	if after.Get(protocol.SettingRetain) < before.Get(protocol.SettingRetain) {
 		warn(pastRetention(ctx, cl, topic, queue), "those that are older than the retention of %s", topic)

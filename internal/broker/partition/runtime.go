@@ -96,6 +96,8 @@ type Topic interface {
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
 	// FilterOutdated reports whether the cluster's metadata may have another filter for a subscription. It takes no lock.
 	FilterOutdated(generation uint32, filter string) bool
+	// KeepsBacklog reports whether a subscription has the label settingrules.KeepsBacklog. It takes no lock.
+	KeepsBacklog(generation uint32) bool
 	// CompleteSubscriptions gives p the subscriptions that it missed while it was read-only.
 	CompleteSubscriptions(p *Core) error
 }

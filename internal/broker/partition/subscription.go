@@ -7,6 +7,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
+	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -22,7 +24,9 @@ func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error)
 		// A replay may have given the queue all that is written, so a first filter can begin only after that.
 		r = new(*r)
 		r.Start = p.log.Written().Offset
-		r.At = max(uint64(p.rt.Now()), r.At+1) // see filtersBacklog
+		if !p.topic.KeepsBacklog(r.Generation) {
+			r.At = max(uint64(p.rt.Now()), r.At+1) // see filtersBacklog
+		}
 	}
 	index, changed, removed, err := st.appendSubscription(r)
 	st.UnlockAll()
@@ -88,6 +92,8 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 		q.filter.Set(r.Spec.Match, max(r.Start, q.machine.Start()))
 		if r.Spec.Match == "" || q.filtersBacklog(r) {
 			q.backlog.FilterChanged(formerFilter, r.Spec.Match, q.filter.Limit())
+		} else if match.Narrows(formerFilter, r.Spec.Match) {
+			q.backlog = filters.Backlog{} // what an earlier change left to examine must not meet this filter
 		}
 		q.machine.SetConfig(config)
 		q.noteSuspension()
@@ -108,6 +114,7 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 
 // filtersBacklog reports whether the filter in the record of a change applies to the waiting jobs. Releases up to 0.9.0
 // kept those, so their replay must end none. Their records have the time of the queue's creation, and not of the change.
+// So has the record of a change by a user who may not remove jobs.
 func (q *queueState) filtersBacklog(change *protocol.SubscriptionRecord) bool {
 	return change.At > q.created
 }

@@ -30,7 +30,7 @@ func (s Session) Audit(r Request, reply Reply, removing []string, peer func() st
 		return
 	}
 	if r.Opcode == protocol.OpSubscriptionCreate {
-		s.auditFilter(r, peer)
+		s.auditFilter(r, removing, peer)
 	}
 	kind, audited := gate.Audited(r.Opcode, r.Flags, operator.Changes(r.Opcode, r.Args))
 	if !audited || s.Guard == nil || hadNoEffect(r, reply) {
@@ -54,7 +54,7 @@ func (s Session) Audit(r Request, reply Reply, removing []string, peer func() st
 
 // auditFilter records a request that creates a queue with a filter, or sets or removes one. Workers send theirs with
 // protocol.SubscriptionIfMissing whenever they start, which is left out.
-func (s Session) auditFilter(r Request, peer func() string) {
+func (s Session) auditFilter(r Request, removing []string, peer func() string) {
 	var spec protocol.SubscriptionSpec
 	if s.Guard == nil || r.Flags == protocol.SubscriptionIfMissing || spec.Decode(r.Args) != nil {
 		return
@@ -66,7 +66,11 @@ func (s Session) auditFilter(r Request, peer func() string) {
 		return
 	}
 	on := fmt.Sprintf("%s %s %s", r.Key, spec.Name, spec.Match)
-	s.Guard.Audit(guard.Event{Kind: guard.AuditChanged, User: s.user(), Peer: peer(), What: "SUBSCRIPTION_FILTER", On: Printable(on)})
+	event := guard.Event{Kind: guard.AuditChanged, User: s.user(), Peer: peer(), What: "SUBSCRIPTION_FILTER", On: Printable(on)}
+	if len(removing) > 0 {
+		event.Kind, event.Why = guard.AuditDestroyed, "removes messages by "+strings.Join(removing, ", ")
+	}
+	s.Guard.Audit(event)
 }
 
 // removedNothing reports whether a request that can make data unavailable has left all of it in place. It does not

@@ -9,6 +9,9 @@ import (
 // retention, so that Audit can record the request as destructive. It compares with the present settings, so it must be
 // called before the request is executed.
 func (s Session) RemovingSettings(r Request) []string {
+	if s.Guard != nil && s.filtersBacklog(r) {
+		return []string{"match"}
+	}
 	if s.Guard == nil || !altersTopic(r.Opcode) {
 		return nil
 	}
@@ -29,4 +32,15 @@ func (s Session) RemovingSettings(r Request) []string {
 
 func altersTopic(op protocol.Opcode) bool {
 	return op == protocol.OpTopicAlter || op == protocol.OpTopicRedefine
+}
+
+// filtersBacklog reports whether a request gives a queue a filter that ends the waiting jobs that do not match.
+func (s Session) filtersBacklog(r Request) bool {
+	altersQueue := r.Opcode == protocol.OpSubscriptionCreate && r.Flags&protocol.SubscriptionAlter != 0
+	if !altersQueue {
+		return false
+	}
+	var spec protocol.SubscriptionSpec
+	t, err := s.Broker.Topic(string(r.Key))
+	return err == nil && spec.Decode(r.Args) == nil && t.NarrowsFilter(&spec) && s.mayRemoveJobs(spec.Name)
 }

@@ -35,12 +35,21 @@ var _ = serve(protocol.OpSubscriptionCreate, func(c *call, m *protocol.Subscript
 	if err := c.obtain(); err != nil {
 		return nil, err
 	}
+	if t, err := c.Broker.Topic(topic); err == nil && c.flags&protocol.SubscriptionAlter != 0 {
+		if err := t.LabelBacklog(c.ctx, m, !c.mayRemoveJobs(m.Name)); err != nil {
+			return nil, Interrupted(c.ctx, err)
+		}
+	}
 	info, err := c.Broker.CreateSubscription(c.ctx, topic, m, c.flags)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
 	return &info, nil
 })
+
+func (s Session) mayRemoveJobs(queue string) bool {
+	return s.may(protocol.RightDelete, access.ResourceGroup, queue)
+}
 
 var _ = serve(protocol.OpSubscriptionDelete, func(c *call, m *protocol.SubscriptionName) (Reply, error) {
 	if err := protocol.ValidGroup(m.Name); err != nil {

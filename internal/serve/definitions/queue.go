@@ -38,6 +38,8 @@ type queue struct {
 	topic string
 	spec  protocol.SubscriptionSpec
 	start string // as it was written
+
+	declared *protocol.SubscriptionSpec // the section itself, if spec was completed with the defaults of what it omits
 }
 
 func (s *Set) readQueue(sec *section, found *problems) {
@@ -106,6 +108,7 @@ func (p *plan) planQueue(ctx context.Context, q *queue) error {
 	p.conflict(q.section, keyMatch, settingrules.CheckNewFilter(have.Spec.Match, q.spec.Match))
 	if exists && settingrules.HasRevision(q.spec.Settings) {
 		completed := *q
+		completed.declared = &q.spec
 		completed.spec = settingrules.CompleteQueue(q.topic, &have.Spec, &q.spec)
 		q = &completed
 	}
@@ -125,7 +128,7 @@ func (p *plan) planQueue(ctx context.Context, q *queue) error {
 
 	p.checkRevision(q.section, settingrules.CompareQueueRevision(q.spec.Settings, have.Spec.Settings))
 	p.noteQueue(q, &have)
-	for _, warning := range manage.PreviewQueueChange(ctx, p.client, q.topic, &have, q.spec.Settings) {
+	for _, warning := range manage.PreviewQueueChange(ctx, p.client, q.topic, &have, &q.spec) {
 		p.note(q.section, "%s", warning)
 	}
 	p.addStep(q.section, update, q.changes(&have.Spec), func(ctx context.Context) error { return p.alterQueue(ctx, q, state, &have) })
@@ -212,11 +215,14 @@ func (p *plan) alterQueue(ctx context.Context, q *queue, state *topicState, seen
 		return fmt.Errorf("queue %s was deleted and created again after the plan was made", q.spec.Name)
 	}
 	// The request carries the whole definition, so repeat what does not change.
-	spec := q.spec
-	spec.Kind, spec.From = now.Spec.Kind, now.Spec.From
+	spec, alter := q.spec, p.client.AlterSubscription
 	spec.DeadLetter = cmp.Or(spec.DeadLetter, now.Spec.DeadLetter)
+	if q.declared != nil {
+		spec, alter = *q.declared, p.client.DeclareSubscription
+	}
+	spec.Kind, spec.From = now.Spec.Kind, now.Spec.From
 	for range alterAttempts {
-		if _, err = p.client.AlterSubscription(ctx, q.topic, spec); !errors.Is(err, protocol.UnknownOutcome) {
+		if _, err = alter(ctx, q.topic, spec); !errors.Is(err, protocol.UnknownOutcome) {
 			break
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestANewFilterAppliesToTheBacklog(t *testing.T) {
@@ -31,6 +32,24 @@ func TestANewFilterAppliesToTheBacklog(t *testing.T) {
 		require.NoError(s, err)
 		require.EqualValues(s, 42, info.Counts.Acked)
 		require.Equal(s, s.queueActivity().Filtered, info.Counts.Filtered())
+	})
+}
+
+func TestABacklogThatIsToBeKeptOutlastsANewFilter(t *testing.T) {
+	withRecoveries(t, func(s *chunkSite, interrupt func()) {
+		s.queue()
+		s.sendEvents("waiting")
+		spec := &protocol.SubscriptionSpec{Name: "q", Match: "type=a"}
+		node := s.Nodes[len(s.Nodes)-1]
+		topic, err := node.Broker.Topic("t")
+		require.NoError(s, err)
+		require.NoError(s, topic.LabelBacklog(s.Context(), spec, true))
+		_, err = node.Broker.CreateSubscription(s.Context(), "t", spec, protocol.SubscriptionAlter)
+		require.NoError(s, err)
+		interrupt()
+		s.queue(client.Match("type=a"), client.MaxAttempts(9))
+		s.sendEvents("later", "a")
+		require.Equal(s, []string{"waiting", "a"}, s.received())
 	})
 }
 

@@ -1,5 +1,5 @@
 // The filter of a queue.
-import { boundAt } from '../api.js';
+import { boundAt, send } from '../api.js';
 import { ask, button, card, field, h, mono, muted, note, notify } from '../dom.js';
 
 const noFilter = '-';
@@ -7,14 +7,23 @@ const noFilter = '-';
 async function changeFilter(view, target, match) {
   const sendBound = await boundAt('alterQueue', target);
   const help = 'One header and its values. A final * makes a value a prefix. Leave it empty to take every message.';
-  const done = await ask({
+  const save = filter => sendBound('PATCH', target, { match: filter });
+  let done = await ask({
     title: 'Edit the filter', confirm: 'Save',
     body: [
       field('Filter', 'match', { value: match, placeholder: 'type=order.refunded,payment.*', help }),
       note('The filter also applies to the jobs that are waiting. Only a rewind brings back a filtered message, even if you change the filter back. A worker that starts with a different filter is refused.', 'warn'),
     ],
-    submit: form => sendBound('PATCH', target, { match: form.match || noFilter }),
+    submit: async form => {
+      const filter = form.match || noFilter;
+      const { warning } = await send('PATCH', target, { match: filter, preview: true });
+      return warning ? { unconfirmed: filter, warning } : save(filter);
+    },
   });
+  if (done?.unconfirmed) {
+    const { unconfirmed, warning } = done;
+    done = await ask({ title: 'Narrow the filter', confirm: 'Change', danger: true, body: note(warning, 'warn'), submit: () => save(unconfirmed) });
+  }
   if (!done) return;
   notify(done.match ? 'The filter is saved.' : 'The queue has no filter now.');
   view.refresh();
