@@ -150,6 +150,27 @@ func TestCollectedRecordsStayValid(t *testing.T) {
 	}
 }
 
+func TestReadKeepsNoOldLargeRecordsInMemory(t *testing.T) {
+	for _, topic := range [][]client.TopicOption{nil, {client.TopicCompression(protocol.CompressionLZ4)}} {
+		testenv.Run(t, func(t *testing.T) {
+			const records, size = 24, 900_000
+			c := testenv.Start(t).Client()
+			publishNumbered(t, c, topic, records, 1, size)
+			var all []*client.Record
+			for r, err := range c.Read(within(t), "t", client.Until(protocol.End), client.CreditBytes(1<<20)) {
+				require.NoError(t, err)
+				all = append(all, r)
+			}
+			for _, r := range all[:records/2] {
+				require.True(t, r.Value == nil, "record %d still refers to its buffer", r.Offset)
+			}
+			for _, r := range all[records-2:] {
+				require.True(t, bytes.Equal(numberedValue(r.Offset, size), r.Value), "record %d is recent", r.Offset)
+			}
+		})
+	}
+}
+
 func TestReadingAllocatesNothingPerRecord(t *testing.T) {
 	forEachReader(t, func(t *testing.T, name string, topic []client.TopicOption) {
 		system.Isolated(t, func(t *testing.T) {

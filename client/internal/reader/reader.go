@@ -45,6 +45,7 @@ func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func
 		places := &ring[R]{topic: cfg.Topic, view: view}
 		for {
 			p, f, err := r.next()
+			places.clearBefore(max(r.recent.expired, r.decompressor.recent.expired), r.read)
 			// After the frame that next has returned, take the fast path for any simple frames that follow it.
 			if err == nil {
 				err = yieldRecords(r, p, f, places, yield)

@@ -20,9 +20,10 @@ type place[R any] struct {
 
 // ring has the places of the recent records. It grows with use, because many reads want only a few records.
 type ring[R any] struct {
-	topic  string
-	view   func(*R) *wire.Record
-	places []place[R]
+	topic   string
+	view    func(*R) *wire.Record
+	places  []place[R]
+	cleared uint64 // no record before this number refers to a buffer
 }
 
 // at returns the place of the read's record number n. Each number is first asked for after the one before it.
@@ -32,6 +33,16 @@ func (g *ring[R]) at(n uint64) place[R] {
 		g.grow()
 	}
 	return g.places[i]
+}
+
+// clearBefore removes the bytes of the records before number end, which would otherwise keep their buffers in memory
+// until the places are reused. read is the number of records so far.
+func (g *ring[R]) clearBefore(end, read uint64) {
+	oldest := read - min(read, ringSize)
+	for g.cleared = max(g.cleared, oldest); g.cleared < end; g.cleared++ {
+		rec := g.places[g.cleared%ringSize].rec
+		rec.Key, rec.Headers, rec.Value = nil, nil, nil
+	}
 }
 
 // grow doubles the number of places.
@@ -50,6 +61,7 @@ func (g *ring[R]) grow() {
 type recentBuffers[B any] struct {
 	buffers wire.Fifo[recentBuffer[B]]
 	bytes   int
+	expired uint64 // no record before this number is recent
 }
 
 type recentBuffer[B any] struct {
@@ -75,5 +87,6 @@ func (k *recentBuffers[B]) takeUnused(read uint64) (buffer B, ok bool) {
 		return buffer, false
 	}
 	k.bytes -= oldest.size
+	k.expired = oldest.read
 	return k.buffers.Pop().buffer, true
 }
