@@ -134,8 +134,10 @@ func (t *Transaction) failed() error {
 // transaction's input. Commit commits the group's offset after the last record that was yielded. After an abort the
 // member gets the records again, so the loop over Batches can simply continue.
 //
-// The loop may break before or after it handles a record, and then Commit. That record comes again if the transaction
-// has sent no message since the record was yielded, and has consumed no later one of the partition.
+// The loop may break, and then Commit. The record at the break counts as not handled, and comes again, if the transaction
+// has sent no message since it was yielded, and has consumed no later one of the partition. So unless every record has
+// output, break before handling one. If a second transaction gets no further than that record, and advances no other
+// partition, Commit aborts with protocol.BadRequest.
 //
 // A transaction may consume any number of batches, from any partitions. If the member loses one of those partitions
 // first, Commit aborts with ErrFenced, and the next owner gets the records. If the outcome of Commit is unknown, Batches
@@ -273,8 +275,11 @@ func (t *Transaction) storeOffsets(ctx context.Context) error {
 	for at, offset := range t.offsets {
 		byGroup[at.group] = append(byGroup[at.group], txncall.Offset{Partition: at.Partition, Offset: offset})
 	}
+	stalls := map[*group.Input]error{}
 	for at, in := range t.inputs {
-		in.GiveBackUnhandled(t.sent.Load())
+		if stall := in.GiveBackUnhandled(t.sent.Load()); stall != nil {
+			stalls[in] = stall
+		}
 		offset, consumed, err := in.Offset(ctx)
 		if err != nil {
 			return err
@@ -282,6 +287,12 @@ func (t *Transaction) storeOffsets(ctx context.Context) error {
 		if consumed {
 			byGroup[at.group] = append(byGroup[at.group], offset)
 		}
+	}
+	for in, stall := range stalls {
+		if len(byGroup) == 0 {
+			return stall
+		}
+		in.WarnOfStall(stall) // an abort would undo the progress in the other partitions
 	}
 	for name, offsets := range byGroup {
 		for items := range slices.Chunk(offsets, txncall.MaxItems) {

@@ -68,6 +68,7 @@ type claim struct {
 	inTransaction bool   // an open transaction has consumed records
 	rewinds       bool   // a transaction was aborted, and its records have not been requested again yet
 	rewindTo      uint64 // the first of those
+	stalledEnd    uint64 // the end of the last record that was given back as the only one of its input; 0 = none
 
 	wants           bool         // want is set
 	want            uint64       // offset of the latest commit requested

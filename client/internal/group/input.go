@@ -3,6 +3,7 @@ package group
 import (
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"sync/atomic"
 
@@ -110,15 +111,35 @@ func (in *Input) noteBreak(at breakPoint) {
 // GiveBackUnhandled takes the input's last record out of it, if the loop broke there and the transaction has sent
 // nothing since the loop got it. sent is the transaction's final number of messages. Any later message may be the
 // record's output, which must not be published twice.
-func (in *Input) GiveBackUnhandled(sent uint64) {
-	in.claim.m.mu.Lock()
-	defer in.claim.m.mu.Unlock()
+//
+// stall is not nil if that leaves the input empty, as it did for an earlier transaction at the same record. The loop
+// may be handling the record without output, and would then get it for ever.
+func (in *Input) GiveBackUnhandled(sent uint64) (stall error) {
+	c := in.claim
+	c.m.mu.Lock()
+	defer c.m.mu.Unlock()
 	at := in.lastBreak
 	endsAtBreak := at.end > in.from && at.end == in.to.Load()
-	if endsAtBreak && at.sent == sent {
-		in.to.Store(max(at.offset, in.from))
-		in.givenBack = true
+	if !endsAtBreak || at.sent != sent {
+		return nil
 	}
+	in.to.Store(max(at.offset, in.from))
+	in.givenBack = true
+	if at.offset > in.from {
+		return nil
+	}
+	if c.stalledEnd != at.end {
+		c.stalledEnd = at.end
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s does not advance: the loop over Consume broke at offset %d "+
+		"again and sent nothing for it, so that record counts as not handled; break before a record instead of after it", c.name(), at.offset)}
+}
+
+// WarnOfStall logs a result of GiveBackUnhandled that does not fail the transaction.
+func (in *Input) WarnOfStall(stall error) {
+	m := in.claim.m
+	m.peer.Log.Warn("a transaction left a partition behind", "group", m.cfg.Group, "err", stall)
 }
 
 // markProcessed marks the records that the transaction has consumed as done for the loop. They are not committed yet,

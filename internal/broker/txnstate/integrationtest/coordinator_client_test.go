@@ -437,6 +437,53 @@ func TestTransactionRepeatsTheRecordOfABreakOnlyWithoutOutput(t *testing.T) {
 	})
 }
 
+func TestTransactionFailsIfItsLoopStallsAtARecordWithoutOutput(t *testing.T) {
+	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
+		fill(t, c, 1, 3)
+		p, next := transactionalProducer(t, c, "x"), member(t, c)
+		breakAt := func(offset uint64) error {
+			tx := begin(t, p)
+			for rec := range tx.Consume(next()) {
+				if rec.Offset == offset {
+					break
+				}
+			}
+			return tx.Commit(t.Context())
+		}
+		require.NoError(t, breakAt(1))
+		require.NoError(t, breakAt(1), "one transaction without progress is normal at a shutdown")
+		for range 2 {
+			err := breakAt(1)
+			require.ErrorIs(t, err, client.ErrTransactionAborted)
+			require.ErrorIs(t, err, protocol.BadRequest)
+			require.ErrorContains(t, err, "in/0 does not advance")
+		}
+		require.Equal(t, []uint64{1}, committed(t, b.Broker, "in"))
+
+		require.NoError(t, breakAt(2), "a break before the next record commits one without output")
+		tx := begin(t, p)
+		require.Equal(t, "2", copyRecords(t, tx, next(), 9))
+		require.NoError(t, tx.Commit(t.Context()))
+		require.Equal(t, []uint64{3}, committed(t, b.Broker, "in"))
+	})
+}
+
+func TestStalledPartitionDoesNotAbortTheProgressOfAnother(t *testing.T) {
+	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
+		fill(t, c, 1, 3)
+		p, next := transactionalProducer(t, c, "x"), member(t, c)
+		for offset := range uint64(3) {
+			tx := begin(t, p)
+			require.NoError(t, tx.CommitOffset("other", "in", 0, offset))
+			for rec := range tx.Consume(next()) {
+				require.Zero(t, rec.Offset)
+				break
+			}
+			require.NoError(t, tx.Commit(t.Context()))
+		}
+	})
+}
+
 func TestMemberThatLostItsPartitionCannotCommit(t *testing.T) {
 	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
 		fill(t, c, 2, 1)
