@@ -351,7 +351,7 @@ func toStdout(c *cli.Call, work func(io.Writer) error) error {
 		return cli.Usagef("backup: standard output is a terminal; specify a file")
 	case info.Mode().IsRegular() && info.Mode().Perm()&0o077 != 0:
 		if err := f.Chmod(0o600); err != nil {
-			return fmt.Errorf("others could read the backup: %w; name the file instead of redirecting to it", err)
+			return fmt.Errorf("others could read the backup: %w; set umask 077 before the shell creates the file, or name the file instead of redirecting to it", err)
 		}
 	}
 	return work(c.Stdout)
