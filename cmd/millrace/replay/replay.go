@@ -96,8 +96,7 @@ type replay struct {
 
 	topicID, intoID uint64 // of the two topics when it began
 
-	compacted bool // the destination topic is
-	repeated  bool // the destination remembers an earlier replay of the source
+	repeated bool // the destination remembers an earlier replay of the source
 
 	schema  schemawire.Enforced // of the destination topic when it began
 	invalid error               // of the message that schema stopped the replay at
@@ -189,7 +188,6 @@ func (r *replay) prepare(ctx context.Context) error {
 		}
 		r.to, r.intoID = uint32(len(into.Partitions)), into.ID
 		r.hash = settingrules.KeyHash(into.Settings)
-		r.compacted = compacts(into.Settings)
 		if err == nil {
 			err = r.claim(ctx)
 		}
@@ -209,14 +207,14 @@ func (r *replay) findCopies(ctx context.Context) error {
 	if err := r.dateRanges(ctx); err != nil {
 		return err
 	}
-	err := lookBack(ctx, r.c, r.cl, r.o.topic, r.o.into, r.facts.Partitions)
+	compacted, err := lookBack(ctx, r.c, r.cl, r.o.topic, r.o.into, r.facts.Partitions)
 	hasCopies := slices.ContainsFunc(r.facts.Partitions, func(s *offsetRange) bool { return s.seen.any() })
 	switch {
 	case errors.Is(err, protocol.Denied):
 		err = fmt.Errorf("%w; --resume=false copies every message without looking for earlier copies", err)
-	case err == nil && r.compacted && (r.repeated || hasCopies):
+	case err == nil && compacted && (r.repeated || hasCopies):
 		err = fmt.Errorf("%s was copied into it before, and it is compacted, so missing copies cannot be told from replaced ones; "+
-			"--resume=false copies every message again", r.o.topic)
+			"--resume=false copies the whole range, which is safe if none of it was copied before", r.o.topic)
 	}
 	return other(r.o.into, err)
 }

@@ -467,6 +467,25 @@ func TestACompactedTopicIsReplayedWithItsGaps(t *testing.T) {
 	})
 }
 
+func TestAnotherRangeIntoACompactedTopicIsRefusedAlsoInADryRun(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		cl := open(t, b)
+		made(t, cl, "t")
+		made(t, cl, "u", protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)})
+		send(t, cl, client.Message{Topic: "t", Key: []byte("a"), Value: []byte("1")}, client.Message{Topic: "t", Key: []byte("b"), Value: []byte("2")})
+		require.EqualValues(t, 2, must(t, b, "t", "--into", "u", "--dry-run").Records)
+		require.EqualValues(t, 1, must(t, b, "t", "--into", "u", "--to", "1").Records)
+		for _, dry := range []string{"--dry-run=true", "--dry-run=false"} {
+			got := talk(t.Context(), b, "t", "--into", "u", "--from", "1", dry)
+			require.Equal(t, cli.ExitRuntime, got.code, dry)
+			require.Contains(t, got.stderr, "--resume=false", dry)
+		}
+		require.EqualValues(t, 1, must(t, b, "t", "--into", "u", "--from", "1", "--resume=false").Records)
+		require.Len(t, records(t, cl, "u"), 2)
+	})
+}
+
 // Copies that compaction removed would look as if they had never been made.
 func TestARepeatIntoACompactedTopicIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {

@@ -23,12 +23,14 @@ const seenBlock = 1 << 18
 type seen struct {
 	from, to uint64
 	blocks   map[uint64]*[seenBlock / 64]uint64
+	found    bool // a copy of any offset, also outside the range
 }
 
 // add records that the destination has a copy of the source offset, and returns false if one was recorded before, which
-// means a duplicate. An offset outside the range being replayed is ignored. The bits are allocated in blocks on demand,
+// means a duplicate. An offset outside the range being replayed gets no bit. The bits are allocated in blocks on demand,
 // so a long range with few copies takes little memory.
 func (s *seen) add(offset uint64) bool {
+	s.found = true
 	if offset < s.from || offset >= s.to {
 		return true
 	}
@@ -47,8 +49,8 @@ func (s *seen) add(offset uint64) bool {
 	return fresh
 }
 
-// any reports whether a copy was found.
-func (s *seen) any() bool { return s != nil && len(s.blocks) > 0 }
+// any reports whether a copy was found, in the range or outside it.
+func (s *seen) any() bool { return s != nil && s.found }
 
 func (s *seen) has(offset uint64) bool {
 	if s == nil || offset < s.from || offset >= s.to {
@@ -62,23 +64,24 @@ func (s *seen) has(offset uint64) bool {
 // lookBack reads the whole destination topic into, and marks in each range of parts the source
 // offsets that already have a copy, as named by the copies' header. A second copy of an offset is counted as doubled.
 // Copies that are older than the range's first message come from an earlier topic of the same name, and are ignored.
+// It also reports whether the destination is compacted.
 //
 // Errors: those of the client; a range with more than maxSeen offsets.
-func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into string, parts []*offsetRange) error {
+func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into string, parts []*offsetRange) (compacted bool, err error) {
 	byNumber := map[uint32]*offsetRange{}
 	for _, s := range parts {
 		if s.To-s.From > maxSeen {
-			return fmt.Errorf("partition %d: a replay can track at most %d offsets, but there are %d: choose a shorter range", s.Partition, int64(maxSeen), s.To-s.From)
+			return false, fmt.Errorf("partition %d: a replay can track at most %d offsets, but there are %d: choose a shorter range", s.Partition, int64(maxSeen), s.To-s.From)
 		}
 		s.seen = &seen{from: s.From, to: s.To}
 		byNumber[s.Partition] = s
 	}
 	info, err := cl.DescribeTopic(ctx, into)
 	if errors.Is(err, protocol.UnknownTopic) {
-		return nil
+		return false, nil
 	}
 	if err != nil {
-		return err
+		return false, err
 	}
 	var total int64
 	for i := range info.Partitions {
@@ -91,7 +94,7 @@ func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into s
 			continue // the messages in that range are copied again
 		}
 		if err != nil {
-			return err
+			return false, err
 		}
 		p.Add(int64(r.Span))
 		a, ok := origin(r.Headers)
@@ -99,7 +102,7 @@ func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into s
 			s.Doubled++
 		}
 	}
-	return nil
+	return compacts(info.Settings), nil
 }
 
 // origin is where a message was copied from.
