@@ -200,6 +200,9 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 	case o.queue.workers < 1 || o.queue.workers > 1000:
 		errs = append(errs, errors.New("--workers: out of range: 1 to 1000"))
 	}
+	if !watchesPipes && (grouped || queued) && o.drainsIntoPipe(c.Stdout) {
+		errs = append(errs, errUnwatchedPipe)
+	}
 	// A run that waits for further messages has no timeout, unless one is given.
 	endless := o.follow || (grouped || queued) && (o.maxMessages == 0 || o.to != "")
 	o.noTimeout = endless && !cli.Given(fs, "timeout")
