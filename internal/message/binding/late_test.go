@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
@@ -28,12 +29,20 @@ const partitions = 2
 type scene struct {
 	*testing.T
 	admin  *client.Client
+	broker *broker.Broker // for narrowFilter
 	open   func(...client.Option) *client.Client
 	dial   func(ctx context.Context, network, addr string) (net.Conn, error)
 	addr   string // for dial
 	ticket uint64
 
 	filtersLate bool // the queue gets a filter after it has taken the messages
+}
+
+// narrowFilter changes the filter of q as a user would who may not remove its jobs, which leaves them to BACKLOG_FILTER.
+func (s *scene) narrowFilter(filter string) {
+	spec := &protocol.SubscriptionSpec{Name: "q", Match: filter}
+	require.NoError(s, must(s.broker.Topic("t")).LabelBacklog(s.Context(), spec, true))
+	must(s.broker.CreateSubscription(s.Context(), "t", spec, protocol.SubscriptionAlter))
 }
 
 func must[T any](v T, err error) T {
@@ -59,7 +68,7 @@ func (s *scene) createParts(committed uint64) {
 	must(c.DeleteGroup(ctx, "g"))
 	must(c.CreateSubscription(ctx, "t", protocol.SubscriptionSpec{Name: "q", From: protocol.Start}, false))
 	if s.filtersLate {
-		must(c.AlterSubscription(ctx, "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"}))
+		s.narrowFilter("type=a")
 	}
 	must(c.PutCron(ctx, client.Cron{Topic: "t", Name: "c", Expression: "0 0 1 6 *", Value: []byte("1")}))
 	must(c.SeekGroup(ctx, "g", "t", []protocol.OffsetsItem{{Position: protocol.At(committed)}}, false))
@@ -219,13 +228,13 @@ func inEachLayout(t *testing.T, test func(*scene)) {
 	t.Run("standalone", func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			b := testenv.Start(t)
-			test(&scene{T: t, admin: b.Client(), open: b.Client, dial: b.Dial})
+			test(&scene{T: t, admin: b.Client(), broker: b.Broker, open: b.Client, dial: b.Dial})
 		})
 	})
 	t.Run("cluster", func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.Start(t)
-			test(&scene{T: t, admin: c.Nodes[0].Client(), open: c.Nodes[1].Client, dial: c.Dial, addr: c.Nodes[1].Addr})
+			test(&scene{T: t, admin: c.Nodes[0].Client(), broker: c.Nodes[0].Broker, open: c.Nodes[1].Client, dial: c.Dial, addr: c.Nodes[1].Addr})
 		})
 	})
 }
@@ -330,14 +339,11 @@ func TestTimeoutBeforeTheRequestIsSentSaysThatItHasNoEffect(t *testing.T) {
 
 func TestLateFilteringOfABacklogKeepsNewerJobs(t *testing.T) {
 	inEachLayout(t, func(s *scene) {
-		setFilter := func(filter string) {
-			must(s.admin.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: filter}))
-		}
 		s.filtersLate = true
 		before, after, err := s.delay(protocol.OpBacklogFilter, operations[protocol.OpBacklogFilter].send, func() {
-			setFilter(protocol.NoFilter)
+			must(s.admin.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: protocol.NoFilter}))
 			s.publish(2)
-			setFilter("type=b")
+			s.narrowFilter("type=b")
 		})
 		require.NoError(s, err)
 		require.EqualValues(s, 10, before.Ready)
