@@ -134,7 +134,7 @@ var Set = cli.Command{
 		o.settings.Texts = map[string]*string{deadLettersName: &o.dead}
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them")
 		o.match.Register(fs)
-		backlog := fs.Bool("filter-backlog", false, "end the waiting jobs that do not match a filter that was set by release 0.9.0 or earlier")
+		backlog := fs.Bool("filter-backlog", false, "end the waiting jobs that do not match the filter, if its change has left them")
 		agree := verb.ConsentFlags(fs, "changed")
 		complete := fs.Bool("complete", false, "return what is not named to its default, also the filter; a pause stays; revision=N implies it")
 		return func(ctx context.Context, c *cli.Call) error {

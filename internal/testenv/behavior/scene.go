@@ -186,9 +186,10 @@ func (s *scene) fill(from, to int) (values []string) {
 }
 
 // stored reads all of a topic with the Go client.
-func (s *scene) stored(topic string) (records []*client.Record) {
+func (s *scene) stored(topic string, options ...client.ReadOption) (records []*client.Record) {
 	s.Helper()
-	for r, err := range s.admin.Read(s.Context(), topic, client.From(protocol.Start), client.Until(protocol.End)) {
+	options = append(options, client.From(protocol.Start), client.Until(protocol.End))
+	for r, err := range s.admin.Read(s.Context(), topic, options...) {
 		s.ok(err)
 		records = append(records, r.Clone())
 	}

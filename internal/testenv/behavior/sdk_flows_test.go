@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
 )
 
 // flowFaultCases cover what a worker does about lost and refused requests for flows.
@@ -19,7 +21,7 @@ var flowFaultCases = []testCase{
 		s.inject(faults{"ack": {loseRequest, refuse(503, "NO_QUORUM"), loseAnswer}})
 		s.work(Worker{Start: steps{"a": {Then: []string{"b"}}, "b": {Returns: "done"}}.start})
 		s.awaitCounts("q", counts{Acked: 2})
-		require.ElementsMatch(s, []string{"a", "b"}, valuesOf(s.stored(Topic)))
+		require.ElementsMatch(s, []string{"a", "b"}, valuesOf(s.stored(Topic, client.IncludeQueueOnly())))
 		status, err := s.in.Status(s.Context(), s.at, Lookup{Receipt: job.Receipt, Queue: "q", Follow: true})
 		s.ok(err)
 		require.Equal(s, "done", status.Result)
