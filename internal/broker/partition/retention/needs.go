@@ -60,7 +60,10 @@ func (r *Service) Needs(ctx context.Context, rewrite Rewrite) (_ *Needs, err err
 	if n.Spent, err = r.Spent(); err != nil {
 		return nil, err
 	}
-	if err := r.checkpoints.AdvanceBoth(true, n.Spent.Upto); err != nil {
+	// Thinning recurs for as long as a queue keeps a job. A checkpoint for each would make an idle partition write for ever.
+	if covered := r.checkpoints.RecoveryPin() - 1; rewrite == Thinning && r.idleSince(covered, n.Spent.Upto) {
+		n.Spent.Upto = covered
+	} else if err := r.checkpoints.AdvanceBoth(true, n.Spent.Upto); err != nil {
 		return nil, err
 	}
 	st := r.host.Lock()
@@ -86,6 +89,30 @@ func (r *Service) Needs(ctx context.Context, rewrite Rewrite) (_ *Needs, err err
 	}
 	n.Pin = min(n.Pin, pin, r.FollowersPin())
 	return n, nil
+}
+
+// idleSince reports whether a checkpoint at upto would gain nothing over the one at covered: the segments that the latter
+// does not cover whole have only a few NOOP records. Checkpoints, elections and the sealing of a replica's segment write those.
+func (r *Service) idleSince(covered, upto uint64) bool {
+	const maxRecords = 64 // bounds the replay
+	after := covered
+	for s := range r.partLog.Storage.UsageBySegment() {
+		if s.End.Index > covered {
+			after = min(after, s.FirstIndex-1)
+			break
+		}
+	}
+	if upto < covered || upto-after > maxRecords {
+		return false
+	}
+	var noops uint64
+	err := r.partLog.Storage.Replay(after, func(f protocol.Frame) error {
+		if f.Opcode() == protocol.ControlNoop && f.Index() <= upto {
+			noops++
+		}
+		return nil
+	})
+	return err == nil && noops == upto-after
 }
 
 // awaitFollowers is called before segments are rewritten. It waits for the commit of everything written, so that a
