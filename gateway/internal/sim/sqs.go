@@ -257,6 +257,7 @@ func (w *sqsWorkload) readEpochs(ctx context.Context) error {
 // takeLetters receives and deletes dead letters, until none is left.
 func (w *sqsWorkload) takeLetters(ctx context.Context) error {
 	for {
+		start := w.Now()
 		answer, err := w.admin.endpoint().ReceiveMessage(ctx, receiveInput(w.letters, 10, 0))
 		if err != nil {
 			return err
@@ -270,7 +271,7 @@ func (w *sqsWorkload) takeLetters(ctx context.Context) error {
 			if m := w.identify(letter); m != nil {
 				w.admin.note("finds the dead letter of message %d", m.Number)
 				w.Reach("sqs dead letter")
-				m.LetterID = *letter.MessageId
+				m.LetterID, m.LetterSought = *letter.MessageId, start
 			}
 			deletes.Entries = append(deletes.Entries, types.DeleteMessageBatchRequestEntry{Id: new(strconv.Itoa(i)), ReceiptHandle: letter.ReceiptHandle})
 		}

@@ -30,9 +30,10 @@ type Message struct {
 	Sends    []*Send
 	Receives []*Receive
 
-	LetterID     string // its MessageId in the dead-letter queue at the end; empty = it is not there
-	Letters      int    // how many dead letters were written for it
-	LetterOffset uint64 // of the last of those
+	LetterID     string        // its MessageId in the dead-letter queue at the end; empty = it is not there
+	LetterSought time.Duration // the start of the last receive that found it there
+	Letters      int           // how many dead letters were written for it
+	LetterOffset uint64        // of the last of those
 }
 
 // Send is an entry of a SendMessageBatch.
@@ -206,7 +207,8 @@ func (m *messageCheck) checkEnd(end time.Duration) {
 	m.require(m.Letters <= 1, "sqs/dead-letter", "it has %d dead letters", m.Letters)
 	if isLetter {
 		m.checkID(m.LetterID)
-		m.require(m.deleted() == model.Never, "sqs/deleted", "it is a dead letter, although it was deleted at %v", m.deleted())
+		// A slow worker can still delete the message after its letter was found.
+		m.require(m.LetterSought <= m.deleted(), "sqs/deleted", "it was a dead letter at %v, after its deletion at %v", m.LetterSought, m.deleted())
 	}
 	if m.Letters > 0 && m.Calm(end) { // a failure can lose a response
 		m.require(len(m.Receives) == q.MaxReceives, "sqs/dead-letter", "it became a dead letter after %d receives", len(m.Receives))
