@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -101,16 +100,19 @@ func (t *Topic) letterQueueSpec() protocol.SubscriptionSpec {
 	return spec
 }
 
-// hasOwnWorkers reports whether an ordinary queue takes every message of t. A queue of TOPIC.dlq does not count: it may
-// only report the letters, which still wait for a redrive.
+// hasOwnWorkers reports whether a lasting queue takes and keeps every message of t. A queue of TOPIC.dlq does not
+// count: it may only report the letters, which still wait for a redrive.
 func (t *Topic) hasOwnWorkers() bool {
 	if strings.HasSuffix(t.name, protocol.DeadLetterSuffix) {
 		return false
 	}
-	for _, value := range t.subs.byGen.Range {
-		s := value.(*subscription)
-		builtIn := s.name == settingrules.DeadLetterQueue || s.name == jobwire.SQSSubscription
-		if !builtIn && *s.filter.Load() == "" {
+	t.subs.mu.Lock()
+	defer t.subs.mu.Unlock()
+	for _, s := range t.subs.byName {
+		takesAll := s.name != settingrules.DeadLetterQueue && s.spec.Match == ""
+		keepsJobs := settingrules.Retains(t.labelTable()[s.labelKey()][settingrules.ShareGroup], &s.spec)
+		temporary := s.spec.Settings.Get(protocol.SettingDisconnectTimeout) != 0
+		if takesAll && keepsJobs && !temporary {
 			return true
 		}
 	}

@@ -135,9 +135,9 @@ func (t *Transaction) failed() error {
 // member gets the records again, so the loop over Batches can simply continue.
 //
 // The loop may break, and then Commit. The record at the break counts as not handled, and comes again, if the transaction
-// has sent no message since it was yielded, and has consumed no later one of the partition. So unless every record has
-// output, break before handling one. If a second transaction gets no further than that record, and advances no other
-// partition, Commit aborts with protocol.BadRequest.
+// has sent no message since it was yielded, and has consumed no later one of the partition. So break before handling a
+// record if the transaction sends nothing more, and after handling it otherwise. If a second transaction gets no further
+// than that record, and advances no other partition, Commit aborts with protocol.BadRequest.
 //
 // A transaction may consume any number of batches, from any partitions. If the member loses one of those partitions
 // first, Commit aborts with ErrFenced, and the next owner gets the records. If the outcome of Commit is unknown, Batches

@@ -134,7 +134,8 @@ func TestLettersDoNotHoldATopicThatHasItsOwnWorkers(t *testing.T) {
 			ensuredQueue(s.T, s.cl, "retries", "workers")
 			ensuredQueue(s.T, s.cl, "urgent", "some", client.Match("type=urgent"))
 			ensuredQueue(s.T, s.cl, "watched.dlq", "alerts")
-			for target, retain := range map[string]uint64{"retries": 0, "urgent": 1, "watched.dlq": 1, "unused": 1} {
+			ensuredQueue(s.T, s.cl, "forgetful", "some", client.NoRetain())
+			for target, retain := range map[string]uint64{"retries": 0, "forgetful": 1, "urgent": 1, "watched.dlq": 1, "unused": 1} {
 				source := "to-" + strings.TrimSuffix(target, ".dlq")
 				s.queues[source] = ensuredQueue(s.T, s.cl, source, "q", client.DeadLetters(target))
 				s.enqueue(source, client.Message{Value: []byte("job")})
