@@ -60,6 +60,9 @@ func Open(ctx context.Context, addr string, opts ...Option) (*Client, error) {
 		return nil, err
 	}
 	addr = cmp.Or(addr, cfg.defaultAddr, DefaultAddr)
+	if strings.Contains(addr, "@") && !cfg.anyAddr { // it is not quoted, because it may contain a password
+		return nil, fmt.Errorf("%w: an address has no user or password; write host:port, as in %s", ErrAddr, DefaultAddr)
+	}
 	addrs := netutil.SplitAddrs(addr)
 	for _, a := range addrs {
 		if err := checkAddr(a); err != nil && !cfg.anyAddr {

@@ -157,3 +157,11 @@ func TestOpenUsesTheDefaultAddressAndRefusesMalformedOnes(t *testing.T) {
 		}
 	})
 }
+
+func TestAPasswordInAnAddressIsNotRepeated(t *testing.T) {
+	for _, addr := range []string{"millrace://app:hunter2@127.0.0.1:1", "127.0.0.1:1,app:hunter2@127.0.0.1:1", "app:hunter2,x@127.0.0.1:1"} {
+		_, err := client.Open(t.Context(), addr)
+		require.ErrorIs(t, err, client.ErrAddr)
+		require.NotContains(t, err.Error(), "hunter2")
+	}
+}
