@@ -24,7 +24,7 @@ func TestALowerLimitAsksBeforeItRemovesMessages(t *testing.T) {
 	b.see("#notices", "retention_bytes is now 100")
 }
 
-func TestALimitWithoutEffectAsksBeforeItIsSaved(t *testing.T) {
+func TestALimitWithoutEffectIsRefused(t *testing.T) {
 	server := startBroker(t, t.TempDir(), nil)
 	compacted := protocol.TopicSettings{{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}}
 	_, err := server.Client.CreateTopic(t.Context(), "t", compacted, false)
@@ -34,5 +34,5 @@ func TestALimitWithoutEffectAsksBeforeItIsSaved(t *testing.T) {
 	b.until(`(row => row && (observer.disconnect(), row.querySelector('button').click(), true))(find('tr', 'retention_bytes'))`)
 	b.enter("value", "100KiB")
 	b.click("dialog button", "Save")
-	b.see("dialog .note", "The limit retention_bytes has no effect")
+	b.see("dialog .note.bad", "retention_bytes has no effect with cleanup=compact")
 }
