@@ -204,11 +204,19 @@ func TestPoisonShowsARecordThatIsKeptTooLong(t *testing.T) {
 				require.True(t, bytes.Equal(kilobyteValue, r.Value))
 				if r.Offset == 999 {
 					kept = r.Value
-					publishFrames(t, c, topic, 4, 1000)
 				}
 				released := kept != nil && !bytes.Equal(kilobyteValue, kept)
 				if released || r.Offset == 4999 {
 					break
+				}
+				// A frame that arrived early could fill the released buffer with the same bytes again.
+				switch r.Offset % 1000 {
+				case 999:
+					publishFrames(t, c, topic, 1, 1)
+				case 0:
+					if kept != nil {
+						publishFrames(t, c, topic, 1, 999)
+					}
 				}
 			}
 			require.NotEqual(t, kilobyteValue, kept)

@@ -245,6 +245,8 @@ func TestReplayContinuesAfterDamage(t *testing.T) {
 }
 
 // indexesOf returns the index files of a log by name.
+//
+// A file keeps its unused room if a write-back was reading its segment when the log closed, so that room is left out.
 func indexesOf(t testing.TB, fsys vfs.FS) map[string][]byte {
 	t.Helper()
 	list, err := fsys.ReadDir(testDir)
@@ -252,8 +254,11 @@ func indexesOf(t testing.TB, fsys vfs.FS) map[string][]byte {
 	found := map[string][]byte{}
 	for _, e := range list {
 		if strings.HasSuffix(e.Name, idxSuffix) {
-			found[e.Name], err = sealed.ReadFile(fsys, path.Join(testDir, e.Name))
+			content, err := sealed.ReadFile(fsys, path.Join(testDir, e.Name))
 			require.NoError(t, err)
+			used := len(bytes.TrimRight(content, "\x00"))
+			entries := (used - index.HeaderSize + index.EntrySize - 1) / index.EntrySize
+			found[e.Name] = content[:index.Size(entries)]
 		}
 	}
 	return found
