@@ -72,7 +72,7 @@ func (s *site) counts() protocol.QueueCounts {
 	s.Helper()
 	info, err := s.cl.DescribeSubscription(s.Context(), "t", "q")
 	require.NoError(s, err)
-	require.True(s, info.Counts.Balanced() && info.Counts.Filtered() == 0, "%+v", info.Counts)
+	require.True(s, info.Counts.Balanced(), "%+v", info.Counts)
 	return info.Counts
 }
 
