@@ -376,6 +376,28 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 	return info, err
 }
 
+// AlterSubscription merges changes into the definition of a queue. Unlike CreateSubscription, it never creates the
+// queue or its topic.
+//
+// Errors: ErrUnknownTopic, protocol.UnknownSubscription, and those of CreateSubscription.
+func (b *Broker) AlterSubscription(ctx context.Context, topic string, changes *protocol.SubscriptionSpec) error {
+	t, err := b.Topic(topic)
+	if err != nil {
+		return err
+	}
+	alter := func() error {
+		if err := b.catalog.sync(ctx); err != nil {
+			return err
+		}
+		s := b.catalog.subscription(t, changes.Name)
+		if s == nil {
+			return partition.NoSubscription(topic, changes.Name)
+		}
+		return t.alterSubscription(ctx, s, changes)
+	}
+	return t.withSubscription(changes.Name, alter, func(*subscription) error { return nil })
+}
+
 // createOrAlter makes the change that CreateSubscription asks for, and reports whether anything changed. The flags say
 // what happens if the queue exists: SubscriptionAlter changes it, SubscriptionIfMissing leaves it, and without either
 // the request is refused. It is called within an edit.

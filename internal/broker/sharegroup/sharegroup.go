@@ -198,7 +198,11 @@ func (s *Groups) adopt(ctx context.Context, topic, name string) error {
 	mayHaveLetters := letters != protocol.NoDeadLetter && protocol.ValidClientTopic(letters) == nil
 	if needsLetters && mayHaveLetters {
 		change := &protocol.SubscriptionSpec{Name: name, DeadLetter: letters}
-		if _, err := s.broker.CreateSubscription(ctx, topic, change, protocol.SubscriptionAlter); err != nil {
+		err := s.broker.AlterSubscription(ctx, topic, change)
+		if errors.Is(err, protocol.Fenced) { // another node has changed the queue; the next heartbeat tries again
+			return nil
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -156,3 +156,15 @@ func TestNoOtherTopicBecomesTheConfigTopic(t *testing.T) {
 	err = clusterapi.Of(s.broker).CheckRestore(t.Context(), restore)
 	require.ErrorIs(t, err, protocol.BadName)
 }
+
+// Adopting a queue alters it, and an operator may delete it at that moment.
+func TestAlteringADeletedQueueDoesNotCreateIt(t *testing.T) {
+	s, _ := withQueue(t, vfs.NewMem())
+	require.NoError(t, s.broker.AlterSubscription(t.Context(), "orders", &protocol.SubscriptionSpec{Name: "jobs", DeadLetter: "other"}))
+	require.Equal(t, "other", queueOf(t, s).Spec.DeadLetter)
+
+	err := s.broker.AlterSubscription(t.Context(), "orders", &protocol.SubscriptionSpec{Name: "deleted", DeadLetter: "other"})
+	require.ErrorIs(t, err, protocol.UnknownSubscription)
+	_, err = s.specOf("orders", "deleted")
+	require.ErrorIs(t, err, protocol.UnknownSubscription)
+}
