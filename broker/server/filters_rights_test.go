@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -29,6 +30,8 @@ func TestANarrowerFilterEndsJobsOnlyForAUserWhoMayPurge(t *testing.T) {
 			return info.Counts.Ready
 		}
 		require.EqualValues(t, 2, readyAfter(worker, "type=a,b"))
+		unlabel := &settingrules.LabelChange{Name: "q", Remove: []string{settingrules.KeepsBacklog}}
+		require.ErrorIs(t, worker.refused(worker.call(protocol.OpSubscriptionLabel, 0, 0, "t", unlabel)), protocol.BadRequest)
 		require.EqualValues(t, 2, readyAfter(root, "type=a,b,c"))
 		require.Empty(t, s.log.about("destroyed"))
 

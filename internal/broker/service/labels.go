@@ -1,6 +1,8 @@
 package service
 
 import (
+	"slices"
+
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
@@ -9,6 +11,10 @@ import (
 var _ = serve(protocol.OpSubscriptionLabel, func(c *call, m *settingrules.LabelChange) (Reply, error) {
 	if c.key == kafkawire.ConfigTopic { // the coordinator acts on these labels without checking rights again
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "only the broker sets labels in topic " + c.key, Hint: "change group configs with a Kafka admin client"}
+	}
+	_, setsBacklog := m.Set[settingrules.KeepsBacklog]
+	if setsBacklog || slices.Contains(m.Remove, settingrules.KeepsBacklog) { // it records the rights of another request
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "only the broker changes the label " + settingrules.KeepsBacklog}
 	}
 	return nil, Interrupted(c.ctx, c.Broker.LabelSubscription(c.ctx, c.key, m.Name, m.Remove, m.Set))
 })
