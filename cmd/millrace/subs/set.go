@@ -193,7 +193,9 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 	declared.Kind, declared.From = before.Spec.Kind, before.Spec.From
 	spec := declared
 	if how.complete { // for the preview and the table; the broker completes the request itself
-		spec = settingrules.CompleteQueue(c.Args[0], &before.Spec, &declared)
+		if spec, err = manage.CompleteQueue(ctx, cl, c.Args[0], &before.Spec, &declared); err != nil {
+			return err
+		}
 	}
 	previewed := spec
 	if how.filtersBacklog { // the flag already asks for what the filter removes

@@ -3,6 +3,7 @@ package manage
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
@@ -13,6 +14,25 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+// CompleteQueue returns the change that a complete declaration makes to a described queue. It leaves out retain for a
+// share group's queue, which does not retain unless that is declared.
+func CompleteQueue(ctx context.Context, cl *client.Client, topic string, queue, declared *protocol.SubscriptionSpec) (protocol.SubscriptionSpec, error) {
+	change := settingrules.CompleteQueue(topic, queue, declared)
+	isRetain := func(s protocol.Setting) bool { return s.ID == protocol.SettingRetain }
+	resetsRetain := slices.ContainsFunc(change.Settings, isRetain) && !slices.ContainsFunc(declared.Settings, isRetain)
+	if !resetsRetain {
+		return change, nil
+	}
+	var reply settingrules.LabelReply
+	if err := cl.Ask(ctx, protocol.OpSubscriptionLabels, topic, &protocol.SubscriptionName{Name: queue.Name}, &reply); err != nil {
+		return change, err
+	}
+	if !settingrules.Retains(reply.Labels[settingrules.ShareGroup], declared) {
+		change.Settings = slices.DeleteFunc(change.Settings, isRetain)
+	}
+	return change, nil
+}
 
 // PreviewQueueChange describes the unfinished jobs that a described queue would lose by a change of its definition. The
 // list is empty if it loses none. It cannot fail: where it gets no answer, it counts all unfinished jobs.

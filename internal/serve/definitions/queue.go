@@ -109,7 +109,9 @@ func (p *plan) planQueue(ctx context.Context, q *queue) error {
 	if exists && settingrules.HasRevision(q.spec.Settings) {
 		completed := *q
 		completed.declared = &q.spec
-		completed.spec = settingrules.CompleteQueue(q.topic, &have.Spec, &q.spec)
+		if completed.spec, err = manage.CompleteQueue(ctx, p.client, q.topic, &have.Spec, &q.spec); err != nil {
+			return err
+		}
 		q = &completed
 	}
 	ttl, _ := state.after.Get(protocol.SettingTTL)

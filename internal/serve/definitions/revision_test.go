@@ -6,7 +6,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestASectionWithARevisionIsComplete(t *testing.T) {
@@ -19,6 +21,18 @@ func TestASectionWithARevisionIsComplete(t *testing.T) {
 		require.NotRegexp(t, "max_ids|match|rate|other|inherit_key", s.export())
 		require.Contains(t, s.export(), "retention = 30d")
 		s.apply(cli.ExitOK, second, "--check")
+	})
+}
+
+func TestASectionWithARevisionMatchesTheQueueOfAShareGroup(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standalone(t)
+		s.apply(cli.ExitOK, "[topic a]\n[queue a q]")
+		adoption := &settingrules.LabelChange{Name: "q", Set: settingrules.Labels{settingrules.ShareGroup: settingrules.ShareCreated}}
+		require.NoError(t, s.client.Ask(t.Context(), protocol.OpSubscriptionLabel, "a", adoption, nil))
+		const declared = "[queue a q]\nrevision = 2"
+		s.apply(cli.ExitOK, declared)
+		s.apply(cli.ExitOK, declared, "--check")
 	})
 }
 
