@@ -36,15 +36,29 @@ const (
 // redriveTicket is set in a ticket that holds the generation of a subscription. No log index is that large.
 const redriveTicket = 1 << 61
 
+// queueOnlyTicket is set beside redriveTicket in a frame that stream readers and groups skip.
+const queueOnlyTicket = 1 << 32
+
 // RedriveTo addresses the frame to the subscription with that generation. Other subscriptions count its messages as
-// acked without delivering them. Stream readers and groups skip them.
+// acked without delivering them.
 func (p *Prelude) RedriveTo(generation uint32) {
 	p.Flags, p.Ticket = p.Flags|FlagTicket, redriveTicket|uint64(generation)
 }
 
 // RedrivenTo returns what RedriveTo set.
 func (p *Prelude) RedrivenTo() (generation uint32, ok bool) {
-	return uint32(p.Ticket), p.Flags&FlagTicket != 0 && p.Ticket>>32 == redriveTicket>>32
+	return uint32(p.Ticket), p.Flags&FlagTicket != 0 && (p.Ticket&^queueOnlyTicket)>>32 == redriveTicket>>32
+}
+
+// HideFromReaders makes stream readers and groups skip a frame that RedriveTo has addressed. Only the broker sets this.
+func (p *Prelude) HideFromReaders() {
+	p.Ticket |= queueOnlyTicket
+}
+
+// HiddenFromReaders returns what HideFromReaders set.
+func (p *Prelude) HiddenFromReaders() bool {
+	_, addressed := p.RedrivenTo()
+	return addressed && p.Ticket&queueOnlyTicket != 0
 }
 
 // RedriveFor marks the frame as a redrive for all subscriptions, which the named one gets whatever its filter is. The
@@ -89,11 +103,11 @@ func (p *Prelude) Names(subscription string) bool {
 	return byName && p.Ticket == nameTicket(p.Ticket>>nameHashBits, subscription)
 }
 
-// ResolveName turns the MarkOnlyName of a verified frame into MarkOnlyGeneration, in place.
-func (f Frame) ResolveName(generation uint32) {
+// SetTicket replaces the ticket of a verified frame that has one, in place.
+func (f Frame) SetTicket(ticket uint64) {
 	const ticketSize = 8 // it ends the prelude
 	at := HeaderSize + len(f.Key()) + preludeSize(f.Prelude().Flags) - ticketSize
-	binary.BigEndian.PutUint64(f[at:], redriveTicket|uint64(generation))
+	binary.BigEndian.PutUint64(f[at:], ticket)
 	f.Seal()
 }
 

@@ -39,6 +39,13 @@ func TestEachKindOfRedriveRunTakesOnlyItsOwnMarks(t *testing.T) {
 	_, err = protocol.CheckRedriveRun(forAll, protocol.DefaultMessageBytes)
 	require.ErrorIs(t, err, protocol.BadRequest)
 
-	byName.ResolveName(7)
+	stored := byGeneration.Prelude()
+	byName.SetTicket(stored.Ticket)
 	require.Equal(t, byGeneration, byName)
+
+	require.False(t, stored.HiddenFromReaders())
+	stored.HideFromReaders()
+	generation, addressed := stored.RedrivenTo()
+	require.True(t, addressed && stored.HiddenFromReaders())
+	require.EqualValues(t, 7, generation)
 }

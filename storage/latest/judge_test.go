@@ -245,6 +245,7 @@ func TestJudgeRemovesControlRecordsWhenSpentAndExpired(t *testing.T) {
 func TestJudgeRemovesTheCopyOfADeletedKeyButNotAKeysOnlyRecord(t *testing.T) {
 	var none, copied protocol.Prelude
 	copied.RedriveTo(1)
+	copied.HideFromReaders()
 	frames := []protocol.Frame{
 		frameOf(t, 0, 1, none, "deleted"),
 		frameOf(t, 1, 2, copied, "deleted=old", "only=value"),

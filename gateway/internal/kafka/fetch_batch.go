@@ -65,8 +65,7 @@ func joinable(f protocol.Frame) bool {
 		return false
 	}
 	prelude := f.Prelude()
-	_, queueOnly := flow.Addressee(&prelude)
-	return prelude.Layout == protocol.LayoutPlain && !queueOnly
+	return prelude.Layout == protocol.LayoutPlain && !flow.IsQueueOnly(&prelude)
 }
 
 // appendJoined converts the joinable frames at the start of frames to one batch of at most room bytes, because a client

@@ -442,8 +442,7 @@ func (r *reader) take(in *httplimit.Intake, d *native.Delivery) error {
 			r.scanned += f.DecompressedSize()
 		}
 		prelude, records := f.Prelude(), protocol.Records(f)
-		_, queueOnly := flow.Addressee(&prelude)
-		wanted := !queueOnly || r.in.QueueOnly
+		wanted := r.in.QueueOnly || !flow.IsQueueOnly(&prelude)
 		for wanted && complete && records.Next() {
 			record := &records.Record
 			if record.Offset < p.next.Value || record.Offset >= p.end {

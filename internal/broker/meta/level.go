@@ -151,9 +151,9 @@ const LevelSharedInFlight Level = 9
 // repeat of such a message for a conflict.
 const LevelHeadersInIDs Level = 9
 
-// LevelCompactedRedrives allows a redrive to one queue of a compacted topic. The compaction of release 0.9.0 would let
-// the copy, which readers skip, replace its key's value.
-const LevelCompactedRedrives Level = 9
+// LevelHiddenFromReaders marks a frame for one queue, so that readers skip it and it replaces no value in a compacted
+// topic. Release 0.9.0 would give a frame with that mark to every queue.
+const LevelHiddenFromReaders Level = 9
 
 // FilterLevel returns the lowest level that can store a filter.
 func FilterLevel(filter string) Level {

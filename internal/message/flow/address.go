@@ -12,12 +12,31 @@ import (
 // sequence number, which no client can set without a producer ID. That tells them from redriven jobs, and leaves the ticket
 // of a delayed step free for its SCHEDULE record.
 
-// Address returns a copy of a job's steps, as verified frames, marked so that only the queue of that generation takes
+// Recipient is the only queue that gets a frame.
+type Recipient struct {
+	Generation uint32
+	Hidden     bool // stream readers skip the frame; this needs metadata level 9
+}
+
+// Mark writes the recipient into a frame's ticket.
+func (r Recipient) Mark(p *protocol.Prelude) {
+	p.RedriveTo(r.Generation)
+	if r.Hidden {
+		p.HideFromReaders()
+	}
+}
+
+// Ticket returns the ticket that Mark writes.
+func (r Recipient) Ticket() uint64 {
+	var p protocol.Prelude
+	r.Mark(&p)
+	return p.Ticket
+}
+
+// Address returns a copy of a job's steps, as verified frames, marked so that only the recipient takes
 // them. The mark is a ticket, except in a delayed frame, which needs its ticket for the delay. With chain, the steps
 // are successors outside any batch, and are also marked in their sequence number. Only such steps may be delayed.
-func Address(frames []byte, generation uint32, chain bool) []byte {
-	var redrive protocol.Prelude
-	redrive.RedriveTo(generation)
+func Address(frames []byte, to Recipient, chain bool) []byte {
 	marked := make([]byte, 0, len(frames)+len(frames)/8)
 	for f, rest := protocol.Frame(nil), frames; len(rest) > 0; {
 		f, rest = txn.CutFrame(rest)
@@ -25,10 +44,10 @@ func Address(frames []byte, generation uint32, chain bool) []byte {
 		if Delayed(f) {
 			marked = append(marked, f...)
 		} else {
-			marked = protocol.AppendFired(marked, f, redrive.Ticket)
+			marked = protocol.AppendFired(marked, f, to.Ticket())
 		}
 		if chain {
-			setSequence(marked[start:], generation)
+			setSequence(marked[start:], to.Generation)
 		}
 	}
 	return marked
@@ -57,6 +76,9 @@ func Addressee(p *protocol.Prelude) (generation uint32, addressed bool) {
 
 // QueueOnly reports whether a frame of messages is meant for one queue. Its messages are no events of the topic, so
 // stream readers and groups pass over them. The broker sends frames unread, so each kind of reader does that itself.
+//
+// A redriven copy that was stored below metadata level 9 stays an event, because compaction may have left it as the only
+// record of its key. So does a batch's part or callback of that time, which has the same mark.
 func QueueOnly(f protocol.Frame) bool {
 	// Readers ask for every frame, so the usual one, with a producer ID and no ticket, is not decoded.
 	fields := f[protocol.HeaderSize+int(f.Header().KeySize()):]
@@ -65,8 +87,12 @@ func QueueOnly(f protocol.Frame) bool {
 		return false
 	}
 	prelude := f.Prelude()
-	_, addressed := Addressee(&prelude)
-	return addressed
+	return IsQueueOnly(&prelude)
+}
+
+// IsQueueOnly is QueueOnly for a decoded prelude.
+func IsQueueOnly(p *protocol.Prelude) bool {
+	return IsChainStep(p) || p.HiddenFromReaders()
 }
 
 // Delayed reports whether any of some verified frames is delayed.

@@ -99,7 +99,7 @@ const CallbackHeaderRoom = 8 << 10
 // AppendCallback appends the frame that the broker stores when the parts of a batch have ended. It has the message of
 // callback, with headers that say how many parts there were and where they are (l). The frame is addressed to the queue
 // of that generation, so that other queues skip it.
-func AppendCallback(dst []byte, callback protocol.Frame, generation uint32, l Layout) ([]byte, error) {
+func AppendCallback(dst []byte, callback protocol.Frame, to Recipient, l Layout) ([]byte, error) {
 	records := protocol.Records(callback)
 	if !records.Next() {
 		return dst, Refusal("the callback of the batch at offset %d cannot be read", l.Parent)
@@ -114,7 +114,7 @@ func AppendCallback(dst []byte, callback protocol.Frame, generation uint32, l La
 	}
 	batch := protocol.Batch{Prelude: callback.Prelude()}
 	batch.Prelude.Flags &^= protocol.FlagProducer // or a target would count it as a frame of a transaction
-	batch.Prelude.RedriveTo(generation)
+	to.Mark(&batch.Prelude)
 	if err := batch.Add(r.Key, r.Value, headers); err != nil {
 		return dst, err
 	}

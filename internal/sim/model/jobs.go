@@ -14,6 +14,7 @@ type JobTopic struct {
 
 	ShortOfMemory   bool // the brokers may have to suspend rules
 	UpgradeHeld     bool // at a release in which no job can be reclaimed
+	CopiesAreEvents bool // the upgrade is held, so readers get redriven copies
 	ReadsInSteps    bool // a burst has more keys than a partition reads at a time
 	TraceIncomplete bool // the rules of queues cannot be checked
 }

@@ -123,7 +123,7 @@ func (w *flows) targetOf(topic string) *Target {
 
 // settingsSoFar translates what the operator has done for the model.
 func (w *flows) settingsSoFar() model.FlowSettings {
-	s := model.FlowSettings{Held: w.HeldBefore("0.7.0"), Retain: true}
+	s := model.FlowSettings{Held: w.HeldBefore("0.7.0"), StepsAreEvents: w.HeldBefore("0.10.0"), Retain: true}
 	for _, t := range []*Target{w.near, w.far} {
 		removesAny := t.Ever("retention_bytes", "cleanup") || len(t.Calls(Trims)) > 0
 		retains := !t.Ever("retain") // it is on by default

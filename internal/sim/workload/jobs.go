@@ -51,6 +51,7 @@ func (w *jobs) Start(ctx context.Context) (err error) {
 	w.history.ShortOfMemory = w.Limit(BacklogBytes) != 0
 	w.history.ReadsInSteps = w.Limit(ScanSteps) != 0
 	w.history.UpgradeHeld = w.HeldBefore("0.6.0")
+	w.history.CopiesAreEvents = w.HeldBefore("0.10.0")
 	w.settings = w.TopicSettings(jobsTopic)
 	w.settings.Maybe("partitions", 70, "2", "3", "4")
 	w.settings.Maybe("ttl", 25)

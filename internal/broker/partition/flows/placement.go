@@ -130,6 +130,11 @@ func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
 	return txn.CheckLimits(m)
 }
 
+// recipient returns the address of the steps and callbacks of the queue with that generation.
+func recipient(log *partlog.Log, generation uint32) flow.Recipient {
+	return flow.Recipient{Generation: generation, Hidden: log.Allows(meta.LevelHiddenFromReaders)}
+}
+
 // addressSteps marks the steps in the job's own topic with the job's queue. Every queue of a topic normally gets every
 // message, but a step must run only in the queue of its flow. While nodes of release 0.6.0 may remain (upgraded is
 // false), some steps cannot be marked; see markableFor060.
@@ -143,7 +148,7 @@ func (s *stepSource) addressSteps(m *txn.Request, e *flow.Ending) error {
 	for i := range m.Shares {
 		if share := &m.Shares[i]; share.Target.Topic == s.log.Topic.Name() {
 			members := s.inBatch && share.Target == s.log.AsTarget()
-			share.Frames = flow.Address(share.Frames, s.generation, upgraded && !members)
+			share.Frames = flow.Address(share.Frames, recipient(s.log, s.generation), upgraded && !members)
 		}
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 	"iter"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -32,8 +33,7 @@ func (t Topic) Admit(frames []byte) error {
 }
 
 // admitFrame checks that the queue to which a frame is redriven exists, and passes any other frame. The frame names the
-// queue by generation (ID) or by name. Names need a completed upgrade, and the name in a frame for only that queue is
-// replaced with the generation. In a compacted topic, any frame for only one queue needs a completed upgrade.
+// queue by generation (ID) or by name. Names need a completed upgrade.
 func (t Topic) admitFrame(f protocol.Frame) error {
 	prelude := f.Prelude()
 	mark := prelude.RedriveMark()
@@ -46,17 +46,14 @@ func (t Topic) admitFrame(f protocol.Frame) error {
 			return err
 		}
 	}
-	if t.Compacts && mark != protocol.MarkAllAndName {
-		if err := t.RequireLevel(meta.LevelCompactedRedrives); err != nil {
-			return err
-		}
-	}
 	for generation, name := range t.Queues {
-		if numbered && generation == addressee || prelude.Names(name) {
-			if mark == protocol.MarkOnlyName {
-				f.ResolveName(generation)
-			}
+		isAddressee := numbered && generation == addressee || prelude.Names(name)
+		switch {
+		case !isAddressee:
+		case mark == protocol.MarkAllAndName:
 			return nil
+		default:
+			return t.markOnlyFor(f, generation)
 		}
 	}
 	missing := "with the name that the redriven message is meant for"
@@ -64,4 +61,15 @@ func (t Topic) admitFrame(f protocol.Frame) error {
 		missing = fmt.Sprintf("of generation %d", addressee)
 	}
 	return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no queue %s", t.Name, missing)}
+}
+
+// markOnlyFor gives a frame the mark with which it is stored for one queue. Until the upgrade is complete, readers take
+// the copy for an event. In a compacted topic it would then replace its key's value, so it is refused.
+func (t Topic) markOnlyFor(f protocol.Frame, generation uint32) error {
+	notUpgraded := t.RequireLevel(meta.LevelHiddenFromReaders)
+	if notUpgraded != nil && t.Compacts {
+		return notUpgraded
+	}
+	f.SetTicket(flow.Recipient{Generation: generation, Hidden: notUpgraded == nil}.Ticket())
+	return nil
 }
