@@ -376,6 +376,18 @@ func TestStrictCheckFindsWhatWasAddedByHand(t *testing.T) {
 	})
 }
 
+func TestStrictCheckIgnoresTheDefaultsOfTheBroker(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standalone(t)
+		const file = "[topic a]"
+		s.apply(cli.ExitOK, file)
+		require.NotContains(t, s.apply(cli.ExitOK, file, "--strict").stderr, "key_hash")
+
+		s.apply(cli.ExitOK, "[topic a]\nkey_hash = crc32", "--yes")
+		require.Contains(t, s.apply(cli.ExitDrift, file, "--strict").stderr, "key_hash = crc32 is not in the file")
+	})
+}
+
 func TestRevocationsStay(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := guarded(t)

@@ -62,7 +62,12 @@ func (p *plan) planTopic(ctx context.Context, t *topic) error {
 		refusal = manage.CheckMovingKeys(ctx, p.client, t.name, request)
 	}
 	p.conflict(t.section, blamed, refusal)
-	p.noteKeptSettings(t.section, have, t.settings)
+	defaults, err := p.client.TopicDefaults(ctx, t.name)
+	if err != nil {
+		return err
+	}
+	isBrokersDefault := func(s protocol.Setting) bool { return slices.Contains(defaults, s) }
+	p.noteKeptSettings(t.section, slices.DeleteFunc(slices.Clone(have), isBrokersDefault), t.settings)
 	removal := manage.PreviewSettingsChange(ctx, p.client, state.info, request)
 	for _, warning := range removal.Warnings() {
 		p.note(t.section, "%s", warning)
