@@ -15,12 +15,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// CompleteQueue returns the change that a complete declaration makes to a described queue. It leaves out retain for a
-// share group's queue, which does not retain unless that is declared.
+// CompleteQueue returns the change that a complete declaration makes to a described queue. A share group's queue has
+// another default than others: it does not retain unless that is declared.
 func CompleteQueue(ctx context.Context, cl *client.Client, topic string, queue, declared *protocol.SubscriptionSpec) (protocol.SubscriptionSpec, error) {
 	change := settingrules.CompleteQueue(topic, queue, declared)
 	isRetain := func(s protocol.Setting) bool { return s.ID == protocol.SettingRetain }
-	resetsRetain := slices.ContainsFunc(change.Settings, isRetain) && !slices.ContainsFunc(declared.Settings, isRetain)
+	retain := slices.IndexFunc(change.Settings, isRetain)
+	resetsRetain := retain >= 0 && !slices.ContainsFunc(declared.Settings, isRetain)
 	if !resetsRetain {
 		return change, nil
 	}
@@ -29,7 +30,7 @@ func CompleteQueue(ctx context.Context, cl *client.Client, topic string, queue, 
 		return change, err
 	}
 	if !settingrules.Retains(reply.Labels[settingrules.ShareGroup], declared) {
-		change.Settings = slices.DeleteFunc(change.Settings, isRetain)
+		change.Settings[retain].Value = 0
 	}
 	return change, nil
 }

@@ -30,9 +30,9 @@ func TestASectionWithARevisionMatchesTheQueueOfAShareGroup(t *testing.T) {
 		s.apply(cli.ExitOK, "[topic a]\n[queue a q]")
 		adoption := &settingrules.LabelChange{Name: "q", Set: settingrules.Labels{settingrules.ShareGroup: settingrules.ShareCreated}}
 		require.NoError(t, s.client.Ask(t.Context(), protocol.OpSubscriptionLabel, "a", adoption, nil))
-		const declared = "[queue a q]\nrevision = 2"
+		const declared = "[topic a]\n[queue a q]\nrevision = 2"
 		s.apply(cli.ExitOK, declared)
-		s.apply(cli.ExitOK, declared, "--check")
+		s.apply(cli.ExitOK, declared, "--check", "--strict")
 	})
 }
 
