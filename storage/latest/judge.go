@@ -262,8 +262,8 @@ func (j *Judge) removable(f protocol.Frame) bool {
 // is removed if a later record has its key. A tombstone is also removed after its grace period, unless an older value
 // of its key may still exist (Blind).
 //
-// A copy for one queue, which is not learned, is also removed if a tombstone has deleted its key. It does not simply
-// expire: after a compaction by release 0.9.0 it can be the only record of its key.
+// A message for one queue, which is not learned, is also removed if a tombstone has deleted its key. It does not simply
+// expire: after a compaction by release 0.9.0, the step of a chain can be the only record of its key.
 func (j *Judge) keep(r *protocol.Record, learned bool) bool {
 	switch {
 	case r.Key == nil || r.Offset+uint64(r.Span) == j.r.End:

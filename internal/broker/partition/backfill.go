@@ -205,6 +205,7 @@ func (p *Core) readMarks(generation uint32, after, last uint64) (marksRead, erro
 		}
 		if prelude := f.Prelude(); prelude.Opcode == protocol.ControlNone {
 			if m, matters := markFor(generation, f, &prelude); matters {
+				m.skip = m.skip && !flow.MayHaveReplaced(&prelude, p.partLog.Compacts())
 				read.marks = append(read.marks, m)
 			}
 			read.marks = appendStepMarks(read.marks, generation, f, &prelude)

@@ -105,3 +105,9 @@ func Delayed(frames []byte) bool {
 	}
 	return false
 }
+
+// MayHaveReplaced reports whether a frame for one queue may be the only record of its keys, because compaction took it
+// for an event. A queue that is created later must then get it too.
+func MayHaveReplaced(p *protocol.Prelude, compacted bool) bool {
+	return compacted && !IsQueueOnly(p)
+}

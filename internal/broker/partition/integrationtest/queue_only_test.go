@@ -206,5 +206,9 @@ func TestACopyFromBeforeTheUpgradeStaysTheValueOfItsKey(t *testing.T) {
 			offsets = append(offsets, r.Offset)
 		}
 		require.Equal(s, []uint64{1, 2}, offsets)
+
+		s.queues["new"] = ensuredQueue(s.T, s.cl, "kv", "new")
+		require.Equal(s, []string{"v", "last"}, s.drain("new"))
+		require.Equal(s, protocol.StateAcked, s.statusAt(s.queues["new"], 1).State)
 	})
 }

@@ -236,7 +236,8 @@ func (j *jobSearch) describe(ctx context.Context) error {
 	if f, err := frames.Offset(j.Offset); err == nil {
 		within.First = f.Index()
 		prelude := f.Prelude()
-		if to, addressed := flow.Addressee(&prelude); addressed && to != j.generation {
+		to, addressed := flow.Addressee(&prelude)
+		if addressed && to != j.generation && !flow.MayHaveReplaced(&prelude, j.log.Compacts()) {
 			return j.finder.unknown("has offset %d only for another queue, to which it was redriven or whose flow it belongs to", j.Offset)
 		}
 	}

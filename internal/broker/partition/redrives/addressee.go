@@ -20,7 +20,7 @@ type Topic struct {
 
 // Admit checks the frames of a publish that are redriven to a particular queue. It refuses them if the topic has no
 // such queue, because nobody would get them and their dead letters must stay. In a frame for only one queue, it
-// replaces the queue's name with its generation (ID), in place. The frames have been verified.
+// writes the ticket that is stored, in place. The frames have been verified.
 func (t Topic) Admit(frames []byte) error {
 	for len(frames) > 0 {
 		var f protocol.Frame
