@@ -51,10 +51,12 @@ func (b *batchTree) handle(ctx context.Context, d *client.Delivery) error {
 	return d.Batch(ctx, slices.Repeat([]client.Message{part}, b.parts), callback)
 }
 
-// awaitCount lets time pass until a counter has a value.
+// awaitCount lets time pass until a counter has a value. A refused job snoozes for up to five minutes, and in the worst
+// order every batch waits for one.
 func awaitCount(t *testing.T, want int64, counter *atomic.Int64) {
 	t.Helper()
-	for seconds := 0; counter.Load() < want && seconds < 1200; seconds++ {
+	deadline := time.Now().Add(24 * time.Hour)
+	for counter.Load() < want && time.Now().Before(deadline) {
 		testenv.Sleep(time.Second)
 	}
 	require.Equal(t, want, counter.Load())
