@@ -318,7 +318,7 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.member(time.Second)
 		}, 65, activity.FallingBehind, `^Messages arrive [\d.]+ times as fast as they are committed`},
 		{"a group catches up", ofGroup, func(s scene) {
-			s.fill("t", 200)
+			s.fill("t", 400) // the partition that is read first must not end within the time
 			s.member(time.Second)
 		}, 35, activity.Draining, `^The group is catching up`},
 		{"messages are removed before a group reads them", ofGroup, func(s scene) {
