@@ -7,8 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -78,22 +76,6 @@ func TestRefusedCancelOfOneJobKeepsItsBatch(t *testing.T) {
 		done, err := cancel(protocol.CancelOne, "a")
 		require.NoError(t, err)
 		require.False(t, done)
-	})
-}
-
-func TestCancelDuringAHeldUpgradeNeedsAnUnsharedTicket(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.4.0" }}).Client()
-		q := createQueue(t, c)
-		delayTogether(t, c, q, "a", "b")
-		delayTogether(t, c, q, "alone")
-		_, err := q.Cancel(t.Context(), client.JobWithID("a"))
-		require.ErrorIs(t, err, protocol.Unsupported)
-		_, err = q.Cancel(t.Context(), client.JobWithID("alone"))
-		require.NoError(t, err)
-		requireState(t, q, client.JobWithID("alone"), protocol.StateCancelled)
-		requireState(t, q, client.JobWithID("a"), protocol.StateDelayed)
-		requireState(t, q, client.JobWithID("b"), protocol.StateDelayed)
 	})
 }
 

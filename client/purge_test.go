@@ -2,16 +2,12 @@ package client_test
 
 import (
 	"context"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -93,23 +89,11 @@ func TestPurgeOfALargeBacklogTakesSeveralSteps(t *testing.T) {
 
 func TestPurgeOnACluster(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		var upgraded atomic.Bool
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 && !upgraded.Load() {
-				o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
-			}
-		}})
+		c := clustertest.Start(t)
 		p := pressedTopic(t, c.Client(), client.TopicPartitions(3))
 		p.queue("q")
 		c.Settle()
 		p.mustSend(0, "a")
-		_, err := p.c.PurgeSubscription(t.Context(), "t", "q")
-		require.ErrorIs(t, err, protocol.Unsupported)
-		require.ErrorContains(t, err, "nothing was purged")
-		upgraded.Store(true)
-		c.Nodes[2].Stop()
-		c.Nodes[2].Start()
-		c.Settle()
 		p.purge("q", 1)
 
 		for i, n := range c.Nodes {

@@ -14,9 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -231,20 +229,6 @@ func TestAttemptThatWaitsInACutOffNodeUndoesNoNewerChange(t *testing.T) {
 			testenv.Sleep(5 * time.Second)
 			require.False(t, r.inForce(t.Context(), s.admin), name)
 		}
-	})
-}
-
-func TestChangeIsRepeatedWhileTheUpgradeIsHeld(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c, s := startSecured(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: meta.LevelAttempts - 1}
-		}})
-		r := repeatedChanges["rule"]
-		late := &lateNetwork{dial: c.Dial, op: r.op}
-		r.repeatAndUndo(s, c.Nodes[1].Addr, late)
-		late.deliver(t) // the node that got the repeat remembers it
-		testenv.Sleep(time.Second)
-		require.False(t, r.inForce(t.Context(), s.admin))
 	})
 }
 

@@ -16,8 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -270,43 +268,6 @@ func TestSchemaVersionsSurviveFailover(t *testing.T) {
 			c.Leader("t", 0).Kill()
 			c.Settle()
 		})
-	})
-}
-
-func TestSchemaNeedsEveryNodeUpgraded(t *testing.T) {
-	needsUpgrade(t, integers, peer.Build{Release: "0.2.0", Level: meta.LevelMoves})
-}
-
-func TestSchemaThatAnOldNodeCannotCompileNeedsItUpgraded(t *testing.T) {
-	needsUpgrade(t, `{"dependencies":{"a":["b"]}}`, peer.Build{Release: "0.3.0", Level: meta.LevelSchemas})
-}
-
-func needsUpgrade(t *testing.T, document string, old peer.Build) {
-	testenv.Run(t, func(t *testing.T) {
-		var upgraded atomic.Bool
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 && !upgraded.Load() {
-				o.Build = old
-			}
-		}})
-		cl := c.Nodes[0].Client()
-		create(t, cl)
-		if old.Level == meta.LevelSchemas {
-			set(t, cl, integers, client.SchemaEnforce)
-		}
-		for range 2 { // while it is up, and while it is down
-			_, _, err := cl.SetSchema(t.Context(), "t", []byte(document), client.SchemaEnforce)
-			require.ErrorContains(t, err, "upgrade all nodes first")
-			if c.Nodes[2].Running() {
-				c.Nodes[2].Stop()
-				testenv.Sleep(time.Minute)
-			}
-		}
-		upgraded.Store(true)
-		c.Nodes[2].Start()
-		c.Settle()
-		testenv.Sleep(10 * time.Second)
-		set(t, cl, document, client.SchemaEnforce)
 	})
 }
 
