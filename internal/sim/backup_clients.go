@@ -67,9 +67,6 @@ func (w *backups) hasIDs() bool { return w.Choices.On("backup.ids", 60) }
 
 // match returns the queue's filter, which wants every job; empty = none.
 func (w *backups) match() string {
-	if w.HeldBefore("0.7.0") {
-		return ""
-	}
 	return workload.Pick(w.Choices, "backup.match", 30, "", "kind=job")
 }
 

@@ -21,7 +21,7 @@ func (w *backups) startTransactions() {
 		var err error
 		if producer == nil {
 			producer, err = w.admin.NewTransactionalProducer(ctx, "backup-client", client.TransactionTimeout(longestDelay))
-			if err != nil { // the upgrade may be held
+			if err != nil { // the next round tries again
 				return
 			}
 		}

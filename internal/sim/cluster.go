@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -94,7 +95,7 @@ func newCluster(r *run, logged bool) *simCluster {
 	}
 	c := &simCluster{run: r, exits: make(chan exit, 1000), stateBytes: ampleBudget, transactions: newTxnFaults(r)}
 	c.size = workload.Pick(r.Choices, "nodes", 85, standalone, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5)
-	c.hold = workload.Pick(r.Choices, "upgrade_hold", 12, "", heldReleases()...)
+	c.hold = workload.Pick(r.Choices, "upgrade_hold", 12, "", releases.Latest().Version)
 	c.security = newSecurity(r)
 	c.Cluster = clustertest.New(r.t, clustertest.Options{
 		Standalone: c.size == standalone,
@@ -313,7 +314,6 @@ func (c *simCluster) restart(n *node) {
 	}
 	n.life++
 	c.starting = n
-	n.disk.beginProcess(n.hold != "" && n.hold < "0.6.0")
 	err := n.TryStart()
 	if err == nil {
 		clusterapi.Of(n.Broker).BeforeRelay(c.transactions.beforeRelay)

@@ -56,7 +56,6 @@ type disk struct {
 	blocked  bool       // a call has ever been stalled or held
 	used     diskUsage
 	segments map[string]int // how many were created, by the directory of their partition
-	files    model.StateFiles
 }
 
 // diskFault affects calls of some kinds, after a number of them have succeeded.
@@ -150,8 +149,6 @@ func (d *disk) countFile(op vfs.Op) {
 		d.history.Reach("scan point")
 	case path.Ext(op.To) == checkpointfile.ChunkSuffix:
 		d.history.Reach("checkpoint chunk")
-		d.files.Chunks++
-		d.report(d.files.Check())
 	case op.Kind == vfs.OpRemove && path.Ext(op.Name) == checkpointfile.ChunkSuffix:
 		d.history.Reach("removed chunk")
 	case op.Kind == vfs.OpWrite && op.Name == "ACCESS": // a whole table is written under another name
@@ -162,13 +159,6 @@ func (d *disk) countFile(op vfs.Op) {
 	default:
 		d.history.Reach("checkpoint")
 	}
-}
-
-// beginProcess notes that a new process of the node uses the disk. For held, see model.StateFiles.
-func (d *disk) beginProcess(held bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.files = model.StateFiles{Node: d.owner, Held: held}
 }
 
 func (d *disk) inject(f diskFault) {

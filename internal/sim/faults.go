@@ -8,7 +8,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
@@ -329,16 +328,6 @@ func driftClock(c *simCluster, n *node, rng *rand.Rand) {
 func jumpClock(c *simCluster, n *node, rng *rand.Rand) {
 	c.pass(2 * time.Second) // the nodes have compared their clocks since the last start
 	n.SkewClock(workload.OneOf(rng, -time.Hour, -time.Minute, time.Minute, time.Hour))
-}
-
-// heldReleases returns the releases at which an upgrade can be held.
-func heldReleases() (versions []string) {
-	for _, r := range releases.All() {
-		if r.Version >= "0.4.0" { // the workloads need its features
-			versions = append(versions, r.Version)
-		}
-	}
-	return versions
 }
 
 // endHold restarts the nodes without upgrade.hold, one at a time.

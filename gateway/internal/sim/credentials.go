@@ -39,16 +39,14 @@ func newKafkaCredentials(e *workload.Env) workload.Workload {
 
 // Start implements workload.LoginProtocol.
 func (k *kafkaLogins) Start(ctx context.Context, admin *workload.Process) (addrs []string, certificates bool, err error) {
-	if !k.HeldBefore("0.7.0") {
-		if k.token, err = addGatewayUser(ctx, admin); err != nil {
-			return nil, false, err
-		}
+	if k.token, err = addGatewayUser(ctx, admin); err != nil {
+		return nil, false, err
 	}
 	if k.gateways, err = startGateways(k.Env, kafkaCredentials, 9592, k.newServer); err != nil {
 		return nil, false, err
 	}
 	k.gateways.startFaults()
-	return k.gateways.addrs, k.token != "" && k.gateways.serverTLS != nil, nil
+	return k.gateways.addrs, k.gateways.serverTLS != nil, nil
 }
 
 func addGatewayUser(ctx context.Context, admin *workload.Process) (token string, err error) {
@@ -67,9 +65,7 @@ func addGatewayUser(ctx context.Context, admin *workload.Process) (token string,
 
 func (k *kafkaLogins) newServer(g *gateway, broker *upstream.Broker, log *slog.Logger) (server, error) {
 	config := kafkaConfig(g, broker, log)
-	if k.token != "" {
-		config.CertificateToken = func() (string, error) { return k.token, nil }
-	}
+	config.CertificateToken = func() (string, error) { return k.token, nil }
 	return kafka.New(config)
 }
 

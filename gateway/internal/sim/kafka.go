@@ -34,7 +34,7 @@ func newKafka(e *workload.Env) workload.Workload {
 // Start implements Workload.
 func (w *kafkaWorkload) Start(ctx context.Context) error {
 	settings := w.TopicSettings(w.name)
-	w.largeRecords = !w.HeldBefore("0.5.0") && w.On("kafka.large_records", 25)
+	w.largeRecords = w.On("kafka.large_records", 25)
 	if w.largeRecords {
 		settings.Set("max_message_bytes", "16KiB")
 	}
@@ -58,7 +58,7 @@ func (w *kafkaWorkload) Start(ctx context.Context) error {
 	if w.On("kafka.commits_beyond_the_end", 60) {
 		w.Repeat("commits beyond the end", time.Second, w.commitBeyondTheEnd)
 	}
-	if !w.HeldBefore("0.7.0") && w.On("kafka.filtered_queue", 40) {
+	if w.On("kafka.filtered_queue", 40) {
 		if err := w.startFilteredQueue(ctx); err != nil {
 			return err
 		}

@@ -27,22 +27,7 @@ type shareWorkload struct {
 	returned   chan struct{}
 }
 
-// skipped is a workload that the brokers do not support.
-type skipped struct{}
-
-// Start implements Workload.
-func (skipped) Start(context.Context) error { return nil }
-
-// Drain implements Workload.
-func (skipped) Drain(context.Context) error { return nil }
-
-// Check implements Workload.
-func (skipped) Check(context.Context) error { return nil }
-
 func newShare(e *workload.Env) workload.Workload {
-	if e.HeldBefore("0.5.0") {
-		return skipped{}
-	}
 	return &shareWorkload{topic: topic{Env: e, name: "share", keys: 12}, absentFrom: model.Never, returned: make(chan struct{})}
 }
 

@@ -37,9 +37,6 @@ type txnWorkload struct {
 }
 
 func newTransactions(e *workload.Env) workload.Workload {
-	if e.HeldBefore("0.6.0") {
-		return skipped{}
-	}
 	return &txnWorkload{Env: e, partitions: map[string]int{}}
 }
 

@@ -50,7 +50,7 @@ func (r *Register[V]) Possible(l Look) (values []V) {
 		values = append(values, *new(V))
 	}
 	for _, c := range r.Changes {
-		replaced := c.DoneBefore(replacedBefore) && !c.MayRecur
+		replaced := c.DoneBefore(replacedBefore)
 		if c.PossibleBy(l.At) && !replaced && !slices.Contains(values, c.Value) {
 			values = append(values, c.Value)
 		}

@@ -24,7 +24,6 @@ type CleanupSettings struct {
 	ArchiveBytes     int
 
 	HasQueue, Retain, DeadExpired bool
-	Held                          bool // the run begins with upgrade.hold at a release before 0.6.0
 }
 
 // Scan is one read of a partition from its start.
@@ -66,7 +65,6 @@ type Cleanup struct {
 	CleanupSettings                   // at the end
 	Earlier         []CleanupSettings // those that may have applied before
 	Standalone      bool
-	ExactTrims      bool // no upgrade is held, so a trim also ends inside a segment
 
 	Sends     []*Send
 	Scans     []*Scan
@@ -213,9 +211,8 @@ func (c *cleanupCheck) retainedSince(m *placed) time.Duration {
 
 // thins reports whether settled messages that are past the retention can be removed from behind an unsettled one.
 func (c *cleanupCheck) thins() bool {
-	upgraded := !c.Held || c.Had("end_hold")
 	onlyDeleted := !c.Compacts || slices.ContainsFunc(c.Earlier, func(s CleanupSettings) bool { return !s.Compacts })
-	return upgraded && onlyDeleted && !c.Archive && c.Retention > 0 && c.HasQueue && c.Retain && !c.Interest
+	return onlyDeleted && !c.Archive && c.Retention > 0 && c.HasQueue && c.Retain && !c.Interest
 }
 
 // mayExpire reports whether retention may have removed the first of the messages by t. If it is not known to be needed
@@ -306,7 +303,7 @@ func (c *cleanupCheck) checkReturns(scan *Scan) {
 	for _, trim := range c.Trims {
 		if first := scan.Entries[0]; trim.Partition == scan.Partition && trim.DoneBefore(scan.Start) {
 			start := trim.NewStart
-			if c.ExactTrims && !scan.Archive { // archived segments are removed whole
+			if !scan.Archive { // archived segments are removed whole
 				start = max(start, trim.Offset)
 			}
 			c.Require(first.Offset >= start, "cleanup/trim", "%v was read at %v, after a trim to offset %d", first.Address, scan.Start, start)

@@ -90,7 +90,6 @@ type FlowSettings struct {
 	MaxAttempts []int // 0 = no limit
 	Purges      []Call
 
-	Held           bool // the upgrade was held at 0.6.0
 	StepsAreEvents bool // the upgrade was held, so readers get some of the messages for one queue
 	Latest         bool // and the jobs share a type
 	TTL            bool

@@ -29,8 +29,8 @@ func (c flowCheck) checkRuns(j *FlowJob, cancels []Call) {
 
 // checkExpectations requires that a job with a working handler succeeds, and one with a bug after the fix and a redrive.
 func (c flowCheck) checkExpectations(j *FlowJob, cancels []Call) {
-	c.Require(j.Refusal == "" || c.Compacted || c.Held, "flow/refused", "job %s could not end: %s", j.Name, j.Refusal)
-	c.Require(!j.LeftItsQueue || c.Compacted || c.Held, "flow/queue", "another queue has got the step %s", j.Name)
+	c.Require(j.Refusal == "" || c.Compacted, "flow/refused", "job %s could not end: %s", j.Name, j.Refusal)
+	c.Require(!j.LeftItsQueue || c.Compacted, "flow/queue", "another queue has got the step %s", j.Name)
 	c.Require(!j.ReadAsEvent || c.StepsAreEvents, "isolation/reader", "a reader has got job %s, which is meant for one queue", j.Name)
 
 	handlerWorks := j.Ending != Rejects && j.Ending != Fails && j.Refusal == ""
@@ -73,7 +73,7 @@ func (c flowCheck) mayBeReplaced(j *FlowJob) bool {
 	if !c.Latest || j.Key == "" {
 		return false
 	}
-	if c.Held || c.flow.branches() {
+	if c.flow.branches() {
 		return true
 	}
 	hasKey := func(other *FlowJob) bool { return other.Key == j.Key }

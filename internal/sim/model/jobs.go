@@ -13,7 +13,6 @@ type JobTopic struct {
 	Queues    []*Queue
 
 	ShortOfMemory   bool // the brokers may have to suspend rules
-	UpgradeHeld     bool // at a release in which no job can be reclaimed
 	CopiesAreEvents bool // the upgrade is held, so readers get redriven copies
 	ReadsInSteps    bool // a burst has more keys than a partition reads at a time
 	TraceIncomplete bool // the rules of queues cannot be checked
@@ -115,7 +114,7 @@ type Queue struct {
 	Trace       []Event
 	FinalStatus map[int]Status // by number
 	Counts      Counts
-	Withdrawn   *Withdrawn // nil if the upgrade was held, so that a restart may have reset them
+	Withdrawn   *Withdrawn // nil = not read
 	Letters     []Letter
 	Outputs     []Address // the input of each message that a transaction stored
 }

@@ -72,7 +72,6 @@ type Call struct {
 	Start, End time.Duration
 	Outcome    Outcome
 	MayRepeat  bool // the client may have sent it more than once
-	MayRecur   bool // the client has repeated it in a cluster whose upgrade is held, so an earlier attempt may arrive later
 }
 
 // DoneBefore reports whether the request was confirmed before t.

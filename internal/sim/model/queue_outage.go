@@ -63,7 +63,7 @@ func (r *replay) checkOutages() {
 func (r *replay) explainsLoss(j *job, d *Delivery) bool {
 	const defaultInFlight = 1000
 	end := d.Settlement.End + r.topic.Slack
-	mayBeForgotten := r.topic.OutageBefore(end) || r.topic.UpgradeHeld
+	mayBeForgotten := r.topic.OutageBefore(end)
 	placeMayBeTaken := r.KeyInFlight > 0 || min(r.MaxInFlight, r.ConsumerInFlight) < defaultInFlight
 	if mayBeForgotten || placeMayBeTaken || d.Settlement.Atomic || r.applied[d.Settlement] || r.arrivedTooLate(j, d) {
 		return true

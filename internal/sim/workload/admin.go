@@ -61,7 +61,7 @@ func (w *admin) Start(ctx context.Context) (err error) {
 		name := fmt.Sprint("admin.", i)
 		settings := w.TopicSettings(name)
 		settings.Maybe("partitions", 40, "2", "3")
-		w.manage(name, managedTopic{name, settings.List, !w.HeldBefore("0.5.0")})
+		w.manage(name, managedTopic{name, settings.List})
 	}
 	for i := range Pick(w.Choices, "admin.queues", 85, 0, 1, 2) {
 		name := fmt.Sprint("queue-", i)
@@ -108,7 +108,6 @@ func (w *admin) create(ctx context.Context, rng *rand.Rand, n *managedName) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n.Creates = append(n.Creates, model.Change[int]{Call: call, Value: number})
-	call.MayRecur = false // a client never repeats a creation
 	n.Setting.Set(call, number)
 }
 
@@ -127,9 +126,6 @@ func (w *admin) alter(ctx context.Context, rng *rand.Rand, n *managedName) {
 	n.Setting.Set(call, number)
 	if _, createsMissing := n.managed.(managedQueue); createsMissing {
 		n.Uses = append(n.Uses, model.Change[uint64]{Call: call, Value: s.ID})
-		if call.MayRecur { // its first attempt may still arrive
-			n.Uses = append(n.Uses, model.Change[uint64]{Call: call})
-		}
 	}
 }
 

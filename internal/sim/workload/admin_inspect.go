@@ -78,13 +78,8 @@ func inspections() []inspection {
 
 // requestFor returns the request that sends an inspection.
 func (w *admin) requestFor(i inspection) Request {
-	mayBeHeld := i.op == protocol.OpProducerList && w.HeldBefore("0.6.0") || i.op == protocol.OpJobFlows && w.HeldBefore("0.7.0")
 	return func(ctx context.Context, p *Process) (string, error) {
-		err := p.Ask(ctx, i.op, i.key, i.request, i.answer)
-		if mayBeHeld && errors.Is(err, protocol.Unsupported) {
-			return "held", nil
-		}
-		return "done", err
+		return "done", p.Ask(ctx, i.op, i.key, i.request, i.answer)
 	}
 }
 
@@ -113,9 +108,6 @@ func (w *admin) inspectEverything(ctx context.Context) error {
 
 // readDelayed requires that a delayed message can be read and has a status while it waits.
 func (w *admin) readDelayed(ctx context.Context) error {
-	if w.HeldBefore("0.5.0") {
-		return nil
-	}
 	const value = "read before it is due"
 	p := w.operators.Admin
 	producer, err := p.NewProducer()

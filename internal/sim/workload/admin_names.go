@@ -35,7 +35,6 @@ func numberIn(settings []protocol.Setting, id protocol.SettingID) int {
 type managedTopic struct {
 	name     string
 	settings []protocol.Setting
-	labels   bool // some requests also set a label, as those of the gateway do
 }
 
 const topicCreator, topicSetting = protocol.SettingMaxIDs, protocol.SettingMaxMessageBytes
@@ -45,7 +44,7 @@ func sightingOfTopic(info protocol.TopicInfo) model.Sighting {
 }
 
 func (t managedTopic) definition(number int, settings []protocol.Setting) *settingrules.TopicDefinition {
-	if !t.labels || number%4 != 0 {
+	if number%4 != 0 { // only some requests also set a label, as those of the gateway do
 		return nil
 	}
 	return &settingrules.TopicDefinition{Settings: settings, Set: settingrules.Labels{"owner": "admin"}}

@@ -92,7 +92,6 @@ func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, w
 		o.Reach("request repeated on another connection")
 	}
 	call.MayRepeat = reconnected || !o.Conditions().Healthy(call.End)
-	call.MayRecur = call.MayRepeat && o.HeldBefore("0.6.0") && !o.Standalone // a held cluster cannot record the repeat
 	// An attempt that may take effect must be reported as UNKNOWN_OUTCOME, so a plain timeout promises no effect.
 	if _, fromProtocol := errors.AsType[*protocol.Error](err); err != nil && !fromProtocol {
 		call.Outcome = model.Refused

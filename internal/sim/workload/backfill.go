@@ -50,7 +50,7 @@ func (w *backfill) Start(ctx context.Context) error {
 		return err
 	}
 	w.filtered = w.On("backfill.filters", 40)
-	w.filtersBacklog = w.filtered && !w.HeldBefore("0.8.0") && w.On("backfill.filter_backlog", 60)
+	w.filtersBacklog = w.filtered && w.On("backfill.filter_backlog", 60)
 	producer := &model.Producer{Label: process.Name}
 	w.Repeat("backfill producer", 60*time.Millisecond, func(_ context.Context, rng *rand.Rand) {
 		if w.isFull() || len(w.history.Ranks) >= maxReports {
@@ -128,7 +128,7 @@ func (w *backfill) createAndFilterBacklog(ctx context.Context, spec protocol.Sub
 		return err
 	}
 	// During a hold, a checkpoint does not save which jobs the filter has yet to examine.
-	if w.HeldBefore("0.10.0") || len(w.history.Queues)%2 == 0 {
+	if w.UpgradeHeld() || len(w.history.Queues)%2 == 0 {
 		filtered, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
 		w.Note(w.admin.Name, "filters %d waiting jobs of queue %s, error %v", filtered, spec.Name, err)
 		if err != nil {

@@ -82,7 +82,7 @@ func (w *cleanup) chooseSettings() {
 	}
 	s.Maybe("partitions", 40, "2")
 	s.Maybe("segment_age", 50)
-	if w.thinning = !w.HeldBefore("0.5.0") && w.On("cleanup.thinning", 20); w.thinning {
+	if w.thinning = w.On("cleanup.thinning", 20); w.thinning {
 		s.Set("retention", "2s")
 	} else {
 		s.Maybe("cleanup", 60)
@@ -95,7 +95,7 @@ func (w *cleanup) chooseSettings() {
 		s.Maybe("delete_retention", 70)
 		s.Maybe("min_dirty", 70)
 	}
-	if policy != protocol.CleanupDelete && !w.HeldBefore("0.5.0") {
+	if policy != protocol.CleanupDelete {
 		s.Maybe("min_compaction_lag", 35)
 		s.Maybe("max_compaction_lag", 35)
 	}
@@ -106,11 +106,9 @@ func (w *cleanup) chooseSettings() {
 		s.Maybe("archive_bytes", 30)
 	}
 	w.history.Standalone = w.Standalone
-	w.history.ExactTrims = w.Hold == ""
 	w.history.CleanupSettings = withRemovals(model.CleanupSettings{
 		Retention:        s.Duration("retention"),
 		SegmentBytes:     s.Get("segment_bytes"),
-		Held:             w.HeldBefore("0.6.0"),
 		Interest:         s.IsOn("retention_policy"),
 		DeleteRetention:  s.Duration("delete_retention"),
 		MinLag:           s.Duration("min_compaction_lag"),

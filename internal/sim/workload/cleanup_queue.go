@@ -40,7 +40,7 @@ func (w *cleanup) startQueues(ctx context.Context) error {
 	s.Set("backoff_max", "1s")
 	s.Maybe("dead_expired", 40)
 	s.Maybe("disconnect_timeout", 20)
-	if !w.thinning && !w.HeldBefore("0.5.0") {
+	if !w.thinning {
 		s.Maybe("retain", 55)
 	}
 	w.history.HasQueue, w.history.Retain, w.history.DeadExpired = true, s.IsOn("retain"), s.IsOn("dead_expired")

@@ -71,7 +71,7 @@ func (w *credentials) Start(ctx context.Context) (err error) {
 	if !w.Auth {
 		return nil
 	}
-	w.operators, err = w.StartOperators(ctx, w.name, protocol.Unsupported) // while an upgrade is held
+	w.operators, err = w.StartOperators(ctx, w.name)
 	if err != nil {
 		return err
 	}

@@ -42,10 +42,10 @@ func (w *credentials) try(ctx context.Context, rng *rand.Rand, what string, chan
 	return call
 }
 
-// confirm reports whether a change has taken effect, and cannot do so again later.
+// confirm reports whether a change has taken effect.
 func (w *credentials) confirm(ctx context.Context, rng *rand.Rand, what string, change accessChange) bool {
 	call := w.try(ctx, rng, what, change)
-	return call.Outcome == model.Done && !call.MayRecur
+	return call.Outcome == model.Done
 }
 
 func (w *credentials) addUser(ctx context.Context, rng *rand.Rand, user string, password *string) bool {
@@ -67,9 +67,6 @@ func (w *credentials) issuePassword(ctx context.Context, rng *rand.Rand, user st
 		return nil
 	}
 	all := []string{scram.Mechanism, scram.Mechanism512}
-	if w.HeldBefore("0.7.0") {
-		all = all[:1]
-	}
 	one := OneOf(rng, all...)
 	return w.newCredential("password", Secret{User: user, Password: first, Mechanisms: all},
 		revocation{name: "changed password", change: putUser(user, access.UserChange{Password: new(second)}),

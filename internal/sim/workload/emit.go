@@ -24,7 +24,6 @@ type emit struct {
 	*Env
 	process             *Process
 	publisher, emitting *client.Producer
-	idle                bool // the held release has no filters
 
 	mu      sync.Mutex // guards the fields below
 	history model.EventTopic
@@ -32,14 +31,11 @@ type emit struct {
 }
 
 func newEmit(e *Env) Workload {
-	return &emit{Env: e, started: map[int]bool{}, idle: e.HeldBefore("0.7.0")}
+	return &emit{Env: e, started: map[int]bool{}}
 }
 
 // Start implements Workload.
 func (w *emit) Start(ctx context.Context) (err error) {
-	if w.idle {
-		return nil
-	}
 	if w.process, err = w.Connect(ctx, "emit"); err != nil {
 		return err
 	}
@@ -71,7 +67,7 @@ func (w *emit) createTopic(ctx context.Context) error {
 	settings.Set("max_backlog", "6")
 	h := &w.history
 	h.Limit, h.Parts = 6, 1
-	h.RequireMatch = !w.HeldBefore("0.8.0") && settings.Maybe("require_match", 40, "yes")
+	h.RequireMatch = settings.Maybe("require_match", 40, "yes")
 	h.Wants = map[string][]string{emitSource: {model.Placed}, emitTarget: {model.Shipped}}
 	if w.On("emit.two_events", 50) {
 		h.Parts = 2
@@ -114,8 +110,7 @@ func (w *emit) parseEvent(value []byte) (r model.EventRun) {
 
 func (w *emit) publishUntilFull(ctx context.Context, rng *rand.Rand) {
 	for range 2 * w.history.Limit {
-		// During a hold, only the events of an ack are accepted in a full topic.
-		o := &model.Order{Type: OneOf(rng, model.Placed, model.Placed, model.Placed, model.Stray), Atomic: w.HeldBefore("0.8.0") || rng.IntN(2) == 0}
+		o := &model.Order{Type: OneOf(rng, model.Placed, model.Placed, model.Placed, model.Stray), Atomic: rng.IntN(2) == 0}
 		w.mu.Lock()
 		number := len(w.history.Orders)
 		w.history.Orders = append(w.history.Orders, o)
@@ -179,9 +174,6 @@ func (w *emit) handle(ctx context.Context, queue string, d *client.Delivery) err
 
 // Drain implements Workload.
 func (w *emit) Drain(ctx context.Context) error {
-	if w.idle {
-		return nil
-	}
 	return Eventually(ctx, func() error {
 		for range 2 { // a job can end and emit while the partitions are measured
 			if b, err := w.process.Backlog(ctx, emitTopic); err != nil || b.Messages > 0 {
@@ -195,9 +187,6 @@ func (w *emit) Drain(ctx context.Context) error {
 
 // Check implements Workload.
 func (w *emit) Check(ctx context.Context) error {
-	if w.idle {
-		return nil
-	}
 	if err := errors.Join(w.Drain(ctx), Eventually(ctx, func() error { return w.countStored(ctx) })); err != nil {
 		return err
 	}

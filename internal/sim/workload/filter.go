@@ -3,7 +3,6 @@ package workload
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -25,16 +24,11 @@ const (
 
 // MaybeFilter gives a queue a filter of the catalog for the given percentage of seeds.
 func (s *Settings) MaybeFilter(percent int) {
-	if !s.env.HeldBefore("0.7.0") {
-		s.Filter = Pick(s.env.Choices, s.owner+"."+matchSetting, percent, nil, filterCatalog()...)
-	}
+	s.Filter = Pick(s.env.Choices, s.owner+"."+matchSetting, percent, nil, filterCatalog()...)
 }
 
 // maybeMatchAll returns, in some seeds, a pattern that every numbered message matches. The queue's rules stay the same.
 func (s *Settings) maybeMatchAll() string {
-	if s.env.HeldBefore("0.7.0") {
-		return ""
-	}
 	return Pick(s.env.Choices, s.owner+"."+matchSetting, 25, "", numberHeader+"=*")
 }
 
@@ -109,7 +103,7 @@ func (t *Target) changeFilter(ctx context.Context, rng *rand.Rand) (err error) {
 		return err
 	})
 	e.Note(t.admin.Name, "sets match=%s in %s %s, error %v", spec.Match, t.topic.owner, t.queueName, err)
-	if err != nil && !errors.Is(err, protocol.Unsupported) {
+	if err != nil {
 		change.Outcome = model.Unknown // partitions fail independently
 	}
 

@@ -61,14 +61,11 @@ func (w *flows) locked(f func()) {
 
 // Start implements Workload.
 func (w *flows) Start(ctx context.Context) (err error) {
-	if w.HeldBefore("0.6.0") { // flows are refused
-		return nil
-	}
 	if w.admin, err = w.Connect(ctx, "flow-operator"); err != nil {
 		return err
 	}
 	w.typed = w.On("flows.types", 30)
-	w.redrives = !w.HeldBefore("0.7.0") && w.On("flows.redrives", 45)
+	w.redrives = w.On("flows.redrives", 45)
 	if err := w.createTargets(ctx); err != nil {
 		return err
 	}
@@ -91,7 +88,7 @@ func (w *flows) createTargets(ctx context.Context) (err error) {
 	strongest := ordinary
 	if w.On("flows.lossy", 25) {
 		strongest = lossy
-		w.redrives = w.redrives && !w.HeldBefore("0.10.0") // a compacted topic would refuse them
+		w.redrives = w.redrives && !w.UpgradeHeld() // a compacted topic would refuse them
 	}
 	return errors.Join(w.near.drawSettings(ctx, strongest), w.far.drawSettings(ctx, strongest))
 }
@@ -123,7 +120,7 @@ func (w *flows) targetOf(topic string) *Target {
 
 // settingsSoFar translates what the operator has done for the model.
 func (w *flows) settingsSoFar() model.FlowSettings {
-	s := model.FlowSettings{Held: w.HeldBefore("0.7.0"), StepsAreEvents: w.HeldBefore("0.10.0"), Retain: true}
+	s := model.FlowSettings{StepsAreEvents: w.UpgradeHeld(), Retain: true}
 	for _, t := range []*Target{w.near, w.far} {
 		removesAny := t.Ever("retention_bytes", "cleanup") || len(t.Calls(Trims)) > 0
 		retains := !t.Ever("retain") // it is on by default
@@ -147,9 +144,6 @@ func (w *flows) settingsSoFar() model.FlowSettings {
 
 // Drain implements Workload. The limits stay as they are.
 func (w *flows) Drain(ctx context.Context) error {
-	if w.admin == nil {
-		return nil
-	}
 	if err := errors.Join(w.near.Resume(ctx), w.far.Resume(ctx), w.stopSchedule(ctx)); err != nil {
 		return err
 	}
@@ -203,9 +197,6 @@ func (w *flows) countSettled(ctx context.Context) (n uint64, err error) {
 
 // Check implements Workload.
 func (w *flows) Check(ctx context.Context) error {
-	if w.admin == nil {
-		return nil
-	}
 	if err := w.awaitIdle(ctx); err != nil {
 		return err
 	}

@@ -11,7 +11,7 @@ import (
 
 // passFilter gives a job the header that every filter wants, unless it is a step that bypasses the filter of its queue.
 func (w *flows) passFilter(m *client.Message, at planning) {
-	addressed := at.depth > 0 && m.Topic == "" && !w.HeldBefore("0.7.0")
+	addressed := at.depth > 0 && m.Topic == ""
 	if w.filtered && !addressed {
 		m.Headers = append(m.Headers, eventHeaders(wantedEvent)...)
 	}

@@ -50,8 +50,7 @@ func (w *jobs) Start(ctx context.Context) (err error) {
 	}
 	w.history.ShortOfMemory = w.Limit(BacklogBytes) != 0
 	w.history.ReadsInSteps = w.Limit(ScanSteps) != 0
-	w.history.UpgradeHeld = w.HeldBefore("0.6.0")
-	w.history.CopiesAreEvents = w.HeldBefore("0.10.0")
+	w.history.CopiesAreEvents = w.UpgradeHeld()
 	w.settings = w.TopicSettings(jobsTopic)
 	w.settings.Maybe("partitions", 70, "2", "3", "4")
 	w.settings.Maybe("ttl", 25)
@@ -141,14 +140,11 @@ func (w *jobs) chooseQueueSettings(name string) *Settings {
 	s.Maybe("rate", 30)
 	s.MaybeFilter(20)
 	ordered := s.Maybe("ordered", 20)
-	if w.HeldBefore("0.5.0") {
-		return s
-	}
 	s.Maybe("fair", 45)
 	limitsKeys := !ordered && s.Maybe("key_in_flight", 20)
 	if s.Maybe("latest", 25) {
 		s.Maybe("quiet", 50)
-	} else if limitsKeys && !w.HeldBefore("0.6.0") {
+	} else if limitsKeys {
 		s.Maybe("backoff_frees_key", 50)
 	}
 	return s

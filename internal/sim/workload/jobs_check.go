@@ -147,9 +147,6 @@ func (w *jobs) eventOf(address model.Address, e protocol.TraceEvent) model.Event
 }
 
 func (w *jobs) readWithdrawn(ctx context.Context, q *jobQueue) error {
-	if w.HeldBefore("0.6.0") {
-		return nil
-	}
 	answer, _, err := w.askActivity(ctx, q)
 	q.Withdrawn = &model.Withdrawn{Cancelled: int(answer.Cancelled), Replaced: int(answer.Superseded), Filtered: int(answer.Filtered)}
 	return err

@@ -27,9 +27,7 @@ func (w *jobs) startOperators(q *jobQueue) {
 	maybe("actions", 30, 400*time.Millisecond, w.actOnJob)
 	q.target.Operate(Pauses, Purges, FilterChanges)
 	maybe("listings", 30, time.Second, w.list)
-	if !w.HeldBefore("0.5.0") {
-		maybe("cancels", 45, 400*time.Millisecond, w.cancel)
-	}
+	maybe("cancels", 45, 400*time.Millisecond, w.cancel)
 	if q != w.queues[0] {
 		return
 	}
@@ -198,7 +196,7 @@ func (w *jobs) list(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 func (w *jobs) redrive(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	atomic := !w.HeldBefore("0.5.0") && w.On("redrives.atomic", 50)
+	atomic := w.On("redrives.atomic", 50)
 	var done model.Redrive
 	changeFilter := w.filterRace(ctx, rng, q)
 	confirm := func(letter *client.Record) (bool, error) {
@@ -213,8 +211,7 @@ func (w *jobs) redrive(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 		return err
 	})
 	w.Note("operator", "redrives %d letters, error %v", stats.Redriven, err)
-	canFollow := !w.HeldBefore("0.5.0")
-	if canFollow && err == nil && stats.Redriven == uint64(len(done.Jobs)) {
+	if err == nil && stats.Redriven == uint64(len(done.Jobs)) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		q.Redrives = append(q.Redrives, done)

@@ -48,7 +48,7 @@ func (w *jobs) startProducers(ctx context.Context) error {
 		priorities: w.On("jobs.priorities", 40),
 		delays:     w.On("jobs.delays", 50),
 		ttl:        w.On("jobs.own_ttl", 15),
-		timedIDs:   !w.HeldBefore("0.5.0") && w.On("jobs.timed_ids", 50),
+		timedIDs:   w.On("jobs.timed_ids", 50),
 		types:      w.On("jobs.types", 40),
 		events:     slices.ContainsFunc(w.queues, func(q *jobQueue) bool { return q.target.mayFilter() }),
 	}

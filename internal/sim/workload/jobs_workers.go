@@ -41,7 +41,7 @@ func (w *jobs) startWorkers(q *jobQueue) {
 		overruns:     w.On(q.Name+".overruns", 20),
 		outages:      w.Fault(q.Name+".worker_outages", 40),
 		poison:       w.On(q.Name+".poison", 40),
-		dropsResults: w.On(q.Name+".dropped_results", 30) && !w.HeldBefore("0.5.0"),
+		dropsResults: w.On(q.Name+".dropped_results", 30),
 	}
 	for _, kind := range []model.EventKind{model.Nacked, model.Snoozed, model.Released, model.Dying} {
 		if w.On(q.Name+".settle_"+string(kind), 45) {

@@ -42,9 +42,6 @@ func newRevisions(e *Env) Workload {
 
 // Start implements Workload.
 func (w *revisions) Start(ctx context.Context) (err error) {
-	if w.HeldBefore("0.8.0") {
-		return nil
-	}
 	if w.operators, err = w.StartOperators(ctx, "revisions"); err != nil {
 		return err
 	}
@@ -107,9 +104,6 @@ func (w *revisions) Drain(ctx context.Context) error {
 
 // Check implements Workload.
 func (w *revisions) Check(ctx context.Context) error {
-	if w.operators == nil {
-		return nil
-	}
 	if err := w.operators.AtEachNode(ctx, w.look); err != nil {
 		return err
 	}

@@ -72,10 +72,8 @@ func (w *rewinds) reject(ctx context.Context, d *client.Delivery) error {
 
 // drainBesideLetters requires that the other jobs end while letters are refused, and then makes room for those.
 func (w *rewinds) drainBesideLetters(ctx context.Context) error {
-	if !w.HeldBefore("0.9.0") { // until then a rewind waits for letters
-		if err := Eventually(ctx, func() error { return w.requireOnlyLetters(ctx) }); err != nil {
-			return err
-		}
+	if err := Eventually(ctx, func() error { return w.requireOnlyLetters(ctx) }); err != nil {
+		return err
 	}
 	return Eventually(ctx, func() error {
 		_, err := w.admin.AlterTopic(ctx, w.letterTopic(), protocol.TopicSettings{{ID: protocol.SettingRetentionBytes, Value: 0}})

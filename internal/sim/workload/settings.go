@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/setting"
-	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/protocol"
@@ -28,25 +27,18 @@ func (e *Env) TopicSettings(topic string) *Settings {
 	s := &Settings{env: e, owner: topic, table: protocol.Settings}
 	s.Maybe("segment_bytes", 70)
 	s.Maybe("segment_age", 20, "2s", "15s")
-	if !s.Maybe("compress", 10) && !e.HeldBefore("0.5.0") {
+	if !s.Maybe("compress", 10) {
 		s.Maybe("compression", 35)
 	}
-	if !e.HeldBefore("0.5.0") {
-		s.Maybe("key_hash", 20)
-	}
+	s.Maybe("key_hash", 20)
 	if !e.Standalone {
 		s.Maybe("replicas", 25)
 	}
 	return s
 }
 
-// HeldBefore reports whether the features of a release are refused at the start, because the upgrade is held. The
-// release may be the next one, which every hold precedes.
-func (e *Env) HeldBefore(release string) bool {
-	held, isHeld := releases.Find(e.Hold)
-	first, isReleased := releases.Find(release)
-	return isHeld && (!isReleased || held.Level < first.Level)
-}
+// UpgradeHeld reports whether the run begins with upgrade.hold, so that the features of the next release are off.
+func (e *Env) UpgradeHeld() bool { return e.Hold != "" }
 
 // QueueSettings returns the default settings of a queue.
 func (e *Env) QueueSettings(queue string) *Settings {

@@ -70,9 +70,7 @@ func (w *streams) chooseSettings() {
 	s.Maybe("max_message_bytes", 35)
 	s.Maybe("id_window", 60)
 	s.Maybe("max_ids", 30)
-	if !w.HeldBefore("0.5.0") {
-		s.Maybe("log_append_time", 20)
-	}
+	s.Maybe("log_append_time", 20)
 	s.Maybe("durability", 45)
 	if !w.Standalone {
 		s.Maybe("replica_ack", 30)

@@ -39,7 +39,7 @@ type transactions struct {
 	inputs    int                          // messages that are no results
 	producers []*txnProducer               // those that are running
 	following map[string]*model.TxnReading // the present loop of each reader that must get every message
-	available bool                         // a producer has started, so no upgrade is held
+	available bool                         // a producer has started
 }
 
 // txnTopic is a topic of the workload.

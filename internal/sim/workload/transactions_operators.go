@@ -102,9 +102,6 @@ func (w *transactions) openIDs(ctx context.Context) (ids []string, err error) {
 		return nil
 	})
 	w.Note(w.admin.Name, "lists %v as open, error %v", ids, err)
-	if w.HeldBefore("0.6.0") && errors.Is(err, protocol.Unsupported) {
-		return nil, nil
-	}
 	if err != nil {
 		return nil, err
 	}

@@ -56,16 +56,11 @@ func (w *transactions) runProducer(ctx context.Context, id string, work func(*tx
 		h.Init = call
 		w.available = w.available || err == nil
 	})
-	switch {
-	case err == nil:
-		w.Require(!w.HeldBefore("0.6.0") || w.Conditions().Had("end_hold"), "txn/hold", "%s has started while the upgrade is held", p.Name)
-		work(p)
-	case w.HeldBefore("0.6.0") && errors.Is(err, protocol.Unsupported):
-		w.Reach("transactional producer refused during an upgrade")
-		Sleep(p.Alive, 2*time.Second)
-	default:
+	if err != nil {
 		p.requireCause("take its ID", err)
+		return
 	}
+	work(p)
 }
 
 // requireCause requires that a fault or a newer producer explains an error.

@@ -51,7 +51,7 @@ func (w *transactions) startReaders(ctx context.Context) error {
 			}
 		})
 	}
-	if !w.Auth && !w.HeldBefore("0.6.0") { // its connection has no login, and a held upgrade may refuse its flag
+	if !w.Auth { // its connection has no login
 		w.operate("transactions.uncommitted", 60, time.Second, w.scanUncommitted)
 	}
 	if !w.On("transactions.scans", 60) {
