@@ -220,7 +220,7 @@ func openIdle(o Options) (*Broker, error) {
 		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BatchBytes: o.BatchBytes, BacklogBytes: o.BacklogBytes, ClosedProducers: o.ClosedProducers,
 		IDRetention: func() time.Duration { return b.live.Load().TransactionIDRetention },
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held,
-		DiskFull: store.Full, Store: store, RaiseFormat: store.RaiseFormat})
+		DiskFull: store.Full, Store: store})
 	b.runtimeHandle = b.rt.Handle()
 	b.coordinator.open(b.rt.Memory)
 	b.clients = b.newClientBudget()

@@ -78,9 +78,9 @@ func (s *Groups) execute(ctx context.Context, name string, q *kafkawire.GroupCal
 		// The join was accepted. Its reply waits for the rebalance, as that of AwaitJoin does.
 		fallthrough
 	case kafkawire.AwaitJoin:
-		return s.poll(ctx, name, func(g *coordinator, now int64) kafkawire.GroupReply { return g.awaitJoin(now, q.Caller) })
+		return s.poll(ctx, name, func(g *coordinator, now int64) kafkawire.GroupReply { return g.classic.AwaitJoin(now, q.Caller) })
 	case kafkawire.MayJoin:
-		return decide(func(g *coordinator, now int64) kafkawire.Outcome { return g.nativesYield(now, q.Caller) })
+		return decide(func(g *coordinator, _ int64) kafkawire.Outcome { return g.nativesYield(q.Caller) })
 	case kafkawire.Sync:
 		// Shares are the assignments from the group's leader, which count against the user's memory.
 		if len(q.Shares) > 0 && s.classicBytes.Room(q.User, maxClassicBytes) < 0 {

@@ -25,10 +25,6 @@ const (
 
 	maxClassicBytes = 256 << 20 // of the protocols and assignments of all groups
 	maxProtocols    = 32        // of a member
-
-	// oldGatewayWait is how long a group refuses classic members after a gateway of release 0.3.0 last tried to join
-	// it.
-	oldGatewayWait = int64(10 * time.Second)
 )
 
 // classicGroup is the part of a coordinator that serves classic members: Kafka clients whose own leader assigns the
@@ -39,8 +35,6 @@ type classicGroup struct {
 	version uint64 // of the stored roster that the machine continues
 	saving  bool   // save is running
 	failure error  // of the last attempt to save
-
-	yieldsUntil int64 // it takes no member before this time, because one of an old gateway is waiting
 
 	status  classic.Status           // as of the last unlock
 	usage   map[string]classic.Usage // by user, as of that status
@@ -242,7 +236,7 @@ func checkJoining(name string, q *kafkawire.GroupCall) error {
 func (g *coordinator) joinClassic(now int64, q *kafkawire.GroupCall) kafkawire.Outcome {
 	// The group stays native, so any classic membership of the caller ends. It has committed, and comes back as a native
 	// member.
-	if outcome := g.nativesYield(now, q.Caller); outcome != kafkawire.OK {
+	if outcome := g.nativesYield(q.Caller); outcome != kafkawire.OK {
 		g.classic.Remove(now, q.Caller)
 		return outcome
 	}
@@ -265,56 +259,23 @@ func (g *coordinator) joinClassic(now int64, q *kafkawire.GroupCall) kafkawire.O
 	return outcome
 }
 
-// admitNative refuses a native member while the group has classic ones. A gateway of release 0.3.0 can only join as a
-// native member, so for it the classic members are told to give up their partitions while it repeats its join
-// (docs/design/gateway.md#assignors); mu is held.
-func (g *coordinator) admitNative(now int64, oldGateway bool) error {
-	c := &g.classic
-	status := c.Status()
-	if oldGateway && status.Type == "consumer" && status.Members > 0 {
-		if now >= c.yieldsUntil {
-			g.groups.log.Warn("a group's custom assignor is suspended while a member uses a gateway of release 0.3.0", "group", g.name)
-		}
-		c.yieldsUntil = now + oldGatewayWait
-		c.Rebalance(now)
-	}
-	switch {
-	case now < c.yieldsUntil && !c.Idle():
-		return &protocol.Error{Code: protocol.Timeout, Detail: fmt.Sprintf("the members of group %q are still giving up their partitions", g.name)}
-	case status.Members > 0:
+// admitNative refuses a native member while the group has classic ones; mu is held.
+func (g *coordinator) admitNative() error {
+	if g.classic.Status().Members > 0 {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("group %q has Kafka members that use a custom assignor", g.name),
 			Setting: kafkawire.SettingClassic, Hint: "use another group, or stop those members"}
 	}
 	return nil
 }
 
-// awaitJoin answers a classic member that waits for the outcome of its join. While a member behind an old gateway is
-// waiting to join, the group must give up its custom assignor. The member is then told to join again, which is how it
-// learns of that; mu is held.
-func (g *coordinator) awaitJoin(now int64, c kafkawire.Caller) kafkawire.GroupReply {
-	if now < g.classic.yieldsUntil {
-		return kafkawire.GroupReply{Outcome: kafkawire.Rebalancing}
-	}
-	return g.classic.AwaitJoin(now, c)
-}
-
 // nativesYield reports whether the native members allow the group to become a classic one. As with a change of assignor
-// in Kafka, every other member must support the new one. The outcome names the obstacle: an old gateway, a member that
-// does not yield, or a disconnected member whose answer is unknown; mu is held.
-func (g *coordinator) nativesYield(now int64, c kafkawire.Caller) kafkawire.Outcome {
-	// An old gateway has wanted to join recently, and its members cannot be classic ones.
-	if now < g.classic.yieldsUntil {
-		return kafkawire.OldGateway
-	}
+// in Kafka, every other member must support the new one. The outcome names the obstacle: a member that does not yield,
+// or a disconnected member whose answer is unknown; mu is held.
+func (g *coordinator) nativesYield(c kafkawire.Caller) kafkawire.Outcome {
 	if g.classic.Status().Members > 0 {
 		return kafkawire.OK
 	}
 	self, _ := g.findNative(c)
-	for _, k := range g.members {
-		if k.options.OldGateway && k.member != self {
-			return kafkawire.OldGateway
-		}
-	}
 	// absent starts as the number of other members. Each connected one that agrees to yield is subtracted.
 	absent := g.machine.Members()
 	if self != 0 {

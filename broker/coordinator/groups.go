@@ -461,9 +461,8 @@ type MemberOptions struct {
 	Push func(*protocol.GroupPush)
 	End  func(*protocol.Error)
 
-	User       string // empty without authentication
-	Host       string // of its connection
-	OldGateway bool   // it joins as the gateway of release 0.3.0 does, which cannot serve a classic group
+	User string // empty without authentication
+	Host string // of its connection
 }
 
 // Membership is a member of a group on its connection.
@@ -570,7 +569,7 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 		return nil, none, errNotCoordinator
 	}
 	now := s.broker.Steady()
-	if err := g.admitNative(now, o.OldGateway); err != nil {
+	if err := g.admitNative(); err != nil {
 		return nil, none, err
 	}
 	// A member of Kafka's consumer protocol has an ID. Its encoded details stay with the member, for descriptions and

@@ -58,7 +58,7 @@ const (
 	verbOwn    verb = "own"    // append Owners
 	verbSeek   verb = "seek"   // move the group to Items
 	verbForget verb = "forget" // delete the group in the topic
-	verbClear  verb = "clear"  // delete the group in the partitions; older nodes take forget for all that they lead
+	verbClear  verb = "clear"  // delete the group in the partitions
 	verbTopics verb = "topics" // the topics that know the group
 	verbGroups verb = "groups" // one page of group names after Group
 

@@ -20,7 +20,7 @@ type state struct {
 
 	Full     bool          `json:"full,omitempty"`      // the partition has no room for the group
 	NoMemory bool          `json:"no_memory,omitempty"` // likewise, the memory budget of its leader
-	Idle     time.Duration `json:"idle,omitempty"`      // see commits.Groups.Idle; older nodes report 0
+	Idle     time.Duration `json:"idle,omitempty"`      // see commits.Groups.Idle
 
 	Lag *commits.Lag `json:"lag,omitempty"` // only for Describe, and only if the partition can be read
 

@@ -6,7 +6,6 @@ import "time"
 const (
 	MaxMembers      = 1_000  // members, including disconnected ones that may return
 	MaxMemberTopics = 64     // topics that one member subscribes to, unless it joins in parts
-	MaxTopics       = 256    // topics of a group up to release 0.3.0; the limit is now protocol.MaxGroupTopicsInParts
 	MaxPartitions   = 10_000 // partitions of those topics
 	MaxPush         = 60_000 // bytes of one Push: 16 per partition, and 6 plus the name per topic
 	MaxHeld         = 4_096  // partitions that one JOIN, HEARTBEAT or RELEASED names

@@ -50,7 +50,6 @@ type Guard struct {
 
 	changes sync.Mutex          // held from a table to the next one, over the write of the file
 	origins map[string][]string // written under both changes and overriding
-	mayEdit bool                // guarded by changes: the file may have NewestVersion
 	file    *sealed.Growing     // guarded by changes; nil = the next save replaces the file
 
 	// set before the guard is shared

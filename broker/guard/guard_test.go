@@ -89,7 +89,7 @@ func TestAChangeThatIsNotWrittenIsNotInForce(t *testing.T) {
 func TestADamagedOrForeignFileIsNotAnEmptyOne(t *testing.T) {
 	disk := vfs.NewMem()
 	require.NoError(t, open(t, disk).Change(put("app")))
-	body, _, err := storage.ReadSealed(disk, File, Kind, auth.Version)
+	body, _, err := storage.ReadSealed(disk, File, Kind, NewestVersion)
 	require.NoError(t, err)
 	require.NoError(t, storage.WriteSealed(disk, File, Kind, NewestVersion+1, body))
 	_, err = Open(disk, nil, discard)

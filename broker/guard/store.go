@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
-// NewestVersion is the format of an ACCESS file that has edits after its table. It needs metadata level 5.
+// NewestVersion is the format of an ACCESS file that has edits after its table.
 const NewestVersion = 2
 
 // stored is a table with its stored form. It is immutable.
@@ -29,16 +29,13 @@ func decode(body []byte) (*stored, error) {
 
 // plan applies a change, and returns the new table and the text to store: an edit to append to the body, or a whole new
 // body. The body is replaced once its edits would be larger than the table itself, so on average the bytes written for
-// a change do not depend on the size of the table. mayEdit is false while older releases, which know no edits, must be
-// able to read the body.
-func (s *stored) plan(mayEdit bool, change func(*auth.Table) (*auth.Table, error)) (next *auth.Table, text []byte, isEdit bool, err error) {
+// a change do not depend on the size of the table.
+func (s *stored) plan(change func(*auth.Table) (*auth.Table, error)) (next *auth.Table, text []byte, isEdit bool, err error) {
 	if next, err = change(s.table); err != nil {
 		return nil, nil, false, err
 	}
-	if mayEdit {
-		if text, err = s.table.EditTo(next); err != nil {
-			return nil, nil, false, err
-		}
+	if text, err = s.table.EditTo(next); err != nil {
+		return nil, nil, false, err
 	}
 	if text != nil && len(s.body)+len(text) <= 2*s.whole {
 		return next, text, true, nil
@@ -47,16 +44,9 @@ func (s *stored) plan(mayEdit bool, change func(*auth.Table) (*auth.Table, error
 	return next, text, false, err
 }
 
-// AllowEdits lets Change append to the file of a standalone broker, which has reached metadata level 5.
-func (g *Guard) AllowEdits() {
-	g.changes.Lock()
-	defer g.changes.Unlock()
-	g.mayEdit = true
-}
-
 // Plan applies change to the table of a cluster, whose stored form is body, or empty if it has none yet. It returns an
 // edit to append to body, or else its replacement. It changes nothing, and never waits for the disk.
-func (g *Guard) Plan(body []byte, mayEdit bool, change func(*auth.Table) (*auth.Table, error)) (text []byte, isEdit bool, err error) {
+func (g *Guard) Plan(body []byte, change func(*auth.Table) (*auth.Table, error)) (text []byte, isEdit bool, err error) {
 	current := g.stored.Load()
 	if len(body) == 0 {
 		current = &stored{table: current.table}
@@ -65,7 +55,7 @@ func (g *Guard) Plan(body []byte, mayEdit bool, change func(*auth.Table) (*auth.
 			return nil, false, err
 		}
 	}
-	_, text, isEdit, err = current.plan(mayEdit, change)
+	_, text, isEdit, err = current.plan(change)
 	return text, isEdit, err
 }
 
@@ -79,7 +69,6 @@ func (g *Guard) Install(body []byte) error {
 		g.changes.Unlock()
 		return err
 	}
-	g.mayEdit = g.mayEdit || len(next.body) > next.whole // the cluster has reached the level
 	err = g.save(next.body, added)
 	g.publish(next)
 	g.changes.Unlock()
@@ -114,7 +103,7 @@ func (g *Guard) store(change func(*auth.Table) (*auth.Table, error)) error {
 	g.changes.Lock()
 	defer g.changes.Unlock()
 	current := g.stored.Load()
-	table, text, isEdit, err := current.plan(g.mayEdit, change)
+	table, text, isEdit, err := current.plan(change)
 	if err != nil {
 		return err
 	}
@@ -139,13 +128,10 @@ func (g *Guard) publish(s *stored) {
 // by added, and only that is appended. The first save of a process replaces the file, because an earlier process may
 // not have made its name durable.
 func (g *Guard) save(body, added []byte) (err error) {
-	switch {
-	case added != nil && g.file != nil:
+	if added != nil && g.file != nil {
 		err = g.file.Append(added)
-	case g.mayEdit:
+	} else {
 		g.file, err = sealed.WriteGrowing(g.disk, File, Kind, NewestVersion, body)
-	default:
-		err = sealed.Write(g.disk, File, Kind, auth.Version, body)
 	}
 	if err != nil {
 		g.file = nil // its content is unknown

@@ -56,17 +56,11 @@ func describe(t *testing.T, table *auth.Table) string {
 	return fmt.Sprint(string(body), table.Len(), table.Admins(), fake.Iterations)
 }
 
-func openForEdits(t *testing.T, disk vfs.FS) *Guard {
-	g := open(t, disk)
-	g.AllowEdits()
-	return g
-}
-
 func TestEditsSurvivePowerCutsAndFailedCalls(t *testing.T) {
 	rng, disk := rand.New(rand.NewPCG(1, 2)), vfs.NewMem()
 	var images []*vfs.Mem
 	appends := 0
-	g := openForEdits(t, vfs.Fault(disk, func(op vfs.Op) error {
+	g := open(t, vfs.Fault(disk, func(op vfs.Op) error {
 		images = append(images, disk.Crash(rng))
 		if op.Kind == vfs.OpWrite && op.Name == File {
 			appends++
@@ -106,7 +100,7 @@ func TestNodeThatInstallsEditsHasTheProposersTable(t *testing.T) {
 		if err != nil {
 			continue
 		}
-		text, isEdit, err := proposer.Plan(body, true, change)
+		text, isEdit, err := proposer.Plan(body, change)
 		require.NoError(t, err)
 		if !isEdit {
 			body = nil

@@ -115,7 +115,6 @@ func TestSnapshotFixtureWithSharedDelaysOpens(t *testing.T) {
 	require.EqualValues(t, snapshotGaps, body[0])
 	q, err := Restore(body, wide())
 	require.NoError(t, err)
-	require.Equal(t, body, q.AppendSnapshot(nil))
 	require.Equal(t, protocol.QueueCounts{Accepted: 10, Retrying: 3, Acked: 7}, q.Counts())
 	tick(q, 7*second)
 	var offsets []uint64

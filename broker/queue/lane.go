@@ -29,9 +29,6 @@ type laneState struct {
 
 func (p *laneState) available() uint64 { return p.fresh + p.returned }
 
-// MaxSpans is the limit of release 0.5.0 on a queue's ranges in lanes other than normal. See Priorities.MaxRanges.
-const MaxSpans = 1 << 20
-
 // span is a range of messages in a lane other than normal.
 type span struct {
 	base, end uint64
@@ -45,21 +42,9 @@ func (q *Queue) Lane(base, end uint64, lane protocol.Lane) bool {
 	if lane >= protocol.Lanes || lane == protocol.LaneNormal || base >= end {
 		return true
 	}
-	// Below sharedFrom the queue keeps its own map of lanes, and from there on uses that of all queues. lostEnd records
-	// up to where priorities were refused.
-	if base < q.sharedFrom && q.atMaxRanges() {
-		q.shared.lostEnd = max(q.shared.lostEnd, end)
-		return false
-	}
+	// Below sharedFrom the queue keeps its own map of lanes, and from there on uses that of all queues.
 	q.setOwnLanes(base, end, lane)
 	return end <= q.sharedFrom || q.shared.set(max(base, q.sharedFrom), end, lane) == 0
-}
-
-// atMaxRanges reports whether the queue has as many ranges of messages with a priority other than normal as
-// Priorities.MaxRanges allows. Its own ranges and the shared ones count together, because its snapshot contains both.
-func (q *Queue) atMaxRanges() bool {
-	p := q.shared
-	return p != nil && p.MaxRanges != nil && q.ownLanes.ranges()+p.lanes.ranges() >= p.MaxRanges()
 }
 
 // setOwnLanes records the lane of the part of [base, end) that lies below sharedFrom, where the queue keeps its own

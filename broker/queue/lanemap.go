@@ -16,7 +16,6 @@ import (
 type laneMap struct {
 	blocks []laneBlock // ascending
 	mixed  int         // blocks that have planes
-	starts int         // of the ranges in those blocks that are not normal
 	end    uint64      // of the highest range that was set
 	cursor int         // the block at which prune continues
 }
@@ -78,25 +77,6 @@ func (p *lanePlanes) count(lane protocol.Lane, from, to int) (n int) {
 	return n
 }
 
-// starts counts the ranges of one lane other than normal that begin in the words that hold the positions [from, to]. A
-// range begins at an offset whose code is not 0 and differs from that of the offset before it. The counts keep
-// laneMap.ranges up to date, which Priorities.MaxRanges limits.
-func (p *lanePlanes) starts(from, to int) (n int) {
-	for w := from / 64; w <= min(to, chunkSize-1)/64; w++ {
-		var notNormal, changes uint64
-		for i := range p {
-			previous := p[i][w] << 1
-			if w > 0 {
-				previous |= p[i][w-1] >> 63
-			}
-			notNormal |= p[i][w]
-			changes |= p[i][w] ^ previous
-		}
-		n += bits.OnesCount64(notNormal & changes)
-	}
-	return n
-}
-
 // next returns the lane's first range in [base, end), which lies in the block, or (end, end) if there is none. A block
 // without planes is all in one lane and has no counts, so it matches entirely or not at all.
 func (b *laneBlock) next(lane protocol.Lane, base, end uint64) (uint64, uint64) {
@@ -124,11 +104,9 @@ func (b *laneBlock) count(lane protocol.Lane, base, end uint64) uint64 {
 	return uint64(b.planes.count(lane, from, to))
 }
 
-// fill moves the normal offsets of [base, end) to the lane. The block has planes. It returns the change in the
-// number of ranges.
-func (b *laneBlock) fill(base, end uint64, lane protocol.Lane) int {
+// fill moves the normal offsets of [base, end) to the lane. The block has planes.
+func (b *laneBlock) fill(base, end uint64, lane protocol.Lane) {
 	from, to, _ := clipToChunk(base, end)
-	before := b.planes.starts(from, to)
 	for w := from / 64; w*64 < to; w++ {
 		changed := b.planes.word(protocol.LaneNormal, w) & wordMask(w, from, to)
 		for i := range b.planes {
@@ -140,7 +118,6 @@ func (b *laneBlock) fill(base, end uint64, lane protocol.Lane) int {
 		b.counts[protocol.LaneNormal] -= n
 		b.counts[lane] += n
 	}
-	return b.planes.starts(from, to) - before
 }
 
 func (m *laneMap) empty() bool { return m == nil || len(m.blocks) == 0 }
@@ -150,14 +127,6 @@ func (m *laneMap) bytes() int64 {
 		return 0
 	}
 	return int64(len(m.blocks))*int64(unsafe.Sizeof(laneBlock{})) + int64(m.mixed)*int64(unsafe.Sizeof(lanePlanes{}))
-}
-
-// ranges returns the number of ranges that are not normal. One that crosses the end of a chunk may count twice.
-func (m *laneMap) ranges() int {
-	if m == nil {
-		return 0
-	}
-	return m.starts + len(m.blocks) - m.mixed
 }
 
 // search returns the index of the first block that ends after offset.
@@ -261,7 +230,7 @@ func (m *laneMap) set(base, end uint64, lane protocol.Lane) {
 		b := &m.blocks[i]
 		next := min(end, b.end)
 		if mixed := b.planes != nil; mixed { // the other blocks have no normal offsets
-			m.starts += b.fill(base, next, lane)
+			b.fill(base, next, lane)
 		}
 		if uniform := b.counts[lane] == chunkSize; uniform { // it needs no bitmaps any more
 			m.forget(b)
@@ -329,11 +298,10 @@ func (m *laneMap) prune(floor uint64, settled func(offset uint64) bool) {
 	m.blocks = slices.Delete(m.blocks, m.cursor, stop)
 }
 
-// forget frees the bitmaps of a block with several lanes, and subtracts its ranges from the map's counts. It is called
-// before the block is dropped, or becomes one of a single lane.
+// forget frees the bitmaps of a block with several lanes. It is called before the block is dropped, or becomes one of a
+// single lane.
 func (m *laneMap) forget(b *laneBlock) {
 	if b.planes != nil {
-		m.starts -= b.planes.starts(0, chunkSize)
 		b.planes = nil
 		m.mixed--
 	}
@@ -383,7 +351,6 @@ func (r *restorer) laneMap() (m laneMap) {
 		} else {
 			valid = r.planes(&b)
 			m.mixed++
-			m.starts += b.planes.starts(0, chunkSize)
 		}
 		if r.err != nil || !valid || b.base >= m.end {
 			r.fail("invalid priorities")

@@ -14,9 +14,6 @@ import (
 type Priorities struct {
 	// MayGrow is asked before more memory is taken; nil = always. If it refuses, the messages count as normal.
 	MayGrow func() bool
-	// MaxRanges limits the ranges that are not normal in what Queue.AppendSnapshot writes for any of the queues; nil = no
-	// limit. Further messages count as normal.
-	MaxRanges func() int
 
 	lanes   laneMap
 	queues  []*Queue
@@ -46,8 +43,7 @@ func (p *Priorities) Remove(q *Queue) {
 	p.queues = slices.DeleteFunc(p.queues, func(other *Queue) bool { return other == q })
 }
 
-// Set is Queue.Lane for all queues. It returns the number of messages that count as normal because of MayGrow or
-// MaxRanges.
+// Set is Queue.Lane for all queues. It returns the number of messages that count as normal because of MayGrow.
 func (p *Priorities) Set(base, end uint64, lane protocol.Lane) (refused uint64) {
 	// Only lanes other than the normal one are recorded, and only if a queue can use them.
 	if lane >= protocol.Lanes || lane == protocol.LaneNormal || len(p.queues) == 0 {
@@ -60,7 +56,7 @@ func (p *Priorities) Set(base, end uint64, lane protocol.Lane) (refused uint64) 
 }
 
 // set records the lane of [base, end) in the shared map, a chunk at a time. It returns the number of messages that stay
-// normal because a limit was reached.
+// normal because MayGrow has refused.
 func (p *Priorities) set(base, end uint64, lane protocol.Lane) (refused uint64) {
 	p.lanes.end = max(p.lanes.end, end)
 	for base < end {
@@ -68,7 +64,7 @@ func (p *Priorities) set(base, end uint64, lane protocol.Lane) (refused uint64) 
 		stop := p.firstCounted(base, next)
 		switch {
 		case stop == base: // a queue has already counted these messages
-		case p.hasRoomFor(base) && p.mayAddRange(base):
+		case p.hasRoomFor(base):
 			p.lanes.set(base, stop, lane)
 		default:
 			refused += stop - base
@@ -99,32 +95,6 @@ func (p *Priorities) hasRoomFor(offset uint64) bool {
 	}
 	p.Prune()
 	return p.MayGrow == nil || p.MayGrow()
-}
-
-// mayAddRange reports whether the messages at offset may get a priority other than normal without exceeding MaxRanges.
-// At the limit, it first releases the ranges of settled messages and checks again.
-func (p *Priorities) mayAddRange(offset uint64) bool {
-	if p.MaxRanges == nil {
-		return true
-	}
-	limit := p.MaxRanges()
-	if p.mostRanges(offset) >= limit {
-		p.Prune()
-	}
-	return p.mostRanges(offset) < limit
-}
-
-// mostRanges returns the highest number of priority ranges that a snapshot of one queue could contain: all shared
-// ranges, plus the queue's own. Only queues that use the shared map at offset are considered, since a new range there
-// affects no others.
-func (p *Priorities) mostRanges(offset uint64) int {
-	own := 0
-	for _, q := range p.queues {
-		if offset >= q.sharedFrom {
-			own = max(own, q.ownLanes.ranges())
-		}
-	}
-	return own + p.lanes.ranges()
 }
 
 // Prune releases the lanes of messages that all queues have settled. Behind an unsettled message, each call releases

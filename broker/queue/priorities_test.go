@@ -35,10 +35,6 @@ func TestLaneMapMatchesALanePerOffset(t *testing.T) {
 		restored := decoder.laneMap()
 		require.NoError(t, decoder.err)
 		require.Equal(t, m.bytes(), restored.bytes())
-		ranges := 0
-		m.each(0, size, func(uint64) bool { return false }, func(span) { ranges++ })
-		require.Equal(t, ranges, m.ranges())
-		require.Equal(t, ranges, restored.ranges())
 
 		from := r.Uint64N(size)
 		for lane := range protocol.Lanes {
@@ -81,8 +77,8 @@ func readyByLane(q *Queue) [protocol.Lanes]uint64 {
 	return ready
 }
 
-func TestCriticalMessageIsNextBehindMoreThanMaxSpans(t *testing.T) {
-	const flood = 2*MaxSpans + 2*chunkSize
+func TestCriticalMessageIsNextBehindAMillionRanges(t *testing.T) {
+	const flood = 2<<20 + 2*chunkSize
 	var p Priorities
 	first, second := p.New(1, 0, strict()), p.New(2, 0, strict())
 	require.Zero(t, alternate(&p, 0, flood))
@@ -205,55 +201,19 @@ func TestDamagedPrioritiesAreRefusedOrUsable(t *testing.T) {
 	}
 }
 
-func TestMaxRangesBoundsEverySnapshotAcrossRestarts(t *testing.T) {
-	const most = 100
-	limited := func() *Priorities { return &Priorities{MaxRanges: func() int { return most }} }
-	storedRanges := func(q *Queue) int {
-		old, err := Restore(q.AppendSnapshot(nil), strict())
-		require.NoError(t, err)
-		return old.ownLanes.ranges()
-	}
-	p := limited()
-	q := p.New(1, 0, strict())
-	require.Zero(t, alternate(p, 0, 120))
-	backfilling := q.AppendSnapshot(nil)
-	q.Extend(120)
-
-	p = limited()
-	q, err := p.Restore(q.AppendSnapshot(nil), strict())
-	require.NoError(t, err)
-	require.EqualValues(t, 20, alternate(p, 120, 240))
-	q.Extend(chunkSize)
-	require.Equal(t, most, storedRanges(q))
-	require.True(t, q.Suspended().Priorities)
-
-	q.Trim(chunkSize)
-	require.Zero(t, alternate(p, chunkSize, chunkSize+2*most), "settled ranges do not count")
-
-	q, err = limited().Restore(backfilling, strict())
-	require.NoError(t, err)
-	for o := uint64(1); o < 120; o += 2 {
-		q.Lane(o, o+1, protocol.LaneLow)
-	}
-	q.Extend(120)
-	require.Equal(t, most, storedRanges(q))
-	require.True(t, q.Suspended().Priorities)
-}
-
 func TestRefusedPrioritiesKeepTheOrderOfAKey(t *testing.T) {
 	const size, keys = 60, 4
 	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
 	request := LeaseRequest{Consumer: 1, Credit: 3, Key: func(offset uint64) (uint64, bool) { return 1 + offset/2%keys, true }}
 	for range 100 {
-		limit := 0
-		p := Priorities{MaxRanges: func() int { return limit }}
+		var p Priorities
 		q := p.New(1, 0, wide())
 		for o := range uint64(size) {
-			limit = r.IntN(2) * size
-			p.Set(o, o+1, []protocol.Lane{protocol.LaneHigh, protocol.LaneLow}[o%2])
+			if refused := r.IntN(2) == 0; !refused {
+				p.Set(o, o+1, []protocol.Lane{protocol.LaneHigh, protocol.LaneLow}[o%2])
+			}
 		}
-		limit = 0
-		p.Set(size-1, size, protocol.LaneLow)
+		p.lostEnd = size
 		q.Extend(size)
 		c := wide()
 		c.KeyInFlight, c.Strict, c.Fair, c.Latest = 1, r.IntN(2) == 0, r.IntN(2) == 0, r.IntN(2) == 0

@@ -40,7 +40,6 @@ func TestSkipAcksMessagesAndSurvivesSnapshot(t *testing.T) {
 		q.Extend(8)
 		require.Equal(t, []uint64{4, 0, 7}, offsetsOf(take(q, 1, 10, 0)))
 		require.Equal(t, protocol.QueueCounts{Accepted: 8, Leased: 3, Acked: 5}, q.Counts())
-		require.EqualValues(t, snapshotVersion, q.AppendSnapshot(nil)[0])
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // In this file, the floor is the oldest unsettled offset, a lane is a priority, and a chunk is the state of 4,096
 // offsets. A returned message is ready again after a lease, and a dying one waits for its dead letter.
 
-// The snapshot versions, stored in the first byte. AppendSnapshot writes the lowest one that can represent the queue.
+// The snapshot versions, stored in the first byte. Only snapshotSkips and snapshotCounts are written.
 const (
 	snapshotVersion = 1
 	snapshotGaps    = 2 // each retry delay is followed by its gaps
@@ -36,34 +36,14 @@ const (
 //
 //	chunk: rows in use, a bit each: done, returned by lane | their sets | planes | attempts, or planes × set
 //	set:   0 and 512 bytes, or the number of runs × ( gap | length )
-func (q *Queue) AppendSnapshot(dst []byte) []byte { return q.appendSnapshot(dst, q.lowestVersion()) }
+func (q *Queue) AppendSnapshot(dst []byte) []byte { return q.appendSnapshot(dst, snapshotSkips) }
 
 // AppendSharedSnapshot is AppendSnapshot without the lanes that the queue's Priorities have, which the owner stores
-// once, and with the Withdrawals. Release 0.5.0 cannot read it. In place of the spans, it has:
+// once, and with the Withdrawals. In place of the spans, it has:
 //
 //	sharedFrom | the queue's own lanes, as laneMap.append writes them
 func (q *Queue) AppendSharedSnapshot(dst []byte) []byte {
-	if q.shared != nil && q.withdrawn() != (withdrawals{}) {
-		return q.appendSnapshot(dst, snapshotCounts)
-	}
-	// Without priorities the older format is enough, and earlier releases can read it.
-	if q.shared == nil || q.shared.unused() && q.ownLanes == nil {
-		return q.AppendSnapshot(dst)
-	}
-	return q.appendSnapshot(dst, snapshotShared)
-}
-
-// lowestVersion returns the oldest snapshot version that can represent the queue without shared priorities, so that
-// earlier releases can read it where possible.
-func (q *Queue) lowestVersion() byte {
-	version := byte(snapshotVersion)
-	if q.delays != nil && slices.ContainsFunc(*q.delays, func(h *hold) bool { return h.left != h.records }) {
-		version = snapshotGaps
-	}
-	if q.hasSkips() {
-		version = snapshotSkips
-	}
-	return version
+	return q.appendSnapshot(dst, snapshotCounts)
 }
 
 // appendSnapshot writes the snapshot in the given version. See AppendSnapshot for the format.
@@ -96,12 +76,10 @@ func (q *Queue) appendSnapshot(dst []byte, version byte) []byte {
 	dst = append(dst, lanes...)
 	dst = q.appendSections(dst)
 	dst = q.appendLeases(dst)
-	dst = q.appendDelays(dst, version)
+	dst = q.appendDelays(dst)
 	dst = q.appendDying(dst)
 	dst = q.appendHistory(dst)
-	if version >= snapshotSkips {
-		dst = q.appendSkips(dst)
-	}
+	dst = q.appendSkips(dst)
 	if version >= snapshotCounts {
 		dst = binary.AppendUvarint(dst, q.withdrawn().cancelled)
 		dst = binary.AppendUvarint(dst, q.withdrawn().superseded)
@@ -125,7 +103,7 @@ func (q *Queue) spansEnd() uint64 {
 // cursor returns the offset at which the lane's fresh messages begin, according to the log.
 func (q *Queue) cursor(lane protocol.Lane) uint64 { return max(q.lanes[lane].top, q.floor) }
 
-// appendSpans writes the priorities of the messages below end in the format of the older snapshot versions: a count,
+// appendSpans writes the priorities of the messages below end for a snapshot that stands alone: a count,
 // and then each range whose lane is not normal. Adjacent ranges of one lane are merged. Only messages that may never
 // have been leased need a range, because the others are stored together with their lanes.
 func (q *Queue) appendSpans(dst []byte, end uint64) []byte {
@@ -375,7 +353,7 @@ func (h *hold) appendGaps(dst []byte) []byte {
 // appendDelays writes the retry delays.
 //
 //	delay: base−floor | records | attempts | lane | due | from version 2: gaps, as those of a lease
-func (q *Queue) appendDelays(dst []byte, version byte) []byte {
+func (q *Queue) appendDelays(dst []byte) []byte {
 	var list []*hold
 	if q.delays != nil {
 		list = slices.SortedFunc(slices.Values(*q.delays), func(a, b *hold) int { return cmp.Compare(a.base, b.base) })
@@ -383,9 +361,7 @@ func (q *Queue) appendDelays(dst []byte, version byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(list)))
 	for _, h := range list {
 		dst = binary.AppendVarint(q.appendHold(dst, h), h.due)
-		if version >= snapshotGaps {
-			dst = h.appendGaps(dst)
-		}
+		dst = h.appendGaps(dst)
 	}
 	return dst
 }

@@ -32,7 +32,6 @@ func TestCancelledAndReplacedMessagesAreCountedOnTheirOwn(t *testing.T) {
 	replayed.ApplySettle(&rec, second)
 	requireWithdrawals(t, replayed)
 
-	require.EqualValues(t, snapshotVersion, q.AppendSnapshot(nil)[0], "release 0.5.0 must be able to read it")
 	fixture, err := os.ReadFile("testdata/snapshot-v5.bin")
 	require.NoError(t, err)
 	require.Equal(t, fixture, q.AppendSharedSnapshot(nil))

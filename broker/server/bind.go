@@ -130,7 +130,7 @@ func (c *conn) supersede(r *request, attempt binding.Attempt) error {
 
 // admitChange protects against destructive requests that arrive late. If the client has sent BIND for r, the recorded
 // scope is attached to r, which limits it to what existed then. Without any BIND on the connection, the request's
-// handle is ignored, as it is by older brokers. A request that is harmful if it is late is also refused just after this
+// handle is ignored. A request that is harmful if it is late is also refused just after this
 // process has resumed from a pause.
 func (c *conn) admitChange(r *request) (err error) {
 	_, listed := binding.Rules[r.opcode]

@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,13 +21,13 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 	if c.decompresses.Load() && t.Settings().Compress {
 		items |= protocol.OpenedCompress
 	}
-	if c.readsLZ4.Load() && c.server.keepsLZ4(t.Settings()) {
+	if c.readsLZ4.Load() && keepsLZ4(t.Settings()) {
 		items |= protocol.OpenedKeepsLZ4
 		if t.Settings().Compression == protocol.CompressionLZ4 {
 			items |= protocol.OpenedLZ4
 		}
 	}
-	if c.readsKafka.Load() && c.server.keepsKafka(t.Settings()) {
+	if c.readsKafka.Load() && keepsKafka(t.Settings()) {
 		items |= protocol.OpenedKeepsKafka
 		if clusterapi.Of(c.server.broker).HasQueues(t.Name()) {
 			items |= protocol.OpenedHasQueues
@@ -83,23 +82,14 @@ func (c *conn) mayReadLegacy(t *broker.Topic, group string) error {
 	return err
 }
 
-// keepsLZ4 reports whether a topic may store LZ4 frames. That needs a feature level at which every node can read them.
-// The level never falls, so the answer is cached.
-func (s *Server) keepsLZ4(topic *broker.Settings) bool {
-	if !s.lz4Allowed.Load() && clusterapi.Of(s.broker).Level() >= meta.LevelLZ4 {
-		s.lz4Allowed.Store(true)
-	}
-	return s.lz4Allowed.Load() && topic.Compression != protocol.CompressionNone
-}
-
 // storesAsSent reports whether the topic may store a run with the compression that it has. DEFLATE frames need the
 // compress setting, and LZ4 frames need keepsLZ4.
-func (s *Server) storesAsSent(r *protocol.Run, topic *broker.Settings) bool {
+func storesAsSent(r *protocol.Run, topic *broker.Settings) bool {
 	if protocol.Frame(r.Bytes).Kafka() { // checkKafkaRun has decided
 		return true
 	}
 	// LZ4 is the part of Decompressed that comes from LZ4 frames, so the two are equal if there is no DEFLATE frame.
-	return (r.Decompressed == r.LZ4 || topic.Compress) && (r.LZ4 == 0 || s.keepsLZ4(topic))
+	return (r.Decompressed == r.LZ4 || topic.Compress) && (r.LZ4 == 0 || keepsLZ4(topic))
 }
 
 // decompressRun returns a verified run without compressed frames, for a topic that does not store them. Its producer
@@ -133,3 +123,6 @@ func (h *frameHead) decompressedSize(section *storage.Section) (int64, error) {
 	}
 	return int64(f.DecompressedSize()), nil
 }
+
+// keepsLZ4 reports whether a topic may store LZ4 frames.
+func keepsLZ4(topic *broker.Settings) bool { return topic.Compression != protocol.CompressionNone }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
@@ -83,9 +82,6 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	// An async request is answered later, by another goroutine or node.
 	if err == nil && !r.async {
 		reply, err = withKnownSettings(c.features, r.opcode, reply)
-	}
-	if routes, ok := reply.(*clusterinfo.Routes); ok && err == nil {
-		c.withholdAddresses(routes)
 	}
 	if err == nil && !r.async {
 		err = c.respond(&r, reply)

@@ -5,13 +5,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/coordinator"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/service"
@@ -56,15 +54,10 @@ func doGroupJoin(c *conn, r *request) (_ message, err error) {
 		return nil, err
 	}
 	const inParts = protocol.GroupMore | protocol.GroupContinues
-	// Older nodes do not know the gated flags, so those need a feature level.
-	const gated = inParts | protocol.GroupRange | protocol.GroupRoundRobin | protocol.GroupSticky | protocol.GroupPartial | protocol.GroupYields | protocol.GroupDetails
-	if unknown := m.Flags &^ (protocol.GroupPatient | protocol.GroupReturns | gated); unknown != 0 {
+	const known = inParts | protocol.GroupPatient | protocol.GroupReturns |
+		protocol.GroupRange | protocol.GroupRoundRobin | protocol.GroupSticky | protocol.GroupPartial | protocol.GroupYields | protocol.GroupDetails
+	if unknown := m.Flags &^ known; unknown != 0 {
 		return nil, service.UnknownFlags(unknown, "GROUP_JOIN's arguments")
-	}
-	if m.Flags&gated != 0 {
-		if err := c.server.service.RequireLevel(meta.LevelAssignors); err != nil {
-			return nil, err
-		}
 	}
 	key := memberKey{string(r.key), m.Member}
 	// Collect the parts. Each part but the last (GroupMore) gets an empty reply.
@@ -82,9 +75,7 @@ func doGroupJoin(c *conn, r *request) (_ message, err error) {
 	if addr := c.remoteAddr.Load().Addr(); addr.IsValid() {
 		host = addr.Unmap().String()
 	}
-	// A gateway that sets none of the gated flags is an old one, which cannot join as a classic member.
-	member, reply, err := c.server.groups.Join(key.group, &m, coordinator.MemberOptions{Push: k.push, End: k.end, User: c.user(), Host: host,
-		OldGateway: m.Flags&gated == 0 && strings.HasPrefix(*c.clientName.Load(), gatewayClient)})
+	member, reply, err := c.server.groups.Join(key.group, &m, coordinator.MemberOptions{Push: k.push, End: k.end, User: c.user(), Host: host})
 	if err != nil {
 		return nil, err
 	}

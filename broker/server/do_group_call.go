@@ -2,7 +2,6 @@ package server
 
 import (
 	"github.com/millrace-mq/millrace/broker/group"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/broker/sharegroup"
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
@@ -80,9 +79,6 @@ func (c *conn) allowTopic(op protocol.Opcode, topic string) error {
 func doGroupCall(c *conn, r *request) (message, error) {
 	var part txn.Part
 	if err := part.Decode(r.args); err != nil {
-		return nil, err
-	}
-	if err := c.server.service.RequireLevel(meta.LevelGroupCalls); err != nil {
 		return nil, err
 	}
 	reply, err := c.continueCall(r, &part)

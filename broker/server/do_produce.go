@@ -134,12 +134,12 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 		check = protocol.CheckRedriveAllRun
 	} else if startsWithKafkaFrame(b[protocol.HeaderSize:total]) {
 		check = func(run []byte, maxMessage uint32) (protocol.Run, error) {
-			return c.server.checkKafkaRun(run, maxMessage, settings)
+			return checkKafkaRun(run, maxMessage, settings)
 		}
 	}
 	maxMessage := settings.MaxMessageBytes
 	// A run that was converted from a compressed batch met the size limit while it was compressed.
-	if h.RunFlags()&rpc.RunConverted != 0 && c.server.countsCompressed(b[protocol.HeaderSize:total], settings) {
+	if h.RunFlags()&rpc.RunConverted != 0 && countsCompressed(b[protocol.HeaderSize:total], settings) {
 		maxMessage = max(maxMessage, protocol.MaxDecompressed)
 	}
 	whole, err := check(b[protocol.HeaderSize:total:total], maxMessage)
@@ -162,7 +162,7 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	}
 	// If the acks may be far larger than the run, send them before more runs are read.
 	c.appendDue = err == nil && amplifies(&whole)
-	if err == nil && !c.server.storesAsSent(&whole, settings) {
+	if err == nil && !storesAsSent(&whole, settings) {
 		whole, err = decompressRun(whole, check, maxMessage)
 		c.appendDue = true // so that a connection holds one decompressed run at most
 	}

@@ -5,14 +5,12 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server/quota"
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -58,11 +56,9 @@ func doHello(c *conn, r *request) (message, error) {
 	}
 	c.helloDone = true // AUTH is refused until here
 	// The optional features are offered only to a client that asks for them.
-	offered := features | m.Features&(protocol.FeatureCompress|protocol.FeatureLZ4|protocol.FeatureKafka|protocol.FeatureGrowth|protocol.FeatureRest)
-	// Requests are forwarded unchanged, so tagged fields are offered only once every node can read them.
-	if clusterapi.Of(c.server.broker).Level() >= settings.TaggedLevel {
-		offered |= m.Features & protocol.FeatureTaggedFields
-	}
+	const optional = protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureGrowth |
+		protocol.FeatureRest | protocol.FeatureTaggedFields
+	offered := features | m.Features&optional
 	// Without auth, or with a client certificate or an in-process identity, no AUTH is needed.
 	known := c.gate == nil
 	if !known {

@@ -6,7 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -151,7 +150,7 @@ func doTransact(c *conn, r *request) (message, error) {
 			c.session().AuditTransaction(topic, m, c.peer)
 			err = c.respond(&answer, nil)
 		} else {
-			// The refused settlement is noted here too, because a leader of release 0.6.0 has not noted it.
+			// The refused settlement is noted here too, because the request may not have reached the leader.
 			if len(m.Input.Acks) > 0 {
 				c.server.service.Monitor.NoteRefusedSettlement(topic, m.Input.Name, broker.CodeOf(err), append(txn.TargetTopics(m.Shares), topic)...)
 			}
@@ -208,12 +207,6 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 	// that they hold.
 	if m.Input.Name == "" && c.server.draining.Load() {
 		return &protocol.Error{Code: protocol.ShuttingDown}
-	}
-	// An older leader would not understand a flow, so the feature level must allow it.
-	if m.Flow != nil {
-		if err := clusterapi.Of(c.server.broker).RequireLevel(meta.LevelFlows); err != nil {
-			return err
-		}
 	}
 	if c.gate == nil {
 		return nil

@@ -49,7 +49,7 @@ func (s *subscription) nextStored(cursor *storage.Cursor, stop uint64, limit int
 
 // subscribeAtFollower starts a SUBSCRIBE with protocol.SubscribeFollower on this node's replica, for a partition that
 // another node leads. It returns nil if the request must be forwarded to the leader instead. The flag is removed from
-// the request in any case, because an older leader would refuse it.
+// the request in any case, because it means nothing to the leader.
 func (c *conn) subscribeAtFollower(r *request, d *handle) *protocol.SubscribeReply {
 	var m protocol.Subscribe
 	if r.opcode != protocol.OpSubscribe || m.Decode(r.args) != nil || m.Flags&protocol.SubscribeFollower == 0 {

@@ -7,14 +7,11 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -120,9 +117,6 @@ func (c *conn) forwardRun(d *handle, h *protocol.Header, b []byte) (used int, er
 	}
 	c.lastRun.Store(h.Offset())
 	if refused == nil {
-		if h.RunFlags()&rpc.RunEmitted != 0 && clusterapi.Of(c.server.broker).Level() < meta.LevelEmittedEvents {
-			h.SetRunFlags(h.RunFlags() &^ rpc.RunEmitted) // an older leader would refuse the flag
-		}
 		c.cluster.Produce(d.route.remote, b[:total])
 		return total, nil
 	}
@@ -162,19 +156,6 @@ func subscriptionOf(r *request) (id uint32, ok bool) {
 	return 0, false
 }
 
-// namesFilter reports whether r subscribes to a queue and specifies a filter for it. Such a request must not be
-// forwarded while a leader may be too old to know filters.
-func namesFilter(r *request) bool {
-	var m protocol.PoolSubscribe
-	switch r.opcode {
-	case protocol.OpQueueSubscribe:
-		return m.QueueSubscribe.Decode(r.args) == nil && m.Spec.Match != ""
-	case protocol.OpPoolSubscribe:
-		return m.Decode(r.args) == nil && m.Spec.Match != ""
-	}
-	return false
-}
-
 // dispatchInCluster runs an authorized request on a cluster node: locally with do, or on the nodes that it concerns. A
 // request that is forwarded as it is sets r.async, because the other node's response is passed on later.
 func (c *conn) dispatchInCluster(r *request, do handler) (message, error) {
@@ -202,8 +183,8 @@ func (c *conn) dispatchInCluster(r *request, do handler) (message, error) {
 }
 
 // dispatchByHandle runs a request that names a handle: with do if this node leads the partition, and otherwise by
-// forwarding it to the leader. A few requests for a remote handle are answered here: those that an older leader would
-// not understand, those whose leader is gone, and subscriptions that a local follower can serve.
+// forwarding it to the leader. A few requests for a remote handle are answered here: those whose leader is gone, and
+// subscriptions that a local follower can serve.
 func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 	m := c.cluster
 	d, err := c.lookupHandle(r)
@@ -233,15 +214,7 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 		m.CloseHandle(remote, r.frame)
 	case remote.Retired():
 		return nil, errStaleHandle
-	case r.opcode == protocol.OpProducerClose && clusterapi.Of(c.server.broker).Level() < meta.LevelClosedProducers:
-		return nil, nil // it would have no effect, and the leader may not know it
 	case subscribes:
-		// A leader that does not know filters would blame the dead-letter topic, so the feature level is checked here.
-		if namesFilter(r) {
-			if err := clusterapi.Of(c.server.broker).RequireLevel(meta.LevelFilters); err != nil {
-				return nil, err
-			}
-		}
 		if err := c.maySubscribe(id); err != nil {
 			return nil, err
 		}

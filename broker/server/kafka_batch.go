@@ -2,20 +2,15 @@ package server
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// keepsKafka reports whether a topic may store the batches of Kafka producers unchanged. Every node must have a feature
-// level that can read them; the level never falls, so that answer is cached. Such a batch keeps the producer's
-// timestamps and compression, so it does not suit a topic that sets its own timestamps or compresses with DEFLATE.
-func (s *Server) keepsKafka(topic *broker.Settings) bool {
-	if !s.kafkaAllowed.Load() && clusterapi.Of(s.broker).Level() >= meta.LevelKafkaBatches {
-		s.kafkaAllowed.Store(true)
-	}
-	return s.kafkaAllowed.Load() && !topic.ConvertKafka && !topic.LogAppendTime && !topic.Compress
+// keepsKafka reports whether a topic may store the batches of Kafka producers unchanged. Such a batch keeps the
+// producer's timestamps and compression, so it does not suit a topic that sets its own timestamps or compresses with
+// DEFLATE.
+func keepsKafka(topic *broker.Settings) bool {
+	return !topic.ConvertKafka && !topic.LogAppendTime && !topic.Compress
 }
 
 // startsWithKafkaFrame reports whether the first frame of a run holds a Kafka batch. The run need not be verified, but
@@ -26,8 +21,8 @@ func startsWithKafkaFrame(run []byte) bool {
 
 // checkKafkaRun verifies a publish that contains an unchanged Kafka batch, and refuses it if the topic does not store
 // such batches, or no compressed ones. After a refusal, the gateway converts the batch and sends it again.
-func (s *Server) checkKafkaRun(run []byte, maxMessage uint32, topic *broker.Settings) (protocol.Run, error) {
-	if !s.keepsKafka(topic) {
+func checkKafkaRun(run []byte, maxMessage uint32, topic *broker.Settings) (protocol.Run, error) {
+	if !keepsKafka(topic) {
 		return protocol.Run{}, &protocol.Error{Code: protocol.Unsupported, Detail: "the topic does not store Kafka's batches unchanged"}
 	}
 	checked, err := protocol.CheckKafkaRun(run, maxMessage)
@@ -35,7 +30,7 @@ func (s *Server) checkKafkaRun(run []byte, maxMessage uint32, topic *broker.Sett
 		return checked, err
 	}
 	compressed := kafkabatch.Batch(protocol.Frame(run).KafkaBatch()).Codec() != kafkabatch.None
-	if compressed && !s.keepsLZ4(topic) {
+	if compressed && !keepsLZ4(topic) {
 		return protocol.Run{}, &protocol.Error{Code: protocol.Unsupported, Setting: "compression", Detail: "the topic does not store compressed batches"}
 	}
 	return checked, nil
@@ -44,6 +39,6 @@ func (s *Server) checkKafkaRun(run []byte, maxMessage uint32, topic *broker.Sett
 // countsCompressed reports whether the flag rpc.RunConverted is honored for a run, so that its messages may exceed
 // max_message_bytes once decompressed. The broker cannot verify the flag, so it ignores it where no gateway or redrive
 // needs it: for a Kafka frame, which shows its own compressed size, and for a topic without compression.
-func (s *Server) countsCompressed(run []byte, topic *broker.Settings) bool {
-	return !startsWithKafkaFrame(run) && (topic.Compress || s.keepsLZ4(topic))
+func countsCompressed(run []byte, topic *broker.Settings) bool {
+	return !startsWithKafkaFrame(run) && (topic.Compress || keepsLZ4(topic))
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
@@ -26,21 +25,19 @@ func (p *peer) publishKafka(t *testing.T, size int) {
 	require.Nil(t, p.sendFrames(asLZ4(t, batch(texts(50, 10, size)...))))
 }
 
-func TestKafkaFrameIsRefusedWhereTheTopicOrAHoldForbidsIt(t *testing.T) {
+func TestKafkaFrameIsRefusedWhereTheTopicForbidsIt(t *testing.T) {
 	for _, c := range []struct {
-		hold              string
 		setting           protocol.Setting
 		plain, compressed bool
 	}{
-		{"", protocol.Setting{ID: protocol.SettingConvertKafka}, true, true},
-		{"", protocol.Setting{ID: protocol.SettingConvertKafka, Value: 1}, false, false},
-		{"", protocol.Setting{ID: protocol.SettingLogAppendTime, Value: 1}, false, false},
-		{"", protocol.Setting{ID: protocol.SettingCompress, Value: 1}, false, false},
-		{"", protocol.Setting{ID: protocol.SettingCompression, Value: uint64(protocol.CompressionNone)}, true, false},
-		{"0.5.0", protocol.Setting{ID: protocol.SettingLogAppendTime}, false, false},
+		{protocol.Setting{ID: protocol.SettingConvertKafka}, true, true},
+		{protocol.Setting{ID: protocol.SettingConvertKafka, Value: 1}, false, false},
+		{protocol.Setting{ID: protocol.SettingLogAppendTime, Value: 1}, false, false},
+		{protocol.Setting{ID: protocol.SettingCompress, Value: 1}, false, false},
+		{protocol.Setting{ID: protocol.SettingCompression, Value: uint64(protocol.CompressionNone)}, true, false},
 	} {
 		testenv.Run(t, func(t *testing.T) {
-			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = c.hold }})
+			b := testenv.Start(t, brokertest.Options{})
 			p := dial(t, b.Addr()).greetWith(protocol.FeatureKafka, 0)
 			p.create("t", c.setting)
 			h, _ := p.call(protocol.OpOpen, 0, 0, "t", &protocol.Open{})

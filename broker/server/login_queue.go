@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/loginlimit"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -92,18 +91,4 @@ func (s *Server) hasFreeConnections() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.conns)-s.forwarded < s.limits.Load().Connections
-}
-
-// withholdAddresses removes the nodes' addresses from the routes of a topic while logins are overloaded, for Go
-// consumers up to release 0.6.0. These give up a slow handshake with a leader, attach through this node, and then
-// disconnect to try the leader again, so they would never all be attached. Without an address they stay, and ask
-// again later.
-func (c *conn) withholdAddresses(routes *clusterinfo.Routes) {
-	oldRelease := c.features&protocol.FeatureInheritance == 0 // up to release 0.6.0
-	consumer := c.closesAfterGoAway.Load() && !c.mayRest.Load()
-	if oldRelease && consumer && routes.Topic != 0 && c.server.logins.Overloaded() {
-		for i := range routes.Nodes {
-			routes.Nodes[i].Client = ""
-		}
-	}
 }

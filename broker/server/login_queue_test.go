@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
@@ -107,31 +106,6 @@ func TestStormOfWorkersCostsOneHandshakeForEachLeader(t *testing.T) {
 			require.EqualValues(t, workers, nodeStat(n, "subscriptions"))
 			require.Zero(t, nodeStat(n, "forward_links"))
 		}
-	})
-}
-
-func TestReleasedConsumerGetsNoAddressesDuringOverload(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := lead(t, clustertest.Start(t, clustertest.Options{Server: func(o *server.Options) { o.Strangers = 10 }}), 1)
-		node := c.Nodes[0]
-		server.SlowLogins(t, node.Server, time.Second)
-		connect := func(hello protocol.Hello) *peer {
-			hello.MinVersion, hello.MaxVersion = 1, 1
-			p := dial(t, node.Addr)
-			p.must(p.call(protocol.OpHello, 0, 0, "", &hello))
-			return p
-		}
-		address := func(p *peer, topic string) string {
-			var routes clusterinfo.Routes
-			require.NoError(t, routes.Decode(p.must(p.call(protocol.OpRoutes, 0, 0, topic, nil))))
-			return routes.Nodes[1].Client
-		}
-		released := connect(protocol.Hello{Features: protocol.FeatureLeave})
-		require.NotEmpty(t, address(released, "t"))
-		current := connect(protocol.Hello{Features: protocol.FeatureLeave | protocol.FeatureInheritance})
-		require.NotEmpty(t, address(current, "t"))
-		require.Empty(t, address(released, "t"))
-		require.NotEmpty(t, address(released, ""), "it needs them to fail over")
 	})
 }
 

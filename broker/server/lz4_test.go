@@ -9,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -53,23 +52,21 @@ func (p *peer) publishMixed(t *testing.T, n, size int) {
 	}
 }
 
-func TestLZ4IsStoredUnlessTheTopicOrAHoldForbidsIt(t *testing.T) {
+func TestLZ4IsStoredUnlessTheTopicForbidsIt(t *testing.T) {
 	for _, c := range []struct {
-		hold    string
 		setting protocol.Compression
 		items   uint32
 	}{
-		{"", protocol.CompressionProducer, protocol.OpenedKeepsLZ4},
-		{"", protocol.CompressionLZ4, protocol.OpenedKeepsLZ4 | protocol.OpenedLZ4},
-		{"", protocol.CompressionNone, 0},
-		{"0.4.0", protocol.CompressionProducer, 0},
+		{protocol.CompressionProducer, protocol.OpenedKeepsLZ4},
+		{protocol.CompressionLZ4, protocol.OpenedKeepsLZ4 | protocol.OpenedLZ4},
+		{protocol.CompressionNone, 0},
 	} {
 		testenv.Run(t, func(t *testing.T) {
-			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = c.hold }})
+			b := testenv.Start(t, brokertest.Options{})
 			p := dial(t, b.Addr()).greetWith(protocol.FeatureLZ4, 0)
 			p.create("t", protocol.Setting{ID: protocol.SettingMaxMessageBytes, Value: 1024}, protocol.Setting{ID: protocol.SettingKeyHash})
 			h, _ := p.call(protocol.OpTopicAlter, 0, 0, "t", protocol.TopicSettings{{ID: protocol.SettingCompression, Value: uint64(c.setting)}})
-			require.True(t, c.hold != "" || h.Status() == 0)
+			require.Zero(t, h.Status())
 			h, _ = p.call(protocol.OpOpen, 0, 0, "t", &protocol.Open{})
 			require.Equal(t, c.items, h.RecordCount())
 			h, _ = connect(t, b).call(protocol.OpOpen, 0, 0, "t", &protocol.Open{})

@@ -34,27 +34,11 @@ func TestUnderscoreTopicsNeedARuleThatNamesTheUnderscore(t *testing.T) {
 	})
 }
 
-func TestAHeldUpgradeRefusesUnderscoresAndKeyHashes(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.4.0" }})
-		p := connect(t, b)
-		p.create("t")
-		hash := protocol.TopicSettings{{ID: protocol.SettingKeyHash, Value: 1}}
-		require.ErrorIs(t, p.refused(p.call(protocol.OpOpen, 0, 0, "_t", &protocol.Open{})), protocol.Unsupported)
-		require.ErrorIs(t, p.refused(p.call(protocol.OpTopicCreate, 0, 0, "u", hash)), protocol.Unsupported)
-		require.ErrorIs(t, p.refused(p.call(protocol.OpTopicAlter, 0, 0, "t", hash)), protocol.Unsupported)
-		_, err := b.Client().CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", DeadLetter: "_dead"}, false)
-		require.ErrorIs(t, err, protocol.Unsupported)
-	})
-}
-
 func TestANewTopicHashesAsKafkaAndAnOldOneKeepsItsHash(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		hold := "0.4.0" // its topics store no hash, like all that have xxh64
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = hold }})
-		_, err := b.Client().EnsureTopic(t.Context(), "old", client.TopicPartitions(7))
-		require.NoError(t, err)
-		hold = ""
+		b := testenv.Start(t, brokertest.Options{})
+		xxh64 := protocol.Setting{ID: protocol.SettingKeyHash, Value: uint64(protocol.KeyHashXXH64)} // stored as no hash, as up to release 0.4.0
+		connect(t, b).create("old", protocol.Setting{ID: protocol.SettingPartitions, Value: 7}, xxh64)
 		b.Restart(true)
 
 		c := b.Client()
@@ -186,22 +170,20 @@ func TestGroupsExpireInACluster(t *testing.T) {
 	})
 }
 
-func TestATransactionForOneSubscriptionNeedsItAndAFinishedUpgrade(t *testing.T) {
+func TestATransactionForOneSubscriptionNeedsIt(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.4.0" }})
+		b := testenv.Start(t, brokertest.Options{})
 		p := connect(t, b)
 		p.create("t")
 		info, err := b.Client().CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q"}, false)
 		require.NoError(t, err)
-		for generation, want := range map[uint32]error{info.Generation: protocol.Unsupported, info.Generation + 1: protocol.UnknownSubscription} {
-			var shares txn.Builder
-			var prelude protocol.Prelude
-			prelude.RedriveTo(generation)
-			require.NoError(t, shares.Add(txn.Target{Topic: "t"}, prelude, nil, nil, nil))
-			request, err := (&txn.Request{Shares: shares.Shares()}).Encode()
-			require.NoError(t, err)
-			require.ErrorIs(t, p.refused(p.call(protocol.OpTransact, 0, 0, "t", &txn.Part{Total: uint32(len(request)), Data: request})), want)
-		}
+		var shares txn.Builder
+		var prelude protocol.Prelude
+		prelude.RedriveTo(info.Generation + 1)
+		require.NoError(t, shares.Add(txn.Target{Topic: "t"}, prelude, nil, nil, nil))
+		request, err := (&txn.Request{Shares: shares.Shares()}).Encode()
+		require.NoError(t, err)
+		require.ErrorIs(t, p.refused(p.call(protocol.OpTransact, 0, 0, "t", &txn.Part{Total: uint32(len(request)), Data: request})), protocol.UnknownSubscription)
 	})
 }
 

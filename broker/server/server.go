@@ -29,7 +29,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/loginlimit"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/poll"
 	"github.com/millrace-mq/millrace/internal/broker/service"
@@ -156,8 +155,6 @@ type Server struct {
 	counts        counts
 	tick          atomic.Int64  // coarse clock: ns since start at the watchdog's last check; never 0
 	draining      atomic.Bool   // new runs are refused
-	lz4Allowed    atomic.Bool   // meta.LevelLZ4 was reached, which is final
-	kafkaAllowed  atomic.Bool   // the same for meta.LevelKafkaBatches
 	drainStart    atomic.Int64  // tick at which the drain began, ns
 	drainDeadline atomic.Int64  // tick at which the remaining connections are closed, ns; 0 = no deadline
 	numConns      atomic.Int64  // len(conns)
@@ -214,11 +211,6 @@ func New(b *broker.Broker, o Options) *Server {
 	s.inMemory = b.InMemory()
 	// Build the service, which executes the requests that need no connection.
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}
-	// The file of users and rules may get appended edits only at a feature level from which no older release will read
-	// it.
-	if o.Guard != nil && o.Cluster == nil && clusterapi.Of(b).Level() >= meta.LevelAccessEdits {
-		o.Guard.AllowEdits()
-	}
 	s.service.Attempts = new(binding.Gate)
 	s.service.Cluster, _ = o.Cluster.(clusterinfo.Admin)
 	s.Reconfigure(Limits{Connections: o.Connections, Handles: o.Handles, Subscriptions: o.Subscriptions})

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -142,17 +141,5 @@ func TestTaggedFiltersFitTheirPages(t *testing.T) {
 			listed++
 		}
 		require.Equal(t, queues, listed)
-	})
-}
-
-func TestTaggedFieldsAreNotOfferedWhileAnUpgradeIsHeld(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.7.0" }})
-		_, offered := connectAnnouncing(t, b, protocol.FeatureTaggedFields)
-		require.Zero(t, offered&protocol.FeatureTaggedFields)
-
-		info, err := b.Client().CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"}, false)
-		require.NoError(t, err)
-		require.Equal(t, "type=a", info.Spec.Match)
 	})
 }

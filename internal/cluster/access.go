@@ -24,7 +24,7 @@ func (n *Node) changeAccess(ctx context.Context, change func(*auth.Table) (*auth
 	defer cancel()
 	err := error(protocol.Fenced)
 	for errors.Is(err, protocol.Fenced) {
-		err = n.tryAccess(ctx, n.Level() >= meta.LevelAccessEdits, change)
+		err = n.tryAccess(ctx, change)
 	}
 	if err == nil {
 		n.awaitEverywhere(ctx, n.catalog.applied.Load(), n.options.ElectionTimeout)
@@ -33,15 +33,15 @@ func (n *Node) changeAccess(ctx context.Context, change func(*auth.Table) (*auth
 }
 
 // tryAccess makes one attempt of changeAccess: it applies change to the current table, and proposes the result for that
-// version. It fails with protocol.Fenced if the table has changed meanwhile. With mayEdit, it may propose only the
-// difference instead of the whole table, which needs meta.LevelAccessEdits.
-func (n *Node) tryAccess(ctx context.Context, mayEdit bool, change func(*auth.Table) (*auth.Table, error)) error {
+// version. It fails with protocol.Fenced if the table has changed meanwhile. It may propose only the
+// difference instead of the whole table.
+func (n *Node) tryAccess(ctx context.Context, change func(*auth.Table) (*auth.Table, error)) error {
 	if err := n.Sync(ctx); err != nil {
 		return err
 	}
 	var current meta.Access
 	n.read(func(s *meta.State) { current = s.Access() })
-	text, isEdit, err := n.options.Guard.Plan(current.Table, mayEdit, change)
+	text, isEdit, err := n.options.Guard.Plan(current.Table, change)
 	if err != nil {
 		return err
 	}
@@ -49,11 +49,7 @@ func (n *Node) tryAccess(ctx context.Context, mayEdit bool, change func(*auth.Ta
 	if !isEdit {
 		return n.Propose(ctx, meta.Command{SetAccess: next})
 	}
-	err = n.Propose(ctx, meta.Command{EditAccess: next})
-	if errors.Is(err, protocol.Unsupported) && !errors.Is(err, protocol.UnknownOutcome) { // the leader has not reached the level yet
-		return n.tryAccess(ctx, false, change)
-	}
-	return err
+	return n.Propose(ctx, meta.Command{EditAccess: next})
 }
 
 // withoutEdits returns a stored table of users and rules with any appended edits folded into it. The result has the

@@ -10,14 +10,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/base/platform"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -114,7 +111,6 @@ func TestFileIsRewrittenOnlyWhenItsEditsHaveOutgrownIt(t *testing.T) {
 	var written byteCount
 	disk := vfs.NewMem()
 	g := openGuard(t, vfs.Fault(disk, written.observe))
-	g.AllowEdits()
 	const users = 400
 	for n := range users {
 		require.NoError(t, g.Change(addUsers(n, n+1)))
@@ -126,29 +122,11 @@ func TestFileIsRewrittenOnlyWhenItsEditsHaveOutgrownIt(t *testing.T) {
 	require.Less(t, written.Load()/users, int64(1500))
 }
 
-func TestHeldUpgradeWritesNoEdits(t *testing.T) {
-	for _, standalone := range []bool{true, false} {
-		testenv.Run(t, func(t *testing.T) {
-			c, admin := startWithUsers(t, clustertest.Options{Standalone: standalone,
-				Broker: func(o *broker.Options) { o.UpgradeHold = "0.5.0" },
-				Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-					o.Build = peer.Build{Level: meta.CurrentLevel, Hold: meta.LevelAccessEdits - 1}
-				},
-			}, 10)
-			changeEverything(t, admin, "new")
-			body, _, err := sealed.Read(c.Nodes[0].Disk, guard.File, guard.Kind, auth.Version)
-			require.NoError(t, err)
-			require.NotContains(t, string(body), `"edit"`)
-		})
-	}
-}
-
 // changer makes changes on disks that count what is written.
 type changer func(b *testing.B, written *byteCount) func(change)
 
 func standaloneChanger(b *testing.B, written *byteCount) func(change) {
 	g := openGuard(b, vfs.Fault(tempDisk(b), written.observe))
-	g.AllowEdits()
 	return func(c change) { require.NoError(b, g.Change(c)) }
 }
 
@@ -161,7 +139,7 @@ func clusterChanger(b *testing.B, written *byteCount) func(change) {
 	}
 	return func(c change) {
 		current := states[0].Access()
-		text, isEdit, err := guards[0].Plan(current.Table, true, c)
+		text, isEdit, err := guards[0].Plan(current.Table, c)
 		require.NoError(b, err)
 		proposal := meta.Command{SetAccess: &meta.SetAccess{Version: current.Version, Table: text}}
 		if isEdit {

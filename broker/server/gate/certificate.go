@@ -197,17 +197,19 @@ func (g *Gate) auditProxied(refusal error) {
 // certify authenticates the connection as the user whose certificate a gateway has verified. The gateway proves itself
 // with a token, and the connection gets none of the gateway's own rights.
 func (g *Gate) certify(data string) (reply access.AuthReply, wait time.Duration, err error) {
-	token, commonName, _ := strings.Cut(data, " ")
+	token, _, _ := strings.Cut(data, " ") // the common name follows, which the certificate has too
 	table := g.guard.Table()
 	gateway, id := table.Token(token, g.site.Clock())
 	if gateway == nil {
 		return g.refuseNameless(accesswire.MechanismCertificate, &protocol.Error{Code: protocol.Unauthenticated, Detail: "the gateway's token is invalid"})
 	}
 	how := "certificate through " + gateway.Name
-	identity := &Identity{User: commonName, gateway: gateway.Name, token: id, proxied: g.proxied}
-	if g.proxied != nil {
-		identity.User, identity.aliases = g.proxied.Principal(table, g.proxied.mapping)
+	if g.proxied == nil {
+		refusal := &protocol.Error{Code: protocol.Unauthenticated, Detail: "the gateway has not sent " + clientcert.Mechanism}
+		return reply, 0, g.auditFailure(how, "", refusal)
 	}
+	identity := &Identity{gateway: gateway.Name, token: id, proxied: g.proxied}
+	identity.User, identity.aliases = g.proxied.Principal(table, g.proxied.mapping)
 	if err := g.checkCertified(identity, table); err != nil {
 		return reply, 0, g.auditFailure(how, identity.User, err)
 	}
@@ -221,12 +223,7 @@ func (g *Gate) certify(data string) (reply access.AuthReply, wait time.Duration,
 func (g *Gate) checkCertified(i *Identity, t *auth.Table) error {
 	refusal := &protocol.Error{Code: protocol.Unauthenticated}
 	_, mapping := g.ownCertificate()
-	switch rule := i.unappliedDenial(t); {
-	case i.proxied == nil && mapping != nil:
-		// An older gateway passes on only the common name, and not the certificate (proxied) that the mapping needs.
-		refusal.Detail = "tls.principal_mapping needs a gateway after release 0.7.0"
-	case i.proxied == nil && clientcert.IsDNOrURI(i.User):
-		refusal.Detail = fmt.Sprintf("the common name %q names no user, because it has the form of a distinguished name or a URI", sanitize(i.User))
+	switch rule := i.aliases.SkippedDenial(t, i.User); {
 	case rule != nil:
 		refusal.Detail = fmt.Sprintf("logging in the certificate as %q would skip the rule: %s", sanitize(i.User), rule)
 	case i.User == "" && mapping != nil:
@@ -241,15 +238,3 @@ func (g *Gate) checkCertified(i *Identity, t *auth.Table) error {
 	return refusal
 }
 
-// unappliedDenial returns a deny rule that concerns the client's certificate but would not apply to the user that it
-// logs in as, or nil. Such a login is refused, because it would bypass the rule.
-func (i *Identity) unappliedDenial(t *auth.Table) *access.Rule {
-	if i.proxied != nil {
-		return i.aliases.SkippedDenial(t, i.User)
-	}
-	// A gateway of release 0.7.0 sends only the common name.
-	if rule := t.CertificateRevocation([]string{i.User}, nil); rule != nil {
-		return rule
-	}
-	return clientcert.PossibleDenial(t, i.User)
-}

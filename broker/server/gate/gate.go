@@ -101,7 +101,7 @@ func (i *Identity) View(t *auth.Table) *auth.View {
 	switch {
 	case v == nil, i.proxied.revoked(t) != nil:
 		return nil
-	case i.gateway != "" && i.unappliedDenial(t) != nil:
+	case i.gateway != "" && i.aliases.SkippedDenial(t, i.User) != nil:
 		return nil
 	case i.verifier != nil && !samePassword(v.User.Verifier, i.verifier):
 		return nil

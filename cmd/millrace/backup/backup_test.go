@@ -188,7 +188,6 @@ func TestABackupHasTheUsersUnlessTheyAreLeftOut(t *testing.T) {
 		return g
 	}
 	g := users(b.Dir())
-	g.AllowEdits()
 	for _, name := range []string{"root", "shop", "billing"} { // the last ones are appended as edits
 		put, err := (&access.UserChange{New: true}).Request(make([]byte, 16))
 		require.NoError(t, err)

@@ -49,16 +49,13 @@ func TestTheCommonNamesUserHasTheRulesOfTheDistinguishedName(t *testing.T) {
 	})
 }
 
-func TestAGatewayThatSendsOnlyTheCommonNameSkipsNoDenial(t *testing.T) {
+func TestAGatewayThatSendsOnlyTheCommonNameIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t, "")
 		e.addUser("shop", 0)
 		as := upstream.Credentials{Token: e.token, ByCertificate: true, Certificate: clientcert.Certificate{CommonName: "shop"}}
-		e.put(deny("CN=shop2,OU=test"))
-		require.NoError(t, must(e.broker.Open(t.Context(), upstream.AnyNode, as)).Close())
-		e.put(deny("CN=shop,OU=test"))
 		_, err := e.broker.Open(t.Context(), upstream.AnyNode, as)
-		require.ErrorContains(t, err, "would skip the rule")
+		require.ErrorContains(t, err, "has not sent "+clientcert.Mechanism)
 	})
 }
 

@@ -10,8 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/broker/clientcert"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -54,19 +52,6 @@ func TestAManagerOfACLsCannotDenyAnAdminUnderAnotherName(t *testing.T) {
 			require.NoError(t, e.admin.DeleteRule(t.Context(), allowAdmin(granted)))
 		}
 		require.NoError(t, manager.AddRules(t.Context(), denyAdmin("CN=ops")))
-	})
-}
-
-func TestACommonNameFromAnOldGatewayIsNoOtherName(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t, "")
-		e.put(deny(`CN=a\+b,OU=test`))
-		for _, user := range []string{"CN=shop,OU=live", "spiffe://example.org/shop", "a+b"} {
-			e.addUser(user, access.RoleProducer)
-			as := upstream.Credentials{Token: e.token, ByCertificate: true, Certificate: clientcert.Certificate{CommonName: user}}
-			_, err := e.broker.Open(t.Context(), upstream.AnyNode, as)
-			require.ErrorIs(t, err, protocol.Unauthenticated, user)
-		}
 	})
 }
 

@@ -45,10 +45,6 @@ func (q *Queue) round(turns int) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.pacing = q.waiting.Len() > 0
-	// Note that connections are waiting long, so that the overload can be reported.
-	if q.pacing && time.Since(ticketAt(q.waiting.Front()).asked) >= longWait {
-		q.lateAt = time.Now()
-	}
 	q.refuseOverdue()
 	for turns > 0 && q.waiting.Len() > 0 {
 		t := q.next()

@@ -22,9 +22,6 @@ const (
 	Grace = time.Second
 	// turnGrace is the same after its turn. It is longer, because an eviction then wastes work.
 	turnGrace = 3 * time.Second
-	// A wait of longWait makes a queue count as overloaded for overloadMemory.
-	longWait       = 500 * time.Millisecond
-	overloadMemory = 10 * time.Second
 	// roomCheck is the interval at which AwaitRoom looks for a free place.
 	roomCheck = 10 * time.Millisecond
 )
@@ -56,7 +53,6 @@ type Queue struct {
 	pacing     bool      // the goroutine of pace is running
 	lastSource netip.Prefix
 	refused    uint64
-	lateAt     time.Time // when a connection had last been waiting for longWait
 }
 
 // Ticket is the place of one connection in a Queue.
@@ -147,12 +143,6 @@ func (q *Queue) Stats() (waiting int, refused uint64) {
 	return q.waiting.Len(), q.refused
 }
 
-// Overloaded reports whether connections have recently had to wait long.
-func (q *Queue) Overloaded() bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return time.Since(q.lateAt) < overloadMemory
-}
 
 // Wait returns when the connection may start an expensive step. Call it once the input for that step has arrived.
 // After an error the caller must close the connection.

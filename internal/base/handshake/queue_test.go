@@ -173,9 +173,9 @@ func TestBacklogSlowsTheTurnsWithoutStoppingThem(t *testing.T) {
 		q := manualQueue(10 * runtime.GOMAXPROCS(0))
 		q.Backlog = func() bool { return true }
 		addWaiters(q, 1, q.Limit)
+		start := time.Now()
 		q.pace()
-		require.True(t, q.Overloaded())
-		time.Sleep(overloadMemory)
-		require.False(t, q.Overloaded())
+		require.Greater(t, time.Since(start), 500*time.Millisecond)
+		require.Zero(t, q.waiting.Len())
 	})
 }

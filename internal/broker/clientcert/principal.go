@@ -110,15 +110,6 @@ func (a Aliases) SkippedDenial(t *auth.Table, user string) *access.Rule {
 	return findRule(t, func(r *access.Rule) bool { return a.denies(r) && r.Name != user })
 }
 
-// PossibleDenial returns a denial for any distinguished name with that common name, or nil. It is for a caller that
-// knows only the common name, and so cannot tell whether the rule means this certificate.
-func PossibleDenial(t *auth.Table, commonName string) *access.Rule {
-	normalize := func(name string) string { return strings.ReplaceAll(name, "+", ",") + "," } // either can end an attribute
-	attribute := normalize("CN=" + escape(commonName))
-	return findRule(t, func(r *access.Rule) bool {
-		return r.Deny && strings.Contains(normalize(r.Name), attribute)
-	})
-}
 
 func findRule(t *auth.Table, matches func(*access.Rule) bool) *access.Rule {
 	rules := t.Rules()

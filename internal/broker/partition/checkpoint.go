@@ -3,8 +3,6 @@ package partition
 import (
 	"encoding/binary"
 
-	"github.com/millrace-mq/millrace/internal/broker/idtable"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/producers"
@@ -57,24 +55,16 @@ func (st *state) AppendNoop() error {
 	return err
 }
 
-// Encode fills in c with a checkpoint of the state at the end of the log. It fails if older nodes of the cluster could
-// not load that checkpoint.
-func (st *state) Encode(c *checkpoint.Encoded) error {
+// Encode returns a checkpoint of the state at the end of the log.
+func (st *state) Encode() *checkpoint.Encoded {
 	p := st.part
-	if st.oldestBackfill() != nil && !p.partLog.Allows(meta.LevelBackfills) {
-		return checkpoint.ErrBackfillRuns
-	}
-	// This spares the encoding of a checkpoint that its message IDs alone make too large.
-	if !c.Chunked && st.ids.Table.Len()*idtable.SnapshotEntryBytes > checkpoint.MaxUnchunked {
-		return checkpoint.ErrTooLargeForRelease
-	}
 	d := p.producers.Lock()
 	defer d.Unlock()
-	c.Index, c.Bytes = p.log.Written().Index, p.appender.Appended()
+	c := &checkpoint.Encoded{Index: p.log.Written().Index, Bytes: p.appender.Appended()}
 	c.Body = st.checkpointBody(d)
 	c.Newest = p.partLog.Written().Index
 	st.saved.Dirty, d.Dirty = false, false
-	return nil
+	return c
 }
 
 // checkpointBody encodes the whole state for a checkpoint: the groups' offsets and owners, the delayed messages, the
@@ -82,7 +72,6 @@ func (st *state) Encode(c *checkpoint.Encoded) error {
 // restoreCheckpoint reads it.
 func (st *state) checkpointBody(d *producers.Locked) (body []byte) {
 	p := st.part
-	st.savesPrioritiesOnce = p.partLog.Allows(meta.LevelSharedPriorities)
 	offsets, owners := p.groups.Snapshot()
 	body = checkpoint.AppendPart(checkpoint.AppendHead(nil), func(dst []byte) []byte { return protocol.AppendGroupOffsets(dst, offsets) })
 	body = checkpoint.AppendPart(body, func(dst []byte) []byte {
@@ -105,7 +94,7 @@ func (st *state) checkpointBody(d *producers.Locked) (body []byte) {
 	for _, q := range st.queues {
 		r := q.record()
 		body = checkpoint.AppendPart(body, r.AppendTo)
-		body = checkpoint.AppendPart(body, q.appendSnapshot)
+		body = checkpoint.AppendPart(body, q.machine.AppendSharedSnapshot)
 	}
 	body = checkpoint.AppendPart(body, d.AppendSnapshot)
 	body = binary.BigEndian.AppendUint64(body, uint64(st.now))

@@ -3,8 +3,7 @@ package partition
 import "github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 
 // sections lists the optional parts of a checkpoint, each with the functions that save and restore it. A feature that
-// is not in use saves nothing, so older releases can still read the checkpoint. The tags are stored, and must be in
-// ascending order.
+// is not in use saves nothing. The tags are stored, and must be in ascending order.
 func (st *state) sections() []checkpoint.Section {
 	p := st.part
 	return []checkpoint.Section{

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/queueing"
@@ -79,11 +78,6 @@ func (pair *deadLetterPair) follow(q *queueState, items []protocol.Settled) {
 	if pair.other(q) == nil {
 		return
 	}
-	if !q.part.partLog.Allows(meta.LevelSharedLetters) {
-		// Nodes of an older release may remain, so reconcile does this after the upgrade.
-		pair.postpone(q, items)
-		return
-	}
 	for i := range items {
 		it := &items[i]
 		reason := it.Reason
@@ -101,10 +95,10 @@ func (pair *deadLetterPair) follow(q *queueState, items []protocol.Settled) {
 	}
 }
 
-// reconcile catches up on what follow could not do at once: among the stale offsets, it acks the letters that only one
+// reconcile catches up on what was postponed or found by a recovery: among the stale offsets, it acks the letters that only one
 // queue has settled. It is called when the topic's TTL has been applied to q, and leaves its records in state.out.
 func (pair *deadLetterPair) reconcile(q *queueState) {
-	if !pair.stale() || pair.other(q) == nil || !q.part.partLog.Allows(meta.LevelSharedLetters) {
+	if !pair.stale() || pair.other(q) == nil {
 		return
 	}
 	st := q.state

@@ -1,12 +1,10 @@
 package partition
 
 import (
-	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
@@ -77,19 +75,23 @@ func TestALetterThatFailsInSQSStaysUnlessItMovesToAnotherTopic(t *testing.T) {
 	}
 }
 
-func TestDeadLetterPairCatchesUpAfterAHeldUpgrade(t *testing.T) {
-	withInterruptions(t, func(r *running, interrupt func(*running)) {
-		r.topic.heldFor = meta.LevelSharedLetters
-		r.addDeadLetterPair(protocol.SubscriptionSpec{})
-		r.join(sqsGeneration, ConsumerOptions{}).finish(protocol.SettleAck, "")
-		r.act(protocol.OpMessagePurge, settingrules.DeadLetterQueue, 2)
-		require.Equal(r, []int{0, 1}, r.unsettled(settingrules.DeadLetterQueue))
-		require.Equal(r, []int{1, 2}, r.unsettled(jobwire.SQSSubscription))
+// Release 0.3.0 stored the removal of a letter in only one queue.
+func TestDeadLetterPairCatchesUpAfterARecovery(t *testing.T) {
+	for _, interrupt := range []func(*running){(*running).crash, (*running).restart} {
+		withRunning(t, func(r *running) {
+			r.addDeadLetterPair(protocol.SubscriptionSpec{})
+			st := r.p.lockState()
+			st.letterPair = deadLetterPair{}
+			st.Unlock()
+			r.join(sqsGeneration, ConsumerOptions{}).finish(protocol.SettleAck, "")
+			r.act(protocol.OpMessagePurge, settingrules.DeadLetterQueue, 2)
+			require.Equal(r, []int{0, 1}, r.unsettled(settingrules.DeadLetterQueue))
+			require.Equal(r, []int{1, 2}, r.unsettled(jobwire.SQSSubscription))
 
-		interrupt(r)
-		r.topic.heldFor = math.MaxInt8
-		r.requireInBothQueues(1)
-	})
+			interrupt(r)
+			r.requireInBothQueues(1)
+		})
+	}
 }
 
 func TestALetterThatATransactionRedrivesLeavesBothQueues(t *testing.T) {

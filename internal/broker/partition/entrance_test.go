@@ -66,7 +66,6 @@ func TestOpeningAQueueRunsItsFilterAsFarAsTheRequestNeeds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := openPartition(t)
-				p.rt.RaiseFormat = func() error { return nil } // for message IDs
 				spec := protocol.SubscriptionSpec{Name: "q", DeadLetter: protocol.NoDeadLetter, Match: protocol.IDHeader + "=a"}
 				_, err := p.ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1, Spec: spec})
 				require.NoError(t, err)

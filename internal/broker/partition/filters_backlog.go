@@ -33,10 +33,7 @@ func (st *state) NextInBacklog(generation uint32) (from, end uint64, due bool) {
 	if base >= end {
 		return 0, 0, false
 	}
-	from = end
-	if st.part.partLog.Allows(meta.LevelBacklogFilter) {
-		from = q.firstUnsettled(base, end)
-	}
+	from = q.firstUnsettled(base, end)
 	q.backlog.Examined(base, from)
 	return from, end, true
 }

@@ -16,14 +16,14 @@ import (
 type flowHost struct{ *Core }
 
 // WithQueue locks the named queue and calls read with its flows, for package flows, which cannot reach the partition's
-// state itself. alone tells read that the topic has no other queue.
-func (p flowHost) WithQueue(name string, read func(q *flows.Queue, alone bool)) error {
+// state itself.
+func (p flowHost) WithQueue(name string, read func(q *flows.Queue)) error {
 	q, err := p.openQueue(context.Background(), named(name), asItIs).lock(p.openAvailable) // for a job that is leased
 	if err != nil {
 		return err
 	}
 	defer q.state.Unlock()
-	read(&q.flows, len(q.state.queues) == 1)
+	read(&q.flows)
 	return nil
 }
 

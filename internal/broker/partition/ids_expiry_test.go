@@ -38,7 +38,6 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := openPartitionWith(t, vfs.NewMem(), 0, protocol.TopicSettings{{ID: protocol.SettingMaxIDs, Value: 2}})
-			p.rt.RaiseFormat = func() error { return nil }
 			table := &idleState(p).ids.Table
 			for id := range expired {
 				table.Put(idtable.FingerprintOf([]byte(strconv.Itoa(id)), nil, nil), 0, -int64(24*time.Hour))

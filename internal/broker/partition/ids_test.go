@@ -50,7 +50,6 @@ func TestAFailedAppendKeepsNoMessageID(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := openPartition(t)
-			p.rt.RaiseFormat = func() error { return nil }
 			publish := func(id string) Receipt {
 				entry := batchWithIDs(t, prelude, id)
 				if prelude.DeliverAt != 0 {
@@ -78,7 +77,6 @@ func TestAFailedAppendKeepsNoMessageID(t *testing.T) {
 
 func TestOnlyTheNewMessagesOfARunWithIDsAreStored(t *testing.T) {
 	p := openPartition(t)
-	p.rt.RaiseFormat = func() error { return nil }
 	publish := func(frames ...[]string) Receipt {
 		var bytes []byte
 		for _, ids := range frames {
@@ -118,7 +116,6 @@ func TestOnlyTheNewMessagesOfARunWithIDsAreStored(t *testing.T) {
 
 func TestARunBeyondMaxIDsKeepsNoneOfItsIDs(t *testing.T) {
 	p := openPartitionWith(t, vfs.NewMem(), 0, protocol.TopicSettings{{ID: protocol.SettingMaxIDs, Value: 2}})
-	p.rt.RaiseFormat = func() error { return nil }
 	publish := func(ids ...string) Receipt {
 		return p.AppendOnce([]storage.Entry{batchWithIDs(t, protocol.Prelude{}, ids...)}, false, nil)[0]
 	}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
@@ -79,7 +78,7 @@ func (st *state) saveJobIndexes(dst []byte) []byte {
 		// A rewound queue may have records about messages beyond its end, so it needs its index too.
 		needed = needed || q.rewinds.began != 0
 	}
-	if !needed || !p.partLog.Allows(meta.LevelJobIndex) {
+	if !needed {
 		return dst
 	}
 	dst = checkpoint.AppendPart(dst, st.tickets.AppendSnapshot)

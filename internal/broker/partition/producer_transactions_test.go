@@ -38,7 +38,6 @@ func withCoordinated(t *testing.T, test func(c *coordinated)) {
 
 func (c *coordinated) open(disk *vfs.Mem) {
 	c.disk, c.p = disk, openPartitionOn(c.T, disk)
-	c.p.rt.RaiseFormat = func() error { return nil }
 }
 
 // crash continues from the log, without a new checkpoint.

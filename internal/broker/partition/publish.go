@@ -161,9 +161,6 @@ func (b *publication) check(first *protocol.Run) error {
 	if err := b.ids.Read(first, &p.partLog.Scope, &p.sharedIDs); err != nil {
 		return p.partLog.At(err)
 	}
-	if err := p.rt.RaiseFormat(); err != nil { // an older version would forget the IDs
-		return p.partLog.At(err)
-	}
 	return nil
 }
 

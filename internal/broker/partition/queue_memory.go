@@ -2,11 +2,9 @@ package partition
 
 import (
 	"cmp"
-	"math"
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -22,8 +20,6 @@ const (
 	guaranteedBytes = 16 << 10
 	// priorityStep is about what queue.Priorities takes at a time.
 	priorityStep = 1600
-	// rangeBytes is what release 0.5.0 takes for a range of jobs with one priority.
-	rangeBytes = 24
 	// leaseGranularity keeps most leases and acks from changing the budget's counters, which all cores share.
 	leaseGranularity = 4 << 10
 	// guaranteedHeld is how many jobs of a queue may be leased or retrying even if their memory overdraws the budget.
@@ -41,23 +37,9 @@ func (st *state) backlogLimit(held int64) int64 {
 }
 
 // resetPriorities gives the state an empty table of message priorities, which all its queues share, before the queues
-// are built or rebuilt. The two functions let the table ask whether the memory budget allows it to grow.
+// are built or rebuilt. The table asks whether the memory budget allows it to grow.
 func (st *state) resetPriorities() {
-	st.priorities = &queue.Priorities{MayGrow: st.hasRoomForPriorities, MaxRanges: st.maxPriorityRanges}
-}
-
-// maxPriorityRanges returns for how many ranges of messages the partition may track a priority. It is normally
-// unlimited, because the memory budget decides. While an upgrade is incomplete, release 0.5.0 may have to load the
-// checkpoint, so its limit applies.
-func (st *state) maxPriorityRanges() int {
-	p := st.part
-	switch {
-	case p.partLog.Allows(meta.LevelSharedPriorities):
-		return math.MaxInt
-	case p.rt.BacklogBytes != 0:
-		return int(min(queue.MaxSpans, p.rt.BacklogBytes/rangeBytes))
-	}
-	return queue.MaxSpans
+	st.priorities = &queue.Priorities{MayGrow: st.hasRoomForPriorities}
 }
 
 // hasRoomForPriorities reports whether the memory budget lets the partition track the priorities of more messages. It
@@ -98,23 +80,9 @@ func (st *state) restorePriorities(sections []checkpoint.StoredSection) error {
 	return nil
 }
 
-// savePriorities appends the checkpoint section with the priorities that all queues share. It appends nothing while
-// older releases must be able to read the checkpoint, and each queue then saves its own copy; see appendSnapshot.
+// savePriorities appends the checkpoint section with the priorities that all queues share.
 func (st *state) savePriorities(dst []byte) []byte {
-	if !st.savesPrioritiesOnce {
-		return dst
-	}
 	return st.priorities.AppendSnapshot(dst)
-}
-
-// appendSnapshot encodes the queue's state machine for a checkpoint. The priorities of its messages are left out if the
-// checkpoint saves them once for all queues. Older releases cannot read that form, so otherwise each queue includes
-// them.
-func (q *queueState) appendSnapshot(dst []byte) []byte {
-	if q.state.savesPrioritiesOnce {
-		return q.machine.AppendSharedSnapshot(dst)
-	}
-	return q.machine.AppendSnapshot(dst)
 }
 
 // reportPriorities tells the budget the size of the priorities.

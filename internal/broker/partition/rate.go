@@ -6,7 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/rate"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -15,12 +14,11 @@ import (
 // partitions the tokens come from a bucket that partition 0 keeps, and each partition holds a small reserve of them.
 
 // sharesRate reports whether the queue's rate is enforced by one token bucket for all partitions, which partition 0
-// keeps. Otherwise each partition enforces its part of the rate alone: when there is only one, when it cannot reach the
-// others, or while the cluster's version does not allow sharing.
+// keeps. Otherwise each partition enforces its part of the rate alone: when there is only one, or when it cannot reach
+// the others.
 func (q *queueState) sharesRate() bool {
 	p := q.part
-	return q.limiter.MayShare(q.state.now) && p.topic.Settings().Partitions > 1 &&
-		p.rt.queuePeers.Load() != nil && (!p.partLog.Replicated() || p.partLog.Allows(meta.LevelSharedRates))
+	return q.limiter.MayShare(q.state.now) && p.topic.Settings().Partitions > 1 && p.rt.queuePeers.Load() != nil
 }
 
 // drawTokens gets the tokens for a lease of up to credit messages from the lanes that are not skipped. One token allows

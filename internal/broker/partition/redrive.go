@@ -14,8 +14,8 @@ import (
 // whose filter then lets it pass.
 
 // checkRedriven checks a publish that has dead letters redriven to a particular queue, and refuses it if
-// redrives.Topic.Admit does. Version 0.1.0 would misread such messages, so accepting them raises the format of the data
-// directory. The queue is named in a frame's ticket field, so other runs pass at once, and st may be nil for them.
+// redrives.Topic.Admit does. The queue is named in a frame's ticket field, so other runs pass at once, and st may be
+// nil for them.
 func (st *state) checkRedriven(runs []storage.Entry) error {
 	if flagsOf(runs)&protocol.FlagTicket == 0 {
 		return nil
@@ -30,7 +30,7 @@ func (st *state) checkRedriven(runs []storage.Entry) error {
 	for _, q := range st.queues { // so that an idle queue does not collect ranges to skip
 		q.extend(p.partLog.Visible().Offset)
 	}
-	return p.rt.RaiseFormat()
+	return nil
 }
 
 // queueNames yields the generation and the name of each queue.

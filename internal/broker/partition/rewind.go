@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/queueing"
@@ -29,9 +28,6 @@ type Rewound struct {
 func (p *Core) Rewind(ctx context.Context, name string, to protocol.Position, preview bool, countUntil int64) (done Rewound, err error) {
 	log, err := p.partLog.Ready()
 	if err != nil {
-		return done, err
-	}
-	if err := p.partLog.RequireLevel(meta.LevelRewinds); err != nil {
 		return done, err
 	}
 	opened := p.openQueue(ctx, named(name), toReport)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/base/bit"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
@@ -26,7 +25,7 @@ func (st *state) saveReplays(dst []byte) []byte {
 			q.rewinds.unfinished = nil
 		}
 		historyEnd, _ := q.machine.History()
-		hasHistory := historyEnd > q.machine.Floor() && st.part.partLog.Allows(meta.LevelRewinds)
+		hasHistory := historyEnd > q.machine.Floor()
 		if hasHistory || q.rewinds.requested != 0 || q.rewinds.began != 0 {
 			dst = checkpoint.AppendPart(binary.BigEndian.AppendUint32(dst, generation), q.appendReplay)
 		}
@@ -85,7 +84,7 @@ func (st *state) saveInheritances(dst []byte) []byte {
 		q := st.queues[generation]
 		q.forgetDeaths()
 		_, hasRepeats := q.nextRepeat(0)
-		if (hasRepeats || len(q.rewinds.deaths) > 0) && st.part.partLog.Allows(meta.LevelRewindExits) {
+		if hasRepeats || len(q.rewinds.deaths) > 0 {
 			dst = binary.BigEndian.AppendUint32(dst, generation)
 			dst = checkpoint.AppendPart(dst, q.appendRepeats)
 			dst = checkpoint.AppendPart(dst, q.rewinds.deaths.appendTo)

@@ -5,7 +5,6 @@ import (
 	"sort"
 
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -56,14 +55,9 @@ func (w *rewinds) awaitedFrom() uint64 {
 }
 
 // rewindIsDue reports whether a requested rewind can begin now. It must wait for the queue's running jobs and for a
-// backfill in progress. While an upgrade is incomplete it also waits for pending dead letters, which older releases
-// cannot carry over a rewind.
+// backfill in progress.
 func (q *queueState) rewindIsDue() bool {
-	if !q.rewinds.waits || q.backfill != nil {
-		return false
-	}
-	waitsForLetters := q.machine.DyingCount() > 0 && !q.part.partLog.Allows(meta.LevelRewindExits)
-	return q.machine.Counts().Leased == 0 && !waitsForLetters
+	return q.rewinds.waits && q.backfill == nil && q.machine.Counts().Leased == 0
 }
 
 // beginRewindIfDue starts a requested rewind once the queue's running jobs have ended. It appends the record that fixes

@@ -5,7 +5,6 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -35,9 +34,6 @@ type withdrawal struct {
 func (p *Core) WithdrawRewind(ctx context.Context, name string, preview bool) (Withdrawn, error) {
 	log, err := p.partLog.Ready()
 	if err != nil {
-		return Withdrawn{}, err
-	}
-	if err := p.partLog.RequireLevel(meta.LevelRewindExits); err != nil {
 		return Withdrawn{}, err
 	}
 	if p.partLog.Replicated() && p.partLog.Barrier(ctx) != nil { // a former leader may know of no rewind

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -18,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
@@ -51,10 +49,9 @@ type running struct {
 // runningTopic is a topic with one partition.
 type runningTopic struct {
 	plainTopic
-	r       *running
-	id      uint64
-	heldFor meta.Level // the first feature that an upgrade holds back
-	schema  *schema.Schema
+	r      *running
+	id     uint64
+	schema *schema.Schema
 }
 
 func (t *runningTopic) ID() uint64                         { return t.id }
@@ -69,14 +66,6 @@ func (*runningTopic) FilterHeaders() []string              { return nil }
 func (*runningTopic) KeepsBacklog(uint32) bool             { return false }
 func (*runningTopic) FilterOutdated(uint32, string) bool   { return false }
 func (*runningTopic) CompleteSubscriptions(*Core) error    { return nil }
-func (t *runningTopic) Level() meta.Level                  { return t.heldFor - 1 }
-
-func (t *runningTopic) RequireLevel(feature meta.Level) error {
-	if feature > t.Level() {
-		return protocol.Unsupported
-	}
-	return nil
-}
 
 func (t *runningTopic) AppendOccurrences(ctx context.Context, _ uint32, frames []byte) error {
 	if err := t.r.outage.Load(); err != nil {
@@ -137,7 +126,7 @@ func newRunning(t *testing.T, id uint64, settings protocol.TopicSettings) *runni
 	require.NoError(t, err)
 	s.Partitions = 1
 	r := &running{T: t, disk: vfs.NewMem()}
-	r.topic = &runningTopic{plainTopic: plainTopic{settings: s}, r: r, id: id, heldFor: math.MaxInt8}
+	r.topic = &runningTopic{plainTopic: plainTopic{settings: s}, r: r, id: id}
 	require.NoError(t, r.open())
 	return r
 }
@@ -151,7 +140,6 @@ func (r *running) open() error {
 	require.NoError(r, err)
 	rt := NewRuntime(env.Config{Store: store, Now: r.now, Clock: wall.New(r.now, steady), Time: clusterapi.OwnClock(r.now, steady), Log: slog.New(slog.DiscardHandler),
 		CheckpointBytes: r.checkpointBytes,
-		RaiseFormat:     func() error { return nil },
 		CompactRate:     func() int64 { return -1 },
 		IDRetention:     func() time.Duration { return idRetention },
 		Held:            func() (partitions, bytes uint64) { return 0, 0 }})

@@ -7,7 +7,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -72,11 +71,6 @@ func (c *consumerState) applyItems(items []protocol.SettleItem, reply *protocol.
 // can then still take effect, if it asks to reclaim the message or the consumer has protocol.QueueLateAcks.
 func (c *consumerState) applyItem(it *protocol.SettleItem) error {
 	q := c.queue
-	if it.Verb == protocol.SettleSnooze {
-		if err := q.part.partLog.RequireLevel(meta.LevelSnooze); err != nil {
-			return err
-		}
-	}
 	// An extension without a duration gets the visibility with which the consumer joined, if the queue's is now shorter;
 	// see consumerState.visibility.
 	if it.Verb == protocol.SettleExtend && it.Millis == 0 && c.visibility > q.visibility() {
@@ -84,7 +78,7 @@ func (c *consumerState) applyItem(it *protocol.SettleItem) error {
 	}
 	err := q.settleLeased(c.options.Consumer, it)
 	if errors.Is(err, protocol.LeaseLost) {
-		if !c.mayReclaim(it) {
+		if !asksToReclaim(it) {
 			return c.settleLate(it, err)
 		}
 		err = c.reclaim(it)
@@ -106,11 +100,10 @@ func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem) erro
 	return q.machine.SettleWithLimitReader(consumer, it, limits, st.now, &st.record)
 }
 
-// mayReclaim reports whether an item whose lease has expired may take its message back and still be applied. The client
-// asks for that with a special lease ID. In a cluster, all nodes must be new enough to support it.
-func (c *consumerState) mayReclaim(it *protocol.SettleItem) bool {
-	asks := it.Lease != protocol.AnyLease && queueing.IsReclaimLease(it.Lease, it.Base)
-	return asks && c.queue.part.partLog.Allows(meta.LevelReclaim)
+// asksToReclaim reports whether an item whose lease has expired may take its message back and still be applied. The
+// client asks for that with a special lease ID.
+func asksToReclaim(it *protocol.SettleItem) bool {
+	return it.Lease != protocol.AnyLease && queueing.IsReclaimLease(it.Lease, it.Base)
 }
 
 // reclaim applies an item whose lease ran out, unless another consumer has taken the message. The state machine either
@@ -139,7 +132,7 @@ func (c *consumerState) settleLate(it *protocol.SettleItem, lost error) error {
 	}
 	needsOwnLease := it.Verb == protocol.SettleRelease || it.Verb == protocol.SettleDead
 	// With AnyLease the client acts on the message's present lease, but may not release it or make it a dead letter.
-	if it.Lease == protocol.AnyLease && !needsOwnLease && q.part.partLog.Allows(meta.LevelAnyLease) {
+	if it.Lease == protocol.AnyLease && !needsOwnLease {
 		return c.settleAnyLease(*it)
 	}
 	if it.Verb == protocol.SettleAck && q.machine.AckUnleased(it.Base, st.now, &st.record) {

@@ -71,9 +71,8 @@ type state struct {
 	copiesArrived bool // redriven steps may have made batches due since the lock was taken
 	copies        flows.CopyFinder
 
-	priorities          *queue.Priorities // of all queues
-	reportedPriorities  int64             // their bytes in the budget
-	savesPrioritiesOnce bool              // the checkpoint that is being encoded has them in a section
+	priorities         *queue.Priorities // of all queues
+	reportedPriorities int64             // their bytes in the budget
 
 	transactions transactions.State
 	coordinator  coordinator.State

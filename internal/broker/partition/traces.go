@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/traces"
 	"github.com/millrace-mq/millrace/protocol"
@@ -62,7 +61,7 @@ func (st *state) saveTraceIndex(dst []byte) []byte {
 	p := st.part
 	size, _ := p.log.Size()
 	short := size <= p.rt.Scaled(env.MinCheckpointBytes)
-	if short || st.Stateless(false) || !p.partLog.Allows(meta.LevelTraceIndex) {
+	if short || st.Stateless(false) {
 		return dst
 	}
 	return st.traces.AppendSnapshot(dst)

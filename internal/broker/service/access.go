@@ -3,22 +3,16 @@ package service
 import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 // changeAccess replaces the table of users and rules with the result of f, and then ends the work that the new table no
-// longer allows. It refuses a user name that some node could not store yet, a change that revokes the caller's own
-// certificate, and one that protectAdmins forbids. In a cluster the change goes through the metadata.
+// longer allows. It refuses a change that revokes the caller's own certificate, and one that protectAdmins forbids. In
+// a cluster the change goes through the metadata.
 func (c *call) changeAccess(f func(*auth.Table) (*auth.Table, error)) error {
 	if err := c.requireAuth(); err != nil {
 		return err
-	}
-	if level := meta.UserLevel(c.key); level > 0 { // a request about a user has its name as the key
-		if err := c.RequireLevel(level); err != nil {
-			return err
-		}
 	}
 	checked := func(t *auth.Table) (*auth.Table, error) {
 		next, err := f(t)

@@ -2,25 +2,15 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
-// changeKafkaAccess is changeAccess for a change that stores Kafka's kinds of credentials. Release 0.6.0 may be unable
-// to read the result, so the change is refused until every node has been upgraded.
-func (c *call) changeKafkaAccess(f func(*auth.Table) (*auth.Table, error)) error {
-	if err := c.RequireLevel(meta.LevelKafkaAccess); err != nil {
-		return err
-	}
-	return c.changeAccess(f)
-}
-
 var _ = serve(protocol.OpUserDefine, func(c *call, m *accesswire.UserDefine) (Reply, error) {
 	var info access.UserInfo
-	err := c.changeKafkaAccess(func(t *auth.Table) (*auth.Table, error) {
+	err := c.changeAccess(func(t *auth.Table) (*auth.Table, error) {
 		next, _, err := t.PutUser(c.key, &m.User, c.now())
 		if err != nil {
 			return nil, err
@@ -38,7 +28,7 @@ var _ = serve(protocol.OpUserDefine, func(c *call, m *accesswire.UserDefine) (Re
 })
 
 var _ = serve(protocol.OpScramPut, func(c *call, m *accesswire.ScramPut) (Reply, error) {
-	return nil, c.changeKafkaAccess(func(t *auth.Table) (*auth.Table, error) { return t.PutKeys(c.key, scram.Keys(*m), c.now()) })
+	return nil, c.changeAccess(func(t *auth.Table) (*auth.Table, error) { return t.PutKeys(c.key, scram.Keys(*m), c.now()) })
 })
 
 var _ = serve(protocol.OpScramList, func(c *call, m *protocol.TopicList) (Reply, error) {

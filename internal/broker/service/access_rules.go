@@ -5,27 +5,15 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/guard"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// changeRules applies one action to several access rules, and commits the result as one change. Except in a deletion,
-// it refuses rules that some node would not understand yet. The extended format of rules is used only once every node
-// has it.
+// changeRules applies one action to several access rules, and commits the result as one change.
 func (c *call) changeRules(action accesswire.Action, changes ...access.Rule) error {
-	if level := meta.RulesLevel(changes); level > 0 && action != accesswire.Delete {
-		if err := c.RequireLevel(level); err != nil {
-			return err
-		}
-	}
-	format := accesswire.FormatBasic
-	if c.RequireLevel(meta.LevelExtendedRules) == nil {
-		format = accesswire.FormatExtended
-	}
 	return c.changeAccess(func(t *auth.Table) (*auth.Table, error) {
-		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes, format)
+		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes, accesswire.FormatExtended)
 		if err != nil {
 			return nil, err
 		}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
 	"github.com/millrace-mq/millrace/internal/message/binding"
@@ -81,13 +80,8 @@ var _ = serve(protocol.OpRemovalPreview, func(c *call, m *settingrules.RemovalQu
 // TOPIC_TRIM removes the segments before a position. With several partitions, a failure is reported in its item.
 var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply, error) {
 	preview, exact := c.flags&protocol.CleanupPreview != 0, c.flags&protocol.CleanupExact != 0
-	switch {
-	case exact && (preview || m.To.Kind != protocol.PositionOffset): // only an offset is safe to repeat
+	if exact && (preview || m.To.Kind != protocol.PositionOffset) { // only an offset is safe to repeat
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "an exact trim needs an offset, and has no preview"}
-	case exact:
-		if err := c.RequireLevel(meta.LevelExactTrims); err != nil {
-			return nil, err
-		}
 	}
 	parts, err := c.partitions(m.Partition)
 	if err != nil {

@@ -37,7 +37,7 @@ func (c *call) presentCron(info *cronwire.Info) {
 		info.Hide()
 	}
 	if c.flags&protocol.CronOwner != 0 {
-		info.Spec = cronwire.ToStored(info.Spec, owner) // a leader of version 0.2.0 replies in this form too
+		info.Spec = cronwire.ToStored(info.Spec, owner)
 	}
 	if c.flags&protocol.CronRevision != 0 {
 		info.Spec = cronwire.WithRevision(info.Spec, info.Revision)

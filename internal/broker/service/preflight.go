@@ -16,8 +16,7 @@ var _ = serve(protocol.OpPreflight, func(c *call, m *rpc.Preflight) (Reply, erro
 	if c.gate != nil && c.gate.View().OnlyACLs() {
 		reply.ClusterRights |= accesswire.OnlyACLs
 	}
-	next := min(max(c.Level(), meta.AssumedLevel)+1, meta.CurrentLevel)
-	if err := c.RequireLevel(next); err != nil {
+	if err := c.RequireLevel(meta.CurrentLevel); err != nil {
 		reply.Obstacle = protocol.AsError(err).Text()
 	}
 	if m.Opcode == 0 {
@@ -64,9 +63,9 @@ func (s *Service) RequireLevel(level meta.Level) error {
 }
 
 // checkLevel refuses a request that a newer release has introduced, until every node has been upgraded to its metadata
-// level. Requests up to meta.AssumedLevel are not checked here.
+// level.
 func (s *Service) checkLevel(op protocol.Opcode) error {
-	if level := meta.Level(operation.Of(op).Level); level > meta.AssumedLevel {
+	if level := meta.Level(operation.Of(op).Level); level != 0 {
 		return s.RequireLevel(level)
 	}
 	return nil

@@ -4,8 +4,6 @@ import (
 	"cmp"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -17,9 +15,6 @@ var _ = serve(protocol.OpSubscriptionPurge, func(c *call, m *protocol.Subscripti
 })
 
 var _ = serve(protocol.OpBacklogFilter, func(c *call, m *protocol.SubscriptionPurge) (Reply, error) {
-	if err := clusterapi.Of(c.Broker).RequireLevel(meta.LevelBacklogFilter); err != nil {
-		return nil, err
-	}
 	return c.endJobs(m, func(p *partition.Core) (partition.Purged, error) {
 		return p.FilterBacklog(c.ctx, m.Name, c.flags&protocol.CleanupPreview != 0)
 	})

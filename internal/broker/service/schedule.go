@@ -4,7 +4,6 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -36,9 +35,6 @@ var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicke
 	}
 	cancel := partition.Of(p).Delays().Cancel
 	if c.flags&protocol.CancelFreeIDs != 0 {
-		if err := c.RequireLevel(meta.LevelFreeIDs); err != nil {
-			return nil, err
-		}
 		cancel = partition.Of(p).Delays().CancelAndFreeIDs
 	}
 	done, err := cancel(c.ctx, m.Index)
@@ -53,9 +49,6 @@ var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicke
 func (c *call) cancelOne(p *broker.Partition, m *protocol.ScheduleTicket) (Reply, error) {
 	if c.flags&protocol.CancelFreeIDs != 0 {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "the flags one and freeIDs cannot be combined"}
-	}
-	if err := c.RequireLevel(meta.LevelJobControl); err != nil {
-		return nil, err
 	}
 	done, err := partition.Of(p).Delays().CancelOne(c.ctx, m.Index, m.Due)
 	if err != nil {

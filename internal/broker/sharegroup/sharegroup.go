@@ -15,7 +15,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
@@ -43,9 +42,6 @@ func New(b *broker.Broker, isConsumerGroup func(name string) bool) *Groups {
 // Serve executes a request that has Sharing. The caller has checked the opcode's right on the group, and that this node
 // is the coordinator and has current metadata.
 func (s *Groups) Serve(ctx context.Context, name string, q *kafkawire.GroupCall) (r kafkawire.GroupReply, err error) {
-	if err := clusterapi.Of(s.broker).RequireLevel(meta.LevelShareGroups); err != nil {
-		return r, err
-	}
 	if !utf8.ValidString(name) {
 		return r, badRequest("the name of a share group must be UTF-8")
 	}

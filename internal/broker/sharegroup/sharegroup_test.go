@@ -17,15 +17,15 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func open(t *testing.T, disk vfs.FS, hold string) *Groups {
-	b, err := broker.Open(broker.Options{FS: disk, Now: func() int64 { return 1 }, Upkeep: -1, UpgradeHold: hold})
+func open(t *testing.T, disk vfs.FS) *Groups {
+	b, err := broker.Open(broker.Options{FS: disk, Now: func() int64 { return 1 }, Upkeep: -1})
 	require.NoError(t, err)
 	return New(b, func(name string) bool { return name == "readers" })
 }
 
 // withQueue returns a broker with the paused queue jobs, and a request to reset that beyond its end.
 func withQueue(t *testing.T, disk vfs.FS) (*Groups, kafkawire.QueueReset) {
-	s := open(t, disk, "")
+	s := open(t, disk)
 	topic, err := s.broker.Create("orders", nil)
 	require.NoError(t, err)
 	info, err := s.broker.CreateSubscription(t.Context(), "orders", &protocol.SubscriptionSpec{Name: "jobs", DeadLetter: "failed"}, 0)
@@ -56,7 +56,7 @@ func TestAnInterruptedResetIsCompletedAfterARestart(t *testing.T) {
 	require.NoError(t, s.broker.DeleteSubscription(t.Context(), "orders", "jobs"))
 	require.NoError(t, s.broker.Close())
 
-	s = open(t, disk, "")
+	s = open(t, disk)
 	defer s.broker.Close()
 	stored, err := s.load("jobs")
 	require.NoError(t, err)
@@ -90,7 +90,7 @@ func TestAResetSparesANewerQueueAndARunningGroup(t *testing.T) {
 }
 
 func TestInvalidRequestsAreRefused(t *testing.T) {
-	s := open(t, vfs.NewMem(), "")
+	s := open(t, vfs.NewMem())
 	defer s.broker.Close()
 	require.ErrorIs(t, s.configure(t.Context(), caller{}, "jobs", nil, settingrules.Labels{resetLabel: "{}"}), protocol.BadRequest)
 	require.ErrorIs(t, s.configure(t.Context(), caller{}, "jobs", nil, settingrules.Labels{"a": strings.Repeat("x", maxConfigBytes)}), protocol.TooLarge)
@@ -98,11 +98,6 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 	r, err := join(t, s, "readers")
 	require.NoError(t, err)
 	require.Equal(t, kafkawire.ConsumerGroup, r.Outcome)
-
-	held := open(t, vfs.NewMem(), "0.4.0")
-	defer held.broker.Close()
-	_, err = join(t, held, "jobs")
-	require.ErrorIs(t, err, protocol.Unsupported)
 }
 
 func TestMembersAreBounded(t *testing.T) {
@@ -125,7 +120,7 @@ func TestMembersAreBounded(t *testing.T) {
 }
 
 func TestOneUserCannotFillTheTableOfConfigs(t *testing.T) {
-	s := open(t, vfs.NewMem(), "")
+	s := open(t, vfs.NewMem())
 	defer s.broker.Close()
 	ann, large := caller{user: "ann"}, settingrules.Labels{"a": strings.Repeat("x", maxConfigBytes-1)}
 	var err error

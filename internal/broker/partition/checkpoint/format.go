@@ -67,8 +67,7 @@ type Queue struct {
 	State        []byte
 }
 
-// AppendHead begins the body of a checkpoint with its version byte. It writes VersionDated, and AppendTail raises that
-// only if the content needs a later version, so that older releases can read as many checkpoints as possible.
+// AppendHead begins the body of a checkpoint with its version byte, which AppendTail may raise.
 func AppendHead(dst []byte) []byte { return append(dst, VersionDated) }
 
 // AppendPart appends what f appends, preceded by its length.

@@ -43,8 +43,8 @@ type Locked interface {
 	CutChunk(buf *[]byte, size int) bool // from any of them
 	// DropStaleChunks forgets the chunks that are mostly obsolete, and returns the size of all chunked state.
 	DropStaleChunks() (stateBytes int64)
-	// Encode fills in c according to c.Chunked, and marks the state as unchanged.
-	Encode(c *Encoded) error
+	// Encode returns the checkpoint, and marks the state as unchanged.
+	Encode() *Encoded
 	AppendNoop() error
 	Unlock()
 	UnlockAll() // after an append
@@ -127,10 +127,6 @@ func (s *Saver) Save(force bool) error {
 	if err != nil {
 		st.Saved().Dirty = true
 	}
-	// A running backfill only postpones the checkpoint. Health has been told, and the log still has the state.
-	if errors.Is(err, ErrBackfillRuns) {
-		return nil
-	}
 	if err != nil {
 		return err
 	}
@@ -161,18 +157,13 @@ func (s *Saver) due(force bool) bool {
 	return due && st.Broken() == nil && s.log.Storage.Written().Index > st.Saved().Index
 }
 
-// ErrBackfillRuns postpones a checkpoint. Release 0.5.0 would not continue a backfill, and would lose the priorities of
-// the older messages.
-var ErrBackfillRuns = errors.New("a new queue is still reading the topic's older messages, which release 0.5.0 could not continue")
-
 // Encoded is the state at one moment.
 type Encoded struct {
-	Index   uint64 // that it covers
-	Newest  uint64 // index that it depends on: committed offsets in the body can be newer than Index
-	Bytes   uint64 // Appender.Appended
-	Body    []byte
-	Chunked bool      // it may have chunks
-	chunks  []ChunkID // that Body refers to
+	Index  uint64 // that it covers
+	Newest uint64 // index that it depends on: committed offsets in the body can be newer than Index
+	Bytes  uint64 // Appender.Appended
+	Body   []byte
+	chunks []ChunkID // that Body refers to
 }
 
 // encode takes the snapshot for a checkpoint. It first saves the large parts of the state as chunk files, and then
@@ -187,21 +178,14 @@ func (s *Saver) encode() (*Encoded, error) {
 	if st.Broken() != nil {
 		return nil, nil
 	}
-	c := &Encoded{Chunked: s.usesChunks(st)}
-	if err := st.Encode(c); err != nil {
-		return nil, err
-	}
+	c := st.Encode()
 	c.chunks = referencedChunks(st)
 	return c, nil
 }
 
 // write stores an encoded checkpoint, after the chunk files to which it refers. In a cluster it first waits until the
-// records that the checkpoint includes are committed. A body too large for older releases is refused while they may
-// have to read it. The caller holds s.saving.
+// records that the checkpoint includes are committed. The caller holds s.saving.
 func (s *Saver) write(c *Encoded) error {
-	if !c.Chunked && len(c.Body) > MaxUnchunked {
-		return ErrTooLargeForRelease
-	}
 	if err := s.writeChunks(); err != nil {
 		return err
 	}
@@ -211,10 +195,7 @@ func (s *Saver) write(c *Encoded) error {
 		}
 	}
 	return s.log.ChangeFiles(func() (bool, error) {
-		if c.Chunked {
-			return true, s.log.Storage.SaveChunkedCheckpoint(c.Index, c.Body, c.chunks, s.chunkBytes())
-		}
-		return true, s.log.Storage.SaveCheckpoint(c.Index, c.Body)
+		return true, s.log.Storage.SaveChunkedCheckpoint(c.Index, c.Body, c.chunks, s.chunkBytes())
 	})
 }
 

@@ -1,12 +1,9 @@
 package checkpoint
 
 import (
-	"errors"
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 )
 
@@ -29,12 +26,6 @@ func referencedChunks(st Locked) (list []ChunkID) {
 		list = append(list, part.Chunks()...)
 	}
 	return list
-}
-
-// usesChunks reports whether the next checkpoint may keep parts of the state in separate chunk files. Older releases
-// cannot read those, so it must wait for the upgrade to complete, unless the partition already has chunks.
-func (s *Saver) usesChunks(st Locked) bool {
-	return s.log.Allows(meta.LevelChunks) || len(referencedChunks(st)) > 0
 }
 
 // chunkBuffers keeps the garbage of a large checkpoint from growing the heap.
@@ -80,9 +71,6 @@ func (s *Saver) lockForCheckpoint() (Locked, error) {
 	}
 	s.host.ExpireIDs() // so that they are not saved
 	st := s.host.Lock()
-	if !s.usesChunks(st) {
-		return st, nil
-	}
 	stateBytes := st.DropStaleChunks()
 	// If the state changes faster than the disk takes chunks, the steps run out and the last one cuts all that is left.
 	for steps := 2*stateBytes/int64(s.chunkBytes()) + 2; st.Broken() == nil && s.cutChunk(st); steps-- {
@@ -97,10 +85,3 @@ func (s *Saver) lockForCheckpoint() (Locked, error) {
 	}
 	return st, nil
 }
-
-// ErrTooLargeForRelease is why no checkpoint is saved while the data must stay readable for release 0.5.0.
-var ErrTooLargeForRelease = errors.New("the state needs more than the 256 MiB that release 0.5.0 can read; " +
-	"complete the upgrade of all nodes and remove upgrade.hold, or " + budget.ShortenIDWindow)
-
-// MaxUnchunked is the size of the largest body that release 0.5.0 reads, with room for the header of its file.
-const MaxUnchunked = 256<<20 - 1024

@@ -30,8 +30,7 @@ type StoredSection struct {
 }
 
 // appendSections appends each section as its tag, its length and its content. A section without content is removed
-// again (5 is the size of the tag and the length), so that a release which does not know an unused feature can still
-// read the checkpoint.
+// again (5 is the size of the tag and the length), because Read refuses an empty one.
 func appendSections(dst []byte, sections []Section) []byte {
 	for _, s := range sections {
 		at := len(dst)
@@ -68,9 +67,9 @@ func RestoreSections(stored []StoredSection, sections []Section) error {
 	return nil
 }
 
-// AppendTail ends the body of a checkpoint with its optional parts: the last TRIM record and the sections. It raises
-// the version in the body's first byte only as far as those parts require, so that older releases can read a checkpoint
-// that has none.
+// AppendTail ends the body of a checkpoint with its optional parts: the last TRIM record and the sections. The version
+// in the body's first byte says which of them follow, because versionTrimmed needs the record and versionSectioned
+// needs a section.
 func AppendTail(body []byte, trim protocol.TrimRecord, sections []Section) []byte {
 	dated := len(body)
 	if trim == (protocol.TrimRecord{}) {

@@ -128,7 +128,7 @@ func (c *Groups) RestoreMetadata(b []byte) error {
 	return f.Done("metadata of commits")
 }
 
-// StartCommitWithMetadata is StartCommit of any offset with a text. In a cluster, every node must have meta.LevelGroupCalls.
+// StartCommitWithMetadata is StartCommit of any offset with a text.
 func (c *Groups) StartCommitWithMetadata(g protocol.GroupOffset, metadata string, to Committer, item int) {
 	c.startCommit(g, metadata, AnyOffset, to, item)
 }

@@ -152,9 +152,9 @@ func (c *Service) options(needs *retention.Needs) storage.CompactOptions {
 		Spent:           needs.Obsolete,
 		IsLink:          retention.IsLink,
 		DeleteRetention: max(settings.DeleteRetention, 1),
-		Merge:           c.merges() && !c.host.DiskFull(), // a full follower would have to copy the result for nothing
+		Merge:           !c.host.DiskFull(), // a full follower would have to copy the result for nothing
 		MergeSpan:       mergeSpan(settings),
-		Divide:          c.retention.MayDivide(),
+		Divide:          true,
 		Rate:            c.retention.CompactRate(),
 		Wait:            concurrent.Sleep,
 	}

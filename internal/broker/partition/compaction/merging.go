@@ -6,7 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -22,10 +21,6 @@ const (
 	// largestMerged is the size beyond which package storage merges nothing.
 	largestMerged = 64 << 20
 )
-
-// merges reports whether compaction may merge small segments. Followers copy the leader's compacted segments, so in a
-// cluster all nodes must be new enough to accept merged ones.
-func (c *Service) merges() bool { return c.partLog.Allows(meta.LevelMerging) }
 
 // mergeSpan returns how far apart in time the messages of a merged segment may be, or 0 for no limit. Retention removes
 // a segment only when its newest message is old enough, so a wide span would keep the older messages for too long. A
@@ -60,7 +55,7 @@ func (c *Service) mergeDue(s *catalog.Settings, pin uint64) bool {
 	log := c.partLog.Storage
 	size, segments := log.Size()
 	needed := 2 * size / min(clusterapi.RollBytes(s), largestMerged) // two neighbors that are too large to merge fill more than one segment
-	if int64(segments) <= needed+spareSegments || !c.merges() {
+	if int64(segments) <= needed+spareSegments {
 		return false
 	}
 	last := cmp.Or(c.lastMerge.Load(), &mergeAttempt{})

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -23,7 +22,7 @@ const thinningsPerRetention = 8
 // an unsettled message would outlast its tombstone. The interest policy keeps everything after an unsettled message.
 func (c *Service) thins(s *catalog.Settings) bool {
 	onlyExpires := s.Cleanup == protocol.CleanupDelete && s.Retention > 0 && !s.Archive
-	return onlyExpires && s.Policy != protocol.RetainInterest && c.partLog.Allows(meta.LevelThinning)
+	return onlyExpires && s.Policy != protocol.RetainInterest
 }
 
 // thinningDue reports whether unsettled messages or flows hold back retention, and the last thinning was long enough ago.

@@ -39,7 +39,6 @@ type Config struct {
 	Held        func() (partitions, bytes uint64) // what retention cannot remove; called with a partition's locks held
 	DiskFull    func() bool                       // storage.Store.Full
 	Store       *storage.Store                    // for its reserve and its free space
-	RaiseFormat func() error                      // storage.Store.RaiseFormat; may be called with a partition's locks held
 }
 
 // Node is what all partitions of a broker share. It is safe for concurrent use.

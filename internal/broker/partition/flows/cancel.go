@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
@@ -161,7 +160,7 @@ func (c *cancellation) cancelLetter(ctx context.Context, job uint64) error {
 // cancelDead cancels a dead job. The cancellation must be attached to something that the queue remembers, so a job that
 // is not a known dead step is first recorded as one, by its address.
 func (c *cancellation) cancelDead(q *Queue, job uint64) {
-	if _, known := q.Batches.FateOf(job); !known && q.log.Allows(meta.LevelDeadSteps) {
+	if _, known := q.Batches.FateOf(job); !known {
 		q.owner.LogDeadSteps(&flow.DeadSteps{Generation: q.generation, Deaths: []flow.Death{batches.DeathByAddress(job)}})
 	}
 	c.cancelEnded(q, job)

@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/queueing"
@@ -66,9 +65,6 @@ func ReadDyingSteps(log *storage.Log, offsets []uint64) (steps []DyingStep, err 
 // LogDeaths adds a DEAD_STEPS record for the dying steps that the queue does not remember yet, so that it recognizes
 // their copies after a redrive.
 func (q *Queue) LogDeaths(steps []DyingStep) {
-	if !q.log.Allows(meta.LevelDeadSteps) { // an older node could not read the record
-		return
-	}
 	var deaths []flow.Death
 	for _, s := range steps {
 		// A step without a layout of its own may be the redriven copy of a known callback.

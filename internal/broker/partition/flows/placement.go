@@ -2,7 +2,6 @@ package flows
 
 import (
 	"bytes"
-	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
@@ -24,17 +23,15 @@ type stepSource struct {
 	generation uint32
 	settings   protocol.SubscriptionSettings
 	inBatch    bool // a batch waits for the steps
-	alone      bool // the topic has no other queue
 }
 
 // newStepSource copies what placement needs to know of the job's queue, so that the steps can be placed without the
 // lock.
 func (x *Service) newStepSource(in *txn.Input, kind flow.Kind) (stepSource, error) {
 	s := stepSource{log: x.log, job: in.Acks[0].Base, queue: in.Name}
-	err := x.host.WithQueue(in.Name, func(q *Queue, alone bool) {
+	err := x.host.WithQueue(in.Name, func(q *Queue) {
 		s.generation, s.settings = q.generation, q.owner.Spec().Settings
 		s.inBatch = kind == flow.KindBatch || q.Batches.Owner(s.job) != nil
-		s.alone = alone
 	})
 	return s, err
 }
@@ -136,49 +133,12 @@ func recipient(log *partlog.Log, generation uint32) flow.Recipient {
 }
 
 // addressSteps marks the steps in the job's own topic with the job's queue. Every queue of a topic normally gets every
-// message, but a step must run only in the queue of its flow. While nodes of release 0.6.0 may remain (upgraded is
-// false), some steps cannot be marked; see markableFor060.
-func (s *stepSource) addressSteps(m *txn.Request, e *flow.Ending) error {
-	upgraded := s.log.Allows(meta.LevelStepPlacement)
-	if !upgraded {
-		if markable, err := s.markableFor060(s.ownFrames(m, e)); !markable {
-			return err
-		}
-	}
+// message, but a step must run only in the queue of its flow.
+func (s *stepSource) addressSteps(m *txn.Request) {
 	for i := range m.Shares {
 		if share := &m.Shares[i]; share.Target.Topic == s.log.Topic.Name() {
 			members := s.inBatch && share.Target == s.log.AsTarget()
-			share.Frames = flow.Address(share.Frames, recipient(s.log, s.generation), upgraded && !members)
+			share.Frames = flow.Address(share.Frames, recipient(s.log, s.generation), !members)
 		}
 	}
-	return nil
-}
-
-// markableFor060 reports whether release 0.6.0 would understand the steps with a mark, and refuses those that cannot do
-// without one. That release has no mark for a delayed step, and under latest takes a marked job for a redriven one.
-func (s *stepSource) markableFor060(steps [][]byte) (bool, error) {
-	const until = "until the upgrade from 0.6.0 is complete, "
-	replaces := s.has(protocol.SettingLatest) && slices.ContainsFunc(steps, hasKeys)
-	switch {
-	case !replaces && !slices.ContainsFunc(steps, flow.Delayed):
-		return true, nil
-	case s.inBatch:
-		return false, flow.Refusal(until+"the steps of a batch cannot have keys in queue %q, which has the setting latest", s.queue)
-	case !s.alone:
-		return false, flow.Refusal(until+"all queues of topic %s would run a step that is delayed, or has a key in a queue with latest", s.log.Topic.Name())
-	}
-	return false, nil
-}
-
-// hasKeys reports whether any message in the frames has a key.
-func hasKeys(frames []byte) bool {
-	for f, rest := protocol.Frame(nil), frames; len(rest) > 0; {
-		f, rest = txn.CutFrame(rest)
-		for it := protocol.Records(f); it.Next(); {
-			if it.Record.Key != nil {
-				return true
-			}
-		}
-	}
-	return false
 }

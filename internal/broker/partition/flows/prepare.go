@@ -61,7 +61,8 @@ func (x *Service) Prepare(m *txn.Request, e *flow.Ending) error {
 	if err := x.stampOrigin(m, e); err != nil {
 		return err
 	}
-	return source.addressSteps(m, e)
+	source.addressSteps(m)
+	return nil
 }
 
 // checkStepHeaders refuses verified frames whose headers do not follow flow.Plan, which a client need not use. A callback

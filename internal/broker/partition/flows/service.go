@@ -15,8 +15,8 @@ import (
 
 // Host is the partition in which flows run.
 type Host interface {
-	// WithQueue locks a queue for a call of read. alone says that the topic has no other queue.
-	WithQueue(name string, read func(q *Queue, alone bool)) error
+	// WithQueue locks a queue for a call of read.
+	WithQueue(name string, read func(q *Queue)) error
 	// ChangeQueue brings a queue up to date and locks it for a call of change. It then appends the decisions and the callbacks
 	// that they complete, and returns the index at which the log ends.
 	ChangeQueue(ctx context.Context, name string, change func(*Queue) error) (index uint64, err error)

@@ -355,22 +355,6 @@ func TestPublishingContinuesDuringEachWriteOfACheckpoint(t *testing.T) {
 	})
 }
 
-func TestAHeldUpgradeWritesNoChunks(t *testing.T) {
-	onChunkSite(t, 1, "0.5.0", func(s *chunkSite) {
-		s.addIDs(1000)
-		s.addDelayed(500)
-		s.trim()
-		require.Empty(s, s.chunks(s.Nodes[0]))
-
-		s.hold = ""
-		s.restart()
-		s.save()
-		require.NotEmpty(s, s.chunks(s.Nodes[0]))
-		s.restart()
-		s.requireWhole()
-	})
-}
-
 func TestReplicasCopyOnlyNewChunksAndLeadFromThem(t *testing.T) {
 	onChunkSite(t, 3, "", func(s *chunkSite) {
 		first := s.leader()

@@ -3,8 +3,6 @@ package integrationtest
 import (
 	"fmt"
 	"log/slog"
-	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -250,38 +248,5 @@ func TestTheOwnerSurvivesAFailover(t *testing.T) {
 		testenv.Sleep(3 * time.Second)
 		require.Len(t, records(t, root), before)
 		require.Contains(t, describe(t, root, "0").Problem, "user ann, does not exist")
-	})
-}
-
-// A leader of version 0.2.0 replies with the stored form, also to a forwarded request that has the flag for owners.
-// The client has one rule for all replies, which this test applies to a reply without the flag.
-func TestAHeaderIsNotShownAsTheOwnerDuringAnUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		var requests atomic.Int32
-		c := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
-			o.Refuse = func(op string) error {
-				if strings.HasPrefix(op, "CRON_") && requests.Add(1)%2 == 1 {
-					return &protocol.Error{Code: protocol.Unsupported}
-				}
-				return nil
-			}
-		}}).Client()
-		_, err := c.CreateTopic(t.Context(), "t", nil, false)
-		require.NoError(t, err)
-		want := client.CronInfo{Cron: client.Cron{Topic: "t", Name: "s", Expression: "@daily", Zone: "UTC",
-			Headers: []client.Header{{Name: "x-cron-owner", Value: []byte("ann")}}}, Paused: true}
-		put, err := c.PutCron(t.Context(), want.Cron)
-		require.NoError(t, err)
-		require.Empty(t, put.Owner)
-		paused, err := c.PauseCron(t.Context(), "t", "s")
-		require.NoError(t, err)
-		described, err := c.DescribeCron(t.Context(), "t", "s", 0)
-		require.NoError(t, err)
-		got := []client.CronInfo{paused, described}
-		for listed, err := range c.Crons(t.Context(), "t") {
-			require.NoError(t, err)
-			got = append(got, listed)
-		}
-		require.Equal(t, []client.CronInfo{want, want, want}, got)
 	})
 }

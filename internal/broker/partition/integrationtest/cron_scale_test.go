@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/base/platform"
@@ -47,25 +46,6 @@ func countSchedules(t testing.TB, c *client.Client) (n int) {
 		n++
 	}
 	return n
-}
-
-func TestMoreThan1000SchedulesWaitForTheUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		hold := "0.5.0"
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = hold }})
-		c := b.Client()
-		putUsers(t, c, 1000)
-		_, err := c.PutCron(t.Context(), userSchedule(1000))
-		require.ErrorIs(t, err, protocol.Unsupported)
-		require.ErrorContains(t, err, "more than 1000 recurring schedules")
-		put(t, c, client.Cron{Name: userSchedule(0).Name, Expression: "@daily"})
-
-		hold = ""
-		b.Restart(false)
-		putUsers(t, c, 1500)
-		b.Restart(false)
-		require.Equal(t, 1500, countSchedules(t, c))
-	})
 }
 
 func TestSchedulesCountAgainstTheMemoryBudget(t *testing.T) {

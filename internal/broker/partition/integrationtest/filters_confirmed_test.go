@@ -11,8 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -141,19 +139,6 @@ func TestAnOlderRevisionDoesNotWaitForAConfirmation(t *testing.T) {
 	})
 }
 
-func TestCreatingAQueueWithAFilterNeedsNoOtherPartitionDuringAnUpgrade(t *testing.T) {
-	withALostPartition(t, heldAt070(), func(s *site, c *client.Client, _ uint32) {
-		_, err := c.CreateSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "new", Match: "type=a"}, true)
-		require.NoError(s, err)
-	})
-}
-
-func heldAt070() clustertest.Options {
-	return clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-		o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelFilterConfirmation-1
-	}}
-}
-
 func longestFilter() string {
 	filter := "type=a"
 	for i := range match.MaxValues - 1 {
@@ -181,30 +166,6 @@ func TestAFilterWithTheMostValues(t *testing.T) {
 			listed = append(listed, info.Spec.Match)
 		}
 		require.Equal(s, slices.Repeat([]string{longestFilter()}, 1+others), listed)
-	})
-}
-
-func TestFiltersDuringAnUpgradeThatIsHeldAt070(t *testing.T) {
-	refusesNewFeatures := func(s *site) {
-		s.queue(client.Match("type=x"))
-		s.queue(client.Match("type=a"))
-		_, err := s.cl.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: longestFilter()})
-		require.ErrorIs(s, err, protocol.Unsupported)
-		_, err = s.cl.FilterBacklog(s.Context(), "t", "q", false)
-		require.ErrorIs(s, err, protocol.Unsupported)
-	}
-	onChunkSite(t, 1, "0.7.0", func(s *chunkSite) { refusesNewFeatures(s.site) })
-
-	onClusterWith(t, heldAt070(), []client.TopicOption{client.TopicReplicas(1)}, func(s *site) {
-		refusesNewFeatures(s)
-		cutOff := s.Leader("t", 0)
-		majority := s.Others(cutOff)[0].Client()
-		cutOff.Isolate()
-		testenv.Sleep(10 * time.Second)
-		for range 2 {
-			_, err := majority.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a,b"})
-			require.ErrorContains(s, err, "not in force in every partition")
-		}
 	})
 }
 

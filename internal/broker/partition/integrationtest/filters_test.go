@@ -11,8 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -126,22 +124,11 @@ func TestAWorkerCreatesItsQueueWithItsFilter(t *testing.T) {
 }
 
 func TestFiltersAreRefusedWhereTheyCannotWork(t *testing.T) {
-	refuses := func(t *testing.T, c *client.Client) {
-		ensuredQueue(t, c, "t", "q")
-		for name, want := range map[string]error{"q": protocol.Unsupported, "new": protocol.Unsupported, "sqs": protocol.BadRequest, "dead-letters": protocol.BadRequest} {
-			_, err := c.AlterSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: name, Match: "type=a"})
-			require.ErrorIs(t, err, want, name)
+	onChunkSite(t, 1, "", func(s *chunkSite) {
+		for _, name := range []string{"sqs", "dead-letters"} {
+			_, err := s.cl.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: name, Match: "type=a"})
+			require.ErrorIs(s, err, protocol.BadRequest, name)
 		}
-		q, err := c.Queue("t", "new", client.Match("type=a"))
-		require.NoError(t, err)
-		require.ErrorIs(t, q.Work(t.Context(), 1, succeeding), protocol.Unsupported)
-	}
-	onChunkSite(t, 1, "0.6.0", func(s *chunkSite) { refuses(s.T, s.cl) })
-	testenv.Run(t, func(t *testing.T) {
-		held := clustertest.Start(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelFilters-1
-		}})
-		refuses(t, held.Client())
 	})
 }
 

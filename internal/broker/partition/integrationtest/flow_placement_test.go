@@ -12,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -274,21 +273,6 @@ func TestRefusalsOfStepsSayWhatToChange(t *testing.T) {
 			require.ErrorContains(t, d.Then(ctx, far), "a step creates neither")
 			nearlyFull := step("1" + strings.Repeat(" ", int(protocol.SettingMaxMessageBytes.Spec().Default)-400))
 			require.ErrorContains(t, d.Then(ctx, nearlyFull), "with its inherited key")
-		})
-	})
-}
-
-func TestAHoldAt060RefusesTheStepsThatItWouldMisread(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.6.0" }}).Client()
-		q := partitionedQueue(t, c, 1, client.Latest())
-		onFirstDelivery(t, c, q, func(ctx context.Context, d *client.Delivery) {
-			const held = "until the upgrade from 0.6.0 is complete"
-			require.ErrorContains(t, d.Batch(ctx, nil, stepWithKey("", "k")), held)
-			ensuredQueue(t, c, "jobs", "audit")
-			require.ErrorContains(t, d.Then(ctx, stepWithKey("", "k")), held)
-			require.ErrorContains(t, d.Then(ctx, client.Message{Delay: time.Second}), held)
-			require.NoError(t, d.Then(ctx, step("")))
 		})
 	})
 }

@@ -14,8 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -81,48 +79,6 @@ func TestStatusReadsOnlyWhereTheJobWasWorked(t *testing.T) {
 				require.Less(t, read.Load(), int64(jobs*protocol.MaxResult/4))
 			}
 		}
-	})
-}
-
-func TestAHeldUpgradeStoresNoIndexAndLosesNoStatus(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		hold := "0.3.0"
-		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir(), Broker: func(o *broker.Options) { o.UpgradeHold = hold }})
-		q := jobQueue(t, b.Client(), 1100)
-		startWorkers(t, q, 64, nil)
-		testenv.Sleep(time.Second)
-		_, err := b.Client().AlterSubscription(t.Context(), "jobs", protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingRate, Value: 1}}})
-		require.ErrorIs(t, err, protocol.Unsupported)
-		hold = ""
-		b.Stop()
-		disk, err := vfs.OS(b.Dir())
-		require.NoError(t, err)
-		defer disk.Close()
-		stopped, err := broker.Open(broker.Options{FS: disk, Now: func() int64 { return time.Now().UnixNano() }, UpgradeHold: "0.3.0"})
-		require.NoError(t, err)
-		topic, err := stopped.Topic("jobs")
-		require.NoError(t, err)
-		_, body, err := partition.Of(topic.Partitions()[0]).Log().LoadCheckpoint()
-		require.NoError(t, err)
-		require.EqualValues(t, checkpoint.VersionDated, body[0], "the version without sections")
-		require.NoError(t, stopped.Close())
-		b.Resume()
-		s, err := q.Status(t.Context(), client.JobAt(0, 1099))
-		require.NoError(t, err)
-		require.Equal(t, protocol.StateAcked, s.State)
-	})
-}
-
-func TestWorkKeepsTheDelayOfASnoozeThatAHeldUpgradeRefuses(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.3.0" }})
-		started := startWorkers(t, jobQueue(t, b.Client(), 1), 1, func(context.Context, *client.Delivery) error {
-			return client.Snooze(10*time.Minute, nil)
-		})
-		testenv.Sleep(9 * time.Minute)
-		require.EqualValues(t, 1, started.Load())
-		testenv.Sleep(2 * time.Minute)
-		require.EqualValues(t, 2, started.Load())
 	})
 }
 

@@ -86,11 +86,3 @@ func TestAClosedProducerKeepsFencingItsEarlierEpochs(t *testing.T) {
 		require.ErrorIs(s, publish(0), protocol.Fenced)
 	})
 }
-
-// Release 0.5.0 would take the record for a new epoch.
-func TestAHeldUpgradeKeepsClosedProducers(t *testing.T) {
-	onChunkSite(t, 1, "0.5.0", func(s *chunkSite) {
-		s.closeProducers(s.cl, closedTogether)
-		require.Equal(s, closedTogether, s.part().Producers().Len())
-	})
-}

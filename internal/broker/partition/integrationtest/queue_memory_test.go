@@ -211,21 +211,6 @@ func TestAQueueThatIsOrderedAfterPrioritiesWereRefusedKeepsTheOrderOfAKey(t *tes
 	})
 }
 
-func TestAHeldUpgradeLimitsTheRangesOfPriorities(t *testing.T) {
-	for hold, suspended := range map[string][]activity.Rule{"0.5.0": {activity.RulePriorities}, "": nil} {
-		testenv.Run(t, func(t *testing.T) {
-			const ranges = 150 // their bytes are enough for the bits of all jobs
-			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold, o.BacklogBytes = hold, 24*ranges }})
-			c := b.Client()
-			jobQueue(t, c, 0, client.Ordered())
-			publishEach(t, c, 2*ranges, everySecondIsHigh)
-			require.Empty(t, diagnose(t, c).Suspended)
-			publishEach(t, c, 2, everySecondIsHigh)
-			require.Equal(t, suspended, diagnose(t, c).Suspended, "hold %q", hold)
-		})
-	}
-}
-
 func TestTheKeysOfSeveralQueuesLeaveRoomForIDsAndDelays(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const keys = 3000
@@ -248,11 +233,10 @@ func TestTheKeysOfSeveralQueuesLeaveRoomForIDsAndDelays(t *testing.T) {
 	})
 }
 
-func TestQueuesShareTheirPrioritiesAndAHeldUpgradeStoresThemAsBefore(t *testing.T) {
+func TestQueuesShareTheirPriorities(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const queues, jobs = 10, 400
-		hold := "0.5.0"
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = hold }})
+		b := testenv.Start(t, brokertest.Options{})
 		c := b.Client()
 		create := func(first, end int) {
 			for i := first; i < end; i++ {
@@ -262,29 +246,25 @@ func TestQueuesShareTheirPrioritiesAndAHeldUpgradeStoresThemAsBefore(t *testing.
 				require.NoError(t, err)
 			}
 		}
-		checkpoint := func() (version byte, size int) {
+		savedBytes := func() (size int) {
 			b.Restart(true)
 			_, body, err := jobsPartition(t, b).Log().LoadCheckpoint()
 			require.NoError(t, err)
 			stored, err := checkpoint.Read(body)
 			require.NoError(t, err)
 			for _, q := range stored.Queues {
-				version, size = max(version, q.State[0]), size+len(q.State)
+				size += len(q.State)
 			}
-			return version, size
+			return size
 		}
 		create(0, queues/2)
 		publishEach(t, c, jobs, everySecondIsHigh)
 		create(queues/2, queues)
 		require.Less(t, jobsPartition(t, b).Memory().Bytes(budget.Priorities), int64(2000))
-		version, _ := checkpoint()
-		require.EqualValues(t, 1, version)
 
-		hold = ""
 		b.Restart(true)
 		require.Equal(t, []uint64{1, 3}, runJobs(t, c, "0", 2))
-		version, _ = checkpoint()
-		require.EqualValues(t, 4, version)
+		b.Restart(true)
 		require.Equal(t, []uint64{1, 3}, runJobs(t, c, "9", 2))
 
 		for i := range queues {
@@ -294,8 +274,7 @@ func TestQueuesShareTheirPrioritiesAndAHeldUpgradeStoresThemAsBefore(t *testing.
 		testenv.Sleep(afterMaintenance)
 		require.Zero(t, jobsPartition(t, b).Memory().Bytes(budget.Priorities))
 		publishEach(t, c, jobs, everySecondIsHigh)
-		_, size := checkpoint()
-		require.Less(t, size, 100*queues)
+		require.Less(t, savedBytes(), 100*queues)
 		require.Equal(t, []uint64{jobs + 1}, runJobs(t, c, "5", 1))
 
 		for i := range queues {

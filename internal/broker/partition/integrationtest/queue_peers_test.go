@@ -13,10 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -127,19 +124,6 @@ func TestPartitionsKeepEqualSharesWithoutPartitionZero(t *testing.T) {
 		}
 		require.InDelta(t, 1, rateAfter(home.Isolate), 0.25)
 		require.InDelta(t, manyPartitions, rateAfter(c.Heal), 1)
-	})
-}
-
-func TestPartitionsKeepEqualSharesDuringAHeldUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		hold := func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: meta.LevelSharedRates - 1}
-		}
-		c := createJobs(t, clustertest.Start(t, clustertest.Options{Cluster: hold}).Client())
-		publishTo(t, c, 1, 1, 50)
-		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(manyPartitions, time.Second)), 4, nil)
-		testenv.Sleep(2500 * time.Millisecond)
-		require.InDelta(t, 3, started.Load(), 1)
 	})
 }
 

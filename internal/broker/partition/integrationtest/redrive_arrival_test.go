@@ -96,25 +96,6 @@ func TestARedriveFindsItsQueueInARecreatedTopic(t *testing.T) {
 	})
 }
 
-func TestARedriveFallsBackWhileAnUpgradeIsHeld(t *testing.T) {
-	onChunkSite(t, 1, "0.7.0", func(site *chunkSite) {
-		s := flowSite{site, map[string]*client.Queue{}}
-		_, err := s.cl.EnsureTopic(s.Context(), "a")
-		require.NoError(s, err)
-		s.addQueue("q")
-		s.enqueue("a", event("a"))
-		for _, o := range []client.RedriveOptions{{}, {Into: "a"}} {
-			s.take("q", "a", dying)
-			_, err := s.redriveDuring(o, func() {})
-			require.NoError(s, err)
-		}
-		s.take("q", "a", dying)
-		require.NoError(s, s.cl.DeleteSubscription(s.Context(), "a", "q"))
-		_, err = s.redriveDuring(client.RedriveOptions{}, func() {})
-		require.ErrorIs(s, err, protocol.UnknownSubscription)
-	})
-}
-
 func TestARedrivenStepArrivesIfOnlyAnotherQueueRemembersIt(t *testing.T) {
 	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
 		s.addQueue("other")

@@ -405,12 +405,3 @@ func TestRedrivenStepsStayCancelledBeyondRetention(t *testing.T) {
 		require.Zero(s, cancelled())
 	})
 }
-
-func TestRedrivenStepsAreOutsideTheirBatchWhileAnUpgradeIsHeld(t *testing.T) {
-	onChunkSite(t, 1, "0.6.0", func(s *chunkSite) {
-		r := startRepair(s, repairScript{"start": "bug > join"})
-		r.fix()
-		r.redrive(client.RedriveOptions{})
-		r.expect(protocol.StateDead, "bug", "join dead")
-	})
-}

@@ -9,11 +9,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -136,40 +133,6 @@ func (s *site) writeLetterUnconfirmed(offset uint64) {
 	require.NoError(s, err)
 	_, err = partition.Of(topic.Partitions()[0]).LetterReceiver().Append(s.Context(), &letters.LetterQuery{}, batch.Seal())
 	require.NoError(s, err)
-}
-
-func TestDuringAHoldARewindBehindALetterIsReportedAndEndsWithTheUpgrade(t *testing.T) {
-	hold := meta.LevelRewindExits - 1
-	held := clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build.Level, o.Build.Hold = meta.CurrentLevel, hold }}
-	for name, remedy := range map[string]func(*chunkSite){
-		"letters": func(s *chunkSite) { s.admitLetters() },
-		"upgrade": func(s *chunkSite) {
-			hold = 0
-			for _, n := range s.Nodes {
-				n.Stop()
-				n.Start()
-				s.Settle()
-			}
-			testenv.Sleep(time.Minute)
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			hold = meta.LevelRewindExits - 1
-			withRefusedLetters(t, held, func(s *chunkSite, q *client.Queue) {
-				s.sendEvents("poison", "good")
-				s.rejectPoison(q, 2)
-				s.rewind(protocol.At(2))
-				testenv.Sleep(time.Minute)
-				report := s.queueActivity()
-				require.Equal(s, activity.Stalled, report.State)
-				require.Contains(s, report.Diagnosis, "let them be written, or complete the upgrade")
-				_, err := s.cl.WithdrawRewind(s.Context(), client.RewindWithdrawal{Topic: "t", Queue: "q"})
-				require.ErrorIs(s, err, protocol.Unsupported)
-				remedy(s)
-				require.Equal(s, []string{"good"}, s.received())
-			})
-		})
-	}
 }
 
 func TestAReplayedJobThatExpiresGetsALetterOnlyIfItHadNotFinished(t *testing.T) {

@@ -11,8 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -386,18 +384,6 @@ func TestARewindIsRefused(t *testing.T) {
 		_, err := s.cl.CreateSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: client.DeadLetterSubscription}, false)
 		require.NoError(s, err)
 		require.ErrorIs(s, rewind(s, client.DeadLetterSubscription, protocol.Start), protocol.BadRequest)
-	})
-	onChunkSite(t, 1, "0.7.0", func(s *chunkSite) {
-		s.queue()
-		require.ErrorIs(s, rewind(s, "q", protocol.Start), protocol.Unsupported)
-	})
-	held := clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-		o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelRewinds-1
-	}}
-	onClusterWith(t, held, []client.TopicOption{client.TopicPartitions(3)}, func(s *site) {
-		s.queue()
-		_, err := s.cl.RewindQueue(s.Context(), client.Rewind{Topic: "t", Queue: "q"})
-		require.ErrorContains(s, err, "the upgrade is held")
 	})
 }
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/batches"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -53,7 +52,7 @@ func (f *follower) afterRedrive(ctx context.Context, j *jobSearch) (next uint64,
 	// The request lists the parts of a batch, and may have to report this death; see followPart.
 	case f.parts:
 		f.lastDeath = j.Finding
-		if known || !j.log.Allows(meta.LevelDeadSteps) {
+		if known {
 			return fate.Next, nil
 		}
 		// If the dead-letter topic is unavailable, report no copy. A callback must not depend on that topic.

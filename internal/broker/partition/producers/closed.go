@@ -4,7 +4,6 @@ import (
 	"cmp"
 
 	"github.com/millrace-mq/millrace/broker/dedupe"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
@@ -18,7 +17,7 @@ const closedProducers = 64
 // record in the log, or a new leader would replay into a full table and evict producers that are active. Closed
 // producers are collected and removed together, so that most partitions never write such a record.
 func (t *Table) Close(id uint64) error {
-	if err := t.log.Unavailable(); err != nil || !t.log.Allows(meta.LevelClosedProducers) {
+	if err := t.log.Unavailable(); err != nil {
 		return err
 	}
 	appended, err := t.noteClosed(id)

@@ -68,7 +68,7 @@ func (l *Limiter) GrantByDemand(r clusterapi.TokenRequest, strict bool, now int6
 	if l.demands == nil {
 		l.demands = new(demands)
 	}
-	if r.Demand.Keys == 0 || r.Demand.Lane >= protocol.Lanes { // release 0.5.0 states no demand
+	if r.Demand.Keys == 0 || r.Demand.Lane >= protocol.Lanes { // the partition may not know yet that the queue shares by demand
 		r.Demand = clusterapi.Demand{Lane: protocol.LaneNormal, Keys: 1, Ready: r.Want}
 	}
 	d, capacity := l.demands, bucketCapacity(l.perSecond())

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 )
@@ -14,7 +14,7 @@ import (
 // and waits for the commit. If the schedule already has a higher revision, nothing changes, so that an old instance of
 // the application cannot undo a newer one's change.
 func (s *Service) Declare(ctx context.Context, m *cronwire.Declaration, user string) (cronwire.DeclareReply, error) {
-	err := cmp.Or(cronwire.ValidName(m.Spec.Name), settingrules.CheckRevision(m.Revision), s.log.RequireLevel(meta.LevelRevisions))
+	err := cmp.Or(cronwire.ValidName(m.Spec.Name), settingrules.CheckRevision(m.Revision))
 	if err != nil {
 		return cronwire.DeclareReply{}, err
 	}
@@ -39,7 +39,7 @@ func (s *Service) removeAt(ctx context.Context, name string, declared uint64) (r
 		if r == nil {
 			return nil, err
 		}
-		if err := s.admit(t, r, false); err != nil {
+		if err := s.log.Memory.Admit(budget.Schedules, t.Growth(r)); err != nil {
 			return nil, err
 		}
 		reply.Changed = true

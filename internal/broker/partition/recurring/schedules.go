@@ -6,10 +6,8 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
-	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/message/binding"
@@ -66,7 +64,7 @@ func (s *Service) put(ctx context.Context, spec *cronwire.Spec, declared uint64,
 			return nil, schema.ErrViolates
 		}
 		if r != nil {
-			if err := s.admit(t, r, reply.Created); err != nil {
+			if err := s.log.Memory.Admit(budget.Schedules, t.Growth(r)); err != nil {
 				return nil, err
 			}
 		}
@@ -80,22 +78,6 @@ func (s *Service) checkSize(spec *cronwire.Spec) error {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers", Actual: size, Limit: limit, Setting: "max_message_bytes"}
 	}
 	return nil
-}
-
-// fewSchedules is how many schedules of a topic the releases before meta.LevelManySchedules can read.
-const fewSchedules = 1000
-
-// admit refuses the record r if the memory budget has no room for what it adds to the table of schedules. created says
-// that it is a new schedule. During an upgrade, those are also limited to the number that older releases can read.
-func (s *Service) admit(table *cron.Table, r *cronwire.Record, created bool) error {
-	if created && table.Len() >= fewSchedules {
-		if err := s.log.RequireLevel(meta.LevelManySchedules); err != nil {
-			refusal := *code.CodeOf(err)
-			refusal.Detail = fmt.Sprintf("more than %d recurring schedules in a topic: %s", fewSchedules, refusal.Detail)
-			return &refusal
-		}
-	}
-	return s.log.Memory.Admit(budget.Schedules, table.Growth(r))
 }
 
 // Pause pauses or resumes a recurring schedule and waits for the commit.

@@ -90,13 +90,9 @@ func (c *State) routing() cron.Routing {
 	return cron.Routing{Partitions: uint32(s.Partitions), KeyHash: s.KeyHash}
 }
 
-// write appends the CRON record that creates, changes or removes a schedule, and applies it. It first raises the format
-// of the data directory, so that a version without schedules does not open it. The change may make the schedule skip
-// overdue occurrences, which are counted.
+// write appends the CRON record that creates, changes or removes a schedule, and applies it. The change may make the
+// schedule skip overdue occurrences, which are counted.
 func (c *State) write(r *cronwire.Record, now int64) (index uint64, err error) {
-	if err := c.service.log.Node.RaiseFormat(); err != nil {
-		return 0, c.service.log.At(err)
-	}
 	if index, err = c.appendControl(protocol.ControlCron, r.AppendTo(nil)); err != nil {
 		return 0, err
 	}

@@ -33,7 +33,7 @@ func (t Topic) Admit(frames []byte) error {
 }
 
 // admitFrame checks that the queue to which a frame is redriven exists, and passes any other frame. The frame names the
-// queue by generation (ID) or by name. Names need a completed upgrade.
+// queue by generation (ID) or by name.
 func (t Topic) admitFrame(f protocol.Frame) error {
 	prelude := f.Prelude()
 	mark := prelude.RedriveMark()
@@ -41,11 +41,6 @@ func (t Topic) admitFrame(f protocol.Frame) error {
 		return nil
 	}
 	addressee, numbered := prelude.RedrivenTo()
-	if !numbered {
-		if err := t.RequireLevel(meta.LevelNamedRedrives); err != nil {
-			return err
-		}
-	}
 	for generation, name := range t.Queues {
 		isAddressee := numbered && generation == addressee || prelude.Names(name)
 		switch {

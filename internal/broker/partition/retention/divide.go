@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -26,10 +25,6 @@ const (
 	// ageSlack allows for the rounds of maintenance that seal and remove a segment.
 	ageSlack = time.Minute
 )
-
-// MayDivide reports whether a segment may be split in two. Followers copy the leader's rewritten segments, so in a
-// cluster all nodes must be new enough to accept other boundaries than their own.
-func (r *Service) MayDivide() bool { return r.partLog.Allows(meta.LevelMerging) }
 
 // CompactRate returns the bytes per second that a rewrite may read; 0 = no limit. While a disk is full, no publish is
 // left that it could delay.
@@ -47,9 +42,6 @@ func (r *Service) CompactRate() int64 {
 //
 // A restart or a new leader forgets that the limits were lowered. The size and age of the segment then show the large changes.
 func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b bounds) (spared bool, err error) {
-	if !r.MayDivide() {
-		return false, nil
-	}
 	if r.awaitsCompactor() {
 		return true, nil
 	}

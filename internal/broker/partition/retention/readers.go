@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -15,18 +14,11 @@ import (
 // minAllowance is the least allowance. Fewer bytes are not worth a rewrite.
 const minAllowance = 64 << 10
 
-// prunes reports whether the records of readers can be pruned. Until then, only the size limit bounds them.
-func (r *Service) prunes() bool { return r.partLog.Allows(meta.LevelThinning) }
-
 // ReaderAllowance returns how many bytes the records of queues and groups, such as leases, acks and commits, may take
 // in the partition before they are pruned. That is the topic's size limit, if it has one. While such records are
-// filling the disk, it is lowered to an eighth below what they take now. There is no limit while pruning is not yet
-// allowed.
+// filling the disk, it is lowered to an eighth below what they take now.
 func (r *Service) ReaderAllowance(s *catalog.Settings) int64 {
 	log, allowance := r.partLog.Storage, int64(math.MaxInt64)
-	if !r.prunes() {
-		return allowance
-	}
 	if _, size := limits(s); size != 0 {
 		allowance = size
 	}
@@ -91,7 +83,7 @@ func publishedAround(log *storage.Log, offset uint64) (segment, later int64) {
 // asks for the pruning of the segments before the index keep that consist mostly of such records, and reports whether
 // archiving must wait for that.
 func (r *Service) AwaitPruning(s *catalog.Settings, keep uint64) (waits bool) {
-	if !s.Archive || !r.prunes() {
+	if !s.Archive {
 		return false
 	}
 	for segment := range r.partLog.Storage.UsageBySegment() {

@@ -33,15 +33,14 @@ func (b bounds) withoutAge() bounds {
 }
 
 // overdue returns the end and the size of the oldest segments that exceed the age or the size limit, which retention
-// removes if nothing needs them. Once the records of readers can be pruned, only messages count toward the size limit.
-// Until then every byte does, because nothing else would bound those records.
+// removes if nothing needs them. Only messages count toward the size limit, because the records of readers are pruned.
 func (r *Service) overdue(b bounds) (storage.End, int64) {
 	log, least := r.partLog.Storage, newestKept(b.size)
 	if b.sparesNewest {
 		least = b.size
 	}
-	if b.size == 0 || !r.prunes() {
-		return log.OverdueKeeping(b.age, b.size, least)
+	if b.size == 0 {
+		return log.Overdue(b.age, 0)
 	}
 	end, bytes := oversized(log, b.size, least)
 	if old, oldBytes := log.Overdue(b.age, 0); old.Index > end.Index {

@@ -7,7 +7,6 @@ import (
 	"math"
 	"sort"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/rpc"
@@ -72,11 +71,7 @@ func (r *Service) Trim(to protocol.Position, end binding.End, mode TrimMode) (it
 		return it, r.partLog.At(err)
 	}
 
-	start := max(before, done.Start)
-	// At a lower level, only whole segments are removed, so the start does not move into a segment.
-	if r.partLog.Allows(meta.LevelExactTrims) {
-		start = max(start, offset)
-	}
+	start := max(before, done.Start, offset)
 	it = r.host.Cleanup()
 	it.Status, it.Runs = protocol.OK, 0
 	it.Start, it.Records, it.Freed = start, start-before+done.ArchivedOffsets, uint64(done.Bytes)
@@ -139,7 +134,7 @@ func (r *Service) trimTo(ctx context.Context, offset uint64, mode TrimMode) (sto
 		err = r.checkFreesSpace(offset, done)
 	}
 	erases := hiddenBytes > 0 && (mode == Erase || full)
-	if err == nil && r.partLog.Allows(meta.LevelExactTrims) {
+	if err == nil {
 		// Segments may be gone already, so a failure from here on has an unknown outcome.
 		err = rpc.UnknownOutcome(r.hideBefore(ctx, offset, erases))
 	}
@@ -162,12 +157,12 @@ func (r *Service) trimTo(ctx context.Context, offset uint64, mode TrimMode) (sto
 }
 
 // erasableBytes returns the bytes of trimmed messages in the segment of offset, which splitting it there would free,
-// after the whole segments in done were removed. It is 0 if offset is not inside a segment, if splitting is not allowed
-// yet, or if an earlier segment had to stay.
+// after the whole segments in done were removed. It is 0 if offset is not inside a segment, or if an
+// earlier segment had to stay.
 func (r *Service) erasableBytes(offset uint64, done storage.Trimmed) (int64, error) {
 	segment := r.segmentOf(offset)
 	isFirst := segment.Base == done.Start
-	if !isFirst || !r.MayDivide() || insideOf(segment, offset) == 0 {
+	if !isFirst || insideOf(segment, offset) == 0 {
 		return 0, nil
 	}
 	return r.partLog.Storage.BytesBefore(offset)

@@ -109,10 +109,9 @@ func (r *Service) removeRecorded(ctx context.Context) (err error) {
 }
 
 // removesFrom reports whether a TRIM record asks for the messages from offset up to its Start to be erased from the
-// disk, and not only hidden. It does if its Keep index lies after the frame at offset. Erasing them means splitting a
-// segment, so the answer is false while that is not allowed.
+// disk, and not only hidden. It does if its Keep index lies after the frame at offset.
 func (r *Service) removesFrom(record protocol.TrimRecord, offset uint64) bool {
-	if offset >= record.Start || !r.MayDivide() {
+	if offset >= record.Start {
 		return false
 	}
 	st := r.host.Lock()
@@ -138,7 +137,7 @@ func (r *Service) divideAsRecorded(ctx context.Context, record protocol.TrimReco
 	return err
 }
 
-// HideBefore makes the partition start at an offset inside a segment, durably. Every node must have meta.LevelExactTrims.
+// HideBefore makes the partition start at an offset inside a segment, durably.
 func (r *Service) HideBefore(ctx context.Context, offset uint64) error {
 	return r.hideBefore(ctx, offset, false)
 }

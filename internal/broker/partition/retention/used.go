@@ -61,7 +61,7 @@ func (r *Service) sizeUsed(offset uint64, s *catalog.Settings) float64 {
 		return 0
 	}
 	segment, later := publishedAround(r.partLog.Storage, offset)
-	if around := r.segmentOf(offset); segment > clusterapi.RollBytes(s) && r.MayDivide() && offset < around.End.Offset {
+	if around := r.segmentOf(offset); segment > clusterapi.RollBytes(s) && offset < around.End.Offset {
 		shareFromOffset := float64(around.End.Offset-offset) / float64(around.End.Offset-around.Base)
 		return (shareFromOffset*float64(segment) + float64(later)) / float64(limit)
 	}

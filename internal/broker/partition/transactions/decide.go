@@ -3,7 +3,6 @@ package transactions
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -15,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
-	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 const (
@@ -163,12 +161,6 @@ func (s *Service) appendCommitting(st Locked, in *txn.Input, r *txn.Record) erro
 func (s *Service) AppendDecision(st Locked, kind appender.Kind, r *txn.Record) (index uint64, err error) {
 	if err := s.log.Unwritable(); err != nil {
 		return 0, err
-	}
-	if err := s.log.Node.RaiseFormat(); err != nil {
-		if !vfs.NoSpace(err) {
-			err = fmt.Errorf("%w: %w", storage.ErrRefused, err)
-		}
-		return 0, s.log.At(err)
 	}
 	x := st.Transactions()
 	entries := []storage.Entry{{}, {Run: protocol.Run{Bytes: r.Frame(), Frames: 1}}}

@@ -25,9 +25,6 @@ func (s *Service) Receive(ctx context.Context, d *txn.Delivery) error {
 	if err := s.log.Unavailable(); err != nil {
 		return err
 	}
-	if err := s.log.Node.RaiseFormat(); err != nil {
-		return s.log.At(err)
-	}
 	st, err := s.host.OpenAvailable()
 	if err != nil {
 		return err

@@ -12,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
@@ -85,16 +84,6 @@ func TestReadingCreatesNoCoordinator(t *testing.T) {
 		}
 		require.ErrorIs(t, c.AbortTransaction(t.Context(), "x"), protocol.UnknownTransaction)
 		require.EqualValues(t, 2, stat(t, b.Broker, "partitions"))
-	})
-}
-
-func TestProducersWaitForTheUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.5.0" }})
-		_, err := b.Client().NewTransactionalProducer(t.Context(), "x")
-		require.ErrorIs(t, err, protocol.Unsupported)
-		require.ErrorContains(t, err, "upgrade.hold")
-		require.Zero(t, stat(t, b.Broker, "partitions"))
 	})
 }
 

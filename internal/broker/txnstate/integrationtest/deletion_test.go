@@ -13,8 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -61,16 +59,14 @@ func TestSourceIsNotDeletedDuringAFailover(t *testing.T) {
 func TestDeletingATopicWithALostPartition(t *testing.T) {
 	for _, test := range []struct {
 		name, target string
-		level        meta.Level // of the nodes
 		refused      bool
 	}{
-		{"a source for another topic", "b", meta.CurrentLevel, true},
-		{"a source only for itself", "lone", meta.CurrentLevel, false},
-		{"nodes that do not mark sources", "lone", meta.LevelMoves, true},
+		{"a source for another topic", "b", true},
+		{"a source only for itself", "lone", false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				c := clustertest.Start(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = peer.Build{Level: test.level} }})
+				c := clustertest.Start(t, clustertest.Options{})
 				_, err := c.Client().EnsureTopic(t.Context(), "lone", client.TopicReplicas(1))
 				require.NoError(t, err)
 				c.Settle()
