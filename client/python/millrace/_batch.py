@@ -1,13 +1,10 @@
 """One attempt to publish several messages, each with its own outcome."""
 
-import itertools
-import math
 from collections.abc import Sequence
 
-from ._connection import Response
 from ._durations import Duration, encode_duration, encode_ttl, milliseconds
 from ._errors import MillraceError, from_problem, not_sent
-from ._http import JSON_LINES, Request, RouteMissing, Transport, parse, refusal, topic_path
+from ._http import JSON_LINES, Request, Transport, parse, topic_path
 from ._types import (
     MAX_ATTEMPTS,
     MAX_TIMEOUT_MS,
@@ -23,39 +20,6 @@ from ._types import (
 )
 
 Result = Published | MillraceError
-
-OLD_SPREAD = 16  # requests for a batch without keys or IDs, because the old route picks one partition for each
-
-# The old routes give an item's error only a code. Any other code leaves the outcome unknown.
-OLD_CODES = {
-    400: "BAD_REQUEST BAD_NAME BAD_FRAME",
-    401: "UNAUTHENTICATED",
-    403: "DENIED",
-    404: "UNKNOWN_TOPIC UNKNOWN_PARTITION UNKNOWN_SUBSCRIPTION UNKNOWN_SCHEMA",
-    409: "FENCED LEASE_LOST NO_DESTINATION",
-    413: "TOO_LARGE",
-    422: "ID_CONFLICT SCHEMA_VIOLATION",
-    429: "THROTTLED QUOTA",
-    501: "UNSUPPORTED",
-    503: "NOT_LEADER NO_QUORUM SHUTTING_DOWN READ_ONLY NOT_SENT",
-    507: "NO_SPACE",
-}
-OLD_STATUS = {code: status for status, codes in OLD_CODES.items() for code in codes.split()}
-
-
-def item_error(item: Fields) -> MillraceError:
-    if "error" in item:
-        return from_problem(item["error"])
-    return from_problem(item, OLD_STATUS.get(item["code"], 500))
-
-
-def itemized(response: Response, count: int) -> Fields:
-    """Returns a body with `results`, or raises the error of the whole request."""
-    # If all items fail, the old routes answer with the status of one, and list the errors of all.
-    if response.status >= 300 and (count == 1 or b'"results":' not in response.body):
-        raise refusal(response)
-    body: Fields = parse(response.body)
-    return body
 
 
 def timeout_header(job_timeout: Duration | None) -> dict[str, str]:
@@ -76,12 +40,11 @@ def checked_attempts(max_attempts: int | None) -> int | None:
 class Line:
     """An encoded message."""
 
-    __slots__ = ("content", "has_id", "has_key", "options")
+    __slots__ = ("content", "has_id", "options")
 
     def __init__(self, m: Outgoing) -> None:
         # Joining strings takes a third of the time that encoding a dictionary does.
         self.content = f'"value_base64":"{encode(m.value)}"'
-        self.has_key = m.key is not None
         self.has_id = m.id is not None and m.id != ""
         if m.key is not None:
             self.content += f',"key_base64":"{encode_key(m.key)}"'
@@ -92,13 +55,13 @@ class Line:
             headers = {**(headers or {}), **timeout_header(m.job_timeout)}
         if headers:
             self.content += ',"headers":' + to_ascii_json(encode_headers(headers))
-        self.options: Fields | None = None  # the old route takes them in its query
+        self.options: Fields | None = None
         if m.delay is not None or m.ttl is not None or m.priority or m.max_attempts is not None:
             options = {
                 "delay": encode_duration(m.delay),
                 "ttl": encode_ttl(m.ttl),
                 "priority": str(m.priority) if m.priority else None,
-                "max_attempts": checked_attempts(m.max_attempts),  # a field, because an old broker ignores the header
+                "max_attempts": checked_attempts(m.max_attempts),
             }
             self.options = present(options)
 
@@ -111,34 +74,22 @@ class Line:
 def send_batch(transport: Transport, topic: str, lines: Sequence[Line], handler: str = "") -> list[Result]:
     """`handler` is the topic, if its own handlers publish the lines."""
     body = "".join([line.json() for line in lines]).encode()
-    request = Request("POST", topic_path(topic, "batch"), body, None, JSON_LINES, new_route=True, handler=handler)
-    try:
-        return _post(transport, topic, request, lines)
-    except RouteMissing:
-        return _send_to_old_broker(transport, topic, lines)
-
-
-def _post(transport: Transport, topic: str, request: Request, lines: Sequence[Line]) -> list[Result]:
+    request = Request("POST", topic_path(topic, "batch"), body, None, JSON_LINES, handler=handler)
     node = transport.node
     try:
-        answer = itemized(transport.exchange(request), len(lines))
+        answer = parse(transport.send_once(request).body)
     except MillraceError as error:
-        # The old route describes its request, which is not the caller's list.
-        if len(lines) == 1 and error.detail.startswith("line 1: "):
-            detail = error.detail.removeprefix("line 1: ").replace("; nothing was stored", "")
-            return [MillraceError(error.code, detail, error.status)]
-        if error.status not in (400, 413) or error.code == "BAD_NAME" or len(lines) == 1:
+        if error.status != 413 or len(lines) == 1:
             return [error] * len(lines)
-        # A proxy limits the size, or an old broker refuses all lines because of one.
-        half = len(lines) // 2
-        first = send_batch(transport, topic, lines[:half], request.handler)
+        half = len(lines) // 2  # a proxy limits the size
+        first = send_batch(transport, topic, lines[:half], handler)
         held_back = _held_back(first, len(lines) - half)
-        return first + (held_back or send_batch(transport, topic, lines[half:], request.handler))
+        return first + (held_back or send_batch(transport, topic, lines[half:], handler))
     topic_id = answer.get("topic_id")
     results: list[Result] = [
         Published(r["partition"], r.get("offset"), r.get("ticket"), topic_id, "duplicate" in r, "cancelled" in r)
         if r["ok"]
-        else item_error(r)
+        else from_problem(r["error"])
         for r in answer["results"]
     ]
     if "failed" in answer and _retriable(results):
@@ -154,20 +105,3 @@ def _held_back(earlier: list[Result], count: int) -> list[Result]:
     """Returns results for the next messages if they would overtake one that may be retried."""
     error = _retriable(earlier)
     return [not_sent(f"an earlier message got {error}")] * count if error else []
-
-
-def _send_to_old_broker(transport: Transport, topic: str, lines: Sequence[Line]) -> list[Result]:
-    results: list[Result] = []
-    for options, alike in itertools.groupby(lines, lambda line: line.options):
-        group = list(alike)
-        routed = all(line.has_key or line.has_id for line in group)
-        size = len(group) if routed else math.ceil(len(lines) / OLD_SPREAD)
-        for start in range(0, len(group), size):
-            part = group[start : start + size]
-            body = "".join([f"{{{line.content}}}\n" for line in part]).encode()
-            request = Request("POST", topic_path(topic, "messages"), body, options, JSON_LINES)
-            latest = _post(transport, topic, request, part)
-            results += latest
-            if rest := _held_back(latest, len(lines) - len(results)):
-                return results + rest
-    return results

@@ -21,12 +21,7 @@ def own_and_final_status(client: Client, topic: str, job: JobName) -> tuple[Stat
     own = client.status(topic, QUEUE, job)
     if not may_have_moved(own):
         return own, own
-    try:
-        last = client.status(topic, QUEUE, own, follow=True)
-    except MillraceError as error:
-        if error.status != 400:  # release 0.5.0 does not know the parameter
-            raise
-        return own, own
+    last = client.status(topic, QUEUE, own, follow=True)
     return own, last if is_outcome_of(client, topic, own, last) else own
 
 
@@ -39,7 +34,7 @@ def same_job(topic: str, job: Published | Status, status: Status) -> bool:
 def is_outcome_of(client: Client, topic: str, own: Status, last: Status, name: str | None = None) -> bool:
     """Reports whether `last`, to which the broker has followed `own`, is the outcome of a call of the same function.
 
-    A call can be replaced by that of another function if release 0.5.0 enqueued both, or is the broker. So the job
+    Calls that release 0.5.0 stored have no type, so one can be replaced by that of another function. So the job
     that took its place must have the function's name. Whatever that job continues with belongs to the call.
     """
     if own.continued or same_job(topic, own, last):

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping
 
-from ._errors import MillraceError
 from ._http import Request, Transport, parse
 from ._threads import log
 from ._types import Fields
@@ -15,14 +14,8 @@ def is_complete(settings: Mapping[str, object], complete: bool) -> bool:
 
 def send_change(http: Transport, path: str, body: Fields, complete: bool) -> Fields:
     """Changes an existing queue or topic, and returns the answer."""
-    if complete:  # older brokers refuse the field, even if it is false
-        body = {**body, "complete": True}
-    try:
-        return parse(http.send(Request("PATCH", path, body)).body) or {}
-    except MillraceError as error:
-        if error.status == 400 and 'unknown field "complete"' in error.detail:
-            raise MillraceError("UNSUPPORTED", "a complete declaration needs a broker newer than 0.8.0", 501) from error
-        raise
+    request = Request("PATCH", path, {**body, "complete": complete})
+    return parse(http.send(request).body) or {}
 
 
 def warn_of_kept(subject: str, answer: Fields) -> None:

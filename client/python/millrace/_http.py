@@ -34,7 +34,6 @@ from ._types import Fields, present, to_ascii_json
 
 POOL_SIZE = 16
 JSON_LINES = "application/x-ndjson"
-MAX_UNREAD_BODY = 200 << 10  # bytes; beyond 256 KiB, a broker without the route resets the connection
 
 # In seconds.
 ANSWER_TIMEOUT = 12.0  # longer than an election
@@ -45,7 +44,6 @@ MAX_UPLOAD_TIMEOUTS = 3
 CONNECT_TIMEOUT = 3.0
 PROBE_AFTER = 2.25  # longer than a worker's receive
 PROBE_TIMEOUT = 1.25
-ROUTE_MEMORY = 60.0  # how long it is assumed that a broker still has, or lacks, the routes of 0.5.0
 
 _deadline = ContextVar("millrace_deadline", default=math.inf)
 
@@ -91,14 +89,9 @@ class Request:
     content_type: str = "application/json"
     wait: float = 0  # seconds for which the broker may hold it
     reserved: bool = False  # it does not queue for a connection; its sender limits the number of such requests
-    new_route: bool = False  # added in 0.5.0
     on_line: Callable[[bytearray], None] | None = None
     attempt: str = ""  # the header Millrace-Attempt
     handler: str = ""  # the header Millrace-Handler
-
-
-class RouteMissing(Exception):
-    """A broker is older than 0.5.0. The request had no effect."""
 
 
 def parse(body: bytearray) -> Any:
@@ -145,7 +138,7 @@ class Node:
         self.idle: collections.deque[Connection] = collections.deque(maxlen=2 * POOL_SIZE)
         self.probing = threading.Lock()
         self.probe_at = -math.inf  # it is not probed before then
-        self.frozen_at = self.had_routes_at = -math.inf
+        self.frozen_at = -math.inf
         self.refuses_tls = False
 
     def encode(self, request: Request) -> bytes:
@@ -190,7 +183,6 @@ class Transport:
         self._tls = tls if isinstance(tls, ssl.SSLContext) else None
         self._tls_lock = threading.Lock()
         self._pool = threading.Semaphore(POOL_SIZE)
-        self._lacked_routes_at = -math.inf
 
     def close(self) -> None:
         for node in self._nodes:
@@ -240,8 +232,6 @@ class Transport:
 
     def exchange(self, request: Request, timeout: float = ANSWER_TIMEOUT) -> Response:
         """Makes one attempt, and returns the response whatever its status."""
-        if request.new_route and time.monotonic() < self._lacked_routes_at + ROUTE_MEMORY:
-            raise RouteMissing
         timeout = min(timeout, self.timeout / 2, ANSWER_TIMEOUT, time_left())
         if timeout <= 0:
             raise not_sent("earlier requests used up the timeout")
@@ -264,12 +254,6 @@ class Transport:
     def _ask(self, node: Node, request: Request, timeout: float) -> Response:
         began = time.monotonic()
         data = node.encode(request)
-        if request.new_route and len(data) > MAX_UNREAD_BODY and began > node.had_routes_at + ROUTE_MEMORY:
-            try:
-                self._ask(node, Request("GET", request.path, new_route=True), timeout)
-            except UnknownOutcomeError as error:
-                raise not_sent(f"there was {error.detail}") from error
-
         upload_time = min(timeout, ANSWER_TIMEOUT) * min(len(data) / BYTES_PER_TIMEOUT, MAX_UPLOAD_TIMEOUTS)
 
         def on_silence(silence: float) -> None:
@@ -280,14 +264,7 @@ class Transport:
             if silence >= PROBE_AFTER and time_left() > PROBE_TIMEOUT:
                 self._check_frozen(node)
 
-        response = self._transfer(node, data, on_silence, request.on_line)
-        if request.new_route:
-            if response.status == 404 and refusal(response).code == "BAD_REQUEST":
-                self._lacked_routes_at = began
-                raise RouteMissing
-            if response.status < 300:
-                node.had_routes_at = began
-        return response
+        return self._transfer(node, data, on_silence, request.on_line)
 
     def _transfer(
         self, node: Node, data: bytes, on_silence: Callable[[float], None], on_line: Callable[[bytearray], None] | None

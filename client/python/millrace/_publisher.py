@@ -289,7 +289,7 @@ class Publisher:
             log.info("retrying a publish to %s: %s", topic.name, cause)
         with self._lock:
             if not topic.paused:
-                if cause is None or cause.code == "NOT_SENT":  # an old broker skipped it for a neighbour's fault
+                if cause is None or cause.code == "NOT_SENT":  # the broker skipped it for a neighbour's fault
                     topic.pauses = backoff()
                 if cause:
                     topic.resume_at = now + next(topic.pauses) + (1 if cause.status == 429 else 0)

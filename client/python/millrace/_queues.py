@@ -128,7 +128,7 @@ def result_of(status: Status) -> Any:
 
 
 def result_of_part(part: Status, task: str, is_other_task: bool) -> Any:
-    """A part whose type names no task passes: an application can set its own type, and release 0.6.0 gives none.
+    """A part whose type names no task passes: an application can set its own type, and release 0.6.0 stored none.
 
     So does a part that has continued, because its result may come from this task.
     """

@@ -1,18 +1,15 @@
 """One attempt to settle or extend several jobs, each with its own outcome."""
 
-import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ._batch import item_error, itemized
-from ._errors import LIMIT_CODES, FinalError, MillraceError, unknown_outcome
-from ._http import Request, RouteMissing, Transport
+from ._errors import LIMIT_CODES, MillraceError, from_problem, unknown_outcome
+from ._http import Request, Transport, parse
 from ._outcome import ACK, MAX_REASON, Outcome
 from ._types import Fields, cut, present, to_ascii_json
 
 Errors = list[MillraceError | None]
 
-NO_FLOWS = "the broker is older than 0.6.0, and cannot store a flow"
 INVALID_FLOW = {"BAD_REQUEST", "BAD_NAME", "TOO_LARGE", "SCHEMA_VIOLATION"}  # no further attempt can cure these
 
 
@@ -29,10 +26,6 @@ class Item(NamedTuple):
 
 def refused_flow(error: MillraceError) -> Outcome:
     """Returns how to settle a job whose flow was refused. An ack without the flow would lose its steps."""
-    if error.status == 400 and re.search(r'unknown field "(then|batch)"', error.detail):
-        return Outcome("nack", reason=f"the flow was refused: UNSUPPORTED: {NO_FLOWS}")
-    if error.status == 400 and 'unknown field "publish"' in error.detail:
-        return Outcome("nack", reason="the events were refused: UNSUPPORTED: Emit needs a broker newer than 0.7.0")
     reason = cut(f"the flow was refused: {error}", MAX_REASON)
     is_final = error.code in INVALID_FLOW or error._setting == "require_match"
     return Outcome("dead" if is_final else "nack", reason=reason)
@@ -53,21 +46,13 @@ def settle(
     if receive:
         members.append(to_ascii_json(receive)[1:-1])
     body = f"{{{','.join(members)}}}".encode()
-    request = Request("POST", queue_path + "/settle", body, reserved=True, new_route=True)
-    try:
-        return _post(transport, request, len(items), timeout)
-    except RouteMissing:
-        return _settle_on_old_broker(transport, queue_path, items, timeout), {}
-
-
-def _post(transport: Transport, request: Request, count: int, timeout: float) -> tuple[Errors, Fields]:
+    request = Request("POST", queue_path + "/settle", body, reserved=True)
     node = transport.node
+    count = len(items)
     try:
-        answer = itemized(transport.exchange(request, timeout), count)
+        answer = parse(transport.send_once(request, timeout).body)
         results = answer["results"]
-        errors = [None if results[i]["ok"] else item_error(results[i]) for i in range(count)]
-    except RouteMissing:
-        raise
+        errors = [None if results[i]["ok"] else from_problem(results[i]["error"]) for i in range(count)]
     except MillraceError as error:
         return [error] * count, {}
     except Exception as error:  # such as a proxy's own 200; a drain waits until every item has an outcome
@@ -76,22 +61,3 @@ def _post(transport: Transport, request: Request, count: int, timeout: float) ->
     if "failed" in answer and any(error and error.retriable and error.code not in LIMIT_CODES for error in errors):
         transport.leave(node)
     return errors, answer
-
-
-def _settle_on_old_broker(transport: Transport, queue_path: str, items: Sequence[Item], timeout: float) -> Errors:
-    """The old routes take one outcome for all receipts of a request."""
-    groups: dict[Outcome, list[str]] = {}
-    by_receipt: dict[str, MillraceError | None] = {}
-    for receipt, outcome, _ in items:
-        if outcome.flow:
-            by_receipt[receipt] = FinalError("UNSUPPORTED", NO_FLOWS, 501)
-        else:
-            groups.setdefault(outcome._replace(result_error=None, progress=None), []).append(receipt)
-    for outcome, receipts in groups.items():
-        body = {**outcome._asdict(), "action": None, "receipts": receipts}
-        request = Request("POST", f"{queue_path}/{outcome.action}", body, reserved=True)
-        errors, _ = _post(transport, request, len(receipts), timeout)
-        by_receipt.update(zip(receipts, errors, strict=True))
-        if errors[0] and errors[0].status == 0:  # without an answer, each further group could take a timeout too
-            return [by_receipt.get(item.receipt, errors[0]) for item in items]
-    return [by_receipt[item.receipt] for item in items]

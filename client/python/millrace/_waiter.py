@@ -3,7 +3,6 @@
 import contextlib
 import copy
 import itertools
-import re
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -11,7 +10,7 @@ from uuid import UUID
 
 from ._connection import Cancelled, Scope
 from ._errors import MillraceError, from_problem
-from ._http import Request, RouteMissing, Transport, backoff, parse, topic_path
+from ._http import Request, Transport, backoff, parse, topic_path
 from ._threads import Callback, Threads, log
 from ._types import ID, Fields, Published, Status, present, to_ascii_json
 
@@ -26,22 +25,13 @@ JobName = Published | Status | ID
 OnProgress = Callable[[Status], object]
 
 
-def _decimal(topic_id: str | None) -> str | None:
-    """The command line prints 16 hexadecimal digits, which brokers before 0.5.0 refuse."""
-    if topic_id is None:
-        return None
-    text = str(topic_id)
-    if re.fullmatch("[0-9a-fA-F]{16}", text) and (text[0] == "0" or not text.isdigit()):
-        return str(int(text, 16))
-    return text
-
-
 def selector(job: JobName, id: str | None = None) -> Fields:
     """Returns the fields that name a job. `id` chooses among the messages that share a ticket."""
     if isinstance(job, str | int | UUID):
         return {"id": str(job)}
     position: Fields = {"ticket": job.ticket, "id": id} if job.offset is None else {"offset": job.offset}
-    return present({"partition": job.partition, "topic_id": _decimal(job.topic_id), **position})
+    topic_id = None if job.topic_id is None else str(job.topic_id)
+    return present({"partition": job.partition, "topic_id": topic_id, **position})
 
 
 def status_request(topic: str, queue: str, job: Fields, wait: int = 0) -> Request:
@@ -208,13 +198,11 @@ class Waiter:
         progress = '"progress":true,' if any(wait.on_progress for wait in waits) else ""
         body = f'{{"wait":"5m",{progress}"jobs":[{",".join(wait.json for wait in waits)}]}}'.encode()
         try:  # the broker sends a line every second
-            self._transport.send_once(Request("POST", "/v1/jobs/wait", body, wait=2, new_route=True, on_line=on_line))
-        except RouteMissing:
-            self._poll(stream, waits)
+            self._transport.send_once(Request("POST", "/v1/jobs/wait", body, wait=2, on_line=on_line))
         except MillraceError as error:
             if error.status not in (400, 413):
                 raise
-            self._poll(stream, waits)  # finds the job that is at fault, and serves a broker that knows no progress
+            self._poll(stream, waits)  # finds the job that is at fault, and gets past a proxy's limit on the size
 
     def _poll(self, stream: _Group, waits: list[Wait]) -> None:
         """Asks for one job after another."""

@@ -97,7 +97,7 @@ class _Lease:
     keep_until: float = 0  # how long requests are repeated although the lease may have run out; 0 = it was given up
     reclaim: bool = False  # it has run out during an outage, so its requests ask for the job back
     progress: str | None = None  # the text of its last extension
-    progress_at: float = 0  # no new text is sent before then; infinite if the broker has refused one
+    progress_at: float = 0  # no new text is sent before then
 
     def limit_from(self, now: float, timeout: float, extend_for: float) -> None:
         """Sets the time limits of a job whose handler is about to start."""
@@ -516,8 +516,6 @@ class Worker:
                 if settling and error and error.code in LIMIT_CODES and self._limited(entry, error, now):
                     outbox.add(entry)
                     continue
-                if error and error.status == 400 and 'unknown field "reclaim"' in error.detail:  # an old broker
-                    error = FinalError("LEASE_LOST", LEASE_ENDED)
                 if not (self._settled(entry, error, now) if settling else self._extended(entry, error, sent_at, now)):
                     entry.due = now + entry.pause()
                     outbox.add(entry)
@@ -555,11 +553,6 @@ class Worker:
         elif lease in self._running:
             if error.retriable:  # _check_lease ends that
                 return False
-            if entry.outcome.progress is not None and error.status in (400, 501):
-                log.warning("%s: its progress is not shown, because the broker refuses it: %s", lease, error)
-                lease.progress, lease.progress_at = None, math.inf
-                entry.outcome = entry.outcome._replace(progress=None)
-                return False
             self._lose(lease, now, LEASE_ENDED if error.code == "LEASE_LOST" else error)
         else:
             lease.extending = False  # _limited may ask again
@@ -594,13 +587,9 @@ class Worker:
                 entry.outcome = refused_flow(error)
                 log.error("%s failed: %s", lease, entry.outcome.reason)
                 return False
-            if action == "ack" and entry.outcome != ACK and error.status in (400, 413, 501):
+            if action == "ack" and entry.outcome != ACK and error.status in (400, 413):
                 log.error("%s: the job is acked without its result: %s", lease, error)
                 entry.outcome = refused_result(entry.outcome, error)
-                return False
-            if action == "snooze" and error.status in (404, 405, 501):
-                log.warning("%s: cannot snooze, so the retry uses an attempt: %s", lease, error)
-                entry.outcome = entry.outcome._replace(action="nack")
                 return False
             late = self._drain_over(now) or (lease.overdue(now) and now >= lease.keep_until)
             if error.retriable and not (late and entry.tries >= SETTLE_TRIES):

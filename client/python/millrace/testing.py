@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from ._batch import item_error
 from ._client import Client
 from ._database import aexecute, execute
+from ._errors import from_problem
 from ._http import JSON_LINES, Request, parse, topic_path
 from ._outbox import TABLE, quoted
 from ._queues import QUEUE, Queues
@@ -101,4 +101,4 @@ def _publish_row(client: Client, topic: str, message: str) -> None:
     request = Request("POST", topic_path(topic, "batch"), message.encode(), None, JSON_LINES)
     (result,) = parse(client._session().http.send_once(request).body)["results"]
     if not result["ok"]:
-        raise item_error(result)
+        raise from_problem(result["error"])

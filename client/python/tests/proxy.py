@@ -54,9 +54,6 @@ class Exchange(BaseHTTPRequestHandler):
         body = json.dumps(fields).encode()
         self.wfile.write(b"HTTP/1.1 %d Injected\r\nContent-Length: %d\r\n\r\n%s" % (status, len(body), body))
 
-    def as_old_broker(self) -> None:
-        (refuse(404, "BAD_REQUEST") if self.route in ("batch", "settle", "wait") else Exchange.forward)(self)
-
 
 Fault = Callable[[Exchange], None]
 

@@ -628,7 +628,7 @@ def test_a_result_id_ignores_another_call_with_its_id(tasks: Any, outbox: Any, i
         assert call.wait_result(repeat.id, 60).status == "SUCCESSFUL"
     assert len(Client().read("outboxed.default").messages) == 1
     assert len(repeat.id.replace("default", "q" * 12)) < 64
-    assert call.get_result(repeat.id.rpartition(".")[0]).args == [1]  # release 0.8.0 makes IDs without a digest
+    assert call.get_result(repeat.id.rpartition(".")[0]).args == [1]  # IDs saved from release 0.8.0 lack a digest
 
 
 class Stamp(Hook):

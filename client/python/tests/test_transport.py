@@ -101,12 +101,10 @@ class Overload(unittest.TestCase):
         self.assertEqual([call.args[0].path.rpartition("/")[2] for call in send.call_args_list], ["receive", "leave"])
 
 
-class CurrentBroker(Case):
-    route = "batch"
-
+class Requests(Case):
     async def test_burst_is_joined_on_one_connection(self) -> None:
         gate = Gate()
-        self.proxy.faults[self.route] = [gate]
+        self.proxy.faults["batch"] = [gate]
         first = asyncio.create_task(self.aclient.publish(self.topic, "first"))
         await asyncio.to_thread(gate.reached.wait)
         cancelled = asyncio.create_task(self.aclient.publish(self.topic, "cancelled"))
@@ -116,7 +114,7 @@ class CurrentBroker(Case):
         await asyncio.wait([cancelled])
         gate.open.set()
         self.assertEqual([p.offset for p in [await first, *await burst]], list(range(501)))
-        self.assertEqual((len(self.proxy.requests[self.route]), len(self.proxy.connections)), (2, 1))
+        self.assertEqual((len(self.proxy.requests["batch"]), len(self.proxy.connections)), (2, 1))
 
     def test_error_describes_only_its_message(self) -> None:
         with self.assertRaises(BatchError) as raised:
@@ -147,7 +145,7 @@ class CurrentBroker(Case):
         self.assertEqual(self.client.publish_many(self.topic, []), [])
 
     def test_long_list_keeps_its_order_through_faults(self) -> None:
-        self.proxy.faults[self.route] = [refuse(503, "NOT_LEADER"), Exchange.lose_answer, refuse(413, "TOO_LARGE")]
+        self.proxy.faults["batch"] = [refuse(503, "NOT_LEADER"), Exchange.lose_answer, refuse(413, "TOO_LARGE")]
         published = self.client.publish_many(self.topic, range(4500), ids=range(4500))
         self.assertEqual([p.offset for p in published], list(range(4500)))
         self.assertEqual(self.stored(), [str(n) for n in range(4500)])
@@ -163,7 +161,7 @@ class CurrentBroker(Case):
         self.assertEqual({p.partition for p in self.client.publish_many(self.topic, range(64))}, {0, 1, 2, 3})
 
     def test_refusal_after_a_lost_answer_is_unknown(self) -> None:
-        self.proxy.faults[self.route] = [Exchange.lose_answer, refuse(503, "NO_QUORUM"), refuse(403, "DENIED")]
+        self.proxy.faults["batch"] = [Exchange.lose_answer, refuse(503, "NO_QUORUM"), refuse(403, "DENIED")]
         self.assertRaisesRegex(UnknownOutcomeError, "DENIED", self.client.publish, self.topic, "a", id="a")
         self.proxy.faults["daily"] = [Exchange.lose_answer, refuse(403, "DENIED")]
         self.assertRaises(UnknownOutcomeError, self.client.ensure_schedule, self.topic, "daily", every="1d")
@@ -195,14 +193,6 @@ class CurrentBroker(Case):
         self.assertLess(len(self.proxy.connections), 50)
         worker.cancel()
         await asyncio.wait([worker])
-
-
-class OldBroker(CurrentBroker):
-    route = "messages"
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.proxy.usually = Exchange.as_old_broker
 
 
 class Faults(Case):

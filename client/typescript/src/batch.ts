@@ -5,15 +5,15 @@ import { refusals } from './emitting.js';
 import { errorOf, isBacklogFull, MillraceError, type Problem, requestError, stillUnknown, UnknownOutcomeError } from './errors.js';
 import type { Request, Transport } from './http.js';
 import type { Limiter } from './limiter.js';
-import type { EncodedMessage, Position, Published } from './message.js';
+import type { Position, Published } from './message.js';
 import { parseDuration, sleep } from './time.js';
 
 export type Outcome = Published | MillraceError;
 
 /** One message. */
-export interface Entry extends EncodedMessage {
+export interface Entry {
+  line: string;
   bytes: number;
-  key?: string;
   hasId: boolean;
   signal?: AbortSignal;
   finish: (outcome: Outcome) => void;
@@ -51,10 +51,8 @@ function fail(entry: Entry, error: MillraceError): void {
   if (!error.retriable || (entry.unknown && !entry.hasId)) finish(entry, error);
 }
 
-/** The old route describes its request of one line, which is not the caller's list. */
-function withoutLine(error: MillraceError): MillraceError {
-  const detail = error.detail.replace(/^line 1: (.*); nothing was stored/s, '$1');
-  return detail === error.detail ? error : new MillraceError(error.code, detail, error.status);
+function failAll(entries: Entry[], error: MillraceError): void {
+  for (const entry of entries) fail(entry, error);
 }
 
 export class PublishBatch {
@@ -131,54 +129,46 @@ export class PublishBatch {
   async #try(): Promise<void> {
     const first = this.#sentAt === undefined;
     this.#sentAt ??= performance.now();
-    const path = `${this.path}/batch`;
     const post = (): Promise<void> => {
       // The wait behind other batches must not use up the time for retries.
       if (first) this.#deadline = performance.now() + this.http.timeoutMs;
-      const entries = this.#sendable(this.#entries);
-      return this.#post(entries, { method: 'POST', path, lines: entries.map(entry => entry.line).join('\n') });
+      return this.#postOrSplit(this.#entries);
     };
     try {
-      if (await this.http.pooled(this.#deadline, () => this.http.tryNewRoute(path, this.#bytes, post))) return;
+      await this.http.pooled(this.#deadline, post);
+    } catch (cause) {
+      failAll(this.#entries, requestError(cause));
+    }
+  }
+
+  /** Sends the messages in halves if a proxy limits the size. */
+  async #postOrSplit(candidates: Entry[]): Promise<void> {
+    const entries = this.#sendable(candidates);
+    try {
+      await this.#post(entries);
     } catch (cause) {
       const error = requestError(cause);
-      const tooLargeTogether = error.status === 413 && this.#entries.length > 1;
-      if (!tooLargeTogether) {
-        for (const entry of this.#entries) fail(entry, error);
-        return;
-      }
+      const tooLargeTogether = error.status === 413 && entries.length > 1;
+      if (tooLargeTogether) await this.#postHalves(entries);
+      else failAll(entries, error);
     }
-    await this.#trySingly();
   }
 
-  /** The batches of 0.4.0 fail as a whole, and put all messages without a key into one partition. */
-  async #trySingly(): Promise<void> {
-    const lastOfKey = new Map<string | undefined, Promise<boolean>>();
-    await Promise.all(this.#entries.map(entry => {
-      const done = this.#tryOne(entry, lastOfKey.get(entry.key));
-      if (entry.key != null) lastOfKey.set(entry.key, done);
-      return done;
-    }));
+  async #postHalves(entries: Entry[]): Promise<void> {
+    const half = Math.floor(entries.length / 2);
+    const earlier = entries.slice(0, half);
+    const later = entries.slice(half);
+    await this.#postOrSplit(earlier);
+    const wouldOvertake = earlier.some(entry => !entry.finished);
+    if (wouldOvertake) failAll(later, notSent());
+    else await this.#postOrSplit(later);
   }
 
-  /** Resolves to whether the next message of the key may be sent. */
-  async #tryOne(entry: Entry, previous?: Promise<boolean>): Promise<boolean> {
-    const request: Request = { method: 'POST', path: `${this.path}/messages`, query: entry.delivery, lines: `{${entry.fields}}` };
-    try {
-      if (previous && !(await previous)) {
-        fail(entry, notSent());
-        return false;
-      }
-      await this.http.pooled(this.#deadline, () => this.#post(this.#sendable([entry]), request));
-    } catch (error) {
-      fail(entry, withoutLine(requestError(error)));
-    }
-    return entry.finished;
-  }
-
-  async #post(entries: Entry[], request: Request): Promise<void> {
+  async #post(entries: Entry[]): Promise<void> {
     if (entries.length === 0) return;
-    const { results, topic_id: topicId } = await this.http.sendItems<Answer>({ ...request, handler: this.handler }, entries.length);
+    const lines = entries.map(entry => entry.line).join('\n');
+    const request: Request = { method: 'POST', path: `${this.path}/batch`, lines, handler: this.handler };
+    const { results, topic_id: topicId } = await this.http.sendItems<Answer>(request, entries.length);
     results.forEach(({ error, partition, offset, ticket, duplicate = false, cancelled = false }, i) => {
       const entry = entries[i] as Entry;
       if (error) fail(entry, this.#noted(errorOf(error)));

@@ -1,6 +1,5 @@
 // What declarations of queues and topics share. The broker decides which settings return to their defaults.
 
-import { lacksField, MillraceError } from './errors.js';
 import type { Request, Transport } from './http.js';
 
 /** The broker's answer to a creation or a change. */
@@ -17,16 +16,8 @@ export function isComplete(settings: { revision?: unknown }, complete: boolean):
 
 /** Changes an existing queue or topic. */
 export async function sendChange(http: Transport, path: string, fields: object, complete: boolean, signal?: AbortSignal): Promise<Declared> {
-  // Older brokers refuse the field, even if it is false.
-  const request: Request = { method: 'PATCH', path, body: complete ? { ...fields, complete } : fields, signal };
-  try {
-    return JSON.parse((await http.send(request)).text) as Declared;
-  } catch (error) {
-    if (error instanceof MillraceError && lacksField(error, 'complete')) {
-      throw new MillraceError('UNSUPPORTED', 'a complete declaration needs a broker newer than 0.8.0', 501);
-    }
-    throw error;
-  }
+  const request: Request = { method: 'PATCH', path, body: { ...fields, complete }, signal };
+  return JSON.parse((await http.send(request)).text) as Declared;
 }
 
 /** Logs the settings that stay although a complete declaration does not name them. */

@@ -91,11 +91,6 @@ export function requestError(error: unknown): MillraceError {
   return error instanceof MillraceError ? error : new UnknownOutcomeError(String(error), { cause: error });
 }
 
-/** Reports whether a broker has refused a field that its release does not know. */
-export function lacksField(error: MillraceError | undefined, ...names: string[]): boolean {
-  return error?.status === 400 && names.some(name => error.detail.includes(`unknown field "${name}"`));
-}
-
 export function saysExists(error: unknown): boolean {
   return error instanceof MillraceError && (error.code === 'EXISTS' || saysExists(error.cause));
 }

@@ -98,7 +98,7 @@ const STEP_FIELDS = ['value', 'topic', 'queue'];
 function encodeStep(step: Step): string {
   const { topic, queue, value } = step;
   refuseFlowsIn(value);
-  const { line } = encodeMessage(value, step, STEP_FIELDS);
+  const line = encodeMessage(value, step, STEP_FIELDS);
   if (topic === undefined && queue === undefined) return line;
   return `${line.slice(0, -1)},${JSON.stringify({ topic, queue }).slice(1)}`;
 }

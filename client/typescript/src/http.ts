@@ -54,10 +54,6 @@ const POOL_SIZE = 32;
 /** After this time a request counts as lost. An election and undici's connect timeout take less. */
 const ANSWER_TIMEOUT_MS = 12_000;
 const PROBE_TIMEOUT_MS = 3000;
-/** How long the routes of 0.4.0 are used before the newer ones are tried again. */
-const OLD_ROUTES_MS = 60_000;
-/** A broker that lacks a route may reset the connection instead of reading a body that is larger. */
-const UNREAD_BODY_BYTES = 250_000;
 
 export function topicPath(...names: string[]): string {
   // fetch resolves dot segments even if they are escaped, so the request would reach another resource.
@@ -118,7 +114,6 @@ export class Transport {
   readonly #fetch?: typeof fetch;
   /** Of the last request, if it may pass. */
   #outage?: MillraceError;
-  #oldRoutesUntil = 0;
   readonly hook?: Hook;
 
   constructor({ urls, token = process.env.MILLRACE_TOKEN || undefined, timeoutMs = 30_000, logger = console, fetch, hook, ...rest }: ClientOptions) {
@@ -204,30 +199,6 @@ export class Transport {
     }
     if (answer.results.some(({ error }) => error && error.status >= 500)) this.nodes.leave(node);
     return answer as T;
-  }
-
-  /** Calls a route that 0.4.0 lacks, with a body of about this size. Returns false if the old routes must be used. */
-  async tryNewRoute(path: string, bytes: number, call: () => Promise<unknown>): Promise<boolean> {
-    if (performance.now() < this.#oldRoutesUntil) return false;
-    try {
-      if (bytes > UNREAD_BODY_BYTES) await this.#checkRoute(path);
-      await call();
-      return true;
-    } catch (error) {
-      if (!(error instanceof MillraceError) || error.status !== 404 || error.code.startsWith('UNKNOWN_')) throw error;
-      this.#oldRoutesUntil = performance.now() + OLD_ROUTES_MS;
-      return false;
-    }
-  }
-
-  /** A GET gets 405 from a route for POST, and 404 if there is none. */
-  async #checkRoute(path: string): Promise<void> {
-    try {
-      await this.sendOnce({ method: 'GET', path });
-    } catch (error) {
-      if (error instanceof MillraceError && error.status === 405) return;
-      throw error instanceof UnknownOutcomeError ? new MillraceError('UNAVAILABLE', error.detail) : error;
-    }
   }
 
   #exchange(node: Node, request: Request, timeoutMs: number): Promise<Exchange> {

@@ -171,11 +171,6 @@ export class Lease implements Holder {
     if (!error) {
       this.#scheduleRenewal(sentAt);
       this.#scheduleProgress();
-    } else if (this.#sentProgress !== undefined && [400, 501].includes(error.status)) {
-      this.warn('its progress is not shown, because the broker refuses it', error);
-      this.#sentProgress = undefined;
-      this.#progressAt = Infinity;
-      this.#extend();
     } else if (error.retriable) {
       this.warn('cannot extend the lease', error);
       this.#lose();

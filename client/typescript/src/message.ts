@@ -182,13 +182,6 @@ function encodeFields(value: unknown, key: Content['key'], headers: Content['hea
   return fields;
 }
 
-export interface EncodedMessage {
-  line: string;
-  /** The parts of the line, which a 0.4.0 broker takes in the body and in the query. */
-  fields: string;
-  delivery?: Record<string, string | number | undefined>;
-}
-
 const OPTIONS = new Set(['key', 'headers', 'priority', 'id', 'delayMs', 'ttlMs', 'jobTimeoutMs', 'maxAttempts']);
 const MAX_ATTEMPTS = 65_535;
 
@@ -197,8 +190,8 @@ export function headersWithTimeout({ headers, jobTimeoutMs }: MessageOptions): C
   return timeoutMs ? { ...headers, [TIMEOUT_HEADER]: String(timeoutMs) } : headers;
 }
 
-/** `others` are the properties that the options may have besides their own. */
-export function encodeMessage(value: unknown, options: MessageOptions, others: readonly string[]): EncodedMessage {
+/** Returns a batch's line. `others` are the properties that the options may have besides their own. */
+export function encodeMessage(value: unknown, options: MessageOptions, others: readonly string[]): string {
   for (const name of Object.keys(options)) {
     if (!OPTIONS.has(name) && !others.includes(name)) refuseUnknown({ [name]: true });
   }
@@ -208,14 +201,14 @@ export function encodeMessage(value: unknown, options: MessageOptions, others: r
   }
   const ttlMs = limitMs('ttlMs', options.ttlMs);
   const fields = encodeFields(value, key, headersWithTimeout(options), id);
-  if (!priority && !ttlMs && !maxAttempts && delayMs === undefined) return { line: `{${fields}}`, fields };
+  if (!priority && !ttlMs && !maxAttempts && delayMs === undefined) return `{${fields}}`;
   const delivery = {
     ...(priority && { priority }),
     delay: encodeDuration('delayMs', delayMs),
     ttl: encodeDuration('ttlMs', ttlMs || undefined),
-    max_attempts: maxAttempts, // a field, because an old broker ignores the header
+    max_attempts: maxAttempts,
   };
-  return { line: `{${fields},${JSON.stringify(delivery).slice(1)}`, fields, delivery };
+  return `{${fields},${JSON.stringify(delivery).slice(1)}`;
 }
 
 function decode<Name extends string>(fields: Bytes<Name>, name: Name): string | Buffer | undefined {

@@ -69,7 +69,7 @@ function encodeRow({ value, delayMs, ...options }: NewMessage): string {
   const id = idOf(options); // a hook may have removed it
   if (typeof id !== 'string' || Buffer.byteLength(id) > MAX_ID_BYTES) throw new TypeError(`id must be a string of at most ${MAX_ID_BYTES} bytes`);
   if (options.priority && !PRIORITIES.includes(options.priority)) throw new TypeError(`priority must be one of ${PRIORITIES.join(', ')}`);
-  const { line } = encodeMessage(value, { ...options, id }, []);
+  const line = encodeMessage(value, { ...options, id }, []);
   checkSizes(value, options, id);
   const delay = wholeMs('delayMs', delayMs ?? 0);
   if (delay === 0) return line;

@@ -7,7 +7,7 @@ import { handledTopic } from './emitting.js';
 import { MillraceError, retriable } from './errors.js';
 import { topicPath, type Transport } from './http.js';
 import { Limiter } from './limiter.js';
-import { encodeMessage, type MessageOptions, type NewMessage, toBytes } from './message.js';
+import { encodeMessage, type MessageOptions, type NewMessage } from './message.js';
 
 /** A topic with unfinished batches. */
 interface Topic {
@@ -21,10 +21,8 @@ const REQUESTS_PER_TOPIC = 8;
 
 /** `others` are the properties that the options may have besides their own. */
 function entryOf(value: unknown, options: MessageOptions, others: string[], signal: AbortSignal | undefined, finish: Entry['finish']): Entry {
-  const { line, fields, delivery } = encodeMessage(value, options, others);
-  const { key, id } = options;
-  const keyText = key == null || typeof key === 'string' ? key : toBytes(key).toString();
-  return { line, bytes: Buffer.byteLength(line) + 1, fields, delivery, key: keyText, hasId: Boolean(id), signal, finish, finished: false };
+  const line = encodeMessage(value, options, others);
+  return { line, bytes: Buffer.byteLength(line) + 1, hasId: Boolean(options.id), signal, finish, finished: false };
 }
 
 /** Returns the topic if the caller is one of its handlers. */

@@ -2,7 +2,7 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout } from 'node:timers';
 
-import { errorOf, isUnwanted, lacksField, LIMIT_CODES, MillraceError, type Problem, requestError, withoutDetail } from './errors.js';
+import { errorOf, isUnwanted, LIMIT_CODES, type MillraceError, type Problem, requestError, withoutDetail } from './errors.js';
 import { truncate } from './failure.js';
 import { parseObject, type Request, type Transport } from './http.js';
 import type { MessageJSON } from './message.js';
@@ -14,6 +14,10 @@ export type Delivery = MessageJSON & { receipt: string; attempt: number };
 export interface Received {
   messages?: Delivery[];
   visibility_seconds: number;
+}
+
+interface Answer extends Received {
+  results: { error?: Problem }[];
 }
 
 export interface Settlement {
@@ -87,25 +91,15 @@ function needsRoom({ flow, result = '' }: Settlement): boolean {
   return flow !== undefined || Buffer.byteLength(result) > MAX_PLAIN_RESULT_BYTES;
 }
 
-/** Returns the JSON of an object that also has the flow's member. */
-function withFlow(fields: object, flow?: string): string {
-  const json = JSON.stringify(fields);
-  return flow ? `${json.slice(0, -1)},${flow}}` : json;
-}
-
 function encodeItem({ settlement }: Item): string {
   const { flow } = settlement;
-  return withFlow(flow ? { ...settlement, flow: undefined } : settlement, flow);
+  if (!flow) return JSON.stringify(settlement);
+  const json = JSON.stringify({ ...settlement, flow: undefined });
+  return `${json.slice(0, -1)},${flow}}`;
 }
 
 /** Returns how to settle a job whose flow was refused. An ack without the flow would lose its steps. */
 function refusedFlow(receipt: string, error: MillraceError): Settlement {
-  if (lacksField(error, 'then', 'batch')) {
-    return { receipt, action: 'nack', reason: 'the flow was refused: UNSUPPORTED: the broker is older than 0.6.0, and cannot store a flow' };
-  }
-  if (lacksField(error, 'publish')) {
-    return { receipt, action: 'nack', reason: 'the events were refused: UNSUPPORTED: Emit needs a broker newer than 0.7.0' };
-  }
   const isFinal = INVALID_FLOW.includes(error.code) || isUnwanted(error);
   return { receipt, action: isFinal ? 'dead' : 'nack', reason: truncate(`the flow was refused: ${error.message}`) };
 }
@@ -200,19 +194,18 @@ export class Settler {
     for (const { holder, settlement } of items) if (holder.reclaim) settlement.reclaim = true;
     const body = `{"items":[${items.map(encodeItem).join()}],"max":${max},"consumer":${JSON.stringify(consumer)}}`;
     const request: Request = { method: 'POST', path: `${this.path}/settle`, body, onFirstLine };
-    let answer: (Received & { results: { error?: Problem }[] }) | undefined;
+    let answer: Answer | undefined;
     let errors: (MillraceError | undefined)[] | undefined;
     this.#requests++;
     try {
-      await this.http.tryNewRoute(request.path, Buffer.byteLength(body), async () => {
-        answer = await this.http.sendItems<NonNullable<typeof answer>>(request, items.length, timeoutMs);
-      });
-      errors = answer?.results.map(({ error }) => error && errorOf(error));
+      answer = await this.http.sendItems<Answer>(request, items.length, timeoutMs);
+      errors = answer.results.map(({ error }) => error && errorOf(error));
     } catch (cause) {
       const error = requestError(cause);
-      if (error.status !== 413) errors = items.map(() => error);
+      const tooLargeTogether = error.status === 413 && items.length > 1;
+      if (!tooLargeTogether) errors = items.map(() => error);
     }
-    const outcomes = errors ?? (await Promise.all(items.map(item => this.#sendOne(item, timeoutMs))));
+    const outcomes = errors ?? (await Promise.all(items.map(item => this.#sendAlone(item, timeoutMs))));
     this.#requests--;
     const again: Item[] = [];
     for (const [i, item] of items.entries()) {
@@ -256,13 +249,17 @@ export class Settler {
     return this.#queue.length;
   }
 
-  /** Uses the routes of 0.4.0, which take one action and one result for all receipts. */
-  async #sendOne({ holder, settlement }: Item, timeoutMs: number): Promise<MillraceError | undefined> {
-    const { action, receipt, reason, delay, visibility, result, progress, flow } = settlement;
-    const body = withFlow({ receipts: [receipt], reason, delay, visibility, result, progress }, flow);
-    const request: Request = { method: 'POST', path: `${this.path}/${action}`, body };
-    const deadline = Math.max(holder.ends, performance.now() + timeoutMs);
-    return this.http.pooled(deadline, () => this.http.sendOnce(request, timeoutMs)).then(() => undefined, requestError);
+  /** Sends an item in a request of its own, after a proxy has refused the size of the joint one. */
+  async #sendAlone(item: Item, timeoutMs: number): Promise<MillraceError | undefined> {
+    const request: Request = { method: 'POST', path: `${this.path}/settle`, body: `{"items":[${encodeItem(item)}]}` };
+    const deadline = Math.max(item.holder.ends, performance.now() + timeoutMs);
+    try {
+      const { results } = await this.http.pooled(deadline, () => this.http.sendItems<Answer>(request, 1, timeoutMs));
+      const problem = results[0]?.error;
+      return problem && errorOf(problem);
+    } catch (cause) {
+      return requestError(cause);
+    }
   }
 
   /**
@@ -283,10 +280,9 @@ export class Settler {
   }
 
   /** Returns false if the item is to be sent again. */
-  #conclude(item: Item, sentAt: number, answer?: MillraceError): boolean {
+  #conclude(item: Item, sentAt: number, error?: MillraceError): boolean {
     const { holder, settlement } = item;
     const { receipt, action } = settlement;
-    const error = lacksField(answer, 'reclaim') ? new MillraceError('LEASE_LOST', LEASE_ENDED, 409) : answer;
     const overdue = performance.now() >= Math.max(holder.ends, holder.keepUntil);
     if (action === 'extend') {
       if (error?.retriable && !overdue) return false;
@@ -303,17 +299,12 @@ export class Settler {
       holder.warn('failed', item.settlement.reason);
       return false;
     }
-    if ((settlement.result ?? settlement.result_error) !== undefined && [400, 413, 501].includes(error.status)) {
+    if ((settlement.result ?? settlement.result_error) !== undefined && [400, 413].includes(error.status)) {
       item.settlement = { receipt, action };
       if (settlement.result !== undefined) {
         holder.warn('the job is acked without its result', error);
         item.settlement.result_error = `the result was refused: ${error.message}`;
       }
-      return false;
-    }
-    if (action === 'snooze' && [404, 405, 501].includes(error.status)) {
-      holder.warn('cannot snooze, so the retry uses an attempt', error);
-      settlement.action = 'nack';
       return false;
     }
     const late = this.hurried || overdue;

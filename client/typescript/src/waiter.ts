@@ -56,21 +56,16 @@ const FOLLOW_MS = 1000;
 /** Large requests last longer, because renewing them costs more. */
 const WAIT_MS_PER_JOB = 50;
 
-/** The command line prints 16 hexadecimal digits, which a 0.4.0 broker refuses. */
-function decimal(topicId?: string): string | undefined {
-  return topicId && /^[\da-f]{16}$/.test(topicId) && /^0|[a-f]/.test(topicId) ? BigInt(`0x${topicId}`).toString() : topicId;
-}
-
 export function selectorOf(topic: string, queue: string, job: (Position & { topic_id?: string }) | string, id?: string): Selector {
   topicPath(topic, queue); // checks the names
   if (typeof job === 'string') return { topic, queue, id: job };
   const { partition, offset, ticket } = job;
-  const topic_id = decimal(job.topicId ?? job.topic_id);
+  const topic_id = job.topicId ?? job.topic_id;
   return offset == null ? { topic, queue, partition, topic_id, ticket, id } : { topic, queue, partition, topic_id, offset };
 }
 
 export async function fetchStatus(http: Transport, { topic, queue, ...job }: Selector, waitMs: number, signal?: AbortSignal, follow = false): Promise<Status> {
-  const query = { ...job, wait: `${waitMs}ms`, ...(follow && { follow: 'true' }) }; // release 0.5.0 refuses the parameter
+  const query = { ...job, wait: `${waitMs}ms`, follow: String(follow) };
   const { text } = await http.send({ method: 'GET', path: topicPath(topic, 'queues', queue, 'job'), query, waitMs, signal });
   return decodeStatus(JSON.parse(text) as StatusJSON);
 }
@@ -89,7 +84,7 @@ export async function cancelJob(http: Transport, { topic, queue, ...body }: Sele
 export class Waiter {
   readonly #pending = new Set<Wait>();
   readonly #streams = new Set<Stream>();
-  // A 0.4.0 broker counts each of these requests against the user's quota of connections, which workers need too.
+  // Each poll takes a connection, so their number is bounded.
   readonly #longPolls = new Limiter(8);
   readonly #shortPolls = new Limiter(4);
   readonly #pauses = new Map<number, Promise<unknown>>();
@@ -187,20 +182,19 @@ export class Waiter {
       else this.#update(wait, decodeStatus(answer.status));
     };
     try {
-      const progress = waits.some(wait => wait.onProgress) || undefined; // release 0.5.0 refuses the field
+      const progress = waits.some(wait => wait.onProgress);
       const body = JSON.stringify({ jobs: waits.map(wait => wait.selector), progress, wait: `${WAIT_MS + WAIT_MS_PER_JOB * waits.length}ms` });
       const request: Request = { method: 'POST', path: PATH, body, onLine, waitMs: HEARTBEAT_MS, signal: stream.close.signal };
-      if (await this.http.tryNewRoute(PATH, Buffer.byteLength(body), () => this.http.sendOnce(request))) {
-        for (const wait of this.#retire(stream)) {
-          wait.tries = 0;
-          void this.#retry(wait);
-        }
+      await this.http.sendOnce(request);
+      for (const wait of this.#retire(stream)) {
+        wait.tries = 0;
+        void this.#retry(wait);
       }
     } catch (error) {
       if (retriable(error) && !String(error).endsWith(TIMED_OUT)) this.#retire(stream).forEach(wait => fail(wait, error));
     }
-    // Waits remain if the broker lacks the route, if it has refused the request, perhaps for one malformed position,
-    // or if a proxy holds the lines back.
+    // Waits remain if the broker has refused the request, perhaps for one malformed position, or if a proxy holds the
+    // lines back.
     for (const wait of this.#retire(stream)) void this.#poll(wait);
   }
 

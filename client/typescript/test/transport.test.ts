@@ -95,6 +95,19 @@ await test('a batch that is too large for a proxy is sent in parts', async () =>
   assert.equal((await client.publishMany('t', [{ value: 1 }, { value: 2 }])).length, 2);
 });
 
+await test('the parts of a batch keep their order through a retry', async () => {
+  const failures = [problem(503, 'NOT_LEADER')];
+  const ids: string[] = [];
+  const client = clientOf((_, body) => {
+    const refusal = body.includes('\n') ? json({}, 413) : failures.shift();
+    if (refusal) return refusal;
+    ids.push((JSON.parse(body) as { id: string }).id);
+    return stored(body);
+  });
+  await client.publishMany('t', ['a', 'b', 'c'].map(id => ({ value: 1, id })));
+  assert.deepEqual(ids, ['a', 'b', 'c']);
+});
+
 await test('publishMany stops at an outage, and reports each message', async () => {
   const client = clientOf(() => problem(503, 'NO_QUORUM'), { timeoutMs: 10 });
   const error = await client.publishMany('t', times(1002, i => ({ value: i || undefined }))).catch((thrown: unknown) => thrown);
@@ -450,12 +463,6 @@ await test('the CommonJS build has the same exports, and its errors are recogniz
   assert.ok(new copy.UnknownOutcomeError('') instanceof MillraceError);
   assert.deepEqual([Snooze, Mine, millrace.RetryIn].map(type => new copy.Snooze(1) instanceof type), [true, false, false]);
   assert.ok(new Mine(1) instanceof Mine);
-});
-
-await test('the error of an old broker describes only its message', async () => {
-  const client = clientOf(url =>
-    url.pathname.endsWith('/batch') ? problem(404, 'BAD_REQUEST') : problem(400, 'BAD_REQUEST', 'line 1: empty ID; nothing was stored'));
-  await assert.rejects(client.publish('t', 1, { id: '' }), { detail: 'empty ID' });
 });
 
 await test('a date is refused as a delay', async () => {

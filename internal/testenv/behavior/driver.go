@@ -113,16 +113,16 @@ const (
 	FreeStop   Feature = "a stop without attempts"     // jobs that Worker.Drain cuts short are released
 	Snoozing   Feature = "snoozing"                    // Snooze
 	Statuses   Feature = "statuses"                    // Interface.Status and Worker.Results
-	JobControl Feature = "job control"                 // what 0.4.0 lacks: Lookup.Cancel, and the settings from fair to retain
-	Following  Feature = "following a job"             // what 0.5.0 lacks: Lookup.Follow, IDs with a time, and the types of jobs
-	Flows      Feature = "flows"                       // Interface.Flows, which 0.5.0 lacks
-	SharedRate Feature = "one rate for all partitions" // 0.4.0 divides it among them
-	FreedKeys  Feature = "freeing a key in backoff"    // backoff_frees_key, which 0.5.0 lacks
+	JobControl Feature = "job control"                 // Lookup.Cancel, and the settings from fair to retain
+	Following  Feature = "following a job"             // Lookup.Follow, IDs with a time, and the types of jobs
+	Flows      Feature = "flows"                       // Interface.Flows
+	SharedRate Feature = "one rate for all partitions" // the setting rate
+	FreedKeys  Feature = "freeing a key in backoff"    // backoff_frees_key
 	Inheriting Feature = "steps that inherit"          // by default, which 0.9.0 lacks
 	Filters    Feature = "filters"                     // they see Message.Header; 0.9.0 counts differently, and keeps the backlog
 	Matching   Feature = "working with a filter"       // Worker.Match, and a filter on the driver's queue
 	Sets       Feature = "handlers of several jobs"    // Worker.SetSize; only with Interface.Handlers
-	Completing Feature = "complete declarations"       // Declaration.Complete, which 0.8.0 lacks
+	Completing Feature = "complete declarations"       // Declaration.Complete
 	Outages    Feature = "outlasting outages"          // the worker repeats its requests, and reclaims its jobs
 
 	SharedInFlight Feature = "one max_in_flight for all partitions"   // 0.9.0 applies it to each

@@ -74,7 +74,7 @@ func (s *scene) limitConnections(n int) {
 	})
 }
 
-// batchCases cover requests that a client of the HTTP API joins. They also hold with a 0.4.0 broker.
+// batchCases cover requests that a client of the HTTP API joins.
 var batchCases = []testCase{
 	{"a burst uses few connections and all partitions", nil, func(s *scene) {
 		s.limitConnections(150)

@@ -242,15 +242,6 @@ var faultCases = []testCase{
 		s.status(Lookup{Receipt: job}, "acked", 1)
 	}},
 
-	{"a snooze is a retry during an upgrade", nil, func(s *scene) {
-		s.queue("q", "visibility=1h")
-		s.put(0, client.Normal, "a")
-		s.inject(faults{"snooze": {refuse(501, "UNSUPPORTED")}})
-		s.work(Worker{Snooze: time.Millisecond, Start: s.snoozeFirst(1)})
-		s.awaitCounts("q", counts{Acked: 1})
-		s.ran("a#1", "a#2")
-	}},
-
 	{"a job that is on its way at a stop is released", nil, func(s *scene) {
 		s.queue("q", "max_attempts=1")
 		s.put(0, client.Normal, "a")
@@ -279,7 +270,7 @@ var faultCases = []testCase{
 		require.Equal(s, counts{Accepted: 2, Acked: 1, Ready: 1}, s.describe("q").Counts)
 	}},
 
-	{"acks bring the next jobs of a key from nodes of mixed versions", nil, func(s *scene) {
+	{"acks bring the next jobs of a key whether or not the answer is streamed", nil, func(s *scene) {
 		s.queue("q", "ordered=yes")
 		s.putKeyed("a1", "a2", "a3", "a4", "a5")
 		var acks, receives atomic.Int32
@@ -288,7 +279,7 @@ var faultCases = []testCase{
 			case route == "receive" && acks.Load() > 0 && acks.Load() < 5:
 				receives.Add(1)
 			case route == "ack" && acks.Add(1)%2 == 0:
-				r.Header.Del("Accept") // as release 0.7.0 does
+				r.Header.Del("Accept") // as a proxy may
 			}
 			broker.ServeHTTP(w, r)
 		})
