@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"iter"
 	"time"
 	"unicode/utf8"
@@ -33,19 +32,14 @@ func (c *Client) PutUser(ctx context.Context, name string, u access.UserChange) 
 		c.peer.Log.Warn("the password has non-ASCII characters and is not normalized (no SASLprep): a client that normalizes it cannot log in", "user", name)
 	}
 	if m.Salt != "" { // the change sets a password, which needs keys for both SCRAM mechanisms
-		info, err = c.defineUser(ctx, name, m, *u.Password)
-		notUpgraded := errors.Is(err, protocol.Unsupported) && !errors.Is(err, protocol.UnknownOutcome)
-		if !notUpgraded { // a broker that does not know USER_DEFINE gets the older USER_PUT below
-			return info, err
-		}
+		return c.defineUser(ctx, name, m, *u.Password)
 	}
 	err = c.Ask(ctx, protocol.OpUserPut, name, &m, &info)
 	return info, err
 }
 
 // defineUser sends a change that sets a password. The broker gets only keys that are derived from the password, here
-// for both SCRAM-SHA-256 and SCRAM-SHA-512. A broker that does not know this request refuses it as unsupported, and
-// PutUser then sends the older one.
+// for both SCRAM-SHA-256 and SCRAM-SHA-512.
 func (c *Client) defineUser(ctx context.Context, name string, put access.UserPut, password string) (info access.UserInfo, err error) {
 	salt := make([]byte, scram.SaltSize)
 	if _, err := rand.Read(salt); err != nil {

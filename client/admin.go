@@ -140,7 +140,7 @@ func (c *Client) DeleteTopic(ctx context.Context, name string) error {
 }
 
 // ForceDeleteTopic is DeleteTopic, but discards the messages of transactions that have not reached other topics. Use it
-// for a topic that has lost a partition for good. Brokers up to version 0.2.0 refuse it with protocol.Unsupported.
+// for a topic that has lost a partition for good.
 func (c *Client) ForceDeleteTopic(ctx context.Context, name string) error {
 	if err := protocol.ValidTopic(name); err != nil {
 		return err

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
@@ -29,21 +28,18 @@ func TopicComplete() TopicOption { return TopicOption{complete: true} }
 
 // DeclareSubscription is AlterSubscription for a spec that is the whole definition, as with Complete.
 //
-// Errors: those of AlterSubscription; protocol.Unsupported from a broker up to version 0.8.0.
+// Errors: those of AlterSubscription.
 func (c *Client) DeclareSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec) (protocol.SubscriptionInfo, error) {
 	return c.changeSubscription(ctx, topic, &spec, true)
 }
 
 // changeSubscription creates or changes a subscription.
 func (c *Client) changeSubscription(ctx context.Context, topic string, spec *protocol.SubscriptionSpec, complete bool) (protocol.SubscriptionInfo, error) {
-	if !complete {
-		return c.makeSubscription(ctx, topic, spec, protocol.SubscriptionAlter)
+	flags := protocol.SubscriptionAlter
+	if complete {
+		flags |= protocol.SubscriptionComplete
 	}
-	info, err := c.makeSubscription(ctx, topic, spec, protocol.SubscriptionAlter|protocol.SubscriptionComplete)
-	if errors.Is(err, protocol.Unsupported) {
-		err = fmt.Errorf("a complete declaration needs a broker that is newer than 0.8.0: %w", err)
-	}
-	return info, err
+	return c.makeSubscription(ctx, topic, spec, flags)
 }
 
 // TopicDefaults returns the settings that the broker would give the topic if it were created now without any. The topic

@@ -3,24 +3,11 @@ package client
 import (
 	"sync"
 
-	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // compressedBuffers hold the compressed frames of runs in flight. They are shared, so an idle partition has none.
 var compressedBuffers = sync.Pool{New: func() any { return new([]byte) }}
-
-// acceptedCodecs returns the kinds of compression that the broker on c understands, as bits of
-// wire.TopicRules.Compress. An older broker lacks some, and then gets uncompressed frames.
-func acceptedCodecs(c *wire.Conn) (codecs uint32) {
-	if c.Hello.Features&protocol.FeatureCompress != 0 {
-		codecs |= protocol.OpenedCompress
-	}
-	if c.Hello.Features&protocol.FeatureLZ4 != 0 {
-		codecs |= protocol.OpenedLZ4
-	}
-	return codecs
-}
 
 // compress returns the compressed form of a sealed frame, or the frame itself if it does not shrink. The batch keeps
 // its uncompressed frame, because it may be renumbered and sent again.

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -52,7 +51,7 @@ type Cron struct {
 	Lane    Lane
 
 	// Revision numbers the definition; 0 = none. If the schedule has a higher one, or was removed with a higher one,
-	// PutCron changes nothing and logs a warning. Its result has the number in force. Every node must be newer than 0.7.0.
+	// PutCron changes nothing and logs a warning. Its result has the number in force.
 	Revision uint64
 }
 
@@ -107,19 +106,12 @@ func (c *Client) PutCron(ctx context.Context, schedule Cron) (CronResult, error)
 	return CronResult{cronInfo(schedule.Topic, &reply.Info), reply.Created, reply.Changed}, nil
 }
 
-// askCron sends a request whose answer describes schedules. It asks for their owners and revisions too. An older broker
-// refuses flags that it does not know, so askCron then asks again for less.
+// askCron sends a request whose answer describes schedules. It asks for their owners and revisions too.
 func (c *Client) askCron(ctx context.Context, op protocol.Opcode, topic string, args []byte, answer interface{ Decode([]byte) error }) error {
 	if err := protocol.ValidTopic(topic); err != nil {
 		return err
 	}
 	reply, err := c.link.Request(ctx, op, protocol.CronOwner|protocol.CronRevision, topic, args)
-	if errors.Is(err, protocol.Unsupported) { // up to version 0.7.0
-		reply, err = c.link.Request(ctx, op, protocol.CronOwner, topic, args)
-	}
-	if errors.Is(err, protocol.Unsupported) { // version 0.2.0
-		reply, err = c.request(ctx, op, topic, args)
-	}
 	if err != nil {
 		return err
 	}

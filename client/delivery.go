@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -79,17 +78,12 @@ func (d *Delivery) Ack(ctx context.Context) error {
 
 // AckWithResult is Ack with a result, which Queue.Status returns to anyone who may read the topic. The result must be
 // UTF-8 text of at most MaxResultBytes; otherwise nothing is acked. One of more than protocol.MaxResult bytes needs no
-// further right, but fails with protocol.TooLarge until every node is newer than 0.5.0.
+// further right.
 func (d *Delivery) AckWithResult(ctx context.Context, result string) error {
 	reason, err := protocol.ResultReason(result)
 	if len(result) > protocol.MaxResult {
-		tooLargeForAck := err
 		if err = flow.CheckResult(result); err == nil {
-			err = d.endWith(ctx, ending{kind: flow.KindResult, result: result}, nil)
-			if errors.Is(err, protocol.Unsupported) { // as from the client of that release
-				return errors.Join(tooLargeForAck, err)
-			}
-			return err
+			return d.endWith(ctx, ending{kind: flow.KindResult, result: result}, nil)
 		}
 	}
 	if err != nil {
@@ -141,7 +135,7 @@ func (d *Delivery) NackIn(ctx context.Context, delay time.Duration, reason strin
 }
 
 // Snooze returns the message to the queue for a delay, from 0 to 49 days, without using an attempt. In an ordered queue,
-// later messages with its key wait for it. The reason is shown in the trace. Every node must be newer than 0.3.0.
+// later messages with its key wait for it. The reason is shown in the trace.
 func (d *Delivery) Snooze(ctx context.Context, delay time.Duration, reason string) error {
 	n, err := leaseMillis("Snooze", delay, 49*24)
 	if err != nil {

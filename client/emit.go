@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Emit acks the job and publishes events, exactly once and only with this ack:
@@ -20,7 +19,7 @@ import (
 // see Queue.Work. If require_match refuses an event and the handler returns that error, the job is dead at once.
 // Each event gets the header x-emitted-by, with which traces lead from the job to the event and back.
 //
-// Errors: those of Delivery.AckAndSendAtomic; protocol.Unsupported from a broker up to version 0.5.0.
+// Errors: those of Delivery.AckAndSendAtomic.
 func (d *Delivery) Emit(ctx context.Context, events ...Message) error {
 	return d.endWith(ctx, ending{events: true}, events)
 }
@@ -34,8 +33,7 @@ type handledTopic struct{}
 // Such code holds a part of the topic's backlog, so it could wait for ever at max_backlog. A full partition therefore
 // accepts what any producer publishes to that topic with the context, until handlers have multiplied its backlog by ten,
 // and to at least 1,000 messages. A producer keeps its order, so the messages that it has queued earlier are accepted too:
-// do not share it with a bulk publisher. With SendAtomic, the first message must be for that topic. Brokers up to version
-// 0.7.0 make no exception.
+// do not share it with a bulk publisher. With SendAtomic, the first message must be for that topic.
 func HandlerContext(ctx context.Context, topic string) context.Context {
 	if handles(ctx, topic) { // AckAndSend then allocates nothing for it
 		return ctx
@@ -76,18 +74,6 @@ func (d *Delivery) noteFullTopic(err error) {
 	} else if refused, ok := errors.AsType[*fullTopicError](err); ok && refused.topic == d.Topic {
 		queue.FailedWith(&d.leased, refused)
 	}
-}
-
-// takesEmitted reports whether the broker knows the flags that let a handler publish to its own full topic:
-// rpc.RunEmitted and txn.Request.Emitted.
-func takesEmitted(features uint64) bool { return features&protocol.FeatureTaggedFields != 0 }
-
-// mayMarkEmitted reports whether a transaction may set txn.Request.Emitted, the flag that lets a handler publish to its
-// own topic although that is at max_backlog. An older broker does not know the flag, so this waits for a connection and
-// checks its features.
-func (p *Producer) mayMarkEmitted(ctx context.Context) (bool, error) {
-	c, err := p.c.link.Conn(ctx)
-	return err == nil && takesEmitted(c.Hello.Features), err
 }
 
 // ofHandler reports whether t is a SendAtomic that a handler has called for the topic that it handles. Such a

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/base/humanize"
@@ -14,8 +13,8 @@ import (
 // only counts them. A change of the filter does that by itself, so this is needed only for a queue that got its filter
 // from release 0.9.0 or earlier. It is safe to repeat, and needs the same rights as PurgeSubscription.
 //
-// Errors: protocol.BadRequest if the queue has no filter; protocol.UnknownSubscription; protocol.Unsupported unless every
-// node is newer than 0.7.0. The number covers the partitions that have succeeded.
+// Errors: protocol.BadRequest if the queue has no filter; protocol.UnknownSubscription. The number covers the
+// partitions that have succeeded.
 func (c *Client) FilterBacklog(ctx context.Context, topic, name string, dryRun bool) (filtered uint64, err error) {
 	if err := protocol.ValidGroup(name); err != nil {
 		return 0, err
@@ -42,9 +41,6 @@ func (c *Client) FilterBacklog(ctx context.Context, topic, name string, dryRun b
 			e.Hint = "repeat it to filter the rest"
 		}
 		err = e
-	}
-	if errors.Is(err, protocol.Unsupported) && filtered == 0 {
-		err = fmt.Errorf("filtering a backlog needs a complete upgrade from version 0.7.0, so nothing was changed: %w", err)
 	}
 	return filtered, err
 }

@@ -49,7 +49,7 @@ func (m Message) WithMaxAttempts(n uint16) Message {
 // to write to the topics. A limit, such as a full topic, costs the job no attempt; see Queue.Work.
 //
 // Errors: those of Delivery.AckAndSendAtomic; protocol.BadRequest with the reason for a combination that cannot work;
-// TooLarge; Unsupported until every node is newer than 0.5.0. Nothing is stored then, and the job can be settled again.
+// TooLarge. Nothing is stored then, and the job can be settled again.
 func (d *Delivery) Then(ctx context.Context, next ...Message) error {
 	return d.ThenIn(ctx, "", next...)
 }
@@ -78,7 +78,7 @@ func (d *Delivery) Parts(ctx context.Context) iter.Seq2[JobStatus, error] {
 }
 
 // Progress sets the text that the job's status shows until this attempt ends, cut to 256 bytes. It does not wait, and
-// may be called often: the latest text is sent about once a second. Brokers up to version 0.5.0 ignore it.
+// may be called often: the latest text is sent about once a second.
 func (d *Delivery) Progress(text string) { d.leased.Report(text) }
 
 // ending describes an ack that needs a transaction, because it stores something too: successors, a batch, events or a
@@ -135,10 +135,7 @@ func (p *Producer) encodeEnding(ctx context.Context, t *transaction, r txn.Reque
 	}
 	plan := flow.Plan{Kind: t.ending.kind, Result: t.ending.result, Steps: steps, Events: t.ending.events}
 	if plan.Events { // a handler's events may go to its own topic although that is full
-		var err error
-		if r.Emitted, err = p.mayMarkEmitted(ctx); err != nil {
-			return nil, err
-		}
+		r.Emitted = true
 	}
 	if last := len(steps) - 1; plan.Kind == flow.KindBatch { // the last message of a batch is its callback
 		plan.Steps, plan.Callback = steps[:last], steps[last]

@@ -22,7 +22,7 @@ func (c *Client) Groups(ctx context.Context) iter.Seq2[protocol.GroupSummary, er
 }
 
 // GroupsIncomplete reports whether Groups and DescribeGroup may now omit groups or topics, because a partition's leader
-// does not answer. It asks once. A broker of release 0.2.0 or older returns protocol.Unsupported.
+// does not answer. It asks once.
 func (c *Client) GroupsIncomplete(ctx context.Context) (bool, error) {
 	cn, err := c.link.Conn(ctx)
 	if err != nil {

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -45,9 +44,6 @@ func (e *IDConflictError) Unwrap() error {
 	return &protocol.Error{Code: protocol.IDConflict, Hint: hint,
 		Detail: fmt.Sprintf("ID %q was already used for %v, which %s", e.ID, e.First, state)}
 }
-
-// errNoIDs is the refusal of a broker that predates message IDs.
-var errNoIDs = &protocol.Error{Code: protocol.Unsupported, Detail: "the broker does not support message IDs", Hint: "upgrade the broker"}
 
 // checkID refuses a message whose ID is too long, or does not fit into the headers, where it is stored.
 func (m *Message) checkID() error {
@@ -96,20 +92,6 @@ func (l *pipeline) waitsForIDs() bool {
 		return false
 	}
 	return l.nextBatch().attr.ids || l.inFlight.All()[0].IDs
-}
-
-// refusedIDs handles the broker's refusal of messages that have IDs, and returns the error to report. An old broker's
-// refusal is replaced by a clear error. If the messages were routed by an outdated number of partitions, the partition
-// is opened again to learn the new number. The caller holds mu.
-func (l *pipeline) refusedIDs(cause error) error {
-	switch {
-	case errors.Is(cause, protocol.BadRequest) && l.conn != nil && l.conn.Hello.Features&protocol.FeatureIDs == 0:
-		return errNoIDs // an old broker rejects the flag of a frame with IDs
-	case errors.Is(cause, protocol.UnknownPartition): // the topic has gained partitions; OPEN returns the new number
-		l.dropHandle()
-		l.probe = true
-	}
-	return cause
 }
 
 // resolveIDs resolves the batches of a stored run with IDs. Each of its messages may be new, a duplicate or a conflict,

@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -420,22 +419,6 @@ func TestIDRepeatIsNotDurableBeforeTheOriginal(t *testing.T) {
 		require.ErrorIs(x, err, protocol.StorageFailed)
 		x.b.Restart(false)
 	}, client.TopicDurability(protocol.LevelWritten))
-}
-
-func TestIDsAreRefusedByAnOldBroker(t *testing.T) {
-	old, err := clienttest.StartMemory(clienttest.MemoryOptions{})
-	require.NoError(t, err)
-	defer old.Close()
-	c, err := client.Open(t.Context(), old.Addr())
-	require.NoError(t, err)
-	defer c.Close()
-	p, err := c.NewProducer()
-	require.NoError(t, err)
-	_, err = p.Send(t.Context(), withID("a=1"))
-	require.ErrorIs(t, err, protocol.Unsupported)
-	ack, err := p.Send(t.Context(), withID("=plain"))
-	require.NoError(t, err)
-	require.Zero(t, ack.Offset)
 }
 
 func TestIDIsNotRoutedByThePartitionsOfADeletedTopic(t *testing.T) {

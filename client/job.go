@@ -12,7 +12,7 @@ import (
 )
 
 // HeaderJobType is the header that names the type of a job, such as the function that it calls. With Latest, a job
-// replaces only those with the same key and type. The other rules for keys ignore it, and so does version 0.5.0.
+// replaces only those with the same key and type. The other rules for keys ignore it.
 const HeaderJobType = jobwire.TypeHeader
 
 // Job names one message for Queue.Status and Queue.Wait. Ack.Job, JobAt, JobWithTicket and JobWithID return one.
@@ -65,8 +65,7 @@ func (j Job) InTopic(id uint64) Job {
 }
 
 // Follow makes Status answer as Wait does: for the job that continues this one in a flow, that replaced it under Latest,
-// or that a redrive made of it, however often that has happened. The status has the position of that job. Brokers up to
-// version 0.5.0 follow no redrives.
+// or that a redrive made of it, however often that has happened. The status has the position of that job.
 func (j Job) Follow() Job {
 	j.follow = jobwire.AllMoves
 	return j
@@ -138,14 +137,13 @@ func (s JobStatus) Ended() bool { return jobwire.Ended(s.State) }
 // Status returns the status of a job, for as long as the topic retains it. It needs the right to read the topic, and
 // to describe it for an ID without a partition. It does not create the queue.
 //
-// Errors: protocol.UnknownJob, UnknownSubscription, UnknownTopic; BadRequest for an ID that several partitions have;
-// Unsupported with version 0.3.0 or older.
+// Errors: protocol.UnknownJob, UnknownSubscription, UnknownTopic; BadRequest for an ID that several partitions have.
 func (q *Queue) Status(ctx context.Context, job Job) (JobStatus, error) {
 	return q.track(ctx, job, q.c.jobs.Status, q.c.jobs.LoadResult)
 }
 
 // Wait returns a job's status when it has ended, whether it was acked or not. The broker reports the end, so idle waits
-// cost next to nothing; version 0.4.0 is polled instead. Once it has found the job, it waits through outages of the
+// cost next to nothing. Once it has found the job, it waits through outages of the
 // broker. If the topic is deleted meanwhile, it fails, even if the topic is created again. If retention removes the job
 // meanwhile, its state is expired. For a job that was superseded or has been redriven, it waits for the newer one
 // and returns that status. For a job that continues in a flow, it waits for the last step.

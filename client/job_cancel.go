@@ -37,7 +37,7 @@ const (
 // successor stays, and the Error of the answer names its topic. After an error, cancel the job again.
 //
 // Errors: those of Status; protocol.BadRequest for a delayed job that others would get, or that shares its ticket and is
-// not named by its ID; Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
+// not named by its ID; UnknownOutcome.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 	status, err := q.cancelCurrent(ctx, job)
 	if err != nil || status.State != protocol.StateCancelled {
@@ -136,9 +136,8 @@ func (q *Queue) cancelCurrent(ctx context.Context, job Job) (JobStatus, error) {
 		target := status
 		cancelErr := q.cancelOnce(ctx, &target, job.lookup.ID)
 		wasDead := status.State == protocol.StateDead
-		if wasDead && (errors.Is(cancelErr, protocol.Denied) || errors.Is(cancelErr, protocol.Unsupported)) {
-			// The caller may not cancel the dead letter, or the broker cannot. The job has ended anyway, so its status
-			// is the answer.
+		if wasDead && errors.Is(cancelErr, protocol.Denied) {
+			// The caller may not cancel the dead letter. The job has ended anyway, so its status is the answer.
 			return status, nil
 		}
 		missing := errors.Is(cancelErr, protocol.UnknownJob) // another request may have cancelled it
@@ -216,15 +215,11 @@ func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus, id string) error {
 		}
 		return err
 	}
-	// The job is a delayed message. With an ID, try to cancel only that message.
-	var unsupported error
+	// The job is a delayed message. With an ID, cancel only that message.
 	if id != "" {
 		one := protocol.ScheduleTicket{Partition: s.Partition, Index: s.Ticket, Due: jobwire.HashID([]byte(id))}
 		_, err := q.c.reschedule(ctx, op, protocol.CancelOne, topic, one)
-		if !errors.Is(err, protocol.Unsupported) {
-			return err
-		}
-		unsupported = err // an older broker cancels only whole tickets, which is right if the job is alone in its ticket
+		return err
 	}
 	// Cancel the whole ticket, after checking that no other message shares it.
 	var list protocol.ScheduleListReply
@@ -234,9 +229,6 @@ func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus, id string) error {
 		return err
 	}
 	if n := list.Items[0].Records; n > 1 {
-		if unsupported != nil {
-			return unsupported
-		}
 		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%d delayed messages share the job's ticket", n),
 			Hint: fmt.Sprintf("name it by its ID, or cancel all of them with millrace delay cancel %s", protocol.Ticket{Topic: topic, Partition: s.Partition, Index: s.Ticket})}
 	}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -408,17 +409,12 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	// Set the flags and limits that depend on the run's batches.
 	r.large, r.alone = l.isLarge(r), l.inFlight.Len() == 0
 	// Lets a handler publish to its own topic although that is full.
-	if l.handlerWaitsFor(r) && takesEmitted(l.conn.Hello.Features) {
+	if l.handlerWaitsFor(r) {
 		r.Flags |= rpc.RunEmitted
 	}
 	r.Scheduled = r.scheduled()
 	r.IDs = r.batches[0].attr.ids
-	if r.IDs && l.conn.Hello.Features&protocol.FeatureIDs == 0 {
-		// This broker does not know IDs, and will refuse the run. Ask for an ACK, because level none would hide the
-		// refusal.
-		r.Level = protocol.LevelWritten
-	}
-	// Such a run gets no ACK, so move must confirm it before changing connections.
+	// A run of level none gets no ACK, so move must confirm it before changing connections.
 	l.needsBarrier = l.needsBarrier || r.Level == protocol.LevelNone
 	l.inFlight.Push(r)
 	if l.empty() { // everything that Linger or a Flush waited for is on its way
@@ -428,7 +424,6 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	if l.p.cfg.oversized { // these messages fit the topic's limit only when compressed
 		r.codecs = protocol.OpenedLZ4
 	}
-	r.codecs &= acceptedCodecs(l.conn)
 	return r
 }
 
@@ -585,8 +580,9 @@ func (b *batch) ack(l *pipeline, i int) Ack {
 
 // refused retries or fails the batches of a run that the broker refused, whole or in part. The caller holds mu.
 func (l *pipeline) refused(r *produceRun, cause error) {
-	if r.IDs {
-		cause = l.refusedIDs(cause)
+	if r.IDs && errors.Is(cause, protocol.UnknownPartition) { // the topic has gained partitions; OPEN returns the new number
+		l.dropHandle()
+		l.probe = true
 	}
 	e := protocol.AsError(cause)
 	l.checkRefused(r, e)

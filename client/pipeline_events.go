@@ -92,10 +92,6 @@ func (l *pipeline) onOpen(c *wire.Conn, k *wire.Call) {
 	}
 	l.opening = false
 	probed := l.probe // this OPEN was to learn the number of partitions, for which messages may be waiting
-	if err == nil && l.named() && c.Hello.Features&protocol.FeatureProducer == 0 {
-		err = &protocol.Error{Code: protocol.Unsupported, Detail: "the broker does not support idempotent producers, which ProducerName requires"}
-		c.Release(reply.Handle)
-	}
 	final := err != nil && !wire.Retriable(err)
 	if final {
 		err = fmt.Errorf("client: open %s/%d: %w", l.topic.name, l.partition, err)

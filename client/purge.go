@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/base/humanize"
@@ -15,8 +14,8 @@ import (
 // one of them later fails with protocol.LeaseLost. Delayed messages that are not due yet are kept, and so are
 // messages that are published after the call has reached the broker.
 //
-// Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.Unsupported while a broker has version 0.2.0
-// or older; protocol.UnknownOutcome; the code of the first partition that failed, with the number purged in the others.
+// Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.UnknownOutcome; the code of the first partition
+// that failed, with the number purged in the others.
 // The request is not repeated after an unknown outcome, because that would also purge newer messages.
 func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (purged uint64, err error) {
 	if err := protocol.ValidGroup(name); err != nil {
@@ -36,9 +35,6 @@ func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (pur
 			e.Detail, e.Hint = fmt.Sprintf("topic %s has no queue %q", topic, name), ""
 		}
 		err = e
-	}
-	if errors.Is(err, protocol.Unsupported) && purged == 0 {
-		err = &protocol.Error{Code: protocol.Unsupported, Detail: "nothing was purged: every broker must be newer than version 0.2.0", Hint: "upgrade all nodes first"}
 	}
 	return purged, err
 }

@@ -148,7 +148,7 @@ func BeginAt(pos protocol.Position) QueueOption {
 //	client.Match("type=order.refunded,payment.*")
 //
 // Each of up to 1,024 values is exact, or a prefix that ends in *. Other messages are never delivered, and use no rate, key
-// or attempt. With protocol.NoFilter, Queue.Ensure removes the filter. Every node must be newer than 0.6.0.
+// or attempt. With protocol.NoFilter, Queue.Ensure removes the filter.
 // Client.Queue logs a warning if a value looks like another broker's wildcard.
 func Match(pattern string) QueueOption {
 	return func(c *queue.Config) error {
@@ -169,7 +169,7 @@ func Visibility(d time.Duration) QueueOption { return durationSetting(protocol.S
 func MaxAttempts(n int) QueueOption { return countSetting(protocol.SettingMaxAttempts, n) }
 
 // Rate limits the deliveries to all workers together to n for each period, spread evenly over time.
-// It ranges from one a day to a million a second; n = 0 means no limit. Every node must be newer than 0.3.0.
+// It ranges from one a day to a million a second; n = 0 means no limit.
 // The rate is rounded down to a whole number for each day; Client.Queue logs a warning if that takes away more than 1%.
 func Rate(n int, period time.Duration) QueueOption {
 	if n == 0 {
@@ -204,8 +204,7 @@ func RetryJitter(percent int) QueueOption {
 // Ordered leases at most one message of a key at a time, in order.
 func Ordered() QueueOption { return setting(protocol.SettingOrdered, 1) }
 
-// Fair lets the keys of a partition take turns, so that one key's backlog does not delay the others. For this and the
-// next four options, every node must be newer than 0.4.0.
+// Fair lets the keys of a partition take turns, so that one key's backlog does not delay the others.
 func Fair() QueueOption { return setting(protocol.SettingFair, 1) }
 
 // KeyInFlight limits the messages of one key that are leased or retrying at a time; 0 means no limit.
@@ -229,7 +228,7 @@ func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
 func NoRetain() QueueOption { return setting(protocol.SettingRetain, 0) }
 
 // BackoffFreesKey lets other messages of a key run while one waits for a retry or is snoozed. It needs KeyInFlight and
-// excludes Latest. Every node must be newer than 0.5.0.
+// excludes Latest.
 func BackoffFreesKey() QueueOption { return setting(protocol.SettingBackoffFreesKey, 1) }
 
 // InheritKey gives every successor, part or callback without a key the key of the job that returned it. That is the
@@ -312,8 +311,6 @@ func Holder(name string) QueueOption {
 // With a fixed number, messages stay here however long they wait for a handler. Meanwhile no other
 // consumer gets them, a message of a higher lane waits after them, and they lose an attempt if the
 // process is killed. A message on its last attempt is never prefetched.
-//
-// With a 0.1.0 broker each partition gets an equal share of the number, rounded up.
 func Prefetch(n int) QueueOption {
 	return func(c *queue.Config) error {
 		c.Prefetch = n

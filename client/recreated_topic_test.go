@@ -24,7 +24,6 @@ type recreation struct {
 	partitions, count int // of the new topic
 	restart           bool
 	limited           bool // the client's user may consume and publish, but not describe
-	olderBroker       bool // the broker does not know protocol.DescribeIdentity
 
 	broker *brokertest.Broker
 	admin  *client.Client
@@ -40,7 +39,6 @@ func eachRecreation(t *testing.T, test func(*testing.T, *recreation)) {
 		"more partitions, restart": {partitions: 3, count: 9, restart: true},
 		"fewer partitions":         {partitions: 1, count: 9},
 		"no right to describe":     {partitions: 2, count: 9, restart: true, limited: true},
-		"older broker":             {partitions: 2, count: 9, restart: true, olderBroker: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
@@ -72,14 +70,6 @@ func (r *recreation) start(t *testing.T) {
 		r.connect()
 	}
 	createFilled(t, r.admin, 2, 5, "old")
-	r.refuseIdentity()
-}
-
-// refuseIdentity makes an older broker refuse the next TOPIC_DESCRIBE, as it does for a flag that it does not know.
-func (r *recreation) refuseIdentity() {
-	if r.olderBroker {
-		r.broker.Fail("TOPIC_DESCRIBE", 1, &protocol.Error{Code: protocol.Unsupported})
-	}
 }
 
 func (r *recreation) connect(opts ...client.Option) {
@@ -100,7 +90,6 @@ func (r *recreation) replace(t *testing.T) {
 	if r.restart {
 		r.broker.Restart(false)
 	}
-	r.refuseIdentity()
 	r.cut.Store(false)
 }
 
@@ -160,24 +149,6 @@ func TestReaderThatHasReceivedNothingFailsWhenItsTopicIsRecreated(t *testing.T) 
 		testenv.Sleep(time.Second)
 		r.replace(t)
 		require.ErrorIs(t, <-first, protocol.UnknownTopic)
-	})
-}
-
-func TestReaderThatIsRefusedTheTopicsIDFailsByAppendTimes(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		r := recreation{partitions: 2, count: 9, limited: true, olderBroker: true}
-		r.start(t)
-		n := 0
-		for _, err := range r.client.Read(within(t), "t") {
-			if n == 10 {
-				require.ErrorIs(t, err, protocol.LostSuffix)
-				break
-			}
-			require.NoError(t, err)
-			if n++; n == 10 {
-				r.replace(t)
-			}
-		}
 	})
 }
 

@@ -66,7 +66,6 @@ type RedriveOptions struct {
 
 	// Atomic acks letters and publishes their copies in transactions, so that no crash can move one twice. A letter of
 	// about 4 MiB or more, or one that fits max_message_bytes only when compressed, moves as without Atomic.
-	// Without Into it needs brokers whose upgrade from release 0.4.0 is finished.
 	Atomic bool
 
 	// Confirm, if it is not nil, is called just before a selected letter is republished, which may be long after
@@ -149,9 +148,6 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %s of %s is paused", DeadLetterSubscription, deadLetters),
 			Hint: fmt.Sprintf("resume it first: millrace queues resume %s %s", deadLetters, DeadLetterSubscription)}
 	}
-	if err := r.askLevel(ctx); err != nil {
-		return r.stats, err
-	}
 	// Set up the redrive's state, and work through the partitions.
 	settings := info.Spec.Settings
 	// A redrive cannot lease more letters at once than the queue and the client allow.
@@ -209,10 +205,9 @@ type redrive struct {
 	full   *fullTopics
 
 	// owned by the caller of Redrive
-	ascending    bool                     // the broker can lease from a given offset
+	ascending    bool                     // the queue is not ordered, so it can lease from a given offset
 	targets      map[string]redriveTarget // by topic
 	producers    map[producerKind]*Producer
-	byName       bool                         // the brokers accept copies that name their queue
 	queues       map[[2]string]describedQueue // by topic and name
 	queuesOfInto func() ([]describedQueue, error)
 	keysInFlight map[string]*Producer // by key: the producer that sent the last copy with it
@@ -250,9 +245,6 @@ func (r *redrive) checkTopic(ctx context.Context) error {
 	}
 	var info protocol.TopicInfo
 	reply, err := r.c.link.Request(ctx, protocol.OpTopicDescribe, protocol.DescribeIdentity, r.topic, nil)
-	if errors.Is(err, protocol.Unsupported) { // an older broker lacks the flag
-		reply, err = r.c.request(ctx, protocol.OpTopicDescribe, r.topic, nil)
-	}
 	if err == nil {
 		err = info.Decode(reply)
 	}
@@ -475,11 +467,9 @@ func (r *redrive) lease(ctx context.Context, partition uint32, ready []uint64, c
 		from.cfg.Ascending, from.cfg.Spec.From = true, protocol.At(ready[chosen[0]])
 		from.cfg.Prefetch = chosen[n-1] - chosen[0] + 1
 		err = r.consume(ctx, &from, left)
-		r.ascending = !errors.Is(err, protocol.Unsupported) // an older broker leases from the first ready letter on
-	}
-	// The broker cannot lease in ascending order, so letters arrive by lane. Take all selected ones in this call,
-	// because those kept for a later call could fill the window.
-	if !r.ascending {
+	} else {
+		// An ordered queue cannot lease in ascending order, so letters arrive by lane. Take all selected ones in this
+		// call, because those kept for a later call could fill the window.
 		for ; n < len(chosen); n++ {
 			left[ready[chosen[n]]] = true
 		}
@@ -829,7 +819,7 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 func (t redriveTarget) addCounter(m *Message, count uint64) (added bool) {
 	fit := t.fit(m)
 	m.Headers = append(m.Headers, Header{HeaderRedriven, strconv.AppendUint(nil, count, 10)})
-	fits := fit != doesNotFit && t.fit(m) == fit // the counter must not need a form that an older broker refuses
+	fits := fit != doesNotFit && t.fit(m) == fit // the counter must not need another form of compression
 	if headersSize(m.Headers) > protocol.MaxHeaders || !fits {
 		m.Headers = m.Headers[:len(m.Headers)-1]
 		return false

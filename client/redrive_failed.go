@@ -13,9 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// namedRedrivesLevel is the metadata level from which brokers accept copies that name their queue.
-const namedRedrivesLevel rpc.PreflightLevel = 7
-
 // FailedBy returns a filter for RedriveOptions and DropDeadLetters that selects the letters of one queue. All queues of a
 // topic share a dead-letter topic by default.
 func FailedBy(queue string) func(*Record) bool {
@@ -30,19 +27,16 @@ func queueOfLetter(letter *Record) string {
 }
 
 // addressee is the queue that a copy is meant for. The broker either gives it the copy or refuses that, so the checks in
-// this file only serve dry runs, advice and older brokers. The zero value names no queue.
+// this file only serve dry runs and advice. The zero value names no queue.
 type addressee struct {
-	mark       protocol.RedriveMark
-	name       string
-	generation uint32 // with protocol.MarkOnlyGeneration
+	mark protocol.RedriveMark
+	name string
 }
 
 // markFrame writes into a frame's prelude which queue a redriven copy is meant for, so that the broker can keep the
 // copy from other queues, or refuse it if that queue is gone. It does nothing for ordinary messages.
 func (a addressee) markFrame(p *protocol.Prelude) {
 	switch a.mark {
-	case protocol.MarkOnlyGeneration:
-		p.RedriveTo(a.generation)
 	case protocol.MarkOnlyName:
 		p.RedriveOnlyFor(a.name)
 	case protocol.MarkAllAndName:
@@ -64,15 +58,14 @@ func (a addressee) runFlags() uint32 {
 
 // describedQueue is a queue as the redrive first saw it.
 type describedQueue struct {
-	name       string
-	generation uint32
-	filter     *match.Pattern // nil = none, or unknown
-	err        error
+	name   string
+	filter *match.Pattern // nil = none, or unknown
+	err    error
 }
 
 func describedQueueOf(info *protocol.SubscriptionInfo) describedQueue {
 	filter, _ := match.Parse(info.Spec.Match) // nil without a filter
-	return describedQueue{name: info.Spec.Name, generation: info.Generation, filter: filter}
+	return describedQueue{name: info.Spec.Name, filter: filter}
 }
 
 // accepts reports whether the queue's filter lets the message in. A queue without a filter takes every message.
@@ -82,21 +75,6 @@ func (q describedQueue) accepts(m *Message) bool {
 	}
 	i := slices.IndexFunc(m.Headers, func(h Header) bool { return h.Name == q.filter.Header })
 	return i >= 0 && q.filter.Matches(m.Headers[i].Value)
-}
-
-// askLevel asks for the brokers' metadata level, and sets r.byName if they accept redriven copies that name their
-// queue. A broker that does not know the request is too old for that. A drop publishes no copies, so it does not ask.
-func (r *redrive) askLevel(ctx context.Context) error {
-	if r.drop {
-		return nil
-	}
-	var reply rpc.PreflightReply
-	err := r.c.Ask(ctx, protocol.OpPreflight, "", &rpc.Preflight{}, &reply)
-	if errors.Is(err, protocol.Unsupported) {
-		return nil
-	}
-	r.byName = reply.Level >= namedRedrivesLevel
-	return err
 }
 
 // addressee returns the queue that must get the copy m of a letter, which is normally the queue that failed the job. It
@@ -112,13 +90,10 @@ func (r *redrive) addressee(ctx context.Context, m *Message, letter *Record) (ad
 			Detail: fmt.Sprintf("%s/%d@%d names no queue", letter.Topic, letter.Partition, letter.Offset)}
 	}
 	q := r.describeQueue(ctx, m.Topic, name)
-	switch {
-	case errors.Is(q.err, protocol.UnknownSubscription):
+	if errors.Is(q.err, protocol.UnknownSubscription) {
 		return addressee{}, queueGone(m.Topic, name)
-	case r.byName:
-		return addressee{mark: protocol.MarkOnlyName, name: name}, nil
 	}
-	return addressee{mark: protocol.MarkOnlyGeneration, generation: q.generation}, q.err
+	return addressee{mark: protocol.MarkOnlyName, name: name}, nil
 }
 
 // addresseeInto picks one of the queues that want a message in the topic of RedriveOptions.Into. A topic without queues
@@ -130,24 +105,15 @@ func (r *redrive) addresseeInto(m *Message, letter *Record) (addressee, error) {
 	}
 	own := queueOfLetter(letter)
 	ownExists := slices.ContainsFunc(queues, func(q describedQueue) bool { return q.name == own })
-	if ownExists && r.returnsToFlow(letter) && r.byName { // only its own queue can continue the flow
+	if ownExists && r.returnsToFlow(letter) { // only its own queue can continue the flow
 		return addressee{mark: protocol.MarkOnlyName, name: own}, nil
 	}
 	if i := slices.IndexFunc(queues, func(q describedQueue) bool { return q.accepts(m) }); i >= 0 {
-		return r.allAnd(queues[i].name), nil
+		return addressee{mark: protocol.MarkAllAndName, name: queues[i].name}, nil
 	}
 	return addressee{}, &protocol.Error{Code: protocol.BadRequest,
 		Detail: fmt.Sprintf("the filter of every queue of %s would keep this job out", m.Topic),
 		Hint:   "give a queue a filter that matches it, or leave out --into to return it to the queue that failed it"}
-}
-
-// allAnd returns the addressee of a copy that every queue of the topic may take, and that the named queue must get. An
-// older broker cannot check that, so its copies are not marked.
-func (r *redrive) allAnd(name string) addressee {
-	if !r.byName {
-		return addressee{}
-	}
-	return addressee{mark: protocol.MarkAllAndName, name: name}
 }
 
 // queueGone is the error for a letter whose queue does not exist.
@@ -169,7 +135,7 @@ func (r *redrive) explainRefusal(topic string, letter *Record, err error) error 
 	return queueGone(topic, queueOfLetter(letter))
 }
 
-// describeQueue returns a queue's filter and generation, or the error of looking it up. The result is cached, so that
+// describeQueue returns a queue's filter, or the error of looking it up. The result is cached, so that
 // the broker is asked once for each queue and not for each letter.
 func (r *redrive) describeQueue(ctx context.Context, topic, name string) describedQueue {
 	key := [2]string{topic, name}

@@ -3,8 +3,6 @@ package client
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
@@ -15,7 +13,7 @@ import (
 // Revision numbers the settings, filter and dead-letter topic that the other options declare, from 1. Raise it whenever
 // they change, so that an older instance of the program cannot undo them. It implies Complete. If the queue has a higher
 // revision, Ensure changes nothing and logs a warning, and consumers accept the queue as it is. The result of Ensure has
-// the number in force as protocol.SettingRevision. Every node must be newer than 0.8.0.
+// the number in force as protocol.SettingRevision.
 func Revision(n uint64) QueueOption {
 	return func(c *queue.Config) error {
 		if err := settingrules.CheckRevision(n); err != nil {
@@ -47,9 +45,6 @@ func (c *Client) declareCron(ctx context.Context, topic string, m *cronwire.Decl
 		return reply, err
 	}
 	payload, err := c.link.Request(ctx, protocol.OpCronDeclare, protocol.CronOwner|protocol.CronRevision, topic, m.AppendTo(nil))
-	if errors.Is(err, protocol.Unsupported) {
-		return reply, fmt.Errorf("the revision of a schedule needs brokers that are newer than 0.7.0: %w", err)
-	}
 	if err == nil {
 		err = reply.Decode(payload)
 	}

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -41,8 +40,7 @@ type Rewound struct {
 // names the partitions for which to repeat the call.
 //
 // Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.OffsetOutOfRange; protocol.BadRequest for the
-// queues of dead letters, SQS and share groups; protocol.Unsupported until the upgrade from version 0.7.0 is complete;
-// protocol.Fenced if another rewind came first; protocol.UnknownOutcome.
+// queues of dead letters, SQS and share groups; protocol.Fenced if another rewind came first; protocol.UnknownOutcome.
 func (c *Client) RewindQueue(ctx context.Context, r Rewind) ([]Rewound, error) {
 	if err := protocol.ValidGroup(r.Queue); err != nil {
 		return nil, err
@@ -81,9 +79,6 @@ func (c *Client) previewRewind(ctx context.Context, topic string, request protoc
 		if err == nil {
 			err = &protocol.Error{Code: failed[0].Status, Detail: fmt.Sprintf("%s/%d cannot be rewound now, so nothing was changed", topic, request.Partition)}
 		}
-	}
-	if errors.Is(err, protocol.Unsupported) {
-		err = fmt.Errorf("a rewind needs a complete upgrade from version 0.7.0, so nothing was changed: %w", err)
 	}
 	return items, err
 }

@@ -30,8 +30,7 @@ type WithdrawnRewind struct {
 // It is safe to repeat, and changes nothing in a queue without a rewind. If some partitions fail, the result has the others.
 //
 // Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.Throttled while the queue still reads the messages of
-// the replay; protocol.Unsupported until the upgrade from version 0.8.0 is complete; protocol.Fenced if a newer rewind came
-// first; protocol.UnknownOutcome.
+// the replay; protocol.Fenced if a newer rewind came first; protocol.UnknownOutcome.
 func (c *Client) WithdrawRewind(ctx context.Context, w RewindWithdrawal) ([]WithdrawnRewind, error) {
 	if err := protocol.ValidGroup(w.Queue); err != nil {
 		return nil, err
@@ -55,12 +54,8 @@ func (c *Client) WithdrawRewind(ctx context.Context, w RewindWithdrawal) ([]With
 		err = rewindFailure("the withdrawal of the rewind", w.Topic, w.Queue, rpc.FailedItems(items))
 	}
 	// Improve the error's text only if no partition has succeeded.
-	switch {
-	case len(done) > 0:
-	case errors.Is(err, protocol.UnknownSubscription):
+	if len(done) == 0 && errors.Is(err, protocol.UnknownSubscription) {
 		err = &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no queue %q", w.Topic, w.Queue)}
-	case errors.Is(err, protocol.Unsupported):
-		err = fmt.Errorf("withdrawing a rewind needs a complete upgrade from version 0.8.0, so nothing was changed: %w", err)
 	}
 	return done, err
 }

@@ -295,7 +295,6 @@ func TestRunsGrowOnlyAsFarAsTheBrokerCanReadThem(t *testing.T) {
 	})
 }
 
-// Releases up to 0.7.0 invite runs of 4 MiB whatever their memory is.
 func TestABrokerWithLittleMemoryGetsLargeRunsInParts(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := newBulkLoad(t, brokertest.Options{Server: littleMemory})

@@ -88,7 +88,7 @@ func (c *Client) CancelScheduled(ctx context.Context, topic string, partition ui
 // That includes a late retry of the cancelled message. It also frees the ID of a message that was cancelled before, and
 // then returns true.
 //
-// Errors: those of CancelScheduled; protocol.Unsupported, with nothing cancelled, while a broker runs version 0.2.0.
+// Errors: those of CancelScheduled.
 func (c *Client) CancelAndFreeID(ctx context.Context, topic string, partition uint32, index uint64) (bool, error) {
 	return c.reschedule(ctx, protocol.OpScheduleCancel, protocol.CancelFreeIDs, topic, protocol.ScheduleTicket{Partition: partition, Index: index})
 }

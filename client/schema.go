@@ -56,7 +56,7 @@ func schemaOf(m *schemawire.Info) Schema {
 // schedules are not affected. CheckSchema tells beforehand whether recent messages would pass.
 //
 // Errors: protocol.BadRequest for a schema that the broker would not enforce in full, or for SchemaEnforce on a topic
-// with the durability none; protocol.TooLarge; protocol.UnknownTopic; protocol.Unsupported until every node is upgraded.
+// with the durability none; protocol.TooLarge; protocol.UnknownTopic.
 func (c *Client) SetSchema(ctx context.Context, topic string, document []byte, mode SchemaMode) (s Schema, changed bool, err error) {
 	if mode != SchemaEnforce && mode != SchemaWarn {
 		return s, false, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown mode %q of a schema; use enforce or warn", mode)}

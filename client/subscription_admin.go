@@ -41,7 +41,8 @@ func (c *Client) makeSubscription(ctx context.Context, topic string, spec *proto
 	if err := errors.Join(protocol.ValidTopic(topic), checkSpec(spec)); err != nil {
 		return info, err
 	}
-	reply, err := c.link.Request(ctx, protocol.OpSubscriptionCreate, flags, topic, spec.AppendTo(nil))
+	tagged := settingrules.WithTaggedFilter(*spec)
+	reply, err := c.link.Request(ctx, protocol.OpSubscriptionCreate, flags, topic, tagged.AppendTo(nil))
 	if err == nil {
 		err = info.Decode(reply)
 	}

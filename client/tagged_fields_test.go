@@ -18,30 +18,27 @@ func TestSettingsOfANewerBrokerAreWrittenBackUnchanged(t *testing.T) {
 	spec := protocol.SubscriptionSpec{Name: "q", Settings: newer, Match: "type=a"}
 	tagged := settingrules.WithTaggedFilter(spec)
 
-	for features, sent := range map[uint64]protocol.SubscriptionSpec{protocol.FeatureTaggedFields: tagged, 0: spec} {
-		testenv.Run(t, func(t *testing.T) {
-			s := listenScript(t)
-			s.Hello.Features = features | protocol.FeatureFilters
-			done := make(chan struct{})
-			go func() {
-				defer close(done)
-				writeBack(t, open(t, s.Addr()))
-			}()
-			conn := s.Greet()
+	testenv.Run(t, func(t *testing.T) {
+		s := listenScript(t)
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			writeBack(t, open(t, s.Addr()))
+		}()
+		conn := s.Greet()
 
-			conn.Reply(conn.Request(protocol.OpTopicDescribe), &topic)
-			for _, op := range []protocol.Opcode{protocol.OpTopicAlter, protocol.OpTopicCreate} {
-				r := conn.Request(op)
-				require.Equal(t, topic.Settings.AppendTo(nil), r.Payload)
-				conn.Reply(r, &topic)
-			}
-			conn.Reply(conn.Request(protocol.OpSubscriptionShow), &protocol.SubscriptionInfo{Spec: tagged})
-			r := conn.Request(protocol.OpSubscriptionCreate)
-			require.Equal(t, sent.AppendTo(nil), r.Payload)
-			conn.Reply(r, &protocol.SubscriptionInfo{Spec: tagged})
-			<-done
-		})
-	}
+		conn.Reply(conn.Request(protocol.OpTopicDescribe), &topic)
+		for _, op := range []protocol.Opcode{protocol.OpTopicAlter, protocol.OpTopicCreate} {
+			r := conn.Request(op)
+			require.Equal(t, topic.Settings.AppendTo(nil), r.Payload)
+			conn.Reply(r, &topic)
+		}
+		conn.Reply(conn.Request(protocol.OpSubscriptionShow), &protocol.SubscriptionInfo{Spec: tagged})
+		r := conn.Request(protocol.OpSubscriptionCreate)
+		require.Equal(t, tagged.AppendTo(nil), r.Payload)
+		conn.Reply(r, &protocol.SubscriptionInfo{Spec: tagged})
+		<-done
+	})
 }
 
 func writeBack(t *testing.T, c *client.Client) {

@@ -189,7 +189,7 @@ func TopicCompression(c protocol.Compression) TopicOption {
 func TopicCompress(on bool) TopicOption { return topicSwitch(protocol.SettingCompress, on) }
 
 // TopicConvertKafka makes the gateway store the batches of Kafka producers as native frames instead of unchanged. That
-// is faster for queues, and slower for Kafka clients. Brokers up to release 0.5.0 always do so, and refuse the option.
+// is faster for queues, and slower for Kafka clients.
 func TopicConvertKafka(on bool) TopicOption { return topicSwitch(protocol.SettingConvertKafka, on) }
 
 // TopicLogAppendTime makes the gateway drop the timestamps of Kafka producers, so that Kafka consumers see the time of the

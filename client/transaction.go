@@ -12,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -31,7 +30,7 @@ import (
 // with DeliveryTimeout, or after 5 minutes.
 //
 // An error that matches protocol.UnknownOutcome means that all of the messages may have been stored. After any other,
-// none was. Errors: those of Async; the broker's; protocol.Unsupported from a broker without transactions.
+// none was. Errors: those of Async; the broker's.
 func (p *Producer) SendAtomic(ctx context.Context, messages ...Message) error {
 	if len(messages) == 0 {
 		return nil
@@ -303,11 +302,7 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 			return nil, err
 		}
 	}
-	if t.ofHandler(ctx) { // a handler may publish to its own topic although that is full
-		if r.Emitted, err = p.mayMarkEmitted(ctx); err != nil {
-			return nil, err
-		}
-	}
+	r.Emitted = t.ofHandler(ctx) // a handler may publish to its own topic although that is full
 	r.Shares = shares.Shares()
 	return r.Encode()
 }
@@ -358,9 +353,6 @@ func (p *Producer) metadataOf(ctx context.Context, topic string) (meta topicMeta
 // error that it returns matches protocol.UnknownOutcome.
 func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) error {
 	unknown, err := p.retry(ctx, t, func(c *wire.Conn) (*wire.Call, error) {
-		if t.ending != nil && c.Hello.Features&flow.Feature == 0 {
-			return nil, &protocol.Error{Code: protocol.Unsupported, Detail: "flows and large results need a broker newer than version 0.5.0"}
-		}
 		if t.acks != nil {
 			if err := t.acks.Check(); err != nil {
 				return nil, err
@@ -406,9 +398,6 @@ func (p *Producer) retry(ctx context.Context, t *transaction, attempt func(*wire
 		}
 		if err != nil {
 			return unknown, withLast(err, last)
-		}
-		if c.Hello.Features&protocol.FeatureTransactions == 0 {
-			return unknown, &protocol.Error{Code: protocol.Unsupported, Detail: "the broker has no transactions", Hint: "upgrade it"}
 		}
 		k, err := attempt(c)
 		if err == nil {

@@ -74,8 +74,7 @@ type TransactionalProducer struct {
 // The options are TransactionTimeout and those of NewProducer, except ProducerName, Unnumbered and NoRetry. Messages are
 // always durable. DeliveryTimeout also limits the retries of this call, and of Commit and Abort.
 //
-// Errors: BadName; BadRequest; protocol.Denied; protocol.Unsupported from a broker of release 0.5.0 or earlier, or
-// during the upgrade from one; protocol.Quota.
+// Errors: BadName; BadRequest; protocol.Denied; protocol.Quota.
 func (c *Client) NewTransactionalProducer(ctx context.Context, id string, opts ...ProducerOption) (*TransactionalProducer, error) {
 	cfg, err := newProducerConfig(opts)
 	if err = errors.Join(err, txncall.ValidID(id)); err != nil {
@@ -114,17 +113,12 @@ func (p *Producer) callCoordinator(ctx context.Context, op protocol.Opcode, id s
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeout)
 	defer cancel()
 	unknown, err = p.retry(ctx, nil, func(c *wire.Conn) (k *wire.Call, err error) {
-		if c.Hello.Features&txncall.Feature == 0 {
-			return nil, errNoCoordinator
-		}
 		k = c.Start(wire.NewCall(), op, 0, id, args)
 		reply, _, err = k.Wait(ctx)
 		return k, err
 	})
 	return reply, unknown, err
 }
-
-var errNoCoordinator = &protocol.Error{Code: protocol.Unsupported, Detail: "the broker has no transactional producers", Hint: "upgrade it"}
 
 // takeTurn locks the producer for one call of Begin, Commit, Abort or Close. The lock is a channel, so that the wait
 // can end with ctx. The caller must call endTurn unless takeTurn fails.

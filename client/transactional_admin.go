@@ -34,25 +34,10 @@ func transactionInfoOf(s *txncall.Status) TransactionInfo {
 	return info
 }
 
-// requireCoordinator refuses a broker that has no transactional producers.
-func (c *Client) requireCoordinator(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.peer.RequestTimeout)
-	defer cancel()
-	hello, err := c.Broker(ctx)
-	if err == nil && hello.Features&txncall.Feature == 0 {
-		return errNoCoordinator
-	}
-	return err
-}
-
 // Transactions lists the transactional IDs that the user may describe, in no particular order. An ID is forgotten
 // seven days after its last transaction, by default. An error ends the iteration.
 func (c *Client) Transactions(ctx context.Context) iter.Seq2[TransactionInfo, error] {
 	return func(yield func(TransactionInfo, error) bool) {
-		if err := c.requireCoordinator(ctx); err != nil {
-			yield(TransactionInfo{}, err)
-			return
-		}
 		for page := (txncall.Listing{More: true}); page.More; {
 			if err := c.Ask(ctx, protocol.OpTxnList, "", &txncall.List{Coordinator: page.Coordinator, After: page.After}, &page); err != nil {
 				yield(TransactionInfo{}, err)
@@ -94,9 +79,6 @@ func (c *Client) DescribeTransaction(ctx context.Context, id string) (Transactio
 // describeTransaction fetches one page of a transactional ID's description, leaving out the first skip partitions.
 func (c *Client) describeTransaction(ctx context.Context, id string, skip uint32) (page txncall.Description, err error) {
 	if err := txncall.ValidID(id); err != nil {
-		return page, err
-	}
-	if err := c.requireCoordinator(ctx); err != nil {
 		return page, err
 	}
 	err = c.Ask(ctx, protocol.OpTxnDescribe, id, &txncall.Describe{Skip: skip}, &page)

@@ -62,8 +62,7 @@ type Handler func(ctx context.Context, d *Delivery) error
 //
 // A message on its last attempt is leased only for an idle worker, and a message that had not started when
 // the connection was cut gets its attempt back. So a job that kills the process does not take others to
-// the dead letters with it. With a 0.1.0 broker none of this applies: each partition gets a fixed share of
-// the credit, and every lost lease counts.
+// the dead letters with it.
 //
 // Handler failures go to the client's Logger and to QueueHooks.Failed. Without either, they are visible
 // only in dead letters and in millrace trace.

@@ -53,7 +53,7 @@ type TopicCompact struct {
 }
 
 // TopicTrim removes the messages before a position from partitions of the topic in the key. The log then begins at the
-// position. A broker up to 0.8.0 may keep the earlier messages of the segment that contains it.
+// position.
 //
 //wire:message label=TOPIC_TRIM
 type TopicTrim struct {

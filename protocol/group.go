@@ -137,7 +137,7 @@ type GroupHeartbeat struct {
 func (m *GroupHeartbeat) afterDecode(c *cursor) { c.limitHeld(m.Held, MaxGroupHeld) }
 
 // GroupReleased reports that the member has stopped reading partitions, and that its commits were answered. One that
-// was not revoked is assigned again under a new epoch; up to release 0.5.0 it is ignored, as lost ones are. GROUP_LEAVE
+// was not revoked is assigned again under a new epoch. A lost one is ignored. GROUP_LEAVE
 // uses it without items, and releases everything.
 //
 //wire:message label=GROUP_RELEASED

@@ -29,7 +29,7 @@ const AckCancelled uint8 = 16
 const CancelFreeIDs uint16 = 1
 
 // CancelOne in the flags of SCHEDULE_CANCEL cancels only one message of the batch. ScheduleTicket.Due is then the
-// XXH64 of its ID. It cannot be combined with CancelFreeIDs, and version 0.4.0 refuses it.
+// XXH64 of its ID. It cannot be combined with CancelFreeIDs.
 const CancelOne uint16 = 2
 
 // idEpoch with producer id 0 marks a frame with IDs. A new prelude flag would make the frame unreadable for clients

@@ -8,14 +8,11 @@ import (
 	. "github.com/millrace-mq/millrace/protocol"
 )
 
-func TestSnoozeIsSafeBesideVersion030(t *testing.T) {
+func TestSnoozeIsStoredAsALostLease(t *testing.T) {
 	snoozed := SettleRecord{Items: []Settled{{Verb: SettledSnoozed, Lease: 1, Records: 1, At: 5, Reason: SnoozePrefix + "429"}}}
 	stored := snoozed.AppendTo(nil)
-	require.EqualValues(t, SettledLost, stored[8], "a verb that it replays as a delay")
+	require.EqualValues(t, SettledLost, stored[8])
 	var read SettleRecord
 	require.NoError(t, read.Decode(stored))
 	require.Equal(t, snoozed.Items, read.Items)
-
-	refusal := SettleRefusal{Status: BadRequest, Detail: "unknown verb 6 of SETTLE"}
-	require.ErrorIs(t, refusal.Err(), Unsupported)
 }

@@ -33,7 +33,7 @@ const (
 	OpenedLZ4      uint32 = 8 // producers should send LZ4 frames, regardless of OpenedCompress
 
 	// OpenedMaxBacklog says that the topic has max_backlog, so its producers can be slowed at any time. Only a client
-	// with FeatureLZ4 is told, and by release 0.5.0 only together with OpenedLZ4.
+	// with FeatureLZ4 is told.
 	OpenedMaxBacklog uint32 = 16
 )
 

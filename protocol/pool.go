@@ -10,7 +10,7 @@ import "fmt"
 // Lease and Offset name the first message after the last one that the consumer started in this partition, and are 0 if
 // it started none.
 //
-// With QueueDetached, which 0.2.0 refuses here, the consumer's other pool subscriptions end whatever their numbers, and
+// With QueueDetached, the consumer's other pool subscriptions end whatever their numbers, and
 // CreditPrefetch does not hold back a first delivery.
 //
 //wire:message label=POOL_SUBSCRIBE

@@ -29,14 +29,13 @@ const (
 
 	// QueueBatches announces that all messages of a pool consumer can fail together, and those of other consumers with
 	// its name too. Every retry on its last attempt then needs CreditSuspect, and waits while they hold another message
-	// that is near its limit. Release 0.5.0 answers UNSUPPORTED.
+	// that is near its limit.
 	QueueBatches uint16 = 1 << 7
 )
 
 // AnyLease is the lease of a SettleItem with which a consumer with QueueLateAcks acks, nacks or extends one message,
 // whichever consumer holds it. In an ordered subscription, other consumers keep their messages. Extending a ready message
-// leases it without counting an attempt. The answer is LEASE_LOST if nothing changed. Until every node runs 0.4.0, it
-// counts as a lease that has ended.
+// leases it without counting an attempt. The answer is LEASE_LOST if nothing changed.
 const AnyLease uint64 = 1<<64 - 1
 
 // QueueSubscribe makes the connection a consumer of a queue in the handle's partition. The broker sends DELIVER runs
@@ -147,7 +146,7 @@ const (
 	SettleRelease SettleVerb = 3 // returned unprocessed: the attempt does not count
 	SettleExtend  SettleVerb = 4 // extend the whole lease to Millis from now; 0 = the subscription's visibility
 	SettleDead    SettleVerb = 5 // failed permanently: move to the dead-letter topic
-	SettleSnooze  SettleVerb = 6 // ready again after Millis, and the attempt does not count; refused until every node runs 0.4.0
+	SettleSnooze  SettleVerb = 6 // ready again after Millis, and the attempt does not count
 )
 
 // String names the verb.
@@ -220,9 +219,6 @@ type SettleRefusal struct {
 
 // Err returns the refusal as an error with its code and text.
 func (r *SettleRefusal) Err() *Error {
-	if r.Status == BadRequest && r.Detail == "unknown verb 6 of SETTLE" { // how versions up to 0.3.0 refuse SettleSnooze
-		return &Error{Code: Unsupported, Detail: "snoozing needs a broker newer than version 0.3.0"}
-	}
 	return &Error{Code: r.Status, Detail: r.Detail, whole: true}
 }
 

@@ -35,8 +35,7 @@ const (
 	SettledLost     SettledVerb = 8 // the lease expired: ready again at At
 
 	// SettledSnoozed makes messages ready again at At without counting the attempt. Its reason starts with SnoozePrefix.
-	// A record stores it as SettledLost, so that version 0.3.0 replays it to the same state; that version would take an
-	// unknown verb for the end of the job. No consumer chooses the reason of a lost lease.
+	// A record stores it as SettledLost. That is unambiguous, because no consumer chooses the reason of a lost lease.
 	SettledSnoozed SettledVerb = 9
 )
 
@@ -93,8 +92,7 @@ func (m *SettleRecord) AppendTo(dst []byte) []byte {
 	return dst
 }
 
-// afterDecode restores the verb of snoozes. They are stored as SettledLost with a marked reason, so that version 0.3.0
-// can read the log.
+// afterDecode restores the verb of snoozes. They are stored as SettledLost with a marked reason.
 func (m *SettleRecord) afterDecode(*cursor) {
 	// AddIfFits caches the encoded size, and computes it again if it is 0.
 	m.size = 0

@@ -15,7 +15,7 @@ const (
 const OffsetsHistory uint16 = 1
 
 // OffsetsUnconfirmed is the OFFSETS request flag with which leaders answer without asking a quorum, so that a leader which
-// has just been replaced may report an old end. Releases up to 0.4.0 refuse it.
+// has just been replaced may report an old end.
 const OffsetsUnconfirmed uint16 = 2
 
 // Subscribe starts delivery of one partition to the client: DELIVER runs of complete frames, while there is credit. The

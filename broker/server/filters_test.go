@@ -1,15 +1,12 @@
 package server_test
 
 import (
-	"context"
 	"errors"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/wiretest"
@@ -54,21 +51,6 @@ func TestAFilterPassesFramesWithAnUnknownCodec(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, protocol.QueueCounts{Accepted: 4, Ready: 3}, info.Counts)
 	})
-}
-
-func TestTheClientSendsNoFilterToABrokerWithoutFilters(t *testing.T) {
-	old, err := clienttest.StartMemory(clienttest.MemoryOptions{})
-	require.NoError(t, err)
-	defer old.Close()
-	c, err := client.Open(t.Context(), old.Addr())
-	require.NoError(t, err)
-	defer c.Close()
-	q, err := c.Queue("t", "q", client.Match("type=a"))
-	require.NoError(t, err)
-	_, err = q.Ensure(t.Context())
-	require.ErrorContains(t, err, "has no filters")
-	err = q.Work(t.Context(), 1, func(context.Context, *client.Delivery) error { return nil })
-	require.ErrorContains(t, err, "has no filters")
 }
 
 func TestAFilterExaminesAHugeFrameInSeveralSteps(t *testing.T) {

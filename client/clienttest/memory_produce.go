@@ -29,8 +29,8 @@ func (c *memoryConn) data(f []byte) error {
 	if err != nil {
 		return c.refuseRun(err)
 	}
-	if protocol.Frame(run.Bytes).HasIDs() { // as every broker without protocol.FeatureIDs does
-		return c.refuseRun(&protocol.Error{Code: protocol.BadRequest, Detail: "producer id 0"})
+	if protocol.Frame(run.Bytes).HasIDs() {
+		return c.refuseRun(&protocol.Error{Code: protocol.Unsupported, Detail: "message IDs"})
 	}
 	base, parts, err := c.m.appendRun(p, &run)
 	switch {

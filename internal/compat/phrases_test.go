@@ -22,8 +22,6 @@ var releasedRefusals = []struct {
 	dir    string // of the package that writes it
 	source string // in that package
 }{
-	{rpc.UnknownOpcode, protocol.Unsupported, "unknown opcode 0x7f", "broker/server", `"unknown opcode 0x%02x"`},
-	{rpc.UnknownOpcodeDenied, protocol.Denied, "OPCODE_127 needs the right admin", "protocol", `"OPCODE_" +`},
 	{rpc.UnknownSetting, protocol.BadRequest, "unknown topic setting 99", "protocol", `"unknown topic setting %d"`},
 	{rpc.UnknownSetting, protocol.BadRequest, "unknown queue setting 199", "protocol", `"unknown queue setting %d"`},
 	{rpc.UnknownQueue, protocol.UnknownSubscription, "topic orders has no queue mail",

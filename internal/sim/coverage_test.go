@@ -27,8 +27,9 @@ var unused = map[string]string{
 	"operation GROUP_INSPECT": "only the gateway sends it; its simulation uses it",
 	"operation SCRAM_LIST":    "only the gateway sends it; it is routed like USER_LIST",
 	"operation ACL_LIST":      "only released clients send it; it is routed like RULE_LIST",
-	"operation RULE_CHECK":    "it is ACL_CHECK with an address",
-	"operation RULE_CHANGE":   "it shares its handler with ACL_PUT and ACL_DELETE",
+	"operation ACL_PUT":       "only released clients send it; it shares its handler with RULE_CHANGE",
+	"operation ACL_DELETE":    "only released clients send it; it shares its handler with RULE_CHANGE",
+	"operation ACL_CHECK":     "only released clients send it; it is RULE_CHECK without an address",
 	"operation ACL_EDIT":      "only the gateway sends it; it is committed like ACL_PUT",
 }
 

@@ -131,7 +131,7 @@ var Messages = []MessageSpec{
 	{"TopicCompact", "starts key compaction of partitions of the topic in the key, however little of them is dirty. The response comes at once; repeat the request as a preview to see the progress", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},
 	}},
-	{"TopicTrim", "removes the messages before a position from partitions of the topic in the key. The log then begins at the position. A broker up to 0.8.0 may keep the earlier messages of the segment that contains it", []MessageField{
+	{"TopicTrim", "removes the messages before a position from partitions of the topic in the key. The log then begins at the position", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},
 		{"to", "position", "", "the first message that stays", nil},
 	}},
@@ -249,7 +249,7 @@ var Messages = []MessageSpec{
 			{"groupheld", "groupheld", "", "", nil},
 		}},
 	}},
-	{"GroupReleased", "reports that the member has stopped reading partitions, and that its commits were answered. One that was not revoked is assigned again under a new epoch; up to release 0.5.0 it is ignored, as lost ones are. GROUP_LEAVE uses it without items, and releases everything", []MessageField{
+	{"GroupReleased", "reports that the member has stopped reading partitions, and that its commits were answered. One that was not revoked is assigned again under a new epoch. A lost one is ignored. GROUP_LEAVE uses it without items, and releases everything", []MessageField{
 		{"member", "u64", "", "", nil},
 		{"items", "list", "", "", []MessageField{
 			{"groupheld", "groupheld", "", "", nil},
@@ -468,7 +468,7 @@ var Messages = []MessageSpec{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "of the queue", nil},
 		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},
-		{"search", "u8", "", "a set of flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2: look for a task's id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of all, look for a UUID of version 7 around its time; 32: follow flows; 64: add details; 128: add the type and parent of a single job. Release 0.5.0 takes any flag for 1", nil},
+		{"search", "u8", "", "a set of flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2: look for a task's id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of all, look for a UUID of version 7 around its time; 32: follow flows; 64: add details; 128: add the type and parent of a single job", nil},
 		{"jobs", "list", "", "at most 32", []MessageField{
 			{"offset", "u64", "", "2^64 − 1 = none", nil},
 			{"ticket", "u64", "", "0 = none", nil},
@@ -647,7 +647,7 @@ var Messages = []MessageSpec{
 		{"args", "str", "", "its payload; with that of TOPIC_CREATE or TOPIC_ALTER, the quotas on topics and partitions are checked too", nil},
 	}},
 	{"PreflightReply", "confirms that the caller has the rights", []MessageField{
-		{"level", "u32", "", "the lowest metadata level among the nodes: 1 for release 0.2.0, 2 for 0.3.0, 3 for 0.4.0, 4 for 0.5.0", nil},
+		{"level", "u32", "", "the lowest metadata level among the nodes: 8 for release 0.9.0", nil},
 		{"topicRights", "u16", "", "the caller's rights on a topic with the key as its name, as in a Rule; with the bit kafka, also Kafka's operations", nil},
 		{"groupRights", "u16", "", "the same for a group", nil},
 		{"clusterRights", "u16", "", "the caller's rights on the cluster", nil},

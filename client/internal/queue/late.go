@@ -5,7 +5,7 @@ package queue
 // for at least the visibility timeout from then.
 
 // assuredUntil returns the time until which a lease of p that has just arrived certainly lasts: the visibility timeout
-// from when it was requested. With an older broker, which has no pool, credit may be unused for any length of time, so
+// from when it was requested. Without a pool, credit may be unused for any length of time, so
 // the arrival is the only estimate. The caller holds mu.
 func (c *consumer) assuredUntil(p *queuePart, received int64) int64 {
 	if c.pool.on {

@@ -29,7 +29,7 @@ import (
 //
 // Ownership: guarded by the consumer's mu.
 type pool struct {
-	on          bool // the connection has protocol.FeaturePool; otherwise each partition has a fixed share of credit
+	on          bool // off for a redrive and with a test double; each partition has a fixed share of credit
 	strict      bool
 	fair        bool  // rounds chooses the partition, instead of next
 	waitsInTurn bool  // a timer will clear blocked; see pickFairly

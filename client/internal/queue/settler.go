@@ -60,11 +60,6 @@ func (s *settle) failure(err error) error {
 	return s.d.failure(s.verb, s.unknown, err)
 }
 
-// isVerdictToSnooze reports whether a handler of Work returned a snooze, so that no caller would see its refusal.
-func (s *settle) isVerdictToSnooze() bool {
-	return s.verb == protocol.SettleSnooze && s.wait == nil && s.then == nil
-}
-
 // continues reports whether the settlement b can share one item of a request with a: it has the same verb, lease, delay
 // and reason, and begins at the offset where a ends. Extensions are never merged, nor are settlements that are being
 // retried alone.
@@ -280,7 +275,7 @@ func resendable(err error) bool {
 func (c *consumer) handleResponse(r *settleRequest) {
 	err := r.read()
 	unknown := errors.Is(err, wire.ErrDisconnected) && r.Sent() // sent, but not answered
-	var cannotSnooze, limit error
+	var limit error
 	c.mu.Lock()
 	// connErr is an error that calls for a new connection.
 	from, connErr := 0, error(nil)
@@ -315,9 +310,6 @@ func (c *consumer) handleResponse(r *settleRequest) {
 				s.alone = s.alone || len(list) > 1 && !resendable(cause)
 				s.unknown = s.unknown || unknown
 				c.pushPending(s)
-			case s.isVerdictToSnooze() && errors.Is(cause, protocol.Unsupported): // the broker is too old to snooze
-				s.verb, cannotSnooze = protocol.SettleNack, cause // keeps the delay, which an expired lease would not
-				c.pushPending(s)
 			// Try again under the lease that reclaims the delivery.
 			case cause != nil && errors.Is(cause, protocol.LeaseLost) && c.retargetLost(s):
 				c.pushPending(s)
@@ -339,7 +331,7 @@ func (c *consumer) handleResponse(r *settleRequest) {
 	}
 	// Collect the requests for more messages, and remove this request from the counts.
 	r.credits = c.credits(r.credits[:0])
-	if !c.pool.on { // an older broker: refill this partition's fixed share once half of it is free
+	if !c.pool.on { // refill this partition's fixed share once half of it is free
 		r.credits = c.creditOf(r.credits, r.part, max(1, r.part.window/2))
 	}
 	conn, wake := c.sendConn, len(c.callbacks) > 0 || c.shuttingDown || c.goAway || c.sendConn == nil
@@ -352,9 +344,6 @@ func (c *consumer) handleResponse(r *settleRequest) {
 	// Logging, sending and waking happen outside the lock.
 	if limit != nil {
 		c.logLimit(limit)
-	}
-	if cannotSnooze != nil {
-		c.peer.Log.Warn("cannot snooze, so the retry uses an attempt", "subscription", c.cfg.Spec.Name, "reason", cannotSnooze)
 	}
 	c.post(conn, r.credits)
 	c.resolve(r.outs)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -282,9 +283,6 @@ func (c *consumer) subscribeAfter(p *queuePart, open *wire.Call) {
 		if err != nil {
 			return fmt.Errorf("partition %d: %w", p.number, err)
 		}
-		if err := c.connSet.Conn(p.number).CheckFilter(&c.cfg.Spec); err != nil {
-			return err
-		}
 		p.handle = reply.Handle
 		k := c.startSubscribe(p)
 		c.connSet.After(k, func() error {
@@ -397,7 +395,7 @@ func (c *consumer) startSubscribe(p *queuePart) *wire.Call {
 	m.Credit = uint32(p.credit)
 	pooled, started := c.pool.on, p.started
 	c.mu.Unlock()
-	m.Spec = p.conn.SpecToSend(m.Spec)
+	m.Spec = settingrules.WithTaggedFilter(m.Spec)
 	if pooled {
 		// The position tells the broker which messages the application has started, so that the others lose no attempt.
 		m := protocol.PoolSubscribe{QueueSubscribe: m, Lease: started.lease, Offset: started.offset}

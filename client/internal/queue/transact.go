@@ -147,7 +147,7 @@ func (c *consumer) endTransaction(list []*Delivery, err error) {
 		c.free(d)
 	}
 	credits := c.credits(nil)
-	if !c.pool.on { // an older broker: refill this partition's fixed share once half of it is free
+	if !c.pool.on { // refill this partition's fixed share once half of it is free
 		credits = c.creditOf(credits, first.part, max(1, first.part.window/2))
 	}
 	conn, wake := c.sendConn, len(c.callbacks) > 0 || c.shuttingDown || c.goAway

@@ -12,16 +12,15 @@ import (
 //
 // Ownership: one goroutine.
 type Identity struct {
-	seen   bool
-	id     uint64 // 0 = there was no topic
-	denied bool
+	seen bool
+	id   uint64 // 0 = there was no topic
 }
 
 // Changed requests the topic's id and reports whether it differs from the previous one. Call it after OPEN and before
 // SUBSCRIBE: if the topic is replaced in between, the handle is refused.
 //
-// It is always false for a peer without a data directory, which is a test double, and for a user who may not describe
-// the topic on a broker that does not know protocol.DescribeIdentity.
+// It is always false for a peer without a data directory, which is a test double, and for a user who may not use
+// the topic, whose SUBSCRIBE will be refused.
 //
 // Errors: those of the call, except protocol.UnknownTopic and protocol.Denied.
 func (t *Identity) Changed(ctx context.Context, c *Conn, topic string) (bool, error) {
@@ -32,17 +31,10 @@ func (t *Identity) Changed(ctx context.Context, c *Conn, topic string) (bool, er
 	k := NewCall()
 	k.Flags = protocol.DescribeIdentity
 	payload, _, err := c.Start(k, protocol.OpTopicDescribe, 0, topic, nil).Wait(ctx)
-	if errors.Is(err, protocol.Unsupported) { // an older broker: ask for the whole description, which needs the right
-		// Do not ask again after a denial, because every refusal is written to the audit log.
-		if t.denied {
-			return false, nil
-		}
-		payload, _, err = c.Start(NewCall(), protocol.OpTopicDescribe, 0, topic, nil).Wait(ctx)
-	}
 	if err == nil {
 		err = info.Decode(payload)
 	}
-	if t.denied = errors.Is(err, protocol.Denied); t.denied {
+	if errors.Is(err, protocol.Denied) {
 		return false, nil
 	}
 	if err != nil && !errors.Is(err, protocol.UnknownTopic) {
@@ -52,6 +44,3 @@ func (t *Identity) Changed(ctx context.Context, c *Conn, topic string) (bool, er
 	t.seen, t.id = true, info.ID
 	return changed, nil
 }
-
-// Denied reports whether the broker refused to reveal the id, in which case Changed cannot detect a change.
-func (t *Identity) Denied() bool { return t.denied }

@@ -16,7 +16,7 @@ func refusalWith(detail string) *protocol.Error {
 }
 
 func TestASettingThatIsNewerThanTheBrokerIsNamed(t *testing.T) {
-	for owner, table := range map[string][]protocol.SettingSpec{"topic": protocol.Settings, "queue": protocol.QueueSettings, "subscription": protocol.QueueSettings} {
+	for owner, table := range map[string][]protocol.SettingSpec{"topic": protocol.Settings, "queue": protocol.QueueSettings} {
 		for spec := range slices.Values(table) {
 			got := refusalWith(fmt.Sprintf("unknown %s setting %d", owner, spec.ID))
 			require.ErrorIs(t, got, protocol.BadRequest)

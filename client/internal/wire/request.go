@@ -69,10 +69,6 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 // attempt records that its outcome is unknown, which limits retries. pause is how long the broker asks the client to
 // wait before the next attempt.
 func (r *request) attempt(ctx context.Context, c *Conn) (reply []byte, pause time.Duration, err error) {
-	payload, err := r.payloadFor(c)
-	if err != nil {
-		return nil, 0, err
-	}
 	handle, pause, err := r.bind(ctx, c)
 	if err != nil {
 		return nil, pause, err
@@ -82,7 +78,7 @@ func (r *request) attempt(ctx context.Context, c *Conn) (reply []byte, pause tim
 	}
 	call := NewCall()
 	call.Flags = r.flags
-	reply, pause, err = awaitAnswer(ctx, c.Start(call, r.op, handle, r.key, payload))
+	reply, pause, err = awaitAnswer(ctx, c.Start(call, r.op, handle, r.key, r.payload))
 	mayHaveRun := err != nil && call.Sent() && !refused(err)
 	if mayHaveRun && rpc.HasEffect(r.op, r.flags, r.payload) {
 		r.unknownOutcome = cmp.Or(r.unknownOutcome, err)

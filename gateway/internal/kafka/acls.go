@@ -57,11 +57,11 @@ func (c *conn) rules(ctx context.Context) ([]access.Rule, error) {
 		reserved += more
 		return c.request.reserve(ctx, more*(itemSize+access.MaxPattern))
 	}
-	all, err := accesswire.ListRules(func(op protocol.Opcode, from *access.RuleList, page accesswire.Reply) error {
+	all, err := accesswire.ListRules(func(from *access.RuleList, page *accesswire.RulePage) error {
 		if err := reserve(int(from.Skip)); err != nil {
 			return err
 		}
-		return c.broker.ask(ctx, op, 0, "", from, page)
+		return c.broker.ask(ctx, protocol.OpRuleList, 0, "", from, page)
 	})
 	if err != nil {
 		return nil, err

@@ -48,7 +48,7 @@ type ScramUser struct {
 // The number of users in a page.
 const (
 	ScramPage     = 200 // fits a control frame with the longest names
-	MaxScramUsers = 500 // release 0.7.0 sends that many
+	MaxScramUsers = 500 // the most that a reply may have
 )
 
 // ScramListReply is one page of the users that have keys, sorted by name.

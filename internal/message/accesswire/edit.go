@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// This file changes a list of access rules. The broker, the offline commands and clients of older brokers share it.
+// This file changes a list of access rules. The broker and the offline commands share it.
 //
 // Rules that differ only in their rights form a pair: at most one has native rights, and one has Kafka's operations.
 // Neither kind can express all of the other, so merging them would add or lose rights.

@@ -8,7 +8,7 @@ import (
 // MaxBatch bounds the rules of one message. Its bytes usually limit it first.
 const MaxBatch = 4096
 
-// HostRule is a rule with its host, which the released layout of a rule lacks.
+// HostRule is a rule with its host, which the layout of access.Rule lacks.
 type HostRule struct {
 	Host string // an IP address or a CIDR range; empty = any
 	Rule access.Rule

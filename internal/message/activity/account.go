@@ -241,7 +241,7 @@ func (c *Counts) MayNeedAttention() bool {
 
 // Account is the last minute of a queue in some of its partitions.
 type Account struct {
-	Partitions int           // release 0.5.0 keeps no account
+	Partitions int           // those that are counted
 	Covered    time.Duration // the least of the partitions
 	Counts     Counts
 	NextDue    time.Duration // no delayed batch is due earlier; valid if there are any

@@ -114,7 +114,7 @@ func TestJobsBehindATransactionAreInTheAccount(t *testing.T) {
 	}
 }
 
-func TestAccountLeavesOutThePartitionsOfAnOlderRelease(t *testing.T) {
+func TestAccountLeavesOutPartitionsWithoutOne(t *testing.T) {
 	var sum Reading
 	sum.Add(&Reading{Partitions: 2})
 	require.Nil(t, Explain(&sum, Coverage{Partitions: 2}, Subject{}).LastMinute)

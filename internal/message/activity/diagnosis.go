@@ -286,7 +286,7 @@ func (e *evidence) stalledRewind() string {
 	}
 	if e.RewindLeases == 0 {
 		awaited = "dead letters"
-		remedy = "let them be written, or complete the upgrade from version 0.8.0"
+		remedy = "let them be written"
 	}
 	return fmt.Sprintf("A rewind waits for %s in %s, where no other job has started for %s; %s",
 		awaited, humanize.Count(e.Rewinds, "partition"), span(e.RewindWait.Seconds()), remedy)

@@ -22,7 +22,7 @@ type FilterReading struct {
 	Behind   bool   // it needs more than one step to reach the end of a partition
 	Failing  bool   // it cannot read or write the log
 
-	// Unmatched has the values that none of Compared messages has matched. Release 0.7.0 sends neither.
+	// Unmatched has the values that none of Compared messages has matched.
 	Unmatched []string `json:",omitempty"`
 	Compared  uint64   `json:",omitzero"`
 }

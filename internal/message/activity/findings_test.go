@@ -51,7 +51,7 @@ func TestJobsAreCountedOverTheTimeThatEachPartitionWasMeasured(t *testing.T) {
 	var received, sum Reading
 	require.NoError(t, json.Unmarshal(sent, &received))
 	sum.Add(&received)
-	sum.Add(&Reading{Partitions: 2, Measured: 10 * time.Second, Rates: Rates{Superseded: 4}}) // from release 0.5.0
+	sum.Add(&Reading{Partitions: 2, Measured: 10 * time.Second, Rates: Rates{Superseded: 4}})
 	sum.AddWorker("w", WorkerReading{Connected: true})
 	require.Contains(t, Explain(&sum, Coverage{Partitions: 4}, Subject{}).Diagnosis, "replaced 200 jobs in the last minute")
 }

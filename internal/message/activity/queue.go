@@ -20,7 +20,7 @@ type Queue struct {
 
 	UnmatchedValues []string `json:"unmatched_values,omitempty" doc:"The values of the filter that no message has matched since the filter was set, or since the partitions got their leaders. At most 4,096 bytes."`
 
-	LastMinute *LastMinute `json:"last_minute,omitzero" doc:"What came in, what waits and why, and how deliveries and jobs ended. Absent if no partition was measured by release 0.6.0 or later."`
+	LastMinute *LastMinute `json:"last_minute,omitzero" doc:"What came in, what waits and why, and how deliveries and jobs ended. Absent if no partition was measured."`
 }
 
 // Figures explain the backlog of a queue.

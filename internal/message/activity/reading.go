@@ -139,7 +139,7 @@ type Reading struct {
 	Keyless *Job   `json:",omitempty"` // in a fair queue: the job whose parts have no key, and precede other such parts
 
 	Unmeasured     uint64        // of Ready, those in partitions that have been measured for less than an Interval
-	Measured       time.Duration // the time that Rates cover; 0 from release 0.4.0
+	Measured       time.Duration // the time that Rates cover
 	Rates          Rates         // within Window
 	Totals         Totals        `json:",omitzero"` // only in a sum of readings; see totals
 	Recent         Rates         // within the last one or two Intervals
@@ -292,7 +292,7 @@ func (w *WorkerReading) holdsLonger(o *WorkerReading) bool {
 }
 
 // totals returns the numbers of messages within Window. A sum cannot derive them from its rates, because a partition
-// with a new leader has been measured for a shorter time than the others. Release 0.5.0 sends only the rates.
+// with a new leader has been measured for a shorter time than the others. One partition's reading has only rates.
 func (r *Reading) totals() Totals {
 	if r.Totals != (Totals{}) {
 		return r.Totals

@@ -138,7 +138,7 @@ var repeatedChanges = map[string]repeatedChange{
 		func(ctx context.Context, c *client.Client) bool {
 			return second(c.DescribeCron(ctx, "t", "new", 1)) == nil
 		}},
-	"rule": {protocol.OpACLPut,
+	"rule": {protocol.OpRuleChange,
 		func(ctx context.Context, c *client.Client) error { return c.PutRule(ctx, someRule) },
 		func(ctx context.Context, c *client.Client) error { return c.DeleteRule(ctx, someRule) },
 		func(ctx context.Context, c *client.Client) bool {

@@ -66,7 +66,6 @@ type Status struct {
 
 	Balancing string `json:"balancing,omitempty"` // what the balancer does or waits for, for people
 
-	// Releases up to 0.3.0 leave these out.
 	Upgrade         string `json:"upgrade,omitempty"` // an UpgradeState
 	PreviousRelease string `json:"previous_release,omitempty"`
 	CanReturn       *bool  `json:"can_return,omitempty"` // to PreviousRelease

@@ -1,7 +1,7 @@
 package clusterinfo
 
 // CopyProgress is how far the replicas of a node have caught up after a replacement, a move, a rebuild or an absence.
-// It leaves out archives, and partitions whose leaders run release 0.5.0 or older.
+// It leaves out archives.
 type CopyProgress struct {
 	BytesLeft      uint64
 	BytesTotal     uint64 // of all its replicas, once they have caught up

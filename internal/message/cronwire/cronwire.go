@@ -20,7 +20,7 @@ const (
 	MaxTimes      = 100      // upcoming times in a reply, for each schedule
 )
 
-// MaxPage bounds the schedules of one reply. Clients of release 0.5.0 and older refuse more.
+// MaxPage bounds the schedules of one reply.
 const MaxPage = 1000
 
 // Headers that the broker adds to the message of an occurrence.

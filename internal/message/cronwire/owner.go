@@ -6,8 +6,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// The owner of a schedule is the first header of its Spec, in replies and in the log, so that version 0.2.0 can read the
-// records and keeps the owner in its checkpoints. The header is left out of the schedule's messages.
+// The owner of a schedule is the first header of its Spec, in replies and in the log. The header is left out of the
+// schedule's messages.
 const headerOwner = "x-cron-owner"
 
 // WithOwner returns a checked definition with its owner added as the first header. An empty owner means none, and
@@ -32,8 +32,8 @@ func SplitOwner(stored Spec) (spec Spec, owner string) {
 	return stored, string(value)
 }
 
-// ownedMark ends the stored expression of a schedule that has an owner. Version 0.2.0 ignores it when it parses, and
-// never stores it for a client, so a header that a user gave to that version names no owner.
+// ownedMark ends the stored expression of a schedule that has an owner. Schedules that version 0.2.0 stored
+// lack it, so a user's header in one of them names no owner.
 const ownedMark = " "
 
 // ToStored returns a normalized definition in the form in which it is stored, which includes its owner: as the first

@@ -150,7 +150,7 @@ type branchOutcome struct {
 // use, or that has no queue, is listed as unreached. Any other error is a failure.
 func (o *branchOutcome) note(topic string, err error) {
 	switch {
-	case isGone(err), errors.Is(err, protocol.Unsupported): // release 0.7.0 cannot list branches, and leaves them running
+	case isGone(err):
 	case errors.Is(err, protocol.Denied), errors.Is(err, errNoQueue):
 		o.unreached = append(o.unreached, topic)
 	default:
@@ -273,7 +273,7 @@ func (t *Tracker) listShare(ctx context.Context, step *Step, share *jobwire.Link
 
 // unlessHidden drops the errors after which a flow is shown without some of its additional successors.
 func unlessHidden(err error) error {
-	if isGone(err) || errors.Is(err, errNoQueue) || errors.Is(err, protocol.Denied) || errors.Is(err, protocol.Unsupported) {
+	if isGone(err) || errors.Is(err, errNoQueue) || errors.Is(err, protocol.Denied) {
 		return nil
 	}
 	return err

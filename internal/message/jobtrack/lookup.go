@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
@@ -22,9 +21,8 @@ import (
 )
 
 const (
-	maxRequests    = 256 // of each kind at a time: those that the broker holds, and the others
-	fanOut         = 16  // requests of one lookup at a time
-	legacyInterval = 10 * time.Second
+	maxRequests = 256 // of each kind at a time: those that the broker holds, and the others
+	fanOut      = 16  // requests of one lookup at a time
 
 	allIDs = jobwire.ForgottenIDs | jobwire.TimedIDs // the whole search for an ID in one partition
 )
@@ -43,13 +41,12 @@ type Request interface{ AppendTo([]byte) []byte }
 
 // Tracker is safe for concurrent use. Its goroutines end with their last request, once nobody waits.
 type Tracker struct {
-	broker      Broker
-	now         func() time.Time
-	timeout     time.Duration
-	hold        time.Duration
-	asking      chan struct{} // one element for each request that the broker does not hold
-	holding     chan struct{} // one for each that it may hold
-	unsupported atomic.Pointer[time.Time]
+	broker  Broker
+	now     func() time.Time
+	timeout time.Duration
+	hold    time.Duration
+	asking  chan struct{} // one element for each request that the broker does not hold
+	holding chan struct{} // one for each that it may hold
 
 	mu     sync.Mutex
 	groups map[Queue]*group
@@ -239,13 +236,6 @@ func (t *Tracker) ask(ctx context.Context, op protocol.Opcode, topic string, req
 	}
 }
 
-// legacy reports whether the broker has recently refused JOB_LOOKUP as unsupported, as version 0.4.0 does, so that
-// JOB_STATUS must be used. The answer expires after legacyInterval, so that an upgrade is noticed.
-func (t *Tracker) legacy() bool {
-	at := t.unsupported.Load()
-	return at != nil && t.now().Sub(*at) < legacyInterval
-}
-
 func allFailed(n int, err error) []Answer { return slices.Repeat([]Answer{{Err: err}}, n) }
 
 // lookUp looks up at most jobwire.MaxLookups jobs of one queue, and returns an answer for each. It adds the topic, the
@@ -278,18 +268,9 @@ func (t *Tracker) inQueue(ctx context.Context, q Queue, jobs []jobwire.Selector,
 	return t.inAllPartitions(ctx, q, jobs, available)
 }
 
-// inPartition looks up jobs of one partition with a single JOB_LOOKUP, and returns an answer for each. A broker that
-// lacks that request is asked for one job at a time.
+// inPartition looks up jobs of one partition with a single JOB_LOOKUP, and returns an answer for each.
 func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selector, search jobwire.Search) []Answer {
-	if t.legacy() {
-		return t.oneByOne(ctx, q, jobs)
-	}
 	payload, err := t.ask(ctx, protocol.OpJobLookup, q.Topic, &jobwire.Lookups{Queue: q.Queue, Search: search | jobwire.WithDetails, Jobs: jobs})
-	// The time is noted, so that legacy skips the request for a while.
-	if errors.Is(err, protocol.Unsupported) {
-		t.unsupported.Store(new(t.now()))
-		return t.oneByOne(ctx, q, jobs)
-	}
 	var reply jobwire.Findings
 	if err == nil {
 		err = reply.Decode(payload)
@@ -305,25 +286,6 @@ func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selec
 			answers[i].Err = &protocol.Error{Code: f.Code, Detail: f.Error}
 			// NO_QUORUM for a single job concerns another partition, because an outage of this one fails the whole request.
 			answers[i].elsewhereDown = f.Code == protocol.NoQuorum
-		}
-	}
-	return answers
-}
-
-// oneByOne looks up jobs with one JOB_STATUS each, for a broker that lacks JOB_LOOKUP. After an error that may pass,
-// such as an outage, the remaining jobs get that error without being asked for.
-func (t *Tracker) oneByOne(ctx context.Context, q Queue, jobs []jobwire.Selector) []Answer {
-	answers := make([]Answer, len(jobs))
-	for i, j := range jobs {
-		payload, err := t.ask(ctx, protocol.OpJobStatus, q.Topic,
-			&jobwire.Lookup{Partition: q.Partition, Name: q.Name, TopicID: q.TopicID, Offset: j.Offset, Ticket: j.Ticket, ID: j.ID})
-		switch a := &answers[i]; {
-		case err == nil:
-			a.Status.Partition, a.Err = q.Partition, a.Status.Decode(payload)
-		case t.mayPass(err):
-			return append(answers[:i], allFailed(len(jobs)-i, err)...)
-		default:
-			a.Err = err
 		}
 	}
 	return answers

@@ -10,7 +10,7 @@ import (
 
 // watch is the group's goroutine that follows the queue's changes with JOB_WATCH, and has the waits that they name
 // looked up again. It runs while the group has waits. After its first response and after any failure, changes may have
-// been missed, so all waits are looked up. With a broker that has no JOB_WATCH, that amounts to polling.
+// been missed, so all waits are looked up.
 func (g *group) watch() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -39,9 +39,6 @@ func (g *group) watch() {
 // nextChanges asks the broker which jobs have changed since cursor. The broker holds the request until there is a
 // change, but only a limited number of requests may be held at once. Beyond that, it asks for an immediate answer.
 func (g *group) nextChanges(cursor uint64) (changes jobwire.Changes, err error) {
-	if g.legacy() {
-		return changes, protocol.Unsupported
-	}
 	m, ask := jobwire.Watch{Queue: g.queue.Queue, Cursor: cursor}, g.ask
 	select {
 	case g.holding <- struct{}{}:

@@ -32,7 +32,7 @@ type Selector struct {
 // ByID reports whether the job has no position.
 func (s Selector) ByID() bool { return s.Offset == protocol.NoStop && s.Ticket == 0 }
 
-// Search is a set of flags that say how far a lookup goes. Release 0.5.0 takes any of them for ForgottenIDs.
+// Search is a set of flags that say how far a lookup goes.
 type Search uint8
 
 // The flags.
@@ -43,7 +43,7 @@ const (
 	Replacements                    // go from a job to the one that superseded it
 	TimedIDs                        // last of all, look for a TimedID around its time
 	Steps                           // go from a job to its last successor or its callback, within the partition
-	WithDetails                     // answer with Details; older releases do not
+	WithDetails                     // answer with Details
 	WithLabels                      // for a single job: read its type and its parent
 
 	AllMoves = Redrives | Replacements | Steps
@@ -61,7 +61,7 @@ type Lookups struct {
 	// Search is a set of flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2:
 	// look for a task's id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of
 	// all, look for a UUID of version 7 around its time; 32: follow flows; 64: add details; 128: add the type and
-	// parent of a single job. Release 0.5.0 takes any flag for 1.
+	// parent of a single job.
 	Search Search
 
 	Jobs []Selector `wire:"max=MaxLookups"` // at most 32
@@ -99,7 +99,7 @@ func (m *Findings) AppendTo(dst []byte) []byte {
 }
 
 // afterDecode is called by the generated decoder after the list of jobs. If more bytes follow, they are the details of
-// each job, which older brokers do not send.
+// each job, which WithDetails asks for.
 func (m *Findings) afterDecode(f *protocol.Fields) {
 	m.Detailed = f.More()
 	for i := 0; m.Detailed && i < len(m.Jobs); i++ {

@@ -29,7 +29,7 @@ type Status struct {
 	TopicID  uint64                // the id of the topic
 }
 
-// ReasonFiltered is the Error of a settled job that the queue's filter kept out. Clients up to 0.6.0 show it as it is.
+// ReasonFiltered is the Error of a settled job that the queue's filter kept out.
 const ReasonFiltered = "filtered: it did not match the queue's filter"
 
 // Filtered reports whether the queue's filter kept the job out.

@@ -34,7 +34,7 @@ const (
 	Await      protocol.Opcode = 0xD1 // replied to once the node has applied an index
 	Roster     protocol.Opcode = 0xD2 // one-way: the members that the sender knows
 	Removed    protocol.Opcode = 0xD3 // one-way: the former members that the sender knows
-	Fitness    protocol.Opcode = 0xD4 // one-way: the sender's fitness. Release 0.2.0 ignores it and sends none, so it counts as fit
+	Fitness    protocol.Opcode = 0xD4 // one-way: the sender's fitness
 	Digest     protocol.Opcode = 0xD5 // a digestRequest about the node's replica; the reply is a digestReply
 	Balance    protocol.Opcode = 0xD6 // a balanceRequest; the reply is a balanceReply
 	Backup     protocol.Opcode = 0xD7 // a backupStep; the reply lists partitions
@@ -44,12 +44,12 @@ const (
 	Follower   protocol.Opcode = 0xDB // to a leader: a forward.LogQuery; the reply is []forward.LogState
 	BackupRead protocol.Opcode = 0xDC // a clusterinfo.BackupRead; the reply is the data
 	Seed       protocol.Opcode = 0xE8 // a seedRequest: the node copies partitions of a restore with BackupRead
-	Clock      protocol.Opcode = 0xDD // the reply is a clockReport. Release 0.2.0 answers UNSUPPORTED
-	Activity   protocol.Opcode = 0xDE // a query of package monitor. Release 0.2.0 answers UNSUPPORTED
+	Clock      protocol.Opcode = 0xDD // the reply is a clockReport
+	Activity   protocol.Opcode = 0xDE // a query of package monitor
 	Archive    protocol.Opcode = 0xDF // an archiveRequest: the node copies what its replica lacks of another node's archive
-	Level      protocol.Opcode = 0xE6 // the reply is the highest level that the node has reached, u32. Release 0.3.0 answers UNSUPPORTED
+	Level      protocol.Opcode = 0xE6 // the reply is the highest level that the node has reached, u32
 
-	// Between the partitions of a queue. Release 0.4.0 answers UNSUPPORTED.
+	// Between the partitions of a queue.
 	Tokens   protocol.Opcode = 0xF0 // a clusterapi.TokenRequest
 	Suspects protocol.Opcode = 0xF1 // a clusterapi.SuspectQuery
 
@@ -57,13 +57,12 @@ const (
 	Slots     protocol.Opcode = 0xF2 // a clusterapi.SlotQuery
 	SlotFreed protocol.Opcode = 0xF3 // a clusterapi.QueuePlace
 
-	Memory protocol.Opcode = 0xF8 // the reply is a budget.Report. Release 0.5.0 answers UNSUPPORTED
+	Memory protocol.Opcode = 0xF8 // the reply is a budget.Report
 
-	// Access has a version of the users and rules, u64. The reply is empty, or a newer version and its table. Release
-	// 0.7.0 answers UNSUPPORTED.
+	// Access has a version of the users and rules, u64. The reply is empty, or a newer version and its table.
 	Access protocol.Opcode = 0xFA
 
-	// Tunnel names a member. As a call it asks whether the node reaches that member directly; release 0.3.0 answers
-	// UNSUPPORTED. After a handshake it turns the connection into one to that member.
+	// Tunnel names a member. As a call it asks whether the node reaches that member directly.
+	// After a handshake it turns the connection into one to that member.
 	Tunnel protocol.Opcode = 0xE2
 )

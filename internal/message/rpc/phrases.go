@@ -19,13 +19,8 @@ type Phrase struct {
 
 // The refusals that are recognized by their text.
 var (
-	// UnknownOpcode: the broker's release lacks the request.
-	UnknownOpcode = phrase(protocol.Unsupported, `^unknown opcode`)
-	// UnknownOpcodeDenied: the same, from an early release that checks rights first and cannot name the opcode.
-	UnknownOpcodeDenied = phrase(protocol.Denied, `^OPCODE_`)
-	// UnknownSetting: the broker's release lacks a setting. It captures the setting's owner and ID. Early releases call
-	// a queue a subscription.
-	UnknownSetting = phrase(protocol.BadRequest, `^unknown (topic|queue|subscription) setting (\d+)(?:;|$)`)
+	// UnknownSetting: the broker's release lacks a setting. It captures the setting's owner and ID.
+	UnknownSetting = phrase(protocol.BadRequest, `^unknown (topic|queue) setting (\d+)(?:;|$)`)
 	// UnknownQueue captures the topic that lacks a queue.
 	UnknownQueue = phrase(protocol.UnknownSubscription, `^topic (\S+) has no queue`)
 	// QueueBackfilling: a new queue cannot answer yet.

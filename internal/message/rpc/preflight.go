@@ -7,7 +7,7 @@ import (
 
 // This file defines PREFLIGHT, with which a gateway learns whether its user may make a request, and how far
 // the cluster is upgraded. The broker runs the request's own authorization, so the gateway needs no copy of the rules,
-// and a refusal is audited. Brokers up to release 0.3.0 answer UNSUPPORTED.
+// and a refusal is audited.
 
 // Preflight checks the caller's rights for a request without executing it; a refusal is that request's DENIED. The key is
 // that of the request.
@@ -35,7 +35,7 @@ type PreflightLevel uint32
 //
 //wire:message name=PreflightReply,label=PREFLIGHT reply
 type PreflightReply struct {
-	Level PreflightLevel // the lowest metadata level among the nodes: 1 for release 0.2.0, 2 for 0.3.0, 3 for 0.4.0, 4 for 0.5.0
+	Level PreflightLevel // the lowest metadata level among the nodes: 8 for release 0.9.0
 
 	TopicRights   access.Rights // the caller's rights on a topic with the key as its name, as in a Rule; with the bit kafka, also Kafka's operations
 	GroupRights   access.Rights // the same for a group

@@ -17,12 +17,12 @@ type Enforced struct {
 	schema  *jsonschema.Schema
 }
 
-// FetchEnforced returns the schema that a topic enforces now. That is none if the topic does not exist, its schema
-// only warns, or the broker is too old for schemas.
+// FetchEnforced returns the schema that a topic enforces now. That is none if the topic does not exist, or its
+// schema only warns.
 func FetchEnforced(ctx context.Context, broker rpc.Asker, topic string) (Enforced, error) {
 	var info Info
 	err := broker.Ask(ctx, protocol.OpSchemaGet, topic, &Get{}, &info)
-	if err == nil && info.Warn || errors.Is(err, protocol.UnknownSchema) || errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.Unsupported) {
+	if err == nil && info.Warn || errors.Is(err, protocol.UnknownSchema) || errors.Is(err, protocol.UnknownTopic) {
 		return Enforced{}, nil
 	}
 	e := Enforced{topic: topic, version: info.Version}

@@ -9,7 +9,7 @@ const ShareGroup = "kafka.share"
 // dead-letter topic are an operator's, and stay.
 const ShareAdopted = "kafka.share.adopted"
 
-// The values of the label ShareGroup. Release 0.5.0 writes only shareUsed, and accepts any value.
+// The values of the label ShareGroup. Release 0.5.0 stored only shareUsed.
 const (
 	shareUsed    = "true"
 	ShareCreated = "created" // it stays a share group's own queue when it gets dead letters or a backoff
@@ -26,7 +26,7 @@ func ShareMark(spec *protocol.SubscriptionSpec) string {
 }
 
 // CreatedByShareGroup reports whether a queue was created for a share group, as opposed to a native queue that a group
-// has joined. mark is the queue's label ShareGroup. Release 0.5.0 writes shareUsed for both, so with that mark the
+// has joined. mark is the queue's label ShareGroup. Release 0.5.0 stored shareUsed for both, so with that mark the
 // queue's settings decide.
 func CreatedByShareGroup(mark string, spec *protocol.SubscriptionSpec) bool {
 	return mark == ShareCreated || mark == shareUsed && hasShareDefaults(spec)

@@ -57,7 +57,7 @@ func readFlow(r *protocol.Fields) []byte {
 	return readBytes(r)
 }
 
-// emittedTag is the whole trailer of a Request with Emitted. Brokers up to release 0.7.0 refuse it.
+// emittedTag is the whole trailer of a Request with Emitted.
 const emittedTag = 'E'
 
 // WithoutEmitted removes the flag Emitted from an encoded Request that has it, for a broker that is too old to know it.

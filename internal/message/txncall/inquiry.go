@@ -5,7 +5,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// OpInquire is the opcode of a Call with an Inquiry. Only nodes send it. Release 0.6.0 answers UNSUPPORTED.
+// OpInquire is the opcode of a Call with an Inquiry. Only nodes send it.
 const OpInquire protocol.Opcode = 0xA8
 
 // Inquiry asks a coordinator whether it will end a transaction that a partition has open.

@@ -30,7 +30,7 @@ const (
 	// ListPage bounds the transactional IDs of one reply, for the same reason.
 	ListPage = 100
 
-	// MaxListed is the page of release 0.7.0, whose user names are shorter.
+	// MaxListed is the most that a reply may have.
 	MaxListed = 150
 )
 
@@ -69,12 +69,6 @@ func ValidID(id string) error {
 type Producer struct {
 	ID    uint64 `wire:"name=producerID"` // below 2^63, and replaced when the epochs are used up; 0 = none
 	Epoch uint16 // 0 to 32,766; sequences start at 0 in each
-}
-
-// ReadProducer reads a Producer that is part of a larger structure.
-func ReadProducer(f *protocol.Fields) (m Producer) {
-	m.decode(f)
-	return m
 }
 
 // Partition names a partition of a transaction.
