@@ -27,8 +27,6 @@ import (
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/broker/clientcert"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/node/api"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
@@ -62,17 +60,13 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func start(t *testing.T, mapping string) *env { return startHeld(t, mapping, 0) }
-
-// startHeld is start with the upgrade held at a level; 0 = no hold.
-func startHeld(t *testing.T, mapping string, hold meta.Level) *env {
+func start(t *testing.T, mapping string) *env {
 	e := &env{t: t, ca: tlstest.NewAuthority(t, "ca"), other: tlstest.NewAuthority(t, "other"), caFile: filepath.Join(t.TempDir(), "ca.pem")}
 	e.trust(e.ca.PEM() + e.other.PEM())
 	put, token := access.NewToken([8 + access.TokenBytes]byte{1}, time.Time{})
 	e.token = token
 	e.cluster = clustertest.Start(t, clustertest.Options{Log: &e.log,
-		Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build.Level, o.Build.Hold = meta.CurrentLevel, hold },
-		Server:  func(o *server.Options) { o.Auth, o.TLS, o.PrincipalMapping = true, e.serverTLS(), mapping },
+		Server: func(o *server.Options) { o.Auth, o.TLS, o.PrincipalMapping = true, e.serverTLS(), mapping },
 		Prepare: func(disk vfs.FS) {
 			users := must(guard.Open(disk, func() int64 { return 1 }, slog.New(slog.DiscardHandler)))
 			require.NoError(t, users.Change(func(table *auth.Table) (*auth.Table, error) {

@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -52,15 +51,6 @@ func TestAManagerOfACLsCannotDenyAnAdminUnderAnotherName(t *testing.T) {
 			require.NoError(t, e.admin.DeleteRule(t.Context(), allowAdmin(granted)))
 		}
 		require.NoError(t, manager.AddRules(t.Context(), denyAdmin("CN=ops")))
-	})
-}
-
-func TestAPrincipalIsForwardedBeforeTheUpgradeIsComplete(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := startHeld(t, "RULE:^CN=(.*)$/$1/", meta.LevelPrincipals-1)
-		require.ErrorContains(t, e.admin.PutRule(t.Context(), allow("CN=shop")), "the upgrade is held")
-		e.put(allow("shop"))
-		require.NoError(t, e.kafka(e.ca.Issue("shop")).try())
 	})
 }
 

@@ -109,7 +109,7 @@ func (c *aclChanges) sendBatch(ctx context.Context, batch []accesswire.HostRule)
 		return
 	}
 	// These errors can be the fault of a single rule. Any other, such as a timeout, would fail the halves too.
-	mayConcernOne := errors.Is(err, protocol.BadRequest) || errors.Is(err, protocol.Denied) || errors.Is(err, protocol.Unsupported)
+	mayConcernOne := errors.Is(err, protocol.BadRequest) || errors.Is(err, protocol.Denied)
 	if half := len(batch) / 2; half > 0 && mayConcernOne {
 		c.sendBatch(ctx, batch[:half])
 		c.sendBatch(ctx, batch[half:])
@@ -124,14 +124,10 @@ func (c *aclChanges) sendBatch(ctx context.Context, batch []accesswire.HostRule)
 	}
 }
 
-// ask sends one batch of changes to the broker. A single rule without a host uses the older opcode ACL_EDIT, which
-// brokers of release 0.7.0 also serve.
+// ask sends one batch of changes to the broker.
 func (c *aclChanges) ask(ctx context.Context, batch []accesswire.HostRule) error {
 	if err := ctx.Err(); err != nil {
 		return err
-	}
-	if len(batch) == 1 && batch[0].Host == "" {
-		return c.broker.ask(ctx, protocol.OpACLEdit, 0, "", &accesswire.RuleEdit{Remove: c.remove, Rule: batch[0].Rule}, nil)
 	}
 	change := accesswire.RuleChange{Action: accesswire.Add, Items: batch}
 	if c.remove {

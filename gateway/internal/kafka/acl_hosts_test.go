@@ -71,7 +71,7 @@ func TestACLHostsNeverTakeTheGatewayForItsClient(t *testing.T) {
 func TestACLsOfOtherUsersAreStoredDespiteARefusedDeny(t *testing.T) {
 	for denied, want := range map[string][]string{"User:ann": {"User:bob"}, "User:*": nil} {
 		testenv.Run(t, func(t *testing.T) {
-			e := startSecured(t, "")
+			e := startSecured(t)
 			var q kmsg.CreateACLsRequest
 			acl := annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")
 			for _, acl.Principal = range []string{"User:ann", "User:bob", "User:*", denied} {
@@ -94,7 +94,7 @@ func TestACLsOfOtherUsersAreStoredDespiteARefusedDeny(t *testing.T) {
 
 func TestACLsAreCommittedInBatches(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := startSecured(t, "")
+		e := startSecured(t)
 		var q kmsg.CreateACLsRequest
 		for i := range access.MaxRules + 1 {
 			q.Creations = append(q.Creations, annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, fmt.Sprint("t", i)))
@@ -110,28 +110,9 @@ func TestACLsAreCommittedInBatches(t *testing.T) {
 	})
 }
 
-func TestACLsThatMustWaitForTheUpgradeLeaveTheirBatchAlone(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := startSecured(t, "0.7.0")
-		usual := annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")
-		certificate := usual
-		certificate.Principal = "User:CN=shop"
-		q := kmsg.CreateACLsRequest{Creations: []aclBinding{certificate, usual, annMay(kmsg.ACLOperationClusterAction, kmsg.ACLResourceTypeCluster, clusterResource)}}
-		r, err := q.RequestWith(t.Context(), e.root)
-		require.NoError(t, err)
-		for i, want := range []error{kerr.UnsupportedVersion, nil, kerr.UnsupportedVersion} {
-			require.ErrorIs(t, kerr.ErrorForCode(r.Results[i].ErrorCode), want)
-		}
-		require.ErrorIs(t, e.native.PutRule(t.Context(), access.Rule{Name: "ann", Pattern: "t", Rights: access.AllRights, Host: "::1"}), protocol.Unsupported)
-		_, err = e.native.PutUser(t.Context(), "CN=shop", access.UserChange{New: true})
-		require.ErrorIs(t, err, protocol.Unsupported)
-		require.Len(t, e.users.Table().Rules(), 1)
-	})
-}
-
 func TestACLsBesideANativeRuleAreListedOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := startSecured(t, "")
+		e := startSecured(t)
 		require.NoError(t, e.native.PutRule(t.Context(), access.Rule{Name: "ann", Pattern: "orders", Rights: access.RightsOf(protocol.RightRead)}))
 		require.NoError(t, e.createACL(e.root, annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")))
 		require.Len(t, e.users.Table().Rules(), 2)
@@ -143,7 +124,7 @@ func TestACLsBesideANativeRuleAreListedOnce(t *testing.T) {
 func TestACLManagerWithADistinguishedNameCannotAddNativeRules(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const name = `CN=Jo Müller+UID=7,O=a=2Cb:c/d`
-		e, ctx := startSecured(t, ""), t.Context()
+		e, ctx := startSecured(t), t.Context()
 		_, err := e.native.PutUser(ctx, name, access.UserChange{New: true, Password: new(annsPassword)})
 		require.NoError(t, err)
 		acl := annMay(kmsg.ACLOperationAlter, kmsg.ACLResourceTypeCluster, clusterResource)

@@ -22,27 +22,20 @@ var errNoAuthorizer = refuse(kerr.SecurityDisabled, "the broker has no authentic
 
 // accessError returns the code and the message of an error of a request that needs a right on the cluster.
 func accessError(err error) (int16, *string) {
-	switch {
-	case errors.Is(err, protocol.Denied):
+	if errors.Is(err, protocol.Denied) {
 		err = refuse(kerr.ClusterAuthorizationFailed, "%v", err)
-	case errors.Is(err, protocol.Unsupported):
-		err = refuse(kerr.UnsupportedVersion, "this needs a complete upgrade of the broker: %v", err)
 	}
 	return adminError(err)
 }
 
-// mayManage asks the broker whether the user may send op, a request that changes users or access rules, without sending
+// mayManage asks the broker whether the user may make a request that changes users or access rules, without sending
 // the request itself. A broker without authentication has neither users nor rules, which Kafka reports as
 // SECURITY_DISABLED.
-func (b *broker) mayManage(ctx context.Context, op protocol.Opcode) error {
+func (b *broker) mayManage(ctx context.Context, request *rpc.Preflight) error {
 	if !b.transport.NeedsAuth() {
 		return errNoAuthorizer
 	}
-	err := b.ask(ctx, protocol.OpPreflight, 0, "", rpc.PreflightOf(op, 0, nil), nil)
-	if errors.Is(err, protocol.BadRequest) { // the node does not know the opcode
-		return protocol.Unsupported
-	}
-	return err
+	return b.ask(ctx, protocol.OpPreflight, 0, "", request, nil)
 }
 
 // rules reads all access rules from the broker, page by page. The list can be long, so the current request reserves
@@ -128,7 +121,7 @@ func (c *conn) createACLs(ctx context.Context, q *kmsg.CreateACLsRequest, r *kms
 		}
 	}
 	// A user who may not manage ACLs gets the same refusal for every entry, and nothing is sent.
-	refused := c.broker.mayManage(ctx, protocol.OpACLEdit)
+	refused := c.broker.mayManage(ctx, rpc.PreflightOf(protocol.OpRuleChange, 0, &accesswire.RuleChange{Action: accesswire.Add}))
 	if refused == nil {
 		c.omitStored(ctx, changes)
 		changes.send(ctx)
@@ -160,7 +153,7 @@ func (c *conn) omitStored(ctx context.Context, changes *aclChanges) {
 // then fills in the result of each deletion.
 func (c *conn) deleteACLs(ctx context.Context, q *kmsg.DeleteACLsRequest, r *kmsg.DeleteACLsResponse) error {
 	var rules []access.Rule
-	refused := c.broker.mayManage(ctx, protocol.OpACLEdit)
+	refused := c.broker.mayManage(ctx, rpc.PreflightOf(protocol.OpRuleChange, 0, &accesswire.RuleChange{Action: accesswire.Add}))
 	if refused == nil {
 		rules, refused = c.acls(ctx)
 	}

@@ -11,12 +11,10 @@ import (
 	"github.com/rcrowley/go-metrics"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	core "github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/guard"
@@ -37,22 +35,22 @@ type secured struct {
 	onRequest func(verb string) // may be nil
 }
 
-func startSecured(t *testing.T, hold string) *secured { return startSecuredWith(t, hold, false) }
+func startSecured(t *testing.T) *secured { return startSecuredWith(t, false) }
 
 // startSecuredWith can make the gateway pass on the addresses of its clients.
-func startSecuredWith(t *testing.T, hold string, proxy bool) *secured {
+func startSecuredWith(t *testing.T, proxy bool) *secured {
 	put, token := access.NewToken([8 + access.TokenBytes]byte{1}, time.Time{})
 	e := &secured{env: &env{t: t}, users: addRoot(t, vfs.NewMem(), &put)}
 	e.broker = testenv.Start(t, brokertest.Options{
-		Broker: func(o *core.Options) { o.UpgradeHold = hold },
 		Server: func(o *server.Options) {
 			o.Auth, o.Guard = true, e.users
 			o.Proxies = []netip.Prefix{netip.PrefixFrom(proxyAddr, 32)}
+			refuse := o.Refuse
 			o.Refuse = func(verb string) error {
 				if e.onRequest != nil {
 					e.onRequest(verb)
 				}
-				return nil
+				return refuse(verb)
 			}
 		}})
 	e.native = e.broker.Client(client.Token(token))
@@ -96,7 +94,7 @@ func (e *env) deleteACLs(c *kgo.Client, op kmsg.ACLOperation) []kmsg.DeleteACLsR
 
 func TestACLsWithoutAnExactRuleAreRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := startSecured(t, "")
+		e := startSecured(t)
 		for name, change := range map[string]func(*aclBinding){
 			"an unknown address": func(b *aclBinding) { b.Host = "192.0.2.7" },
 			"a group of users":   func(b *aclBinding) { b.Principal = "Group:*" },
@@ -116,44 +114,21 @@ func TestACLsWithoutAnExactRuleAreRefused(t *testing.T) {
 	})
 }
 
-func TestACLsChangeANativeRuleOnlyIfItsMeaningStays(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := startSecured(t, "0.7.0") // which has one rule for a pattern
-		reader := access.RightsOf(protocol.RightRead, protocol.RightDescribe)
-		rules := []access.Rule{
-			{Name: "ann", Pattern: "orders", Rights: reader},
-			{Name: "ann", Match: access.MatchPrefix, Rights: reader},
-			{Name: "ann", Pattern: "blind", Rights: access.RightsOf(protocol.RightRead)},
-			{Name: "ann", Match: access.MatchGlob, Pattern: "*.log", Rights: reader},
-			{Subject: access.SubjectRole, Name: "producer", Pattern: "orders", Rights: reader},
-		}
-		for _, r := range rules {
-			require.NoError(t, e.native.PutRule(t.Context(), r))
-		}
-		require.NoError(t, e.createACL(e.root, annMay(kmsg.ACLOperationWrite, kmsg.ACLResourceTypeTopic, "orders")))
-		require.Equal(t, "kafka:read,write,describe,describe-configs", e.users.Table().Rules()[0].Rights.String())
-		for _, name := range []string{"*", "blind"} {
-			require.ErrorIs(t, e.createACL(e.root, annMay(kmsg.ACLOperationCreate, kmsg.ACLResourceTypeTopic, name)), kerr.InvalidRequest)
-		}
-		require.Len(t, e.deleteACLs(e.root, kmsg.ACLOperationAny), 8)
-		require.Equal(t, rules[3:], e.users.Table().Rules())
-	})
-}
-
 func TestACLsAllowNothingAfterARefusedDeny(t *testing.T) {
 	for refuser, host := range map[string]string{"gateway": "192.0.2.7", "broker": "*"} {
 		t.Run(refuser, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				e := startSecured(t, "0.7.0") // which has one rule for a pattern
-				inexact := access.Rule{Deny: true, Name: "ann", Pattern: "orders", Rights: access.RightsOf(protocol.RightWrite, protocol.RightAdmin)}
-				require.NoError(t, e.native.PutRule(t.Context(), inexact))
+				e := startSecured(t)
+				if refuser == "broker" {
+					e.broker.Fail("RULE_CHANGE", 1, protocol.BadRequest)
+				}
 				allow := annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "*")
 				deny := annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")
 				deny.PermissionType, deny.Host = kmsg.ACLPermissionTypeDeny, host
 
 				r, err := (&kmsg.CreateACLsRequest{Creations: []aclBinding{allow, deny}}).RequestWith(t.Context(), e.root)
 				require.NoError(t, err)
-				require.Equal(t, []access.Rule{inexact}, e.users.Table().Rules())
+				require.Empty(t, e.users.Table().Rules())
 				require.Equal(t, kerr.InvalidRequest.Code, r.Results[0].ErrorCode)
 				require.Contains(t, *r.Results[0].ErrorMessage, "not applied")
 			})
@@ -163,7 +138,7 @@ func TestACLsAllowNothingAfterARefusedDeny(t *testing.T) {
 
 func TestACLsKeepADenyIfAnAllowCannotBeDeleted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := startSecured(t, "")
+		e := startSecured(t)
 		rules := []access.Rule{
 			{Name: "ann", Match: access.MatchPrefix, Rights: access.RightsOf(protocol.RightRead, protocol.RightDescribe)},
 			{Deny: true, Name: "ann", Pattern: "salaries", Rights: access.RightsOf(protocol.RightRead)},
@@ -179,7 +154,7 @@ func TestACLsKeepADenyIfAnAllowCannotBeDeleted(t *testing.T) {
 
 func TestACLsOfTheClusterLoseTheirDeniesLast(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := startSecured(t, "")
+		e := startSecured(t)
 		alter := annMay(kmsg.ACLOperationAlter, kmsg.ACLResourceTypeCluster, clusterResource)
 		require.NoError(t, e.createACL(e.root, alter))
 		alter.PermissionType = kmsg.ACLPermissionTypeDeny
@@ -196,7 +171,7 @@ func TestACLsOfTheClusterLoseTheirDeniesLast(t *testing.T) {
 
 func TestACLsAreFoundWhileOthersAreDeleted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := startSecured(t, "")
+		e := startSecured(t)
 		for i := range 300 { // more than a page
 			rule := access.Rule{Name: "ann", Pattern: fmt.Sprintf("t%0240d", i), Rights: access.RightsOf(protocol.RightRead)}
 			require.NoError(t, e.native.PutRule(t.Context(), rule))
@@ -245,23 +220,6 @@ func TestACLsGiveANativeClientOnlyTheirPartOfARight(t *testing.T) {
 		require.NoError(t, e.createACL(asAnn, annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeGroup, "g")))
 		_, err := ann.PutUser(ctx, "ann", access.UserChange{Roles: new(access.RoleAdmin)})
 		require.ErrorIs(t, err, protocol.Denied)
-	})
-}
-
-func TestACLsAndSHA512WaitForTheUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e, ctx := startSecured(t, "0.6.0"), t.Context()
-		require.ErrorIs(t, e.createACL(e.root, annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")), kerr.UnsupportedVersion)
-		require.ErrorIs(t, e.setPassword(e.root, "ann", kadm.ScramSha512, annsPassword), kerr.UnsupportedVersion)
-		require.ErrorIs(t, e.native.PutRule(ctx, mayCertify("ann")), protocol.Unsupported)
-		require.ErrorIs(t, e.native.PutRule(ctx, access.Rule{Name: "ann", Pattern: "t", Rights: access.KafkaACL | access.KafkaAll}), protocol.Unsupported)
-
-		_, err := e.native.PutUser(ctx, "ann", access.UserChange{New: true, Password: new(annsPassword)})
-		require.NoError(t, err)
-		require.NoError(t, e.franz(withSCRAM("ann", annsPassword)).Ping(ctx))
-		stored, err := e.users.Table().Encode()
-		require.NoError(t, err)
-		require.NotContains(t, string(stored), "sha512")
 	})
 }
 

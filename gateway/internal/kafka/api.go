@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -145,4 +146,9 @@ func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kms
 		r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: a.min, MaxVersion: a.max})
 	}
 	return nil
+}
+
+// isLibrdkafka recognizes the names that librdkafka and its bindings give in ApiVersions.
+func isLibrdkafka(software string) bool {
+	return strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka")
 }

@@ -88,7 +88,7 @@ type assignment struct {
 
 	// A client that gives up a partition as it joins reads it again from the committed offset. It then needs a new epoch, so
 	// that a transaction cannot commit what the client had read before.
-	renews   bool   // the coordinator can give out such epochs
+	renews   bool   // the client has joined at this gateway, which then asks for such epochs
 	spent    grants // the epochs under which the client has given up partitions in that way
 	informed bool   // a push has arrived
 
@@ -167,19 +167,6 @@ func (a *assignment) forget(p partitionName) {
 	delete(a.revoked, p)
 }
 
-// claim returns the grants to name in GROUP_JOIN. inParts says whether the broker accepts a join in several requests.
-// If not, the grants that do not fit in one are forgotten, and the coordinator sends them again.
-func (a *assignment) claim(inParts bool) grants {
-	if !inParts {
-		rest := maps.Clone(a.owned)
-		rest.take()
-		for p := range rest {
-			a.forget(p)
-		}
-	}
-	return maps.Clone(a.owned)
-}
-
 // release forgets the partitions that the coordinator wants back and that the client has stopped reading. It returns
 // them for a GROUP_RELEASED request, after which the coordinator can give them to another member. Those that do not fit
 // in one request stay for the next call.
@@ -204,10 +191,10 @@ func (a *assignment) release() []protocol.GroupHeld {
 }
 
 // rejoin starts a join in which the client goes on reading the partitions in kept. The others that it was reading need
-// new epochs, if renews says that the coordinator can give them out.
-func (a *assignment) rejoin(kept []kmsg.ConsumerMemberMetadataOwnedPartition, renews bool) {
+// new epochs.
+func (a *assignment) rejoin(kept []kmsg.ConsumerMemberMetadataOwnedPartition) {
 	before := a.reading
-	a.renews = renews
+	a.renews = true
 	a.report(kept)
 	for p := range before {
 		if _, reads := a.reading[p]; !reads {

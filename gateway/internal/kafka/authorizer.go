@@ -24,13 +24,9 @@ var authorizationFailed = map[access.Resource]*kerr.Error{
 }
 
 // onlyACLs reports whether all of the user's rights come from Kafka ACLs, and none from roles or other rules. Only such
-// users get the additional checks that Kafka makes (see requireACL). The answer is false if the broker is too old to
-// tell.
+// users get the additional checks that Kafka makes (see requireACL).
 func (b *broker) onlyACLs(ctx context.Context) (bool, error) {
 	rights, err := b.rights(ctx, access.ResourceCluster, "")
-	if errors.Is(err, protocol.Unsupported) {
-		return false, nil
-	}
 	return rights&accesswire.OnlyACLs != 0, err
 }
 
@@ -51,17 +47,14 @@ func (b *broker) requireACL(ctx context.Context, operation access.Rights, on acc
 }
 
 // lacking returns the names, in their order, on which the user has none of the rights in anyOf. It returns no names if
-// the broker has no authentication, or is too old to report a user's rights.
+// the broker has no authentication.
 func (b *broker) lacking(ctx context.Context, anyOf access.Rights, on access.Resource, names []string) (found []string, err error) {
 	if !b.transport.NeedsAuth() {
 		return nil, nil
 	}
 	rights, errs := make([]access.Rights, len(names)), make([]error, len(names))
 	native.InParallel(len(names), 1, func(i int) { rights[i], errs[i] = b.rights(ctx, on, names[i]) })
-	// Unsupported comes from a broker of release 0.3.0. That broker still checks each later request itself.
-	if err := cmp.Or(errs...); errors.Is(err, protocol.Unsupported) {
-		return nil, nil
-	} else if err != nil {
+	if err := cmp.Or(errs...); err != nil {
 		return nil, err
 	}
 	for i, name := range names {
@@ -89,8 +82,7 @@ func (b *broker) maySubscribe(ctx context.Context, group string, topics []string
 	if err == nil {
 		return nil
 	}
-	_, ofGroup := b.mayJoin(ctx, group)
-	return cmp.Or(ofGroup, err)
+	return cmp.Or(b.mayJoin(ctx, group), err)
 }
 
 // refusePartial decides whether to answer a request to describe a group. partial says that the broker has left out

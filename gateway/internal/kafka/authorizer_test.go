@@ -16,7 +16,7 @@ import (
 
 func TestACLsDecideAsKafkasAuthorizer(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := startSecuredWith(t, "", true)
+		e := startSecuredWith(t, true)
 		ours, kafkas := acltest.Run(t, e.root, e.franz), acltest.Recorded(t)
 		require.Len(t, ours, len(kafkas))
 		var acls []string

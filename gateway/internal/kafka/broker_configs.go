@@ -15,7 +15,7 @@ type describedConfig = kmsg.DescribeConfigsResponseResourceConfig
 
 // brokerConfigs returns what DescribeConfigs shows for a Kafka broker, all of it read-only. Every user sees the
 // gateway's own limits. The limits of transactions and the defaults of topics come from the broker, and are added only
-// if it is new enough to report them and the user may describe them.
+// if the user may describe them.
 func (c *conn) brokerConfigs(ctx context.Context) (configs []describedConfig, err error) {
 	add := func(name string, form configForm, value uint64) {
 		configs = append(configs, describedConfig{Name: name, Value: new(form.format(value)), ConfigType: form.kind, ReadOnly: true,
@@ -32,10 +32,6 @@ func (c *conn) brokerConfigs(ctx context.Context) (configs []describedConfig, er
 	add("max.connections", numberForm, uint64(c.server.config.MaxConnections))
 	add("offset.metadata.max.bytes", numberForm, kafkawire.MaxMetadata)
 	add("socket.request.max.bytes", numberForm, maxProduce)
-	// Brokers up to release 0.3.0 lack topic labels, and do not report the values below.
-	if !c.broker.hasTopicLabels() {
-		return configs, nil
-	}
 	stats, err := c.broker.statsIfAllowed(ctx)
 	if err != nil {
 		return nil, err
@@ -86,7 +82,7 @@ func (d *definition) synonyms(config *describedConfig) (list []kmsg.DescribeConf
 		list = append(list, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: name, Value: &value, Source: source})
 	}
 	t := findConfig(config.Name)
-	inherits := t != nil && t.synonym != "" && d.Defaults != nil
+	inherits := t != nil && t.synonym != ""
 	if !inherits || config.Source == kmsg.ConfigSourceDynamicTopicConfig {
 		add(config.Name, *config.Value, config.Source)
 	}

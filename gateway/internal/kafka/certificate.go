@@ -84,7 +84,7 @@ func (c *conn) logInByCertificate(ask authn.Exchange, certificate clientcert.Cer
 		return payload, err
 	}, as)
 	switch {
-	case errors.Is(err, protocol.Unauthenticated), errors.Is(err, protocol.Denied), errors.Is(err, protocol.Unsupported):
+	case errors.Is(err, protocol.Unauthenticated), errors.Is(err, protocol.Denied):
 		c.certificateErr = err
 		return nil
 	case err != nil:

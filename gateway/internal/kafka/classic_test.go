@@ -11,12 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -71,12 +67,6 @@ func (e *env) failOver() {
 	e.cluster.Leader("", 0)
 	coordinator.Start()
 	e.cluster.Settle()
-}
-
-// asRelease030 makes a standalone broker answer PREFLIGHT as release 0.3.0 does, until upgrade is called.
-func (e *env) asRelease030() (upgrade func()) {
-	e.broker.Fail("PREFLIGHT", 1<<30, protocol.Unsupported)
-	return func() { e.broker.Fail("PREFLIGHT", 0, protocol.Unsupported) }
 }
 
 // The members commit only when they rebalance, so nothing is read twice only if their generation outlives each failure.
@@ -152,20 +142,6 @@ func TestAssignorChangesOneProcessAtATime(t *testing.T) {
 	})
 }
 
-func TestOwnAssignorTakesEffectAfterAnUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		g := start(t).team("billing", 6)
-		upgrade := g.asRelease030()
-		g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{0}))
-		g.joinWithoutAutoCommit("b", kgo.Balancers(wishes{1, 2, 3, 4, 5}))
-		g.awaitShares(map[string]int{"a": 3, "b": 3})
-		g.flow()
-		upgrade()
-		g.awaitShares(map[string]int{"a": 1, "b": 5})
-		g.flow()
-	})
-}
-
 func workerJoin(group string, metadata []byte) *kmsg.JoinGroupRequest {
 	return &kmsg.JoinGroupRequest{Version: 3, Group: group, SessionTimeoutMillis: 30_000, RebalanceTimeoutMillis: 60_000, ProtocolType: "connect",
 		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "sessioned", Metadata: metadata}}}
@@ -210,27 +186,6 @@ func TestGroupOfAnotherTypeHasOneCoordinatorForAllGateways(t *testing.T) {
 	})
 }
 
-func TestGroupsWorkAsBeforeWhileOneNodeIsOld(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		g := startCluster(t, 1, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 {
-				o.Build = peer.Build{Release: "0.3.0", Level: meta.LevelGroupCalls - 1}
-			}
-		}}).team("billing", 2)
-		g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{0}))
-		g.flow()
-		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpGroupCall, g.name, &txn.Part{Total: 1}, &txn.Part{}), protocol.Unsupported)
-		g.flow()
-		require.Zero(t, g.deleteBefore(1), "the old node would not hide a part of a segment")
-		b, err := g.gateways[0].connect(t.Context())
-		require.NoError(t, err)
-		defer b.release()
-		require.ErrorIs(t, b.ask(t.Context(), protocol.OpTopicTrim, protocol.CleanupExact, "orders", &protocol.TopicTrim{To: protocol.At(1)}, nil), protocol.Unsupported)
-		join := &protocol.GroupJoin{Flags: protocol.GroupRange, Member: 1, Topics: []string{"orders"}}
-		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpGroupJoin, g.name, join, &protocol.GroupPush{}), protocol.Unsupported)
-	})
-}
-
 // The node still takes itself for the metadata leader, while the others may already be electing its successor.
 func TestIsolatedCoordinatorConfirmsNoGeneration(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
@@ -243,31 +198,4 @@ func TestIsolatedCoordinatorConfirmsNoGeneration(t *testing.T) {
 		coordinator.Isolate()
 		require.Equal(t, kerr.NotCoordinator.Code, s.ask(beat).(*kmsg.HeartbeatResponse).ErrorCode)
 	})
-}
-
-func TestOwnAssignorIsSuspendedForAMemberOfAnOldGateway(t *testing.T) {
-	for _, begin := range setups {
-		testenv.Run(t, func(t *testing.T) {
-			g := begin(t).team("billing", 6)
-			g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{0, 1, 2, 3, 4, 5}))
-			g.flow()
-
-			// A member without flags joins as it does through release 0.3.0.
-			gateway := g.gateways[0]
-			b, err := gateway.connect(t.Context())
-			require.NoError(t, err)
-			defer b.release()
-			old, err := gateway.addMember(gateway.newMember(memberKey{group: g.name, id: 1}, "old", subscription{topics: []string{"orders"}, session: time.Minute}))
-			require.NoError(t, err)
-			require.NoError(t, old.do(t.Context(), b, old.heartbeat))
-			g.awaitShares(map[string]int{"a": 3})
-			testenv.Sleep(15 * time.Second)
-			g.joinWithoutAutoCommit("b", kgo.Balancers(wishes{}))
-			g.awaitShares(map[string]int{"a": 2, "b": 2})
-
-			require.NoError(t, old.do(t.Context(), b, old.leave))
-			g.awaitShares(map[string]int{"a": 6})
-			g.flow()
-		})
-	}
 }

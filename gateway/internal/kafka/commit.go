@@ -234,16 +234,9 @@ func (c *conn) commitWithoutMember(ctx context.Context, group string, all positi
 }
 
 // commitAtCoordinator commits positions through the group's coordinator, which also stores their metadata and refuses
-// the commit while a classic group is running. Until every node is upgraded the coordinator cannot do that, so the
-// offsets go directly to their partitions.
+// the commit while a classic group is running.
 func (c *conn) commitAtCoordinator(ctx context.Context, group string, all positions) {
-	upgraded, err := c.broker.servesGroupCalls(ctx)
-	all.fail(err)
-	if upgraded {
-		c.callOffsets(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Commit}, all)
-	} else {
-		c.broker.commit(ctx, group, all)
-	}
+	c.callOffsets(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Commit}, all)
 }
 
 // callOffsets asks a group's coordinator to commit or to read the positions that have no error yet, as request.Verb

@@ -16,14 +16,12 @@ import (
 // partition. Such a commit leaves the native offset where it is, and puts a mark before its metadata, from which
 // OffsetFetch restores what the client committed (docs/design/gateway.md#offsets-without-a-native-form).
 
-// noOffsetMark is the mark of a negative offset, which Kafka clients read as "no offset". Released gateways read and
-// write it too.
+// noOffsetMark is the mark of a negative offset, which Kafka clients read as "no offset".
 const noOffsetMark = "\xffkafka-no-offset\xff"
 
 // beyondMark begins the mark of an offset beyond the end. That offset follows in decimal, and then beyondMarkEnd.
 //
-// Gateways up to release 0.8.0 pass this mark on to their clients. So it is UTF-8, which some clients insist on, and it
-// names the native offset, so that it means nothing if a client commits it again with another offset.
+// It names the native offset, so that it means nothing if a native client commits it again with another offset.
 func beyondMark(native uint64) string { return fmt.Sprintf("millrace-offset(%d)=", native) }
 
 const beyondMarkEnd = ";"
@@ -62,9 +60,6 @@ func (c *conn) toNative(ctx context.Context, group string, all positions) {
 	if len(all) == 0 {
 		return
 	}
-	// The mark is stored in the commit's metadata, which only a cluster newer than release 0.3.0 can keep.
-	hasMetadata, err := c.broker.servesGroupCalls(ctx)
-	all.fail(err)
 	all.with(nil).eachTopic(func(topic string, list positions) {
 		stored, err := c.broker.committed(ctx, group, topic, list.partitions())
 		list.fail(err)
@@ -75,8 +70,6 @@ func (c *conn) toNative(ctx context.Context, group string, all positions) {
 				p.err = kerr.UnknownTopicOrPartition
 			case offset == earliest:
 				p.Offset.Offset, p.err = c.broker.startOf(ctx, p.name())
-			case !hasMetadata:
-				p.err = kerr.OffsetOutOfRange
 			case offset >= 0 && now.Committed == protocol.NoStop:
 				// The mark needs a native offset, and only the start skips no message.
 				var start uint64

@@ -294,9 +294,6 @@ func TestACommitBeyondTheEndIsRefusedIfItsMarkCannotBeStored(t *testing.T) {
 		q = commitOf(5)
 		q.Topics[0].Partitions[0].Metadata = new(strings.Repeat("x", kafkawire.MaxMetadata))
 		require.ErrorIs(t, g.sendCommit(q), kerr.OffsetMetadataTooLarge)
-		upgrade := g.asRelease030()
-		require.ErrorIs(t, g.sendCommit(commitOf(5)), kerr.OffsetOutOfRange)
-		upgrade()
 		require.Equal(t, want, g.offsetOfBilling(false))
 	})
 }
@@ -328,19 +325,6 @@ func TestACommitBeyondTheEndCanBeRepeatedIfTheNativeOffsetCannotBeRead(t *testin
 			require.NoError(t, e.sendCommit(commitOf(5)))
 		})
 	}
-}
-
-func TestAMarkedCommitCanBeRepeatedIfTheClustersReleaseIsUnknown(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		e.createTopic("orders", 1)
-		require.NoError(t, e.sendCommit(commitOf(0)))
-		e.broker.Fail("PREFLIGHT", 1<<30, protocol.Timeout)
-		require.ErrorIs(t, e.sendCommit(commitOf(-1)), kerr.NotCoordinator)
-		e.broker.Fail("PREFLIGHT", 0, protocol.Timeout)
-		require.NoError(t, e.sendCommit(commitOf(-1)))
-		require.Equal(t, "-1 text", e.offsetOfBilling(false))
-	})
 }
 
 // Whichever comes first, the seek or the commit, native readers must continue where the seek has put them.

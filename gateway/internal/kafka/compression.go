@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"cmp"
-	"context"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/message/rpc"
@@ -12,12 +11,7 @@ import (
 
 // This file decides how converted batches are stored (docs/design/gateway.md#converted-batches).
 
-const (
-	compressionType = "compression.type"
-
-	// compressionLevel is the metadata level from which a broker has protocol.SettingCompression.
-	compressionLevel rpc.PreflightLevel = 4
-)
+const compressionType = "compression.type"
 
 // compressionOf returns what the label of compression.type asks for. LZ4 stands for every codec.
 func compressionOf(set settingrules.Labels) protocol.Compression {
@@ -43,21 +37,14 @@ func (d *definition) describeCompression() (text string, set bool) {
 	return "lz4", true
 }
 
-// encodeCompression changes the setting together with the label of compression.type, if the broker has the setting.
-func (r *revision) encodeCompression(ctx context.Context, b *broker) error {
+// encodeCompression changes the setting together with the label of compression.type.
+func (r *revision) encodeCompression() {
 	_, named := r.Set[labelPrefix+compressionType]
 	named = named || slices.Contains(r.Remove, labelPrefix+compressionType)
 	// The setting stays as it is unless this revision sets or removes compression.type.
-	if !named || b.Hello().Features&protocol.FeatureLZ4 == 0 {
-		return nil
-	}
-	// This node knows LZ4, but the setting exists only once the whole cluster has reached compressionLevel.
-	var reply rpc.PreflightReply
-	err := b.ask(ctx, protocol.OpPreflight, 0, "", &rpc.Preflight{}, &reply)
-	if err == nil && reply.Level >= compressionLevel {
+	if named {
 		r.Settings = append(r.Settings, protocol.Setting{ID: protocol.SettingCompression, Value: uint64(compressionOf(r.Set))})
 	}
-	return err
 }
 
 // layoutFor chooses how a converted batch is compressed in the log. sent is the codec that its producer used. A
@@ -95,7 +82,6 @@ func (c conversion) sizeFlags(sent codec, sentSize int, run []byte) uint32 {
 		if f.LZ4() {
 			counted = len(f.Body())
 		}
-		// The flag is set only if a frame needs it, because a broker of release 0.5.0 refuses it.
 		if counted > limit {
 			return rpc.RunConverted
 		}

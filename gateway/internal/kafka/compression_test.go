@@ -17,11 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -70,30 +66,6 @@ func TestCompressionTypeDecidesHowABatchIsStored(t *testing.T) {
 		for _, with := range []kgo.CompressionCodec{kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
 			require.True(t, e.storesCompressed(s, with))
 		}
-	})
-}
-
-func TestCompressionTypeOfAHeldClusterAppliesAfterTheUpgrade(t *testing.T) {
-	require.EqualValues(t, meta.LevelLZ4, compressionLevel)
-	testenv.Run(t, func(t *testing.T) {
-		hold := meta.LevelLZ4 - 1
-		e := startCluster(t, 1, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: hold}
-		}})
-		require.NoError(t, e.define("orders", map[string]string{compressionType: "lz4"}))
-		e.cluster.Settle()
-		s := e.socket()
-		require.False(t, e.storesCompressed(s, kgo.Lz4Compression()))
-		s.Close()
-		hold = 0
-		for _, n := range e.cluster.Nodes {
-			n.Stop()
-			n.Start()
-			e.cluster.Settle()
-		}
-		testenv.Sleep(settingsAge)
-		require.Equal(t, "lz4", e.overrides()[compressionType])
-		require.True(t, e.storesCompressed(e.socket(), kgo.NoCompression()))
 	})
 }
 
@@ -200,21 +172,6 @@ func TestAnUncompressedTopicCountsUncompressedBytes(t *testing.T) {
 		e := start(t)
 		require.NoError(t, e.define("orders", map[string]string{compressionType: "uncompressed", maxMessageBytes: "10000"}))
 		require.Equal(t, kerr.MessageTooLarge.Code, e.socket().produce(batchWith(hexText(14_000)).compressed(t, kgo.ZstdCompression())).ErrorCode)
-	})
-}
-
-func TestALeaderThatKnowsNoConvertedRunsDecidesByTheStoredSize(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		e.createTopic("orders", 1, client.TopicMaxMessageBytes(10_000))
-		s := e.socket()
-		produce := func(values ...string) kmsg.ProduceResponseTopicPartition {
-			e.broker.Fail("PRODUCE", 1, protocol.Unsupported) // the answer of release 0.5.0
-			return s.produce(batchWith(values...).compressed(t, kgo.ZstdCompression()))
-		}
-		text := hexText(14_000)
-		requireStoredAt(t, 0, produce(text[:7000], text[7000:]))
-		require.Equal(t, kerr.MessageTooLarge.Code, produce(text).ErrorCode)
 	})
 }
 

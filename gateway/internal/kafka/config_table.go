@@ -22,13 +22,9 @@ type topicConfig struct {
 	setting protocol.SettingID // 0 = only its label is stored
 	synonym string             // the config of a broker that has the default of the setting
 
-	// implied are values that say what millrace does without the config. They are accepted even if the broker can store
-	// neither its label nor its setting. An unset config without a setting is shown with the first, or not at all.
+	// implied are values that say what millrace does without the config. An unset config without a setting is
+	// shown with the first, or not at all.
 	implied []string
-
-	// brokerDefault says that the broker's configuration has the default. The built-in one is no substitute: it could
-	// remove messages that the operator meant to keep.
-	brokerDefault bool
 }
 
 // minInSync may be anything up to a majority of the replicas, which is what millrace waits for.
@@ -42,14 +38,14 @@ var topicConfigs = []topicConfig{
 	{name: "cleanup.policy", synonym: "log.cleanup.policy", form: policyForm, setting: protocol.SettingCleanup},
 	{name: "delete.retention.ms", synonym: "log.cleaner.delete.retention.ms", form: numberForm, setting: protocol.SettingDeleteRetention},
 	{name: "max.compaction.lag.ms", synonym: "log.cleaner.max.compaction.lag.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingMaxCompactionLag, implied: unlimited},
-	{name: maxMessageBytes, synonym: "message.max.bytes", form: numberForm, setting: protocol.SettingMaxMessageBytes, brokerDefault: true},
+	{name: maxMessageBytes, synonym: "message.max.bytes", form: numberForm, setting: protocol.SettingMaxMessageBytes},
 	{name: "message.timestamp.type", synonym: "log.message.timestamp.type", form: wordForm("CreateTime", "LogAppendTime"), setting: protocol.SettingLogAppendTime},
 	{name: "min.cleanable.dirty.ratio", synonym: "log.cleaner.min.cleanable.ratio", form: ratioForm, setting: protocol.SettingMinDirty},
 	{name: "min.compaction.lag.ms", synonym: "log.cleaner.min.compaction.lag.ms", form: numberForm, setting: protocol.SettingMinCompactionLag, implied: []string{"0"}},
-	{name: "retention.bytes", synonym: "log.retention.bytes", form: limitForm(-1), setting: protocol.SettingRetentionBytes, brokerDefault: true},
-	{name: "retention.ms", synonym: "log.retention.ms", form: limitForm(-1), setting: protocol.SettingRetention, brokerDefault: true},
-	{name: "segment.bytes", synonym: "log.segment.bytes", form: numberForm, setting: protocol.SettingSegmentBytes, brokerDefault: true},
-	{name: "segment.ms", synonym: "log.roll.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingSegmentAge, brokerDefault: true},
+	{name: "retention.bytes", synonym: "log.retention.bytes", form: limitForm(-1), setting: protocol.SettingRetentionBytes},
+	{name: "retention.ms", synonym: "log.retention.ms", form: limitForm(-1), setting: protocol.SettingRetention},
+	{name: "segment.bytes", synonym: "log.segment.bytes", form: numberForm, setting: protocol.SettingSegmentBytes},
+	{name: "segment.ms", synonym: "log.roll.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingSegmentAge},
 
 	// The gateway applies these.
 	{name: compressionType, form: wordForm("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"), implied: []string{"producer", "uncompressed"}},

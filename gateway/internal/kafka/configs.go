@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -44,34 +43,16 @@ type definition struct {
 	settingrules.TopicLabelReply
 }
 
-func (b *broker) hasTopicLabels() bool { return b.Hello().Features&protocol.FeatureTopicLabels != 0 }
-
 // topicLabels returns a topic's labels, in which the gateway stores the text of Kafka configs, and the broker's default
-// settings. A broker of release 0.3.0 has no labels, so the reply is then empty.
+// settings.
 func (b *broker) topicLabels(ctx context.Context, topic string) (reply settingrules.TopicLabelReply, err error) {
-	if b.hasTopicLabels() {
-		err = b.ask(ctx, protocol.OpTopicLabels, 0, topic, nil, &reply)
-	}
+	err = b.ask(ctx, protocol.OpTopicLabels, 0, topic, nil, &reply)
 	return reply, err
 }
 
-// mayChange checks the user's right to a request about a topic or group, and reports whether all nodes can store labels and
-// compaction lags. A broker of release 0.3.0 cannot check it.
-func (b *broker) mayChange(ctx context.Context, op protocol.Opcode, topic string) (upgraded bool, err error) {
-	if !b.hasTopicLabels() {
-		return false, nil
-	}
-	var reply rpc.PreflightReply
-	err = b.ask(ctx, protocol.OpPreflight, 0, topic, rpc.PreflightOf(op, 0, nil), &reply)
-	return reply.Level >= rpc.PreflightLevel(operation.Of(protocol.OpTopicDefine).Level), err
-}
-
 // validate asks the broker whether the user's rights and the quotas would allow a TOPIC_CREATE or TOPIC_ALTER, without
-// making the change. A broker of release 0.3.0 cannot answer that, so the check then passes.
+// making the change.
 func (b *broker) validate(ctx context.Context, op protocol.Opcode, topic string, settings protocol.TopicSettings) error {
-	if !b.hasTopicLabels() {
-		return nil
-	}
 	return b.ask(ctx, protocol.OpPreflight, 0, topic, rpc.PreflightOf(op, 0, &settings), nil)
 }
 
@@ -95,10 +76,9 @@ func (c *conn) definitionOf(ctx context.Context, topic string) (d definition, er
 }
 
 // replicas returns the replication factor that Kafka clients are shown for a topic with these settings. A standalone
-// broker keeps one copy and reports 1, unless the topic has an explicit replicas setting and the broker is newer than
-// release 0.3.0.
+// broker keeps one copy and reports 1, unless the topic has an explicit replicas setting.
 func (c *conn) replicas(settings protocol.TopicSettings) uint64 {
-	if _, set := settings.Get(protocol.SettingReplicas); !c.broker.clustered() && !(set && c.broker.hasTopicLabels()) {
+	if _, set := settings.Get(protocol.SettingReplicas); !c.broker.clustered() && !set {
 		return 1
 	}
 	return settingOf(settings, protocol.SettingReplicas)
@@ -163,28 +143,20 @@ type configChange struct {
 // revision converts the changes to a topic into a request to the broker.
 type revision struct {
 	settingrules.TopicDefinition
-	now      definition
-	upgraded bool // as mayChange reports it; otherwise only Settings is sent
+	now definition
 }
 
 // revise validates a client's config changes against the topic's current definition, now, and converts them to the
-// settings and labels to send to the broker. upgraded says that all nodes can store labels. If a change needs that and
-// they cannot, the error says what holds up the upgrade.
-func (b *broker) revise(ctx context.Context, now definition, changes []configChange, upgraded bool) (settingrules.TopicDefinition, error) {
-	r := revision{settingrules.TopicDefinition{Set: settingrules.Labels{}}, now, upgraded}
+// settings and labels to send to the broker.
+func revise(now definition, changes []configChange) (settingrules.TopicDefinition, error) {
+	r := revision{settingrules.TopicDefinition{Set: settingrules.Labels{}}, now}
 	for _, change := range changes {
-		err := r.add(change)
-		if errors.Is(err, errNotUpgraded) {
-			err = b.upgradeObstacle(ctx)
-		}
-		if err != nil {
+		if err := r.add(change); err != nil {
 			return r.TopicDefinition, refuse(kerr.InvalidConfig, "%.100s: %v", change.name, err)
 		}
 	}
 	r.encodeEmptyPolicy()
-	if err := r.encodeCompression(ctx, b); err != nil {
-		return r.TopicDefinition, err
-	}
+	r.encodeCompression()
 	if err := cmp.Or(r.Settings.Check(), r.Set.Check(), settingrules.CheckLags(slices.Concat(r.Settings, now.settings))); err != nil {
 		return r.TopicDefinition, refuse(kerr.InvalidConfig, "%v", err)
 	}
@@ -255,9 +227,7 @@ func splitList(text string) (list []string) {
 	return list
 }
 
-// set validates the new text of a config, and records it as a label and, if the config has one, as a setting. A cluster
-// that is not yet upgraded cannot store labels. It accepts only values that need none, and the others fail with
-// errNotUpgraded.
+// set validates the new text of a config, and records it as a label and, if the config has one, as a setting.
 func (r *revision) set(t *topicConfig, text string) error {
 	value, err := t.parse(text)
 	switch majority := settingOf(r.now.settings, protocol.SettingReplicas)/2 + 1; {
@@ -265,24 +235,13 @@ func (r *revision) set(t *topicConfig, text string) error {
 		return err
 	case t.name == minInSync && value > majority:
 		return fmt.Errorf("millrace waits for a majority of the replicas, so the value must be 1 to %d", majority)
-	case r.upgraded:
-		r.Set[labelPrefix+t.name] = text
-	// Without labels, refuse an empty cleanup policy, and any value that no setting holds and that differs from what
-	// millrace does anyway.
-	case t.setting == protocol.SettingCleanup && value == emptyPolicy,
-		!r.hasSetting(t) && t.name != minInSync && !slices.Contains(t.implied, text):
-		return errNotUpgraded
 	}
+	r.Set[labelPrefix+t.name] = text
 	return r.setSetting(t, value)
 }
 
-// reset returns a config to its default, by removing its label and giving its setting the broker's default. It refuses
-// if that default is configurable and the broker does not report it, because a guess could remove messages that the
-// operator meant to keep.
+// reset returns a config to its default, by removing its label and giving its setting the broker's default.
 func (r *revision) reset(t *topicConfig) error {
-	if t.brokerDefault && r.now.Defaults == nil {
-		return errors.New("a broker of release 0.3.0 does not tell its default: set a value instead")
-	}
 	r.Remove = append(r.Remove, labelPrefix+t.name)
 	if t.setting == 0 {
 		return nil
@@ -290,16 +249,10 @@ func (r *revision) reset(t *topicConfig) error {
 	return r.setSetting(t, settingOf(r.now.Defaults, t.setting))
 }
 
-// hasSetting reports whether the broker has a setting for a config. The settings from SettingMinCompactionLag on exist
-// only once every node is upgraded.
-func (r *revision) hasSetting(t *topicConfig) bool {
-	return t.setting != 0 && (r.upgraded || t.setting < protocol.SettingMinCompactionLag)
-}
-
 // setSetting adds the broker's setting for a config to the revision and checks its range. It does nothing if the broker
 // has no such setting.
 func (r *revision) setSetting(t *topicConfig, value uint64) error {
-	if !r.hasSetting(t) {
+	if t.setting == 0 {
 		return nil
 	}
 	if _, twice := r.Settings.Get(t.setting); twice {
@@ -400,8 +353,7 @@ func (c *conn) incrementalAlterConfigs(ctx context.Context, q *kmsg.IncrementalA
 }
 
 // alter makes all changes to the configs of a topic or a group, or none. With replace, it also resets the configs that
-// the changes omit, but keeps and logs those whose reset could remove or refuse messages. A cluster that is not yet
-// upgraded cannot store labels, so it is sent only the named settings.
+// the changes omit, but keeps and logs those whose reset could remove or refuse messages.
 func (c *conn) alter(ctx context.Context, kind kmsg.ConfigResourceType, topic string, changes []configChange, replace, validateOnly bool) error {
 	if kind == kmsg.ConfigResourceTypeGroupConfig {
 		return groupConfigError(c.alterGroupConfigs(ctx, topic, changes, replace, validateOnly))
@@ -413,21 +365,18 @@ func (c *conn) alter(ctx context.Context, kind kmsg.ConfigResourceType, topic st
 	if err != nil {
 		return err
 	}
-	upgraded, err := c.broker.mayChange(ctx, protocol.OpTopicAlter, topic)
-	if err != nil {
+	if err := c.broker.mayRequest(ctx, protocol.OpTopicAlter, topic); err != nil {
 		return err
 	}
 	var kept []string
-	if replace && upgraded {
+	if replace {
 		changes, kept = now.withResets(changes)
 	}
-	next, err := c.broker.revise(ctx, now, changes, upgraded)
-	switch {
-	case err != nil || validateOnly:
+	next, err := revise(now, changes)
+	if err != nil || validateOnly {
 		return err
-	case !upgraded:
-		return c.broker.ask(ctx, protocol.OpTopicAlter, 0, topic, &next.Settings, nil)
-	case len(kept) > 0:
+	}
+	if len(kept) > 0 {
 		c.server.log.Warn("AlterConfigs keeps omitted configs whose defaults would remove or refuse messages", "topic", topic, "configs", kept, "client_id", c.clientID)
 	}
 	return c.broker.ask(ctx, protocol.OpTopicRedefine, 0, topic, &next, nil)

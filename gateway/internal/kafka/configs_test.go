@@ -16,12 +16,8 @@ import (
 	core "github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -125,29 +121,6 @@ func TestConfigsNeedOnlyTheRightToCreate(t *testing.T) {
 		checked, err := kadm.NewClient(e.franz(ann)).ValidateAlterTopicConfigs(t.Context(), nil, "orders")
 		require.NoError(t, err)
 		require.ErrorIs(t, checked[0].Err, kerr.TopicAuthorizationFailed)
-	})
-}
-
-func TestNewConfigsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := startCluster(t, 1, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 {
-				o.Build = peer.Build{Release: "0.3.0", Level: meta.LevelSchemas}
-			}
-		}})
-		require.NoError(t, e.define("orders", map[string]string{"retention.ms": "1000", "min.compaction.lag.ms": "0", "compression.type": "producer", minInSync: "1"}))
-		require.NoError(t, e.alterOrders(kadm.AlterConfig{Op: kadm.DeleteConfig, Name: "min.compaction.lag.ms"}))
-		require.Equal(t, map[string]string{"retention.ms": "1000"}, e.overrides())
-		for _, name := range []string{"min.compaction.lag.ms", "flush.ms", timeAfter} {
-			require.ErrorIs(t, e.alterOrders(kadm.AlterConfig{Name: name, Value: new("1")}), kerr.InvalidConfig, name)
-		}
-		require.ErrorIs(t, e.define("_schemas", nil), kerr.InvalidTopicException)
-		require.ErrorIs(t, e.define("ledger", map[string]string{"cleanup.policy": ""}), kerr.InvalidConfig)
-		_, err := e.native.EnsureTopic(t.Context(), "orders", client.TopicMinCompactionLag(time.Hour))
-		require.ErrorIs(t, err, protocol.Unsupported)
-		member := e.cluster.Nodes[0].Member
-		err = member.Propose(t.Context(), meta.Command{AlterTopic: &meta.AlterTopic{ID: member.Topic("orders").ID, Labels: settingrules.Labels{"a": "b"}}})
-		require.ErrorIs(t, err, protocol.Unsupported)
 	})
 }
 

@@ -58,8 +58,6 @@ type conn struct {
 
 	librdkafka bool // the client's software is built on it
 
-	sentHeartbeat bool // the client has sent a ConsumerGroupHeartbeat
-
 	certified      bool  // the client has logged in with its certificate
 	certificateErr error // why that has failed
 	pastLogin      bool  // it has sent a request that needs a login

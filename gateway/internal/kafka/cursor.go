@@ -77,7 +77,7 @@ func (cur *cursor) subscribe(ctx context.Context, b *broker, inbox *native.Inbox
 	if err != nil {
 		return err
 	}
-	sub, reply, err := b.subscribeFrom(ctx, partition, inbox, cur.next, cur.isolation)
+	sub, reply, err := subscribeFrom(ctx, partition, inbox, cur.next, cur.isolation)
 	if err != nil {
 		partition.Close()
 		return err

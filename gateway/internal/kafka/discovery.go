@@ -38,9 +38,7 @@ func (g *gateways) discovered(known []*gateway) (all []*gateway) {
 			all = append(all, known[i])
 			continue
 		}
-		added := &gateway{node: n, addr: addr, self: addr == g.advertise}
-		added.current.Store(true) // the node may have no gateway, which must not count as an old one
-		all = append(all, added)
+		all = append(all, &gateway{node: n, addr: addr, self: addr == g.advertise})
 	}
 	return all
 }

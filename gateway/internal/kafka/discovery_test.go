@@ -50,7 +50,6 @@ func TestDiscoveredGatewaysKeepTheirIDsAndAreProbedWhileListed(t *testing.T) {
 		require.Len(t, three, 3)
 		require.Subset(t, three, two)
 		require.NotZero(t, probesOfNew.Load())
-		require.Nil(t, g.findOld(ctx), "a node without a gateway does not hold back the newer group protocol")
 
 		require.Equal(t, two, idsWith("mq-2:9092"))
 		probesOfNew.Store(0)

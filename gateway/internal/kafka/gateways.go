@@ -45,12 +45,11 @@ type gateways struct {
 
 type gateway struct {
 	node
-	addr    string
-	self    bool
-	down    atomic.Bool
-	unable  atomic.Bool   // it has answered that it cannot serve
-	current atomic.Bool   // it answered the last probe that reached it, which release 0.4.0 does not
-	runsIn  atomic.Uint64 // the node in its last answer to a probe
+	addr   string
+	self   bool
+	down   atomic.Bool
+	unable atomic.Bool   // it has answered that it cannot serve
+	runsIn atomic.Uint64 // the node in its last answer to a probe
 }
 
 func newGateways(config Config, log *slog.Logger) (*gateways, error) {
@@ -107,18 +106,15 @@ func (g *gateways) keepChecking(ctx context.Context, other *gateway) {
 	}
 }
 
-// check probes another gateway and records its state, from which this gateway decides where to send clients. A gateway
-// of release 0.4.0 does not answer probes, so a missing answer is followed by a second test (see requireHeld). A change
-// between up and down is logged.
+// check probes another gateway and records its state, from which this gateway decides where to send clients. A proxy
+// may drop the answer, so a missing one is followed by a second test (see requireHeld). A change between up and down is
+// logged.
 func (g *gateways) check(ctx context.Context, other *gateway) {
 	answer, err := g.probe(ctx, other.addr)
 	if err == nil && answer == noAnswer {
 		err = g.requireHeld(ctx, other.addr)
 	}
 	if err == nil {
-		// current means newer than release 0.4.0, unable that the gateway cannot serve clients, and runsIn the node in
-		// whose process it runs.
-		other.current.Store(answer != noAnswer)
 		other.unable.Store(answer == answerUnable)
 		other.runsIn.Store(answer.member())
 	}
@@ -143,22 +139,6 @@ func (g *gateways) checkAll(ctx context.Context) {
 			g.check(ctx, other)
 		}
 	})
-}
-
-// findOld returns a gateway that may have release 0.4.0 or older, or nil. One that is down counts as it was last seen,
-// and as old if it was never seen.
-func (g *gateways) findOld(ctx context.Context) *gateway {
-	old := func(other *gateway) bool { return !other.self && !other.current.Load() }
-	all := g.all()
-	native.InParallel(len(all), 1, func(i int) {
-		if old(all[i]) { // it may have started since its last probe
-			g.check(ctx, all[i])
-		}
-	})
-	if i := slices.IndexFunc(all, old); i >= 0 {
-		return all[i]
-	}
-	return nil
 }
 
 // nodes is a list of gateways that is not empty.

@@ -44,8 +44,6 @@ func groupCode(err error) int16 {
 		return kerr.NotCoordinator.Code // the one code after which every client repeats every group request
 	case errors.Is(err, protocol.NoSpace), errors.Is(err, protocol.StorageFailed), errors.Is(err, protocol.ReadOnly):
 		return kerr.NotCoordinator.Code // as in Kafka
-	case errors.Is(err, protocol.Unsupported): // the coordinator knows of an older node that the gateway's node has not seen
-		return kerr.NotCoordinator.Code
 	case errors.Is(err, protocol.Denied): // blameTopic has replaced the denials of topics
 		return kerr.GroupAuthorizationFailed.Code
 	case errors.Is(err, protocol.Quota):
@@ -136,7 +134,7 @@ func (c *conn) memberOf(ctx context.Context, group, name string, instanceID *str
 			return nil, kerr.FencedInstanceID
 		// A static member is found by its instance name, and any other by its ID.
 		case instance != "" && known.Instance == instance, instance == "" && memberID(known.Member) == id:
-			return c.resume(ctx, info, &known, generation)
+			return c.resume(info, &known, generation)
 		}
 	}
 	return nil, kerr.UnknownMemberID
@@ -208,10 +206,6 @@ func (c *conn) heartbeatNative(ctx context.Context, q *kmsg.HeartbeatRequest) er
 		// The client has ignored this answer for too long, and keeps other members from getting its partitions.
 		return cmp.Or(m.do(ctx, c.broker, m.leave), error(kerr.UnknownMemberID))
 	case rejoin:
-	case flags == 0:
-		// The member joined before the cluster was upgraded, when the broker could not run the assignor that it names.
-		upgraded, err := c.broker.servesGroupCalls(ctx)
-		rejoin = upgraded && err == nil
 	case flags&protocol.GroupYields != 0:
 		// The member prefers a custom assignor. Ask whether the native members would now make way for that.
 		rejoin = c.tellGroup(ctx, kafkawire.MayJoin, q.Group, q.MemberID, nil, 0) == nil
@@ -228,8 +222,7 @@ func (c *conn) heartbeatNative(ctx context.Context, q *kmsg.HeartbeatRequest) er
 }
 
 // leave removes a member from a group, at its own request or an operator's. A member that this gateway holds leaves
-// through its own session. A classic member, or one that is unknown here, is removed by the coordinator, provided that
-// the cluster is upgraded.
+// through its own session. A classic member, or one that is unknown here, is removed by the coordinator.
 func (c *conn) leave(ctx context.Context, group, name string, instance *string) error {
 	// A client of the consumer protocol chooses its own ID. Convert that to the broker's number of the member.
 	if isConsumerID(name) {
@@ -240,15 +233,9 @@ func (c *conn) leave(ctx context.Context, group, name string, instance *string) 
 		return err
 	}
 	if isClassicID(name) || c.server.members.find(memberKey{c.user, group, memberID(caller.Member)}) == nil {
-		upgraded, err := c.broker.servesGroupCalls(ctx)
-		if upgraded {
-			_, err = c.callGroup(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Remove, Caller: caller})
-		}
-		if upgraded || err != nil {
-			return err
-		}
+		_, err = c.callGroup(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Remove, Caller: caller})
+		return err
 	}
-	// At release 0.3.0 only the member itself can leave, so the gateway first resumes it. That needs rights on its topics.
 	m, err := c.memberOf(ctx, group, name, instance, noGeneration)
 	// memberOf answers so if the user may not see the group or its topics. A client that is leaving will not rejoin.
 	if err == kerr.RebalanceInProgress {

@@ -19,15 +19,6 @@ import (
 // A native member is a Kafka consumer whose partitions the broker assigns. In a classic group, one of the clients
 // assigns them instead (see classic.go).
 
-// askGroups sends GROUP_LIST or GROUP_DESCRIBE. A node of release 0.2.0 knows no flags for them, and is asked without.
-func (b *broker) askGroups(ctx context.Context, op protocol.Opcode, flags uint16, group string, m native.Message, into reply) error {
-	err := b.ask(ctx, op, flags, group, m, into)
-	if errors.Is(err, protocol.Unsupported) {
-		return b.ask(ctx, op, 0, group, m, into)
-	}
-	return err
-}
-
 // describeGroup returns all pages of a group's description. Without protocol.GroupsComplete, it may lack topics that no
 // member reads.
 func (b *broker) describeGroup(ctx context.Context, group string, flags uint16) (*protocol.GroupInfo, error) {
@@ -37,7 +28,7 @@ func (b *broker) describeGroup(ctx context.Context, group string, flags uint16) 
 	var info protocol.GroupInfo
 	for next := (protocol.GroupDescribe{}); ; {
 		var page protocol.GroupInfo
-		if err := b.askGroups(ctx, protocol.OpGroupDescribe, flags, group, &next, &page); err != nil {
+		if err := b.ask(ctx, protocol.OpGroupDescribe, flags, group, &next, &page); err != nil {
 			return nil, err
 		}
 		info.Summary, info.Members, info.Partitions = page.Summary, append(info.Members, page.Members...), append(info.Partitions, page.Partitions...)
@@ -106,10 +97,9 @@ func (c *conn) describeGroups(ctx context.Context, q *kmsg.DescribeGroupsRequest
 }
 
 // inspect asks a group's coordinator for the Kafka details that GROUP_DESCRIBE lacks, such as the state of a classic
-// group and the members' hosts and subscriptions. It returns an empty group if the cluster is too old to tell.
+// group and the members' hosts and subscriptions.
 func (c *conn) inspect(ctx context.Context, group string) (kafkawire.GroupReply, error) {
-	upgraded, err := c.broker.servesGroupCalls(ctx)
-	if err = cmp.Or(checkGroup(group), err); err != nil || !upgraded {
+	if err := checkGroup(group); err != nil {
 		return kafkawire.GroupReply{State: kafkawire.Empty}, err
 	}
 	return c.callGroup(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Describe})
@@ -240,8 +230,7 @@ func (b *broker) deleteGroup(ctx context.Context, group string, membersWithoutTo
 	if membersWithoutTopics > 0 {
 		// The broker takes the group for empty and would delete it. It is asked only about the right, since a denial
 		// comes first.
-		_, denied := b.mayChange(ctx, protocol.OpGroupDelete, group)
-		return cmp.Or(denied, error(kerr.NonEmptyGroup))
+		return cmp.Or(b.mayRequest(ctx, protocol.OpGroupDelete, group), error(kerr.NonEmptyGroup))
 	}
 	n, err := b.deleteOffsets(ctx, protocol.OpGroupDelete, group, nil, kerr.NonEmptyGroup)
 	if err == nil && n == 0 {
@@ -282,7 +271,7 @@ func (c *conn) offsetDelete(ctx context.Context, q *kmsg.OffsetDeleteRequest, r 
 	if r.ErrorCode = groupCode(checkGroup(q.Group)); r.ErrorCode != 0 {
 		return nil
 	}
-	if _, err := c.broker.mayChange(ctx, protocol.OpGroupDelete, q.Group); err != nil {
+	if err := c.broker.mayRequest(ctx, protocol.OpGroupDelete, q.Group); err != nil {
 		r.ErrorCode = groupCode(err)
 		return nil
 	}

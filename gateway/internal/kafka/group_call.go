@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -16,35 +15,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// groupCallLevel is the level at which a cluster serves GROUP_CALL and the assignors of GROUP_JOIN.
-const groupCallLevel rpc.PreflightLevel = 3
-
-// servesGroupCalls reports whether every node has groupCallLevel. Until then, groups work as in release 0.3.0.
-func (b *broker) servesGroupCalls(ctx context.Context) (bool, error) {
-	if !b.hasTopicLabels() { // the node itself is old, and would count a refused request for each heartbeat
-		return false, nil
-	}
-	var r rpc.PreflightReply
-	err := b.ask(ctx, protocol.OpPreflight, 0, "", &rpc.Preflight{}, &r)
-	if errors.Is(err, protocol.Unsupported) {
-		return false, nil
-	}
-	return r.Level >= groupCallLevel, err
+// mayRequest checks the user's right to a request about a topic or group, without sending that request.
+func (b *broker) mayRequest(ctx context.Context, op protocol.Opcode, name string) error {
+	return b.ask(ctx, protocol.OpPreflight, 0, name, rpc.PreflightOf(op, 0, nil), nil)
 }
 
-// mayJoin checks the right to read a group, and returns the level of the cluster, or 0 for release 0.3.0.
-func (b *broker) mayJoin(ctx context.Context, group string) (level rpc.PreflightLevel, err error) {
-	var r rpc.PreflightReply
-	err = b.ask(ctx, protocol.OpPreflight, 0, group, rpc.PreflightOf(protocol.OpGroupHeartbeat, 0, nil), &r)
-	if !errors.Is(err, protocol.Unsupported) {
-		return r.Level, err
-	}
-	// Release 0.3.0 checks the right before it finds that no group has a member 0.
-	err = b.ask(ctx, protocol.OpGroupHeartbeat, 0, group, &protocol.GroupHeartbeat{}, nil)
-	if errors.Is(err, protocol.Fenced) {
-		return 0, nil
-	}
-	return 0, err
+// mayJoin checks the right to read a group.
+func (b *broker) mayJoin(ctx context.Context, group string) error {
+	return b.mayRequest(ctx, protocol.OpGroupHeartbeat, group)
 }
 
 // blameTopic finds out whether a denied request lacked the right on its group or on its topic, for which Kafka has
@@ -54,12 +32,7 @@ func (b *broker) blameTopic(ctx context.Context, err error, groupOnly protocol.O
 	if !errors.Is(err, protocol.Denied) {
 		return err
 	}
-	switch asked := b.ask(ctx, protocol.OpPreflight, 0, group, rpc.PreflightOf(groupOnly, 0, nil), nil); {
-	case errors.Is(asked, protocol.Unsupported): // release 0.3.0, whose wording cannot change any more
-		if _, resource, _ := strings.Cut(protocol.AsError(err).Detail, " on "); !strings.HasPrefix(resource, "topic") {
-			return err
-		}
-	case asked != nil:
+	if asked := b.mayRequest(ctx, groupOnly, group); asked != nil {
 		// The user lacks the right on the group too, or the check itself has failed.
 		return asked
 	}
@@ -136,7 +109,6 @@ func (c *conn) callGroup(ctx context.Context, group string, q kafkawire.GroupCal
 var (
 	errNativeGroup  = refuse(kerr.InconsistentGroupProtocol, "the group has Go members, or members with a standard assignor")
 	errNativeAbsent = refuse(kerr.CoordinatorLoadInProgress, "the sessions of members with a standard assignor have not ended")
-	errOldGateway   = refuse(kerr.InconsistentGroupProtocol, "the group has members that use a gateway of release 0.3.0")
 )
 
 // outcomeError converts the outcome in a reply of a group's coordinator to a Kafka error. Pending is no error: the
@@ -159,8 +131,6 @@ func outcomeError(o kafkawire.Outcome) error {
 		return kerr.GroupMaxSizeReached
 	case kafkawire.Native:
 		return errNativeGroup
-	case kafkawire.OldGateway:
-		return errOldGateway
 	case kafkawire.NativeAbsent:
 		return errNativeAbsent
 	}

@@ -56,7 +56,7 @@ func passesFilter(filter []string, value string) bool {
 // coordinator is asked first.
 func (c *conn) groupsAfter(ctx context.Context, after string) (page protocol.GroupListReply, err error) {
 	rights, err := c.broker.rights(ctx, access.ResourceCluster, "")
-	if err != nil && !errors.Is(err, protocol.Unsupported) {
+	if err != nil {
 		return page, err
 	}
 	if rights&accesswire.ListAccess != 0 { // the ACL Describe on the cluster
@@ -64,11 +64,9 @@ func (c *conn) groupsAfter(ctx context.Context, after string) (page protocol.Gro
 		if err == nil {
 			err = page.Decode(reply.Page)
 		}
-		if !errors.Is(err, protocol.BadName) { // the answer of coordinators up to release 0.7.0
-			return page, err
-		}
+		return page, err
 	}
-	err = c.broker.askGroups(ctx, protocol.OpGroupList, protocol.GroupsComplete, "", &protocol.TopicList{After: after}, &page)
+	err = c.broker.ask(ctx, protocol.OpGroupList, protocol.GroupsComplete, "", &protocol.TopicList{After: after}, &page)
 	return page, err
 }
 
@@ -78,11 +76,6 @@ func (c *conn) groupsAfter(ctx context.Context, after string) (page protocol.Gro
 func (c *conn) listConsumerGroups(ctx context.Context, q *kmsg.ListGroupsRequest, wanted func(group string) bool) (groups []kmsg.ListGroupsResponseGroup, err error) {
 	if !passesFilter(q.TypesFilter, typeClassic) && !passesFilter(q.TypesFilter, typeConsumer) {
 		return nil, nil
-	}
-	// Until every node is newer than release 0.3.0, coordinators cannot be asked for a group's details.
-	upgraded, err := c.broker.servesGroupCalls(ctx)
-	if err != nil {
-		return nil, err
 	}
 	// Members that subscribe to no topic are known only to this gateway, and keep their group from being Empty.
 	idle := c.server.members.withoutTopics()
@@ -101,7 +94,7 @@ func (c *conn) listConsumerGroups(ctx context.Context, q *kmsg.ListGroupsRequest
 			}
 			// A group with partitions has the protocol type "consumer", and only version 5 needs more than that.
 			var details kafkawire.GroupReply
-			if upgraded && g.Members > 0 && (g.Partitions == 0 || q.Version >= 5) {
+			if g.Members > 0 && (g.Partitions == 0 || q.Version >= 5) {
 				details, err = c.callGroup(ctx, g.Name, kafkawire.GroupCall{Verb: kafkawire.Describe, Brief: true})
 				if err != nil {
 					return nil, kerr.CoordinatorNotAvailable

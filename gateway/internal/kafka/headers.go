@@ -19,22 +19,16 @@ const (
 	timeHeaderSize = 3 + len(timeHeader) + 8
 )
 
-// extras says which of these to store.
-type extras struct {
-	nulls bool // not before the upgrade is complete, because a gateway of release 0.3.0 would show nullHeader
-	time  bool
-}
-
 // storeHeaders reads the headers of a Kafka record from r and appends them to stored in the broker's form. That form
-// has no null values and no timestamp per record, so keep says whether to preserve those in extra headers at the end
-// (nullHeader, timeHeader). A reader strips a final header with such a name. So if the producer's own last header has
-// one, an extra header is added even when it is not needed.
-func storeHeaders(stored protocol.Headers, r *kbin.Reader, millis int64, keep extras) (_ protocol.Headers, err error) {
+// has no null values and no timestamp per record, so extra headers at the end preserve those: nullHeader and, with
+// keepTime, timeHeader. A reader strips a final header with such a name. So if the producer's own last header has one,
+// an extra header is added even when it is not needed.
+func storeHeaders(stored protocol.Headers, r *kbin.Reader, millis int64, keepTime bool) (_ protocol.Headers, err error) {
 	nulls, last := make([]byte, 0, 16), ""
 	for i, n := int32(0), r.VarintArrayLen(); i < n && err == nil && r.Ok(); i++ {
 		last = r.UnsafeVarintString()
 		value := r.VarintBytes()
-		if value == nil && keep.nulls {
+		if value == nil {
 			nulls = binary.BigEndian.AppendUint16(nulls, uint16(i))
 		}
 		stored, err = stored.Append(last, value)
@@ -43,7 +37,7 @@ func storeHeaders(stored protocol.Headers, r *kbin.Reader, millis int64, keep ex
 		last = nullHeader
 		stored, err = stored.Append(nullHeader, nulls)
 	}
-	if err == nil && (keep.time || last == timeHeader) {
+	if err == nil && (keepTime || last == timeHeader) {
 		var stamp [8]byte
 		binary.BigEndian.PutUint64(stamp[:], uint64(millis))
 		stored, err = stored.Append(timeHeader, stamp[:])

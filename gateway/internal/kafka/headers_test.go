@@ -36,7 +36,7 @@ func TestHeadersKeepNullValuesAndTheNamesThatTheGatewayUses(t *testing.T) {
 func TestHeadersAreConvertedWithoutAllocating(t *testing.T) {
 	sent := kbin.AppendVarintBytes(kbin.AppendVarintString(kbin.AppendVarint(nil, 1), "name"), nil)
 	require.Zero(t, testing.AllocsPerRun(100, func() {
-		stored, _ := storeHeaders(make(protocol.Headers, 0, 256), &kbin.Reader{Src: sent}, 1, extras{nulls: true, time: true}) // they fit
+		stored, _ := storeHeaders(make(protocol.Headers, 0, 256), &kbin.Reader{Src: sent}, 1, true) // they fit
 		_, _, rest := kafkawire.TimestampOf(&protocol.Record{Headers: stored})
 		appendHeaders(make([]byte, 0, 256), rest)
 	}))

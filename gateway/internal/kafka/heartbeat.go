@@ -39,23 +39,10 @@ const (
 )
 
 // consumerGroupHeartbeat serves the one request with which a member of the consumer protocol joins, stays and leaves.
-// If the cluster or the group cannot use that protocol, it picks the error code with which the client falls back to the
-// classic one, where it can.
+// If the group cannot use that protocol, it picks the error code with which the client falls back to the classic one,
+// where it can.
 func (c *conn) consumerGroupHeartbeat(ctx context.Context, q *kmsg.ConsumerGroupHeartbeatRequest, r *kmsg.ConsumerGroupHeartbeatResponse) error {
-	var err error
-	if q.MemberEpoch == epochJoin {
-		// After any other code than UNSUPPORTED_VERSION, franz-go would never fall back. So this check comes first, and
-		// closes the connection if it has no answer.
-		err = c.checkConsumerProtocol(ctx)
-		if err != nil && !errors.Is(err, kerr.UnsupportedVersion) {
-			return err
-		}
-	}
-	// A later join on this connection shows that the client has chosen its protocol; see checkConsumerProtocol.
-	c.sentHeartbeat = true
-	if err == nil {
-		err = c.serveHeartbeat(ctx, q, r)
-	}
+	err := c.serveHeartbeat(ctx, q, r)
 	if isClassicGroup(err) {
 		code := kerr.GroupIDNotFound
 		// After this code the client may change to the classic protocol, with which it can join the group.
@@ -70,6 +57,10 @@ func (c *conn) consumerGroupHeartbeat(ctx context.Context, q *kmsg.ConsumerGroup
 	}
 	return nil
 }
+
+// mayFallBack reports whether the client may use the classic protocol after UNSUPPORTED_VERSION. Java and librdkafka
+// stop instead.
+func (c *conn) mayFallBack() bool { return !c.java && !c.librdkafka }
 
 // serveHeartbeat lets a member join, continue or leave, as the request's epoch says, and answers a member that stays
 // with its assignment.

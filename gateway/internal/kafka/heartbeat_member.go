@@ -3,7 +3,6 @@ package kafka
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // This file finds or creates the members of Kafka's consumer protocol (KIP-848), in which heartbeats carry the
@@ -22,8 +20,7 @@ import (
 // the member or finds the one with the same ID. A joining client reads no partitions, so whatever the member was
 // reading is forgotten.
 func (c *conn) joinConsumer(ctx context.Context, q *kmsg.ConsumerGroupHeartbeatRequest) (*kafkaMember, error) {
-	level, err := c.broker.mayJoin(ctx, q.Group)
-	if err != nil {
+	if err := c.broker.mayJoin(ctx, q.Group); err != nil {
 		return nil, err
 	}
 	if err := c.refuseShareGroup(ctx, q.Group); err != nil {
@@ -45,7 +42,7 @@ func (c *conn) joinConsumer(ctx context.Context, q *kmsg.ConsumerGroupHeartbeatR
 		return nil, refuse(kerr.FencedInstanceID, "the member has joined with another group.instance.id")
 	}
 	m.locked(func() {
-		m.rejoin(nil, level >= transactionLevel)
+		m.rejoin(nil)
 		m.stopReading()
 	})
 	return m, m.resubscribe(sub)
@@ -136,18 +133,14 @@ func (c *conn) localConsumer(group, name string, instance *string, epoch int32) 
 
 // remoteConsumer returns a member as the coordinator knows it, without adding it to this gateway.
 func (c *conn) remoteConsumer(ctx context.Context, group, name string, instance *string) (*kafkaMember, error) {
-	// The consumer protocol is refused until the cluster is upgraded, so no such member can exist before.
-	if upgraded, err := c.broker.servesGroupCalls(ctx); !upgraded {
-		return nil, cmp.Or(err, error(kerr.UnknownMemberID))
-	}
 	key := c.consumerKey(group, name)
 	caller := kafkawire.Caller{Member: uint64(key.id), Instance: *cmp.Or(instance, new(""))}
 	reply, err := c.callGroup(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Find, Caller: caller})
-	// A coordinator of release 0.4.0 does not know the request, and has no such members either.
-	if errors.Is(err, protocol.Unsupported) || err == nil && len(reply.Members) != 1 {
-		return nil, kerr.UnknownMemberID
-	} else if err != nil {
+	if err != nil {
 		return nil, err
+	}
+	if len(reply.Members) != 1 {
+		return nil, kerr.UnknownMemberID
 	}
 	known := reply.Members[0]
 	m := c.server.newMember(key, known.Instance, c.consumerSubscription(known.Consumer, namedTopics(known), known.Topics))

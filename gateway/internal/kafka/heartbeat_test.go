@@ -1,9 +1,7 @@
 package kafka
 
 import (
-	"context"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -15,12 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -437,27 +431,6 @@ func TestConsumerProtocolLimits(t *testing.T) {
 	})
 }
 
-func TestConsumerProtocolIsRefusedDuringAHeldUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		g := startCluster(t, 1, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: meta.LevelGroupCalls}
-		}}).team("billing", 1)
-		g.join("a", kgo.ServerSideBalancer())
-		g.flow()
-		g.requireType(typeClassic)
-	})
-}
-
-func TestConsumerProtocolGivesNoCodeWhileTheBrokersReleaseIsUnknown(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		e.broker.Fail("PREFLIGHT", 1, protocol.Timeout)
-		s := e.socket()
-		s.send(&heartbeat{Version: 1})
-		require.True(t, s.closed())
-	})
-}
-
 func TestConsumerProtocolFallsBackInAGroupWithACustomAssignor(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g, own := start(t).team("billing", 2), renamed{kgo.RangeBalancer()}
@@ -465,61 +438,5 @@ func TestConsumerProtocolFallsBackInAGroupWithACustomAssignor(t *testing.T) {
 		g.flow()
 		g.join("b", kgo.ServerSideBalancer(), kgo.Balancers(kgo.RangeBalancer(), own))
 		g.awaitShares(map[string]int{"a": 1, "b": 1})
-	})
-}
-
-func TestConsumerProtocolTakesAGatewayThatWasNeverSeenAsOld(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		g := startCluster(t, 2).team("billing", 1)
-		g.gateways[1].kill()
-		g.gateways[0].restart()
-		s := g.socket()
-		join := &heartbeat{Group: g.name, SubscribedTopicNames: []string{}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}
-		require.Equal(t, kerr.UnsupportedVersion.Code, s.ask(join).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode)
-		require.Zero(t, s.ask(join).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode, "the client did not fall back")
-
-		g.gateways[1].restart()
-		require.NoError(t, g.raw("a").beat())
-		testenv.Sleep(probeInterval / 7) // a probe during the kill would get no answer
-		g.gateways[1].kill()
-		testenv.Sleep(2 * probeInterval)
-		require.NoError(t, g.raw("b").beat(), "it was new when it was last seen")
-	})
-}
-
-// unanswered is a probe's connection to a gateway of release 0.4.0.
-type unanswered struct {
-	net.Conn
-	halfCloser
-}
-
-func (c unanswered) Read(p []byte) (int, error) {
-	_, _ = c.Conn.Read(make([]byte, 1)) // the next Read repeats an error
-	return c.Conn.Read(p)
-}
-
-func TestConsumerProtocolWaitsForOldGatewaysIfTheClientCanFallBack(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		g := startCluster(t, 2).team("billing", 1)
-		dial := g.gateways[0].config.DialGateway
-		g.gateways[0].config.DialGateway = func(ctx context.Context, addr string) (net.Conn, error) {
-			nc, err := dial(ctx, addr)
-			if err != nil {
-				return nil, err
-			}
-			return unanswered{nc, nc.(halfCloser)}, nil
-		}
-		g.gateways[0].restart()
-		for software, want := range map[string]int16{"kgo": kerr.UnsupportedVersion.Code, javaClient: 0, "librdkafka": 0, "confluent-kafka-go": 0} {
-			s := g.socket()
-			s.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: software})
-			r := s.ask(&heartbeat{Group: g.name, SubscribedTopicNames: []string{}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}})
-			require.Equal(t, want, r.(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode, software)
-		}
-
-		g.encrypt()
-		answer, err := g.gateways[1].gateways.probe(t.Context(), g.gateways[0].addr)
-		require.NoError(t, err)
-		require.Equal(t, answerAble, answer, "with TLS")
 	})
 }

@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"context"
-	"errors"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -14,9 +13,6 @@ import (
 
 // The broker hides open and aborted transactions itself, so a Fetch response never lists aborted ones
 // (docs/design/gateway.md#transactions).
-//
-// A node of release 0.5.0 refuses the flags of isolation. While a cluster has such a node it has no transactions, so the
-// request is then repeated without them.
 
 // isolation is the isolation level of a Fetch or ListOffsets.
 type isolation int8
@@ -35,26 +31,10 @@ func (level isolation) end(ends txn.Ends) uint64 {
 	return ends.Stable
 }
 
-func (b *broker) knowsIsolation() bool { return b.Hello().Features&txn.FeatureIsolation != 0 }
-
-// ifIsolation returns the given isolation flags (see package txn) if the node supports them, and otherwise 0, because
-// an older node refuses a request with unknown flags.
-func (b *broker) ifIsolation(flags uint16) uint16 {
-	if !b.knowsIsolation() {
-		return 0
-	}
-	return flags
-}
-
-// askOffsets sends OFFSETS. isolationFlags are those of package txn. If an old node refuses them, the request is
-// repeated without them.
-func (b *broker) askOffsets(ctx context.Context, topic string, flags, isolationFlags uint16, m *protocol.Offsets) ([]protocol.PartitionOffsets, error) {
-	isolationFlags = b.ifIsolation(isolationFlags)
+// askOffsets sends OFFSETS, and returns one result for each item of m.
+func (b *broker) askOffsets(ctx context.Context, topic string, flags uint16, m *protocol.Offsets) ([]protocol.PartitionOffsets, error) {
 	var reply protocol.OffsetsReply
-	err := b.ask(ctx, protocol.OpOffsets, flags|isolationFlags, topic, m, &reply)
-	if isolationFlags != 0 && errors.Is(err, protocol.Unsupported) {
-		err = b.ask(ctx, protocol.OpOffsets, flags, topic, m, &reply)
-	}
+	err := b.ask(ctx, protocol.OpOffsets, flags, topic, m, &reply)
 	if err == nil && len(reply.Items) != len(m.Items) {
 		err = protocol.Internal
 	}
@@ -62,20 +42,12 @@ func (b *broker) askOffsets(ctx context.Context, topic string, flags, isolationF
 }
 
 // subscribeFrom starts a subscription without credit, whose deliveries report the partition's stable and visible ends.
-// With a node that is too old for that, it falls back to a plain subscription.
-func (b *broker) subscribeFrom(ctx context.Context, p *native.Partition, inbox *native.Inbox, offset uint64, level isolation) (*native.Subscription, protocol.SubscribeReply, error) {
-	plain := protocol.Subscribe{From: protocol.At(offset)}
-	if b.knowsIsolation() {
-		isolated := plain
-		isolated.Flags = txn.SubscribeEnds
-		if level == readUncommitted {
-			isolated.Flags |= txn.SubscribeUncommitted
-		}
-		if sub, reply, err := p.Subscribe(ctx, inbox, isolated); !errors.Is(err, protocol.Unsupported) {
-			return sub, reply, err
-		}
+func subscribeFrom(ctx context.Context, p *native.Partition, inbox *native.Inbox, offset uint64, level isolation) (*native.Subscription, protocol.SubscribeReply, error) {
+	m := protocol.Subscribe{From: protocol.At(offset), Flags: txn.SubscribeEnds}
+	if level == readUncommitted {
+		m.Flags |= txn.SubscribeUncommitted
 	}
-	return p.Subscribe(ctx, inbox, plain)
+	return p.Subscribe(ctx, inbox, m)
 }
 
 // appendAbortMarker appends a control batch that moves a consumer to end. librdkafka commits an offset after such a

@@ -138,15 +138,3 @@ func TestAFetchWithoutOFFSETSKeepsItsSubscriptionBehindAnOpenTransaction(t *test
 		requireFetched(t, s.fetch(fetchAt(readUncommitted, 1)), 0, 1)
 	})
 }
-
-func TestALeaderWithoutIsolationIsAskedAgainWithoutIt(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		e.createTopic("orders", 1)
-		e.publishJobs("a")
-		e.broker.Fail("OFFSETS", 1, protocol.Unsupported)
-		require.EqualValues(t, 1, e.socket().offsetWith(readUncommitted, latest))
-		e.broker.Fail("SUBSCRIBE", 1, protocol.Unsupported)
-		requireFetched(t, e.socket().fetch(fetchAt(readCommitted, 0)), 1, 1, "a")
-	})
-}

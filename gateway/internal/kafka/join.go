@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -82,11 +81,9 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 	if err := checkJoin(q); err != nil {
 		return err
 	}
-	level, err := c.broker.mayJoin(ctx, q.Group)
-	if err != nil {
+	if err := c.broker.mayJoin(ctx, q.Group); err != nil {
 		return err
 	}
-	upgraded := level >= groupCallLevel
 	// Share groups and consumer groups cannot have the same name. Only a first join needs to check that.
 	if q.MemberID == "" {
 		switch err := c.refuseShareGroup(ctx, q.Group); {
@@ -96,13 +93,9 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 			return err
 		}
 	}
-	consumer := q.ProtocolType == consumerProtocol
-	if !consumer && !upgraded {
-		return refuse(kerr.InconsistentGroupProtocol, "the protocol type %.40q cannot be used: %v", q.ProtocolType, c.broker.upgradeObstacle(ctx))
-	}
 	// custom says that the broker cannot run the client's first assignor, so the client needs a classic group.
-	custom := upgraded && (!consumer || assignorFlag(q.Protocols[0]) == 0)
-	sub, kept, err := c.subscriptionOf(ctx, q, q.Protocols[0], upgraded)
+	custom := q.ProtocolType != consumerProtocol || assignorFlag(q.Protocols[0]) == 0
+	sub, kept, err := c.subscriptionOf(ctx, q, q.Protocols[0])
 	// A subscription that cannot be decoded is acceptable with a custom assignor, because only that assignor has to read
 	// it.
 	customFormat := custom && errors.Is(err, kerr.InconsistentGroupProtocol)
@@ -115,13 +108,13 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		return err
 	}
 	// A client that already has the ID of a classic member also tries that kind first.
-	classicFirst := custom || upgraded && isClassicID(q.MemberID)
+	classicFirst := custom || isClassicID(q.MemberID)
 	if !classicFirst {
 		if c.hasExpired(ctx, q, id, sub.session) {
 			return kerr.UnknownMemberID
 		}
 		// Go on to the classic join only if the native one was refused because the group is classic.
-		if err := c.joinNative(ctx, q, r, id, sub, kept, level); !isClassicGroup(err) {
+		if err := c.joinNative(ctx, q, r, id, sub, kept); !isClassicGroup(err) {
 			return err
 		}
 	}
@@ -131,14 +124,14 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 	if !ok {
 		return err
 	}
-	if sub, kept, err = c.subscriptionOf(ctx, q, fallback, upgraded); err != nil {
+	if sub, kept, err = c.subscriptionOf(ctx, q, fallback); err != nil {
 		return err
 	}
 	if custom {
 		// The client prefers its custom assignor, and will make way for a classic group once the other members can.
 		sub.flags |= protocol.GroupYields
 	}
-	return c.joinNative(ctx, q, r, id, sub, kept, level)
+	return c.joinNative(ctx, q, r, id, sub, kept)
 }
 
 // identifyMember returns the ID with which a client joins. From version 4, a new dynamic member first gets its ID in r
@@ -162,7 +155,7 @@ func identifyMember(q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse, customA
 // whose partitions the broker assigns. That applies to a consumer whose group already has such members. It returns the
 // client's first protocol with a standard assignor, or false if the result of joinClassic is final.
 func nativeFallback(q *kmsg.JoinGroupRequest, err error) (kmsg.JoinGroupRequestProtocol, bool) {
-	needsNative := err == errNativeGroup || err == errNativeAbsent || err == errOldGateway
+	needsNative := err == errNativeGroup || err == errNativeAbsent
 	if !needsNative || q.ProtocolType != consumerProtocol {
 		return kmsg.JoinGroupRequestProtocol{}, false
 	}
@@ -171,9 +164,7 @@ func nativeFallback(q *kmsg.JoinGroupRequest, err error) (kmsg.JoinGroupRequestP
 			return p, true
 		}
 	}
-	// A member that joined before the upgrade, or beside an old gateway, may have only a custom assignor. It is a native
-	// member until the others are ready too.
-	return q.Protocols[0], err == errOldGateway || strings.HasPrefix(q.MemberID, nativePrefix)
+	return kmsg.JoinGroupRequestProtocol{}, false
 }
 
 // hasExpired reports whether a client joins with the ID of a native member that the group no longer has. The client must
@@ -213,23 +204,18 @@ func checkJoin(q *kmsg.JoinGroupRequest) error {
 
 // subscriptionOf builds a joining member's subscription from p, one of the protocols (assignors) that its JoinGroup
 // offers. kept lists the partitions that a client with a cooperative assignor goes on reading during the rebalance.
-// upgraded says that every node is newer than release 0.3.0. Only then does the broker run the assignor that the client
-// names, and accept a longer list of topics.
 //
 // Only a consumer's protocol lists topics. Those that the user may not see are moved to sub.hidden instead of failing
 // the join. If the list cannot be decoded, the error is INCONSISTENT_GROUP_PROTOCOL and the rest of sub is still valid,
 // because a member with a custom assignor may use a format of its own.
-func (c *conn) subscriptionOf(ctx context.Context, q *kmsg.JoinGroupRequest, p kmsg.JoinGroupRequestProtocol, upgraded bool) (sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition, err error) {
+func (c *conn) subscriptionOf(ctx context.Context, q *kmsg.JoinGroupRequest, p kmsg.JoinGroupRequestProtocol) (sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition, err error) {
 	sub = subscription{client: c.clientName(), session: time.Duration(q.SessionTimeoutMillis) * time.Millisecond, protocol: p.Name}
 	sub.host, sub.rebalance = c.host(), sub.session
 	// Version 0 has no rebalance timeout, and the session timeout stands in.
 	if q.Version > 0 {
 		sub.rebalance = time.Duration(max(q.RebalanceTimeoutMillis, 0)) * time.Millisecond
 	}
-	limit := protocol.MaxGroupTopics
-	if upgraded {
-		sub.flags, sub.assignors, limit = assignorFlag(p), standardAssignors(q), protocol.MaxGroupTopicsInParts
-	}
+	sub.flags, sub.assignors = assignorFlag(p), standardAssignors(q)
 	if q.ProtocolType != consumerProtocol {
 		return sub, nil, nil
 	}
@@ -246,8 +232,8 @@ func (c *conn) subscriptionOf(ctx context.Context, q *kmsg.JoinGroupRequest, p k
 		meta.OwnedPartitions = nil
 	}
 	topics := validTopics(meta.Topics)
-	if len(topics) > limit {
-		return sub, nil, refuse(kerr.InvalidRequest, "the member subscribes to %d topics, and the limit is %d", len(topics), limit)
+	if len(topics) > protocol.MaxGroupTopicsInParts {
+		return sub, nil, refuse(kerr.InvalidRequest, "the member subscribes to %d topics, and the limit is %d", len(topics), protocol.MaxGroupTopicsInParts)
 	}
 	if n := len(meta.OwnedPartitions); n > maxOwnedEntries {
 		return sub, nil, refuse(kerr.InvalidRequest, "the member's list of owned partitions has %d entries, and the limit is %d", n, maxOwnedEntries)
@@ -280,9 +266,8 @@ func validTopics(names []string) []string {
 
 // joinNative completes a JoinGroup for a member whose partitions the broker assigns. It registers the member with this
 // gateway and the coordinator, waits briefly for other members to release partitions, and fixes the assignment that
-// SyncGroup will return. kept lists the partitions that the client goes on reading, and level is the cluster's upgrade
-// level, which says whether it supports transactions.
-func (c *conn) joinNative(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse, id memberID, sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition, level rpc.PreflightLevel) (err error) {
+// SyncGroup will return. kept lists the partitions that the client goes on reading.
+func (c *conn) joinNative(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse, id memberID, sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition) (err error) {
 	static := isStatic(q)
 	m := c.server.newMember(memberKey{c.user, q.Group, id}, id.String(), sub)
 	if static {
@@ -297,7 +282,7 @@ func (c *conn) joinNative(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg
 	m.locked(func() {
 		// If the subscription has changed, the member must join the coordinator again.
 		m.joined, m.subscription = m.joined && m.subscription.equal(sub), sub
-		m.rejoin(kept, level >= transactionLevel)
+		m.rejoin(kept)
 	})
 	// A cooperative client that keeps partitions does not wait, because it cannot commit them during a JoinGroup.
 	if err = m.do(ctx, c.broker, m.heartbeat); err == nil && len(kept) == 0 && len(sub.topics) > 0 {

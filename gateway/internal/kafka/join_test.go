@@ -68,54 +68,44 @@ func TestPatternMatchesManyTopics(t *testing.T) {
 	}
 }
 
-func TestRemovingAMemberWithoutRightsOnItsTopicsTellsTheTruth(t *testing.T) {
+func TestRemovingAMemberNeedsNoRightsOnItsTopics(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := startGuarded(t, false)
 		e.allowGroup("billing")
 		e.createTopic("secret", 1)
 		join := &protocol.GroupJoin{Member: 7, Instance: "one", Topics: []string{"secret"}}
 		require.NoError(t, e.native.Ask(t.Context(), protocol.OpGroupJoin, "billing", join, &protocol.GroupPush{}))
-		remove := func() (members int, err error) {
-			left, err := kadm.NewClient(e.franz(withPlain("ann", annsPassword))).LeaveGroup(t.Context(), kadm.LeaveGroup("billing").InstanceIDs("one"))
-			require.NoError(t, err)
-			info, err := e.native.DescribeGroup(t.Context(), "billing")
-			require.NoError(t, err)
-			return len(info.Members), left["one"].Err
-		}
-		e.lacksPreflight.Store(true)
-		members, err := remove()
-		require.Equal(t, []any{1, kerr.GroupAuthorizationFailed}, []any{members, err})
-		e.lacksPreflight.Store(false)
-		members, err = remove()
-		require.Equal(t, []any{0, nil}, []any{members, err})
+		left, err := kadm.NewClient(e.franz(withPlain("ann", annsPassword))).LeaveGroup(t.Context(), kadm.LeaveGroup("billing").InstanceIDs("one"))
+		require.NoError(t, err)
+		info, err := e.native.DescribeGroup(t.Context(), "billing")
+		require.NoError(t, err)
+		require.NoError(t, left["one"].Err)
+		require.Empty(t, info.Members)
 	})
 }
 
 func TestDenialsNameTheGroupOrTheTopic(t *testing.T) {
-	for _, old := range []bool{false, true} {
-		testenv.Run(t, func(t *testing.T) {
-			e := startGuarded(t, false)
-			e.allowGroup("billing")
-			e.createTopic("secret", 1)
-			e.allow("secret", protocol.RightWrite) // without any right, Metadata would refuse it, and JoinGroup leave it out
-			e.lacksPreflight.Store(old)
-			g := &team{env: e.env, writer: e.franz(withPlain("ann", annsPassword))}
-			for group, want := range map[string]*kerr.Error{"billing": kerr.TopicAuthorizationFailed, "other": kerr.GroupAuthorizationFailed} {
-				topic := map[string]string{"billing": "secret", "other": "orders"}[group]
-				for _, name := range []string{"range", "own"} {
-					q := joinRequest(group, new("one"), topic)
-					q.Protocols[0].Name = name
-					require.Equal(t, want.Code, direct[*kmsg.JoinGroupResponse](g, q).ErrorCode)
-				}
-				committed := direct[*kmsg.OffsetCommitResponse](g, &kmsg.OffsetCommitRequest{Group: group, Generation: -1,
-					Topics: []kmsg.OffsetCommitRequestTopic{{Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}}})
-				require.Equal(t, want.Code, committed.Topics[0].Partitions[0].ErrorCode)
-				fetched := direct[*kmsg.OffsetFetchResponse](g, &kmsg.OffsetFetchRequest{Groups: []kmsg.OffsetFetchRequestGroup{{Group: group,
-					Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: topic, Partitions: []int32{0}}}}}})
-				require.Equal(t, want.Code, fetched.Groups[0].Topics[0].Partitions[0].ErrorCode)
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		e.allowGroup("billing")
+		e.createTopic("secret", 1)
+		e.allow("secret", protocol.RightWrite) // without any right, Metadata would refuse it, and JoinGroup leave it out
+		g := &team{env: e.env, writer: e.franz(withPlain("ann", annsPassword))}
+		for group, want := range map[string]*kerr.Error{"billing": kerr.TopicAuthorizationFailed, "other": kerr.GroupAuthorizationFailed} {
+			topic := map[string]string{"billing": "secret", "other": "orders"}[group]
+			for _, name := range []string{"range", "own"} {
+				q := joinRequest(group, new("one"), topic)
+				q.Protocols[0].Name = name
+				require.Equal(t, want.Code, direct[*kmsg.JoinGroupResponse](g, q).ErrorCode)
 			}
-		})
-	}
+			committed := direct[*kmsg.OffsetCommitResponse](g, &kmsg.OffsetCommitRequest{Group: group, Generation: -1,
+				Topics: []kmsg.OffsetCommitRequestTopic{{Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}}})
+			require.Equal(t, want.Code, committed.Topics[0].Partitions[0].ErrorCode)
+			fetched := direct[*kmsg.OffsetFetchResponse](g, &kmsg.OffsetFetchRequest{Groups: []kmsg.OffsetFetchRequestGroup{{Group: group,
+				Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: topic, Partitions: []int32{0}}}}}})
+			require.Equal(t, want.Code, fetched.Groups[0].Topics[0].Partitions[0].ErrorCode)
+		}
+	})
 }
 
 func TestMembersVoteAmongTheirCommonAssignors(t *testing.T) {

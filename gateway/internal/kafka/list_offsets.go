@@ -103,23 +103,14 @@ func (c *conn) resolve(ctx context.Context, t kmsg.ListOffsetsRequestTopic, leve
 	if level == readUncommitted {
 		flags = txn.OffsetsUncommitted
 	}
-	return c.broker.askOffsets(ctx, t.Topic, 0, flags, &m)
+	return c.broker.askOffsets(ctx, t.Topic, flags, &m)
 }
 
 // offsetForTime finds the first record whose timestamp is at least millis. at is the broker's answer by the time of the
-// append. Until the cluster is upgraded from release 0.3.0, the search has to read whole records, so a user without the
-// right to read gets the approximate answer in at instead.
+// append.
 func (c *conn) offsetForTime(ctx context.Context, log logName, at protocol.PartitionOffsets, millis int64) (timedOffset, error) {
 	found, err := c.searchTime(ctx, log, at, millis)
 	switch {
-	case errors.Is(err, protocol.Denied) && millis == highest:
-		// The query for the highest timestamp has no approximate answer.
-		return noOffset, err
-	case errors.Is(err, protocol.Denied) && at.Offset < at.End:
-		return timedOffset{int64(at.Offset), millis}, nil
-	case errors.Is(err, protocol.Denied):
-		// Nothing has been appended since that time.
-		return noOffset, nil
 	case errors.Is(err, protocol.OffsetOutOfRange):
 		return noOffset, protocol.Timeout // retention has just removed it, so the client should ask again
 	case err != nil:

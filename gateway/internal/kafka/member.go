@@ -86,7 +86,7 @@ func (s *Server) addMember(m *kafkaMember) (*kafkaMember, error) {
 	return m, nil
 }
 
-// minRebalance is the time to rejoin that release 0.3.0 gave every member. A program may rely on it.
+// minRebalance is the time to rejoin that every member gets, even if it asks for less. A program may rely on it.
 const minRebalance = 5 * time.Minute
 
 // subscription is what a client asks for when it joins.
@@ -99,7 +99,7 @@ type subscription struct {
 	session   time.Duration
 	protocol  string   // the name of its assignor
 	assignors []uint16 // the flags of its standard assignors, the preferred one first
-	flags     uint16   // of GROUP_JOIN; 0 = the cluster was not upgraded when it joined
+	flags     uint16   // of GROUP_JOIN
 
 	// of the consumer protocol
 	declared kafkawire.Consumer
@@ -236,8 +236,7 @@ func (c *conn) mayActAs(ctx context.Context, m *kafkaMember) error {
 	if own {
 		return nil
 	}
-	_, err := c.broker.mayJoin(ctx, m.key.group)
-	return err
+	return c.broker.mayJoin(ctx, m.key.group)
 }
 
 // do serves a request of the member's client: it makes sure that the coordinator knows the member, and calls f under
@@ -387,24 +386,21 @@ func (m *kafkaMember) sendJoin(ctx context.Context, sub subscription, flags uint
 	m.stopPushes()
 	request := protocol.GroupJoin{Flags: flags | sub.flags | protocol.GroupPatient, Member: uint64(m.key.id), Instance: m.instance,
 		SessionMillis: uint32(sub.session.Milliseconds()), Client: sub.client}
-	// The flags are 0 if the cluster was not upgraded. Such a coordinator takes neither details nor a join in parts.
-	if sub.flags != 0 {
-		details := kafkawire.GroupDetails{Client: sub.client, Host: sub.host, Assignors: sub.assignors,
-			Consumer: sub.declared, Named: sub.namedIndexes(), Replaces: m.restarts && sub.isConsumer()}
-		if sub.rebalance > 0 { // the client may need a session to learn of a rebalance
-			details.Handoff = max(sub.rebalance, minRebalance) + sub.session
-		}
-		if err := details.AddTo(&request); err != nil {
-			return err
-		}
+	details := kafkawire.GroupDetails{Client: sub.client, Host: sub.host, Assignors: sub.assignors,
+		Consumer: sub.declared, Named: sub.namedIndexes(), Replaces: m.restarts && sub.isConsumer()}
+	if sub.rebalance > 0 { // the client may need a session to learn of a rebalance
+		details.Handoff = max(sub.rebalance, minRebalance) + sub.session
+	}
+	if err := details.AddTo(&request); err != nil {
+		return err
 	}
 	var held grants
-	m.locked(func() { held = m.claim(sub.flags != 0) })
+	m.locked(func() { held = maps.Clone(m.owned) })
 	// Send full parts until the rest fits in one request, which is then left in request as the last part.
 	for topics := sub.topics; ; request.Flags |= protocol.GroupContinues {
 		n := min(len(topics), protocol.MaxGroupTopics)
 		request.Topics, topics, request.Held = topics[:n], topics[n:], held.take()
-		fits := n+len(request.Held) == 0 || sub.flags == 0 || len(request.AppendTo(nil)) <= protocol.MaxControlBody
+		fits := n+len(request.Held) == 0 || len(request.AppendTo(nil)) <= protocol.MaxControlBody
 		if len(topics)+len(held) == 0 && fits {
 			break
 		}
@@ -485,9 +481,8 @@ func (m *kafkaMember) overdue() bool {
 	if m.warned.IsZero() {
 		m.warned = time.Now()
 	}
-	// The flags are 0 if the member joined before the cluster was upgraded. Only a dynamic member has its ID as its
-	// instance name.
-	return m.flags != 0 && m.rebalance > 0 && time.Since(m.warned) > max(m.rebalance, minRebalance) && m.instance == m.key.id.String()
+	// Only a dynamic member has its ID as its instance name.
+	return m.rebalance > 0 && time.Since(m.warned) > max(m.rebalance, minRebalance) && m.instance == m.key.id.String()
 }
 
 // leaveCoordinator tells the coordinator that the member leaves, and forgets its partitions. The member stays known to
@@ -512,11 +507,7 @@ func (m *kafkaMember) leave(ctx context.Context) error {
 // coordinator's description of the group. A generation is a checksum of a member's partitions. If the client's
 // generation matches what the member owns, the client may go on committing, and otherwise its commits are refused. In
 // both cases it must join again, because the description lacks its subscription.
-func (c *conn) resume(ctx context.Context, info *protocol.GroupInfo, known *protocol.GroupMember, generation int32) (*kafkaMember, error) {
-	upgraded, err := c.broker.servesGroupCalls(ctx)
-	if err != nil {
-		return nil, err
-	}
+func (c *conn) resume(info *protocol.GroupInfo, known *protocol.GroupMember, generation int32) (*kafkaMember, error) {
 	m := c.server.newMember(memberKey{c.user, info.Summary.Name, memberID(known.Member)}, known.Instance,
 		subscription{client: known.Client, host: c.host(), session: time.Duration(known.SessionMillis) * time.Millisecond})
 	m.owned = ownedBy(info, known.Member)
@@ -529,10 +520,8 @@ func (c *conn) resume(ctx context.Context, info *protocol.GroupInfo, known *prot
 		return nil, kerr.RebalanceInProgress
 	}
 	// The real subscription is not known yet. With this flag, the coordinator takes no partition from its owner
-	// meanwhile. An older cluster lacks the flag.
-	if upgraded {
-		m.flags = protocol.GroupPartial
-	}
+	// meanwhile.
+	m.flags = protocol.GroupPartial
 	m.reading, m.generation = maps.Clone(m.owned), generation
 	if m.owned.generation() != generation {
 		m.generation = noGeneration

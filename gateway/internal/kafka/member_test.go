@@ -238,16 +238,6 @@ func TestGroupListsAreCompleteOrRefusedWhileAPartitionHasNoLeader(t *testing.T) 
 	})
 }
 
-func TestGroupListsAskAnOlderBrokerWithoutTheFlag(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		e.createTopic("orders", 1)
-		require.NoError(t, e.native.CommitGroup(t.Context(), "billing", "orders", map[uint32]uint64{0: 0}))
-		e.broker.Fail("GROUP_LIST", 1, protocol.Unsupported)
-		require.Len(t, e.socket().ask(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups, 1)
-	})
-}
-
 func (g *team) hosts() (hosts []string) {
 	for _, m := range direct[*kmsg.DescribeGroupsResponse](g, &kmsg.DescribeGroupsRequest{Groups: []string{g.name}}).Groups[0].Members {
 		hosts = append(hosts, m.ClientHost)
@@ -274,7 +264,7 @@ func TestMemberHasItsRebalanceTimeoutToRejoin(t *testing.T) {
 	})
 }
 
-func TestSlowMemberCanCommitForAsLongAsInRelease030(t *testing.T) {
+func TestSlowMemberCanCommitBeyondAShortRebalanceTimeout(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g := start(t).team("billing", 2)
 		g.publish()
@@ -351,13 +341,10 @@ func TestSpentEpochIsNotOfferedAfterAFailedRelease(t *testing.T) {
 	}
 	a.apply(&protocol.GroupPush{})
 	grant(1)
-	a.rejoin([]kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "orders", Partitions: []int32{0}}}, true)
+	a.rejoin([]kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "orders", Partitions: []int32{0}}})
 	require.Empty(t, a.release(), "a cooperative client keeps its position")
-	a.rejoin(nil, false)
-	require.Empty(t, a.release(), "an old coordinator would ignore it")
-	grant(1)
 
-	a.rejoin(nil, true)
+	a.rejoin(nil)
 	require.Len(t, a.release(), 1)
 	grant(1) // the coordinator repeats what the member does not claim
 	require.Empty(t, a.offered)

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"slices"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -20,16 +19,6 @@ import (
 // checkTopic refuses the names that Kafka clients cannot use.
 func checkTopic(name string) error {
 	return cmp.Or(protocol.ValidClientTopic(name), kafkawire.RefuseConfigTopic(name))
-}
-
-// creationError explains why a topic could not be created. Until its upgrade is complete, a broker refuses a name that
-// begins with an underscore as unsupported. That is reported as INVALID_TOPIC_EXCEPTION, so that the client sees that
-// the name is the problem. Other errors are returned unchanged.
-func creationError(name string, err error) error {
-	if strings.HasPrefix(name, "_") && errors.Is(err, protocol.Unsupported) {
-		return refuse(kerr.InvalidTopicException, "%v", err)
-	}
-	return err
 }
 
 // topicUUID returns Kafka's id of a topic. Like the native id, it changes when the topic is created again.
@@ -207,20 +196,13 @@ func (c *conn) describeAll(ctx context.Context, visit func(clusterinfo.TopicRepl
 		}
 		return reply.More && len(reply.Topics) > 0, nil
 	}
-	// TOPIC_REPLICAS came together with topic labels, after release 0.3.0.
-	if c.broker.hasTopicLabels() {
-		if more, err := page(firstPage); !more {
-			return err
-		}
+	if more, err := page(firstPage); !more {
+		return err
 	}
 	if err := c.request.reserve(ctx, pageMemory); err != nil {
 		return err
 	}
 	defer c.request.unreserve(pageMemory)
-	if !c.broker.hasTopicLabels() {
-		// An older broker lacks that request, so each topic is looked up separately.
-		return c.broker.describeAllByRoutes(ctx, visit)
-	}
 	for {
 		if more, err := page(protocol.MaxListItems); !more {
 			return err
@@ -248,15 +230,11 @@ func (c *conn) lookUp(ctx context.Context, name string, create bool) (t clusteri
 		}
 	}
 	t.Name = name
-	return t, creationError(name, err)
+	return t, err
 }
 
-// describeOne returns a topic's ID and the replica counts of its partitions. With a broker that is too old for
-// TOPIC_REPLICAS, it derives them from the routes.
+// describeOne returns a topic's ID and the replica counts of its partitions.
 func (b *broker) describeOne(ctx context.Context, name string) (t clusterinfo.TopicReplicas, err error) {
-	if !b.hasTopicLabels() {
-		return b.describeOneByRoutes(ctx, name)
-	}
 	var page clusterinfo.ReplicaPage
 	if err := b.ask(ctx, protocol.OpTopicReplicas, 0, name, &protocol.TopicList{}, &page); err != nil {
 		return t, err

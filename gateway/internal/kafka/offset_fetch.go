@@ -142,30 +142,12 @@ type groupPartition struct {
 }
 
 // readPositions fills in a group's committed offset and metadata for each position. With stable, an offset that an open
-// transaction may replace gets an error instead. The group's coordinator answers if every node is upgraded. Otherwise
-// the offsets are read from their partitions, without metadata.
+// transaction may replace gets an error instead.
 func (c *conn) readPositions(ctx context.Context, group string, stable bool, all positions) {
-	upgraded, err := c.broker.servesGroupCalls(ctx)
-	all.fail(err)
-	if upgraded {
-		all.eachTopic(func(topic string, list positions) {
-			list.fail(c.broker.requireACL(ctx, accesswire.ACLDescribe, access.ResourceTopic, topic))
-		})
-		c.callOffsets(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Offsets, Stable: stable}, all)
-		for _, p := range all.with(protocol.BadRequest) { // up to release 0.7.0, a coordinator needs the right read
-			p.err = kerr.GroupAuthorizationFailed
-		}
-		return
-	}
-	all.with(nil).eachTopic(func(topic string, list positions) {
-		found, err := c.broker.committed(ctx, group, topic, list.partitions())
-		list.fail(err)
-		for _, p := range list {
-			if at, ok := found[int32(p.Partition)]; ok {
-				p.Offset.Offset = at.Committed
-			}
-		}
+	all.eachTopic(func(topic string, list positions) {
+		list.fail(c.broker.requireACL(ctx, accesswire.ACLDescribe, access.ResourceTopic, topic))
 	})
+	c.callOffsets(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Offsets, Stable: stable}, all)
 }
 
 // committedTopics lists the partitions in which a group has an offset, for an OffsetFetch that names no topics. A

@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"context"
-	"errors"
 	"math"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -47,15 +46,10 @@ var operationRights = map[access.Resource]map[kmsg.ACLOperation]protocol.Right{
 	},
 }
 
-// rights returns the user's rights on a resource. A broker of release 0.3.0 with authentication answers
-// protocol.Unsupported.
+// rights returns the user's rights on a resource.
 func (b *broker) rights(ctx context.Context, on access.Resource, name string) (access.Rights, error) {
 	if !b.transport.NeedsAuth() {
 		return access.AllRights, nil
-	}
-	// A broker without topic labels runs release 0.3.0 or older.
-	if !b.hasTopicLabels() {
-		return 0, protocol.Unsupported
 	}
 	var r rpc.PreflightReply
 	err := b.ask(ctx, protocol.OpPreflight, 0, name, &rpc.Preflight{}, &r)
@@ -70,12 +64,10 @@ func (b *broker) rights(ctx context.Context, on access.Resource, name string) (a
 
 // operations returns the bit set of Kafka operations that the user may perform on a resource, which clients can ask for
 // in Metadata and similar requests. Rights that come from Kafka ACLs are reported as they are, and others are
-// translated with operationRights. If the broker cannot report rights, the result is Kafka's value for "omitted".
+// translated with operationRights.
 func (b *broker) operations(ctx context.Context, on access.Resource, name string) (bits int32, err error) {
 	rights, err := b.rights(ctx, on, name)
-	if errors.Is(err, protocol.Unsupported) {
-		return operationsOmitted, nil
-	} else if err != nil {
+	if err != nil {
 		return operationsOmitted, err
 	}
 	for operation, right := range operationRights[on] {
@@ -96,9 +88,6 @@ func (b *broker) operations(ctx context.Context, on access.Resource, name string
 func (b *broker) mayDescribeConfigs(ctx context.Context, on access.Resource, name string) error {
 	rights, err := b.rights(ctx, on, name)
 	switch {
-	case errors.Is(err, protocol.Unsupported):
-		// A broker of release 0.3.0 cannot report rights, and has no Kafka ACLs.
-		return nil
 	case err != nil || !accesswire.IsACL(rights) || rights&access.KafkaDescribeConfigs != 0:
 		return err
 	case on == access.ResourceGroup:

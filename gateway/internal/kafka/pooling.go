@@ -169,10 +169,6 @@ func (c *conn) joinPool(ctx context.Context) *pool {
 	if as == nil || c.broker.clustered() || target.NamesClients() {
 		return nil
 	}
-	// A broker without LZ4 is of release 0.4.0 or older, and does not report whether the user has a quota of connections.
-	if c.broker.transport.NeedsAuth() && c.broker.Hello().Features&protocol.FeatureLZ4 == 0 {
-		return nil
-	}
 	key := poolKey{Credentials: *as}
 	// Access rules can name hosts, so only clients of the same host may share a connection.
 	if c.broker.transport.NeedsAuth() && target.TellsAddresses(false) {

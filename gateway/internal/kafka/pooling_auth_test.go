@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -133,28 +132,5 @@ func TestAPoolThatCouldNotConnectIsReplaced(t *testing.T) {
 		e.poolAfter(poolStreak + 2)
 		e.unreachable.Store(false)
 		require.NotNil(t, e.poolAfter(2*poolStreak).link.Load())
-	})
-}
-
-// withoutLZ4 is a connection whose broker appears to be of release 0.4.0.
-type withoutLZ4 struct{ *upstream.Conn }
-
-func (c withoutLZ4) Hello() protocol.HelloReply {
-	hello := c.Conn.Hello()
-	hello.Features &^= protocol.FeatureLZ4
-	return hello
-}
-
-func TestNoUserJoinsAPoolIfTheBrokerDoesNotReportQuotas(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		g := startAnnsProducers(t).gateways[0]
-		nc, err := g.config.Broker.Connect(t.Context(), upstream.AnyNode)
-		require.NoError(t, err)
-		link, err := native.Connect(t.Context(), withoutLZ4{nc}, clientName)
-		require.NoError(t, err)
-		defer link.Close()
-		c := &conn{server: g.Server, broker: &broker{Conn: link, transport: nc, leaders: leaders{lock: make(chan struct{}, 1)}}}
-		c.broker.route(upstream.Credentials{User: "ann", Password: annsPassword})
-		require.Nil(t, c.joinPool(t.Context()))
 	})
 }

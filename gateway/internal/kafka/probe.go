@@ -26,11 +26,11 @@ const (
 	turnedAwayTime = 200 * time.Millisecond // for such a connection to turn out to be a probe
 )
 
-// probeAnswer is what a gateway sends to a probe. Releases up to 0.6.0 read only the first byte.
+// probeAnswer is what a gateway sends to a probe.
 type probeAnswer string
 
 const (
-	noAnswer     probeAnswer = "" // from release 0.4.0, or through a proxy that does not pass on a half-close
+	noAnswer     probeAnswer = "" // through a proxy that does not pass on a half-close
 	answerAble   probeAnswer = "\x01"
 	answerUnable probeAnswer = "\x01\x02"
 	answerInNode probeAnswer = "\x01\x03" // it can serve, and its Config.Node follows
@@ -72,9 +72,8 @@ func (g *gateways) probe(ctx context.Context, addr string) (probeAnswer, error) 
 	return noAnswer, nil
 }
 
-// requireHeld checks an address that ends probes without an answer, which may be an old gateway or a proxy whose
-// gateway is down. It connects and sends nothing: a gateway keeps the connection open for a request, while such a proxy
-// closes it.
+// requireHeld checks an address that ends probes without an answer, as a proxy does whether its gateway is up or down.
+// It connects and sends nothing: a gateway keeps the connection open for a request, while a proxy without one closes it.
 func (g *gateways) requireHeld(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -39,7 +39,6 @@ type producer struct {
 	writers  map[partitionName]*partitionWriter
 	topics   map[string]readSettings // the latest of each topic in writers
 	requests uint64                  // counts the Produce requests
-	upgrade  upgradeWatch
 	pooling  pooling
 
 	// needsRestart means that a batch was not stored at the first attempt. Later batches would only be refused for their
@@ -169,10 +168,6 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 			c.producer.close()
 		}
 		c.producer.restart()
-	}
-	// The conversion must know whether the cluster can store null header values yet.
-	if err := c.producer.upgrade.renew(ctx, c.broker); err != nil {
-		return nil, err
 	}
 	p := &produceCall{x: c.request, broker: c.broker, producer: &c.producer, response: r, retries: c.retrier(ctx, q.TimeoutMillis)}
 	if q.TransactionID != nil {
@@ -337,7 +332,7 @@ func (p *produceCall) makeRun(ctx context.Context, b *batch, in *kmsg.RecordBatc
 	b.conversion = conversion{
 		layout:     w.layoutFor(b.codec),
 		maxMessage: int(w.partition.MaxMessage),
-		keep:       extras{time: !b.appendTime, nulls: p.producer.upgrade.complete},
+		keepTime:   !b.appendTime,
 		bounds:     w.configs.bounds,
 	}
 	pooled := p.producer.pooling.link != nil // only a conversion shows whether the batch would delay the other members

@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -186,15 +185,9 @@ func (b *batch) handleResult() (again bool) {
 		b.form = convertedLate
 		b.writer.convertsUntil.Store(time.Now().Add(refusalPause).UnixNano())
 		return true
-	// An older leader does not know the flag, and decides by the stored size. Send the run without the flag.
-	case e.Code == protocol.Unsupported && b.Flags&rpc.RunConverted != 0:
-		b.Flags &^= rpc.RunConverted
-		return true
 	// The broker's error names a size that the producer has not sent, so the compressed size is added.
 	case e.Code == protocol.TooLarge && b.Run != nil && b.codec != codecNone:
 		b.err = refuse(kerr.MessageTooLarge, "the batch has %d bytes as it was sent; after its conversion: %v", len(b.records), e)
-	case e.Code == protocol.Unsupported && b.Flags == protocol.RunResume:
-		b.err = refuse(kerr.UnknownProducerID, "the partition does not know the producer, and its leader is too old to resume it")
 	case e.Code == protocol.SchemaViolation:
 		b.err = &recordError{int32(e.From), e}
 	case e.Code == protocol.Throttled:

@@ -12,7 +12,7 @@ import (
 // replicas that Kafka clients see are gateways, which stay the same while the cluster moves a partition between its
 // nodes.
 func (c *conn) listPartitionReassignments(ctx context.Context, _ *kmsg.ListPartitionReassignmentsRequest, r *kmsg.ListPartitionReassignmentsResponse) error {
-	_, err := c.broker.mayChange(ctx, protocol.OpClusterStatus, "")
+	err := c.broker.mayRequest(ctx, protocol.OpClusterStatus, "")
 	r.ErrorCode, r.ErrorMessage = accessError(err)
 	return nil
 }

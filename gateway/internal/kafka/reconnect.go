@@ -128,10 +128,7 @@ func (c *conn) logInAgain(as upstream.Credentials) (*broker, error) {
 func (b *broker) awaitMetadata(ctx context.Context) error {
 	unused := "missing-" + rand.Text()
 	rights, err := b.rights(ctx, access.ResourceTopic, unused)
-	if errors.Is(err, protocol.Unsupported) || err == nil && !rights.Has(protocol.RightDescribe) {
-		return nil
-	}
-	if err != nil {
+	if err != nil || !rights.Has(protocol.RightDescribe) {
 		return err
 	}
 	for {

@@ -73,8 +73,8 @@ func readBatch(raw []byte) (in kmsg.RecordBatch, err error) {
 // conversion is what a writer's settings say about converting one batch.
 type conversion struct {
 	layout     protocol.Layout
-	maxMessage int // bytes
-	keep       extras
+	maxMessage int  // bytes
+	keepTime   bool // the records' own timestamps are stored
 	bounds     timeBounds
 }
 
@@ -147,7 +147,7 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 		frame.Reset()
 		frame.Prelude = prelude
 		frame.Prelude.FirstSequence += uint32(done)
-		if err = fillFrame(frame, in, &records, done, to.keep, to.bounds); err != nil {
+		if err = fillFrame(frame, in, &records, done, to.keepTime, to.bounds); err != nil {
 			break
 		}
 		done += int32(frame.Len())
@@ -195,7 +195,7 @@ func (x *exchange) grow(ctx context.Context, b *buffer, n int) (*buffer, error) 
 
 // fillFrame moves records from a Kafka batch to a frame, until the frame reaches frameSize or the batch ends. first is
 // the index of the next record in the batch.
-func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keep extras, bounds timeBounds) error {
+func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keepTime bool, bounds timeBounds) error {
 	headers := make(protocol.Headers, 0, 256)
 	for i := first; i < in.NumRecords && frame.Size() < frameSize; i++ {
 		r := kbin.Reader{Src: records.VarintBytes()}
@@ -204,7 +204,7 @@ func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader
 		r.Varint() // offset delta
 		key, value := r.VarintBytes(), r.VarintBytes()
 		var err error
-		headers, err = storeHeaders(headers[:0], &r, millis, keep)
+		headers, err = storeHeaders(headers[:0], &r, millis, keepTime)
 		if err == nil && (!r.Ok() || len(r.Src) > 0) {
 			err = errors.New("its length does not match its fields, or the batch ends before it")
 		}
@@ -217,7 +217,7 @@ func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader
 			return &recordError{i, err}
 		}
 		// The topic's limits on timestamps apply only if the producer's timestamp is stored.
-		if keep.time && bounds.limited {
+		if keepTime && bounds.limited {
 			if err := bounds.check(millis); err != nil {
 				return err
 			}

@@ -16,7 +16,7 @@ import (
 // A cursor is a connection's subscription to one partition, with the frames that it has read ahead for the next Fetch
 // (see cursor.go). Refreshing a cursor checks that those frames and the subscription are still valid.
 
-// offsetsPause is how long a connection asks about each partition separately after OFFSETS was too slow or unsupported.
+// offsetsPause is how long a connection asks about each partition separately after OFFSETS was too slow.
 const offsetsPause = 10 * time.Second
 
 // refreshCursors compares the cursors of a Fetch with their partitions, so that the response reflects every change that
@@ -48,7 +48,7 @@ func (c *conn) refreshWhileWaiting(cursors []*cursor, wait time.Duration) {
 	for _, topic := range topics {
 		name := topic[0].name.topic
 		questions = append(questions,
-			native.Question{Op: protocol.OpOffsets, Flags: c.broker.ifIsolation(txn.OffsetsVisibleEnd), Key: name, Args: endsOf(topic)},
+			native.Question{Op: protocol.OpOffsets, Flags: txn.OffsetsVisibleEnd, Key: name, Args: endsOf(topic)},
 			native.Question{Op: protocol.OpTopicDescribe, Flags: protocol.DescribeIdentity, Key: name})
 	}
 	k.grant(cursors)
@@ -151,8 +151,7 @@ func requireTopicID(cursors []*cursor, id uint64) {
 
 // refreshTogether checks the cursors of one topic against their partitions with a single OFFSETS request, and reports
 // whether that worked. If not, the caller asks about each partition separately. A denial turns this request off for the
-// connection, and a timeout or an old broker turns it off for offsetsPause, so that not every Fetch pays for the
-// failure.
+// connection, and a timeout turns it off for offsetsPause, so that not every Fetch pays for the failure.
 func (b *broker) refreshTogether(ctx context.Context, cursors []*cursor) bool {
 	if !b.mayAskOffsets() {
 		return false
@@ -162,11 +161,11 @@ func (b *broker) refreshTogether(ctx context.Context, cursors []*cursor) bool {
 	if b.clustered() {
 		flags = protocol.OffsetsUnconfirmed
 	}
-	found, err := b.askOffsets(ctx, cursors[0].name.topic, flags, txn.OffsetsVisibleEnd, endsOf(cursors))
+	found, err := b.askOffsets(ctx, cursors[0].name.topic, flags|txn.OffsetsVisibleEnd, endsOf(cursors))
 	switch {
 	case errors.Is(err, protocol.Denied):
 		b.offsetsDenied.Store(true)
-	case errors.Is(err, protocol.Unsupported), ctx.Err() != nil:
+	case ctx.Err() != nil:
 		b.offsetsRetry.Store(time.Now().Add(offsetsPause).UnixNano())
 	}
 	if err != nil {
@@ -177,7 +176,7 @@ func (b *broker) refreshTogether(ctx context.Context, cursors []*cursor) bool {
 }
 
 // mayAskOffsets reports whether a Fetch should check its cursors with an OFFSETS request. It should not if the user was
-// denied that request, or if the request has recently been too slow or unsupported (see refreshTogether).
+// denied that request, or if the request has recently been too slow (see refreshTogether).
 func (b *broker) mayAskOffsets() bool {
 	return !b.offsetsDenied.Load() && time.Now().UnixNano() >= b.offsetsRetry.Load()
 }

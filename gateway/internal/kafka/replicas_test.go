@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -61,29 +60,6 @@ func TestMetadataShowsReplicasWithoutANodeAsMissing(t *testing.T) {
 		require.NoError(t, e.define("orders", nil))
 		require.Equal(t, [3]int{3, 1, 2}, e.replicasOfOrders())
 	})
-}
-
-func TestRoutesOfAnOlderBrokerGiveTheSameReplicas(t *testing.T) {
-	for _, begin := range setups {
-		testenv.Run(t, func(t *testing.T) {
-			e := begin(t)
-			e.createTopic("orders", 2)
-			testenv.Sleep(time.Second)
-			b, err := e.gateways[0].connect(t.Context())
-			require.NoError(t, err)
-			defer b.release()
-			want, err := b.describeOne(t.Context(), "orders")
-			require.NoError(t, err)
-			named, err := b.describeOneByRoutes(t.Context(), "orders")
-			require.NoError(t, err)
-			got := []clusterinfo.TopicReplicas{named}
-			require.NoError(t, b.describeAllByRoutes(t.Context(), func(listed clusterinfo.TopicReplicas) error {
-				got = append(got, listed)
-				return nil
-			}))
-			require.Equal(t, []clusterinfo.TopicReplicas{want, want}, got)
-		})
-	}
 }
 
 func TestMetadataWaitsForTheMemoryOfItsResponse(t *testing.T) {

@@ -63,8 +63,8 @@ func TestAnOldPasswordGetsNoAdviceAboutAMechanismThatTheBrokerChose(t *testing.T
 
 func TestAUserCanMoveToAnotherMechanism(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e, ctx := startSecured(t, ""), t.Context()
-		released := access.UserPut{What: access.UserNew} // what the clients of release 0.6.0 send
+		e, ctx := startSecured(t), t.Context()
+		released := access.UserPut{What: access.UserNew} // a request that stores no keys for SHA-512
 		require.NoError(t, released.SetPassword(annsPassword, []byte("0123456789abcdef")))
 		require.NoError(t, e.native.Ask(ctx, protocol.OpUserPut, "ann", &released, nil))
 		require.NoError(t, e.setPassword(e.root, "ann", kadm.ScramSha512, annsPassword))
@@ -76,7 +76,7 @@ func TestAUserCanMoveToAnotherMechanism(t *testing.T) {
 
 func TestAManagerOfCredentialsCannotBecomeAnAdmin(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e, ctx := startSecured(t, ""), t.Context()
+		e, ctx := startSecured(t), t.Context()
 		for _, user := range []string{"ann", "deputy", "suspended"} {
 			require.NoError(t, e.setPassword(e.root, user, kadm.ScramSha256, annsPassword))
 		}

@@ -123,8 +123,6 @@ func (c *conn) authenticate(ctx context.Context, message string) (string, error)
 	switch {
 	case isWrongLogin(err):
 		return "", refuse(kerr.SaslAuthenticationFailed, "%s", protocol.AsError(err).Detail)
-	case errors.Is(err, protocol.Unsupported):
-		return "", refuse(kerr.SaslAuthenticationFailed, "%s needs a broker after release 0.6.0: upgrade it, or use %s", c.sasl.mechanism, scram.Mechanism)
 	case err != nil:
 		return "", err
 	case reply.Done:

@@ -12,7 +12,6 @@ import (
 	"net"
 	"net/netip"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -47,8 +46,6 @@ type guarded struct {
 	*env
 	mu  sync.Mutex
 	log bytes.Buffer // of the nodes
-
-	lacksPreflight atomic.Bool // the nodes answer PREFLIGHT as release 0.3.0 does
 }
 
 func (g *guarded) Write(p []byte) (int, error) {
@@ -72,12 +69,6 @@ func startGuarded(t *testing.T, proxy bool) *guarded {
 	g.cluster = clustertest.Start(t, clustertest.Options{Log: g,
 		Server: func(o *server.Options) {
 			o.Auth, o.Proxies = true, []netip.Prefix{netip.PrefixFrom(proxyAddr, 32)}
-			o.Refuse = func(verb string) error {
-				if verb == "PREFLIGHT" && g.lacksPreflight.Load() {
-					return protocol.Unsupported
-				}
-				return nil
-			}
 		},
 		Prepare: func(disk vfs.FS) { addRoot(t, disk, &put) }})
 	g.native = g.cluster.Client(client.Token(token))

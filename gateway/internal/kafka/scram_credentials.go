@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
+	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -103,7 +104,7 @@ func (c *conn) alterUserSCRAMCredentials(ctx context.Context, q *kmsg.AlterUserS
 		last := len(changes) - 1
 		changes[own], changes[last] = changes[last], changes[own]
 	}
-	refused := c.broker.mayManage(ctx, protocol.OpScramPut)
+	refused := c.broker.mayManage(ctx, rpc.PreflightOf(protocol.OpScramPut, 0, nil))
 	for change, twice := range distinct(changes, func(change credentialChange) string { return change.user }) {
 		if twice != nil {
 			twice = errDuplicateUser

@@ -37,7 +37,7 @@ func TestSHA512KeysEndWithTheirPassword(t *testing.T) {
 		require.ErrorContains(t, wrong, "millrace user passwd")
 		require.EqualError(t, e.franz(withSHA512("nobody", "wrong")).Ping(ctx), wrong.Error())
 
-		var released access.UserPut // what the clients of release 0.6.0 send
+		var released access.UserPut // a request that stores no keys for SHA-512
 		require.NoError(t, released.SetPassword("the next one", []byte("0123456789abcdef")))
 		require.NoError(t, e.native.Ask(ctx, protocol.OpUserPut, "ann", &released, nil))
 		require.EqualError(t, e.franz(withSHA512("ann", "the next one")).Ping(ctx), wrong.Error())

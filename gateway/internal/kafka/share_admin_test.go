@@ -12,8 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	core "github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
@@ -291,16 +289,6 @@ func TestShareAdministrationNeedsRights(t *testing.T) {
 		require.ErrorIs(t, a.delete(), kerr.TopicAuthorizationFailed)
 		require.NoError(t, a.reset(0, 0))
 		require.Contains(t, g.logged(), string(kafkawire.ShareConfigure))
-	})
-}
-
-func TestShareGroupsWaitForTheUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		a := start(t, brokertest.Options{Broker: func(o *core.Options) { o.UpgradeHold = "0.4.0" }}).shareAdmin()
-		require.Equal(t, kerr.UnsupportedVersion.Code, a.beat(0, "orders").ErrorCode)
-		require.ErrorIs(t, a.configure("share.delivery.count.limit=3"), kerr.UnsupportedVersion)
-		require.ErrorIs(t, a.delete(), kerr.GroupIDNotFound)
-		require.Zero(t, a.ask(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).ErrorCode)
 	})
 }
 

@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // withPartitions creates a queue without backoff.
@@ -196,17 +195,6 @@ func TestShareTopicsTakeTurnsWhenEachFetchIsAcknowledgedSeparately(t *testing.T)
 			require.NoError(t, k.settle())
 		}
 		require.Equal(t, map[[16]byte]bool{k.topic.TopicID: true, other: true}, seen)
-	})
-}
-
-func TestShareSessionJoinsALeaderThatKnowsNoBatches(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t).withJobs(2)
-		e.broker.Fail("POOL_SUBSCRIBE", 1, protocol.Unsupported)
-		k := e.taker()
-		q := k.request(9)
-		q.MaxWaitMillis = 0 // too short for a second attempt to subscribe
-		require.Equal(t, "0-1#1", k.result(k.ask(q)))
 	})
 }
 

@@ -9,12 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// shareGroupLevel is the level at which a cluster serves the verbs of share groups.
-const shareGroupLevel rpc.PreflightLevel = 4
 
 // The feature that tells clients of share groups. Version 2 would promise Kafka's dead-letter configs.
 const (
@@ -32,30 +28,11 @@ func checkShareGroup(name string) error {
 	return checkGroup(name)
 }
 
-// requireShareGroups returns UNSUPPORTED_VERSION until the upgrade is complete. Kafka does the same while the feature
-// is off, and also advertises the APIs.
-func (b *broker) requireShareGroups(ctx context.Context) error {
-	var r rpc.PreflightReply
-	// A broker without topic labels runs release 0.3.0 or older, and cannot report a level. The level then stays 0.
-	if b.hasTopicLabels() {
-		if err := b.ask(ctx, protocol.OpPreflight, 0, "", &rpc.Preflight{}, &r); err != nil && !errors.Is(err, protocol.Unsupported) {
-			return err
-		}
-	}
-	if r.Level < shareGroupLevel {
-		return refuse(kerr.UnsupportedVersion, "share groups and group configs are not available yet: %s", cmp.Or(r.Obstacle, "every node must run a release after 0.4.0"))
-	}
-	return nil
-}
-
-// callShare is callGroup for a verb of share groups. It checks the group's name and that the cluster has share groups,
-// and translates the outcomes that only these verbs have.
+// callShare is callGroup for a verb of share groups. It checks the group's name, and translates the outcomes
+// that only these verbs have.
 func (c *conn) callShare(ctx context.Context, verb kafkawire.Verb, group string, q kafkawire.ShareRequest) (kafkawire.ShareReply, error) {
 	// A list names no group.
 	if err := checkShareGroup(group); err != nil && verb != kafkawire.ShareList {
-		return kafkawire.ShareReply{}, err
-	}
-	if err := c.broker.requireShareGroups(ctx); err != nil {
 		return kafkawire.ShareReply{}, err
 	}
 	r, err := c.callGroup(ctx, group, kafkawire.GroupCall{Verb: verb, Sharing: &q})
@@ -86,11 +63,11 @@ func (c *conn) findShare(ctx context.Context, group string) (kafkawire.ShareRepl
 	return g, err
 }
 
-// listShares returns all pages of a list. It is empty during an upgrade, and for a user who may describe no group.
+// listShares returns all pages of a list. It is empty for a user who may describe no group.
 func (c *conn) listShares(ctx context.Context, q kafkawire.ShareRequest) (all []kafkawire.ShareSummary, err error) {
 	for {
 		page, err := c.callShare(ctx, kafkawire.ShareList, "", q)
-		if errors.Is(err, kerr.UnsupportedVersion) || errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) {
+		if errors.Is(err, protocol.Denied) {
 			return nil, nil
 		}
 		if err := cmp.Or(err, c.request.reserveItems(ctx, len(page.Groups), 0)); err != nil {

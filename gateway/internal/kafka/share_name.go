@@ -2,13 +2,11 @@ package kafka
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 var errShareGroup = refuse(kerr.GroupIDNotFound, "the group is a share group, not a consumer group")
@@ -26,10 +24,7 @@ func (c *conn) refuseShareGroup(ctx context.Context, group string) error {
 	if c.checked.name == group && time.Since(c.checked.at) < settingsAge || checkShareGroup(group) != nil {
 		return nil
 	}
-	_, err := c.callShare(ctx, kafkawire.ShareCheckName, group, kafkawire.ShareRequest{})
-	// A cluster that is not yet upgraded has no share groups.
-	upgrading := errors.Is(err, kerr.UnsupportedVersion) || errors.Is(err, protocol.Unsupported)
-	if err != nil && !upgrading {
+	if _, err := c.callShare(ctx, kafkawire.ShareCheckName, group, kafkawire.ShareRequest{}); err != nil {
 		return err
 	}
 	c.checked = checkedGroup{group, time.Now()}

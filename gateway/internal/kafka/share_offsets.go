@@ -125,20 +125,14 @@ func (b *broker) settledAhead(ctx context.Context, topic string, p protocol.Subs
 
 // countAborted returns the number of aborted offsets in [from, to).
 func (b *broker) countAborted(ctx context.Context, topic string, partition uint32, from, to uint64) (uint64, error) {
-	if !b.knowsIsolation() {
-		return 0, nil
-	}
 	var page txncall.Producers
 	err := b.ask(ctx, protocol.OpProducerList, 0, topic, &txncall.ListProducers{Partition: partition, OpenOnly: true, CountFrom: from, CountTo: to}, &page)
-	if errors.Is(err, protocol.Unsupported) { // there are no transactions before the upgrade is complete
-		return 0, nil
-	}
 	return page.Aborted, err
 }
 
 // mayDiscardShare checks that a group has no members, and that the user may delete its queues.
 func (b *broker) mayDiscardShare(ctx context.Context, group string, g *kafkawire.ShareReply) error {
-	_, err := b.mayChange(ctx, protocol.OpGroupDelete, group)
+	err := b.mayRequest(ctx, protocol.OpGroupDelete, group)
 	if err == nil && len(g.Members) > 0 {
 		return kerr.NonEmptyGroup
 	}
@@ -149,7 +143,7 @@ func (b *broker) mayDiscardShare(ctx context.Context, group string, g *kafkawire
 // Read on the group is enough. A user whose rights do not come from ACLs also needs the right to delete the group,
 // because a reset discards the state of its queues. The coordinator checks again with the exact rule.
 func (b *broker) mayResetShare(ctx context.Context, group string, g *kafkawire.ShareReply) error {
-	if _, err := b.mayJoin(ctx, group); err != nil {
+	if err := b.mayJoin(ctx, group); err != nil {
 		return err
 	}
 	switch rights, err := b.rights(ctx, access.ResourceGroup, group); {

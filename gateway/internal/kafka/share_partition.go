@@ -133,11 +133,6 @@ func (s *shareSession) join(ctx context.Context, topic string, id sharePartition
 		m.Spec.Name = s.group
 		j.sub, j.reply, err = j.handle.JoinPool(ctx, s.inbox, m)
 	}
-	// Release 0.5.0 does not know the flag QueueBatches, so try again without it.
-	if errors.Is(err, protocol.Unsupported) && m.Flags&protocol.QueueBatches != 0 {
-		m.Flags &^= protocol.QueueBatches
-		j.sub, j.reply, err = j.handle.JoinPool(ctx, s.inbox, m)
-	}
 	// The leader has not yet noticed the end of the last subscription, so the error must be one that is retried.
 	if errors.Is(err, protocol.Fenced) {
 		err = kerr.NotLeaderForPartition

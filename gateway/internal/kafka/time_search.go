@@ -3,12 +3,11 @@ package kafka
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// searchMemory is the bytes that a search reserves for its deliveries.
+// searchMemory is the bytes that a search reserves for its pages of timestamps.
 const searchMemory = 2 * protocol.MaxDeliver
 
 // logName names a log in which an offset always has the same record.
@@ -60,16 +59,8 @@ func (s timeSearch) scan(ctx context.Context, b *broker, from, to uint64) (found
 type timeVisitor func(r timedOffset) bool
 
 // readTimes calls visit with the offset and timestamp of each record in [from, to), until visit returns false. next is
-// where a later call should continue, also after an error: visit has accepted every record before it. An upgraded
-// cluster sends only the timestamps, and an older one the whole records (see streamTimes).
+// where a later call should continue, also after an error: visit has accepted every record before it.
 func (b *broker) readTimes(ctx context.Context, name partitionName, from, to uint64, visit timeVisitor) (next uint64, err error) {
-	upgraded, err := b.servesGroupCalls(ctx) // RECORD_TIMES has the same level
-	if err != nil {
-		return from, err
-	}
-	if !upgraded {
-		return b.streamTimes(ctx, name, from, to, visit)
-	}
 	var page kafkawire.RecordTimesPage
 	for next = from; next < to; next = page.Next {
 		if err := b.ask(ctx, protocol.OpRecordTimes, 0, name.topic, &kafkawire.RecordTimesRequest{Partition: uint32(name.partition), From: next, To: to}, &page); err != nil {
@@ -82,54 +73,4 @@ func (b *broker) readTimes(ctx context.Context, name partitionName, from, to uin
 		}
 	}
 	return next, nil
-}
-
-// streamTimes is readTimes for release 0.3.0. It transfers whole records, and needs the right to read them.
-func (b *broker) streamTimes(ctx context.Context, name partitionName, from, to uint64, visit timeVisitor) (next uint64, err error) {
-	cur, inbox := &cursor{name: name, next: min(from, to)}, native.NewInbox()
-	defer cur.stop()
-	if err := cur.subscribe(ctx, b, inbox); err != nil {
-		return from, err
-	}
-	next = from
-	// The credit starts small and doubles, so that a search that ends early transfers little.
-	for credit := frameSize; cur.err == nil && next < to; credit = min(2*credit, protocol.MaxDeliver) {
-		cur.grant(credit)
-		arrived, err := inbox.Wait(ctx, nil, nil)
-		if err != nil {
-			return next, err
-		}
-		for _, d := range arrived {
-			cur.accept(d)
-		}
-		for _, d := range cur.queue {
-			for rest := d.Frames; len(rest) > 0; rest = rest[len(firstFrame(rest)):] {
-				if more, err := visitTimes(firstFrame(rest), from, to, visit); err != nil || !more {
-					return next, err
-				}
-			}
-		}
-		// After an error the position stays, because a denial discards frames that were not searched.
-		if cur.err == nil {
-			next = min(cur.received, to)
-		}
-		cur.discard()
-	}
-	return next, cur.err
-}
-
-// visitTimes calls visit with the offset and Kafka timestamp of each record of a frame that lies between from and to.
-// It reports whether visit wants more.
-func visitTimes(f protocol.Frame, from, to uint64, visit timeVisitor) (more bool, err error) {
-	if f.Opcode() != 0 {
-		return true, nil
-	}
-	it := protocol.Records(f)
-	for r := &it.Record; it.Next() && r.Offset < to; {
-		millis, _, _ := kafkawire.TimestampOf(r)
-		if r.Offset >= from && !visit(timedOffset{int64(r.Offset), millis}) {
-			return false, nil
-		}
-	}
-	return true, it.Err()
 }

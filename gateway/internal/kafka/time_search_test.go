@@ -1,9 +1,7 @@
 package kafka
 
 import (
-	"context"
 	"math/rand/v2"
-	"net"
 	"slices"
 	"testing"
 	"time"
@@ -13,17 +11,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	core "github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// heldUpgrade is a broker that refuses RECORD_TIMES.
-var heldUpgrade = brokertest.Options{Broker: func(o *core.Options) { o.UpgradeHold = "0.3.0" }}
 
 // produceTimes publishes records that are about a second apart, not all in order, starting at a distance from now.
 func (e *env) produceTimes(n int, from time.Duration) (sent []*kgo.Record) {
@@ -37,9 +31,9 @@ func (e *env) produceTimes(n int, from time.Duration) (sent []*kgo.Record) {
 }
 
 func TestListOffsetsFindsRecordsByTheirOwnTimestamps(t *testing.T) {
-	search := func(from time.Duration, options ...brokertest.Options) func(*testing.T) {
+	search := func(from time.Duration) func(*testing.T) {
 		return func(t *testing.T) {
-			e := start(t, options...)
+			e := start(t)
 			for _, compress := range []bool{false, true} { // the second topic must not inherit the searches of the first
 				e.createTopic("orders", 1, client.TopicCompress(compress))
 				sent, s := e.produceTimes(4000, from), e.socket()
@@ -60,7 +54,6 @@ func TestListOffsetsFindsRecordsByTheirOwnTimestamps(t *testing.T) {
 	}
 	t.Run("copied history", func(t *testing.T) { testenv.Run(t, search(-630*time.Minute)) })
 	t.Run("a clock that is ahead", func(t *testing.T) { testenv.Run(t, search(time.Hour)) })
-	t.Run("before the upgrade", func(t *testing.T) { testenv.Run(t, search(time.Hour, heldUpgrade)) })
 }
 
 func TestListOffsetsContinuesASearchInsteadOfReadingAgain(t *testing.T) {
@@ -110,30 +103,23 @@ func TestTimeIndexStaysSmallAndEven(t *testing.T) {
 	}
 }
 
-// slowConn receives 100 kB a second.
-type slowConn struct{ net.Conn }
-
-func (c slowConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p[:min(len(p), 10_000)])
-	time.Sleep(time.Duration(n) * 10 * time.Microsecond)
-	return n, err
-}
-
 func TestLongSearchFailsRetriablyUntilItIsExact(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := start(t, heldUpgrade)
+		e := start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Refuse = func(verb string) error {
+				if verb == "RECORD_TIMES" {
+					time.Sleep(requestTimeout * 2 / 5) // an attempt has time for two pages
+				}
+				return nil
+			}
+		}})
 		e.createTopic("orders", 1)
 		const large = minBlock - 1 // the search takes several requests, also within one block
 		for range large {
-			e.publish(client.Message{Value: make([]byte, 60_000)})
+			e.publish(client.Message{Value: make([]byte, 500_000)})
 		}
 		e.produceTimes(1, 5*time.Hour)
 		e.produceTimes(2000, -10*time.Hour)
-		e.gateways[0].config.Broker = upstream.New(upstream.Config{Addr: e.broker.Addr(), Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			nc, err := e.broker.Dial(ctx, network, addr)
-			return slowConn{nc}, err
-		}})
-		e.gateways[0].restart()
 		failures := func(millis int64) int {
 			for failed := 0; ; failed++ {
 				got := e.socket().offsetAt(millis)
@@ -168,20 +154,6 @@ func TestSearchByTimeNeedsNoRightToRead(t *testing.T) {
 		found, err = kadm.NewClient(c).ListMaxTimestampOffsets(t.Context(), "history")
 		require.NoError(t, err)
 		require.EqualValues(t, kafkawire.MaxRecordTimes+1, found["history"][0].Offset)
-	})
-}
-
-// A search by time can fall back to the time of the append. This one has no substitute.
-func TestHighestTimestampNeedsTheRightToReadOnAnOldBroker(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := startGuarded(t, false)
-		e.createTopic("history", 1)
-		e.allow("history", protocol.RightWrite, protocol.RightDescribe)
-		c := e.franz(withSCRAM("ann", annsPassword))
-		require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Topic: "history"}).FirstErr())
-		e.lacksPreflight.Store(true)
-		_, err := kadm.NewClient(c).ListMaxTimestampOffsets(t.Context(), "history")
-		require.ErrorIs(t, err, kerr.TopicAuthorizationFailed)
 	})
 }
 

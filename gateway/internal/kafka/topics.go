@@ -95,7 +95,7 @@ func (c *conn) createTopics(ctx context.Context, q *kmsg.CreateTopicsRequest, r 
 		if err == nil {
 			id, d, err = c.createTopic(ctx, t, q.ValidateOnly)
 		}
-		out.ErrorCode, out.ErrorMessage = adminError(creationError(t.Topic, err))
+		out.ErrorCode, out.ErrorMessage = adminError(err)
 		if err == nil {
 			// A user who may not describe the configs still gets the topic, only without them.
 			out.ConfigErrorCode = errorCode(c.broker.requireACL(ctx, access.KafkaDescribeConfigs, access.ResourceTopic, t.Topic))
@@ -123,16 +123,14 @@ func (c *conn) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic,
 	if d.settings, err = newTopicSettings(t); err != nil {
 		return 0, d, err
 	}
-	// upgraded means that every node can store labels, in which Kafka's configs are kept.
-	upgraded, err := c.broker.mayChange(ctx, protocol.OpTopicCreate, t.Topic)
-	if err != nil {
+	if err := c.broker.mayRequest(ctx, protocol.OpTopicCreate, t.Topic); err != nil {
 		return 0, d, err
 	}
 	var changes []configChange
 	for _, config := range t.Configs {
 		changes = append(changes, configChange{name: config.Name, value: config.Value})
 	}
-	asked, err := c.broker.revise(ctx, d, changes, upgraded)
+	asked, err := revise(d, changes)
 	asked.Settings = append(asked.Settings, d.settings...)
 	var info protocol.TopicInfo
 	switch {
@@ -142,20 +140,18 @@ func (c *conn) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic,
 		// validation.
 		if _, err = c.describeTopic(ctx, t.Topic); err == nil {
 			err = refuse(kerr.TopicAlreadyExists, "topic %s exists", t.Topic)
-		} else if errors.Is(err, protocol.UnknownTopic) || upgraded && errors.Is(err, protocol.Denied) { // creating does not need describe
+		} else if errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.Denied) { // creating does not need describe
 			err = c.broker.validate(ctx, protocol.OpTopicCreate, t.Topic, d.settings)
 		}
 	case len(asked.Set) > 0:
-		// Only TOPIC_DEFINE carries labels. Without any, the older TOPIC_CREATE is used, which every broker serves.
+		// Only TOPIC_DEFINE carries labels.
 		err = c.broker.ask(ctx, protocol.OpTopicDefine, 0, t.Topic, &asked, &info)
 	default:
 		err = c.broker.ask(ctx, protocol.OpTopicCreate, 0, t.Topic, &asked.Settings, &info)
 	}
 	d.settings, d.Labels = append(asked.Settings, info.Settings...), asked.Set
-	// With labels, a config that has none is shown as the broker's default.
-	if upgraded {
-		d.Defaults = info.Settings
-	}
+	// A config without a label is shown as the broker's default.
+	d.Defaults = info.Settings
 	d.decodeEmptyPolicy()
 	return info.ID, d, err
 }
@@ -260,11 +256,8 @@ func (b *broker) deleteTopic(ctx context.Context, name string) error {
 	return b.ask(ctx, protocol.OpTopicDelete, 0, name, nil, nil)
 }
 
-// deleteTopicByID does not delete a later topic of the same name. A broker up to release 0.4.0 cannot ensure that.
+// deleteTopicByID does not delete a later topic of the same name.
 func (b *broker) deleteTopicByID(ctx context.Context, t protocol.TopicSummary) error {
-	if b.Hello().Features&protocol.FeatureBind == 0 {
-		return refuse(kerr.UnsupportedVersion, "deleting a topic by its ID needs a broker of a release after 0.4.0")
-	}
 	err := b.deleteTopic(binding.With(ctx, &binding.Scope{Opcode: protocol.OpTopicDelete, Topic: t.ID, Version: binding.Any}), t.Name)
 	if errors.Is(err, protocol.UnknownTopic) {
 		return kerr.UnknownTopicID
@@ -325,14 +318,12 @@ func (c *conn) deleteRecords(ctx context.Context, q *kmsg.DeleteRecordsRequest, 
 }
 
 // trim serves DeleteRecords for one partition: it removes the records before p.Offset, or all of them for -1, and
-// returns the offset at which the partition then starts. While a node runs release 0.3.0, only whole segments can be
-// removed, so that offset may be lower than requested.
+// returns the offset at which the partition then starts.
 func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.DeleteRecordsRequestTopicPartition) (int64, error) {
 	if p.Partition < 0 || int(p.Partition) >= len(topic.Partitions) {
 		return -1, kerr.UnknownTopicOrPartition
 	}
-	upgraded, err := c.broker.mayChange(ctx, protocol.OpTopicTrim, topic.Name)
-	if err != nil {
+	if err := c.broker.mayRequest(ctx, protocol.OpTopicTrim, topic.Name); err != nil {
 		return -1, err
 	}
 	// Find the partition's present start and end, against which the offset is checked.
@@ -341,7 +332,7 @@ func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.Delet
 	if err != nil {
 		return -1, err
 	}
-	now, to := found[0], protocol.At(uint64(p.Offset))
+	now, to := found[0], uint64(p.Offset)
 	switch {
 	// The topic is only compacted. As in Kafka, it keeps the last value of each key, and records cannot be deleted.
 	case protocol.Cleanup(settingOf(topic.Settings, protocol.SettingCleanup))&protocol.CleanupDelete == 0:
@@ -349,19 +340,16 @@ func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.Delet
 	case now.Status != protocol.OK:
 		return -1, now.Status
 	case p.Offset == -1:
-		to = protocol.End
-	case p.Offset < 0 || uint64(p.Offset) > now.End:
+		to = now.End
+	case p.Offset < 0 || to > now.End:
 		return -1, kerr.OffsetOutOfRange
-	case uint64(p.Offset) <= now.Start:
+	case to <= now.Start:
 		return int64(now.Start), nil
 	}
-	var flags uint16
 	// CleanupExact removes up to the very offset, instead of whole segments only.
-	if upgraded {
-		flags, to = protocol.CleanupExact, protocol.At(min(uint64(p.Offset), now.End)) // -1 becomes the end
-	}
+	request := protocol.TopicTrim{Partition: uint32(p.Partition), To: protocol.At(to)}
 	var reply protocol.CleanupReply
-	if err := c.broker.ask(ctx, protocol.OpTopicTrim, flags, topic.Name, &protocol.TopicTrim{Partition: uint32(p.Partition), To: to}, &reply); err != nil {
+	if err := c.broker.ask(ctx, protocol.OpTopicTrim, protocol.CleanupExact, topic.Name, &request, &reply); err != nil {
 		return -1, err
 	}
 	if len(reply.Items) != 1 {

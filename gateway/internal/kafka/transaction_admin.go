@@ -53,7 +53,7 @@ func (c *conn) listTransactions(ctx context.Context, q *kmsg.ListTransactionsReq
 	up, self := c.nodes()
 	// If only open transactions are wanted, the broker can leave out the others itself.
 	request := txncall.List{OpenOnly: slices.Equal(q.StateFilters, []string{transactionStates[txncall.Open]})}
-	for more := c.broker.knowsTransactions(); more && err == nil; {
+	for more := true; more && err == nil; {
 		var page txncall.Listing
 		err = c.broker.ask(ctx, protocol.OpTxnList, 0, "", &request, &page)
 		for _, s := range page.Items {
@@ -66,9 +66,8 @@ func (c *conn) listTransactions(ctx context.Context, q *kmsg.ListTransactionsReq
 		}
 		more, request.Coordinator, request.After = page.More, page.Coordinator, page.After
 	}
-	// A user who is denied, and a cluster that is not upgraded, have no transactions to list. That is no error.
-	hasNone := errors.Is(err, protocol.Denied) || errors.Is(err, protocol.Unsupported)
-	if err != nil && !hasNone {
+	// A user who is denied has no transactions to list. That is no error.
+	if err != nil && !errors.Is(err, protocol.Denied) {
 		r.ErrorCode, r.TransactionStates = kerr.CoordinatorLoadInProgress.Code, nil // the only code that Java's client retries
 	}
 	return nil
@@ -112,7 +111,7 @@ func (c *conn) describeTransactions(ctx context.Context, q *kmsg.DescribeTransac
 		}
 		seen[id] = true
 		out, err := c.describeTransaction(ctx, id)
-		if errors.Is(err, protocol.UnknownTransaction) || errors.Is(err, protocol.Unsupported) {
+		if errors.Is(err, protocol.UnknownTransaction) {
 			out.ErrorCode = kerr.TransactionalIDNotFound.Code
 		} else if err != nil {
 			out.ErrorCode, out.Topics = transactionError(err).Code, nil
@@ -162,9 +161,7 @@ func (b *broker) eachProducer(ctx context.Context, name partitionName, openOnly 
 	}
 	for next := (txncall.ListProducers{Partition: uint32(name.partition), OpenOnly: openOnly}); ; {
 		var page txncall.Producers
-		if err := b.ask(ctx, protocol.OpProducerList, 0, name.topic, &next, &page); errors.Is(err, protocol.Unsupported) {
-			return refuse(kerr.UnsupportedVersion, "%v", errNoTransactions)
-		} else if err != nil {
+		if err := b.ask(ctx, protocol.OpProducerList, 0, name.topic, &next, &page); err != nil {
 			return err
 		}
 		for i := range page.Items {

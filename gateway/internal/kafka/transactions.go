@@ -37,15 +37,9 @@ const (
 	produceAbortableVersion = 11
 	offsetsAbortableVersion = 4 // the same for TxnOffsetCommit
 
-	// transactionLevel is the level at which a cluster serves transactional producers.
-	transactionLevel rpc.PreflightLevel = 5
-
 	// javaClient is the software that Apache Kafka's own client names in ApiVersions.
 	javaClient = "apache-kafka-java"
 )
-
-var errNoTransactions = &protocol.Error{Code: protocol.Unsupported,
-	Detail: "Kafka transactions need a release of millrace after 0.5.0 on every node, and no upgrade.hold"}
 
 var errAbandoned = refuse(kerr.NotCoordinator, "the client has closed its connection, or the gateway is stopping")
 
@@ -77,8 +71,6 @@ func transactionError(err error) *kerr.Error {
 		return kerr.InvalidRequest
 	case protocol.TooLarge, protocol.Quota:
 		return kerr.PolicyViolation
-	case protocol.Unsupported:
-		return kerr.UnsupportedVersion
 	}
 	return kerr.NotCoordinator // see groupCode
 }
@@ -94,11 +86,10 @@ func (c *conn) transactionCode(id string, err error, knowsFenced bool) int16 {
 		c.warn("refused a request of a Kafka transaction", "transactional_id", id, err)
 	}
 	invalidID := id != "" && txncall.ValidID(id) != nil
-	unsupported := code == kerr.UnsupportedVersion || invalidID
 	switch {
 	case code == kerr.InvalidProducerEpoch && knowsFenced:
 		return kerr.ProducerFenced.Code
-	case unsupported && !c.java: // other clients would repeat the request for ever
+	case invalidID && !c.java: // other clients would repeat the request for ever
 		return kerr.TransactionalIDAuthorizationFailed.Code
 	}
 	return code.Code
@@ -145,30 +136,21 @@ func (n partitionName) inTransaction() txncall.Partition {
 	return txncall.Partition{Topic: n.topic, Number: uint32(n.partition)}
 }
 
-func (b *broker) knowsTransactions() bool { return b.Hello().Features&txncall.Feature != 0 }
-
 // coordinate sends a request about a transactional ID. into may be nil.
 func (b *broker) coordinate(ctx context.Context, op protocol.Opcode, id string, m native.Message, into reply) error {
-	if !b.knowsTransactions() {
-		return errNoTransactions
-	}
 	if err := txncall.ValidID(id); err != nil {
 		return err
 	}
 	return b.ask(ctx, op, 0, id, m, into)
 }
 
-// refuseTransactions returns an error if the cluster has no transactions yet, or the user may not describe the ID. Only
-// the response to FindCoordinator has room for the reason.
+// refuseTransactions returns an error if the ID is invalid, or the user may not describe it. Only the response to
+// FindCoordinator has room for the reason.
 func (c *conn) refuseTransactions(ctx context.Context, id string) error {
 	if !c.namedSoftware { // KafkaJS discards an error here, but reports that of InitProducerId
 		return nil
 	}
-	var r rpc.PreflightReply
-	err := c.broker.coordinate(ctx, protocol.OpPreflight, id, rpc.PreflightOf(protocol.OpTxnDescribe, 0, nil), &r)
-	if err == nil && r.Level < transactionLevel {
-		err = errNoTransactions
-	}
+	err := c.broker.coordinate(ctx, protocol.OpPreflight, id, rpc.PreflightOf(protocol.OpTxnDescribe, 0, nil), nil)
 	if err == nil || transactionError(err).Retriable { // InitProducerId meets the same failure
 		return nil
 	}
@@ -322,7 +304,7 @@ func (c *conn) checkGroupRight(ctx context.Context, group string) error {
 	if err := checkGroup(group); err != nil || c.user == "" {
 		return err
 	}
-	_, err := c.broker.mayJoin(ctx, group)
+	err := c.broker.mayJoin(ctx, group)
 	if errors.Is(err, protocol.Denied) {
 		return refuse(kerr.GroupAuthorizationFailed, "%v", err)
 	}

@@ -15,8 +15,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	core "github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
@@ -100,13 +98,11 @@ func TestFetchConvertsAStoredBatchForAClientWithoutItsCodec(t *testing.T) {
 func TestWhichBatchesAreStoredUnchanged(t *testing.T) {
 	all := kbt.Codecs
 	for name, c := range map[string]struct {
-		hold    string
 		options []client.TopicOption
 		configs map[string]string
 		want    []codec
 	}{
 		"default":         {want: all},
-		"held":            {hold: "0.5.0"},
 		"convert_kafka":   {options: []client.TopicOption{client.TopicConvertKafka(true)}},
 		"log_append_time": {options: []client.TopicOption{client.TopicLogAppendTime(true)}},
 		"compress":        {options: []client.TopicOption{client.TopicCompress(true)}},
@@ -115,7 +111,7 @@ func TestWhichBatchesAreStoredUnchanged(t *testing.T) {
 		"time bounds":     {configs: map[string]string{timeAfter: "1000"}},
 	} {
 		testenv.Run(t, func(t *testing.T) {
-			e := start(t, brokertest.Options{Broker: func(o *core.Options) { o.UpgradeHold = c.hold }})
+			e := start(t)
 			if c.configs != nil {
 				require.NoError(t, e.define("orders", c.configs))
 			} else {
@@ -345,7 +341,7 @@ func FuzzBrokerAndGatewayConvertAlike(f *testing.F) {
 		in, err := readBatch(raw)
 		require.NoError(t, err)
 		var byGateway protocol.Batch
-		require.NoError(t, fillFrame(&byGateway, &in, &kbin.Reader{Src: in.Records}, 0, extras{nulls: true, time: true}, timeBounds{}))
+		require.NoError(t, fillFrame(&byGateway, &in, &kbin.Reader{Src: in.Records}, 0, true, timeBounds{}))
 		require.Equal(t, []byte(byGateway.Seal()), byBroker)
 	})
 }

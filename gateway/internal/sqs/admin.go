@@ -167,7 +167,7 @@ func (x *exchange) checkFIFO(name string) error {
 // makeQueue creates the topic and the subscription of a new queue, after checking everything that could refuse the
 // second step. Settings that the request leaves out get the behavior of SQS: unlimited attempts without backoff.
 func (x *exchange) makeQueue(name string, c *queueChange) error {
-	if err := cmp.Or(x.checkTarget(name, c), x.checkRights(name, c), x.checkUpgraded(name)); err != nil {
+	if err := cmp.Or(x.checkTarget(name, c), x.checkRights(name, c)); err != nil {
 		return err
 	}
 	if err := x.makeTopic(name, c.topic); err != nil {
@@ -269,8 +269,8 @@ func (x *exchange) setRetention(name string, current, given protocol.TopicSettin
 }
 
 // deleteQueue serves DeleteQueue by deleting the queue's topic. It refuses if other queues or consumer groups would
-// lose messages, or if the cluster is too old to tell. The deletion is sent only once, since a repeat could hit a queue
-// that was created again meanwhile.
+// lose messages. The deletion is sent only once, since a repeat could hit a queue that was created again
+// meanwhile.
 func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	if err := x.checkResumed(); err != nil {
 		return none{}, err
@@ -279,13 +279,6 @@ func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	if err == nil {
 		// This fails unless the topic is an SQS queue.
 		_, err = x.labelsOf(name)
-	}
-	if err == nil {
-		// A coordinator of 0.2.0 does not know GroupsComplete.
-		if err = x.checkUpgraded(name); errors.Is(err, protocol.Unsupported) {
-			err = unsupportedOperation.errorf("The topic's consumer groups cannot be checked: %s. Repeat this after the upgrade or, if nothing else reads the topic, run: millrace topics rm %s",
-				protocol.AsError(err).Detail, name)
-		}
 	}
 	if err == nil {
 		err = x.checkDeletion(name)

@@ -284,7 +284,7 @@ func getQueueAttributes(x *exchange, in *getAttributesInput) (out attributesResu
 func (x *exchange) countBehindTransactions(topic string) (uint64, error) {
 	var q activity.Queue
 	err := x.ask(protocol.OpSubscriptionActivity, 0, topic, &protocol.SubscriptionName{Name: subscription}, &q)
-	if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) { // a release without the request
+	if errors.Is(err, protocol.Denied) {
 		return 0, nil
 	}
 	return q.BehindTransaction, err

@@ -1,7 +1,6 @@
 package sqs_test
 
 import (
-	"context"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -15,9 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -165,38 +161,6 @@ func TestReceiveWhoseLeaseEndsEarlyGoesOnWaiting(t *testing.T) {
 	})
 }
 
-func TestReceiveEndsIfItLosesALeaseThatArrivedAfterItsWait(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		var other endpoint
-		var unsubscribes, settles atomic.Int32
-		q := new("/jobs")
-		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
-			o.Refuse = func(op string) (err error) {
-				switch {
-				case op == "POOL_SUBSCRIBE": // as version 0.2.0, whose partitions deliver without being asked
-					err = &protocol.Error{Code: protocol.BadRequest}
-				case op == "UNSUBSCRIBE" && unsubscribes.Add(1) == 2: // the first follows the refusal
-					other.send(q, "a")
-					time.Sleep(time.Second)
-				case op == "SETTLE":
-					settles.Add(1)
-					_, err = other.PurgeQueue(t.Context(), &sdk.PurgeQueueInput{QueueUrl: q})
-				}
-				return err
-			}
-		}})
-		config := upstream.Config{Addr: b.Addr(), Dial: b.Dial}
-		other = serve(t, config, nil)
-		other.create("jobs", nil)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
-		defer cancel()
-		out, err := serve(t, config, nil).ReceiveMessage(ctx, &sdk.ReceiveMessageInput{QueueUrl: q, VisibilityTimeout: 60, WaitTimeSeconds: 5}, once)
-		require.NoError(t, err)
-		require.Empty(t, out.Messages)
-		require.NotZero(t, settles.Load())
-	})
-}
-
 func TestReceivesShareWhatTheyKnowOfTheTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var opens atomic.Int32
@@ -220,44 +184,6 @@ func TestReceivesShareWhatTheyKnowOfTheTopic(t *testing.T) {
 		other := serve(t, upstream.Config{Addr: b.Addr(), Dial: b.Dial}, nil)
 		other.send(other.create("jobs", nil), "in the only partition")
 		require.Len(t, e.receive(q, 0), 1)
-	})
-}
-
-func TestTagsAndQueuesWaitUntilEveryNodeIsUpgraded(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		last := peer.Build{Release: "0.2.0"}
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 {
-				o.Build = last
-			}
-		}})
-		e, old := serve(t, via(c, c.Nodes[0]), nil), c.Nodes[2]
-		create := &sdk.CreateQueueInput{QueueName: new("jobs"), Tags: map[string]string{"a": "1"}, Attributes: map[string]string{"DelaySeconds": "5"}}
-		ctx, admin, native := t.Context(), c.Client(), new("/native")
-		must(admin.CreateSubscription(ctx, "native", protocol.SubscriptionSpec{Name: "sqs"}, false))
-		c.Settle()
-		before := e.attributes(native)
-		_, createErr := e.CreateQueue(ctx, create)
-		_, tagErr := e.TagQueue(ctx, &sdk.TagQueueInput{QueueUrl: native, Tags: create.Tags})
-		_, setErr := e.SetQueueAttributes(ctx, &sdk.SetQueueAttributesInput{QueueUrl: native, Attributes: map[string]string{"MessageRetentionPeriod": "60", "VisibilityTimeout": "7"}})
-		_, deleteErr := e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: native})
-		for _, err := range []error{createErr, tagErr, setErr, deleteErr} {
-			require.ErrorAs(t, err, new(*types.UnsupportedOperation))
-			require.ErrorContains(t, err, "runs a version")
-		}
-		require.ErrorContains(t, deleteErr, "millrace topics rm native")
-		require.Equal(t, before, e.attributes(native))
-		_, err := admin.DescribeTopic(ctx, "jobs")
-		require.ErrorIs(t, err, protocol.UnknownTopic)
-
-		old.Stop()
-		last = peer.Build{Release: "new", Level: meta.CurrentLevel}
-		old.Start()
-		c.Settle()
-		q := must(e.CreateQueue(t.Context(), create)).QueueUrl
-		require.Equal(t, create.Tags, must(e.ListQueueTags(t.Context(), &sdk.ListQueueTagsInput{QueueUrl: q})).Tags)
-		must(e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: native}))
-		e.create("source", map[string]string{"RedrivePolicy": `{"deadLetterTargetArn":"arn:aws:sqs:eu-west-1:000000000000:jobs"}`})
 	})
 }
 

@@ -1,7 +1,6 @@
 package sqs_test
 
 import (
-	"encoding/json"
 	"regexp"
 	"testing"
 	"time"
@@ -12,13 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
-	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -139,45 +132,6 @@ func TestMessageThatIsRedrivenToADeadLetterQueueSurvivesARestart(t *testing.T) {
 		b.Restart(false)
 		require.Equal(t, []string{"1 0 0", "0 0 0"}, []string{e.counts(dead), e.counts(last)})
 		require.Equal(t, "FAILED 0/1", e.move(""))
-	})
-}
-
-func TestDeadLettersOfAnOlderReleaseGetOneStateAfterTheUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		last := peer.Build{Release: "0.3.0", Level: meta.LevelSharedLetters - 1}
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 {
-				o.Build = last
-			}
-		}})
-		ctx, e, admin := t.Context(), serve(t, via(c, c.Nodes[0]), nil), c.Nodes[0].Client()
-		dead, q := e.withDeadLetters()
-		e.fail(q, "dropped", "deleted", "kept")
-		list := e.receive(dead, 0)
-		require.Empty(t, e.delete(dead, list[1])+e.hide(dead, list[0], 0)+e.hide(dead, list[2], 0))
-		must(admin.DropDeadLetters(ctx, "dead", nil, 1))
-		require.Empty(t, e.hide(dead, list[2], 600), "a late change has no effect yet")
-		require.Equal(t, []any{"2 0 0", 2}, []any{e.counts(dead), letters(t, admin, "dead")})
-		require.Equal(t, "AWS.SimpleQueueService.UnsupportedOperation", errorCode(e.startMove("", 0)))
-		_, refused := e.startMove("", 0)
-		require.ErrorContains(t, refused, c.Nodes[2].Addr+" runs a version", "the reason comes from the broker")
-		must(admin.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "billing", From: protocol.End}, false))
-		_, err := e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q})
-		require.ErrorContains(t, err, "billing")
-
-		c.Nodes[2].Stop()
-		last = peer.Build{Release: "new", Level: meta.CurrentLevel}
-		c.Nodes[2].Start()
-		c.Settle()
-		testenv.Sleep(time.Minute)
-		var reply clusterinfo.StatusReply
-		var overview activity.Overview
-		require.NoError(t, admin.Ask(ctx, protocol.OpOverview, "", nil, &reply))
-		require.NoError(t, json.Unmarshal([]byte(reply.JSON), &overview))
-		require.Len(t, overview.DeadLetters, 1)
-		require.EqualValues(t, 1, overview.DeadLetters[0].Ready)
-		require.Empty(t, overview.Queues)
-		require.Equal(t, "kept", *e.one(dead).Body)
 	})
 }
 

@@ -148,9 +148,9 @@ func startMessageMoveTask(x *exchange, in *startTaskInput) (out taskHandle, err 
 	if err != nil {
 		return out, err
 	}
-	// Before release 0.4.0, a redrive leaves its letters in the SQS queue.
+	// The task runs in the background, so a missing right is reported now.
 	read := rpc.PreflightOf(protocol.OpPeek, 0, &protocol.Peek{Name: deadLetterSubscription})
-	if err := x.preflight(t.source, read, withMoves, withMoves.refusal); err != nil {
+	if err := x.ask(protocol.OpPreflight, 0, t.source, read, nil); err != nil {
 		return out, err
 	}
 	letters, err := x.letterSubscription(t.source)

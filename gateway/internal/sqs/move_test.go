@@ -1,9 +1,7 @@
 package sqs_test
 
 import (
-	"context"
 	"fmt"
-	"net"
 	"os"
 	"strings"
 	"testing"
@@ -13,11 +11,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
-	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -154,29 +149,6 @@ func TestMoveTaskDoesNotCreateADeletedTopicAgain(t *testing.T) {
 		require.Equal(t, []string{"FAILED", "3 0 0"}, []string{*e.taskAfter(10 * time.Second).Status, e.counts(dead)})
 		_, err := c.DescribeTopic(t.Context(), "jobs")
 		require.ErrorIs(t, err, protocol.UnknownTopic)
-	})
-}
-
-func TestMoveTaskOfALostGatewayFailsDuringAHeldUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.4.0" }})
-		alive, cut := context.WithCancel(t.Context())
-		lost := serve(t, upstream.Config{Addr: b.Addr(), Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			if alive.Err() != nil {
-				return nil, net.ErrClosed
-			}
-			c, err := b.Dial(ctx, network, addr)
-			context.AfterFunc(alive, func() { c.Close() })
-			return c, err
-		}}, nil)
-		e := serve(t, upstream.Config{Addr: b.Addr(), Dial: b.Dial}, nil)
-		_, q := e.withDeadLetters()
-		e.fail(q, "a", "b", "c")
-		must(lost.startMove("", 1))
-		testenv.Sleep(time.Second / 2)
-		cut()
-		require.Equal(t, "FAILED", *e.taskAfter(2 * time.Minute).Status)
-		require.Equal(t, "COMPLETED 2/2", e.move(""))
 	})
 }
 

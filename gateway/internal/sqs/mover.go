@@ -79,8 +79,8 @@ func (m *mover) step(ctx context.Context, do func(*exchange) error) error {
 	return do(&exchange{Server: m.server, session: m.session, ctx: ctx})
 }
 
-// run moves the messages while watch reports the progress, and then stores the task's result. If this gateway stops, a
-// resumable task stays running, for another gateway to continue.
+// run moves the messages while watch reports the progress, and then stores the task's result. If this gateway stops,
+// the task stays running, for another gateway to continue.
 func (m *mover) run(ctx context.Context) {
 	moving, stop := context.WithCancelCause(ctx)
 	defer context.AfterFunc(m.server.stopping, func() { stop(errGatewayStopped) })()
@@ -110,7 +110,7 @@ func (m *mover) run(ctx context.Context) {
 		return
 	// The task stays running. Clearing the time of its last report lets another gateway resume it without waiting for
 	// taskTimeout.
-	case errors.Is(err, errGatewayStopped) && t.Resume != nil:
+	case errors.Is(err, errGatewayStopped):
 		t.Reported = time.Time{}
 	default:
 		t.Status, t.FailureReason = failed, fmt.Sprintf("%.400v", deadletter.Separate(err)[0])
@@ -207,7 +207,7 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 		return err == nil
 	}
 	// First redrive the letters that return to their own topic.
-	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: m.task.Resume != nil, Confirm: visible, Filter: func(r *client.Record) bool {
+	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: true, Confirm: visible, Filter: func(r *client.Record) bool {
 		return returns(deadletter.Of(r)) && selected(r)
 	}})
 	if stats.Cancelled > 0 {
@@ -218,7 +218,7 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 		return stats.Redriven, errors.Join(refused, err)
 	}
 	// Then move the remaining letters into the destination.
-	rest, restErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: m.task.Resume != nil, Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
+	rest, restErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: true, Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
 		return !returns(deadletter.Of(r)) && selected(r)
 	}})
 	return stats.Redriven + rest.Redriven, errors.Join(refused, err, restErr)

@@ -79,9 +79,9 @@ type allowPolicy struct {
 	Sources    []string `json:"sourceQueueArns,omitzero"`
 }
 
-// normalizeAllowPolicy validates a RedriveAllowPolicy. An empty one removes the policy.
+// normalizeAllowPolicy validates a RedriveAllowPolicy. An empty one, or "false", removes the policy.
 func normalizeAllowPolicy(text string) (string, error) {
-	if text == "" || strings.EqualFold(text, "false") { // release 0.3.0 took both for off
+	if text == "" || strings.EqualFold(text, "false") {
 		return "", nil
 	}
 	var p allowPolicy

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -21,8 +20,6 @@ import (
 // the gateway that runs it stops, the task is abandoned, and another gateway resumes it.
 
 const (
-	atomicMovesLevel rpc.PreflightLevel = 4 // meta.LevelAtomicRedrives
-
 	firstSearch    = taskTimeout + taskReportInterval // by then, the tasks of a gateway that this one replaces are abandoned
 	searchInterval = 5 * time.Minute                  // a search logs in with every access key
 )
@@ -52,14 +49,14 @@ func (t task) runner() string {
 // covers reports whether the task should move a dead letter. A resumable task leaves out letters that arrived after its
 // start, such as messages that it has moved and that failed again.
 func (t task) covers(r *client.Record) bool {
-	return t.Resume == nil || uint64(r.Timestamp) <= t.Resume.Newest
+	return uint64(r.Timestamp) <= t.Resume.Newest
 }
 
 // checkRepeat returns an error if a resumed task meets a letter that may be too large for a transaction. The gateway
 // that ran the task before may have copied such a letter without removing it, so moving it could make a duplicate.
 func (t task) checkRepeat(r *client.Record) error {
 	// Runner equals the task's ID until a gateway resumes the task.
-	if t.Resume == nil || t.Resume.Runner == t.id || len(r.Key)+len(r.Value) <= txn.MaxBytes-2*protocol.MaxHeaders {
+	if t.Resume.Runner == t.id || len(r.Key)+len(r.Value) <= txn.MaxBytes-2*protocol.MaxHeaders {
 		return nil
 	}
 	return fmt.Errorf("%s/%d@%d is too large to move atomically, and a gateway that stopped may have copied it already; delete it, or start another task",
@@ -74,13 +71,8 @@ func (t task) proof(key *accessKey) []byte {
 }
 
 // makeResumable adds to a new move task what another gateway needs to continue it: the time of the newest message to
-// move, the number acked of messages removed before, and the access key with its proof. It leaves the task as it is if
-// the broker is too old to move messages atomically, since two runs could then move one twice.
+// move, the number acked of messages removed before, and the access key with its proof.
 func (x *exchange) makeResumable(t *task, acked uint64) error {
-	var broker rpc.PreflightReply
-	if err := x.ask(protocol.OpPreflight, 0, t.source, &rpc.Preflight{}, &broker); err != nil || broker.Level < atomicMovesLevel {
-		return err
-	}
 	var topic protocol.TopicInfo
 	if err := x.ask(protocol.OpTopicDescribe, 0, t.source, nil, &topic); err != nil {
 		return err

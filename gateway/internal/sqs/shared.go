@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 
@@ -37,13 +36,10 @@ func (x *exchange) otherUse(topic string, settings protocol.TopicSettings) (stri
 }
 
 // otherReader names one other queue or consumer group that reads an SQS queue's topic, as text for an error message, or
-// returns "" if there is none. Actions that would remove such a reader's messages are refused. With a broker of release
-// 0.3.0 it falls back to the lists of queues and groups.
+// returns "" if there is none. Actions that would remove such a reader's messages are refused.
 func (x *exchange) otherReader(topic string) (string, error) {
 	readers, err := x.readersOf(topic)
 	switch {
-	case errors.Is(err, protocol.Unsupported):
-		return x.listedReader(topic)
 	case readers.Subscription != "":
 		return fmt.Sprintf("the queue %q", readers.Subscription), nil
 	case readers.Group != "":
@@ -61,50 +57,6 @@ func (x *exchange) readersOf(topic string) (all jobwire.Readers, err error) {
 		all.Subscription, all.Group = cmp.Or(all.Subscription, one.Subscription), cmp.Or(all.Group, one.Group)
 	}
 	return all, err
-}
-
-// listedReader is otherReader for release 0.3.0, which shows only the readers that the user may describe.
-func (x *exchange) listedReader(topic string) (string, error) {
-	if other, err := x.otherSubscription(topic); other != "" || err != nil {
-		return other, err
-	}
-	return x.consumerGroup(topic)
-}
-
-// otherSubscription names a subscription of the topic that does not belong to its SQS queue, as text for an error
-// message, or returns "". At most two belong to the queue, so listing three is enough to find another.
-func (x *exchange) otherSubscription(topic string) (string, error) {
-	var page protocol.SubscriptionListReply
-	err := x.ask(protocol.OpSubscriptionList, 0, topic, &protocol.SubscriptionList{Limit: 3}, &page)
-	for _, s := range page.Items {
-		if name := s.Spec.Name; name != subscription && name != deadLetterSubscription {
-			return fmt.Sprintf("the queue %q", name), nil
-		}
-	}
-	return "", err
-}
-
-// consumerGroup names a consumer group that reads a topic or has a position in it, as text for an error message, or
-// returns "". It serves brokers that cannot list a topic's readers, and so goes through all groups, asking each for its
-// first partition from that topic on.
-func (x *exchange) consumerGroup(topic string) (string, error) {
-	var ask protocol.TopicList
-	for page := (protocol.GroupListReply{More: true}); page.More; page.More = page.More && len(page.Items) > 0 {
-		if err := x.ask(protocol.OpGroupList, protocol.GroupsComplete, "", &ask, &page); err != nil {
-			return "", err
-		}
-		for _, g := range page.Items {
-			var info protocol.GroupInfo
-			if err := x.ask(protocol.OpGroupDescribe, protocol.GroupsComplete, g.Name, &protocol.GroupDescribe{Member: math.MaxUint64, Topic: topic, Limit: 1}, &info); err != nil {
-				return "", err
-			}
-			ask.After = g.Name
-			if len(info.Partitions) > 0 && info.Partitions[0].Topic == topic {
-				return fmt.Sprintf("the consumer group %q", g.Name), nil
-			}
-		}
-	}
-	return "", nil
 }
 
 // retentionCommand is how an operator gives a topic the result of retentionSettings.

@@ -78,15 +78,12 @@ func ifTemporary(err error) error {
 }
 
 // stateOf returns the current state of the message that a receipt names, such as leased, dead or settled. It returns
-// StateAny if there is no such message, or if the cluster cannot tell because a node still runs release 0.2.0.
+// StateAny if there is no such message.
 func (x *exchange) stateOf(q lease.Queue, r lease.Receipt) (protocol.MessageState, error) {
 	var report jobwire.Report
 	err := x.ask(protocol.OpMessageInspect, 0, q.Topic, &jobwire.Selection{Partition: r.Partition, Name: q.Name, Offsets: []uint64{r.Offset}}, &report)
 	if err == nil && len(report.Items) == 1 {
 		return report.Items[0].State, nil
-	}
-	if errors.Is(err, protocol.Unsupported) {
-		err = nil
 	}
 	return protocol.StateAny, err
 }

@@ -1,8 +1,6 @@
 package upstream
 
 import (
-	"errors"
-
 	"github.com/millrace-mq/millrace/internal/broker/clientcert"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -21,8 +19,7 @@ func (c *Conn) ForwardCertificate(x authn.Exchange, certificate clientcert.Certi
 	if protocol.HeaderSize+len(args) > protocol.MaxFrameUnauthenticated {
 		return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the subject and the URI of the client certificate are too long"}
 	}
-	_, err := x(protocol.OpAuth, args)
-	if err != nil && !errors.Is(err, protocol.Unsupported) { // brokers up to 0.7.0 lack the mechanism
+	if _, err := x(protocol.OpAuth, args); err != nil {
 		return err
 	}
 	c.sentCertificate = true

@@ -38,5 +38,5 @@ func (b *Broker) Check(ctx context.Context) error {
 	return err
 }
 
-// unfit reports whether the node has said that it cannot serve. Releases up to 0.6.0 never do.
+// unfit reports whether the node has said that it cannot serve.
 func (c *Conn) unfit() bool { return c.hello.Features&protocol.FeatureUnfit != 0 }

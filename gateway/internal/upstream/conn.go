@@ -26,11 +26,6 @@ const (
 	maxAnswer  = 1 << 20 // bytes of a frame that Ask accepts
 )
 
-// ErrCertificateLogin means that a broker up to release 0.7.0 takes the gateway's client certificate for a login. Every
-// client of the gateway would then act as that user, so the gateway uses no such connection.
-var ErrCertificateLogin = errors.New("the broker accepts the gateway's client certificate as a login, so every client would act as that user; " +
-	"use a certificate that does not name a user")
-
 // ErrNoAuth means that Config.RequireAuth is set and the broker lets everyone in.
 var ErrNoAuth = errors.New("other machines can reach the gateway, and the broker has no authentication: " +
 	"set auth = on at the broker, listen on loopback, or give everyone full access with --insecure")
@@ -105,7 +100,7 @@ func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 			mechanism, message = accesswire.MechanismCertificate, as.Token+" "+as.Certificate.CommonName
 		}
 		err := x.Bearer(c.Conn, mechanism, func() (string, error) { return message, nil })
-		if errors.Is(err, protocol.Throttled) && c.hello.Features&protocol.FeatureUserThrottle != 0 {
+		if errors.Is(err, protocol.Throttled) {
 			// Only a wrong token is throttled, and its client should learn that instead of trying again.
 			return &protocol.Error{Code: protocol.Unauthenticated, Detail: "invalid user, password or token"}
 		}
@@ -188,27 +183,26 @@ func refusal(status protocol.Code, payload []byte) error {
 	return e
 }
 
-// encrypt replaces c's transport with a TLS connection to addr, and completes the handshake. certified says that the
-// gateway has a client certificate, in which case the caller must make sure that the broker does not take it for a
-// login (see refuseCertificateLogin).
-func (c *Conn) encrypt(ctx context.Context, configure func() (*tls.Config, error), addr string) (certified bool, err error) {
+// encrypt replaces c's transport with a TLS connection to addr, and completes the handshake.
+func (c *Conn) encrypt(ctx context.Context, configure func() (*tls.Config, error), addr string) error {
 	config, err := configure()
 	if err != nil {
-		return false, err
+		return err
 	}
 	if config.ServerName == "" {
 		if config.ServerName, _, err = net.SplitHostPort(addr); err != nil {
-			return false, err
+			return err
 		}
 	}
 	encrypted := tlsio.Client(c.Conn, config, c.clients)
 	c.Conn = encrypted
-	return len(config.Certificates) > 0, explainAlert(encrypted.HandshakeContext(ctx))
+	return explainAlert(encrypted.HandshakeContext(ctx))
 }
 
 // greet exchanges HELLO and keeps the broker's reply.
 func (c *Conn) greet(ctx context.Context, version string) error {
-	const features = protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash | protocol.FeatureUnfit
+	const features = protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash | protocol.FeatureUnfit |
+		protocol.FeatureTaggedFields
 	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: features, Client: clientName, ClientVersion: version}
 	status, payload, err := c.exchange(ctx, protocol.OpHello, m.AppendTo(nil))
 	switch {
@@ -218,18 +212,4 @@ func (c *Conn) greet(ctx context.Context, version string) error {
 		return refusal(status, payload)
 	}
 	return c.hello.Decode(payload)
-}
-
-// refuseCertificateLogin returns ErrCertificateLogin if the broker has logged the gateway in by its client certificate.
-// Such a broker asks for no login, like one without authentication. An empty AUTH tells them apart: a broker without
-// authentication answers Unsupported, and one that knows the user already answers BadRequest.
-func (c *Conn) refuseCertificateLogin(ctx context.Context) error {
-	if c.NeedsAuth() {
-		return nil
-	}
-	status, _, err := c.exchange(ctx, protocol.OpAuth, new(access.Auth).AppendTo(nil))
-	if err == nil && status != protocol.Unsupported {
-		return ErrCertificateLogin
-	}
-	return err
 }

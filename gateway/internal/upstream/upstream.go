@@ -136,12 +136,12 @@ func (b *Broker) Open(ctx context.Context, node string, as Credentials) (*Conn, 
 // Connect returns a connection that has exchanged HELLO and has not authenticated. node is an address from ROUTES, or
 // AnyNode, which skips nodes that are down, silent or draining.
 //
-// Errors: ErrUnreachable, ErrCertificateLogin, ErrNoAuth.
+// Errors: ErrUnreachable, ErrNoAuth.
 func (b *Broker) Connect(ctx context.Context, node string) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.config.Timeout)
 	defer cancel()
-	// These errors come from the configuration, so trying other nodes would not help.
-	final := func(err error) bool { return errors.Is(err, ErrCertificateLogin) || errors.Is(err, ErrNoAuth) }
+	// This error comes from the configuration, so trying other nodes would not help.
+	final := func(err error) bool { return errors.Is(err, ErrNoAuth) }
 	race := netutil.Race[*Conn]{Addrs: []string{node}, Connect: b.connect, Discard: func(c *Conn) { c.Close() }, Final: final}
 	anyNode := node == AnyNode || b.config.NoRouting
 	if anyNode {
@@ -181,7 +181,7 @@ func (e unreachableError) Error() string   { return ErrUnreachable.Error() + ": 
 func (e unreachableError) Unwrap() []error { return []error{ErrUnreachable, e.code} }
 
 // connect connects to one node, and completes TLS and HELLO. It refuses a broker at which the gateway's clients would
-// get rights without logging in (ErrCertificateLogin, ErrNoAuth).
+// get rights without logging in (ErrNoAuth).
 func (b *Broker) connect(ctx context.Context, addr string) (*Conn, error) {
 	transport, err := b.dial(ctx, addr, clientOf(ctx))
 	if err != nil {
@@ -192,16 +192,11 @@ func (b *Broker) connect(ctx context.Context, addr string) (*Conn, error) {
 		b.traffic[i].accepted.Add(1)
 	}
 	c := &Conn{Conn: transport, timeout: b.config.Timeout, clients: b.config.Clients}
-	// certified means that the gateway has presented a client certificate, by which the broker may have logged it in.
-	certified := false
 	if b.config.TLS != nil && !b.isLocal(addr) {
-		certified, err = c.encrypt(ctx, b.config.TLS, addr)
+		err = c.encrypt(ctx, b.config.TLS, addr)
 	}
 	if err == nil {
 		err = c.greet(ctx, b.config.Version)
-	}
-	if err == nil && certified {
-		err = c.refuseCertificateLogin(ctx)
 	}
 	if err == nil && b.config.RequireAuth && !c.NeedsAuth() {
 		err = ErrNoAuth

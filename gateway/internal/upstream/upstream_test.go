@@ -48,16 +48,3 @@ func TestUpstreamAcceptsARefusedPasswordOnceItIsSet(t *testing.T) {
 		require.NoError(t, conn.Close())
 	})
 }
-
-func TestUpstreamRefusesABrokerThatHasLoggedItInAlready(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.WithAuth(t))
-		b := New(Config{Addr: c.Nodes[0].Addr, Dial: c.Dial})
-		conn, err := b.Open(t.Context(), AnyNode, Credentials{User: "root", Password: "secret"})
-		require.NoError(t, err)
-		defer conn.Close()
-
-		conn.hello.Features &^= protocol.FeatureAuth // as after release 0.7.0 has taken the certificate for a login
-		require.ErrorIs(t, conn.refuseCertificateLogin(t.Context()), ErrCertificateLogin)
-	})
-}
