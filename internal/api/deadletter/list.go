@@ -194,13 +194,13 @@ type pager struct {
 	op        protocol.Opcode
 }
 
-// read lists up to limit waiting letters from an offset on; 0 means a full page. If the broker refuses
+// read lists up to limit waiting letters from an offset on; 0 means a full page. If the broker denies
 // DEAD_LETTER_LIST, the pager uses PEEK from then on.
 func (p *pager) read(ctx context.Context, from uint64, limit uint32) (page protocol.PeekReply, err error) {
 	ask := protocol.Peek{Partition: p.partition, Name: client.DeadLetterSubscription, State: protocol.StateAny, From: from, Limit: limit}
 	err = p.cl.Ask(ctx, p.op, p.topic, &ask, &page)
-	if p.op != protocol.OpPeek && (errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied)) {
-		p.op = protocol.OpPeek // for version 0.2.0, and for a user who may read the queue but not describe it
+	if p.op != protocol.OpPeek && errors.Is(err, protocol.Denied) {
+		p.op = protocol.OpPeek // for a user who may read the queue but not describe it
 		return p.read(ctx, from, limit)
 	}
 	// Callers would otherwise ask for the same page for ever.

@@ -23,7 +23,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
 	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
@@ -442,16 +441,6 @@ func TestActivitySaysWhichPartitionsItLacks(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
 		on[0].createQueue("t", "q", "")
 		synctest.Wait()
-		c.Nodes[2].Member.Forwarding().Handle(nodeop.Activity, func(context.Context, []byte) ([]byte, error) {
-			return nil, &protocol.Error{Code: protocol.Unsupported} // as release 0.2.0
-		})
-		const lacks = "2 of 6 partitions are not measured, because a node runs an older release"
-		on[0].ok("GET"+q+"/activity").has("state", "unknown").has("diagnosis", lacks+".").has("drain_seconds", "")
-		on[0].fill("t", 60)
-		testenv.Sleep(40 * time.Second)
-		require.Contains(t, on[1].ok("GET"+q+"/activity").has("state", "no_worker").has("partitions_measured", "4").get("diagnosis"), lacks)
-		on[1].ok("GET /v1/overview").has("nodes_unmeasured", "1").has("cluster.nodes.*.up", "true true true").has("cluster.now.partial", "true")
-
 		c.Nodes[1].Kill()
 		c.Nodes[2].Kill()
 		testenv.Sleep(20 * time.Second)

@@ -212,18 +212,7 @@ func (e *jobEnding) send(ctx context.Context, s *session) error {
 	if err == nil {
 		return nil
 	}
-	// The transaction was needed only for a large result, and the cluster is too old for it. Name the size as the
-	// cause.
-	if e.plan.Kind == flow.KindResult && errors.Is(err, protocol.Unsupported) {
-		err = overAckLimit(e.plan.Result, problemOf(err).Detail)
-	}
 	return cmp.Or(unknown, err)
-}
-
-// overAckLimit refuses a large result that cannot be stored, with the code that programs know from release 0.5.0.
-func overAckLimit(result, why string) error {
-	return &protocol.Error{Code: protocol.TooLarge, Detail: fmt.Sprintf("bytes of a job's result (%s)", why), Actual: uint64(len(result)),
-		Limit: protocol.MaxResult, Setting: "result"}
 }
 
 // transact encodes the ack and its steps as one transaction, and sends it once. Steps without a key go to one partition

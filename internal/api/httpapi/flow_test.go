@@ -11,10 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/internal/api/httpapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -244,21 +240,6 @@ func TestAConsumerStoresALargeResultButNoSuccessor(t *testing.T) {
 		worker.endOne(first, 0, "ack", `"result":"`+result+`"`)
 		require.True(t, s.as("viewer", password).ok("GET"+q+"/job?offset=0").get("result") == result)
 		s.as("app", password).do("GET"+q+"/job?offset=0").problem(403, "DENIED", "read")
-	})
-}
-
-func TestFlowsWaitForTheUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: meta.LevelFlows - 1}
-		}})
-		a := serveWith(t, httpapi.Options{Serve: c.Nodes[0].Server.Serve})
-		a.topic("t", 1)
-		first := a.startFlow("")
-		a.do("POST"+q+"/ack", first.receipts(batchOf())).problem(501, "UNSUPPORTED", "the upgrade is held")
-		a.do("POST"+q+"/ack", first.receipts(`"result":"`+strings.Repeat("r", 1001)+`"`)).problem(413, "TOO_LARGE", "the upgrade is held")
-		a.ok("POST"+q+"/settle", first.items(0, `"ack","result":"`+strings.Repeat("r", 1001)+`"`))
-		require.Contains(t, a.ok("GET"+q+"/job?offset=0").has("state", "acked").get("result_error"), "the upgrade is held")
 	})
 }
 

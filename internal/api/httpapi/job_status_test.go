@@ -10,9 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -113,30 +110,6 @@ func TestAWaitShowsNoResultAfterItsRightHasEnded(t *testing.T) {
 				require.Contains(t, []int{401, 403}, answer.StatusCode, answer.body)
 				require.NotContains(t, answer.body, "private")
 			})
-		})
-	}
-}
-
-func TestJobFeaturesWaitForTheUpgrade(t *testing.T) {
-	for reason, build := range map[string]peer.Build{
-		"runs a version":      {Release: "0.3.0", Level: meta.AssumedLevel},
-		"the upgrade is held": {Level: meta.CurrentLevel, Hold: meta.AssumedLevel},
-	} {
-		testenv.Run(t, func(t *testing.T) {
-			c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-				if n.Index == 2 || build.Hold != 0 {
-					o.Build = build
-				}
-			}})
-			a := serveWith(t, httpapi.Options{Serve: c.Nodes[0].Server.Serve})
-			a.fill("t", 1)
-			r := a.ok("POST" + q + "/receive?wait=1m")
-			a.do("POST"+q+"/snooze", r.receipts(`"delay":"1s"`)).problem(501, "UNSUPPORTED", reason)
-			a.do("PATCH"+q, `{"settings":{"rate":"5/s"}}`).problem(501, "UNSUPPORTED", reason)
-			a.ok("PATCH"+q, `{"settings":{"rate":"0"}}`)
-			a.do("GET"+q+"/job?offset=0").problem(501, "UNSUPPORTED", reason)
-			a.ok("POST"+q+"/ack", r.receipts(`"result":"sent"`))
-			a.ok("GET /v1/topics/t/trace?offset=0")
 		})
 	}
 }

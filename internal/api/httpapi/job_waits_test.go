@@ -20,8 +20,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -169,23 +167,6 @@ func TestWaitsOutlastTheirLeaders(t *testing.T) {
 			c.Heal()
 		})
 	}
-}
-
-func TestWaitsPollWhileANodeRunsAnOlderVersion(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 {
-				o.Build = peer.Build{Release: "0.4.0", Level: 3}
-			}
-		}})
-		a := serveWith(t, httpapi.Options{Serve: c.Nodes[0].Server.Serve})
-		jobs := a.fill("t", 1).jobs()
-		leased := a.ok("POST" + q + "/receive?wait=1m")
-		lines := a.waitFor(jobs...)
-		testenv.Sleep(15 * time.Second)
-		a.ok("POST"+q+"/settle", leased.items(0, `"ack","result":"sent"`))
-		(<-lines).has("status.result", "sent")
-	})
 }
 
 func TestALeaderThatIsCutOffReportsNoStatus(t *testing.T) {

@@ -10,10 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/api/httpapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -110,30 +106,6 @@ func TestJobActionsReportThePartitionThatFailed(t *testing.T) {
 		r := on[1].do("POST"+q+"/messages/purge", selection("t/1@0", "t/0@0", "t/1@0"))
 		require.Equal(t, 207, r.StatusCode, r.body)
 		r.has("messages.*.outcome", "failed done").has("messages.0.code", "NO_QUORUM")
-	})
-}
-
-func TestJobActionsAreRefusedBesideAnOldNode(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 {
-				o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
-			}
-		}})
-		a := serveWith(t, httpapi.Options{Serve: c.Nodes[0].Server.Serve})
-		a.topic("t", 1)
-		a.ok("POST /v1/topics/t/queues", slowQueue)
-		a.fill("t", 1)
-		a.receiveAll(1, "nack", `"reason":"timeout"`)
-		for _, verb := range []string{"retry", "dead-letter", "purge"} {
-			a.do("POST"+q+"/messages/"+verb, selection("t/0@0")).problem(501, "UNSUPPORTED", "does not support")
-		}
-		a.do("GET /v1/topics/t/delayed/messages").problem(501, "UNSUPPORTED", "does not support")
-		a.ok("GET"+q+"/messages").has("messages.*.state", "retrying").has("messages.*.error", "")
-		a.fill("t", 1)
-		a.receiveAll(1, "dead")
-		testenv.Sleep(time.Second)
-		a.ok("GET /v1/topics/t/dead-letters").has("dead_letters.*.origin", "t/0@1")
 	})
 }
 

@@ -94,12 +94,11 @@ func TestPagesBySizeEndWhileTopicsChange(t *testing.T) {
 		}
 		const page = "GET /v1/topics?sort=messages&limit=2&after="
 		next := url.QueryEscape(a.ok(page).has("topics.*.name", "a b").get("next"))
-		a.ok(page+"b").has("topics.*.name", "c d")
 		a.fill("b", 10)
 		a.ok(page+next).has("topics.*.name", "c d").has("next", "")
 		a.ok("DELETE /v1/topics/b")
 		a.ok(page+next).has("topics.*.name", "c d").has("next", "")
-		a.do(page+"b").problem(400, "BAD_REQUEST", "first page")
+		a.do(page+"b").problem(400, "BAD_REQUEST", "of a page")
 	})
 }
 

@@ -57,8 +57,8 @@ func login(x *exchange, in *loginInput) (caller, error) {
 	return getCaller(x, &callerInput{})
 }
 
-// shareLogin stores a login in the cluster. A failure is not the user's: the console is needed most during an upgrade
-// or without a quorum, so the login then holds on this node only.
+// shareLogin stores a login in the cluster. A failure is not the user's: the console is needed most
+// without a quorum, so the login then holds on this node only.
 func (x *exchange) shareLogin(identity *gate.Identity) (cookie string, shared bool) {
 	if x.options.Logins == nil {
 		return "", false

@@ -12,8 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -178,19 +176,6 @@ func TestRestartedNodeRefusesALoginThatEndedWhileItWasDown(t *testing.T) {
 		c.Nodes[0].Start()
 		c.serve(c.Nodes[0])
 		c.expect(kept, 200, 200, 200) // the first request waits for the node to catch up
-	})
-}
-
-func TestLoginIsNotStoredBesideAnOldNode(t *testing.T) {
-	runLoginCluster(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-		if n.Index == 2 {
-			o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
-		}
-	}}, func(t *testing.T, c *loginCluster) {
-		c.expect(c.logIn(0, viewerLogin), 200, 401, 401)
-		c.Nodes[2].Stop()
-		testenv.Sleep(5 * time.Second)
-		c.on[1].with("Cookie", c.logIn(0, viewerLogin)).do("GET /v1/me").problem(401, "UNAUTHENTICATED", "")
 	})
 }
 

@@ -90,7 +90,6 @@ type reader struct {
 	more       bool // stored messages remain after the cursor
 
 	topic   uint64 // the topic's ID; 0 = not asked for
-	marked  bool   // event ids include the topic's ID
 	opening string // the type of a stream's first event, until that is in out
 }
 
@@ -238,7 +237,7 @@ func (r *reader) poll(topic uint64) error {
 	h.Set("Content-Length", strconv.Itoa(r.out.size()))
 	cursor := r.appendCursor(nil)
 	// With the topic's ID, a later read notices if the topic was created again.
-	if topic = cmp.Or(r.topic, topic, r.localID()); topic != 0 && r.canMarkIDs() {
+	if topic = cmp.Or(r.topic, topic, r.localID()); topic != 0 {
 		cursor = strconv.AppendUint(append(cursor, topicMark...), topic, 10)
 	}
 	h.Set(headerCursor, string(cursor))

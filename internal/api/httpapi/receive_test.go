@@ -10,8 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -161,32 +159,6 @@ func TestAWorkerThatHoldsALeaseIsAConsumer(t *testing.T) {
 		b.ok("GET"+q).has("consumers", "0") // the timeout runs from the end of the lease
 		testenv.Sleep(30 * time.Second)
 		b.do("GET"+q).problem(404, "UNKNOWN_SUBSCRIPTION", "")
-	})
-}
-
-// A leader of version 0.2.0 answers a detached POOL_SUBSCRIBE with BAD_REQUEST.
-func TestReceiveWorksWithLeadersThatHaveNoDetachedPool(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		a := serve(t, testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
-			o.Refuse = func(op string) error {
-				if op == "POOL_SUBSCRIBE" {
-					return &protocol.Error{Code: protocol.BadRequest}
-				}
-				return nil
-			}
-		}}))
-		a.topic("t", 4)
-		for p := range 4 {
-			a.jobs(p, 4, "normal")
-		}
-		require.Equal(t, map[string]int{"0": 2, "1": 2, "2": 2, "3": 2}, a.work(4, "?max=2", "partition"))
-		require.Equal(t, map[string]int{"normal": 8}, a.work(1, "?max=100", "value"))
-		require.Zero(t, a.stat("messages_released"))
-		waiting := a.start("POST" + q + "/receive?wait=1m&max=2")
-		a.fill("t", 20)
-		first := len(strings.Fields((<-waiting).get("messages.*.value")))
-		require.Contains(t, []int{1, 2}, first)
-		require.Equal(t, map[string]int{"1": 20 - first}, a.work(1, "?max=100", "attempt"))
 	})
 }
 

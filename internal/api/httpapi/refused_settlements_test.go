@@ -30,7 +30,7 @@ func (a *api) fillMail() {
 	a.fill("mail", 1)
 }
 
-// repeatAck leases one job, and then only repeats its ack, as a Python worker of release 0.6.0 does.
+// repeatAck leases one job, and then only repeats its ack.
 func (s scene) repeatAck(fields ...string) {
 	body := s.ok("POST" + q + "/receive?wait=5s&consumer=w").receipts(fields...)
 	s.every(2*time.Second, func(int) { s.do("POST"+q+"/ack", body) })

@@ -153,7 +153,7 @@ func routes() []*route {
 				"and fails with FENCED if its topic, queue, schedule, schema or group was replaced.", withClient(getBinding)),
 			newRoute("GET /v1/me", "getCaller", anyUser, "Show the caller's user and rights", getCaller),
 			newRoute("POST /v1/login", "login", noLogin, "Log in with a cookie\nFor browsers, whose EventSource cannot send an Authorization header. The cookie is valid for 12 hours, or until the password or token "+
-				"changes. A cluster accepts it on every node. On a standalone broker, or while a cluster has no quorum or an older node, it holds on one node until that restarts.", login, bodyLimit(maxLoginBytes)),
+				"changes. A cluster accepts it on every node. On a standalone broker, or while a cluster has no quorum, it holds on one node until that restarts.", login, bodyLimit(maxLoginBytes)),
 			newRoute("POST /v1/logout", "logout", noLogin, "End the login of the cookie on every node", logout),
 			newRoute("GET /v1/openapi.json", "getOpenAPI", noLogin, "Get this document", getOpenAPI, describedBy(describeOpenAPI))),
 	)

@@ -60,8 +60,7 @@ type Options struct {
 	Meters  *metrics.Meters                        // for the flush latency in /v1/stats
 	Space   func() (free, total uint64, err error) // of the data directory
 
-	Upgraded func() bool // whether no node of the cluster runs 0.2.0; nil = standalone
-	InMemory bool        // the broker keeps its data in memory
+	InMemory bool // the broker keeps its data in memory
 
 	Notices func() []string   // those of /healthz; may be nil
 	Logins  clusterapi.Logins // nil = standalone

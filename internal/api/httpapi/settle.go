@@ -68,7 +68,8 @@ func ack(x *exchange, s *session, in *ackInput) (settled, error) {
 	each := settlement{Action: "ack", Result: in.Result, Then: in.Then, Batch: in.Batch, Publish: in.Publish}
 	switch several := len(in.Receipts) > 1; {
 	case several && len(in.Result) > protocol.MaxResult:
-		return settled{}, overAckLimit(in.Result, "a larger one takes one receipt")
+		return settled{}, &protocol.Error{Code: protocol.TooLarge, Detail: "bytes of a job's result (a larger one takes one receipt)",
+			Actual: uint64(len(in.Result)), Limit: protocol.MaxResult, Setting: "result"}
 	case several && in.Publish != nil:
 		return settled{}, badRequest(`"publish" takes one receipt`)
 	case several && each.needsTransaction():

@@ -50,9 +50,6 @@ func (p *problem) isTemporary() bool {
 	return p.Status == http.StatusTooManyRequests || p.Status >= 500 && p.Status != http.StatusNotImplemented
 }
 
-// canMarkIDs reports whether every node that a client may reconnect to understands topicMark and timeMark.
-func (s *Server) canMarkIDs() bool { return s.options.Upgraded == nil || s.options.Upgraded() }
-
 func (x *exchange) setEventHeaders() {
 	h := x.w.Header()
 	h["Content-Type"], h["Cache-Control"] = typeEvents, noStore
@@ -76,7 +73,7 @@ func (x *exchange) postponeStream(p *problem, asked time.Time) {
 	}
 	var text []byte
 	// Send the start time as the event's ID only if the client has no cursor yet.
-	if valid && start.Kind == protocol.PositionTime && x.r.Header.Get("Last-Event-ID") == "" && query.Get("cursor") == "" && x.canMarkIDs() {
+	if valid && start.Kind == protocol.PositionTime && x.r.Header.Get("Last-Event-ID") == "" && query.Get("cursor") == "" {
 		text = fmt.Appendf(text, "id: %s%d\n", timeMark, start.Value)
 	}
 	x.setEventHeaders()
@@ -168,7 +165,6 @@ func (r *reader) identify(cursor string) (offsets string, err error) {
 	if r.topic, err = r.topicID(); err != nil {
 		return "", err
 	}
-	r.marked = marked
 	switch {
 	case !marked || was == r.topic:
 		return offsets, nil
@@ -197,9 +193,7 @@ func (r *reader) confirmTopic(subscribed error) error {
 // appendID appends the id field of an event.
 func (r *reader) appendID() {
 	r.out.text = r.appendCursor(append(r.out.text, "id: "...))
-	if r.marked {
-		r.out.text = strconv.AppendUint(append(r.out.text, topicMark...), r.topic, 10)
-	}
+	r.out.text = strconv.AppendUint(append(r.out.text, topicMark...), r.topic, 10)
 	r.out.text = append(r.out.text, '\n')
 	for i := range r.parts {
 		r.parts[i].announced = r.parts[i].next
@@ -208,7 +202,6 @@ func (r *reader) appendID() {
 
 // appendCursorEvent appends an event that carries only the id. It needs data, or some clients ignore the id.
 func (r *reader) appendCursorEvent(kind string) {
-	r.marked = r.marked || r.canMarkIDs()
 	r.appendID()
 	r.out.text = fmt.Appendf(r.out.text, "event: %s\ndata: {}\n\n", kind)
 }

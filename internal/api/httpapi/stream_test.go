@@ -93,7 +93,7 @@ func TestErrorsThatARetryCannotCureEndAStream(t *testing.T) {
 		for id, status := range map[string]int{"x": 400, "1.1": 400, "1~x": 400, "@x": 400, "9": 416} {
 			require.Equal(t, status, a.with("Accept", "text/event-stream", "Last-Event-ID", id).do(getMessages).StatusCode, id)
 		}
-		a.with("Last-Event-ID", "2").follow(getMessages).expect("cursor", "").expect("", `"offset":2`) // an id of 0.2.0
+		a.with("Last-Event-ID", "2").follow(getMessages).expect("cursor", "").expect("", `"offset":2`) // an id without the topic's ID
 	})
 }
 
@@ -127,13 +127,6 @@ func TestAThrottledLoginPostponesAStream(t *testing.T) {
 		viewer.resume(e, getMessages).expect("cursor", "").expect("", "meanwhile")
 		s.as("root", "wrong").with("Accept", "text/event-stream").do(getMessages).problem(401, "UNAUTHENTICATED", "")
 	})
-}
-
-func TestEventIDsSuitOlderNodesDuringAnUpgrade(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		a.fill("t", 1)
-		require.Equal(t, "1", a.follow(getMessages+"?from=start").expect("cursor", "").expect("", "").id)
-	}, func(o *httpapi.Options) { o.Upgraded = func() bool { return false } })
 }
 
 func TestAPlusInAQueryNeedsNoEscaping(t *testing.T) {

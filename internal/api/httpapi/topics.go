@@ -172,18 +172,14 @@ func listLargestTopics(a admin, in *listTopicsInput) (topicList, error) {
 	order := func(a, b topicSummary) int { return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(a.Name, b.Name)) }
 	slices.SortFunc(all, order)
 	// Find the topics after the cursor.
-	var rest []topicSummary
-	if number, name, found := strings.Cut(in.After, "/"); found {
+	rest := all
+	if in.After != "" {
+		number, name, found := strings.Cut(in.After, "/")
 		n, err := strconv.ParseUint(number, 10, 64)
-		if err != nil {
+		if err != nil || !found {
 			return topicList{}, badRequest(`"after": %.100q is not the "next" of a page`, in.After)
 		}
 		rest = all[sort.Search(len(all), func(i int) bool { return order(all[i], topicSummary{Name: name, Messages: n, Bytes: n}) > 0 }):]
-	} else if i := slices.IndexFunc(all, func(t topicSummary) bool { return t.Name == in.After }); i >= 0 || in.After == "" {
-		// Version 0.2.0 returned a bare name as the cursor. An empty cursor also comes here, and begins at the first topic.
-		rest = all[i+1:]
-	} else {
-		return topicList{}, badRequest(`"after": there is no topic %.100q; start again at the first page`, in.After)
 	}
 	out := topicList{Topics: rest[:min(len(rest), int(in.Limit))], Total: len(all)}
 	if len(rest) > len(out.Topics) {

@@ -54,7 +54,7 @@ type traceEvent struct {
 
 type letterFate struct {
 	Address string  `json:"address"`
-	State   string  `json:"state" enum:"waiting,redriven,dropped,settled" doc:"settled: it was purged, expired, or acked by other means, such as a client of version 0.2.0."`
+	State   string  `json:"state" enum:"waiting,redriven,dropped,settled" doc:"settled: it was purged, expired, or acked by other means."`
 	At      instant `json:"at,omitzero" doc:"When it stopped waiting."`
 	Copy    string  `json:"copy,omitzero" doc:"The address of the redriven message."`
 }

@@ -3,7 +3,6 @@ package jobs
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math"
 	"slices"
 
@@ -87,7 +86,7 @@ func (p Peek) read(ctx context.Context, cl *client.Client, partition uint32, ite
 }
 
 // lastErrors returns, by offset, the last error of each listed message that has failed before. A message on its first
-// lease has none, and is not asked about. A broker of version 0.2.0 reports none.
+// lease has none, and is not asked about.
 func lastErrors(ctx context.Context, cl *client.Client, topic string, partition uint32, queue string, peeked []protocol.PeekItem) (map[uint64]string, error) {
 	var failed []uint64
 	for _, it := range peeked {
@@ -98,10 +97,6 @@ func lastErrors(ctx context.Context, cl *client.Client, topic string, partition 
 	texts := map[uint64]string{}
 	for offsets := range slices.Chunk(failed, jobwire.MaxSelected) {
 		items, err := ask(ctx, cl, protocol.OpMessageInspect, topic, &jobwire.Selection{Partition: partition, Name: queue, Offsets: offsets})
-		// The request needs only the rights of PEEK, so a denial also means that the broker does not know the opcode.
-		if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) {
-			break
-		}
 		if err != nil {
 			return nil, err
 		}

@@ -68,7 +68,7 @@ type QueueStatus struct {
 }
 
 // Statuses returns a job's status in the first 64 queues of its topic that the caller may see. It is an addition to
-// a trace, so it leaves out what it cannot get, such as everything with a broker of version 0.3.0.
+// a trace, so it leaves out what it cannot get.
 func Statuses(ctx context.Context, cl *client.Client, topic string, job client.Job) (list []QueueStatus) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -90,9 +90,6 @@ func FindTask(ctx context.Context, cl *client.Client, topic, text string) (*Task
 		err = id.checkDigest(ctx, cl, topic, Task{Partition: s.Partition, Offset: s.Offset, Ticket: s.Ticket})
 	case id.offset != protocol.NoStop:
 		err = id.checkMessage(ctx, cl, topic)
-	// Release 0.6.0 compares the message ID only once the message is due, so a delayed one is checked here.
-	case id.ticket != 0 && s.State == protocol.StateDelayed:
-		err = id.checkDelayed(ctx, cl, topic)
 	}
 	if err != nil {
 		return nil, err
@@ -132,19 +129,6 @@ func (id decoded) checkMessage(ctx context.Context, cl *client.Client, topic str
 		}
 	}
 	return unknown(topic)
-}
-
-// checkDelayed verifies that the delayed message under the ticket in a task's ID has the message ID that the task's ID
-// names. After the topic was created again, another message may have that ticket, and the task is then unknown.
-func (id decoded) checkDelayed(ctx context.Context, cl *client.Client, topic string) error {
-	_, first, err := ReadDelayed(ctx, cl, topic, id.partition, id.ticket)
-	if err != nil || first == nil {
-		return cmp.Or(err, unknown(topic))
-	}
-	if own, _ := first.Headers.Get(protocol.IDHeader); string(own) != id.message {
-		return unknown(topic)
-	}
-	return nil
 }
 
 // nearestToDue finds the job of an ID that has only a message ID and a due time. A later call may have used the same

@@ -24,7 +24,7 @@ func Labels(ctx context.Context, s *native.Session, q Queue) (reply settingrules
 
 // Label removes labels of a queue and then sets others, atomically. It needs the rights that alter the queue.
 //
-// Errors: those of Labels; protocol.TooLarge beyond the limits of package settingrules; Unsupported during an upgrade.
+// Errors: those of Labels; protocol.TooLarge beyond the limits of package settingrules.
 func Label(ctx context.Context, s *native.Session, q Queue, remove []string, set settingrules.Labels) error {
 	change := &settingrules.LabelChange{Name: q.Name, Remove: remove, Set: set}
 	if err := change.Check(); err != nil {

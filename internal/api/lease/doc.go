@@ -31,5 +31,4 @@
 //   - A survey asks some partitions for their status at the start of a receive. A hint is a status from an earlier one.
 //   - A probe leases from the partitions of slow leaders, which most receives skip (picker_slow.go).
 //   - A suspect is a message on its last attempt whose previous lease was lost. It may have killed its worker.
-//   - A legacy leader runs version 0.2.0, which sends no statuses and keeps unused credit.
 package lease

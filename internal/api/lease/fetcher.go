@@ -239,7 +239,7 @@ func (f *fetcher) handleDeliveries(arrived []native.Delivery) {
 			f.handleGrants(part, d)
 			f.failure = cmp.Or(f.failure, d.Err) // from Reserve
 		case d.Err != nil:
-			if owesMessages := part.asking && !part.legacy && part.credit > 0; owesMessages && native.Transient(d.Err) {
+			if owesMessages := part.asking && part.credit > 0; owesMessages && native.Transient(d.Err) {
 				f.interrupted = append(f.interrupted, f.subs[part.number])
 			}
 			f.fail(part, d.Err)
@@ -249,8 +249,6 @@ func (f *fetcher) handleDeliveries(arrived []native.Delivery) {
 				f.picker.reported(part, &d.Status)
 				f.queue.cache.correct(part.number, &d.Status)
 			})
-		default:
-			f.picker.drained(part)
 		}
 	}
 }
@@ -264,9 +262,6 @@ func (f *fetcher) fail(part *partition, err error) {
 func (f *fetcher) handleGrants(part *partition, d *native.Delivery) {
 	sub, grants := f.subs[part.number], d.Grants
 	sub.arrived = grants[len(grants)-1]
-	for _, g := range grants {
-		f.picker.granted(part, int(g.Records))
-	}
 	hasRoom := func() bool {
 		f.checkFull()
 		return f.picker.accepts(part)

@@ -11,8 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
@@ -125,30 +123,6 @@ func TestAMessageThatArrivesTooLateForTheResponseCostsNoAttempt(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []uint16{1}, got, "the late message is ready for its first attempt")
 	})
-}
-
-// A legacy leader sends nothing after the last message that was requested. With several lanes, a request is only for a
-// share of the response, so the receive has to continue on its own.
-func TestAResponseIsFilledFromALegacyLeaderAndANewerOne(t *testing.T) {
-	const batch = 20
-	for _, legacy := range []int32{1, 2} { // either partition may have the first turn
-		testenv.Run(t, func(t *testing.T) {
-			var subscriptions atomic.Int32
-			b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
-				o.Refuse = func(op string) error {
-					if op == "POOL_SUBSCRIBE" && subscriptions.Add(1) == legacy {
-						return &protocol.Error{Code: protocol.BadRequest}
-					}
-					return nil
-				}
-			}})
-			fillPartitions(t, b.Client(), 2, batch, client.Message{Lane: client.High}, client.Message{Lane: client.Low})
-
-			got, _, err := lease.Receive(t.Context(), newReceiver(), enter(t, b), &lease.Request{Queue: jobs, Max: batch}, receipts{})
-			require.NoError(t, err)
-			require.Len(t, got, batch)
-		})
-	}
 }
 
 func TestASlowLeaderDoesNotHoldUpTheMessagesOfAnother(t *testing.T) {

@@ -117,7 +117,7 @@ func (f *fetcher) unsubscribe(request context.Context) {
 	for i := range f.picker.partitions {
 		switch part := &f.picker.partitions[i]; {
 		case part.phase == unsubscribed || f.subs[i] == nil:
-		case mustHurry && !part.asking && !part.legacy: // it can deliver nothing more
+		case mustHurry && !part.asking: // it can deliver nothing more
 			idle = append(idle, f.subs[i].Subscription)
 		default:
 			awaited = append(awaited, f.subs[i].Subscription)

@@ -3,6 +3,7 @@ package lease_test
 import (
 	"bytes"
 	"context"
+	"io"
 	"log/slog"
 	"net"
 	"testing"
@@ -13,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -96,26 +96,11 @@ func receiveBatches(t *testing.T, keys string, conn *editedConn) (offsets []uint
 	return offsets, states
 }
 
-func TestKeyBatchesFallBackToOneMessageOfAKey(t *testing.T) {
-	const undefined = 1 << 15
-	for lacks, want := range map[uint16][]uint64{
-		0:                       {0, 2, 1},
-		queueing.FlagKeyBatches: {0, 1}, // release 0.8.0
-		queueing.FlagKeyBatches | protocol.QueueWillExtend: {0, 1}, // release 0.3.0
-	} {
-		refuse := func(op protocol.Opcode, payload []byte) error {
-			var m protocol.PoolSubscribe
-			if op == protocol.OpPoolSubscribe && m.Decode(payload) == nil && m.Flags&lacks != 0 {
-				m.Flags |= undefined
-				copy(payload, m.AppendTo(nil))
-			}
-			return nil
-		}
-		testenv.Run(t, func(t *testing.T) {
-			offsets, _ := receiveBatches(t, "aba", &editedConn{request: refuse})
-			require.Equal(t, want, offsets)
-		})
-	}
+func TestKeyBatchesHaveSeveralMessagesOfAKey(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		offsets, _ := receiveBatches(t, "aba", &editedConn{})
+		require.Equal(t, []uint64{0, 2, 1}, offsets)
+	})
 }
 
 func TestKeyBatchEndsBeforeALeaseThatCannotBeExtended(t *testing.T) {
@@ -147,4 +132,19 @@ func TestKeyBatchEndsBeforeAMessageThatArrivesDamaged(t *testing.T) {
 		offsets, _ := receiveBatches(t, "ababa", &editedConn{response: damageSecond})
 		require.Equal(t, []uint64{0}, offsets)
 	})
+}
+
+// readFrame reads a request, a response or a delivery with its run.
+func readFrame(r io.Reader) ([]byte, error) {
+	var h protocol.Header
+	if _, err := io.ReadFull(r, h[:]); err != nil {
+		return nil, err
+	}
+	size := h.KeySize() + h.PayloadSize()
+	if h.Magic() == protocol.MagicDeliver {
+		size += h.RunBytes()
+	}
+	frame := append(h[:], make([]byte, size)...)
+	_, err := io.ReadFull(r, frame[protocol.HeaderSize:])
+	return frame, err
 }

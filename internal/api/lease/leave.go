@@ -3,7 +3,6 @@ package lease
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
@@ -25,9 +24,7 @@ func Leave(ctx context.Context, s *native.Session, q Queue, holder string) (fail
 		m.Consumer, m.Holder, m.Flags = newConsumer(), holder, queueing.FlagLeave
 		sub, _, err := subscribeDetached(ctx, s, q, partition, native.NewInbox(), protocol.OpPoolSubscribe, m)
 		native.UnsubscribeAll([]*native.Subscription{sub})
-		if !errors.Is(err, protocol.Unsupported) { // an older leader forgets the worker by itself
-			failed = cmp.Or(failed, err)
-		}
+		failed = cmp.Or(failed, err)
 	}
 	return failed
 }

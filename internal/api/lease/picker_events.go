@@ -15,13 +15,12 @@ type partition struct {
 	leader    leaderID
 	reachable bool // it has a leader that this node can reach
 	slow      bool // see leaderTimes
-	legacy    bool // its leader is a legacy one
 	phase     phase
 
 	// What it has ready.
 	lanes     laneSet // from its status, from the cache, or a hint from an earlier receive
 	cached    bool    // lanes follows the cache, and the receive has sent it no request
-	untried   bool    // it is asked without a status, because it is the only partition or a legacy one
+	untried   bool    // it is asked without a status, because it is the only partition
 	statusDue bool    // the receive waits for its subscription or its first status
 	hasStatus bool    // it has sent this receive a status, from which the next two come
 	ready     int     // messages in all lanes
@@ -29,8 +28,8 @@ type partition struct {
 
 	// The last request for messages.
 	asking bool      // it is unanswered
-	credit int       // its size; for a legacy leader, all credit that is unused
-	asked  time.Time // when that credit was sent, so no lease from it began earlier
+	credit int       // its size
+	asked  time.Time // when it was sent, so no lease from it began earlier
 	answer uint8     // the flags of the status that answered it
 }
 
@@ -107,17 +106,8 @@ func (p *picker) askStatus(part *partition) {
 // ask adds a request for n messages to the step.
 func (p *picker) ask(part *partition, n int, flags uint32, now time.Time) {
 	part.asking, part.cached, part.answer = true, false, 0
-	flags |= protocol.CreditWatch
-	if part.legacy {
-		flags = 0
-	} else {
-		part.credit = 0 // it ended with the previous answer
-	}
-	if part.credit == 0 {
-		part.asked = now
-	}
-	part.credit += n
-	p.step.requests = append(p.step.requests, creditRequest{part.number, n, flags})
+	part.credit, part.asked = n, now
+	p.step.requests = append(p.step.requests, creditRequest{part.number, n, flags | protocol.CreditWatch})
 }
 
 // readCache updates the partitions that follow the cache. If it has lost one, or is not trusted, the partition has to
@@ -139,13 +129,12 @@ func (p *picker) readCache(trusted bool) {
 }
 
 // subscribed is the event that a subscription has started.
-func (p *picker) subscribed(part *partition, legacy bool) {
-	part.legacy = legacy
+func (p *picker) subscribed(part *partition) {
 	if part.phase == broken { // its end has overtaken this event
 		return
 	}
 	part.phase, part.statusDue = subscribed, false
-	if legacy || len(p.partitions) == 1 {
+	if len(p.partitions) == 1 {
 		part.untried, part.cached = true, false
 	} else if !part.cached {
 		p.askStatus(part)
@@ -167,17 +156,6 @@ func (p *picker) reported(part *partition, status *protocol.PoolStatus) {
 		part.answer, part.statusDue, part.asking = status.Flags, false, false
 	}
 }
-
-// granted is the event that a partition has leased n messages. The driver then offers each of them; see accepts.
-func (p *picker) granted(part *partition, n int) {
-	if part.legacy && part.phase != broken { // no status will end the request
-		part.credit -= n
-		part.asking = part.credit > 0 // more messages, or drained, follow at once
-	}
-}
-
-// drained is the event that a legacy leader has no more messages for its credit.
-func (p *picker) drained(part *partition) { part.untried, part.asking = false, false }
 
 // accepts reports whether the response takes a message from a partition. If it does, the driver calls accepted.
 func (p *picker) accepts(part *partition) bool {

@@ -27,7 +27,6 @@ type fakePartition struct {
 	leader leaderID
 	delay  time.Duration // of each answer
 	down   bool          // its leader is missing, so a subscription fails
-	legacy bool
 }
 
 // holding returns a partition with messages in the normal lane.
@@ -227,7 +226,7 @@ func (r *fakeReceive) subscribe(part *partition) {
 		}
 		r.open[part.number] = true
 		r.q.shared.leaders.record(f.leader, f.delay)
-		r.picker.subscribed(part, f.legacy)
+		r.picker.subscribed(part)
 	})
 }
 
@@ -238,15 +237,10 @@ func (r *fakeReceive) request(c creditRequest) {
 	status := q.status(c.partition, met)
 	r.send(f.delay, func() {
 		delete(r.unanswered, c.partition)
-		r.picker.granted(part, len(messages))
 		for _, kind := range messages {
 			require.True(q.t, r.picker.accepts(part), "a message was leased in vain: %v", r.trace)
 			r.picker.accepted()
 			r.messages, r.from = r.messages+string(kind), append(r.from, c.partition)
-		}
-		if f.legacy {
-			r.picker.drained(part)
-			return
 		}
 		r.picker.reported(part, status)
 		if _, ok := q.cache[c.partition]; ok {
@@ -265,7 +259,7 @@ func (r *fakeReceive) check(c creditRequest) {
 		r.trace = append(r.trace, fmt.Sprint("suspect from ", c.partition))
 		require.GreaterOrEqual(q.t, q.now.Sub(q.lastSuspect), queueing.SuspectGap)
 		q.lastSuspect = q.now
-	case c.flags&protocol.CreditPrefetch == 0 && !q.partitions[c.partition].legacy:
+	case c.flags&protocol.CreditPrefetch == 0:
 		r.trace = append(r.trace, fmt.Sprint("last attempt from ", c.partition))
 	default:
 		r.trace = append(r.trace, fmt.Sprint(c.n, " from ", c.partition))

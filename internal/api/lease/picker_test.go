@@ -20,9 +20,6 @@ func many(n int) string { return strings.Repeat(string(ordinary), n) }
 func TestPickerTurns(t *testing.T) {
 	high := func(messages string) fakePartition { return fakePartition{}.with(protocol.LaneHigh, messages) }
 	keyed := func(keys int) fakePartition { return fakePartition{keys: keys}.with(protocol.LaneNormal, many(9)) }
-	legacy := func(messages string) fakePartition {
-		return fakePartition{legacy: true}.with(protocol.LaneNormal, messages)
-	}
 	for name, c := range map[string]struct {
 		partitions   []fakePartition
 		strict, fair bool
@@ -48,10 +45,6 @@ func TestPickerTurns(t *testing.T) {
 		"a fair queue serves partitions by their keys": {
 			partitions: []fakePartition{keyed(3), keyed(1)}, fair: true, max: 1,
 			want: []string{"1 from 0", "1 from 0", "1 from 0", "1 from 1", "1 from 0"},
-		},
-		"a legacy leader is asked without a status, once": {
-			partitions: []fakePartition{legacy(""), legacy("m")}, max: 2,
-			want: []string{"2 from 0, 2 from 1"},
 		},
 		"a last attempt comes alone": {
 			partitions: []fakePartition{holding("lm"), holding("m")}, max: 5,

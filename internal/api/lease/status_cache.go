@@ -2,7 +2,6 @@ package lease
 
 import (
 	"context"
-	"errors"
 	"math"
 	"slices"
 	"time"
@@ -17,8 +16,6 @@ const (
 	cacheLinger = 5 * time.Second
 	// cacheRefresh is the age at which a status is requested again, or a failed subscription is tried again.
 	cacheRefresh = time.Second
-	// upgradeCheck is how long a leader that has refused queueing.FlagObserve is not asked again.
-	upgradeCheck = time.Minute
 )
 
 // statusCache knows which partitions of a queue have messages. The receives of one process share it.
@@ -52,7 +49,6 @@ type cacheEntry struct {
 	sub      *native.Subscription // nil = none
 	leader   leaderID
 	starting bool
-	refused  time.Time // when leader answered that it lacks queueing.FlagObserve; zero = it has not
 
 	valid    bool // a status has arrived
 	lanes    laneSet
@@ -193,9 +189,8 @@ func (c *statusCache) claimMissing(partitions []partition) (missing []uint32) {
 			c.entries = append(c.entries, cacheEntry{})
 		}
 		part, e := &partitions[i], &c.entries[i]
-		usable := part.reachable && !part.slow && part.phase != broken && !part.legacy
-		refused := e.leader == part.leader && time.Since(e.refused) < upgradeCheck
-		if e.sub == nil && !e.starting && !refused && usable {
+		usable := part.reachable && !part.slow && part.phase != broken
+		if e.sub == nil && !e.starting && usable {
 			*e = cacheEntry{starting: true, leader: part.leader}
 			missing = append(missing, uint32(i))
 		}
@@ -214,9 +209,6 @@ func (c *statusCache) subscribe(ctx context.Context, s *native.Session, q Queue,
 	c.queue.update(func() {
 		e := &c.entries[partition]
 		e.starting = false
-		if errors.Is(err, protocol.Unsupported) {
-			e.refused = time.Now()
-		}
 		if err != nil {
 			c.out.end = append(c.out.end, sub)
 			return

@@ -38,7 +38,6 @@ type gateway struct {
 	observers   atomic.Int64 // requests for them
 	cutSettle   atomic.Bool  // the connection ends instead of the next write with a SETTLE
 	endEarly    atomic.Bool  // the next SETTLE names a subscription that the broker does not have
-	noObservers bool         // the broker refuses those, as release 0.7.0 does
 	conn        atomic.Pointer[countingConn]
 }
 
@@ -103,10 +102,6 @@ func (g *gateway) note(op protocol.Opcode, payload []byte) {
 			return
 		}
 		g.observers.Add(1)
-		if g.noObservers {
-			m.Flags |= 1 << 15
-			copy(payload, m.AppendTo(nil))
-		}
 	}
 }
 
@@ -370,19 +365,6 @@ func TestAStatusCacheOfADeletedQueueHidesNoJobOfItsSuccessor(t *testing.T) {
 	})
 }
 
-func TestALeaderWithoutObserversIsAskedOnce(t *testing.T) {
-	runGateway(t, 4, func(t *testing.T, g *gateway) {
-		g.noObservers = true
-		for i := range 8 {
-			done := g.startWork()
-			time.Sleep(2 * time.Second)
-			g.publish(i % 4)
-			require.Len(t, <-done, 1)
-		}
-		require.EqualValues(t, 4, g.observers.Load())
-	})
-}
-
 // A busy TypeScript worker asks for 250 ms, and a little of that has passed when its receive begins.
 func TestTheShortestWaitOfAWorkerReliesOnTheStatusCache(t *testing.T) {
 	runGateway(t, 64, func(t *testing.T, g *gateway) {
@@ -411,15 +393,15 @@ func TestAStatusCacheIsNoConsumerInTheStatistics(t *testing.T) {
 	})
 }
 
-func TestAStatusCacheStartsAfterAnUpgradeThatMovesNoLeader(t *testing.T) {
-	runGateway(t, 4, func(t *testing.T, g *gateway) {
-		g.noObservers = true
-		g.startCache()
-		g.noObservers = false
-		for range 70 {
-			require.Empty(t, g.work(time.Second))
-		}
-		synctest.Wait()
-		require.EqualValues(t, 4, g.open.Load())
-	})
+// countedReceipts is a response that counts the messages that it has encoded.
+type countedReceipts struct {
+	receipts
+	encoded int
+	delay   time.Duration // of each Encode
+}
+
+func (r *countedReceipts) Encode(m lease.Message) lease.Receipt {
+	time.Sleep(r.delay)
+	r.encoded++
+	return m.Receipt
 }

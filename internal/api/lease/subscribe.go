@@ -17,7 +17,6 @@ type subscription struct {
 	*native.Subscription // nil if it has failed to start
 	partition            *partition
 	reply                protocol.QueueSubscribeReply
-	legacy               bool
 	err                  error
 
 	origin  Origin
@@ -79,35 +78,22 @@ func (f *fetcher) subscribeInParallel(ctx context.Context, list []*partition, sh
 	})
 }
 
-// subscribeTo subscribes to one partition, with the newest request that its leader understands.
+// subscribeTo subscribes to one partition.
 func (f *fetcher) subscribeTo(ctx context.Context, part *partition) *subscription {
-	sub := &subscription{partition: part}
-	try := func(op protocol.Opcode, flags uint16) {
-		m := protocol.PoolSubscribe{Lease: math.MaxUint64} // it gives no leases back
-		m.Consumer, m.Holder, m.Flags = f.consumer, f.Holder, flags
-		sub.Subscription, sub.reply, sub.err = subscribeDetached(ctx, f.session, f.Queue, uint32(part.number), f.inbox, op, m)
-	}
-	var flags uint16
+	m := protocol.PoolSubscribe{Lease: math.MaxUint64} // it gives no leases back
+	m.Consumer, m.Holder = f.consumer, f.Holder
 	if f.LateAcks {
-		flags = protocol.QueueLateAcks
+		m.Flags |= protocol.QueueLateAcks
 	}
 	if f.Visibility != 0 {
-		flags |= protocol.QueueWillExtend
+		m.Flags |= protocol.QueueWillExtend
 	}
 	if f.KeyBatches {
-		flags |= queueing.FlagKeyBatches
+		m.Flags |= queueing.FlagKeyBatches
 	}
-	try(protocol.OpPoolSubscribe, flags)
-	// Release 0.8.0 lacks the first of these flags, and 0.3.0 both.
-	for _, newest := range [...]uint16{queueing.FlagKeyBatches, protocol.QueueWillExtend} {
-		if flags&newest != 0 && errors.Is(sub.err, protocol.Unsupported) {
-			flags &^= newest
-			try(protocol.OpPoolSubscribe, flags)
-		}
-	}
-	if sub.legacy = errors.Is(sub.err, protocol.BadRequest); sub.legacy {
-		try(protocol.OpQueueSubscribe, 0)
-	} else if f.LateAcks && sub.err == nil {
+	sub := &subscription{partition: part}
+	sub.Subscription, sub.reply, sub.err = subscribeDetached(ctx, f.session, f.Queue, uint32(part.number), f.inbox, protocol.OpPoolSubscribe, m)
+	if f.LateAcks && sub.err == nil {
 		sub.origin = originOf(sub.Subscription, sub.reply)
 	}
 	return sub
@@ -126,7 +112,7 @@ func (f *fetcher) handleSubscriptions() (err error) {
 		case sub.err != nil:
 			err = cmp.Or(err, sub.err)
 		default:
-			f.picker.subscribed(sub.partition, sub.legacy)
+			f.picker.subscribed(sub.partition)
 		}
 	}
 	return err

@@ -30,22 +30,7 @@ type Availability struct {
 	Stale   bool // the node reaches no majority, so it knows neither the outages nor recent changes
 }
 
-// AskIfSupported sends a request of protocol.FeaturePartial, and reports whether it was answered. An older broker is no error,
-// also if the client fails over to it during the request.
-func AskIfSupported(ctx context.Context, cl *client.Client, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) (bool, error) {
-	now, cancel := context.WithCancel(ctx)
-	cancel() // only the request waits for a connection, because only that has the client's timeout
-	if hello, err := cl.Broker(now); err == nil && hello.Features&protocol.FeaturePartial == 0 {
-		return false, nil
-	}
-	err := cl.Ask(ctx, op, key, ask, answer)
-	if errors.Is(err, protocol.Unsupported) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// AvailabilityOf asks for the unavailable partitions of a topic, or of all if it is empty. Release 0.3.0 reports none.
+// AvailabilityOf asks for the unavailable partitions of a topic, or of all if it is empty.
 func AvailabilityOf(ctx context.Context, cl *client.Client, topic string) (*Availability, error) {
 	v := &Availability{outages: map[string]activity.Outage{}, indexOf: map[string]int{}}
 	// An invalid name is not reported here, because the caller's own request refuses it.
@@ -54,7 +39,7 @@ func AvailabilityOf(ctx context.Context, cl *client.Client, topic string) (*Avai
 	}
 	for ask, more := (protocol.TopicList{}), true; more; {
 		var page activity.Outages
-		if ok, err := AskIfSupported(ctx, cl, protocol.OpUnavailable, topic, &ask, &page); !ok {
+		if err := cl.Ask(ctx, protocol.OpUnavailable, topic, &ask, &page); err != nil {
 			return v, err
 		}
 		previous := ask.After
@@ -102,7 +87,7 @@ func (v *Availability) outage(topic string) activity.Outage {
 func NodeAvailability(ctx context.Context, cl *client.Client) (*Availability, error) {
 	const noTopic = "/" // not a valid name
 	var page activity.Outages
-	_, err := AskIfSupported(ctx, cl, protocol.OpUnavailable, noTopic, &protocol.TopicList{}, &page)
+	err := cl.Ask(ctx, protocol.OpUnavailable, noTopic, &protocol.TopicList{}, &page)
 	return &Availability{Stale: page.Stale}, err
 }
 
@@ -214,6 +199,6 @@ func GroupsIncomplete(ctx context.Context, cl *client.Client) bool {
 			return true
 		}
 	}
-	yes, _ := cl.GroupsIncomplete(ctx) // an older coordinator cannot tell
+	yes, _ := cl.GroupsIncomplete(ctx) // the listing's own requests report a failure
 	return yes
 }

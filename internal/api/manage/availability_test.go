@@ -15,10 +15,8 @@ func TestLookingEndsWithoutABroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := b.Client()
-		const unknownOpcode = 0x7FFF // refused as 0.3.0 refuses UNAVAILABLE
-		answered, err := manage.AskIfSupported(t.Context(), c, unknownOpcode, "", nil, nil)
+		_, err := manage.AvailabilityOf(t.Context(), c, "")
 		require.NoError(t, err)
-		require.False(t, answered)
 
 		b.Stop()
 		testenv.Sleep(time.Second)

@@ -44,9 +44,8 @@ type CompactedPartition struct {
 	hasWork bool
 }
 
-// Compact starts or examines the compaction of one partition or of protocol.AllPartitions. Brokers up to 0.8.0 do not
-// tell reasons and holds. The failure of a partition is no error; see Compaction.Err. If the wait is interrupted, it
-// returns an error together with the state so far.
+// Compact starts or examines the compaction of one partition or of protocol.AllPartitions. The failure of a partition
+// is no error; see Compaction.Err. If the wait is interrupted, it returns an error together with the state so far.
 func Compact(ctx context.Context, cl *client.Client, topic string, partition uint32, mode CompactionMode) (*Compaction, error) {
 	c := &Compaction{topic: topic, mode: mode}
 	items, err := cl.Compaction(ctx, topic, partition)
@@ -62,7 +61,7 @@ func Compact(ctx context.Context, cl *client.Client, topic string, partition uin
 	}
 	for _, it := range items {
 		e, explained := before[it.Partition]
-		// A leader that is too old to explain may have work.
+		// A leader that gave no explanation may have work.
 		e.HasWork = e.HasWork || !explained
 		c.Partitions = append(c.Partitions, partitionOf(it, e, mode))
 	}

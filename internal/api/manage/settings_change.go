@@ -43,8 +43,8 @@ type Removal struct {
 	stored uint64 // the offsets that the topic has now
 }
 
-// PreviewSettingsChange asks what some changes remove from a described topic. It cannot fail: a partition that gives no answer,
-// as on an older broker, is Uncounted.
+// PreviewSettingsChange asks what some changes remove from a described topic. It cannot fail: a partition that gives no answer
+// is Uncounted.
 func PreviewSettingsChange(ctx context.Context, cl *client.Client, info *protocol.TopicInfo, changes protocol.TopicSettings) Removal {
 	stricter := settingrules.StricterAfter(info.Settings, changes)
 	total := Removal{Compacts: stricter.Compaction, topic: info.Name}

@@ -22,20 +22,19 @@ import (
 func HeldByTransactions(ctx context.Context, cl rpc.Asker, topic, queue string) (activity.Held, error) {
 	var q activity.Queue
 	err := cl.Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: queue}, &q)
-	return q.Held(), unlessOlderRelease(err)
+	return q.Held(), unlessDenied(err)
 }
 
 // TransactionDoubts returns the transactions that only an operator can end.
 func TransactionDoubts(ctx context.Context, cl rpc.Asker) ([]activity.Doubt, error) {
 	var o activity.Overview
 	err := cl.Ask(ctx, protocol.OpOverview, "", nil, &o)
-	return o.Doubts, unlessOlderRelease(err)
+	return o.Doubts, unlessDenied(err)
 }
 
-// unlessOlderRelease returns nil for the error with which an older broker refuses an unknown opcode: UNSUPPORTED or,
-// with auth = on, DENIED.
-func unlessOlderRelease(err error) error {
-	if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) {
+// unlessDenied returns nil for a denial, so that a user without the right gets the rest of a listing.
+func unlessDenied(err error) error {
+	if errors.Is(err, protocol.Denied) {
 		return nil
 	}
 	return err

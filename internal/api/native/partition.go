@@ -264,7 +264,7 @@ func (r *Run) Wait(ctx context.Context) error {
 // CloseProducer lets the partition forget a producer, all of whose attempts were answered. It waits for the answer,
 // because closing the connection would drop the request. p may be nil.
 func (p *Partition) CloseProducer(ctx context.Context, id uint64) error {
-	if p == nil || p.handle.link.hello.Features&protocol.FeatureProducerClose == 0 {
+	if p == nil {
 		return nil
 	}
 	l, reply := p.handle.link, &pending{done: make(chan struct{})}

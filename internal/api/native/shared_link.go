@@ -136,7 +136,7 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 	if isGreeted {
 		return l, nil
 	}
-	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash, Client: client}
+	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash | protocol.FeatureTaggedFields, Client: client}
 	payload, err := l.ask(ctx, protocol.OpHello, "", &hello)
 	if err == nil {
 		err = l.hello.Decode(payload)

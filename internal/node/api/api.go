@@ -27,7 +27,7 @@ func Serve(n *node.Node, l net.Listener, hosts ...string) {
 		o.Guard = from.Guard
 	}
 	if m := n.Options.Member; m != nil {
-		o.Upgraded, o.Logins = m.AcceptsEventIDs, m
+		o.Logins = m
 	}
 	api := httpapi.Start(l, o)
 	n.StopAPI = api.Shutdown

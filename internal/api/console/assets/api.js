@@ -52,10 +52,7 @@ export const send = (method, target, body) => request(method, target, { body: bo
 
 // bound returns a send that affects only what exists now. Call it before reading what the user is asked to confirm.
 export async function bound(operation, topic, name) {
-  const { binding } = await get('/binding', { operation, topic, name }).catch(error => {
-    if (error.status === 404 && error.code !== 'UNKNOWN_TOPIC') return {}; // an older node behind the same address
-    throw error;
-  });
+  const { binding } = await get('/binding', { operation, topic, name });
   return (method, target, body) => send(method, withQuery(target, { binding }), body);
 }
 

@@ -19,7 +19,7 @@ export function followHistory(view, target, charts) {
     charts.forEach(chart => chart.setHistory(points));
     return points.some(p => p.partial);
   };
-  return view.live(step, load, partial => partial && muted('A dotted line lacks the share of a node that was down, has restarted or runs an older release.'));
+  return view.live(step, load, partial => partial && muted('A dotted line lacks the share of a node that was down or has restarted.'));
 }
 
 // Chart plots up to an hour. Each of series is [label, tone, valueOf], where valueOf takes a point and may return

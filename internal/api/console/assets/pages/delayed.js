@@ -38,20 +38,14 @@ export function delayedList(view, topic, lacks) {
     ['', m => actions(button('Deliver now', () => change(m, 'Deliver now', 'will be delivered now', 'POST', '/deliver'), { denied }),
       button('Cancel', () => change(m, 'Cancel the message', 'will never be delivered', 'DELETE'), { kind: 'danger', denied }))]];
   const { match, after } = view.query;
-  // A cluster with a node of version 0.2.0 can only list tickets, in their own order.
-  const tickets = async () => {
-    const { delayed, next } = await view.get(target, { after, limit: 50, partial: true });
-    return { messages: delayed, next, unsorted: true };
-  };
   const load = async () => ({
     totals: await view.get(target, { limit: 1, partial: true }),
-    ...(await view.get(`${target}/messages`, { match, after, limit: 50, partial: true }).catch(error => (error.code === 'UNSUPPORTED' && !match ? tickets() : Promise.reject(error)))),
+    ...(await view.get(`${target}/messages`, { match, after, limit: 50, partial: true })),
   });
   const detail = m => content(m, [['Size', bytes(m.bytes)], ['Incomplete', m.truncated && 'Only the start of the message is shown.']]);
-  const list = view.live(10, load, ({ totals, messages, next, unsorted }) => [
+  const list = view.live(10, load, ({ totals, messages, next }) => [
     omitted(totals),
     totals.waiting > 0 && card(`${atLeast(totals.unavailable, count(totals.waiting))} waiting, ${bytes(totals.bytes)}`, dueAxis(totals.histogram), `Next due ${relative(totals.next_due)}`),
-    unsorted && note('Values and the order by due time are available once all nodes are upgraded.'),
     card('Delayed messages', table(columns(messages), messages, next ? searchContinues : orUnknown(totals, match ? 'No message matches.' : 'No message is waiting.'), detail), view.pager(next)),
   ]);
   return [view.filters('Search', headerField(view)), list];

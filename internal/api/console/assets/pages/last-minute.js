@@ -22,7 +22,7 @@ function balance(title, { before, added, removed, now }, addedAs, removedAs) {
   return before + added > 0 && h('p', {}, muted(title), term('', before, 'before'), term('+ ', added, addedAs), term('− ', removed, removedAs), term('= ', now, 'now'));
 }
 
-// lastMinute is the card for the activity of a queue. It is absent if an older release leads all partitions.
+// lastMinute is the card for the activity of a queue. It is absent if no partition is measured.
 export function lastMinute({ last_minute: account, partitions }) {
   if (!account) return undefined;
   const partial = account.partitions < partitions ? `, in ${account.partitions} of ${partitions} partitions` : '';

@@ -35,7 +35,7 @@ const filterLine = (target, match) =>
 export function queueSummary(view, topic, name, lacks) {
   const target = path`/topics/${topic}/queues/${name}`;
   const load = async () => {
-    // The counts include partitions that an older release leads, but cannot be read without a quorum.
+    // The counts include partitions that are not measured, but cannot be read without a quorum.
     const { counts, unavailable, match } = await view.get(target, { partial: true }).catch(() => ({}));
     return { q: { ...await view.get(`${target}/activity`), topic, name }, described: { counts, unavailable, match } };
   };
