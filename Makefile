@@ -377,14 +377,9 @@ vet lint release: export GOGC := 300
 vet: ## Run go vet on every module
 	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak,clients,alerts,kubernetes ./...; done
 
-# The packages under cmd/millrace are deprecated for other people's programs, but staticcheck also reports our own
-# imports of them (SA1019). This filter drops those reports, and fails on any other, including other uses of SA1019.
-OWN_IMPORT  := : "github[.]com\/millrace-mq\/millrace\/cmd\/millrace\/[a-z\/]+" is deprecated: .*[(]SA1019[)]$$
-LINT_FILTER := awk '!/$(OWN_IMPORT)/ { print; failed = 1 } END { exit failed }'
-
 lint: ## Run staticcheck on every module
 	for module in $(MODULES); do \
-		$(GO) -C $$module run $(STATICCHECK) -tags compat,soak,clients,alerts,kubernetes -fail all,-SA1019 ./... | $(LINT_FILTER); \
+		$(GO) -C $$module run $(STATICCHECK) -tags compat,soak,clients,alerts,kubernetes ./...; \
 	done
 
 .PHONY: go-lint

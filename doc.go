@@ -10,5 +10,5 @@
 //   - This package embeds a broker.
 //
 // The other packages implement the broker and its command line. Applications do not need them, and
-// they can change in any release. Those under cmd/millrace are marked as deprecated, so that tools warn of an import.
+// they can change in any release.
 package millrace

@@ -5,7 +5,6 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
-	"maps"
 	"path"
 	"regexp"
 	"slices"
@@ -31,7 +30,6 @@ var rules = []rule{
 	{"published variables", checkPublished},
 	{"global hooks", checkHooks},
 	{"doc comments", checkDocs},
-	{"deprecated command packages", checkCommandPackages},
 }
 
 // layers is the order of imports, from the top: a package may import its own layer and those below it. A package
@@ -424,29 +422,6 @@ func checkDocs(tree []*source) []string {
 			for _, name := range undocumented(s, decl) {
 				findings = append(findings, fmt.Sprintf("%s: exported %s has no doc comment", s.at(name.Pos()), name.Name))
 			}
-		}
-	}
-	return findings
-}
-
-// checkCommandPackages requires a deprecation notice in the comment of each importable package under cmd/millrace.
-// Those packages stay importable only because they were released, and the notice makes tools warn of an import.
-func checkCommandPackages(tree []*source) []string {
-	marked := map[string]bool{} // by directory
-	for _, s := range tree {
-		internal := slices.Contains(strings.Split(s.dir, "/"), "internal")
-		importable := !internal && !s.test && s.file.Name.Name != "main"
-		if !importable || !strings.HasPrefix(s.dir, "cmd/millrace/") {
-			continue
-		}
-		// Tools recognize the notice only at the start of a paragraph.
-		hasNotice := strings.Contains(s.file.Doc.Text(), "\n\nDeprecated: ")
-		marked[s.dir] = marked[s.dir] || hasNotice
-	}
-	var findings []string
-	for _, dir := range slices.Sorted(maps.Keys(marked)) {
-		if !marked[dir] {
-			findings = append(findings, dir+`: the package comment has no paragraph that begins with "Deprecated: "`)
 		}
 	}
 	return findings

@@ -1,6 +1,4 @@
 // Package bundle implements debug bundle, which collects what a bug report needs in one file.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package bundle
 

@@ -1,7 +1,5 @@
 // Package check implements the commands for monitoring systems, which print one line and exit as monitoring plugins
 // do.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package check
 

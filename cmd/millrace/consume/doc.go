@@ -1,6 +1,4 @@
 // Package consume implements the consume command: it reads a topic, alone, as a member of a group, or as a worker of a
 // queue.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package consume

@@ -1,6 +1,4 @@
 // Package generate writes shell completions and manual pages from the table of commands.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package generate
 

@@ -1,6 +1,4 @@
 // Package journal adds to a broker's log a level that can be changed temporarily, and a buffer of recent lines.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package journal
 

@@ -1,6 +1,4 @@
 // Package nc implements the wire-level commands: they decode, build, record and replay frames, and send malformed
 // ones. Package annotate explains the frames, and the subpackages hold the supporting code.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package nc

@@ -1,6 +1,4 @@
 // Package operate implements the operator's commands: connections, drain, configuration and log.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package operate
 

@@ -1,6 +1,4 @@
 // Package pace limits a rate.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package pace
 

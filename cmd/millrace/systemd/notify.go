@@ -1,6 +1,4 @@
 // Package systemd implements sd_notify(3) and sd_listen_fds(3). Without systemd it does nothing.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package systemd
 

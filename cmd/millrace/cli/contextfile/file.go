@@ -5,8 +5,6 @@
 //	{"current":"prod","previous":"dev","contexts":{"prod":{"addr":"h:7654","token_file":"/…"},"dev":{"addr":"h:7654"}}}
 //
 // Secrets are in separate files, which it names. Only its owner may read it.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package contextfile
 

@@ -1,7 +1,5 @@
 // Package hostile sends a broker every kind of request and frame with one defect, each on its own connection, while a
 // well-behaved client runs.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package hostile
 

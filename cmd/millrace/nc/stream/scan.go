@@ -1,6 +1,4 @@
 // Package stream splits network streams, log files and hexadecimal text into frames, and resynchronizes after damage.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package stream
 

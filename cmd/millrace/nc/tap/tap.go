@@ -1,6 +1,4 @@
 // Package tap is a proxy that shows the traffic between clients and a broker, and injects faults.
-//
-// Deprecated: this package is part of the command line's implementation, and stays importable for compatibility.
 // Applications use [github.com/millrace-mq/millrace/client].
 package tap
 
