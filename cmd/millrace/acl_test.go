@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // aclCluster is three nodes with the admin root and the topic orders. Clients use one node, from 127.0.0.1.
@@ -23,9 +22,9 @@ type aclCluster struct {
 	addr, password string
 }
 
-func startACLCluster(t *testing.T, refuse func(verb string) error) aclCluster {
+func startACLCluster(t *testing.T) aclCluster {
 	options := clustertest.WithAuth(t)
-	options.Server = func(o *server.Options) { o.Auth, o.Refuse = true, refuse }
+	options.Server = func(o *server.Options) { o.Auth = true }
 	c := aclCluster{t, clustertest.Start(t, options).Nodes[1].Addr, filepath.Join(t.TempDir(), "password")}
 	require.NoError(t, os.WriteFile(c.password, []byte("secret"), 0o600))
 	c.admin("topics create orders --partitions 3")
@@ -70,7 +69,7 @@ func (c aclCluster) followHints(user, line string) (followed []string) {
 
 func TestACLHintsGrantTheRightAndKeepTheOthers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := startACLCluster(t, nil)
+		c := startACLCluster(t)
 		c.admin("queues create orders 'a *'")
 		lines := []string{"produce orders x", "consume orders", "queues pause orders 'a *'", "topics set orders retention=30d", "groups ls", "acl ls"}
 		for _, user := range []string{"CN=Jo read Müller,O=$x", "everyone", "role:consumer", "-q"} {
@@ -90,7 +89,7 @@ func TestACLHintsGrantTheRightAndKeepTheOthers(t *testing.T) {
 
 func TestACLHintsKeepToTheHostAndFindTheDeny(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := startACLCluster(t, nil)
+		c := startACLCluster(t)
 		c.admin("user add shop --new-password -", "acl add shop all topic:orders --host 192.0.2.7", "acl add shop all group:q --host 127.0.0.0/8")
 		for _, line := range []string{"consume orders", "queues create orders q"} {
 			for _, hint := range c.followHints("shop", line) {
@@ -109,38 +108,24 @@ func TestACLHintsKeepToTheHostAndFindTheDeny(t *testing.T) {
 }
 
 func TestACLRightsAreAddedAndRemovedSingly(t *testing.T) {
-	for _, released := range []bool{false, true} {
-		testenv.Run(t, func(t *testing.T) {
-			c := startACLCluster(t, func(verb string) error {
-				if released && strings.HasPrefix(verb, "RULE_") {
-					return &protocol.Error{Code: protocol.Unsupported, Detail: "unknown opcode 0xba"}
-				}
-				return nil
-			})
-			listed := func() []string { return strings.Fields(c.admin("acl ls -o csv").stdout)[1:] }
-			require.Contains(t, c.admin("acl add a read topic:t", "acl add a write topic:t -q").stderr, "also keeps read")
-			require.Equal(t, []string{`allow,a,"read,write",topic:t`}, listed())
-			c.admin("acl rm a topic:t --rights read")
-			require.Equal(t, []string{"allow,a,write,topic:t"}, listed())
-			require.Equal(t, cli.ExitNotFound, c.as("root", "acl rm a topic:t --rights read").code)
-			require.Equal(t, cli.ExitUsage, c.as("root", "acl rm a topic:t --rights=").code)
-			c.admin("acl add a delete topic:t --replace", "acl rm a topic:t --rights delete")
-			require.Empty(t, listed())
+	testenv.Run(t, func(t *testing.T) {
+		c := startACLCluster(t)
+		listed := func() []string { return strings.Fields(c.admin("acl ls -o csv").stdout)[1:] }
+		require.Contains(t, c.admin("acl add a read topic:t", "acl add a write topic:t -q").stderr, "also keeps read")
+		require.Equal(t, []string{`allow,a,"read,write",topic:t`}, listed())
+		c.admin("acl rm a topic:t --rights read")
+		require.Equal(t, []string{"allow,a,write,topic:t"}, listed())
+		require.Equal(t, cli.ExitNotFound, c.as("root", "acl rm a topic:t --rights read").code)
+		require.Equal(t, cli.ExitUsage, c.as("root", "acl rm a topic:t --rights=").code)
+		c.admin("acl add a delete topic:t --replace", "acl rm a topic:t --rights delete")
+		require.Empty(t, listed())
 
-			c.admin("acl add a kafka:read topic:t --deny")
-			mixed := c.as("root", "acl add a write topic:t --deny")
-			if released {
-				require.Contains(t, mixed.stderr, "kafka:write")
-				c.admin("acl add a kafka:write topic:t --deny")
-				require.Contains(t, c.as("root", "acl add a read topic:u --host ::1").stderr, "upgrade")
-				require.Equal(t, []string{`deny,a,"kafka:read,write",topic:t`}, listed())
-			} else {
-				require.Equal(t, []string{"deny,a,write,topic:t", "deny,a,kafka:read,topic:t"}, listed())
-			}
-			c.admin("acl rm a topic:t --deny")
-			require.Empty(t, listed())
-		})
-	}
+		c.admin("acl add a kafka:read topic:t --deny")
+		c.admin("acl add a write topic:t --deny")
+		require.Equal(t, []string{"deny,a,write,topic:t", "deny,a,kafka:read,topic:t"}, listed())
+		c.admin("acl rm a topic:t --deny")
+		require.Empty(t, listed())
+	})
 }
 
 func TestACLImportStoresAllOfAListingOrNothing(t *testing.T) {
@@ -150,7 +135,7 @@ func TestACLImportStoresAllOfAListingOrNothing(t *testing.T) {
 		"Current ACLs for resource `ResourcePattern(resourceType=CLUSTER, name=kafka-cluster, patternType=LITERAL)`:\n" +
 		"\t(principal=User:broker, host=*, operation=CLUSTER_ACTION, permissionType=ALLOW)\n"
 	testenv.Run(t, func(t *testing.T) {
-		c := startACLCluster(t, nil)
+		c := startACLCluster(t)
 		for _, bad := range []string{"(principal=Group:ops, host=*, operation=ALL, permissionType=DENY)",
 			"(principal=User:a, host=a.example.com, operation=ALL, permissionType=ALLOW)", "(principal=User:a, host=*, oper"} {
 			got := c.start("root", listing+bad, "acl import -").wait()

@@ -129,11 +129,7 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 	if s.Balancing != "" {
 		fmt.Fprintf(w, "\nbalancing: %s", cli.Printable(s.Balancing))
 	}
-	if s.Upgrade != "" {
-		fmt.Fprintf(w, "\nupgrade: %s", cli.Printable(clusterinfo.UpgradeState(s.Upgrade).Describe(s.PreviousRelease)))
-	} else {
-		fmt.Fprint(w, "\nupgrade: unknown; this node runs 0.3.0 or older, so ask an upgraded one")
-	}
+	fmt.Fprintf(w, "\nupgrade: %s", cli.Printable(clusterinfo.UpgradeState(s.Upgrade).Describe(s.PreviousRelease)))
 	if s.Stale {
 		fmt.Fprint(w, "\nthis node cannot reach a majority: its members and placements may be out of date")
 	}

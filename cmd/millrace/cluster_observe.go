@@ -15,8 +15,7 @@ import (
 // noMajority is the obstacle of a change whose progress no node can tell.
 const noMajority = "the change is recorded, but no node that answers reaches a majority"
 
-// isCurrent reports whether the node that gave a status could bring its metadata up to date. Releases up to 0.3.0 do
-// not set Stale.
+// isCurrent reports whether the node that gave a status could bring its metadata up to date.
 func isCurrent(s *clusterinfo.Status) bool { return !s.Stale && s.Metadata.Leader != "" }
 
 // observer reads the cluster's status to follow a change. A node that is cut off still answers, but with what it knew

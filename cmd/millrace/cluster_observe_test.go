@@ -75,7 +75,6 @@ func TestStatusNamesFullFollowersAndCriticalZones(t *testing.T) {
 		Partitions: []clusterinfo.Partition{{Topic: "t", CriticalZone: "b", Replicas: []clusterinfo.Replica{{Client: "h:1", State: clusterinfo.InSync, DiskFull: true}}}}})
 	require.Contains(t, out.String(), "t/0 needs zone b for its majority\n  t/1 needs zone a for its majority\n  and 1 more")
 	require.Contains(t, out.String(), "h:1 disk-full")
-	require.Contains(t, out.String(), "upgrade: unknown", "release 0.3.0 sends no state")
 }
 
 func TestStatusShowsHowFarNodesHaveCaughtUp(t *testing.T) {

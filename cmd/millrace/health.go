@@ -77,8 +77,7 @@ func health(ctx context.Context, c *cli.Call, readySuffices bool) error {
 	return cli.WithCode(cli.ExitRuntime, nil)
 }
 
-// askHealth fills in facts from the broker's greeting, a ping, its counters and its list of problems. Older brokers
-// lack some of the counters, so it checks which are there.
+// askHealth fills in facts from the broker's greeting, a ping, its counters and its list of problems.
 func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error {
 	hello, err := cl.Broker(ctx)
 	if err != nil {
@@ -98,14 +97,11 @@ func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error
 		facts.Stats[s.Name] = s.Value
 	}
 	facts.Notices = report.Notices(stats.Items)
-	// A broker without the counter "problems" is too old to know the HEALTH request.
-	if _, answers := facts.Stats["problems"]; answers {
-		var reply operate.HealthReply
-		if err := cl.Ask(ctx, protocol.OpHealth, report.NoticeCheck, &operate.Health{}, &reply); err != nil {
-			return err
-		}
-		facts.Notices = append(facts.Notices, report.TakeWarnings(&reply)...)
+	var reply operate.HealthReply
+	if err := cl.Ask(ctx, protocol.OpHealth, report.NoticeCheck, &operate.Health{}, &reply); err != nil {
+		return err
 	}
+	facts.Notices = append(facts.Notices, report.TakeWarnings(&reply)...)
 	if facts.Problems, err = cmdutil.Problems(ctx, cl, facts.Stats); err != nil {
 		return err
 	}
@@ -118,10 +114,7 @@ func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error
 		facts.Status, facts.OK = "ok", true
 	}
 	facts.Ready = facts.Stats["draining"] == 0 && facts.Stats[report.StatUnfitToServe] == 0
-	facts.Failed = facts.Stats["storage_failures"]
-	if n, ok := facts.Stats["partitions_failed"]; ok { // an older broker has only storage_failures
-		facts.Failed = n + facts.Stats["partitions_unavailable"]
-	}
+	facts.Failed = facts.Stats["partitions_failed"] + facts.Stats["partitions_unavailable"]
 	return nil
 }
 

@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestJobsAreRetriedDeadLetteredAndPurged(t *testing.T) {
@@ -62,16 +61,6 @@ func TestSearchAndDelayPeekShowDelayedMessages(t *testing.T) {
 		require.Regexp(t, `MOVED .* due at 2000-01-01T03:00`, must(t, b, "", "trace", "emails", "--key", "o-2"))
 		must(t, b, "", "produce", "long", "\x1b[2J"+strings.Repeat("x", 100), "--delay", "1h")
 		require.Regexp(t, ` \\u001b\[2Jx{56}…\n$`, must(t, b, "", "delay", "peek", "long"))
-	})
-}
-
-// With auth = on, version 0.2.0 denies a request that it does not know.
-func TestSubsShowWorksWithoutADiagnosis(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
-		must(t, b, "", "subs", "create", "emails", "mailer")
-		b.Fail("SUBSCRIPTION_ACTIVITY", 1, &protocol.Error{Code: protocol.Denied})
-		require.NotContains(t, must(t, b, "", "subs", "show", "emails", "mailer"), "per second")
 	})
 }
 

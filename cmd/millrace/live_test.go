@@ -19,7 +19,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
@@ -388,22 +387,6 @@ func TestHealthDetectsAnUnreachableBroker(t *testing.T) {
 			require.Equal(t, cli.ExitUnreachable, got.code, "%v: %s", verb, got.stderr)
 			require.Contains(t, got.stderr, "refused")
 			require.Empty(t, got.stdout)
-		}
-	})
-}
-
-func TestHealthListsProblems(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		for name, want := range map[string]string{"storage_failures": "the disk failed under 1 partition", "disk_full": "the disk is full", "partitions_damaged": "1 partition damaged"} {
-			s := clienttest.ListenWith(t, memnet.Listen)
-			r := startOnMemnet(context.Background(), s.Addr(), nil, "health")
-			conn := s.Greet()
-			conn.Reply(conn.Request(protocol.OpStats), &protocol.Stats{Items: []protocol.Stat{{Name: name, Value: 1}}})
-			require.Equal(t, cli.ExitRuntime, <-r.code)
-			require.Contains(t, r.Stdout.String(), "NOT OK")
-			require.Contains(t, r.Stdout.String(), want)
-			require.Equal(t, 1, strings.Count(r.Stdout.String(), "problem"))
-			require.Empty(t, r.Stderr.String())
 		}
 	})
 }

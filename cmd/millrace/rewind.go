@@ -95,7 +95,7 @@ func confirmRewindChange(ctx context.Context, c *cli.Call, cl *client.Client, ag
 	preview func() (string, error)) (bound context.Context, ok bool, err error) {
 	bound, bindErr := cmdutil.BindToPrompt(ctx, cl, agree.Dry, op, topic, queue)
 	prompt, previewErr := preview()
-	if err := cmp.Or(previewErr, bindErr); err != nil { // the preview's error explains an older broker better
+	if err := cmp.Or(previewErr, bindErr); err != nil {
 		return nil, false, err
 	}
 	ok, err = agree.Ask(c, queue, prompt)

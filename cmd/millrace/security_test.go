@@ -148,7 +148,4 @@ func TestACLsAreImportedIntoANewDirectory(t *testing.T) {
 	got := runLine(commands, nil, "acl", "import", acls, "--data-dir", dir)
 	require.Equal(t, cli.ExitOK, got.code, got.stderr)
 	require.Contains(t, runLine(commands, nil, "acl", "ls", "--data-dir", dir).stdout, "topic:orders")
-
-	held := launchBroker(t, dir, "--upgrade.hold", "0.6.0")
-	require.Contains(t, held.Stderr.String(), "some users or rules need a later one")
 }

@@ -81,7 +81,7 @@ func TestSuspendedProcessesLoseAndRepeatNothing(t *testing.T) {
 	}
 }
 
-// A client of release 0.4.0 sends no BIND, so only the broker's pause shows that its request is late.
+// This client sends no BIND, so only the broker's pause shows that its request is late.
 func TestResumedBrokerRefusesADeletionThatWaitedInItsSocket(t *testing.T) {
 	t.Parallel()
 	p := launchBroker(t, t.TempDir())

@@ -117,7 +117,7 @@ func addRule(ctx context.Context, c *cli.Call, b accessStore, r access.Rule, rep
 		case !old.Same(&r) || extraRights == 0:
 		case replace:
 			c.Notice("removed %s from the rule", extraRights)
-		default: // even with --quiet, because scripts for release 0.7.0 may expect a replacement
+		default: // even with --quiet, because the user may expect a replacement
 			fmt.Fprintf(c.Stderr, "millrace: the rule also keeps %s; --replace would remove that\n", extraRights)
 		}
 	}

@@ -275,7 +275,7 @@ func (x *executor) ack(ctx context.Context, d *client.Delivery, result string) (
 	if flow.CheckResult(result) != nil {
 		why = "no result was kept: the output must be at most 1 MiB of UTF-8"
 	} else if err = x.ackWithResult(ctx, d, result); errors.Is(err, protocol.TooLarge) {
-		why = fmt.Sprintf("no result was kept: the output must be at most %d bytes until every node is newer than 0.5.0", protocol.MaxResult)
+		why = "no result was kept: " + protocol.AsError(err).Text()
 	} else {
 		return "", err
 	}

@@ -134,8 +134,8 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 	if c.Output == cli.OutputCSV {
 		return partitionRows(c, facts.Partitions, over > 0)
 	}
-	explained, err := askActivity(ctx, cl, c.Args[0])
-	if err != nil {
+	explained := new(activity.GroupActivity)
+	if err := cl.Ask(ctx, protocol.OpGroupActivity, c.Args[0], nil, explained); err != nil {
 		return err
 	}
 	lag := cli.Plural(int(facts.Lag), "record")
@@ -145,9 +145,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 	return c.Object(explainedFacts{facts, explained}, func(w io.Writer) {
 		fmt.Fprintf(w, "%s   %s   generation %d   %s   lag %s%s\n", cli.Printable(facts.Group), facts.State, facts.Generation, cli.Plural(len(facts.Members), "member"),
 			lag, behindText(facts.LagSeconds))
-		if explained != nil {
-			fmt.Fprintln(w, explained.Diagnosis)
-		}
+		fmt.Fprintln(w, explained.Diagnosis)
 		inner := &cli.Call{World: cli.World{Stdout: w}}
 		if len(facts.Members) > 0 {
 			fmt.Fprintln(w)
@@ -163,16 +161,6 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 type explainedFacts struct {
 	Facts
 	Activity *activity.GroupActivity `json:"activity,omitempty"`
-}
-
-// askActivity asks the broker for a group's recent activity and its diagnosis, which groups show prints. It returns nil
-// if the broker is of a release without GROUP_ACTIVITY.
-func askActivity(ctx context.Context, cl *client.Client, group string) (*activity.GroupActivity, error) {
-	g := new(activity.GroupActivity)
-	if ok, err := manage.AskIfSupported(ctx, cl, protocol.OpGroupActivity, group, nil, g); !ok {
-		return nil, err
-	}
-	return g, nil
 }
 
 func behindText(s *float64) string {

@@ -17,26 +17,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// askActivity asks the broker for a queue's diagnosis, rates and workers. It returns nil if the broker is of a release
-// without SUBSCRIPTION_ACTIVITY. With auth = on, such a broker denies the request. A denial can mean nothing else,
-// since the caller has already described the queue with the same rights.
+// askActivity asks the broker for a queue's diagnosis, rates and workers.
 func askActivity(ctx context.Context, cl *client.Client, topic, name string) (*activity.Queue, error) {
 	q := new(activity.Queue)
 	err := cl.Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: name}, q)
-	if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) {
-		return nil, nil
-	}
 	return q, err
-}
-
-// figuresOf returns a queue's state and figures, such as its number of workers, for a listing. If the broker is too old
-// to report them, the state is unknown, and each consumer counts as a worker.
-func figuresOf(ctx context.Context, cl *client.Client, topic string, s *protocol.SubscriptionInfo) (activity.Figures, error) {
-	explained, err := askActivity(ctx, cl, topic, s.Spec.Name)
-	if explained == nil {
-		return activity.Figures{State: activity.Unknown, WorkerCount: int(s.Consumers)}, err
-	}
-	return explained.Figures, err
 }
 
 // listNotes are the lines below a list of queues that name their filters, and the jobs behind open transactions.
@@ -50,14 +35,14 @@ func (n *listNotes) eachQueue(ctx context.Context, c *cli.Call, cl *client.Clien
 		if err != nil {
 			return err
 		}
-		f, err := figuresOf(ctx, cl, topic, &s)
+		f, err := askActivity(ctx, cl, topic, s.Spec.Name)
 		if errors.Is(err, protocol.UnknownSubscription) { // deleted meanwhile
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		take(&s, &f)
+		take(&s, &f.Figures)
 		if held := f.Held(); held.Messages > 0 {
 			*n = append(*n, fmt.Sprintf("%s of %s: %s", safetext.Escape(s.Spec.Name), topic, held))
 		}

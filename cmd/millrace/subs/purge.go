@@ -8,7 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -48,13 +47,9 @@ func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Cons
 	if info.held.Messages > 0 {
 		kept = fmt.Sprintf("\nNot purged: %s.", info.held)
 	}
-	later := ""
-	if binding.From(ctx) == nil { // an older broker
-		later = ", and any that arrive before you answer"
-	}
 	warning := info.filterWarning()
-	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the queue %s of %s (%d ready, %d leased, %d retrying)%s.",
-		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying, later)+warning+kept)
+	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the queue %s of %s (%d ready, %d leased, %d retrying).",
+		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying)+warning+kept)
 	if err != nil {
 		return err
 	}

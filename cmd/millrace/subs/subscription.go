@@ -336,7 +336,7 @@ func contentOf(ctx context.Context, cl *client.Client, topic, name string) (queu
 	if err = cmp.Or(err, heldErr); err != nil || info.Spec.Match == "" {
 		return queueContent{info, held, 0}, err
 	}
-	figures, figuresErr := figuresOf(ctx, cl, topic, &info)
+	figures, figuresErr := askActivity(ctx, cl, topic, name)
 	info, err = cl.DescribeSubscription(ctx, topic, name) // again, for the matches that were found meanwhile
 	return queueContent{info, held, figures.Unexamined}, cmp.Or(err, figuresErr)
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/internal/api/manage"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -64,8 +63,7 @@ func groups(ctx context.Context, cl *client.Client) (list []Group, cut bool, err
 }
 
 // queues returns the queues of up to maxQueried topics for top, by descending backlog; cut reports that there are more
-// topics. skipped names the topics with a partition that has no leader. Their queues are listed with incomplete counts
-// or, on release 0.3.0, which cannot answer in part, left out.
+// topics. skipped names the topics with a partition that has no leader. Their queues are listed with incomplete counts.
 func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, skipped []string, err error) {
 	var topics []string
 	for t, err := range cl.Topics(ctx) {
@@ -77,10 +75,6 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 		}
 		topics = append(topics, t.Name)
 	}
-	leaderless, err := cmdutil.CountLeaderless(ctx, cl, topics)
-	if err != nil {
-		return nil, false, nil, err
-	}
 	view, err := manage.AvailabilityOf(ctx, cl, "")
 	if err != nil {
 		return nil, false, nil, err
@@ -88,12 +82,8 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 	list, skipped = []Queue{}, []string{}
 	for _, topic := range topics {
 		unreadable := len(view.Unavailable(topic))
-		if leaderless[topic] > 0 {
+		if unreadable > 0 {
 			skipped = append(skipped, topic)
-		}
-		// Release 0.3.0 reports no unavailable partitions and cannot answer in part, so the topic is left out.
-		if leaderless[topic] > 0 && unreadable == 0 {
-			continue
 		}
 		// held is the same for all queues of the topic, so it is requested once.
 		var held *activity.Held

@@ -22,14 +22,6 @@ func takeSample(ctx context.Context, cl *client.Client, now func() time.Time) (s
 	return l, err
 }
 
-// clientConnections counts TCP and HTTP clients. Releases up to 0.8.0 report only the connections to their server.
-func (s sample) clientConnections() uint64 {
-	if n, reported := s.stats["connections_clients"]; reported {
-		return n
-	}
-	return s.stats["connections"]
-}
-
 // Rates is a broker's activity between two samples. Rates are per second, and the JSON names are stable.
 type Rates struct {
 	Time        string  `json:"time"` // of the later sample, RFC 3339
@@ -56,7 +48,7 @@ type Rates struct {
 // between computes the rates between two samples. The counters of a restarted process start at 0.
 func between(before, now sample) Rates {
 	span := now.at.Sub(before.at).Seconds()
-	r := Rates{Time: now.at.UTC().Format(time.RFC3339), Seconds: span, RSS: now.stats["rss_bytes"], Connections: now.clientConnections(),
+	r := Rates{Time: now.at.UTC().Format(time.RFC3339), Seconds: span, RSS: now.stats["rss_bytes"], Connections: now.stats["connections_clients"],
 		Topics: now.stats["topics"], Unsynced: now.stats["unsynced_bytes"], DiskFree: now.stats["disk_free_bytes"],
 		SyncRunning: float64(now.stats["sync_running_nanos"]) / 1e6,
 		Problems:    now.stats["problems"],

@@ -22,7 +22,7 @@ func at(second int, stats map[string]uint64) sample {
 
 func TestRatesUseDeltasAndHandleRestarts(t *testing.T) {
 	before := at(10, map[string]uint64{"pid": 1, "records_appended": 100, "records_sent": 50, "queue_messages_delivered": 5, "syncs": 10, "sync_nanos": 1e9, "cpu_nanos": 1e9, "bytes_in": 7})
-	now := at(12, map[string]uint64{"pid": 1, "records_appended": 300, "records_sent": 70, "queue_messages_delivered": 15, "syncs": 14, "sync_nanos": 1e9 + 8e6, "cpu_nanos": 2e9, "bytes_in": 27, "connections": 3})
+	now := at(12, map[string]uint64{"pid": 1, "records_appended": 300, "records_sent": 70, "queue_messages_delivered": 15, "syncs": 14, "sync_nanos": 1e9 + 8e6, "cpu_nanos": 2e9, "bytes_in": 27, "connections_clients": 3})
 	r := between(before, now)
 	require.Equal(t, []float64{2, 100, 10, 10, 2, 2, 50}, []float64{r.Seconds, r.MessagesIn, r.MessagesOut, r.BytesIn, r.Syncs, r.SyncMillis, r.CPU})
 	require.EqualValues(t, 3, r.Connections)

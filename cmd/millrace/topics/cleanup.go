@@ -152,8 +152,7 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 		return err
 	}
 	var records, bytes uint64
-	// uncounted is the number of partitions that did not answer the dry run. An older broker trims them too if they
-	// come back in time.
+	// uncounted is the number of partitions that did not answer the dry run.
 	uncounted := 0
 	for _, it := range items {
 		if it.Status != protocol.OK {

@@ -161,7 +161,7 @@ var Show = cli.Command{
 				var schema *SchemaFacts
 				if s, err := cl.DescribeSchema(ctx, info.Name, 0); err == nil {
 					schema = &SchemaFacts{Version: s.Version, Mode: s.Mode}
-				} else if !errors.Is(err, protocol.UnknownSchema) && !errors.Is(err, protocol.Unsupported) {
+				} else if !errors.Is(err, protocol.UnknownSchema) {
 					c.Notice("the schema is not known: %v", err)
 				}
 				if err := printTopicWith(c, info, backlog, schema); err != nil {
