@@ -2,6 +2,8 @@ package millrace_test
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -9,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
-	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -58,19 +59,18 @@ func TestEmbeddedBrokerThatFailsToStartHoldsNothing(t *testing.T) {
 func TestEmbeddedBrokerHoldsAnUpgrade(t *testing.T) {
 	system.Test(t)
 	dir := t.TempDir()
-	useNewFeature := func(hold string) error {
+	_, err := millrace.Start(t.Context(), millrace.Options{DataDir: dir, UpgradeHold: "0.8.0"})
+	require.ErrorContains(t, err, "only at release 0.9.0")
+
+	nodeFileAfterRun := func(hold string) string {
 		b, err := millrace.Start(t.Context(), millrace.Options{DataDir: dir, UpgradeHold: hold})
-		if err != nil {
-			return err
-		}
-		defer func() { require.NoError(t, b.Close()) }()
-		_, err = b.Client().EnsureTopic(t.Context(), "t")
 		require.NoError(t, err)
-		_, err = b.Client().AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 1000}})
-		return err
+		require.NoError(t, b.Close())
+		content, err := os.ReadFile(filepath.Join(dir, "NODE"))
+		require.NoError(t, err)
+		return string(content)
 	}
-	require.ErrorContains(t, useNewFeature("0.2.0"), "only at release 0.3.0")
-	require.ErrorContains(t, useNewFeature("0.3.0"), "the upgrade is held")
-	require.NoError(t, useNewFeature(""))
-	require.NoError(t, useNewFeature("0.3.0"), "a late hold turns nothing off")
+	require.Contains(t, nodeFileAfterRun("0.9.0"), "millrace node 8 ")
+	require.Contains(t, nodeFileAfterRun(""), "millrace node 9 ")
+	require.Contains(t, nodeFileAfterRun("0.9.0"), "millrace node 9 ", "a late hold turns nothing off")
 }

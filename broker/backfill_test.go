@@ -30,7 +30,7 @@ type backlogWithPriorities struct {
 
 const criticalOffset = 100
 
-func newBacklogWithPriorities(t *testing.T, hold string) *backlogWithPriorities {
+func newBacklogWithPriorities(t *testing.T) *backlogWithPriorities {
 	k := new(backlogWithPriorities)
 	k.options = at(vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
 		if op.Kind == vfs.OpRead && k.badReads.Load() {
@@ -38,7 +38,7 @@ func newBacklogWithPriorities(t *testing.T, hold string) *backlogWithPriorities 
 		}
 		return nil
 	}), &k.clock)
-	k.options.CheckpointBytes, k.options.UpgradeHold = 1024, hold
+	k.options.CheckpointBytes = 1024
 	k.b = open(t, k.options)
 	k.p = obtain(t, k.b, "t")
 	k.old, _ = consume(t, k.p, strict("old"), 1)
@@ -112,7 +112,7 @@ func (k *backlogWithPriorities) requireFirst(t *testing.T, want ...uint64) {
 
 func TestOnlyTheNewQueueWaitsForItsBackfill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newBacklogWithPriorities(t, "")
+		k := newBacklogWithPriorities(t)
 		w, rung := k.begin(t)
 		time.Sleep(5 * time.Millisecond)
 		require.Empty(t, lease(t, w, 1), "it has not reached the critical job")
@@ -132,24 +132,21 @@ func TestOnlyTheNewQueueWaitsForItsBackfill(t *testing.T) {
 }
 
 func TestBackfillStartsAgainAfterARestart(t *testing.T) {
-	for _, hold := range []string{"", "0.5.0"} {
-		synctest.Test(t, func(t *testing.T) {
-			k := newBacklogWithPriorities(t, hold)
-			synctest.Wait()
-			k.begin(t)
-			put(t, k.p, inLane(t, protocol.LaneHigh, "meanwhile"))
-			require.NoError(t, k.p.core.Checkpoints().Save(true))
-			saved := k.p.internals().Checkpoint == k.p.core.Log().Written().Index
-			require.Equal(t, hold == "", saved, "release 0.5.0 would not continue the backfill")
-			k.restart(t)
-			k.requireFirst(t, criticalOffset, 2*criticalOffset+1, 0)
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		k := newBacklogWithPriorities(t)
+		synctest.Wait()
+		k.begin(t)
+		put(t, k.p, inLane(t, protocol.LaneHigh, "meanwhile"))
+		require.NoError(t, k.p.core.Checkpoints().Save(true))
+		require.Equal(t, k.p.core.Log().Written().Index, k.p.internals().Checkpoint)
+		k.restart(t)
+		k.requireFirst(t, criticalOffset, 2*criticalOffset+1, 0)
+	})
 }
 
 func TestReplayCompletesABackfillBeforeTheLeasesOfItsQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newBacklogWithPriorities(t, "")
+		k := newBacklogWithPriorities(t)
 		k.requireFirst(t, criticalOffset)
 		require.NoError(t, k.p.core.Inspect().Rebuild())
 		put(t, k.p, entry(t, "normal"))
@@ -159,7 +156,7 @@ func TestReplayCompletesABackfillBeforeTheLeasesOfItsQueue(t *testing.T) {
 
 func TestBackfillSurvivesReadErrorsAndRequestsWaitForIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newBacklogWithPriorities(t, "")
+		k := newBacklogWithPriorities(t)
 		k.begin(t)
 		k.badReads.Store(true)
 		_, err := k.p.core.Purge(t.Context(), "new", false)
@@ -174,7 +171,7 @@ func TestBackfillSurvivesReadErrorsAndRequestsWaitForIt(t *testing.T) {
 
 func TestFirstLeaseOfANewQueueFindsItsJobs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newBacklogWithPriorities(t, "")
+		k := newBacklogWithPriorities(t)
 		w, _ := consume(t, k.p, strict("new"), 2)
 		require.Equal(t, []uint64{criticalOffset}, offsets(lease(t, w, 1)))
 
@@ -186,7 +183,7 @@ func TestFirstLeaseOfANewQueueFindsItsJobs(t *testing.T) {
 
 func TestCountsOfANewQueueWaitForItsBackfill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newBacklogWithPriorities(t, "")
+		k := newBacklogWithPriorities(t)
 		_, err := k.b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingTTL, Value: 1000}})
 		require.NoError(t, err)
 		k.clock.ns.Add(2 * second)
@@ -201,7 +198,7 @@ func TestCountsOfANewQueueWaitForItsBackfill(t *testing.T) {
 
 func TestLongBackfillRefusesConsumersWithoutBlockingTheirConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newBacklogWithPriorities(t, "")
+		k := newBacklogWithPriorities(t)
 		k.begin(t)
 		k.clock.ns.Add(6 * second)
 		_, _, err := k.p.Consume(t.Context(), strict("new"), ConsumerOptions{Consumer: 3, Wake: func() {}})
@@ -209,15 +206,14 @@ func TestLongBackfillRefusesConsumersWithoutBlockingTheirConnection(t *testing.T
 	})
 }
 
-func TestFailingBackfillAndItsPostponedCheckpointsAreReported(t *testing.T) {
+func TestFailingBackfillIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newBacklogWithPriorities(t, "0.5.0")
+		k := newBacklogWithPriorities(t)
 		k.begin(t)
 		k.badReads.Store(true)
 		require.NoError(t, k.p.core.Checkpoints().Save(true))
 		k.pass(35)
 		require.Contains(t, k.problems(), "reading the older messages for a new queue has failed")
-		require.Contains(t, k.problems(), "which release 0.5.0 could not continue")
 		require.Equal(t, activity.Stalled, k.diagnosis().State)
 		require.Contains(t, k.diagnosis().Diagnosis, "cannot read the topic's older messages")
 		k.badReads.Store(false)

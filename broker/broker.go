@@ -75,7 +75,7 @@ type Options struct {
 
 	Upkeep time.Duration // interval of maintenance (retention, checkpoints), which first runs at start; 0 = 10 s, negative = only Tend runs it
 
-	// UpgradeHold, if it is a release such as "0.5.0", makes a standalone broker refuse what that release could not read.
+	// UpgradeHold, if it is a release such as "0.9.0", makes a standalone broker refuse what that release could not read.
 	// It has no effect on a directory that this release has opened without it.
 	UpgradeHold string
 
@@ -192,7 +192,7 @@ func openIdle(o Options) (*Broker, error) {
 	store, err := storage.OpenStore(o.FS, storage.StoreOptions{
 		Now: clock.Latest, Elapsed: reference, Unconfirmed: clock.Unconfirmed, Level: uint32(level),
 		Holder: o.Holder, WriteBehind: o.WriteBehind, WriteBehindInterval: o.WriteBehindInterval,
-		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, Reserve: reserveBytes(&o), HoldReserve: o.HoldReserve,
+		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, Reserve: o.ReserveBytes, HoldReserve: o.HoldReserve,
 		ScanPointBytes: o.ScanPointBytes,
 		OnError:        func(err error) { o.Log.Error("storage", "error", err) },
 		OnFlush:        func(frames uint64, took int64) { o.Meters.Flushed(frames, took, o.Now()) },

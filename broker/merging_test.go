@@ -38,29 +38,6 @@ func runsInMaintenance(t *testing.T, b *Broker, p *Partition) int {
 	return int(p.Cleanup().Runs - before)
 }
 
-func TestIdleTopicIsMergedByOneCompactionAfterTheUpgrade(t *testing.T) {
-	const segments = 300
-	var c clock
-	o := at(vfs.NewMem(), &c)
-	o.Upkeep, o.UpgradeHold = -1, "0.7.0"
-	b := open(t, o)
-	k := compacted(t, b, 1)
-	k.sealedPuts(t, segments)
-	require.Zero(t, runsInMaintenance(t, b, k.p))
-	require.Greater(t, segmentsOf(k.p), segments, "the upgrade is held")
-	before := k.check(t)
-	require.NoError(t, b.Close())
-
-	o.UpgradeHold = ""
-	b = open(t, o)
-	k.p = obtain(t, b, "t")
-	had := segmentsOf(k.p)
-	require.Equal(t, 1, runsInMaintenance(t, b, k.p))
-	require.Less(t, segmentsOf(k.p), 5)
-	require.Equal(t, before, k.check(t))
-	require.Contains(t, b.Stats(), protocol.Stat{Name: "segments_merged", Value: uint64(had - segmentsOf(k.p))})
-}
-
 func TestSegmentsThatCannotBeMergedCauseNoSeriesOfCompactions(t *testing.T) {
 	var c clock
 	o := at(vfs.NewMem(), &c)
@@ -110,15 +87,13 @@ func TestMergingDelaysRetentionByAtMostAnEighth(t *testing.T) {
 	require.Less(t, segmentsOf(p), retention*3/4)
 }
 
-func TestThinnedSegmentsAreMergedUnlessTheUpgradeIsHeld(t *testing.T) {
-	for hold, merged := range map[string]bool{"": true, "0.7.0": false} {
-		synctest.Test(t, func(t *testing.T) {
-			k := newSnoozedAmongFinished(t, hold)
-			k.age(t)
-			require.Equal(t, []string{"snoozed"}, contents(t, k.p))
-			require.Equal(t, merged, segmentsOf(k.p) < 5, "%d segments", segmentsOf(k.p))
-		})
-	}
+func TestThinnedSegmentsAreMerged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newSnoozedAmongFinished(t)
+		k.age(t)
+		require.Equal(t, []string{"snoozed"}, contents(t, k.p))
+		require.Less(t, segmentsOf(k.p), 5)
+	})
 }
 
 func TestTrimWaitsForTheSplitOfAPreview(t *testing.T) {

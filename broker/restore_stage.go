@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/humanize"
-	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -78,11 +77,8 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 
 	// The logs are opened under their old id, because a topic ignores the transactions that another id decided.
 	options := Options{FS: vfs.Folder(disk, s.root), Now: b.Now, Holder: "a restore", JournalBytes: -1}
-	// This broker inherits the checkpoints that the temporary one saves. If it is below the level of chunked checkpoints,
-	// the temporary broker is held below that level too.
-	if b.upgrade.Level() < meta.LevelChunks {
-		options.UpgradeHold = releases.At(meta.LevelChunks - 1).Version
-	}
+	// This broker inherits the checkpoints that the temporary one saves, so that one must not use a higher level.
+	options.UpgradeHold = meta.HoldAt(b.upgrade.Level())
 	staged, err := openIdle(options)
 	if err != nil {
 		return err

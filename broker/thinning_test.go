@@ -32,7 +32,7 @@ const firstSegment = "00000000000000000000-"
 
 const day = 24 * 3600 * second
 
-func newSnoozedAmongFinished(t *testing.T, hold string) *snoozedAmongFinished {
+func newSnoozedAmongFinished(t *testing.T) *snoozedAmongFinished {
 	k := &snoozedAmongFinished{disk: vfs.NewMem(), rewriting: make(chan struct{}, 1)}
 	o := at(vfs.Fault(k.disk, func(op vfs.Op) error {
 		if op.Kind == vfs.OpCreate && strings.HasPrefix(path.Base(op.Name), firstSegment) && k.slowRewrite.Swap(false) {
@@ -41,7 +41,6 @@ func newSnoozedAmongFinished(t *testing.T, hold string) *snoozedAmongFinished {
 		}
 		return nil
 	}), &k.clock)
-	o.UpgradeHold = hold
 	k.b = open(t, o)
 	k.p = small(t, k.b, time.Hour, 0)
 	w, _ := consume(t, k.p, group("g", uint64(protocol.SettingRetain), 1), 1)
@@ -76,7 +75,7 @@ func (k *snoozedAmongFinished) age(t *testing.T) int64 {
 
 func TestSnoozedJobKeepsOnlyItselfPastRetention(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newSnoozedAmongFinished(t, "")
+		k := newSnoozedAmongFinished(t)
 		require.Less(t, k.age(t), int64(8<<10), "the jobs took 720 kB")
 		require.Equal(t, []string{"snoozed"}, contents(t, k.p))
 		require.Equal(t, []string{"PUBLISHED", "DELIVERED g", "SNOOZED g"}, traceKinds(t, k.p, protocol.Trace{Offset: 1}))
@@ -98,7 +97,7 @@ func TestSnoozedJobKeepsOnlyItselfPastRetention(t *testing.T) {
 
 func TestThinningKeepsAJobThatHasJustEnded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newSnoozedAmongFinished(t, "")
+		k := newSnoozedAmongFinished(t)
 		w, _ := consume(t, k.p, group("g"), 2)
 		publish(t, k.p, "late")
 		settle(t, w, protocol.SettleSnooze, lease(t, w, 1)[0], uint32(day/1e6))
@@ -136,7 +135,7 @@ func TestThinningLeavesWhatOthersStillNeed(t *testing.T) {
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			k := newSnoozedAmongFinished(t, "")
+			k := newSnoozedAmongFinished(t)
 			prepare(t, k)
 			k.age(t)
 			require.Equal(t, 90, k.finishedJobs(t), name)
@@ -148,14 +147,6 @@ func (k *snoozedAmongFinished) finishedJobs(t *testing.T) int {
 	return len(slices.DeleteFunc(contents(t, k.p), func(v string) bool { return !strings.HasPrefix(v, "job") }))
 }
 
-func TestNothingIsThinnedDuringAnUpgradeHold(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		k := newSnoozedAmongFinished(t, "0.5.0")
-		k.age(t)
-		require.Equal(t, 90, k.finishedJobs(t))
-	})
-}
-
 func TestChangeEndsARunningThinning(t *testing.T) {
 	for name, change := range map[string]func(t *testing.T, k *snoozedAmongFinished){
 		"a new queue": func(t *testing.T, k *snoozedAmongFinished) { consume(t, k.p, group("idle"), 2) },
@@ -165,7 +156,7 @@ func TestChangeEndsARunningThinning(t *testing.T) {
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			k := newSnoozedAmongFinished(t, "")
+			k := newSnoozedAmongFinished(t)
 			k.slowRewrite.Store(true)
 			k.clock.ns.Add(day)
 			tend(k.b)

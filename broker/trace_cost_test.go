@@ -78,48 +78,46 @@ func BenchmarkScaleTrace(b *testing.B) {
 
 // Each event is far from the others, so it is found only if the index has its record.
 func TestTraceFindsEventsThatAreFarApart(t *testing.T) {
-	for _, hold := range []string{"", "0.5.0"} {
-		var c clock
-		o := at(vfs.NewMem(), &c)
-		o.CheckpointBytes, o.UpgradeHold = 512, hold
-		b := open(t, o)
-		p := obtain(t, b, "t")
-		pad := func() {
-			for range 100 {
-				_, _, err := p.Schedule(delayed(t, c.now()+3600*second, "other"), false)
-				require.NoError(t, err)
-			}
+	var c clock
+	o := at(vfs.NewMem(), &c)
+	o.CheckpointBytes = 512
+	b := open(t, o)
+	p := obtain(t, b, "t")
+	pad := func() {
+		for range 100 {
+			_, _, err := p.Schedule(delayed(t, c.now()+3600*second, "other"), false)
+			require.NoError(t, err)
 		}
-		w, _ := consume(t, p, group("g"), 1)
-		ticket := scheduleOne(t, p, c.now()+60*second, "job")
-		pad()
-		_, err := p.MoveScheduled(t.Context(), ticket, c.now()+second)
-		require.NoError(t, err)
-		pad()
-		c.ns.Add(second)
-		until(t, "fired", func() bool { b.Tick(); return p.Visible().Offset == 1 })
-		for _, verb := range []protocol.SettleVerb{protocol.SettleRelease, protocol.SettleAck} {
-			pad()
-			grant := lease(t, w, 1)[0]
-			pad()
-			settle(t, w, verb, grant, 0)
-		}
-		pad()
-		later, _ := consume(t, p, group("later"), 2)
-		pad()
-		until(t, "backfilled", func() bool { return len(lease(t, later, 1)) == 1 })
-		require.NoError(t, b.DeleteSubscription(t.Context(), "t", "later"))
-
-		want := []string{"SCHEDULED", "MOVED", "FIRED", "DELIVERED g", "RELEASED g", "DELIVERED g", "ACKED g", "DELIVERED later"}
-		byTicket := protocol.Trace{Kind: protocol.TraceTicket, Offset: ticket}
-		require.Equal(t, want, traceKinds(t, p, byTicket))
-		require.NoError(t, p.core.Inspect().Rebuild())
-		require.Equal(t, want, traceKinds(t, p, byTicket))
-
-		crashed := o
-		crashed.FS = o.FS.(*vfs.Mem).CrashClean()
-		require.Equal(t, want, traceKinds(t, obtain(t, open(t, crashed), "t"), byTicket), "from the log")
-		require.NoError(t, b.Close())
-		require.Equal(t, want, traceKinds(t, obtain(t, open(t, o), "t"), byTicket), "from the checkpoint")
 	}
+	w, _ := consume(t, p, group("g"), 1)
+	ticket := scheduleOne(t, p, c.now()+60*second, "job")
+	pad()
+	_, err := p.MoveScheduled(t.Context(), ticket, c.now()+second)
+	require.NoError(t, err)
+	pad()
+	c.ns.Add(second)
+	until(t, "fired", func() bool { b.Tick(); return p.Visible().Offset == 1 })
+	for _, verb := range []protocol.SettleVerb{protocol.SettleRelease, protocol.SettleAck} {
+		pad()
+		grant := lease(t, w, 1)[0]
+		pad()
+		settle(t, w, verb, grant, 0)
+	}
+	pad()
+	later, _ := consume(t, p, group("later"), 2)
+	pad()
+	until(t, "backfilled", func() bool { return len(lease(t, later, 1)) == 1 })
+	require.NoError(t, b.DeleteSubscription(t.Context(), "t", "later"))
+
+	want := []string{"SCHEDULED", "MOVED", "FIRED", "DELIVERED g", "RELEASED g", "DELIVERED g", "ACKED g", "DELIVERED later"}
+	byTicket := protocol.Trace{Kind: protocol.TraceTicket, Offset: ticket}
+	require.Equal(t, want, traceKinds(t, p, byTicket))
+	require.NoError(t, p.core.Inspect().Rebuild())
+	require.Equal(t, want, traceKinds(t, p, byTicket))
+
+	crashed := o
+	crashed.FS = o.FS.(*vfs.Mem).CrashClean()
+	require.Equal(t, want, traceKinds(t, obtain(t, open(t, crashed), "t"), byTicket), "from the log")
+	require.NoError(t, b.Close())
+	require.Equal(t, want, traceKinds(t, obtain(t, open(t, o), "t"), byTicket), "from the checkpoint")
 }

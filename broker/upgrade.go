@@ -3,20 +3,17 @@ package broker
 import (
 	"cmp"
 
-	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // A feature level says which stored formats and features may be used. It rises only when no older release needs to read
 // the data any more. The setting upgrade.hold keeps it down, so that an upgrade can be rolled back.
 
-// localUpgrade is the clusterapi.Upgrader of a standalone broker. It uses only the level that NODE records, so a directory
-// without that record holds nothing that release 0.3.0 cannot read.
+// localUpgrade is the clusterapi.Upgrader of a standalone broker. It uses only the level that NODE records.
 type localUpgrade struct {
 	level meta.Level
 	held  bool
@@ -27,22 +24,10 @@ type localUpgrade struct {
 // file instead.
 func levelToRecord(o *Options) (meta.Level, error) {
 	hold, err := meta.HoldLevel(o.UpgradeHold)
-	if _, member := o.Cluster.(clusterapi.Upgrader); member || hold == meta.AssumedLevel {
+	if _, member := o.Cluster.(clusterapi.Upgrader); member {
 		return 0, err
 	}
 	return cmp.Or(hold, meta.CurrentLevel), err
-}
-
-// reserveBytes returns storage.StoreOptions.Reserve. With upgrade.hold at release 0.6.0 or older, it is the fixed
-// reserve of those releases. The automatic one would refuse publishes on a nearly full disk on which they accept them.
-func reserveBytes(o *Options) int64 {
-	const levelOf060, reserveOf060 = 5, 16 << 20
-	release, held := releases.Find(o.UpgradeHold)
-	onDisk := vfs.VolatileSize(o.FS) == 0
-	if held && release.Level <= levelOf060 && onDisk {
-		return cmp.Or(o.ReserveBytes, reserveOf060)
-	}
-	return o.ReserveBytes
 }
 
 // openUpgrader returns what decides the feature level: the cluster, or on a standalone broker the NODE file. The store
@@ -52,7 +37,7 @@ func openUpgrader(o *Options) (clusterapi.Upgrader, error) {
 		return cluster, nil
 	}
 	node, err := nodefile.Read(o.FS)
-	return localUpgrade{level: min(max(meta.Level(node.Level), meta.AssumedLevel), meta.CurrentLevel), held: o.UpgradeHold != ""}, err
+	return localUpgrade{level: min(meta.Level(node.Level), meta.CurrentLevel), held: o.UpgradeHold != ""}, err
 }
 
 func (u localUpgrade) Level() meta.Level { return u.level }

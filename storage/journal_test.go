@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/format/redo"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
@@ -256,26 +258,27 @@ func TestJournalReplayUndoesNoCompaction(t *testing.T) {
 	})
 }
 
-func TestJournalExcludesOlderVersionsOnlyWhileItExists(t *testing.T) {
-	requireOld := func(disk vfs.FS, want error) {
+func TestBothCopiesOfNodeRecordWhetherTheJournalExists(t *testing.T) {
+	requireJournal := func(disk vfs.FS, want bool) {
 		t.Helper()
 		for _, name := range []string{nodeName, nodeName + ".prev"} {
-			_, _, err := sealed.Read(disk, name, "node", 1)
-			require.ErrorIs(t, err, want, name)
+			body, _, err := sealed.Read(disk, name, nodefile.Kind, nodefile.Version)
+			require.NoError(t, err)
+			require.Equal(t, want, bytes.Contains(body, []byte(`"journal":true`)), name)
 		}
 		for _, name := range redo.Names {
 			_, err := disk.Stat(name)
-			require.Equal(t, want != nil, err == nil, name)
+			require.Equal(t, want, err == nil, name)
 		}
 	}
 	synctest.Test(t, func(t *testing.T) {
 		b := newBusyStore(t, 2, StoreOptions{})
 		img := b.powerCut()
-		requireOld(img, ErrNewer)
+		requireJournal(img, true)
 		b.requireAll(img)
-		requireOld(img, nil)
+		requireJournal(img, false)
 		require.NoError(t, errors.Join(b.logs[0].Close(), b.logs[1].Close(), b.Close()))
-		requireOld(b.disk, nil)
+		requireJournal(b.disk, false)
 	})
 }
 

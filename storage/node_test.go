@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"syscall"
 	"testing"
 	"time"
 
@@ -22,42 +21,13 @@ func requireNodeFormat(t *testing.T, disk vfs.FS, want int) {
 	}
 }
 
-func TestRaiseFormatIsDurablePermanentAndWrittenOnce(t *testing.T) {
-	disk := vfs.NewMem()
-	var ops vfs.Counter
-	s := openStore(t, vfs.Fault(disk, ops.Decide), newClock())
-	require.NoError(t, s.RaiseFormat())
-	afterPowerCuts(disk, func(image *vfs.Mem) { requireNodeFormat(t, image, 4) })
-	for range 2 {
-		before := ops.N(vfs.OpCreate)
-		require.NoError(t, s.RaiseFormat())
-		require.Equal(t, before, ops.N(vfs.OpCreate))
-		require.NoError(t, s.Close())
-		s = openStore(t, vfs.Fault(disk, ops.Decide), newClock())
-		requireNodeFormat(t, disk, 4)
-	}
-}
-
-func TestRaiseFormatCanBeRepeatedAfterAFailure(t *testing.T) {
-	inBusyStore(t, 2, func(t *testing.T, b *busyStore) {
-		b.failOn(vfs.OpCreate, nodeName, syscall.ENOSPC)
-		require.ErrorIs(t, b.RaiseFormat(), syscall.ENOSPC)
-		requireNodeFormat(t, b.disk, 3)
-		b.failNothing()
-		require.NoError(t, b.RaiseFormat())
-		requireNodeFormat(t, b.disk, 4)
-		b.round(10, true)
-		b.requireAll(b.powerCut())
-	})
-}
-
 func TestLevelOfADirectoryNeverFalls(t *testing.T) {
 	disk := vfs.NewMem()
 	require.NoError(t, openStore(t, disk, newClock()).Close())
 	for _, c := range []struct {
 		level  uint32
 		format int
-	}{{4, 1}, {nodefile.LevelRefusedBy050, 5}, {nodefile.LevelRefusedBy060, 6}, {nodefile.LevelRefusedBy070, 7}, {nodefile.LevelRefusedBy080, 8}, {nodefile.RefusedLevel, 9}, {1, 9}} {
+	}{{0, 8}, {8, 8}, {9, 9}, {8, 9}} {
 		s, err := tryStore(t, disk, StoreOptions{Now: newClock().now, Level: c.level})
 		require.NoError(t, err)
 		requireNodeFormat(t, disk, c.format)
@@ -106,7 +76,7 @@ func TestClosedStoreLeavesNoFileOpen(t *testing.T) {
 		named, deleted := b.disk.OpenFiles()
 		require.Empty(t, named)
 		require.Empty(t, deleted)
-		requireNodeFormat(t, b.disk, 1)
+		requireNodeFormat(t, b.disk, 8)
 	})
 }
 

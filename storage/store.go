@@ -123,7 +123,6 @@ type Store struct {
 	lockMissing bool // owned by the ticker: the LOCK file could not be renewed
 
 	count    counters
-	raised   atomic.Bool // NODE has at least format 4
 	failed   atomic.Bool // a log has failed, so Close must not record a clean shutdown
 	full     atomic.Bool // the disk has less than publishReserve bytes free
 	lowSpace atomic.Bool // free space is so low that appends are not buffered or journaled, and can therefore be refused
@@ -252,7 +251,8 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 
 // readNode loads the directory's identity from NODE, or creates one. It replays the journal, and then rewrites NODE as
 // not clean, so that the next start can tell a crash from a Close. If NODE is damaged, it uses the previous copy and
-// treats the last run as a crash. An existing directory also opens if the disk is too full for that write.
+// treats the last run as a crash. An existing directory also opens if the disk is too full for that write, but not if
+// nodefile.Raise fails.
 func (s *Store) readNode() error {
 	body, _, err := ReadSealed(s.fs, nodeName, nodefile.Kind, nodefile.Version)
 	var damaged *SealedError
@@ -278,6 +278,9 @@ func (s *Store) readNode() error {
 		}
 		s.clean = s.node.Clean
 	}
+	if err := nodefile.Raise(s.fs); err != nil {
+		return err
+	}
 	if err := s.replayJournal(); err != nil {
 		return err
 	}
@@ -296,8 +299,6 @@ func (s *Store) readNode() error {
 		s.noteError(fmt.Errorf("storage: opened on a full disk: %w", err))
 		return nil
 	}
-	// NODE is on disk in a format that release 0.1.0 refuses.
-	s.raised.Store(err == nil && s.node.Raised)
 	return err
 }
 
@@ -314,29 +315,8 @@ func (s *Store) writeNode(clean, journal bool) error {
 	return err
 }
 
-// RaiseFormat marks the data directory, durably and permanently, as one that version 0.1.0 must refuse. Call it
-// before storing anything that this version would skip or misread. The first call writes NODE; later calls
-// cost one atomic load. It takes no lock of a log.
-//
-// Errors: those of the disk. The caller must not store its data then.
-func (s *Store) RaiseFormat() error {
-	if s.raised.Load() {
-		return nil
-	}
-	s.journal.createMu.Lock() // the only other writer of NODE while the store is open
-	defer s.journal.createMu.Unlock()
-	if s.raised.Load() {
-		return nil
-	}
-	s.node.Raised = true
-	for range 2 { // a start falls back on the previous copy
-		if err := nodefile.Write(s.fs, s.node); err != nil {
-			return fmt.Errorf("storage: raise the format of %s: %w", nodeName, err)
-		}
-	}
-	s.raised.Store(true)
-	return nil
-}
+// RaiseFormat does nothing: OpenStore has raised the format.
+func (s *Store) RaiseFormat() error { return nil }
 
 // FS is the tree of the data directory.
 func (s *Store) FS() vfs.FS { return s.fs }

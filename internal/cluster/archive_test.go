@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -213,68 +212,6 @@ func failArchiveCopies(failing *atomic.Bool) clustertest.Options {
 		}
 		return nil
 	}}
-}
-
-func TestNoArchiveIsDroppedWhileANodeCannotCopyIt(t *testing.T) {
-	var old atomic.Pointer[clustertest.Node]
-	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		restart := func(n, asOld *clustertest.Node) {
-			n.Stop()
-			old.Store(asOld)
-			n.Start()
-		}
-		createAudit(t, c, 1)
-		from := fillAudit(t, c)
-		to := c.Others(from)[0]
-		for _, n := range []*clustertest.Node{from, to} {
-			restart(n, n)
-			c.Settle()
-			err := moveAudit(t, from, to)
-			require.ErrorIs(t, err, protocol.Unsupported)
-			require.ErrorContains(t, err, "audit/0 could lose its archive, because node "+n.Addr+" runs a version")
-			restart(n, nil)
-			c.Settle()
-		}
-
-		require.NoError(t, moveAudit(t, from, to))
-		restart(to, to)
-		awaitProblem(c, from, "cannot copy archives: upgrade it")
-		testenv.Sleep(30 * time.Second)
-		require.True(t, storesFirst(from, "audit"))
-		restart(to, nil)
-		awaitMoved(c, "audit")
-		require.Equal(t, auditKeys, historyOn(t, c, to, "audit"))
-	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-		slowCopies.Cluster(n, o)
-		if old.Load() == n {
-			o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
-		}
-	}})
-}
-
-func TestAWipedNodeCopiesTheArchiveOnceItsSourceIsUpgraded(t *testing.T) {
-	var upgraded atomic.Bool
-	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		createAudit(t, c, 3)
-		fillAudit(t, c)
-		wiped, source := c.Nodes[2], c.Nodes[0]
-		wiped.Kill()
-		wiped.Disk = vfs.NewMem()
-		wiped.Start()
-		awaitReplacement(c)
-		awaitProblem(c, wiped, "its version cannot send archives")
-		require.NoError(t, wiped.Member.Synced(t.Context()))
-		require.Empty(t, wiped.Member.Problems())
-		source.Stop()
-		upgraded.Store(true)
-		source.Start()
-		c.Await("the copy", func() bool { return len(archivedOn(wiped, "audit")) > 0 })
-		require.Equal(t, auditKeys, historyOn(t, c, wiped, "audit"))
-	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-		if n.Index < 2 && !upgraded.Load() {
-			o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
-		}
-	}})
 }
 
 // The leader has copied none of the archive when the trim arrives, and then fails.

@@ -87,7 +87,7 @@ func foundAlone(o Options, self meta.NodeID, prepare func() error) (err error) {
 	if err := prepare(); err != nil {
 		return err
 	}
-	f := bootstrapState{Cluster: uint64(self), Replica: 1, Level: o.Build.Level, Genesis: meta.Genesis{Nodes: []meta.Node{{ID: self}}}}
+	f := bootstrapState{Cluster: uint64(self), Replica: 1, Level: o.Build.Level, Reached: meta.BaseLevel, Genesis: meta.Genesis{Nodes: []meta.Node{{ID: self}}}}
 	if f.Genesis.Access, err = readAccess(o.Disk); err != nil {
 		return err
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	topicdir "github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
-	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -23,13 +22,13 @@ import (
 )
 
 // The CLUSTER file is a sealed file whose body is a bootstrapState as JSON. It is written before NODE names the
-// cluster, and again when the node's metadata is rebuilt, when the cluster's level changes, or by a recovery, which
-// gives it version 2. It has version 3 once the data may depend on metadata level 5, 4 from level 6, 5 from level 7,
-// 6 from level 8, and 7 from level 9.
+// cluster, and again when the node's metadata is rebuilt, when the cluster's level changes, or by a recovery. All
+// versions have the same body. The number only keeps out the releases that would misread the data.
 const (
-	clusterFile        = "CLUSTER"
-	clusterFileKind    = "cluster"
-	clusterFileVersion = 7
+	clusterFile            = "CLUSTER"
+	clusterFileKind        = "cluster"
+	clusterFileBaseVersion = 6 // at meta.BaseLevel
+	clusterFileVersion     = 7 // above it
 )
 
 // bootstrapState is what a member must know before it can read or receive the metadata log: which cluster it belongs
@@ -41,8 +40,8 @@ type bootstrapState struct {
 	Replica uint64       `json:"replica"`           // this node's id in the metadata group
 	Members []meta.Node  `json:"members,omitempty"` // when this node joined; empty on a founder
 	Access  meta.Access  `json:"access,omitzero"`   // likewise; older tables are not installed during the replay
-	Level   meta.Level   `json:"level,omitempty"`   // that all members were last known to have; release 0.3.0 ignores it
-	Reached meta.Level   `json:"reached,omitempty"` // the highest level that the data may depend on; likewise
+	Level   meta.Level   `json:"level,omitempty"`   // that all members were last known to have
+	Reached meta.Level   `json:"reached,omitempty"` // the highest level that the data may depend on
 	Renewed bool         `json:"renewed,omitempty"` // only in the reply to joinRequest.Rebuild
 
 	Unfinished *unfinished `json:"unfinished,omitempty"` // nil unless a recovery is under way
@@ -81,24 +80,12 @@ func readIdentity(disk vfs.FS) (meta.NodeID, *bootstrapState, error) {
 }
 
 // writeBootstrapState replaces CLUSTER. It writes twice, so that the previous copy, which readIdentity falls back on,
-// is current too. The file gets the lowest version that fits, so an older release refuses the directory only if it
-// would misread the data.
+// is current too.
 func writeBootstrapState(disk vfs.FS, f *bootstrapState) error {
 	body, err := json.Marshal(f)
-	version := 1
-	switch {
-	case f.Reached >= nodefile.RefusedLevel:
-		version = 7
-	case f.Reached >= nodefile.LevelRefusedBy080:
-		version = 6
-	case f.Reached >= nodefile.LevelRefusedBy070:
-		version = 5
-	case f.Reached >= nodefile.LevelRefusedBy060:
-		version = 4
-	case f.Reached >= nodefile.LevelRefusedBy050:
-		version = 3
-	case len(f.Genesis.Recoveries) > 0:
-		version = 2
+	version := clusterFileBaseVersion
+	if f.Reached > meta.BaseLevel {
+		version = clusterFileVersion
 	}
 	for i := 0; i < 2 && err == nil; i++ {
 		err = storage.WriteSealed(disk, clusterFile, clusterFileKind, version, body)
@@ -181,7 +168,7 @@ func claimEmpty(disk vfs.FS, holder string) (self meta.NodeID, unlock func() err
 }
 
 // readAccess returns the table of users and rules in a directory's ACCESS file, or nil if there is no such file.
-// Appended edits are folded into the table, so that every release can read the result.
+// Appended edits are folded into the table.
 func readAccess(disk vfs.FS) ([]byte, error) {
 	body, _, err := storage.ReadSealed(disk, guard.File, guard.Kind, guard.NewestVersion)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -196,7 +183,7 @@ func readAccess(disk vfs.FS) ([]byte, error) {
 // Found makes directories without topics the members of a new cluster, with the users of the first one. The nodes
 // find each other through Options.Seeds.
 func Found(disks ...vfs.FS) (err error) {
-	f := bootstrapState{Level: meta.CurrentLevel}
+	f := bootstrapState{Level: meta.CurrentLevel, Reached: meta.BaseLevel}
 	for _, disk := range disks {
 		self, unlock, failed := claimEmpty(disk, "millrace cluster init")
 		if failed != nil {
@@ -228,7 +215,7 @@ func Init(disk vfs.FS, now func() int64, replicas int) (cluster uint64, topics i
 	}
 	// Open the directory as a standalone broker, to read its topics. Whether the upgrade is held is decided when the
 	// member starts.
-	b, err := broker.Open(broker.Options{FS: disk, Now: now, Holder: holder, Upkeep: -1, UpgradeHold: releases.At(meta.AssumedLevel).Version})
+	b, err := broker.Open(broker.Options{FS: disk, Now: now, Holder: holder, Upkeep: -1, UpgradeHold: meta.HoldAt(meta.BaseLevel)})
 	if err != nil {
 		return 0, 0, err
 	}

@@ -8,9 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -61,12 +58,7 @@ func TestIDsSurviveFailoverOnlyWithTheirMessages(t *testing.T) {
 
 func TestCancelledAndFreedIDsSurviveFailover(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		last := peer.Build{Release: "old", Level: meta.LevelMoves}
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 {
-				o.Build = last
-			}
-		}})
+		c := clustertest.Start(t)
 		_, err := c.Client().EnsureTopic(t.Context(), "t")
 		require.NoError(t, err)
 		c.Settle()
@@ -80,15 +72,8 @@ func TestCancelledAndFreedIDsSurviveFailover(t *testing.T) {
 			return ack
 		}
 		kept, freed := send("kept"), send("freed")
-		_, err = forwarded.CancelAndFreeID(t.Context(), "t", 0, freed.Ticket)
-		require.ErrorIs(t, err, protocol.Unsupported)
 		done, err := forwarded.CancelScheduled(t.Context(), "t", 0, kept.Ticket)
 		require.True(t, done, err)
-
-		c.Nodes[2].Stop()
-		last.Level = meta.CurrentLevel
-		c.Nodes[2].Start()
-		c.Settle()
 		done, err = forwarded.CancelAndFreeID(t.Context(), "t", 0, freed.Ticket)
 		require.True(t, done, err)
 		c.Transfer("t", 0, c.Nodes[0])

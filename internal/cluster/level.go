@@ -6,8 +6,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
-	"github.com/millrace-mq/millrace/internal/format/nodefile"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -97,22 +95,13 @@ func (n *Node) checkLevel(level meta.Level, absent absence) error {
 		Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
 }
 
-// minLevel returns the level below which other nodes are refused. A node that joins, or that missed the end of the
-// upgrade, has nothing in its directory that keeps an older release from starting. Once transactions are in use, such a
-// release would copy and deliver aborted messages.
-//
-// The metadata does not show whether the logs hold workflow steps that 0.6.0 would misread, merged segments that 0.7.0
-// cannot follow, or records of later levels. So a joining node must have the level that the cluster has reached in any case.
-func (n *Node) minLevel(joining bool) (level meta.Level) {
-	if highest := n.upgrade.highest(); joining && highest >= meta.LevelStepPlacement {
-		return min(highest, nodefile.RefusedLevel)
+// minLevel returns the level below which other nodes are refused. A node that joins has nothing in its directory that
+// keeps an older release from starting, so it must have the level that the cluster has reached.
+func (n *Node) minLevel(joining bool) meta.Level {
+	if joining {
+		return min(n.upgrade.highest(), meta.CurrentLevel)
 	}
-	n.read(func(s *meta.State) {
-		if s.Topic(txncall.Topic) != nil {
-			level = meta.LevelOpenTransactions
-		}
-	})
-	return level
+	return meta.BaseLevel
 }
 
 // RequireLevel implements clusterapi.LevelGate. It refuses a request that needs features which some member lacks.

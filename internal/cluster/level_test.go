@@ -15,9 +15,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestNewCommandsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
+func TestNewFeaturesWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		last := peer.Build{Release: "old"}
+		last := peer.Build{Release: "old", Level: meta.BaseLevel}
 		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
 			if n.Index == 2 {
 				o.Build = last
@@ -26,8 +26,7 @@ func TestNewCommandsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 		first, old := c.Nodes[0], c.Nodes[2]
 		create(t, c.Client(), "orders", 1)
 		require.Equal(t, "old", first.Status("").Nodes[2].Version)
-		id, p := placementOf(t, first, "orders")
-		err := first.Member.Propose(t.Context(), meta.Command{Reassign: []meta.Move{{PartitionID: id, Version: p.Version, Nodes: idsOf(first)}}})
+		err := useNewFeature(first)
 		require.ErrorIs(t, err, protocol.Unsupported)
 		require.ErrorContains(t, err, old.Addr)
 
@@ -36,25 +35,24 @@ func TestNewCommandsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 			require.NoError(t, first.Client().Ask(t.Context(), protocol.OpPreflight, "", &rpc.Preflight{}, &reply))
 			return meta.Level(reply.Level)
 		}
-		require.Zero(t, level())
+		require.Equal(t, meta.BaseLevel, level())
 		err = first.Client().Ask(t.Context(), protocol.OpPreflight, "", rpc.PreflightOf(protocol.OpTransact, 0, nil), nil)
 		require.ErrorIs(t, err, protocol.BadRequest, "a transaction's rights cannot be checked in advance")
 
 		old.Stop()
 		c.Settle()
-		require.Zero(t, level(), "a node that is down may return with its old version")
+		require.Equal(t, meta.BaseLevel, level(), "a node that is down may return with its old version")
 		last = peer.Build{Release: "new", Level: meta.CurrentLevel}
 		old.Start()
 		c.Settle()
 		require.Equal(t, meta.CurrentLevel, level())
 		require.Equal(t, "new", first.Status("").Nodes[2].Version)
-		reassign(t, first, "orders", meta.Move{Nodes: idsOf(first)})
-		awaitMoved(c, "orders")
+		require.NoError(t, useNewFeature(first))
 	})
 }
 
 func TestLevelWaitsForEveryMemberAndSurvivesRestarts(t *testing.T) {
-	const old = meta.LevelSnooze - 1
+	const old = meta.BaseLevel
 	levels := map[int]meta.Level{}
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		first, second, last := c.Nodes[0], c.Nodes[1], c.Nodes[2]
@@ -66,27 +64,27 @@ func TestLevelWaitsForEveryMemberAndSurvivesRestarts(t *testing.T) {
 		last.Stop()
 		for _, n := range c.Nodes[:2] {
 			n.Stop()
-			startAt(n, meta.LevelSnooze)
+			startAt(n, meta.CurrentLevel)
 			require.True(t, n.Member.CaughtUp())
 			require.Equal(t, old, n.Member.Level(), "a member has not been seen")
 		}
-		startAt(last, meta.LevelSnooze)
+		startAt(last, meta.CurrentLevel)
 		for _, n := range c.Nodes {
-			require.Equal(t, meta.LevelSnooze, n.Member.Level())
+			require.Equal(t, meta.CurrentLevel, n.Member.Level())
 		}
 
 		last.Kill()
 		first.Kill()
 		first.Start()
-		require.Equal(t, meta.LevelSnooze, first.Member.Level(), "the upgrade is remembered")
+		require.Equal(t, meta.CurrentLevel, first.Member.Level(), "the upgrade is remembered")
 		joined := c.NewNode()
-		startAt(joined, meta.LevelSnooze)
-		require.Equal(t, meta.LevelSnooze, joined.Member.Level(), "a new member is told")
+		startAt(joined, meta.CurrentLevel)
+		require.Equal(t, meta.CurrentLevel, joined.Member.Level(), "a new member is told")
 
 		startAt(last, old)
 		last.Stop()
 		second.Kill()
-		startAt(second, meta.LevelSnooze)
+		startAt(second, meta.CurrentLevel)
 		require.Equal(t, old, second.Member.Level(), "a member that went back is remembered")
 	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
 		o.Build = peer.Build{Level: max(old, levels[n.Index])}
@@ -94,7 +92,7 @@ func TestLevelWaitsForEveryMemberAndSurvivesRestarts(t *testing.T) {
 }
 
 func TestLevelWaitsForTheCurrentListOfMembers(t *testing.T) {
-	level := meta.LevelSnooze - 1
+	level := meta.BaseLevel
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		c.Nodes[0].Stop()
 		c.Settle()
@@ -106,40 +104,13 @@ func TestLevelWaitsForTheCurrentListOfMembers(t *testing.T) {
 		for _, n := range c.Nodes[1:] {
 			n.Stop()
 		}
-		level = meta.LevelSnooze
+		level = meta.CurrentLevel
 		for _, n := range founders {
 			n.Start()
 		}
 		for range 1000 {
-			require.Less(t, founders[0].Member.Level(), meta.LevelSnooze, "old members joined while it was down")
+			require.Less(t, founders[0].Member.Level(), meta.CurrentLevel, "old members joined while it was down")
 			time.Sleep(10 * time.Millisecond)
 		}
 	}, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = peer.Build{Level: level} }})
-}
-
-func TestOnlyAnOldCoordinatorCannotTellWhetherGroupsAreComplete(t *testing.T) {
-	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		cl := c.Nodes[0].Client()
-		c.Transfer("", 0, c.Nodes[2])
-		c.Settle()
-		_, err := cl.GroupsIncomplete(t.Context())
-		require.ErrorIs(t, err, protocol.Unsupported)
-		for _, err := range cl.Groups(t.Context()) {
-			require.NoError(t, err)
-		}
-		_, err = cl.DescribeGroup(t.Context(), "g")
-		require.NoError(t, err)
-
-		for _, coordinator := range c.Nodes[:2] {
-			c.Transfer("", 0, coordinator)
-			c.Settle()
-			incomplete, err := cl.GroupsIncomplete(t.Context())
-			require.NoError(t, err)
-			require.False(t, incomplete)
-		}
-	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-		if n.Index == 2 {
-			o.Build = peer.Build{Release: "0.2.0", Level: meta.LevelMoves}
-		}
-	}})
 }

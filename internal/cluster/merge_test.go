@@ -14,9 +14,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -167,43 +164,6 @@ func TestTableKeepsFewSegmentsOnEveryNode(t *testing.T) {
 		k.requireOnEveryNode()
 		k.requireFewSegments()
 	})
-}
-
-func TestSegmentsAreMergedOnlyOnceTheUpgradeIsComplete(t *testing.T) {
-	const rounds = 30
-	held := peer.Build{Level: meta.LevelMerging, Hold: meta.LevelMerging - 1}
-	next := held
-	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		restart := func(b peer.Build, nodes ...*clustertest.Node) {
-			next = b
-			for _, n := range nodes {
-				n.Stop()
-				n.Start()
-				c.Settle()
-			}
-		}
-		k := newTable(t, c)
-		k.update(rounds)
-		unmerged := slices.Min(k.segments())
-		require.Greater(t, unmerged, rounds)
-
-		// One node returns to the earlier release, and the others are no longer held.
-		restart(peer.Build{Level: held.Hold}, c.Nodes[0])
-		restart(newBuild, c.Nodes[1:]...)
-		c.Transfer("table", 0, c.Nodes[1])
-		k.update(2)
-		before := slices.Min(k.segments())
-		require.Greater(t, before, unmerged)
-
-		// Nothing is published from here on.
-		restart(newBuild, c.Nodes[0])
-		testenv.Sleep(time.Minute)
-		require.Less(t, slices.Max(k.segments()), before)
-		c.Advance(25 * time.Hour) // each new leader has begun the grace period of some segments
-		testenv.Sleep(time.Minute)
-		k.requireFewSegments()
-		k.requireOnEveryNode()
-	}, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = next }})
 }
 
 func TestLeaderWithOtherBoundariesIsFollowed(t *testing.T) {

@@ -96,7 +96,8 @@ func (o *Options) complete() {
 // without membership, such as to join. A silent node counts as down after 40 % of the election timeout.
 func (o *Options) peer(cluster uint64, self meta.NodeID) peer.Options {
 	return peer.Options{Cluster: cluster, Self: self, Addr: o.Peer, Seeds: o.Seeds, Build: o.Build, Process: o.process, Secrets: o.Secrets, TLS: o.TLS, TLSOptional: o.TLSOptional, Auth: o.Auth,
-		Timeout: o.ElectionTimeout * 2 / 5, Dial: o.Dial, Recent: o.recent, NoTunnel: o.NoTunnel, Log: o.Log}
+		Timeout: o.ElectionTimeout * 2 / 5, Dial: o.Dial, Recent: o.recent, NoTunnel: o.NoTunnel, Log: o.Log,
+		MinLevel: func(bool) meta.Level { return meta.BaseLevel }}
 }
 
 // Node is this process as a member of a cluster. Package internal/node starts and stops it.
@@ -141,7 +142,8 @@ type Node struct {
 	joined sync.WaitGroup
 }
 
-// New reads the identity of a member's data directory. It opens no log and no connection.
+// New reads the identity of a member's data directory. It opens no log. It writes, and connects to other
+// nodes, only for a directory below meta.BaseLevel; see raiseForStart.
 func New(o Options) (*Node, error) {
 	o.complete()
 	if err := cmp.Or(refuseRemoved(o.Disk), refuseDuplicate(o.Disk)); err != nil {
@@ -157,9 +159,12 @@ func New(o Options) (*Node, error) {
 	if err := refuseSuperseded(o.Disk); err != nil {
 		return nil, err
 	}
+	o.loadRecentIPs()
+	if err := o.raiseForStart(self, f); err != nil {
+		return nil, err
+	}
 	n := &Node{options: o, log: o.Log, self: self, bootstrap: f}
 	n.upgrade.load(f)
-	o.loadRecentIPs()
 	network := o.peer(f.peerID(), self)
 	network.Supersedes, network.OnSuperseded, network.OnCopy = f.superseded(), n.lockOut, n.yield
 	network.MinLevel = n.minLevel

@@ -290,7 +290,7 @@ func planRecovery(survivors []*survivor) (*recoveryPlan, error) {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	p.next = &bootstrapState{Cluster: self.bootstrap.Cluster, Replica: 1,
+	p.next = &bootstrapState{Cluster: self.bootstrap.Cluster, Replica: 1, Reached: meta.BaseLevel,
 		Genesis: state.Recover(self.bootstrap.Genesis, rand.Uint64()|1, self.node, access.Table, func(id meta.PartitionID) meta.LogEnd { return ends[id] })}
 	for _, s := range survivors {
 		// The kept copies may come from any survivor, so they may depend on the highest level that any has used.

@@ -46,6 +46,9 @@ func (f *bootstrapState) keptDir() string { return fmt.Sprintf("before-recovery-
 func (p *recoveryPlan) carryOut(ctx context.Context, now func() int64) error {
 	self := p.survivors[0]
 	disk := self.Disk
+	if err := self.bootstrap.raise(disk); err != nil {
+		return err
+	}
 	if err := disk.RemoveAll(stagingDir); err != nil {
 		return err
 	}
@@ -137,14 +140,14 @@ func (nopCloser) Close() error { return nil }
 // aside, moves the copied partitions into place, and prepares each log for its new Raft group. It then clears the
 // Unfinished mark, which lets the node start. The caller holds the directory's lock.
 func finishRecovery(disk vfs.FS, f *bootstrapState, now func() int64) error {
+	if err := f.raise(disk); err != nil { // an older release may have begun the recovery
+		return err
+	}
 	store, err := storage.OpenStore(lockedFS{disk}, storage.StoreOptions{Now: now, JournalBytes: -1})
 	if err != nil {
 		return err
 	}
-	err = store.RaiseFormat() // the other survivors may have had it raised
-	if err == nil {
-		err = replaceDirectories(store, f)
-	}
+	err = replaceDirectories(store, f)
 	if err == nil {
 		err = continueLogs(store, f.Genesis.Topics)
 	}

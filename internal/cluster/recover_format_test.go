@@ -1,13 +1,17 @@
 package cluster
 
 import (
+	"errors"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -23,66 +27,55 @@ func TestFoundingOfARecoveredClusterIsRead(t *testing.T) {
 	require.EqualValues(t, 1, p.Epoch)
 	require.Equal(t, self, p.Replicas[0].Node)
 	require.Greater(t, meta.FirstTerm(p.Replicas[0].ID), uint32(1024))
-
-	_, _, err = storage.ReadSealed(disk, clusterFile, clusterFileKind, 1)
-	require.ErrorIs(t, err, storage.ErrNewer, "an older version would connect to the former members")
 }
 
-func TestFoundingAfterTheUpgradeFrom050IsRead(t *testing.T) {
-	disk, err := vfs.OS(system.DependOnFixture(t, "testdata/upgraded"))
-	require.NoError(t, err)
-	defer disk.Close()
-	_, f, err := readIdentity(disk)
-	require.NoError(t, err)
-	require.Equal(t, meta.LevelOpenTransactions, f.Reached)
-
-	_, _, err = storage.ReadSealed(disk, clusterFile, clusterFileKind, 2)
-	require.ErrorIs(t, err, storage.ErrNewer, "release 0.5.0 would deliver aborted messages")
+// identityOf returns a disk with the files NODE and CLUSTER of a fixture, each also as its previous copy.
+func identityOf(t *testing.T, fixture string) *vfs.Mem {
+	dir := system.DependOnFixture(t, "testdata/"+fixture)
+	disk := vfs.NewMem()
+	for _, name := range []string{"NODE", clusterFile} {
+		content, err := os.ReadFile(filepath.Join(dir, name))
+		require.NoError(t, err)
+		require.NoError(t, sealed.WriteFile(disk, name, content))
+		require.NoError(t, sealed.WriteFile(disk, name+".prev", content))
+	}
+	require.NoError(t, disk.SyncDir("."))
+	return disk
 }
 
-func TestFoundingOfLevel9IsReadAndKeepsRelease090Out(t *testing.T) {
-	requireFoundingKeepsOut(t, "testdata/level9", 9, 6)
+// The newest versions of CLUSTER that the releases 0.8.0 and 0.9.0 read.
+const newestOf080, newestOf090 = 5, 6
+
+func admits(disk vfs.FS, newest int) bool {
+	return sealed.EitherIsBelow(disk, clusterFile, clusterFileKind, newest+1)
 }
 
-func TestFoundingOfLevel8IsReadAndKeepsRelease080Out(t *testing.T) {
-	requireFoundingKeepsOut(t, "testdata/level8", 8, 5)
-}
+func TestFoundingOfEachLevelIsReadAndRaised(t *testing.T) {
+	for fixture, reached := range map[string]meta.Level{"upgraded": 5, "level6": 6, "level7": 7, "level8": 8, "level9": 9} {
+		disk := identityOf(t, fixture)
+		_, f, err := readIdentity(disk)
+		require.NoError(t, err)
+		require.Equal(t, reached, f.Reached)
 
-func TestFoundingOfLevel7IsReadAndKeepsRelease070Out(t *testing.T) {
-	requireFoundingKeepsOut(t, "testdata/level7", meta.LevelMerging, 4)
-}
-
-// requireFoundingKeepsOut requires that a fixture has reached a level, and that CLUSTER exceeds a format from that level on.
-func requireFoundingKeepsOut(t *testing.T, fixture string, reached meta.Level, olderFormat int) {
-	disk, err := vfs.OS(system.DependOnFixture(t, fixture))
-	require.NoError(t, err)
-	defer disk.Close()
-	_, f, err := readIdentity(disk)
-	require.NoError(t, err)
-	require.Equal(t, reached, f.Reached)
-
-	for level, want := range map[meta.Level]error{reached - 1: nil, reached: storage.ErrNewer} {
-		written := vfs.NewMem()
-		f.Reached = level
-		require.NoError(t, writeBootstrapState(written, f))
-		_, _, err = storage.ReadSealed(written, clusterFile, clusterFileKind, olderFormat)
-		require.ErrorIs(t, err, want)
+		require.NoError(t, RaiseDirectory(disk))
+		_, f, err = readIdentity(disk)
+		require.NoError(t, err)
+		require.Equal(t, max(reached, meta.BaseLevel), f.Reached)
+		require.NoError(t, writeBootstrapState(disk, f))
+		require.False(t, admits(disk, newestOf080), fixture)
+		require.Equal(t, reached < 9, admits(disk, newestOf090), fixture)
 	}
 }
 
-func TestFoundingOfLevel6IsReadAndKeepsRelease060Out(t *testing.T) {
-	disk, err := vfs.OS(system.DependOnFixture(t, "testdata/level6"))
-	require.NoError(t, err)
-	defer disk.Close()
-	_, f, err := readIdentity(disk)
-	require.NoError(t, err)
-	require.Equal(t, meta.LevelStepPlacement, f.Reached)
-
-	for level, want := range map[meta.Level]error{5: nil, 6: storage.ErrNewer} {
-		written := vfs.NewMem()
-		f.Reached = level
-		require.NoError(t, writeBootstrapState(written, f))
-		_, _, err = storage.ReadSealed(written, clusterFile, clusterFileKind, 3)
-		require.ErrorIs(t, err, want)
+func TestAPowerCutWhileRaisingIsMadeUpFor(t *testing.T) {
+	for step, done := 1, false; !done; step++ {
+		disk := identityOf(t, "level7")
+		done = RaiseDirectory(vfs.Fault(disk, vfs.FailFrom(step, errors.New("power cut")))) == nil
+		for seed := range uint64(16) {
+			image := disk.Crash(rand.New(rand.NewPCG(seed, 1)))
+			require.False(t, done && admits(image, newestOf080), "step %d", step)
+			require.NoError(t, RaiseDirectory(image))
+			require.False(t, admits(image, newestOf080), "step %d", step)
+		}
 	}
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -179,20 +178,6 @@ func TestANodeThatCrashesWhileItInstallsASnapshotRemovesDeletedTopics(t *testing
 		c.Heal()
 		c.Settle()
 	}, clustertest.Options{Fault: fault})
-}
-
-func TestTheMetadataLogStaysWholeWhileANodeCannotReadSnapshots(t *testing.T) {
-	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		c.Transfer("", 0, c.Nodes[0])
-		create(t, c.Client(), "orders", 1)
-		c.Nodes[2].Kill()
-		growMetadata(t, c.Nodes[0], 1)
-		require.Empty(t, metadataFiles(t, c.Nodes[0], state.Suffix))
-	}, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-		if n.Index == 2 {
-			o.Build = peer.Build{Release: "old"}
-		}
-	}})
 }
 
 func TestRecoveryReadsATrimmedMetadataLog(t *testing.T) {

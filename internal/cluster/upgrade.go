@@ -17,7 +17,7 @@ import (
 
 var _ clusterapi.Upgrader = (*Node)(nil)
 
-// upgrade is what a node remembers of the cluster's level. Both levels are at least meta.AssumedLevel.
+// upgrade is what a node remembers of the cluster's level. Both levels are at least meta.BaseLevel.
 type upgrade struct {
 	stored    atomic.Uint32 // bootstrapState.Level as it is on disk
 	reached   atomic.Uint32 // bootstrapState.Reached as it is on disk
@@ -25,11 +25,10 @@ type upgrade struct {
 	changed   signal        // a member was seen, or this node has caught up
 }
 
-// load takes the two levels from the content of the CLUSTER file. Older releases wrote neither, so meta.AssumedLevel is
-// the minimum.
+// load takes the two levels from the content of the CLUSTER file. A recovery leaves Level at 0.
 func (u *upgrade) load(f *bootstrapState) {
-	u.stored.Store(uint32(max(f.Level, meta.AssumedLevel)))
-	u.reached.Store(uint32(max(f.Reached, meta.AssumedLevel)))
+	u.stored.Store(uint32(max(f.Level, meta.BaseLevel)))
+	u.reached.Store(uint32(f.Reached))
 }
 
 // levels returns the two levels in this node's CLUSTER file. stored is the level that all members were last known to
@@ -153,7 +152,6 @@ func (n *Node) keepLevel() {
 func (n *Node) storeLevel() error {
 	stored, before := n.upgrade.levels()
 	level, _ := n.lowestLevel(asLastSeen)
-	level = max(level, meta.AssumedLevel)
 	reached := max(level, n.upgrade.highest())
 	if level == stored && reached == before {
 		return nil

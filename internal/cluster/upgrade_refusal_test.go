@@ -1,7 +1,9 @@
 package cluster_test
 
 import (
-	"errors"
+	"regexp"
+	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -9,37 +11,98 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/storage/sealed"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-func TestRelease050IsKeptOutOnceTheUpgradeIsComplete(t *testing.T) {
+// admits reports whether a release that reads CLUSTER up to a version can read either copy of it on a node.
+func admits(n *clustertest.Node, newest int) bool {
+	return sealed.EitherIsBelow(n.Disk, "CLUSTER", "cluster", newest+1)
+}
+
+// leaveAsRelease080 gives a stopped node the CLUSTER file that release 0.8.0 would have left.
+func leaveAsRelease080(t *testing.T, n *clustertest.Node) {
+	body, _, err := sealed.Read(n.Disk, "CLUSTER", "cluster", 6)
+	require.NoError(t, err)
+	body = regexp.MustCompile(`"(level|reached)":8`).ReplaceAll(body, []byte(`"$1":7`))
+	for range 2 {
+		require.NoError(t, sealed.Write(n.Disk, "CLUSTER", "cluster", 5, body))
+	}
+}
+
+func TestRelease090IsKeptOutOnceTheUpgradeIsComplete(t *testing.T) {
 	upgrading(t, func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node)) {
-		requireRefused := func(refused bool) {
+		requireAdmitted := func(want bool) {
 			t.Helper()
 			for _, n := range c.Nodes {
-				for _, name := range []string{"CLUSTER", "CLUSTER.prev"} {
-					_, _, err := sealed.Read(n.Disk, name, "cluster", 2)
-					require.Equal(t, refused, errors.Is(err, sealed.ErrNewer), "node %d: %v", n.Index, err)
-				}
+				require.Equal(t, want, admits(n, 6), "node %d", n.Index)
 			}
 		}
-		restart(peer.Build{Level: 5, Hold: 4}, c.Nodes...)
-		requireRefused(false)
+		restart(heldBuild, c.Nodes...)
+		requireAdmitted(true)
 		restart(newBuild, c.Nodes...)
-		requireRefused(true)
+		requireAdmitted(false)
 		restart(newBuild, c.NewNode())
-		requireRefused(true)
+		requireAdmitted(false)
+	})
+}
 
-		// This stands for a member that was down when the upgrade completed, and so has the older format.
-		first, old := c.Nodes[0], c.Nodes[2]
-		_, err := first.Client().NewTransactionalProducer(t.Context(), "billing")
-		require.NoError(t, err)
-		restart(peer.Build{Level: 4}, old)
-		require.False(t, old.Member.CaughtUp())
-		require.Equal(t, newBuild.Level, first.Member.Level())
-		restart(newBuild, old)
-		require.True(t, old.Member.CaughtUp())
+func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
+	next := oldBuild
+	var changed []string
+	var full atomic.Bool
+	fault := func(n *clustertest.Node, op vfs.Op) error {
+		if n.Index != 0 || op.Kind != vfs.OpCreate && op.Kind != vfs.OpWrite || !full.Load() {
+			return nil
+		}
+		changed = append(changed, op.Name)
+		return syscall.ENOSPC
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		create(t, c.Client(), "orders", 1)
+		first := c.Nodes[0]
+		first.Stop()
+		leaveAsRelease080(t, first)
+		next = heldBuild
+		full.Store(true)
+		require.ErrorIs(t, first.TryStart(), cluster.ErrOldCluster)
+		require.Empty(t, changed)
+
+		for _, n := range c.Others(first) {
+			n.Stop()
+			leaveAsRelease080(t, n)
+		}
+		require.ErrorContains(t, first.TryStart(), "free some space")
+		require.Equal(t, []string{"CLUSTER.tmp"}, changed)
+		require.True(t, admits(first, 5))
+
+		full.Store(false)
+		for _, n := range c.Nodes {
+			n.Start()
+			require.False(t, admits(n, 5))
+		}
+		c.Settle()
+		requireUpgrade(t, clusterinfo.UpgradeHeld, true, c.Nodes...)
+	}, clustertest.Options{Fault: fault, Cluster: func(_ *clustertest.Node, o *cluster.Options) {
+		o.Build = next
+		if next == heldBuild {
+			o.Seeds = nil // only the metadata log has the addresses
+		}
+	}})
+}
+
+func TestAMemberBelowTheBaseLevelIsRefused(t *testing.T) {
+	upgrading(t, func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node)) {
+		last := c.Nodes[2]
+		for _, tooOld := range []peer.Build{{Level: meta.BaseLevel - 1}, {Level: meta.BaseLevel, Hold: meta.BaseLevel - 1}} {
+			restart(tooOld, last)
+			require.False(t, last.Member.CaughtUp())
+			require.Equal(t, meta.BaseLevel, c.Nodes[0].Member.Level())
+		}
+		restart(oldBuild, last)
+		require.True(t, last.Member.CaughtUp())
 	})
 }
 
@@ -49,14 +112,9 @@ func TestAnOlderReleaseJoinsOnlyUntilTheUpgradeIsComplete(t *testing.T) {
 		joining  meta.Level
 		admitted bool
 	}{
-		{peer.Build{Level: 6, Hold: 5}, 5, true},
-		{peer.Build{Level: 6}, 5, false},
-		{peer.Build{Level: 7, Hold: 6}, 6, true},
-		{peer.Build{Level: 7}, 6, false},
-		{peer.Build{Level: 8, Hold: 7}, 7, true},
-		{peer.Build{Level: 8}, 7, false},
-		{peer.Build{Level: 9, Hold: 8}, 8, true},
-		{peer.Build{Level: 9}, 8, false},
+		{heldBuild, meta.BaseLevel - 1, false},
+		{heldBuild, meta.BaseLevel, true},
+		{newBuild, meta.BaseLevel, false},
 	} {
 		next := test.members
 		run(t, func(t *testing.T, c *clustertest.Cluster) {

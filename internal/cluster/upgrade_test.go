@@ -13,17 +13,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
-	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 var (
-	oldBuild  = peer.Build{Level: meta.AssumedLevel}
-	heldBuild = peer.Build{Level: meta.CurrentLevel, Hold: meta.AssumedLevel}
+	oldBuild  = peer.Build{Level: meta.BaseLevel}
+	heldBuild = peer.Build{Level: meta.CurrentLevel, Hold: meta.BaseLevel}
 	newBuild  = peer.Build{Level: meta.CurrentLevel}
 )
 
-// upgrading runs a test on a cluster of release 0.3.0 with the topic orders.
+// upgrading runs a test on a cluster of release 0.9.0 with the topic orders.
 func upgrading(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node))) {
 	upgradingWith(t, nil, test)
 }
@@ -45,10 +44,7 @@ func upgradingWith(t *testing.T, fault func(*clustertest.Node, vfs.Op) error, te
 	}, clustertest.Options{Fault: fault, Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = next }})
 }
 
-func useNewFeature(n *clustertest.Node) error {
-	_, err := n.Broker.Alter("orders", protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 1000}})
-	return err
-}
+func useNewFeature(n *clustertest.Node) error { return n.Member.RequireLevel(meta.CurrentLevel) }
 
 func requireUpgrade(t *testing.T, state clusterinfo.UpgradeState, canReturn bool, nodes ...*clustertest.Node) {
 	t.Helper()
@@ -71,13 +67,12 @@ func TestAnUpgradeIsHeldUntilTheLastNodeLetsGo(t *testing.T) {
 		restart(heldBuild, last)
 		requireUpgrade(t, clusterinfo.UpgradeHeld, true, c.Nodes...)
 		for _, n := range c.Nodes {
-			require.Equal(t, meta.AssumedLevel, n.Member.Level())
+			require.Equal(t, meta.BaseLevel, n.Member.Level())
 			require.ErrorContains(t, useNewFeature(n), "the upgrade is held on node "+last.Addr)
 		}
 		last.Kill()
 		restart(newBuild, c.Nodes[:2]...)
 		require.ErrorContains(t, useNewFeature(first), last.Addr+" is down")
-		require.NoError(t, first.Member.RequireLevel(meta.AssumedLevel))
 
 		restart(newBuild, last)
 		requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes...)
@@ -108,7 +103,7 @@ func TestANodeThatMissedTheEndOfAnUpgradePromisesNoWayBack(t *testing.T) {
 }
 
 func TestInitKeepsTheUpgradeStateOfAStandaloneBroker(t *testing.T) {
-	for hold, want := range map[string]clusterinfo.UpgradeState{"0.3.0": clusterinfo.UpgradeHeld, "": clusterinfo.UpgradeComplete} {
+	for hold, want := range map[string]clusterinfo.UpgradeState{"0.9.0": clusterinfo.UpgradeHeld, "": clusterinfo.UpgradeComplete} {
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.New(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = heldBuild }})
 			n, now := c.NewNode(), func() int64 { return time.Now().UnixNano() }

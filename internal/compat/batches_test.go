@@ -29,16 +29,16 @@ func requireKafkaHeaders(t *testing.T, offset uint64, got protocol.Headers) {
 
 func TestStoredKafkaBatchesOpenWhole(t *testing.T) {
 	eachArchiveWithRelease(t, "0.6.0", "batches", func(t *testing.T, r Release, dir string) {
-		requireKafkaBatches(t, dir, formatsOf(r).node, formatsOf(r).node)
+		requireKafkaBatches(t, dir, formatsOf(r).node)
 	})
 	testenv.Run(t, func(t *testing.T) {
 		dir := unpack(t, "batches")
 		afterStop(t, dir)
-		requireKafkaBatches(t, dir, 1, 5)
+		requireKafkaBatches(t, dir, 1)
 	})
 }
 
-func requireKafkaBatches(t *testing.T, dir string, format, restoredFormat int) {
+func requireKafkaBatches(t *testing.T, dir string, format int) {
 	stored, restored := filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))
 	requireSound(t, stored, format)
 	requireSound(t, restored, restoredFormat)

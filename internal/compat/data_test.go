@@ -68,10 +68,13 @@ func fixturesSince030(names ...string) (list []fixture) {
 
 // formats are those that a release writes once its upgrade is complete.
 type formats struct {
-	node    int // of NODE in a standalone broker's or a restored directory
+	node    int // of NODE in a standalone broker's directory
 	cluster int // of CLUSTER
 	backup  int
 }
+
+// restoredFormat is that of NODE in a directory restored from a backup of release 0.9.0 or an earlier one.
+const restoredFormat = 8
 
 // formatsOf returns zeros for a release before 0.6.0, which wrote the oldest formats that the features in use allowed.
 func formatsOf(r Release) formats {
@@ -88,7 +91,7 @@ func formatsOf(r Release) formats {
 	return formats{}
 }
 
-// standaloneFormat returns the format of NODE that a release gives to a standalone broker or a restored directory.
+// standaloneFormat returns the format of NODE that a release gives to a standalone broker.
 func standaloneFormat(r Release, ofFeatures int) int { return cmp.Or(formatsOf(r).node, ofFeatures) }
 
 // eachArchive runs a test on an unpacked archive of each release since a version, just after it was written.
@@ -437,9 +440,9 @@ func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 
 func TestBackupsOfTheReleaseRestore(t *testing.T) {
 	for _, f := range backupFixtures {
-		format, nodeFormat := 2, 4
+		format := 2
 		if f.formats != (formats{}) {
-			format, nodeFormat = f.formats.backup, f.formats.node
+			format = f.formats.backup
 		} else if slices.Contains(clusterFixtures, f) {
 			format = 3
 		}
@@ -454,7 +457,7 @@ func TestBackupsOfTheReleaseRestore(t *testing.T) {
 				require.NoError(t, os.RemoveAll(data))
 
 				restoreInto(t, archive, data)
-				requireSound(t, data, nodeFormat)
+				requireSound(t, data, restoredFormat)
 				if !slices.Contains(clusterFixtures, f) { // only the backup of a cluster includes the users
 					require.NoError(t, os.WriteFile(filepath.Join(data, "ACCESS"), users, 0o600))
 				}

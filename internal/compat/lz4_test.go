@@ -66,9 +66,10 @@ func requireLZ4Flag(t *testing.T, b *brokertest.Broker, name string) {
 
 func requireLZ4Data(t *testing.T, dir string, format int) {
 	data, restored := filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))
+	requireSound(t, data, format)
+	requireSound(t, restored, restoredFormat)
 	testenv.Sleep(10 * time.Minute) // the delayed batch is due
 	for _, data := range []string{data, restored} {
-		requireSound(t, data, format)
 		require.Subset(t, storedLayouts(t, data), []protocol.Layout{protocol.LayoutLZ4, protocol.LayoutLZ4Sparse})
 		b := testenv.Start(t, brokertest.Options{Dir: data})
 		c := b.Client()

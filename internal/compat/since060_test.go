@@ -139,7 +139,7 @@ func TestBackupsOfUnfinishedWorkRestore(t *testing.T) {
 					requireBackupFormat(t, filepath.Join(dir, "backup.tar"), formatsOf(r).backup)
 					args := strings.Fields(source)
 					data := restore(t, filepath.Join(dir, args[0]), args[1:]...)
-					requireSound(t, data, formatsOf(r).node)
+					requireSound(t, data, restoredFormat)
 					requireChunks(t, data, "topics/reports-0.*/0")
 					require.Len(t, glob(t, data, "topics", "transfers-*"), len(rounds))
 					if r.Since("0.8.0") {

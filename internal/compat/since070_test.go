@@ -45,8 +45,10 @@ func finishBacklog(t *testing.T, c *client.Client) {
 func TestFiltersOfTheReleaseContinueTheirBacklog(t *testing.T) {
 	t.Run("checkpoint", func(t *testing.T) {
 		eachArchiveWithRelease(t, "0.7.0", "unexamined", func(t *testing.T, r Release, dir string) {
-			for _, data := range []string{filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))} {
-				requireSound(t, data, formatsOf(r).node)
+			stored, restored := filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))
+			requireSound(t, stored, formatsOf(r).node)
+			requireSound(t, restored, restoredFormat)
+			for _, data := range []string{stored, restored} {
 				requireUnexamined(t, data)
 				require.NotEmpty(t, glob(t, data, "topics", "backlog.*", "0", "*.state"))
 				finishBacklog(t, testenv.Start(t, brokertest.Options{Dir: data}).Client())

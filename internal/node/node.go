@@ -19,7 +19,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -126,14 +125,10 @@ func Start(o Options) (*Node, error) {
 // logHold logs whether upgrade.hold is in effect. It warns if the data has already been upgraded beyond that release.
 func (n *Node) logHold() {
 	o := &n.Options.Broker
-	hold, _ := releases.Find(o.UpgradeHold)
-	level := clusterapi.Of(n.Broker).Level()
 	switch {
 	case o.UpgradeHold == "" || o.Log == nil:
 	case clusterapi.Of(n.Broker).UpgradeState() == clusterinfo.UpgradeComplete:
 		o.Log.Warn("upgrade.hold has no effect: the upgrade was already complete, and the data cannot return", "release", o.UpgradeHold)
-	case level > hold.Level:
-		o.Log.Warn("the data cannot return to the release in upgrade.hold, so the upgrade is held at a later one", "release", o.UpgradeHold, "held_at", releases.At(level).Version)
 	default:
 		o.Log.Info("the upgrade is held: newer features are refused", "release", o.UpgradeHold)
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/textfile"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -58,16 +57,10 @@ func createFirstAdmin(cfg *config.Config, bo *broker.Options) error {
 	if err != nil {
 		return err
 	}
-	hold, err := meta.HoldLevel(bo.UpgradeHold)
-	if err != nil {
-		return err
-	}
-	// Store the SHA-512 keys only if the release that upgrade.hold names can read them.
-	storesSHA512 := hold == 0 || hold >= meta.LevelKafkaAccess
 	return g.Change(func(t *auth.Table) (*auth.Table, error) {
 		next, _, err := t.PutUser(firstAdmin, &request, bo.Now())
-		if err != nil || !storesSHA512 {
-			return next, err
+		if err != nil {
+			return nil, err
 		}
 		return next.PutKeys(firstAdmin, scram.Keys(both.Keys), bo.Now())
 	})

@@ -41,15 +41,12 @@ func TestFounderCreatesTheFirstAdminOnce(t *testing.T) {
 	require.NoError(t, createFirstAdmin(cfg, bo), "a repetition after a crash keeps the admin")
 }
 
-func TestFirstAdminHasSHA512UnlessTheHeldReleaseCannotReadIt(t *testing.T) {
+func TestFirstAdminHasSHA512Keys(t *testing.T) {
 	cfg := config.Default()
 	cfg.Cluster.AdminPasswordFile = writeSecret(t, "password", "s3cret\n")
-	for hold, want := range map[string]bool{"": true, "0.7.0": true, "0.6.0": false} {
-		bo := &broker.Options{FS: vfs.NewMem(), Now: func() int64 { return 1 }, Log: slog.New(slog.DiscardHandler), UpgradeHold: hold}
-		require.NoError(t, createFirstAdmin(cfg, bo))
-		g, err := guard.Open(bo.FS, bo.Now, bo.Log)
-		require.NoError(t, err)
-		keys := g.Table().Users()[0].Keys(scram.Mechanism512)
-		require.Equal(t, want, keys.StoredKey != "", hold)
-	}
+	bo := &broker.Options{FS: vfs.NewMem(), Now: func() int64 { return 1 }, Log: slog.New(slog.DiscardHandler)}
+	require.NoError(t, createFirstAdmin(cfg, bo))
+	g, err := guard.Open(bo.FS, bo.Now, bo.Log)
+	require.NoError(t, err)
+	require.NotEmpty(t, g.Table().Users()[0].Keys(scram.Mechanism512).StoredKey)
 }

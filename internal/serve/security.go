@@ -5,13 +5,10 @@ import (
 	"log/slog"
 	"net"
 
-	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/releases"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -36,7 +33,6 @@ func secure(o *server.Options, c *cli.Call, cfg *config.Config, files *credentia
 			return fmt.Errorf("users and rules: %w", err)
 		}
 	}
-	warnIfAccessIsNewer(cfg.UpgradeHold, o.Guard.Table(), log)
 	if o.Auth && !hasAdmin(o.Guard) {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("auth = on, and there is no admin; create one: millrace user add NAME --role admin --data-dir %s", cfg.Storage.DataDir))
 	}
@@ -49,22 +45,6 @@ func secure(o *server.Options, c *cli.Call, cfg *config.Config, files *credentia
 	o.Strangers = cfg.Limits.Strangers
 	o.TLS = files.certificate.Config()
 	return nil
-}
-
-// warnIfAccessIsNewer warns if the release that upgrade.hold names cannot read some users or rules. Offline commands can
-// write those into a new data directory, before any broker has recorded the hold.
-func warnIfAccessIsNewer(hold string, t *auth.Table, log *slog.Logger) {
-	release, held := releases.Find(hold)
-	if !held {
-		return
-	}
-	level := meta.RulesLevel(t.Rules())
-	for _, u := range t.Users() {
-		level = max(level, meta.UserLevel(u.Name))
-	}
-	if level > release.Level {
-		log.Warn("the data cannot return to the release in upgrade.hold, because some users or rules need a later one", "release", hold)
-	}
 }
 
 // openCertificate reads the files that tls.* name. failed is called when they cannot be read later.

@@ -52,8 +52,9 @@ type serveOptions struct {
 
 // serve runs a broker as this process, until ctx ends, a signal comes, an operator drains it or it fails. It sets up
 // the log and the process's limits, and starts the node, the HTTP API and any gateway. It then announces readiness in
-// the log, in the port file and to the service manager. A node that its cluster has removed, or that duplicates
-// another, ends with the exit code for a bad configuration, after which a service is not restarted.
+// the log, in the port file and to the service manager. A node that its cluster has removed, that duplicates
+// another, or whose cluster is too old for a rolling upgrade, ends with the exit code for a bad configuration, after
+// which a service is not restarted.
 func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions) error {
 	began := c.Now()
 	signals := make(chan os.Signal, 4)
@@ -89,7 +90,7 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 		log.Info("stopped before joining a cluster")
 		return nil
 	}
-	if errors.Is(err, cluster.ErrRemoved) || errors.Is(err, cluster.ErrDuplicate) {
+	if errors.Is(err, cluster.ErrRemoved) || errors.Is(err, cluster.ErrDuplicate) || errors.Is(err, cluster.ErrOldCluster) {
 		return cli.WithCode(cli.ExitConfig, err)
 	}
 	if err != nil {

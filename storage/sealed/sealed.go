@@ -123,6 +123,13 @@ func ReadEither(fsys vfs.FS, name, kind string, maxVersion int) (body []byte, ve
 	return body, version, err
 }
 
+// EitherIsBelow reports whether the sealed file name, or name.prev, is intact and has a format below version.
+func EitherIsBelow(fsys vfs.FS, name, kind string, version int) bool {
+	_, _, current := Read(fsys, name, kind, version-1)
+	_, _, previous := Read(fsys, name+".prev", kind, version-1)
+	return current == nil || previous == nil
+}
+
 // Read reads the sealed file name.
 //
 // Errors: those of ReadEither.

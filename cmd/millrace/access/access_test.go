@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 var table = []cli.Command{UserAdd, UserSet, UserPasswd, UserToken, UserLs, UserRm, ACLAdd, ACLRm, ACLLs, ACLCheck, ACLRevoke}
@@ -125,23 +125,27 @@ func TestOnlyRootMayShareAPasswordFileWithItsGroup(t *testing.T) {
 	require.Contains(t, warningAt(0o640, "c"), "chmod 600 "+file)
 }
 
-func TestDataDirectoryOfAHeldUpgradeStaysReadable(t *testing.T) {
-	for level, upgraded := range map[uint32]bool{5: false, 6: true} {
-		dir := t.TempDir()
-		disk, err := vfs.OS(dir)
+func TestOnlyAChangeRaisesAnOldDataDirectory(t *testing.T) {
+	dir := t.TempDir()
+	old := sealed.Encode(nodefile.Kind, 1, []byte(`{"id":1}`))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "NODE"), old, 0o600))
+	stored := func(name string) string {
+		content, err := os.ReadFile(filepath.Join(dir, name))
 		require.NoError(t, err)
-		require.NoError(t, nodefile.Write(disk, nodefile.Node{ID: 1, Level: level}))
-		require.NoError(t, disk.Close())
+		return string(content)
+	}
+	code, _, errs := run(dir, "", "user", "ls")
+	require.Equal(t, cli.ExitOK, code, errs)
+	require.Equal(t, string(old), stored("NODE"))
 
-		code, _, errs := run(dir, "s3cret", "user", "add", "app", "--new-password", "-")
+	code, _, errs = run(dir, "s3cret", "user", "add", "app", "--new-password", "-")
+	require.Equal(t, cli.ExitOK, code, errs)
+	require.Contains(t, stored("NODE"), "millrace node 8 ")
+	require.Contains(t, stored("NODE.prev"), "millrace node 8 ")
+	require.Contains(t, stored("ACCESS"), "sha512")
+	for rights, resource := range map[string]string{"kafka:read": "topic:t", "write": "certificate:ann"} {
+		code, _, errs = run(dir, "", "acl", "add", "app", rights, resource)
 		require.Equal(t, cli.ExitOK, code, errs)
-		for rights, resource := range map[string]string{"kafka:read": "topic:t", "write": "certificate:ann"} {
-			code, _, errs = run(dir, "", "acl", "add", "app", rights, resource)
-			require.Equal(t, upgraded, code == cli.ExitOK, errs)
-		}
-		stored, err := os.ReadFile(filepath.Join(dir, "ACCESS"))
-		require.NoError(t, err)
-		require.Equal(t, upgraded, bytes.Contains(stored, []byte("sha512")))
 	}
 }
 

@@ -20,14 +20,10 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/manage"
 	"github.com/millrace-mq/millrace/internal/base/platform"
-	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/internal/serve"
-	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -116,14 +112,22 @@ type offline struct {
 	now   func() int64
 }
 
+// change stores a change of the table. The directory is raised only for a valid change, because that ends its way back
+// to the release that wrote it.
+func (o *offline) change(edit func(*auth.Table) (*auth.Table, error)) error {
+	return o.guard.Change(func(t *auth.Table) (*auth.Table, error) {
+		next, err := edit(t)
+		if err != nil {
+			return nil, err
+		}
+		return next, cluster.RaiseDirectory(o.disk)
+	})
+}
+
 // PutUser creates or changes a user in a stopped broker's data directory. For a new password it also stores
-// SCRAM-SHA-512 keys, if the directory may have them.
+// SCRAM-SHA-512 keys.
 func (o *offline) PutUser(_ context.Context, name string, u access.UserChange) (info access.UserInfo, err error) {
 	if err := access.ValidUser(name); err != nil {
-		return info, err
-	}
-	// Only a new user adds a name that may need a newer data format.
-	if err := o.checkLevel("user", meta.UserLevel(name)); err != nil && u.New {
 		return info, err
 	}
 	salt := make([]byte, scram.SaltSize)
@@ -134,14 +138,13 @@ func (o *offline) PutUser(_ context.Context, name string, u access.UserChange) (
 	if err != nil {
 		return info, err
 	}
-	err = o.guard.Change(func(t *auth.Table) (*auth.Table, error) {
+	err = o.change(func(t *auth.Table) (*auth.Table, error) {
 		next, user, err := t.PutUser(name, &m, o.now())
 		if err != nil {
 			return nil, err
 		}
 		info = user.Info()
-		// The user is complete unless the request sets a password and SCRAM-SHA-512 keys may be stored.
-		if m.Salt == "" || !o.storesSHA512() {
+		if m.Salt == "" { // the request sets no password
 			return next, nil
 		}
 		if _, err := rand.Read(salt); err != nil {
@@ -156,16 +159,8 @@ func (o *offline) PutUser(_ context.Context, name string, u access.UserChange) (
 	return info, err
 }
 
-// storesSHA512 reports whether SCRAM-SHA-512 keys may be written to the directory, which release 0.6.0 could then no
-// longer read. That requires a standalone broker that has recorded its upgrade from that release. A new directory does
-// not qualify, because its first broker may run with upgrade.hold.
-func (o *offline) storesSHA512() bool {
-	node, err := nodefile.Read(o.disk)
-	return err == nil && !cluster.IsMember(o.disk) && meta.Level(node.Level) >= meta.LevelKafkaAccess
-}
-
 func (o *offline) DeleteUser(_ context.Context, name string) error {
-	return o.guard.Change(func(t *auth.Table) (*auth.Table, error) { return t.DeleteUser(name) })
+	return o.change(func(t *auth.Table) (*auth.Table, error) { return t.DeleteUser(name) })
 }
 
 func (o *offline) Users(context.Context) iter.Seq2[access.UserInfo, error] {
@@ -186,12 +181,12 @@ func (o *offline) NewToken(_ context.Context, user string, expires time.Time) (t
 		return "", "", err
 	}
 	m, token := access.NewToken(random, expires)
-	return token, m.ID, o.guard.Change(func(t *auth.Table) (*auth.Table, error) { return t.PutToken(user, &m, o.now()) })
+	return token, m.ID, o.change(func(t *auth.Table) (*auth.Table, error) { return t.PutToken(user, &m, o.now()) })
 }
 
 // DeleteToken revokes a user's token. The table of users takes an entry with only the ID as a request to remove it.
 func (o *offline) DeleteToken(_ context.Context, user, id string) error {
-	return o.guard.Change(func(t *auth.Table) (*auth.Table, error) { return t.PutToken(user, &access.TokenPut{ID: id}, o.now()) })
+	return o.change(func(t *auth.Table) (*auth.Table, error) { return t.PutToken(user, &access.TokenPut{ID: id}, o.now()) })
 }
 
 func (o *offline) AddRules(_ context.Context, rules ...access.Rule) error {
@@ -206,22 +201,10 @@ func (o *offline) PutRule(_ context.Context, r access.Rule) error {
 	return o.changeRules(accesswire.Replace, r)
 }
 
-// changeRules adds, changes or removes rules in a stopped broker's data directory. It refuses to add a rule that the
-// directory's upgrade level does not allow yet, and keeps the older format while that is required.
+// changeRules adds, changes or removes rules in a stopped broker's data directory.
 func (o *offline) changeRules(action accesswire.Action, changes ...access.Rule) error {
-	if err := o.checkLevel("rule", meta.RulesLevel(changes)); err != nil && action != accesswire.Remove {
-		return err
-	}
-	format := accesswire.FormatExtended
-	notExtended := o.checkLevel("rule", meta.LevelExtendedRules)
-	if notExtended != nil {
-		format = accesswire.FormatBasic
-	}
-	return o.guard.Change(func(t *auth.Table) (*auth.Table, error) {
-		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes, format)
-		if errors.Is(err, protocol.Unsupported) && cluster.IsMember(o.disk) { // it takes no kafka: rule either
-			return nil, notExtended
-		}
+	return o.change(func(t *auth.Table) (*auth.Table, error) {
+		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes, accesswire.FormatExtended)
 		if err != nil {
 			return nil, err
 		}
@@ -229,32 +212,8 @@ func (o *offline) changeRules(action accesswire.Action, changes ...access.Rule) 
 	})
 }
 
-// checkLevel returns an error if a user or rule needs a newer data format than the directory is known to have, because
-// storing it would prevent a rollback to the previous release. level identifies that format, and is 0 if every release
-// can read it. what is "user" or "rule", for the error's text. The directory of a cluster's member is refused for every
-// level above 0.
-func (o *offline) checkLevel(what string, level meta.Level) error {
-	if level == 0 {
-		return nil
-	}
-	refusal := &protocol.Error{Code: protocol.Unsupported, Hint: "add the " + what + " to the running broker, without --data-dir",
-		Detail: "this " + what + " needs a complete upgrade from release " + releases.At(level-1).Version + ", which this data directory does not show"}
-	if cluster.IsMember(o.disk) {
-		return refusal
-	}
-	node, err := nodefile.Read(o.disk)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		// No broker has used the directory, so there is no release to return to. One with upgrade.hold warns.
-		return nil
-	case err == nil && meta.Level(node.Level) < level:
-		return refusal
-	}
-	return err
-}
-
 func (o *offline) DeleteRule(_ context.Context, r access.Rule) error {
-	return o.guard.Change(func(t *auth.Table) (*auth.Table, error) { return t.DeleteRule(r) })
+	return o.change(func(t *auth.Table) (*auth.Table, error) { return t.DeleteRule(r) })
 }
 
 func (o *offline) Rules(context.Context) iter.Seq2[access.Rule, error] {

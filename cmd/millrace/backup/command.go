@@ -297,18 +297,6 @@ func writeArchive(ctx context.Context, c *cli.Call, file string, m *cutSnapshot,
 	return report, err
 }
 
-// formatOf returns the format version for an archive of a data directory. A directory whose NODE file is marked as
-// raised has data that older releases cannot read, so its archive gets the higher version; so does one whose NODE file
-// is unreadable. Call it after the backup's point in time (the cut), because a broker sets the mark before it stores
-// such data.
-func formatOf(tree vfs.FS) int {
-	n, err := nodefile.Read(tree)
-	if n.Raised || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return backupfile.RaisedFormat
-	}
-	return backupfile.Format
-}
-
 // nodeID returns the id of a data directory, which records an archive's origin. It is empty if it cannot be read.
 func nodeID(tree vfs.FS) string {
 	body, _, err := sealed.ReadEither(tree, "NODE", "node", nodefile.Version)

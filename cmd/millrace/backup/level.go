@@ -92,12 +92,8 @@ func (f *followedLevel) ask(ctx context.Context, cl rpc.Asker) (level meta.Level
 }
 
 // levelOfStatus derives the level of a cluster's data from its status: that of the previous release while the cluster
-// can still return to it, and a higher one after. The node may run any release. Like a data directory, it gives 0 for
-// meta.AssumedLevel.
+// can still return to it, and a higher one after. The node may run a later release.
 func levelOfStatus(s *clusterinfo.Status) meta.Level {
-	if s.CanReturn == nil { // the node's release does not report it
-		return 0
-	}
 	previous, known := releases.Find(s.PreviousRelease)
 	complete := clusterinfo.UpgradeState(s.Upgrade) == clusterinfo.UpgradeComplete
 	switch {
@@ -105,28 +101,25 @@ func levelOfStatus(s *clusterinfo.Status) meta.Level {
 		return meta.CurrentLevel + 1
 	case complete:
 		return previous.Level + 1
-	case !known || !*s.CanReturn:
+	case !known || s.CanReturn == nil || !*s.CanReturn:
 		return meta.CurrentLevel
-	case previous.Level == meta.AssumedLevel:
-		return 0
 	}
 	return previous.Level
 }
 
 // passOnLevel records an archive's level in the locked directory into which it is restored, so that the broker knows to
 // which release the data can return. It refuses an existing directory with a lower level, which would lose its
-// rollback.
+// rollback. Every directory gets at least meta.BaseLevel, because this build has written to the restored logs.
 func passOnLevel(tree vfs.FS, level meta.Level) error {
-	if level <= meta.AssumedLevel {
-		return nil
-	}
 	n, err := nodefile.Read(tree)
-	switch {
-	case errors.Is(err, fs.ErrNotExist): // a new directory, which gets an identity; | 1 keeps the ID from being 0
+	if errors.Is(err, fs.ErrNotExist) { // a new directory, which gets an identity; | 1 keeps the ID from being 0
 		return nodefile.Enroll(tree, nodefile.Node{ID: rand.Uint64() | 1, Clean: true, Level: uint32(level)})
-	case err == nil && meta.Level(n.Level) < level:
-		release := releases.At(max(meta.Level(n.Level), meta.AssumedLevel))
-		return fmt.Errorf("the directory can still return to release %s, but the archive's data cannot: start its broker once without upgrade.hold, or restore into a new directory", release.Version)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	if own := max(meta.Level(n.Level), meta.BaseLevel); own < level {
+		return fmt.Errorf("the directory can still return to release %s, but the archive's data cannot: start its broker once without upgrade.hold, or restore into a new directory", releases.At(own).Version)
+	}
+	return nodefile.Raise(tree)
 }

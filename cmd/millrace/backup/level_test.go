@@ -20,28 +20,27 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 func TestAnArchiveHasTheLevelOfItsCluster(t *testing.T) {
-	require.Zero(t, levelOfStatus(&clusterinfo.Status{}))
 	for _, c := range []struct {
 		state   clusterinfo.UpgradeState
 		release string
 		want    meta.Level
 	}{
-		{clusterinfo.UpgradeHeld, "0.3.0", 0},
-		{clusterinfo.UpgradeComplete, "0.3.0", 3},
-		{clusterinfo.UpgradeRolling, "0.4.0", 3},
-		{clusterinfo.UpgradeComplete, "0.4.0", 4},
-		{clusterinfo.UpgradeHeld, "0.5.0", 4},
-		{clusterinfo.UpgradeComplete, "0.5.0", 5},
-		{clusterinfo.UpgradeUnknown, "0.3.0", meta.CurrentLevel},
+		{clusterinfo.UpgradeComplete, "0.8.0", 8},
+		{clusterinfo.UpgradeRolling, "0.9.0", 8},
+		{clusterinfo.UpgradeHeld, "0.9.0", 8},
+		{clusterinfo.UpgradeComplete, "0.9.0", 9},
+		{clusterinfo.UpgradeUnknown, "0.9.0", meta.CurrentLevel},
 		{clusterinfo.UpgradeHeld, "99.0.0", meta.CurrentLevel},
 		{clusterinfo.UpgradeComplete, "99.0.0", meta.CurrentLevel + 1},
 	} {
@@ -83,11 +82,16 @@ func TestAContinuousBackupNoticesALaterUpgrade(t *testing.T) {
 	require.Equal(t, 2, c.statuses, "one for each level")
 }
 
-func TestADirectoryRefusesAnArchiveOfAHigherLevel(t *testing.T) {
+func TestARestoreRaisesAnOldDirectoryOnlyIfItAcceptsTheArchive(t *testing.T) {
 	disk := vfs.NewMem()
-	require.NoError(t, passOnLevel(disk, 3))
-	require.NoError(t, passOnLevel(disk, 3))
-	require.ErrorContains(t, passOnLevel(disk, 4), "can still return to release 0.4.0")
+	require.NoError(t, sealed.Write(disk, nodefile.Name, nodefile.Kind, 1, []byte(`{"id":1}`)))
+	require.ErrorContains(t, passOnLevel(disk, 9), "can still return to release 0.9.0")
+	require.Zero(t, levelOfDirectory(disk))
+
+	for _, tree := range []vfs.FS{disk, vfs.NewMem()} {
+		require.NoError(t, passOnLevel(tree, 0))
+		require.Equal(t, meta.BaseLevel, levelOfDirectory(tree))
+	}
 }
 
 func TestAHeldClusterRestoresOnlyWhatItsReleaseCanRead(t *testing.T) {
@@ -95,7 +99,7 @@ func TestAHeldClusterRestoresOnlyWhatItsReleaseCanRead(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) { newer = clusterSite(t, clustertest.Options{Nodes: 1}).deleted(1) })
 	testenv.Run(t, func(t *testing.T) {
 		s := clusterSite(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelRestores
+			o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.BaseLevel
 		}})
 		require.Contains(t, s.restore(newer, "orders").stderr, "the upgrade is held")
 		require.False(t, s.has("orders"))
@@ -104,24 +108,24 @@ func TestAHeldClusterRestoresOnlyWhatItsReleaseCanRead(t *testing.T) {
 	})
 }
 
-// The clusters that cannot store data of level 5 yet, by what they say about it.
-var clustersAtLevel4 = map[string]clustertest.Options{
+// The clusters that cannot store data of level 9 yet, by what they say about it.
+var clustersAtLevel8 = map[string]clustertest.Options{
 	"the upgrade is held": {Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-		o.Build.Level, o.Build.Hold = meta.CurrentLevel, 4
+		o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.BaseLevel
 	}},
 	"runs a version that does not support": {Cluster: func(n *clustertest.Node, o *cluster.Options) {
 		o.Build.Level = meta.CurrentLevel
 		if n.Index == 2 {
-			o.Build.Level = 4
+			o.Build.Level = meta.BaseLevel
 		}
 	}},
 }
 
-func TestAnArchiveOfLevel5IsRefusedBeforeItsFilesAreRead(t *testing.T) {
+func TestAnArchiveOfLevel9IsRefusedBeforeItsFilesAreRead(t *testing.T) {
 	var newer []byte
 	testenv.Run(t, func(t *testing.T) { newer = clusterSite(t, clustertest.Options{Nodes: 1}).deleted(1) })
 	onlyHead := newer[:bytes.Index(newer, []byte("topics/orders"))] // reading on would find it truncated
-	for reason, options := range clustersAtLevel4 {
+	for reason, options := range clustersAtLevel8 {
 		testenv.Run(t, func(t *testing.T) {
 			s := clusterSite(t, options)
 			refusal := s.restore(onlyHead, "orders").stderr
@@ -133,8 +137,8 @@ func TestAnArchiveOfLevel5IsRefusedBeforeItsFilesAreRead(t *testing.T) {
 	}
 }
 
-// Release 0.5.0 accepts an archive of any level, but no format after ClusterFormat.
-func TestOnlyBackupsOfLevel5HaveAFormatThatRelease050Refuses(t *testing.T) {
+// Release 0.9.0 accepts an archive of any level, but no format after BaseFormat.
+func TestOnlyBackupsOfLevel9HaveAFormatThatRelease090Refuses(t *testing.T) {
 	headOf := func(t *testing.T, archive []byte) (head backupfile.Head) {
 		require.NoError(t, json.Unmarshal(pieces(t, archive)[0].body, &head))
 		return head
@@ -149,12 +153,12 @@ func TestOnlyBackupsOfLevel5HaveAFormatThatRelease050Refuses(t *testing.T) {
 	for _, held := range []bool{false, true} {
 		requireFormat := func(t *testing.T, head backupfile.Head) {
 			t.Helper()
-			require.Equal(t, !held, head.Format > backupfile.ClusterFormat, "%+v", head)
+			require.Equal(t, !held, head.Format > backupfile.BaseFormat, "%+v", head)
 		}
 		testenv.Run(t, func(t *testing.T) {
 			var options clustertest.Options
 			if held {
-				options = clustersAtLevel4["the upgrade is held"]
+				options = clustersAtLevel8["the upgrade is held"]
 			}
 			options.Nodes = 1
 			s := clusterSite(t, options)
@@ -166,7 +170,7 @@ func TestOnlyBackupsOfLevel5HaveAFormatThatRelease050Refuses(t *testing.T) {
 			testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
 				disk = o.FS
 				if held {
-					o.UpgradeHold = "0.5.0"
+					o.UpgradeHold = "0.9.0"
 				}
 			}})
 			requireFormat(t, pointOf(&site{T: t, disks: func() []vfs.FS { return []vfs.FS{disk} }}))
@@ -183,7 +187,7 @@ func TestOnlyBackupsOfLevel5HaveAFormatThatRelease050Refuses(t *testing.T) {
 		require.NoError(t, err)
 		archive, err := os.ReadFile(file)
 		require.NoError(t, err)
-		require.Greater(t, headOf(t, archive).Format, backupfile.ClusterFormat)
+		require.Greater(t, headOf(t, archive).Format, backupfile.BaseFormat)
 	})
 }
 
@@ -203,7 +207,7 @@ func (a *statusFailures) Ask(ctx context.Context, op protocol.Opcode, key string
 
 func TestABackupAsksAgainForTheLevelAndWarnsIfItMustAssumeOne(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		s := clusterSite(t, clustersAtLevel4["the upgrade is held"])
+		s := clusterSite(t, clustersAtLevel8["the upgrade is held"])
 		made(t, s.cl, "orders", partitions(1))
 		for _, failures := range []int{statusAttempts - 1, statusAttempts} {
 			wantWarning := failures == statusAttempts
@@ -250,22 +254,6 @@ func TestArchiveOfFormat5IsRestored(t *testing.T) {
 	require.EqualValues(t, 7, r.Partitions[0].End)
 }
 
-func TestOnlyBackupsOfLevel6HaveAFormatThatRelease060Refuses(t *testing.T) {
-	var head backupfile.Head
-	head.SetLevel(5)
-	require.Equal(t, backupfile.Level5Format, head.Format)
-	head.SetLevel(6)
-	require.Greater(t, head.Format, backupfile.Level5Format)
-}
-
-func TestOnlyBackupsOfLevel7HaveAFormatThatRelease070Refuses(t *testing.T) {
-	var head backupfile.Head
-	head.SetLevel(6)
-	require.Equal(t, backupfile.Level6Format, head.Format)
-	head.SetLevel(7)
-	require.Greater(t, head.Format, backupfile.Level6Format)
-}
-
 // The fixture has three messages, and a queue that was rewound to the second.
 func TestArchiveOfFormat6IsRestored(t *testing.T) {
 	archive, err := os.ReadFile("testdata/format6.tar")
@@ -275,22 +263,6 @@ func TestArchiveOfFormat6IsRestored(t *testing.T) {
 	r := must(t, "restore", "testdata/format6.tar", dir, "--allow-expiry")
 	verified(t, dir)
 	require.EqualValues(t, 3, r.Partitions[0].End)
-}
-
-func TestOnlyBackupsOfLevel8HaveAFormatThatRelease080Refuses(t *testing.T) {
-	var head backupfile.Head
-	head.SetLevel(7)
-	require.Equal(t, backupfile.Level7Format, head.Format)
-	head.SetLevel(8)
-	require.Greater(t, head.Format, backupfile.Level7Format)
-}
-
-func TestOnlyBackupsOfLevel9HaveAFormatThatRelease090Refuses(t *testing.T) {
-	var head backupfile.Head
-	head.SetLevel(8)
-	require.Equal(t, backupfile.Level8Format, head.Format)
-	head.SetLevel(9)
-	require.Greater(t, head.Format, backupfile.Level8Format)
 }
 
 // Each fixture has three messages.

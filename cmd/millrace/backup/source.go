@@ -67,7 +67,7 @@ func directorySource(tree vfs.FS, topics []string, now func() time.Time) source 
 		if err := s.take(ctx); err != nil {
 			return nil, errors.Join(err, s.release())
 		}
-		head := backupfile.Head{Format: formatOf(tree), Created: began.UTC(), Cut: time.Unix(0, int64(s.clock)).UTC(), Node: nodeID(tree),
+		head := backupfile.Head{Created: began.UTC(), Cut: time.Unix(0, int64(s.clock)).UTC(), Node: nodeID(tree),
 			Access: backupfile.Exists(tree, guard.File)}
 		head.SetLevel(levelOfDirectory(tree))
 		return &cutSnapshot{snapshot: s, head: head}, nil
@@ -125,7 +125,7 @@ func cutCluster(ctx context.Context, cl rpc.Asker, request clusterinfo.BackupReq
 		}
 		return nil, err
 	}
-	m := &cutSnapshot{end: keepHeld(ctx, cl, held.ID), head: backupfile.Head{Format: backupfile.ClusterFormat, Created: began.UTC(),
+	m := &cutSnapshot{end: keepHeld(ctx, cl, held.ID), head: backupfile.Head{Created: began.UTC(),
 		Cut: time.Unix(0, int64(held.Cut)).UTC(), Node: fmt.Sprintf("%016x", held.Cluster)}}
 	tree, nodes, err := openRemote(ctx, cl, &held)
 	if err == nil {

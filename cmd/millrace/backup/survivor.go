@@ -47,7 +47,7 @@ func backupSurvivor(ctx context.Context, c *cli.Call, disk vfs.FS, o *backupOpti
 	if o.noUsers {
 		s.access = nil
 	}
-	head := backupfile.Head{Format: backupfile.ClusterFormat, Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk), Survivor: true}
+	head := backupfile.Head{Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk), Survivor: true}
 	head.SetLevel(meta.CurrentLevel)
 	return writeArchive(ctx, c, c.Args[1], &cutSnapshot{snapshot: s, head: head}, o)
 }

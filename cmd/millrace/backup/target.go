@@ -123,7 +123,6 @@ type restorer struct {
 	stage string // below it
 
 	// set by unpack
-	raised bool // the archive has at least backupfile.RaisedFormat
 	level  meta.Level
 	access []byte // the body of its ACCESS file; nil = it has none
 	topics []catalog.Topic
@@ -147,7 +146,7 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 	case err != nil:
 		return err
 	}
-	r.raised, r.access, r.topics = got.Head.Format >= backupfile.RaisedFormat, got.Access, got.Topics
+	r.access, r.topics = got.Access, got.Topics
 	r.level, r.expiring = got.Head.Level, got.Expiring
 	r.report = &Report{Cut: got.Head.Cut, Topics: len(got.Topics), Files: got.Files, Bytes: got.Bytes,
 		Partitions: append([]PartitionCopy{}, got.Partitions...), Damage: append([]Damage{}, got.Damage...), Notes: []string{}}
@@ -166,6 +165,7 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 func (r *restorer) endTransactions(ctx context.Context, got *backupfile.Unpacked, now func() time.Time) (err error) {
 	stage := vfs.Folder(r.tree, r.stage)
 	options := broker.Options{FS: stage, Now: func() int64 { return now().UnixNano() }, Holder: "millrace restore", JournalBytes: -1}
+	options.UpgradeHold = meta.HoldAt(r.level) // what it stores must not exceed the level that the directory gets
 	var notes []string
 	switch {
 	case got.KeepsCoordinators:
@@ -288,9 +288,6 @@ func (r *restorer) moveIntoEmpty(dir string) (err error) {
 		return err
 	}
 	err = passOnLevel(r.tree, r.level)
-	if err == nil && r.raised {
-		err = nodefile.Raise(r.tree)
-	}
 	if err == nil && r.access != nil {
 		err = sealed.Write(r.tree, guard.File, guard.Kind, auth.Version, r.access)
 	}
@@ -307,16 +304,10 @@ func (r *restorer) moveIntoEmpty(dir string) (err error) {
 }
 
 // addToExisting moves the staged topics into an existing data directory, with one rename for each. It first checks that
-// the directory's upgrade level allows the archive's data, and marks the directory if that data has the raised format.
-// The caller holds the directory's lock.
+// the directory's upgrade level allows the archive's data. The caller holds the directory's lock.
 func (r *restorer) addToExisting() error {
 	if err := passOnLevel(r.tree, r.level); err != nil {
 		return err
-	}
-	if r.raised {
-		if err := nodefile.Raise(r.tree); err != nil {
-			return err
-		}
 	}
 	for _, t := range r.topics {
 		if err := checkTopicAbsent(r.tree, t.Name); err != nil {

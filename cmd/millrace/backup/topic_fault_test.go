@@ -14,12 +14,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -207,23 +204,6 @@ func TestRestoreLeavesRoomForOtherTopics(t *testing.T) {
 			n.Disk.SetSpace(1<<39, 1<<40)
 		}
 		s.restored(archive, "orders")
-	})
-}
-
-func TestRestoreWaitsForTheUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		s := clusterSite(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 {
-				o.Build.Level = meta.LevelRestores - 1
-			}
-		}})
-		require.Contains(t, s.restore(s.deleted(1), "orders").stderr, "upgrade all nodes")
-		s.requireTidy(0)
-	})
-	testenv.Run(t, func(t *testing.T) {
-		held := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.3.0" }})
-		s := &site{T: t, addr: held.Addr(), dial: held.Dial}
-		require.Contains(t, s.restore(nil, "orders").stderr, "upgrade.hold")
 	})
 }
 

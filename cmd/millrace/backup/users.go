@@ -32,7 +32,7 @@ func (m *cutSnapshot) addUsers(tree vfs.FS) error {
 		return fmt.Errorf("cannot copy the users, tokens and rules; --no-users leaves them out: %w", err)
 	}
 	m.access = sealed.Encode(guard.Kind, auth.Version, body)
-	m.head.Access, m.head.Format = false, max(m.head.Format, backupfile.ClusterFormat)
+	m.head.Access = false
 	return nil
 }
 

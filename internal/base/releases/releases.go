@@ -12,8 +12,11 @@ import (
 // Level is a metadata level. Package meta says which features each one has.
 type Level uint32
 
-// AssumedLevel is the level of a node or a data directory of which no level is recorded. Releases up to 0.3.0 recorded
-// none, so it must never be raised.
+// BaseLevel is the level of release 0.9.0, the oldest that can share a cluster or a data directory with this build. Its
+// features are used without a check, so a directory is raised to it before anything else is written.
+const BaseLevel Level = 8
+
+// AssumedLevel is the level of a node or a data directory of which no level is recorded.
 const AssumedLevel Level = 2
 
 // Release is a published version.
@@ -65,11 +68,10 @@ func At(level Level) Release {
 	return Latest()
 }
 
-// Holdable returns the versions that the setting upgrade.hold can name, oldest first. Those below AssumedLevel are left
-// out, because no node or data directory is taken to be at a lower level.
+// Holdable returns the versions that the setting upgrade.hold can name, oldest first.
 func Holdable() (versions []string) {
 	for _, r := range all {
-		if r.Level >= AssumedLevel {
+		if r.Level >= BaseLevel {
 			versions = append(versions, r.Version)
 		}
 	}

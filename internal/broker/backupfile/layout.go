@@ -14,32 +14,14 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
-	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/state"
 )
 
-// Archive format versions.
+// Archive format versions. All have the same layout. The number only keeps out the releases that would misread the data.
 const (
-	Format       = 1
-	RaisedFormat = 2 // the same layout, of a directory that version 0.1.0 must not open
-
-	ClusterFormat = 3 // RaisedFormat with logs that were replicated, and possibly with ACCESS
-
-	// Level5Format is ClusterFormat with data of metadata level 5, such as Kafka frames and transaction markers. Release
-	// 0.5.0 cannot read them. It accepts any level above its own, and refuses only a newer format.
-	Level5Format = 4
-
-	// Level6Format is the same for metadata level 6 and release 0.6.0.
-	Level6Format = 5
-
-	// Level7Format is the same for metadata level 7 and release 0.7.0.
-	Level7Format = 6
-
-	// Level8Format is the same for metadata level 8 and release 0.8.0.
-	Level8Format = 7
-
-	// Level9Format is the same for metadata level 9 and release 0.9.0.
+	accessFormat = 3 // the first that may have an ACCESS file
+	BaseFormat   = 7 // data of meta.BaseLevel; lower formats are read, but not written
 	Level9Format = 8
 )
 
@@ -68,28 +50,17 @@ type Head struct {
 	Node    string    `json:"node,omitempty"`   // id of the data directory
 	Access  bool      `json:"access,omitempty"` // the source had users and rules, which are omitted
 
-	Level meta.Level `json:"level,omitempty"` // that the data may depend on; 0 if release 0.3.0, which ignores this, can read it
+	Level meta.Level `json:"level,omitempty"` // that the data may depend on; 0 in some archives of releases before 0.10.0
 
-	Survivor bool `json:"survivor,omitempty"` // made of one member's replicas; earlier releases ignore this
+	Survivor bool `json:"survivor,omitempty"` // made of one member's replicas
 }
 
-// SetLevel records the metadata level, which says which stored features the data may use. An older release refuses an
-// archive only by its format number, so SetLevel also raises the format to one that releases without that level refuse.
+// SetLevel records the metadata level, which says which stored features the data may use, and is at least
+// meta.BaseLevel. An older release refuses an archive only by its format number, so SetLevel also sets that.
 func (h *Head) SetLevel(level meta.Level) {
-	h.Level = level
-	if level >= meta.LevelKafkaBatches {
-		h.Format = Level5Format
-	}
-	if level >= meta.LevelStepPlacement {
-		h.Format = Level6Format
-	}
-	if level >= meta.LevelRewinds {
-		h.Format = Level7Format
-	}
-	if level >= nodefile.LevelRefusedBy080 {
-		h.Format = Level8Format
-	}
-	if level >= nodefile.RefusedLevel {
+	h.Level = max(level, meta.BaseLevel)
+	h.Format = BaseFormat
+	if level > meta.BaseLevel {
 		h.Format = Level9Format
 	}
 }

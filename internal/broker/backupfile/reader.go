@@ -165,7 +165,7 @@ func (a *reader) file(h *tar.Header) error {
 	switch {
 	case err != nil:
 		return refuse("%w", err)
-	case p.Kind == KindAccess && a.got.Head.Format < ClusterFormat: // older formats have no file of users and rules
+	case p.Kind == KindAccess && a.got.Head.Format < accessFormat:
 		return refuse("%q: not a data directory file", h.Name)
 	case a.names[h.Name]:
 		return refuse("%q appears twice", h.Name)

@@ -166,6 +166,9 @@ func FilterLevel(filter string) Level {
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 
+// BaseLevel is the lowest level of a running broker. Only later features need a gate.
+const BaseLevel = releases.BaseLevel
+
 // CurrentLevel is the level of this build, and of the features that no release has. It rises with each release, so it
 // must not gate a feature.
 var CurrentLevel = releases.Latest().Level + 1
@@ -177,10 +180,18 @@ func HoldLevel(release string) (Level, error) {
 	if release == "" {
 		return 0, nil
 	}
-	if r, ok := releases.Find(release); ok && r.Level >= AssumedLevel {
+	if r, ok := releases.Find(release); ok && r.Level >= BaseLevel {
 		return r.Level, nil
 	}
 	return 0, fmt.Errorf("an upgrade can be held only at release %s, not at %q", strings.Join(releases.Holdable(), " or "), release)
+}
+
+// HoldAt returns the value of upgrade.hold that keeps a broker at a level, or as near to it as a broker can be.
+func HoldAt(level Level) string {
+	if level >= CurrentLevel {
+		return ""
+	}
+	return releases.At(max(level, BaseLevel)).Version
 }
 
 // SchemaLevel returns the lowest level at which every node can apply a version of a schema, or its removal if v is nil.

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/netutil"
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/base/tlsio"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -197,12 +198,18 @@ func (o *Options) greet(nc net.Conn, secret []byte, p purpose, to meta.NodeID) (
 	return remote, err
 }
 
-// checkLevel refuses a node whose release would misread the cluster's data.
+// checkLevel refuses a node whose release would misread the cluster's data, or that holds the upgrade at a release that
+// this build cannot return to.
 func (o *Options) checkLevel(remote hello) error {
-	if o.MinLevel == nil || remote.Level >= o.MinLevel(remote.Purpose == forJoin) {
-		return nil
+	switch {
+	case o.MinLevel == nil:
+	case remote.Level < o.MinLevel(remote.Purpose == forJoin):
+		return denied("node %s at %q runs a release that cannot read the data of this cluster; upgrade it to %s", remote.Node, remote.Addr, o.Build.Release)
+	case remote.Hold != 0 && remote.Hold < meta.BaseLevel:
+		return denied("node %s at %q has upgrade.hold = %s, to which this cluster cannot return; remove the setting, and restart that node",
+			remote.Node, remote.Addr, releases.At(remote.Hold).Version)
 	}
-	return denied("node %s at %q runs a release that cannot read the data of this cluster; upgrade it to %s", remote.Node, remote.Addr, o.Build.Release)
+	return nil
 }
 
 // exchange sends one request and reads its response.
@@ -395,6 +402,16 @@ func Identify(ctx context.Context, o Options, addr string) (meta.NodeID, error) 
 	o.complete()
 	remote, err := o.identify(ctx, addr)
 	return remote.Node, err
+}
+
+// BuildAt returns what the authenticated process at addr runs. It fails if that is not a member of o.Cluster.
+func BuildAt(ctx context.Context, o Options, addr string) (Build, error) {
+	o.complete()
+	remote, err := o.identify(ctx, addr)
+	if err == nil && remote.Cluster != o.Cluster {
+		err = denied("node %s at %q belongs to cluster %016x", remote.Node, addr, remote.Cluster)
+	}
+	return remote.Build, err
 }
 
 // hangUp closes a connection without waiting to write a TLS alert.

@@ -1,13 +1,7 @@
 // Package nodefile defines NODE, the sealed file that identifies a data directory.
 //
-// Format 1 is a standalone broker's. Format 2 adds the cluster id, and versions without clustering refuse it:
-// serving a replica's logs alone would make them diverge from the other replicas. Format 3 is that of a
-// directory whose journal may hold acknowledged messages, which versions without a journal would lose. Format 4
-// is permanent: the directory may hold records or settings that version 0.1.0 would skip or misread. Format 5 is
-// permanent too: a standalone broker has reached a level at which version 0.5.0 would deliver aborted messages.
-// Format 6 is the same for version 0.6.0, which would misread the steps of flows, and format 7 for version 0.7.0,
-// which would skip the records of level 7. Format 8 keeps version 0.8.0 from the data of level 8, and format 9 keeps
-// version 0.9.0 from that of level 9.
+// All formats have the same body. The number only keeps out the releases that would misread the directory: format 8
+// those before 0.9.0, and format 9 also that one. Formats 1 to 7 are read, but not written.
 package nodefile
 
 import (
@@ -15,8 +9,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -28,15 +22,8 @@ const (
 	Version = 9
 )
 
-// From these metadata levels on, NODE, or a member's CLUSTER file, has a format that older releases refuse. They would
-// ignore the level itself.
-const (
-	LevelRefusedBy050 = 5
-	LevelRefusedBy060 = 6
-	LevelRefusedBy070 = 7
-	LevelRefusedBy080 = 8
-	RefusedLevel      = 9 // by all releases up to 0.9.0
-)
+// baseVersion is the format of a directory at releases.BaseLevel.
+const baseVersion = 8
 
 // Node is the content of NODE.
 type Node struct {
@@ -45,18 +32,19 @@ type Node struct {
 	Cluster uint64 `json:"cluster,omitempty"` // 0 = standalone
 	Journal bool   `json:"journal,omitempty"` // the journal must be replayed
 
-	Raised bool `json:"raised,omitempty"` // version 0.1.0 must not open the directory
-
-	// Level is the highest metadata level that a standalone broker may have used. Releases up to 0.3.0 ignore it.
+	// Level is the highest metadata level that a standalone broker may have used. A member has its level in CLUSTER.
 	Level uint32 `json:"level,omitempty"`
 }
 
-// Read reads NODE, or its previous copy if NODE is damaged.
+// Read reads NODE, or its previous copy if NODE is damaged. That copy does not tell how the last run ended, so it is
+// not Clean.
 //
 // Errors: fs.ErrNotExist; *sealed.Error.
 func Read(disk vfs.FS) (n Node, err error) {
 	body, _, err := sealed.ReadEither(disk, Name, Kind, Version)
-	if _, damaged := errors.AsType[*sealed.Error](err); damaged && !errors.Is(err, sealed.ErrNewer) {
+	_, unusable := errors.AsType[*sealed.Error](err)
+	damaged := unusable && !errors.Is(err, sealed.ErrNewer)
+	if damaged {
 		if previous, _, failed := sealed.Read(disk, Name+".prev", Kind, Version); failed == nil {
 			body, err = previous, nil
 		}
@@ -67,40 +55,27 @@ func Read(disk vfs.FS) (n Node, err error) {
 	if err := json.Unmarshal(body, &n); err != nil {
 		return n, &sealed.Error{Path: Name, Err: err}
 	}
+	n.Clean = n.Clean && !damaged
 	return n, nil
 }
 
-// Write replaces NODE durably. It uses the oldest format that can hold n, so that an older release refuses the
-// directory only if it would misread the data.
+// Write replaces NODE durably, with a level of at least releases.BaseLevel. An older release ignores the level, and is
+// kept out by the format.
 func Write(disk vfs.FS, n Node) error {
+	n.Level = max(n.Level, uint32(releases.BaseLevel))
 	body, err := json.Marshal(n)
 	if err != nil {
 		return err
 	}
-	version := 1
-	switch {
-	case n.Level >= RefusedLevel:
-		version = 9
-	case n.Level >= LevelRefusedBy080:
-		version = 8
-	case n.Level >= LevelRefusedBy070:
-		version = 7
-	case n.Level >= LevelRefusedBy060:
-		version = 6
-	case n.Level >= LevelRefusedBy050:
-		version = 5
-	case n.Raised:
-		version = 4
-	case n.Journal:
-		version = 3
-	case n.Cluster != 0:
-		version = 2
+	version := baseVersion
+	if n.Level > uint32(releases.BaseLevel) {
+		version = Version
 	}
 	return sealed.Write(disk, Name, Kind, version, append(body, '\n'))
 }
 
-// Enroll marks a directory as a cluster member's. The caller holds the directory's lock. The previous copy is
-// replaced too, so that damage to NODE cannot bring back a standalone identity.
+// Enroll replaces NODE and its previous copy, so that damage to NODE cannot bring back a standalone identity or a lower
+// level. The caller holds the directory's lock.
 func Enroll(disk vfs.FS, n Node) error {
 	if err := Write(disk, n); err != nil {
 		return err
@@ -108,18 +83,31 @@ func Enroll(disk vfs.FS, n Node) error {
 	return Write(disk, n)
 }
 
-// Raise gives format 4 to a directory that no broker has open, and an identity if it has none. The caller holds the
-// directory's lock.
+// Raise brings a standalone broker's directory to releases.BaseLevel. It must succeed before anything else is written
+// there, because an older release would misread that. It changes nothing in a directory that has the level, has no
+// NODE, or belongs to a member. The caller holds the directory's lock.
 func Raise(disk vfs.FS) error {
-	n, err := Read(disk)
-	if errors.Is(err, fs.ErrNotExist) {
-		n, err = Node{ID: rand.Uint64() | 1, Clean: true}, nil
+	if !sealed.EitherIsBelow(disk, Name, Kind, baseVersion) {
+		return nil
 	}
-	if err != nil {
+	n, err := Read(disk)
+	if err != nil || n.Cluster != 0 {
 		return err
 	}
-	n.Raised = true
-	return Enroll(disk, n)
+	if err := Enroll(disk, n); err != nil {
+		return NotRaised(Name, err)
+	}
+	return nil
+}
+
+// NotRaised returns the error for a failure to record releases.BaseLevel in a file.
+func NotRaised(name string, cause error) error {
+	remedy := "remove the cause"
+	if vfs.NoSpace(cause) {
+		remedy = "free some space on the disk"
+	}
+	return fmt.Errorf("cannot record in %s that releases before %s must no longer open this directory: %w; no data has changed: %s, and try again",
+		name, releases.At(releases.BaseLevel).Version, cause, remedy)
 }
 
 // ErrMember is the error of RefuseMember.

@@ -160,6 +160,10 @@ func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *
 		}
 	}
 	if r.Repaired {
+		// This leaves a member as it is. Its repair only removes files, which every release accepts.
+		if err := nodefile.Raise(disk); err != nil {
+			return err
+		}
 		if err := p.apply(ctx); err != nil {
 			return fmt.Errorf("%w; the repair is not complete, run it again", err)
 		}
