@@ -17,7 +17,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/kafkawire"
@@ -54,8 +53,6 @@ type topicCatalog interface {
 	labelSubscription(ctx context.Context, t *Topic, c *settingrules.LabelChange) error
 	// setSchema adds a version to the topic's schema, or removes the schema if v is nil. It is called with no lock held.
 	setSchema(ctx context.Context, t *Topic, v *schemawire.Version) error
-	// marksRelays reports whether every source of a transaction has relayMark.
-	marksRelays() bool
 	// deletedTopics reduces ids to those of topics that are certainly deleted.
 	deletedTopics(ctx context.Context, ids map[uint64]bool) map[uint64]bool
 
@@ -92,7 +89,6 @@ type topicCatalog interface {
 type standalone struct{ *Broker }
 
 func (standalone) replicated() bool           { return false }
-func (standalone) marksRelays() bool          { return true }
 func (standalone) sync(context.Context) error { return nil }
 
 // load reads the topics from the data directory and opens every partition. It removes what an interrupted creation or
@@ -368,8 +364,7 @@ func (b *Broker) newSettings(name string, settings protocol.TopicSettings, set s
 	if err != nil {
 		return nil, err
 	}
-	// In a cluster, an older metadata leader would accept the name.
-	if err := b.requireName(name); err != nil {
+	if err := kafkawire.RefuseConfigTopic(name); err != nil {
 		return nil, err
 	}
 	s.EverCompressed = s.Compress
@@ -388,26 +383,10 @@ func (b internals) CreateConfigTopic() error {
 	return err
 }
 
-// requireName refuses a name for a new topic if the broker keeps it for itself. It also refuses a kind of name that
-// only newer releases allow, until the upgrade is complete, because an older node or a rollback could not serve that
-// topic.
-func (b *Broker) requireName(name string) error {
-	if err := kafkawire.RefuseConfigTopic(name); err != nil {
-		return err
-	}
-	if level := meta.NameLevel(name); level > 0 {
-		return b.requireLevel(level)
-	}
-	return nil
-}
-
 // createTopic makes the topic's directory and logs, and publishes the topic last. The TOPIC file is written twice: the
 // second time it records that all partitions were made, so that a missing one later counts as data loss. A failure
 // removes the directory again.
 func (b standalone) createTopic(name string, s *Settings, set settingrules.Labels, _ *binding.Scope, why purpose) (*Topic, error) {
-	if err := b.requireLevel(meta.TopicLevel(s.List(), len(set))); err != nil {
-		return nil, err
-	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	if err := b.admitTopic(name, s, why); err != nil {
@@ -445,13 +424,7 @@ func (b standalone) admitTopic(name string, s *Settings, why purpose) error {
 	} else if !errors.Is(err, ErrUnknownTopic) {
 		return err
 	}
-	if err := cmp.Or(b.checkTopicLimit(why), b.checkRoomFor(s.Partitions, why)); err != nil {
-		return err
-	}
-	if err := b.allowNewSettings(s); err != nil {
-		return atTopic(name, err)
-	}
-	return nil
+	return cmp.Or(b.checkTopicLimit(why), b.checkRoomFor(s.Partitions, why))
 }
 
 // undo removes the directory of a topic whose creation has failed with err, and returns the error for the client. If
@@ -612,9 +585,6 @@ func (b standalone) alterTopic(name string, changes *settingrules.TopicDefinitio
 	if err != nil {
 		return nil, err
 	}
-	if err := b.requireLevel(meta.TopicLevel(changes.Settings, len(changes.Set)+len(changes.Remove))); err != nil {
-		return nil, err
-	}
 	table, err := t.labelTable().With(settingrules.TopicLabelKey, changes.Remove, changes.Set)
 	if err != nil {
 		return nil, err
@@ -624,9 +594,6 @@ func (b standalone) alterTopic(name string, changes *settingrules.TopicDefinitio
 	}
 	if err := b.checkRoomFor(s.Partitions-old.Partitions, forClients); err != nil {
 		return nil, err
-	}
-	if err := b.allowNewSettings(&s); err != nil {
-		return nil, atTopic(name, err)
 	}
 	// The TOPIC file counts the partitions whose logs were created (made), so that a missing one is known to be lost. The
 	// new partitions count only if all earlier ones do.
@@ -663,15 +630,6 @@ func (b standalone) alterTopic(name string, changes *settingrules.TopicDefinitio
 	}
 	b.topicChanged(t)
 	return t, nil
-}
-
-// allowNewSettings is called before a topic gets the settings s. Release 0.1.0 does not know compress and max_backlog,
-// so using either raises the format version of the data directory, which keeps that release from opening it.
-func (b standalone) allowNewSettings(s *Settings) error {
-	if !s.Compress && s.MaxBacklog == 0 {
-		return nil
-	}
-	return b.store.RaiseFormat()
 }
 
 // altered returns the topic's settings with changes applied, and changes nothing. It refuses fewer partitions, and

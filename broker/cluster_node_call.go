@@ -29,8 +29,8 @@ const (
 	opEnd           leaderOp = "end"            // the committed end offset
 	opFindLetters   leaderOp = "find_letters"   // letters.Receiver.Find
 	opAppendLetters leaderOp = "append_letters" // letters.Receiver.Append
-	opLetterFate    leaderOp = "letter_fate"    // jobs.Finder.FindLetterFate. Release 0.5.0 answers UNSUPPORTED
-	opFlowHops      leaderOp = "flow_hops"      // jobs.Finder.FindHops. Release 0.6.0 answers UNSUPPORTED
+	opLetterFate    leaderOp = "letter_fate"    // jobs.Finder.FindLetterFate
+	opFlowHops      leaderOp = "flow_hops"      // jobs.Finder.FindHops
 
 	opAppendOccurrences leaderOp = "append_occurrences" // recurring.Service.AppendOccurrences
 

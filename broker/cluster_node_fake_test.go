@@ -71,8 +71,6 @@ func newScriptedCluster(t *testing.T) *scriptedCluster {
 func (n *scriptedNode) Attach(h clusterapi.Host) { n.host = h }
 func (n *scriptedNode) Coordinates() bool        { return n == n.c.nodes[0] }
 
-func (n *scriptedNode) MarksRelays() bool { return true }
-
 func (n *scriptedNode) HasTopic(id uint64) bool {
 	n.c.mu.Lock()
 	defer n.c.mu.Unlock()

@@ -215,11 +215,11 @@ func (m *clusterNode) alterSubscription(ctx context.Context, t *Topic, s *subscr
 		c.Spec.Match = cmp.Or(full.Match, protocol.NoFilter)
 	}
 	// Any change of the text needs a confirmation, because even another order of the values can undo a concurrent change.
-	if changesText && m.tracksConfirmations() {
+	if changesText {
 		c.Unconfirmed = randomID()
 	}
 	changesFilter := !match.Same(full.Match, s.spec.Match)
-	if changesFilter || namesFilter && m.mustAskLeaders(t.meta.Load().Subscription(s.name), anyRequest) {
+	if changesFilter || namesFilter && awaitsConfirmation(t.meta.Load().Subscription(s.name)) {
 		// confirmFilter waits for the leaders. After two such waits, the client would have given up before it gets the reason.
 		return m.propose(ctx, t.name, meta.Command{AlterSubscription: &c})
 	}

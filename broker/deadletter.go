@@ -93,9 +93,8 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 // own, nobody settles the messages in that queue, so it must not keep them past the retention.
 func (t *Topic) letterQueueSpec() protocol.SubscriptionSpec {
 	spec := protocol.SubscriptionSpec{Name: settingrules.DeadLetterQueue, From: protocol.Start, DeadLetter: protocol.NoDeadLetter}
-	noRetain := []protocol.Setting{{ID: protocol.SettingRetain, Value: 0}}
-	if t.hasOwnWorkers() && t.broker.requireLevel(meta.QueueLevel(noRetain)) == nil {
-		spec.Settings = noRetain
+	if t.hasOwnWorkers() {
+		spec.Settings = []protocol.Setting{{ID: protocol.SettingRetain, Value: 0}}
 	}
 	return spec
 }
@@ -149,10 +148,6 @@ func (t topicHooks) LetterFate(ctx context.Context, name string, d jobs.Death) (
 		}
 		asked[n] = true
 		reply, err := t.broker.catalog.call(ctx, holder, n, &leaderRequest{Op: opLetterFate, Death: d})
-		// During an upgrade, the leader may not know the request. The job then stays dead, as it did before.
-		if errors.Is(err, protocol.Unsupported) {
-			break
-		}
 		if err != nil || reply.Fate.Found {
 			return reply.Fate, err
 		}

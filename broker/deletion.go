@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -22,7 +21,7 @@ import (
 
 const (
 	// relayMark among a topic's origins records that it has decided a transaction for another topic. It is not a valid
-	// topic name, and version 0.2.0 stores and replicates it like any origin.
+	// topic name.
 	relayMark = "+transactions"
 	// deletionWait is how long the deletion of a topic waits for its transactions to reach other topics.
 	deletionWait = 3 * time.Second
@@ -60,17 +59,9 @@ func (t *Topic) markRelaying() error {
 	return err
 }
 
-// mayHaveRelayed reports whether the topic may have decided a transaction for another topic. That is so if it has
-// relayMark, and also if the cluster cannot guarantee that every such topic has the mark.
+// mayHaveRelayed reports whether the topic may have decided a transaction for another topic.
 func (t *Topic) mayHaveRelayed() bool {
-	return !t.broker.catalog.marksRelays() || len(t.missingOrigins([]string{relayMark})) == 0
-}
-
-// marksRelays reports whether every topic of the cluster that has decided a transaction for another topic is certain to
-// have relayMark.
-func (m *clusterNode) marksRelays() bool {
-	c, ok := m.cluster.(clusterapi.RelayMarker)
-	return ok && c.MarksRelays()
+	return len(t.missingOrigins([]string{relayMark})) == 0
 }
 
 // holdTransactions stops the partition from deciding new transactions, and waits up to deletionWait until the decided

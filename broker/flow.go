@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -15,9 +14,6 @@ import (
 func (p *Partition) admitFlow(m *txn.Request) error {
 	var e flow.Ending
 	if err := e.Decode(m.Flow, len(m.Shares)); err != nil {
-		return err
-	}
-	if err := p.topic.broker.requireLevel(meta.LevelFlows); err != nil {
 		return err
 	}
 	if e.Kind == flow.KindThen && m.Shares[e.Share].Target.Topic != p.topic.name {

@@ -25,7 +25,7 @@ func (t topicHooks) FlowHops(ctx context.Context, jobs []jobwire.Link) ([]logind
 		}
 	}
 	reply, err := t.broker.catalog.call(ctx, target, jobs[0].Partition, &leaderRequest{Op: opFlowHops, Jobs: jobs})
-	if errors.Is(err, protocol.UnknownSubscription) || errors.Is(err, protocol.Unsupported) {
+	if errors.Is(err, protocol.UnknownSubscription) {
 		return gone, nil
 	}
 	return reply.Hops, err

@@ -17,7 +17,7 @@ import (
 // its clients. They are deleted with the subscription.
 //
 // Durability: durable when it returns nil. Bounds: 128 labels and 32 KiB per subscription, and 256 KiB per topic.
-// Errors: protocol.UnknownSubscription, BadRequest, TooLarge; Unsupported until every node is upgraded.
+// Errors: protocol.UnknownSubscription, BadRequest, TooLarge.
 func (b *Broker) LabelSubscription(ctx context.Context, topic, name string, remove []string, set map[string]string) error {
 	change := &settingrules.LabelChange{Name: name, Remove: remove, Set: set}
 	if err := change.Check(); err != nil {

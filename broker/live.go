@@ -51,13 +51,10 @@ func (b *Broker) Reconfigure(l Live) {
 }
 
 // topicDefaults returns the settings of a new topic that names none: those of the configuration, and then the built-in
-// key hash. Below the level of that setting, a topic can only have xxh64.
+// key hash.
 func (b *Broker) topicDefaults() protocol.TopicSettings {
 	configured := b.live.Load().Topic
 	row := settings.Of(protocol.SettingKeyHash)
-	if b.upgrade.Level() < row.Level {
-		return slices.Concat(protocol.TopicSettings{{ID: protocol.SettingKeyHash, Value: row.Default}}, configured)
-	}
 	return slices.Concat(configured, protocol.TopicSettings{{ID: protocol.SettingKeyHash, Value: row.Initial()}})
 }
 

@@ -27,9 +27,6 @@ func (standalone) pauseSubscription(ctx context.Context, t *Topic, s *subscripti
 	if !paused && !s.spec.Settings.Paused() {
 		return nil
 	}
-	if err := t.broker.store.RaiseFormat(); err != nil {
-		return err
-	}
 	s.setPaused(true)
 	r := protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: s.generation, At: s.created, Spec: s.spec}
 	r.Spec.Settings = s.spec.Settings.WithPaused(paused)

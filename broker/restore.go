@@ -35,7 +35,7 @@ func (b internals) CheckRestore(ctx context.Context, r *clusterapi.Restore) erro
 	} else if !errors.Is(err, ErrUnknownTopic) {
 		return err
 	}
-	return b.requireLevel(max(meta.LevelRestores, meta.NameLevel(r.Name), meta.TopicLevel(r.Settings, 0)))
+	return nil
 }
 
 func errNameTaken(name string) error {
@@ -94,7 +94,7 @@ func (s *stagedTopic) release() {
 // SettleRestore determines the outcome of an interrupted restore. It first keeps that restore from succeeding later,
 // and then reports whether it has created the topic.
 func (b internals) SettleRestore(ctx context.Context, name string, id uint64) (created bool, err error) {
-	if err := cmp.Or(protocol.ValidClientTopic(name), b.requireLevel(meta.LevelRestores)); err != nil || id == 0 {
+	if err := protocol.ValidClientTopic(name); err != nil || id == 0 {
 		return false, err
 	}
 	if err := b.catalog.abandonRestore(ctx, name, id); err != nil {
@@ -125,9 +125,6 @@ func (b standalone) restoreTopic(_ context.Context, s *stagedTopic) error {
 		return err
 	}
 	if err := b.admitTopic(mt.Name, &settings, forClients); err != nil {
-		return err
-	}
-	if err := b.store.RaiseFormat(); err != nil {
 		return err
 	}
 	// Build the topic from the staged metadata.

@@ -89,9 +89,6 @@ func (b *Broker) currentTopic(ctx context.Context, name string) (*Topic, error) 
 // setSchema adds the version v to a topic's schema, or removes the schema if v is nil. The change is saved in the TOPIC
 // file before it is put in force. It refuses a topic that was deleted after the caller looked it up.
 func (b standalone) setSchema(_ context.Context, t *Topic, v *schemawire.Version) error {
-	if err := b.requireLevel(meta.SchemaLevel(v)); err != nil {
-		return err
-	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	if now, err := b.find(t.name); err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/kafkawire"
 	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/internal/protocol/match"
@@ -194,24 +195,19 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 	}
 	if full.Match != "" {
 		full.Match = match.Stored(full.Match)
-		if err := cmp.Or(settingrules.CheckFilter(full.Name), t.broker.requireLevel(meta.FilterLevel(full.Match))); err != nil {
+		if err := settingrules.CheckFilter(full.Name); err != nil {
 			return full, err
 		}
 	}
-	// Older versions refuse later settings, so those are stored only while they are in use.
+	// Most settings are stored only while they are in use.
 	full.Settings = slices.DeleteFunc(full.Settings, func(s protocol.Setting) bool { return settings.Of(s.ID).Omitted(s.Value) })
-	if level := meta.QueueLevel(full.Settings); level != 0 {
-		if err := t.broker.requireLevel(level); err != nil {
-			return full, err
-		}
-	}
 	slices.SortFunc(full.Settings, func(a, b protocol.Setting) int { return cmp.Compare(a.ID, b.ID) })
 	full.DeadLetter = cmp.Or(full.DeadLetter, settingrules.DefaultDeadLetter(t.name))
 	switch {
 	case full.DeadLetter == t.name:
 		return full, &protocol.Error{Code: protocol.BadRequest, Detail: "the dead letters of topic " + t.name + " cannot go to the same topic", Setting: "dead_letter"}
 	case full.DeadLetter != protocol.NoDeadLetter:
-		if err := cmp.Or(protocol.ValidClientTopic(full.DeadLetter), t.broker.requireName(full.DeadLetter)); err != nil {
+		if err := cmp.Or(protocol.ValidClientTopic(full.DeadLetter), kafkawire.RefuseConfigTopic(full.DeadLetter)); err != nil {
 			return full, fmt.Errorf("dead letters: %w", err)
 		}
 	}

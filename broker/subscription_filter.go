@@ -30,29 +30,18 @@ func declaresFilter(request, queue *protocol.SubscriptionSpec) bool {
 	return settingrules.NamesFilter(queue, request.Match) && !settingrules.CompareQueueRevision(request.Settings, queue.Settings).Outdated()
 }
 
-// tracksConfirmations reports whether the metadata records which changes of filters have reached every partition.
-func (m *clusterNode) tracksConfirmations() bool {
-	return m.upgrade.Level() >= meta.LevelFilterConfirmation
-}
-
-// mustAskLeaders reports whether the leaders have yet to confirm the filter of s, which may be nil. If the metadata
-// does not track that, every administrative request asks, and no worker does.
-func (m *clusterNode) mustAskLeaders(s *meta.Subscription, user filterUser) bool {
-	return s != nil && (s.Unconfirmed != 0 || user == anyRequest && !m.tracksConfirmations())
-}
+// awaitsConfirmation reports whether the leaders have yet to confirm the filter of s, which may be nil.
+func awaitsConfirmation(s *meta.Subscription) bool { return s != nil && s.Unconfirmed != 0 }
 
 // confirmFilter waits until the leader of every partition has committed the queue's current filter. It then records
 // that in the metadata, so that later requests need not ask.
-func (m *clusterNode) confirmFilter(ctx context.Context, t *Topic, name string, user filterUser) error {
+func (m *clusterNode) confirmFilter(ctx context.Context, t *Topic, name string, _ filterUser) error {
 	s := t.meta.Load().Subscription(name)
-	if !m.mustAskLeaders(s, user) {
+	if !awaitsConfirmation(s) {
 		return nil
 	}
 	if _, err := m.callAll(ctx, t, &leaderRequest{Op: opReconcile, Sync: true}); err != nil {
 		return unconfirmedFilter(t.name, name, protocol.NoQuorum, err, "millrace cluster status")
-	}
-	if s.Unconfirmed == 0 {
-		return nil
 	}
 	c := meta.ConfirmFilter{Topic: t.id, Generation: s.Generation, Change: s.Unconfirmed}
 	_ = m.propose(ctx, t.name, meta.Command{ConfirmFilter: &c}) // the filter is in force; after a failure, the next request asks again

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
 	"github.com/millrace-mq/millrace/internal/broker/partition/redrives"
@@ -34,9 +33,6 @@ func (b internals) Transact(ctx context.Context, topic string, m *txn.Request, e
 	// The topic was created again, and the new one does not know which transactions the old one has decided.
 	if m.TopicID != 0 && m.TopicID != t.id {
 		return atTopic(topic, ErrDeleted)
-	}
-	if m.Emitted && b.Level() < meta.LevelEmittedEvents { // an older leader would refuse the request
-		m.Emitted, encoded = false, txn.WithoutEmitted(encoded)
 	}
 	p, err := t.Partition(m.Partition)
 	if errors.Is(err, protocol.NotLeader) {
@@ -72,9 +68,6 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 		if e, ok := errors.AsType[*protocol.Error](refusal); ok && txn.NamesMessage(e) {
 			// The refusal names a message within its share, so the client also needs the share's position.
 			e.Actual = uint64(i)
-		} else if ok && e.Setting == "max_backlog" && source.Unlimited() {
-			// This share is exempt from max_backlog. A leader of release 0.6.0 does not know that, so its refusal is ignored.
-			refusal = nil
 		}
 	}
 	if refusal == nil {
@@ -190,8 +183,7 @@ func (b *Broker) pendingTransactions() (n uint64) {
 }
 
 // checkAddressees checks a transaction's redriven messages, each of which may be addressed to one queue of t.
-// redrives.Topic.Admit compares them with the topic's queues. Redriving within a transaction also needs a feature level
-// that every node supports.
+// redrives.Topic.Admit compares them with the topic's queues.
 func (t *Topic) checkAddressees(frames []byte) error {
 	queues := func(yield func(uint32, string) bool) {
 		t.subs.byGen.Range(func(_, value any) bool {
@@ -201,8 +193,5 @@ func (t *Topic) checkAddressees(frames []byte) error {
 	}
 	compacts := t.Settings().Cleanup&protocol.CleanupCompact != 0
 	topic := redrives.Topic{Name: t.name, Compacts: compacts, Queues: queues, RequireLevel: t.broker.requireLevel}
-	if err := topic.Admit(frames); err != nil {
-		return err
-	}
-	return t.broker.requireLevel(meta.LevelAtomicRedrives)
+	return topic.Admit(frames)
 }

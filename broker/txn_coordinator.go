@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
 	"github.com/millrace-mq/millrace/internal/broker/health"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
@@ -40,9 +39,6 @@ const concurrentOffsets = 32
 func (b *Broker) coordinators(ctx context.Context, create bool) (*Topic, error) {
 	if t, ok := b.topics.get(txncall.Topic); ok {
 		return t, nil
-	}
-	if err := b.requireLevel(meta.LevelOpenTransactions); err != nil {
-		return nil, err
 	}
 	t, err := b.catalog.current(ctx, txncall.Topic)
 	if !errors.Is(err, ErrUnknownTopic) {
@@ -78,7 +74,7 @@ func (t topicHooks) MayHaveTransactions() bool {
 	if mt := t.meta.Load(); mt != nil {
 		restored = mt.Partitions[0].Restored != 0
 	}
-	return restored && t.Level() >= meta.LevelOpenTransactions
+	return restored
 }
 
 // CheckTransactionTimeout refuses a timeout that a transactional producer asks for if it exceeds

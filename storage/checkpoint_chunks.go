@@ -25,8 +25,7 @@ func (l *Log) SaveChunk(data []byte) error {
 }
 
 // SaveChunkedCheckpoint is SaveCheckpoint for a body of any size, which may refer to chunks. A body of several times
-// chunkBytes is stored in chunks too, of which only the new ones are written. Release 0.5.0 cannot read a checkpoint
-// that has chunks.
+// chunkBytes is stored in chunks too, of which only the new ones are written.
 func (l *Log) SaveChunkedCheckpoint(index uint64, body []byte, chunks []uint64, chunkBytes int) error {
 	leading, rest := checkpointfile.Split(body, chunkBytes)
 	file := checkpointfile.File{Referenced: chunks, Rest: rest}

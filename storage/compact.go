@@ -25,13 +25,12 @@ type CompactOptions struct {
 	Rate            int64         // input bytes per second; default: no limit
 
 	// Merge joins adjacent small segments afterwards, up to LogOptions.SegmentBytes or 64 MiB. Their tombstones may then stay
-	// an eighth of DeleteRetention longer. A follower of release 0.7.0 or earlier cannot copy the result.
+	// an eighth of DeleteRetention longer.
 	Merge bool
 	// MergeSpan limits the time between the first and the last frame of a merged segment, because retention removes only
 	// whole segments; default: no limit.
 	MergeSpan time.Duration
-	// Divide allows dividing a segment whose result the disk has no room for, so that it can be rewritten in pieces. A
-	// follower of release 0.7.0 or earlier cannot copy the result.
+	// Divide allows dividing a segment whose result the disk has no room for, so that it can be rewritten in pieces.
 	Divide bool
 
 	// Spent reports whether a control record, or the ticket of a released frame, is no longer needed. Those are removed

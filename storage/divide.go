@@ -23,8 +23,7 @@ const (
 
 // Divide makes offset the start of a segment, or as near to it as whole frames allow, so that Trim and Retain can remove
 // the messages before it. It works on a full disk. It changes nothing if the segment that holds offset is damaged, or has
-// no whole frame of messages before it. Of the options, it uses Rate and Wait. A follower of release 0.7.0 or earlier
-// cannot copy the result.
+// no whole frame of messages before it. Of the options, it uses Rate and Wait.
 //
 // Durability: that of Compact. Errors: ErrBusy also while the segment is not sealed, a follower needs it, or a reader
 // keeps it from being divided on a full disk; those of Compact. The next compaction may merge the pieces again.
@@ -238,7 +237,7 @@ func (c *compaction) copyPiece(ctx context.Context, s input, from, to boundary) 
 
 // removalsOfPiece returns the count of removals (manifest.Segment.Removals) for the piece of s that ends at a boundary.
 // Replicas compare that count to tell versions of a segment apart. A later merge adds up the pieces' counts, so only
-// the last piece inherits the count of s. Every piece gets at least 1, because release 0.8.0 takes 0 as the mark of a
+// the last piece inherits the count of s. Every piece gets at least 1, because 0 is the mark of a
 // repaired segment; the pieces of such a segment keep 0.
 func removalsOfPiece(s input, end boundary) int64 {
 	switch {

@@ -69,7 +69,6 @@ func smallDiskReplica(t *testing.T) (*testReplica, *filledDisk) {
 	require.NoError(t, err)
 	r, _, err := store.OpenReplica("p", LogOptions{}, func() {})
 	require.NoError(t, err)
-	r.AllowDivision(true)
 	return &testReplica{r, t, mem}, disk
 }
 

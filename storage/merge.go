@@ -185,7 +185,7 @@ func (c *compaction) mergeRun(ctx context.Context, run []input) error {
 		return err
 	}
 	if !first.repaired() {
-		// Count the merge as a removal. The result is another version, and release 0.8.0 takes a count of 0 for a repair.
+		// Count the merge as a removal. The result is another version, and a count of 0 marks a repair.
 		out.seg.removals++
 	}
 	if err := c.view.replace(old, []*segment{out.seg}, false); err != nil {

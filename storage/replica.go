@@ -29,7 +29,6 @@ type Replica struct {
 	trimmed     atomic.Uint64 // highest offset of an explicit trim, here or on a leader
 	reserve     atomic.Bool   // Append may use the reserved space for messages
 	needed      atomic.Bool   // Append may use most of it for messages
-	divides     atomic.Bool   // see AllowDivision
 	bulk        atomic.Bool   // the last call of Append was large
 
 	// guarded by log.endMu

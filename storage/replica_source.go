@@ -45,7 +45,7 @@ type listing struct {
 	Clean          uint64             `json:"clean"`
 	Trimmed        uint64             `json:"trimmed"`
 
-	// These let a follower that has removed more than the leader go back. Releases up to 0.8.0 send neither.
+	// These let a follower that has removed more than the leader go back.
 	Later []manifest.Segment `json:"later,omitempty"` // the sealed segments after End that the follower has rewritten
 	Final bool               `json:"final,omitempty"` // the leader is not about to compact as far as the follower
 }

@@ -16,10 +16,6 @@ import (
 // A follower normally copies the leader's smaller segments before it frees its own. On a full disk they do not fit. It then
 // divides its own segments, and gives each piece the leader's frames of that range.
 
-// AllowDivision says whether Mirror may divide segments. If this replica then leads, a follower of release 0.7.0 or earlier
-// cannot copy them.
-func (r *Replica) AllowDivision(allowed bool) { r.divides.Store(allowed) }
-
 // shrinkTo replaces this log's segments with a run of the leader's that has fewer frames. If the disk has no room for a
 // copy of the run beside them, it first shrinks its own segments in place.
 func (r *Replica) shrinkTo(ctx context.Context, ask func([]byte) ([]byte, error), run leaderRun, files *listing, commit uint64) error {
@@ -53,7 +49,7 @@ func (r *Replica) shrinkTo(ctx context.Context, ask func([]byte) ([]byte, error)
 // archive them, and needs room beside them.
 func (r *Replica) removeHead(ctx context.Context, run leaderRun, files *listing, commit uint64) error {
 	c := r.rewriteOf(run)
-	if startsLater := len(c.list) > 0 && run[0].Base > c.list[0].base; !startsLater || !c.o.Divide {
+	if startsLater := len(c.list) > 0 && run[0].Base > c.list[0].base; !startsLater {
 		return nil
 	}
 	fits, err := r.fits(run)
@@ -161,7 +157,7 @@ func (r *Replica) removeParts() error {
 // messages, the rewrite counts as a pruning, so that the old versions are not archived.
 func (r *Replica) rewriteOf(run leaderRun) *compaction {
 	l := r.log
-	c := &compaction{log: l, o: CompactOptions{Divide: r.divides.Load(), Prune: !run.removed().Messages}}
+	c := &compaction{log: l, o: CompactOptions{Divide: true, Prune: !run.removed().Messages}}
 	c.o.setDefaults(l.store.opts.Now)
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -89,9 +89,6 @@ func (t *Topic) encode() ([]byte, error) {
 		return nil, err
 	}
 	for _, v := range t.Settings.List() {
-		if (v.ID == protocol.SettingIDWindow || v.ID == protocol.SettingMaxIDs) && v.Value == v.ID.Spec().Default {
-			continue // so that version 0.1.0 can read the file
-		}
 		r.Settings[v.ID.Spec().Name] = v.Value
 	}
 	return json.MarshalIndent(&r, "", " ")

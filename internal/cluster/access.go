@@ -33,8 +33,8 @@ func (n *Node) changeAccess(ctx context.Context, change func(*auth.Table) (*auth
 }
 
 // tryAccess makes one attempt of changeAccess: it applies change to the current table, and proposes the result for that
-// version. It fails with protocol.Fenced if the table has changed meanwhile. It may propose only the
-// difference instead of the whole table.
+// version. It fails with protocol.Fenced if the table has changed meanwhile. It may propose only the difference
+// instead of the whole table.
 func (n *Node) tryAccess(ctx context.Context, change func(*auth.Table) (*auth.Table, error)) error {
 	if err := n.Sync(ctx); err != nil {
 		return err
@@ -53,7 +53,7 @@ func (n *Node) tryAccess(ctx context.Context, change func(*auth.Table) (*auth.Ta
 }
 
 // withoutEdits returns a stored table of users and rules with any appended edits folded into it. The result has the
-// format auth.Version, which every release reads, so it is safe to write into a backup or a new member's directory.
+// format auth.Version, which a backup and a new member's directory use.
 func withoutEdits(body []byte) ([]byte, error) {
 	if _, edits := auth.SplitEdits(body); edits == nil {
 		return body, nil

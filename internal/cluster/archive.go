@@ -139,7 +139,7 @@ func (n *Node) attemptArchive(id meta.PartitionID, t *archiveTask) {
 
 // completeArchive copies the archived segments that this node's replica lacks. It takes them from the other replicas,
 // and then from the old copies that a rebuild has set aside on this node. lacks reports that segments are still
-// missing. again reports that a source was down or too old to ask, so the attempt must be repeated even if nothing is
+// missing. again reports that a source was down, so the attempt must be repeated even if nothing is
 // known to be missing.
 func (n *Node) completeArchive(id meta.PartitionID) (lacks, again bool, failure error) {
 	g := n.raft.Group(id)
@@ -151,11 +151,8 @@ func (n *Node) completeArchive(id meta.PartitionID) (lacks, again bool, failure 
 		if r.Node == n.self {
 			continue
 		}
-		if !n.net.Up(r.Node) || !n.copiesArchives(r.Node) {
+		if !n.net.Up(r.Node) {
 			again = true
-			if failure == nil && n.missesArchiveOf(g, r.Node) {
-				failure = fmt.Errorf("from node %s: %w", n.member(r.Node).Name(), errOldSource)
-			}
 			continue
 		}
 		left, err := g.CopyArchive(n.life, r.Node)
@@ -178,27 +175,6 @@ func (n *Node) completeArchive(id meta.PartitionID) (lacks, again bool, failure 
 		return false, true, fmt.Errorf("from %s, which can be deleted to give that archive up: %w", replica.AsideDir(id), err)
 	}
 	return lacks, again, failure
-}
-
-// errOldSource fails no health check, because that would hold up the rolling upgrade which ends it.
-var errOldSource = errors.New("its version cannot send archives: upgrade it with its data directory")
-
-// missesArchiveOf reports whether the local replica g has no archive at all although the replica on another node has
-// one. It is used for a node whose release cannot list or send its archive, so this rough comparison is the only way to
-// notice a gap. That node's reply says "not Movable" if its replica has an archive.
-func (n *Node) missesArchiveOf(g *replica.Group, node meta.NodeID) bool {
-	id := g.Status().ID
-	if _, own := g.Log().Archived(); own > 0 || !n.archiving(id) || !n.net.Up(node) {
-		return false
-	}
-	r, err := n.inspect(n.life, id, node)
-	return err == nil && !r.Movable && r.Bytes > 0
-}
-
-// copiesArchives reports whether a node runs a version that serves and copies archives.
-func (n *Node) copiesArchives(node meta.NodeID) bool {
-	b, _ := n.net.Build(node)
-	return b.Level >= meta.LevelArchives
 }
 
 // archivesComplete returns an error while a replica on this node may still lack archived segments that it can copy from
@@ -240,7 +216,7 @@ func (n *Node) archiveProblems() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, t := range a.tasks {
-		count += int(bit.Of[uint64](t.failure != nil && !errors.Is(t.failure, errOldSource)))
+		count += int(bit.Of[uint64](t.failure != nil))
 	}
 	for _, w := range a.waits {
 		count += int(bit.Of[uint64](w.blocked))

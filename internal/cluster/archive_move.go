@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
 	"github.com/millrace-mq/millrace/internal/base/humanize"
@@ -123,7 +122,7 @@ func (n *Node) awaitArchives(ctx context.Context, j *job, leaving []meta.NodeID)
 			answers := slices.ContainsFunc(j.group.Status().Members, func(m replica.Member) bool { return m.Node == node && m.Reachable })
 			unopened := err == nil && !r.Damaged && !r.Movable && r.Bytes == 0
 			switch {
-			case !n.net.Up(node), r.Damaged && (!answers || !n.copiesArchives(node)), unopened && !n.archiving(j.id):
+			case !n.net.Up(node), r.Damaged && !answers, unopened && !n.archiving(j.id):
 				absent = append(absent, node)
 			case err != nil:
 				wait.text = fmt.Sprintf("node %s has not described its archive: %v", n.member(node).Name(), err)
@@ -151,9 +150,6 @@ func (n *Node) archiveCopied(ctx context.Context, j *job, from meta.NodeID) arch
 	up := slices.DeleteFunc(slices.Clone(j.voters), func(r meta.Replica) bool { return !n.net.Up(r.Node) })
 	if len(up) == 0 {
 		return archiveWait{"the nodes that are to get the archive are down", true}
-	}
-	if old, found := n.firstWithoutArchives(append(meta.NodesOf(up), from)); found {
-		return archiveWait{fmt.Sprintf("node %s runs a version that cannot copy archives: upgrade it", old.Name()), true}
 	}
 	ctx, cancel := context.WithTimeout(ctx, archivePatience*n.options.ElectionTimeout)
 	defer cancel()
@@ -205,50 +201,4 @@ func (n *Node) archiving(id meta.PartitionID) (on bool) {
 		}
 	})
 	return on
-}
-
-// firstWithoutArchives returns one of the nodes that is up and runs a version that does not copy archives.
-func (n *Node) firstWithoutArchives(nodes []meta.NodeID) (meta.Node, bool) {
-	for _, node := range nodes {
-		if n.net.Up(node) && !n.copiesArchives(node) {
-			return n.member(node), true
-		}
-	}
-	return meta.Node{}, false
-}
-
-// keepsArchives checks that a command cannot lose an archive during a rolling upgrade. It refuses the command if it
-// drops a replica that may have an archive while a node of that partition runs a release that cannot copy archives. If
-// that node led the move, it would drop the replica without waiting for the copy.
-func (n *Node) keepsArchives(ctx context.Context, c *meta.Command) error {
-	moves := c.Reassign
-	if c.RemoveNode != nil && !c.RemoveNode.Cancel {
-		moves = c.RemoveNode.Moves
-	} else if c.AlterTopic != nil {
-		moves = c.AlterTopic.Moves
-	}
-	var refusal atomic.Pointer[protocol.Error]
-	concurrent.Each(moves, diskWorkers, func(m meta.Move) {
-		p := n.placementOf(m.PartitionID)
-		old, found := n.firstWithoutArchives(slices.Concat(p.Nodes(), meta.NodesOf(p.Leaving), m.Nodes))
-		if !found || m.PartitionID == meta.Group || len(m.Nodes) == 0 {
-			return
-		}
-		for _, node := range p.Nodes() {
-			// Nothing is lost with a replica that stays. One that a move is still adding, or whose node is down, is not
-			// protected.
-			if slices.Contains(m.Nodes, node) || p.Adds(node) || !n.net.Up(node) || refusal.Load() != nil {
-				continue
-			}
-			// Refuse if the replica is sound and may have an archive. A node that does not answer counts as having one.
-			if r, _ := n.inspect(ctx, m.PartitionID, node); !r.Damaged && (!r.Movable || n.archiving(m.PartitionID)) {
-				refusal.Store(&protocol.Error{Code: protocol.Unsupported, Hint: "upgrade all nodes first; millrace cluster status shows their versions",
-					Detail: fmt.Sprintf("%s could lose its archive, because node %s runs a version that cannot copy archives", n.nameOf(m.PartitionID), old.Name())})
-			}
-		}
-	})
-	if err := refusal.Load(); err != nil {
-		return err
-	}
-	return nil
 }

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"errors"
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -17,10 +16,7 @@ func (f forwarding) Supersede(ctx context.Context, a binding.Attempt) error {
 		return nil
 	}
 	err := f.n.Propose(ctx, meta.Command{Supersede: a})
-	switch {
-	case errors.Is(err, protocol.Unsupported): // an upgrade is held or incomplete, and repeats must still work
-		return nil
-	case err != nil: // the repeat itself has not been sent, so it has no effect and can be tried again
+	if err != nil { // the repeat itself has not been sent, so it has no effect and can be tried again
 		return &protocol.Error{Code: protocol.NoQuorum, Detail: "cannot record that the request is repeated: " + protocol.AsError(err).Detail,
 			Hint: "see millrace cluster status"}
 	}

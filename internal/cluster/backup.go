@@ -183,10 +183,8 @@ func (n *Node) stepEverywhere(ctx context.Context, nodes []meta.NodeID, step bac
 // backup store nothing.
 func (n *Node) backupError(node meta.NodeID, err error) error {
 	e := *protocol.AsError(err)
-	switch {
-	case e.Code == protocol.Unsupported:
-		e.Hint = "upgrade all nodes first"
-	case e.Code == protocol.UnknownOutcome, e.Code == protocol.Timeout, errors.Is(err, context.DeadlineExceeded):
+	unanswered := e.Code == protocol.UnknownOutcome || e.Code == protocol.Timeout || errors.Is(err, context.DeadlineExceeded)
+	if unanswered {
 		e.Code = protocol.NoQuorum
 	}
 	e.Detail = fmt.Sprintf("backup on node %s: %s", n.member(node).Client, e.Detail)

@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -146,9 +145,6 @@ func (b *balancer) poll() *conditions {
 		// Of several reasons to pause, keep the greatest text, so that every round reports the same one.
 		pause := func(why string) { c.pause = max(c.pause, "node "+m.Name()+" "+why) }
 		switch {
-		case errors.Is(err, protocol.Unsupported):
-			pause("runs a version without balancing")
-			return
 		case err != nil:
 			pause("does not answer")
 			return
@@ -383,7 +379,7 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 	var moves []meta.Move
 	for _, s := range shifts {
 		move := placements[s.PartitionID].MoveOf(s)
-		if why := b.reasonToStay(ctx, c, s, move, forSpace); why != "" {
+		if why := b.reasonToStay(ctx, c, s, forSpace); why != "" {
 			b.whyUnfit[s.PartitionID] = why
 			b.unfit[s.PartitionID] = now.Add(manualPause)
 			if forSpace {
@@ -422,7 +418,7 @@ func (b *balancer) exception(shifts []meta.Shift) string {
 // the free space at its destination. The rest is left for the other automatic moves, which may go to the same node. A
 // free space of 0 means unknown, and does not prevent the move. A move for disk space may be larger, because its plan has
 // added up all moves to that node.
-func (b *balancer) reasonToStay(ctx context.Context, c *conditions, s meta.Shift, move meta.Move, forSpace bool) string {
+func (b *balancer) reasonToStay(ctx context.Context, c *conditions, s meta.Shift, forSpace bool) string {
 	r, err := b.askBalance(ctx, s.From, balanceRequest{Inspect: &s.PartitionID})
 	room := c.free[s.To]
 	if !forSpace {
@@ -435,8 +431,6 @@ func (b *balancer) reasonToStay(ctx context.Context, c *conditions, s meta.Shift
 		return "is damaged"
 	case c.free[s.To] != 0 && r.Bytes > room:
 		return "is too large for the free space of " + b.member(s.To).Name()
-	case b.keepsArchives(ctx, &meta.Command{Reassign: []meta.Move{move}}) != nil:
-		return "has an archive that a node is too old to copy"
 	}
 	return ""
 }

@@ -103,8 +103,8 @@ func (c *conditions) anyDiskFills() bool {
 	return slices.ContainsFunc(c.up, func(m meta.Node) bool { return diskOf(c.size[m.ID], c.free[m.ID]).Fills() })
 }
 
-// measureDisks asks all nodes for the sizes of their replicas. It returns nil if a node is down, runs a release up to
-// 0.8.0, or has a file system that reports no size.
+// measureDisks asks all nodes for the sizes of their replicas. It returns nil if a node is down, or has a file
+// system that reports no size.
 //
 // Preallocated space counts as free. Every move and every change of leader makes a log take some, for up to eleven
 // minutes, so balancing would otherwise react to its own steps.

@@ -39,8 +39,8 @@ type balanceRequest struct {
 	Keep    *meta.PartitionID `json:"keep,omitempty"`    // to its leader: an operator has chosen this node
 	Inspect *meta.PartitionID `json:"inspect,omitempty"` // to a node whose replica is to move or to remain
 
-	Measure  bool `json:"measure,omitempty"`  // asks for the node's disk and replicas; releases up to 0.8.0 ignore it
-	Stopping bool `json:"stopping,omitempty"` // the sender is about to stop; releases up to 0.7.0 ignore it
+	Measure  bool `json:"measure,omitempty"`  // asks for the node's disk and replicas
+	Stopping bool `json:"stopping,omitempty"` // the sender is about to stop
 }
 
 // leadership is one term of a partition.
@@ -57,7 +57,7 @@ type balanceReply struct {
 	Draining bool               `json:"draining,omitempty"`
 	Full     bool               `json:"full,omitempty"` // or unfit for another reason: it takes nothing
 	Free     uint64             `json:"free,omitempty"` // bytes of its disk; 0 = unknown
-	Size     uint64             `json:"size,omitempty"` // likewise; releases up to 0.8.0 leave it out
+	Size     uint64             `json:"size,omitempty"` // likewise
 	Kept     []meta.PartitionID `json:"kept,omitempty"` // leaderships that an operator has placed there
 	Activity string             `json:"activity,omitempty"`
 

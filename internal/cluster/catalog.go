@@ -111,15 +111,8 @@ func (h metaHost) Resign(p meta.PartitionID) {
 //
 // Errors: the command's refusal; protocol.NoQuorum if it had no effect; protocol.UnknownOutcome if it may have.
 func (n *Node) Propose(ctx context.Context, c meta.Command) error {
-	// The metadata leader may be too old to say why it refuses. For a schema, an old member that is down counts too:
-	// when it returns, it could accept invalid values before it stops.
-	if level := c.Level(); c.SetSchema != nil || level > meta.AssumedLevel {
-		if err := n.checkLevel(level, asLastSeen); err != nil {
-			return err
-		}
-	}
 	c.Request = rand.Uint64() | 1
-	if a := binding.AttemptOf(ctx); a.Request != 0 && n.Level() >= meta.LevelAttempts {
+	if a := binding.AttemptOf(ctx); a.Request != 0 {
 		c.Attempt = a
 	}
 	index, err := n.askIndex(ctx, nodeop.Propose, c.Encode())
@@ -308,12 +301,6 @@ func (n *Node) servePropose(ctx context.Context, _ meta.NodeID, request []byte) 
 			err = s.Check(&c)
 		}
 	})
-	if err == nil && !repeated {
-		err = n.RequireLevel(c.Level())
-	}
-	if err == nil && !repeated {
-		err = n.keepsArchives(ctx, &c)
-	}
 	if err == nil && !repeated {
 		// The attempt number was needed only for the check above, so it is not stored.
 		c.Attempt = binding.Attempt{}

@@ -82,16 +82,13 @@ func (n *Node) checkRenewal(ctx context.Context, topic string, p *plan) error {
 }
 
 // checkAndPropose proposes a plan's command after two last checks. The plan must not remove the only node through which
-// two others reach each other, and must not lose an archive. A plan with nothing to do proposes nothing.
+// two others reach each other. A plan with nothing to do proposes nothing.
 func (n *Node) checkAndPropose(ctx context.Context, m *clusterinfo.Change, p *plan) error {
 	removes := m.Action == clusterinfo.Remove || m.Action == clusterinfo.Shrink
 	if removes && p.what != "" && len(n.Nodes()) == 3 { // no other node could take over the tunnel
 		if err := n.refuseIfCarryingTunnel(n.survey(ctx, 0), p.node); err != nil {
 			return err
 		}
-	}
-	if err := n.keepsArchives(ctx, &p.command); err != nil { // the metadata leader may be too old to check that
-		return err
 	}
 	if p.what == "" {
 		return nil

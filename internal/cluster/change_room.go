@@ -2,16 +2,13 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
-// askSpace asks the reachable nodes for their free space and the sizes of their replicas. Releases up to 0.8.0 report
-// at most the free space.
+// askSpace asks the reachable nodes for their free space and the sizes of their replicas.
 func (n *Node) askSpace(ctx context.Context) map[meta.NodeID]meta.Space {
 	// Wait less than leaderPatience, so that there is time to plan again if a node has just gone down.
 	ctx, cancel := context.WithTimeout(ctx, n.options.ElectionTimeout)
@@ -21,7 +18,7 @@ func (n *Node) askSpace(ctx context.Context) map[meta.NodeID]meta.Space {
 	concurrent.Each(up, len(up), func(node meta.NodeID) {
 		r, err := n.askBalance(ctx, node, balanceRequest{Measure: true})
 		space := meta.Space{Free: int64(r.Free), Reserve: int64(r.Reserve), Replicas: map[meta.PartitionID]int64{}}
-		space.Silent = err != nil && !errors.Is(err, protocol.Unsupported)
+		space.Silent = err != nil
 		for _, replica := range r.Replicas {
 			space.Replicas[replica.ID] = replica.Bytes
 		}

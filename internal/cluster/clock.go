@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -230,7 +229,7 @@ func (n *Node) askClocks(members []meta.Node, before map[meta.NodeID]peerClock) 
 		if err != nil {
 			old, ok := before[m.ID]
 			p = old
-			if !ok || errors.Is(err, protocol.Unsupported) || time.Duration(n.clock.elapsed())-old.at > clockSampleLife {
+			if !ok || time.Duration(n.clock.elapsed())-old.at > clockSampleLife {
 				p = peerClock{verdict: clusterinfo.Clock{State: clusterinfo.ClockUnknown}}
 			}
 		}
@@ -312,8 +311,8 @@ func clockProblem(c clusterinfo.Clock) string {
 	return fmt.Sprintf("this node's clock is %s, compared with another node, and no majority agrees with either: nothing is removed by age; correct the clocks", c.Difference())
 }
 
-// clockProblems is the part of Problems about this node's clock. An unconfirmed clock is not a problem by itself: it
-// is normal during an upgrade from 0.2.0, and unreachable nodes are reported separately.
+// clockProblems is the part of Problems about this node's clock. An unconfirmed clock is not a problem by itself:
+// unreachable nodes are reported separately.
 func (n *Node) clockProblems() []string {
 	if c := n.clock.last.Load().info(); c.Suspect() {
 		return []string{clockProblem(c)}

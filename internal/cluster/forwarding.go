@@ -22,14 +22,13 @@ func (n *Node) Forwarding() forward.Cluster { return forwarding{n, n} }
 // The broker finds these abilities by type assertion, because released interfaces cannot gain methods. Without these
 // lines, a changed signature would compile and silently turn the ability off.
 var (
-	_ clusterapi.Timekeeper  = (*Node)(nil)
-	_ clusterapi.RelayMarker = (*Node)(nil)
-	_ clusterapi.Changer     = forwarding{}
-	_ clusterinfo.Admin      = forwarding{}
-	_ monitor.Cluster        = forwarding{}
-	_ forward.LeaderIndex    = forwarding{}
-	_ forward.RoundTripper   = forwarding{}
-	_ forward.Member         = forwarding{}
+	_ clusterapi.Timekeeper = (*Node)(nil)
+	_ clusterapi.Changer    = forwarding{}
+	_ clusterinfo.Admin     = forwarding{}
+	_ monitor.Cluster       = forwarding{}
+	_ forward.LeaderIndex   = forwarding{}
+	_ forward.RoundTripper  = forwarding{}
+	_ forward.Member        = forwarding{}
 )
 
 // forwarding presents a Node to the server, which forwards clients' requests to leaders. It adapts the Node's methods

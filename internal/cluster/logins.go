@@ -4,23 +4,11 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
-// AddLogin implements clusterapi.Logins. A member whose release cannot read logins would stop when it applied one. An
-// admin's change may have that effect on a member that is down, but a login must not, so every member has to be known
-// to support them.
+// AddLogin implements clusterapi.Logins.
 func (n *Node) AddLogin(ctx context.Context, l meta.Login, now int64) error {
-	if !n.allAtLevel(meta.LevelLogins) && !n.hasLogins() {
-		return &protocol.Error{Code: protocol.Unsupported, Detail: "not every node is known to run a version that stores logins"}
-	}
 	return n.proposeEverywhere(ctx, meta.Command{AddLogin: &meta.AddLogin{Login: l, Now: now}})
-}
-
-// hasLogins reports whether the metadata already needs meta.LevelLogins, whatever this node knows of its peers.
-func (n *Node) hasLogins() (has bool) {
-	n.read(func(s *meta.State) { has = s.HasLogins() })
-	return has
 }
 
 // RemoveLogin implements clusterapi.Logins.

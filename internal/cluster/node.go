@@ -212,8 +212,7 @@ func (n *Node) Open() (err error) {
 	n.raft, err = replica.Open(replica.Config{Store: n.host.Store(), Self: n.self, Transport: n.net,
 		ElectionTimeout: n.options.ElectionTimeout, CopyRate: n.options.CopyRate, AdaptiveCopy: n.options.AdaptiveCopy,
 		OnRebuilt: n.rebuilt, OnCopy: n.copiedFiles, OnUnfit: n.announceFitness,
-		MayDivide: func() bool { return n.allAtLevel(meta.LevelMerging) },
-		Disk:      n.host.Disk(), OnFail: n.host.StorageFailed, Damaged: n.announced.isDamaged, Lacks: n.lacks,
+		Disk: n.host.Disk(), OnFail: n.host.StorageFailed, Damaged: n.announced.isDamaged, Lacks: n.lacks,
 		NodeName: func(id meta.NodeID) string { return cmp.Or(n.member(id).Client, id.String()) },
 		OnError:  func(err error) { n.log.Error("replication", "error", err) }})
 	if err != nil {

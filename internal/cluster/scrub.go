@@ -28,7 +28,7 @@ const (
 	fileCheckInterval = time.Minute
 )
 
-// The sealed file that holds a scrubPosition as JSON. Releases up to 0.5.0 ignore it, and it can be deleted.
+// The sealed file that holds a scrubPosition as JSON. It can be deleted.
 const (
 	scrubFile    = "SCRUB"
 	scrubKind    = "scrub"

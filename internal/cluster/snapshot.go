@@ -68,7 +68,7 @@ func (n *Node) trimMetadata() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	w := n.catalog.writer.Load()
-	if s.log == nil || w == nil || !n.allReadSnapshots() {
+	if s.log == nil || w == nil {
 		n.attempted(health.MetadataSnapshot, nil) // it is not this node's task
 		return
 	}
@@ -102,22 +102,10 @@ func (n *Node) replaceFrames(log *storage.Log, index uint64, body []byte) error 
 }
 
 // saveSnapshot stores a snapshot of the metadata as a checkpoint of its log. It uses the chunked format, which has no
-// limit on size, if every member's release can read that, and a single file otherwise.
+// limit on size.
 func (n *Node) saveSnapshot(log *storage.Log, index uint64, body []byte) error {
-	if !n.allAtLevel(meta.LevelChunks) {
-		return log.SaveCheckpoint(index, body)
-	}
 	chunkBytes := min(max(cmp.Or(n.options.SnapshotBytes, snapshotBytes), minChunkBytes), checkpointfile.ChunkBytes)
 	return log.SaveChunkedCheckpoint(index, body, nil, chunkBytes)
-}
-
-// allReadSnapshots reports whether every member is known to run a version that can start from a snapshot. An existing
-// snapshot proves that, also for members that are down.
-func (n *Node) allReadSnapshots() bool {
-	if list, err := state.List(vfs.Folder(n.options.Disk, metaDir)); err == nil && len(list) > 0 {
-		return true
-	}
-	return n.allAtLevel(meta.LevelMoves)
 }
 
 // readSnapshot returns the newest readable snapshot in a data directory and its index, or nil. That includes a copy

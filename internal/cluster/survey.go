@@ -37,7 +37,7 @@ type view struct {
 	Term     uint32           `json:"term"`
 	Commit   uint64           `json:"commit"`
 	Replicas []replicaView    `json:"replicas"`
-	Bytes    uint64           `json:"bytes,omitempty"` // of its log; releases up to 0.5.0 leave it out
+	Bytes    uint64           `json:"bytes,omitempty"` // of its log
 }
 
 type replicaView struct {

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -45,7 +44,7 @@ func (n *Node) Transfer(ctx context.Context, topic string, m *clusterinfo.Transf
 	if !n.leaders.awaitThat(ctx, id, func(leader meta.NodeID) bool { return leader == to }) {
 		return &protocol.Error{Code: protocol.Timeout, Detail: fmt.Sprintf("node %s has not taken over", to), Hint: "see millrace cluster status"}
 	}
-	if _, err := n.askBalance(ctx, to, balanceRequest{Keep: &id}); err != nil && !errors.Is(err, protocol.Unsupported) {
+	if _, err := n.askBalance(ctx, to, balanceRequest{Keep: &id}); err != nil {
 		return &protocol.Error{Code: protocol.Timeout, Detail: fmt.Sprintf("node %s has taken over, but has not confirmed that it stays the leader", to), Hint: "repeat the command"}
 	}
 	return nil

@@ -85,7 +85,7 @@ func (n *Node) holder() (holder meta.Node, at meta.Level) {
 func (n *Node) surveyUpgrade(ctx context.Context, stale bool) (clusterinfo.UpgradeState, releases.Release) {
 	n.askLevels(ctx)
 	state := n.UpgradeState()
-	level, _ := n.lowestLevel(asLastSeen) // keepLevel is about to store it
+	level, _ := n.lowestLevel() // keepLevel is about to store it
 	if level == meta.CurrentLevel {
 		state = clusterinfo.UpgradeComplete
 	}
@@ -151,7 +151,7 @@ func (n *Node) keepLevel() {
 // level that the data may depend on. Features of a level are used only after that; see usableLevel.
 func (n *Node) storeLevel() error {
 	stored, before := n.upgrade.levels()
-	level, _ := n.lowestLevel(asLastSeen)
+	level, _ := n.lowestLevel()
 	reached := max(level, n.upgrade.highest())
 	if level == stored && reached == before {
 		return nil

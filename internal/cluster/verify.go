@@ -42,7 +42,7 @@ type digestRequest struct {
 	To          uint64           `json:"to,omitempty"`
 	Wait        bool             `json:"wait,omitempty"`
 	Checkpoints bool             `json:"checkpoints,omitempty"`
-	Wanted      *replica.Wanted  `json:"wanted,omitempty"` // asks for Lacks; 0.4.0 ignores it
+	Wanted      *replica.Wanted  `json:"wanted,omitempty"` // asks for Lacks
 }
 
 type digestReply struct {
@@ -51,7 +51,7 @@ type digestReply struct {
 	Last        uint64            `json:"last,omitempty"`
 	Removed     bool              `json:"removed,omitempty"`
 	Compacted   int64             `json:"compacted,omitempty"` // size of the segment, if it is compacted
-	Segment     indexRange        `json:"segment,omitzero"`    // of that segment; releases up to 0.7.0 omit it
+	Segment     indexRange        `json:"segment,omitzero"`    // of that segment
 	Frames      frameSums         `json:"frames,omitempty"`
 	Checkpoints map[uint64]uint64 `json:"checkpoints,omitempty"`
 }
@@ -242,8 +242,6 @@ func (n *Node) askDigest(ctx context.Context, r meta.Replica, q digestRequest, r
 	switch {
 	case err != nil && !n.net.Up(r.Node):
 		result.Problem = "its node is down"
-	case errors.Is(err, protocol.Unsupported):
-		result.Problem = "its node runs a version without cluster verify"
 	case err != nil && ctx.Err() != nil:
 		result.Problem = fmt.Sprintf("its node did not answer within %s", limit)
 	case err != nil:

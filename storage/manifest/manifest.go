@@ -91,7 +91,7 @@ type Segment struct {
 	// Removed is nil if an older release wrote the entry; see WhatWasRemoved.
 	Removed *Removed `json:"removed,omitempty"`
 
-	// Pruned means that rewrites have removed only control records. It is kept for release 0.8.0.
+	// Pruned means that rewrites have removed only control records. Release 0.8.0 stored it instead of Removed.
 	Pruned bool `json:"pruned,omitempty"`
 
 	// ReaderBytes is the part of Size that readers have caused. It is valid only if Counted equals Size.

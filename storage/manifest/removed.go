@@ -46,10 +46,10 @@ func (s *Segment) WhatWasRemoved() Removed {
 	return Removed{Messages: true, Aborts: true, Links: true} // compaction by key may have stopped anywhere in it
 }
 
-// SetRemoved sets Segment.Removed, and what releases up to 0.8.0 read in its place.
+// SetRemoved sets Segment.Removed, which replaces Segment.Pruned.
 func (s *Segment) SetRemoved(r Removed) {
 	s.Removed = &r
-	s.Pruned = !r.Messages
+	s.Pruned = false
 }
 
 // MarkLost records that frames of a segment with gaps were given up.

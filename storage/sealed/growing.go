@@ -26,7 +26,7 @@ type Growing struct {
 	sum        xxhash.Digest
 }
 
-// WriteGrowing is Write for a file that is extended later. Releases up to 0.5.0 cannot read it.
+// WriteGrowing is Write for a file that is extended later.
 func WriteGrowing(fsys vfs.FS, name, kind string, version int, body []byte) (*Growing, error) {
 	g := &Growing{fsys: fsys, name: name, kind: kind, version: version, size: len(body)}
 	g.sum.Reset()

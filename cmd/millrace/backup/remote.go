@@ -92,8 +92,7 @@ func (m *cutSnapshot) reportDamage(ctx context.Context, failure error) error {
 }
 
 // confirmsDamage asks the node to verify its file, and reports whether it found damage. The request has the file's end
-// as its position, so that a node of release 0.5.0, which does not know the action, either refuses it or returns no
-// data.
+// as its position, so that the node reads no data for it.
 func (f *remoteFile) confirmsDamage() bool {
 	m := f.request
 	m.Action, m.Position = clusterinfo.BackupVerifyFile, uint64(f.size)

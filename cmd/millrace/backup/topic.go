@@ -115,9 +115,6 @@ type topicRestore struct {
 // checked it, and commits. Meanwhile it keeps the restore alive, and it cancels the restore if it stops early.
 func (r *topicRestore) run(ctx context.Context, m *clusterinfo.RestoreBegin) (*clusterinfo.RestoreResult, error) {
 	if err := r.cl.Ask(ctx, protocol.OpRestoreBegin, r.name, m, &r.id); err != nil {
-		if errors.Is(err, protocol.Unsupported) && protocol.AsError(err).Hint == "" {
-			err = verb.Advised("UNSUPPORTED: this broker is too old to restore a topic while it runs; upgrade it first", err)
-		}
 		return nil, err
 	}
 	tell := func(action clusterinfo.RestoreAction) func(context.Context) {

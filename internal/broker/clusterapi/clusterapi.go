@@ -122,12 +122,6 @@ type Cluster interface {
 	Coordinates() bool
 }
 
-// RelayMarker is a Cluster that knows its members' versions.
-type RelayMarker interface {
-	// MarksRelays reports whether every member is known to have meta.LevelRelayMark.
-	MarksRelays() bool
-}
-
 // Host is a member broker, as its cluster sees it.
 type Host interface {
 	// Store is the data directory, for the logs of replicas and of the cluster itself.

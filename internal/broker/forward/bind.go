@@ -88,23 +88,13 @@ func (q *request) observe(m *binding.Request) (*binding.Scope, error) {
 	default:
 		reply, err = q.local()
 	}
-	if errors.Is(err, protocol.Unsupported) {
-		// The other node runs a release without BIND and cannot tell the version, so the scope accepts any.
-		t := Topic{ID: binding.Any}
-		err = nil
-		if m.Opcode != protocol.OpGroupDelete {
-			t, err = q.topic()
-		}
-		return &binding.Scope{Opcode: m.Opcode, Topic: t.ID, Version: binding.Any}, err
-	}
 	if err != nil {
 		return nil, err
 	}
 	return binding.ParseReply(m.Opcode, reply.Payload)
 }
 
-// addEnds completes the scope of a BIND with the end offsets of the partitions that other nodes lead. A leader that
-// runs a release without BIND cannot tell, so its partitions get no limit.
+// addEnds completes the scope of a BIND with the end offsets of the partitions that other nodes lead.
 func (q *request) addEnds(m binding.Request, s *binding.Scope) error {
 	t, err := q.topic()
 	if err != nil {
@@ -119,12 +109,6 @@ func (q *request) addEnds(m binding.Request, s *binding.Scope) error {
 	m.Scope = s.String()
 	return EachLeader(q.cluster, t, wanted, func(node uint64, led []uint32) error {
 		reply, err := q.ask(node, t, led, m.AppendTo(nil))
-		if errors.Is(err, protocol.Unsupported) {
-			for _, n := range led {
-				s.Ends[n] = binding.Unlimited
-			}
-			return nil
-		}
 		if err != nil {
 			return err
 		}

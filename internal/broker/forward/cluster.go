@@ -50,11 +50,6 @@ type Member interface {
 	View(topic uint64, partition uint32) (v View, healthy bool)
 	// Compacted returns the index after the last compacted segment of the replica.
 	Compacted(topic uint64, partition uint32) (index uint64)
-
-	// CheckRequest refuses a request that a reachable member does not know. With auth = on that member would deny it.
-	CheckRequest(protocol.Opcode) error
-	// CheckCoordinator refuses a request with a flag that the coordinator on a node would ignore.
-	CheckCoordinator(node uint64, op protocol.Opcode, flags uint16) error
 }
 
 const (

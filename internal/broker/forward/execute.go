@@ -25,9 +25,9 @@ type Execution struct {
 	Flags  uint16          `json:"flags,omitempty"`
 	Key    []byte          `json:"key"`
 	Args   []byte          `json:"args"`
-	Scope  string          `json:"scope,omitempty"` // a binding.Scope, which nodes up to release 0.4.0 ignore
+	Scope  string          `json:"scope,omitempty"` // a binding.Scope
 
-	Attempt binding.Attempt `json:"attempt,omitzero"` // nodes up to release 0.5.0 ignore it
+	Attempt binding.Attempt `json:"attempt,omitzero"`
 
 	// The node answers NOT_LEADER unless the key names the topic with this id and it leads these partitions of it.
 	Topic      uint64   `json:"topic,omitempty"`
@@ -35,7 +35,7 @@ type Execution struct {
 	// Coordinator demands the metadata leader instead.
 	Coordinator bool `json:"coordinator,omitempty"`
 
-	// Principal is User with the other names of its certificate. Release 0.7.0 neither sends nor reads it.
+	// Principal is User with the other names of its certificate.
 	Principal string `json:"principal,omitempty"`
 }
 

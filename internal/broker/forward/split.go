@@ -55,11 +55,6 @@ func Routes(op protocol.Opcode) bool { return operation.Of(op).Route >= operatio
 // Errors: the request's own; NO_QUORUM after Patience without a leader; UNKNOWN_OUTCOME if a leader went down during
 // a write, and it is not safe to repeat or no other leader confirmed it within Patience.
 func (s *Session) Execute(ctx context.Context, e Execution, local Local) (Result, error) {
-	if member := s.router.member; member != nil {
-		if err := member.CheckRequest(e.Opcode); err != nil {
-			return Result{}, err
-		}
-	}
 	q := &request{Router: s.router, Execution: e, session: s, ctx: ctx, local: local}
 	row, repeat := operation.Of(e.Opcode), leadercall.Once
 	// A late change of a schedule could undo a newer one. A client that numbers its attempts repeats it safely.
@@ -141,11 +136,6 @@ func (q *request) askCoordinator(repeat leadercall.Repeat) (result Result, err e
 		node := q.cluster.MetaLeader()
 		if node == 0 {
 			return errNoCoordinator
-		}
-		if member := q.session.router.member; member != nil {
-			if err := member.CheckCoordinator(node, q.Opcode, q.Flags); err != nil {
-				return err
-			}
 		}
 		result, err = q.execute(q.ctx, node, q.Execution)
 		return err

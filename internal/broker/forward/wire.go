@@ -26,7 +26,7 @@ type Origin struct {
 	Legacy *protocol.LegacyHello `json:"legacy,omitempty"`
 	Resume *uint64               `json:"resume,omitempty"` // offset to start at instead of the group's position
 
-	// Principal is User with the other names of its certificate. Release 0.7.0 neither sends nor reads it.
+	// Principal is User with the other names of its certificate.
 	Principal string `json:"principal,omitempty"`
 }
 

@@ -6,10 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/clientcert"
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
-	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
@@ -155,14 +151,6 @@ const LevelHeadersInIDs Level = 9
 // topic. Release 0.9.0 would give a frame with that mark to every queue.
 const LevelHiddenFromReaders Level = 9
 
-// FilterLevel returns the lowest level that can store a filter.
-func FilterLevel(filter string) Level {
-	if match.IsLong(filter) {
-		return LevelLongFilters
-	}
-	return LevelFilters
-}
-
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 
@@ -192,35 +180,6 @@ func HoldAt(level Level) string {
 		return ""
 	}
 	return releases.At(max(level, BaseLevel)).Version
-}
-
-// SchemaLevel returns the lowest level at which every node can apply a version of a schema, or its removal if v is nil.
-// A schema that uses the extended forms needs a higher level than others.
-func SchemaLevel(v *schemawire.Version) Level {
-	if v != nil {
-		if _, s, err := schemawire.Compile([]byte(v.Document)); err == nil && s.Extended() {
-			return LevelExtendedSchemas // an older leader would refuse every value
-		}
-	}
-	return LevelSchemas
-}
-
-// TopicLevel returns the lowest level at which every node understands a topic's settings. labels is the number of
-// labels that are set or removed; any at all need LevelTopicLabels.
-func TopicLevel(settings protocol.TopicSettings, labels int) Level {
-	if labels > 0 {
-		return max(LevelTopicLabels, levelOf(settings))
-	}
-	return levelOf(settings)
-}
-
-// NameLevel returns the lowest level at which every node accepts a topic's name. Only a leading underscore needs one,
-// because older releases do not allow it.
-func NameLevel(topic string) Level {
-	if strings.HasPrefix(topic, "_") {
-		return LevelUnderscores
-	}
-	return 0
 }
 
 // LevelPrincipals allows user names beyond 100 of the characters A-Z a-z 0-9 . _ - @.
@@ -267,90 +226,4 @@ func RuleLevel(r *access.Rule) Level {
 		return LevelOpenTransactions
 	}
 	return 0
-}
-
-// QueueLevel returns the lowest level at which every node understands a queue's settings. A setting whose value is not
-// stored at all needs none.
-func QueueLevel(list protocol.SubscriptionSettings) (level Level) {
-	for _, s := range list {
-		if row := settings.Of(s.ID); row != nil && !row.Omitted(s.Value) {
-			level = max(level, row.Level)
-		}
-	}
-	return level
-}
-
-// specLevel is QueueLevel that includes the filter.
-func specLevel(spec *protocol.SubscriptionSpec) Level {
-	if spec.Match != "" {
-		return max(FilterLevel(spec.Match), QueueLevel(spec.Settings))
-	}
-	return QueueLevel(spec.Settings)
-}
-
-// Level returns the lowest level at which every node can apply the command, after Place has completed it. The metadata
-// leader refuses a command above the cluster's level. Besides the kind of command, the names of a new topic and of a
-// dead-letter topic count.
-func (c *Command) Level() Level {
-	switch {
-	case c.CreateTopic != nil:
-		return max(c.kindLevel(), NameLevel(c.CreateTopic.Name), levelOf(c.CreateTopic.Settings))
-	case c.CreateSubscription != nil:
-		return max(c.kindLevel(), NameLevel(c.CreateSubscription.Spec.DeadLetter))
-	case c.AlterSubscription != nil:
-		return max(c.kindLevel(), NameLevel(c.AlterSubscription.Spec.DeadLetter))
-	}
-	return c.kindLevel()
-}
-
-// kindLevel returns the lowest level of the cluster at which every node can apply a command of this kind with these
-// settings. Level also considers the names in the command.
-func (c *Command) kindLevel() Level {
-	switch {
-	case c.Supersede.Request != 0:
-		return LevelAttempts
-	case c.EditAccess != nil:
-		return LevelAccessEdits
-	case c.AbandonRestore != 0, c.CreateTopic != nil && c.CreateTopic.Restored != nil:
-		return LevelRestores
-	case c.SetRoster != nil:
-		return LevelGroupCalls
-	case c.CreateSubscription != nil:
-		return specLevel(&c.CreateSubscription.Spec)
-	case c.AlterSubscription != nil && c.AlterSubscription.Revision != 0:
-		return max(LevelRevisions, specLevel(&c.AlterSubscription.Spec))
-	case c.ConfirmFilter != nil:
-		return LevelFilterConfirmation
-	case c.AlterSubscription != nil && c.AlterSubscription.Unconfirmed != 0:
-		return max(LevelFilterConfirmation, specLevel(&c.AlterSubscription.Spec))
-	case c.AlterSubscription != nil:
-		return specLevel(&c.AlterSubscription.Spec)
-	case c.SetSchema != nil:
-		return SchemaLevel(c.SetSchema.Version)
-	case c.AddLogin != nil, c.RemoveLogin != "":
-		return LevelLogins
-	case c.LabelSubscription != nil:
-		return LevelLabels
-	case c.AlterTopic != nil && c.AlterTopic.Moves != nil:
-		return max(LevelMoves, TopicLevel(c.AlterTopic.Settings, len(c.AlterTopic.Labels)+len(c.AlterTopic.RemoveLabels)))
-	case c.Reassign != nil, c.FinishMoves != nil, c.RemoveNode != nil, c.ForgetNode != nil,
-		c.AddNode != nil && c.AddNode.Replaces != 0:
-		return LevelMoves
-	case c.AlterTopic != nil:
-		return TopicLevel(c.AlterTopic.Settings, len(c.AlterTopic.Labels)+len(c.AlterTopic.RemoveLabels))
-	case c.CreateTopic != nil:
-		return TopicLevel(c.CreateTopic.Settings, len(c.CreateTopic.Labels))
-	}
-	return 0
-}
-
-// levelOf returns the highest level that any of a topic's settings needs. Unlike QueueLevel, it counts a setting even
-// at its default, because a command carries the settings as they were given.
-func levelOf(list protocol.TopicSettings) (level Level) {
-	for _, s := range list {
-		if row := settings.Of(s.ID); row != nil {
-			level = max(level, row.Level)
-		}
-	}
-	return level
 }

@@ -35,9 +35,6 @@ func (s *State) Login(id string) (Login, bool) {
 	return Login{}, false
 }
 
-// HasLogins reports whether any login is stored.
-func (s *State) HasLogins() bool { return len(s.logins) > 0 }
-
 // addLogin adds a login and drops the expired ones. A user who already has MaxUserLogins loses the oldest.
 func (s *State) addLogin(c *AddLogin) (Change, error) {
 	logins := slices.DeleteFunc(slices.Clone(s.logins), func(l Login) bool { return l.Expires <= c.Now })

@@ -14,7 +14,6 @@ func TestRostersAreFencedBoundedAndInSnapshots(t *testing.T) {
 	const stored = `{"set_roster":{"group":"g","roster":{"version":1,"type":"connect","generation":7,"members":[{"id":3,"instance":"i","session":1000000000,"rebalance":60000000000}]}}}`
 	var c Command
 	require.NoError(t, json.Unmarshal([]byte(stored), &c))
-	require.Equal(t, LevelGroupCalls, c.Level())
 	s := New(Genesis{Nodes: []Node{{ID: 1}}})
 	_, err := s.Apply(&c)
 	require.NoError(t, err)

@@ -82,7 +82,6 @@ func TestStoredRepeatsOfLevel5StayReadable(t *testing.T) {
 	require.NoError(t, s.Check(&late))
 	c, err := Decode([]byte(`{"request":5,"supersede":{"request":8,"number":2}}`))
 	require.NoError(t, err)
-	require.Equal(t, LevelAttempts, c.Level())
 	require.NoError(t, apply(t, s, c))
 	require.ErrorIs(t, s.Check(&late), binding.ErrSuperseded)
 }
@@ -92,7 +91,6 @@ func TestStoredEditOfUsersAndRulesStaysReadable(t *testing.T) {
 	before := s.Access()
 	c, err := Decode([]byte(`{"request":5,"edit_access":{"version":1,"table":"K2VkaXQ="}}`))
 	require.NoError(t, err)
-	require.Equal(t, LevelAccessEdits, c.Level())
 	require.NoError(t, apply(t, s, c))
 	require.Equal(t, Access{Version: 2, Table: []byte("users+edit")}, s.Access())
 	require.Equal(t, "users", string(before.Table))
@@ -106,7 +104,6 @@ func TestAStoredLongAndUnconfirmedFilterStaysReadable(t *testing.T) {
 	s, err := FromSnapshot(stored)
 	require.NoError(t, err)
 	require.JSONEq(t, string(stored), string(s.Snapshot()))
-	require.Equal(t, LevelLongFilters, FilterLevel(s.Topic("orders").Subscription("work").Spec.Match))
 
 	const alter = `"alter_subscription":{"topic":7,"generation":1,"spec":{"Name":"work","Match":"%s"},"unconfirmed":%d}`
 	const confirm = `"confirm_filter":{"topic":7,"generation":1,"change":%d}`
@@ -121,7 +118,6 @@ func TestAStoredLongAndUnconfirmedFilterStaysReadable(t *testing.T) {
 	} {
 		c, err := Decode(fmt.Appendf(nil, `{"request":%d,%s}`, i+1, step.command))
 		require.NoError(t, err)
-		require.Equal(t, LevelFilterConfirmation, c.Level())
 		require.NoError(t, apply(t, s, c))
 		require.Equal(t, step.unconfirmed, s.Topic("orders").Subscription("work").Unconfirmed, step.command)
 	}

@@ -2,7 +2,6 @@ package monitor
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 
@@ -10,7 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // groupFacts is what one node knows of a group, as a leader of partitions or as the coordinator.
@@ -97,9 +95,6 @@ func (m *Monitor) Groups(ctx context.Context, names []string, shown func(topic s
 		for k, part := range parts[nodes[n]] {
 			if k < len(r.Lags) {
 				sums[part.index].Add(&r.Lags[k])
-			} else if r.err == nil || errors.Is(r.err, protocol.Unsupported) {
-				// The node runs an older release, which does not know this question.
-				coverage[part.index].Outdated += len(part.Partitions)
 			}
 		}
 	}

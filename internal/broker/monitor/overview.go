@@ -3,13 +3,11 @@ package monitor
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
@@ -95,8 +93,7 @@ func (m *Monitor) listGroups(ctx context.Context, o *activity.Overview, candidat
 		names = append(names, candidates[i].groupName())
 	}
 	for i, g := range m.Groups(ctx, names, func(topic string) bool { return visible(access.ResourceTopic, topic) }, rights) {
-		// If a part of the group could not be measured now, use the lag from the samples, which even nodes of release 0.3.0
-		// provide.
+		// If a part of the group could not be measured now, use the lag from the samples.
 		if g.Measured < g.Partitions || g.State == activity.Unknown {
 			g.Lag = max(g.Lag, candidates[i].Size)
 		}
@@ -123,8 +120,6 @@ func (m *Monitor) describe(members []Member, replies []reply) *activity.Cluster 
 			node.Usage = &r.Summary.Node.Usage
 			c.Now.Add(&node.Usage.Load)
 			c.UnderReplicated += node.Usage.UnderReplicated
-		case errors.Is(r.err, protocol.Unsupported):
-			node.Error = "its release reports no usage; upgrade it"
 		case r.err != nil:
 			node.Error = cmp.Or(node.Error, r.err.Error())
 		}

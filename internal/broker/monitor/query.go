@@ -32,11 +32,11 @@ type query struct {
 	Lags     []groupPart   `json:",omitempty"`
 	Read     []lastMessage `json:",omitempty"` // the answer has the IDs of the topics with a reader
 	Refused  []refusal     `json:",omitempty"` // a report, which has no answer
-	Holds    *holdReport   `json:",omitempty"` // likewise; release 0.5.0 ignores it
+	Holds    *holdReport   `json:",omitempty"` // likewise
 
-	LastRefusals []health.RefusalReport `json:",omitempty"` // likewise; release 0.6.0 ignores it
+	LastRefusals []health.RefusalReport `json:",omitempty"` // likewise
 
-	Viewer Viewer `json:",omitzero"` // of Summary; release 0.7.0 neither sends nor reads it
+	Viewer Viewer `json:",omitzero"` // of Summary
 }
 
 // queuePart is a queue in the partitions that the asking node believes the other to lead. Because one node decides
@@ -157,7 +157,7 @@ type reply struct {
 	err error
 }
 
-// ask sends each node its query, concurrently. A node of release 0.2.0 answers UNSUPPORTED.
+// ask sends each node its query, concurrently.
 func (m *Monitor) ask(ctx context.Context, nodes []uint64, queryFor func(node uint64) *query) []reply {
 	ctx, cancel := context.WithTimeout(ctx, forward.Patience)
 	defer cancel()

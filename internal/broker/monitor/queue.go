@@ -2,7 +2,6 @@ package monitor
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -145,9 +144,7 @@ func (m *Monitor) explain(ctx context.Context, refs []ref, rights Rights) []acti
 	for n, r := range m.ask(ctx, nodes, func(node uint64) *query { return &shares[node].query }) {
 		s := shares[nodes[n]]
 		for k, i := range s.refs {
-			if errors.Is(r.err, protocol.Unsupported) {
-				coverage[i].Outdated += len(s.Readings[k].Partitions)
-			} else if r.err == nil && k < len(r.Readings) {
+			if r.err == nil && k < len(r.Readings) {
 				sums[i].Add(&r.Readings[k])
 			}
 		}

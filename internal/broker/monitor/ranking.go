@@ -18,7 +18,7 @@ import (
 type ranked struct {
 	ref
 	Size    uint64
-	Urgency int    // of the diagnosis of those partitions; 0 from release 0.3.0
+	Urgency int    // of the diagnosis of those partitions
 	Group   []byte `json:",omitempty"` // the exact name of a group
 }
 

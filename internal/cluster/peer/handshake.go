@@ -63,14 +63,14 @@ type hello struct {
 
 	Supersedes []uint64 `json:"supersedes,omitempty"`
 
-	Process string        `json:"process,omitempty"`
-	Tenure  time.Duration `json:"tenure,omitempty"` // see Net.tenure
+	Process string        `json:"process,omitempty"` // tells a node from a restart or a copy of it, which have the same ID
+	Tenure  time.Duration `json:"tenure,omitempty"`  // see Net.tenure
 
 	TLSOptional bool `json:"tls_optional,omitempty"` // the node has TLS, and uses it if asked
 	UseTLS      bool `json:"use_tls,omitempty"`      // in an otherwise empty response: connect again with TLS
 }
 
-// Build identifies the program that a node runs. A node that announces none has the zero value.
+// Build identifies the program that a node runs.
 type Build struct {
 	Release string     `json:"release,omitempty"` // as millrace version prints it
 	Level   meta.Level `json:"level,omitempty"`
@@ -303,7 +303,7 @@ func (n *Net) checkAuthenticated(ctx context.Context, remote hello) error {
 	if remote.Purpose == forProbe {
 		return err
 	}
-	if err == nil && remote.Node == o.Self && remote.process() != o.Process {
+	if err == nil && remote.Node == o.Self && remote.Process != o.Process {
 		return duplicate(o.Self, remote.Addr, o.Addr)
 	}
 	if k := n.link(remote.Node); k != nil {

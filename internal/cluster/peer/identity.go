@@ -1,7 +1,6 @@
 package peer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,10 +23,6 @@ const (
 	copyMemory    = time.Minute     // after a copy's last attempt
 	maxCopies     = 16              // remembered per node; the oldest is forgotten
 )
-
-// process returns an ID of the process that sent the HELLO. It tells a node from a restart or a copy of that node,
-// which have the same node ID. Release 0.2.0 sends no such ID, so its address has to do.
-func (h *hello) process() string { return cmp.Or(h.Process, h.Addr) }
 
 // knownCopy is a process that was seen running beside an older one of the same node. It stays refused while it keeps
 // trying, or it would take the original's place at the original's next restart.
@@ -73,7 +68,7 @@ func duplicate(node meta.NodeID, addr, original string) error {
 // Errors: protocol.Exists if another process answers; protocol.NoQuorum while another keeps its connections busy.
 func (k *nodeLink) admit(ctx context.Context, claim hello, addrs []string) error {
 	k.mu.Lock()
-	known, refusal := k.occupant.process == claim.process(), k.occupant.refusalOf(claim.process(), time.Now())
+	known, refusal := k.occupant.process == claim.Process, k.occupant.refusalOf(claim.Process, time.Now())
 	k.mu.Unlock()
 	if refusal != nil {
 		return refusal
@@ -84,12 +79,12 @@ func (k *nodeLink) admit(ctx context.Context, claim hello, addrs []string) error
 	o := &k.net.options
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	if other, addr, found := o.search(ctx, k.node, addrs); found && other.process() != claim.process() {
+	if other, addr, found := o.search(ctx, k.node, addrs); found && other.Process != claim.Process {
 		refusal = duplicate(k.node, claim.Addr, addr)
 		// The process that has been a member for longer (its tenure) is the original. The copy stays refused, or it
 		// would take the original's place at the original's next restart.
 		if claim.Tenure <= other.Tenure {
-			k.remember(knownCopy{claim.process(), refusal, time.Now()})
+			k.remember(knownCopy{claim.Process, refusal, time.Now()})
 		}
 		return refusal
 	}
@@ -110,10 +105,10 @@ func (k *nodeLink) occupy(claim hello) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	o := &k.occupant
-	if o.process != claim.process() && (k.session.Load() != nil || time.Since(o.heard) < k.net.options.Timeout) {
+	if o.process != claim.Process && (k.session.Load() != nil || time.Since(o.heard) < k.net.options.Timeout) {
 		return false
 	}
-	o.process, o.heard = claim.process(), time.Now()
+	o.process, o.heard = claim.Process, time.Now()
 	return true
 }
 
@@ -189,7 +184,7 @@ func (n *Net) yieldTo(addr string) {
 	o := &n.options
 	ctx, cancel := context.WithTimeout(n.life, searchTimeout)
 	defer cancel()
-	if other, _, found := o.search(ctx, o.Self, []string{addr}); found && other.process() != o.Process && n.tenure() <= other.Tenure {
+	if other, _, found := o.search(ctx, o.Self, []string{addr}); found && other.Process != o.Process && n.tenure() <= other.Tenure {
 		n.yielded.Do(func() {
 			n.stop()
 			o.OnCopy(addr)

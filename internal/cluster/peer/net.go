@@ -51,7 +51,7 @@ type Options struct {
 	Dial    func(ctx context.Context, addr string) (net.Conn, error) // nil = TCP
 	Log     *slog.Logger                                             // nil = discard
 
-	NoTunnel bool // for tests: the node takes no part in tunnels, like release 0.3.0
+	NoTunnel bool // for tests: the node takes no part in tunnels
 
 	tenure  func() time.Duration
 	buffers tlsio.Budget

@@ -8,8 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// notConnected is the id of a PONG whose sender has no working session to the node that pinged it. Otherwise the id is 0,
-// as it always is from release 0.2.0.
+// notConnected is the id of a PONG whose sender has no working session to the node that pinged it. Otherwise the id is 0.
 const notConnected = 1
 
 // answers sends the PONGs to one node. Each says whether this node's own session to that node works, so that a link

@@ -170,7 +170,7 @@ func (b *sendBudget) reserve(size int64) {
 // ServeReserve answers a nodeop.Reserve call once this node's copy rate allows the caller to send so many bytes.
 //
 //	request: bytes u32 | congestion u8, only after a reply that was not empty
-//	reply:   bytes per second u64 if the rate is adaptive; otherwise empty, as from releases up to 0.5.0
+//	reply:   bytes per second u64 if the rate is adaptive; otherwise empty
 func (n *Node) ServeReserve(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
 	if len(request) != 4 && len(request) != 5 {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "malformed reservation of copy rate"}

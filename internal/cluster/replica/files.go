@@ -201,8 +201,6 @@ func (g *Group) advanceFiles() {
 	version := f.announced
 	var retryIndex uint64
 	g.copyFrom(g.nodeOf(g.leader), g.n.copy.mirrors, func(ctx context.Context, ask func([]byte) ([]byte, error)) (err error) {
-		// A follower may divide segments on a full disk only if all nodes can copy the result.
-		g.replica.AllowDivision(g.n.cfg.MayDivide != nil && g.n.cfg.MayDivide())
 		retryIndex, err = g.replica.MirrorContext(ctx, ask)
 		return err
 	}, func() { f.mirrored, f.retryIndex = version, retryIndex })

@@ -41,7 +41,7 @@ const (
 	flagReaders        // a reply of a follower that has a View
 )
 
-// Flags about disk space. Version 0.2.0 ignores them.
+// Flags about disk space.
 const (
 	flagExhausted uint8 = 1 << (7 - iota) // a heartbeat reply of a follower whose reserve is used up
 	flagNeeded                            // an append that cannot be committed without full followers

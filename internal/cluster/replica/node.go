@@ -39,9 +39,6 @@ type Config struct {
 	NodeName func(meta.NodeID) string // names nodes in traces; default: the id in hexadecimal
 	OnError  func(error)              // failures that no caller waits for; must not block
 
-	// MayDivide, if not nil, reports whether all nodes can copy segments that a follower has divided on a full disk.
-	MayDivide func() bool
-
 	// OnCopy, if not nil, is told the result of each attempt to copy the files of a leader that can be reached. It
 	// also gets nil when a copy that has failed is no longer needed.
 	OnCopy func(meta.PartitionID, error)

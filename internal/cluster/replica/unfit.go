@@ -20,7 +20,7 @@ const (
 	FailingDisk
 	WrongClock
 	// roomToFinish qualifies FullDisk, and is never set without it: more than half of the reserve is left, so the node
-	// can still store the records that finish running jobs. Release 0.6.0 never sets it.
+	// can still store the records that finish running jobs.
 	roomToFinish
 	// noRoomToLease qualifies FullDisk in the same way: the rest of the reserve is kept for deletions.
 	noRoomToLease

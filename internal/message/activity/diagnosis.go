@@ -156,11 +156,7 @@ func (c Coverage) qualify(measured int, state State, sentence string) (State, st
 	if missing <= 0 {
 		return state, sentence + "."
 	}
-	why := "a node did not answer in time"
-	if c.Outdated > 0 {
-		why = "a node runs an older release"
-	}
-	gap := fmt.Sprintf("%d of %s %s not measured, because %s", missing, humanize.Count(c.Partitions, "partition"), humanize.Plural(missing, "is", "are"), why)
+	gap := fmt.Sprintf("%d of %s %s not measured, because a node did not answer in time", missing, humanize.Count(c.Partitions, "partition"), humanize.Plural(missing, "is", "are"))
 	if !state.NeedsAttention() {
 		return Unknown, gap + "."
 	}

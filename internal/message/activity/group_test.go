@@ -9,5 +9,5 @@ import (
 func TestALagBesideAnOutageSaysIfItIsIncomplete(t *testing.T) {
 	r := &GroupReading{Partitions: 1, Lag: 3}
 	require.Contains(t, ExplainGroup(r, Coverage{Partitions: 2, Unavailable: 1}).Diagnosis, "is 3 messages")
-	require.Contains(t, ExplainGroup(r, Coverage{Partitions: 3, Unavailable: 1, Outdated: 1}).Diagnosis, "is at least 3 messages")
+	require.Contains(t, ExplainGroup(r, Coverage{Partitions: 3, Unavailable: 1}).Diagnosis, "is at least 3 messages")
 }

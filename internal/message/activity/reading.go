@@ -324,5 +324,4 @@ type Subject struct {
 type Coverage struct {
 	Partitions  int // of the topic
 	Unavailable int // have no leader, or are not served
-	Outdated    int // are led by a release that takes no readings
 }

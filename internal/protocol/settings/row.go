@@ -5,8 +5,6 @@ package settings
 
 import (
 	"cmp"
-
-	"github.com/millrace-mq/millrace/internal/base/releases"
 )
 
 //go:generate go test -count=1 -run ^TestClientsKnowTheDurations$ . -update
@@ -24,8 +22,8 @@ type Row struct {
 	Warning  string // the console shows it before a change; optional
 	Flag     string // on the command line, if the name is taken there; optional
 
-	// Level is the lowest metadata level that can store it: for a new setting, the last one in releases.txt plus one.
-	Level releases.Level
+	// Tagged says that only clients with FeatureTagged are shown the setting. Every new setting needs it.
+	Tagged bool
 
 	// AsNamed says that the setting is stored if, and only if, a user has named it. Its absence then stands for a default
 	// that depends on the queue, and a named value means the same to every release.
@@ -118,11 +116,7 @@ const (
 // FeatureTagged is protocol.FeatureTaggedFields.
 const FeatureTagged = 1 << 61
 
-// TaggedLevel is the first metadata level whose nodes all read tagged text. Settings of this and later levels have no
-// feature bit of their own.
-const TaggedLevel releases.Level = 7
-
-// ReleasedFeatures has the bits of all settings below TaggedLevel, and that of pauses.
+// ReleasedFeatures has the bits of all settings that are not Tagged, and that of pauses.
 const ReleasedFeatures = featureIDs | featurePressure | featureRate | featureJobControl | featureBackoffFreesKey | featureInheritance
 
 // Shown reports whether the broker includes a setting when it describes a topic or a queue to a client with these
@@ -134,7 +128,7 @@ func Shown[ID ~uint16](features uint64, id ID, value uint64) bool {
 	switch {
 	case features&FeatureTagged != 0:
 		return true
-	case row == nil, row.Level >= TaggedLevel:
+	case row == nil, row.Tagged:
 		return false
 	case features&row.Feature == row.Feature:
 		return true

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/base/releases"
 	. "github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/wiretest"
@@ -16,25 +15,13 @@ import (
 
 func rows() []Row { return slices.Concat(Topic[:], Queue[:]) }
 
-func TestReleasedSettingsKeepTheirLevels(t *testing.T) {
-	got := map[releases.Level]string{}
-	for _, row := range rows() {
-		if row.Level < TaggedLevel {
-			got[row.Level] += " " + row.Name
-		}
+func TestNewSettingsAreTagged(t *testing.T) {
+	for _, row := range Topic {
+		require.Equal(t, row.ID > uint16(protocol.SettingConvertKafka), row.Tagged, row.Name)
 	}
-	require.Equal(t, map[releases.Level]string{
-		0: " partitions retention retention_bytes segment_bytes segment_age durability max_message_bytes ttl destination cleanup" +
-			" delete_retention min_dirty retention_policy archive archive_retention archive_bytes replicas id_window max_ids" +
-			" max_backlog compress visibility max_attempts backoff_min backoff_max backoff_jitter max_in_flight" +
-			" consumer_in_flight disconnect_timeout ordered strict_lanes lease_committed dead_expired",
-		1: " replica_ack",
-		2: " log_append_time",
-		3: " min_compaction_lag max_compaction_lag rate",
-		4: " key_hash compression fair key_in_flight latest quiet retain",
-		5: " convert_kafka backoff_frees_key",
-		6: " inherit_key inherit_priority",
-	}, got, "the level of a new setting is the last one in releases.txt plus one")
+	for _, row := range Queue {
+		require.Equal(t, row.ID > uint16(protocol.SettingInheritPriority), row.Tagged, row.Name)
+	}
 }
 
 func TestRowsAreConsistent(t *testing.T) {
@@ -43,7 +30,7 @@ func TestRowsAreConsistent(t *testing.T) {
 		if choices := row.Choices(); choices != nil {
 			require.Len(t, choices, int(row.Max-row.Min+1), row.Name)
 		}
-		if row.Level >= TaggedLevel {
+		if row.Tagged {
 			require.False(t, row.Always, "older releases could not read anything with %s", row.Name)
 			require.Zero(t, row.Feature, row.Name)
 		}
@@ -74,7 +61,7 @@ func TestOnlyClientsWithTaggedFieldsAreShownNewSettings(t *testing.T) {
 	row := Of(protocol.SettingConvertKafka)
 	released := *row
 	t.Cleanup(func() { *row = released })
-	row.Level, row.Feature = TaggedLevel, 0
+	row.Tagged, row.Feature = true, 0
 
 	for _, id := range []uint16{row.ID, 200, 999} {
 		require.False(t, Shown(^protocol.FeatureTaggedFields, id, 1), id)

@@ -54,7 +54,7 @@ type Options struct {
 	Fault    func(*Node, vfs.Op) error     // fails or delays operations on a node's disk
 	Prepare  func(vfs.FS)                  // fills the first node's disk before the cluster is founded, such as with users
 	Log      io.Writer                     // nil = nowhere; t.Output() shows the nodes' logs
-	NoTunnel bool                          // nodes do not tunnel around a Cut, like those of release 0.3.0
+	NoTunnel bool                          // nodes do not tunnel around a Cut
 
 	Handler func(*Node) slog.Handler // also gets the log of a node; called each time it starts
 
