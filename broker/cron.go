@@ -4,19 +4,7 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
-	"github.com/millrace-mq/millrace/internal/broker/partition/released"
 )
-
-// Cron returns the partition that stores the topic's recurring schedules. Applications use the client's PutCron.
-//
-// Errors: those of Partition.
-func (t *Topic) Cron() (*released.Partition, error) {
-	p, err := t.Partition(recurring.Partition)
-	if err != nil {
-		return nil, err
-	}
-	return p.released, nil
-}
 
 // PublishCron publishes the occurrences of recurring schedules that Tick has fired, and reports whether there were
 // any that could be published. The broker does this by itself.

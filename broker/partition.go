@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
-	"github.com/millrace-mq/millrace/internal/broker/partition/released"
 	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
@@ -28,8 +27,7 @@ type Partition struct {
 	number     uint32
 	dir        string // below the data directory
 	core       *partition.Core
-	coreHandle                     // of core
-	released   *released.Partition // of core, for Topic.Cron
+	coreHandle // of core
 
 	reserve *budget.Account // in a cluster: memory for the state that another node holds; nil unless it is a placeholder
 

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/filters"
-	"github.com/millrace-mq/millrace/internal/broker/partition/released"
 	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -30,7 +29,6 @@ func newPartition(t *Topic, n uint32) *Partition {
 func (p *Partition) newCore() {
 	p.core = partition.New(p.topic.broker.rt, topicHooks{p.topic}, p.number, p.topic.epochs)
 	p.coreHandle = partition.HandleOf(p.core)
-	p.released = released.New(p.core)
 }
 
 // open opens and recovers the log of a standalone partition, and rebuilds its state. If a checkpoint turns out to be

@@ -42,17 +42,3 @@ func (v *View) addOperations(rules []access.Rule) {
 func (v *View) createsAnyTopic() bool {
 	return v.Operations(access.ResourceCluster, "")&accesswire.ACLCreate != 0
 }
-
-// EditRule returns a table in which Kafka's operations of change are added to the rule that equals it apart from its
-// rights, or removed from that rule. The rule exists while it has an operation.
-//
-// Errors: those of PutRule; BadRequest if the stored rule has no exact form as Kafka's operations.
-func (t *Table) EditRule(change access.Rule, remove bool) (*Table, error) {
-	if err := accesswire.RequireACL(change.Rights); err != nil {
-		return nil, err
-	}
-	if remove {
-		return t.changeRule(accesswire.RemoveACLs, change)
-	}
-	return t.changeRule(accesswire.Add, change)
-}

@@ -121,7 +121,7 @@ func TestAnAllowTakesNothingAwayAndADenyGrantsNothing(t *testing.T) {
 				}
 				table = table.WithRules(rules)
 				after := answers(view().From(host))
-				if format == accesswire.FormatBasic { // it turns a native rule into ACLs, as release 0.7.0 does
+				if format == accesswire.FormatBasic { // it turns a native rule into ACLs
 					maps.DeleteFunc(before, func(q question, _ access.Rights) bool { return q.method == "not OnlyACLs" && !rule.Deny })
 				}
 				if rule.Deny {

@@ -65,14 +65,6 @@ func (t *Throttle) Failed(addr netip.Addr, now int64) {
 	t.order.MoveToFront(e)
 }
 
-// Forgive takes back one failed attempt.
-func (t *Throttle) Forgive(addr netip.Addr) {
-	if e := t.by[hostaddr.Of(addr)]; e != nil {
-		f := e.Value.(*failures)
-		f.owed = max(0, f.owed-FailureInterval)
-	}
-}
-
 // pay reduces the penalty by the time that has passed.
 func (f *failures) pay(now int64) {
 	if d := now - f.last; d > 0 {

@@ -14,7 +14,6 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -56,13 +55,11 @@ type Guard struct {
 	replicate func(change func(*auth.Table) (*auth.Table, error)) error // nil = standalone
 	installed func()
 
-	mu        sync.Mutex
-	throttle  auth.Throttle     // guarded by mu; of wrong tokens and malformed attempts
-	passwords passwords         // guarded by mu
-	usage     map[string]*Usage // guarded by mu; by user
-	audit     [kinds]meter      // guarded by mu
-	silent    atomic.Int64      // audit events that were not written yet
-	events    [kinds]atomic.Uint64
+	mu     sync.Mutex
+	usage  map[string]*Usage // guarded by mu; by user
+	audit  [kinds]meter      // guarded by mu
+	silent atomic.Int64      // audit events that were not written yet
+	events [kinds]atomic.Uint64
 
 	// atomic
 	suppressed atomic.Uint64 // audit events that were not written
@@ -245,43 +242,4 @@ func (g *Guard) PublishOccurrence(user *auth.User, now int64, bytes uint64) erro
 	u.all.bytes.Force(now, user.Quotas.Bytes, bytes)
 	u.all.messages.Force(now, user.Quotas.Messages, 1)
 	return nil
-}
-
-// Attempt reports whether an address has failures left, of those that Failed counts.
-//
-// Errors: Throttled, and how long to wait.
-//
-// Deprecated: the broker no longer uses these counts. It delays failed logins instead of refusing later ones.
-func (g *Guard) Attempt(from netip.Addr) (wait time.Duration, err error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	wait = g.throttle.Wait(from, g.now())
-	return wait, throttledFor(wait)
-}
-
-// throttledFor returns the refusal of an attempt that has to wait, or nil. It does not say which count is used up.
-func throttledFor(wait time.Duration) error {
-	if wait == 0 {
-		return nil
-	}
-	ms := (wait + time.Millisecond - 1) / time.Millisecond
-	return &protocol.Error{Code: protocol.Throttled, Detail: "too many failed logins from this address", Hint: fmt.Sprintf("retry in %d ms", ms)}
-}
-
-// Forgive takes back one failed attempt.
-//
-// Deprecated: the broker no longer uses these counts. It delays failed logins instead of refusing later ones.
-func (g *Guard) Forgive(from netip.Addr) {
-	g.mu.Lock()
-	g.throttle.Forgive(from)
-	g.mu.Unlock()
-}
-
-// Failed notes an attempt that failed.
-//
-// Deprecated: the broker no longer uses these counts. It delays failed logins instead of refusing later ones.
-func (g *Guard) Failed(from netip.Addr) {
-	g.mu.Lock()
-	g.throttle.Failed(from, g.now())
-	g.mu.Unlock()
 }

@@ -99,7 +99,7 @@ func TestRefundCoversUnstartedMessages(t *testing.T) {
 			started := take(q, 1, 3, 0)[0]
 			take(q, 1, 2, 0)
 			take(q, 2, 1, 0)
-			q.Disconnect(1, 0, second)
+			q.Disconnect(1, 0, second, second)
 			tick(q, min(away, second))
 			replayed, err := Restore(q.AppendSnapshot(nil), plain())
 			require.NoError(t, err)

@@ -539,7 +539,7 @@ func TestResumeRepeatedlyDoesNotKeepLeaseForever(t *testing.T) {
 		g := take(q, 1, 1, 0)
 		now, extended := int64(0), 0
 		for range 100 {
-			q.Disconnect(1, now, second)
+			q.Disconnect(1, now, second, second)
 			now += second / 2
 			var rec protocol.SettleRecord
 			if q.Resume(1, now, &rec) == 0 {
@@ -564,7 +564,7 @@ func TestResumeLeavesTimeToExtendLease(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(1)
 	g := take(q, 1, 1, 0)
-	q.Disconnect(1, 29*second, second)
+	q.Disconnect(1, 29*second, second, second)
 	var rec protocol.SettleRecord
 	require.Equal(t, 1, q.Resume(1, 29*second, &rec))
 	require.Len(t, rec.Items, 1)
@@ -572,7 +572,7 @@ func TestResumeLeavesTimeToExtendLease(t *testing.T) {
 	require.EqualValues(t, 34*second, rec.Items[0].At)
 	require.Empty(t, tick(q, 33*second))
 	say(t, q, 1, protocol.SettleExtend, g[0], 30_000, 33*second)
-	q.Disconnect(1, 33*second, second)
+	q.Disconnect(1, 33*second, second, second)
 	rec.Items = nil
 	require.Equal(t, 1, q.Resume(1, 33*second, &rec))
 	require.Empty(t, rec.Items, "it had extended the lease further")

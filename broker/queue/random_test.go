@@ -579,7 +579,7 @@ func (r *modelCheck) died1() {
 func (r *modelCheck) come() {
 	consumer := 1 + r.Uint64N(4)
 	if r.IntN(2) == 0 {
-		held := r.q.Disconnect(consumer, r.now, 20)
+		held := r.q.Disconnect(consumer, r.now, 20, 20)
 		r.leasesOf(consumer, held, func(l *modelLease) { l.due = min(l.due, r.now+20) })
 		return
 	}

@@ -84,14 +84,10 @@ func (q *Queue) expireLease(h *hold, limits LimitReader, now int64, rec *protoco
 	}
 }
 
-// Disconnect reports that the consumer is gone. Its leases end within grace ns unless it returns. Nothing is logged,
-// so after a replay they end at their original deadlines. It returns how many messages the consumer holds.
-func (q *Queue) Disconnect(consumer uint64, now, grace int64) int {
-	return q.DisconnectWithGrace(consumer, now, grace, grace)
-}
-
-// DisconnectWithGrace is Disconnect with a separate grace, in ns, for messages on their last attempt.
-func (q *Queue) DisconnectWithGrace(consumer uint64, now, grace, lastGrace int64) int {
+// Disconnect reports that the consumer is gone. Its leases end within grace ns unless it returns, or within lastGrace
+// for messages on their last attempt. Nothing is logged, so after a replay they end at their original deadlines. It
+// returns how many messages the consumer holds.
+func (q *Queue) Disconnect(consumer uint64, now, grace, lastGrace int64) int {
 	for _, h := range q.leasesOf(consumer) {
 		wait := grace
 		if q.nextIsLastAttempt(h.attempts - 1) {

@@ -143,7 +143,8 @@ func (s *script) do(t *testing.T, w []string) {
 	case "mark":
 		s.q.Mark = s.number(w[1])
 	case "disconnect":
-		s.printf("  holds %d", s.q.Disconnect(s.consumer(w[1]), now, int64(s.duration(w[2]))))
+		grace := int64(s.duration(w[2]))
+		s.printf("  holds %d", s.q.Disconnect(s.consumer(w[1]), now, grace, grace))
 	case "resume":
 		s.printf("  holds %d", s.q.Resume(s.consumer(w[1]), now, &rec))
 	case "restore", "replay":

@@ -22,7 +22,7 @@ func withIDs(t *testing.T, prelude protocol.Prelude, id string, n int) protocol.
 	return b.Seal()
 }
 
-// Version 0.1.0 refuses to pass a setting that it does not know to CreateTopic or AlterTopic.
+// A client refuses to pass a setting that it does not know to CreateTopic or AlterTopic.
 func TestIDsLetAnOlderClientCopyTopicSettings(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

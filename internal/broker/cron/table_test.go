@@ -371,7 +371,7 @@ func TestSnapshotFormat(t *testing.T) {
 	require.Equal(t, []string{"01 02:00:00 v+1", "01 03:00:00 v"}, restored.jump(30*time.Minute))
 }
 
-// Version 0.2.0 stores any header that a user gives, and its data or its leaders meet this version in an upgrade.
+// Version 0.2.0 stored any header that a user gave.
 func TestAHeaderThatVersion020StoredNamesNoOwner(t *testing.T) {
 	headers, err := protocol.Headers(nil).Append("x-cron-owner", []byte("ann"))
 	require.NoError(t, err)

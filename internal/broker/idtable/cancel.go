@@ -72,15 +72,14 @@ func (t *Table) Cancel(ticket uint64, free bool) {
 	}
 }
 
-// cancelMark is the fingerprint of the snapshot entry that follows the entries of a cancelled ticket. Version 0.2.0
-// takes it for the ID of another message, and keeps it in its own snapshots.
+// cancelMark is the fingerprint of the snapshot entry that follows the entries of a cancelled ticket.
 func cancelMark(ticket uint64) (f Fingerprint) {
 	binary.BigEndian.PutUint64(f.id[copy(f.id[:], "CANC"):], ticket)
 	return f
 }
 
-// Mark says that a message was cancelled in a queue. It is entered like the ID of another message, which it is to
-// release 0.5.0, and so is saved and expires in the same way.
+// Mark says that a message was cancelled in a queue. It is entered like the ID of another message, and so is saved and
+// expires in the same way.
 type Mark [12]byte
 
 // MarkOf returns the mark for the message with an ID. A later message with that ID has another position, and so another mark.

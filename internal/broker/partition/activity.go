@@ -43,7 +43,7 @@ func (p *Core) SampleQueues(dst []QueueSample, wait func() bool) []QueueSample {
 	}
 	needsScheduler := st.letterPair.stale() // the scheduler reconciles a pair that no request looks at
 	for _, q := range st.queues {
-		needsScheduler = needsScheduler || q.rewindIsDue() // the end of an upgrade changes that without a record
+		needsScheduler = needsScheduler || q.rewindIsDue() // one that release 0.8.0 stored may be due without a further record
 		q.extend(end)
 		step := q.meter.Last(int(activity.Step/activity.Interval)-1, st.now)
 		counts, window := q.counts(), q.meter.Last(meter.PastIntervals, st.now)

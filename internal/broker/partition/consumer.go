@@ -212,7 +212,7 @@ func (h *Consumer) end(grace int64) {
 			if c.pool != nil {
 				lastGrace = max(grace, lastAttemptGrace)
 			}
-			q.machine.DisconnectWithGrace(c.options.Consumer, st.now, grace, lastGrace)
+			q.machine.Disconnect(c.options.Consumer, st.now, grace, lastGrace)
 		}
 		p.topic.SubscriptionUsed(q.generation)
 	}

@@ -14,7 +14,7 @@
 // that. A feature's data is a field of state, which only the functions of lock.go return.
 //
 // Core holds the parts, and callers use them directly, as in partition.Of(p).Groups().Commit. Core is not released API.
-// The released types, broker.Partition and released.Partition, forward each call once, to Core or to a part.
+// broker.Partition forwards each call once, to Core or to a part.
 // RuntimeOf returns what the partitions of a broker share.
 //
 // Every Host uses the same names for the ways to lock the state. After an error the lock is not held.

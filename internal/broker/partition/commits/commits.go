@@ -436,7 +436,7 @@ func (c *Commits) RestoreOffset(g protocol.GroupOffset) {
 // Snapshot returns the groups' offsets and owners for a checkpoint. It may include commits after the checkpoint's
 // index, but replaying those again is harmless.
 //
-// Two more facts are stored in the same lists, so that older releases can read them. An owner without a group name
+// Two more facts are stored in the same lists. An owner without a group name
 // carries the highest epoch of deleted groups. A group with a minimum (see minimums.go) is listed twice, the minimum
 // first.
 func (c *Commits) Snapshot() (offsets []protocol.GroupOffset, owners []protocol.OwnerRecord) {

@@ -70,7 +70,7 @@ func (c *Commits) dropMinimum(group string, to uint64) {
 }
 
 // restoreOffsets restores the offsets of a checkpoint. An entry that is followed by another of the same group is that
-// group's minimum. Version 0.2.0 reads the two as consecutive commits, so it still arrives at the right position.
+// group's minimum.
 func (c *Commits) restoreOffsets(body []byte) error {
 	var previous protocol.GroupOffset
 	return protocol.DecodeGroupOffsets(body, func(g protocol.GroupOffset) {

@@ -8,7 +8,7 @@ import (
 )
 
 // The repeat of a job that was cancelled in a queue is told so, like that of a delayed one. A CANCEL record for ticket 0
-// has the job's idtable.Mark in its key, after markKey. Release 0.5.0 ignores such a record.
+// has the job's idtable.Mark in its key, after markKey.
 const markKey = "mark"
 
 // AddMarks remembers that the jobs with some message IDs were cancelled, so that a producer who repeats such an ID is
@@ -30,7 +30,7 @@ func markOf(f protocol.Frame) (mark idtable.Mark, found bool) {
 }
 
 // AppendMark encodes the record which says that the job with a message ID was cancelled. It is a CANCEL record for no
-// ticket, with the mark in its key, because older releases ignore such a record.
+// ticket, with the mark in its key.
 func AppendMark(dst []byte, mark idtable.Mark) []byte {
 	return protocol.AppendControl(dst, protocol.ControlCancel, append([]byte(markKey), mark[:]...), new(protocol.CancelRecord).AppendTo(nil))
 }

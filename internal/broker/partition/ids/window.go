@@ -56,7 +56,7 @@ func (m *Window) EndRestore() {
 	m.publish()
 }
 
-// FreeKey is the key of a CANCEL record that also frees the IDs of its messages. Version 0.2.0 ignores the key.
+// FreeKey is the key of a CANCEL record that also frees the IDs of its messages.
 const FreeKey = "free"
 
 // publish reports the table's size after a change: to the counter that metrics read without the lock, and to the memory

@@ -17,6 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
@@ -365,8 +367,7 @@ func TestCleanupKeepsSchedulesAndRepeatsNothing(t *testing.T) {
 func cronRecords(t *testing.T, b *broker.Broker) (n int) {
 	topic, err := b.Topic("jobs")
 	require.NoError(t, err)
-	p, err := topic.Cron()
-	require.NoError(t, err)
+	p := partition.Of(topic.Partitions()[recurring.Partition])
 	require.NoError(t, p.Log().Replay(0, func(f protocol.Frame) error {
 		if strings.HasPrefix(f.Opcode().String(), "CRON") {
 			n++
@@ -399,10 +400,9 @@ func TestPowerCutAtEveryDiskOperation(t *testing.T) {
 		}))
 		topic, err := b.Create("jobs", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
 		require.NoError(t, err)
-		first, err := topic.Cron()
-		require.NoError(t, err)
+		schedules := partition.Of(topic.Partitions()[recurring.Partition]).Cron()
 		for n := range uint32(2) {
-			_, err := first.PutCron(t.Context(), &cronwire.Spec{Name: fmt.Sprint(n), Expression: "@every 1s", HasKey: true, Key: string(keyFor(n, 2))})
+			_, err := schedules.Put(t.Context(), &cronwire.Spec{Name: fmt.Sprint(n), Expression: "@every 1s", HasKey: true, Key: string(keyFor(n, 2))}, "")
 			require.NoError(t, err)
 		}
 		armed.Store(true)

@@ -197,7 +197,7 @@ func TestAHeaderCannotChooseOrRevealTheOwner(t *testing.T) {
 		require.Equal(t, headers, info.Headers)
 		require.Equal(t, "ann", describe(t, s.ann, "s").Owner, "although she may not read the message")
 
-		var page cronwire.ListReply // as a client of version 0.2.0 asks
+		var page cronwire.ListReply // without the flag for owners
 		require.NoError(t, s.root.Ask(t.Context(), protocol.OpCronList, "jobs", &cronwire.List{}, &page))
 		require.NotContains(t, page.Items[0].Spec.Headers, "ann")
 		testenv.Sleep(1500 * time.Millisecond)

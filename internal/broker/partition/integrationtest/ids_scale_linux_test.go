@@ -43,7 +43,7 @@ func processorTime(b *testing.B) time.Duration {
 }
 
 // BenchmarkScaleIDs fills one partition with IDs, saves ten checkpoints meanwhile, and restarts the broker. The
-// process includes the client. New state counts as 32 bytes for each ID, which is what one checkpoint of 0.5.0 stores.
+// process includes the client. New state counts as 32 bytes for each ID, which is what a snapshot stores.
 func BenchmarkScaleIDs(b *testing.B) {
 	for _, ids := range []int{1_000_000, 10_000_000} {
 		b.Run(fmt.Sprint(ids), func(b *testing.B) {
