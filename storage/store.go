@@ -315,9 +315,6 @@ func (s *Store) writeNode(clean, journal bool) error {
 	return err
 }
 
-// RaiseFormat does nothing: OpenStore has raised the format.
-func (s *Store) RaiseFormat() error { return nil }
-
 // FS is the tree of the data directory.
 func (s *Store) FS() vfs.FS { return s.fs }
 

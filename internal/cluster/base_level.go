@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/base/concurrent"
@@ -24,7 +25,13 @@ var ErrOldCluster = errors.New("this cluster cannot be upgraded one node at a ti
 // RaiseDirectory is nodefile.Raise for the directory of a member or of a standalone broker. A command that changes the
 // directory of a stopped broker calls it first, with the directory locked.
 func RaiseDirectory(disk vfs.FS) error {
-	if !IsMember(disk) {
+	node, err := nodefile.Read(disk)
+	switch {
+	case errors.Is(err, fs.ErrNotExist): // no broker has used it
+		return nil
+	case err != nil:
+		return err
+	case node.Cluster == 0:
 		return nodefile.Raise(disk)
 	}
 	_, f, err := readIdentity(disk)

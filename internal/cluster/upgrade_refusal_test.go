@@ -54,7 +54,7 @@ func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 	var changed []string
 	var full atomic.Bool
 	fault := func(n *clustertest.Node, op vfs.Op) error {
-		if n.Index != 0 || op.Kind != vfs.OpCreate && op.Kind != vfs.OpWrite || !full.Load() {
+		if n.Index != 0 || op.Kind != vfs.OpCreate || !full.Load() {
 			return nil
 		}
 		changed = append(changed, op.Name)

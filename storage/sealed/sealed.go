@@ -123,11 +123,15 @@ func ReadEither(fsys vfs.FS, name, kind string, maxVersion int) (body []byte, ve
 	return body, version, err
 }
 
-// EitherIsBelow reports whether the sealed file name, or name.prev, is intact and has a format below version.
+// EitherIsBelow reports whether the sealed file name, or name.prev, has a format below version. A missing or damaged
+// file has none. One that the disk fails to read may have any, and so counts.
 func EitherIsBelow(fsys vfs.FS, name, kind string, version int) bool {
-	_, _, current := Read(fsys, name, kind, version-1)
-	_, _, previous := Read(fsys, name+".prev", kind, version-1)
-	return current == nil || previous == nil
+	isBelow := func(name string) bool {
+		_, _, err := Read(fsys, name, kind, version-1)
+		_, refused := errors.AsType[*Error](err)
+		return !refused && !errors.Is(err, fs.ErrNotExist)
+	}
+	return isBelow(name) || isBelow(name+".prev")
 }
 
 // Read reads the sealed file name.

@@ -100,7 +100,7 @@ func TestOnlyLevel9KeepsRelease090Out(t *testing.T) {
 
 func TestAFullDiskRefusesOnlyAStartThatMustRaise(t *testing.T) {
 	full := func(op vfs.Op) error {
-		if op.Kind == vfs.OpWrite {
+		if op.Kind == vfs.OpWritev {
 			return syscall.ENOSPC
 		}
 		return nil

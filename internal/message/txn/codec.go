@@ -60,10 +60,6 @@ func readFlow(r *protocol.Fields) []byte {
 // emittedTag is the whole trailer of a Request with Emitted.
 const emittedTag = 'E'
 
-// WithoutEmitted removes the flag Emitted from an encoded Request that has it, for a broker that is too old to know it.
-// The flag is the last byte.
-func WithoutEmitted(request []byte) []byte { return request[:len(request)-1] }
-
 // takeTag reads the next byte if it is tag.
 func takeTag(r *protocol.Fields, tag byte) bool {
 	if ahead := *r; !r.More() || ahead.U8() != tag {
