@@ -78,14 +78,14 @@ func TestAQueueWithoutAFilterIsNamedAsVoidingRequireMatch(t *testing.T) {
 	})
 }
 
-func TestSplitKeyRefusesEachSignOfAnotherSeparator(t *testing.T) {
+func TestUnreadableLinesAreRefusedWithTheirCause(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		must(t, b, "a,1;2\nb,2\n", "produce", "t", "--split-key", ",")
+		must(t, b, "a,1;2\nb;c,2\n", "produce", "t", "--split-key", ",")
 		for input, want := range map[string]string{
-			"a;1\nb;2\n":   `"a;1" lacks the separator ","`,
-			"a;1,5\nb;2\n": `the key "a;1" contains ";"`,
-			"\"a,b\",1\n":  "begins with a quote",
+			"a;1\nb;2\n":               `"a;1" lacks the separator ","`,
+			"\xff\xfea\x00,\x00\n\x00": "UTF-16 byte order mark",
+			"\xfe\xff\x00a\x00,\x00\n": "UTF-16 byte order mark",
 		} {
 			for _, flags := range []string{"", " --atomic"} {
 				got := talk(b, input, strings.Fields("produce t -q --split-key ,"+flags)...)
@@ -94,6 +94,6 @@ func TestSplitKeyRefusesEachSignOfAnotherSeparator(t *testing.T) {
 				require.Contains(t, got.stderr, "line 1")
 			}
 		}
-		require.Equal(t, "a b ", must(t, b, "", "consume", "t", "-f", "%k "))
+		require.Equal(t, "a b;c ", must(t, b, "", "consume", "t", "-f", "%k "))
 	})
 }

@@ -12,18 +12,15 @@ import (
 
 // lineReader splits input into lines at each LF. The last line may lack one.
 type lineReader struct {
-	raw     bool                 // keep every other byte: do not decode, and do not remove the CR of a CRLF
+	raw     bool                 // keep every other byte: do not remove a byte order mark, or the CR of a CRLF
 	longest int                  // bytes of a line
-	warn    func(string, ...any) // told of input that looks like text in an unsupported form; may be nil
+	warn    func(string, ...any) // told of input whose lines end in CR only; may be nil
 }
 
 // each calls take for every line of r without its line ending. The bytes are valid during the call.
 //
-// Errors: those of r and take; TooLarge for a line that is too long; textfile.ErrInvalidUTF16.
+// Errors: those of r and take; TooLarge for a line that is too long; errUTF16.
 func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
-	if !l.raw {
-		r = textfile.NewReader(r)
-	}
 	in := bufio.NewReaderSize(r, 256<<10)
 	var long []byte // the beginning of a line that does not fit the buffer
 	for first := true; ; {
@@ -44,8 +41,11 @@ func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
 			line = append(long, part...)
 			long = long[:0]
 		}
-		if first && !l.raw && l.warn != nil {
-			l.warnOfEncoding(line)
+		if first && !l.raw {
+			if err := l.checkStart(line); err != nil {
+				return err
+			}
+			line = textfile.TrimBOM(line)
 		}
 		first = false
 		// Remove the line ending. A line can be empty here only at the end of the input.
@@ -63,27 +63,18 @@ func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
 	}
 }
 
-// warnOfEncoding warns if the first line suggests a text format that is not decoded. Such input can also be binary data or
-// one message that contains CRs, so its bytes are kept.
-func (l lineReader) warnOfEncoding(line []byte) {
-	const kept = "; convert it, or give --raw if these bytes are intended"
-	switch {
-	case bytes.HasPrefix(line, []byte("\xff\xfe")), bytes.HasPrefix(line, []byte("\xfe\xff")):
-		l.warn("warning: the input starts with a UTF-16 byte order mark but is not valid UTF-16 text, so it is not decoded" + kept)
-	case alternatesWithNUL(line):
-		l.warn("warning: the input looks like UTF-16 without a byte order mark, so it is not decoded" + kept)
-	case !bytes.HasSuffix(line, []byte("\n")) && bytes.IndexByte(line, '\r') >= 0:
-		l.warn("warning: the input has CR but no LF line endings, so it is read as one line" + kept)
-	}
-}
+// errUTF16 refuses text that splitting at the byte LF would break.
+var errUTF16 = errors.New("the input starts with a UTF-16 byte order mark; convert it to UTF-8, such as with iconv -f UTF-16 -t UTF-8")
 
-// alternatesWithNUL reports whether the first bytes of a line look like ASCII text in UTF-16.
-func alternatesWithNUL(line []byte) bool {
-	line = line[:min(len(line), 16)]
-	for i := 1; i < len(line); i++ {
-		if (line[i] == 0) == (line[i-1] == 0) {
-			return false
-		}
+// checkStart refuses a first line in UTF-16. It only warns of CR line endings, because the input can also be one message
+// that contains CRs.
+func (l lineReader) checkStart(line []byte) error {
+	if textfile.HasUTF16BOM(line) {
+		return errUTF16
 	}
-	return len(line) > 2
+	onlyCRs := !bytes.HasSuffix(line, []byte("\n")) && bytes.IndexByte(line, '\r') >= 0
+	if onlyCRs && l.warn != nil {
+		l.warn("warning: the input has CR but no LF line endings, so it is read as one line; convert it, or give --raw if these bytes are intended")
+	}
+	return nil
 }

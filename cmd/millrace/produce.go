@@ -30,8 +30,8 @@ var produceCommand = cli.Command{
 		"Sends each MESSAGE argument and each --file as one message. With -, or with no messages and standard input not " +
 		"a terminal, it sends each input line without its line ending. The topic is created if the broker's auto_create " +
 		"allows it.\n" +
-		"Lines end in LF or CRLF. A byte order mark (BOM) at the start is removed, and UTF-16 text with a BOM is " +
-		"converted to UTF-8. --raw turns this off: it splits at LF and keeps every other byte. Arguments and files are " +
+		"Lines end in LF or CRLF. A UTF-8 byte order mark (BOM) at the start is removed, and input that starts with a " +
+		"UTF-16 BOM is refused. --raw turns this off: it splits at LF and keeps every other byte. Arguments and files are " +
 		"always sent unchanged.\n" +
 		"--input json reads one JSON object per line, as consume -o json and dlq export print them. It restores the key, " +
 		`value, headers and priority; "value":null is a tombstone. The topic, partition, offset and timestamp of a line ` +
@@ -90,7 +90,7 @@ var produceCommand = cli.Command{
 		fs.BoolVar(&o.tombstone, "tombstone", false, "send the key without a value, which removes it from a compacted topic")
 		fs.StringVar(&o.splitKey, "split-key", "", "use the text before the first `SEPARATOR` of a line as its key; \\t is a tab")
 		o.input = cli.ChoiceVar(fs, "input", "lines", "`FORMAT` of standard input: lines or json", "json")
-		fs.BoolVar(&o.raw, "raw", false, "keep the bytes of lines: do not remove a CR or BOM, do not decode UTF-16, accept any key from --split-key")
+		fs.BoolVar(&o.raw, "raw", false, "keep the bytes of lines: do not remove a CR or BOM, and do not refuse a UTF-16 BOM")
 		fs.Var(&o.headers, "header", "header of the messages, `NAME:VALUE` or NAME=VALUE (NAME:VALUE if the value has a colon other than in ://); repeatable")
 		cli.Alias(fs, "H", "header")
 		fs.Var(&o.files, "file", "send `FILE` as one message; repeatable")
@@ -143,10 +143,10 @@ type produceOptions struct {
 	atomic     bool
 	lineTopics bool
 
-	splitter keySplitter
-	due      time.Time // of --at
-	several  bool      // --id stands for several messages
-	now      func() time.Time
+	separator []byte    // of --split-key
+	due       time.Time // of --at
+	several   bool      // --id stands for several messages
+	now       func() time.Time
 }
 
 // json reports whether standard input has JSON objects.
@@ -320,7 +320,7 @@ func produce(ctx context.Context, c *cli.Call, o *produceOptions) error {
 	}, o.silenceTimeout(c)...)
 }
 
-// prepareInput rejects combinations of input flags that conflict, and derives the separators of --split-key, in which
+// prepareInput rejects combinations of input flags that conflict, and derives the separator of --split-key, in which
 // \t stands for a tab. lines says that the messages come from standard input.
 func (o *produceOptions) prepareInput(lines bool) error {
 	switch {
@@ -333,14 +333,20 @@ func (o *produceOptions) prepareInput(lines bool) error {
 	case o.json() && (o.raw || o.key.given || o.splitKey != ""):
 		return cli.Usagef("produce: --input json cannot be used with --raw, --key or --split-key")
 	}
-	o.splitter.anyKey = o.raw
-	if tabbed := strings.ReplaceAll(o.splitKey, `\t`, "\t"); tabbed != o.splitKey {
-		o.splitter.separators = append(o.splitter.separators, []byte(tabbed))
-	}
-	if o.splitKey != "" {
-		o.splitter.separators = append(o.splitter.separators, []byte(o.splitKey))
-	}
+	o.separator = []byte(strings.ReplaceAll(o.splitKey, `\t`, "\t"))
 	return nil
+}
+
+// split returns the key and the value of a line. Without --split-key, the line is the value.
+func (o *produceOptions) split(line []byte) (key, value []byte, err error) {
+	if len(o.separator) == 0 {
+		return nil, line, nil
+	}
+	key, value, found := bytes.Cut(line, o.separator)
+	if !found {
+		return nil, nil, fmt.Errorf("%.60q lacks the separator %q of --split-key", line, o.separator)
+	}
+	return key, value, nil
 }
 
 // minSilence keeps a short --timeout from ending the connection to a broker that is only busy. In a cluster, the

@@ -69,7 +69,7 @@ func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values
 
 // addPlain adds the message for a line or value.
 func (t *transaction) addPlain(text []byte) error {
-	key, value, err := t.o.splitter.split(text)
+	key, value, err := t.o.split(text)
 	if err != nil {
 		return err
 	}

@@ -235,7 +235,7 @@ func (s *stream) report(facts streamFacts) error {
 
 // sendPlain sends the message for the next line or value.
 func (s *stream) sendPlain(ctx context.Context, text []byte) error {
-	key, value, err := s.o.splitter.split(text)
+	key, value, err := s.o.split(text)
 	if err != nil {
 		return err
 	}

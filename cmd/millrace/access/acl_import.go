@@ -1,6 +1,7 @@
 package access
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"flag"
@@ -53,7 +54,11 @@ func readACLs(c *cli.Call, name string) ([]access.Rule, error) {
 		defer f.Close()
 		in = f
 	}
-	rules, problems := accesswire.ParseACLListing(textfile.NewReader(in))
+	text, err := io.ReadAll(in)
+	if err != nil {
+		return nil, err
+	}
+	rules, problems := accesswire.ParseACLListing(bytes.NewReader(textfile.Decode(text)))
 	for _, problem := range problems {
 		fmt.Fprintln(c.Stderr, "millrace:", cli.Printable(problem.Error()))
 	}

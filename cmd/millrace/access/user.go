@@ -365,14 +365,23 @@ func newPassword(c *cli.Call, from string) (*string, error) {
 	return &password, err
 }
 
-// firstLine returns the first line of a password file without its line ending, decoding a byte order mark or UTF-16. It
-// reads only slightly more than the longest password, which is enough for the caller to refuse a longer one.
+// maxPasswordFile bounds what firstLine reads, in bytes. It is enough for the caller to refuse a password as too long.
+const maxPasswordFile = 64 << 10
+
+// firstLine returns the decoded first line of a password file, without its line ending. It does not wait for a second line
+// in UTF-8, which may come from a pipe.
 func firstLine(r io.Reader) (string, error) {
-	line, err := bufio.NewReader(io.LimitReader(textfile.NewReader(r), scram.MaxPassword+3)).ReadString('\n')
+	in := bufio.NewReader(io.LimitReader(r, maxPasswordFile))
+	text, err := in.ReadBytes('\n')
+	if err == nil && textfile.HasUTF16BOM(text) { // the byte LF is only half of a character
+		var rest []byte
+		rest, err = io.ReadAll(in)
+		text = append(text, rest...)
+	}
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", err
 	}
-	return textfile.Lines([]byte(line))[0], nil
+	return textfile.FirstLine(text), nil
 }
 
 // roleList collects every --role.

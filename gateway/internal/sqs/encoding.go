@@ -7,9 +7,9 @@ import (
 	"encoding/xml"
 	"maps"
 	"slices"
-	"strconv"
-	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/client/recordjson"
 )
 
 // maxFields bounds the values of a request before it is decoded, because each takes many times the memory of its text.
@@ -50,25 +50,14 @@ func (body jsonRequest) check() error {
 	if !utf8.Valid(body) {
 		return invalidMessageContents.errorf("The request body is not UTF-8.")
 	}
-	// escape returns the value of the escape \uXXXX at position i, or 0 if there is none.
-	escape := func(i int) rune {
-		if i+6 > len(body) || body[i] != '\\' || body[i+1] != 'u' {
-			return 0
-		}
-		n, _ := strconv.ParseUint(string(body[i+2:i+6]), 16, 16) // Unmarshal reports bad digits
-		return rune(n)
+	if err := recordjson.CheckSurrogates(body); err != nil {
+		return invalidMessageContents.errorf("The request body is invalid: %v.", err)
 	}
 	for i, fields, quoted := 0, 0, false; i < len(body); i++ {
 		switch c := body[i]; {
 		case c == '"':
 			quoted = !quoted
 		case c == '\\':
-			// The first half of a surrogate pair must be followed by the escape of the second half.
-			if r := escape(i); utf16.IsSurrogate(r) {
-				if i += 6; utf16.DecodeRune(r, escape(i)) == utf8.RuneError {
-					return invalidMessageContents.errorf("The request body has the unpaired surrogate #x%X.", r)
-				}
-			}
 			i++
 		case c == ',' && !quoted:
 			if fields++; fields == maxFields {

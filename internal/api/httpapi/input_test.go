@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-	"unicode/utf16"
 
 	"github.com/stretchr/testify/require"
 
@@ -107,16 +106,13 @@ func TestAValueHasTheSameBytesThroughEveryRoute(t *testing.T) {
 func TestABatchIsReadAsItWasSaved(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		const one, two = `{"value":"1"}`, `{"value":"é"}`
-		wide := []byte{0xff, 0xfe}
-		for _, unit := range utf16.Encode([]rune(one + "\r\n" + two)) {
-			wide = append(wide, byte(unit), byte(unit>>8))
-		}
-		for i, body := range []string{one + "\r" + two + "\r", one + "\r\n" + two, "{\"value\":\r\"1\"}\n" + two, "\ufeff" + one + "\n\ufeff" + two, string(wide)} {
+		for i, body := range []string{one + "\r" + two + "\r", one + "\r\n" + two, "{\"value\":\r\"1\"}\n" + two, "\ufeff" + one + "\n\ufeff" + two} {
 			path := fmt.Sprint("/v1/topics/t", i, "/messages")
 			a.with("Content-Type", "Application/NDJSON; charset=utf-8").ok("POST "+path, body)
 			a.ok("GET "+path).has("*.value", "1 é")
 		}
 		a.lines().do("POST /v1/topics/t/messages", one+"\r\r{").problem(400, "BAD_REQUEST", "line 3")
+		a.lines().do("POST /v1/topics/t/messages", "\xff\xfe{\x00}\x00").problem(400, "BAD_REQUEST", "UTF-16")
 	})
 }
 

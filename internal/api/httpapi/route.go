@@ -287,17 +287,16 @@ func (rt *route) parseBody(x *exchange) (recordjson.Object, error) {
 	return fields, nil
 }
 
-// readText reads a body that is text, and returns it as UTF-8. A byte order mark may show that it is UTF-16, as Windows
-// tools write it.
+// readText reads a body that is text in UTF-8, without its byte order mark. It refuses UTF-16, which Windows tools write.
 func (x *exchange) readText(limit int64, setting string) ([]byte, error) {
 	body, err := x.share.ReadBody(limit, setting)
-	if len(body) > 0 && body[0] >= 0xfe { // UTF-16, whose conversion makes a copy
-		err = x.share.Reserve(2 * len(body))
-	}
 	if err != nil {
 		return nil, err
 	}
-	return textfile.Decode(body), nil
+	if textfile.HasUTF16BOM(body) {
+		return nil, badRequest("the body starts with a UTF-16 byte order mark; send it as UTF-8")
+	}
+	return textfile.TrimBOM(body), nil
 }
 
 const (
@@ -340,7 +339,7 @@ func setQuery(field reflect.Value, text string) error {
 }
 
 // trimJSON removes a byte order mark and surrounding white space.
-func trimJSON(text []byte) []byte { return bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\ufeff"))) }
+func trimJSON(text []byte) []byte { return bytes.TrimSpace(textfile.TrimBOM(text)) }
 
 // setText parses a path or query value into field, according to the field's type. A pointer is allocated, and a slice
 // gets one more element, since the parameter may be repeated. A boolean without a value, as in ?preview, is true.

@@ -8,29 +8,29 @@ package textfile
 import (
 	"bytes"
 	"encoding/binary"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf16"
-	"unicode/utf8"
 )
 
-// Byte order marks.
-const (
-	bomUTF8         = "\xef\xbb\xbf"
-	bomLittleEndian = "\xff\xfe"
-	bomBigEndian    = "\xfe\xff"
-)
+// bomUTF8 is the byte order mark of UTF-8.
+const bomUTF8 = "\xef\xbb\xbf"
 
 // Decode returns the contents of a file as UTF-8 without a BOM. Line endings are kept. The result may share
 // memory with data.
 func Decode(data []byte) []byte {
-	if order := utf16Order(data); order != nil {
-		if text, rest, valid := appendUTF16(nil, data[2:], order); valid && len(rest) == 0 {
-			return text
-		}
+	if text, ok := decodeUTF16(data); ok {
+		return text
 	}
-	return bytes.TrimPrefix(data, []byte(bomUTF8))
+	return TrimBOM(data)
 }
+
+// TrimBOM removes the BOM of UTF-8 from the start of data.
+func TrimBOM(data []byte) []byte { return bytes.TrimPrefix(data, []byte(bomUTF8)) }
+
+// HasUTF16BOM reports whether data starts with a BOM of UTF-16.
+func HasUTF16BOM(data []byte) bool { return utf16Order(data) != nil }
 
 var lineEndings = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
@@ -48,32 +48,33 @@ func TrimLineEnding(line []byte) []byte {
 // utf16Order returns the byte order of the UTF-16 BOM that data starts with, or nil.
 func utf16Order(data []byte) binary.ByteOrder {
 	switch {
-	case bytes.HasPrefix(data, []byte(bomLittleEndian)):
+	case bytes.HasPrefix(data, []byte("\xff\xfe")):
 		return binary.LittleEndian
-	case bytes.HasPrefix(data, []byte(bomBigEndian)):
+	case bytes.HasPrefix(data, []byte("\xfe\xff")):
 		return binary.BigEndian
 	}
 	return nil
 }
 
-// appendUTF16 appends the UTF-8 form of src to dst. It stops at an incomplete character at the end of src, or with
-// valid = false at the first character that is not text; rest is what it did not decode.
-func appendUTF16(dst, src []byte, order binary.ByteOrder) (text, rest []byte, valid bool) {
-	for len(src) >= 2 {
-		r, size := rune(order.Uint16(src)), 2
-		if utf16.IsSurrogate(r) {
-			if len(src) < 4 {
-				break
-			}
-			if r, size = utf16.DecodeRune(r, rune(order.Uint16(src[2:]))), 4; r == unicode.ReplacementChar {
-				return dst, src, false
-			}
-		}
-		// Noncharacters, and control characters other than white space and ESC, suggest binary data.
-		if r < ' ' && !unicode.IsSpace(r) && r != '\x1b' || r == 0xfffe || r == 0xffff {
-			return dst, src, false
-		}
-		dst, src = utf8.AppendRune(dst, r), src[size:]
+// decodeUTF16 converts data to UTF-8, if it is a BOM of UTF-16 followed by valid text.
+func decodeUTF16(data []byte) (text []byte, ok bool) {
+	order := utf16Order(data)
+	if order == nil || len(data)%2 != 0 {
+		return nil, false
 	}
-	return dst, src, true
+	var units []uint16
+	for pair := range slices.Chunk(data[2:], 2) {
+		units = append(units, order.Uint16(pair))
+	}
+	runes := utf16.Decode(units)
+	paired := slices.Equal(utf16.Encode(runes), units) // Decode replaces an unpaired surrogate
+	if !paired || slices.ContainsFunc(runes, isBinary) {
+		return nil, false
+	}
+	return []byte(string(runes)), true
+}
+
+// isBinary reports whether r is a noncharacter, or a control character other than white space and ESC.
+func isBinary(r rune) bool {
+	return r < ' ' && !unicode.IsSpace(r) && r != '\x1b' || r == 0xfffe || r == 0xffff
 }

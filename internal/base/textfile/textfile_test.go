@@ -1,10 +1,8 @@
 package textfile
 
 import (
-	"io"
 	"strings"
 	"testing"
-	"testing/iotest"
 
 	"github.com/stretchr/testify/require"
 )
@@ -22,11 +20,6 @@ func TestTextIsDecoded(t *testing.T) {
 		"\xff\xfe" + strings.Repeat("\x3d\xd8\x00\xde", 20_000): strings.Repeat("😀", 20_000),
 	} {
 		require.Equal(t, want, string(Decode([]byte(input))))
-		for _, src := range []io.Reader{strings.NewReader(input), iotest.OneByteReader(strings.NewReader(input)), iotest.DataErrReader(strings.NewReader(input))} {
-			got, err := io.ReadAll(NewReader(src))
-			require.NoError(t, err)
-			require.Equal(t, want, string(got))
-		}
 	}
 }
 
@@ -40,29 +33,6 @@ func TestOtherInputKeepsItsBytes(t *testing.T) {
 		"control character":    "\xfe\xff\x00\x01",
 	} {
 		require.Equal(t, input, string(Decode([]byte(input))), name)
-		got, err := io.ReadAll(NewReader(strings.NewReader(input)))
-		require.NoError(t, err, name)
-		require.Equal(t, input, string(got), name)
-	}
-}
-
-func TestReaderReportsUTF16ThatTurnsInvalid(t *testing.T) {
-	for _, tail := range []string{"\x00\x00", "b"} {
-		got, err := io.ReadAll(NewReader(io.MultiReader(strings.NewReader("\xff\xfea\x00"), strings.NewReader(tail))))
-		require.ErrorIs(t, err, ErrInvalidUTF16)
-		require.ErrorContains(t, err, "at byte 4")
-		require.Equal(t, "a", string(got))
-	}
-}
-
-func TestReaderDoesNotWaitForMoreInput(t *testing.T) {
-	for _, input := range []string{"\n", "\xef\xbb\xbf\n", "\xff\xfe\n\x00"} {
-		later := strings.NewReader("later")
-		buffer := make([]byte, 16)
-		n, err := NewReader(io.MultiReader(strings.NewReader(input), later)).Read(buffer)
-		require.NoError(t, err)
-		require.Equal(t, "\n", string(buffer[:n]))
-		require.Equal(t, 5, later.Len())
 	}
 }
 

@@ -387,15 +387,15 @@ func Bytes(value json.RawMessage) ([]byte, error) {
 
 // Unmarshal is json.Unmarshal for valid JSON, and refuses unpaired surrogates.
 func Unmarshal(value json.RawMessage, into any) error {
-	if err := checkSurrogates(value); err != nil {
+	if err := CheckSurrogates(value); err != nil {
 		return err
 	}
 	return json.Unmarshal(value, into)
 }
 
-// checkSurrogates refuses the escape of an unpaired surrogate in valid JSON. encoding/json would replace it
+// CheckSurrogates refuses the escape of an unpaired surrogate in JSON. encoding/json would replace it
 // with U+FFFD.
-func checkSurrogates(text []byte) error {
+func CheckSurrogates(text []byte) error {
 	escaped := func(i int) rune { // the code unit of the \uXXXX at i, or 0
 		if i+6 > len(text) || text[i] != '\\' || text[i+1] != 'u' {
 			return 0
