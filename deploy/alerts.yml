@@ -541,7 +541,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: no majority confirms the clock; age-based retention and TTL expiry are suspended"
-          action: "Start the stopped nodes, or finish the upgrade from 0.2.0."
+          action: "Start the stopped nodes."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#a-wrong-clock"
 
       - alert: MillraceClusterNoMetadataLeader
@@ -697,9 +697,9 @@ groups:
   # For a continuous backup with --http, scraped in a job named millrace-backup.
   - name: millrace-backup
     rules:
-      # Release 0.5.0 verifies no points, so its newest one counts. A time in the future is a wrong clock.
+      # A time in the future is a wrong clock.
       - alert: MillraceBackupOld
-        expr: abs(time() - (millrace_backup_verified_point_timestamp_seconds or millrace_backup_newest_point_timestamp_seconds)) > 300 or up{job="millrace-backup"} == 0 or (up == 0 and on (job, instance) last_over_time(millrace_backup_newest_point_timestamp_seconds[1d]))
+        expr: abs(time() - millrace_backup_verified_point_timestamp_seconds) > 300 or up{job="millrace-backup"} == 0 or (up == 0 and on (job, instance) last_over_time(millrace_backup_newest_point_timestamp_seconds[1d]))
         for: 2m
         labels: {severity: critical}
         annotations:

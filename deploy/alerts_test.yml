@@ -319,7 +319,7 @@ tests:
           - exp_labels: {instance: alone, severity: warning}
             exp_annotations:
               summary: "alone: no majority confirms the clock; age-based retention and TTL expiry are suspended"
-              action: "Start the stopped nodes, or finish the upgrade from 0.2.0."
+              action: "Start the stopped nodes."
               runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#a-wrong-clock"
   - interval: 1m
     input_series:
@@ -389,8 +389,7 @@ tests:
       - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="unverified", job="millrace-backup"}', values: 0+60x100}
       - {series: 'millrace_backup_verified_point_timestamp_seconds{instance="unverified", job="millrace-backup"}', values: 0x100}
       - {series: 'millrace_backup_verified_point_timestamp_seconds{instance="future", job="millrace-backup"}', values: 700000x100}
-      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="older", job="millrace-backup"}', values: 0+60x100}
-      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="stalled", job="millrace-backup"}', values: 0x100}
+      - {series: 'millrace_backup_verified_point_timestamp_seconds{instance="stalled", job="millrace-backup"}', values: 0x100}
       - {series: 'millrace_backup_behind{instance="idle", job="millrace-backup"}', values: 0x94 1x5}
       - {series: 'millrace_backup_behind{instance="bad", job="millrace-backup"}', values: 1x100}
       - {series: 'millrace_backup_full_copy_timestamp_seconds{instance="idle", job="millrace-backup"}', values: 3000x100}

@@ -20,7 +20,7 @@ done
 
 version="$("$native" version -o json | sed -n 's/.*"version":"\([^"]*\)".*/\1/p')"
 [ -n "$version" ] || { echo "$native does not tell its version" >&2; exit 1; }
-# A version such as 0.3.0-dev comes before 0.3.0, which Debian writes with a tilde.
+# A version such as 1.0.0-dev comes before 1.0.0, which Debian writes with a tilde.
 version="${version//-/\~}"
 version="${version#v}" # go build and go install take the version from git
 arch="${DEB_HOST_ARCH:-$(dpkg --print-architecture)}"

@@ -16,9 +16,9 @@ const (
 	gatewayLink = "etc/systemd/system/multi-user.target.wants/millrace-gateway.service"
 	socketLink  = "etc/systemd/system/sockets.target.wants/millrace.socket"
 
-	configFile  = "etc/millrace/millrace.conf"
-	olderConfig = "# listen.api = off\n"
-	firstConfig = "listen.api = 127.0.0.1:7680\n"
+	configFile   = "etc/millrace/millrace.conf"
+	editedConfig = "# listen.api = off\n"
+	firstConfig  = "listen.api = 127.0.0.1:7680\n"
 )
 
 // scratchRoot is an empty directory that the real dpkg and deb-systemd-helper install into. No systemd runs
@@ -39,20 +39,15 @@ func read(t *testing.T, path string) string {
 	return string(text)
 }
 
-// scriptsPackage builds a package of the units and the named maintainer scripts. The scripts' test for a running
-// systemd is made true. Without scripts it stands for the packages up to 0.3.0, whose configuration was a conffile.
-func scriptsPackage(t *testing.T, scripts ...string) string {
+// scriptsPackage builds a package of the units and the maintainer scripts. The scripts' test for a running
+// systemd is made true.
+func scriptsPackage(t *testing.T) string {
 	tree := filepath.Join(t.TempDir(), "tree")
-	for _, name := range scripts {
+	for _, name := range []string{"preinst", "postinst", "prerm", "postrm"} {
 		write(t, filepath.Join(tree, "DEBIAN", name), strings.ReplaceAll(read(t, name), `[ -z "$DPKG_ROOT" ] && [ -d /run/systemd/system ]`, "true"))
 	}
 	write(t, filepath.Join(tree, "DEBIAN/control"), "Package: millrace\nVersion: 1\nArchitecture: all\nMaintainer: test <test@millrace.invalid>\nDescription: test\n")
-	if len(scripts) == 0 {
-		write(t, filepath.Join(tree, "DEBIAN/conffiles"), "/"+configFile+"\n")
-		write(t, filepath.Join(tree, configFile), olderConfig)
-	} else {
-		write(t, filepath.Join(tree, "usr/share/millrace/millrace.conf"), firstConfig)
-	}
+	write(t, filepath.Join(tree, "usr/share/millrace/millrace.conf"), firstConfig)
 	for _, unit := range []string{"millrace.service", "millrace.socket", "millrace-gateway.service", "millrace-backup.service", "millrace-outbox.service"} {
 		write(t, filepath.Join(tree, "usr/lib/systemd/system", unit), read(t, "../systemd/"+unit))
 	}
@@ -95,7 +90,7 @@ func (r *scratchRoot) enable(link string) {
 
 func TestMaintainerScriptsKeepTheServiceState(t *testing.T) {
 	system.Tool(t, "dpkg-deb")
-	deb, older := scriptsPackage(t, "preinst", "postinst", "prerm", "postrm"), scriptsPackage(t)
+	deb := scriptsPackage(t)
 	for name, test := range map[string]func(*testing.T, *scratchRoot){
 		"install, upgrade, remove, install, purge": func(t *testing.T, r *scratchRoot) {
 			require.Equal(t, "start millrace.service\n", r.install())
@@ -109,12 +104,13 @@ func TestMaintainerScriptsKeepTheServiceState(t *testing.T) {
 			require.False(t, r.enabled(serviceLink) || r.enabled(socketLink) || r.enabled(gatewayLink))
 		},
 		"only a first installation writes the configuration": func(t *testing.T, r *scratchRoot) {
-			r.dpkg("--install", older)
 			r.install()
-			require.Equal(t, olderConfig, read(t, r.path(configFile)))
+			write(t, r.path(configFile), editedConfig)
+			r.install()
+			require.Equal(t, editedConfig, read(t, r.path(configFile)))
 			r.dpkg("--remove", "millrace")
 			r.install()
-			require.Equal(t, olderConfig, read(t, r.path(configFile)))
+			require.Equal(t, editedConfig, read(t, r.path(configFile)))
 			require.NoError(t, os.Remove(r.path(configFile)))
 			r.install()
 			require.NoFileExists(t, r.path(configFile))
@@ -136,16 +132,6 @@ func TestMaintainerScriptsKeepTheServiceState(t *testing.T) {
 			r.dpkg("--remove", "millrace")
 			require.Empty(t, r.install())
 			require.False(t, r.enabled(serviceLink))
-		},
-		"upgrade of an older package that is disabled": func(t *testing.T, r *scratchRoot) {
-			r.dpkg("--install", older)
-			r.install()
-			require.False(t, r.enabled(serviceLink))
-		},
-		"install after an older package disabled itself on removal": func(t *testing.T, r *scratchRoot) {
-			r.dpkg("--install", older)
-			r.dpkg("--remove", "millrace")
-			require.Equal(t, "start millrace.service\n", r.install())
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

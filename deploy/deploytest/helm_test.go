@@ -361,6 +361,7 @@ func TestChartRefusesBadValues(t *testing.T) {
 		"replicas=2":             "replicas",
 		"replica=5":              "replica",
 		"outbox.enabled=true":    "outbox.secretName",
+		"jobs=null,outbox=null":  "--reset-then-reuse-values",
 		"tls.peers=true":         "tls.peers needs tls.secretName",
 		`config.cluster\.join=a`: "the chart sets cluster.join",
 

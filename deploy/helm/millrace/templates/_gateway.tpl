@@ -2,7 +2,7 @@
 
 {{/* The Secret with the access keys of SQS clients, if there is one. */}}
 {{- define "millrace.sqsKeys" -}}
-{{- $sqs := (include "millrace.gateway" . | fromYaml).sqs -}}
+{{- $sqs := .Values.gateway.sqs -}}
 {{- if $sqs.enabled -}}
 {{- if and .Values.auth (not $sqs.secretName) -}}
 {{- fail "gateway.sqs.enabled needs gateway.sqs.secretName, a Secret with the key sqs-keys" -}}
@@ -39,7 +39,7 @@ gateway-tls: {{ if $tls.publicName }}{{ $tls.gatewaySecretName | quote }}{{ else
 
 {{/* The arguments of a node with a gateway. It finds the other gateways itself, so scaling restarts no pod. */}}
 {{- define "millrace.nodeGatewayArgs" -}}
-{{- $gateway := include "millrace.gateway" . | fromYaml -}}
+{{- $gateway := .Values.gateway -}}
 {{- $secrets := include "millrace.nodeGatewaySecrets" . | fromYaml -}}
 {{- $name := include "millrace.name" . -}}
 {{- $service := printf "%s.%s" $name .Release.Namespace -}}

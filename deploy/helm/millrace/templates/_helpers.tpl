@@ -37,7 +37,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 
 {{/* Not empty while a Job restores the first volume. No other pod runs meanwhile. */}}
 {{- define "millrace.restoring" -}}
-{{ (.Values.restore | default dict).store | default "" }}
+{{ .Values.restore.store | default "" }}
 {{- end -}}
 
 {{/* The spec of a PersistentVolumeClaim. Takes a section storage. */}}
@@ -49,20 +49,6 @@ storageClassName: {{ . | quote }}
 resources:
   requests:
     storage: {{ .size | quote }}
-{{- end -}}
-
-{{/*
-The values below "gateway". helm upgrade --reuse-values replaces values.yaml with that of the installed chart, which
-may predate them, and a template cannot read values.yaml, so the defaults are repeated here. Complete values are left
-alone, so that a resource that was set to null stays unset.
-*/}}
-{{- define "millrace.gateway" -}}
-{{- $values := .Values.gateway | default dict -}}
-{{- if not (and (hasKey $values "replicas") (hasKey $values "args") (hasKey $values "sqs")) -}}
-{{- $resources := dict "requests" (dict "cpu" "250m" "memory" "256Mi") "limits" (dict "memory" "1Gi") -}}
-{{- $values = mergeOverwrite (dict "replicas" 2 "resources" $resources) $values -}}
-{{- end -}}
-{{- mergeOverwrite (dict "sqs" (dict "enabled" false "secretName" "")) $values | toYaml -}}
 {{- end -}}
 
 {{/*

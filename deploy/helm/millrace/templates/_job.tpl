@@ -8,11 +8,9 @@ The spec of a Job that runs commands one after the other, and is not repeated if
 */}}
 {{- define "millrace.job" -}}
 {{- $root := .root -}}
-{{- $jobs := $root.Values.jobs | default dict -}}
-{{- /* The defaults are repeated for helm upgrade --reuse-values; see millrace.gateway. */ -}}
-{{- $resources := dict "requests" (dict "cpu" "100m" "memory" "128Mi") "limits" (dict "memory" "512Mi") -}}
+{{- $jobs := $root.Values.jobs -}}
 {{- $shared := include "millrace.container" $root | fromYaml -}}
-{{- $_ := set $shared "resources" ($jobs.resources | default $resources) -}}
+{{- $_ := set $shared "resources" $jobs.resources -}}
 {{- $_ := set $shared "env" (concat (.env | default "" | fromYamlArray) ($jobs.extraEnv | default list)) -}}
 {{- $_ := set $shared "envFrom" (concat (.envFrom | default "" | fromYamlArray) ($jobs.extraEnvFrom | default list)) -}}
 {{- $_ := set $shared "volumeMounts" (concat (.mounts | default "" | fromYamlArray) ($jobs.extraVolumeMounts | default list)) -}}

@@ -1,6 +1,6 @@
 {{/*
 The parts that all pods share. "Own values" are those of one kind of pod: the top level for the nodes, and otherwise
-the section gateway, backup, outbox or jobs. After helm upgrade --reuse-values, any newer value may be missing.
+the section gateway, backup, outbox or jobs.
 */}}
 
 {{/* The labels and annotations of a pod. Takes the root context, the pod's own values and its selector. */}}

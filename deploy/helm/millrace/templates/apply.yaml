@@ -11,7 +11,7 @@
 {{ include "millrace.clientCertificateEnv" $upstream }}
 {{- end -}}
 
-{{- $apply := .Values.apply | default dict -}}
+{{- $apply := .Values.apply -}}
 {{- if and $apply.file (not (include "millrace.restoring" .)) }}
 {{- $name := printf "%s-apply" (include "millrace.name" .) }}
 {{- $upstream := include "millrace.upstream" . | fromYaml }}

@@ -1,9 +1,4 @@
-{{- /* The defaults are repeated for helm upgrade --reuse-values; see millrace.gateway. */ -}}
-{{- $backup := .Values.backup | default dict -}}
-{{- if not (and (hasKey $backup "args") (hasKey $backup "storage") (hasKey $backup "every") (hasKey $backup "keep")) -}}
-{{- $resources := dict "requests" (dict "cpu" "100m" "memory" "256Mi") "limits" (dict "memory" "512Mi") -}}
-{{- $backup = mergeOverwrite (dict "every" "5s" "keep" "7d" "storage" (dict "size" "200Gi") "resources" $resources) $backup -}}
-{{- end -}}
+{{- $backup := .Values.backup -}}
 {{- if and $backup.store (not $backup.enabled) }}
 {{- fail "backup.store needs backup.enabled=true; to turn the backup off, clear backup.store too" }}
 {{- end }}

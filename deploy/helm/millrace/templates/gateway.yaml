@@ -1,4 +1,4 @@
-{{- $gateway := include "millrace.gateway" . | fromYaml -}}
+{{- $gateway := .Values.gateway -}}
 {{- if and $gateway.enabled (not (include "millrace.restoring" .)) }}
 {{- $broker := include "millrace.name" . }}
 {{- $name := printf "%s-gateway" $broker }}

@@ -7,7 +7,7 @@ podSelector:
     - {key: app.kubernetes.io/name, operator: In, values: {{ rest . | toJson }}}
 {{- end -}}
 
-{{- $policy := .Values.networkPolicy | default dict -}}
+{{- $policy := .Values.networkPolicy -}}
 {{- range $limit := list "clients" "monitoring" "limitEgress" "egress" }}
 {{- if and (get $policy $limit) (not $policy.enabled) }}
 {{- fail (printf "networkPolicy.%s needs networkPolicy.enabled=true" $limit) }}
@@ -61,10 +61,10 @@ spec:
     - ports: [{port: 7656}]
       from:
         {{- list $nodes | toYaml | nindent 8 }}
-    - ports: [{port: 7654}, {port: 7680}{{ if (.Values.gateway | default dict).inNodes }}, {port: 9092}, {port: 9324}{{ end }}]
+    - ports: [{port: 7654}, {port: 7680}{{ if .Values.gateway.inNodes }}, {port: 9092}, {port: 9324}{{ end }}]
       from:
         {{- toYaml $clients | nindent 8 }}
-{{- if (.Values.gateway | default dict).enabled }}
+{{- if .Values.gateway.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

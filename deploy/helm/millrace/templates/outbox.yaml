@@ -1,9 +1,4 @@
-{{- /* The defaults are repeated for helm upgrade --reuse-values; see millrace.gateway. */ -}}
-{{- $outbox := .Values.outbox | default dict -}}
-{{- if not (and (hasKey $outbox "replicas") (hasKey $outbox "args")) -}}
-{{- $resources := dict "requests" (dict "cpu" "100m" "memory" "128Mi") "limits" (dict "memory" "512Mi") -}}
-{{- $outbox = mergeOverwrite (dict "replicas" 1 "resources" $resources) $outbox -}}
-{{- end -}}
+{{- $outbox := .Values.outbox -}}
 {{- if and $outbox.enabled (not (include "millrace.restoring" .)) }}
 {{- if not $outbox.secretName }}
 {{- fail "outbox.enabled needs outbox.secretName, a Secret with the key database-url, and with auth also password" }}

@@ -1,9 +1,9 @@
-{{- $monitor := .Values.serviceMonitor | default dict -}}
+{{- $monitor := .Values.serviceMonitor -}}
 {{- if $monitor.enabled }}
 {{- /* By the component label of each Service: the job name that deploy/alerts.yml expects. */ -}}
 {{- $jobs := dict "nodes" "millrace" }}
 {{- range list "gateway" "backup" "outbox" }}
-{{- if (get $.Values . | default dict).enabled }}
+{{- if (get $.Values .).enabled }}
 {{- $_ := set $jobs . (printf "millrace-%s" .) }}
 {{- end }}
 {{- end }}
@@ -32,7 +32,7 @@ spec:
       {{- end }}
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ $job }}}
-    {{- if and (eq $component "nodes") ($.Values.gateway | default dict).inNodes }}
+    {{- if and (eq $component "nodes") $.Values.gateway.inNodes }}
     - port: gateway-metrics
       {{- with $monitor.interval }}
       interval: {{ . | quote }}

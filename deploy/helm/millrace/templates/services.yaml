@@ -1,4 +1,4 @@
-{{- $gateway := include "millrace.gateway" . | fromYaml -}}
+{{- $gateway := .Values.gateway -}}
 # For clients: the pods that are ready.
 apiVersion: v1
 kind: Service

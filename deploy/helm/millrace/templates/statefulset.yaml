@@ -1,5 +1,9 @@
+{{- /* helm upgrade --reuse-values keeps the defaults of the first installation. Helm renders this file first. */ -}}
+{{- if not (hasKey .Values "jobs") -}}
+{{- fail "the reused values come from a chart before 0.9.0: upgrade once with --reset-then-reuse-values instead of --reuse-values" -}}
+{{- end -}}
 {{- $name := include "millrace.name" . }}
-{{- $gateway := include "millrace.gateway" . | fromYaml }}
+{{- $gateway := .Values.gateway }}
 {{- $gatewaySecrets := dict }}
 {{- if $gateway.inNodes }}
 {{- $gatewaySecrets = include "millrace.nodeGatewaySecrets" . | fromYaml }}
