@@ -7,7 +7,7 @@ var (
 	// wrapping error names the argument, its value and the limit.
 	ErrOutOfRange = errors.New("bench: argument out of range")
 
-	// ErrBadReceipt reports an invalid line in a receipts file. The wrapping error has the path and the line number.
+	// ErrBadReceipt reports a file that is not a usable report. The wrapping error has the path.
 	ErrBadReceipt = errors.New("bench: malformed receipt")
 
 	// ErrBadFrame reports a frame that violates the format or limits of the per-frame baseline.

@@ -97,9 +97,6 @@ func (p *PerFrame) kill() {
 	}
 }
 
-// Addr returns where the broker listens.
-func (p *PerFrame) Addr() string { return p.addr }
-
 // PID returns the broker's process ID.
 func (p *PerFrame) PID() int { return p.cmd.Process.Pid }
 

@@ -1,12 +1,9 @@
 package bench
 
 import (
-	"bufio"
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"time"
 
@@ -93,16 +90,6 @@ func NewEvidence(argv []string, seed uint64, dir string, at time.Time) (Evidence
 	return e, nil
 }
 
-// WriteResult writes r to the file at path as one JSON object and a line feed,
-// replacing what was there.
-func WriteResult(path string, r *Result) error {
-	b, err := json.Marshal(r)
-	if err != nil {
-		return fmt.Errorf("result of %s: %w", r.Scenario, err)
-	}
-	return os.WriteFile(path, append(b, '\n'), 0o644)
-}
-
 // AppendReceipt appends r, a *Receipt or a *Result, as a line to the JSON lines file at path, which is created if it
 // is missing. A torn last line from a writer that crashed stays a separate line.
 //
@@ -144,44 +131,4 @@ func endsTorn(f *os.File) (bool, error) {
 		return false, err
 	}
 	return last[0] != '\n', nil
-}
-
-// ReadReceipts reads all receipts of the JSON lines file at path, skipping empty lines.
-//
-// Bounds: a line is at most 16 MiB.
-//
-// Errors: ErrBadReceipt with the line number for a line that is not a receipt of this schema; the receipts before it
-// are returned too.
-func ReadReceipts(path string) ([]Receipt, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	var all []Receipt
-	lines := bufio.NewScanner(f)
-	lines.Buffer(nil, maxReceipt+2)
-	n := 1
-	for ; lines.Scan(); n++ {
-		line := bytes.TrimSpace(lines.Bytes())
-		if len(line) == 0 {
-			continue
-		}
-		var r Receipt
-		if err := json.Unmarshal(line, &r); err != nil {
-			return all, fmt.Errorf("%w: %s:%d: %w", ErrBadReceipt, path, n, err)
-		}
-		if r.Schema != Schema || r.Scenario == "" {
-			return all, fmt.Errorf("%w: %s:%d: schema %d, scenario %q, want schema %d and a scenario",
-				ErrBadReceipt, path, n, r.Schema, r.Scenario, Schema)
-		}
-		all = append(all, r)
-	}
-	switch err := lines.Err(); {
-	case errors.Is(err, bufio.ErrTooLong):
-		return all, fmt.Errorf("%w: %s:%d: line longer than %d bytes", ErrBadReceipt, path, n, maxReceipt)
-	case err != nil && !errors.Is(err, io.EOF):
-		return all, fmt.Errorf("receipts %s: %w", path, err)
-	}
-	return all, nil
 }

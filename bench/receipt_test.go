@@ -71,15 +71,18 @@ func TestEvidenceFollowsTheResultInOneObject(t *testing.T) {
 	require.Equal(t, r, back)
 }
 
-func TestWriteResultReplacesTheFileWithOneObject(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "result.json")
-	require.NoError(t, os.WriteFile(path, []byte(strings.Repeat("x", 4096)), 0o644))
-	r := resultOf()
-	require.NoError(t, WriteResult(path, &r))
-	b, err := os.ReadFile(path)
+func readReceipts(t *testing.T, path string) (all []Receipt) {
+	text, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, resultText+"\n", string(b))
-	require.Error(t, WriteResult(filepath.Join(t.TempDir(), "absent", "r.json"), &r))
+	for line := range strings.Lines(string(text)) {
+		if line == "\n" { // a writer has seen another one's line before its end
+			continue
+		}
+		var r Receipt
+		require.NoError(t, json.Unmarshal([]byte(line), &r))
+		all = append(all, r)
+	}
+	return all
 }
 
 func TestReceiptsAreReadBackAsWritten(t *testing.T) {
@@ -90,8 +93,7 @@ func TestReceiptsAreReadBackAsWritten(t *testing.T) {
 	result.Evidence = &e
 	require.NoError(t, AppendReceipt(path, &receipt))
 	require.NoError(t, AppendReceipt(path, &result))
-	all, err := ReadReceipts(path)
-	require.NoError(t, err)
+	all := readReceipts(t, path)
 	require.Equal(t, []Receipt{receipt, {Schema: Schema, Scenario: "produce", Evidence: e}}, all)
 }
 
@@ -117,12 +119,11 @@ func TestWritersDoNotMixTheirLines(t *testing.T) {
 		})
 	}
 	group.Wait()
-	all, err := ReadReceipts(path)
-	require.NoError(t, err)
+	all := readReceipts(t, path)
 	require.Len(t, all, 40)
 }
 
-func TestTornReceiptIsNamedAndKeepsItsLine(t *testing.T) {
+func TestTornReceiptKeepsItsLine(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "receipts.jsonl")
 	receipt := Receipt{Schema: Schema, Scenario: "ceiling", Evidence: Evidence{Seed: 7}}
 	require.NoError(t, AppendReceipt(path, &receipt))
@@ -133,11 +134,6 @@ func TestTornReceiptIsNamedAndKeepsItsLine(t *testing.T) {
 	require.NoError(t, f.Close())
 	require.NoError(t, AppendReceipt(path, &receipt))
 
-	all, err := ReadReceipts(path)
-	require.ErrorIs(t, err, ErrBadReceipt)
-	require.ErrorContains(t, err, path+":3:")
-	require.Equal(t, []Receipt{receipt}, all, "receipts before the torn one")
-
 	b, err := os.ReadFile(path)
 	require.NoError(t, err)
 	lines := strings.Split(strings.TrimSuffix(string(b), "\n"), "\n")
@@ -146,28 +142,7 @@ func TestTornReceiptIsNamedAndKeepsItsLine(t *testing.T) {
 	require.Equal(t, receipt, last, "the torn line did not swallow the next one")
 }
 
-func TestForeignLinesAreRefused(t *testing.T) {
-	for name, line := range map[string]string{
-		"other schema": `{"schema":2,"scenario":"x"}`,
-		"no scenario":  `{"schema":1}`,
-		"no object":    `[1]`,
-		"bad latency":  `{"schema":1,"scenario":"x","latencies":{"ack":{"unit":"us"}}}`,
-	} {
-		path := filepath.Join(t.TempDir(), "receipts.jsonl")
-		require.NoError(t, os.WriteFile(path, []byte(line+"\n"), 0o644))
-		_, err := ReadReceipts(path)
-		require.ErrorIs(t, err, ErrBadReceipt, name)
-		require.ErrorContains(t, err, path+":1:", name)
-	}
-	_, err := ReadReceipts(filepath.Join(t.TempDir(), "absent"))
-	require.ErrorIs(t, err, os.ErrNotExist)
-}
-
 func TestOversizedLineIsRefused(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "receipts.jsonl")
-	require.NoError(t, os.WriteFile(path, make([]byte, maxReceipt+4096), 0o644))
-	_, err := ReadReceipts(path)
-	require.ErrorIs(t, err, ErrBadReceipt)
 	receipt := Receipt{Schema: Schema, Scenario: strings.Repeat("x", maxReceipt)}
 	require.ErrorIs(t, AppendReceipt(filepath.Join(t.TempDir(), "r"), &receipt), ErrOutOfRange)
 }

@@ -48,7 +48,7 @@ func (s *server) startPeer(p peer.Peer, level peer.Level) (peer.Batcher, error) 
 		return nil, err
 	}
 	s.peerUsage = process.Usage
-	return p.(peer.Batcher), p.Prepare(peer.ForLog)
+	return p.(peer.Batcher), p.Prepare()
 }
 
 func (s *server) startPeerCluster(c peer.Cluster, level peer.Level) (peer.Batcher, error) {

@@ -12,13 +12,16 @@ import (
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
 
+// emptyArg is the first argument that makes this program serve an empty net/http handler: emptyArg ADDR.
+const emptyArg = "empty-handler"
+
 // The empty server shows what the requests of a job cost in Go. It answers every request with the same job. It is a copy
 // of this program, so that its CPU time is apart from that of the clients.
 const emptyAnswer = `{"messages":[{"receipt":"0123456789abcdef0123456789abcdef","attempt":1,"value":"job"}]}`
 
 // serveIfEmptyServer does not return in that copy.
 func serveIfEmptyServer() {
-	if len(os.Args) != 3 || os.Args[1] != peer.EmptyArg {
+	if len(os.Args) != 3 || os.Args[1] != emptyArg {
 		return
 	}
 	log.Fatal(http.ListenAndServe(os.Args[2], http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -40,7 +43,7 @@ func (r *run) openEmptyServer(ctx context.Context, c *contender) error {
 	addr := addrs[0]
 	c.driver = emptyQueue{web{native{workload: c.workload}, peer.WebQueue{HTTP: newHTTPClient(), API: addr}}}
 	c.server, err = startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
-		pid, err := s.launch("empty", self, peer.EmptyArg, addr)
+		pid, err := s.launch("empty", self, emptyArg, addr)
 		if err != nil {
 			return err
 		}

@@ -73,9 +73,7 @@ func TestBenchE2EWritesStableJSON(t *testing.T) {
 	require.Positive(t, object["broker"].(map[string]any)["rss_peak_bytes"])
 	require.NotEmpty(t, object["kernel"])
 	require.NotEqual(t, "unknown", object["file_system"], "the disk of the broker's data")
-	lines, err := bench.ReadReceipts(receipts)
-	require.NoError(t, err)
-	require.Len(t, lines, 1)
+	onlyReceipt(t, receipts)
 }
 
 func TestLatencyUsesATopicAsItIs(t *testing.T) {
@@ -292,10 +290,15 @@ func TestBenchCeilingPrintsTheLimitsOfThisMachine(t *testing.T) {
 	got := runLine(commands, nil, "bench", "ceiling", t.TempDir(), "--budget", "1ms", "--json", file, "-o", "json")
 	require.Equal(t, cli.ExitOK, got.code, got.stderr)
 	require.Contains(t, got.stdout, gauge.CeilingSendfile)
-	all, err := bench.ReadReceipts(file)
-	require.NoError(t, err)
-	require.Len(t, all, 1)
-	require.NotEmpty(t, all[0].Ceiling)
+	require.NotEmpty(t, onlyReceipt(t, file).Ceiling)
 	got = runLine(commands, nil, "bench", "ceiling", "--addr", "127.0.0.1:1")
 	require.Equal(t, cli.ExitUsage, got.code, "no broker has a part in it")
+}
+
+// onlyReceipt reads a file of receipts that must have exactly one.
+func onlyReceipt(t *testing.T, path string) (r bench.Receipt) {
+	text, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &r))
+	return r
 }

@@ -29,12 +29,6 @@ type Cluster interface {
 	Linked
 }
 
-// NodeLinked is a cluster whose nodes can be connected over a delayed link.
-type NodeLinked interface {
-	// SetNodeRoundTrip is called before Start.
-	SetNodeRoundTrip(d time.Duration)
-}
-
 // Nodes is the processes of a cluster.
 type Nodes struct {
 	dirs      []string

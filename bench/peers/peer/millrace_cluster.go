@@ -22,10 +22,7 @@ type millraceCluster struct {
 	nodes   Nodes
 	clients []string
 	admin   *client.Client
-	between DelayedLink // the nodes
 }
-
-func (c *millraceCluster) SetNodeRoundTrip(d time.Duration) { c.between.SetRoundTrip(d) }
 
 func (c *millraceCluster) Nodes() *Nodes { return &c.nodes }
 
@@ -36,16 +33,12 @@ func (c *millraceCluster) Start(_ Level, dir string) error {
 		return err
 	}
 	c.clients, c.addr, c.level = clients, strings.Join(clients, ","), protocol.LevelQuorum
-	if out, err := exec.Command(Program(c.binary), "cluster", "init", "--data-dir", filepath.Join(c.nodes.dirs[0], "data")).CombinedOutput(); err != nil {
+	if out, err := exec.Command(Program("millrace"), "cluster", "init", "--data-dir", filepath.Join(c.nodes.dirs[0], "data")).CombinedOutput(); err != nil {
 		return fmt.Errorf("cluster init: %w: %s", err, out)
 	}
-	advertised := make([]string, len(peers))
 	for i := range clients {
-		if advertised[i], err = c.between.Via(peers[i]); err != nil {
-			return err
-		}
-		c.nodes.commands[i] = []string{c.binary, "server", "--data-dir", "data", "--listen", clients[i], "--http", "off",
-			"--peer", peers[i], "--cluster.advertise_peer", advertised[i], "--join", advertised[0]}
+		c.nodes.commands[i] = []string{"millrace", "server", "--data-dir", "data", "--listen", clients[i], "--http", "off",
+			"--peer", peers[i], "--cluster.advertise_peer", peers[i], "--join", peers[0]}
 		if err := errors.Join(c.nodes.Start(i), listening(clients[i], time.Minute)); err != nil {
 			return err
 		}
@@ -53,13 +46,12 @@ func (c *millraceCluster) Start(_ Level, dir string) error {
 	if c.admin, err = c.open(); err != nil {
 		return err
 	}
-	return c.Prepare(ForLog)
+	return c.Prepare()
 }
 
 func (c *millraceCluster) Stop() {
 	c.Close()
 	c.nodes.stop()
-	c.between.Close()
 }
 
 func (c *millraceCluster) Leader() (int, error) {
@@ -89,14 +81,6 @@ func (c *millraceCluster) Transfer() error {
 		return err
 	}
 	return c.admin.Ask(context.Background(), protocol.OpClusterTransfer, millraceTopic, &clusterinfo.Transfer{To: c.clients[(leader+1)%3]}, nil)
-}
-
-func (c *millraceCluster) Idle(ctx context.Context, n int) (func() error, error) {
-	leader, err := AwaitLeader(c)
-	if err != nil {
-		return nil, err
-	}
-	return c.idleAt(ctx, c.clients[(leader+1)%len(c.clients)], n)
 }
 
 func (c *millraceCluster) Sender() (func([]byte) error, error) {

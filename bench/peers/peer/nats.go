@@ -3,13 +3,10 @@ package peer
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -78,18 +75,12 @@ func (p *natsPeer) open(pending int, options ...nats.Option) (jetstream.JetStrea
 	return js, conn, err
 }
 
-func (p *natsPeer) Prepare(use Use) error {
+func (p *natsPeer) Prepare() error {
 	js, _, err := p.open(1)
 	if err != nil {
 		return err
 	}
 	c := jetstream.StreamConfig{Name: "T", Subjects: []string{"t"}, Storage: jetstream.FileStorage}
-	switch use {
-	case ForWork:
-		c.Retention = jetstream.WorkQueuePolicy
-	case ForDelay:
-		c.Subjects, c.AllowMsgSchedules = []string{"t", "s.>"}, true
-	}
 	_, err = js.CreateStream(context.Background(), c)
 	return err
 }
@@ -111,129 +102,6 @@ func (p *natsPeer) Batch(int) (func([][]byte) error, error) {
 				return err
 			}
 		}
-		return nil
-	}, err
-}
-
-func (p *natsPeer) Stream(int) (func([][]byte) error, func() error, error) {
-	js, _, err := p.open(4096)
-	return func(messages [][]byte) error {
-			for _, m := range messages {
-				if _, err := js.PublishAsync("t", m, jetstream.WithStallWait(time.Minute)); err != nil {
-					return err
-				}
-			}
-			return nil
-		}, func() error {
-			<-js.PublishAsyncComplete()
-			return nil
-		}, err
-}
-
-// consume shows the messages of subject t in order.
-func (p *natsPeer) consume(see func([]byte), options ...jetstream.PullConsumeOpt) error {
-	js, _, err := p.open(1)
-	if err != nil {
-		return err
-	}
-	c, err := js.OrderedConsumer(context.Background(), "T", jetstream.OrderedConsumerConfig{FilterSubjects: []string{"t"}})
-	if err != nil {
-		return err
-	}
-	_, err = c.Consume(func(m jetstream.Msg) { see(m.Data()) }, options...)
-	return err
-}
-
-func (p *natsPeer) Read(n int, see func([]byte)) error {
-	done := make(chan struct{})
-	err := p.consume(func(b []byte) {
-		if n > 0 {
-			see(b)
-		}
-		if n--; n == 0 {
-			close(done)
-		}
-	}, jetstream.PullMaxMessages(10_000))
-	if err == nil {
-		<-done
-	}
-	return err
-}
-
-func (p *natsPeer) Single() (func([]byte) error, error) {
-	js, _, err := p.open(4096)
-	return func(b []byte) error {
-		_, err := js.PublishAsync("t", b)
-		return err
-	}, err
-}
-
-func (p *natsPeer) Follow(see func([]byte)) error { return p.consume(see) }
-
-func (p *natsPeer) Work(workers, n int, see func([]byte)) error {
-	ctx := context.Background()
-	js, _, err := p.open(1)
-	if err != nil {
-		return err
-	}
-	shared, err := js.CreateConsumer(ctx, "T", jetstream.ConsumerConfig{Durable: "w", AckPolicy: jetstream.AckExplicitPolicy, MaxAckPending: 4000})
-	if err != nil {
-		return err
-	}
-	var acked atomic.Int64
-	var group sync.WaitGroup
-	done := make(chan struct{})
-	for range workers {
-		js, conn, err := p.open(1)
-		if err != nil {
-			return err
-		}
-		c, err := js.Consumer(ctx, "T", "w")
-		if err != nil {
-			return err
-		}
-		running, err := c.Consume(func(m jetstream.Msg) {
-			see(m.Data())
-			m.Ack()
-			if acked.Add(1) == int64(n) {
-				close(done)
-			}
-		}, jetstream.PullMaxMessages(100))
-		if err != nil {
-			return err
-		}
-		group.Go(func() {
-			<-done
-			conn.Flush()
-			running.Stop()
-		})
-	}
-	group.Wait()
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) { // acks have no responses
-		if i, err := shared.Info(ctx); err == nil && i.NumAckPending == 0 && i.NumPending == 0 {
-			return nil
-		}
-		if time.Now().After(end) {
-			return errors.New("acks did not arrive")
-		}
-	}
-}
-
-func (p *natsPeer) Schedule() (func([]byte, time.Time) error, func() error, error) {
-	js, _, err := p.open(1000)
-	i := 0
-	put := func(b []byte, due time.Time) error {
-		i++
-		m := nats.NewMsg(fmt.Sprintf("s.%d", i))
-		m.Data = b
-		// The Go client rounds to whole seconds; the server takes fractions.
-		m.Header.Set("Nats-Schedule", "@at "+due.UTC().Format(time.RFC3339Nano))
-		m.Header.Set("Nats-Schedule-Target", "t")
-		_, err := js.PublishMsgAsync(m)
-		return err
-	}
-	return put, func() error {
-		<-js.PublishAsyncComplete()
 		return nil
 	}, err
 }

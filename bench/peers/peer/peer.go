@@ -12,17 +12,6 @@ import (
 	"time"
 )
 
-// Use is what a broker is prepared for.
-type Use string
-
-// The uses. A broker that has one kind of topic for all of them ignores it.
-const (
-	ForLog   Use = "log"   // publish, then read everything
-	ForLive  Use = "live"  // publish to a waiting consumer
-	ForWork  Use = "work"  // a queue, each message acked by itself
-	ForDelay Use = "delay" // messages that are due later
-)
-
 // Level is what an acknowledgement to a publisher means.
 type Level string
 
@@ -39,7 +28,7 @@ const (
 type Peer interface {
 	// Start launches the broker over dir. The process is returned with an error, too, if there is one.
 	Start(level Level, dir string) (*Process, error)
-	Prepare(use Use) error
+	Prepare() error
 	Close()
 }
 
@@ -56,9 +45,6 @@ type Pipeliner interface {
 	Pipeline(id int, acked func([]byte)) (send func([][]byte) error, flush func() error, err error)
 }
 
-// Verifier checks after a row that the broker has stored what it acknowledged.
-type Verifier interface{ Verify() error }
-
 // Partitioned can spread a log over partitions.
 type Partitioned interface {
 	// SetPartitions is called before Start. With more than one, every single message gets its own key.
@@ -73,54 +59,10 @@ type Flusher interface {
 	Send(id int) (publish func([][]byte) error, err error)
 }
 
-// Pool runs clients with default options, as the processes of an application would.
-type Pool interface {
-	// Handlers runs one worker with n handlers until ctx ends.
-	Handlers(ctx context.Context, n int, job func()) error
-	// Visit connects, publishes one message and closes.
-	Visit(message []byte) error
-	// Idle connects n workers that wait until ctx ends. In a cluster a node forwards them to the leader. failure
-	// returns the error of a worker that has stopped, if any.
-	Idle(ctx context.Context, n int) (failure func() error, err error)
-}
-
-// Streamer publishes in the way in which this broker is fastest, without waiting for each response.
-type Streamer interface {
-	// Stream connects a producer. flush returns when everything sent is answered.
-	Stream(id int) (send func([][]byte) error, flush func() error, err error)
-}
-
-// Reader reads what is stored.
-type Reader interface {
-	// Read passes the first n messages to see, on one connection. Several calls may run at once.
-	Read(n int, see func([]byte)) error
-}
-
-// Follower gives new messages to a consumer that waits for them.
-type Follower interface {
-	// Single connects a producer that sends one message at a time, and waits for no response where the client can.
-	Single() (send func([]byte) error, err error)
-	// Follow gives new messages to see, until Close. It returns when the consumer waits.
-	Follow(see func([]byte)) error
-}
-
-// Worker gives messages out that are acked one by one.
-type Worker interface {
-	// Work returns when the workers, each on its own connection, have received and acked n messages.
-	Work(workers, n int, see func([]byte)) error
-}
-
 // Handler runs a function for each message of a queue, the way its client does by default.
 type Handler interface {
 	// Handle runs the clients until ctx ends, and returns once the acks of all messages passed to see are confirmed.
 	Handle(ctx context.Context, clients int, see func([]byte)) error
-}
-
-// Scheduler takes messages that are due later.
-type Scheduler interface {
-	Follower
-	// Schedule connects a producer; it may send ahead of answers, flush waits for all of them.
-	Schedule() (put func([]byte, time.Time) error, flush func() error, err error)
 }
 
 // Linked is a peer whose clients connect over the network.
@@ -128,17 +70,6 @@ type Linked interface {
 	// SetRoundTrip is called before Start. It delays each direction of every client's connection by half of d.
 	SetRoundTrip(d time.Duration)
 }
-
-// publishing is the subset of a peer's capabilities that flushing affects.
-type publishing interface {
-	Peer
-	Batcher
-	Follower
-	Linked
-}
-
-// onlyPublishing hides what else p can do.
-func onlyPublishing(p publishing) Peer { return struct{ publishing }{p} }
 
 // Maker describes and constructs a peer.
 type Maker struct {
@@ -152,16 +83,7 @@ type Maker struct {
 }
 
 // All are the peers, in the order of reports.
-var All = []Maker{millrace, unflushed, natsServer, redisStreams}
-
-// Names of baselines that All no longer has.
-//
-// Deprecated: they remain because they were released.
-const (
-	NullArg   = "null-broker"
-	Flushed   = "null flushed"
-	FlushLoop = "write-and-flush loop"
-)
+var All = []Maker{millrace, natsServer, redisStreams}
 
 // Missing reports whether a program that a peer needs is not there.
 func (m *Maker) Missing() bool {

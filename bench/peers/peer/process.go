@@ -37,21 +37,6 @@ func Launch(dir string, env []string, name string, args ...string) (*Process, er
 	return p, p.add(dir, env, name, args...)
 }
 
-// launchSelf starts this program with the arguments verb, a free address and args, and waits until it listens there.
-func launchSelf(dir, verb string, args ...string) (p *Process, addr string, err error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, "", err
-	}
-	if addr, _, err = freePort(); err != nil {
-		return nil, "", err
-	}
-	if p, err = Launch(dir, nil, self, append([]string{verb, addr}, args...)...); err != nil {
-		return nil, "", err
-	}
-	return p, addr, listening(addr, time.Minute)
-}
-
 // add starts a further program that belongs to the broker.
 func (p *Process) add(dir string, env []string, name string, args ...string) error {
 	log, err := os.Create(filepath.Join(dir, filepath.Base(name)+".log"))
@@ -157,25 +142,4 @@ func listening(addr string, patience time.Duration) error {
 			return fmt.Errorf("not listening after %v: %w", patience, err)
 		}
 	}
-}
-
-// Busy is the CPU time of the whole machine that was not idle, in steps of 10 ms.
-func Busy() (time.Duration, error) {
-	text, err := os.ReadFile("/proc/stat")
-	if err != nil {
-		return 0, err
-	}
-	line, _, _ := bytes.Cut(text, []byte("\n"))
-	var ticks uint64
-	for i, field := range bytes.Fields(line)[1:] {
-		if i == 3 || i == 4 || i >= 8 { // idle, waiting for the disk, and guests, which are counted as users
-			continue
-		}
-		n, err := strconv.ParseUint(string(field), 10, 64)
-		if err != nil {
-			return 0, fmt.Errorf("/proc/stat: %w", err)
-		}
-		ticks += n
-	}
-	return time.Duration(ticks) * 10 * time.Millisecond, nil
 }

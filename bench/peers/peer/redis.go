@@ -39,7 +39,7 @@ func (p *redisPeer) Start(level Level, dir string) (*Process, error) {
 	return proc, listening(p.addr, 10*time.Second)
 }
 
-func (p *redisPeer) Prepare(Use) error { return nil }
+func (p *redisPeer) Prepare() error { return nil }
 
 func (p *redisPeer) open() *redis.Client {
 	c := redis.NewClient(&redis.Options{Addr: p.addr, Dialer: p.DialContext, PoolSize: 1, ReadTimeout: time.Minute, DisableIdentity: true})
@@ -57,58 +57,6 @@ func (p *redisPeer) Batch(int) (func([][]byte) error, error) {
 		_, err := pipe.Exec(ctx)
 		return err
 	}, c.Ping(ctx).Err()
-}
-
-// Stream gathers pipelines of 1,000 commands: the client waits for the responses of each.
-func (p *redisPeer) Stream(id int) (func([][]byte) error, func() error, error) {
-	return gathered(p, id)
-}
-
-func (p *redisPeer) consume(from string, wait time.Duration, count int64, see func([]byte) (more bool)) error {
-	c := p.open()
-	for {
-		answer, err := c.XRead(context.Background(), &redis.XReadArgs{Streams: []string{"t", from}, Count: count, Block: wait}).Result()
-		if errors.Is(err, redis.Nil) {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		for _, m := range answer[0].Messages {
-			from = m.ID
-			if !see([]byte(m.Values["d"].(string))) {
-				return nil
-			}
-		}
-	}
-}
-
-func (p *redisPeer) Read(n int, see func([]byte)) error {
-	return p.consume("0", -1, 1000, func(b []byte) bool {
-		see(b)
-		n--
-		return n > 0
-	})
-}
-
-func (p *redisPeer) Single() (func([]byte) error, error) {
-	c := p.open()
-	return func(b []byte) error {
-		return c.XAdd(context.Background(), &redis.XAddArgs{Stream: "t", Values: []any{"d", b}}).Err()
-	}, nil
-}
-
-func (p *redisPeer) Follow(see func([]byte)) error {
-	go p.consume("$", time.Second, 100, func(b []byte) bool {
-		see(b)
-		return true
-	})
-	time.Sleep(100 * time.Millisecond)
-	return nil
-}
-
-func (p *redisPeer) Work(workers, n int, see func([]byte)) error {
-	return p.share(workers, see, func(acked int64) bool { return acked < int64(n) })
 }
 
 func (p *redisPeer) Handle(ctx context.Context, clients int, see func([]byte)) error {

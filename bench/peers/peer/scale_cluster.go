@@ -35,7 +35,7 @@ func clusterRow(size int, row func(*members) string) func(*trial) string {
 }
 
 func (m *members) open(node int) *client.Client {
-	return get(m.cluster.openAt(m.cluster.clients[node], true))
+	return get(m.cluster.openAt(m.cluster.clients[node]))
 }
 
 func (m *members) await(done func(*clusterinfo.Status) bool) {

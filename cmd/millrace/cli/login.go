@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"flag"
-	"slices"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/base/textfile"
@@ -36,11 +35,6 @@ func (l *login) flags(fs *flag.FlagSet, w *World) {
 
 // Named reports whether credentials are configured.
 func (c *Call) Named() bool { return c.login.user != "" || c.login.token != "" }
-
-// NamedByFlag reports whether credentials were given on the command line itself.
-func (c *Call) NamedByFlag() bool {
-	return slices.ContainsFunc(c.settings, func(s Setting) bool { return s.Origin == OriginFlag && (s.Name == "user" || s.Name == "token-file") })
-}
 
 // Login returns the client's authentication options from the flags.
 //

@@ -165,9 +165,6 @@ func NoContext(book *contextfile.Book, name string) error {
 // Settings returns the connection settings and their sources; empty for offline commands.
 func (c *Call) Settings() []Setting { return c.settings }
 
-// ContextName is the context that was used; empty = none.
-func (c *Call) ContextName() string { return c.context }
-
 // ContextPath returns the path of the contexts file, or "" if there is no configuration directory.
 func (c *Call) ContextPath() string { return contextfile.Path(c.Getenv) }
 

@@ -27,11 +27,6 @@ type DeadFilter struct {
 	Cancelled bool             // only the steps of cancelled flows
 }
 
-// Everything reports whether the filter matches all dead letters.
-func (f *DeadFilter) Everything() bool {
-	return f.Reason == nil && f.Since.IsZero() && f.origin+f.Queue+f.Pattern+f.Contains+f.Address.Topic == "" && !f.Cancelled
-}
-
 // apply returns the selection of a topic's dead letters that match the filter; view says which partitions to skip.
 // Several topics can share a dead-letter topic, so it also stores in f the source topic to which the selection is
 // limited.

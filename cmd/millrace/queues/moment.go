@@ -12,9 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// MomentHelp shows two of the ways to write a moment.
-const MomentHelp = "+10m (so long from now), 2026-11-30T10:00Z (without a zone it is UTC)"
-
 // ParseMoment reads a time: now, +10m from now, or a date or Unix time as in a position, with or without the @.
 func ParseMoment(text string, now time.Time) (time.Time, error) {
 	if parse.Word(text) == "now" {

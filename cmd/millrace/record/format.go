@@ -35,12 +35,7 @@ type Placed struct {
 	*protocol.Record
 }
 
-// FormatHelp lists the letters of a format. Its value is that of 0.1.0, in which "-g" stands for --queue.
-const FormatHelp = `%t topic, %p partition, %o offset, %k key, %s or %v value, %K and %S their lengths in bytes (-1 = none), ` +
-	`%a attempt (-g), %h headers as name=value,…, %d time of the append, %% a percent sign; \n \t \r \0 \\ and \xHH. ` +
-	`%k, %s, %v and %h take {hex}, {base64} or {json}; %d takes {rfc3339} (the default), {unix} or {ns}`
-
-// ParseFormat compiles a format, whose letters FormatHelp explains.
+// ParseFormat compiles a format, whose letters the help of consume explains.
 //
 // Errors: an unknown letter, modifier or escape, with the valid alternatives.
 func ParseFormat(text string) (*Format, error) {

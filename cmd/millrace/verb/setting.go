@@ -20,9 +20,6 @@ import (
 // LevelNames are the levels that a topic can have.
 var LevelNames = slices.Clone(settings.Of(protocol.SettingDurability).Words)
 
-// CleanupNames are the cleanup policies.
-var CleanupNames = slices.Clone(settings.Of(protocol.SettingCleanup).Words)
-
 // SettingText writes a value as users type it.
 func SettingText(spec *protocol.SettingSpec, value uint64) string { return setting.Text(spec, value) }
 
