@@ -41,7 +41,7 @@ func requireRewindClientFiles(t *testing.T, data, round string) {
 	isMerged := func(s manifest.Segment) bool { return s.Gaps && s.EndOffset-s.Base > sealedAfter }
 	require.True(t, slices.ContainsFunc(storedSegments(t, data, "stock-"+round), isMerged), "%s has no merged segment", data)
 
-	isPruned := func(s manifest.Segment) bool { return s.Pruned && s.Removals > 0 }
+	isPruned := func(s manifest.Segment) bool { return s.Gaps && s.Removals > 0 && !s.WhatWasRemoved().Messages }
 	require.True(t, slices.ContainsFunc(storedSegments(t, data, "scans-"+round), isPruned), "%s has no pruned segment", data)
 
 	var begins []bool
