@@ -122,7 +122,7 @@ func backUp(t *testing.T, tree vfs.FS, now func() time.Time, allow bool) ([]byte
 	}
 	var out bytes.Buffer
 	c := copier{snapshot: s, allow: allow, report: report, w: newWriter(&out, time.Unix(0, 0), pace.New(0, now), func(int64) {})}
-	err := c.copy(t.Context(), backupfile.Head{Format: backupfile.BaseFormat})
+	err := c.copy(t.Context(), backupfile.Head{Format: 1})
 	return out.Bytes(), report, err
 }
 
@@ -245,7 +245,7 @@ func TestBackupEndsAtTheCut(t *testing.T) {
 	l.append(2) // into the segment that the backup has open
 	var out bytes.Buffer
 	c := copier{snapshot: s, report: &Report{}, w: newWriter(&out, time.Unix(0, 0), pace.New(0, time.Now), func(int64) {})}
-	require.NoError(t, c.copy(t.Context(), backupfile.Head{Format: backupfile.BaseFormat}))
+	require.NoError(t, c.copy(t.Context(), backupfile.Head{Format: 1}))
 	require.EqualValues(t, 5, c.report.Partitions[0].End)
 	require.NoError(t, s.release())
 }
