@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -468,10 +469,10 @@ func TestUsersTokensAndRulesAreDeletedAtTheirLimits(t *testing.T) {
 	keep(table.PutToken(name(0), &access.TokenPut{ID: name(1)}, 1))
 	keep(addToken(access.MaxTokens))
 
-	for i := range access.MaxRules {
+	for i := range accesswire.MaxRules {
 		table.rules = append(table.rules, rule(i)) // PutRule copies all rules
 	}
-	refused(table.PutRule(rule(access.MaxRules)))
+	refused(table.PutRule(rule(accesswire.MaxRules)))
 	keep(table.DeleteRule(rule(1)))
-	keep(table.PutRule(rule(access.MaxRules)))
+	keep(table.PutRule(rule(accesswire.MaxRules)))
 }

@@ -2,7 +2,6 @@ package auth_test
 
 import (
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -96,7 +95,6 @@ func TestAnAllowTakesNothingAwayAndADenyGrantsNothing(t *testing.T) {
 	for seed := range uint64(100) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
-			format := pick(rng, accesswire.FormatBasic, accesswire.FormatExtended)
 			host := netip.MustParseAddr(pick(rng, "10.0.0.1", "10.0.0.2", "192.0.2.1"))
 			certified := rng.IntN(2) == 0
 			table, _, err := auth.New([auth.SecretSize]byte{}).PutUser("gateway", &access.UserPut{What: access.UserNew}, 1)
@@ -114,16 +112,10 @@ func TestAnAllowTakesNothingAwayAndADenyGrantsNothing(t *testing.T) {
 			for range 15 {
 				stored := table.Rules()
 				rule := randomRule(rng, stored)
-				rules, err := accesswire.ApplyEdits(stored, accesswire.Add, []access.Rule{rule}, format)
-				if err != nil {
-					require.Equal(t, accesswire.FormatBasic, format, err)
-					continue
-				}
+				rules, err := accesswire.ApplyEdits(stored, accesswire.Add, []access.Rule{rule})
+				require.NoError(t, err)
 				table = table.WithRules(rules)
 				after := answers(view().From(host))
-				if format == accesswire.FormatBasic { // it turns a native rule into ACLs
-					maps.DeleteFunc(before, func(q question, _ access.Rights) bool { return q.method == "not OnlyACLs" && !rule.Deny })
-				}
 				if rule.Deny {
 					requireSubset(t, after, before, stored, rule)
 				} else {

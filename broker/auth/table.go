@@ -280,7 +280,7 @@ func (t *Table) PutToken(name string, m *access.TokenPut, now int64) (*Table, er
 
 // PutRule returns a table with the rule, replacing those that differ only in their rights.
 //
-// Errors: those of Rule.Check; Quota beyond access.MaxRules.
+// Errors: those of Rule.Check; Quota beyond accesswire.MaxRules.
 func (t *Table) PutRule(r access.Rule) (*Table, error) { return t.changeRule(accesswire.Replace, r) }
 
 // DeleteRule returns a table without the rules that equal r apart from their rights.
@@ -290,7 +290,7 @@ func (t *Table) DeleteRule(r access.Rule) (*Table, error) { return t.changeRule(
 
 // changeRule returns a table in which one action is applied to the rules.
 func (t *Table) changeRule(action accesswire.Action, r access.Rule) (*Table, error) {
-	rules, err := accesswire.ApplyEdits(t.rules, action, []access.Rule{r}, accesswire.FormatBasic)
+	rules, err := accesswire.ApplyEdits(t.rules, action, []access.Rule{r})
 	if err != nil {
 		return nil, err
 	}

@@ -204,7 +204,7 @@ func (o *offline) PutRule(_ context.Context, r access.Rule) error {
 // changeRules adds, changes or removes rules in a stopped broker's data directory.
 func (o *offline) changeRules(action accesswire.Action, changes ...access.Rule) error {
 	return o.change(func(t *auth.Table) (*auth.Table, error) {
-		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes, accesswire.FormatExtended)
+		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes)
 		if err != nil {
 			return nil, err
 		}

@@ -13,7 +13,7 @@ import (
 // changeRules applies one action to several access rules, and commits the result as one change.
 func (c *call) changeRules(action accesswire.Action, changes ...access.Rule) error {
 	return c.changeAccess(func(t *auth.Table) (*auth.Table, error) {
-		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes, accesswire.FormatExtended)
+		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes)
 		if err != nil {
 			return nil, err
 		}

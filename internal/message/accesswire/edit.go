@@ -13,17 +13,8 @@ import (
 // Rules that differ only in their rights form a pair: at most one has native rights, and one has Kafka's operations.
 // Neither kind can express all of the other, so merging them would add or lose rights.
 
-// MaxRules is the limit of an FormatExtended list.
+// MaxRules is the limit of a list.
 const MaxRules = 50_000
-
-// RuleFormat is what a list may hold.
-type RuleFormat uint8
-
-// The formats.
-const (
-	FormatBasic    RuleFormat = iota // as in release 0.7.0: one rule of each pair, and access.MaxRules in all
-	FormatExtended                   // both rules of a pair, and MaxRules
-)
 
 // RuleKey returns what the rules of a pair have in common.
 func RuleKey(r access.Rule) access.Rule {
@@ -50,8 +41,6 @@ func (p *pair) remove(rights access.Rights) {
 	}
 }
 
-func (p *pair) mixed() bool { return p.native != 0 && p.kafka != 0 }
-
 // moveTo appends the pair's rules to a list, with the subject and resource of r. It empties the pair, so that a second
 // call for the same pair adds nothing.
 func (p *pair) moveTo(rules []access.Rule, r access.Rule) []access.Rule {
@@ -70,8 +59,8 @@ func (p *pair) moveTo(rules []access.Rule, r access.Rule) []access.Rule {
 // ApplyEdits returns a new list with all of the changes. Stored rules keep their order, and new ones follow. The rules of a
 // pair are adjacent.
 //
-// Errors: those of Rule.Check and EditACL; UnknownUser if Delete finds no rule; Quota; Unsupported.
-func ApplyEdits(stored []access.Rule, action Action, changes []access.Rule, format RuleFormat) ([]access.Rule, error) {
+// Errors: those of Rule.Check and withoutOperations; UnknownUser if Delete finds no rule; Quota; Unsupported.
+func ApplyEdits(stored []access.Rule, action Action, changes []access.Rule) ([]access.Rule, error) {
 	// Collect the stored rights of each rule that is changed, and apply the changes to them.
 	pairs := make(map[access.Rule]*pair, len(changes))
 	for _, r := range changes {
@@ -83,7 +72,7 @@ func ApplyEdits(stored []access.Rule, action Action, changes []access.Rule, form
 		}
 	}
 	for _, r := range changes {
-		if err := pairs[RuleKey(r)].change(action, r, format); err != nil {
+		if err := pairs[RuleKey(r)].change(action, r); err != nil {
 			return nil, err
 		}
 	}
@@ -99,20 +88,15 @@ func ApplyEdits(stored []access.Rule, action Action, changes []access.Rule, form
 	for _, r := range changes {
 		next = pairs[RuleKey(r)].moveTo(next, r)
 	}
-	limit := MaxRules
-	if format == FormatBasic {
-		limit = access.MaxRules
-	}
 	// A list that is already above the limit may still be edited, as long as it does not grow.
-	if len(next) > max(limit, len(stored)) {
-		return nil, &protocol.Error{Code: protocol.Quota, Detail: "rules", Actual: uint64(len(next)), Limit: uint64(limit), Setting: "rules"}
+	if len(next) > max(MaxRules, len(stored)) {
+		return nil, &protocol.Error{Code: protocol.Quota, Detail: "rules", Actual: uint64(len(next)), Limit: MaxRules, Setting: "rules"}
 	}
 	return next, nil
 }
 
-// change applies one action to the pair of stored rules that differ from r only in their rights. The basic format can
-// store only one rule of a pair, so an addition that would need both is merged into one, or refused.
-func (p *pair) change(action Action, r access.Rule, format RuleFormat) error {
+// change applies one action to the pair of stored rules that differ from r only in their rights.
+func (p *pair) change(action Action, r access.Rule) error {
 	// Delete ignores the rights of r, so they need not be valid.
 	if action == Delete {
 		if *p == (pair{}) {
@@ -126,11 +110,7 @@ func (p *pair) change(action Action, r access.Rule, format RuleFormat) error {
 	}
 	switch action {
 	case Add:
-		wasMixed := p.mixed()
 		p.add(r.Rights)
-		if format == FormatBasic && p.mixed() && !wasMixed {
-			return p.merge(r)
-		}
 	case Remove:
 		p.remove(r.Rights)
 	case RemoveACLs:
@@ -138,7 +118,7 @@ func (p *pair) change(action Action, r access.Rule, format RuleFormat) error {
 			return err
 		}
 		p.remove(r.Rights)
-		return p.editNative(r, true)
+		return p.removeFromNative(r)
 	case Replace:
 		*p = pair{}
 		p.add(r.Rights)
@@ -148,26 +128,12 @@ func (p *pair) change(action Action, r access.Rule, format RuleFormat) error {
 	return nil
 }
 
-// merge handles an addition, r, that would give a pair both native rights and Kafka's operations, which the basic
-// format cannot store. Added operations are merged with the native rule, if that has an exact form as ACLs. Added
-// native rights are refused.
-func (p *pair) merge(r access.Rule) error {
-	if IsACL(r.Rights) {
-		return p.editNative(r, false)
-	}
-	r.Rights = p.kafka | access.KafkaACL
-	return &protocol.Error{Code: protocol.Unsupported,
-		Detail: "native rights beside the rule " + r.String() + " need a complete upgrade from release 0.7.0",
-		Hint:   "add Kafka's operations instead, such as kafka:write for write"}
-}
-
-// editNative adds the Kafka operations of change to the pair's native rule, or with remove takes them away. Kafka's
-// tools list a native rule as ACLs, and so expect to edit it. If that changes the rule, the result moves to the pair's
-// Kafka rule.
-func (p *pair) editNative(change access.Rule, remove bool) error {
+// removeFromNative takes the Kafka operations of change from the pair's native rule. Kafka's tools list a native rule
+// as ACLs, and so expect to edit it. If that changes the rule, the result moves to the pair's Kafka rule.
+func (p *pair) removeFromNative(change access.Rule) error {
 	native := change
 	native.Rights = p.native
-	rights, err := EditACL(native, change.Rights, remove)
+	rights, err := withoutOperations(native, change.Rights)
 	p.native = 0
 	p.add(rights)
 	return err

@@ -122,26 +122,21 @@ func AllowsEveryTopic(r *access.Rule) bool {
 	return !r.Deny && r.Resource == access.ResourceTopic && r.Match == access.MatchPrefix && r.Pattern == ""
 }
 
-// EditACL returns the rights of the rule r after the Kafka operations in change were added, or with remove taken away.
-// The result is in the form of ACLs, or 0 if no operation remains. A removal that matches nothing leaves the rights as
-// they are. For a rule that does not exist yet, r has no rights.
+// withoutOperations returns the rights of the rule r after the Kafka operations in change were taken away. The result
+// is in the form of ACLs, or 0 if no operation remains. A removal that matches nothing leaves the rights as they are.
 //
 // Errors: BadRequest if the rule has no mark, and would mean something else with it.
-func EditACL(r access.Rule, change access.Rights, remove bool) (access.Rights, error) {
+func withoutOperations(r access.Rule, change access.Rights) (access.Rights, error) {
 	operations := ACLOperations(r.Resource, r.Rights)
-	switch {
-	case !remove:
-		operations |= change
-	case operations&change == 0:
+	if operations&change == 0 {
 		return r.Rights, nil
-	default:
-		operations &^= change
 	}
+	operations &^= change
 	if operations == 0 {
 		return 0, nil
 	}
 	// The mark is access.KafkaACL. A native rule, which lacks it, is converted only if that keeps its meaning.
-	if r.Rights != 0 && !IsACL(r.Rights) && !convertible(r) {
+	if !IsACL(r.Rights) && !convertible(r) {
 		return 0, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("the rule %s has no exact form as Kafka's ACLs", r.String()),
 			Hint: "delete all of its ACLs first, or remove single rights with millrace acl rm --rights"}
 	}

@@ -137,7 +137,6 @@ const (
 	Full           Outcome = "full"
 	Native         Outcome = "native"        // the broker assigns this group's partitions
 	NativeAbsent   Outcome = "native_absent" // the same, but only for members that are disconnected
-	OldGateway     Outcome = "old_gateway"   // a member uses a gateway of release 0.3.0, so all must join as native members
 )
 
 // GroupState is the state of a classic group, under Kafka's name.
