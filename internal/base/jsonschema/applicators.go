@@ -170,17 +170,11 @@ func (b *builder) items() {
 		if _, both := b.keywords["prefixItems"]; both || b.draft == draft2020 {
 			b.refuse(at, "items takes an array only in draft 7; use prefixItems")
 		}
-		// extended marks a schema that version 0.3.0 would refuse.
-		b.out.extended = b.out.extended || b.draft == undeclared
 		prefixRule, restRule = "items", "additionalItems"
 	} else if b.draft != draft7 {
 		b.refuseKeywords("has no effect in draft 2020-12; use prefixItems and items", "additionalItems")
 	}
 	prefix, rest := b.schemasIn(prefixRule, kindArray), b.schema(restRule)
-	// The list of leading items is empty. Zod and TypeBox write an empty tuple that way.
-	if _, given := b.keywords[prefixRule]; given && prefix == nil {
-		b.out.extended = true
-	}
 	for i, n := range prefix {
 		// parts lets the index of a union tell alternatives apart by an item.
 		b.node.parts = append(b.node.parts, part{location{in: kindArray, position: i}, n})
@@ -237,7 +231,6 @@ func (b *builder) dependencies() {
 	if !ok {
 		return
 	}
-	b.out.extended = true
 	for _, child := range b.children(at) {
 		if b.is(child, kindArray) {
 			b.ifPresent(child-1, b.required("dependencies", child))

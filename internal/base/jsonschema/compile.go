@@ -217,7 +217,6 @@ func (b *builder) identifiers() {
 	name := func(at int, uri string) {
 		if other, taken := b.named[uri]; taken && other != b.node.at && b.err == nil {
 			// TypeBox repeats a type, with its $id, wherever it is used.
-			b.out.extended = true
 			if !bytes.Equal(b.appendCanonical(nil, other), b.appendCanonical(nil, b.node.at)) {
 				b.refuse(at, "%s names two schemas", quote(string(b.text(at))))
 			}

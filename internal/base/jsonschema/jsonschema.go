@@ -50,11 +50,7 @@ type Schema struct {
 	alternatives int             // that may have to be tried in turn
 	declared     map[string]bool // the names in properties
 	ignored      []ignored
-	extended     bool
 }
-
-// Extended reports whether version 0.3.0 would refuse the schema.
-func (s *Schema) Extended() bool { return s.extended }
 
 // Memory estimates the bytes that validating a value of some size needs at
 // most. Its tokens take up to 6 for each byte, and so does the memo or

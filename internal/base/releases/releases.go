@@ -16,9 +16,6 @@ type Level uint32
 // features are used without a check, so a directory is raised to it before anything else is written.
 const BaseLevel Level = 8
 
-// AssumedLevel is the level of a node or a data directory of which no level is recorded.
-const AssumedLevel Level = 2
-
 // Release is a published version.
 type Release struct {
 	Version string

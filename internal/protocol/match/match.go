@@ -16,10 +16,6 @@ const (
 	MaxBytes  = 16384
 	MaxValues = 1024
 
-	// The limits of release 0.7.0.
-	shortBytes  = 4096
-	shortValues = 64
-
 	maxHeader = 255 // protocol.MaxHeaderName
 )
 
@@ -79,10 +75,6 @@ func Parse(text string) (*Pattern, error) {
 	}
 	return p, nil
 }
-
-// IsLong reports whether a valid filter has more bytes or values than release 0.7.0 allows, so that a node of that
-// release could not read it.
-func IsLong(text string) bool { return len(text) > shortBytes || len(split(text, ',')) > shortValues }
 
 // parseHeader returns the header name from the left side of a filter's "=". A name that ends like another operator, as
 // in "!=", is refused as a likely mistake.

@@ -32,8 +32,8 @@ type (
 	Repeat  uint8 // whether it may be sent again after an unknown outcome
 )
 
-// Level is the meta.Level that every reachable node needs before a cluster routes the request. It is 0 if every
-// release serves the request, if it is not routed, or if its handler copes with older nodes.
+// Level is the meta.Level that every node needs before the request is served. It is 0 if release 0.9.0 serves the
+// request, or if its handler copes with older nodes.
 type Level uint32
 
 // The handlers.

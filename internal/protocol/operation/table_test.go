@@ -23,7 +23,7 @@ func TestEveryRowHasEveryColumn(t *testing.T) {
 		require.False(t, row.Repeat == operation.IfFlagged && row.Flags == 0, "%s has no flag to be repeated with", row.Name)
 		require.False(t, row.Route >= operation.Refreshed && !row.Handler.InService(), "%s: other nodes execute only what the service serves", row.Name)
 		require.False(t, row.Scope == operation.Unscoped && row.Handler.InService() && row.Right != operation.Session, "%s: nothing would check its right", row.Name)
-		require.False(t, row.Level > 0 && row.Route < operation.Refreshed, "%s: only routing checks the level", row.Name)
+		require.False(t, row.Level > 0 && !row.Handler.InService(), "%s: only the service checks the level", row.Name)
 		if row.FlagRight != operation.None {
 			require.NotZero(t, row.Flags, "%s has no flag that could need a right", row.Name)
 		}
