@@ -88,6 +88,3 @@ func (n *Node) Level() meta.Level {
 	level, _ := n.usableLevel()
 	return level
 }
-
-// AcceptsEventIDs reports true: every member accepts them.
-func (n *Node) AcceptsEventIDs() bool { return true }

@@ -50,7 +50,6 @@ type Member interface {
 	Close() error
 
 	// These may be called at any time after Open.
-	AcceptsEventIDs() bool
 	clusterapi.Logins
 }
 

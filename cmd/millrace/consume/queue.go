@@ -205,7 +205,7 @@ func (w *worker) window(ctx context.Context) (int, error) {
 	if w.maxMessages == 0 || w.maxMessages > int64(ready) {
 		w.maxMessages = int64(ready)
 	}
-	return min(int(w.maxMessages)*max(1, len(info.Partitions)), 100*maxKept), nil // an older broker gives each partition its share
+	return int(w.maxMessages), nil
 }
 
 // filterPollInterval is the polling interval of --no-ack while a filter examines a backlog.

@@ -162,7 +162,7 @@ func (c *conn) describeHidden(ctx context.Context, out *kmsg.DescribeGroupsRespo
 	case g.Taken:
 		// The reply about share groups also says whether a consumer group has this name, whatever its topics.
 		out.State, out.ProtocolType = string(kafkawire.Empty), consumerProtocol
-	default: // also if the cluster is too old to tell
+	default:
 		out.State = stateDead
 	}
 	return nil

@@ -54,7 +54,7 @@ type taskEntry struct {
 type task struct {
 	taskEntry
 	Reported time.Time
-	Resume   *resumption `json:",omitempty"` // nil if the broker was too old for that
+	Resume   *resumption `json:",omitempty"` // nil in a stored task of an early release, which cannot be resumed
 
 	id, source string
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/rpc"
 )
 
-// handlerHeader names the topic whose job the sender is handling. It is a header because older brokers ignore those.
+// handlerHeader names the topic whose job the sender is handling.
 const handlerHeader = "Millrace-Handler"
 
 // runFlags returns the flags for the runs that a request publishes to a topic. If the sender is handling a job of that

@@ -13,7 +13,7 @@ import (
 // nextMessages leases the messages of a settle's response while its items are committed, so that both can share a flush.
 //
 // A client that accepts JSON Lines gets the messages at once, in a line before that of the results. It can then run its
-// next jobs during the flush. Older brokers ignore the header and answer with one object.
+// next jobs during the flush.
 type nextMessages struct {
 	x  *exchange
 	s  *session

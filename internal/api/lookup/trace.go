@@ -68,7 +68,7 @@ func (t *Trace) Each(ctx context.Context, cl *client.Client, view *manage.Availa
 
 // StoppedAt returns the address at which an open transaction ends a search, or "". It explains why nothing was found.
 func (t *Trace) StoppedAt(ctx context.Context, cl *client.Client, view *manage.Availability) string {
-	list, _ := manage.ListTransactions(ctx, cl, view, t.Topic, t.Partition) // the broker may be too old to have transactions
+	list, _ := manage.ListTransactions(ctx, cl, view, t.Topic, t.Partition) // the trace is worth showing without them
 	for _, p := range list {
 		if open, found := p.Blocking(); found {
 			return protocol.Address{Topic: t.Topic, Partition: p.Number, Offset: open.First}.String()
