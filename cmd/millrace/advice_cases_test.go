@@ -20,7 +20,6 @@ import (
 // adviceFollowedElsewhere has the tests that follow advice outside the tables.
 var adviceFollowedElsewhere = map[string]string{
 	"cancel the leased jobs, or withdraw":     "TestARewindBehindALongJobIsReportedAndWithdrawn",
-	"let them be written, or complete":        "TestDuringAHoldARewindBehindALetterIsReportedAndEndsWithTheUpgrade",
 	" with %s":                                "TestARewindBehindALongJobIsReportedAndWithdrawn",
 	"rewind %s %s --withdraw":                 "TestARewindBehindALongJobIsReportedAndWithdrawn",
 	"for each partition and its start":        "TestAQueueOfLastMessagesIsRewoundByPartition",
@@ -41,7 +40,7 @@ var exemptAdvice = map[string][]string{
 		"and cannot read the topic's older messages", "which cannot read or write the log",
 		"is stalled: no job has finished since", "these counts may be incomplete",
 	},
-	"it needs an older release":        {"upgrade all nodes first"},
+	"it only says to wait":             {"let them be written"},
 	"it needs damage in every replica": {"if no replica can read them", "so there is no sound copy"},
 	"it needs a gateway, which is another module": {
 		"dead letters go to TOPIC.dlq", "Empty the queue with PurgeQueue", "which would lose the delayed messages",
