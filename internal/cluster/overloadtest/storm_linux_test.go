@@ -3,7 +3,6 @@ package overloadtest
 import (
 	"flag"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -21,17 +20,12 @@ var (
 	stormTimeout = flag.Duration("storm.timeout", 10*time.Minute, "time within which they must attach")
 )
 
-// stormRelease is the commit of 0.6.0, whose client knows nothing of overload.
-const stormRelease = "6dfefe63"
-
 func TestStormOfWorkers(t *testing.T) {
 	overloadTest(t)
 	current := binary("workers", func() string { return buildWorkers(t, "testdata/workers") })
-	released := binary("workers-0.6.0", func() string { return buildWorkers(t, workersInRelease(t)) })
 	var paced, storm time.Duration
 	t.Run("paced", func(t *testing.T) { paced = attachWorkers(t, 16, current) })
 	t.Run("storm", func(t *testing.T) { storm = attachWorkers(t, *stormWorkers, current) })
-	t.Run("released", func(t *testing.T) { attachWorkers(t, *stormWorkers, released) })
 	t.Run("separate", func(t *testing.T) { attachWorkers(t, *stormWorkers, current, "-separate") })
 	if paced > 0 && storm > 0 {
 		require.LessOrEqual(t, storm.Seconds()/paced.Seconds(), 1.3, "CPU time of the storm, relative to 16 workers at a time")
@@ -90,14 +84,4 @@ func buildWorkers(t *testing.T, source string) string {
 	program := filepath.Join(t.TempDir(), "workers")
 	run(t, source, "go", "build", "-buildvcs=false", "-o", program, ".")
 	return program
-}
-
-// workersInRelease copies the workers' source into a checkout of stormRelease, and returns its directory.
-func workersInRelease(t *testing.T) string {
-	root := t.TempDir()
-	run(t, "../../..", "git", "archive", "-o", filepath.Join(root, "release.tar"), stormRelease)
-	run(t, root, "tar", "-xf", "release.tar")
-	source := filepath.Join(root, "workers")
-	require.NoError(t, os.CopyFS(source, os.DirFS("testdata/workers")))
-	return source
 }

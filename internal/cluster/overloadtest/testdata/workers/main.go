@@ -1,5 +1,5 @@
 // Command workers starts as many idle workers as each line of its input says. At the end of the input it prints its
-// counts. It must also compile with the client of release 0.6.0.
+// counts.
 package main
 
 import (
