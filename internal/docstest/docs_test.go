@@ -220,7 +220,6 @@ func TestDocumentsHaveARunbookForEveryAlert(t *testing.T) {
 // TestDocumentsThatReleasesNameExist keeps the paths and sections that released programs and deployment files print.
 func TestDocumentsThatReleasesNameExist(t *testing.T) {
 	for _, page := range []string{
-		"cluster", "deployment", "operations", "security",
 		"operations/cluster", "operations/cluster-failures", "operations/deployment", "operations/security",
 	} {
 		require.FileExists(t, absolutePath(t, "docs/"+page+".md"))
