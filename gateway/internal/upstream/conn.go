@@ -26,6 +26,9 @@ const (
 	maxAnswer  = 1 << 20 // bytes of a frame that Ask accepts
 )
 
+// errOldBroker keeps the gateway away from a broker that may take its certificate for the login of every client.
+var errOldBroker = errors.New("the broker is too old for this gateway; upgrade the brokers first")
+
 // ErrNoAuth means that Config.RequireAuth is set and the broker lets everyone in.
 var ErrNoAuth = errors.New("other machines can reach the gateway, and the broker has no authentication: " +
 	"set auth = on at the broker, listen on loopback, or give everyone full access with --insecure")
@@ -211,5 +214,11 @@ func (c *Conn) greet(ctx context.Context, version string) error {
 	case status != protocol.OK:
 		return refusal(status, payload)
 	}
-	return c.hello.Decode(payload)
+	if err := c.hello.Decode(payload); err != nil {
+		return err
+	}
+	if c.hello.Features&protocol.FeatureTaggedFields == 0 {
+		return errOldBroker
+	}
+	return nil
 }
