@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -22,8 +23,12 @@ import (
 // ErrOldCluster is the error of New for a rolling upgrade of a cluster that is below meta.BaseLevel.
 var ErrOldCluster = errors.New("this cluster cannot be upgraded one node at a time")
 
+var errOldMember = errors.New("this member's cluster has not been upgraded yet, and nothing has changed: " +
+	"use the release that wrote the directory, or upgrade the cluster first")
+
 // RaiseDirectory is nodefile.Raise for the directory of a member or of a standalone broker. A command that changes the
-// directory of a stopped broker calls it first, with the directory locked.
+// directory of a stopped broker calls it first, with the directory locked. It refuses a member below meta.BaseLevel,
+// because only a starting node can ask whether the others have stopped.
 func RaiseDirectory(disk vfs.FS) error {
 	node, err := nodefile.Read(disk)
 	switch {
@@ -37,6 +42,9 @@ func RaiseDirectory(disk vfs.FS) error {
 	_, f, err := readIdentity(disk)
 	if err != nil {
 		return err
+	}
+	if f.Reached < meta.BaseLevel {
+		return errOldMember
 	}
 	return f.raise(disk)
 }
@@ -86,12 +94,19 @@ func (o *Options) refuseOldPeers(self meta.NodeID, f *bootstrapState) error {
 	network.MinLevel = nil // the handshake must succeed to tell the release
 	addrs := o.storedPeers(self, f)
 	old := make(chan string, len(addrs))
+	unknown := make(chan error, len(addrs))
 	concurrent.Each(addrs, len(addrs), func(addr string) {
 		build, err := peer.BuildAt(context.Background(), network, addr)
-		if err == nil && build.Level <= meta.BaseLevel {
+		switch {
+		case errors.Is(err, protocol.Unauthenticated):
+			unknown <- fmt.Errorf("a node runs at %s, and does not tell its release: %w", addr, err)
+		case err == nil && build.Level <= meta.BaseLevel:
 			old <- addr
 		}
 	})
+	if len(unknown) > 0 {
+		return fmt.Errorf("%w, and nothing has changed: %w", ErrOldCluster, <-unknown)
+	}
 	if len(old) == 0 {
 		return nil
 	}

@@ -50,6 +50,21 @@ func admits(disk vfs.FS, newest int) bool {
 	return sealed.EitherIsBelow(disk, clusterFile, clusterFileKind, newest+1)
 }
 
+func raiseMember(disk vfs.FS) error {
+	_, f, err := readIdentity(disk)
+	if err != nil {
+		return err
+	}
+	return f.raise(disk)
+}
+
+func TestACommandDoesNotRaiseAMemberOfAnOldCluster(t *testing.T) {
+	disk := identityOf(t, "level7")
+	require.ErrorIs(t, RaiseDirectory(disk), errOldMember)
+	require.True(t, admits(disk, newestOf080))
+	require.NoError(t, RaiseDirectory(identityOf(t, "level8")))
+}
+
 func TestFoundingOfEachLevelIsReadAndRaised(t *testing.T) {
 	for fixture, reached := range map[string]meta.Level{"upgraded": 5, "level6": 6, "level7": 7, "level8": 8, "level9": 9} {
 		disk := identityOf(t, fixture)
@@ -57,7 +72,7 @@ func TestFoundingOfEachLevelIsReadAndRaised(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, reached, f.Reached)
 
-		require.NoError(t, RaiseDirectory(disk))
+		require.NoError(t, raiseMember(disk))
 		_, f, err = readIdentity(disk)
 		require.NoError(t, err)
 		require.Equal(t, max(reached, meta.BaseLevel), f.Reached)
@@ -70,11 +85,11 @@ func TestFoundingOfEachLevelIsReadAndRaised(t *testing.T) {
 func TestAPowerCutWhileRaisingIsMadeUpFor(t *testing.T) {
 	for step, done := 1, false; !done; step++ {
 		disk := identityOf(t, "level7")
-		done = RaiseDirectory(vfs.Fault(disk, vfs.FailFrom(step, errors.New("power cut")))) == nil
+		done = raiseMember(vfs.Fault(disk, vfs.FailFrom(step, errors.New("power cut")))) == nil
 		for seed := range uint64(16) {
 			image := disk.Crash(rand.New(rand.NewPCG(seed, 1)))
 			require.False(t, done && admits(image, newestOf080), "step %d", step)
-			require.NoError(t, RaiseDirectory(image))
+			require.NoError(t, raiseMember(image))
 			require.False(t, admits(image, newestOf080), "step %d", step)
 		}
 	}

@@ -51,6 +51,7 @@ func TestRelease090IsKeptOutOnceTheUpgradeIsComplete(t *testing.T) {
 
 func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 	next := oldBuild
+	otherSecret := false
 	var changed []string
 	var full atomic.Bool
 	fault := func(n *clustertest.Node, op vfs.Op) error {
@@ -68,6 +69,9 @@ func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 		next = heldBuild
 		full.Store(true)
 		require.ErrorIs(t, first.TryStart(), cluster.ErrOldCluster)
+		otherSecret = true
+		require.ErrorContains(t, first.TryStart(), "does not tell its release")
+		otherSecret = false
 		require.Empty(t, changed)
 
 		for _, n := range c.Others(first) {
@@ -87,6 +91,9 @@ func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 		requireUpgrade(t, clusterinfo.UpgradeHeld, true, c.Nodes...)
 	}, clustertest.Options{Fault: fault, Cluster: func(_ *clustertest.Node, o *cluster.Options) {
 		o.Build = next
+		if otherSecret {
+			o.Secrets = func() peer.Secrets { return peer.Secrets{First: []byte("one that the old nodes lack")} }
+		}
 		if next == heldBuild {
 			o.Seeds = nil // only the metadata log has the addresses
 		}
