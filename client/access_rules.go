@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"iter"
 
 	"github.com/millrace-mq/millrace/internal/message/accesswire"
@@ -35,7 +36,12 @@ func (c *Client) PutRule(ctx context.Context, r access.Rule) error {
 
 // DeleteRule removes the rules that match r, ignoring its rights. It returns UnknownUser if there is none.
 func (c *Client) DeleteRule(ctx context.Context, r access.Rule) error {
-	return c.changeRules(ctx, accesswire.Delete, r)
+	err := c.changeRules(ctx, accesswire.Delete, r)
+	goneAfterALostAnswer := errors.Is(err, protocol.UnknownOutcome) && errors.Is(err, protocol.UnknownUser)
+	if goneAfterALostAnswer {
+		return nil
+	}
+	return err
 }
 
 // changeRules applies an action to rules, in as many requests as their size needs.

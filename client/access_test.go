@@ -123,6 +123,18 @@ func TestAuthIdentifiesClients(t *testing.T) {
 	})
 }
 
+func TestDeletingARuleSucceedsAfterALostAnswer(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := guarded(t)
+		root := open(t, b.Addr(), client.User("root", "root's"))
+		rule := access.Rule{Subject: access.SubjectEveryone, Pattern: "t", Rights: access.RightsOf(protocol.RightRead)}
+		require.NoError(t, root.PutRule(t.Context(), rule))
+		b.DropAnswersAfter(0)
+		require.NoError(t, root.DeleteRule(t.Context(), rule))
+		require.ErrorIs(t, root.DeleteRule(t.Context(), rule), protocol.UnknownUser)
+	})
+}
+
 func TestAuthInvalidSecretsAreRefusedLocally(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		empty := filepath.Join(t.TempDir(), "empty")
