@@ -75,6 +75,11 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 		}
 		topics = append(topics, t.Name)
 	}
+	hello, err := cl.Broker(ctx)
+	if err != nil {
+		return nil, false, nil, err
+	}
+	inCluster := hello.Features&protocol.FeatureRoutes != 0
 	view, err := manage.AvailabilityOf(ctx, cl, "")
 	if err != nil {
 		return nil, false, nil, err
@@ -82,7 +87,7 @@ func queues(ctx context.Context, cl *client.Client) (list []Queue, cut bool, ski
 	list, skipped = []Queue{}, []string{}
 	for _, topic := range topics {
 		unreadable := len(view.Unavailable(topic))
-		if unreadable > 0 {
+		if inCluster && unreadable > 0 { // a standalone broker reports a broken partition among its problems
 			skipped = append(skipped, topic)
 		}
 		// held is the same for all queues of the topic, so it is requested once.
