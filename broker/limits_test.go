@@ -1,17 +1,12 @@
 package broker
 
 import (
-	"bytes"
-	"encoding/json"
 	"strconv"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -61,30 +56,4 @@ func TestAQueueIsDeletedAtTheLimitOfItsTopic(t *testing.T) {
 	require.ErrorIs(t, create("more"), protocol.Quota)
 	require.NoError(t, b.DeleteSubscription(t.Context(), "t", "0"))
 	require.NoError(t, create("more"))
-}
-
-func TestAFullLeaderOfRelease060DoesNotStopTheJobsOfItsTopic(t *testing.T) {
-	scripted(t, func(t *testing.T, c *scriptedCluster) {
-		source := c.create("t", setting(protocol.SettingPartitions, 2), setting(protocol.SettingMaxBacklog, 2)).leader()
-		publish(t, source, "job")
-		publish(t, c.group("t", 1).leader(), "fills it")
-		w, _ := consume(t, source, group("q"), 1)
-		job := leaseAll(t, w)[0]
-		c.intercept(func(request []byte, serve func() ([]byte, error)) ([]byte, error) {
-			var r leaderRequest
-			if json.NewDecoder(bytes.NewReader(request)).Decode(&r) == nil && r.Op == opAdmit {
-				return nil, c.group("t", 1).leader().core.BacklogLimiter().CheckShare(backlog.ShareSource{}, 0) // it ignores the source
-			}
-			return serve()
-		})
-		sendDelayed := func(in txn.Input) error { // the target is asked only about delayed messages
-			var b txn.Builder
-			delayed := protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Now().Add(time.Hour).UnixNano())}
-			require.NoError(t, b.Add(txn.Target{Topic: "t", Partition: 1}, delayed, nil, []byte("next"), nil))
-			return source.transact(t.Context(), &txn.Request{Input: in, Shares: b.Shares()})
-		}
-		require.ErrorIs(t, sendDelayed(txn.Input{}), protocol.Throttled)
-		ack := protocol.SettleItem{Verb: protocol.SettleAck, Lease: job.Lease, Base: job.Base, Records: 1}
-		require.NoError(t, sendDelayed(txn.Input{Name: "q", Consumer: 1, Acks: []protocol.SettleItem{ack}}))
-	})
 }

@@ -237,4 +237,3 @@ func (g *Gate) checkCertified(i *Identity, t *auth.Table) error {
 	}
 	return refusal
 }
-

@@ -143,7 +143,6 @@ func (q *Queue) Stats() (waiting int, refused uint64) {
 	return q.waiting.Len(), q.refused
 }
 
-
 // Wait returns when the connection may start an expensive step. Call it once the input for that step has arrived.
 // After an error the caller must close the connection.
 //

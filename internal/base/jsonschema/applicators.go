@@ -224,8 +224,7 @@ func (b *builder) contains() {
 }
 
 // dependencies compiles the keyword dependencies of draft 7. Each entry applies if the object has the named property:
-// an array lists other required properties, and anything else is a schema. Using the keyword marks the schema as one
-// that version 0.3.0 would refuse.
+// an array lists other required properties, and anything else is a schema.
 func (b *builder) dependencies() {
 	at, ok := b.keyword("dependencies", kindObject)
 	if !ok {

@@ -110,7 +110,6 @@ func (a Aliases) SkippedDenial(t *auth.Table, user string) *access.Rule {
 	return findRule(t, func(r *access.Rule) bool { return a.denies(r) && r.Name != user })
 }
 
-
 func findRule(t *auth.Table, matches func(*access.Rule) bool) *access.Rule {
 	rules := t.Rules()
 	for i := range rules {
