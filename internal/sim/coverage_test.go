@@ -30,7 +30,7 @@ var unused = map[string]string{
 	"operation ACL_PUT":       "only released clients send it; it shares its handler with RULE_CHANGE",
 	"operation ACL_DELETE":    "only released clients send it; it shares its handler with RULE_CHANGE",
 	"operation ACL_CHECK":     "only released clients send it; it is RULE_CHECK without an address",
-	"operation ACL_EDIT":      "only the gateway sends it; it is committed like ACL_PUT",
+	"operation ACL_EDIT":      "only released gateways send it; it is committed like RULE_CHANGE",
 }
 
 // rarePaths are what the fixed seeds must reach. Most counters are the brokers' own.
@@ -112,6 +112,21 @@ func runRewindExits(t *testing.T, reached map[string]int) {
 			for _, path := range []string{"operation REWIND_WITHDRAW", "waiting rewind withdrawn", "replay withdrawn", "rewind beside a refused letter"} {
 				reached[path] += result.Reached[path]
 			}
+		}
+	})
+}
+
+// runStalledCommits runs seeds in which members lose their partitions before an atomic commit, which the fixed seeds
+// may not combine.
+func runStalledCommits(t *testing.T, reached map[string]int) {
+	t.Run("stalled commits", func(t *testing.T) {
+		const path = "atomic commit refused"
+		groups := slices.DeleteFunc(workload.Native(), func(k workload.Kind) bool { return k.Name != "groups" })
+		for seed := uint64(1); seed <= 20 && reached[path] == 0; seed++ {
+			result := sim.Run(t, sim.Options{Seed: seed, Workloads: groups,
+				With: []string{"groups", "groups.commits=atomic", "groups.stalls", "groups.max_hold", "groups.seeks"}})
+			assert.Empty(t, result.Violations)
+			reached[path] += result.Reached[path]
 		}
 	})
 }

@@ -39,6 +39,7 @@ func TestSimulation(t *testing.T) {
 		runRareSettings(t, reached)
 		runBacklogFilter(t, reached)
 		runRewindExits(t, reached)
+		runStalledCommits(t, reached)
 		runRevocations(t, reached)
 		requireEverythingUsed(t, reached)
 		runRemainingFaults(t, reached)
