@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -434,6 +435,27 @@ func TestTransactionRepeatsTheRecordOfABreakOnlyWithoutOutput(t *testing.T) {
 
 		require.Equal(t, []uint64{6}, committed(t, b.Broker, "in"))
 		require.Equal(t, []string{"a0", "a1", "a2", "a3", "a4", "a5"}, readIsolated(t, c, "a"))
+	})
+}
+
+func TestTransactionRepeatsTheRecordOfABreakAlthoughTheBatchWasReadToItsEnd(t *testing.T) {
+	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
+		fill(t, c, 1, 3)
+		p, next := transactionalProducer(t, c, "x"), member(t, c)
+		tx, batch := begin(t, p), next()
+		for rec := range tx.Consume(batch) {
+			if rec.Offset == 1 {
+				break
+			}
+			require.NoError(t, tx.Async(message("a"+string(rec.Value)), nil))
+		}
+		require.Len(t, slices.Collect(batch.Records()), 3)
+		require.NoError(t, tx.Commit(t.Context()))
+
+		tx = begin(t, p)
+		require.Equal(t, "1 2", copyRecords(t, tx, next(), 9))
+		require.NoError(t, tx.Commit(t.Context()))
+		require.Equal(t, []string{"a0", "a1", "a2"}, readIsolated(t, c, "a"))
 	})
 }
 
