@@ -124,7 +124,7 @@ func runStalledCommits(t *testing.T, reached map[string]int) {
 		groups := slices.DeleteFunc(workload.Native(), func(k workload.Kind) bool { return k.Name != "groups" })
 		for seed := uint64(1); seed <= 20 && reached[path] == 0; seed++ {
 			result := sim.Run(t, sim.Options{Seed: seed, Workloads: groups,
-				With: []string{"groups", "groups.commits=atomic", "groups.stalls", "groups.max_hold", "groups.seeks"}})
+				With: []string{"groups", "groups.commits", "groups.stalls", "groups.max_hold", "groups.seeks"}})
 			assert.Empty(t, result.Violations)
 			reached[path] += result.Reached[path]
 		}
