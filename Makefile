@@ -5,8 +5,8 @@ SHELL       := /bin/bash
 MAKEFLAGS   += --no-print-directory
 
 GO          ?= go
-STATICCHECK ?= honnef.co/go/tools/cmd/staticcheck@v0.7.0
-GOVULNCHECK ?= golang.org/x/vuln/cmd/govulncheck@v1.10.0
+STATICCHECK ?= honnef.co/go/tools/cmd/staticcheck@v0.8.2
+GOVULNCHECK ?= golang.org/x/vuln/cmd/govulncheck@v1.11.0
 FUZZCOUNT   ?= 50000
 LIVES       ?= 5000
 IMAGES      ?= 100000
@@ -356,8 +356,6 @@ soak-faults:
 	$(MAKE) torture
 	$(MAKE) fuzz
 
-# The race detector of Go 1.26 crashes if two threads run timers of one synctest bubble at once.
-soak-race: export GOTOOLCHAIN := go1.27.5
 soak-race:
 	CGO_ENABLED=1 $(GO) test -count=1 -timeout 1h -race ./...
 	$(MAKE) race-all CPU=1,2,4,8 TIMEOUT=1h

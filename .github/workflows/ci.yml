@@ -37,7 +37,7 @@ jobs:
         stage: ${{ fromJSON(needs.stages.outputs.names) }}
     # .ci/tools installs Debian packages, and the tests of the release create namespaces.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

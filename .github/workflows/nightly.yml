@@ -17,7 +17,7 @@ jobs:
       matrix:
         part: [tests, sim, clients, cluster, faults, race] # the parts of make soak
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
       volumes: ["/dev:/dev"] # for loop devices that are created after the container
     steps:
@@ -31,7 +31,7 @@ jobs:
   govulncheck:
     runs-on: ubuntu-latest
     timeout-minutes: 30
-    container: golang:1.26-bookworm
+    container: golang:1.27-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

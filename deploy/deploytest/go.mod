@@ -1,14 +1,14 @@
 module github.com/millrace-mq/millrace/deploy/deploytest
 
-go 1.26.0
+go 1.27.0
 
 replace github.com/millrace-mq/millrace => ../..
 
 require (
 	github.com/millrace-mq/millrace v0.0.0-00010101000000-000000000000
 	github.com/stretchr/testify v1.12.1
-	go.yaml.in/yaml/v3 v3.0.5
-	golang.org/x/sys v0.50.0
+	go.yaml.in/yaml/v3 v3.0.6
+	golang.org/x/sys v0.51.0
 )
 
 require (

@@ -1,5 +1,5 @@
 # The broker and the gateway in an image, from a checkout: docker build -f deploy/docker/Dockerfile -t millrace .
-FROM golang:1.26 AS build
+FROM golang:1.27 AS build
 WORKDIR /src
 COPY . .
 RUN make build && install -d -o 65532 -g 65532 -m 700 /data

@@ -1,6 +1,6 @@
 module github.com/millrace-mq/millrace/internal/api/console/browsertest
 
-go 1.26.0
+go 1.27.0
 
 replace github.com/millrace-mq/millrace => ../../../..
 
@@ -12,5 +12,5 @@ require (
 require (
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	go.yaml.in/yaml/v3 v3.0.5 // indirect
-	golang.org/x/sys v0.50.0 // indirect
+	golang.org/x/sys v0.51.0 // indirect
 )
