@@ -3,7 +3,7 @@ package main
 import _ "embed"
 
 // goRelease is the release of Go for which the changes were written. In another one, they could apply and be wrong.
-const goRelease = "go1.26"
+const goRelease = "go1.27"
 
 //go:embed runtime.go.txt
 var runtimeSource string
@@ -21,6 +21,8 @@ func seededMapHash(typ *abi.MapType, key unsafe.Pointer, seed uintptr) uintptr
 
 //go:linkname seededIterationRand
 func seededIterationRand() uint64
+
+var seededHashKey = [4]uintptr{0x9e3779b97f4a7c15, 0xbf58476d1ce4e5b9, 0x94d049bb133111eb, 0x2545f4914f6cdd1d}
 `
 
 // Package seeded finds this method with a type assertion, so it also compiles with the ordinary runtime.
@@ -53,6 +55,9 @@ func after(file, text, addition string) change {
 	return change{file, 1, text, text + addition}
 }
 
+// hashOfKey replaces the hashes that the fast paths of maps compute in place. They never use AES; see AlgInit below.
+const hashOfKey = "seededMapHash(typ, unsafe.Pointer(&key), 0)"
+
 // changes add no lines, so that stack traces match the installed source.
 var changes = []change{
 	// The seed chooses the next goroutine. The garbage collector's own calls of Gosched keep the current one.
@@ -81,17 +86,19 @@ var changes = []change{
 
 	// Hashes are the same in every process, with or without AES instructions. Their seeds are constants, because
 	// global variables keep them from one run to the next.
-	after("runtime/alg.go", "func alginit() {", " hashkey = [4]uintptr{c0, c1, ^c0, ^c1}; return;"),
-	{"hash/maphash/maphash_runtime.go", 1, "return runtime_rand()", "return 0x9e3779b97f4a7c15"},
+	after("internal/runtime/maps/runtime_alg.go", "func AlgInit() {", " hashkey = seededHashKey; return;"),
+	{"hash/maphash/maphash.go", 1, "return runtime_rand()", "return 0x9e3779b97f4a7c15"},
 	{"internal/sync/hashtriemap.go", 1, "ht.seed = uintptr(runtime_rand())", "ht.seed = 0"},
 
 	// The layout of a map does not depend on addresses. Keys that differ only in pointers collide, so they must fit
 	// into one table, which gets the largest size that its 16-bit arithmetic allows.
 	{"internal/runtime/maps/map.go", 5, "typ.Hasher(", "seededMapHash(typ, "},
-	{"internal/runtime/maps/runtime.go", 3, "typ.Hasher(", "seededMapHash(typ, "},
-	{"internal/runtime/maps/runtime_fast32.go", 4, "typ.Hasher(", "seededMapHash(typ, "},
-	{"internal/runtime/maps/runtime_fast64.go", 4, "typ.Hasher(", "seededMapHash(typ, "},
-	{"internal/runtime/maps/runtime_faststr.go", 4, "typ.Hasher(", "seededMapHash(typ, "},
+	{"internal/runtime/maps/runtime.go", 2, "typ.Hasher(", "seededMapHash(typ, "},
+	{"internal/runtime/maps/runtime_fast32.go", 2, "memHash32Fallback(key, m.seed)", hashOfKey},
+	{"internal/runtime/maps/runtime_fast32.go", 1, "memHash32Fallback(uint32((uintptr)(key)), m.seed)", hashOfKey},
+	{"internal/runtime/maps/runtime_fast64.go", 2, "memHash64Fallback(key, m.seed)", hashOfKey},
+	{"internal/runtime/maps/runtime_fast64.go", 1, "memHash64Fallback(uint64((uintptr)(key)), m.seed)", hashOfKey},
+	{"internal/runtime/maps/runtime_faststr.go", 3, "memHashFallback(unsafe.Pointer(unsafe.StringData(key)), m.seed, uintptr(len(key)))", hashOfKey},
 	{"internal/runtime/maps/table.go", 4, "typ.Hasher(", "seededMapHash(typ, "},
 	{"internal/runtime/maps/table.go", 1, "const maxTableCapacity = 1024", "const maxTableCapacity = 8192"},
 	after("internal/runtime/maps/table.go", "m.installTableSplit(t, left, right)",

@@ -29,7 +29,7 @@ func installedGo(t *testing.T) installation {
 // runProbe runs gotest on a module whose test prints whether it has the changed runtime, and returns all output.
 func runProbe(t *testing.T, args ...string) (string, error) {
 	dir := t.TempDir()
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "go.mod"), []byte("module probe\ngo 1.26\n"), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "go.mod"), []byte("module probe\ngo 1.27\n"), 0o600))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "probe_test.go"), []byte(`package probe
 import "testing"
 func TestProbe(t *testing.T) {
