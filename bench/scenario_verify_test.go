@@ -39,9 +39,7 @@ func startTamperer(t *testing.T, listen func(string) (net.Listener, error), b *b
 	require.NoError(t, err)
 	p := &tamperer{l: l, broker: b, tamper: tamper}
 	ctx, cancel := context.WithCancel(context.Background())
-	p.wg.Add(1)
-	go func() {
-		defer p.wg.Done()
+	p.wg.Go(func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
@@ -50,7 +48,7 @@ func startTamperer(t *testing.T, listen func(string) (net.Listener, error), b *b
 			p.wg.Add(1)
 			go p.serve(t, ctx, c)
 		}
-	}()
+	})
 	t.Cleanup(func() {
 		cancel()
 		require.NoError(t, l.Close())

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -131,9 +132,7 @@ func TestAckedCatalogAndCommitsSurvivePowerCuts(t *testing.T) {
 		defer mu.Unlock()
 		copied := acked
 		copied.topics = map[string]int{}
-		for k, v := range acked.topics {
-			copied.topics[k] = v
-		}
+		maps.Copy(copied.topics, acked.topics)
 		images = append(images, image{disk.Crash(rng), copied, fmt.Sprintf("%s, after %s of %s", acked.step, op, name)})
 	})
 	step := func(name, topic string, do func(), done func(*ackedState)) {

@@ -374,9 +374,7 @@ func TestEveryMessageOfRacingProducersIsFoundByStreamAndQueue(t *testing.T) {
 	w, _ := consume(t, p, group("g", uint64(protocol.SettingMaxInFlight), 1_000_000, uint64(protocol.SettingConsumerInFlight), 100_000), 1)
 	var joined sync.WaitGroup
 	for k := range producers {
-		joined.Add(1)
-		go func() {
-			defer joined.Done()
+		joined.Go(func() {
 			for i := 0; i < each; i += batch {
 				lane := lanes[(i/batch+k)%len(lanes)]
 				var values []string
@@ -388,7 +386,7 @@ func TestEveryMessageOfRacingProducersIsFoundByStreamAndQueue(t *testing.T) {
 					t.Error(err)
 				}
 			}
-		}()
+		})
 	}
 	var order []uint64
 	for finished := false; ; {

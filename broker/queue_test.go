@@ -490,9 +490,7 @@ func TestOneMessageAtATimeReachesSomeWaitingConsumer(t *testing.T) {
 				}
 			}})
 		require.NoError(t, err)
-		joined.Add(1)
-		go func() {
-			defer joined.Done()
+		joined.Go(func() {
 			defer c.Close()
 			for {
 				grants, _, err := c.Lease(3, nil)
@@ -512,7 +510,7 @@ func TestOneMessageAtATimeReachesSomeWaitingConsumer(t *testing.T) {
 					return
 				}
 			}
-		}()
+		})
 	}
 	for i := range messages {
 		publish(t, p, fmt.Sprint(i))

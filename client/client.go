@@ -118,8 +118,7 @@ func checkAddr(addr string) error {
 	}
 	_, port, err := net.SplitHostPort(addr)
 	if err != nil {
-		var form *net.AddrError
-		if errors.As(err, &form) {
+		if form, ok := errors.AsType[*net.AddrError](err); ok {
 			return fmt.Errorf("%w: %q: %s; write host:port, as in %s", ErrAddr, addr, form.Err, DefaultAddr)
 		}
 		return fmt.Errorf("%w: %w", ErrAddr, err)

@@ -31,8 +31,8 @@ func deepSize(v reflect.Value) int {
 		return n
 	case reflect.Struct:
 		n := 0
-		for i := range v.NumField() {
-			n += deepSize(v.Field(i))
+		for _, field := range v.Fields() {
+			n += deepSize(field)
 		}
 		return n
 	}

@@ -24,8 +24,7 @@ func around(t testing.TB, l *Log, from uint64) (got map[uint64]string, damage []
 		require.NoError(t, err)
 		for {
 			s, err := l.Next(&c, protocol.NoStop, 64<<10)
-			var bad *CorruptError
-			if errors.As(err, &bad) {
+			if bad, ok := errors.AsType[*CorruptError](err); ok {
 				require.Greater(t, bad.To, c.Offset, "damage that cannot be passed")
 				damage = append(damage, [2]uint64{bad.From, bad.To})
 				from = bad.To

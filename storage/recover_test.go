@@ -321,8 +321,7 @@ func TestRecoveryNeverTreatsAMissingOrShortSegmentAsEmpty(t *testing.T) {
 		cur, err := l2.Seek(from)
 		require.NoError(t, err)
 		sec, err := l2.Next(&cur, protocol.NoStop, 1<<20)
-		var bad *CorruptError
-		if errors.As(err, &bad) {
+		if bad, ok := errors.AsType[*CorruptError](err); ok {
 			from = bad.To
 			continue
 		}

@@ -149,12 +149,11 @@ func Interrupted(entry string) bool {
 
 // Split reads the name of a topic's directory, <name>.<id>.
 func Split(entry string) (name string, id uint64, ok bool) {
-	i := strings.LastIndexByte(entry, '.')
-	if i < 0 {
+	name, digits, found := strings.CutLast(entry, ".")
+	if !found {
 		return "", 0, false
 	}
-	id, err := parseID(entry[i+1:])
-	name = entry[:i]
+	id, err := parseID(digits)
 	return name, id, err == nil && protocol.ValidTopic(name) == nil
 }
 

@@ -106,17 +106,14 @@ func CodeOf(err error) *protocol.Error {
 	if err == nil {
 		return nil
 	}
-	var wire *protocol.Error
-	if errors.As(err, &wire) {
+	if wire, ok := errors.AsType[*protocol.Error](err); ok {
 		return wire
 	}
-	var corrupt *storage.CorruptError
-	if errors.As(err, &corrupt) {
+	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
 		return &protocol.Error{Code: protocol.Corrupt, Detail: err.Error(), From: corrupt.From, To: corrupt.To,
 			Hint: "in a cluster, try again once the replica is rebuilt (millrace cluster status); otherwise read from the end of the range to skip it (consume --skip-corrupt), or stop the broker and run millrace repair"}
 	}
-	var outside *storage.RangeError
-	if errors.As(err, &outside) {
+	if outside, ok := errors.AsType[*storage.RangeError](err); ok {
 		e := &protocol.Error{Code: protocol.OffsetOutOfRange, Detail: fmt.Sprintf("%soffset %d is outside", placeOf(err), outside.Offset),
 			Actual: outside.Offset, From: outside.Start, To: outside.End, Epoch: outside.Epoch}
 		if outside.Lost {

@@ -83,11 +83,11 @@ func parsePrefixes(text string) (list []netip.Prefix, err error) {
 // Loopback reports whether a listen address is reachable only from this machine. Host names other than localhost do
 // not count, because they can resolve to anything.
 func Loopback(address string) bool {
-	i := strings.LastIndexByte(address, ':')
-	if i < 0 {
+	host, _, hasPort := strings.CutLast(address, ":")
+	if !hasPort {
 		return false
 	}
-	host := strings.TrimSuffix(strings.TrimPrefix(address[:i], "["), "]")
+	host = strings.TrimSuffix(strings.TrimPrefix(host, "["), "]")
 	addr, err := netip.ParseAddr(host)
 	return host == "localhost" || err == nil && addr.Unmap().IsLoopback()
 }

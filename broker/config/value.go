@@ -230,14 +230,13 @@ func parseLevel(text string) (protocol.Level, error) {
 
 // checkAddress accepts host:port, :port and [v6]:port, with a numeric port.
 func checkAddress(text string) error {
-	i := strings.LastIndexByte(text, ':')
-	if i < 0 {
+	host, port, hasPort := strings.CutLast(text, ":")
+	if !hasPort {
 		if _, err := strconv.ParseUint(text, 10, 16); err == nil {
 			return fmt.Errorf("not an address (no host; try %q for local connections only)", "127.0.0.1:"+text)
 		}
 		return fmt.Errorf("not an address (no port; try %q)", text+":7654")
 	}
-	host, port := text[:i], text[i+1:]
 	n, err := strconv.ParseUint(port, 10, 64)
 	if err != nil {
 		return fmt.Errorf("not an address (port %q is not a number)", port)

@@ -115,11 +115,9 @@ func (s *Groups) spawn(f func()) {
 	if s.life.Err() != nil {
 		return
 	}
-	s.joined.Add(1)
-	go func() {
-		defer s.joined.Done()
+	s.joined.Go(func() {
 		f()
-	}()
+	})
 }
 
 // current returns the topic of a name as this node knows it now, or nil. It never waits for the cluster.

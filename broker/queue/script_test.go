@@ -271,8 +271,7 @@ func (s *script) settle(w []string, rec *protocol.SettleRecord) {
 		it.Reason = strings.Join(w[5:], " ")
 	}
 	if err := s.q.Settle(s.consumer(w[1]), &it, int64(s.now), rec); err != nil {
-		var refusal *protocol.Error
-		if !errors.As(err, &refusal) {
+		if _, ok := errors.AsType[*protocol.Error](err); !ok {
 			panic(err)
 		}
 		s.printf("  %v", err)

@@ -127,7 +127,7 @@ func TestGroupFencesAZombieMember(t *testing.T) {
 		zombie.until(func() bool { return len(zombie.owns) == 1 })
 		require.Nil(t, zombie.commit("t", 1-moved, 1, 2), "what it still owns goes on")
 		reader.write(run(protocol.LevelTopic, reader.open("t", 1-moved).Handle, 1, batch("d")))
-		for n := 0; n < 2; n++ { // the ACK and the delivery, in whatever order
+		for range 2 { // the ACK and the delivery, in whatever order
 			h, _ := reader.frame()
 			if h.Magic() == protocol.MagicDeliver {
 				require.Equal(t, []string{"3:d"}, func() []string { d := reader.runOf(h); return d.records(3) }())

@@ -210,15 +210,13 @@ func TestHermitLoadIsPipelinedAndWholeBatchesComeBack(t *testing.T) {
 							requireNoError(t, err)
 						}
 					}()
-					acked.Add(1)
-					go func() {
-						defer acked.Done()
+					acked.Go(func() {
 						for range batches {
 							if status, _ := p.ack(); status != 0 {
 								t.Error("refused")
 							}
 						}
-					}()
+					})
 				}
 				c := dialHermit(t, b.Addr(), consumeHello("stress", "load_test"))
 				next := uint64(0)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"runtime"
 	"strings"
@@ -95,9 +96,7 @@ func hostile(handle uint32) map[string]attack {
 		"UNSUBSCRIBE short":        {request(protocol.OpUnsubscribe, 0, 0, 1, 0, "", raw{1}), protocol.BadRequest},
 		"OFFSETS of nothing":       {request(protocol.OpOffsets, 0, 0, 1, 0, "t", &protocol.Offsets{}), protocol.BadRequest},
 	}
-	for name, v := range hostileQueues(handle) {
-		m[name] = v
-	}
+	maps.Copy(m, hostileQueues(handle))
 	for _, n := range []uint32{protocol.MaxControlFrame - protocol.HeaderSize + 1, 1 << 31, 1<<32 - 1} {
 		m[fmt.Sprintf("REQUEST of %d bytes", n)] = c{header(0x11, 0, n, 0), protocol.TooLarge}
 		m[fmt.Sprintf("REQUEST with a key of %d bytes", n)] = c{header(0x11, n, 0, 0), protocol.TooLarge}

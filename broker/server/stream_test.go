@@ -124,9 +124,7 @@ func TestStreamTailConsumersGetEveryRecordOnce(t *testing.T) {
 					c := connect(t, b)
 					h := c.open("t", 0)
 					c.subscribe(h.Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
-					followed.Add(1)
-					go func() {
-						defer followed.Done()
+					followed.Go(func() {
 						for i := 0; i < records; {
 							f, err := c.r.Next()
 							if err != nil {
@@ -145,7 +143,7 @@ func TestStreamTailConsumersGetEveryRecordOnce(t *testing.T) {
 								i++
 							}
 						}
-					}()
+					})
 				}
 				for i := range records {
 					p.publish(o.Handle, protocol.LevelTopic, fmt.Sprint(i))

@@ -60,7 +60,7 @@ func conflict(advice, settings, value string) adviceCase {
 			if !strings.Contains(alternative, "=") {
 				chosen[0] += "=" + value
 			}
-			for _, old := range strings.Fields(settings) {
+			for old := range strings.FieldsSeq(settings) {
 				if name, _, _ := strings.Cut(old, "="); !strings.Contains(alternative, name) {
 					chosen = append(chosen, old)
 				}

@@ -27,7 +27,7 @@ func Commands(binary, dir string) (Listing, error) {
 		return nil, err
 	}
 	for _, m := range sharedFlag.FindAllStringSubmatch(text, -1) {
-		for _, name := range strings.Fields(m[1] + " " + m[2]) {
+		for name := range strings.FieldsSeq(m[1] + " " + m[2]) {
 			l.add("shared flag %s takes a value: %t", name, m[3] != "")
 		}
 	}

@@ -49,7 +49,7 @@ func open(t *testing.T, log *collector, disk vfs.FS) *auditSpool {
 }
 
 func write(s *auditSpool, records string) {
-	for _, record := range strings.Fields(records) {
+	for record := range strings.FieldsSeq(records) {
 		fmt.Fprintln(s, record)
 	}
 	time.Sleep(3 * replayEvery)

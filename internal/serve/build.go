@@ -45,7 +45,7 @@ func ReadBuild(version, revision string) Build {
 	return facts
 }
 
-// String returns "0.3.0 (a1b2c3d 2026-11-30, go1.26.8 linux/amd64)".
+// String returns "0.9.0 (a1b2c3d 2027-01-05, go1.27.5 linux/amd64)".
 func (b Build) String() string {
 	inside := b.Go + " " + b.Platform
 	if b.Revision != "" {

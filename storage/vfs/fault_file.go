@@ -53,8 +53,7 @@ func (f *faultFile) WritevAt(bufs [][]byte, pos int64) (int, error) {
 
 // shortened returns how many of size bytes a write that fails with err still writes.
 func shortened(err error, size int) int {
-	var short ShortWrite
-	if errors.As(err, &short) {
+	if short, ok := errors.AsType[ShortWrite](err); ok {
 		return max(0, min(short.N, size))
 	}
 	return 0

@@ -68,9 +68,8 @@ func (g *Gate) refuseNameless(how string, cause error) (access.AuthReply, time.D
 // the client gave, if any.
 func (g *Gate) auditFailure(how, user string, err error) error {
 	_, peer := g.site.From()
-	var wire *protocol.Error
 	why := err.Error()
-	if errors.As(err, &wire) {
+	if wire, ok := errors.AsType[*protocol.Error](err); ok {
 		why = wire.Detail
 	}
 	g.guard.Audit(guard.Event{Kind: guard.AuditAuthFailed, User: sanitize(user), Peer: peer, What: how, Why: why})

@@ -128,12 +128,10 @@ func (p *Peer) dialNodeAsync(node uint64, in *Inbox, a *attempt, then func(*Conn
 	if p.closed {
 		return false
 	}
-	p.dialing.Add(1)
-	go func() {
-		defer p.dialing.Done()
+	p.dialing.Go(func() {
 		c, _ := p.dialNode(p.Life, node, in, a) // dialNode has recorded the error
 		then(c)
-	}()
+	})
 	return true
 }
 

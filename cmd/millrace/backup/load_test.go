@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -37,16 +38,10 @@ func (l *ledger) copy() *ledger {
 	c := &ledger{keys: map[string]int{}, jobs: l.jobs, waiting: map[uint64]string{}}
 	for i := range l.stream {
 		c.stream[i] = map[uint64]string{}
-		for o, v := range l.stream[i] {
-			c.stream[i][o] = v
-		}
+		maps.Copy(c.stream[i], l.stream[i])
 	}
-	for k, v := range l.keys {
-		c.keys[k] = v
-	}
-	for k, v := range l.waiting {
-		c.waiting[k] = v
-	}
+	maps.Copy(c.keys, l.keys)
+	maps.Copy(c.waiting, l.waiting)
 	return c
 }
 

@@ -28,10 +28,8 @@ func TestRowsInEveryForm(t *testing.T) {
 		"TOPIC                   LOG BYTES  TAGS\n"+
 		"orders                   1.24 MiB  [\"a\"]\n"+
 		"a \"b\",\\u001b[2J\\xff<&>        7 B\n", printRows(""))
-	// Go 1.26 escapes the replacement character, and Go 1.27 does not.
-	lines := strings.ReplaceAll(printRows(OutputJSON), "\ufffd", `\ufffd`)
 	require.Equal(t, `{"topic":"orders","log_bytes":1300000,"tags":["a"]}`+"\n"+
-		`{"topic":"a \"b\",\u001b[2J\ufffd<&>","log_bytes":7,"tags":null}`+"\n", lines)
+		`{"topic":"a \"b\",\u001b[2J`+"\ufffd"+`<&>","log_bytes":7,"tags":null}`+"\n", printRows(OutputJSON))
 	require.Equal(t, "topic,log_bytes,tags\n"+
 		"orders,1300000,\"[\"\"a\"\"]\"\n"+
 		"\"a \"\"b\"\",\x1b[2J\xff<&>\",7,\n", printRows(OutputCSV))

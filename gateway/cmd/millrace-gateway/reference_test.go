@@ -93,7 +93,7 @@ func scrapeEveryFamily(t *testing.T) (scrape string) {
 	conn, err := tls.Dial("tcp", g.Kafka, cert.Trusting(cert))
 	require.NoError(t, err)
 	defer conn.Close()
-	request := &kmsg.MetadataRequest{Version: 8, Topics: []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("missing")}}}
+	request := &kmsg.MetadataRequest{Version: 8, Topics: []kmsg.MetadataRequestTopic{{Topic: new("missing")}}}
 	_, err = conn.Write(kmsg.NewRequestFormatter().AppendRequest(nil, request, 1))
 	require.NoError(t, err)
 	system.Await(t, "the error to be counted", func() bool {

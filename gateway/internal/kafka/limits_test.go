@@ -238,9 +238,9 @@ func FuzzRequests(f *testing.F) {
 func fill(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Struct:
-		for i := range v.NumField() {
-			if v.Field(i).CanSet() {
-				fill(v.Field(i))
+		for _, field := range v.Fields() {
+			if field.CanSet() {
+				fill(field)
 			}
 		}
 		if p, ok := v.Addr().Interface().(*kmsg.ProduceRequestTopicPartition); ok {

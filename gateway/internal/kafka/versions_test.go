@@ -61,8 +61,8 @@ func sampleRequest(key, version int16, name string) kmsg.Request {
 			v.Field(i).Set(reflect.MakeSlice(v.Field(i).Type(), 1, 1))
 			setNames(v.Field(i).Index(0))
 		}
-		for i := range v.NumField() {
-			setNames(v.Field(i))
+		for _, field := range v.Fields() {
+			setNames(field)
 		}
 	})
 	switch q := q.(type) { // these need more to succeed

@@ -18,6 +18,7 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+	"uuid"
 
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/queueing"
@@ -144,8 +145,7 @@ func attributesMD5(all named[attribute]) string {
 // formatUUID formats the first 16 bytes of b as a UUID. It overwrites their version and variant bits.
 func formatUUID(b []byte, version byte) string {
 	b[6], b[8] = b[6]&0x0F|version<<4, b[8]&0x3F|0x80
-	h := hex.EncodeToString(b[:16])
-	return h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:]
+	return uuid.UUID(b).String()
 }
 
 // newID returns a UUID of version 7.

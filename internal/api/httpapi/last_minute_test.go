@@ -2,6 +2,7 @@ package httpapi_test
 
 import (
 	"fmt"
+	"maps"
 	"testing"
 	"time"
 
@@ -89,9 +90,7 @@ func TestLastMinuteCountsWhatClientsDidOnEveryNode(t *testing.T) {
 			"deliveries.acked": 7, "deliveries.failed": 6, "deliveries.died": 5, "deliveries.released": 4, "deliveries.snoozed": 3, "deliveries.lease_lost": 1,
 			"left.acked": 7, "left.dead": 5,
 		}
-		for line, n := range now {
-			want[line] = n
-		}
+		maps.Copy(want, now)
 		for _, node := range on {
 			require.Equal(t, want, node.lastMinute())
 		}

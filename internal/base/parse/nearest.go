@@ -25,8 +25,8 @@ func Nearest(word string, names []string) string {
 			continue
 		}
 		d := distance(word, strings.ToLower(name))
-		if i := strings.LastIndexByte(name, '.'); i >= 0 && !strings.Contains(word, ".") {
-			d = min(d, distance(word, strings.ToLower(name[i+1:])))
+		if _, last, dotted := strings.CutLast(name, "."); dotted && !strings.Contains(word, ".") {
+			d = min(d, distance(word, strings.ToLower(last)))
 		}
 		common := shared(word, strings.ToLower(name))
 		if d < bestDistance || d == bestDistance && best != "" && common > bestCommon {

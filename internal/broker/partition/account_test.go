@@ -41,8 +41,8 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 
 	var names []string
 	for _, counters := range []reflect.Type{reflect.TypeFor[protocol.QueueCounts](), reflect.TypeFor[queue.KeyWaits](), reflect.TypeFor[activity.Rates](), reflect.TypeFor[env.Counts]()} {
-		for i := range counters.NumField() {
-			names = append(names, strings.ToLower(counters.Field(i).Name))
+		for field := range counters.Fields() {
+			names = append(names, strings.ToLower(field.Name))
 		}
 	}
 	for state := protocol.StateAny; isNamed(state.String()); state++ {

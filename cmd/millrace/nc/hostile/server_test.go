@@ -38,21 +38,17 @@ func meddle(t *testing.T, to, name string, change func([]byte) []byte) *meddler 
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	m := &meddler{l: l, to: to, name: name, change: change}
-	m.wg.Add(1)
-	go func() {
-		defer m.wg.Done()
+	m.wg.Go(func() {
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				return
 			}
-			m.wg.Add(1)
-			go func() {
-				defer m.wg.Done()
+			m.wg.Go(func() {
 				m.relay(c)
-			}()
+			})
 		}
-	}()
+	})
 	return m
 }
 
@@ -67,12 +63,10 @@ func (m *meddler) relay(c net.Conn) {
 		_ = c.Close()
 		return
 	}
-	m.wg.Add(1)
-	go func() {
-		defer m.wg.Done()
+	m.wg.Go(func() {
 		_, _ = io.Copy(b, c)
 		_ = b.Close()
-	}()
+	})
 	in := protocol.NewReader(b)
 	for {
 		f, err := in.Next()

@@ -282,7 +282,7 @@ func TestDamagePassesAFilterUnlessAReplicaHasTheFrame(t *testing.T) {
 func TestAFilterReadsCompressedAndCompactedFrames(t *testing.T) {
 	topic := []client.TopicOption{client.TopicSegmentBytes(64 << 10), client.TopicCleanup(protocol.CleanupCompact), client.TopicCompress(true)}
 	onScannerSite(t, 1, topic, func(s *scannerSite) {
-		for _, kind := range strings.Split(strings.Repeat("axby", 500), "") {
+		for kind := range strings.SplitSeq(strings.Repeat("axby", 500), "") {
 			m := event(kind)
 			m.Key = m.Value
 			require.NoError(s, s.producer.Async(m, nil))
