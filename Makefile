@@ -197,9 +197,6 @@ packages: ## Build the Python wheel and the npm package into dist (needs .ci/too
 PYTHON_TOOLS := bin/tools/.python/bin
 NODE_TOOLS   := client/typescript/node_modules/.bin
 
-# The environment has Node.js if the system's is too old.
-sdk-lint sdk-test: export PATH := $(CURDIR)/$(PYTHON_TOOLS):$(PATH)
-
 sdk-lint: ## Run ruff and mypy on all Python, and tsc and ESLint on all TypeScript (needs .ci/tools sdk)
 	$(PYTHON_TOOLS)/ruff format --check
 	$(PYTHON_TOOLS)/ruff check
@@ -455,7 +452,7 @@ bin/peers:
 
 peers-build: build bin/peers ## Build bin/peers, which compares brokers
 
-bench-tools benchmarks: export PATH := $(CURDIR)/bin/tools:$(CURDIR)/$(PYTHON_TOOLS):$(PATH)
+bench-tools benchmarks: export PATH := $(CURDIR)/bin/tools:$(PATH)
 
 bench-tools: peers-build ## Install and build everything that make benchmarks needs
 	.ci/tools bench

@@ -6,7 +6,6 @@ set -euo pipefail
 mkdir -p "$1"
 out="$(cd "$1" && pwd)"
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-PATH="$PWD/bin/tools/.python/bin:$PATH" # has Node.js if the system's is too old
 python="${PYTHON:-bin/tools/.python/bin/python3}"
 if ! command -v "$python" > /dev/null || [ ! -d client/typescript/node_modules ]; then
   echo "the build tools of the clients are missing: run .ci/tools sdk" >&2

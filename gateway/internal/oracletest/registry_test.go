@@ -29,7 +29,6 @@ func TestSchemaRegistry(t *testing.T) {
 	c := startCluster(t)
 	p := openPage(t, "docs/operations/schema-registry.md", c.adminEnv)
 	logOnFailure(t, "the registry", func() string { return p.file("registry.log") })
-	p.run("PATH='" + tools + "/.new-java/bin':$PATH")
 	p.run("export JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1") // for a quick start
 	p.set("GATEWAY", c.gateway)
 	p.set("CA", c.ca)

@@ -8,7 +8,6 @@ if git cat-file -e "HEAD:internal/compat/testdata/$version" 2>/dev/null; then
 	echo "$version is already protected; add the new release to internal/base/releases/releases.txt first" >&2
 	exit 1
 fi
-PATH=$PWD/bin/tools/.python/bin:$PATH # it has Node.js if the system's is too old
 "$here/make-listings.sh"
 "$here/make-data.sh" "$version"
 
