@@ -84,25 +84,25 @@ TESTFLAGS = $(UNCACHED) -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 * $$(g
 GOTEST    = $(GO) test $(TESTFLAGS)
 
 # The simulation runs with a changed Go runtime, in which a seed replays. This command takes the arguments of go test.
-SEEDED      = $(GO) run ./internal/sim/seeded/gotest
+SEEDED      = $(GO) run ./test/sim/seeded/gotest
 SIM_MODULES = . gateway
 
 # make test runs in the gateway's workspace, which has both modules. One go command for both leaves no core idle.
 IN_WORKSPACE = $(GO) -C gateway
 
 # The packages that make test runs with the ordinary runtime. EXCEPT names one more tree to leave out.
-ORDINARY = $$($(IN_WORKSPACE) list work | grep -v -E '/(internal/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
+ORDINARY = $$($(IN_WORKSPACE) list work | grep -v -E '/(test/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
-LONGEST := $(addprefix ../,internal/docstest internal/storage/diskwatch/integrationtest cmd/millrace storage broker/crashtest \
-             internal/api/httpapi internal/cluster gateway/internal/kafka gateway/cmd/millrace-gateway gateway/internal/sqs \
-             cmd/millrace/backup broker/server broker/simtest client internal/cluster/replica broker)
+LONGEST := $(addprefix ../,test/docstest storage/diskwatch/integrationtest cmd/millrace storage broker/crashtest \
+             broker/api/httpapi broker/cluster gateway/internal/kafka gateway/cmd/millrace-gateway gateway/internal/sqs \
+             cmd/millrace/backup broker/server broker/simtest client broker/cluster/replica broker)
 
 # The seeded runtime needs a second build of every package, so make test uses it only with ALL=yes.
 ifeq ($(ALL),yes)
-TEST_SIMULATION = for module in $(SIM_MODULES); do $(SEEDED) -C $$module $(TESTFLAGS) ./internal/sim/...; done
+TEST_SIMULATION = for module in $(SIM_MODULES); do $(SEEDED) -C $$module $(TESTFLAGS) ./test/sim/...; done
 else
-TEST_SIMULATION = $(IN_WORKSPACE) test $(TESTFLAGS) -short ./internal/sim/... ../internal/sim/...
+TEST_SIMULATION = $(IN_WORKSPACE) test $(TESTFLAGS) -short ./test/sim/... ../test/sim/...
 SKIP_LONG       = -skip "^($$(grep '^Test' '$(CURDIR)/.ci/long.txt' | paste -s -d '|' -))$$"
 endif
 
@@ -123,7 +123,7 @@ test: ## Run the tests whose inputs have changed (CACHE=no: also the others; ALL
 .PHONY: sim
 sim: TIMEOUT := 3h
 sim: ## Replay SEED of the cluster simulation and print its history (SEEDS=COUNT, WITH=LIST, WITHOUT=LIST, ONLY=LIST, SHRINK=1, NODELOG=1, PAIRS=1, MODULE=gateway)
-	$(SEEDED) -C $(or $(MODULE),.) -count=1 -vet=off -timeout $(TIMEOUT) -v -run '^TestSimulation$$' ./internal/sim \
+	$(SEEDED) -C $(or $(MODULE),.) -count=1 -vet=off -timeout $(TIMEOUT) -v -run '^TestSimulation$$' ./test/sim \
 	  -seed $(SEED) -seeds $(or $(SEEDS),1) -with '$(WITH)' -without '$(WITHOUT)' -only '$(ONLY)' $(if $(SHRINK),-shrink) $(if $(NODELOG),-nodelog) $(if $(PAIRS),-pairs)
 
 .PHONY: sim-gateway
@@ -138,9 +138,9 @@ race: ## Run the tests in .ci/race.txt under the race detector (needs a C compil
 	@CGO_ENABLED=1 .ci/race $(GOTEST) -race -short
 
 # Left out: state machines, codecs and source checks, which run on one goroutine.
-SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|docstest|housetest|base/parse)$$
+SERIAL := mq/millrace$$|/broker/(queue|group|config)$$|/(schedule|dedupe|trace)$$|/protocol(/annotate|/access|/scram)?$$|/test/(compat|docstest|housetest)$$|/internal/parse$$
 # Left to the single run in soak-race, because of their cost: simulations, offline tools, and tests that watch a cluster for many minutes.
-RACE_SLOW_PACKAGES := /broker/(simtest|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/(replay|internal/repair)$$|/bench$$
+RACE_SLOW_PACKAGES := /(simtest|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/(replay|internal/repair)$$|/bench$$
 RACE_SLOW_TESTS    := ^Test(IncidentsAreDiagnosed|ActivityIsTheSame|ActivityDiagnoses|OverviewDoesNotCount|OverviewAndActivityCost|SlowRestore|LargeTopicIsOnEvery)
 
 # With the race detector, the largest packages need five minutes of CPU time, and each gets half a core.
@@ -157,17 +157,17 @@ compat: ## Check every release's stored data, and the newest one's names, progra
 .PHONY: compat-broker compat-gateway
 compat-broker compat-gateway: TIMEOUT := 20m
 compat-broker:
-	$(GOTEST) -tags compat -parallel 4 -skip '$(SKIP)' ./internal/compat/...
+	$(GOTEST) -tags compat -parallel 4 -skip '$(SKIP)' ./test/compat/...
 
 compat-gateway:
-	cd gateway && $(GOTEST) -tags compat -parallel 4 -skip '$(SKIP)' ./internal/compat
+	cd gateway && $(GOTEST) -tags compat -parallel 4 -skip '$(SKIP)' ./test/compat
 
 # The tests that compare a listing with its snapshot. Both modules run even if the first fails.
 LISTINGS := 'Kept$$|ProgramsOfTheRelease/kept$$'
 define check-listings
 status=0; \
-$(GOTEST) -tags compat,clients -parallel 4 -run $(LISTINGS) ./internal/compat $(1) || status=1; \
-cd gateway && $(GOTEST) -tags compat -parallel 4 -run $(LISTINGS) ./internal/compat $(1) && exit $$status
+$(GOTEST) -tags compat,clients -parallel 4 -run $(LISTINGS) ./test/compat $(1) || status=1; \
+cd gateway && $(GOTEST) -tags compat -parallel 4 -run $(LISTINGS) ./test/compat $(1) && exit $$status
 endef
 
 .PHONY: compat-diff compat-update
@@ -178,10 +178,10 @@ compat-update: ## Remove those that CHANGELOG.md names under Unreleased from the
 	$(call check-listings,-update)
 
 api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator
-	cd internal/api/httpapi/conformance && $(GOTEST) ./...
+	cd broker/api/httpapi/conformance && $(GOTEST) ./...
 
 console-test: ## Test the web console and event streams in browsers (needs Chromium, Firefox, npm and nginx)
-	cd internal/api/console/browsertest && $(GOTEST) ./...
+	cd broker/api/console/browsertest && $(GOTEST) ./...
 
 clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and KafkaJS (needs .ci/tools)
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '^TestClients' ./cmd/millrace-gateway
@@ -209,9 +209,9 @@ tasks-test: build ## Test Python's worker processes, tasks, tracing, outbox and 
 	PATH="$(CURDIR)/bin:$$PATH" client/python/tests/with-wheel.sh
 
 sdk-test: ## Install the Python and TypeScript packages and test them against real brokers (needs .ci/tools sdk)
-	$(GOTEST) -tags clients -parallel 16 -run '^TestSDK$$' ./internal/testenv/behavior
-	$(GOTEST) -tags clients -run '^TestManual' ./internal/docstest
-	$(GOTEST) -tags clients -run '^TestSDK' ./internal/compat
+	$(GOTEST) -tags clients -parallel 16 -run '^TestSDK$$' ./test/testenv/behavior
+	$(GOTEST) -tags clients -run '^TestManual' ./test/docstest
+	$(GOTEST) -tags clients -run '^TestSDK' ./test/compat
 
 watermill-test: ## Run Watermill's Kafka test suite against the gateway
 	cd gateway/watermilltest && $(GO) test -count=1 -timeout 30m ./...
@@ -240,7 +240,7 @@ deploy-test: ## Run clusters as the Helm chart, Compose file and systemd drop-in
 	cd deploy/deploytest && PATH="$(CURDIR)/bin/tools:$$PATH" TEST_REQUIRE_TOOLS=1 $(GOTEST) -parallel 5 ./...
 
 # The last line of releases.txt has the version and the commit of the newest release.
-PREVIOUS   = $(shell tail -n 1 internal/base/releases/releases.txt)
+PREVIOUS   = $(shell tail -n 1 internal/releases/releases.txt)
 KUBERNETES = $(CURDIR)/bin/kubernetes
 
 .PHONY: kubernetes-test kubernetes-images
@@ -269,14 +269,14 @@ alerts-test: ## Run an ordinary day and the faults of the alerts under Prometheu
 		-tags alerts -parallel 5 -run '^TestAlerts.*$(ONLY)' .
 
 checker-test: ## Test the checks of cluster-proof with injected violations
-	cd internal/cluster/prooftest && $(GOTEST) ./check
+	cd broker/cluster/prooftest && $(GOTEST) ./check
 
 cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time under load (needs root and .ci/tools soak; SEED=N, ONLY=REGEXP, LONG=PERCENT, MESSAGES=N)
-	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 3h -v -run '^TestProof$$' -faults $(FAULTS) -clusters $(CLUSTERS) -seed $(SEED) \
+	cd broker/cluster/prooftest && $(GO) test -vet=off -timeout 3h -v -run '^TestProof$$' -faults $(FAULTS) -clusters $(CLUSTERS) -seed $(SEED) \
 		-messages $(MESSAGES) -long $(LONG) -only '$(ONLY)'
 
 kafka-proof: ## Kill nodes and gateways KILLS times under Kafka producers and a group, and check what they saw (default 40; SEED=N)
-	cd internal/cluster/prooftest && $(GO) test -count=1 -vet=off -timeout 2h -v ./kafkatest -kills $(KILLS) -seed $(SEED)
+	cd broker/cluster/prooftest && $(GO) test -count=1 -vet=off -timeout 2h -v ./kafkatest -kills $(KILLS) -seed $(SEED)
 
 .PHONY: schema-registry-test
 schema-registry-test: ## Run the page "Use a schema registry" with Avro and Protobuf (needs .ci/tools registry)
@@ -296,7 +296,7 @@ debezium-proof: ## Rebuild a table from Debezium's changes while its password ch
 	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -run '^TestDebezium$$/$(ONLY)' ./internal/oracletest -faults
 
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
-	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)
+	cd broker/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)
 
 stress: ## Run make test RUNS times beside two busy loops and count the failures (default 20)
 	@trap 'kill $$(jobs -p)' EXIT; \
@@ -322,13 +322,13 @@ soak-tools:
 soak-tests:
 	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -timeout 1h -tags soak ./...
 	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) -C gateway test -count=1 -timeout 1h ./...
-	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./internal/compat
-	TEST_SOAK=1 $(GO) -C gateway test -count=1 -timeout 1h -tags compat ./internal/compat
+	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./test/compat
+	TEST_SOAK=1 $(GO) -C gateway test -count=1 -timeout 1h -tags compat ./test/compat
 	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h ./broker/draintest
 
 # The first seed comes from the clock, so that no two runs share a seed.
 soak-sim:
-	TEST_SOAK=1 $(SEEDED) -count=1 -timeout 1h ./internal/sim/...
+	TEST_SOAK=1 $(SEEDED) -count=1 -timeout 1h ./test/sim/...
 	for module in $(SIM_MODULES); do $(MAKE) sim MODULE=$$module SEED=$$(date +%s)0000 SEEDS=$(or $(SEEDS),3000); done
 
 soak-clients:
@@ -364,7 +364,7 @@ fmt: ## Fail when a file is not gofmt-clean
 	@unformatted=$$(gofmt -l .); if [ -n "$$unformatted" ]; then printf 'not gofmt-clean (gofmt -w them):\n%s\n' "$$unformatted" >&2; exit 1; fi
 
 EXAMPLES := client/tracing examples/outbox
-MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deploytest deploy/release internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
+MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deploytest deploy/release broker/cluster/prooftest broker/api/httpapi/conformance broker/api/console/browsertest
 
 # The compiler and the analyzers spend less time on garbage collection.
 vet lint release: export GOGC := 300
@@ -412,7 +412,7 @@ corpus: ## Update the checked-in corpus with the inputs that fuzzing has found o
 
 # TIMES=1 is what make test does: 70,500 steps of queues, 320,000 of the timing wheel, 20,000 of its tickets.
 models: ## Compare queues and delays with naive models, step by step (TIMES=15: over a million steps of each; SEED=N)
-	MILLRACE_TIMES=$(TIMES) MILLRACE_SEED=$(SEED) $(GO) test -count=1 -timeout 0 -v -run '^(TestQueueMatchesPerMessageModel|TestWheelAgreesWithASortedSlice|TestBookAgreesWithAMap)$$' ./broker/queue ./broker/schedule
+	MILLRACE_TIMES=$(TIMES) MILLRACE_SEED=$(SEED) $(GO) test -count=1 -timeout 0 -v -run '^(TestQueueMatchesPerMessageModel|TestWheelAgreesWithASortedSlice|TestBookAgreesWithAMap)$$' ./broker/queue ./broker/partition/delays/schedule
 
 torture: ## Kill a broker LIVES times under the simulation's workloads, with a new broker after every 20 (default 5000)
 	MILLRACE_TORTURE_LIVES=$(LIVES) MILLRACE_TORTURE_SEED=$(SEED) $(GO) test -tags faults -count=1 -timeout 0 -v -run '^TestNothingIsLostByABrokerThatIsTortured$$' ./broker/crashtest
@@ -424,19 +424,19 @@ overload: ## Overload a broker, and clusters in small containers; ONLY=Storm sel
 ifndef ONLY
 	MILLRACE_OVERLOAD=10000 MILLRACE_SUSPEND=3s MILLRACE_OVERLOAD_RECEIPTS=$(CURDIR)/bench/receipts/overload.jsonl $(GO) test -count=1 -timeout 20m -v -run '^Test(MisbehavingClients|Suspended|StartWithMany)' ./cmd/millrace
 endif
-	MILLRACE_OVERLOAD=10000 $(GO) test -count=1 -timeout 2h -v -run '$(ONLY)' ./internal/cluster/overloadtest
+	MILLRACE_OVERLOAD=10000 $(GO) test -count=1 -timeout 2h -v -run '$(ONLY)' ./broker/cluster/overloadtest
 	cd gateway && MILLRACE_OVERLOAD=1 $(GO) test -count=1 -timeout 1h -v -run '$(ONLY)' ./internal/overloadtest
 	cd gateway && $(GO) test -count=1 -vet=off -v -tags clients -run '^TestOverload.*($(ONLY))' ./internal/oracletest -faults
 
 house: ## Check the source rules (layers, dependencies, pure packages, ignored errors)
-	$(GO) test -count=1 -vet=off ./internal/housetest
+	$(GO) test -count=1 -vet=off ./test/housetest
 
 bench: ## Run the Go benchmarks
 	$(GO) test $(GCFLAGS) -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
 
 .PHONY: state-figures
 state-figures: ## Measure memory and costs at the usual size and at ten times that (a quiet machine; ulimit -n 65536)
-	$(GO) test $(GCFLAGS) -p 1 -run '^$$' -bench '^BenchmarkScale' -benchtime 1x -timeout 2h ./broker/... ./internal/...
+	$(GO) test $(GCFLAGS) -p 1 -run '^$$' -bench '^BenchmarkScale' -benchtime 1x -timeout 2h ./broker/...
 
 check: fmt vet lint test race compat ## All of fmt, vet, lint, test, race and compat
 
@@ -472,7 +472,7 @@ peers-test: build ## Test bin/peers with small workloads on millrace alone
 	cd bench/peers && $(GO) test -count=1 -vet=off ./...
 
 generate: ## Regenerate the codecs of wire messages, and the reference docs in docs/reference
-	$(GO) run ./internal/protocol/wiregen
+	$(GO) run ./protocol/wiregen
 	$(GO) generate ./...
 	$(GO) -C gateway test ./cmd/millrace-gateway -count=1 -run TestGatewayReferenceIsCurrent -update
 

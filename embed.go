@@ -9,9 +9,9 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/broker/config"
+	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/node"
 )
 
 // Options configure an embedded broker. Topics get the same defaults as with `millrace server`.

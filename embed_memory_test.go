@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 func startInMemory(t *testing.T) *client.Client {

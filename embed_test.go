@@ -10,8 +10,8 @@ import (
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 func TestEmbeddedBrokerKeepsItsDataAndReleasesItsDirectory(t *testing.T) {

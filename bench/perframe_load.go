@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
 // PerFrameShape describes a load for the per-frame broker.

@@ -9,7 +9,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
-	"github.com/millrace-mq/millrace/internal/base/humanize"
+	"github.com/millrace-mq/millrace/internal/humanize"
 )
 
 // Text formats the report as text.

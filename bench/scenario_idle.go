@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // Names of the counters of an idle run, bytes.

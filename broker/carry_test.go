@@ -13,11 +13,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/modeltest"
-	"github.com/millrace-mq/millrace/broker/schedule"
-	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
+	"github.com/millrace-mq/millrace/broker/partition/delays"
+	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/modeltest"
 )
 
 // small makes topic t with small segments, and retention by age and bytes.

@@ -3,10 +3,10 @@ package broker
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/base/memlimit"
-	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/broker/clientmem"
-	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/memory/budget"
+	"github.com/millrace-mq/millrace/broker/memory/clientmem"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -1,8 +1,8 @@
 package broker
 
 import (
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/wall"
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
 )
 
 // openClock returns the clock of the broker. In a cluster that is the time on which a majority agrees, and it replaces

@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
-	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/storage"
 )
 

@@ -5,17 +5,17 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/leadercall"
-	"github.com/millrace-mq/millrace/internal/broker/logindex"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
-	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/internal/message/nodeop"
-	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/partition/backlog"
+	"github.com/millrace-mq/millrace/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/broker/partition/letters"
+	"github.com/millrace-mq/millrace/broker/partition/logindex"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/nodeop"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // leaderOp is what one broker asks of the broker that leads a partition.

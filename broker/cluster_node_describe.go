@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 )
 
 // Describe returns all topics of a standalone broker in the form of cluster metadata, and the highest owner epoch of

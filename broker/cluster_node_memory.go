@@ -3,8 +3,8 @@ package broker
 import (
 	"iter"
 
-	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/memory/budget"
 )
 
 // Only the leader of a partition holds its state, but any follower may become the leader. Each placeholder therefore

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/match"
 )
 
 // In a cluster the metadata defines a topic's subscriptions, and each partition's leader appends the SUBSCRIPTION

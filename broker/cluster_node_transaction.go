@@ -5,9 +5,9 @@ import (
 	"errors"
 	"maps"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
-	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // relay delivers a committed transaction's messages to one target partition. Until that succeeds, the source topic has

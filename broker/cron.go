@@ -3,7 +3,7 @@ package broker
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/broker/partition/recurring"
 )
 
 // PublishCron publishes the occurrences of recurring schedules that Tick has fired, and reports whether there were

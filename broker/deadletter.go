@@ -6,13 +6,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
-	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/broker/partition/letters"
+	"github.com/millrace-mq/millrace/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // This file connects a topic to the topic that receives its dead letters. A mark is a position in a dead-letter

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // A leader that takes over between the first round and the mark has no hold, and can decide a transaction.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"path"
 
-	"github.com/millrace-mq/millrace/internal/broker/health"
-	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
+	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 
-	"github.com/millrace-mq/millrace/internal/broker/logindex"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/broker/partition/logindex"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // FlowHops asks the leader of the jobs' partition how each job's flow continues. The answers are empty, which ends the

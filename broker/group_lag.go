@@ -3,7 +3,7 @@ package broker
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
+	"github.com/millrace-mq/millrace/broker/partition/commits"
 )
 
 // Knows reports whether a group has committed in, or owned, any partition of the topic. Such a group lags in

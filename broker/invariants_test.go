@@ -1,5 +1,5 @@
 package broker
 
-import "github.com/millrace-mq/millrace/internal/base/invariants"
+import "github.com/millrace-mq/millrace/internal/invariants"
 
 func init() { invariants.Enable() }

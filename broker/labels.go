@@ -5,10 +5,10 @@ import (
 	"maps"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // The labels of subscriptions are stored with their topic: in its TOPIC file, or in a cluster's metadata.

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/txncoord"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settings"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // Live are the options that can change while the broker runs. They apply to topics created, compactions started and

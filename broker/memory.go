@@ -9,14 +9,14 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/base/memlimit"
-	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/broker/clientmem"
-	"github.com/millrace-mq/millrace/internal/broker/health"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/memory/budget"
+	"github.com/millrace-mq/millrace/broker/memory/clientmem"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 const (

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // The origins of a topic are the topics whose messages it has received as dead letters, directly or through other dead-

@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // GroupNames lists, sorted, the groups that have committed or had members. In a cluster it covers the partitions that

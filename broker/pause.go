@@ -3,7 +3,7 @@ package broker
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // outdates reports whether the topic has a newer revision than a request declares. Such a request comes from an older

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
-	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -3,9 +3,9 @@ package broker
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
-	"github.com/millrace-mq/millrace/internal/protocol/match"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/match"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // NarrowsFilter reports whether spec would give an existing queue a filter that refuses messages which it takes now. It

@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // A partition with an old filter skips messages for good. So a request that names a filter succeeds only once every

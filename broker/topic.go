@@ -8,10 +8,10 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/partition/schema"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // Settings are the complete settings of a topic.

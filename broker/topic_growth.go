@@ -1,6 +1,6 @@
 package broker
 
-import "github.com/millrace-mq/millrace/internal/broker/clusterapi"
+import "github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 
 // LocalTopic returns a topic's ID and number of partitions as this node knows them, and a channel that is closed when
 // it gains more. The result is zero for an unknown topic.

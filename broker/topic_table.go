@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // topicTable has a broker's topics by name, by ID and in the order of their names. Lookups take no lock.

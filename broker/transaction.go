@@ -6,12 +6,12 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition/backlog"
-	"github.com/millrace-mq/millrace/internal/broker/partition/flows"
-	"github.com/millrace-mq/millrace/internal/broker/partition/redrives"
-	"github.com/millrace-mq/millrace/internal/broker/partition/transactions"
-	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/broker/partition/backlog"
+	"github.com/millrace-mq/millrace/broker/partition/flows"
+	"github.com/millrace-mq/millrace/broker/partition/redrives"
+	"github.com/millrace-mq/millrace/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // A transaction is decided (committed) in one source partition. Its share for each target partition, which is the

@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/broker/health"
-	"github.com/millrace-mq/millrace/internal/broker/txncoord"
-	"github.com/millrace-mq/millrace/internal/message/txn"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // A coordinator is the partition of a hidden topic that keeps the state of a transactional ID, and decides whether its

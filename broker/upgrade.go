@@ -3,11 +3,11 @@ package broker
 import (
 	"cmp"
 
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/format/nodefile"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/storage/nodefile"
 )
 
 // A feature level says which stored formats and features may be used. It rises only when no older release needs to read

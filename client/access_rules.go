@@ -5,9 +5,9 @@ import (
 	"errors"
 	"iter"
 
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // AddRules allows or denies rights in addition to the stored rules. An allow rule never takes a right away, and a deny

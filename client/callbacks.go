@@ -2,7 +2,7 @@ package client
 
 import (
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // callbackQueue lists the batches that have callbacks to run. Each producer runs them on its own goroutine, so that

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // Complete says that the other options are the queue's whole definition, as Revision does. Queue.Ensure then returns every

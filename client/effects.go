@@ -1,7 +1,7 @@
 package client
 
 import (
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // effects is the work that changes under Producer.mu have made necessary, but that must not run under the lock or would

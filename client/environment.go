@@ -7,7 +7,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // FromEnvironment configures the client from the variables that the command line reads, and that millrace cluster

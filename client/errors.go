@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/base/humanize"
+	"github.com/millrace-mq/millrace/internal/humanize"
 )
 
 // Sentinel errors. Errors from the broker are *protocol.Error and match their protocol.Code, as in

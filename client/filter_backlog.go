@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/base/humanize"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
+	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // FilterBacklog ends the ready and retrying jobs that do not match a queue's filter, and returns their number. With dryRun it

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // AckAndSend publishes follow-up messages, waits until all are acknowledged, and then acks the delivery.

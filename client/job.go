@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/jobtrack"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobtrack"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // HeaderJobType is the header that names the type of a job, such as the function that it calls. With Latest, a job

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/jobtrack"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/jobtrack"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // A job cannot be cancelled between becoming due and becoming visible, so Cancel tries again after growing pauses.

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // ErrNoWorker means that a job with RequireWorker has not ended, and that its queue has no worker.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/base/distincttime"
+	"github.com/millrace-mq/millrace/internal/distincttime"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

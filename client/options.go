@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/reader"
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

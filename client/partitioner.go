@@ -1,7 +1,7 @@
 package client
 
 import (
-	"github.com/millrace-mq/millrace/internal/base/murmur"
+	"github.com/millrace-mq/millrace/internal/murmur"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

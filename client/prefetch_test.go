@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestPrefetchDefaultsToOnePerWorkerAndSixteenPerLoop(t *testing.T) {

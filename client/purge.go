@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/base/humanize"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
+	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // PurgeSubscription durably settles a subscription's ready, leased and retrying messages in all partitions, and returns

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
-	"github.com/millrace-mq/millrace/internal/base/parse"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // QueueOption configures a Queue. Client.Queue returns the errors of all invalid options, joined.

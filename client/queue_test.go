@@ -12,9 +12,9 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/clienttest"
-	"github.com/millrace-mq/millrace/internal/message/queueing"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 const visible = 30_000 // ms

@@ -13,10 +13,10 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // recreation is a topic t of two partitions that is replaced while a client is cut off.

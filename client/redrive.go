@@ -14,13 +14,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
-	"github.com/millrace-mq/millrace/internal/base/humanize"
-	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/flow"
-	"github.com/millrace-mq/millrace/internal/message/jobtrack"
-	"github.com/millrace-mq/millrace/internal/message/queueing"
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/jobtrack"
+	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
 )
 
 // DeadLetterSubscription is the subscription through which dead letters are redriven. The broker creates

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/base/humanize"
+	"github.com/millrace-mq/millrace/internal/humanize"
 )
 
 // fullTopics holds the topics for which a redrive has given up waiting at max_backlog. It is safe for concurrent use.

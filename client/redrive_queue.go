@@ -5,8 +5,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // Redrive returns this queue's dead letters to it. The letters of other queues stay. It is Client.Redrive on the queue's

@@ -4,9 +4,9 @@ import (
 	"context"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message/flow"
-	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // partition redrives the letters of a partition that were ready at the start. The callback of a flow's batch waits for

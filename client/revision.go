@@ -5,9 +5,9 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
-	"github.com/millrace-mq/millrace/internal/message/cronwire"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/cronwire"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // Revision numbers the settings, filter and dead-letter topic that the other options declare, from 1. Raise it whenever

@@ -8,9 +8,9 @@ import (
 	"math"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // ScheduleFilter selects scheduled batches. The zero value selects all.

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/jsonschema"
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/jsonschema"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
 )
 
 // SchemaMode says what the broker does with a value that violates its topic's schema.

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
 )
 
 // The broker refuses a whole run, and names the first records that violate the topic's schema. The pipeline fails

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"iter"
 
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // CreateSubscription creates a subscription of a topic before any consumer starts. Omitted settings take

@@ -7,9 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestSettingsOfANewerBrokerAreWrittenBackUnchanged(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // TopicOption is one setting of a topic, with a type that states its unit. Settings that no option names keep

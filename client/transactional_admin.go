@@ -5,8 +5,8 @@ import (
 	"iter"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // TransactionInfo describes a transactional ID and its latest transaction.

@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client/internal/group"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // Transaction is a transaction of a TransactionalProducer. Its messages are stored at once, with their final offsets,

@@ -1,9 +1,9 @@
 package protocol_test
 
 import (
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"strings"
 )
 

@@ -3,7 +3,7 @@ package protocol
 import (
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/parse"
 )
 
 // Cleanup is a topic's cleanup policy: the bits of the setting of that name.

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
+	"github.com/millrace-mq/millrace/protocol/kafkabatch"
 )
 
 // The body of a compressed frame:

@@ -1,8 +1,8 @@
 package protocol_test
 
 import (
-	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	. "github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/cronwire"
 )
 
 var (

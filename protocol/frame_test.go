@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/wiretest"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 func TestStampKeepsTheCheckAndEveryFlippedBitIsFound(t *testing.T) {

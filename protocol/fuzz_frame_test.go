@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/wiretest"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 // fit is wiretest.Fit, and count also sets recordCount to what is there.

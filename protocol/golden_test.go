@@ -3,12 +3,12 @@ package protocol_test
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/broker/txnstate"
-	"github.com/millrace-mq/millrace/internal/message/flow"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	. "github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/wiretest"
+	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/txn"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 const at = wiretest.At // of all vectors

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
+	"github.com/millrace-mq/millrace/protocol/kafkabatch"
 )
 
 // The body of a Kafka frame, whose codec is 1 like that of the compressed layouts:

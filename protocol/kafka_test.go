@@ -9,9 +9,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
-	kbt "github.com/millrace-mq/millrace/internal/protocol/kafkabatch/kafkabatchtest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkabatch"
+	kbt "github.com/millrace-mq/millrace/test/kafkabatchtest"
 )
 
 var kafkaRecords = []kbt.Record{

@@ -3,7 +3,7 @@ package protocol
 import (
 	"hash/crc32"
 
-	"github.com/millrace-mq/millrace/internal/base/murmur"
+	"github.com/millrace-mq/millrace/internal/murmur"
 )
 
 const (

@@ -3,7 +3,7 @@ package protocol
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/parse"
 )
 
 // Lane is a priority. A queue delivers higher lanes first, and each lane in offset order. Order is kept per key and

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/protocol/match"
+	"github.com/millrace-mq/millrace/protocol/match"
 )
 
 // The limits of version 1. Each is a row of Limits, with its unit and reason.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/base/lz4"
+	"github.com/millrace-mq/millrace/internal/lz4"
 )
 
 // The body of an LZ4 frame, whose codec is 1 like that of the other compressed layouts:

@@ -1,6 +1,6 @@
 package protocol
 
-import "github.com/millrace-mq/millrace/internal/protocol/operation"
+import "github.com/millrace-mq/millrace/protocol/operation"
 
 // Opcode is the operation of a REQUEST.
 type Opcode uint16
@@ -188,7 +188,7 @@ type OpcodeSpec struct {
 	Result string // what the response's payload holds
 }
 
-// Opcodes lists the opcodes. It is derived from the table in internal/protocol/operation, which also defines their
+// Opcodes lists the opcodes. It is derived from the table in protocol/operation, which also defines their
 // dispatch, auditing, routing and retries.
 var Opcodes = func() (specs []OpcodeSpec) {
 	for _, r := range operation.Table {

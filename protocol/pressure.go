@@ -3,7 +3,7 @@ package protocol
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // pausedID marks a paused subscription among its settings. It is state, not a setting: only SUBSCRIPTION_PAUSE and

@@ -9,7 +9,7 @@ import (
 
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
-	"github.com/millrace-mq/millrace/protocol/wiretest"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 // fitsFrame checks that a reply is one that every reader of frames takes.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	. "github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/wiretest"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 // attributeRejects are frames whose prelude says what cannot be, and SCHEDULE records that hold no

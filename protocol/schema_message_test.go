@@ -1,8 +1,8 @@
 package protocol_test
 
 import (
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	. "github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
 )
 
 var schemaInfo = schemawire.Info{Topic: "orders", Version: 2, Oldest: 1, Latest: 2, Warn: true, Created: at, Violations: 3, Document: `{"type":"object"}`}

@@ -3,7 +3,7 @@ package protocol
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // FeatureTaggedFields in HELLO means that its sender handles fields among the settings that it does not know, so later

@@ -5,8 +5,8 @@ import (
 	"math"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/protocol/match"
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/protocol/match"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // SubscriptionSpec is the definition of a queue.

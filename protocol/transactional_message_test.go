@@ -3,9 +3,9 @@ package protocol_test
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/txncoord"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
 	. "github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // transactionalSamples has a message of each kind, with every field set.

@@ -14,10 +14,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 var archiving = LogOptions{SegmentBytes: 12 << 10, Durable: true, Archive: true}

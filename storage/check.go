@@ -7,10 +7,10 @@ import (
 	"path"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
-	"github.com/millrace-mq/millrace/internal/format/redo"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"

@@ -9,7 +9,7 @@ import (
 	"io/fs"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
 )

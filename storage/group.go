@@ -7,7 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/format/redo"
+	"github.com/millrace-mq/millrace/storage/redo"
 )
 
 // groupFlusher makes a group of logs durable with one flush of the journal. Two workers take turns: while one runs the

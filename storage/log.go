@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/format/ends"
-	"github.com/millrace-mq/millrace/internal/format/redo"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/ends"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

@@ -10,9 +10,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/testenv/soak"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // TestRetentionLeavesNoOrphanAfterPowerLoss: what retention removes is off the disk after the next start,

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/storage/spread"
+	"github.com/millrace-mq/millrace/storage/spread"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

@@ -8,7 +8,7 @@ import (
 	"io/fs"
 	"path"
 
-	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"

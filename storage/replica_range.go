@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"sort"
 
-	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
+	"github.com/millrace-mq/millrace/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage/index"
 )
 

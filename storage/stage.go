@@ -3,7 +3,7 @@ package storage
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/format/redo"
+	"github.com/millrace-mq/millrace/storage/redo"
 )
 
 // Stage is Append for a caller that appends to many logs, or beside many other callers, before it acknowledges

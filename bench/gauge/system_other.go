@@ -10,7 +10,7 @@ import (
 	"os"
 	"runtime"
 
-	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/platform"
 )
 
 func openExecutable() (*os.File, error) {

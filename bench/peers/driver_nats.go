@@ -9,7 +9,7 @@ import (
 	natsclient "github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/millrace-mq/millrace/internal/testenv/freeport"
+	"github.com/millrace-mq/millrace/test/testenv/freeport"
 )
 
 // subjects drives JetStream with a stream for each topic, and a subject for each type of event.

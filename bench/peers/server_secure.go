@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // user is the name with which clients log in.

@@ -1,9 +1,9 @@
 package auth
 
 import (
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // An ACL is a rule that was made through Kafka's API, and names Kafka's operations instead of millrace's rights. The

@@ -3,9 +3,9 @@ package auth
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // MayCertify reports whether the user, a gateway, may log in a client as another user because of its certificate. A

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/base/hostaddr"
+	"github.com/millrace-mq/millrace/internal/hostaddr"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 

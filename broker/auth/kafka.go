@@ -1,9 +1,9 @@
 package auth
 
 import (
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // Operations returns which of Kafka's operations the user may perform on a resource, with the mark access.KafkaACL. It

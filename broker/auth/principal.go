@@ -3,8 +3,8 @@ package auth
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // CertificateRevocation returns the rule that revokes a certificate, or nil. It also applies to admins. A pattern never

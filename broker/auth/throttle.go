@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/hostaddr"
+	"github.com/millrace-mq/millrace/internal/hostaddr"
 )
 
 // The failed attempts allowed per address: a burst, and one more per interval.

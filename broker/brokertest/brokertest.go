@@ -29,10 +29,10 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/internal/node"
-	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv/freeport"
 )
 
 // patience is how long things that must happen may take on a busy machine.

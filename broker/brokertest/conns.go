@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 
-	"github.com/millrace-mq/millrace/internal/broker/poll"
+	"github.com/millrace-mq/millrace/broker/server/poll"
 )
 
 // Client opens a client that is closed when the test ends, before the broker. It waits up to 15 s for a restarting

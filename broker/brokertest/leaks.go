@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/coordinator"
+	"github.com/millrace-mq/millrace/broker/group/coordinator"
+	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/storage"
 )
 

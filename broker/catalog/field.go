@@ -3,9 +3,9 @@ package catalog
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // namedSettings counts the first rows of settings.Topic, which have a field of their own in Settings.

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // Settings are the complete settings of a topic.

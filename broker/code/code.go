@@ -9,9 +9,9 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 const envPrefix = "MILLRACE_"

@@ -1,6 +1,6 @@
 package config
 
-import "github.com/millrace-mq/millrace/internal/base/parse"
+import "github.com/millrace-mq/millrace/internal/parse"
 
 // Nearest returns the name that word was most likely meant to be, or "". That is the name with the fewest inserted,
 // removed or replaced bytes, at most two and fewer than half of the word. A word without a dot is also compared with

@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/parse"
 )
 
 type unit struct {

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/broker/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 )
 
 // Security holds the keys auth and tls.*, and the listen.* keys that control access.

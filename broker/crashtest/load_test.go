@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // TestEveryJobIsDoneOnceByAnyNumberOfWorkers is the accounting of undisturbed load: 1,000 jobs behind

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/testenv/soak"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // disturb does one random thing.

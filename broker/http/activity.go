@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/base/safetext"
-	"github.com/millrace-mq/millrace/internal/broker/monitor"
-	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/broker/monitor"
+	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // seriesOfActivity is the most series that the figures of one queue have.

@@ -2,7 +2,7 @@ package http
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition"
 )
 
 // backlogRow is the backlog of the topics of a row that set max_backlog.

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/broker/monitor"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/monitor"
 )
 
 // diskPatience is how long a scrape waits for a call to the disk.

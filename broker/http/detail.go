@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/coordinator"
-	"github.com/millrace-mq/millrace/internal/base/safetext"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
-	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/broker/group/coordinator"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
+	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // This file collects the metrics of individual topics, groups and queues for one scrape of /metrics. A series is one

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	status "github.com/millrace-mq/millrace/internal/broker/health"
-	"github.com/millrace-mq/millrace/internal/broker/monitor"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	status "github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/monitor"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 const maxBeat = status.MaxBeat

@@ -14,13 +14,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/coordinator"
+	"github.com/millrace-mq/millrace/broker/group/coordinator"
+	status "github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/server"
-	status "github.com/millrace-mq/millrace/internal/broker/health"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // sick is a broker in memory with a server in front of it that may say of itself what the test wants.

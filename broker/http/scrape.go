@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/auth/expiry"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/broker/process"
-	"github.com/millrace-mq/millrace/internal/broker/expiry"
-	"github.com/millrace-mq/millrace/internal/broker/monitor"
 )
 
 // scrape is the state of one response of /metrics. It is reused for later ones.

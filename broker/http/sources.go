@@ -3,12 +3,12 @@ package http
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/process"
-	"github.com/millrace-mq/millrace/internal/base/bit"
-	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // sources has the source of each family that is not a value of STATS. A test checks that every family is one or the

@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestAppendsThatTheDiskRefusesAreLoggedAndReported(t *testing.T) {

@@ -11,9 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/metrics/promtest"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/promtest"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 func TestTableFollowsTheRulesOfPrometheus(t *testing.T) {

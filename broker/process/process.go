@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/platform"
 )
 
 // Start is the approximate start time of the process.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // This file implements Config.Latest: a new message replaces (supersedes) the waiting messages that have the same key

@@ -3,8 +3,8 @@ package queue
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // This file keeps jobs with workers that could not reach the broker. If the broker was down, Prolong gives them time

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // pieceState is the state of a piece's messages. Several states can be combined into a mask for searching.

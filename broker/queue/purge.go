@@ -3,8 +3,8 @@ package queue
 import (
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // ReasonPurged is the reason that Purge records.

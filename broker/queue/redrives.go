@@ -3,8 +3,8 @@ package queue
 import (
 	"strconv"
 
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // With Config.Latest, a redriven message must not run if a newer message has replaced its original. The newer one may

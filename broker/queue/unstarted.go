@@ -3,8 +3,8 @@ package queue
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // maxLost limits the ranges of lost leases that a queue remembers for ReleaseAfter. At the limit, the older half is

@@ -8,14 +8,14 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/broker/server/operator"
-	"github.com/millrace-mq/millrace/internal/message/cronwire"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/cronwire"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // invalidConfig is a process whose configuration file cannot be reloaded.

@@ -6,11 +6,11 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/forward"
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/broker/server/forward"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/operation"
 )
 
 const (

@@ -4,9 +4,9 @@ import (
 	"maps"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 )
 
 // maxBound limits the unused bindings of a connection. Each counts once, and once more for each partition end.

@@ -6,10 +6,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/forward"
-	"github.com/millrace-mq/millrace/internal/broker/leadercall"
-	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
+	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 )
 
 func resumedServer() *Server {

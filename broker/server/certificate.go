@@ -4,7 +4,7 @@ import (
 	"crypto/tls"
 	"net"
 
-	"github.com/millrace-mq/millrace/internal/broker/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 )
 
 // monitorCertificates sets up the checks of client certificates when the server starts. It parses the rules that turn a

@@ -3,8 +3,8 @@ package server
 import (
 	"math"
 
-	"github.com/millrace-mq/millrace/internal/base/memlimit"
-	"github.com/millrace-mq/millrace/internal/broker/clientmem"
+	"github.com/millrace-mq/millrace/broker/memory/clientmem"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )

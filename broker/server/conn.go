@@ -14,9 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/gate"
+	"github.com/millrace-mq/millrace/broker/server/poll"
 	"github.com/millrace-mq/millrace/broker/server/socket"
-	"github.com/millrace-mq/millrace/internal/base/handshake"
-	"github.com/millrace-mq/millrace/internal/broker/poll"
+	"github.com/millrace-mq/millrace/internal/handshake"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -6,9 +6,9 @@ import (
 	"net"
 	"strconv"
 
+	"github.com/millrace-mq/millrace/broker/partition/reading"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
-	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
+	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/index"

@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/nodeop"
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/nodeop"
+	"github.com/millrace-mq/millrace/protocol/operation"
 )
 
 // request is one REQUEST frame while it is handled.

@@ -5,9 +5,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/operation"
 )
 
 // TestDispatchServesOrRefusesEveryOpcode compares dispatch with the one table of opcodes.

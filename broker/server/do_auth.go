@@ -5,8 +5,8 @@ import (
 	"net/netip"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/authn"
 )
 
 // errUnconfirmedLogin replaces a refusal by a node that may have missed a new user, password or token. Clients take

@@ -9,10 +9,10 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/coordinator"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
-	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/broker/group/coordinator"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/commits"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

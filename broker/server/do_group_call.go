@@ -2,12 +2,12 @@ package server
 
 import (
 	"github.com/millrace-mq/millrace/broker/group"
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/broker/sharegroup"
-	"github.com/millrace-mq/millrace/internal/message/kafkawire"
-	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/broker/group/sharegroup"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // maxGroupPartsBytes bounds the groupParts of all connections.

@@ -3,7 +3,7 @@ package server
 import (
 	"math/rand/v2"
 
-	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

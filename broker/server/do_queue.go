@@ -4,10 +4,10 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/message/queueing"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // doQueueSubscribe makes the connection a consumer of a queue.

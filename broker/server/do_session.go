@@ -4,14 +4,14 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/quota"
-	"github.com/millrace-mq/millrace/internal/broker/forward"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/message/flow"
-	"github.com/millrace-mq/millrace/internal/message/txn"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/txn"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // doHello serves HELLO, the first request of a connection. It checks the protocol version, records which features the

@@ -7,8 +7,8 @@ import (
 	"math"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/base/humanize"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

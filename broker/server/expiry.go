@@ -3,7 +3,7 @@ package server
 import (
 	"crypto/x509"
 
-	"github.com/millrace-mq/millrace/internal/broker/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/expiry"
 )
 
 // newExpiryTracker returns the tracker that warns of tokens and certificates that are in use and about to expire.

@@ -11,15 +11,15 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/gate"
-	"github.com/millrace-mq/millrace/internal/broker/forward"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/nodeop"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/nodeop"
+	"github.com/millrace-mq/millrace/protocol/operation"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // ServeForwarded serves a connection that another node of the cluster opened for one of its clients. The caller has

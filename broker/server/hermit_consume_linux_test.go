@@ -9,8 +9,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 func TestHermitHalfClosedConsumerGetsNewMessagesUntilItLeaves(t *testing.T) {

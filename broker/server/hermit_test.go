@@ -13,8 +13,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func produceHello(topic string, part uint32) protocol.LegacyHello {

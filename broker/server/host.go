@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/broker/server/socket"
-	"github.com/millrace-mq/millrace/internal/broker/inproc"
 )
 
 // findHost returns the client's address for access rules that name hosts. The result is invalid if the peer is a proxy

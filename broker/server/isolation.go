@@ -2,10 +2,10 @@ package server
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/partition/reading"
-	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 )
 

@@ -8,12 +8,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/partition/retention"
-	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/txn"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/txn"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestLastCountsTheMessagesThatAReaderGets(t *testing.T) {

@@ -9,15 +9,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/dedupe"
+	"github.com/millrace-mq/millrace/broker/memory/budget"
+	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/internal/message/kafkawire"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/message/txn"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/txn"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestIsolationStreamWaitsForTheOutcome(t *testing.T) {

@@ -2,8 +2,8 @@ package server
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkabatch"
 )
 
 // keepsKafka reports whether a topic may store the batches of Kafka producers unchanged. Such a batch keeps the

@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
-	kbt "github.com/millrace-mq/millrace/internal/protocol/kafkabatch/kafkabatchtest"
-	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkabatch"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	kbt "github.com/millrace-mq/millrace/test/kafkabatchtest"
+	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
 
 // publishKafka publishes texts(0, 60, size) in frames of ten records: one for each codec, a plain one and an LZ4 one.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // checkKeys refuses verified frames in which a client that predates key_hash has placed a key by xxh64

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/handshake"
-	"github.com/millrace-mq/millrace/internal/broker/inproc"
-	"github.com/millrace-mq/millrace/internal/broker/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
+	"github.com/millrace-mq/millrace/broker/server/inproc"
+	"github.com/millrace-mq/millrace/internal/handshake"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/poll"
+	"github.com/millrace-mq/millrace/broker/server/poll"
 	"github.com/millrace-mq/millrace/storage"
 )
 

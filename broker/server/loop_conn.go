@@ -3,7 +3,7 @@ package server
 import (
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/broker/poll"
+	"github.com/millrace-mq/millrace/broker/server/poll"
 )
 
 const (

@@ -5,12 +5,12 @@ import (
 	"context"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/monitor"
+	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/gate"
-	"github.com/millrace-mq/millrace/internal/broker/forward"
-	"github.com/millrace-mq/millrace/internal/broker/monitor"
-	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 type monitorHandle = monitor.Handle // an alias, so that the embedded field is not exported

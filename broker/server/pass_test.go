@@ -3,9 +3,9 @@ package server_test
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestLoopRefusesABadRedriveWithoutTheOtherRunsOfItsPass(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/message/queueing"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func poolSubscription(id uint32, consumer uint64, s ...protocol.Setting) *protocol.PoolSubscribe {

@@ -3,10 +3,10 @@ package server
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/clusterapi"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // mayRedrive refuses messages for one queue only, unless the user may take the dead letters of that topic. The right to

@@ -3,10 +3,10 @@ package server
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // withKnownSettings adapts a reply that contains settings to the client's features, because an older client cannot

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func connectAnnouncing(t *testing.T, b *brokertest.Broker, features uint64) (p *peer, offered uint64) {

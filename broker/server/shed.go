@@ -3,12 +3,12 @@ package server
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
-	"github.com/millrace-mq/millrace/internal/broker/forward"
-	"github.com/millrace-mq/millrace/internal/broker/service"
-	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/broker/server/forward"
+	"github.com/millrace-mq/millrace/broker/server/service"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 )
 
 // A node that is cut off from the cluster, or whose disk hangs, is unfit and sheds its clients. It closes their

@@ -1,9 +1,9 @@
 package server
 
 import (
-	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // mayContinueTransaction requires the right to write on the ID of a run's transaction. The run does not name that ID,

@@ -8,12 +8,12 @@ import (
 	"net"
 	"syscall"
 
+	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/server/inproc"
+	"github.com/millrace-mq/millrace/broker/server/poll"
 	"github.com/millrace-mq/millrace/broker/server/socket"
-	"github.com/millrace-mq/millrace/internal/base/handshake"
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
-	"github.com/millrace-mq/millrace/internal/broker/clientcert"
-	"github.com/millrace-mq/millrace/internal/broker/inproc"
-	"github.com/millrace-mq/millrace/internal/broker/poll"
+	"github.com/millrace-mq/millrace/internal/handshake"
+	"github.com/millrace-mq/millrace/internal/tlsio"
 )
 
 // encrypts reports whether the server uses TLS and the connection comes from the network.

@@ -3,7 +3,7 @@ package wait
 import (
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // Pool is a set of items with pending work. Filled is signalled when an item is added.

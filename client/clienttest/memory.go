@@ -7,8 +7,8 @@ import (
 	"net"
 	"sync"
 
-	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -7,7 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -7,7 +7,7 @@ import (
 	"database/sql"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/client/recordjson"
+	"github.com/millrace-mq/millrace/client/recordjson"
 )
 
 // A refused row holds back the later rows with its key. Those are not marked in the table, so they continue by

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/client/recordjson"
+	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

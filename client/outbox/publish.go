@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
 )
 
 // roundTime ends a round early. The rows of one key take a round trip each, and new rows of other keys wait meanwhile.

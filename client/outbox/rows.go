@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client/recordjson"
+	"github.com/millrace-mq/millrace/client/recordjson"
 )
 
 // This file has the relay's SQL. No statement locks a row for longer than it runs.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
 
 // aclCluster is three nodes with the admin root and the topic orders. Clients use one node, from 127.0.0.1.

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/internal/netutil"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // launchSecured starts a broker that requires TLS, a client certificate and a login.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // Advice concerns queues, filters or flows if it is in one of these files, or names one of these commands.
@@ -23,9 +23,9 @@ var (
 		`broker/(cluster_node_)?(subscription|filter)`,
 		`client/(emit|filter|flow|job|purge|queue|redrive|rewind)`,
 		`cmd/millrace/(consume/queue|dlq|jobs|queues/|subs/|rewind|internal/(jobstatus/|cmdutil/matchflag))`,
-		`internal/api/(deadletter/|httpapi/filters)`,
-		`internal/broker/partition/(backlog|filter|flows/|operator|rewind)`,
-		`internal/message/(activity/|flow/|jobtrack/cancelled|queueing/backfill|settingrules/(queue|filter|start|revision))`,
+		`broker/api/(deadletter/|httpapi/filters)`,
+		`broker/partition/(backlog|filter|flows/|operator|rewind)`,
+		`protocol/(activity/|flow/|jobtrack/cancelled|queueing/backfill|settingrules/(queue|filter|start|revision))`,
 	}, "|") + `)`)
 	queueCommands = regexp.MustCompile(`millrace (dlq|jobs|queues) `)
 )

@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/testenv/behavior"
+	"github.com/millrace-mq/millrace/test/testenv/behavior"
 )
 
 func (cliDriver) EnsureTopic(ctx context.Context, e behavior.Endpoint, topic string, s behavior.TopicSettings) error {

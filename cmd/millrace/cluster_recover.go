@@ -11,10 +11,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/serve"
+	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

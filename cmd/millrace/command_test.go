@@ -14,7 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/serve"
+	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 )
 
 // outcome is the exit code and output of a command.

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/consume"
 	"github.com/millrace-mq/millrace/cmd/millrace/contexts"
+	"github.com/millrace-mq/millrace/cmd/millrace/definitions"
 	"github.com/millrace-mq/millrace/cmd/millrace/generate"
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
@@ -18,11 +19,10 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/nc"
 	"github.com/millrace-mq/millrace/cmd/millrace/operate"
 	"github.com/millrace-mq/millrace/cmd/millrace/replay"
+	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/cmd/millrace/subs"
 	"github.com/millrace-mq/millrace/cmd/millrace/top"
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
-	"github.com/millrace-mq/millrace/internal/serve"
-	"github.com/millrace-mq/millrace/internal/serve/definitions"
 )
 
 // commands is the command table: it drives the parser, help, docs/reference/cli.md and the tests. To add a command,
@@ -51,7 +51,7 @@ import (
 // in the form that -o asks for; c.StartProgress reports on stderr; verb.WithClient connects; cli.Usagef and
 // cli.WithCode return errors that carry an exit code. Package verb has what commands share: connections, settings,
 // confirmation, advice. Commands about the program itself (config, version) have a file here. server and dev are in
-// internal/serve, because the gateway's program runs a node too.
+// cmd/millrace/serve, because the gateway's program runs a node too.
 var commands = []cli.Command{
 	serve.Server(readBuild(), nil),
 	serve.Dev(readBuild()),

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // revisionFlag is the value of --revision, a number that the user gives to a version of a schedule's definition, so

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // withTwoServices runs a test in which the queues billing and mailer of the topic orders have three dead letters each.

@@ -8,11 +8,11 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/api/httpapi"
+	"github.com/millrace-mq/millrace/broker/api/setting"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/api/httpapi"
-	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

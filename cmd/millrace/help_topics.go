@@ -2,7 +2,7 @@ package main
 
 import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/parse"
 )
 
 // helpTopics are the help topics that apply to several commands.

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"io"
 
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

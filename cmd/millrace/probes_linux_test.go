@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/testenv/freeport"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/test/testenv/freeport"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 func TestABrokerWithABrokenLogRevokesAndRecordsIt(t *testing.T) {

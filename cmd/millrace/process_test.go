@@ -20,9 +20,9 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
-	"github.com/millrace-mq/millrace/internal/testenv/freeport"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/freeport"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 const (

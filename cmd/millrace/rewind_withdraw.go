@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestSchemaSetChecksRecentMessagesFirst(t *testing.T) {

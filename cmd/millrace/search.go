@@ -7,14 +7,14 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/api/jobs"
+	"github.com/millrace-mq/millrace/broker/api/lookup"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/api/jobs"
-	"github.com/millrace-mq/millrace/internal/api/lookup"
-	"github.com/millrace-mq/millrace/internal/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

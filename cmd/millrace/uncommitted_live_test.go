@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestCommandsExplainUncommittedMessagesAndDoNotCountThem(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"io"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/serve"
+	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 )
 
 // Set by the linker (make build); a build without it asks the build info.

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/base/netutil"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/internal/netutil"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // addLoadBalancer starts HAProxy at the site's address. It checks /readyz for the HTTP API, and only connects to the

@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/tlstest"
+	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/tlstest"
 )
 
 const (

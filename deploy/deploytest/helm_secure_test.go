@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // prepareRelease runs cluster prepare, and returns its directory and the content of its Secrets.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/base/releases"
+	"github.com/millrace-mq/millrace/internal/releases"
 )
 
 // An upgrade that reuses the values of the newest release's chart renders what one with today's defaults does. Helm keeps the

@@ -15,7 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // The two releases that make kubernetes-test builds. Each has a directory in builds with bin, deploy and image.tar.

@@ -12,9 +12,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/docstest"
-	"github.com/millrace-mq/millrace/internal/testenv/postgres"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/test/docstest"
+	"github.com/millrace-mq/millrace/test/testenv/postgres"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // scenarioTimeout ends a scenario that hangs, so that its log is shown.

@@ -23,9 +23,9 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/outbox"
-	"github.com/millrace-mq/millrace/internal/testenv/postgres"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/postgres"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // This file compares the outbox with River, a job queue in PostgreSQL. Run it with make outbox-bench.

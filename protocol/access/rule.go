@@ -7,7 +7,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/millrace-mq/millrace/internal/base/hostaddr"
+	"github.com/millrace-mq/millrace/internal/hostaddr"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

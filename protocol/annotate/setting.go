@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // filterField describes the filter of a queue among its settings. The tables of settings have only numbers.

@@ -5,8 +5,8 @@
 package latest
 
 import (
-	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
 // Range is the part of the log that one round covers.

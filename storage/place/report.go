@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/humanize"
+	"github.com/millrace-mq/millrace/internal/humanize"
 )
 
 // QuarantineDir is where a log keeps truncated bytes and unusable files.

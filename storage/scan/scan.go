@@ -6,8 +6,8 @@ package scan
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/format/framescan"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/framescan"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/storage/window"

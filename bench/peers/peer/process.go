@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
-	"github.com/millrace-mq/millrace/internal/testenv/freeport"
+	"github.com/millrace-mq/millrace/test/testenv/freeport"
 )
 
 // Process is a broker with its child and auxiliary processes.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 var costTable = ScaleTable{"nodes | partitions | creating them | idle CPU, of a core | peak memory | descriptors | sent by an idle node | " +

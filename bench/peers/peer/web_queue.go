@@ -10,7 +10,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // This file uses a queue with net/http, through the broker's HTTP API or through the SQS gateway.

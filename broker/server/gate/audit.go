@@ -3,14 +3,14 @@ package gate
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/broker/guard"
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/operation"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // Audited returns whether a successful request is audited, and as which kind. operates means that it changed how the

@@ -6,12 +6,12 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/guard"
-	"github.com/millrace-mq/millrace/internal/broker/clientcert"
-	"github.com/millrace-mq/millrace/internal/broker/loginlimit"
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
+	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
+	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 

@@ -1,9 +1,9 @@
 package gate
 
 import (
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/operation"
 )
 
 // checks authorizes the arguments of the operations whose row says operation.Custom.

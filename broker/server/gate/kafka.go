@@ -3,9 +3,9 @@ package gate
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // allowedAsOperation reports whether a rule that was made as a Kafka ACL allows r. Kafka's operations are finer than

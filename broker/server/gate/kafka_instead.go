@@ -1,9 +1,9 @@
 package gate
 
 import (
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // allowedInstead reports whether a rule that was made as a Kafka ACL allows r, although the user lacks the right. For

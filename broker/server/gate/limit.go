@@ -3,8 +3,8 @@ package gate
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/broker/guard"
-	"github.com/millrace-mq/millrace/internal/broker/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
+	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
 )
 
 // limitedSite is a Site whose listener has its own limiter.

@@ -3,9 +3,9 @@ package gate
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // checkTxnAdd requires the right to write to each topic. An open transaction can delay a topic's retention.

@@ -4,9 +4,9 @@
 package operator
 
 import (
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/operation"
 )
 
 // Process is the process around a server. Safe for concurrent use; none of its methods waits for a client.

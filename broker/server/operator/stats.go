@@ -4,7 +4,7 @@ import (
 	"os"
 
 	"github.com/millrace-mq/millrace/broker/process"
-	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
+	"github.com/millrace-mq/millrace/storage/diskwatch"
 )
 
 // writeFromDisk calls f whenever the socket is writable, until f returns true. f reads a file, and so may never return

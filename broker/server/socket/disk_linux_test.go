@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/poll"
+	"github.com/millrace-mq/millrace/broker/server/poll"
 )
 
 func TestCloseDoesNotWaitForTheDisk(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
-	"github.com/millrace-mq/millrace/internal/broker/poll"
+	"github.com/millrace-mq/millrace/broker/server/poll"
+	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

@@ -1,8 +1,8 @@
 package group
 
 import (
-	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
 // maxBatchBytes bounds the decompressed size of a batch with more than one record. The broker applies the same limit

@@ -3,7 +3,7 @@ package group
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // Hooks are called in order, one at a time, on a goroutine that exists while calls are queued. They cannot be called

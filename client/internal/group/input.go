@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // Input is the records of one partition that the open transaction of a transactional producer has consumed, from any

@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Transact commits offset in the transaction that send performs. From then on, only explicit commits count for the

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // pool shares a consumer's window among its partitions. It lives in the client because the partitions may be on

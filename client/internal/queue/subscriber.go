@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // This file connects and subscribes a consumer, at the start and after a lost connection.

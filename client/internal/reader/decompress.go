@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/base/invariants"
+	"github.com/millrace-mq/millrace/internal/invariants"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

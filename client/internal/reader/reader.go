@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
 var errMissing = errors.New("the records are missing")

@@ -5,8 +5,8 @@ import (
 	"io"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
 // A topic with many partitions has a few records in each frame, so the work for each frame dominates a catch-up. This

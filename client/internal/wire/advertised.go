@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // This file learns the nodes of a cluster, and connects to their advertised addresses.

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // Alarm is a timer that fires at the earliest of the times requested with At.

@@ -6,7 +6,7 @@ import (
 	"io"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/base/invariants"
+	"github.com/millrace-mq/millrace/internal/invariants"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

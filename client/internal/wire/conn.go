@@ -12,12 +12,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/protocol/authn"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/netutil"
+	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/authn"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // A run is a producer's batches for one partition that are sent and acknowledged together; see Run. A connection drains

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"net"
 
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
-	"github.com/millrace-mq/millrace/internal/protocol/authn"
+	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/authn"
 )
 
 // Credentials configure authentication and encryption. The functions are called for each connection, so that

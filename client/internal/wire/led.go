@@ -3,8 +3,8 @@ package wire
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // Led lists the partitions of a topic that a node can serve.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // Pauses between attempts to reach a node at its advertised address. They double from retryNodeLow.

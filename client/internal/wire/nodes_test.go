@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 func advertising(addrs ...string) (list []clusterinfo.RouteNode) {

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/handshake"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
+	"github.com/millrace-mq/millrace/internal/handshake"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -19,8 +19,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/invariants"
-	"github.com/millrace-mq/millrace/internal/protocol/authn"
+	"github.com/millrace-mq/millrace/internal/invariants"
+	"github.com/millrace-mq/millrace/protocol/authn"
 )
 
 // Config configures the connections of a Peer.

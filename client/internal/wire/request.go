@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/binding"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/operation"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // refusalWait is how long a call still waits when the cause of its context says that a refusal is on its way.

@@ -1,9 +1,9 @@
 package wire
 
 import (
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Transact sends an encoded transaction, and returns the call of its last part. The parts are queued together, and

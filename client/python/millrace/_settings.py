@@ -1,4 +1,4 @@
-# Code generated from internal/protocol/settings by make generate. DO NOT EDIT.
+# Code generated from protocol/settings by make generate. DO NOT EDIT.
 
 DURATION_SETTINGS = {
     "visibility",

@@ -1,4 +1,4 @@
-"""Calls the client for internal/testenv/behavior/sdk_driver_test.go, which describes the protocol."""
+"""Calls the client for test/testenv/behavior/sdk_driver_test.go, which describes the protocol."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-// Calls the client for internal/testenv/behavior/sdk_driver_test.go, which describes the protocol.
+// Calls the client for test/testenv/behavior/sdk_driver_test.go, which describes the protocol.
 import { once } from 'node:events';
 import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { createInterface, type Interface } from 'node:readline';

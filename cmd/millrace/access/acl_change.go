@@ -8,10 +8,10 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/hostaddr"
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
+	"github.com/millrace-mq/millrace/internal/hostaddr"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // anyHost is the host of a rule that has none.

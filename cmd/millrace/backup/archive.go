@@ -11,9 +11,9 @@ import (
 	"io"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
-	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 )
 
 // writer writes an archive: head, files, contents.

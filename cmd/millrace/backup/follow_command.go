@@ -12,11 +12,11 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/logqueue"
-	"github.com/millrace-mq/millrace/internal/base/memlimit"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
-	"github.com/millrace-mq/millrace/internal/serve"
+	"github.com/millrace-mq/millrace/cmd/millrace/serve"
+	"github.com/millrace-mq/millrace/internal/logqueue"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 )
 
 const followHelp = "# Continuous backups\n" +

@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
-	"github.com/millrace-mq/millrace/internal/base/logqueue"
-	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/bit"
+	"github.com/millrace-mq/millrace/internal/logqueue"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 )
 
 // followMetrics are those of a continuous backup.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // keepPruning deletes expired chains at once and then regularly, until ctx ends. It does so every checkEvery, or more

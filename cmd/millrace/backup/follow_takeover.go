@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
 // A clone of a data directory or a cluster has the ID of its original. So a backup also records where it runs and

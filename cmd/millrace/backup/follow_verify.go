@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 )
 
 // longestReadBack bounds the time that a round adds for reading back a long copy.

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/millrace-mq/millrace/internal/broker/backupfile"
-	"github.com/millrace-mq/millrace/internal/format/framescan"
+	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/framescan"
 	"github.com/millrace-mq/millrace/storage/window"
 )
 

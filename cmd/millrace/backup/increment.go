@@ -13,12 +13,12 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/millrace-mq/millrace/broker/auth/guard"
+	"github.com/millrace-mq/millrace/broker/backup/backupfile"
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/guard"
-	"github.com/millrace-mq/millrace/internal/broker/backupfile"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
-	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/window"
 )
 

@@ -13,21 +13,21 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/backup/backupfile"
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/cluster"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/releases"
-	"github.com/millrace-mq/millrace/internal/broker/backupfile"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/format/nodefile"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
 
 func TestAnArchiveHasTheLevelOfItsCluster(t *testing.T) {
@@ -232,7 +232,7 @@ func TestABackupAsksAgainForTheLevelAndWarnsIfItMustAssumeOne(t *testing.T) {
 	})
 }
 
-// The fixture is a backup of the topic compacted in internal/compat/testdata/batches.tar.gz, which has Kafka frames.
+// The fixture is a backup of the topic compacted in test/compat/testdata/batches.tar.gz, which has Kafka frames.
 func TestArchiveOfFormat4IsRestored(t *testing.T) {
 	archive, err := os.ReadFile("testdata/format4.tar")
 	require.NoError(t, err)
@@ -243,7 +243,7 @@ func TestArchiveOfFormat4IsRestored(t *testing.T) {
 	require.EqualValues(t, 80, r.Partitions[0].End)
 }
 
-// The fixture is a backup of the topic t in internal/broker/partition/integrationtest/testdata/steps.tar.gz.
+// The fixture is a backup of the topic t in broker/partition/integrationtest/testdata/steps.tar.gz.
 func TestArchiveOfFormat5IsRestored(t *testing.T) {
 	archive, err := os.ReadFile("testdata/format5.tar")
 	require.NoError(t, err)

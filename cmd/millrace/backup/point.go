@@ -12,12 +12,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/auth/guard"
+	"github.com/millrace-mq/millrace/broker/backup/backupfile"
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/parse"
-	"github.com/millrace-mq/millrace/internal/broker/backupfile"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/internal/parse"
 )
 
 const storeHelp = "# Restoring from a continuous backup\n" +

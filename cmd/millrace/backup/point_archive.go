@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/backup/backupfile"
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
-	"github.com/millrace-mq/millrace/internal/broker/backupfile"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
 const prepareStore = `millrace produce orders hi -q; rm -rf store; millrace backup data --follow store -q & follower=$!

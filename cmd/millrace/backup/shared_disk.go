@@ -5,9 +5,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/platform"
-	"github.com/millrace-mq/millrace/internal/base/safetext"
-	"github.com/millrace-mq/millrace/internal/storage/spread"
+	"github.com/millrace-mq/millrace/internal/platform"
+	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/storage/spread"
 )
 
 // spreadIfShared returns a writer that flushes in steps if w is a file on the file system of dataDir, and otherwise w.

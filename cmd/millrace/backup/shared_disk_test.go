@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/storage/spread"
+	"github.com/millrace-mq/millrace/storage/spread"
 )
 
 func TestOnlyAnArchiveOnTheBrokersDiskIsFlushedInSteps(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"io"
 	"os"
 
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

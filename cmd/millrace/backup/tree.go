@@ -5,9 +5,9 @@ import (
 	"errors"
 	"path"
 
+	"github.com/millrace-mq/millrace/broker/auth/guard"
+	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/guard"
-	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )

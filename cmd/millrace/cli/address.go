@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
+	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
 // WithDefaultPort adds the broker's default port to a host name or IP address that has no port. Anything else is

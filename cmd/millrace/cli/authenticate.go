@@ -5,9 +5,9 @@ import (
 	"net"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/base/textfile"
-	"github.com/millrace-mq/millrace/internal/protocol/authn"
+	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/authn"
 )
 
 // Authenticate logs in with the credentials of the flags, on a connection from Dial that has sent HELLO. answers

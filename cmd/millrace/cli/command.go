@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/internal/base/flagcheck"
-	"github.com/millrace-mq/millrace/internal/base/humanize"
-	"github.com/millrace-mq/millrace/internal/base/logqueue"
+	"github.com/millrace-mq/millrace/internal/flagcheck"
+	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/logqueue"
 )
 
 // Command is one row of the command table.

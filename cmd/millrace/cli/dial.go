@@ -8,8 +8,8 @@ import (
 	"os"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/base/netutil"
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/netutil"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // Dial connects to the broker without a client, for commands that speak the protocol directly. It uses TLS if the

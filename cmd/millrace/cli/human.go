@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/humanize"
+	"github.com/millrace-mq/millrace/internal/humanize"
 )
 
 // ByteSize is a number of bytes: 1.2 MiB in text output, a plain number in JSON and CSV.

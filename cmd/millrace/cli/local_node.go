@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
+	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
 // installedConfig is the configuration file of a node that was installed as a service.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/base/netutil"
+	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
 func TestAdminSocketIsUsedOnlyIfNothingElseIsMeant(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"flag"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // login holds the authentication and TLS flags. Secrets are read from files, because others can see command lines and

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/parse"
-	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/parse"
+	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // progressMode is the flag --progress.

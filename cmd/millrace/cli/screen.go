@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // Screen is a terminal in full-screen mode.

@@ -5,7 +5,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // sharedWriter serializes the writes of several goroutines.

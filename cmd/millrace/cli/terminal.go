@@ -4,7 +4,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // IsTerminal reports whether a stream of the command is a terminal.

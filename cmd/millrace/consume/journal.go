@@ -5,7 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/systemd"
-	"github.com/millrace-mq/millrace/internal/base/logqueue"
+	"github.com/millrace-mq/millrace/internal/logqueue"
 )
 
 // printsToJournal reports whether standard output and the log both lead to journald. The output of --exec commands can

@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // This file hands messages to the program behind a pipe one at a time, so that only those that it has read are acked or

@@ -12,7 +12,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/format/redo"
+	"github.com/millrace-mq/millrace/storage/redo"
 )
 
 // Options specify what Dump shows.

@@ -5,9 +5,9 @@ import (
 	"io"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/txnstate"
-	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // outcomes tells which transactional messages of a segment are not known to be committed. It reads the segment once, when

@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/pcap"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
-	"github.com/millrace-mq/millrace/internal/base/humanize"
+	"github.com/millrace-mq/millrace/internal/humanize"
 )
 
 const (

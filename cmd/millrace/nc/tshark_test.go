@@ -18,9 +18,9 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
-	"github.com/millrace-mq/millrace/internal/base/lz4"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/internal/lz4"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // readWithTshark exports a session. The result runs tshark with the dissector on it, and returns the fields of the

@@ -6,7 +6,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // Pace limits the average rate per second over a whole task, and catches up after delays.

@@ -10,15 +10,15 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
-	"github.com/millrace-mq/millrace/internal/api/deadletter"
-	"github.com/millrace-mq/millrace/internal/api/manage"
-	"github.com/millrace-mq/millrace/internal/client/recordjson"
-	"github.com/millrace-mq/millrace/internal/message/jobtrack"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobtrack"
 )
 
 // ListDead prints at most most dead letters of the topic c.Args[0]; 0 = all.

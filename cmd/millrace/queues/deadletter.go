@@ -5,12 +5,12 @@ import (
 	"regexp"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/api/deadletter"
-	"github.com/millrace-mq/millrace/internal/api/manage"
-	"github.com/millrace-mq/millrace/internal/base/safetext"
-	"github.com/millrace-mq/millrace/internal/message/jobtrack"
+	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobtrack"
 )
 
 // DeadFilter chooses dead letters.

@@ -6,7 +6,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/platform"
 )
 
 // ToJournal reports whether journald reads what is written to a file: JOURNAL_STREAM names its device and inode

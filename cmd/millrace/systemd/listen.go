@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/platform"
 )
 
 // firstDescriptor is the number of the first socket that is passed (SD_LISTEN_FDS_START).

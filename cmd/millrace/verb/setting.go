@@ -9,12 +9,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/api/setting"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
-	"github.com/millrace-mq/millrace/internal/api/setting"
-	"github.com/millrace-mq/millrace/internal/base/parse"
-	"github.com/millrace-mq/millrace/internal/protocol/settings"
+	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // LevelNames are the levels that a topic can have.

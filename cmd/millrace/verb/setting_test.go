@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/setting"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

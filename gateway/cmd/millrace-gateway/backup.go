@@ -7,10 +7,10 @@ import (
 
 	_ "golang.org/x/crypto/x509roots/fallback" // the image has no certificate authorities
 
+	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/backup"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/gateway/internal/s3store"
-	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
 // backupCommands are those of millrace that take a store. Here it can be in S3, whose SDK the broker does not link.

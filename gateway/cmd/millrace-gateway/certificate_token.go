@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 

@@ -14,11 +14,11 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	brokerhttp "github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/node"
+	"github.com/millrace-mq/millrace/broker/node/api"
 	brokerserver "github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/node"
-	"github.com/millrace-mq/millrace/internal/node/api"
 )
 
 // healthPort is where millrace dev, too, serves health and metrics.

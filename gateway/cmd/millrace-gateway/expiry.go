@@ -8,11 +8,11 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 	brokerhttp "github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/textfile"
-	"github.com/millrace-mq/millrace/internal/broker/expiry"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // sources lists the certificates and authorities that the gateway uses, toward its clients and toward the broker, so

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/testenv/system"
-	"github.com/millrace-mq/millrace/internal/testenv/tlstest"
+	"github.com/millrace-mq/millrace/test/testenv/system"
+	"github.com/millrace-mq/millrace/test/testenv/tlstest"
 )
 
 func TestTheGatewayReportsItsCertificate(t *testing.T) {

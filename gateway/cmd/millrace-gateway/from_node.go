@@ -5,8 +5,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/serve"
+	"github.com/millrace-mq/millrace/cmd/millrace/serve"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // This file implements --from-node, with which one command line suits every node of every deployment.

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // configureFromNode configures the gateway of a node with --from-node and further flags.

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/textfile"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/internal/textfile"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 func TestGatewayExplainsWhyItCannotStart(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 )
 
 func TestMemoryLimitIsBelowTwiceTheBudgetUnlessMoreIsNeeded(t *testing.T) {

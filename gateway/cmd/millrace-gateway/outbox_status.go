@@ -12,8 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/client/outbox"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/bit"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/bit"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // outboxStatus serves the health check and the metrics of a relay.

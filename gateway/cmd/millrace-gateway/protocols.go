@@ -10,13 +10,13 @@ import (
 	"net"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/api/httplimit"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/gateway/internal/kafka"
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
-	"github.com/millrace-mq/millrace/internal/api/httplimit"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
+	"github.com/millrace-mq/millrace/internal/netutil"
+	"github.com/millrace-mq/millrace/internal/tlsio"
 )
 
 // protocol is a kind of listener. Its name is that of the flag with its address, of its key in the port file, and of

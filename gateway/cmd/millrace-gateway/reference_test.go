@@ -16,9 +16,9 @@ import (
 
 	"github.com/millrace-mq/millrace/client/outbox"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
-	"github.com/millrace-mq/millrace/internal/testenv/tlstest"
-	"github.com/millrace-mq/millrace/protocol/wiretest"
+	"github.com/millrace-mq/millrace/test/testenv/system"
+	"github.com/millrace-mq/millrace/test/testenv/tlstest"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 // TestGatewayReferenceIsCurrent builds the page from the program's help and a scrape. With -update it writes the page.

@@ -6,14 +6,14 @@ import (
 	"log/slog"
 	"slices"
 
+	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/base/textfile"
-	"github.com/millrace-mq/millrace/internal/broker/expiry"
-	"github.com/millrace-mq/millrace/internal/node"
-	"github.com/millrace-mq/millrace/internal/serve"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // statusFlag replaces the gateway's --http, which is the node's here.

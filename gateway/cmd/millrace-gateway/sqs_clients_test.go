@@ -20,8 +20,8 @@ import (
 	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	wire "github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 var celeryTasks = flag.Int("celery-tasks", 0, "run the test of Celery on three nodes with this many tasks")

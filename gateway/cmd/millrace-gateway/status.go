@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/internal/base/logqueue"
-	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/logqueue"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 )
 
 // probeAge is how long a probe of the broker may take, and how long its result is used.

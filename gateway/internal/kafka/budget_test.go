@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	core "github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestAFullMemoryBudgetOfTheBrokerRefusesNewTopicsAndGroups(t *testing.T) {

@@ -3,7 +3,7 @@ package kafka
 import (
 	"net"
 
-	"github.com/millrace-mq/millrace/internal/broker/clientmem"
+	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 )
 
 func (s *Server) clients() *clientmem.Budget { return s.config.Broker.Clients() }

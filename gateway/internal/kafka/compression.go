@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message/rpc"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // This file decides how converted batches are stored (docs/design/gateway.md#converted-batches).

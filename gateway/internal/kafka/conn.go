@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/millrace-mq/millrace/broker/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
 )
 
 // A partition remembers the sequence numbers of a limited number of producers, and evicts the one idle longest when it

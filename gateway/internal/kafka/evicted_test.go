@@ -8,9 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/millrace-mq/millrace/broker/dedupe"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // startWithOneProducer starts a broker whose topic orders has a place for one producer. displace stores one message of a

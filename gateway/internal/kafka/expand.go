@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
+	"github.com/millrace-mq/millrace/protocol/kafkabatch"
 )
 
 // codec is the compression of a Kafka batch.

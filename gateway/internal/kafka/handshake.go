@@ -4,8 +4,8 @@ import (
 	"crypto/tls"
 	"net"
 
-	"github.com/millrace-mq/millrace/internal/base/handshake"
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
+	"github.com/millrace-mq/millrace/internal/handshake"
+	"github.com/millrace-mq/millrace/internal/tlsio"
 )
 
 // The expensive steps of new connections wait until the process has time for them, so that attached clients go first.

@@ -5,9 +5,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
-	"github.com/millrace-mq/millrace/internal/message/kafkawire"
-	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkabatch"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
 // What a native record has no field for is stored in up to two headers after the producer's own, in this order. Package

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/internal/message/kafkawire"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
 // This file finds or creates the members of Kafka's consumer protocol (KIP-848), in which heartbeats carry the

@@ -6,7 +6,7 @@ import (
 
 	pierrec "github.com/pierrec/lz4/v4"
 
-	"github.com/millrace-mq/millrace/internal/base/lz4"
+	"github.com/millrace-mq/millrace/internal/lz4"
 )
 
 const (

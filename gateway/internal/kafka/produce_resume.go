@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/broker/api/native"
 )
 
 // A writer is a connection's state for one partition to which it publishes (see partitionWriter). This file tracks how

@@ -15,13 +15,13 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/cmd/millrace/backup"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/compat"
-	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/test/compat"
+	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
-// requireStoredShareGroup checks what share_round in internal/compat/testdata/make-data.sh stored.
+// requireStoredShareGroup checks what share_round in test/compat/testdata/make-data.sh stored.
 func requireStoredShareGroup(t *testing.T, e *env) {
 	for group, want := range map[string]map[string]string{
 		"unused": {"share.delivery.count.limit": "3"},
@@ -71,7 +71,7 @@ func TestShareGroupOfTheReleaseOpensWhole(t *testing.T) {
 // unpackStored returns the directory of a release's archive, and sets the time to one second after it was written.
 func unpackStored(t *testing.T, r compat.Release, archive string) string {
 	dir := t.TempDir()
-	require.NoError(t, compat.Unpack("../../../internal/compat/testdata/"+r.Version+"/"+archive+".tar.gz", dir))
+	require.NoError(t, compat.Unpack("../../../test/compat/testdata/"+r.Version+"/"+archive+".tar.gz", dir))
 	text, err := os.ReadFile(filepath.Join(dir, "stopped"))
 	require.NoError(t, err)
 	stopped, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(text)))

@@ -6,8 +6,8 @@ import (
 	"maps"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // A share group is Kafka's form of a queue, and is stored as a millrace queue in each of its topics. A lane is a

@@ -8,10 +8,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
-	"github.com/millrace-mq/millrace/internal/testenv/waits"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/waits"
 )
 
 func TestShareConsumerWorksBesideABadNode(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/millrace-mq/millrace/internal/message/kafkawire"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
 var errShareGroup = refuse(kerr.GroupIDNotFound, "the group is a share group, not a consumer group")

@@ -3,8 +3,8 @@ package kafka
 import (
 	"cmp"
 
-	"github.com/millrace-mq/millrace/internal/message/queueing"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // Only the first record of a response may exceed its size or wait for memory. A partition whose record had no room

@@ -14,9 +14,9 @@ import (
 	franzscram "github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // sasl sends a message of a login. ok is false if it is refused or the connection is closed.

@@ -3,8 +3,8 @@ package kafka
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/message/kafkawire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
 // searchMemory is the bytes that a search reserves for its pages of timestamps.

@@ -12,8 +12,8 @@ import (
 	core "github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestATransactionAboveMaxBacklogCommitsAndTheNextOneWaits(t *testing.T) {

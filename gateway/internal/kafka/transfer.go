@@ -5,7 +5,7 @@ import (
 	"net"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
+	"github.com/millrace-mq/millrace/internal/tlsio"
 )
 
 // readSteps fills b from the client, and leaves c.reading armed. holds is as in deadline.transfer.

@@ -15,12 +15,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
-	kbt "github.com/millrace-mq/millrace/internal/protocol/kafkabatch/kafkabatchtest"
-	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkabatch"
+	kbt "github.com/millrace-mq/millrace/test/kafkabatchtest"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 var producerCodecs = map[codec]kgo.CompressionCodec{codecGzip: kgo.GzipCompression(), codecSnappy: kgo.SnappyCompression(),

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // kmsg omits the plain fields that a version lacks, but writes every tagged field that differs from its default, and

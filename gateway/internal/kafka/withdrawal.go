@@ -6,8 +6,8 @@ import (
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
 // A gateway that cannot serve withdraws while another one can: it resets its connections and all new ones. Clients and

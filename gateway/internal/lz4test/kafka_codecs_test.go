@@ -15,7 +15,7 @@ import (
 	pierrec "github.com/pierrec/lz4/v4"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
+	"github.com/millrace-mq/millrace/protocol/kafkabatch"
 )
 
 // libraryEncoder is one way in which Kafka's clients compress a batch.

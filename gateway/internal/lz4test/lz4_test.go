@@ -9,7 +9,7 @@ import (
 	pierrec "github.com/pierrec/lz4/v4"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/base/lz4"
+	"github.com/millrace-mq/millrace/internal/lz4"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

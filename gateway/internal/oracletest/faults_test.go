@@ -15,8 +15,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 var faults = flag.Bool("faults", false, "kill and freeze processes, which takes minutes")

@@ -16,8 +16,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/millrace-mq/millrace/internal/message/txncall"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 var onKafka = flag.Bool("kafka", false, "run TestFaultsUnderTransactions or a measurement on three nodes of Apache Kafka")

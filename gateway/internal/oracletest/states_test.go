@@ -13,9 +13,9 @@ import (
 
 	"github.com/millrace-mq/millrace/gateway/internal/kafka"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/memnet"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/memnet"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // This file sends each request of a transactional producer in each state of its ID.

@@ -12,10 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
-	"github.com/millrace-mq/millrace/internal/testenv/freeport"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
-	"github.com/millrace-mq/millrace/internal/testenv/tlstest"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/test/testenv/freeport"
+	"github.com/millrace-mq/millrace/test/testenv/system"
+	"github.com/millrace-mq/millrace/test/testenv/tlstest"
 )
 
 const password = "the password of every user"

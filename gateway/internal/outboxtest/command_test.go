@@ -15,8 +15,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/testenv/freeport"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/test/testenv/freeport"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 func writeFile(t *testing.T, text string) string {

@@ -21,9 +21,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/outbox"
-	"github.com/millrace-mq/millrace/internal/testenv/postgres"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/postgres"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // fixture is an outbox and a broker.

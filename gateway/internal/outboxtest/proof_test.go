@@ -19,8 +19,8 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/outbox"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 var faultRounds = flag.Int("rounds", 1, "how often TestCopyEqualsItsSourceAfterKills repeats its faults")

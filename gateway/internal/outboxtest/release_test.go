@@ -12,11 +12,11 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/outbox"
-	"github.com/millrace-mq/millrace/internal/compat"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/test/compat"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
-// The tables and rows are those of store_outbox in internal/compat/testdata/make-data.sh.
+// The tables and rows are those of store_outbox in test/compat/testdata/make-data.sh.
 func TestRowsOfTheReleaseArePublished(t *testing.T) {
 	system.DependOnSources()
 	for _, r := range compat.Releases {
@@ -25,7 +25,7 @@ func TestRowsOfTheReleaseArePublished(t *testing.T) {
 		}
 		t.Run(r.Version, func(t *testing.T) {
 			dir := t.TempDir()
-			require.NoError(t, compat.Unpack("../../../internal/compat/testdata/"+r.Version+"/outbox.tar.gz", dir))
+			require.NoError(t, compat.Unpack("../../../test/compat/testdata/"+r.Version+"/outbox.tar.gz", dir))
 			withEachDatabase(t, func(f *fixture) { f.publishStoredRows(dir) })
 		})
 	}

@@ -18,8 +18,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // useEndpoint leaves the SDK only static credentials and one endpoint, so that it contacts nothing else. It returns

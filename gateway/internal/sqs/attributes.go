@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/internal/message/settingrules"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // An SQS queue is a topic with a subscription (a millrace queue) named "sqs". Its attributes are stored as settings of

@@ -7,8 +7,8 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 
-	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
-	"github.com/millrace-mq/millrace/internal/testenv/waits"
+	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/waits"
 )
 
 func TestWorkersReceiveBesideABadNode(t *testing.T) {

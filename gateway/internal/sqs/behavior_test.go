@@ -17,13 +17,13 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 
+	"github.com/millrace-mq/millrace/broker/api/lease"
+	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/api/lease"
-	"github.com/millrace-mq/millrace/internal/node"
-	"github.com/millrace-mq/millrace/internal/testenv/behavior"
-	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/behavior"
+	"github.com/millrace-mq/millrace/test/testenv/memnet"
 )
 
 func TestBehaviorOverSQS(t *testing.T) {

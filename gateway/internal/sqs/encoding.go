@@ -9,7 +9,7 @@ import (
 	"slices"
 	"unicode/utf8"
 
-	"github.com/millrace-mq/millrace/internal/client/recordjson"
+	"github.com/millrace-mq/millrace/client/recordjson"
 )
 
 // maxFields bounds the values of a request before it is decoded, because each takes many times the memory of its text.

@@ -11,11 +11,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/api/httplimit"
+	"github.com/millrace-mq/millrace/broker/api/native"
+	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/api/httplimit"
-	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/broker/clientcert"
 )
 
 // maxRequestBytes has room for the largest message with every character escaped.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // minSecret is the length of the shortest secret. Anyone who sees one request can try secrets against its signature.

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/api/deadletter"
-	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -3,8 +3,8 @@ package sqs
 import (
 	"errors"
 
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // checkRights refuses a change of a queue's subscription that the user may not make, before the topic is touched.

@@ -13,12 +13,12 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/compat"
-	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/test/compat"
+	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
-// The queue is that of since030 in internal/compat/testdata/make-data.sh.
+// The queue is that of since030 in test/compat/testdata/make-data.sh.
 func TestQueueOfTheReleaseOpensWhole(t *testing.T) {
 	system.DependOnSources()
 	batchSizes := map[string]int{} // by archive: how many messages of one group a receive returns, of two
@@ -36,7 +36,7 @@ func TestQueueOfTheReleaseOpensWhole(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				dir := t.TempDir()
-				require.NoError(t, compat.Unpack("../../../internal/compat/testdata/"+name+".tar.gz", dir))
+				require.NoError(t, compat.Unpack("../../../test/compat/testdata/"+name+".tar.gz", dir))
 				read := func(file string) string {
 					return strings.TrimSpace(string(must(os.ReadFile(filepath.Join(dir, file)))))
 				}

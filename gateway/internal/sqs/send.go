@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
 )
 
 // groupSeparator precedes the hash of the group in a message ID that is scoped to it. No deduplication ID has one.

@@ -1,8 +1,8 @@
 package sqs
 
 import (
-	"github.com/millrace-mq/millrace/internal/base/hostaddr"
-	"github.com/millrace-mq/millrace/internal/broker/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
+	"github.com/millrace-mq/millrace/internal/hostaddr"
 )
 
 // smallBody is the memory that any request may take before it is verified. The limit on connections bounds the sum.

@@ -18,9 +18,9 @@ import (
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	"github.com/stretchr/testify/assert"
 
+	"github.com/millrace-mq/millrace/broker/api/httplimit"
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/internal/api/httplimit"
-	"github.com/millrace-mq/millrace/internal/broker/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
 )
 
 func TestGuessesAreBoundedAndValidClientsPass(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func TestDeletesPassWhileWaitingReceivesFillTheLimits(t *testing.T) {

@@ -1,10 +1,10 @@
 package upstream
 
 import (
-	"github.com/millrace-mq/millrace/internal/broker/clientcert"
-	"github.com/millrace-mq/millrace/internal/protocol/authn"
+	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/authn"
 )
 
 // ForwardCertificate tells the broker the client's certificate, if it has one. It precedes the login. The broker closes the

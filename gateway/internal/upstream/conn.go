@@ -12,13 +12,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/tlsio"
-	"github.com/millrace-mq/millrace/internal/broker/clientcert"
-	"github.com/millrace-mq/millrace/internal/broker/clientmem"
-	"github.com/millrace-mq/millrace/internal/message/accesswire"
-	"github.com/millrace-mq/millrace/internal/protocol/authn"
+	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/memory/clientmem"
+	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
+	"github.com/millrace-mq/millrace/protocol/authn"
 )
 
 const (

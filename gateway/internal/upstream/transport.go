@@ -5,7 +5,7 @@ import (
 	"net"
 	"net/netip"
 
-	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/broker/server/inproc"
 )
 
 // localAddr stands for the node of Config.Local. It has a port because the Go client requires one.

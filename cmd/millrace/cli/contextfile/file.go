@@ -21,8 +21,8 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/base/platform"
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/platform"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // Context describes how to connect to a broker. Empty fields are unset.

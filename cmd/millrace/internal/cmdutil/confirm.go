@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 )
 
 // This file ties a command that removes data to what its prompt has shown.

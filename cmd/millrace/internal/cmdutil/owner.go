@@ -4,8 +4,8 @@ import (
 	"os"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/base/platform"
-	"github.com/millrace-mq/millrace/internal/base/safetext"
+	"github.com/millrace-mq/millrace/internal/platform"
+	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // WarnOfOwner warns if root is about to write into another user's data directory, because that user's broker could not

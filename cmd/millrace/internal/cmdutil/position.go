@@ -3,8 +3,8 @@ package cmdutil
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

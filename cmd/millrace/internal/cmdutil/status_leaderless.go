@@ -3,8 +3,8 @@ package cmdutil
 import (
 	"context"
 
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/platform"
 )
 
 // liveGroups returns, by session ID, the process groups of those Unix sessions that still have a process. A signal can

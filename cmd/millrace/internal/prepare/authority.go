@@ -12,7 +12,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 const (

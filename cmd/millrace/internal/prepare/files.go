@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/base/platform"
-	"github.com/millrace-mq/millrace/internal/base/textfile"
+	"github.com/millrace-mq/millrace/internal/platform"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // fileSet collects the changes to a directory, so that nothing is written before all input has been checked. Only the

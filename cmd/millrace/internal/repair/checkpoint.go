@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	states "github.com/millrace-mq/millrace/internal/broker/partition"
+	states "github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

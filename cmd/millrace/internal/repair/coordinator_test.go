@@ -11,9 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
-	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // The coordinator loses the record that added one topic, so a commit would reach only the others.

@@ -3,7 +3,7 @@ package repair
 import (
 	"errors"
 
-	"github.com/millrace-mq/millrace/internal/format/redo"
+	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 

@@ -3,7 +3,7 @@ package repair
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // anyTopic stands for every topic in the advice after a loss in the coordinators.

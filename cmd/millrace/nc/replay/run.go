@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
+	"github.com/millrace-mq/millrace/protocol/binding"
 )
 
 // Options specify how a session is played.

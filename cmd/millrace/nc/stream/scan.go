@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/millrace-mq/millrace/internal/message/rpc"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // Piece is a frame, or bytes that are not a frame.

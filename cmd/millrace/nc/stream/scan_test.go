@@ -16,7 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
-	"github.com/millrace-mq/millrace/protocol/wiretest"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 func pieces(t testing.TB, r io.Reader) (list []Piece, skipped int64) {

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
-	"github.com/millrace-mq/millrace/internal/base/concurrent"
-	"github.com/millrace-mq/millrace/internal/base/netutil"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
 // maxConnections bounds the clients at one time; further ones wait in the kernel.

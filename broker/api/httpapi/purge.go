@@ -1,0 +1,19 @@
+package httpapi
+
+import "github.com/millrace-mq/millrace/broker/api/manage"
+
+type purgeResult struct {
+	Purged uint64 `json:"purged" doc:"The ready, leased and retrying messages that were settled."`
+	Held   uint64 `json:"behind_transaction,omitzero" doc:"Jobs that were kept, because they wait behind an open transaction."`
+}
+
+// purgeQueue discards a queue's unsettled messages. Jobs behind an open transaction are not purged, so the response
+// also says how many of those remain.
+func purgeQueue(a admin, in *queuePath) (purgeResult, error) {
+	n, err := a.PurgeSubscription(a.ctx, in.Topic, in.Queue)
+	if err != nil {
+		return purgeResult{}, err
+	}
+	held, _ := manage.HeldByTransactions(a.ctx, a.Client, in.Topic, in.Queue) // an error would hide that the purge has happened
+	return purgeResult{n, held.Messages}, nil
+}

@@ -1,0 +1,204 @@
+package jobs
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobtrack"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/match"
+)
+
+// StateFiltered selects the messages that a queue's filter kept out, which are otherwise not listed.
+const StateFiltered = "filtered"
+
+const (
+	// finishedWindow is the number of offsets that are examined at a time.
+	finishedWindow = 512
+	// longBacklog is the number of ready jobs in a partition from which a search skips them instead of examining each.
+	longBacklog = 10_000
+)
+
+// Budget bounds the work for one page of a search.
+type Budget struct {
+	Messages int
+	Bytes    int
+	Deadline time.Time
+}
+
+// Spend counts a message that was examined. r is nil if it was not read.
+func (b *Budget) Spend(r *client.Record) {
+	b.Messages--
+	if r != nil {
+		b.Bytes -= len(r.Key) + len(r.Value) + len(r.Headers)
+	}
+}
+
+// Spent reports whether the page must end.
+func (b *Budget) Spent() bool { return b.Messages <= 0 || b.Bytes <= 0 || time.Now().After(b.Deadline) }
+
+// FinishedSearch finds the finished jobs of a queue in one partition, from the highest offset down.
+//
+// A queue keeps no list of those jobs. So the search takes the offsets that PEEK does not list as unsettled, and looks up
+// how each has ended.
+type FinishedSearch struct {
+	Client       *client.Client
+	Topic, Queue string
+	Partition    uint32
+	State        string         // such as acked, or StateFiltered; "" = every state but that
+	Match        *match.Pattern // nil = any headers
+	Budget       *Budget
+
+	// The offsets in [Start, End) remain to be examined. Each lowers End.
+	Start, End uint64
+}
+
+// SkipBacklog lowers End to the last finished job, if a long backlog follows it. The queue's counts say how many jobs
+// above its floor have finished, so the unsettled ones are listed from there until the gaps between them add up to that
+// number. Jobs that finish meanwhile make gaps too, so as many of the newest jobs can be left out.
+func (s *FinishedSearch) SkipBacklog(ctx context.Context, p *protocol.SubscriptionPartition) error {
+	if p.Counts.Ready < longBacklog {
+		return nil
+	}
+	unsettled := p.Counts.Ready + p.Counts.Leased + p.Counts.Retrying
+	finished := max(p.End-p.Floor, unsettled) - unsettled
+	var listed uint64
+	for item, err := range s.Client.Peek(ctx, s.Topic, s.Partition, s.Queue, protocol.StateAny, p.Floor) {
+		if err != nil || listed == longBacklog {
+			return err
+		}
+		if gaps := item.Offset - p.Floor - listed; gaps >= finished {
+			s.End = min(s.End, item.Offset)
+			return nil
+		}
+		listed++
+	}
+	return nil
+}
+
+// Each calls take for the selected jobs, until it returns false or an error, or the budget is spent. It always examines
+// some offsets, so that every page makes progress. The record is valid during the call, and nil if it cannot be read.
+func (s *FinishedSearch) Each(ctx context.Context, take func(jobtrack.Status, *client.Record) (more bool, err error)) error {
+	for s.End > s.Start {
+		from := s.End - min(s.End-s.Start, finishedWindow)
+		settled, err := s.settledFrom(ctx, from)
+		if err != nil {
+			return err
+		}
+		for offsets := range slices.Chunk(settled, jobwire.MaxLookups) {
+			more, err := s.examine(ctx, offsets, take)
+			if !more || err != nil || s.Budget.Spent() {
+				return err
+			}
+		}
+		s.End = from
+		if s.Budget.Spent() {
+			break
+		}
+	}
+	return nil
+}
+
+// settledFrom returns the offsets in [from, End) that are not ready, leased or retrying, the highest first.
+func (s *FinishedSearch) settledFrom(ctx context.Context, from uint64) (settled []uint64, err error) {
+	unsettled := map[uint64]bool{}
+	for item, err := range s.Client.Peek(ctx, s.Topic, s.Partition, s.Queue, protocol.StateAny, from) {
+		if err != nil {
+			return nil, err
+		}
+		if item.Offset >= s.End {
+			break
+		}
+		unsettled[item.Offset] = true
+		s.Budget.Spend(nil)
+	}
+	for offset := s.End; offset > from; offset-- {
+		if !unsettled[offset-1] {
+			settled = append(settled, offset-1)
+		}
+	}
+	return settled, nil
+}
+
+// examine passes the selected jobs among some descending offsets to take, and lowers End past those that it has examined.
+func (s *FinishedSearch) examine(ctx context.Context, offsets []uint64, take func(jobtrack.Status, *client.Record) (bool, error)) (more bool, err error) {
+	matching, err := s.withHeaders(ctx, offsets)
+	if err != nil {
+		return false, err
+	}
+	statuses, err := s.lookUp(ctx, matching)
+	if err != nil {
+		return false, err
+	}
+	more = true
+	for _, status := range statuses {
+		err := deadletter.ReadAt(ctx, s.Client, s.Topic, s.Partition, []uint64{status.Offset}, func(_ int, r *client.Record) (err error) {
+			// If compaction has removed both the message and its outcome, there is nothing to show.
+			if r != nil || status.State != protocol.StateSettled {
+				more, err = take(status, r)
+			}
+			return err
+		})
+		s.End = status.Offset
+		if !more || err != nil {
+			return false, err
+		}
+	}
+	s.End = offsets[len(offsets)-1]
+	return true, nil
+}
+
+// withHeaders returns those of some descending offsets whose messages Match selects, and counts all against the budget.
+func (s *FinishedSearch) withHeaders(ctx context.Context, offsets []uint64) (matching []uint64, err error) {
+	if s.Match == nil {
+		s.Budget.Messages -= len(offsets)
+		return offsets, nil
+	}
+	ascending := slices.Sorted(slices.Values(offsets))
+	err = deadletter.ReadAt(ctx, s.Client, s.Topic, s.Partition, ascending, func(i int, r *client.Record) error {
+		s.Budget.Spend(r)
+		if r != nil && s.Match.Selects(r.Headers) {
+			matching = append(matching, ascending[i])
+		}
+		return nil
+	})
+	slices.Reverse(matching)
+	return matching, err
+}
+
+// lookUp returns the statuses of those jobs at some offsets that have ended in the selected state.
+func (s *FinishedSearch) lookUp(ctx context.Context, offsets []uint64) (statuses []jobtrack.Status, err error) {
+	if len(offsets) == 0 {
+		return nil, nil
+	}
+	request := jobwire.Lookups{Queue: jobwire.Queue{Partition: s.Partition, Name: s.Queue}, Search: jobwire.WithDetails}
+	for _, offset := range offsets {
+		request.Jobs = append(request.Jobs, jobwire.Selector{Offset: offset})
+	}
+	var reply jobwire.Findings
+	if err := s.Client.Ask(ctx, protocol.OpJobLookup, s.Topic, &request, &reply); err != nil {
+		return nil, err
+	}
+	for _, found := range reply.Jobs {
+		switch {
+		case found.Code == protocol.UnknownJob: // it was aborted, removed, or meant for another queue
+		case found.Code != protocol.OK:
+			return nil, fmt.Errorf("a job of %s/%d: %w", s.Topic, s.Partition, &protocol.Error{Code: found.Code, Detail: found.Error})
+		case s.selects(&found.Status):
+			statuses = append(statuses, jobtrack.Status{Topic: s.Topic, Queue: s.Queue, Partition: s.Partition, Finding: found})
+		}
+	}
+	return statuses, nil
+}
+
+func (s *FinishedSearch) selects(job *jobwire.Status) bool {
+	if job.Filtered() {
+		return s.State == StateFiltered
+	}
+	return jobwire.Ended(job.State) && (s.State == "" || s.State == job.State.String())
+}

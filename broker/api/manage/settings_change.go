@@ -1,0 +1,160 @@
+package manage
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+)
+
+// CheckSettingsChange validates a change of a topic's settings as the broker would, for a preview that sends no change.
+// have is the topic's current settings, and asked the changes.
+func CheckSettingsChange(name string, have, asked protocol.TopicSettings) error {
+	if err := protocol.ValidClientTopic(name); err != nil {
+		return err
+	}
+	was, _ := have.Get(protocol.SettingPartitions)
+	if n, ok := asked.Get(protocol.SettingPartitions); ok && n < was {
+		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("topic %s: the partition count cannot be lowered: %d to %d", name, was, n),
+			Hint: "to have fewer partitions, delete the topic and create it again"}
+	}
+	after, err := catalog.SettingsOf(asked, have)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(settingrules.CheckLags(after.List()), settingrules.CheckLimits(have, asked))
+}
+
+// Removal is what a change of settings removes from all partitions of a topic.
+type Removal struct {
+	settingrules.Removal
+	Compacts  bool // the topic becomes compacted
+	Uncounted int  // partitions whose figures are missing
+
+	ExpiredJobs uint64 // at most this many unfinished jobs are older than a lower ttl
+
+	topic  string
+	stored uint64 // the offsets that the topic has now
+}
+
+// PreviewSettingsChange asks what some changes remove from a described topic. It cannot fail: a partition that gives no answer
+// is Uncounted.
+func PreviewSettingsChange(ctx context.Context, cl *client.Client, info *protocol.TopicInfo, changes protocol.TopicSettings) Removal {
+	stricter := settingrules.StricterAfter(info.Settings, changes)
+	total := Removal{Compacts: stricter.Compaction, topic: info.Name}
+	for _, p := range info.Partitions {
+		total.stored += p.End - p.Start
+	}
+	if stricter.TTL {
+		ttl, _ := changes.Get(protocol.SettingTTL)
+		total.countExpiredJobs(ctx, cl, info, catalog.Millis(ttl))
+	}
+	if !stricter.Retention && !stricter.Archive {
+		return total
+	}
+	answers := make([]*settingrules.Removal, len(info.Partitions))
+	askEach(ctx, len(answers), func(ctx context.Context, i int) {
+		p := &info.Partitions[i]
+		if lacksLeader := p.State == protocol.PartitionFailed && p.End == 0; lacksLeader {
+			return
+		}
+		var answer settingrules.Removal
+		request := settingrules.RemovalQuery{Partition: uint32(i), Settings: changes}
+		if cl.Ask(ctx, protocol.OpRemovalPreview, info.Name, &request, &answer) == nil {
+			answers[i] = &answer
+		}
+	})
+	for _, answer := range answers {
+		total.add(answer)
+	}
+	total.Uncounted = min(total.Uncounted, len(info.Partitions)) // both counts may have missed a partition
+	return total
+}
+
+// countExpiredJobs counts the unfinished jobs of all queues that are older than ttl.
+func (r *Removal) countExpiredJobs(ctx context.Context, cl *client.Client, info *protocol.TopicInfo, ttl time.Duration) {
+	for listed, err := range cl.Subscriptions(ctx, info.Name) {
+		var queue protocol.SubscriptionInfo
+		if err == nil {
+			queue, err = cl.DescribeSubscription(ctx, info.Name, listed.Spec.Name) // a list lacks the partitions
+		}
+		if err != nil {
+			r.Uncounted = len(info.Partitions)
+			return
+		}
+		r.ExpiredJobs += unfinishedOlderThan(ctx, cl, info.Name, &queue, ttl)
+	}
+}
+
+// add adds what a change of settings would remove from one partition to the totals. p is nil if the partition gave no
+// answer, which counts as Uncounted.
+func (r *Removal) add(p *settingrules.Removal) {
+	if p == nil {
+		r.Uncounted++
+		return
+	}
+	r.Messages += p.Messages
+	r.Bytes += p.Bytes
+	r.ArchiveMessages += p.ArchiveMessages
+	r.ArchiveBytes += p.ArchiveBytes
+	r.Archives = r.Archives || p.Archives
+	r.Held = r.Held || p.Held
+	r.Gaps = r.Gaps || p.Gaps && p.Messages+p.ArchiveMessages > 0
+}
+
+// NeedsConsent reports whether the change may remove something that the topic has now.
+func (r *Removal) NeedsConsent() bool {
+	counted := r.Messages + r.ArchiveMessages + r.ExpiredJobs
+	return counted > 0 || r.Uncounted > 0 || r.Compacts && r.stored > 0
+}
+
+// AtMost reports whether fewer messages may be removed than are counted.
+func (r *Removal) AtMost() bool { return r.Held || r.Gaps }
+
+// Warnings describes the removal. There are none if the change removes nothing.
+func (r *Removal) Warnings() (list []string) {
+	if r.Messages > 0 {
+		format := "this change removes %s from %s"
+		if r.Archives {
+			format = "this change moves %s of %s to its archive"
+		}
+		text := fmt.Sprintf(format, r.amount(r.Messages, r.Bytes), r.topic)
+		if r.Held {
+			text += "; queues, transactions or delayed messages may hold some back"
+		}
+		list = append(list, text)
+	}
+	if r.ArchiveMessages > 0 {
+		list = append(list, fmt.Sprintf("this change removes %s from the archive of %s", r.amount(r.ArchiveMessages, r.ArchiveBytes), r.topic))
+	}
+	if r.ExpiredJobs > 0 {
+		list = append(list, fmt.Sprintf("this change expires up to %s of %s", humanize.Count(r.ExpiredJobs, "unfinished job"), r.topic))
+	}
+	if r.Uncounted > 0 {
+		list = append(list, fmt.Sprintf("this change may remove messages from %s of %s in which they could not be counted",
+			humanize.Count(r.Uncounted, "partition"), r.topic))
+	}
+	if r.Compacts {
+		text := fmt.Sprintf("after this change, %s keeps only the latest message of each key", r.topic)
+		if r.stored > 0 {
+			text += "; it has up to " + humanize.Count(r.stored, "message")
+		}
+		list = append(list, text)
+	}
+	return list
+}
+
+// amount formats a number of messages with their size, preceded by "up to" if the count is only an upper bound.
+func (r *Removal) amount(messages, bytes uint64) string {
+	text := fmt.Sprintf("%s (%s)", humanize.Count(messages, "message"), humanize.Size(int64(bytes)))
+	if r.AtMost() {
+		return "up to " + text
+	}
+	return text
+}

@@ -1,0 +1,26 @@
+package cluster
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+)
+
+func TestTheSourceOfARebuildHasEverythingThatIsCommitted(t *testing.T) {
+	p := &meta.Partition{Replicas: []meta.Replica{{ID: 1, Node: 1}, {ID: 2, Node: 2}, {ID: 3, Node: 3}}}
+	source := func(states ...clusterinfo.State) meta.Replica {
+		var v view
+		for i, state := range states {
+			v.Replicas = append(v.Replicas, replicaView{Node: p.Replicas[i].Node, State: state, Voter: true})
+		}
+		s := newSurvey()
+		s.views[v.ID] = v
+		return s.sourceFor(v.ID, p, 1)
+	}
+	require.Equal(t, p.Replicas[2], source(clusterinfo.Damaged, clusterinfo.InSync, clusterinfo.Leader))
+	require.Equal(t, p.Replicas[2], source(clusterinfo.Leader, clusterinfo.Behind, clusterinfo.InSync))
+	require.Zero(t, source(clusterinfo.Leader, clusterinfo.Behind, clusterinfo.Damaged))
+}

@@ -1,0 +1,96 @@
+package cluster
+
+import (
+	"errors"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/storage/sealed"
+	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/test/testenv/system"
+)
+
+func TestFoundingOfARecoveredClusterIsRead(t *testing.T) {
+	disk, err := vfs.OS(system.DependOnFixture(t, "testdata/recovered"))
+	require.NoError(t, err)
+	defer disk.Close()
+	self, f, err := readIdentity(disk)
+	require.NoError(t, err)
+	require.EqualValues(t, uint64(0xac93275e7c3ec1ad), f.peerID())
+	require.Equal(t, []uint64{0x8df9a6b061854b49}, f.superseded())
+	p := meta.New(f.Genesis).Topic("t").Partitions[0]
+	require.EqualValues(t, 1, p.Epoch)
+	require.Equal(t, self, p.Replicas[0].Node)
+	require.Greater(t, meta.FirstTerm(p.Replicas[0].ID), uint32(1024))
+}
+
+// identityOf returns a disk with the files NODE and CLUSTER of a fixture, each also as its previous copy.
+func identityOf(t *testing.T, fixture string) *vfs.Mem {
+	dir := system.DependOnFixture(t, "testdata/"+fixture)
+	disk := vfs.NewMem()
+	for _, name := range []string{"NODE", clusterFile} {
+		content, err := os.ReadFile(filepath.Join(dir, name))
+		require.NoError(t, err)
+		require.NoError(t, sealed.WriteFile(disk, name, content))
+		require.NoError(t, sealed.WriteFile(disk, name+".prev", content))
+	}
+	require.NoError(t, disk.SyncDir("."))
+	return disk
+}
+
+// The newest versions of CLUSTER that the releases 0.8.0 and 0.9.0 read.
+const newestOf080, newestOf090 = 5, 6
+
+func admits(disk vfs.FS, newest int) bool {
+	return sealed.EitherIsBelow(disk, clusterFile, clusterFileKind, newest+1)
+}
+
+func raiseMember(disk vfs.FS) error {
+	_, f, err := readIdentity(disk)
+	if err != nil {
+		return err
+	}
+	return f.raise(disk)
+}
+
+func TestACommandDoesNotRaiseAMemberOfAnOldCluster(t *testing.T) {
+	disk := identityOf(t, "level7")
+	require.ErrorIs(t, RaiseDirectory(disk), errOldMember)
+	require.True(t, admits(disk, newestOf080))
+	require.NoError(t, RaiseDirectory(identityOf(t, "level8")))
+}
+
+func TestFoundingOfEachLevelIsReadAndRaised(t *testing.T) {
+	for fixture, reached := range map[string]meta.Level{"upgraded": 5, "level6": 6, "level7": 7, "level8": 8, "level9": 9} {
+		disk := identityOf(t, fixture)
+		_, f, err := readIdentity(disk)
+		require.NoError(t, err)
+		require.Equal(t, reached, f.Reached)
+
+		require.NoError(t, raiseMember(disk))
+		_, f, err = readIdentity(disk)
+		require.NoError(t, err)
+		require.Equal(t, max(reached, meta.BaseLevel), f.Reached)
+		require.NoError(t, writeBootstrapState(disk, f))
+		require.False(t, admits(disk, newestOf080), fixture)
+		require.Equal(t, reached < 9, admits(disk, newestOf090), fixture)
+	}
+}
+
+func TestAPowerCutWhileRaisingIsMadeUpFor(t *testing.T) {
+	for step, done := 1, false; !done; step++ {
+		disk := identityOf(t, "level7")
+		done = raiseMember(vfs.Fault(disk, vfs.FailFrom(step, errors.New("power cut")))) == nil
+		for seed := range uint64(16) {
+			image := disk.Crash(rand.New(rand.NewPCG(seed, 1)))
+			require.False(t, done && admits(image, newestOf080), "step %d", step)
+			require.NoError(t, raiseMember(image))
+			require.False(t, admits(image, newestOf080), "step %d", step)
+		}
+	}
+}

@@ -1,0 +1,73 @@
+package health
+
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+)
+
+// Hold is a queue that is behind or a transaction that is old, and so holds back the retention or the compaction of its
+// topic. It travels between nodes as JSON.
+type Hold struct {
+	Topic       string `json:"topic"`
+	Name        []byte `json:"name"`                  // of the queue, or the transactional ID; it need not be UTF-8
+	Transaction bool   `json:"transaction,omitempty"` // otherwise a queue
+	Compaction  bool   `json:"compaction,omitempty"`  // otherwise retention
+	Flow        bool   `json:"flow,omitempty"`        // an open flow of the queue, and not its backlog
+	NoSpace     bool   `json:"no_space,omitempty"`    // the jobs of the queue have no disk space to end
+}
+
+// DescribeHolds words the notices that a queue or transaction keeps retention or compaction from working, up to
+// MaxNamed of them. named, namedQueue and namedID say which topics, queue names and transactional IDs the reader may
+// see. A last notice says that there are more; holds in hidden topics count for it only if whole says that the reader
+// may know about the whole broker.
+func DescribeHolds(holds []Hold, named, namedQueue, namedID func(string) bool, whole bool) (list []string) {
+	more := false
+	for _, h := range holds {
+		visible := named(h.Topic)
+		if !visible || len(list) == MaxNamed {
+			more = more || visible || whole
+			continue
+		}
+		list = append(list, h.describe(namedQueue, namedID))
+	}
+	if more {
+		list = append(list, "queues or transactions that are not shown hold back compaction or retention")
+	}
+	return list
+}
+
+// describe words the warning that a queue, flow or transaction keeps a topic's retention or compaction from working.
+// namedQueue and namedID say which names the reader may see.
+func (h *Hold) describe(namedQueue, namedID func(string) bool) string {
+	name, work := string(h.Name), "retention"
+	if h.Compaction {
+		work = "compaction"
+	}
+	if h.Transaction {
+		if !namedID(name) {
+			name = ""
+		}
+		return fmt.Sprintf("%s holds back the %s of topic %s; see millrace transactions ls --topic %s", activity.TransactionName(name), work, h.Topic, h.Topic)
+	}
+	queue, argument := "a queue", "QUEUE"
+	if namedQueue(name) {
+		queue, argument = "queue "+name, safetext.ShellWord(name)
+	}
+	if h.Flow {
+		return fmt.Sprintf("an open flow of %s is older than the retention of topic %s, which keeps its steps; "+
+			"cancel it, or redrive or drop its dead letters; see millrace topics show %s", queue, h.Topic, h.Topic)
+	}
+	var advice string
+	switch {
+	case h.NoSpace:
+		advice = "its jobs have no disk space to end, so add or free some"
+	case name == settingrules.DeadLetterQueue:
+		advice = fmt.Sprintf("redrive its letters, or discard them with: millrace queues purge %s %s", h.Topic, argument)
+	default:
+		advice = fmt.Sprintf("run its workers, or discard its jobs with: millrace queues purge %s %s; if it is abandoned: millrace queues rm %[1]s %[2]s", h.Topic, argument)
+	}
+	return fmt.Sprintf("%s holds back the %s of topic %s; %s; see millrace topics show %s", queue, work, h.Topic, advice, h.Topic)
+}

@@ -1,0 +1,162 @@
+package monitor
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
+)
+
+// Rights decide which names a diagnosis shows to a user.
+type Rights struct {
+	Readable func(topic string) bool // the user may read the topic, and so see its keys and errors
+	NamedID  func(id string) bool    // the user may describe the transactional ID
+}
+
+func noRights() Rights {
+	none := func(string) bool { return false }
+	return Rights{Readable: none, NamedID: none}
+}
+
+// Queue explains the backlog of one queue.
+func (m *Monitor) Queue(ctx context.Context, t *broker.Topic, name string, generation uint32, rights Rights) activity.Queue {
+	q := m.explain(ctx, []ref{{ID: queueID{t.ID(), generation}, Topic: t.Name(), Name: name}}, rights)[0]
+	q.Time = time.Unix(0, m.options.Broker.Now()).UTC()
+	return q
+}
+
+// QueueHistory returns the last hour of one queue.
+func (m *Monitor) QueueHistory(ctx context.Context, t *broker.Topic, generation uint32) activity.QueueHistory {
+	_, replies := m.askAll(ctx, &query{History: &queueID{t.ID(), generation}})
+	var list []history
+	for _, r := range replies {
+		list = append(list, r.History)
+	}
+	return activity.QueueHistory{Points: join(list, m.completeSlot())}
+}
+
+// completeSlot returns the newest time slot that a history may show. In a cluster it lags by the longest time that a
+// sample may take, so that the last point does not lack a slower node's part.
+func (m *Monitor) completeSlot() slot {
+	now := time.Unix(0, m.options.Broker.Now())
+	if m.options.Cluster != nil {
+		now = now.Add(-maxPatience)
+	}
+	return slotOf(now)
+}
+
+// Exported returns the figures of the queues whose metrics this node exports. Those are the queues of the topics whose
+// first available partition this node leads, so that each queue is exported by only one node of a cluster.
+func (m *Monitor) Exported(ctx context.Context, topics []*broker.Topic) []activity.NamedQueue {
+	var refs []ref
+	for _, t := range topics {
+		first := uint64(0)
+		for i := 0; first == 0 && i < len(t.Partitions()); i++ {
+			first = m.leaderOf(t, t.Partitions()[i])
+		}
+		if first == m.self() {
+			generations := clusterapi.Of(m.options.Broker).Generations(t.ID())
+			for _, name := range slices.Sorted(maps.Keys(generations)) {
+				refs = append(refs, ref{queueID{t.ID(), generations[name]}, t.Name(), name})
+			}
+		}
+	}
+	return m.explainNamed(ctx, refs, noRights())
+}
+
+// explainNamed is explain that returns only the figures of each queue, with its name and urgency.
+func (m *Monitor) explainNamed(ctx context.Context, refs []ref, rights Rights) []activity.NamedQueue {
+	list := make([]activity.NamedQueue, len(refs))
+	for i, q := range m.explain(ctx, refs, rights) {
+		list[i] = activity.NamedQueue{Topic: refs[i].Topic, Name: refs[i].Name, Urgency: q.Urgency(), Figures: q.Figures}
+	}
+	return list
+}
+
+// leaderOf returns the node that leads a partition, or 0 if the partition is unavailable.
+func (m *Monitor) leaderOf(t *broker.Topic, p *broker.Partition) uint64 {
+	switch {
+	case m.options.Cluster != nil:
+		return leader(m.options.Cluster, t.ID(), p.Number())
+	case partition.Of(p).PartLog().Unavailable() != nil:
+		return 0
+	}
+	return standalone
+}
+
+// Stale reports whether this node belongs to a cluster and reaches no metadata leader, so that what it knows may be out
+// of date.
+func (m *Monitor) Stale() bool {
+	return m.options.Cluster != nil && m.options.Cluster.MetaLeader() == 0
+}
+
+// Outage returns the unavailable partitions of a topic. A node without a metadata leader reports none: it may be the one
+// that is cut off, and its clients should fail over instead of settling for a part.
+func (m *Monitor) Outage(t *broker.Topic) activity.Outage {
+	outage, cluster := activity.Outage{Topic: t.Name(), Code: protocol.NoQuorum.Name(), Detail: "no leader; see millrace cluster status"}, m.options.Cluster
+	if m.Stale() {
+		return outage
+	}
+	for _, p := range t.Partitions() {
+		if m.leaderOf(t, p) != 0 {
+			continue
+		}
+		// On a standalone broker, the error of the first unavailable partition gives the cause.
+		if err := partition.Of(p).PartLog().Unavailable(); err != nil && cluster == nil && outage.Partitions == nil {
+			outage.Code, outage.Detail = broker.CodeOf(err).Code.Name(), broker.CodeOf(err).Detail
+		}
+		outage.Partitions = append(outage.Partitions, p.Number())
+	}
+	return outage
+}
+
+// explain diagnoses any number of queues. It sends one query to each of their leaders, sums the readings of each queue,
+// and hides what the user may not see.
+func (m *Monitor) explain(ctx context.Context, refs []ref, rights Rights) []activity.Queue {
+	type share struct {
+		query
+		// refs has, for each reading in the query, the index of its queue in the argument refs.
+		refs []int
+	}
+	shares := map[uint64]*share{}
+	sums, coverage := make([]activity.Reading, len(refs)), make([]activity.Coverage, len(refs))
+	for i, r := range refs {
+		t, err := m.options.Broker.Topic(r.Topic)
+		if err != nil { // deleted meanwhile
+			continue
+		}
+		for node, led := range m.byLeader(t, &coverage[i]) {
+			if shares[node] == nil {
+				shares[node] = new(share)
+			}
+			s := shares[node]
+			s.refs, s.Readings = append(s.refs, i), append(s.Readings, queuePart{r, led})
+		}
+	}
+	nodes := slices.Sorted(maps.Keys(shares))
+	for n, r := range m.ask(ctx, nodes, func(node uint64) *query { return &shares[node].query }) {
+		s := shares[nodes[n]]
+		for k, i := range s.refs {
+			if r.err == nil && k < len(r.Readings) {
+				sums[i].Add(&r.Readings[k])
+			}
+		}
+	}
+	list := make([]activity.Queue, len(refs))
+	for i := range list {
+		sums[i].Transaction.HideID(rights.NamedID)
+		of := activity.Subject{Topic: refs[i].Topic, Queue: refs[i].Name, Readable: rights.Readable(refs[i].Topic)}
+		of.Refusal, of.LetterRefusal = m.refusals.Last(health.QueueKey(refs[i].ID))
+		of.Refusal.HideDetail(rights.Readable)
+		of.LetterRefusal.HideDetail(rights.Readable)
+		list[i] = activity.Explain(&sums[i], coverage[i], of)
+	}
+	return list
+}

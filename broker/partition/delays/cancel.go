@@ -1,0 +1,132 @@
+package delays
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/ids"
+	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+)
+
+// Cancel cancels a delayed batch and waits for the commit.
+func (s *Service) Cancel(ctx context.Context, index uint64) (bool, error) {
+	return s.reschedule(ctx, protocol.CancelRecord{Index: index}, false)
+}
+
+// CancelAndFreeIDs is Cancel that also forgets the IDs of the batch, even if it was cancelled before.
+func (s *Service) CancelAndFreeIDs(ctx context.Context, index uint64) (bool, error) {
+	return s.reschedule(ctx, protocol.CancelRecord{Index: index}, true)
+}
+
+// Move changes when a delayed batch is due and waits for the commit.
+func (s *Service) Move(ctx context.Context, index uint64, due int64) (bool, error) {
+	now := s.log.Node.Now()
+	if last := now + int64(protocol.MaxDelay); due > last || due < 0 {
+		return false, &protocol.Error{Code: protocol.TooLarge, Detail: "delay of a message: due in ns since 1970", Actual: uint64(due), Limit: uint64(last), Setting: "delay"}
+	}
+	return s.reschedule(ctx, protocol.CancelRecord{Index: index, Due: uint64(max(due, now))}, false)
+}
+
+// reschedule cancels a delayed batch, or moves it to r.Due if that is not 0, and waits for the commit. It reports false
+// if the ticket is no longer waiting. With freeIDs, the IDs of the cancelled messages may be published again, even if
+// they were cancelled earlier.
+func (s *Service) reschedule(ctx context.Context, r protocol.CancelRecord, freeIDs bool) (bool, error) {
+	st, err := s.host.OpenAvailableForChange()
+	if err != nil {
+		return false, err
+	}
+	if !st.Delays().ApplyCancel(&r) && !(freeIDs && st.IDs().Table.HoldsCancelled(r.Index)) {
+		st.Unlock()
+		return false, nil
+	}
+	var key []byte
+	if freeIDs {
+		key = []byte(ids.FreeKey)
+	}
+	index, err := st.AppendCancels(key, r)
+	// Cancel the IDs only now. A failed append restores the delays, but not the IDs.
+	if err == nil && r.Due == 0 {
+		st.IDs().Table.Cancel(r.Index, freeIDs)
+	}
+	st.Unlock()
+	if err != nil {
+		return false, err
+	}
+	return true, s.log.WaitDurable(ctx, index)
+}
+
+// CancelOne cancels the message of a delayed batch whose ID has that jobwire.HashID, and waits for the commit. It
+// reports false if the batch is not waiting. The others keep their ticket: the batch is relocated without the message.
+//
+// Errors: protocol.UnknownJob if the batch does not have the message; those of the log.
+func (s *Service) CancelOne(ctx context.Context, ticket, idHash uint64) (bool, error) {
+	st, err := s.host.OpenAvailableForChange()
+	if err != nil {
+		return false, err
+	}
+	t, state, found := st.Delays().Get(ticket)
+	if !found || state != schedule.Pending {
+		st.Unlock()
+		return false, nil
+	}
+	record, id, err := s.recordWithout(t, idHash)
+	if err == nil && record == nil { // it is the batch's only message
+		st.Unlock()
+		return s.Cancel(ctx, ticket)
+	}
+	if err == nil {
+		t.Size = uint32(len(record))
+		t.Carried, err = st.AppendReplacement(ticket, record)
+	}
+	if err != nil {
+		st.Unlock()
+		return false, err
+	}
+	st.Delays().Add(t)
+	marked, err := st.AppendIDMark(id, ticket)
+	st.Unlock()
+	if err != nil {
+		return true, err
+	}
+	return true, s.log.WaitDurable(ctx, max(t.Carried, marked))
+}
+
+// recordWithout cancels one message of a delayed batch: it returns a SCHEDULE record for the same ticket without the
+// message whose ID has that hash, or nil if no other message is left. It also returns that ID.
+func (s *Service) recordWithout(t schedule.Ticket, idHash uint64) (record, cancelledID []byte, err error) {
+	frames := s.log.Storage.FrameReader()
+	defer frames.Close()
+	f, err := logread.Scheduled(frames, t)
+	if err != nil {
+		return nil, nil, s.log.At(err)
+	}
+	rest := protocol.Batch{Prelude: f.Prelude()}
+	rest.Prelude.Layout, rest.Prelude.Codec = protocol.LayoutPlain, 0
+	records := protocol.Records(f)
+	for records.Next() {
+		r := &records.Record
+		if id, has := r.Headers.Get(protocol.IDHeader); has && jobwire.HashID(id) == idHash {
+			cancelledID = bytes.Clone(id)
+		} else if err := rest.Add(r.Key, r.Value, r.Headers); err != nil {
+			return nil, nil, err
+		}
+	}
+	switch {
+	case records.Err() != nil:
+		return nil, nil, records.Err()
+	case cancelledID == nil:
+		return nil, nil, &protocol.Error{Code: protocol.UnknownJob, Detail: fmt.Sprintf("%s/%d#%d has no message with that ID", s.log.Topic.Name(), s.log.Number, t.Index)}
+	case rest.Len() == 0:
+		return nil, cancelledID, nil
+	}
+	record, err = protocol.AppendSchedule(nil, protocol.AppendLike(nil, rest.Seal(), f))
+	if err != nil {
+		return nil, nil, err
+	}
+	record, err = protocol.AppendCarried(nil, record, t.Index, uint64(t.Due))
+	return record, cancelledID, err
+}

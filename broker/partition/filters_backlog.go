@@ -1,0 +1,239 @@
+package partition
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/broker/partition/filters"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/protocol/binding"
+)
+
+// This file applies a queue's filter to the jobs that entered before it was set; see filters.Backlog. That takes the same
+// FILTER records as for new messages, about ranges that the queue already has, so statuses and traces need nothing else.
+
+// backlogIsDue reports whether the queue may have waiting jobs that its filter does not take.
+func (q *queueState) backlogIsDue() bool {
+	base, end := q.backlog.Due(q.machine.End())
+	return base < end
+}
+
+// NextInBacklog passes over the settled messages, so that they are not read at all.
+func (st *state) NextInBacklog(generation uint32) (from, end uint64, due bool) {
+	q := st.queues[generation]
+	q.extend(st.part.tracker.Stable().Offset)
+	base, end := q.backlog.Due(q.machine.End())
+	if base >= end {
+		return 0, 0, false
+	}
+	from = q.firstUnsettled(base, end)
+	q.backlog.Examined(base, from)
+	return from, end, true
+}
+
+// firstUnsettled returns the first unsettled offset in [from, end), or end.
+func (q *queueState) firstUnsettled(from, end uint64) uint64 {
+	unsettled, _ := q.machine.Peek(protocol.StateAny, from, 1, nil)
+	if len(unsettled) == 0 {
+		return end
+	}
+	return min(unsettled[0].Offset, end)
+}
+
+func (st *state) LogBacklog(generation uint32, step *filters.BacklogStep) (more bool) {
+	q := st.queues[generation]
+	if q.canApply(step) {
+		q.endUnmatched(step)
+	}
+	return q.backlogIsDue()
+}
+
+// canApply reports whether a step, which was read without the lock, is still valid: the queue was not rewound, and has
+// the same pattern.
+func (q *queueState) canApply(step *filters.BacklogStep) bool {
+	_, to := step.Range()
+	return to <= q.machine.End() && step.UsesPatternOf(&q.filter)
+}
+
+// endUnmatched ends the waiting jobs of a step that do not match, encodes the FILTER record, and returns their number.
+// Running jobs may finish.
+func (q *queueState) endUnmatched(step *filters.BacklogStep) uint64 {
+	waiting, running := q.jobsIn(step.Range())
+	decisions := step.Decisions()
+	for _, offset := range running {
+		if decisions.Filtered(offset) {
+			q.backlog.Watch(offset)
+		}
+	}
+	q.backlog.Examined(step.Range())
+	record, filtered := step.Record(waiting)
+	if filtered == 0 {
+		return 0
+	}
+	// ended leaves out jobs that are dying again. The others had entered the queue, so its account needs an end for them.
+	_, ended := q.applyFilter(&record, q.part.partLog.Visible().Index)
+	q.meter.Add(activity.JobPurged, ended)
+	q.state.encodeFilter(&record, ended)
+	return filtered
+}
+
+// jobsIn returns the jobs in [from, to) that are ready or in a backoff, and those that are leased. Jobs that wait for
+// their dead letters are in neither list.
+func (q *queueState) jobsIn(from, to uint64) (waiting, running []uint64) {
+	items, _ := q.machine.Peek(protocol.StateAny, from, int(to-from), nil)
+	for _, it := range items {
+		isDying := it.State == protocol.StateRetrying && it.At == 0
+		switch {
+		case it.Offset >= to || isDying:
+		case it.State == protocol.StateLeased:
+			running = append(running, it.Offset)
+		default:
+			waiting = append(waiting, it.Offset)
+		}
+	}
+	return waiting, running
+}
+
+// noteReturnedJobs has the scanner examine the jobs that were running when the filter narrowed, if the decisions return
+// them to the queue.
+func (q *queueState) noteReturnedJobs(decisions []protocol.Settled) {
+	if q.backlog.NoteDecisions(decisions, q.machine.Floor()) {
+		q.startScanner()
+	}
+}
+
+// saveBacklogs appends the checkpoint section.
+//
+//	any number of ( generation u32 | part )
+func (st *state) saveBacklogs(dst []byte) []byte {
+	if !st.part.partLog.Allows(meta.LevelSavedBacklogs) {
+		return dst
+	}
+	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
+		if b := &st.queues[generation].backlog; b.Used() {
+			dst = checkpoint.AppendPart(binary.BigEndian.AppendUint32(dst, generation), b.AppendSnapshot)
+		}
+	}
+	return dst
+}
+
+func (st *state) restoreBacklogs(b []byte) (err error) {
+	for c := (checkpoint.Reader{Rest: b}); err == nil && len(c.Rest) > 0; {
+		q := st.queues[c.U32()]
+		if q == nil {
+			return checkpoint.ErrFormat
+		}
+		err = q.backlog.Restore(c.Part())
+	}
+	return err
+}
+
+// backlogFilter is one call of FilterBacklog.
+type backlogFilter struct {
+	opened    openedQueue
+	preview   bool
+	next, end uint64 // the offsets that are left
+	done      Purged
+}
+
+// FilterBacklog examines all of a queue's waiting jobs now, including those that release 0.9.0 has left in it after a
+// change of the filter. It stays within the scope of ctx. With preview it only counts those that do not match. After an
+// error, the result covers the steps that were appended.
+func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Purged, error) {
+	log, err := p.partLog.Ready()
+	if err != nil {
+		return Purged{}, err
+	}
+	if p.partLog.Replicated() && p.partLog.Barrier(ctx) != nil { // a former leader may have a former filter
+		return Purged{}, clusterapi.ErrNotLeader
+	}
+	limit, err := binding.From(ctx).End(p.number)
+	if err != nil {
+		return Purged{}, err
+	}
+	b := backlogFilter{opened: p.openQueue(ctx, named(name), toChange(0)), preview: preview}
+	b.end = min(p.tracker.Stable().Offset, limit.Offset)
+	for more := true; more && err == nil; {
+		if err = ctx.Err(); err == nil {
+			more, err = b.step(ctx)
+		}
+	}
+	if b.done.Index != 0 { // the caller waits for the commit, whatever the topic's durability
+		log.RequestSync()
+	}
+	return b.done, err
+}
+
+// step compares the next part of the queue's waiting jobs with its filter, and ends those that do not match, or only
+// counts them for a preview. It reads the messages without the state's lock, so it discards the result if the queue was
+// rewound or its pattern has changed meanwhile. more is false when no job is left.
+func (b *backlogFilter) step(ctx context.Context) (more bool, err error) {
+	part := b.opened.part
+	step, err := b.plan(ctx)
+	if step == nil {
+		return false, err
+	}
+	to, err := step.Read(part.filters, b.end)
+	if err != nil {
+		return false, err
+	}
+	q, err := b.opened.lockBound(ctx)
+	if err != nil {
+		return false, err
+	}
+	st := q.state
+	if !q.canApply(step) { // the next step plans again
+		st.Unlock()
+		return true, nil
+	}
+	b.next = to
+	waiting, _ := q.jobsIn(step.Range())
+	if _, filtered := step.Record(waiting); b.preview || filtered == 0 {
+		st.Unlock()
+		b.done.Messages += filtered
+		return true, nil
+	}
+	filtered := q.endUnmatched(step)
+	index, ready, err := st.appendSettled(q)
+	st.unlock(q)
+	if err != nil {
+		return false, err
+	}
+	b.done = Purged{Messages: b.done.Messages + filtered, Index: index}
+	// The ended jobs have freed their keys, so other jobs may be ready.
+	q.refresh(ready)
+	return true, nil
+}
+
+// plan checks that the queue has an up-to-date filter, and prepares the next read of FilterBacklog. The read begins at
+// the first unsettled job that is left, so that settled ranges are not read at all. It returns nil if there is no such
+// job.
+func (b *backlogFilter) plan(ctx context.Context) (*filters.BacklogStep, error) {
+	q, err := b.opened.lockBound(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer q.state.Unlock()
+	topic := q.part.topic.Name()
+	switch {
+	case q.state.FilterOutdated(q.generation):
+		return nil, &protocol.Error{Code: protocol.Throttled, Hint: "try again",
+			Detail: fmt.Sprintf("a change of the filter of queue %s of %s has not reached this partition yet", q.spec.Name, topic)}
+	case !q.filter.Active():
+		return nil, &protocol.Error{Code: protocol.BadRequest, Setting: "match", Hint: "give it one first",
+			Detail: fmt.Sprintf("queue %s of %s has no filter", q.spec.Name, topic)}
+	}
+	q.extend(b.end)
+	b.end = min(b.end, q.machine.End()) // the scanner examines the later ones
+	if b.next = q.firstUnsettled(b.next, b.end); b.next >= b.end {
+		return nil, nil
+	}
+	return filters.NewBacklogStep(q.forScanner(), b.next), nil
+}

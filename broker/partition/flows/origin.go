@@ -1,0 +1,57 @@
+package flows
+
+import (
+	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/protocol/txn"
+)
+
+// stampOrigin adds a header to the steps and the callback that a job returns, which says where and when their flow
+// began and how deep in it they are. They inherit that origin from the job. If the job's message is gone or damaged,
+// the flow counts as beginning at that job, now.
+func (x *Service) stampOrigin(m *txn.Request, e *flow.Ending) error {
+	log, err := x.log.Ready()
+	if err != nil {
+		return err
+	}
+	c := logread.Cursor{Reader: log.FrameReader()}
+	defer c.Reader.Close()
+	origin := c.OriginAt(x.log.AsTarget(), m.Input.Acks[0].Base)
+	if logread.IsDiskFailure(c.Err) {
+		return x.log.At(c.Err)
+	}
+	if origin.At == 0 {
+		origin.Index, origin.At = log.Written().Index, x.log.Node.Now()
+	}
+	origin.Depth++
+	for i := range m.Shares {
+		if m.Shares[i].Frames, err = flow.WithOrigin(m.Shares[i].Frames, origin); err != nil {
+			return err
+		}
+	}
+	if e.Callback, err = flow.WithOrigin(e.Callback, origin); err != nil {
+		return err
+	}
+	m.Flow = e.Encode()
+	return nil
+}
+
+// RemoveOrigins removes the origin header, which ties a step to its flow, from the messages of a transaction that
+// returns no steps. A handler may have copied the headers of its own job, and once stored, its messages would look like
+// steps from another topic. A redrive of dead letters keeps the header, because those messages are the same steps
+// again.
+func RemoveOrigins(m *txn.Request) (err error) {
+	redrives := m.Input.Name == settingrules.DeadLetterQueue || m.Input.Name == jobwire.SQSSubscription
+	if m.Flow != nil || redrives {
+		return nil
+	}
+	for i := range m.Shares {
+		share := &m.Shares[i]
+		if share.Frames, err = flow.WithoutOrigin(share.Frames); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,144 @@
+package flows
+
+import (
+	"bytes"
+
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/partition/env"
+	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/txn"
+)
+
+// This file decides the partition, key, priority and queue of the steps in a job's own topic. Whether a step is accepted
+// must not depend on the partitions, the other queues or the queue's settings, because operators change those while flows run.
+
+// stepSource is a job that returns steps, with what their placement needs to know of its queue.
+type stepSource struct {
+	log        *partlog.Log
+	job        uint64
+	queue      string
+	generation uint32
+	settings   protocol.SubscriptionSettings
+	inBatch    bool // a batch waits for the steps
+}
+
+// newStepSource copies what placement needs to know of the job's queue, so that the steps can be placed without the
+// lock.
+func (x *Service) newStepSource(in *txn.Input, kind flow.Kind) (stepSource, error) {
+	s := stepSource{log: x.log, job: in.Acks[0].Base, queue: in.Name}
+	err := x.host.WithQueue(in.Name, func(q *Queue) {
+		s.generation, s.settings = q.generation, q.owner.Spec().Settings
+		s.inBatch = kind == flow.KindBatch || q.Batches.Owner(s.job) != nil
+	})
+	return s, err
+}
+
+func (s *stepSource) has(id protocol.SettingID) bool { return s.settings.Get(id) != 0 }
+
+func (s *stepSource) names(id protocol.SettingID) bool {
+	_, named := protocol.TopicSettings(s.settings).Get(id)
+	return named
+}
+
+// ownFrames returns the frames of the steps in the job's topic, including a callback.
+func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte) {
+	for _, share := range m.Shares {
+		if share.Target.Topic == s.log.Topic.Name() {
+			frames = append(frames, share.Frames)
+		}
+	}
+	if e.Kind == flow.KindBatch {
+		frames = append(frames, e.Callback)
+	}
+	return frames
+}
+
+// placement works out from the queue's settings where a job's steps go and what they inherit. The steps of a batch stay
+// in the job's partition. If they inherit the job's key or priority, it reads the job's message for those. A message
+// that is gone or damaged passes nothing on.
+func (s *stepSource) placement() (flow.Placement, error) {
+	placement := flow.Placement{Home: s.log.AsTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
+	// The limit of a key holds only in its partition. Under latest, a step outside its batch could be replaced.
+	limitsKeys := s.has(protocol.SettingOrdered) || s.has(protocol.SettingKeyInFlight)
+	placement.RouteSideSteps = limitsKeys && !s.has(protocol.SettingLatest)
+	inheritsKey, partsToo := s.inheritsKey()
+	placement.KeylessParts = !partsToo
+	if !inheritsKey && !s.has(protocol.SettingInheritPriority) {
+		return placement, nil
+	}
+	frames := s.log.Storage.FrameReader()
+	defer frames.Close()
+	record, lane, err := logread.Record(frames, s.job)
+	if logread.Unreadable(err) { // removed or damaged since its delivery, so another attempt could not even start
+		return placement, nil
+	}
+	if err != nil {
+		return placement, s.log.At(err)
+	}
+	if inheritsKey {
+		placement.Key = bytes.Clone(record.Key)
+		placement.KeyPartition = PartitionOfKey(s.log.Topic, record.Key)
+	}
+	if s.has(protocol.SettingInheritPriority) {
+		placement.Lane = lane
+	}
+	mustInheritKey := placement.Key != nil && s.names(protocol.SettingInheritKey)
+	mustInheritLane := placement.Lane != protocol.LaneNormal && s.names(protocol.SettingInheritPriority)
+	placement.MustInherit = mustInheritKey || mustInheritLane
+	return placement, nil
+}
+
+// inheritsKey reports whether the steps get their job's key, and whether that includes the parts of a batch. Unless the
+// queue names inherit_key, they do not where a shared key does harm.
+func (s *stepSource) inheritsKey() (steps, parts bool) {
+	if value, named := protocol.TopicSettings(s.settings).Get(protocol.SettingInheritKey); named {
+		return value != 0, value != 0
+	}
+	replaces := s.has(protocol.SettingLatest) // steps would replace each other
+	// In an ordered queue, parts would run one at a time, and one that waits for another would stop the key for good.
+	return !replaces, !replaces && !s.has(protocol.SettingOrdered)
+}
+
+// PartitionOfKey returns the partition to which producers send a key.
+func PartitionOfKey(t env.Topic, key []byte) uint32 {
+	return t.Settings().KeyHash.Partition(key, t.PartitionCount())
+}
+
+// placeSteps rewrites the steps in a request with the key and the priority that they inherit from their job, and moves
+// them to the right partitions. An inherited key makes a message larger, so the size limits are checked again.
+func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
+	placement, err := s.placement()
+	if err != nil || !placement.Changes(m.Shares, e) {
+		return err
+	}
+	shares, err := placement.Apply(m.Shares, e)
+	if err != nil {
+		return err
+	}
+	m.Shares, m.Flow = shares, e.Encode()
+	for _, frames := range s.ownFrames(m, e) {
+		if _, err := txn.Verify(frames, s.log.Topic.Settings().MaxMessageBytes); err != nil {
+			return flow.Named("a step with its inherited key", err)
+		}
+	}
+	return txn.CheckLimits(m)
+}
+
+// recipient returns the address of the steps and callbacks of the queue with that generation.
+func recipient(log *partlog.Log, generation uint32) flow.Recipient {
+	return flow.Recipient{Generation: generation, Hidden: log.Allows(meta.LevelHiddenFromReaders)}
+}
+
+// addressSteps marks the steps in the job's own topic with the job's queue. Every queue of a topic normally gets every
+// message, but a step must run only in the queue of its flow.
+func (s *stepSource) addressSteps(m *txn.Request) {
+	for i := range m.Shares {
+		if share := &m.Shares[i]; share.Target.Topic == s.log.Topic.Name() {
+			members := s.inBatch && share.Target == s.log.AsTarget()
+			share.Frames = flow.Address(share.Frames, recipient(s.log, s.generation), !members)
+		}
+	}
+}

@@ -1,0 +1,62 @@
+package flows
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+)
+
+// A purged part has ended, so its batch would store its callback, which would run without the part's result. A purge
+// therefore cancels the batch first.
+
+const reasonPurged = jobwire.ReasonCancelled + " by a purge"
+
+// CancelBeforePurge cancels the batches that wait for unsettled jobs below end. It does a limited amount, and returns the
+// offset below which the jobs can be purged.
+func (q *Queue) CancelBeforePurge(end uint64) (safeEnd uint64) {
+	jobs, cancelled := q.owner.Machine(), 0
+	for part, b := range q.Batches.Waiting(jobs.Floor(), end, jobs) {
+		if cancelled >= batchesPerStep {
+			return part
+		}
+		for ; b != nil && b.Stage.OwesCallback(); b = b.Outer() {
+			q.owner.LogCancellation(b.Layout, reasonPurged)
+			cancelled++
+		}
+	}
+	return end
+}
+
+// CancelBeforeDiscard cancels the batches that wait for single jobs which are about to be purged. That must end no other
+// job, so if a batch has further unfinished parts, or is itself a part, it changes nothing and returns one of the jobs.
+func (q *Queue) CancelBeforeDiscard(offsets []uint64) (refused uint64, ok bool) {
+	jobs := q.owner.Machine()
+	var parts []uint64
+	counts := map[*batches.Batch]uint64{}
+	for _, job := range slices.Compact(slices.Sorted(slices.Values(offsets))) {
+		state, b := jobs.State(job), q.Batches.Owner(job)
+		discarded := state == protocol.StateReady || state == protocol.StateRetrying
+		if discarded && b != nil && b.Stage.OwesCallback() {
+			parts = append(parts, job)
+			counts[b]++
+		}
+	}
+	checked := map[*batches.Batch]bool{}
+	var whole []*batches.Batch
+	for _, job := range parts {
+		b := q.Batches.Owner(job)
+		if checked[b] {
+			continue
+		}
+		if b.Outer() != nil || counts[b] < b.Unfinished(jobs) {
+			return job, false
+		}
+		checked[b], whole = true, append(whole, b)
+	}
+	for _, b := range whole {
+		q.owner.LogCancellation(b.Layout, reasonPurged)
+	}
+	return 0, true
+}

@@ -1,0 +1,187 @@
+package ids
+
+import (
+	"fmt"
+	"sync"
+
+	"github.com/millrace-mq/millrace/broker/partition/env"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// InRun reports whether the messages of a verified run have IDs, by which their duplicates are to be found. It looks
+// only at the first frame, since a run does not mix frames with and without IDs.
+func InRun(r *protocol.Run) bool {
+	return r.Flags&protocol.FlagProducer != 0 && protocol.Frame(r.Bytes).HasIDs()
+}
+
+// offered is one record of a run with IDs, and what the table said about it.
+type offered struct {
+	fingerprint idtable.Fingerprint
+	otherForm   idtable.Fingerprint // see fingerprints
+	position    idtable.Position
+	verdict     idtable.Verdict
+	relative    bool // position counts from the start of the append
+	first       bool // of its frame
+}
+
+// Run is the scratch memory for appending one run with IDs.
+type Run struct {
+	records []offered
+	fresh   int            // records with the verdict New
+	batch   protocol.Batch // a frame without its repeats
+	frames  []byte         // the run without its repeats
+}
+
+// keptIDRecords bounds the scratch memory that goes back to the pool.
+const keptIDRecords = 1 << 16
+
+var idRuns = sync.Pool{New: func() any { return new(Run) }}
+
+// hash computes the fingerprint of each message in a run, and collects them in r.records. A frame may state how many
+// partitions its producer believed the topic to have. It returns that number if it differs from partitions, because the
+// messages may then have reached the wrong partition, and otherwise partitions.
+func (r *Run) hash(run []byte, partitions int, withHeaders bool) (routed int) {
+	routed = partitions
+	for len(run) > 0 {
+		f := protocol.Frame(run[:protocol.HeaderOf(run).FrameSize()])
+		run = run[len(f):]
+		if n := f.Prelude().FirstSequence; n != 0 && n != uint32(partitions) {
+			routed = int(n)
+		}
+		it := protocol.Records(f)
+		for first := true; it.Next(); first = false {
+			entered, other := fingerprints(&it.Record, withHeaders)
+			r.records = append(r.records, offered{fingerprint: entered, otherForm: other, first: first})
+		}
+	}
+	return routed
+}
+
+// offerTo looks up each message of the run in the table, which says whether its ID is new, and provisionally enters the
+// new ones. They get positions relative to the coming append: consecutive offsets, or if delayed, one ticket for each
+// frame. It returns false as soon as the table would have more than limit IDs.
+func (r *Run) offerTo(t *idtable.Table, delayed bool, limit int) bool {
+	// next is the position that the next new message gets.
+	next, frameHasNew := idtable.Position(0), false
+	r.fresh = 0
+	if delayed {
+		next = idtable.Ticket
+	}
+	for i := range r.records {
+		o := &r.records[i]
+		if delayed && o.first && frameHasNew { // the records of a frame share a ticket
+			next, frameHasNew = next+1, false
+		}
+		if o.verdict, o.position, o.relative = t.OfferEither(o.fingerprint, o.otherForm, next); o.verdict != idtable.New {
+			continue
+		}
+		if t.Len() > limit {
+			return false
+		}
+		r.fresh, frameHasNew = r.fresh+1, true
+		if !delayed {
+			next++
+		}
+	}
+	return true
+}
+
+// NewRecords returns the run with only the messages whose IDs are new. A frame that has some duplicates is rebuilt
+// without them, and the other frames keep their bytes.
+func (r *Run) NewRecords(run protocol.Run) (protocol.Run, error) {
+	if r.fresh == 0 || r.fresh == len(r.records) {
+		return run, nil
+	}
+	kept, rest := protocol.Run{Flags: run.Flags, Records: uint64(r.fresh)}, r.records
+	err := logread.EachFrame(run.Bytes, func(f protocol.Frame) error {
+		r.batch.Reset()
+		r.batch.Prelude = f.Prelude()
+		r.batch.Prelude.Layout, r.batch.Prelude.Codec = protocol.LayoutPlain, 0
+		for it := protocol.Records(f); it.Next(); rest = rest[1:] {
+			if rest[0].verdict != idtable.New {
+				continue
+			}
+			if err := r.batch.Add(it.Record.Key, it.Record.Value, it.Record.Headers); err != nil {
+				return err
+			}
+		}
+		if r.batch.Len() == 0 {
+			return nil
+		}
+		if r.batch.Len() == int(f.Header().RecordCount()) {
+			r.frames = append(r.frames, f...)
+		} else {
+			r.frames = protocol.AppendLike(r.frames, r.batch.Seal(), f)
+		}
+		kept.Frames++
+		return nil
+	})
+	kept.Bytes = r.frames
+	return kept, err
+}
+
+// parts builds the answer for a producer whose run had known IDs: where each message is stored, and whether it was a
+// duplicate. base is where the new messages were appended. Neighbors with the same verdict and consecutive positions
+// share a part; offsets rise with each message, and tickets with each frame. It also counts the repeats and conflicts
+// for metrics.
+func (r *Run) parts(base uint64, counts *env.Counts) (parts []dedupe.Part) {
+	var last idtable.Position
+	var verdicts [idtable.Conflict + 1]uint64
+	for i := range r.records {
+		o := &r.records[i]
+		verdicts[o.verdict]++
+		if o.relative {
+			o.position += idtable.Position(base)
+		}
+		ticket := o.position&idtable.Ticket != 0
+		// Advance last to the position that would continue the current part.
+		if !ticket || o.first {
+			last++
+		}
+		if i == 0 || o.position != last || o.verdict != r.records[i-1].verdict {
+			parts = append(parts, dedupe.Part{Base: o.position.Number(), Ticket: ticket, Cancelled: o.position&idtable.Cancelled != 0,
+				Duplicate: o.verdict == idtable.Repeat, Conflict: o.verdict == idtable.Conflict})
+		}
+		parts[len(parts)-1].Records++
+		last = o.position
+	}
+	counts.IDRepeats.Add(verdicts[idtable.Repeat])
+	counts.IDConflicts.Add(verdicts[idtable.Conflict])
+	return parts
+}
+
+// Release returns the scratch memory to the pool, unless it is large.
+func (r *Run) Release() {
+	if cap(r.records) <= keptIDRecords && cap(r.frames)+r.batch.Cap() <= protocol.MaxRun {
+		r.records, r.frames = r.records[:0], r.frames[:0]
+		idRuns.Put(r)
+	}
+}
+
+// Read computes the fingerprints of a run's IDs, before any lock is taken. It refuses a redrive. It also refuses a run
+// that the producer routed for another number of partitions than the topic has, because the earlier copies of its IDs
+// may be in another partition.
+func (r *Run) Read(run *protocol.Run, in *env.Scope, shared *Shared) error {
+	s := in.Topic.Settings()
+	if run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"}
+	}
+	if routed := r.hash(run.Bytes, s.Partitions, shared.comparesHeaders(in)); routed != s.Partitions && s.IDWindow > 0 {
+		return &protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
+			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", humanize.Count(routed, "partition"), s.Partitions)}
+	}
+	return nil
+}
+
+// NewRun returns an empty Run, which the caller releases.
+func NewRun() *Run { return idRuns.Get().(*Run) }
+
+// AnyNew reports whether Offer has found a new ID.
+func (r *Run) AnyNew() bool { return r.fresh > 0 }
+
+// Repeats reports whether Offer has found that a record's ID is known.
+func (r *Run) Repeats(record uint64) bool { return r.records[record].verdict != idtable.New }

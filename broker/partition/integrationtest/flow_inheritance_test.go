@@ -1,0 +1,56 @@
+package integrationtest
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/test/testenv"
+)
+
+func TestWhatStepsInheritByDefault(t *testing.T) {
+	const both, priority = "tenant high", " high"
+	for name, want := range map[string]struct {
+		options    []client.QueueOption
+		step, part string
+	}{
+		"plain":          {nil, both, both},
+		"limit of keys":  {[]client.QueueOption{client.KeyInFlight(1)}, both, both},
+		"latest":         {[]client.QueueOption{client.Latest()}, priority, priority},
+		"ordered":        {[]client.QueueOption{client.Ordered()}, both, priority},
+		"ordered, named": {[]client.QueueOption{client.Ordered(), client.InheritKey()}, both, both},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				c := testenv.Start(t).Client()
+				_, err := c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(4))
+				require.NoError(t, err)
+				q := ensuredQueue(t, c, "jobs", "q", want.options...)
+				var mu sync.Mutex
+				seen := map[string]string{}
+				startWorkers(t, q, 2, func(ctx context.Context, d *client.Delivery) error {
+					mu.Lock()
+					seen[string(d.Value)] = fmt.Sprintf("%s %v", d.Key, d.Lane)
+					mu.Unlock()
+					switch string(d.Value) {
+					case "start":
+						return d.Then(ctx, step("successor"))
+					case "successor":
+						return d.Batch(ctx, []client.Message{step("part"), step("part")}, step("callback"))
+					}
+					return d.AckWithResult(ctx, string(d.Value))
+				})
+				first := stepWithKey("start", "tenant")
+				first.Lane = client.High
+				requireFlowResult(t, q, publishFirstJob(t, c, first), "callback")
+				mu.Lock()
+				defer mu.Unlock()
+				require.Equal(t, map[string]string{"start": both, "successor": want.step, "part": want.part, "callback": want.step}, seen)
+			})
+		})
+	}
+}

@@ -1,0 +1,130 @@
+package letters
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/partition/env"
+	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// ReceiverHost is the partition that stores letters.
+type ReceiverHost interface {
+	// Settled reports whether the letter at an offset has been redriven or dropped.
+	Settled(offset uint64) bool
+	// FirstOpen returns an offset before which all letters have been redriven or dropped.
+	FirstOpen() uint64
+	// Store appends letters and starts their flush. It may use the disk's reserve.
+	Store(run protocol.Run) (storage.End, error)
+}
+
+// Receiver stores and finds letters in a partition of a dead-letter topic.
+//
+// Ownership: safe for concurrent use.
+type Receiver struct {
+	log  *partlog.Log
+	host ReceiverHost
+	turn env.LongLock // held while letters are searched for and appended
+
+	newest newestLetters // guarded by turn
+}
+
+// NewReceiver returns the Receiver of a partition.
+func NewReceiver(log *partlog.Log, host ReceiverHost) *Receiver {
+	return &Receiver{log: log, host: host, turn: env.NewLongLock()}
+}
+
+// LetterQuery describes a search for dead letters.
+type LetterQuery struct {
+	Source  LetterSource
+	Offsets []uint64 // of the messages, in the source partition
+	From    uint64   // where the search starts in the dead-letter partition
+
+	// A restored source delivers messages again, and reuses offsets. Letters from before Restored, in ns since 1970,
+	// belong to the deleted topic, except open ones below RestoredEnd, which is partition.DyingEnd at the cut. Both are 0
+	// for any other source.
+	Restored    int64  `json:",omitempty"`
+	RestoredEnd uint64 `json:",omitempty"`
+}
+
+// Find returns those messages of q.Offsets that already have a letter in this partition, so that a sender whose earlier
+// attempt was interrupted does not write it twice. It searches from q.From to the written end.
+//
+// Durability: the letters that it finds are committed.
+func (r *Receiver) Find(ctx context.Context, q *LetterQuery) (found []uint64, err error) {
+	log, err := r.log.Ready()
+	if err != nil {
+		return nil, err
+	}
+	end := log.Written().Offset
+	if err := r.log.Flush(ctx); err != nil {
+		return nil, r.log.At(err)
+	}
+	wanted := make(map[uint64]bool, len(q.Offsets))
+	for _, offset := range q.Offsets {
+		wanted[offset] = true
+	}
+	err = logread.ScanRecordsBetween(log, q.From, end, r.log.HandOverUnlessLost, func(letter *protocol.Record) {
+		if offset, mine := q.Source.Offset(letter.Headers); mine && wanted[offset] && !r.predates(q, offset, letter) {
+			found, wanted[offset] = append(found, offset), false
+		}
+	})
+	return found, err
+}
+
+// predates reports whether a letter only seems to belong to the message at offset. A topic that was restored from a
+// backup reuses offsets, so the letter may be that of a message of the topic that it has replaced. See
+// LetterQuery.Restored.
+func (r *Receiver) predates(q *LetterQuery, offset uint64, letter *protocol.Record) bool {
+	if q.Restored == 0 || !deadBefore(letter.Headers, q.Restored) {
+		return false
+	}
+	if offset >= q.RestoredEnd {
+		return true
+	}
+	return r.host.Settled(letter.Offset) // its redrive went to the deleted topic
+}
+
+// Append appends frames of dead letters and waits for their commit. On a cluster a former and a current
+// leader of the source may both send them, so it appends nothing if Find finds any of them.
+func (r *Receiver) Append(ctx context.Context, q *LetterQuery, frames []byte) (appended bool, err error) {
+	run, err := protocol.CheckRun(frames, protocol.MaxMessageBytes+protocol.MaxHeaders)
+	if err != nil {
+		return false, err
+	}
+	if err := r.admit(ctx, &q.Source, int64(len(frames))); err != nil {
+		return false, err
+	}
+	end, appended, err := r.appendOnce(ctx, q, run)
+	if !appended {
+		return false, err
+	}
+	r.log.WakeTail(false) // wakes the readers, without serving one on this goroutine
+	r.log.Node.Counts.DeadLetters.Add(run.Records)
+	boundary.Reached("dead-letter-written")
+	if err := r.log.WaitDurable(ctx, end.Index); err != nil {
+		return false, err
+	}
+	boundary.Reached("dead-letter-appended")
+	return true, nil
+}
+
+// appendOnce appends the letters unless one of them is already stored. Only a cluster needs the search, because only
+// there can two leaders of the source send the same letters. The lock keeps the second from searching before the first
+// has appended.
+func (r *Receiver) appendOnce(ctx context.Context, q *LetterQuery, run protocol.Run) (end storage.End, appended bool, err error) {
+	if r.log.Replicated() {
+		r.turn.Lock()
+		defer r.turn.Unlock()
+		if q.From < r.log.Storage.Written().Offset {
+			if found, err := r.Find(ctx, q); err != nil || len(found) > 0 {
+				return end, false, err
+			}
+		}
+	}
+	end, err = r.host.Store(run)
+	return end, err == nil, err
+}

@@ -1,0 +1,219 @@
+package partition
+
+import (
+	"maps"
+	"math"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/partition/filters"
+	"github.com/millrace-mq/millrace/broker/partition/flows"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/broker/partition/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/meter"
+	"github.com/millrace-mq/millrace/broker/partition/rate"
+	"github.com/millrace-mq/millrace/broker/partition/redrives"
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// queueHandle is the part of a queue that may be used without the state's lock. Consumers keep it between requests, and
+// its flags let them skip work without locking.
+type queueHandle struct {
+	// immutable
+	part       *Core
+	generation uint32
+	locked     concurrent.GuardedRef[state, queueState]
+
+	rated           atomic.Bool // it has a rate
+	filtered        atomic.Bool // it has a filter
+	filteredLatest  atomic.Bool // it also has the setting latest
+	holdsLetters    atomic.Bool // it is the queue dead-letters, or the SQS queue of a deadLetterPair
+	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages
+
+	waiting  wait.Turns
+	notifier notifier
+}
+
+// queueState is one queue in one partition: its state machine, its consumers, and what each feature keeps for it. The
+// state's lock guards it.
+type queueState struct {
+	queueHandle
+	state   *state
+	created uint64 // ns since 1970
+
+	machine      *queue.Queue
+	backfill     *backfill        // nil = the machine may take messages
+	search       *redrives.Search // nil = none is running
+	spec         protocol.SubscriptionSpec
+	removed      bool
+	consumers    map[*consumerState]struct{}
+	connections  map[uint64]int // connections by consumer number
+	expiredBelow uint64         // the topic's TTL has expired the offsets below this
+	sweptBelow   uint64         // compaction gaps below this offset have been recorded; see forgetSweeps
+	uncounted    uint64         // messages that were removed with their segments and are not in Counts yet
+	meter        meter.Meter
+	limiter      rate.Limiter
+	suspects     queue.Isolation // scratch, so that a request allocates nothing
+	claims       []claim         // at most one for each consumer
+	checked      expiryCheck
+	outcomeIndex logindex.Index // where the log has the failures and the end of each offset
+	changes      jobs.Changes
+	progress     map[uint64]string // by offset, of leased jobs and those that a limit delays
+	flows        flows.Queue
+	filter       filters.Filter
+	backlog      filters.Backlog
+	rewinds      rewinds
+	idMarks      []idtable.Mark // of the dead jobs that ChangeQueue is cancelling
+
+	reported   queue.Memory // what the budget was last told
+	overdrawn  bool         // the last answer of lacksRoomForLeases
+	suspension suspension
+
+	watchedLane protocol.Lane // the lowest lane that a watching pool consumer has reported
+	turns       int           // pool consumers that hold a turn
+	observers   int           // pool consumers with queueing.FlagObserve, which are not in consumers
+
+	loggedRemedy string // see reportDamage
+	damagedAt    int64  // steady time, 0 = never
+}
+
+// peerAddress identifies the queue and this partition in a request to another partition of the queue.
+func (h *queueHandle) peerAddress() clusterapi.QueuePlace {
+	return clusterapi.QueuePlace{Topic: h.part.topic.Name(), TopicID: h.part.topic.ID(), Generation: h.generation, Partition: h.part.number}
+}
+
+// advanceAndExpire brings the queue up to date before a request uses it. Most publishes do not touch the queues, so a
+// queue learns of new messages here, up to the stable offset, which it returns. It then expires the messages that have
+// outlived the topic's TTL. It leaves its decisions in state.record, for the caller to append.
+func (q *queueState) advanceAndExpire(now int64) (seen storage.End) {
+	st := q.state
+	seen = q.part.tracker.Stable()
+	q.extend(seen.Offset)
+	q.machine.Mark = q.deadLetterMark()
+	st.record.Generation = q.generation
+	if q.backfill != nil {
+		return seen
+	}
+	if below := q.part.ttlBoundary(now); below > q.expiredBelow {
+		q.expiredBelow = min(below, seen.Offset, q.filter.Limit())
+		q.expire(0, q.expiredBelow, now)
+	}
+	st.letterPair.reconcile(q)
+	return seen
+}
+
+// ttlBoundary returns the offset before which messages have outlived the topic's time to live. It returns 0, which
+// expires nothing, if the topic has none, or if the ages are unknown because of a read error or a clock that ran ahead.
+func (p *Core) ttlBoundary(now int64) uint64 {
+	ttl := int64(p.topic.Settings().TTL)
+	if ttl <= 0 || now <= ttl || p.log.ClockAhead() {
+		return 0
+	}
+	below, err := p.log.SeekTime(now - ttl)
+	if err != nil {
+		return 0
+	}
+	return below
+}
+
+// countConsumers returns how many consumers the queue has. A consumer that holds a lease counts even without a
+// connection, as an HTTP worker does between its requests. Unless seen is nil, the consumers' numbers are added to it,
+// so that the caller can count a consumer once across partitions.
+func (q *queueState) countConsumers(seen map[uint64]int) uint32 {
+	n := len(q.consumers)
+	if seen != nil {
+		maps.Copy(seen, q.connections)
+	}
+	for number := range q.machine.Holders() {
+		if q.connections[number] > 0 {
+			continue
+		}
+		n++
+		if seen != nil {
+			seen[number] = 1
+		}
+	}
+	return uint32(n)
+}
+
+// decideRange applies a decision of the state machine to the offsets [base, end). The machine stops early whenever
+// state.record is full, and returns how far it got. decideRange then empties the record and continues there.
+func (st *state) decideRange(base, end uint64, decide func(from uint64) (next uint64)) {
+	for at := base; at < end; {
+		if at = decide(at); at < end {
+			st.encodeDecisions()
+		}
+	}
+}
+
+// expire expires the offsets [base, end).
+func (q *queueState) expire(base, end uint64, now int64) {
+	q.state.decideRange(base, end, func(from uint64) uint64 { return q.machine.Expire(from, end, now, &q.state.record) })
+}
+
+// vanish settles the queue's messages [base, end), which compaction has removed from the log and which can therefore
+// never be delivered.
+func (q *queueState) vanish(base, end uint64, now int64) {
+	q.state.decideRange(base, end, func(from uint64) uint64 { return q.machine.Vanish(from, end, now, &q.state.record) })
+}
+
+// expiryLookup returns queue.LeaseRequest.Fresh, with which the state machine finds out that a message has expired or
+// was compacted away before it leases it. That may read the log, so the result is nil if neither can have happened.
+func (q *queueState) expiryLookup() func(uint64) (uint64, int64) {
+	st := q.state
+	gaps := q.part.log.Gaps()
+	// The gaps of compaction lie before every unsettled message, or are already recorded.
+	if gaps <= max(q.machine.Floor(), q.sweptBelow) {
+		gaps = 0
+	}
+	if !st.expires && q.expiredBelow == 0 && gaps == 0 {
+		return nil
+	}
+	return func(offset uint64) (uint64, int64) {
+		// The topic's TTL expired while the message was leased. The time 1 stands for any time in the past.
+		if offset < q.expiredBelow {
+			return q.expiredBelow, 1
+		}
+		if !st.expires && offset >= gaps {
+			return math.MaxUint64, 0
+		}
+		end, expireAt, err := logread.ExpiryAt(q.part.log, st.reader(), offset, st.now)
+		st.noteRead(err)
+		return end, expireAt
+	}
+}
+
+// nextDue returns when the partition's timer next has work for the queue: a lease or backoff that ends, a batch to
+// check, a wait for the rate, or a rewind that can begin. It returns math.MaxInt64 if there is none.
+func (q *queueState) nextDue() int64 {
+	if q.rewindIsDue() {
+		return q.state.now
+	}
+	return min(q.machine.Next(), q.flows.Due(q.state.now), q.limiter.Next())
+}
+
+// setSpec stores the queue's definition, and updates its rate and the flags that consumers read without the lock. The
+// caller configures the state machine and the filter itself.
+func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
+	q.spec = spec
+	q.limiter.SetRate(spec.Settings.Get(protocol.SettingRate))
+	q.rated.Store(q.limiter.PerDay != 0)
+	q.filtered.Store(spec.Match != "")
+	q.filteredLatest.Store(spec.Match != "" && spec.Settings.Get(protocol.SettingLatest) != 0)
+}
+
+// cover makes the messages before an end of the log jobs of the queue, except those of aborted transactions. A queue
+// with a filter takes them only as far as the filter has examined. Unlike extend it counts nothing in the queue's
+// statistics, so replay uses it too.
+func (q *queueState) cover(end storage.End) {
+	end.Offset = min(end.Offset, q.filter.Limit())
+	before := q.machine.End()
+	q.part.tracker.Cover(q.machine, end)
+	q.noteRetaken(before)
+}

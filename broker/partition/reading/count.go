@@ -1,0 +1,96 @@
+package reading
+
+import (
+	"errors"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// This file counts the messages that readers get.
+
+// last returns the offset that lies n offsets before end, or start if that is nearer. Aborted offsets do not count for a
+// reader of committed messages. Gaps do, because finding them would read the log, and callers hold locks.
+func (s Stretch) last(n, start, end uint64) uint64 {
+	for n > 0 && end > start {
+		var aborted txn.Range
+		if !s.uncommitted {
+			aborted = s.reader.Tracker.PreviousAborted(end)
+		}
+		counted := end - min(end, max(start, aborted.End))
+		if n <= counted {
+			return end - n
+		}
+		n -= counted
+		end = aborted.Base
+	}
+	return max(start, end)
+}
+
+// CountMessages returns the number of messages in the partition, without the aborted ones. It reads all of the log in which
+// compaction or a repair has left gaps.
+func (r *Reader) CountMessages() (messages uint64, err error) {
+	log, err := r.Log.Ready()
+	if err != nil {
+		return 0, err
+	}
+	frames := log.FrameReader()
+	defer frames.Close()
+	for from, to := r.Log.Start(), r.Log.Visible().Offset; from < to; {
+		aborted := r.Tracker.NextAborted(from)
+		next := min(to, aborted.Base)
+		var found uint64
+		switch {
+		case aborted.Base <= from:
+			next = aborted.End
+		case from >= log.Gaps(): // every offset from here on has a message
+			found = next - from
+		default:
+			found, next, err = countFrame(frames, from, next)
+			if err != nil {
+				return 0, err
+			}
+		}
+		messages += found
+		from = next
+	}
+	return messages, nil
+}
+
+// countFrame counts the messages in [from, to) that the frame at the offset from still has, in a part of the log with
+// gaps, and returns the offset at which to continue. Only a frame from which compaction has removed some records needs
+// to be parsed.
+func countFrame(frames *storage.FrameReader, from, to uint64) (messages, next uint64, err error) {
+	f, err := frames.Offset(from)
+	if gap, ok := errors.AsType[*storage.GapError](err); ok {
+		return 0, gap.Next, nil
+	}
+	// Damaged messages count, because a reader is told of them.
+	if damage, ok := errors.AsType[*storage.CorruptError](err); ok {
+		next = min(to, max(damage.To, from+1))
+		return next - from, next, nil
+	}
+	if outside, ok := errors.AsType[*storage.RangeError](err); ok { // retention has removed it meanwhile
+		return 0, max(outside.Start, from+1), nil
+	}
+	if err != nil {
+		return 0, 0, err
+	}
+	_, end := f.Span()
+	next = min(to, end)
+	if f.Live() == f.Header().RecordCount() {
+		return next - from, next, nil
+	}
+	records := protocol.Records(f)
+	for records.Next() {
+		if offset := records.Record.Offset; from <= offset && offset < next {
+			messages++
+		}
+	}
+	return messages, next, records.Err()
+}
+
+// Last returns the offset from which there are n messages before end, for a position such as "the last n", or start if
+// there are fewer. Aborted messages are not counted. It reads nothing from the disk.
+func (r *Reader) Last(n, start, end uint64) uint64 { return r.Stretch(false).last(n, start, end) }

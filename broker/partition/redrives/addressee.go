@@ -1,0 +1,70 @@
+package redrives
+
+import (
+	"fmt"
+	"iter"
+
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/txn"
+)
+
+// Topic is what the marks of redriven frames are checked against.
+type Topic struct {
+	Name         string
+	Compacts     bool
+	Queues       iter.Seq2[uint32, string] // generations and names
+	RequireLevel func(meta.Level) error
+}
+
+// Admit checks the frames of a publish that are redriven to a particular queue. It refuses them if the topic has no
+// such queue, because nobody would get them and their dead letters must stay. In a frame for only one queue, it
+// writes the ticket that is stored, in place. The frames have been verified.
+func (t Topic) Admit(frames []byte) error {
+	for len(frames) > 0 {
+		var f protocol.Frame
+		f, frames = txn.CutFrame(frames)
+		if err := t.admitFrame(f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// admitFrame checks that the queue to which a frame is redriven exists, and passes any other frame. The frame names the
+// queue by generation (ID) or by name.
+func (t Topic) admitFrame(f protocol.Frame) error {
+	prelude := f.Prelude()
+	mark := prelude.RedriveMark()
+	if mark == protocol.NotRedriven {
+		return nil
+	}
+	addressee, numbered := prelude.RedrivenTo()
+	for generation, name := range t.Queues {
+		isAddressee := numbered && generation == addressee || prelude.Names(name)
+		switch {
+		case !isAddressee:
+		case mark == protocol.MarkAllAndName:
+			return nil
+		default:
+			return t.markOnlyFor(f, generation)
+		}
+	}
+	missing := "with the name that the redriven message is meant for"
+	if numbered {
+		missing = fmt.Sprintf("of generation %d", addressee)
+	}
+	return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no queue %s", t.Name, missing)}
+}
+
+// markOnlyFor gives a frame the mark with which it is stored for one queue. Until the upgrade is complete, readers take
+// the copy for an event. In a compacted topic it would then replace its key's value, so it is refused.
+func (t Topic) markOnlyFor(f protocol.Frame, generation uint32) error {
+	notUpgraded := t.RequireLevel(meta.LevelHiddenFromReaders)
+	if notUpgraded != nil && t.Compacts {
+		return notUpgraded
+	}
+	f.SetTicket(flow.Recipient{Generation: generation, Hidden: notUpgraded == nil}.Ticket())
+	return nil
+}

@@ -1,0 +1,258 @@
+package retention
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Only whole segments can be removed. If a trim or a lowered limit ends inside one, it is divided first. Under an unchanged
+// limit segments are sealed in time, and none is divided.
+
+const (
+	// quickDivision is the largest segment that is divided at once. Larger ones wait for the compactor, so that they
+	// hold up neither a request nor the maintenance of other partitions.
+	quickDivision = 64 << 20
+	// divisionPatience ends such a division too, if it waits behind other rewrites on a full disk.
+	divisionPatience = 10 * time.Second
+	// ageSlack allows for the rounds of maintenance that seal and remove a segment.
+	ageSlack = time.Minute
+)
+
+// CompactRate returns the bytes per second that a rewrite may read; 0 = no limit. While a disk is full, no publish is
+// left that it could delay.
+func (r *Service) CompactRate() int64 {
+	if r.appender.DiskFull() {
+		return 0
+	}
+	return max(0, r.partLog.Node.CompactRate())
+}
+
+// divideOverdue makes a lowered retention limit take effect at once. Only whole segments can be removed, and one that
+// was written under the old limit can be far larger or older than the new one allows. So the segment in which the limit
+// ends is divided. spared means that the division is still pending, and the size limit must not remove that segment
+// yet. r.turn is held.
+//
+// A restart or a new leader forgets that the limits were lowered. The size and age of the segment then show the large changes.
+func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b bounds) (spared bool, err error) {
+	if r.awaitsCompactor() {
+		return true, nil
+	}
+	// A segment within these bounds was written under the present limits, and goes whole in its time.
+	usualBytes, usualAge := clusterapi.RollBytes(s), 2*min(b.age, math.MaxInt64/4)+ageSlack
+	lowered := r.lowered.Load()
+	// The limits have changed during this round, so leave the decision to the next.
+	if lowered != nil && boundsOf(r.partLog.Topic.Settings()) != b {
+		return true, nil
+	}
+	if lowered != nil { // the limits are known to be lowered, so any segment is divided
+		usualBytes, usualAge = 0, b.age
+	}
+	segments := slices.Collect(r.partLog.Storage.UsageBySegment())
+	bySize, err := r.endOfExcess(segments, b.size, usualBytes)
+	if err != nil {
+		return false, err
+	}
+	byAge, err := r.endOfAged(segments, b.age, usualAge)
+	if err != nil {
+		return false, err
+	}
+	done := true
+	if offset := max(bySize, byAge); offset != 0 {
+		done, err = r.divideAt(ctx, offset, false) // false = a large segment is left to the compactor
+	}
+	if done {
+		r.lowered.CompareAndSwap(lowered, nil)
+	} else {
+		r.dividesFor.Store(lowered) // which lowering the pending division is for
+	}
+	return !done, err
+}
+
+// SettingsChanged notes whether the topic's limits were lowered, so that divideOverdue applies them inside a segment.
+func (r *Service) SettingsChanged() {
+	next := boundsOf(r.partLog.Topic.Settings())
+	before := r.limits.Swap(&next)
+	isLowered := before != nil && (isLower(next.age, before.age) || isLower(next.size, before.size))
+	if isLowered || r.lowered.Load() != nil { // an earlier lowering that is not applied yet now uses the new limits
+		r.lowered.Store(&next)
+	}
+}
+
+// isLower compares two limits, of which 0 is none.
+func isLower[T ~int64](limit, before T) bool { return limit != 0 && (before == 0 || limit < before) }
+
+// endOfExcess returns the offset at which to split a segment so that the newer messages just fit the size limit. It
+// returns 0 if no split is needed: the log fits, the limit ends between two segments, or the segment is no larger than
+// usualBytes and can go whole in its time.
+func (r *Service) endOfExcess(segments []storage.SegmentUsage, limit, usualBytes int64) (uint64, error) {
+	var published int64
+	for _, s := range segments {
+		published += s.Published
+	}
+	excess := published - limit
+	if limit == 0 || excess <= 0 {
+		return 0, nil
+	}
+	// Find the segment in which the excess ends.
+	i := 0
+	for ; excess >= segments[i].Published; i++ {
+		excess -= segments[i].Published
+	}
+	s := segments[i]
+	if excess == 0 || s.Published <= usualBytes || s.End.Offset == s.Base {
+		return 0, nil
+	}
+	fitting, err := r.partLog.Storage.Excess(0, limit, storage.LogOptions{})
+	if err != nil {
+		return 0, err
+	}
+	// If too little would remain, the frame before the split is very large. That frame then stays too.
+	if published-fitting.Bytes < newestKept(limit) {
+		return insideOf(s, fitting.Start-1), nil
+	}
+	return insideOf(s, fitting.Start), nil
+}
+
+// endOfAged returns the offset at which to split a segment so that its messages beyond the age limit can be removed. It
+// returns 0 if no split is needed, as when the segment began no more than usualAge ago and will soon go whole, or if
+// the clock cannot be trusted.
+func (r *Service) endOfAged(segments []storage.SegmentUsage, age, usualAge time.Duration) (uint64, error) {
+	log, now := r.partLog.Storage, r.partLog.Node.Now()
+	if age == 0 || log.ClockAhead() {
+		return 0, nil
+	}
+	overdue, _ := log.Overdue(age, 0)
+	i := slices.IndexFunc(segments, func(s storage.SegmentUsage) bool { return s.End.Index > overdue.Index })
+	if i < 0 || segments[i].Since == 0 || time.Duration(now-segments[i].Since) <= usualAge {
+		return 0, nil
+	}
+	offset, err := log.SeekTime(now - int64(age))
+	return insideOf(segments[i], offset), err
+}
+
+// insideOf returns offset if s has messages before it and from it on, and otherwise 0.
+func insideOf(s storage.SegmentUsage, offset uint64) uint64 {
+	if s.Base < offset && offset < s.End.Offset {
+		return offset
+	}
+	return 0
+}
+
+// divideAt splits a segment so that a new one begins at offset, and the messages before it can be removed. done is
+// false if the caller must ask again later, because a follower lags or the work was left to the compactor. With now,
+// even a large segment is divided at once. r.turn is held.
+func (r *Service) divideAt(ctx context.Context, offset uint64, now bool) (done bool, err error) {
+	log := r.partLog.Storage
+	before, err := log.BytesBefore(offset)
+	// There is nothing to do if a segment already begins at offset, or if this one could not be divided before.
+	if err != nil || before == 0 || r.indivisible.Load() == r.segmentOf(offset).End.Index {
+		return err == nil, err
+	}
+	if r.segmentOf(offset).Last { // only a sealed segment can be divided
+		if err := r.partLog.Seal(); err != nil {
+			return false, err
+		}
+	}
+	if size, _ := log.SizeAround(offset); size > quickDivision && !now {
+		r.requestDivision(offset)
+		return false, nil
+	}
+	// A follower that lacks a part of the segment would need a snapshot after it is rewritten.
+	if err := r.awaitFollowers(ctx); err != nil || r.FollowersPin() <= r.segmentOf(offset).End.Index {
+		return false, err
+	}
+	defer r.host.HoldCompaction()()
+	divisionCtx := ctx
+	if !now {
+		var cancel context.CancelFunc
+		divisionCtx, cancel = context.WithTimeout(ctx, divisionPatience)
+		defer cancel()
+	}
+	err = r.partLog.ChangeFiles(func() (bool, error) { return r.divide(divisionCtx, offset, 0) })
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		// It has taken too long for a round of maintenance, so the compactor takes over.
+		r.requestDivision(offset)
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// requestDivision asks the compactor to split the segment at offset in the background, when that would take too long
+// here. The compactor calls RunDivision.
+func (r *Service) requestDivision(offset uint64) {
+	r.division.Store(offset)
+	r.host.RequestCompaction()
+}
+
+// segmentOf returns the segment that holds offset, or else the last one.
+func (r *Service) segmentOf(offset uint64) (segment storage.SegmentUsage) {
+	for segment = range r.partLog.Storage.UsageBySegment() {
+		if offset < segment.End.Offset {
+			break
+		}
+	}
+	return segment
+}
+
+// divide splits the segment that holds offset so that a new one begins there, reading at most rate bytes a second (0 =
+// no limit). If the segment cannot be split, as when it is damaged, it is remembered, so that later rounds do not try
+// again.
+func (r *Service) divide(ctx context.Context, offset uint64, rate int64) (changed bool, err error) {
+	segment := r.segmentOf(offset)
+	changed, err = r.partLog.Storage.Divide(ctx, offset, storage.CompactOptions{Rate: rate, Wait: concurrent.Sleep})
+	if err == nil && !changed {
+		r.indivisible.Store(segment.End.Index)
+	}
+	return changed, err
+}
+
+// DivisionWanted reports whether a division waits for the compactor.
+func (r *Service) DivisionWanted() bool { return r.division.Load() != 0 }
+
+// awaitsCompactor reports whether a division waits for the compactor, and if so requests it again. The earlier request
+// may be lost, because a change of the settings cancels it and a running compaction ignores it.
+func (r *Service) awaitsCompactor() bool {
+	wanted := r.DivisionWanted()
+	if wanted {
+		r.host.RequestCompaction()
+	}
+	return wanted
+}
+
+// RunDivision is called by the compactor to split the large segment that requestDivision left to it. It does nothing
+// while a follower still lacks part of that segment. After the split it asks for maintenance at once, which removes the
+// older part. If it fails, the next round of maintenance asks again.
+func (r *Service) RunDivision(ctx context.Context) (report storage.CompactReport, err error) {
+	offset := r.division.Load()
+	defer r.division.CompareAndSwap(offset, 0)
+	if err := r.awaitFollowers(ctx); err != nil || r.FollowersPin() <= r.segmentOf(offset).End.Index {
+		return report, err
+	}
+	changed, err := r.divide(ctx, offset, r.CompactRate())
+	r.division.CompareAndSwap(offset, 0) // before the maintenance that this requests
+	if changed {
+		report.Divided = 1
+		r.lowered.CompareAndSwap(r.dividesFor.Swap(nil), nil) // or each round would divide again for the few messages that have aged meanwhile
+		r.divided.Store(true)
+		r.host.MaintainSoon()
+	}
+	return report, err
+}
+
+// MaintainUrgent does the removals that should not wait for the next periodic round. It finishes a trim that was
+// recorded but not carried out. If the compactor has just split a segment for a limit, it applies retention again,
+// which removes the older part.
+func (r *Service) MaintainUrgent(ctx context.Context) error {
+	if err := r.CompleteTrim(ctx); err != nil || !r.divided.Swap(false) {
+		return err
+	}
+	return r.Maintain(ctx, r.partLog.Topic.Settings())
+}

@@ -1,0 +1,233 @@
+package retention
+
+import (
+	"context"
+	"math"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+)
+
+// This file and needs_limits.go say what a partition must keep. Retention and every rewrite ask here.
+//
+//	who needs it        what                                   who must spare it
+//	recovery            all after the older checkpoint         all
+//	open transactions   all from the oldest one on             all but a trim
+//	followers           all that one of them still lacks       rewrites
+//	the present state   the control records that are not Spent rewrites; retention and trims copy delayed messages forward
+//	queues              their unsettled messages               compaction and thinning; retention as the settings say
+//	batches and flows   the records of those that are open     rewrites; retention by age for a queue with retain
+//	groups              the messages that they have not read   thinning
+
+// Rewrite is a reason to rewrite segments.
+type Rewrite uint8
+
+// The kinds of Rewrite, by what they remove.
+const (
+	ByKey    Rewrite = iota // messages that a later one with the same key has replaced
+	Thinning                // messages past the retention, around those that queues with retain need
+	Pruning                 // the oldest records of readers
+	Purging                 // the messages of aborted transactions
+)
+
+// Needs is what a rewrite must keep.
+//
+// Ownership: one goroutine.
+type Needs struct {
+	Pin   uint64 // everything from this index on
+	Spent *Spent // the control records that the present state does not depend on
+
+	// Batches has, by generation, the index from which callbacks may read a queue's results.
+	Batches map[uint32]uint64
+
+	kept     *keptJobs // jobs and flows; nil = none
+	allFlows bool      // the open flows are not known, so each may be one
+}
+
+// Needs prepares a rewrite, and returns what it must keep; nil if it could not remove enough now. It makes recovery
+// independent of the sealed segments, and commits the records that have made the rest obsolete.
+func (r *Service) Needs(ctx context.Context, rewrite Rewrite) (_ *Needs, err error) {
+	n := &Needs{Pin: math.MaxUint64}
+	if rewrite == Thinning {
+		if n.kept, err = r.selectKept(ctx); n.kept == nil {
+			return nil, err
+		}
+		n.Pin = n.kept.pin
+	}
+	if n.Spent, err = r.Spent(); err != nil {
+		return nil, err
+	}
+	// Thinning recurs for as long as a queue keeps a job. A checkpoint for each would make an idle partition write for ever.
+	if covered := r.checkpoints.RecoveryPin() - 1; rewrite == Thinning && r.idleSince(covered, n.Spent.Upto) {
+		n.Spent.Upto = covered
+	} else if err := r.checkpoints.AdvanceBoth(true, n.Spent.Upto); err != nil {
+		return nil, err
+	}
+	st := r.host.Lock()
+	if st.Saved().Older < n.Spent.Upto { // a stateless partition has no checkpoint
+		n.Spent.Upto = 0
+	}
+	st.Unlock()
+
+	pin, err := r.Pin(rewrite)
+	if err != nil {
+		return nil, err
+	}
+	if n.Batches, err = r.openBatches(); err != nil {
+		return nil, err
+	}
+	if rewrite == ByKey || rewrite == Pruning {
+		if err := r.addOpenFlows(ctx, n); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.awaitFollowers(ctx); err != nil {
+		return nil, err
+	}
+	n.Pin = min(n.Pin, pin, r.FollowersPin())
+	return n, nil
+}
+
+// idleSince reports whether a checkpoint at upto would gain nothing over the one at covered: the segments that the latter
+// does not cover whole have only a few NOOP records. Checkpoints, elections and the sealing of a replica's segment write those.
+func (r *Service) idleSince(covered, upto uint64) bool {
+	const maxRecords = 64 // bounds the replay
+	after := covered
+	for s := range r.partLog.Storage.UsageBySegment() {
+		if s.End.Index > covered {
+			after = min(after, s.FirstIndex-1)
+			break
+		}
+	}
+	if upto < covered || upto-after > maxRecords {
+		return false
+	}
+	var noops uint64
+	err := r.partLog.Storage.Replay(after, func(f protocol.Frame) error {
+		if f.Opcode() == protocol.ControlNoop && f.Index() <= upto {
+			noops++
+		}
+		return nil
+	})
+	return err == nil && noops == upto-after
+}
+
+// awaitFollowers is called before segments are rewritten. It waits for the commit of everything written, so that a
+// failover cannot undo the records that made others obsolete. In a cluster it then gives the followers a moment to
+// store the sealed segments, because those that a follower lacks are not rewritten.
+func (r *Service) awaitFollowers(ctx context.Context) error {
+	if err := r.partLog.Flush(ctx); err != nil || !r.partLog.Replicated() {
+		return err
+	}
+	return r.partLog.AwaitFollowers(ctx)
+}
+
+// Pin is the first index that a rewrite must leave alone for this replica's sake. Recovery rebuilds the producers' sequences
+// from the messages after the older checkpoint. Compaction by key also spares unsettled messages, so that the counts of
+// queues remain exact.
+//
+//	                 older checkpoint        floor of the slowest queue
+//	log  ┌──────────────────┴───────────────────────┴──────────────────▶
+//	     └─ may be compacted ┘
+//
+// Errors: the frame of a queue's oldest message is damaged.
+func (r *Service) Pin(rewrite Rewrite) (uint64, error) {
+	st := r.host.Lock()
+	defer st.Unlock()
+	if st.Broken() != nil {
+		return 0, st.Broken()
+	}
+	pin, _ := r.tracker.Pin()
+	if !st.Stateless(true) {
+		pin = min(pin, st.Saved().Older+1)
+	}
+	floor, hasQueues := uint64(math.MaxUint64), false
+	for q := range st.Queues() {
+		hasQueues = true
+		if q.holdsCompaction() {
+			floor = min(floor, max(q.OldestNeeded(), r.partLog.Storage.Start()))
+		}
+	}
+	if rewrite != ByKey || !hasQueues {
+		return pin, nil
+	}
+	index, _, err := st.IndexOf(floor)
+	return min(pin, index), err
+}
+
+// FollowersPin is the first index that a follower lacks. It would need a snapshot if that were rewritten.
+func (r *Service) FollowersPin() uint64 {
+	return min(r.partLog.Replication().Replicated(), math.MaxUint64-1) + 1
+}
+
+// holdsCompaction reports whether compaction must keep the queue's unsettled messages. A share group's own queue lets
+// them go, because in Kafka no reader changes what a topic keeps.
+func (q Queue) holdsCompaction() bool {
+	wantsEveryMessage := q.Retains() || q.Machine.KeepsExpired()
+	return wantsEveryMessage || !settingrules.CreatedByShareGroup(q.ShareMark, q.Spec)
+}
+
+// CompactionHolder returns the slowest queue or the oldest transaction, and the index at which that stops compaction by key.
+// The holder is nil if there is none.
+func (r *Service) CompactionHolder() (pin uint64, holder *protocol.PartitionHold, err error) {
+	pin, holder, err = r.oldestUnsettled(protocol.HeldByCompaction, Queue.holdsCompaction)
+	if open, transaction := r.tracker.Pin(); transaction != nil && open <= pin { // also if the queue waits for it
+		pin, holder = open, transaction
+		holder.By = protocol.HeldByCompactionTransaction
+	}
+	return pin, holder, err
+}
+
+// openBatches returns, by queue generation, the log index at which each queue's oldest open batch begins. A rewrite
+// keeps the queue's records from there on, because the batch's callback will read the results of its parts.
+func (r *Service) openBatches() (map[uint32]uint64, error) {
+	st, err := r.host.Open()
+	if err != nil {
+		return nil, err
+	}
+	defer st.Unlock()
+	oldest := make(map[uint32]uint64)
+	for q := range st.Queues() {
+		if offset := q.Flows.Batches.Oldest(); offset != math.MaxUint64 {
+			if oldest[q.Generation], _, err = st.IndexOf(max(offset, r.partLog.Storage.Start())); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return oldest, nil
+}
+
+// addOpenFlows makes a rewrite keep the records that lead from an old job to an unfinished step of its flow. If it
+// cannot list those jobs, because they are too many or another partition does not answer, all such links are kept.
+func (r *Service) addOpenFlows(ctx context.Context, n *Needs) error {
+	n.kept = &keptJobs{most: maxThinKept}
+	err := n.kept.addFlows(ctx, r.surveys(), r.partLog.Storage.Visible(), r.partLog.Node.Now())
+	n.allFlows = err != nil || !n.kept.few()
+	if err != nil && jobs.IsOutage(err) { // another partition must not stop the rewrite
+		return ctx.Err()
+	}
+	return err
+}
+
+// Message reports whether a thinning must keep a message in [base, end).
+func (n *Needs) Message(base, end uint64) bool { return n.kept.jobs.overlaps(base, end) }
+
+// History reports whether the status of a job that is kept, or of a flow that is open, is read from the record f.
+func (n *Needs) History(f protocol.Frame) bool {
+	return n.kept != nil && n.kept.hasHistoryIn(f) || n.allFlows && IsLink(f)
+}
+
+// IsLink reports whether the record f ends a job whose work may have continued in another job: a successor, a
+// replacement or a redriven copy. A status lookup needs such records to get from an old job to the current one.
+func IsLink(f protocol.Frame) bool {
+	var r protocol.SettleRecord
+	leadsOn := func(it protocol.Settled) bool { return mayLeadOn(&it) }
+	return logread.Settlement(f, &r) && slices.ContainsFunc(r.Items, leadsOn)
+}
+
+// Obsolete reports whether a rewrite may drop a control record, or the ticket of a frame that was once delayed. The
+// present state must not depend on it, and no kept job's status may be read from it.
+func (n *Needs) Obsolete(f protocol.Frame) bool { return n.Spent.Record(f) && !n.History(f) }

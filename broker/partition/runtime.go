@@ -1,0 +1,103 @@
+package partition
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/partition/appender"
+	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/broker/partition/commits"
+	"github.com/millrace-mq/millrace/broker/partition/compaction"
+	"github.com/millrace-mq/millrace/broker/partition/env"
+	"github.com/millrace-mq/millrace/broker/partition/filters"
+	"github.com/millrace-mq/millrace/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/broker/partition/letters"
+	"github.com/millrace-mq/millrace/broker/partition/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/meter"
+	"github.com/millrace-mq/millrace/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
+	"github.com/millrace-mq/millrace/broker/partition/schema"
+	"github.com/millrace-mq/millrace/broker/partition/timers"
+	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+)
+
+// Runtime is the state that all partitions of a broker share: counters, the offset table, and the work lists of
+// the background loops. It starts no goroutine; the broker runs Timers.Run, RunBackfills, RunSlots, DeadLetters.Run, Cron.Run,
+// Relays.Run, Filters.Run and Compactor.Run.
+//
+// Ownership: safe for concurrent use.
+type Runtime struct {
+	*env.Node
+	Disk        appender.DiskHealth
+	Groups      commits.Node
+	Relays      *transactions.Relays
+	Validation  schema.Memory
+	Timers      *timers.Scheduler
+	Cron        *recurring.Publisher
+	Losses      meter.Losses
+	DeadLetters *letters.Mover
+	Compactor   *compaction.Compactor
+	Filters     *filters.Workers
+
+	backfills  *wait.Pool[*Core] // partitions that may have a queue to backfill
+	urgent     *wait.Pool[*Core]
+	freedSlots *wait.Pool[*queueHandle]              // queues that may have a slot for a waiting partition
+	preparing  chan struct{}                         // a semaphore of MaxPreparations
+	queuePeers atomic.Pointer[clusterapi.QueuePeers] // nil = each partition decides alone
+
+	checkpointRest checkpoint.Rest
+	retention      retention.Node
+}
+
+// RuntimeHandle is embedded in broker.Broker, as Handle is in broker.Partition.
+type RuntimeHandle struct{ rt *Runtime }
+
+// Handle returns the RuntimeHandle through which RuntimeOf reaches rt.
+func (rt *Runtime) Handle() RuntimeHandle { return RuntimeHandle{rt} }
+
+func (h *RuntimeHandle) runtime() *Runtime { return h.rt }
+
+// RuntimeOf returns the Runtime of a *broker.Broker.
+func RuntimeOf(b interface{ runtime() *Runtime }) *Runtime { return b.runtime() }
+
+// NewRuntime returns a Runtime without partitions.
+func NewRuntime(c env.Config) *Runtime {
+	node := env.NewNode(c)
+	return &Runtime{Node: node, Compactor: compaction.NewCompactor(), urgent: wait.NewPool[*Core](),
+		Groups:      commits.Node{Node: node},
+		Timers:      timers.NewScheduler(node),
+		Cron:        recurring.NewPublisher(),
+		Filters:     filters.NewWorkers(),
+		preparing:   make(chan struct{}, MaxPreparations),
+		Relays:      transactions.NewRelays(),
+		backfills:   wait.NewPool[*Core](),
+		freedSlots:  wait.NewPool[*queueHandle](),
+		DeadLetters: letters.NewMover()}
+}
+
+// UseQueuePeers lets each queue consult its other partitions.
+func (rt *Runtime) UseQueuePeers(peers clusterapi.QueuePeers) { rt.queuePeers.Store(&peers) }
+
+// Topic is what a partition needs from its topic.
+type Topic interface {
+	env.Topic
+	schema.Topic
+
+	// DeadLetterTopic returns the topic with that name, ready for this topic's dead letters. It creates it if needed.
+	DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error)
+	// LetterFate calls jobs.Finder.FindLetterFate where the topic with that name, if there is one, may have the letter.
+	LetterFate(ctx context.Context, name string, d jobs.Death) (jobs.LetterFate, error)
+	// FlowHops calls jobs.Finder.FindHops on the partition of some jobs, which may belong to another topic.
+	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]logindex.FlowHop, error)
+	// AppendOccurrences calls recurring.Service.AppendOccurrences on partition n of this topic.
+	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
+	// FilterOutdated reports whether the cluster's metadata may have another filter for a subscription. It takes no lock.
+	FilterOutdated(generation uint32, filter string) bool
+	// KeepsBacklog reports whether a subscription has the label settingrules.KeepsBacklog. It takes no lock.
+	KeepsBacklog(generation uint32) bool
+	// CompleteSubscriptions gives p the subscriptions that it missed while it was read-only.
+	CompleteSubscriptions(p *Core) error
+}

@@ -1,0 +1,304 @@
+// Package txnstate has the two state machines behind transactions: the Outbox of a source partition and the Marks of a
+// target. It has no clock, lock or I/O. Package txn describes the protocol.
+package txnstate
+
+import (
+	"bytes"
+	"iter"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
+)
+
+// A share is the frames that a transaction stores in one target partition, and is pending until that target has
+// confirmed it. The serial numbers the transactions of the source partition. A session is one client's numbered
+// sequence of transactions, by which a repeated request is recognized.
+
+const (
+	// MaxPending bounds the Bytes of one Outbox.
+	MaxPending = 16 << 20
+	// MaxSessions bounds the sessions that an Outbox remembers.
+	MaxSessions = 1 << 16
+
+	// shareOverhead is charged for each share, so that the bound on bytes also bounds targets and their goroutines.
+	shareOverhead = 4 << 10
+	// sessionMemory is how long a session is remembered at least.
+	sessionMemory = 2 * txn.MaxRetry
+	// keptSessions are remembered for ever.
+	keptSessions = 256
+)
+
+// Outbox is the state of a source partition: the shares that may not have reached their targets, and the last
+// transaction of each session. It holds copies of the shares, so it needs no record of the log.
+//
+// The zero value is empty. The owner enters each TXN and TXN_DONE record after appending it, and again on replay.
+type Outbox struct {
+	serial   uint64
+	byTarget map[txn.Target][]txn.Parcel // oldest first; never empty
+	open     map[uint64]int              // pending shares by serial
+	bytes    int64
+	sessions map[uint64]session
+	swept    int64 // when sessions were last forgotten, ns since 1970
+	last     int64 // the time that the ages of the sessions refer to, likewise
+}
+
+// session is the last transaction of a session.
+type session struct {
+	sequence, serial uint64
+	at               int64 // ns since 1970
+}
+
+// Used reports whether the partition has ever decided a transaction.
+func (o *Outbox) Used() bool { return o.serial != 0 }
+
+// Len is the number of transactions with a pending share.
+func (o *Outbox) Len() int { return len(o.open) }
+
+// Bytes is the Cost of all pending shares.
+func (o *Outbox) Bytes() int64 { return o.bytes }
+
+// Sessions is the number of sessions that are remembered.
+func (o *Outbox) Sessions() int { return len(o.sessions) }
+
+// Pending reports whether a transaction has a pending share.
+func (o *Outbox) Pending(serial uint64) bool { return o.open[serial] > 0 }
+
+// Has reports whether a target has a pending share.
+func (o *Outbox) Has(to txn.Target) bool { return len(o.byTarget[to]) > 0 }
+
+// Serials returns the transactions with a pending share.
+func (o *Outbox) Serials() []uint64 { return slices.Collect(maps.Keys(o.open)) }
+
+// Ends reports whether a TXN_END record of a producer is on its way to a partition.
+func (o *Outbox) Ends(producer txn.Producer, to txn.Target) bool {
+	for _, p := range o.byTarget[to] {
+		var end txn.End
+		f := protocol.Frame(p.Frames)
+		if f.Opcode() == protocol.ControlTxnEnd && end.Decode(f.Body()) == nil && end.Producer == producer {
+			return true
+		}
+	}
+	return false
+}
+
+// Commits returns the serials of the pending TXN_END records that commit a transaction of one of the producers.
+func (o *Outbox) Commits(producerIDs ...uint64) (serials []uint64) {
+	for _, parcels := range o.byTarget {
+		for _, p := range parcels {
+			var end txn.End
+			f := protocol.Frame(p.Frames)
+			commits := f.Opcode() == protocol.ControlTxnEnd && end.Decode(f.Body()) == nil && end.Commit
+			if commits && slices.Contains(producerIDs, end.ID) {
+				serials = append(serials, p.Serial)
+			}
+		}
+	}
+	slices.Sort(serials)
+	return slices.Compact(serials)
+}
+
+// Targets yields the targets with a pending share.
+func (o *Outbox) Targets() iter.Seq[txn.Target] { return maps.Keys(o.byTarget) }
+
+// Cost is what shares count toward MaxPending.
+func Cost(shares []txn.Share) (n int64) {
+	for i := range shares {
+		n += int64(len(shares[i].Frames)) + shareOverhead
+	}
+	return n
+}
+
+// Repeats returns the serial of the transaction that m repeats, or 0 if m is new.
+//
+// Errors: OutOfSequence if the session has gone on since.
+func (o *Outbox) Repeats(m *txn.Request) (serial uint64, err error) {
+	switch s, known := o.sessions[m.Session]; {
+	case !known || m.Sequence > s.sequence:
+		return 0, nil
+	case m.Sequence == s.sequence:
+		return s.serial, nil
+	}
+	return 0, &protocol.Error{Code: protocol.OutOfSequence, Detail: "the session has sent a later transaction"}
+}
+
+// NextSerial returns the serial for a new transaction. A serial is at least the time, so serials keep rising even after
+// a repair has removed the source's records, and targets do not take new shares for old ones.
+func (o *Outbox) NextSerial(now int64) uint64 { return max(o.serial+1, uint64(max(now, 0))) }
+
+// Admit checks that the outbox has room for the transaction m, in bytes of pending shares and in sessions, and returns
+// the serial for it. An empty outbox takes a transaction of any size, because waiting could not make more room.
+//
+// Errors: Throttled.
+func (o *Outbox) Admit(m *txn.Request, now int64) (serial uint64, err error) {
+	if total := o.bytes + Cost(m.Shares); total > MaxPending && o.Len() > 0 {
+		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the partition's transactions that have not reached their targets",
+			Actual: uint64(total), Limit: MaxPending, Setting: "transaction_pending"}
+	}
+	o.sweep(now)
+	if _, known := o.sessions[m.Session]; !known && m.Session != 0 && len(o.sessions) >= MaxSessions {
+		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "recent transaction sessions of the partition", Actual: MaxSessions + 1, Limit: MaxSessions,
+			Setting: "transaction_sessions", Hint: "reuse producers instead of creating new ones"}
+	}
+	return o.NextSerial(now), nil
+}
+
+// sweep forgets the sessions that have been idle for so long that they can no longer repeat a transaction. It does so
+// at most once a minute, and only if there are more than keptSessions. It first corrects their times for a jump of the
+// clock.
+func (o *Outbox) sweep(now int64) {
+	o.followClock(now)
+	if len(o.sessions) <= keptSessions || now >= o.swept && now-o.swept < int64(time.Minute) {
+		return
+	}
+	o.swept = now
+	maps.DeleteFunc(o.sessions, func(_ uint64, s session) bool { return now-s.at > int64(sessionMemory) })
+}
+
+// followClock moves the times of the sessions along with a jump of the clock, so that a jump ahead does not make them
+// look idle and be forgotten while a repeat can still come. A long pause cannot be told from such a jump, so it ages
+// them by MaxRetry at most, which sessionMemory has to spare.
+func (o *Outbox) followClock(now int64) {
+	step := now - o.last
+	o.last = now
+	if time.Duration(step).Abs() <= txn.MaxRetry {
+		return
+	}
+	if step > 0 {
+		step -= int64(txn.MaxRetry)
+	}
+	for id, s := range o.sessions {
+		s.at += step
+		o.sessions[id] = s
+	}
+}
+
+// Add enters a TXN record that was appended at the given time: its shares become pending for their targets, and it
+// becomes the last transaction of its session.
+func (o *Outbox) Add(r *txn.Record, at int64) {
+	o.serial = r.Serial
+	o.sweep(at)
+	o.remember(r.Session, session{r.Sequence, r.Serial, at})
+	for i := range r.Shares {
+		o.push(r.Shares[i].Target, txn.Parcel{Serial: r.Serial, Frames: r.Shares[i].Frames})
+	}
+}
+
+// remember records the last transaction of a client's session, so that a repeat of it is recognized. The session 0 is
+// none.
+func (o *Outbox) remember(id uint64, s session) {
+	if id == 0 {
+		return
+	}
+	if o.sessions == nil {
+		o.sessions = make(map[uint64]session)
+	}
+	o.sessions[id], o.last = s, max(o.last, s.at)
+}
+
+// push queues a copy of a transaction's share for its target.
+func (o *Outbox) push(to txn.Target, p txn.Parcel) {
+	if o.byTarget == nil {
+		o.byTarget, o.open = make(map[txn.Target][]txn.Parcel), make(map[uint64]int)
+	}
+	o.byTarget[to] = append(o.byTarget[to], txn.Parcel{Serial: p.Serial, Frames: bytes.Clone(p.Frames)})
+	o.open[p.Serial]++
+	o.bytes += int64(len(p.Frames)) + shareOverhead
+}
+
+// Next returns the oldest pending shares of a target, up to about MaxBytes. Their frames must not be modified.
+func (o *Outbox) Next(to txn.Target) []txn.Parcel {
+	parcels := o.byTarget[to]
+	n, size := 0, 0
+	for ; n < len(parcels) && size < txn.MaxBytes; n++ {
+		size += len(parcels[n].Frames)
+	}
+	return slices.Clone(parcels[:n])
+}
+
+// Finish removes the pending shares that a target has confirmed: those for d.Target up to the serial d.Serial.
+func (o *Outbox) Finish(d txn.Done) {
+	parcels := o.byTarget[d.Target]
+	for ; len(parcels) > 0 && parcels[0].Serial <= d.Serial; parcels = parcels[1:] {
+		serial := parcels[0].Serial
+		if o.open[serial]--; o.open[serial] == 0 {
+			delete(o.open, serial)
+		}
+		o.bytes -= int64(len(parcels[0].Frames)) + shareOverhead
+		parcels[0] = txn.Parcel{}
+	}
+	if len(parcels) == 0 {
+		delete(o.byTarget, d.Target)
+	} else {
+		o.byTarget[d.Target] = parcels
+	}
+}
+
+// Replay enters a frame of the log of the topic with the id self. Shares that another topic decided are left out: the
+// log is then a restored copy, and relaying them under its id would repeat them.
+func (o *Outbox) Replay(f protocol.Frame, self uint64) error {
+	switch f.Opcode() {
+	case protocol.ControlTxn:
+		var r txn.Record
+		if err := r.Decode(f.Body()); err != nil {
+			return err
+		}
+		if r.Source != self {
+			r.Shares = nil
+		}
+		o.Add(&r, int64(f.Header().Timestamp()))
+	case protocol.ControlTxnDone:
+		return txn.DecodeDone(f.Body(), o.Finish)
+	}
+	return nil
+}
+
+// AppendSnapshot appends the checkpoint section of the partition of the topic with the id self, or nothing if it has
+// never taken part in a transaction.
+//
+//	self u64 | serial u64 | count u32 | count × ( session u64 | sequence u64 | serial u64 | at i64 ) |
+//	count u32 | count × ( target | count u32 | count × ( serial u64 | size u32 | frames ) ) |
+//	count u32 | count × ( topic u64 | partition u32 | serial u64 | frames u32 )
+func AppendSnapshot(dst []byte, self uint64, o *Outbox, m *Marks) []byte {
+	if !o.Used() && m.Len() == 0 {
+		return dst
+	}
+	dst = txn.AppendU32(txn.AppendU64(dst, self, o.serial), uint32(len(o.sessions)))
+	for id, s := range o.sessions {
+		dst = txn.AppendU64(dst, id, s.sequence, s.serial, uint64(s.at))
+	}
+	dst = txn.AppendU32(dst, uint32(len(o.byTarget)))
+	for to, parcels := range o.byTarget {
+		dst = txn.AppendParcels(txn.AppendTarget(dst, to), parcels)
+	}
+	dst = txn.AppendU32(dst, uint32(len(m.at)))
+	for from, at := range m.at {
+		dst = txn.AppendU32(txn.AppendU64(txn.AppendU32(txn.AppendU64(dst, from.Topic), from.Partition), at.serial), at.frames)
+	}
+	return dst
+}
+
+// Restore reads what AppendSnapshot appended. As Replay, it leaves out the shares of another topic.
+func Restore(src []byte, self uint64) (o Outbox, m Marks, err error) {
+	r := protocol.FieldsOf(src)
+	own := r.U64() == self
+	o.serial = r.U64()
+	for range r.Count(math.MaxInt32, 32) {
+		o.remember(r.U64(), session{r.U64(), r.U64(), int64(r.U64())})
+	}
+	for range r.Count(math.MaxInt32, txn.MinTarget+4) {
+		to := txn.ReadTarget(&r)
+		for _, p := range txn.ReadParcels(&r) {
+			if own {
+				o.push(to, p)
+			}
+		}
+	}
+	for range r.Count(math.MaxInt32, 24) {
+		m.set(txn.Source{Topic: r.U64(), Partition: r.U32()}, mark{r.U64(), r.U32()})
+	}
+	return o, m, r.Done("checkpoint of transactions")
+}

@@ -1,0 +1,61 @@
+package forward
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// reroutingTimeout bounds the wait for the leaders' answers about keys and message IDs.
+const reroutingTimeout = 2 * Patience
+
+// topicAlter executes TOPIC_ALTER. More partitions or another key_hash send keys and message IDs to other partitions,
+// so it first asks the leaders whether that does harm. It cannot if the change sets id_window to 0, and nothing in the topic
+// depends on keys.
+func (q *request) topicAlter() (Result, error) {
+	var changes protocol.TopicSettings
+	if err := changes.Decode(q.Args); err != nil {
+		return Result{}, err
+	}
+	partitions, _ := changes.Get(protocol.SettingPartitions)
+	_, setsHash := changes.Get(protocol.SettingKeyHash)
+	window, setsWindow := changes.Get(protocol.SettingIDWindow)
+	t, err := q.topic()
+	if reroutes := err == nil && (partitions > uint64(t.Partitions) || setsHash); !reroutes {
+		return q.topicChange()
+	}
+	Refresh(q.ctx, q.cluster) // a queue may just have been created through another node
+	dependsOnKeys := q.options.DependsOnKeys != nil && q.options.DependsOnKeys(t.Name, changes)
+	if checksIDs := !setsWindow || window != 0; checksIDs || dependsOnKeys {
+		if err := q.checkRerouting(t, dependsOnKeys); err != nil {
+			return Result{}, err
+		}
+	}
+	return q.topicChange()
+}
+
+// checkRerouting asks the leader of every partition whether the topic may send keys to other partitions, and returns
+// nil if all agree. A partition that does not answer counts as a refusal.
+func (q request) checkRerouting(t Topic, dependsOnKeys bool) error {
+	ctx, cancel := context.WithTimeout(q.ctx, reroutingTimeout)
+	defer cancel()
+	q.ctx = ctx
+	err := Policy(q.cluster).Retry(ctx, leadercall.ReadOnly, func() error {
+		return EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error {
+			_, err := q.ask(node, t, led, q.Args)
+			return err
+		})
+	})
+	unanswered := leadercall.Unanswered(err) || err != nil && ctx.Err() != nil
+	if unanswered && dependsOnKeys {
+		return &protocol.Error{Code: protocol.BadRequest, Setting: "partitions", Hint: "try again when it has a leader",
+			Detail: "topic " + t.Name + " cannot gain partitions or change key_hash while one with the earlier messages of its keys does not answer: " + protocol.AsError(err).Detail}
+	}
+	if unanswered {
+		return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
+			Detail: "topic " + t.Name + " cannot gain partitions or change key_hash while one that may remember message IDs does not answer: " + protocol.AsError(err).Detail,
+			Hint:   "try again when it has a leader; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards"}
+	}
+	return err
+}

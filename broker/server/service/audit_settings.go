@@ -1,0 +1,46 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+)
+
+// RemovingSettings names the settings by which a request makes a topic keep fewer messages, such as a shorter
+// retention, so that Audit can record the request as destructive. It compares with the present settings, so it must be
+// called before the request is executed.
+func (s Session) RemovingSettings(r Request) []string {
+	if s.Guard != nil && s.filtersBacklog(r) {
+		return []string{"match"}
+	}
+	if s.Guard == nil || !altersTopic(r.Opcode) {
+		return nil
+	}
+	var m settingrules.TopicDefinition
+	decode := m.Decode
+	if r.Opcode == protocol.OpTopicAlter {
+		decode = m.Settings.Decode
+	}
+	if decode(r.Args) != nil {
+		return nil // the request will fail
+	}
+	var before protocol.TopicSettings // the defaults, if this node does not know the topic yet
+	if t, err := s.Broker.Topic(string(r.Key)); err == nil {
+		before = t.Settings().List()
+	}
+	return settingrules.Removing(before, m.Settings)
+}
+
+func altersTopic(op protocol.Opcode) bool {
+	return op == protocol.OpTopicAlter || op == protocol.OpTopicRedefine
+}
+
+// filtersBacklog reports whether a request gives a queue a filter that ends the waiting jobs that do not match.
+func (s Session) filtersBacklog(r Request) bool {
+	altersQueue := r.Opcode == protocol.OpSubscriptionCreate && r.Flags&protocol.SubscriptionAlter != 0
+	if !altersQueue {
+		return false
+	}
+	var spec protocol.SubscriptionSpec
+	t, err := s.Broker.Topic(string(r.Key))
+	return err == nil && spec.Decode(r.Args) == nil && t.NarrowsFilter(&spec) && s.mayRemoveJobs(spec.Name)
+}

@@ -1,0 +1,118 @@
+package service
+
+import (
+	"cmp"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+)
+
+// partitions returns one partition of the request's topic, or all for protocol.AllPartitions. In the second case an
+// offline partition is not an error.
+func (c *call) partitions(number uint32) ([]*broker.Partition, error) {
+	t, err := c.topic()
+	if err != nil {
+		return nil, err
+	}
+	if number == protocol.AllPartitions {
+		return t.Partitions(), nil
+	}
+	p, err := t.Partition(number)
+	return []*broker.Partition{p}, err
+}
+
+// TOPIC_COMPACT starts compactions, and answers at once.
+var _ = serve(protocol.OpTopicCompact, func(c *call, m *protocol.TopicCompact) (Reply, error) {
+	parts, err := c.partitions(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	reply := &protocol.CleanupReply{}
+	for _, p := range parts {
+		it := partition.Of(p).Compaction().Cleanup()
+		if c.flags&protocol.CleanupPreview == 0 {
+			err = partition.Of(p).Compaction().Soon()
+			if e := broker.CodeOf(err); e != nil && e.Setting == "cleanup" {
+				return nil, err // the topic is not compacted
+			}
+			it.Status = protocol.OK // replaces the status of the previous compaction
+			if err != nil {
+				it.Status = broker.CodeOf(err).Code
+			} else if it.State == protocol.CleanupIdle {
+				it.State = protocol.CleanupQueued
+			}
+		}
+		reply.Items = append(reply.Items, it)
+	}
+	return Counted{reply, len(reply.Items)}, nil
+})
+
+var _ = serve(protocol.OpCompactionExplain, func(c *call, m *settingrules.CompactionInquiry) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	e, err := partition.Of(p).Compaction().Explain(m.Sealed)
+	holder := access.ResourceGroup
+	if e.Holder == settingrules.HeldByTransaction {
+		holder = access.ResourceTransaction
+	}
+	if !c.may(protocol.RightDescribe, holder, e.Name) {
+		e.Name = ""
+	}
+	return &e, err
+})
+
+var _ = serve(protocol.OpRemovalPreview, func(c *call, m *settingrules.RemovalQuery) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	removal, err := partition.Of(p).Retention().PreviewChange(m.Settings)
+	return &removal, err
+})
+
+// TOPIC_TRIM removes the segments before a position. With several partitions, a failure is reported in its item.
+var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply, error) {
+	preview, exact := c.flags&protocol.CleanupPreview != 0, c.flags&protocol.CleanupExact != 0
+	if exact && (preview || m.To.Kind != protocol.PositionOffset) { // only an offset is safe to repeat
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "an exact trim needs an offset, and has no preview"}
+	}
+	parts, err := c.partitions(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	reply := &protocol.CleanupReply{}
+	for _, p := range parts {
+		it, err := c.trim(p, m.To, preview, exact)
+		if err != nil && len(parts) == 1 {
+			return nil, err
+		}
+		if err != nil {
+			it = protocol.CleanupItem{Partition: p.Number(), Status: broker.CodeOf(err).Code, Start: partition.Of(p).PartLog().Start()}
+		}
+		reply.Items = append(reply.Items, it)
+	}
+	return Counted{reply, len(reply.Items)}, nil
+})
+
+// trim removes the messages before a position from one partition. The request's scope, if any, keeps the messages that
+// were published after the request was issued. A preview changes nothing. With exact, messages before the position are
+// hidden even if their segment stays.
+func (c *call) trim(p *broker.Partition, to protocol.Position, preview, exact bool) (it protocol.CleanupItem, err error) {
+	core := partition.Of(p)
+	end, err := binding.From(c.ctx).End(p.Number())
+	if err != nil {
+		return it, cmp.Or(core.PartLog().Unavailable(), err)
+	}
+	mode := retention.ModeOf(preview)
+	if exact {
+		mode = retention.Hide
+	}
+	return core.Retention().Trim(to, end, mode)
+}

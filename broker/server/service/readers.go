@@ -1,0 +1,33 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+)
+
+var _ = serve(protocol.OpOtherReaders, func(c *call, m *jobwire.OtherReaders) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err == nil {
+		err = partition.Of(p).PartLog().Unavailable()
+	}
+	if err != nil {
+		return nil, err
+	}
+	var readers jobwire.Readers
+	core := partition.Of(p)
+	subscriptions, _, _ := core.Subscriptions()
+	for _, s := range subscriptions {
+		if name := s.Spec.Name; name != m.Name && name != settingrules.DeadLetterQueue {
+			readers.Subscription = max(readers.Subscription, name)
+		}
+	}
+	for _, entry := range core.Groups().Entries() {
+		if core.Groups().Knows(entry.Group()) {
+			readers.Group = max(readers.Group, entry.Group())
+		}
+	}
+	c.hideNames(&readers.Subscription, &readers.Group)
+	return &readers, nil
+})

@@ -1,0 +1,18 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+)
+
+var _ = serve(protocol.OpRestoreBegin, func(c *call, m *clusterinfo.RestoreBegin) (Reply, error) {
+	return c.Restores.Begin(c.ctx, c.key, m)
+})
+
+var _ = serve(protocol.OpRestoreStep, func(c *call, m *clusterinfo.RestoreStep) (Reply, error) {
+	return c.Restores.Step(c.key, m)
+})
+
+var _ = serve(protocol.OpRestoreCommit, func(c *call, m *clusterinfo.RestoreID) (Reply, error) {
+	return nil, c.Restores.Commit(c.ctx, c.key, m.Restore)
+})

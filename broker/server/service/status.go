@@ -1,0 +1,78 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/server/operator"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/operate"
+)
+
+// HEALTH answers with the problems that /healthz lists and one page of the topics that are not ok. A topic is named
+// only to a user who may describe it. Problems of the broker as a whole, and the number of problems in other
+// topics, need the right to describe the cluster.
+var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error) {
+	named := func(topic string) bool {
+		return (m.Topic == "" || topic == m.Topic) && c.may(protocol.RightDescribe, access.ResourceTopic, topic)
+	}
+	report := c.Health()
+	whole := m.Topic == "" && c.may(protocol.RightDescribe, access.ResourceCluster, "")
+	if !whole {
+		report = health.Only(&report, named)
+	}
+	reply := &operate.HealthReply{}
+	if m.After == "" {
+		for _, p := range report.Problems(named) {
+			reply.Problems = append(reply.Problems, operate.HealthProblem(p))
+		}
+	}
+	if c.key == health.NoticeCheck {
+		namedQueue := func(queue string) bool { return c.may(protocol.RightDescribe, access.ResourceGroup, queue) }
+		notices := health.Describe(clusterapi.Of(c.Broker).Warnings(), named, whole)
+		notices = append(notices, health.DescribeStalls(c.Monitor.Stalls(), named, namedQueue, whole)...)
+		notices = append(notices, health.DescribeHolds(c.Monitor.Holds(), named, namedQueue, c.mayDescribeID, whole)...)
+		notices = append(notices, health.DescribeTransactions(c.Monitor.Transactions(), named, c.mayDescribeID, whole)...)
+		if whole {
+			mayListUsers := c.may(protocol.RightAdmin, access.ResourceCluster, "")
+			notices = append(notices, c.Monitor.Credentials().Status().Notices(mayListUsers)...)
+		}
+		for _, text := range notices {
+			reply.Problems = append(reply.Problems, operate.HealthProblem{Check: health.NoticeCheck, Text: text})
+		}
+	}
+	size := len(reply.AppendTo(nil))
+	for topic, worst := range report.Topics() {
+		if topic <= m.After || !named(topic) {
+			continue
+		}
+		if size += 4 + len(topic) + len(worst.State()); size > listBytes || len(reply.Topics) == protocol.MaxListItems {
+			reply.More = true
+			break
+		}
+		reply.Topics = append(reply.Topics, operate.TopicHealth{Topic: topic, State: worst.State()})
+	}
+	return reply, nil
+})
+
+var _ = serveKey(protocol.OpStats, func(c *call) (Reply, error) {
+	items := c.Stats()
+	return Counted{&protocol.Stats{Items: items}, len(items)}, nil
+})
+
+// CONFIG, LOG_LEVEL and LOG_LINES are decoded by package operator, which passes them to the process.
+func init() {
+	for _, op := range []protocol.Opcode{protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines} {
+		serve(op, func(c *call, args *rawArgs) (Reply, error) {
+			reply, items, err := operator.Ask(c.Process, op, *args)
+			if err != nil {
+				return nil, err
+			}
+			return Counted{reply, items}, nil
+		})
+	}
+}
+
+type rawArgs []byte
+
+func (r *rawArgs) Decode(args []byte) error { *r = args; return nil }

@@ -1,0 +1,189 @@
+package definitions
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/millrace-mq/millrace/broker/config"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/parse"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/accesswire"
+)
+
+// The keys of a user. A role, and everyone, have only the first two.
+const (
+	keyAllow       = "allow"
+	keyDeny        = "deny"
+	keyRoles       = "roles"
+	keyBytes       = "quota_bytes"
+	keyMessages    = "quota_messages"
+	keyConnections = "quota_connections"
+	keyTopics      = "quota_topics"
+)
+
+func quotaKeys() []string { return []string{keyBytes, keyMessages, keyConnections, keyTopics} }
+
+// subject is a section [user NAME], [role NAME] or [everyone].
+type subject struct {
+	*section
+	who    access.Rule   // only Subject and Name
+	rules  []access.Rule // one for each key of a rule
+	roles  access.Roles
+	quotas map[string]uint64 // those that the section names
+}
+
+func whoOf(r *access.Rule) access.Rule { return access.Rule{Subject: r.Subject, Name: r.Name} }
+
+func (s *Set) readSubject(sec *section, found *problems) {
+	d := &subject{section: sec, quotas: map[string]uint64{}}
+	keys := []string{keyAllow, keyDeny}
+	switch sec.kind {
+	case kindUser:
+		d.who = access.Rule{Subject: access.SubjectUser, Name: sec.names[0]}
+		keys = append(append(keys, keyRoles), quotaKeys()...)
+	case kindRole:
+		d.who = access.Rule{Subject: access.SubjectRole, Name: sec.names[0]}
+	default:
+		d.who = access.Rule{Subject: access.SubjectEveryone}
+	}
+	// Any rule with a valid resource checks the name.
+	probe := d.who
+	probe.Match, probe.Rights = access.MatchPrefix, access.AllRights
+	if err := probe.Check(); err != nil {
+		found.add(sec.at, plain(err))
+		return
+	}
+	sec.readEntries(keys, found, func(e entry) (err error) {
+		switch e.key {
+		case keyAllow, keyDeny:
+			err = d.readRule(e)
+		case keyRoles:
+			d.roles, err = access.ParseRoles(parse.Word(e.value))
+		default:
+			err = d.readQuota(e)
+		}
+		return plain(err)
+	})
+	s.subjects = append(s.subjects, d)
+}
+
+func (d *subject) readQuota(e entry) error {
+	read := parse.Count
+	if e.key == keyBytes {
+		read = parse.Size
+	}
+	n, err := read(e.value)
+	if err != nil {
+		return fmt.Errorf("%s = %q: %w", e.key, e.value, err)
+	}
+	if n > math.MaxUint32 && (e.key == keyConnections || e.key == keyTopics) {
+		return fmt.Errorf("%s must be less than 2^32", e.key)
+	}
+	d.quotas[e.key] = uint64(n)
+	return nil
+}
+
+// readRule reads RIGHTS RESOURCE [host=ADDRESS] [match=KIND]. Lines for the same resource add up.
+func (d *subject) readRule(e entry) error {
+	words, _, err := splitWords(e.value, "")
+	if len(words) == 1 { // the whole value may be quoted
+		words, _, err = splitWords(words[0], "")
+	}
+	if err != nil {
+		return err
+	}
+	// Join a list of rights that has spaces around its commas.
+	for len(words) > 1 && (strings.HasSuffix(words[0], ",") || strings.HasPrefix(words[1], ",")) {
+		words = slices.Replace(words, 0, 2, words[0]+words[1])
+	}
+	if len(words) < 2 {
+		return fmt.Errorf("expected rights and a resource, as in %s = read,describe topic:orders", e.key)
+	}
+	r := d.who
+	r.Deny = e.key == keyDeny
+	if r.Rights, err = access.ParseRights(parse.Word(words[0])); err != nil {
+		return err
+	}
+	if accesswire.IsACL(r.Rights) {
+		return errors.New("a file cannot declare Kafka's ACLs; set them with Kafka's tools or millrace acl add")
+	}
+	if err := accesswire.ParseResource(&r, words[1]); err != nil {
+		return err
+	}
+	for _, option := range words[2:] {
+		name, value, _ := strings.Cut(option, "=")
+		switch {
+		case name == "host" && value != "" && r.Host == "":
+			r.Host = value
+		case name == keyMatch && accesswire.SetMatch(&r, words[1], value):
+		default:
+			return fmt.Errorf("unexpected %.60q; a rule has one resource, and may end with host=ADDRESS and match=exact, prefix or glob", option)
+		}
+	}
+	if err := r.Check(); err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(d.rules, func(other access.Rule) bool { return other.Same(&r) }); i >= 0 {
+		d.rules[i].Rights |= r.Rights
+	} else {
+		d.rules = append(d.rules, r)
+	}
+	return nil
+}
+
+// ruleEntry writes a rule as readRule reads it.
+func ruleEntry(r *access.Rule) entry {
+	resource := accesswire.ResourceText(r)
+	e := entry{key: keyAllow, value: r.Rights.String() + " " + quoteWord(resource)}
+	if r.Deny {
+		e.key = keyDeny
+	}
+	if r.Host != "" {
+		e.value += " host=" + r.Host
+	}
+	var inferred access.Rule
+	if accesswire.ParseResource(&inferred, resource) != nil || inferred.Match != r.Match {
+		e.value += " match=" + r.Match.String()
+	}
+	return e
+}
+
+func quotasByKey(q access.Quotas) map[string]uint64 {
+	return map[string]uint64{keyBytes: q.Bytes, keyMessages: q.Messages, keyConnections: uint64(q.Connections), keyTopics: uint64(q.Topics)}
+}
+
+func quotaText(key string, value uint64) string {
+	if key == keyBytes {
+		return config.FormatSize(int64(min(value, math.MaxInt64)))
+	}
+	return strconv.FormatUint(value, 10)
+}
+
+// accessState is a broker's users and rules.
+type accessState struct {
+	users map[string]*access.UserInfo
+	rules map[access.Rule][]access.Rule // by whoOf
+}
+
+func readAccess(ctx context.Context, cl *client.Client) (*accessState, error) {
+	state := &accessState{map[string]*access.UserInfo{}, map[access.Rule][]access.Rule{}}
+	for u, err := range cl.Users(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		state.users[u.Name] = &u
+	}
+	for r, err := range cl.Rules(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		state.rules[whoOf(&r)] = append(state.rules[whoOf(&r)], r)
+	}
+	return state, nil
+}

@@ -1,5 +1,0 @@
-package testenv
-
-import "github.com/millrace-mq/millrace/internal/base/invariants"
-
-func init() { invariants.Enable() }

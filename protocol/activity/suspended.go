@@ -1,0 +1,71 @@
+package activity
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/humanize"
+)
+
+// Rule is a rule of queues that can be suspended, in most cases for lack of memory for the backlog.
+type Rule string
+
+// The rules that can be suspended.
+const (
+	RuleFair            Rule = "fair"
+	RuleIndependentKeys Rule = "independent_keys" // with ordered or key_in_flight, a busy key holds up no other
+	RuleKeyLimit        Rule = "key_limit"        // ordered and key_in_flight count all jobs of a key together
+	RuleLatest          Rule = "latest"
+	RuleOrder           Rule = "order" // the members of batches wait for their turn like other jobs
+	RulePriorities      Rule = "priorities"
+)
+
+var consequences = map[Rule]string{
+	RuleFair:            "keys far back in the backlog get no turn",
+	RuleIndependentKeys: "jobs wait behind busy keys of other jobs",
+	RuleKeyLimit:        "ordered and key_in_flight hold only within each partition",
+	RuleLatest:          "jobs run although newer ones should replace them",
+	RuleOrder:           "parts and callbacks go before other jobs",
+	RulePriorities:      "some jobs count as normal",
+}
+
+// Describe returns the name of the rule, and what its suspension leads to.
+func (r Rule) Describe() string {
+	consequence, known := consequences[r]
+	if !known { // a newer node may know more rules
+		return string(r)
+	}
+	return string(r) + " (" + consequence + ")"
+}
+
+// mergeRules returns the rules that are in either list, sorted.
+func mergeRules(a, b []Rule) []Rule {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
+}
+
+// suspendedClause returns the clause that names the queue's rules which are not being enforced now, with their causes
+// and consequences, or "". RuleKeyLimit is worded separately, because its cause is not a shortage.
+func (e *evidence) suspendedClause() string {
+	var clauses []string
+	others := slices.DeleteFunc(slices.Clone(e.Suspended), func(r Rule) bool { return r == RuleKeyLimit })
+	if len(others) > 0 {
+		clauses = append(clauses, shortageClause(others))
+	}
+	if slices.Contains(e.Suspended, RuleKeyLimit) {
+		clauses = append(clauses, "batches have steps whose keys belong to other partitions, which suspends the rule "+RuleKeyLimit.Describe())
+	}
+	return strings.Join(clauses, "; ")
+}
+
+// shortageClause names rules that are suspended for lack of memory or disk space.
+func shortageClause(suspended []Rule) string {
+	if slices.Equal(suspended, []Rule{RuleOrder}) {
+		return "open batches are short of memory or disk space, which suspends the rule " + RuleOrder.Describe()
+	}
+	var rules []string
+	for _, rule := range suspended {
+		rules = append(rules, rule.Describe())
+	}
+	return "the backlog has outgrown the broker's memory budget or arrives too fast, which suspends the " +
+		humanize.Plural(len(rules), "rule ", "rules ") + strings.Join(rules, " and ")
+}

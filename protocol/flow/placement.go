@@ -1,0 +1,128 @@
+package flow
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
+)
+
+// Placement is what only the leader of a job knows about its steps. It applies to those in the job's own topic.
+type Placement struct {
+	Home     txn.Target // the partition of the job
+	StayHome bool       // a batch waits for the steps, so their keys do not choose their partitions
+
+	// RouteSideSteps exempts from StayHome the successors that name a key, other than the one that the handle follows.
+	RouteSideSteps bool
+
+	Key          []byte        // for the steps without one; may be nil
+	KeylessParts bool          // the parts of a batch do not get Key, but its callback does
+	KeyPartition uint32        // of Key
+	Lane         protocol.Lane // for the steps with the normal priority
+
+	// MustInherit refuses steps that cannot be given Key or Lane because of an application's codec. Otherwise they
+	// inherit nothing.
+	MustInherit bool
+}
+
+// Changes reports whether Apply may alter the steps in shares: they inherit a key or a priority, or some must be moved
+// back to the job's partition. If not, the caller can skip rebuilding their frames.
+func (p *Placement) Changes(shares []txn.Share, e *Ending) bool {
+	leavesHome := func(s txn.Share) bool { return s.Target.Topic == p.Home.Topic && s.Target != p.Home }
+	inherits := p.Key != nil || p.Lane != protocol.LaneNormal
+	if inherits && !p.MustInherit {
+		inherits = !slices.ContainsFunc(shares, hasCodec) && !hasCodec(txn.Share{Frames: e.Callback})
+	}
+	return inherits || p.StayHome && slices.ContainsFunc(shares, leavesHome)
+}
+
+// hasCodec reports whether a share has a frame whose messages only the application can read.
+func hasCodec(s txn.Share) bool {
+	for f, rest := protocol.Frame(nil), s.Frames; len(rest) > 0; {
+		f, rest = txn.CutFrame(rest)
+		if it := protocol.Records(f); !it.Next() {
+			return true
+		}
+	}
+	return false
+}
+
+// Apply gives a job's steps the key and priority that they inherit, moves them to the partitions where they must run,
+// and returns the new shares, which are the frames for each partition. It updates e too: a batch's callback is placed
+// likewise, and for successors e.Share names the new share of the last one, which the flow follows. The shares must
+// have been verified.
+//
+// Errors: BadRequest, TooLarge.
+func (p *Placement) Apply(shares []txn.Share, e *Ending) ([]txn.Share, error) {
+	if e.Kind == KindBatch {
+		callback, _, err := p.rebuild([]txn.Share{{Target: p.Home, Frames: e.Callback}})
+		if err != nil {
+			return nil, err
+		}
+		e.Callback = callback[0].Frames
+		ofParts := *p
+		if p.KeylessParts {
+			ofParts.Key = nil
+		}
+		parts, _, err := ofParts.rebuild(shares)
+		return parts, err
+	}
+	followedLast := slices.Concat(shares[:e.Share], shares[e.Share+1:], shares[e.Share:e.Share+1])
+	placed, last, err := p.rebuild(followedLast)
+	if err != nil {
+		return nil, err
+	}
+	e.Share = shareOf(placed, last)
+	return placed, nil
+}
+
+// rebuild passes every step of the shares through place, and encodes the results as new shares. It also returns the
+// partition of the last step. It fails if a step could not be read, as with an application's own codec.
+func (p *Placement) rebuild(shares []txn.Share) (placed []txn.Share, last txn.Target, err error) {
+	b := txn.Builder{Flow: true}
+	remaining := Messages(shares...)
+	for _, s := range shares {
+		for f, rest := protocol.Frame(nil), s.Frames; len(rest) > 0; {
+			f, rest = txn.CutFrame(rest)
+			for it := protocol.Records(f); it.Next(); {
+				step := Step{Prelude: f.Prelude(), Key: it.Record.Key}
+				remaining--
+				last = p.place(&step, s.Target, remaining == 0)
+				if err := b.Add(last, step.Prelude, step.Key, it.Record.Value, it.Record.Headers); err != nil {
+					return nil, last, err
+				}
+			}
+		}
+	}
+	placed = b.Shares()
+	if Messages(placed...) != Messages(shares...) {
+		return nil, last, Refusal("steps must be plain messages, without an application's codec")
+	}
+	return placed, last, nil
+}
+
+// place gives a step in the job's own topic the priority and key that it inherits, and returns its partition. A step of
+// a batch normally stays in the batch's partition. With RouteSideSteps, one that has its own key and is not followed by
+// the flow goes where its worker has sent it.
+func (p *Placement) place(s *Step, to txn.Target, followed bool) txn.Target {
+	if to.Topic != p.Home.Topic {
+		return to
+	}
+	if s.Prelude.EffectiveLane() == protocol.LaneNormal && p.Lane != protocol.LaneNormal {
+		s.Prelude.Flags |= protocol.FlagLane
+		s.Prelude.Lane = p.Lane
+	}
+	routed := p.RouteSideSteps && !followed && s.Key != nil
+	if s.Key == nil && p.Key != nil {
+		s.Key = p.Key
+		to.Partition = p.KeyPartition
+	}
+	if p.StayHome && !routed {
+		return p.Home
+	}
+	return to
+}
+
+func shareOf(shares []txn.Share, to txn.Target) uint32 {
+	return uint32(slices.IndexFunc(shares, func(s txn.Share) bool { return s.Target == to }))
+}

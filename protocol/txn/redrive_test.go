@@ -1,0 +1,27 @@
+package txn
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/queueing"
+)
+
+func TestLettersCountAsRedrivenOnlyIfEachHasACopyInOneTopic(t *testing.T) {
+	redriven, err := protocol.Headers(nil).Append(queueing.HeaderRedriven, []byte("1"))
+	require.NoError(t, err)
+	reason := func(headers protocol.Headers, topics ...string) string {
+		var b Builder
+		for _, topic := range topics {
+			require.NoError(t, b.Add(Target{Topic: topic}, protocol.Prelude{}, nil, []byte("v"), headers))
+		}
+		return RedriveReason([]protocol.SettleItem{{Records: 2}}, b.Shares())
+	}
+	require.Equal(t, queueing.ReasonRedriven+"a", reason(redriven, "a", "a"))
+	require.Empty(t, reason(redriven, "a"))
+	require.Empty(t, reason(redriven, "a", "a", "a"))
+	require.Empty(t, reason(redriven, "a", "b"))
+	require.Empty(t, reason(nil, "a", "a"))
+}

@@ -1,0 +1,22 @@
+package txncall
+
+import (
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
+)
+
+// OpInquire is the opcode of a Call with an Inquiry. Only nodes send it.
+const OpInquire protocol.Opcode = 0xA8
+
+// Inquiry asks a coordinator whether it will end a transaction that a partition has open.
+//
+//wire:message unlisted,label=inquiry about a transaction
+type Inquiry struct {
+	Producer Producer
+	In       txn.Target
+}
+
+// InquiryReply is the answer to an Inquiry.
+//
+//wire:message unlisted,label=reply to an inquiry about a transaction
+type InquiryReply struct{ WillEnd bool }

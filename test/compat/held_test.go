@@ -1,0 +1,70 @@
+package compat
+
+import (
+	"fmt"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/test/testenv"
+)
+
+// Release 0.9.0 wrote these fixtures before its upgrade was complete, so they have the formats of an earlier release.
+// The tests of standaloneFixtures, clusterFixtures and backupFixtures open them.
+var (
+	formats080 = formats{node: 7, cluster: 5, backup: 6}
+
+	heldBrokers = []fixture{
+		unfinishedUpgrade("held-0.3.0-killed", 4, formats{}),
+		unfinishedUpgrade("held-0.8.0-killed", formats080.node, formats080),
+	}
+	heldClusters = []fixture{
+		unfinishedUpgrade("held-0.3.0-cluster", 4, formats{}),
+		unfinishedUpgrade("held-0.8.0-cluster", 4, formats080),
+		unfinishedUpgrade("member-old", 4, formats080),
+		unfinishedUpgrade("member-down", 4, formats080),
+	}
+)
+
+func unfinishedUpgrade(name string, nodeFormat int, ofRelease formats) fixture {
+	return fixture{name: "0.9.0/" + name, format: nodeFormat, killed: true, features: true, since030: true, formats: ofRelease}
+}
+
+func TestClustersThatWereLeftInAnUpgradeCompleteIt(t *testing.T) {
+	for _, f := range heldClusters {
+		t.Run(f.name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				dir := unpack(t, f.name)
+				afterStop(t, dir)
+				for _, member := range []string{"data", "data2", "data3"} {
+					want := fmt.Sprintf("^millrace cluster %d ", max(f.formats.cluster, 1))
+					require.Regexp(t, want, firstLine(t, filepath.Join(dir, member), "CLUSTER"))
+				}
+				c := openCluster(t, dir)
+				for _, n := range c.Nodes {
+					c.Await("the upgrade to complete", func() bool { return n.Member.Level() == meta.CurrentLevel })
+				}
+				c.Nodes[0].Kill()
+				c.Settle()
+				f.requireWritten(t, c.Client(admin))
+			})
+		})
+	}
+}
+
+func TestUnfinishedWorkOfAHeldUpgradeContinues(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		r := releasesSince("0.9.0")[0]
+		dir := unpack(t, r.Version+"/held-0.8.0-unfinished")
+		afterStop(t, dir)
+		requireUnfinishedFiles(t, r, filepath.Join(dir, "data"), formats080.node)
+		b := openFixture(t, dir)
+		for _, round := range storedRounds {
+			unfinished{t, r, b.Client(admin), round}.finish()
+			requireTeller(t, b.Client, round)
+		}
+		require.Empty(t, b.Broker.Health().Findings)
+	})
+}

@@ -1,0 +1,201 @@
+//go:build clients
+
+package docstest
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/test/testenv/system"
+)
+
+// toolsPython returns the interpreter of .ci/tools, which has httptools and the build backend.
+func toolsPython(t *testing.T) string {
+	return system.Tool(t, absolutePath(t, "bin/tools/.python/bin/python3"))
+}
+
+func TestManualTutorialInPython(t *testing.T) {
+	t.Parallel()
+	r := newReader(t)
+	r.follow(strings.Replace(tutorialIn(t, "Python"), "python3 -m venv", "'"+toolsPython(t)+"' -m venv", 1))
+}
+
+func TestManualTutorialInJavaScript(t *testing.T) {
+	t.Parallel()
+	system.Tool(t, "npm")
+	r := newReader(t)
+	// The build writes into the package's directory, so it gets a copy.
+	r.run(`tar -c -C millrace/client --exclude node_modules --exclude dist typescript | tar -x
+export npm_config_prefer_offline=true npm_config_audit=false npm_config_update_notifier=false`)
+	r.follow(strings.ReplaceAll(tutorialIn(t, "JavaScript"), "../millrace/client/", "../"))
+}
+
+// runExample runs a program against a new broker, beside its workers. Each command is a program and its arguments.
+// It returns what the program printed.
+func runExample(t *testing.T, env, program []string, workers ...[]string) string {
+	t.Helper()
+	dir := t.TempDir()
+	build(t, filepath.Join(dir, "bin", "millrace"))
+	at := startBroker(t, dir, "--api", "127.0.0.1:0")
+	start := func(command []string) *system.Process {
+		cmd := exec.Command(command[0], command[1:]...)
+		cmd.Dir = dir
+		cmd.Env = append([]string{"MILLRACE_ADDR=" + at.Client, "MILLRACE_URL=http://" + at.API, "PATH=" + dir + "/bin"}, env...)
+		return system.Start(t, cmd)
+	}
+	for _, worker := range workers {
+		defer start(worker).Stop(t)
+	}
+	p := start(program)
+	require.Zero(t, p.Wait(t), "%s", &p.Stderr)
+	return p.Stdout.String()
+}
+
+var commentedPrint = regexp.MustCompile(`(?m)^\s*(?:print\(.*  #|console\.log\(.* //|fmt\.Print.* //) (.*\n)`)
+
+// expectedOutput joins the comments that follow the print statements of a program.
+func expectedOutput(program string) string {
+	var want strings.Builder
+	for _, m := range commentedPrint.FindAllStringSubmatch(program, -1) {
+		want.WriteString(m[1])
+	}
+	return want.String()
+}
+
+// TestManualPythonExamples runs the python blocks of each page as one program, beside the page's workers.
+func TestManualPythonExamples(t *testing.T) {
+	t.Parallel()
+	python := toolsPython(t)
+	source := absolutePath(t, "client/python")
+	for name, text := range documents(t) {
+		program := strings.Join(blocks(text, "python"), "\n")
+		if program == "" || name == tutorial {
+			continue
+		}
+		t.Run(name, func(t *testing.T) {
+			var workers [][]string
+			for _, worker := range blocks(text, "python worker") {
+				workers = append(workers, []string{python, "-B", "-c", worker})
+			}
+			out := runExample(t, []string{"PYTHONPATH=" + source}, []string{python, "-B", "-c", program}, workers...)
+			require.Equal(t, expectedOutput(program), out)
+		})
+	}
+}
+
+const recipes = "docs/applications/recipes.md"
+
+// recipesIn returns the blocks of one kind on the page of recipes as one text.
+func recipesIn(t *testing.T, kind string) string {
+	t.Helper()
+	found := blocks(documents(t)[recipes], kind)
+	require.NotEmpty(t, found, kind)
+	return strings.Join(found, "\n")
+}
+
+func TestManualRecipesInTypeScript(t *testing.T) {
+	t.Parallel()
+	runTypeScript(t, recipesIn(t, "ts"), recipesIn(t, "ts worker"))
+}
+
+func TestManualFlowsInTypeScript(t *testing.T) {
+	t.Parallel()
+	page := documents(t)["docs/applications/flows.md"]
+	runTypeScript(t, strings.Join(blocks(page, "ts"), "\n"), strings.Join(blocks(page, "ts worker"), "\n"))
+}
+
+const events = "docs/applications/events.md"
+
+func TestManualEventsInTypeScript(t *testing.T) {
+	t.Parallel()
+	page := documents(t)[events]
+	runTypeScript(t, strings.Join(blocks(page, "ts"), "\n"), blocks(page, "ts worker")...)
+}
+
+func TestManualTraceLeadsFromPythonToTypeScript(t *testing.T) {
+	t.Parallel()
+	python := system.Tool(t, absolutePath(t, "bin/tools/.django/bin/python3")) // it has OpenTelemetry
+	source := absolutePath(t, "client/python")
+	page := documents(t)[events]
+	workers := compileTypeScript(t, blocks(page, "ts traced"))
+	program := []string{python, "-B", "-c", blocks(page, "python traced")[0]}
+	env := []string{"PYTHONPATH=" + source}
+	require.Equal(t, "True\n", runExample(t, env, program, workers...))
+}
+
+// runTypeScript compiles a program and its workers, runs them, and checks the output.
+func runTypeScript(t *testing.T, program string, workers ...string) {
+	require.NotEmpty(t, expectedOutput(program))
+	commands := compileTypeScript(t, append([]string{program}, workers...))
+	require.Equal(t, expectedOutput(program), runExample(t, nil, commands[0], commands[1:]...))
+}
+
+// compileTypeScript returns the command that runs each program.
+func compileTypeScript(t *testing.T, programs []string) (commands [][]string) {
+	node := system.Tool(t, "node")
+	source := absolutePath(t, "client/typescript")
+
+	// A package can import itself by its name, so the client is compiled with the programs and need not be installed.
+	const manifest = `{"name": "millrace-client", "type": "module", "exports": {".": "./src/index.js", "./tracing": "./src/tracing.js"}}`
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(dir+"/package.json", []byte(manifest), 0o600))
+	require.NoError(t, os.CopyFS(dir+"/src", os.DirFS(source+"/src")))
+	require.NoError(t, os.Symlink(source+"/node_modules", dir+"/node_modules"))
+
+	compile := exec.Command(system.Tool(t, source+"/node_modules/.bin/tsc"), "--strict", "--skipLibCheck",
+		"--module", "nodenext", "--lib", "es2023", "--types", "node")
+	compile.Dir = dir
+	for i, program := range programs {
+		name := fmt.Sprint(dir, "/program", i)
+		require.NoError(t, os.WriteFile(name+".ts", []byte(program), 0o600))
+		compile.Args = append(compile.Args, name+".ts")
+		commands = append(commands, []string{node, name + ".js"})
+	}
+	report, err := compile.CombinedOutput()
+	require.NoError(t, err, "%s", report)
+	return commands
+}
+
+// goRecipes is the program around the Go recipes.
+const goRecipes = `package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func main() {
+%s
+}
+`
+
+func TestManualRecipesInGo(t *testing.T) {
+	t.Parallel()
+	steps := recipesIn(t, "go steps")
+	binary := compileGo(t, fmt.Sprintf(goRecipes, steps))
+	require.Equal(t, expectedOutput(steps), runExample(t, nil, []string{binary}))
+}

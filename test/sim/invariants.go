@@ -1,0 +1,5 @@
+package sim
+
+import "github.com/millrace-mq/millrace/internal/invariants"
+
+func init() { invariants.Enable() }

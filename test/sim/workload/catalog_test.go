@@ -1,0 +1,23 @@
+package workload
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestEverySettingGetsValidValuesFromTheCatalogOrItsDeclaration(t *testing.T) {
+	for _, spec := range slices.Concat(protocol.Settings, protocol.QueueSettings) {
+		for _, texts := range [][]string{new(Env).valuesOf(spec.Name), declaredValues(&spec)} {
+			require.NotEmpty(t, texts, spec.Name)
+			for _, text := range texts {
+				_, err := setting.Parse(&spec, text)
+				require.NoError(t, err)
+			}
+		}
+	}
+}

@@ -1,0 +1,143 @@
+//go:build clients
+
+package behavior
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/test/testenv/system"
+)
+
+// processes is a standalone broker or a cluster of the real binary.
+type processes struct {
+	*scene
+	binary  string
+	servers []*system.Server
+	args    [][]string
+}
+
+var hosts atomic.Int32
+
+// newRealScene is newScene with processes. The driver reaches their HTTP API.
+func newRealScene(t *testing.T, in Interface, l layout, binary string) *scene {
+	s := &scene{T: t, layout: l, in: in, realTime: true}
+	p := &processes{scene: s, binary: binary}
+	// On a host of their own, nothing takes the ports of a node that is down.
+	host := hosts.Add(1)
+	addrs := system.FreeAddrs(t, fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()%250, host/250, 1+host%250), 3*l.nodes)
+	apis, clients, peers := addrs[:l.nodes], addrs[l.nodes:], addrs[2*l.nodes:]
+	for i := range l.nodes {
+		dir := t.TempDir()
+		args := []string{"server", "--data-dir", dir, "--listen", clients[i], "--api", apis[i], "--http", "off", "--drain.timeout", "1s"}
+		if l.nodes > 1 {
+			args = append(args, "--peer", peers[i], "--cluster.balance", "off", "--cluster.election_timeout", "2s")
+			if i == 0 {
+				output(t, exec.Command(binary, "cluster", "init", "--data-dir", dir))
+			} else {
+				args = append(args, "--join", peers[0])
+			}
+		}
+		p.args, p.servers = append(p.args, args), append(p.servers, system.Serve(t, binary, args...))
+	}
+	s.brokers = p
+	s.connect()
+	s.at.Addrs = apis
+	return s
+}
+
+func (p *processes) endpoint() Endpoint {
+	e := Endpoint{Dial: new(net.Dialer).DialContext}
+	for _, n := range p.servers {
+		e.Addrs = append(e.Addrs, n.Client)
+	}
+	return e
+}
+
+// running returns the server with this client address, or nil if it is down.
+func (p *processes) running(addr string) *system.Server {
+	for _, n := range p.servers {
+		if n.Client == addr && !n.Exited() {
+			return n
+		}
+	}
+	return nil
+}
+
+// leaders waits until the topic's replicas on all running nodes are current, and returns each partition's leader.
+func (p *processes) leaders(topic string) (leaders []*system.Server) {
+	if p.nodes == 1 {
+		return slices.Repeat(p.servers, p.partitions)
+	}
+	lags := func(r clusterinfo.Replica) bool { return p.running(r.Client) != nil && !(r.Voter && r.State.Current()) }
+	system.Await(p.T, "the cluster to settle", func() bool {
+		status, err := clusterinfo.AskStatus(p.Context(), p.admin, topic)
+		if err != nil || len(status.Partitions) == 0 {
+			return false
+		}
+		leaders = nil
+		for _, group := range append(status.Partitions, status.Metadata) {
+			if len(group.Replicas) < p.nodes || slices.ContainsFunc(group.Replicas, lags) {
+				return false
+			}
+			leaders = append(leaders, p.running(group.Leader))
+		}
+		return !slices.Contains(leaders, nil)
+	})
+	return leaders[:len(leaders)-1]
+}
+
+func (p *processes) spread(int) {
+	system.Await(p.T, "the transfer of the leaders", func() bool {
+		var failed error
+		for i, leader := range p.leaders(Topic) {
+			if to := p.servers[i%p.nodes]; leader != to {
+				transfer := &clusterinfo.Transfer{Partition: uint32(i), To: to.Client}
+				failed = cmp.Or(failed, p.admin.Ask(p.Context(), protocol.OpClusterTransfer, Topic, transfer, nil))
+			}
+		}
+		return failed == nil
+	})
+	p.leaders(Topic)
+}
+
+func (p *processes) restart() {
+	for i, n := range p.servers {
+		if n.Exited() {
+			p.servers[i] = system.Serve(p.T, p.binary, p.args[i]...)
+		}
+	}
+}
+
+func (p *processes) blackout(d time.Duration) {
+	for _, n := range p.servers {
+		n.Kill()
+	}
+	time.Sleep(d)
+	p.restart()
+	p.leaders(Topic)
+}
+
+// interrupt leaves a node of a cluster down until the next call.
+func (p *processes) interrupt(kill bool) {
+	p.restart()
+	leader := p.leaders(Topic)[0]
+	if kill {
+		leader.Kill()
+	} else {
+		leader.Stop(p.T)
+	}
+	if p.nodes == 1 {
+		p.restart()
+	}
+	p.leaders(Topic)
+}
