@@ -34,5 +34,4 @@
 // A follower repeats the cut, and an increment stores the frames that its chain lacks (see broker/backup/backupstore).
 // A restore shows a point as a virtualTree, and makes an archive of it while that is unpacked. A restore into a directory
 // downloads the logs there first, so they are verified in place and moved instead of passing through the archive.
-// Applications use [github.com/millrace-mq/millrace/client].
 package backup

@@ -1,5 +1,4 @@
 // Package bundle implements debug bundle, which collects what a bug report needs in one file.
-// Applications use [github.com/millrace-mq/millrace/client].
 package bundle
 
 import (

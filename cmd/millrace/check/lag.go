@@ -1,6 +1,5 @@
 // Package check implements the commands for monitoring systems, which print one line and exit as monitoring plugins
 // do.
-// Applications use [github.com/millrace-mq/millrace/client].
 package check
 
 import (

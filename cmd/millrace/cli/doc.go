@@ -3,5 +3,4 @@
 //
 // A program calls Run with its table. A command gets a Call, prints with Call.Rows and Call.Object, and returns an
 // error. An error from WithCode or Usagef sets the exit code; for others it depends on the cause.
-// Applications use [github.com/millrace-mq/millrace/client].
 package cli

@@ -1,4 +1,3 @@
 // Package consume implements the consume command: it reads a topic, alone, as a member of a group, or as a worker of a
 // queue.
-// Applications use [github.com/millrace-mq/millrace/client].
 package consume

@@ -1,5 +1,4 @@
 // Package generate writes shell completions and manual pages from the table of commands.
-// Applications use [github.com/millrace-mq/millrace/client].
 package generate
 
 import (

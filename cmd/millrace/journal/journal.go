@@ -1,5 +1,4 @@
 // Package journal adds to a broker's log a level that can be changed temporarily, and a buffer of recent lines.
-// Applications use [github.com/millrace-mq/millrace/client].
 package journal
 
 import (

@@ -1,4 +1,3 @@
 // Package nc implements the wire-level commands: they decode, build, record and replay frames, and send malformed
 // ones. Package annotate explains the frames, and the subpackages hold the supporting code.
-// Applications use [github.com/millrace-mq/millrace/client].
 package nc

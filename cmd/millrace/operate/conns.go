@@ -1,5 +1,4 @@
 // Package operate implements the operator's commands: connections, drain, configuration and log.
-// Applications use [github.com/millrace-mq/millrace/client].
 package operate
 
 import (

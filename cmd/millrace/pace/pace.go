@@ -1,5 +1,4 @@
 // Package pace limits a rate.
-// Applications use [github.com/millrace-mq/millrace/client].
 package pace
 
 import (

@@ -1,5 +1,4 @@
 // Package systemd implements sd_notify(3) and sd_listen_fds(3). Without systemd it does nothing.
-// Applications use [github.com/millrace-mq/millrace/client].
 package systemd
 
 import (

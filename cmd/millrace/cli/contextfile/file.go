@@ -5,7 +5,6 @@
 //	{"current":"prod","previous":"dev","contexts":{"prod":{"addr":"h:7654","token_file":"/…"},"dev":{"addr":"h:7654"}}}
 //
 // Secrets are in separate files, which it names. Only its owner may read it.
-// Applications use [github.com/millrace-mq/millrace/client].
 package contextfile
 
 import (

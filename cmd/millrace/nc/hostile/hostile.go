@@ -1,6 +1,5 @@
 // Package hostile sends a broker every kind of request and frame with one defect, each on its own connection, while a
 // well-behaved client runs.
-// Applications use [github.com/millrace-mq/millrace/client].
 package hostile
 
 import (

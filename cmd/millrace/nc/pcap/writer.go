@@ -4,7 +4,6 @@
 //	file   : head 24 | packet | packet | …
 //	packet : seconds u32 | micros or nanos u32 | kept u32 | size u32 | bytes, kept
 //
-// Applications use [github.com/millrace-mq/millrace/client].
 package pcap
 
 import (

@@ -5,7 +5,6 @@
 // chose and clients repeated (handles, leases, tickets, producer ids, leased offsets) are replaced by the current ones,
 // and times are shifted by the age of the recording. Answers are compared field by field; the mask table of package
 // annotate lists the fields that may differ.
-// Applications use [github.com/millrace-mq/millrace/client].
 package replay
 
 import (

@@ -10,7 +10,6 @@
 //
 // Integers are big-endian. delta counts from the time in the header and never decreases. The chained checksum detects a
 // missing or misplaced chunk. A chunk holds one read of a socket, so frames may begin and end anywhere.
-// Applications use [github.com/millrace-mq/millrace/client].
 package session
 
 import (

@@ -1,5 +1,4 @@
 // Package stream splits network streams, log files and hexadecimal text into frames, and resynchronizes after damage.
-// Applications use [github.com/millrace-mq/millrace/client].
 package stream
 
 import (

@@ -1,5 +1,4 @@
 // Package tap is a proxy that shows the traffic between clients and a broker, and injects faults.
-// Applications use [github.com/millrace-mq/millrace/client].
 package tap
 
 import (
