@@ -1,7 +1,5 @@
 // Package bench measures a broker and the machine under it.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // It has what all measurements share: a latency histogram with a known error, self-verifying payloads, an exact count
 // of lost, duplicated, reordered and altered messages, receipts that record how a figure was taken, the limits of the
 // machine, and a frame-at-a-time baseline broker. Process and directory usage come from Linux interfaces; elsewhere

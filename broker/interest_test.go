@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -214,9 +214,9 @@ func lettersOf(t testing.TB, b *Broker) map[string]int {
 	require.NoError(t, err)
 	to := tp.Partitions()[0]
 	require.NoError(t, to.eachRecord(context.Background(), 0, func(r *protocol.Record) {
-		offset, _ := r.Headers.Get(queueing.HeaderOriginOffset)
-		reason, _ := r.Headers.Get(queueing.HeaderDeadReason)
-		detail, _ := r.Headers.Get(queueing.HeaderDeadError)
+		offset, _ := r.Headers.Get(jobwire.HeaderOriginOffset)
+		reason, _ := r.Headers.Get(jobwire.HeaderDeadReason)
+		detail, _ := r.Headers.Get(jobwire.HeaderDeadError)
 		require.Equal(t, "expired retention", string(reason)+" "+string(detail))
 		require.True(t, strings.HasPrefix(string(r.Value), fmt.Sprintf("m %s ", offset)), "%.20s", r.Value)
 		found[string(offset)]++

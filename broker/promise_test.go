@@ -17,7 +17,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -124,7 +124,7 @@ func storedLetters(t testing.TB, b *Broker, name string) map[string]string {
 	list := map[string]string{}
 	require.NoError(t, obtain(t, b, name).eachRecord(context.Background(), 0, func(r *protocol.Record) {
 		require.NotContains(t, list, string(r.Value), "a letter is there twice")
-		n, _ := r.Headers.Get(queueing.HeaderAttempts)
+		n, _ := r.Headers.Get(jobwire.HeaderAttempts)
 		list[string(r.Value)] = string(n)
 	}))
 	return list

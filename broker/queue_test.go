@@ -16,7 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -168,8 +168,8 @@ func TestMessageThatFailsEachTimeIsADeadLetterOnce(t *testing.T) {
 		defer r.Close()
 		rec, err := readRecord(r, 0)
 		require.NoError(t, err)
-		for name, want := range map[string]string{queueing.HeaderOriginTopic: "orders", queueing.HeaderOriginPartition: "0", queueing.HeaderOriginOffset: "0",
-			queueing.HeaderSubscription: "g", queueing.HeaderAttempts: "3", queueing.HeaderDeadReason: "max-attempts", queueing.HeaderDeadError: "because", queueing.HeaderLastHolder: "w1"} {
+		for name, want := range map[string]string{jobwire.HeaderOriginTopic: "orders", jobwire.HeaderOriginPartition: "0", jobwire.HeaderOriginOffset: "0",
+			jobwire.HeaderSubscription: "g", jobwire.HeaderAttempts: "3", jobwire.HeaderDeadReason: "max-attempts", jobwire.HeaderDeadError: "because", jobwire.HeaderLastHolder: "w1"} {
 			got, _ := rec.Headers.Get(name)
 			require.Equal(t, want, string(got), name)
 		}

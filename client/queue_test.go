@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -293,7 +293,7 @@ func refuseReclaims(t *testing.T, conn *clienttest.Conn, n int) {
 		said, request := conn.AwaitSettle()
 		reply := &protocol.SettleReply{}
 		for i, it := range said.Items {
-			require.True(t, queueing.IsReclaimLease(it.Lease, it.Base), "%+v", it)
+			require.True(t, jobwire.IsReclaimLease(it.Lease, it.Base), "%+v", it)
 			reply.Refused = append(reply.Refused, protocol.SettleRefusal{Item: uint32(i), Status: protocol.LeaseLost})
 			n--
 		}
@@ -367,7 +367,7 @@ func TestQueueReleasesARedeliveryOfItsRunningJob(t *testing.T) {
 			conn.Drop()
 			conn, m = lend(s, 0)
 			said, extension := conn.AwaitSettle()
-			require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleExtend, Lease: queueing.ReclaimLease(7, 0)}}, said.Items)
+			require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleExtend, Lease: jobwire.ReclaimLease(7, 0)}}, said.Items)
 			if overtaken {
 				conn.Reply(extension, &protocol.SettleReply{})
 				testenv.Sleep(time.Second)
@@ -382,7 +382,7 @@ func TestQueueReleasesARedeliveryOfItsRunningJob(t *testing.T) {
 			require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleRelease, Lease: 9, Records: 1}}, said.Items)
 
 			acked := during(t, func() error { return running.Ack(context.Background()) })
-			require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleAck, Lease: queueing.ReclaimLease(7, 0), Records: 1}}, conn.Settle().Items)
+			require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleAck, Lease: jobwire.ReclaimLease(7, 0), Records: 1}}, conn.Settle().Items)
 			require.NoError(t, acked())
 		})
 	}

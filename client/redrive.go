@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 )
 
@@ -29,9 +29,9 @@ const DeadLetterSubscription = "dead-letters"
 
 // The headers that give a dead letter's origin, and the header that counts a message's redrives.
 const (
-	HeaderOriginTopic     = queueing.HeaderOriginTopic
-	HeaderOriginPartition = queueing.HeaderOriginPartition
-	HeaderRedriven        = queueing.HeaderRedriven
+	HeaderOriginTopic     = jobwire.HeaderOriginTopic
+	HeaderOriginPartition = jobwire.HeaderOriginPartition
+	HeaderRedriven        = jobwire.HeaderRedriven
 )
 
 // redrivePage is how many dead letters are filtered before the selected ones are moved.
@@ -184,7 +184,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.stats.Failed += unfit
 	r.errs = append(refusals, r.errs...)
 	for i, e := range r.errs {
-		r.errs[i] = queueing.LetterRefusedError{Err: e}
+		r.errs[i] = jobwire.LetterRefusedError{Err: e}
 	}
 	if r.untried > 0 {
 		r.errs = append(r.errs, fmt.Errorf("did not try %s of %s that the queue %s withheld: %s",
@@ -599,9 +599,9 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	r.inFlight++
 	ack := func(stored Ack, err error) {
 		if err == nil {
-			reason := queueing.ReasonDropped
+			reason := jobwire.ReasonDropped
 			if !r.drop {
-				reason = queueing.ReasonRedriven + stored.String()
+				reason = jobwire.ReasonRedriven + stored.String()
 			}
 			err = d.leased.Submit(protocol.SettleAck, 0, reason, func(err error) { r.moved(m.Topic, d, err) })
 		}
@@ -770,9 +770,9 @@ func (r *redrive) releaseHeld(ctx context.Context) error {
 func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 	m := Message{Topic: r.o.Into, Lane: rec.Lane, Key: rec.Key, Value: rec.Value}
 	// added has the headers that the broker added, and original those of the message itself.
-	added, original := queueing.SplitDeadLetterHeaders(rec.Headers)
-	topic, named := added.Get(queueing.HeaderOriginTopic)
-	text, _ := added.Get(queueing.HeaderOriginPartition)
+	added, original := jobwire.SplitDeadLetterHeaders(rec.Headers)
+	topic, named := added.Get(jobwire.HeaderOriginTopic)
+	text, _ := added.Get(jobwire.HeaderOriginPartition)
 	partition, err := strconv.ParseUint(string(text), 10, 32)
 	// Without Into, and for a step of a flow, the copy goes back to the partition in which the job died.
 	if m.Topic == "" || r.returnsToFlow(rec) {
@@ -785,11 +785,11 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 		}
 	}
 	// The letter is an incomplete copy. If it lacks only headers, they may still be readable in the source topic.
-	if lacks, incomplete := added.Get(queueing.HeaderIncomplete); incomplete {
-		text, _ = added.Get(queueing.HeaderOriginOffset)
+	if lacks, incomplete := added.Get(jobwire.HeaderIncomplete); incomplete {
+		text, _ = added.Get(jobwire.HeaderOriginOffset)
 		offset, err := strconv.ParseUint(string(text), 10, 64)
 		origin := protocol.Address{Topic: string(topic), Partition: uint32(partition), Offset: offset}
-		if err == nil && string(lacks) == queueing.LacksHeaders {
+		if err == nil && string(lacks) == jobwire.LacksHeaders {
 			if original, err = r.originalHeaders(ctx, origin, rec); err != nil && !errors.Is(err, errOriginalGone) && !isRefusal(err) {
 				return m, err
 			}
@@ -804,7 +804,7 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 		}
 	}
 	target := r.target(ctx, m.Topic)
-	original, count := queueing.CutRedriven(original) // the count of earlier redrives, which is added again below, one higher
+	original, count := jobwire.CutRedriven(original) // the count of earlier redrives, which is added again below, one higher
 	m.Headers = headerList(original)
 	// If the counter does not fit, a step of a flow drops its origin header, which the broker added after it had
 	// checked the size.

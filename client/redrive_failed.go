@@ -8,8 +8,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/match"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
@@ -21,8 +21,8 @@ func FailedBy(queue string) func(*Record) bool {
 
 // queueOfLetter returns the name of the queue that failed a job, or "".
 func queueOfLetter(letter *Record) string {
-	facts, _ := queueing.SplitDeadLetterHeaders(letter.Headers)
-	name, _ := facts.Get(queueing.HeaderSubscription)
+	facts, _ := jobwire.SplitDeadLetterHeaders(letter.Headers)
+	name, _ := facts.Get(jobwire.HeaderSubscription)
 	return string(name)
 }
 

@@ -6,7 +6,7 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // Redrive returns this queue's dead letters to it. The letters of other queues stay. It is Client.Redrive on the queue's
@@ -36,7 +36,7 @@ func (q *Queue) Redrive(ctx context.Context, o RedriveOptions) (RedriveStats, er
 // failed reports whether a dead letter is one of this queue. Queues of several topics can share a name and a dead-letter
 // topic.
 func (q *Queue) failed(letter *Record) bool {
-	facts, _ := queueing.SplitDeadLetterHeaders(letter.Headers)
-	topic, _ := facts.Get(queueing.HeaderOriginTopic)
+	facts, _ := jobwire.SplitDeadLetterHeaders(letter.Headers)
+	topic, _ := facts.Get(jobwire.HeaderOriginTopic)
 	return string(topic) == q.cfg.Topic && queueOfLetter(letter) == q.cfg.Spec.Name
 }

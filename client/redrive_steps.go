@@ -6,7 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // partition redrives the letters of a partition that were ready at the start. The callback of a flow's batch waits for
@@ -42,6 +42,6 @@ func (r *redrive) returnsToFlow(letter *Record) bool {
 
 // returnsToOrigin reports whether a letter goes back to the topic in which it died.
 func (r *redrive) returnsToOrigin(letter *Record) bool {
-	origin, _ := letter.Headers.Get(queueing.HeaderOriginTopic)
+	origin, _ := letter.Headers.Get(jobwire.HeaderOriginTopic)
 	return r.o.Into == "" || r.o.Into == string(origin)
 }

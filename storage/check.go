@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // CheckReport is what Check found in one log.
@@ -184,7 +183,7 @@ func (c *checker) segment(e *segmentEntry) (err error) {
 	b := index.NewBuilder(index.Place{ID: e.ID, Base: e.Base, First: e.FirstIndex})
 	seen := int64(0)
 	sc.Entries = func(at index.Entry) error {
-		if at.Pos-seen >= window.Step {
+		if at.Pos-seen >= scan.WindowStep {
 			c.progress(at.Pos - seen)
 			seen = at.Pos
 		}

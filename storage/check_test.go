@@ -13,10 +13,10 @@ import (
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/ends"
 	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // storedLog is the disk of a stopped store. Its log has three segments of four equal frames, each with one message.
@@ -141,7 +141,7 @@ func TestCheckCountsAnIntactLog(t *testing.T) {
 func TestCheckReportsProgressWithinASegment(t *testing.T) {
 	disk := vfs.NewMem()
 	l, _ := quietLog(t, disk, LogOptions{})
-	appendRun(t, l, runOf(t, 6, 1, window.Step/4, 0))
+	appendRun(t, l, runOf(t, 6, 1, scan.WindowStep/4, 0))
 	size, _ := l.Size()
 	require.NoError(t, l.Close())
 	var steps []int64

@@ -12,8 +12,8 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/latest"
+	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // CompactOptions configure one Compact. Zero values select the defaults.
@@ -190,10 +190,10 @@ type compaction struct {
 	judge  *latest.Judge
 	report CompactReport
 	ids    struct{ next, end uint64 } // reserved for new files
-	w      window.Window
-	sparse []byte      // buffer for one sparse frame
-	out    []byte      // output buffer, reused for each new file
-	paced  window.Pace // for Rate
+	w      scan.Window
+	sparse []byte    // buffer for one sparse frame
+	out    []byte    // output buffer, reused for each new file
+	paced  scan.Pace // for Rate
 
 	// state of the current round
 	view       view
@@ -360,7 +360,7 @@ func (c *compaction) walk(ctx context.Context, in input, f func(protocol.Frame) 
 }
 
 // walkRange calls f for each verified frame of a segment between the positions from and size, until f returns false. It
-// refuses a segment with any known damage, since a rewrite would drop those bytes. After about each window.Step it
+// refuses a segment with any known damage, since a rewrite would drop those bytes. After about each scan.WindowStep it
 // reports progress and waits for the rate limit.
 func (c *compaction) walkRange(ctx context.Context, in input, from, size int64, f func(protocol.Frame) (bool, error)) error {
 	s, err := c.view.acquire(in.segment)
@@ -389,7 +389,7 @@ func (c *compaction) walkRange(ctx context.Context, in input, from, size int64, 
 			return err
 		}
 		pos += int64(len(frame))
-		if !more || pos == size || pos-reportedPos >= window.Step {
+		if !more || pos == size || pos-reportedPos >= scan.WindowStep {
 			if err := c.pace(ctx, pos-reportedPos); err != nil {
 				return err
 			}

@@ -2,8 +2,6 @@
 // sparse memory-mapped indexes. It knows nothing of topics. It imports protocol because frames are stored in their
 // wire format.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // # On disk
 //
 //	DIR/LOCK                     flock: a second broker refuses to start and names the holder

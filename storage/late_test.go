@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/ahead"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -342,7 +341,7 @@ func TestClosedLogLeavesItsDirectoryAlone(t *testing.T) {
 				return nil
 			})
 			defer b.on(func(vfs.Op) error { return nil })
-			_, err = active.space.Step(active.file, ahead.Appends{Limit: 1 << 20, Spare: 1 << 20, Durable: true})
+			_, err = active.space.Step(active.file, appendPattern{Limit: 1 << 20, Spare: 1 << 20, Durable: true})
 			require.NoError(t, err)
 			active.release()
 			_, err = r.log.Next(&c, protocol.NoStop, 1<<20)

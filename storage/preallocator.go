@@ -4,7 +4,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/storage/ahead"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -80,7 +79,7 @@ func (v view) preallocate(seg *segment) error {
 	}
 	defer s.release()
 	l := v.log
-	zeroed, err := s.space.Step(s.file, ahead.Appends{Pos: v.written.pos, Now: l.store.opts.Now(), Limit: l.segmentBytes.Load(),
+	zeroed, err := s.space.Step(s.file, appendPattern{Pos: v.written.pos, Now: l.store.opts.Now(), Limit: l.segmentBytes.Load(),
 		Spare: l.store.spare(), Durable: l.durable.Load() && !l.store.journal.inUse() && !l.copiesInBulk()})
 	l.store.count.zeroed.Add(uint64(zeroed))
 	return err

@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
-	"github.com/millrace-mq/millrace/storage/window"
+	"github.com/millrace-mq/millrace/storage/scan"
 )
 
 // errTruncated ends a replay whose frames may have changed. Only a former leader's replay can meet a truncation.
@@ -128,7 +128,7 @@ type replay struct {
 	offset uint64      // the blocks before that of this offset are skipped
 	marks  uint32      // flags of the blocks that are read
 	f      func(protocol.Frame) error
-	w      *window.Window // its Size is the end of the last read; see prepare
+	w      *scan.Window // its Size is the end of the last read; see prepare
 
 	marked int64 // the end of the current range of marked blocks; nothing after it is read
 	ahead  int64 // the size of the last read
@@ -145,7 +145,7 @@ func (r *replay) segment(s *segment) (err error) {
 		return err
 	}
 	defer r.seg.release()
-	r.w = window.New(r.seg.file, 0)
+	r.w = scan.NewWindow(r.seg.file, 0)
 	defer r.w.Release()
 	err = r.run(s.limit(r.view.written))
 	if r.view.outdated() {
@@ -225,9 +225,9 @@ func (r *replay) run(limit int64) error {
 }
 
 // markedEnd returns where the consecutive blocks with wanted frames end, from pos on, so that they can be read together
-// without reading anything else. It looks no further than about window.Step bytes.
+// without reading anything else. It looks no further than about scan.WindowStep bytes.
 func (r *replay) markedEnd(pos, limit int64) (int64, error) {
-	for end := pos + window.Step; pos < min(end, limit); {
+	for end := pos + scan.WindowStep; pos < min(end, limit); {
 		e, to, ok, err := r.seg.flagged(r.marks, pos, limit)
 		if err != nil {
 			return 0, err
@@ -278,7 +278,7 @@ func (r *replay) prepare(pos int64, n int) {
 	if end <= r.w.Size {
 		return
 	}
-	r.ahead = min(r.ahead+r.ahead/2, window.Step)
+	r.ahead = min(r.ahead+r.ahead/2, scan.WindowStep)
 	if r.ahead == 0 || pos-r.w.Size >= longGap {
 		r.ahead = firstRead
 	}

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/ahead"
 )
 
 // Replica is the replication layer's handle on a log that is one of several copies. It adds a commit index, a list
@@ -262,7 +261,7 @@ func (r *Replica) Append(frames []byte, sync bool) error {
 	if err := l.openActive(); err != nil {
 		return l.refused(err)
 	}
-	r.bulk.Store(len(frames) >= ahead.Folio)
+	r.bulk.Store(len(frames) >= folioSize)
 	for len(frames) > 0 {
 		size, records, err := r.nextRun(frames)
 		if err != nil {

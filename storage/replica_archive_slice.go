@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/latest"
+	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // A replica's archive can hold some parts of a segment that another replica has merged. Those parts may have more
@@ -84,7 +84,7 @@ func (r *Replica) copySlice(out vfs.File, slice *segmentEntry, f vfs.File, whole
 		_, err := buffer.Write(frame)
 		return err
 	}
-	w := window.New(f, whole.Size)
+	w := scan.NewWindow(f, whole.Size)
 	defer w.Release()
 	sc := r.log.segmentOf(&whole).scanner(f, whole.Size)
 	sc.Entries = func(e index.Entry) error {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/latest"
-	"github.com/millrace-mq/millrace/storage/window"
+	"github.com/millrace-mq/millrace/storage/scan"
 )
 
 // A follower normally copies the leader's smaller segments before it frees its own. On a full disk they do not fit. It then
@@ -231,7 +231,7 @@ type leaderFrames struct {
 
 	at     int   // the segment that is being read
 	pos    int64 // of its next frame
-	window window.Window
+	window scan.Window
 	term   uint32 // of the last frame that was passed
 }
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/state"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // Start returns the first index that retention and trims have not removed.
@@ -96,7 +96,7 @@ func walkCompacted(s openSegment, from, to uint64, visit func(protocol.Frame) bo
 		return 0, err
 	}
 	end := s.end
-	w := window.New(s.file, end.size)
+	w := scan.NewWindow(s.file, end.size)
 	defer w.Release()
 	for pos := start.Pos; pos < end.size; {
 		if err := s.verifyRange(pos, pos+1); err != nil { // records damage

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/storage/ahead"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/scan"
@@ -81,7 +80,7 @@ type segment struct {
 	cold      atomic.Bool // of a replica: sealed before the log was opened, and Replica.Range has not opened it yet
 	truncated atomic.Bool // a truncation or a snapshot has removed it
 	moved     atomic.Bool // its files are in the archive's directory
-	space     ahead.Space
+	space     aheadSpace
 }
 
 // segmentOf builds a segment from its entry in MANIFEST or ARCHIVE.

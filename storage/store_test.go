@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/storage/ahead"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -39,7 +38,7 @@ func TestPreallocationPaddingSurvivesPowerLoss(t *testing.T) {
 	c, m := newClock(), vfs.NewMem()
 	var padded atomic.Int32
 	s, err := tryStore(t, vfs.Fault(m, func(op vfs.Op) error {
-		if op.Kind == vfs.OpWritev && (op.Pos+op.Size)%ahead.Folio == 0 {
+		if op.Kind == vfs.OpWritev && (op.Pos+op.Size)%folioSize == 0 {
 			padded.Add(1)
 		}
 		return nil

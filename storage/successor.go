@@ -6,8 +6,8 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // successor is the new file that a rewrite writes. It will replace a segment, a part of one, or several adjacent ones.
@@ -94,7 +94,7 @@ func (c *compaction) reserveID() (uint64, error) {
 }
 
 // add appends a frame to the new segment, and enters it in the index and the usage counts. Frames are buffered, and
-// written in steps of window.Step. It returns errOutgrown if the segment would become too large for an index.
+// written in steps of scan.WindowStep. It returns errOutgrown if the segment would become too large for an index.
 func (n *successor) add(f protocol.Frame) error {
 	h, pos := f.Header(), n.pos+int64(len(n.buf))
 	if pos+int64(len(f)) > n.seg.log.maxSegmentBytes {
@@ -105,7 +105,7 @@ func (n *successor) add(f protocol.Frame) error {
 		return err
 	}
 	n.seg.count(int64(len(f)), n.readers.next(f.Opcode(), int64(len(f))))
-	if n.buf = append(n.buf, f...); len(n.buf) < window.Step {
+	if n.buf = append(n.buf, f...); len(n.buf) < scan.WindowStep {
 		return nil
 	}
 	return n.flush()
@@ -120,7 +120,7 @@ func (n *successor) flush() error {
 	m, err := n.seg.log.store.writeBorrowing(n.file, n.buf, n.pos)
 	n.pos += int64(m)
 	n.buf = n.buf[:0]
-	if err == nil && m >= window.Step { // at once, so that the flushes of publishes never wait behind more than one step
+	if err == nil && m >= scan.WindowStep { // at once, so that the flushes of publishes never wait behind more than one step
 		err = n.file.StartWriteback(n.pos-int64(m), int64(m))
 	}
 	return err

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
-	"github.com/millrace-mq/millrace/storage/window"
+	"github.com/millrace-mq/millrace/storage/scan"
 )
 
 // Frames that were stored before the log was opened are verified when a reader first reaches them, together with their
@@ -93,7 +93,7 @@ func (s openSegment) verifyForSection(pos, limit int64) (int64, error) {
 // damage or failure of the disk.
 func (s openSegment) intactUpToResult(e index.Entry, to int64) bool {
 	const firstRead = 1 << 10
-	w := window.New(s.file, min(to, e.Pos+firstRead))
+	w := scan.NewWindow(s.file, min(to, e.Pos+firstRead))
 	defer w.Release()
 	for pos, next := e.Pos, e.Index; ; next++ {
 		head, err := w.Bytes(pos, protocol.MinFrame)

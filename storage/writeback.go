@@ -2,13 +2,11 @@ package storage
 
 import (
 	"sync/atomic"
-
-	"github.com/millrace-mq/millrace/storage/ahead"
 )
 
 const (
 	// writebackRange is the size of a range. It has whole folios, so that no append changes a page that is being written.
-	writebackRange = 2 * ahead.Folio
+	writebackRange = 2 * folioSize
 
 	// maxWritebacks bounds each queue. A range that does not fit is left to the checkpoint.
 	maxWritebacks = 256

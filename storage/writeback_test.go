@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 func TestJournaledAppendsAreWrittenBackEvenly(t *testing.T) {
@@ -103,7 +103,7 @@ func TestCompactionWritesBackEachStep(t *testing.T) {
 		require.NoError(t, err)
 		var calls vfs.Counter
 		b.on(calls.Decide)
-		out.buf = make([]byte, window.Step)
+		out.buf = make([]byte, scan.WindowStep)
 		require.NoError(t, out.flush())
 		require.Equal(t, 1, calls.N(vfs.OpStartWriteback))
 		require.NoError(t, out.discard())

@@ -1,8 +1,6 @@
 // Package auth authenticates users and checks their permissions against a table of users, tokens and rules. It has no
 // file, clock or lock.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	Table ──▶ Verifier, Token       who is it?
 //	      └─▶ View(user) ──▶ Rights(topic | group | cluster)
 //

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/hostaddr"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
@@ -26,7 +26,7 @@ func viewWith(u *User, origins map[string][]string, rules []access.Rule) *View {
 	ranges := map[string]netip.Prefix{}
 	for i := range rules {
 		if host := rules[i].Host; host != "" {
-			ranges[host] = hostaddr.Range(host)
+			ranges[host] = netutil.HostRange(host)
 		}
 	}
 	if len(ranges) == 0 {

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/hostaddr"
+	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
 // The failed attempts allowed per address: a burst, and one more per interval.
@@ -34,7 +34,7 @@ type failures struct {
 
 // Wait is how long an address has to wait before its next attempt; 0 = now.
 func (t *Throttle) Wait(addr netip.Addr, now int64) time.Duration {
-	e := t.by[hostaddr.Of(addr)]
+	e := t.by[netutil.HostOf(addr)]
 	if e == nil {
 		return 0
 	}
@@ -46,7 +46,7 @@ func (t *Throttle) Wait(addr netip.Addr, now int64) time.Duration {
 // Failed notes an attempt that failed. Each failure adds FailureInterval to the time that the address owes, which pay
 // reduces as time passes.
 func (t *Throttle) Failed(addr netip.Addr, now int64) {
-	addr = hostaddr.Of(addr)
+	addr = netutil.HostOf(addr)
 	e := t.by[addr]
 	if e == nil {
 		if t.by == nil {

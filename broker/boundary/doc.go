@@ -1,5 +1,3 @@
 // Package boundary names the crash points of a broker. A build with the tag faults can be told to exit at one; in
 // other builds they do nothing.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package boundary

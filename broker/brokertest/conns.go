@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 
-	"github.com/millrace-mq/millrace/broker/server/poll"
+	"github.com/millrace-mq/millrace/broker/server/socket"
 )
 
 // Client opens a client that is closed when the test ends, before the broker. It waits up to 15 s for a restarting
@@ -155,7 +155,7 @@ type tracked struct {
 }
 
 func (l *tracked) Accept() (net.Conn, error) {
-	nc, err := poll.Accept(l.Listener)
+	nc, err := socket.Accept(l.Listener)
 	if err == nil {
 		l.wire.mu.Lock()
 		l.wire.conns[nc] = struct{}{}

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
-	"github.com/millrace-mq/millrace/storage/window"
+	"github.com/millrace-mq/millrace/storage/scan"
 )
 
 // verify checks a segment in which the backup's client has found damage. If the file on this node is damaged too, it
@@ -43,7 +43,7 @@ func segmentDamage(ctx context.Context, f storage.ImageFile) error {
 	if size, err := f.File.Size(); err == nil && size < f.Size {
 		return fmt.Errorf("%s has %d of its %d bytes", f.Name, size, f.Size)
 	}
-	w := window.New(f.File, f.Size)
+	w := scan.NewWindow(f.File, f.Size)
 	defer w.Release()
 	for pos := int64(0); pos < f.Size && ctx.Err() == nil; {
 		frame, why, err := w.FrameAt(pos)

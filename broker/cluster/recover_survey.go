@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // This file reads the directories of stopped members without changing them. Opening their logs would replay the
@@ -169,7 +168,7 @@ func (c *logCopy) scanSegment(log vfs.FS, s manifest.Segment, each func(protocol
 	if !s.Sealed && c.cutTo != nil && *c.cutTo >= 0 {
 		size = min(size, *c.cutTo) // a start would complete this interrupted truncation
 	}
-	sc, frames := scan.New(file, size, s.Base, s.FirstIndex), window.New(file, size)
+	sc, frames := scan.New(file, size, s.Base, s.FirstIndex), scan.NewWindow(file, size)
 	defer frames.Release()
 	if s.Gaps {
 		sc.AllowGaps(s.EndOffset, s.EndIndex)

@@ -1,6 +1,4 @@
 // Package code defines the broker's errors, and maps them and storage errors to protocol error codes.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package code
 
 import (

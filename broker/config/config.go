@@ -1,8 +1,6 @@
 // Package config reads the settings of a broker from a file, the environment
 // and flags, and checks all of them before anything is opened.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // The package is pure: it is given the text of the file, the environment as a
 // slice and the flags as a map, and returns a Config or every problem found.
 // One table (Keys) drives the parser, the documents, the example file and the

@@ -1,8 +1,6 @@
 // Package group is the state machine of a consumer group: its members, the partitions that each owns, and cooperative
 // rebalancing, in which only the partitions that move are paused.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // It has no clock, lock, goroutine or I/O. A coordinator calls it under a lock with the current time, carries out the
 // events that each call returns, and reports when an OWNER record is durable:
 //

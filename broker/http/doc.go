@@ -1,7 +1,5 @@
 // Package http serves a broker's health checks, metrics and profiles. It is read-only.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	/livez     200 unless the process is stuck or exiting
 //	/readyz    200 while clients are served; 503 while recovering, cut off, draining, stopped
 //	/healthz   JSON: what is wrong, in words; 200 when nothing is

@@ -1,2 +1,2 @@
-// Package integrationtest tests package broker in running brokers.
+// Package integrationtest tests the packages broker, guard and forward in running brokers.
 package integrationtest

@@ -1,7 +1,5 @@
 // Package metrics defines the broker's metrics, the meters that collect them, and their Prometheus text format.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	appends, flushes, requests ─▶ Meters ──┐
 //	STATS, topics, groups, process ────────┴─▶ Writer ─▶ text        one Family for each name
 //

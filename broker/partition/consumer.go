@@ -145,7 +145,7 @@ func ExpectExtensions(h *Consumer, reply *protocol.QueueSubscribeReply) {
 	reply.VisibilityMillis = max(reply.VisibilityMillis, provisionalLease)
 }
 
-// RetireWorker handles the flag queueing.FlagLeave: the consumer's worker has stopped. From now on, the consumer counts
+// RetireWorker handles the flag jobwire.FlagLeave: the consumer's worker has stopped. From now on, the consumer counts
 // as no worker.
 func RetireWorker(h *Consumer) {
 	st := h.queue.part.lockState()

@@ -8,7 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
@@ -87,7 +86,7 @@ func (pair *deadLetterPair) follow(q *queueState, items []protocol.Settled) {
 		// The letter has moved to the next dead-letter queue.
 		case it.Verb == protocol.SettledDead && pair.passesOn(q):
 		case it.Verb == protocol.SettledAcked, it.Verb == protocol.SettledExpired && strings.HasPrefix(reason, queue.ReasonPurged):
-			reason = queueing.ReasonDropped
+			reason = jobwire.ReasonDropped
 		default:
 			continue
 		}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/filters"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // A queue can lag behind the log in two ways. A new one has no messages until its backfill has ended, and one with a filter
@@ -207,7 +207,7 @@ func (p *Core) awaitBackfill(ctx context.Context, name string, patience time.Dur
 		case p.partLog.Retired():
 			return p.partLog.Gone()
 		case waited >= patience:
-			return p.partLog.At(queueing.BackfillRefusal(name))
+			return p.partLog.At(jobwire.BackfillRefusal(name))
 		}
 		if err := concurrent.Sleep(ctx, poll); err != nil {
 			return err

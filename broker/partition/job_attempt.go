@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // progressMemory is what the progress of one job counts against the memory budget, in bytes.
@@ -49,7 +48,7 @@ func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
 				return nil, q.part.partLog.At(c.Err)
 			}
 			// The header of a dead letter is the limit of the letter's job.
-			if first, _, _, _ := headers.Next(); string(first) != queueing.HeaderOriginTopic {
+			if first, _, _, _ := headers.Next(); string(first) != jobwire.HeaderOriginTopic {
 				limits[offset-base] = flow.MaxAttempts(headers)
 			}
 		}

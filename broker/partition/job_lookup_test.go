@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -162,7 +161,7 @@ func TestALookupFollowsADeadJobToItsCopy(t *testing.T) {
 			w, letter := r.killJobs(1)
 			require.Equal(r, protocol.StateDead, r.lookUp(jobwire.Redrives, atOffset(0)).State)
 			r.publish(key)
-			require.True(r, w.try(protocol.SettleAck, letter, queueing.ReasonRedriven+r.p.partLog.AddressOf(1)))
+			require.True(r, w.try(protocol.SettleAck, letter, jobwire.ReasonRedriven+r.p.partLog.AddressOf(1)))
 			require.Equal(r, want, r.lookUp(jobwire.Redrives, atOffset(0)).Offset)
 			require.Equal(r, protocol.StateDead, r.lookUp(0, atOffset(0)).State)
 
@@ -179,7 +178,7 @@ func TestALookupFindsTheCopyOfATransactionUnlessItIsAmbiguous(t *testing.T) {
 		withRunning(t, func(r *running) {
 			_, letter := r.killJobs(copies)
 			r.publish("job") // has the same content, but was never redriven
-			headers, err := protocol.Headers(nil).Append(queueing.HeaderRedriven, []byte("1"))
+			headers, err := protocol.Headers(nil).Append(jobwire.HeaderRedriven, []byte("1"))
 			require.NoError(r, err)
 			batch := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagProducer}}
 			for range copies {

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -90,7 +90,7 @@ func (p letterHost) RecordDeadSteps(generation uint32, offsets []uint64) error {
 	}
 	defer st.unlock(q)
 	if slices.Max(offsets) >= q.machine.End() { // a rewind has begun meanwhile, and the queue has not taken them again
-		return p.partLog.At(queueing.BackfillRefusal(q.spec.Name))
+		return p.partLog.At(jobwire.BackfillRefusal(q.spec.Name))
 	}
 	q.flows.LogDeaths(steps)
 	_, _, err = st.appendSettled(q)

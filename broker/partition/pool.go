@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // lastAttemptGrace replaces LeaveGrace for the messages that a pool consumer holds on their last attempt, in ns. When
@@ -30,8 +30,8 @@ type PoolConsumer struct {
 	consumer     *Consumer
 	subscription uint32
 	batches      bool      // protocol.QueueBatches
-	observes     bool      // queueing.FlagObserve
-	keyBatches   bool      // queueing.FlagKeyBatches
+	observes     bool      // jobwire.FlagObserve
+	keyBatches   bool      // jobwire.FlagKeyBatches
 	watch        wait.Turn // in the watching list
 }
 
@@ -81,8 +81,8 @@ func JoinPool(h *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held ui
 	c.pool = &poolState{consumer: c, reported: protocol.Lanes}
 	pc = &c.pool.PoolConsumer
 	*pc = PoolConsumer{consumer: h, subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake},
-		batches: m.Flags&protocol.QueueBatches != 0, observes: m.Flags&queueing.FlagObserve != 0,
-		keyBatches: m.Flags&queueing.FlagKeyBatches != 0}
+		batches: m.Flags&protocol.QueueBatches != 0, observes: m.Flags&jobwire.FlagObserve != 0,
+		keyBatches: m.Flags&jobwire.FlagKeyBatches != 0}
 	if pc.observes {
 		q.forget(c)
 		q.observers++
@@ -333,7 +333,7 @@ func (pc *poolState) describe(status *protocol.PoolStatus, ready *[protocol.Lane
 		total += ready[l]
 	}
 	if keys, fair := pc.consumer.queue.machine.FairKeys(); fair {
-		queueing.PackKeys(status, keys)
+		jobwire.PackKeys(status, keys)
 	}
 	if met&queue.MetLastAttempt != 0 {
 		status.Flags |= protocol.PoolLastAttempt

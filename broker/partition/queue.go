@@ -77,7 +77,7 @@ type queueState struct {
 
 	watchedLane protocol.Lane // the lowest lane that a watching pool consumer has reported
 	turns       int           // pool consumers that hold a turn
-	observers   int           // pool consumers with queueing.FlagObserve, which are not in consumers
+	observers   int           // pool consumers with jobwire.FlagObserve, which are not in consumers
 
 	loggedRemedy string // see reportDamage
 	damagedAt    int64  // steady time, 0 = never

@@ -8,7 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
@@ -85,7 +84,7 @@ func (q *queueState) requestRewind(r rewindRequest) (done Rewound, err error) {
 		return q.repeatedRewind(r.to)
 	}
 	if q.backfill != nil { // another rewind has begun since the queue was opened, so the queue looks empty
-		return done, q.part.partLog.At(queueing.BackfillRefusal(q.spec.Name))
+		return done, q.part.partLog.At(jobwire.BackfillRefusal(q.spec.Name))
 	}
 	q.extend(q.part.partLog.Visible().Offset)
 	end := q.machine.End()

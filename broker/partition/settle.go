@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // Settle applies the items in order and lists the refused ones in reply. The others are in the log up to index, which
@@ -103,7 +103,7 @@ func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem) erro
 // asksToReclaim reports whether an item whose lease has expired may take its message back and still be applied. The
 // client asks for that with a special lease ID.
 func asksToReclaim(it *protocol.SettleItem) bool {
-	return it.Lease != protocol.AnyLease && queueing.IsReclaimLease(it.Lease, it.Base)
+	return it.Lease != protocol.AnyLease && jobwire.IsReclaimLease(it.Lease, it.Base)
 }
 
 // reclaim applies an item whose lease ran out, unless another consumer has taken the message. The state machine either

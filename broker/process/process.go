@@ -1,6 +1,4 @@
 // Package process reads this process's statistics from the operating system and the Go runtime.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package process
 
 import (

@@ -1,8 +1,6 @@
 // Package queue is the state machine of one subscription in one partition: which messages are ready, leased, waiting
 // for a retry or settled, and which consumer may lease them.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // It has no clock, lock, goroutine or I/O. The caller holds a lock, passes the time, and appends the machine's
 // decisions to the log. Replaying those records over a snapshot restores the same state.
 //

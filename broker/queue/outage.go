@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // This file keeps jobs with workers that could not reach the broker. If the broker was down, Prolong gives them time
@@ -56,7 +56,7 @@ func (q *Queue) setClaim(offset uint64, by lostBy) {
 }
 
 // Reclaim gives a message back to the consumer whose lease on it ran out, without counting an attempt. The lease id of
-// the item is a reclaim lease from package queueing. An ack takes effect here, and done is true. For any other verb,
+// the item is a reclaim lease from package jobwire. An ack takes effect here, and done is true. For any other verb,
 // the caller passes the item to Settle, which finds the lease if rec has a grant. settled must be logged before rec.
 //
 // Nothing is reclaimed if the message has ended, another consumer holds it or has failed it since, or a limit on leased
@@ -67,7 +67,7 @@ func (q *Queue) Reclaim(r LeaseRequest, it *protocol.SettleItem, now int64, rec 
 	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: last.holder,
 		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
 	// A later lease of the consumer may have run out too, if the message was sent again while the link was down.
-	own := claim.consumer == r.Consumer && queueing.LeaseSequence(it.Lease) <= queueing.LeaseSequence(claim.lease)
+	own := claim.consumer == r.Consumer && jobwire.LeaseSequence(it.Lease) <= jobwire.LeaseSequence(claim.lease)
 	if !own || it.Records > 1 || q.leases[it.Lease] != nil {
 		return false
 	}
@@ -136,7 +136,7 @@ func (q *Queue) hasRoomFor(consumer uint64) bool {
 // refunded and the first can be restored. A lease that Reclaim itself has granted stays.
 func (q *Queue) releaseRedelivery(consumer, offset uint64, now int64, rec *protocol.SettleRecord) {
 	lease, holder := q.LeaseOf(offset)
-	if holder != consumer || queueing.IsReclaimLease(lease, offset) {
+	if holder != consumer || jobwire.IsReclaimLease(lease, offset) {
 		return
 	}
 	release := protocol.SettleItem{Verb: protocol.SettleRelease, Lease: lease, Base: offset, Records: 1}

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 func TestProlongGivesTheVisibilityWithinBounds(t *testing.T) {
@@ -40,7 +40,7 @@ func newCutOff(t *testing.T, backoff int64, change func(*Config), keys ...uint64
 	lost, _ := q.LeaseOf(0)
 	q.now = q.c.Visibility
 	require.Len(t, tick(q.Queue, q.now), 1)
-	return cutOff{q, queueing.ReclaimLease(lost, 0)}
+	return cutOff{q, jobwire.ReclaimLease(lost, 0)}
 }
 
 // reclaim settles message 0 as the partition does, and checks that a replay of the records gives the same state.
@@ -139,6 +139,6 @@ func TestLaterLeaseCannotUseAnEarlierClaim(t *testing.T) {
 	q := newCutOff(t, 0, func(*Config) {}, 0)
 	second := take(q.Queue, 1, 1, q.now)[0]
 	say(t, q.Queue, 1, protocol.SettleRelease, second, 0, q.now)
-	q.lease = queueing.ReclaimLease(second.Lease, 0)
+	q.lease = jobwire.ReclaimLease(second.Lease, 0)
 	require.False(t, q.reclaim(1, protocol.SettleRelease), "a repeated release would refund another attempt")
 }

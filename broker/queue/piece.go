@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // pieceState is the state of a piece's messages. Several states can be combined into a mask for searching.
@@ -189,7 +189,7 @@ func (q *Queue) transition(s *protocol.Settled, p *piece) {
 	case protocol.SettledReleased:
 		// The released lease was one that reclaimed the message. Its claim ends, so that a repeated release does not refund
 		// a second attempt.
-		if queueing.IsReclaimLease(s.Lease, p.base) {
+		if jobwire.IsReclaimLease(s.Lease, p.base) {
 			q.endClaims(p)
 		}
 		q.requeue(p.lane, p.base, p.end, s.Attempts)

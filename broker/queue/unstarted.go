@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // maxLost limits the ranges of lost leases that a queue remembers for ReleaseAfter. At the limit, the older half is
@@ -39,7 +39,7 @@ func (q *Queue) ReleaseAfter(consumer, lease, offset uint64, now int64, rec *pro
 	unstarted := func(id, base, end uint64) uint64 {
 		switch {
 		// The lease is an earlier one, or reclaims a message, which happens only to a started one. So all were started.
-		case id < lease, queueing.IsReclaimLease(id, base):
+		case id < lease, jobwire.IsReclaimLease(id, base):
 			return end
 		case id == lease:
 			return max(base, offset)

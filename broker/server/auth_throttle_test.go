@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -64,7 +64,7 @@ func TestAuthChecksTheRightPasswordOnlyAfterEarlierGuesses(t *testing.T) {
 			require.NoError(t, p.nc.Close())
 		}
 		s.withToken("app", nil)
-		require.EqualValues(t, auth.FailuresAtOnce+loginlimit.Slots, stat(s.Broker, "audit_auth_failed"), "a token does not wait")
+		require.EqualValues(t, auth.FailuresAtOnce+guard.LoginSlots, stat(s.Broker, "audit_auth_failed"), "a token does not wait")
 		s.as("root")
 		require.EqualValues(t, guesses, stat(s.Broker, "audit_auth_failed"))
 	})

@@ -14,9 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/gate"
-	"github.com/millrace-mq/millrace/broker/server/poll"
 	"github.com/millrace-mq/millrace/broker/server/socket"
-	"github.com/millrace-mq/millrace/internal/handshake"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -44,7 +43,7 @@ type conn struct {
 
 	gate *gate.Gate // the authenticated user and its rights; nil if auth is off
 
-	login *handshake.Ticket // its entry in the queue Server.logins; nil if it needs none
+	login *netutil.HandshakeTicket // its entry in the queue Server.logins; nil if it needs none
 
 	cluster *clusterConn // nil on a standalone server
 
@@ -135,7 +134,7 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	if s.router != nil {
 		c.cluster = &clusterConn{Session: s.router.NewSession(downstream{c}), writeTurn: make(chan struct{}, 1)}
 	}
-	c.loop.source, _ = nc.(poll.Source)
+	c.loop.source, _ = nc.(socket.PollSource)
 	return c
 }
 

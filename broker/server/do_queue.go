@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // doQueueSubscribe makes the connection a consumer of a queue.
@@ -31,7 +31,7 @@ func doPoolSubscribe(c *conn, r *request) (message, error) {
 	}
 	public := m
 	// Only a pool subscription may set these, so Check does not know them.
-	public.Flags &^= queueing.FlagObserve | queueing.FlagLeave | queueing.FlagKeyBatches
+	public.Flags &^= jobwire.FlagObserve | jobwire.FlagLeave | jobwire.FlagKeyBatches
 	if err := public.Check(); err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 	wake := s.wake
 	if pooled != nil {
 		s.queue.pool, wake = &poolDelivery{}, s.wakePool
-		s.queue.observes = m.Flags&queueing.FlagObserve != 0
+		s.queue.observes = m.Flags&jobwire.FlagObserve != 0
 	}
 	ctx, done := c.waitContext(r)
 	defer done()
@@ -82,7 +82,7 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 	if m.Flags&protocol.QueueWillExtend != 0 {
 		partition.ExpectExtensions(consumer, &reply)
 	}
-	if m.Flags&queueing.FlagLeave != 0 {
+	if m.Flags&jobwire.FlagLeave != 0 {
 		partition.RetireWorker(consumer)
 	}
 	s.queue.consumer = consumer

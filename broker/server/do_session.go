@@ -6,7 +6,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
-	"github.com/millrace-mq/millrace/broker/server/quota"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -139,7 +138,7 @@ func (c *conn) mayOpen() error {
 	if err := c.admitGrowth(); err != nil {
 		return err
 	}
-	return quota.Check("handles", len(c.handles), c.server.limits.Load().Handles, c.server.counts.handles.Load(), int64(c.server.options.AllHandles))
+	return checkQuota("handles", len(c.handles), c.server.limits.Load().Handles, c.server.counts.handles.Load(), int64(c.server.options.AllHandles))
 }
 
 // freeHandle returns a handle number that is not in use.

@@ -8,7 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition"
-	"github.com/millrace-mq/millrace/broker/server/quota"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -175,7 +174,7 @@ func (c *conn) maySubscribe(id uint32) error {
 	if c.out.subs[id] != nil {
 		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %d of the connection", id)}
 	}
-	return quota.Check("subscriptions", len(c.out.subs), c.server.limits.Load().Subscriptions, c.server.counts.subscriptions.Load(), c.server.allSubscriptions)
+	return checkQuota("subscriptions", len(c.out.subs), c.server.limits.Load().Subscriptions, c.server.counts.subscriptions.Load(), c.server.allSubscriptions)
 }
 
 // doUnsubscribe ends a subscription. A run in progress is sent before the response, and none after it. An unknown id is

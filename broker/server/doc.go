@@ -2,8 +2,6 @@
 // stored bytes, for the native protocol and for HermitMQ's (the legacy protocol) on the same port. A run is the DATA
 // frames that follow one PRODUCE or DELIVER header.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // Each connection has a reader goroutine. The reader verifies runs in the read buffer, appends them with one call per
 // partition, and answers each read with one write. The write side has one owner at a time: the reader, if no write is
 // in progress; an appender (a goroutine that has just appended to a partition), if only this connection waits for that

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
-	"github.com/millrace-mq/millrace/broker/server/hermit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -55,7 +54,7 @@ func newLegacyConsumer(c *conn, group string, from uint64) *legacyConsumer {
 // startAt makes from the first offset that is sent, by starting a new converter of stored frames to HermitMQ's. The
 // converter skips batches with an application's codec, and the callback logs that.
 func (l *legacyConsumer) startAt(c *conn, from uint64) {
-	l.writer.frames = hermit.NewReader(from, l.writer.read, func(offset uint64, codec uint8) {
+	l.writer.frames = newHermitReader(from, l.writer.read, func(offset uint64, codec uint8) {
 		c.log().Warn("skipping compressed batches for a legacy consumer", "offset", offset, "codec", codec)
 	})
 }

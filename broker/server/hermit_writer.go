@@ -3,7 +3,6 @@ package server
 import (
 	"net"
 
-	"github.com/millrace-mq/millrace/broker/server/hermit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -38,7 +37,7 @@ type legacyWriter struct {
 	section *storage.Section
 	view    *plainView
 	viewed  storage.Section // has only the size of view, for frames
-	frames  hermit.Reader
+	frames  hermitReader
 	sent    int         // bytes already sent of the output that starts at the position of frames
 	filled  int         // bytes in own, in state legacyFilled
 	state   legacyState // result of the last try

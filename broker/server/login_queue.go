@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
-	"github.com/millrace-mq/millrace/internal/handshake"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -47,7 +47,7 @@ func (c *conn) awaitPlainLogin() error {
 		return nil
 	}
 	err := c.login.Wait(c.server.lifetime)
-	if errors.Is(err, handshake.ErrOverloaded) {
+	if errors.Is(err, netutil.ErrOverloaded) {
 		return errLoginOverload
 	}
 	return err
@@ -55,16 +55,16 @@ func (c *conn) awaitPlainLogin() error {
 
 // LoginLimit returns the limiter that slows down failed logins, and describes this connection to it. The HTTP API has
 // its own limiter. A gateway is marked as such, because many clients share its address.
-func (c *conn) LoginLimit() (context.Context, *loginlimit.Limiter, loginlimit.Attempt) {
+func (c *conn) LoginLimit() (context.Context, *guard.LoginLimiter, guard.LoginAttempt) {
 	s := c.server
 	if c.InProcess() {
-		return s.lifetime, nil, loginlimit.Attempt{}
+		return s.lifetime, nil, guard.LoginAttempt{}
 	}
 	from, _ := c.From()
 	if strings.HasPrefix(*c.clientName.Load(), gatewayClient) { // a false name gains no guesses
-		return s.lifetime, &s.limiter, loginlimit.Attempt{Addr: from, Relayed: true}
+		return s.lifetime, &s.limiter, guard.LoginAttempt{Addr: from, Relayed: true}
 	}
-	return s.lifetime, &s.limiter, loginlimit.Attempt{Addr: from, Timeout: maxLoginWait}
+	return s.lifetime, &s.limiter, guard.LoginAttempt{Addr: from, Timeout: maxLoginWait}
 }
 
 // checkLoginTime returns an error if a connection has taken too long to log in. Waiting for its turn does not count. A

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/server/poll"
+	"github.com/millrace-mq/millrace/broker/server/socket"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -39,9 +39,9 @@ type publishLoop struct {
 	kind   traffic // durableRuns or writtenRuns
 	caller storage.FlushCaller
 
-	mu      sync.Mutex // never held across disk I/O
-	set     *poll.Set  // nil until the first connection joins
-	ended   bool       // polling has failed, or the server has closed
+	mu      sync.Mutex      // never held across disk I/O
+	set     *socket.PollSet // nil until the first connection joins
+	ended   bool            // polling has failed, or the server has closed
 	members map[uint64]*conn
 	ready   []uint64 // members that the last poll reported and no pass has read
 
@@ -73,7 +73,7 @@ func (l *publishLoop) join(c *conn) error {
 		return net.ErrClosed
 	}
 	if l.set == nil {
-		set, err := poll.NewSet(c.loop.source)
+		set, err := socket.NewPollSet(c.loop.source)
 		if err != nil {
 			return err
 		}

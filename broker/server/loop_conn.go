@@ -3,7 +3,7 @@ package server
 import (
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker/server/poll"
+	"github.com/millrace-mq/millrace/broker/server/socket"
 )
 
 const (
@@ -33,9 +33,9 @@ const (
 // everything that the reader owns otherwise. Only one of them reads at a time, and both use the same ack queues, so runs
 // and acks keep their order.
 type loopState struct {
-	source poll.Source   // immutable; nil = the connection stays with its reader
-	back   chan handBack // capacity 1; made at the first join
-	idle   atomic.Bool   // a loop has the connection, and all that was read is processed
+	source socket.PollSource // immutable; nil = the connection stays with its reader
+	back   chan handBack     // capacity 1; made at the first join
+	idle   atomic.Bool       // a loop has the connection, and all that was read is processed
 
 	// owned by the reader
 	seen      traffic // of the current read

@@ -31,7 +31,7 @@ type queueDelivery struct {
 	// immutable
 	consumer *broker.Consumer
 	detached bool          // protocol.QueueDetached
-	observes bool          // queueing.FlagObserve
+	observes bool          // jobwire.FlagObserve
 	pool     *poolDelivery // nil unless it was started by POOL_SUBSCRIBE
 
 	settles *settleBatch // owned by the reader; SETTLEs of the current read, nil = none

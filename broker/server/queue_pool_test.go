@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -133,7 +133,7 @@ func TestQueuePoolMisuseIsRefused(t *testing.T) {
 }
 
 func TestOnlyKeyBatchesTakeTheShareOfAWaitingConsumer(t *testing.T) {
-	for flags, want := range map[uint16]int{0: 2, queueing.FlagKeyBatches: 4} {
+	for flags, want := range map[uint16]int{0: 2, jobwire.FlagKeyBatches: 4} {
 		testenv.Run(t, func(t *testing.T) {
 			b, p, h := queueOn(t)
 			idle := connect(t, b)

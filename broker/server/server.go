@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
@@ -25,12 +24,11 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/broker/server/operator"
-	"github.com/millrace-mq/millrace/broker/server/poll"
-	"github.com/millrace-mq/millrace/broker/server/quota"
 	"github.com/millrace-mq/millrace/broker/server/service"
+	"github.com/millrace-mq/millrace/broker/server/socket"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/handshake"
 	"github.com/millrace-mq/millrace/internal/memlimit"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -99,7 +97,7 @@ func (o *Options) setDefaults() {
 	o.InflightBytes = orDefault(o.InflightBytes, memlimit.ForBuffers(protocol.MaxInflight, memlimit.Current()))
 	o.ConnInflightBytes = orDefault(o.ConnInflightBytes, protocol.MaxConnInflight)
 	o.Handles = orDefault(o.Handles, protocol.MaxHandles)
-	o.AllHandles = orDefault(o.AllHandles, unlessMemoryIsKnown(quota.Handles))
+	o.AllHandles = orDefault(o.AllHandles, unlessMemoryIsKnown(defaultAllHandles))
 	o.Subscriptions = orDefault(o.Subscriptions, protocol.MaxSubscriptions)
 	o.Legacy = orDefault(o.Legacy, "auto")
 	o.Handshake = orDefault(o.Handshake, 5*time.Second)
@@ -139,8 +137,8 @@ type Server struct {
 	cancel   context.CancelFunc
 	start    time.Time
 	loops    map[traffic][]*publishLoop
-	logins   *handshake.Queue
-	limiter  loginlimit.Limiter
+	logins   *netutil.HandshakeQueue
+	limiter  guard.LoginLimiter
 	tls      *tls.Config // Options.TLS, with handshakes that wait in logins
 
 	mapping *clientcert.Mapping // of Options.PrincipalMapping
@@ -189,13 +187,13 @@ func New(b *broker.Broker, o Options) *Server {
 		conns: make(map[uint64]*conn), active: make(map[uint64]*conn), listeners: make(map[net.Listener]struct{}), empty: make(chan struct{}), drainStarted: make(chan struct{}, 1)}
 	// Set the limits on clients and logins, and prepare TLS.
 	s.clients = clusterapi.Of(b).Clients()
-	s.allSubscriptions = int64(unlessMemoryIsKnown(quota.Subscriptions))
+	s.allSubscriptions = int64(unlessMemoryIsKnown(defaultAllSubscriptions))
 	s.allTransactions = max(maxConnTransactions, memlimit.ForBuffers(maxAllTransactions, memlimit.Current()))
-	s.logins = &handshake.Queue{Limit: o.Strangers, MaxWait: maxLoginWait}
+	s.logins = &netutil.HandshakeQueue{Limit: o.Strangers, MaxWait: maxLoginWait}
 	s.limiter.MaxWaiting = (min(o.Strangers, o.Connections) + 1) / 2
 	s.monitorCertificates()
 	if o.TLS != nil {
-		s.tls = handshake.TLS(s.TLS())
+		s.tls = netutil.HandshakeTLS(s.TLS())
 	}
 	// Set up the group coordinator and, on a cluster node, the forwarding to other nodes.
 	if o.Cluster == nil {
@@ -265,7 +263,7 @@ const (
 func (s *Server) accept(l net.Listener) error {
 	pause := minAcceptPause
 	for {
-		nc, err := poll.Accept(l)
+		nc, err := socket.Accept(l)
 		if err == nil {
 			pause = minAcceptPause
 			// While the queue of logins is full, further connections wait in the kernel's backlog.

@@ -10,9 +10,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
-	"github.com/millrace-mq/millrace/broker/server/poll"
 	"github.com/millrace-mq/millrace/broker/server/socket"
-	"github.com/millrace-mq/millrace/internal/handshake"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/internal/tlsio"
 )
 
@@ -27,7 +26,7 @@ func (s *Server) wrapTLS(nc net.Conn) net.Conn {
 	if !s.encrypts(nc) {
 		return nc
 	}
-	return poll.TLSServer(nc, s.tls, s.clients)
+	return socket.TLSServer(nc, s.tls, s.clients)
 }
 
 // encrypted reports whether the connection has TLS.
@@ -38,7 +37,7 @@ func (c *conn) encrypted() bool {
 
 // tlsConn returns the connection as a *tls.Conn if it has TLS, and otherwise as it is.
 func (c *conn) tlsConn() net.Conn {
-	if polled, ok := c.sock.Net().(*poll.TLSConn); ok {
+	if polled, ok := c.sock.Net().(*socket.TLSConn); ok {
 		return polled.Conn
 	}
 	return c.sock.Net()
@@ -46,14 +45,14 @@ func (c *conn) tlsConn() net.Conn {
 
 // canWriteNow reports whether the connection can be written without waiting for the peer.
 func (c *conn) canWriteNow() bool {
-	_, encrypted := c.sock.Net().(*poll.TLSConn)
+	_, encrypted := c.sock.Net().(*socket.TLSConn)
 	return encrypted || c.sock.Direct()
 }
 
 // writeNow writes as much of b as the socket accepts at once. The next write must begin with the rest. It requires
 // canWriteNow.
 func (c *conn) writeNow(b []byte) (int, error) {
-	encrypted, ok := c.sock.Net().(*poll.TLSConn)
+	encrypted, ok := c.sock.Net().(*socket.TLSConn)
 	if !ok {
 		return c.sock.WriteNow(b)
 	}
@@ -84,7 +83,7 @@ func (c *conn) transportHandshake() error {
 		tlsio.Established(c.tlsConn())
 		return nil
 	}
-	if !errors.Is(err, handshake.ErrOverloaded) && !errors.Is(err, handshake.ErrAbandoned) && !peerLeft(err) {
+	if !errors.Is(err, netutil.ErrOverloaded) && !errors.Is(err, netutil.ErrHandshakeAbandoned) && !peerLeft(err) {
 		c.server.counts.handshakeErrors.Add(1)
 	}
 	return fmt.Errorf("server: TLS: %w", err)

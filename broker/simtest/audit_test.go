@@ -19,8 +19,8 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // audit compares what a broker finds on an image with what was known when it was taken.
@@ -159,7 +159,7 @@ func tree(t testing.TB, disk *vfs.Mem, room *room) map[string][]byte {
 				_, b, _ = bytes.Cut(b, []byte{'\n'})
 				b = epochs.ReplaceAll(b, nil)
 			case strings.HasSuffix(name, ".idx"): // the room behind the entries of one that is written
-				b = window.TrimZeros(b)
+				b = scan.TrimZeros(b)
 			}
 			files[name] = b
 		}

@@ -1,6 +1,4 @@
 // Package wall pairs the wall clock with a monotonic clock to detect clock steps.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package wall
 
 import "time"

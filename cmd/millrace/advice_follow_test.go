@@ -22,10 +22,10 @@ var (
 	queueFiles = regexp.MustCompile(`^(` + strings.Join([]string{
 		`broker/(cluster_node_)?(subscription|filter)`,
 		`client/(emit|filter|flow|job|purge|queue|redrive|rewind)`,
-		`cmd/millrace/(consume/queue|dlq|jobs|queues/|subs/|rewind|internal/(jobstatus/|cmdutil/matchflag))`,
+		`cmd/millrace/(consume/queue|dlq|jobs|queues/|rewind|verb/matchflag)`,
 		`broker/api/(deadletter/|httpapi/filters)`,
 		`broker/partition/(backlog|filter|flows/|operator|rewind)`,
-		`protocol/(activity/|flow/|jobtrack/cancelled|queueing/backfill|settingrules/(queue|filter|start|revision))`,
+		`protocol/(activity/|flow/|jobtrack/cancelled|jobwire/backfill|settingrules/(queue|filter|start|revision))`,
 	}, "|") + `)`)
 	queueCommands = regexp.MustCompile(`millrace (dlq|jobs|queues) `)
 )

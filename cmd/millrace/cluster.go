@@ -19,7 +19,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -49,7 +48,7 @@ var clusterInitCommand = cli.Command{
 				return err
 			}
 			dir := cfg.Storage.DataDir
-			cmdutil.WarnOfOwner(c, dir)
+			verb.WarnOfOwner(c, dir)
 			disk, err := vfs.OS(dir)
 			if err != nil {
 				return fmt.Errorf("data directory: %w", err)

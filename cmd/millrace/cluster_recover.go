@@ -13,8 +13,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -50,7 +50,7 @@ millrace cluster recover --data-dir survivor --accept-loss # make it the only me
 				return err
 			}
 			if o.AcceptLoss {
-				cmdutil.WarnOfOwner(c, cfg.Storage.DataDir)
+				verb.WarnOfOwner(c, cfg.Storage.DataDir)
 			}
 			if o.TLS, err = serve.OfflinePeerTLS(cfg); err != nil {
 				return cli.WithCode(cli.ExitConfig, fmt.Errorf("cluster.tls_ca: %w", err))

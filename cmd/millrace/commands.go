@@ -4,24 +4,17 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/access"
 	"github.com/millrace-mq/millrace/cmd/millrace/backup"
 	"github.com/millrace-mq/millrace/cmd/millrace/benchmark"
-	"github.com/millrace-mq/millrace/cmd/millrace/bundle"
-	"github.com/millrace-mq/millrace/cmd/millrace/check"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/consume"
-	"github.com/millrace-mq/millrace/cmd/millrace/contexts"
 	"github.com/millrace-mq/millrace/cmd/millrace/definitions"
-	"github.com/millrace-mq/millrace/cmd/millrace/generate"
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/prepare"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/repair"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/transactions"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc"
 	"github.com/millrace-mq/millrace/cmd/millrace/operate"
+	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/replay"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
-	"github.com/millrace-mq/millrace/cmd/millrace/subs"
-	"github.com/millrace-mq/millrace/cmd/millrace/top"
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
 )
 
@@ -66,30 +59,30 @@ var commands = []cli.Command{
 	topics.Rm,
 	backup.RestoreTopic,
 	peekCommand,
-	jobstatus.Command,
-	jobstatus.FlowCommand,
-	jobstatus.FlowsCommand,
-	jobstatus.CancelCommand,
+	queues.StatusCommand,
+	queues.FlowCommand,
+	queues.FlowsCommand,
+	queues.CancelCommand,
 	jobsRetryCommand,
 	jobsDeadLetterCommand,
 	jobsPurgeCommand,
-	subs.Ls,
-	subs.Show,
-	subs.Create,
-	subs.Set,
-	subs.Pause,
-	subs.Resume,
-	subs.Purge,
+	queues.Ls,
+	queues.Show,
+	queues.Create,
+	queues.Set,
+	queues.Pause,
+	queues.Resume,
+	queues.Purge,
 	rewindCommand,
-	subs.Rm,
+	queues.Rm,
 	groups.Ls,
 	groups.Show,
 	groups.Seek,
 	groups.Rm,
-	check.Lag,
-	transactions.Ls,
-	transactions.Show,
-	transactions.End,
+	operate.CheckLag,
+	operate.ListTransactions,
+	operate.ShowTransaction,
+	operate.EndTransaction,
 	delayLsCommand,
 	delayPeekCommand,
 	delayStatsCommand,
@@ -116,8 +109,8 @@ var commands = []cli.Command{
 	traceCommand,
 	searchCommand,
 	replay.Replay,
-	top.Top,
-	top.Stat,
+	operate.Top,
+	operate.Stat,
 	benchmark.Probe,
 	benchmark.Produce,
 	benchmark.Consume,
@@ -163,7 +156,7 @@ var commands = []cli.Command{
 	operate.Reload,
 	operate.LogLevel,
 	operate.Log,
-	bundle.Command(readBuild().Version),
+	operate.Bundle(readBuild().Version),
 	backup.Backup,
 	backup.Restore,
 	backup.ListPoints,
@@ -180,20 +173,20 @@ var commands = []cli.Command{
 	nc.Malform,
 	nc.Ping,
 	nc.Explain,
-	contexts.Add,
-	contexts.Use,
-	contexts.Ls,
-	contexts.Show,
-	contexts.Rm,
+	operate.AddContext,
+	operate.UseContext,
+	operate.ListContexts,
+	operate.ShowContext,
+	operate.RemoveContext,
 	configShowCommand,
 	configExplainCommand,
 	configInitCommand,
-	generate.Completion,
-	generate.Man(readBuild().Version, helpTopics...),
+	cli.CompletionCommand,
+	cli.ManCommand(readBuild().Version, helpTopics...),
 	nc.Wireshark,
 	versionCommand,
 	cli.HelpWith(helpTopics...),
 	docsCommand,
 	examplesCommand,
-	generate.Complete,
+	cli.CompleteCommand,
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/parse"
@@ -147,7 +146,7 @@ func listCrons(ctx context.Context, c *cli.Call, cl *client.Client) error {
 			out.Add(f.Topic, f.Name, f.Cron, f.Zone, f.State, strings.Join(f.Next, ""), f.Last, f.Fired, f.Skipped, f.Owner, f.Revision)
 		}
 	}
-	if err := cmdutil.Omitted(view); err != nil {
+	if err := verb.Omitted(view); err != nil {
 		failed = append(failed, err)
 	}
 	if len(failed) > 0 && len(c.Args) > 0 {
@@ -174,7 +173,7 @@ var cronShowCommand = cli.Command{
 					return err
 				}
 				if view.Skip(c.Args[0], 0) {
-					return cmdutil.Omitted(view)
+					return verb.Omitted(view)
 				}
 				info, err := cl.DescribeCron(ctx, c.Args[0], c.Args[1], int(*times))
 				if err != nil {

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -71,8 +70,8 @@ func peekDelayed(ctx context.Context, c *cli.Call, cl *client.Client, most int64
 		}
 		// If most was 0, it becomes negative here, and never ends the loop.
 		if most--; err != nil || most == 0 {
-			return errors.Join(err, cmdutil.Omitted(view), out.Flush())
+			return errors.Join(err, verb.Omitted(view), out.Flush())
 		}
 	}
-	return errors.Join(cmdutil.Omitted(view), out.Flush())
+	return errors.Join(verb.Omitted(view), out.Flush())
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -122,7 +121,7 @@ var dlqShowCommand = cli.Command{
 				if *id == "" {
 					return queues.ShowDead(ctx, &named, cl, addresses[0])
 				}
-				at, _, err := jobstatus.Locate(ctx, cl, topic, *queue, *id)
+				at, _, err := queues.LocateJob(ctx, cl, topic, *queue, *id)
 				if err != nil {
 					return err
 				}

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/api/httpapi"
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -136,8 +136,8 @@ func settingsTable(table []protocol.SettingSpec) string {
 	var b strings.Builder
 	b.WriteString("| setting | default | values | what it does |\n|---|---|---|---|\n")
 	for _, s := range table {
-		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s |\n", s.Name, setting.Text(&s, setting.Row(&s).Initial()),
-			cli.MarkdownCell(setting.Bounds(&s)), cli.MarkdownCell(s.Text))
+		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s |\n", s.Name, manage.SettingText(&s, manage.SettingRow(&s).Initial()),
+			cli.MarkdownCell(manage.SettingBounds(&s)), cli.MarkdownCell(s.Text))
 	}
 	return b.String()
 }

@@ -10,7 +10,6 @@ import (
 	report "github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -102,7 +101,7 @@ func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error
 		return err
 	}
 	facts.Notices = append(facts.Notices, report.TakeWarnings(&reply)...)
-	if facts.Problems, err = cmdutil.Problems(ctx, cl, facts.Stats); err != nil {
+	if facts.Problems, err = verb.Problems(ctx, cl, facts.Stats); err != nil {
 		return err
 	}
 	switch {

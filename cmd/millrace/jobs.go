@@ -9,8 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
+	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -69,13 +68,13 @@ func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, exampl
 				return verb.WithClient(ctx, &named, func(cl *client.Client) error {
 					if *id != "" {
 						var at protocol.Address
-						if at, queue, err = jobstatus.Locate(ctx, cl, topic, queue, *id); err != nil {
+						if at, queue, err = queues.LocateJob(ctx, cl, topic, queue, *id); err != nil {
 							return err
 						}
 						topic, addresses = at.Topic, []protocol.Address{at}
 					}
 					if agree != nil {
-						if ctx, err = cmdutil.BindToPrompt(ctx, cl, agree.Dry, op, topic, queue); err != nil {
+						if ctx, err = verb.BindToPrompt(ctx, cl, agree.Dry, op, topic, queue); err != nil {
 							return err
 						}
 						effect := fmt.Sprintf("This discards %s of the queue %s of %s.", cli.Plural(len(addresses), "message"), queue, topic)

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -73,7 +72,7 @@ func setupRewind(fs *flag.FlagSet) cli.RunFunc {
 		if r.To, err = protocol.ParsePosition(*to, c.Now()); err != nil {
 			return cli.Usagef("queues rewind: --to: %w", err)
 		}
-		cmdutil.NoteTime(c, r.To)
+		verb.NoteTime(c, r.To)
 		return verb.WithClient(ctx, c, func(cl *client.Client) error {
 			return verb.AdviseSubscription(r.Topic, r.Queue, rewind(ctx, c, cl, r, agree))
 		})
@@ -93,7 +92,7 @@ type rewindFacts struct {
 // queue that the prompt described.
 func confirmRewindChange(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, op protocol.Opcode, topic, queue string,
 	preview func() (string, error)) (bound context.Context, ok bool, err error) {
-	bound, bindErr := cmdutil.BindToPrompt(ctx, cl, agree.Dry, op, topic, queue)
+	bound, bindErr := verb.BindToPrompt(ctx, cl, agree.Dry, op, topic, queue)
 	prompt, previewErr := preview()
 	if err := cmp.Or(previewErr, bindErr); err != nil {
 		return nil, false, err

@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/internal/parse"
@@ -242,9 +241,9 @@ var schemaShowCommand = cli.Command{
 				if err != nil {
 					return err
 				}
-				cmdutil.WarnIfStale(c, view)
+				verb.WarnIfStale(c, view)
 				if missing := view.Unavailable(s.Topic); len(missing) > 0 {
-					cmdutil.Incomplete(c, "the violations leave out %s: %v", manage.PartitionsInWords(missing), view.Reason(s.Topic))
+					verb.Incomplete(c, "the violations leave out %s: %v", manage.PartitionsInWords(missing), view.Reason(s.Topic))
 				}
 				var indented bytes.Buffer
 				if err := json.Indent(&indented, s.Document, "", "  "); err != nil {
@@ -298,7 +297,7 @@ var schemaLsCommand = cli.Command{
 					out.Add(s.Topic, s.Version, s.Oldest, string(s.Mode), s.Created.Format(time.RFC3339))
 				}
 				view, err := manage.NodeAvailability(ctx, cl)
-				cmdutil.WarnIfStale(c, view)
+				verb.WarnIfStale(c, view)
 				return errors.Join(err, out.Flush())
 			})
 		}
@@ -318,7 +317,7 @@ var schemaRmCommand = cli.Command{
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				topic := c.Args[0]
-				ctx, err := cmdutil.BindToPrompt(ctx, cl, consent.Dry, protocol.OpSchemaDelete, topic, "")
+				ctx, err := verb.BindToPrompt(ctx, cl, consent.Dry, protocol.OpSchemaDelete, topic, "")
 				if err != nil {
 					return err
 				}

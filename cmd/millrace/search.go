@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -62,7 +61,7 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 		}
 		inPartition := search.InTopic(ctx, t.Name)
 		for n := range t.Partitions {
-			// Skip an unavailable partition. cmdutil.Omitted reports them all together below.
+			// Skip an unavailable partition. verb.Omitted reports them all together below.
 			if view.Skip(t.Name, n) {
 				continue
 			}
@@ -92,7 +91,7 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 			}
 		}
 	}
-	if err := cmdutil.Omitted(view); err != nil {
+	if err := verb.Omitted(view); err != nil {
 		failed = append(failed, err)
 	}
 	if !found && len(failed) == 0 {

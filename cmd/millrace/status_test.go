@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/top"
+	"github.com/millrace-mq/millrace/cmd/millrace/operate"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
 )
@@ -89,7 +89,7 @@ func agreedProblems(t *testing.T, b *brokertest.Broker) []string {
 	}
 	_, scrape := httpGet(t, b, "/metrics")
 	require.EqualValues(t, len(facts.Problems), metricValue(t, scrape, "millrace_problems"))
-	require.Equal(t, facts.Problems, decodeJSON[top.Frame](t, must(t, b, "", "top", "-n", "1", "-i", "50ms", "-o", "json")).Problems)
+	require.Equal(t, facts.Problems, decodeJSON[operate.TopFrame](t, must(t, b, "", "top", "-n", "1", "-i", "50ms", "-o", "json")).Problems)
 	var notices strings.Builder
 	for _, p := range facts.Problems {
 		fmt.Fprintf(&notices, "problem: %s\n", p)

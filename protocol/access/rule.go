@@ -7,7 +7,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/millrace-mq/millrace/internal/hostaddr"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -275,7 +275,7 @@ func (m *Rule) Check() error {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "pattern of a rule", Actual: uint64(len(m.Pattern)), Limit: MaxPattern, Setting: "pattern"}
 	case strings.ContainsFunc(m.Pattern, func(r rune) bool { return r < 0x20 || r == 0x7F }):
 		return bad("pattern %q has a control character", m.Pattern)
-	case m.Host != "" && !hostaddr.Range(m.Host).IsValid():
+	case m.Host != "" && !netutil.HostRange(m.Host).IsValid():
 		return bad("host %.100q is not an IP address or a range such as 10.0.0.0/8", m.Host)
 	case m.Host != "" && m.Resource == ResourceCertificate:
 		return bad("a rule for a certificate takes no host; give one to the rules of its user")

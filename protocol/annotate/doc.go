@@ -2,8 +2,6 @@
 // docs/reference/protocol.md. It uses the tables of package protocol and adds three that clients do not need: message layouts
 // (Messages), the fields of a DATA frame (PreludeFields, RecordFields, TailFields) and the names of values (Values).
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	bytes ─ Explain ─▶ parts ─ Describe ─▶ position | bytes | name | value
 package annotate
 

@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
@@ -142,7 +141,7 @@ func (c *CancellationChecker) rightsOn(ctx context.Context, name string) *rpc.Pr
 // time of death from the letter's headers, and asks Step.
 func (c *CancellationChecker) Letter(ctx context.Context, headers protocol.Headers) bool {
 	origin, queue, own, isLetter := parse(headers)
-	stamp, _ := headers.Get(queueing.HeaderDeadAt)
+	stamp, _ := headers.Get(jobwire.HeaderDeadAt)
 	died, err := time.Parse(time.RFC3339Nano, string(stamp))
 	if err != nil { // without a time, nothing shows that it is from an earlier queue
 		died = c.now()
@@ -168,13 +167,13 @@ func (c *CancellationChecker) Outage(headers protocol.Headers) error {
 
 // parse returns where a letter's job has died, and the headers of that job.
 func parse(headers protocol.Headers) (origin protocol.Address, queue string, own protocol.Headers, isLetter bool) {
-	facts, own := queueing.SplitDeadLetterHeaders(headers)
+	facts, own := jobwire.SplitDeadLetterHeaders(headers)
 	text := func(name string) string {
 		value, _ := facts.Get(name)
 		return string(value)
 	}
-	partition, partitionErr := strconv.ParseUint(text(queueing.HeaderOriginPartition), 10, 32)
-	offset, offsetErr := strconv.ParseUint(text(queueing.HeaderOriginOffset), 10, 64)
-	origin = protocol.Address{Topic: text(queueing.HeaderOriginTopic), Partition: uint32(partition), Offset: offset}
-	return origin, text(queueing.HeaderSubscription), own, partitionErr == nil && offsetErr == nil
+	partition, partitionErr := strconv.ParseUint(text(jobwire.HeaderOriginPartition), 10, 32)
+	offset, offsetErr := strconv.ParseUint(text(jobwire.HeaderOriginOffset), 10, 64)
+	origin = protocol.Address{Topic: text(jobwire.HeaderOriginTopic), Partition: uint32(partition), Offset: offset}
+	return origin, text(jobwire.HeaderSubscription), own, partitionErr == nil && offsetErr == nil
 }

@@ -1,5 +1,7 @@
 // Package jobwire has the messages with which an operator inspects and changes single messages of a queue, and reads
-// delayed messages.
+// delayed messages. It also has the rules of queues that both a broker and its consumers must know: which priority and
+// partition to ask for next, how an expired lease is reclaimed, and the headers of a dead letter. The queue itself is in
+// broker/queue.
 package jobwire
 
 import (

@@ -1,6 +1,4 @@
 // Package operate defines the operator's messages: connections, drain, configuration and log.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package operate
 
 import (

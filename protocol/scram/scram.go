@@ -1,8 +1,6 @@
 // Package scram implements SCRAM-SHA-256 (RFC 5802 and RFC 7677). The client proves that it knows the password, and
 // the broker that it knows the derived key, without sending either. The broker's side also has SCRAM-SHA-512.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	client                                             broker
 //	n,,n=user,r=<client nonce>               ──▶       looks the user up
 //	                                         ◀──       r=<both nonces>,s=<salt>,i=<iterations>

@@ -2,7 +2,7 @@ package txn
 
 import (
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // Addressed reports whether the frames of a share say that they are for one queue each, as redriven messages do. It
@@ -53,12 +53,12 @@ func RedriveReason(acks []protocol.SettleItem, shares []Share) string {
 		first, _ := CutFrame(s.Frames)
 		it := protocol.Records(first)
 		it.Next()
-		_, counted := it.Record.Headers.Get(queueing.HeaderRedriven)
+		_, counted := it.Record.Headers.Get(jobwire.HeaderRedriven)
 		marked = marked || counted || Addressed(s.Frames)
 		copies += run.Records
 	}
 	if !marked || copies != letters {
 		return ""
 	}
-	return queueing.ReasonRedriven + shares[0].Target.Topic
+	return jobwire.ReasonRedriven + shares[0].Target.Topic
 }

@@ -6,11 +6,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 func TestLettersCountAsRedrivenOnlyIfEachHasACopyInOneTopic(t *testing.T) {
-	redriven, err := protocol.Headers(nil).Append(queueing.HeaderRedriven, []byte("1"))
+	redriven, err := protocol.Headers(nil).Append(jobwire.HeaderRedriven, []byte("1"))
 	require.NoError(t, err)
 	reason := func(headers protocol.Headers, topics ...string) string {
 		var b Builder
@@ -19,7 +19,7 @@ func TestLettersCountAsRedrivenOnlyIfEachHasACopyInOneTopic(t *testing.T) {
 		}
 		return RedriveReason([]protocol.SettleItem{{Records: 2}}, b.Shares())
 	}
-	require.Equal(t, queueing.ReasonRedriven+"a", reason(redriven, "a", "a"))
+	require.Equal(t, jobwire.ReasonRedriven+"a", reason(redriven, "a", "a"))
 	require.Empty(t, reason(redriven, "a"))
 	require.Empty(t, reason(redriven, "a", "a", "a"))
 	require.Empty(t, reason(redriven, "a", "b"))

@@ -1,7 +1,5 @@
 // Package index is the sparse index of one segment: a mapped file with an entry for each block of the
 // log, and the builder that makes the same bytes from the frames.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package index
 
 import (

@@ -1,7 +1,5 @@
 // Package latest decides which records key compaction keeps: the latest of each key. It has no file, lock or clock,
 // and is given the frames in log order.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package latest
 
 import (

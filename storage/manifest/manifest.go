@@ -1,6 +1,4 @@
 // Package manifest defines the contents of a log's MANIFEST and ARCHIVE files.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package manifest
 
 import (

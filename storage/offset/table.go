@@ -1,7 +1,5 @@
 // Package offset holds each group's committed offset and owner for each partition in memory. It is built from the
 // OFFSET and OWNER records of the logs.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package offset
 
 import (

@@ -1,6 +1,4 @@
 // Package place defines the errors, damage records and recovery report that refer to positions in a log.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package place
 
 import (

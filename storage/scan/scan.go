@@ -1,16 +1,12 @@
-// Package scan verifies the frames of a segment and decides where the log continues after damage.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
+// Package scan reads and verifies the frames of a segment, and decides where the log continues after damage.
 package scan
 
 import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/framescan"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // Scan verifies the frames of one segment.
@@ -24,7 +20,7 @@ import (
 // reaches the end of the data or is longer than any message. Chains that are not accepted still count
 // in Claims, so that recovery does not truncate data that they say was durable.
 //
-// Ownership: one goroutine; read the fields after Run has returned. Bounds: a window of window.Step
+// Ownership: one goroutine; read the fields after Run has returned. Bounds: a window of scan.WindowStep
 // or the largest frame, 4,096 chains, and hashing of four times the file plus 256 MiB.
 type Scan struct {
 	Pos     int64  // of the next frame
@@ -42,10 +38,10 @@ type Scan struct {
 	// Entries is called for every frame, with its position and block flags. Set it before Run.
 	Entries func(index.Entry) error
 
-	w    *window.Window
+	w    *Window
 	file vfs.File
-	at   framescan.Cursor // Pos and Last, with the term
-	plan []frameChain     // the accepted chains, for the current hole and later ones
+	at   Cursor       // Pos and Last, with the term
+	plan []frameChain // the accepted chains, for the current hole and later ones
 }
 
 // Mark is the position after a frame.
@@ -67,13 +63,13 @@ type Hole struct {
 
 // New returns the scan of the first size bytes of a segment.
 func New(f vfs.File, size int64, base, firstIndex uint64) *Scan {
-	return &Scan{w: window.New(f, size), file: f, Last: Mark{Offset: base, Index: firstIndex - 1}, Budget: 4*size + 256<<20}
+	return &Scan{w: NewWindow(f, size), file: f, Last: Mark{Offset: base, Index: firstIndex - 1}, Budget: 4*size + 256<<20}
 }
 
 // AllowGaps marks the segment as compacted: frames may be missing before the last one, which has the given
 // index and ends at offset. Bytes that are not an intact frame are still a hole.
 func (s *Scan) AllowGaps(offset, index uint64) {
-	s.at.Compacted, s.at.End = true, &framescan.End{Index: index, Offset: offset}
+	s.at.Compacted, s.at.End = true, &End{Index: index, Offset: offset}
 }
 
 // FrameAt returns the frame at pos if it is complete and its checksum is valid, and otherwise the reason.
@@ -232,7 +228,7 @@ func (s *Scan) resyncByHeader(pos int64) (int64, error) {
 // continue the log. data is the position of the last nonzero byte that it saw. It sets GaveUp if it runs out of its
 // budget for hashing, or finds more than maxChains.
 func (s *Scan) search(pos int64) (chains []frameChain, data int64, err error) {
-	search := framescan.Search{Window: s.w, File: s.file, Budget: s.Budget}
+	search := Search{Window: s.w, File: s.file, Budget: s.Budget}
 	for len(chains) <= maxChains {
 		at, f, err := search.Next(&s.at, pos)
 		if err != nil {
@@ -282,7 +278,7 @@ func bestChains(chains []frameChain) (best []frameChain, size int64) {
 }
 
 // followChain follows the frames from f, which is at position at, for as long as they are intact and in order.
-func (s *Scan) followChain(at int64, f protocol.Frame, search *framescan.Search) (l frameChain, err error) {
+func (s *Scan) followChain(at int64, f protocol.Frame, search *Search) (l frameChain, err error) {
 	l = frameChain{at: at, first: Mark{Offset: f.Header().Offset(), Index: f.Index(), TS: f.Header().Timestamp()}}
 	l.term[0] = f.Term()
 	c := s.at
@@ -300,7 +296,7 @@ func (s *Scan) followChain(at int64, f protocol.Frame, search *framescan.Search)
 }
 
 // successor returns the frame at c if it is intact and in order, and charges the search for hashing it.
-func (s *Scan) successor(c *framescan.Cursor, search *framescan.Search) (protocol.Frame, error) {
+func (s *Scan) successor(c *Cursor, search *Search) (protocol.Frame, error) {
 	b, err := s.w.Bytes(c.Pos, protocol.HeaderSize)
 	if err != nil {
 		return nil, err

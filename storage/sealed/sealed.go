@@ -4,8 +4,6 @@
 //	body
 //
 // A [Growing] file has its header twice, and is also extended in place.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package sealed
 
 import (

@@ -1,8 +1,6 @@
 // Package state names, reads and writes a log's checkpoints: sealed files named <index, 20 digits>.state, each with the
 // state built by the frames up to that index. A checkpoint names its log's directory, so that a log does not load the
 // checkpoint of another log or of an earlier topic with the same name. A large one has chunks in the same directory.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package state
 
 import (

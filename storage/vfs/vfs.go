@@ -2,8 +2,6 @@
 // that are read and written at explicit positions, with the few operations a
 // log needs to know what is durable.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // There are four implementations. OS is a real directory. Mem keeps a tree in memory, remembers what was synced, and
 // can simulate a power loss. Volatile is the same tree with a size limit and no such history. Fault wraps another FS
 // and injects failures.

@@ -27,7 +27,7 @@ var releasedRefusals = []struct {
 	{rpc.UnknownQueue, protocol.UnknownSubscription, "topic orders has no queue mail",
 		"broker/partition/redrives", `"topic %s has no queue %s"`},
 	{rpc.QueueBackfilling, protocol.Throttled, "queue mail is new, and is still reading the topic's older messages",
-		"protocol/queueing", `" is new, and is still reading the topic's older messages"`},
+		"protocol/jobwire", `" is new, and is still reading the topic's older messages"`},
 	{rpc.CallbackViolatesSchema, protocol.SchemaViolation, "the callback: the message violates the schema",
 		"protocol/flow", `TheCallback = "the callback"`},
 	{rpc.CallbackHasNoDestination, protocol.NoDestination, "the callback: topic orders has no queue",

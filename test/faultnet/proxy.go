@@ -1,8 +1,6 @@
 // Package faultnet is a TCP proxy for tests. It delays, fragments, throttles, drops, stalls and cuts traffic, on
 // command or from a seed.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	client ⇄ Proxy ⇄ broker
 //	  Up: client → broker      Down: broker → client
 //

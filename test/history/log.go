@@ -1,7 +1,5 @@
 // Package history checks, for tests, that the answers which clients received are consistent with one log that loses
 // nothing and one table of leases. It shares no logic with the broker, so it cannot repeat the broker's mistakes.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package history
 
 import (

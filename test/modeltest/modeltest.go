@@ -1,6 +1,4 @@
 // Package modeltest sets the seed and length of the tests that compare a state machine with a model.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package modeltest
 
 import (

@@ -1,7 +1,5 @@
 // Package promtest is a strict parser of the Prometheus text format 0.0.4, for tests. It also refuses what the format
 // allows but a well-behaved exporter avoids.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package promtest
 
 import (

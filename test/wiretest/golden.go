@@ -1,7 +1,5 @@
 // Package wiretest has helpers shared by the tests of protocol and annotate: golden files, the vectors in
 // testdata/wire, frame builders, and a source reader.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package wiretest
 
 import (

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // Fate is what has become of a dead letter.
@@ -134,12 +134,12 @@ func findFate(ctx context.Context, cl *client.Client, view *manage.Availability,
 // topic.
 func fateOf(letter protocol.Address, end protocol.TraceEvent) Fate {
 	fate := Fate{Letter: letter, State: "settled", At: end.At}
-	address, redriven := strings.CutPrefix(end.Reason, queueing.ReasonRedriven)
+	address, redriven := strings.CutPrefix(end.Reason, jobwire.ReasonRedriven)
 	_, invalid := protocol.ParseAddress(address)
 	switch {
 	case end.At == 0:
 		fate.State = "waiting"
-	case end.Reason == queueing.ReasonDropped:
+	case end.Reason == jobwire.ReasonDropped:
 		fate.State = "dropped"
 	case redriven && invalid == nil:
 		fate.State, fate.Copy = "redriven", address

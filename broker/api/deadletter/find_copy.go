@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // copySearchTimeout bounds the search for a copy in a busy topic.
@@ -70,8 +70,8 @@ func isCopy(r, letter *client.Record) bool {
 	if !bytes.Equal(r.Key, letter.Key) || !bytes.Equal(r.Value, letter.Value) {
 		return false
 	}
-	_, own := queueing.SplitDeadLetterHeaders(letter.Headers)
-	own, before := queueing.CutRedriven(own)
-	headers, count := queueing.CutRedriven(r.Headers)
+	_, own := jobwire.SplitDeadLetterHeaders(letter.Headers)
+	own, before := jobwire.CutRedriven(own)
+	headers, count := jobwire.CutRedriven(r.Headers)
 	return count == before+1 && bytes.Equal(headers, own)
 }

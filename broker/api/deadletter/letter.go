@@ -14,8 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/match"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // Letter is a dead letter with its headers decoded.
@@ -37,7 +37,7 @@ type Letter struct {
 
 // Of reads the headers of a dead letter.
 func Of(r *client.Record) Letter {
-	facts, own := queueing.SplitDeadLetterHeaders(r.Headers)
+	facts, own := jobwire.SplitDeadLetterHeaders(r.Headers)
 	text := func(name string) string {
 		v, _ := facts.Get(name)
 		return string(v)
@@ -49,12 +49,12 @@ func Of(r *client.Record) Letter {
 		}
 		return n
 	}
-	d := Letter{Address: protocol.Address{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, Subscription: text(queueing.HeaderSubscription),
-		Attempts: number(queueing.HeaderAttempts), FirstDelivery: text(queueing.HeaderFirstDelivery), LastDelivery: text(queueing.HeaderLastDelivery), Holder: text(queueing.HeaderLastHolder),
-		Reason: text(queueing.HeaderDeadReason), Error: text(queueing.HeaderDeadError), Died: text(queueing.HeaderDeadAt), Lacks: text(queueing.HeaderIncomplete), Lane: r.Lane, Record: r.Record}
-	d.Record.Headers, d.Redriven = queueing.CutRedriven(own)
-	if topic := text(queueing.HeaderOriginTopic); topic != "" {
-		d.Origin = protocol.Address{Topic: topic, Partition: uint32(number(queueing.HeaderOriginPartition)), Offset: number(queueing.HeaderOriginOffset)}
+	d := Letter{Address: protocol.Address{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, Subscription: text(jobwire.HeaderSubscription),
+		Attempts: number(jobwire.HeaderAttempts), FirstDelivery: text(jobwire.HeaderFirstDelivery), LastDelivery: text(jobwire.HeaderLastDelivery), Holder: text(jobwire.HeaderLastHolder),
+		Reason: text(jobwire.HeaderDeadReason), Error: text(jobwire.HeaderDeadError), Died: text(jobwire.HeaderDeadAt), Lacks: text(jobwire.HeaderIncomplete), Lane: r.Lane, Record: r.Record}
+	d.Record.Headers, d.Redriven = jobwire.CutRedriven(own)
+	if topic := text(jobwire.HeaderOriginTopic); topic != "" {
+		d.Origin = protocol.Address{Topic: topic, Partition: uint32(number(jobwire.HeaderOriginPartition)), Offset: number(jobwire.HeaderOriginOffset)}
 	}
 	if d.Died == "" {
 		d.Died = recordjson.RFC3339(r.Timestamp)

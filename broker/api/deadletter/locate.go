@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // clockSkew widens the search for a letter, which another node may have stamped.
@@ -88,7 +88,7 @@ func (d *death) find(ctx context.Context, cl *client.Client, view *manage.Availa
 // has in a header. Letters from other topics or partitions can have the same offset, so the caller must check the
 // results.
 func searchFor(origin protocol.Address, from, to protocol.Position) protocol.Trace {
-	return protocol.Trace{Kind: protocol.TraceHeader, Name: queueing.HeaderOriginOffset, Value: strconv.FormatUint(origin.Offset, 10), From: from, To: to}
+	return protocol.Trace{Kind: protocol.TraceHeader, Name: jobwire.HeaderOriginOffset, Value: strconv.FormatUint(origin.Offset, 10), From: from, To: to}
 }
 
 // Locations are the offsets of some letters, in ascending order for each partition of a dead-letter topic.

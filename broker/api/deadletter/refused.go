@@ -3,14 +3,14 @@ package deadletter
 import (
 	"errors"
 
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // Refusals splits the error of a dry run of a redrive into the letters that it predicts to stay, and the failure of
 // the dry run itself.
 func Refusals(err error) (refusals []error, failure error) {
 	for _, one := range Separate(err) {
-		if _, refused := errors.AsType[queueing.LetterRefusedError](one); refused {
+		if _, refused := errors.AsType[jobwire.LetterRefusedError](one); refused {
 			refusals = append(refusals, one)
 		} else {
 			failure = errors.Join(failure, one)

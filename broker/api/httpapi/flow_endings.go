@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
@@ -185,7 +184,7 @@ type jobEnding struct {
 // If the repeat fails, the outcome stays unknown: the first try may be what ended the lease.
 func (e *jobEnding) send(ctx context.Context, s *session) error {
 	// The job's lease has run out, and a transaction cannot take a job back itself. An extension does that first.
-	if queueing.IsReclaimLease(e.receipt.Lease, e.receipt.Offset) {
+	if jobwire.IsReclaimLease(e.receipt.Lease, e.receipt.Offset) {
 		extend := protocol.SettleItem{Verb: protocol.SettleExtend}
 		if err := lease.Settle(ctx, s, e.queue, []lease.Receipt{e.receipt}, extend)[0]; err != nil {
 			return err

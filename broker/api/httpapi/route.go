@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/internal/textfile"
@@ -599,12 +599,12 @@ func (m settings) parse(table []protocol.SettingSpec) (list protocol.TopicSettin
 		names[i] = table[i].Name
 	}
 	for _, name := range slices.Sorted(maps.Keys(m)) {
-		i := slices.IndexFunc(table, func(spec protocol.SettingSpec) bool { return setting.IsNamed(&spec, strings.ToLower(name)) })
+		i := slices.IndexFunc(table, func(spec protocol.SettingSpec) bool { return manage.IsNamedSetting(&spec, strings.ToLower(name)) })
 		if i < 0 {
 			name = name[:min(len(name), 100)]
 			return nil, badRequest("unknown setting %q%s", name, cmp.Or(parse.Suggestion(name, names), "; GET /v1/settings lists them"))
 		}
-		s, err := setting.Parse(&table[i], string(m[name]))
+		s, err := manage.ParseSetting(&table[i], string(m[name]))
 		if err != nil {
 			return nil, badRequest("%.500v", err)
 		}
@@ -622,7 +622,7 @@ func settingTexts(list protocol.TopicSettings) map[string]string {
 	texts := make(map[string]string, len(list))
 	for _, s := range list {
 		if spec := s.ID.Spec(); spec != nil {
-			texts[spec.Name] = setting.Text(spec, s.Value)
+			texts[spec.Name] = manage.SettingText(spec, s.Value)
 		}
 	}
 	return texts

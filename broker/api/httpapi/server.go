@@ -32,7 +32,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/broker/metrics"
@@ -97,7 +96,7 @@ type Server struct {
 	credentials credentials
 	logouts     pendingLogouts
 	attempts    attempts
-	limiter     loginlimit.Limiter
+	limiter     guard.LoginLimiter
 	sessions    *native.Sessions[sessionKey]
 	receiver    lease.Receiver
 	budget      httplimit.Budget

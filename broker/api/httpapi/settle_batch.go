@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 type settleBatchInput struct {
@@ -209,7 +208,7 @@ func (in *settleBatchInput) parse(text []byte, one *settlement) (r lease.Receipt
 		return r, it, badRequest("receipt %.60q is not from queue %q of topic %s", one.Receipt, in.Queue, in.Topic)
 	}
 	if one.Reclaim {
-		r.Lease = queueing.ReclaimLease(r.Lease, r.Offset)
+		r.Lease = jobwire.ReclaimLease(r.Lease, r.Offset)
 	}
 	it, err = one.item()
 	return r, it, err

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
-	"github.com/millrace-mq/millrace/broker/api/setting"
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -386,8 +385,8 @@ func listSettings(*exchange, *struct{}) (settingList, error) {
 	describe := func(table []protocol.SettingSpec) (list []settingSpec) {
 		for i := range table {
 			spec := &table[i]
-			row := setting.Row(spec)
-			list = append(list, settingSpec{spec.Name, spec.Text, setting.Text(spec, spec.Default), setting.Bounds(spec), row.Choices(), row.Warning})
+			row := manage.SettingRow(spec)
+			list = append(list, settingSpec{spec.Name, spec.Text, manage.SettingText(spec, spec.Default), manage.SettingBounds(spec), row.Choices(), row.Warning})
 		}
 		return list
 	}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -86,7 +85,7 @@ func (x *exchange) verify(s secret) (c *credential, err error) {
 		return nil, err
 	}
 	ctx := x.r.Context()
-	who := loginlimit.Attempt{Addr: x.peer.addr.Addr(), Client: x.forwardedFor(), User: s.user}
+	who := guard.LoginAttempt{Addr: x.peer.addr.Addr(), Client: x.forwardedFor(), User: s.user}
 	var attempted bool
 	// Tokens and certificates cannot be guessed, so they are verified at once and only a failure reaches the limiter.
 	if !s.isPassword() {

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
@@ -37,7 +37,7 @@ func (s secured) failedLogins() int {
 func TestAKnownPasswordWaitsForEarlierGuessesAndIsAccepted(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		s.with("Connection", "close").as("app", password).ok("GET /v1/me")
-		const guesses, atOnce = 42, auth.FailuresAtOnce + loginlimit.Slots
+		const guesses, atOnce = 42, auth.FailuresAtOnce + guard.LoginSlots
 		s.sendGuesses(guesses, "app", "10.0.0.9")
 		s.token("app").ok("GET /v1/me")
 		require.Equal(t, atOnce, s.failedLogins(), "a token does not wait")

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
-	"github.com/millrace-mq/millrace/internal/handshake"
 	"github.com/millrace-mq/millrace/internal/memlimit"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -53,7 +53,7 @@ func NewServer(h http.Handler, all *Connections, log *slog.Logger) *http.Server 
 
 // NewTLSListener is tlsio.NewListener whose handshakes wait until the process has time for them. At most strangers wait.
 func NewTLSListener(l net.Listener, config *tls.Config, strangers int, buffers tlsio.Budget) net.Listener {
-	queue := &handshake.Queue{Limit: strangers}
+	queue := &netutil.HandshakeQueue{Limit: strangers}
 	return tlsio.NewListener(l, queue.HTTPS(config, headerTimeout), buffers)
 }
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // Leave tells every partition of a queue that a worker has stopped. A worker has no connection between its requests, so
@@ -21,7 +21,7 @@ func Leave(ctx context.Context, s *native.Session, q Queue, holder string) (fail
 	}
 	for partition := range facts.Partitions {
 		m := protocol.PoolSubscribe{Lease: math.MaxUint64}
-		m.Consumer, m.Holder, m.Flags = newConsumer(), holder, queueing.FlagLeave
+		m.Consumer, m.Holder, m.Flags = newConsumer(), holder, jobwire.FlagLeave
 		sub, _, err := subscribeDetached(ctx, s, q, partition, native.NewInbox(), protocol.OpPoolSubscribe, m)
 		native.UnsubscribeAll([]*native.Subscription{sub})
 		failed = cmp.Or(failed, err)

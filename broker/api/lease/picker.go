@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // surveyWidth is how many partitions a receive asks for their status before it chooses one, unless the cache has their
@@ -302,7 +302,7 @@ func (p *picker) checkAnswer(now time.Time) {
 // askAlone requests a message on its last attempt.
 //
 // Suspects that were lost with one worker come back together, and the one that killed it could kill the next worker
-// while that runs the others. So the receives of a queue take at most one suspect in each queueing.SuspectGap. A receive
+// while that runs the others. So the receives of a queue take at most one suspect in each jobwire.SuspectGap. A receive
 // pauses for that once, and gives up its turn if another one was quicker.
 func (p *picker) askAlone(now time.Time, hasPaused bool) {
 	switch part := p.turn.partition; {
@@ -310,7 +310,7 @@ func (p *picker) askAlone(now time.Time, hasPaused bool) {
 		p.state = askingAlone
 		p.ask(part, 1, p.turn.flags, now)
 	case !now.Before(p.shared.nextSuspect):
-		p.state, p.shared.nextSuspect = askingAlone, now.Add(queueing.SuspectGap)
+		p.state, p.shared.nextSuspect = askingAlone, now.Add(jobwire.SuspectGap)
 		p.ask(part, 1, p.turn.flags|protocol.CreditSuspect, now)
 	case !hasPaused:
 		p.state, p.step.action, p.step.until = pausing, pause, p.shared.nextSuspect

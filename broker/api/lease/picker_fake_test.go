@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // The kinds of message in a fakePartition.
@@ -113,7 +113,7 @@ func (q *fakeQueue) status(partition int, flags uint8) *protocol.PoolStatus {
 		status.Flags |= protocol.PoolStrict
 	}
 	if q.fair {
-		queueing.PackKeys(status, keys)
+		jobwire.PackKeys(status, keys)
 	}
 	return status
 }
@@ -257,7 +257,7 @@ func (r *fakeReceive) check(c creditRequest) {
 		r.trace = append(r.trace, fmt.Sprint("status ", c.partition))
 	case c.flags&protocol.CreditSuspect != 0:
 		r.trace = append(r.trace, fmt.Sprint("suspect from ", c.partition))
-		require.GreaterOrEqual(q.t, q.now.Sub(q.lastSuspect), queueing.SuspectGap)
+		require.GreaterOrEqual(q.t, q.now.Sub(q.lastSuspect), jobwire.SuspectGap)
 		q.lastSuspect = q.now
 	case c.flags&protocol.CreditPrefetch == 0:
 		r.trace = append(r.trace, fmt.Sprint("last attempt from ", c.partition))

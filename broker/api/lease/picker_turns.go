@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // The limits of a sharedTurn. They bound how much longer a message in another partition waits.
@@ -32,9 +32,9 @@ type scheduler struct {
 // rotation is the order of turns among either the slow partitions or the others. The two groups are served at different
 // rates. In a common order, one could starve partitions of the other by restarting its round or using up a lane's share.
 type rotation struct {
-	lanes  queueing.LaneScheduler
+	lanes  jobwire.LaneScheduler
 	next   [protocol.Lanes]int // the partition that is tried first
-	rounds queueing.Rounds     // replaces next in a fair queue
+	rounds jobwire.Rounds      // replaces next in a fair queue
 }
 
 func (s *scheduler) rotationOf(slow bool) *rotation {
@@ -131,9 +131,9 @@ func (p *picker) pickLane(slow bool) turn {
 	if len(p.partitions) == 1 { // it chooses the lane itself
 		return t
 	}
-	t.flags = queueing.OnlyLane(lane)
+	t.flags = jobwire.OnlyLane(lane)
 	if !alone && !p.strict {
-		t.n = min(t.n, queueing.LaneShare(lane, p.in.Max))
+		t.n = min(t.n, jobwire.LaneShare(lane, p.in.Max))
 	}
 	return t
 }

@@ -42,7 +42,7 @@ type Request struct {
 	Stop       <-chan struct{} // ends the wait early when it is closed
 
 	// KeyBatches asks an ordered queue for several messages of a key, in order. A leader that lacks
-	// queueing.FlagKeyBatches gives one.
+	// jobwire.FlagKeyBatches gives one.
 	KeyBatches bool
 
 	// SkipSlowLeaders leaves out the partitions whose leader is slow or missing, instead of waiting for it.

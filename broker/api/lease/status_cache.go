@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 const (
@@ -21,7 +21,7 @@ const (
 // statusCache knows which partitions of a queue have messages. The receives of one process share it.
 //
 // Without it, each receive would subscribe to every partition just to learn that most are empty, and the cost of a job
-// would grow with their number. The cache subscribes to each partition once, with queueing.FlagObserve, in the session of
+// would grow with their number. The cache subscribes to each partition once, with jobwire.FlagObserve, in the session of
 // some receive. It leases nothing: a receive still subscribes where it leases, with its own rights and name, and where
 // the cache has no status.
 //
@@ -204,7 +204,7 @@ func (c *statusCache) claimMissing(partitions []partition) (missing []uint32) {
 // subscribe starts the subscription of an entry that claimMissing has returned.
 func (c *statusCache) subscribe(ctx context.Context, s *native.Session, q Queue, partition uint32) {
 	m := protocol.PoolSubscribe{Lease: math.MaxUint64}
-	m.Consumer, m.Flags = newConsumer(), queueing.FlagObserve
+	m.Consumer, m.Flags = newConsumer(), jobwire.FlagObserve
 	sub, _, err := subscribeDetached(ctx, s, q, partition, c.inbox, protocol.OpPoolSubscribe, m)
 	c.queue.update(func() {
 		e := &c.entries[partition]

@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -98,7 +98,7 @@ func (g *gateway) note(op protocol.Opcode, payload []byte) {
 		g.open.Add(1)
 		var m protocol.PoolSubscribe
 		assert.NoError(g.t, m.Decode(payload))
-		if m.Flags&queueing.FlagObserve == 0 {
+		if m.Flags&jobwire.FlagObserve == 0 {
 			return
 		}
 		g.observers.Add(1)

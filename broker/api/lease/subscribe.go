@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // subscription is a fetcher's link to one partition, or the reason that it has none.
@@ -89,7 +89,7 @@ func (f *fetcher) subscribeTo(ctx context.Context, part *partition) *subscriptio
 		m.Flags |= protocol.QueueWillExtend
 	}
 	if f.KeyBatches {
-		m.Flags |= queueing.FlagKeyBatches
+		m.Flags |= jobwire.FlagKeyBatches
 	}
 	sub := &subscription{partition: part}
 	sub.Subscription, sub.reply, sub.err = subscribeDetached(ctx, f.session, f.Queue, uint32(part.number), f.inbox, protocol.OpPoolSubscribe, m)

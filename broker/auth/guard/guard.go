@@ -1,8 +1,6 @@
 // Package guard holds the security state of a broker: the stored table of users, tokens and rules, quota usage, the
 // audit log, and the listener's certificate.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	ACCESS ──▶ Table ◀── atomic ── every request
 //	   ▲         │
 //	   └─ Change ┘   one at a time: made, written, synced, then published

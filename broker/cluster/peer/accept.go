@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/internal/handshake"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 )
@@ -53,7 +53,7 @@ func (n *Net) accept(l net.Listener) {
 // introduction or a probe is answered and closed at once. The connections of a member's session are read until they
 // end, and a stream is handed to the OnStream function. ticket is the connection's place among the unauthenticated
 // ones, and is given up after the handshake.
-func (n *Net) serve(socket net.Conn, ticket *handshake.Ticket) {
+func (n *Net) serve(socket net.Conn, ticket *netutil.HandshakeTicket) {
 	ctx, cancel := context.WithTimeout(n.life, handshakeTimeout)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { hangUp(socket) })
@@ -75,7 +75,7 @@ func (n *Net) serve(socket net.Conn, ticket *handshake.Ticket) {
 	// Log a failed handshake, unless it is harmless, as when a TCP probe connects and leaves.
 	dialerLeft := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 	tooEarly := joining && remote.Cluster != 0 && errors.Is(err, protocol.Denied) // see errNotJoined
-	harmless := dialerLeft || tooEarly || errors.Is(err, handshake.ErrAbandoned) || errors.Is(err, errUseTLS)
+	harmless := dialerLeft || tooEarly || errors.Is(err, netutil.ErrHandshakeAbandoned) || errors.Is(err, errUseTLS)
 	if err != nil && !harmless && n.life.Err() == nil {
 		n.counts.refused.Add(1)
 		n.logRefusal("connection to listen.peer refused", nc.RemoteAddr().String(), err)

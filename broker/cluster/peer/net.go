@@ -16,7 +16,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/handshake"
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
@@ -128,8 +127,8 @@ type Net struct {
 
 	onIntroduction Handler
 
-	handshakes handshake.Queue // the accepted connections that are not authenticated
-	serverTLS  *tls.Config     // Options.TLS, with handshakes that wait in that queue
+	handshakes netutil.HandshakeQueue // the accepted connections that are not authenticated
+	serverTLS  *tls.Config            // Options.TLS, with handshakes that wait in that queue
 
 	life   context.Context
 	stop   context.CancelFunc
@@ -172,7 +171,7 @@ func New(o Options) *Net {
 	n.handshakes.Limit = maxHandshakes
 	n.handshakes.MaxWait = maxHandshakeWait
 	if o.TLS != nil {
-		n.serverTLS = handshake.TLS(o.TLS)
+		n.serverTLS = netutil.HandshakeTLS(o.TLS)
 	}
 	if !o.NoTunnel {
 		n.Handle(nodeop.Tunnel, n.offerTunnel)

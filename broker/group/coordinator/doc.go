@@ -1,8 +1,6 @@
 // Package coordinator assigns partitions to the members of consumer groups. It runs a state machine of package group
 // for each group that has members, appends its OWNER records, and notifies the members.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // Offsets and owners are stored in the partitions' logs. A coordinator is built from them and can be discarded at any
 // time.
 //

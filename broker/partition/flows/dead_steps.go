@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -134,7 +134,7 @@ func (c *CopyFinder) Find(f protocol.Frame, route func(offset, fingerprint uint6
 		if !flow.IsStep(r.Headers) {
 			continue
 		}
-		_, redrives := queueing.CutRedriven(r.Headers)
+		_, redrives := jobwire.CutRedriven(r.Headers)
 		_, hasOrigin := r.Headers.Get(flow.HeaderOrigin)
 		// A new step can equal a dead one if the topic of its parent was created again.
 		isNewStep := txn.Unnumbered(f) && hasOrigin && redrives == 0

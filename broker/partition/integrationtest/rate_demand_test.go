@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -141,7 +141,7 @@ func TestALowerStrictLaneIsNotOfferedWhileAHigherOneWaitsForTheRate(t *testing.T
 		pool, _, err := partition.JoinPool(c, &protocol.PoolSubscribe{})
 		require.NoError(s, err)
 		askCritical := func() partition.PoolResult {
-			result, err := pool.Request(partition.PoolRequest{Asked: true, Credit: 1, Flags: queueing.OnlyLane(protocol.LaneCritical)}, nil)
+			result, err := pool.Request(partition.PoolRequest{Asked: true, Credit: 1, Flags: jobwire.OnlyLane(protocol.LaneCritical)}, nil)
 			require.NoError(s, err)
 			return result
 		}

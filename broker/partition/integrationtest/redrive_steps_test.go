@@ -13,7 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -154,7 +154,7 @@ func (r *repair) republish() {
 		require.NoError(r, err)
 		record := letter.Record.Clone()
 		m := client.Message{Key: record.Key, Value: record.Value}
-		_, own := queueing.SplitDeadLetterHeaders(record.Headers)
+		_, own := jobwire.SplitDeadLetterHeaders(record.Headers)
 		for name, value, rest, ok := own.Next(); ok; name, value, rest, ok = rest.Next() {
 			m.Headers = append(m.Headers, client.Header{Name: string(name), Value: value})
 		}

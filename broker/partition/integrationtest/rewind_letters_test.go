@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -56,7 +56,7 @@ func (s *site) admitLetters() (found []string) {
 	testenv.Sleep(time.Minute)
 	for r, err := range s.cl.Read(s.Context(), "t.dlq", client.From(protocol.At(1)), client.Until(protocol.End)) {
 		require.NoError(s, err)
-		cause, _ := r.Headers.Get(queueing.HeaderDeadError)
+		cause, _ := r.Headers.Get(jobwire.HeaderDeadError)
 		found = append(found, string(r.Value)+": "+string(cause))
 	}
 	return found

@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -28,7 +28,7 @@ func (s *chunkSite) requireOriginalLetter(q *client.Queue, interrupt func()) {
 	require.Equal(s, []string{"poison: bad"}, s.admitLetters())
 	for r, err := range s.cl.Read(s.Context(), "t.dlq", client.From(protocol.At(1)), client.Until(protocol.End)) {
 		require.NoError(s, err)
-		consumer, _ := r.Headers.Get(queueing.HeaderLastHolder)
+		consumer, _ := r.Headers.Get(jobwire.HeaderLastHolder)
 		require.NotEmpty(s, consumer)
 	}
 	interrupt()

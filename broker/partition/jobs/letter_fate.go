@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -36,7 +35,7 @@ type Content struct {
 // message. own is the message's own headers, which are passed separately because a letter has the broker's headers
 // before them.
 func contentOf(r *protocol.Record, own protocol.Headers) Content {
-	own, redrives := queueing.CutRedriven(own)
+	own, redrives := jobwire.CutRedriven(own)
 	both := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, xxhash.Sum64(r.Key)), xxhash.Sum64(r.Value))
 	return Content{Body: xxhash.Sum64(both), Headers: xxhash.Sum64(own), Redrives: redrives}
 }
@@ -69,7 +68,7 @@ func (x *Finder) FindLetterFate(ctx context.Context, d Death) (fate LetterFate, 
 	letter := x.search(x.host.OpenQueueAsItIs(settingrules.DeadLetterQueue))
 	err = logread.ScanRecordsNear(ctx, log, d.At, func(r *protocol.Record) bool {
 		if offset, mine := d.Source.Offset(r.Headers); mine && offset == d.Offset {
-			_, own := queueing.SplitDeadLetterHeaders(r.Headers)
+			_, own := jobwire.SplitDeadLetterHeaders(r.Headers)
 			fate.Found, fate.Content, letter.Offset = true, contentOf(r, own), r.Offset
 		}
 		return fate.Found
@@ -82,7 +81,7 @@ func (x *Finder) FindLetterFate(ctx context.Context, d Death) (fate LetterFate, 
 		return fate, nil
 	}
 	fate.Waits = err == nil && !jobwire.Ended(letter.State)
-	to, redriven := strings.CutPrefix(letter.ackReason, queueing.ReasonRedriven)
+	to, redriven := strings.CutPrefix(letter.ackReason, jobwire.ReasonRedriven)
 	if err != nil || !redriven {
 		return fate, err
 	}

@@ -7,7 +7,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // Originals maps the offset of a redriven copy to the position that its ID has in the table.
@@ -31,7 +30,7 @@ func (x *Finder) FindOriginals(ctx context.Context, queue OpenedQueue, offsets [
 		}
 		headers := cursor.At(offset).Headers
 		id, hasID := headers.Get(protocol.IDHeader)
-		if _, count := queueing.CutRedriven(headers); count == 0 || !hasID {
+		if _, count := jobwire.CutRedriven(headers); count == 0 || !hasID {
 			continue
 		}
 		j := x.search(queue)

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -129,8 +128,8 @@ func callbackAt(frames *storage.FrameReader, offset uint64) (c callbackHeaders, 
 	_, addressed := prelude.RedrivenTo()
 	r, _, err := logread.Record(frames, offset)
 	first, _, _, _ := r.Headers.Next()
-	isLetter := string(first) == queueing.HeaderOriginTopic
-	_, redrives := queueing.CutRedriven(r.Headers)
+	isLetter := string(first) == jobwire.HeaderOriginTopic
+	_, redrives := jobwire.CutRedriven(r.Headers)
 	parent, hasParent := r.Headers.Get(flow.HeaderParent)
 	layout, hasLayout := flow.LayoutOf(r.Headers)
 	c = callbackHeaders{layout: layout, parent: string(parent), redriven: redrives > 0}
@@ -150,7 +149,7 @@ func (x *Finder) hasParts(frames *storage.FrameReader, c callbackHeaders) bool {
 		return c.parent == x.log.AddressOf(c.layout.Parent)
 	}
 	named, _ := last.Headers.Get(flow.HeaderParent)
-	_, redrives := queueing.CutRedriven(last.Headers)
+	_, redrives := jobwire.CutRedriven(last.Headers)
 	return string(named) == c.parent && redrives == 0
 }
 

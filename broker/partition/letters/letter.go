@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // A mark is a position in a dead-letter topic. It includes the topic's id, because a recreated topic starts at offset
@@ -81,9 +81,9 @@ func (s *LetterSource) Headers(d *queue.Dying, now int64, own protocol.Headers) 
 			return append(h, own...)
 		}
 	}
-	h := s.prefix(d, now, queueing.LacksHeaders)
+	h := s.prefix(d, now, jobwire.LacksHeaders)
 	for name, value, rest, ok := own.Next(); ok; name, value, rest, ok = rest.Next() {
-		if queueing.IsDeadLetterHeader(name) { // left by an earlier dead-lettering; the user's headers take precedence
+		if jobwire.IsDeadLetterHeader(name) { // left by an earlier dead-lettering; the user's headers take precedence
 			continue
 		}
 		if more, err := h.Append(string(name), value); err == nil {
@@ -95,7 +95,7 @@ func (s *LetterSource) Headers(d *queue.Dying, now int64, own protocol.Headers) 
 
 // Unreadable returns the headers of the letter of a message that could not be read.
 func (s *LetterSource) Unreadable(d *queue.Dying, now int64) protocol.Headers {
-	return s.prefix(d, now, queueing.LacksMessage)
+	return s.prefix(d, now, jobwire.LacksMessage)
 }
 
 // prefix returns the headers that the broker puts first in a dead letter: where the message came from, its attempts,
@@ -108,19 +108,19 @@ func (s *LetterSource) prefix(d *queue.Dying, now int64, lacks string) (h protoc
 		}
 	}
 	reason, detail, _ := strings.Cut(d.Reason, ": ")
-	put(queueing.HeaderOriginTopic, s.Topic)
-	put(queueing.HeaderOriginPartition, strconv.FormatUint(uint64(s.Partition), 10))
-	put(queueing.HeaderOriginOffset, strconv.FormatUint(d.Offset, 10))
-	put(queueing.HeaderSubscription, s.Subscription)
-	put(queueing.HeaderGeneration, strconv.FormatUint(uint64(s.Generation), 10))
-	put(queueing.HeaderAttempts, strconv.FormatUint(uint64(d.Attempts), 10))
-	put(queueing.HeaderFirstDelivery, stamp(d.FirstDelivery))
-	put(queueing.HeaderLastDelivery, stamp(d.LastDelivery))
-	put(queueing.HeaderLastHolder, d.Holder)
-	put(queueing.HeaderDeadReason, reason)
-	put(queueing.HeaderDeadError, detail)
-	put(queueing.HeaderIncomplete, lacks)
-	put(queueing.HeaderDeadAt, stamp(max(now, s.Since, 1)))
+	put(jobwire.HeaderOriginTopic, s.Topic)
+	put(jobwire.HeaderOriginPartition, strconv.FormatUint(uint64(s.Partition), 10))
+	put(jobwire.HeaderOriginOffset, strconv.FormatUint(d.Offset, 10))
+	put(jobwire.HeaderSubscription, s.Subscription)
+	put(jobwire.HeaderGeneration, strconv.FormatUint(uint64(s.Generation), 10))
+	put(jobwire.HeaderAttempts, strconv.FormatUint(uint64(d.Attempts), 10))
+	put(jobwire.HeaderFirstDelivery, stamp(d.FirstDelivery))
+	put(jobwire.HeaderLastDelivery, stamp(d.LastDelivery))
+	put(jobwire.HeaderLastHolder, d.Holder)
+	put(jobwire.HeaderDeadReason, reason)
+	put(jobwire.HeaderDeadError, detail)
+	put(jobwire.HeaderIncomplete, lacks)
+	put(jobwire.HeaderDeadAt, stamp(max(now, s.Since, 1)))
 	return h
 }
 
@@ -139,21 +139,21 @@ func (s *LetterSource) Offset(h protocol.Headers) (offset uint64, mine bool) {
 		got, ok := h.Get(name)
 		return ok && string(got) == want
 	}
-	if !is(queueing.HeaderOriginTopic, s.Topic) || !is(queueing.HeaderOriginPartition, strconv.FormatUint(uint64(s.Partition), 10)) ||
-		!is(queueing.HeaderGeneration, strconv.FormatUint(uint64(s.Generation), 10)) {
+	if !is(jobwire.HeaderOriginTopic, s.Topic) || !is(jobwire.HeaderOriginPartition, strconv.FormatUint(uint64(s.Partition), 10)) ||
+		!is(jobwire.HeaderGeneration, strconv.FormatUint(uint64(s.Generation), 10)) {
 		return 0, false
 	}
 	if s.Since != 0 && deadBefore(h, s.Since) {
 		return 0, false
 	}
-	text, _ := h.Get(queueing.HeaderOriginOffset)
+	text, _ := h.Get(jobwire.HeaderOriginOffset)
 	offset, err := strconv.ParseUint(string(text), 10, 64)
 	return offset, err == nil
 }
 
 // deadBefore reports whether a letter was written before a time, in ns since 1970.
 func deadBefore(h protocol.Headers, t int64) bool {
-	text, _ := h.Get(queueing.HeaderDeadAt)
+	text, _ := h.Get(jobwire.HeaderDeadAt)
 	died, err := time.Parse(time.RFC3339Nano, string(text))
 	return err == nil && died.UnixNano() < t
 }

@@ -7,13 +7,13 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 func TestALetterIsRecognisedByItsSourceAlone(t *testing.T) {
 	s := LetterSource{Topic: "orders", Partition: 3, Subscription: "mailer", Generation: 7}
 	var own protocol.Headers
-	for _, h := range [][2]string{{"trace", "t"}, {"x-mine", "m"}, {queueing.HeaderOriginOffset, "999"}, {queueing.HeaderDeadReason, "before"}} {
+	for _, h := range [][2]string{{"trace", "t"}, {"x-mine", "m"}, {jobwire.HeaderOriginOffset, "999"}, {jobwire.HeaderDeadReason, "before"}} {
 		var err error
 		own, err = own.Append(h[0], []byte(h[1]))
 		require.NoError(t, err)
@@ -22,12 +22,12 @@ func TestALetterIsRecognisedByItsSourceAlone(t *testing.T) {
 	offset, mine := s.Offset(h)
 	require.True(t, mine)
 	require.Equal(t, uint64(42), offset)
-	for name, want := range map[string]string{"trace": "t", "x-mine": "m", queueing.HeaderDeadReason: "rejected", queueing.HeaderDeadError: "no such user", queueing.HeaderDeadAt: "1970-01-01T00:00:00.000000001Z"} {
+	for name, want := range map[string]string{"trace": "t", "x-mine": "m", jobwire.HeaderDeadReason: "rejected", jobwire.HeaderDeadError: "no such user", jobwire.HeaderDeadAt: "1970-01-01T00:00:00.000000001Z"} {
 		got, ok := h.Get(name)
 		require.True(t, ok, name)
 		require.Equal(t, want, string(got), name)
 	}
-	_, ok := h.Get(queueing.HeaderLastHolder)
+	_, ok := h.Get(jobwire.HeaderLastHolder)
 	require.False(t, ok, "what is not known has no header")
 	for _, other := range []LetterSource{{Topic: "order", Partition: 3, Generation: 7}, {Topic: "orders", Partition: 4, Generation: 7}, {Topic: "orders", Partition: 3, Generation: 8}} {
 		_, mine := other.Offset(h)

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/permission"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -62,8 +62,8 @@ type newestLetters struct {
 // add is given the partition's letters in order, and keeps track of where the latest unbroken sequence of letters from
 // one queue begins.
 func (n *newestLetters) add(letter *protocol.Record) {
-	topic, _ := letter.Headers.Get(queueing.HeaderOriginTopic)
-	queue, _ := letter.Headers.Get(queueing.HeaderSubscription)
+	topic, _ := letter.Headers.Get(jobwire.HeaderOriginTopic)
+	queue, _ := letter.Headers.Get(jobwire.HeaderSubscription)
 	if string(topic) != n.topic || string(queue) != n.queue {
 		n.topic, n.queue, n.base = string(topic), string(queue), n.end
 	}

@@ -3,7 +3,7 @@ package logread
 import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -75,7 +75,7 @@ func (c *Cursor) PublishedIndex(record *protocol.Record) uint64 {
 // in its headers or a mark on its frame shows that. The steps of flows carry the same mark, for one queue only, so such
 // a frame counts only if the message has no parent job.
 func (c *Cursor) IsRedriven(record *protocol.Record) bool {
-	if _, redrives := queueing.CutRedriven(record.Headers); redrives > 0 || c.forAll {
+	if _, redrives := jobwire.CutRedriven(record.Headers); redrives > 0 || c.forAll {
 		return true
 	}
 	if !c.Addressed {

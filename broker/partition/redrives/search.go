@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -249,7 +248,7 @@ func (s *Search) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jo
 		if record.Key != nil && !s.aborted(offset) {
 			jobType, _ := record.Headers.Get(jobwire.TypeHeader)
 			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), maphash.Bytes(keySeed, jobType)})
-			own, _ := queueing.CutRedriven(record.Headers)
+			own, _ := jobwire.CutRedriven(record.Headers)
 			forAnother := c.Addressee != 0 && c.Addressee != s.Generation
 			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.PublishedIndex(&record),
 				origin: c.Origin(s.here, &record), headers: maphash.Bytes(keySeed, own), outside: forAnother || offset < s.queueStart})

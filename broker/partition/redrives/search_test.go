@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -50,7 +50,7 @@ func (l searchedLog) add(value string, headers protocol.Headers) (offset uint64)
 }
 
 func (l searchedLog) redrive(value string) (offset uint64) {
-	headers, err := protocol.Headers(nil).Append(queueing.HeaderRedriven, []byte("1"))
+	headers, err := protocol.Headers(nil).Append(jobwire.HeaderRedriven, []byte("1"))
 	require.NoError(l.t, err)
 	return l.add(value, headers)
 }

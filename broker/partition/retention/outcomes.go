@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -33,7 +32,7 @@ type recentEnd struct {
 func keepsOutcome(it *protocol.Settled) bool {
 	switch jobs.StateAfter(it.Verb) {
 	case protocol.StateAcked:
-		return it.Reason != queueing.ReasonDropped
+		return it.Reason != jobwire.ReasonDropped
 	case protocol.StateDead:
 		return true
 	case protocol.StateExpired:

@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
@@ -64,7 +64,7 @@ func (c *Checker) findUnwanted(frames []byte, ofFlow bool) (unwanted []recordRan
 // its own queue whatever the filters say, so require_match lets it pass. Its parent header alone does not prove that,
 // because a handler may copy it to an event. So it must also end a job (ofFlow) or have been redriven.
 func (c *Checker) isStep(headers protocol.Headers, ofFlow bool) bool {
-	if _, redrives := queueing.CutRedriven(headers); !ofFlow && redrives == 0 {
+	if _, redrives := jobwire.CutRedriven(headers); !ofFlow && redrives == 0 {
 		return false
 	}
 	parent, found := headers.Get(flow.HeaderParent)

@@ -1,6 +1,4 @@
 // Package buffer hands out memory to connections under one budget.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package buffer
 
 import (

@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/accesswire"
@@ -116,7 +115,7 @@ func (g *Gate) verify(x *exchange, data string) (reply access.AuthReply, wait ti
 		return err != nil
 	})
 	if unchecked != nil {
-		return reply, loginlimit.ReplyDelay, unchecked
+		return reply, guard.ReplyDelay, unchecked
 	}
 	if err != nil {
 		return reply, 0, err

@@ -1,8 +1,6 @@
 // Package gate authenticates one connection and authorizes its requests. It sees requests as opcodes and arguments,
 // and the broker through Site.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 //	AUTH ──▶ Authenticate ──▶ identity ─┐
 //	request ──▶ Review ──▶ Authorize ◀──┴── Table, by an atomic load
 package gate

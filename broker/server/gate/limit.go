@@ -4,25 +4,24 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
 )
 
 // limitedSite is a Site whose listener has its own limiter.
 type limitedSite interface {
 	// LoginLimit returns a nil limiter if the login has had its turn already. The context ends every wait.
-	LoginLimit() (context.Context, *loginlimit.Limiter, loginlimit.Attempt)
+	LoginLimit() (context.Context, *guard.LoginLimiter, guard.LoginAttempt)
 }
 
 // defaultLimiter protects the other sites.
-var defaultLimiter loginlimit.Limiter
+var defaultLimiter guard.LoginLimiter
 
 // loginLimit returns the site's limiter of failed logins, or the default one.
-func (g *Gate) loginLimit() (context.Context, *loginlimit.Limiter, loginlimit.Attempt) {
+func (g *Gate) loginLimit() (context.Context, *guard.LoginLimiter, guard.LoginAttempt) {
 	if site, ok := g.site.(limitedSite); ok {
 		return site.LoginLimit()
 	}
 	from, _ := g.site.From()
-	return context.Background(), &defaultLimiter, loginlimit.Attempt{Addr: from}
+	return context.Background(), &defaultLimiter, guard.LoginAttempt{Addr: from}
 }
 
 // inTurn slows down the guessing of passwords. It calls verify, which checks the user's password, once the limiter of
@@ -41,7 +40,7 @@ func (g *Gate) inTurn(user string, verify func() (failed bool)) error {
 		g.auditThrottled()
 	}
 	if err != nil { // also when the server stops
-		return loginlimit.ErrBusy
+		return guard.ErrLoginsBusy
 	}
 	return nil
 }

@@ -1,6 +1,4 @@
 // Package operator is the server's interface to its process, for drain, configuration and log requests.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package operator
 
 import (

@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/protocol/operation"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -110,7 +109,7 @@ func (s Session) AuditLetters(topic string, number uint32, items []protocol.Sett
 			continue
 		}
 		t := dropped
-		if strings.HasPrefix(it.Reason, queueing.ReasonRedriven) {
+		if strings.HasPrefix(it.Reason, jobwire.ReasonRedriven) {
 			t = redriven
 		}
 		if t.n == 0 || it.Base < t.first {

@@ -8,8 +8,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/millrace-mq/millrace/broker/server/poll"
 )
 
 func TestCloseDoesNotWaitForTheDisk(t *testing.T) {
@@ -20,15 +18,15 @@ func TestCloseDoesNotWaitForTheDisk(t *testing.T) {
 		peer, err := net.Dial("tcp", l.Addr().String())
 		require.NoError(t, err)
 		defer peer.Close()
-		nc, err := poll.Accept(l)
+		nc, err := Accept(l)
 		require.NoError(t, err)
 		var s Socket
 		s.Init(nc, Options{Clock: new(atomic.Int64), Log: slog.Default})
 		if inLoop {
-			set, err := poll.NewSet(nc.(poll.Source))
+			set, err := NewPollSet(nc.(PollSource))
 			require.NoError(t, err)
 			defer set.Close()
-			require.NoError(t, set.Add(nc.(poll.Source), 1))
+			require.NoError(t, set.Add(nc.(PollSource), 1))
 		}
 		disk, written := make(chan struct{}), make(chan error)
 		go func() {

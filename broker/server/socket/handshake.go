@@ -30,7 +30,7 @@ func ProxiedFrom(nc net.Conn, peer netip.Addr, listed []netip.Prefix) (netip.Add
 	return netip.AddrPort{}, nil
 }
 
-// tlsConn is a *tls.Conn or a *poll.TLSConn.
+// tlsConn is a *tls.Conn or a *TLSConn.
 type tlsConn interface {
 	HandshakeContext(context.Context) error
 }

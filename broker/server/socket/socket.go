@@ -1,7 +1,5 @@
 // Package socket wraps the system calls of one connection. For TCP on Linux it waits for input without holding a
 // buffer, coalesces a header with its payload, and uses sendfile. On other systems and with TLS it uses the net.Conn.
-//
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package socket
 
 import (
@@ -12,7 +10,6 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"github.com/millrace-mq/millrace/broker/server/poll"
 	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -38,7 +35,7 @@ type Options struct {
 	Copied   *atomic.Uint64 // counts bytes that SendFile had to copy; nil = they are not counted
 }
 
-// tcpConn is a *net.TCPConn, or a connection from poll.Accept.
+// tcpConn is a *net.TCPConn, or a connection from Accept.
 type tcpConn interface {
 	net.Conn
 	syscall.Conn
@@ -96,7 +93,7 @@ type Socket struct {
 func (s *Socket) Init(nc net.Conn, o Options) {
 	s.net, s.input, s.clock, s.out, s.sendfileBytes = nc, o.Input, o.Clock, o.Out, o.Sendfile
 	s.copied, s.backlog.slots = o.Copied, o.Wide
-	if polled, ok := nc.(*poll.TLSConn); ok {
+	if polled, ok := nc.(*TLSConn); ok {
 		polled.OnProgress(func() { s.stalled.Store(s.clock.Load()) })
 	}
 	s.tune(o.Log)
@@ -135,7 +132,7 @@ func (s *Socket) Close() error {
 
 // hangUp closes the connection without TLS's close alert, whose write could block.
 func (s *Socket) hangUp() error {
-	if polled, ok := s.net.(*poll.TLSConn); ok {
+	if polled, ok := s.net.(*TLSConn); ok {
 		return tlsio.HangUp(polled.Conn)
 	}
 	return tlsio.HangUp(s.net)
@@ -155,7 +152,7 @@ func (s *Socket) CloseWrite() error {
 		return err
 	}
 	if half, ok := s.net.(interface{ CloseWrite() error }); ok {
-		if _, polled := half.(*poll.TLSConn); polled { // its close alert has no deadline
+		if _, polled := half.(*TLSConn); polled { // its close alert has no deadline
 			s.stalled.Store(s.clock.Load())
 			defer s.stalled.Store(0)
 		}
@@ -195,7 +192,7 @@ func (s *Socket) Write(b []byte) error {
 // readSpace reads into the input's buffer through the net.Conn. With TLS it first takes all records that have arrived,
 // where Read would return only one. If there are none, it lets the input shrink its buffer before it blocks.
 func (s *Socket) readSpace() (int, error) {
-	if encrypted, ok := s.net.(*poll.TLSConn); ok {
+	if encrypted, ok := s.net.(*TLSConn); ok {
 		n, err := encrypted.ReadNow(s.input.Space())
 		if n > 0 || err != nil {
 			return n, err

@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // pool shares a consumer's window among its partitions. It lives in the client because the partitions may be on
@@ -25,7 +25,7 @@ import (
 //
 // A suspect is a message on its last attempt after a lost lease. Messages that were lost with one process come back
 // together, and the one that killed it could do so again before the others start. So suspects are requested singly,
-// each when no handler is running or queueing.SuspectGap after the previous one.
+// each when no handler is running or jobwire.SuspectGap after the previous one.
 //
 // Ownership: guarded by the consumer's mu.
 type pool struct {
@@ -38,13 +38,13 @@ type pool struct {
 	immediate   int   // unanswered immediate requests
 	unknown     int   // partitions whose first status is due
 	suspect     bool  // a request with protocol.CreditSuspect is unanswered
-	suspectAt   int64 // earliest time for the next suspect: the last one's arrival plus queueing.SuspectGap
+	suspectAt   int64 // earliest time for the next suspect: the last one's arrival plus jobwire.SuspectGap
 	turns       []*queuePart
 	probes      []*queuePart // partitions whose ready counts need refreshing
 
 	next   [protocol.Lanes]int // per lane, the partition to try first
-	lanes  queueing.LaneScheduler
-	rounds queueing.Rounds
+	lanes  jobwire.LaneScheduler
+	rounds jobwire.Rounds
 
 	outside     int                 // like requested, for the requests outside the window
 	distantRoom int                 // valid during choose
@@ -216,13 +216,13 @@ func (c *consumer) choose() (*queuePart, request) {
 	// Limit the request to what the lane has ready, and to the shares of the lane and the partition.
 	r.n = min(r.n, int(p.ready[lane]), partitionLimit)
 	if !onlyLane && !o.strict { // other lanes have messages too, and must get their shares
-		r.n = min(r.n, queueing.LaneShare(lane, w.size))
+		r.n = min(r.n, jobwire.LaneShare(lane, w.size))
 	}
 	if p.distant {
 		r.n = min(r.n, o.distantRoom)
 		o.nextDistant[lane] = int(p.number) + 1
 	}
-	r.flags |= queueing.OnlyLane(lane)
+	r.flags |= jobwire.OnlyLane(lane)
 	// Charge the request, so that the next choice turns to other lanes and partitions.
 	p.ready[lane] -= uint32(r.n)
 	o.next[lane] = int(p.number) + 1
@@ -347,8 +347,8 @@ func (c *consumer) endRequest(p *queuePart, last, suspect bool) {
 		o.suspect = false
 	}
 	if r.flags&protocol.CreditSuspect != 0 && suspect {
-		o.suspectAt = p.statusAt + int64(queueing.SuspectGap) // such messages start one at a time, with a gap
-		time.AfterFunc(queueing.SuspectGap, c.refill)
+		o.suspectAt = p.statusAt + int64(jobwire.SuspectGap) // such messages start one at a time, with a gap
+		time.AfterFunc(jobwire.SuspectGap, c.refill)
 	}
 	if r.first { // the partition has now reported its status; see requireStatuses
 		p.unknown = false

@@ -5,11 +5,11 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // This file keeps started deliveries whose leases may have run out while the broker could not be reached. Each moves
-// to a lease of its own from package queueing, which the broker grants unless another consumer has taken the message.
+// to a lease of its own from package jobwire, which the broker grants unless another consumer has taken the message.
 
 // inDoubt reports whether the broker may have ended l for lack of contact. An extension is requested when half of the
 // visibility is left, so one that is unanswered at a quarter is late. The caller holds mu.
@@ -45,7 +45,7 @@ func (c *consumer) moveToReclaim(d *Delivery, now int64) bool {
 		return false
 	}
 	c.leaveLease(d)
-	d.lease = &lease{id: queueing.ReclaimLease(old.id, d.base), base: d.base, part: old.part, replaces: old.id,
+	d.lease = &lease{id: jobwire.ReclaimLease(old.id, d.base), base: d.base, part: old.part, replaces: old.id,
 		deadline: old.deadline, assured: old.assured, needed: d.deadline, interrupted: true}
 	c.joinLease(d)
 	return true

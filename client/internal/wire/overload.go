@@ -11,7 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/handshake"
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -36,7 +35,7 @@ func explainTLS(err error) error {
 	switch {
 	case plain:
 		return fmt.Errorf("%w (is TLS off on the broker?)", err)
-	case handshake.IsRefusal(err):
+	case netutil.IsHandshakeRefusal(err):
 		return fmt.Errorf("%w (%w)", errOverloaded, err)
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("%w (the broker is overloaded or frozen)", err)

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/hostaddr"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/accesswire"
@@ -36,7 +36,7 @@ func (t *ruleTarget) rule(who, resource string) (access.Rule, error) {
 	}
 	if t.host != anyHost {
 		r.Host = t.host
-		if !hostaddr.Range(t.host).IsValid() {
+		if !netutil.HostRange(t.host).IsValid() {
 			return r, cli.Usagef("--host %q is not an IP address or a range such as 10.0.0.0/8", t.host)
 		}
 	}

@@ -19,7 +19,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/platform"
@@ -59,7 +58,7 @@ func consult(ctx context.Context, c *cli.Call, dir string, read func(accessStore
 			if err != nil {
 				return err
 			}
-			cmdutil.WarnIfStale(c, view)
+			verb.WarnIfStale(c, view)
 		}
 		return read(b)
 	})
@@ -80,7 +79,7 @@ func with(ctx context.Context, c *cli.Call, dir string, work func(accessStore) e
 	if err != nil {
 		return err
 	}
-	cmdutil.WarnOfOwner(c, dir)
+	verb.WarnOfOwner(c, dir)
 	disk, err := vfs.OS(dir)
 	if err != nil {
 		return fmt.Errorf("data directory: %w", err)

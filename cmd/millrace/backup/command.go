@@ -16,8 +16,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
-	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/internal/platform"
@@ -141,7 +139,7 @@ var Restore = cli.Command{
 				}
 			}
 			o.now = c.Now
-			cmdutil.WarnOfOwner(c, c.Args[1])
+			verb.WarnOfOwner(c, c.Args[1])
 			report, point, err := restoreFile(ctx, c, o)
 			if err != nil {
 				return err
@@ -289,7 +287,7 @@ func writeArchive(ctx context.Context, c *cli.Call, file string, m *cutSnapshot,
 	defer p.Finish()
 	err := write(c, file, func(w io.Writer) error {
 		w = spreadIfShared(w, o.dataDir)
-		cp := copier{snapshot: m.snapshot, allow: o.allow, report: report, w: newWriter(w, m.head.Created, pace.New(float64(o.rate), c.Now), p.Add)}
+		cp := copier{snapshot: m.snapshot, allow: o.allow, report: report, w: newWriter(w, m.head.Created, cli.NewPace(float64(o.rate), c.Now), p.Add)}
 		return cp.copy(ctx, m.head)
 	})
 	report.Notes = append(report.Notes, m.head.Gaps(report.Partitions)...)

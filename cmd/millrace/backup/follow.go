@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
@@ -175,7 +174,7 @@ func (f *follower) copy(ctx context.Context) (err error) {
 	if err := f.prepare(ctx, m, asked); err != nil {
 		return err
 	}
-	began, limit := time.Now(), pace.New(float64(f.o.rate), time.Now)
+	began, limit := time.Now(), cli.NewPace(float64(f.o.rate), time.Now)
 	count := func(bytes int) error {
 		f.metrics.bytes.Add(int64(bytes))
 		return limit.Wait(ctx, int64(bytes))

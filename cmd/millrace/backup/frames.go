@@ -7,23 +7,22 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/framescan"
-	"github.com/millrace-mq/millrace/storage/window"
+	"github.com/millrace-mq/millrace/storage/scan"
 )
 
 // walk verifies the frames of a segment one by one. A frame is a checksummed batch of records, and frames are numbered
 // by their index. The embedded Cursor has the position, index and offset reached so far.
 type walk struct {
-	framescan.Cursor
+	scan.Cursor
 	file io.ReaderAt
-	w    *window.Window
+	w    *scan.Window
 
 	settled         uint64 // highest index that any frame says was durable
 	frames, records int64
 }
 
 func newWalk(file io.ReaderAt, size int64, s *backupfile.Segment) *walk {
-	return &walk{Cursor: framescan.Cursor{Index: s.FirstIndex - 1, Offset: s.Base, Compacted: s.Gaps}, file: file, w: window.New(file, size)}
+	return &walk{Cursor: scan.Cursor{Index: s.FirstIndex - 1, Offset: s.Base, Compacted: s.Gaps}, file: file, w: scan.NewWindow(file, size)}
 }
 
 // next reads and verifies the frame at k.Pos. why says what is wrong if there is no valid frame, whereas err is a
@@ -67,7 +66,7 @@ const searchBytes = 256 << 20
 // was durable when it was written, and the highest such index is returned, or 0. If it covers the invalid frame, that
 // frame is damage and not a torn write.
 func (k *walk) durableBeyond() (settled uint64, err error) {
-	search := framescan.Search{Window: k.w, File: k.file, Budget: searchBytes}
+	search := scan.Search{Window: k.w, File: k.file, Budget: searchBytes}
 	for from := k.Pos; ; {
 		at, f, err := search.Next(&k.Cursor, from)
 		if f == nil {
@@ -80,7 +79,7 @@ func (k *walk) durableBeyond() (settled uint64, err error) {
 // newest scans the frame headers of a segment, unverified, and returns the end position and the last timestamp. It
 // stops at the end of a file that is being truncated by sealing.
 func newest(file io.ReaderAt, size int64) (end int64, ts uint64, err error) {
-	w := window.New(file, size)
+	w := scan.NewWindow(file, size)
 	defer w.Release()
 	for {
 		b, err := w.Bytes(end, protocol.HeaderSize)

@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
-	"github.com/millrace-mq/millrace/storage/window"
+	"github.com/millrace-mq/millrace/storage/scan"
 )
 
 // chainWriter writes a chain, and remembers which files of the source it has stored, so that later rounds need not read
@@ -239,7 +239,7 @@ func resumeWalk(file io.ReaderAt, size int64, s *backupfile.Segment, stored back
 	if stored.Size == 0 || stored.Size > size {
 		return k, nil
 	}
-	w := window.New(file, stored.Size)
+	w := scan.NewWindow(file, stored.Size)
 	defer w.Release()
 	f, _, err := w.FrameAt(stored.SumPos)
 	if f != nil && frameSum(f) == stored.Sum {

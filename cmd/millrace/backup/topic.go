@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/logqueue"
@@ -67,7 +66,7 @@ var RestoreTopic = cli.Command{
 			if err != nil {
 				return from.finish(err)
 			}
-			r := topicRestore{c: c, cl: cl, name: name, from: from, size: from.size, pace: pace.New(float64(rate), c.Now), allowExpiry: allowExpiry}
+			r := topicRestore{c: c, cl: cl, name: name, from: from, size: from.size, pace: cli.NewPace(float64(rate), c.Now), allowExpiry: allowExpiry}
 			result, err := r.run(ctx, &clusterinfo.RestoreBegin{Source: c.Args[0], Settings: settings.List})
 			if err = errors.Join(from.finish(err), cl.Close()); err != nil {
 				return err
@@ -103,7 +102,7 @@ type topicRestore struct {
 	name string
 	from io.Reader
 	size int64 // of the archive; 0 = unknown
-	pace *pace.Pace
+	pace *cli.Pace
 
 	allowExpiry bool
 

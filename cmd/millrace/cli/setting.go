@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli/contextfile"
 )
 
 // Setting is one connection setting of a command, and its source.
@@ -27,11 +26,11 @@ const (
 type settingSource struct {
 	name, env string
 	value     *string
-	of        func(contextfile.Context) string
+	of        func(NamedContext) string
 }
 
 func (c *Call) settingSources() []settingSource {
-	type file = contextfile.Context
+	type file = NamedContext
 	return []settingSource{
 		{"addr", "MILLRACE_ADDR", &c.Addr, func(f file) string { return f.Addr }},
 		{"user", "MILLRACE_USER", &c.login.user, func(f file) string { return f.User }},
@@ -158,7 +157,7 @@ func (c *Call) applyContext(sources []settingSource) error {
 }
 
 // NoContext returns the error for an unknown context.
-func NoContext(book *contextfile.Book, name string) error {
+func NoContext(book *ContextBook, name string) error {
 	return WithCode(ExitNotFound, fmt.Errorf("there is no context %q%s; millrace context ls lists them", name, Suggestion(name, book.Names(), "")))
 }
 
@@ -166,13 +165,13 @@ func NoContext(book *contextfile.Book, name string) error {
 func (c *Call) Settings() []Setting { return c.settings }
 
 // ContextPath returns the path of the contexts file, or "" if there is no configuration directory.
-func (c *Call) ContextPath() string { return contextfile.Path(c.Getenv) }
+func (c *Call) ContextPath() string { return ContextsPath(c.Getenv) }
 
 // ReadContexts returns the current user's contexts.
 //
 // Errors: exit code 78 for a file that cannot be used.
-func (c *Call) ReadContexts() (*contextfile.Book, error) {
-	book, err := contextfile.Read(c.ContextPath())
+func (c *Call) ReadContexts() (*ContextBook, error) {
+	book, err := ReadContexts(c.ContextPath())
 	if err != nil {
 		return nil, WithCode(ExitConfig, fmt.Errorf("contexts: %w", err))
 	}

@@ -9,8 +9,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/millrace-mq/millrace/cmd/millrace/cli/contextfile"
 )
 
 // whereCommand prints the connection settings that are not empty.
@@ -30,7 +28,7 @@ var whereCommand = Command{Name: "where", Summary: "Where", Setup: func(*flag.Fl
 func TestConnectionSettingPrecedence(t *testing.T) {
 	home := t.TempDir()
 	path := filepath.Join(home, "millrace", "contexts.json")
-	book := &contextfile.Book{Current: "prod", Contexts: map[string]contextfile.Context{
+	book := &ContextBook{Current: "prod", Contexts: map[string]NamedContext{
 		"prod": {Addr: "prod:1", User: "ann", PasswordFile: "/pw", TLSCA: "/ca"},
 		"tok":  {Addr: "tok:1", TokenFile: "/tok"},
 	}}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/internal/parse"
@@ -51,7 +50,7 @@ var Command = cli.Command{
 		"fewer than -n messages.\n" +
 		"With --no-ack it prints up to 1,000 ready messages and releases them without using an attempt; peek shows " +
 		"messages without leasing them.\n" +
-		cmdutil.MatchHelp + " The worker creates a missing queue with this filter, and is refused if the queue has a different one.\n" +
+		verb.MatchHelp + " The worker creates a missing queue with this filter, and is refused if the queue has a different one.\n" +
 		pipeHelp +
 		"# Running a command for each job\n" +
 		"With --queue, --exec CMD runs the command with sh -c for each message, with the value on its standard input and " +

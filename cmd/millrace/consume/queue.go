@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -31,7 +30,7 @@ type queueOptions struct {
 	snooze    time.Duration // 0 = exitTempFail fails the attempt
 	result    bool
 	settings  *verb.Settings
-	match     cmdutil.MatchFlag
+	match     verb.MatchFlag
 	noAck     bool
 	noCreate  bool
 }

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settings"
@@ -24,11 +24,11 @@ func settingNames(specs []protocol.SettingSpec) (names []string) {
 // readSetting adds an entry, whose key is the name of one of specs, to a list that is sorted by ID.
 func (s *Set) readSetting(list *[]protocol.Setting, specs []protocol.SettingSpec, e entry) error {
 	spec := &specs[slices.Index(settingNames(specs), e.key)]
-	parsed, err := setting.Parse(spec, e.value)
+	parsed, err := manage.ParseSetting(spec, e.value)
 	if err != nil {
 		return err
 	}
-	if setting.Row(spec).Kind == settings.Rate {
+	if manage.SettingRow(spec).Kind == settings.Rate {
 		s.warn(e.at, parse.RateWarning(e.value))
 	}
 	*list = append(*list, parsed)
@@ -36,7 +36,9 @@ func (s *Set) readSetting(list *[]protocol.Setting, specs []protocol.SettingSpec
 	return nil
 }
 
-func settingText(id protocol.SettingID, value uint64) string { return setting.Text(id.Spec(), value) }
+func settingText(id protocol.SettingID, value uint64) string {
+	return manage.SettingText(id.Spec(), value)
+}
 
 // newSettings returns the rows of a plan for the settings of a new object.
 func newSettings(list []protocol.Setting) (changes []change) {

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
@@ -62,7 +61,7 @@ var Seek = cli.Command{
 			if err != nil {
 				return cli.WithCode(cli.ExitUsage, err)
 			}
-			cmdutil.NoteTime(c, pos)
+			verb.NoteTime(c, pos)
 			own := *c
 			own.Args = []string{topic}
 			return verb.WithClient(ctx, &own, func(cl *client.Client) error { return seek(ctx, c, cl, c.Args[0], topic, partition, pos, agree) })
@@ -88,7 +87,7 @@ func parsePlace(text string) (topic string, partition *uint32, err error) {
 // broker compute the new offsets as a dry run, and shows them in the confirmation prompt. Only if the user agrees does
 // it make the change; either way it prints the old and new offsets.
 func seek(ctx context.Context, c *cli.Call, cl *client.Client, group, topic string, partition *uint32, pos protocol.Position, agree *verb.Consent) error {
-	ctx, err := cmdutil.BindToPrompt(ctx, cl, agree.Dry, protocol.OpSeek, topic, group)
+	ctx, err := verb.BindToPrompt(ctx, cl, agree.Dry, protocol.OpSeek, topic, group)
 	if err != nil {
 		return advise(ctx, c, cl, topic, err)
 	}
@@ -202,7 +201,7 @@ type removal struct {
 // remove deletes the committed offsets of a group after confirmation. It refuses a group that has members.
 func remove(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
 	name := c.Args[0]
-	ctx, err := cmdutil.BindToPrompt(ctx, cl, agree.Dry, protocol.OpGroupDelete, name, "")
+	ctx, err := verb.BindToPrompt(ctx, cl, agree.Dry, protocol.OpGroupDelete, name, "")
 	if err != nil {
 		return err
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -60,7 +59,7 @@ func list(ctx context.Context, c *cli.Call, cl *client.Client, pattern string) e
 		}
 	}
 	if manage.GroupsIncomplete(ctx, cl) {
-		cmdutil.Incomplete(c, cmdutil.GroupsMissing)
+		verb.Incomplete(c, verb.GroupsMissing)
 	}
 	return out.Flush()
 }
@@ -108,7 +107,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 		return err
 	}
 	if manage.GroupsIncomplete(ctx, cl) {
-		cmdutil.Incomplete(c, "group %s: topics may be missing, because a partition's leader does not answer", info.Summary.Name)
+		verb.Incomplete(c, "group %s: topics may be missing, because a partition's leader does not answer", info.Summary.Name)
 	}
 	before := info
 	if over > 0 {
@@ -128,7 +127,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 		p := &facts.Partitions[i]
 		if err := problems[protocol.Address{Topic: p.Topic, Partition: p.Partition}]; err != nil {
 			p.Problem = err.Error()
-			cmdutil.Incomplete(c, "group %s: %s/%d cannot be read, and is not included in the lag: %v", info.Summary.Name, p.Topic, p.Partition, err)
+			verb.Incomplete(c, "group %s: %s/%d cannot be read, and is not included in the lag: %v", info.Summary.Name, p.Topic, p.Partition, err)
 		}
 	}
 	if c.Output == cli.OutputCSV {

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/window"
+	"github.com/millrace-mq/millrace/storage/scan"
 )
 
 // An index file, as package storage writes it:
@@ -64,7 +64,7 @@ func (h indexHead) entry(b []byte) indexEntry {
 // dumpIndex prints the entries of an index, and compares each with the frame that it points to if the segment is beside
 // it. It fails if an entry disagrees.
 func dumpIndex(ctx context.Context, c *cli.Call, f *os.File, size int64, o Options) (err error) {
-	w := window.New(f, size)
+	w := scan.NewWindow(f, size)
 	head, err := w.Bytes(0, indexHeaderSize)
 	if err != nil {
 		return err

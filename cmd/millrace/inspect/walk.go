@@ -9,8 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/framescan"
-	"github.com/millrace-mq/millrace/storage/window"
+	"github.com/millrace-mq/millrace/storage/scan"
 )
 
 // extent is a range of a log: a frame, or bytes that are not a frame.
@@ -23,16 +22,16 @@ type extent struct {
 
 // walk iterates over the ranges of a log.
 type walk struct {
-	framescan.Cursor
-	w      *window.Window
-	search framescan.Search
+	scan.Cursor
+	w      *scan.Window
+	search scan.Search
 }
 
 const searchBudget = 4 << 30
 
 func newWalk(file io.ReaderAt, size int64) *walk {
-	w := window.New(file, size)
-	return &walk{Cursor: framescan.Cursor{Unanchored: true}, w: w, search: framescan.Search{Window: w, File: file, Budget: searchBudget}}
+	w := scan.NewWindow(file, size)
+	return &walk{Cursor: scan.Cursor{Unanchored: true}, w: w, search: scan.Search{Window: w, File: file, Budget: searchBudget}}
 }
 
 // archiveDir holds the segments that retention and compaction removed from a partition. The ARCHIVE file lists them.

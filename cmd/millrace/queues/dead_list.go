@@ -15,8 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
 )
@@ -48,7 +48,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 			why = "(flow cancelled) " + why
 		}
 		if asText {
-			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, ago(now, d.DiedAt()), cmdutil.FirstLine(why, 70))
+			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, ago(now, d.DiedAt()), verb.FirstLine(why, 70))
 		} else {
 			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, facts.Died, facts.Reason, facts.Error, facts.Redriven)
 		}
@@ -57,7 +57,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 	if errors.Is(err, errEnough) {
 		err = nil
 	}
-	err = errors.Join(err, cmdutil.Omitted(s.View), out.Flush())
+	err = errors.Join(err, verb.Omitted(s.View), out.Flush())
 	if listedNone := left == most; listedNone && err == nil {
 		noteQueuesWithLetters(ctx, c, s)
 	}
@@ -129,11 +129,11 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 	for _, g := range groups.Sorted() {
 		row := []any{g.Count, g.Name, recordjson.TimeText(g.First), recordjson.TimeText(g.Last), g.Example.String(), append([]string{}, g.Queues...)}
 		if asText {
-			row = []any{g.Count, cmdutil.FirstLine(g.Name, 70), ago(now, g.First), ago(now, g.Last), g.Example.String(), strings.Join(g.Queues, ", ")}
+			row = []any{g.Count, verb.FirstLine(g.Name, 70), ago(now, g.First), ago(now, g.Last), g.Example.String(), strings.Join(g.Queues, ", ")}
 		}
 		out.Add(row[:len(columns)]...)
 	}
-	return errors.Join(cmdutil.Omitted(s.View), out.Flush())
+	return errors.Join(verb.Omitted(s.View), out.Flush())
 }
 
 // ExportDead prints the complete dead letters of the topic c.Args[0], one JSON object per line.
@@ -155,7 +155,7 @@ func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilt
 		_, err = out.Write(line)
 		return err
 	})
-	err = errors.Join(err, cmdutil.Omitted(s.View), out.Flush())
+	err = errors.Join(err, verb.Omitted(s.View), out.Flush())
 	if err == nil {
 		c.Notice("%s", cli.Plural(n, "dead letter"))
 	}
@@ -214,7 +214,7 @@ func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Ad
 		err = s.Each(ctx, show)
 	}
 	if err == nil {
-		err = cmdutil.Omitted(s.View)
+		err = verb.Omitted(s.View)
 	}
 	if err == nil && !shown {
 		err = cli.WithCode(cli.ExitNotFound, fmt.Errorf("%s is not among the dead letters", a))
@@ -253,7 +253,7 @@ func printDead(ctx context.Context, c *cli.Call, cl *client.Client, d *deadlette
 			fmt.Fprintf(w, "%-13s  %s\n", label, cli.Printable(strings.ReplaceAll(strings.TrimRight(line, "\n"), "\t", "    ")))
 			label = ""
 		}
-		fmt.Fprintf(w, "value          %s\n", cmdutil.FirstLine(string(d.Record.Value), 2000))
+		fmt.Fprintf(w, "value          %s\n", verb.FirstLine(string(d.Record.Value), 2000))
 		if d.Origin.Topic != "" {
 			fmt.Fprintf(w, "\n%s", history(ctx, cl, d.Origin))
 		}

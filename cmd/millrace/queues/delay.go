@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -52,7 +52,7 @@ func ListDelayed(ctx context.Context, c *cli.Call, cl *client.Client, chosen *ui
 		}
 		out.Add(protocol.Ticket{Topic: c.Args[0], Partition: it.Partition, Index: it.Index}.String(), Until{it.Due, now}, it.Records, cli.ByteSize(it.Size), it.Lane.String(), key)
 	}
-	return errors.Join(cmdutil.Omitted(view), out.Flush())
+	return errors.Join(verb.Omitted(view), out.Flush())
 }
 
 // delayFacts summarizes the delayed messages of a topic.
@@ -118,7 +118,7 @@ func CountDelayed(ctx context.Context, c *cli.Call, cl *client.Client) error {
 			fmt.Fprint(w, table)
 		}
 	})
-	return errors.Join(cmdutil.Omitted(view), err)
+	return errors.Join(verb.Omitted(view), err)
 }
 
 // TicketAct acts on a scheduled message, and reports whether it was still pending.

@@ -1,2 +1,2 @@
-// Package queues implements the commands for waiting, delayed and dead messages and for traces.
+// Package queues implements the commands for queues, for their waiting, delayed and dead jobs, and for traces.
 package queues

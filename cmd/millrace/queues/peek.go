@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -55,7 +55,7 @@ func Peek(ctx context.Context, c *cli.Call, cl *client.Client, o *PeekOptions) e
 		err = p.out.Flush()
 	}
 	noteHeld(ctx, c, cl, o.Group)
-	return errors.Join(cmdutil.Omitted(view), err)
+	return errors.Join(verb.Omitted(view), err)
 }
 
 // noteHeld tells the user if the queue has messages that peek could not list, because they wait behind an open
@@ -106,5 +106,5 @@ func shown(c *cli.Call, b []byte) string {
 		text, base := record.TextOrBase64(b)
 		return text + base
 	}
-	return cmdutil.FirstLine(string(b), 60)
+	return verb.FirstLine(string(b), 60)
 }

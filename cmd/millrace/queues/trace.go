@@ -15,9 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -56,7 +55,7 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 		}
 	}
 	if messages > 0 || len(view.Skipped) > 0 {
-		return cmdutil.Omitted(view)
+		return verb.Omitted(view)
 	}
 	if at := trace.StoppedAt(ctx, cl, view); at != "" {
 		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no such message in %s so far: the search ended at %s, whose transaction is still open", trace.Topic, at))
@@ -126,7 +125,7 @@ func printHistory(ctx context.Context, c *cli.Call, cl *client.Client, h *lookup
 				head += "  gone"
 				return nil
 			case r.Key != nil:
-				head += "  key=" + cmdutil.FirstLine(string(r.Key), 60)
+				head += "  key=" + verb.FirstLine(string(r.Key), 60)
 			}
 			head += "  " + cli.HumanSize(int64(len(r.Value)))
 			return nil
@@ -151,7 +150,7 @@ func printHistory(ctx context.Context, c *cli.Call, cl *client.Client, h *lookup
 	b.WriteString(head + "\n")
 	if number <= maxStatuses {
 		for _, s := range h.Statuses(ctx, cl) {
-			b.WriteString("now " + jobstatus.Text(s.Queue, s.JobStatus))
+			b.WriteString("now " + StatusText(s.Queue, s.JobStatus))
 		}
 	}
 	b.WriteString(record.Timeline(h.Topic, h.Partition, events))

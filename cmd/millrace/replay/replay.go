@@ -14,7 +14,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/humanize"
@@ -89,7 +88,7 @@ type replay struct {
 	cl   *client.Client
 	link *verb.Link
 	o    *options
-	pace *pace.Pace
+	pace *cli.Pace
 	to   uint32           // partitions of the destination topic
 	hash protocol.KeyHash // of the destination topic
 	stop context.CancelFunc
@@ -115,7 +114,7 @@ type replay struct {
 // still the same topic. If the replay is incomplete, the error says how to continue. If it is complete but
 // has skipped damage, the exit code reports that.
 func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *options) error {
-	r := &replay{c: c, cl: cl, link: l, o: o, pace: pace.New(cmp.Or(o.records, o.bytes), c.Now),
+	r := &replay{c: c, cl: cl, link: l, o: o, pace: cli.NewPace(cmp.Or(o.records, o.bytes), c.Now),
 		facts: facts{Topic: o.topic, Into: o.into, Partitions: []*offsetRange{}, DryRun: o.dry}}
 	began := c.Now()
 	err := r.prepare(ctx)

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/journal"
 	"github.com/millrace-mq/millrace/cmd/millrace/systemd"
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -28,7 +27,7 @@ func newLog(c *cli.Call, cfg *config.Config, notes *recoveryNotes, banner bool) 
 	if err := level.UnmarshalText([]byte(cfg.Log.Level)); err != nil {
 		panic("millrace: log.level was not checked: " + err.Error())
 	}
-	state := &logState{Journal: journal.New(io.Discard, level, time.Now)}
+	state := &logState{Journal: NewJournal(io.Discard, level, time.Now)}
 	text := cfg.Log.Format == "text" || cfg.Log.Format == "auto" && c.Terminal
 	format := logqueue.Format(text, state.Journal)
 	audit := c.Stderr
@@ -49,7 +48,7 @@ func newLog(c *cli.Call, cfg *config.Config, notes *recoveryNotes, banner bool) 
 
 // logState is the log's level, its recent lines, and the audit records that wait for it.
 type logState struct {
-	*journal.Journal
+	*Journal
 	spool *auditSpool // nil = standard error is not a file
 }
 

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -133,7 +132,7 @@ var Trim = cli.Command{
 			if err != nil {
 				return cli.Usagef("topics trim: --to: %w", err)
 			}
-			cmdutil.NoteTime(c, pos)
+			verb.NoteTime(c, pos)
 			return verb.WithClient(ctx, c, func(cl *client.Client) error { return trimTopic(ctx, c, cl, part.OrAll(), pos, ok) })
 		}
 	},
@@ -143,7 +142,7 @@ var Trim = cli.Command{
 // removed. It prints a row for each partition, and fails if one was not trimmed, did not confirm the trim, or has not
 // freed the space.
 func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition uint32, to protocol.Position, a *verb.Consent) error {
-	ctx, err := cmdutil.BindToPrompt(ctx, cl, a.Dry, protocol.OpTopicTrim, c.Args[0], "")
+	ctx, err := verb.BindToPrompt(ctx, cl, a.Dry, protocol.OpTopicTrim, c.Args[0], "")
 	if err != nil {
 		return err
 	}

@@ -11,10 +11,8 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
-	"github.com/millrace-mq/millrace/broker/api/setting"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -68,11 +66,11 @@ func listTopics(ctx context.Context, c *cli.Call, cl *client.Client, pattern str
 		}
 	}
 	// Find the problems of the topics, including partitions without a leader.
-	health, err := cmdutil.AskTopics(ctx, cl, "")
+	health, err := verb.AskTopics(ctx, cl, "")
 	if err != nil {
 		return err
 	}
-	leaderless, err := cmdutil.CountLeaderless(ctx, cl, slices.Collect(maps.Keys(listed)))
+	leaderless, err := verb.CountLeaderless(ctx, cl, slices.Collect(maps.Keys(listed)))
 	if err != nil {
 		return err
 	}
@@ -106,7 +104,7 @@ func listTopics(ctx context.Context, c *cli.Call, cl *client.Client, pattern str
 	for _, p := range health.Problems {
 		switch state := health.State(p.Topic); {
 		case matches(p.Topic) && (state == "unserved" || state == "failed" || leaderless[p.Topic] > 0):
-			cmdutil.Incomplete(c, "problem: %s", cli.Printable(p.Text))
+			verb.Incomplete(c, "problem: %s", cli.Printable(p.Text))
 		case p.Topic == "" || matches(p.Topic):
 			c.Notice("problem: %s", cli.Printable(p.Text))
 		}
@@ -150,8 +148,8 @@ var Show = cli.Command{
 				if err != nil {
 					return err
 				}
-				cmdutil.WarnIfStale(c, view)
-				if view.SkipAll(info.Name) && errors.Is(view.Err(), protocol.NoQuorum) { // cmdutil.Warn has the other reasons
+				verb.WarnIfStale(c, view)
+				if view.SkipAll(info.Name) && errors.Is(view.Err(), protocol.NoQuorum) { // verb.Warn has the other reasons
 					c.Notice("problem: %v", view.Err())
 				}
 				backlog, err := backlogOf(ctx, cl, view, &info)
@@ -167,7 +165,7 @@ var Show = cli.Command{
 				if err := printTopicWith(c, info, backlog, schema); err != nil {
 					return err
 				}
-				return cmdutil.Warn(ctx, c, cl, info.Name)
+				return verb.Warn(ctx, c, cl, info.Name)
 			})
 		}
 	},
@@ -224,7 +222,7 @@ func topicFactsOf(info protocol.TopicInfo) Facts {
 		case spec == nil:
 			// This setting comes from a newer broker, so only its number is known.
 			f.Settings[fmt.Sprintf("setting_%d", s.ID)] = s.Value
-		case setting.Row(spec).Words != nil:
+		case manage.SettingRow(spec).Words != nil:
 			f.Settings[spec.Name] = verb.SettingText(spec, s.Value)
 		default:
 			f.Settings[spec.Name] = s.Value
@@ -334,7 +332,7 @@ var Rm = cli.Command{
 // only counts. force also discards the messages of transactions that have not reached other topics.
 func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, force bool) error {
 	name := c.Args[0]
-	ctx, err := cmdutil.BindToPrompt(ctx, cl, dry, protocol.OpTopicDelete, name, "")
+	ctx, err := verb.BindToPrompt(ctx, cl, dry, protocol.OpTopicDelete, name, "")
 	if err != nil {
 		return err
 	}
@@ -355,7 +353,7 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, 
 	}
 	removed.DryRun = dry
 	for _, n := range removed.Unavailable {
-		cmdutil.Incomplete(c, "the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
+		verb.Incomplete(c, "the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
 	}
 	records := countedRecords(removed.Records, len(removed.Unavailable))
 	if !dry && !yes {

@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -17,7 +16,7 @@ func ConfirmRemovingChange(ctx context.Context, c *cli.Call, cl *client.Client, 
 	if queue != "" {
 		op, name = protocol.OpSubscriptionCreate, queue
 	}
-	ctx, err := cmdutil.BindToPrompt(ctx, cl, agree.Dry, op, topic, queue)
+	ctx, err := BindToPrompt(ctx, cl, agree.Dry, op, topic, queue)
 	if err != nil {
 		return ctx, err
 	}

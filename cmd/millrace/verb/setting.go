@@ -9,9 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/cmdutil"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settings"
@@ -21,7 +20,9 @@ import (
 var LevelNames = slices.Clone(settings.Of(protocol.SettingDurability).Words)
 
 // SettingText writes a value as users type it.
-func SettingText(spec *protocol.SettingSpec, value uint64) string { return setting.Text(spec, value) }
+func SettingText(spec *protocol.SettingSpec, value uint64) string {
+	return manage.SettingText(spec, value)
+}
 
 // Settings collects settings of a table from flags and arguments.
 type Settings struct {
@@ -42,14 +43,14 @@ func NewSettings(table []protocol.SettingSpec) *Settings { return &Settings{tabl
 // put parses text as the value of the setting spec, and adds it to the list. A setting that was given before is an
 // error. If a rate had to be rounded, the warning is kept for Warn.
 func (v *Settings) put(spec *protocol.SettingSpec, text string) error {
-	s, err := setting.Parse(spec, text)
+	s, err := manage.ParseSetting(spec, text)
 	if err != nil {
 		return err
 	}
 	if _, twice := v.List.Get(s.ID); twice {
 		return fmt.Errorf("%s is given twice", spec.Name)
 	}
-	if setting.Row(spec).Kind == settings.Rate {
+	if manage.SettingRow(spec).Kind == settings.Rate {
 		v.rateWarning = parse.RateWarning(text)
 	}
 	v.List = append(v.List, s)
@@ -71,7 +72,7 @@ func (v *Settings) Set(text string) error {
 		return fmt.Errorf("%q is not NAME=VALUE", text)
 	}
 	name = strings.ReplaceAll(strings.TrimSpace(name), "-", "_")
-	if name == cmdutil.MatchFlagName && v.flags != nil && v.flags.Lookup(name) != nil {
+	if name == MatchFlagName && v.flags != nil && v.flags.Lookup(name) != nil {
 		return v.flags.Set(name, value)
 	}
 	if text := v.Texts[name]; text != nil { // a setting whose value is a text, not a number
@@ -90,7 +91,7 @@ func (v *Settings) Set(text string) error {
 	names := slices.Collect(maps.Keys(v.Texts))
 	for i := range v.table {
 		spec := &v.table[i]
-		if setting.IsNamed(spec, name) {
+		if manage.IsNamedSetting(spec, name) {
 			return v.put(spec, strings.TrimSpace(value))
 		}
 		names = append(names, spec.Name)
@@ -123,7 +124,7 @@ func (o *oneSetting) String() string { return "" }
 
 // IsBoolFlag lets a switch stand without a value.
 func (o *oneSetting) IsBoolFlag() bool {
-	return o.spec != nil && setting.Row(o.spec).Kind == settings.Switch
+	return o.spec != nil && manage.SettingRow(o.spec).Kind == settings.Switch
 }
 
 // TopicSettingFlags registers --set NAME=VALUE and a flag for every topic setting.
@@ -149,8 +150,8 @@ func SettingFlags(fs *flag.FlagSet, table []protocol.SettingSpec, what string) *
 // Flag registers the flag of one setting, with its allowed values and its default in the help text. what is the label
 // before that default, such as "broker default: ".
 func (v *Settings) Flag(fs *flag.FlagSet, spec *protocol.SettingSpec, what string) {
-	row := setting.Row(spec)
-	values := setting.Bounds(spec)
+	row := manage.SettingRow(spec)
+	values := manage.SettingBounds(spec)
 	if row.Kind == settings.Durability {
 		values = strings.Join(row.Words, ", ")
 	}
@@ -164,7 +165,7 @@ func (v *Settings) Flag(fs *flag.FlagSet, spec *protocol.SettingSpec, what strin
 // SettingLine formats a setting's value for display. A 0 often has a special meaning, such as no limit, which is then
 // added in parentheses.
 func SettingLine(spec *protocol.SettingSpec, value uint64) string {
-	if value == 0 && spec.Zero != "" && setting.Row(spec).Words == nil {
+	if value == 0 && spec.Zero != "" && manage.SettingRow(spec).Words == nil {
 		text := SettingText(spec, 0)
 		if text == spec.Zero {
 			return text

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -68,7 +68,7 @@ func TestSettingTextIsReadBack(t *testing.T) {
 			most = min(spec.Max, uint64(1<<63-1)/uint64(time.Millisecond))
 		}
 		for _, value := range []uint64{spec.Min, spec.Default, most} {
-			s, err := setting.Parse(spec, SettingText(spec, value))
+			s, err := manage.ParseSetting(spec, SettingText(spec, value))
 			require.NoError(t, err, spec.Name)
 			require.Equal(t, protocol.Setting{ID: spec.ID, Value: value}, s)
 		}

@@ -4,7 +4,7 @@ import (
 	"crypto/tls"
 	"net"
 
-	"github.com/millrace-mq/millrace/internal/handshake"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/internal/tlsio"
 )
 
@@ -13,7 +13,7 @@ import (
 
 // NewTLSListener is tlsio.NewListener for Server.Serve, whose handshakes wait for their turn.
 func NewTLSListener(l net.Listener, config *tls.Config, buffers tlsio.Budget) net.Listener {
-	return tlsio.NewListener(l, handshake.TLS(config), buffers)
+	return tlsio.NewListener(l, netutil.HandshakeTLS(config), buffers)
 }
 
 // handshakeTLS completes the TLS handshake, if the listener uses TLS. The handshake waits in Server.handshakes.

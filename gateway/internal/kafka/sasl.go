@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -204,7 +204,7 @@ func isWrongLogin(err error) bool {
 // see all clients at the gateway's address, so only the gateway can keep one host's failures from delaying the logins
 // of others.
 func (c *conn) tryPassword(ctx context.Context, step func() error) (err error) {
-	_, unchecked := c.server.limiter.Check(ctx, loginlimit.Attempt{Addr: c.origin.host, User: c.sasl.user}, func() (failed bool) {
+	_, unchecked := c.server.limiter.Check(ctx, guard.LoginAttempt{Addr: c.origin.host, User: c.sasl.user}, func() (failed bool) {
 		err = step()
 		return isWrongLogin(err) || errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.Throttled)
 	})
@@ -216,7 +216,7 @@ func (c *conn) tryPassword(ctx context.Context, step func() error) (err error) {
 func (c *conn) tryAtOnce(ctx context.Context, step func() error) error {
 	err := step()
 	if isWrongLogin(err) {
-		c.server.limiter.Fail(ctx, loginlimit.Attempt{Addr: c.origin.host})
+		c.server.limiter.Fail(ctx, guard.LoginAttempt{Addr: c.origin.host})
 	}
 	return err
 }

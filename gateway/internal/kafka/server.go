@@ -17,11 +17,10 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/api/native"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/handshake"
-	"github.com/millrace-mq/millrace/internal/hostaddr"
+	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -74,8 +73,8 @@ type Server struct {
 	members     members
 	memory      budget
 	counters    counters
-	limiter     loginlimit.Limiter
-	handshakes  handshake.Queue
+	limiter     guard.LoginLimiter
+	handshakes  netutil.HandshakeQueue
 	authOff     atomic.Bool // the broker asked for no login at the last connection
 	cannotServe atomic.Bool // the last checkBroker has failed
 
@@ -179,7 +178,7 @@ func (s *Server) admit(nc net.Conn) {
 		s.resetSoon(nc)
 		return
 	}
-	host := hostaddr.Of(addrOf(nc))
+	host := netutil.HostOf(addrOf(nc))
 	from := s.origins[host]
 	if from == nil {
 		from = newOrigin(host)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // A share group is Kafka's form of a queue, and is stored as a millrace queue in each of its topics. A lane is a
@@ -235,14 +235,14 @@ func (a *acquisition) askTopic(t *shareTopic, limit int) (asked int) {
 		n = min(n, int(min(p.ready[lane], maxAcquired)))
 		// Other lanes have messages too, so this one gets only its share of the response.
 		if !alone && !t.strict {
-			n = min(n, queueing.LaneShare(lane, a.taken+a.recordsLeft))
+			n = min(n, jobwire.LaneShare(lane, a.taken+a.recordsLeft))
 		}
 		// Both schedulers are told what was asked for, so that the next pick favors the others.
 		if t.fair {
 			t.rounds.Charge(lane, p.index, n)
 		}
 		t.lanes.Charge(lane, n)
-		a.ask(p, n, queueing.OnlyLane(lane))
+		a.ask(p, n, jobwire.OnlyLane(lane))
 		asked += n
 	}
 	return asked

@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // Only the first record of a response may exceed its size or wait for memory. A partition whose record had no room
@@ -56,9 +56,9 @@ func (a *acquisition) askPassedOver() bool {
 // skipOutrankedLanes returns credit flags that skip the lanes below the highest that offers messages. Higher ones are
 // not skipped, because a record that was just given back may not be reported yet.
 func (a *acquisition) skipOutrankedLanes(t *shareTopic) uint32 {
-	skipped := queueing.OnlyLane(protocol.LaneCritical)
+	skipped := jobwire.OnlyLane(protocol.LaneCritical)
 	for lane, present := range a.presentLanes(t) {
-		skipped &= queueing.OnlyLane(protocol.Lane(lane))
+		skipped &= jobwire.OnlyLane(protocol.Lane(lane))
 		if present {
 			break
 		}

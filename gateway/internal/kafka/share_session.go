@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 const (
@@ -77,8 +77,8 @@ type shareTopic struct {
 	recordSize  int           // bytes, on average in the last delivery; 0 before the first
 
 	strict, fair bool
-	lanes        queueing.LaneScheduler
-	rounds       queueing.Rounds
+	lanes        jobwire.LaneScheduler
+	rounds       jobwire.Rounds
 	next         [protocol.Lanes]int // the partition that is asked first
 }
 

@@ -22,7 +22,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 const (
@@ -223,12 +222,12 @@ func decodeRecord(topic string, partition uint32, r *protocol.Record) (m stored)
 	// newest origin as the source, and add up the attempts.
 	for {
 		name, origin, _, _ := headers.Next()
-		if string(name) != queueing.HeaderOriginTopic || protocol.ValidTopic(string(origin)) != nil {
+		if string(name) != jobwire.HeaderOriginTopic || protocol.ValidTopic(string(origin)) != nil {
 			break
 		}
 		var letter protocol.Headers
-		letter, headers = queueing.SplitDeadLetterHeaders(headers)
-		text, _ := letter.Get(queueing.HeaderAttempts)
+		letter, headers = jobwire.SplitDeadLetterHeaders(headers)
+		text, _ := letter.Get(jobwire.HeaderAttempts)
 		attempts, _ := strconv.ParseUint(string(text), 10, 16) // 0 if it is missing
 		m.source, m.received = cmp.Or(m.source, string(origin)), m.received+int(attempts)
 	}

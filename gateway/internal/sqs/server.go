@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/lease"
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/broker/auth/clientcert"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/platform"
@@ -69,7 +69,7 @@ type Server struct {
 	refusals    refusals
 	counters    counters
 	suspension  platform.PauseDetector
-	limiter     loginlimit.Limiter  // of signatures
+	limiter     guard.LoginLimiter  // of signatures
 	unverified  clientmem.FairShare // bytes of bodies from connections without a right signature so far, by host
 }
 

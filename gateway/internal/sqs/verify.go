@@ -1,8 +1,8 @@
 package sqs
 
 import (
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
-	"github.com/millrace-mq/millrace/internal/hostaddr"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
+	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
 // smallBody is the memory that any request may take before it is verified. The limit on connections bounds the sum.
@@ -16,7 +16,7 @@ const smallBody = 4 << 10
 func (x *exchange) readVerified() ([]byte, error) {
 	// proven is the key of the connection's last right signature.
 	if x.key != nil && x.peer.proven != x.key {
-		host, held, limit := hostaddr.Of(x.peer.addr.Addr()).String(), 0, int(x.budget.Limit/2)
+		host, held, limit := netutil.HostOf(x.peer.addr.Addr()).String(), 0, int(x.budget.Limit/2)
 		defer func() { x.unverified.Add(host, -held) }()
 		x.share.AdmitBody = func(n int) error {
 			held += n
@@ -43,7 +43,7 @@ func (x *exchange) authenticate(body []byte) (err error) {
 		err = x.signature.verify(x.r, body, x.key)
 		return err != nil
 	}
-	attempt := loginlimit.Attempt{Addr: x.peer.addr.Addr(), User: x.key.id}
+	attempt := guard.LoginAttempt{Addr: x.peer.addr.Addr(), User: x.key.id}
 	if x.peer.proven == x.key {
 		verify()
 	} else if _, unchecked := x.limiter.Check(x.r.Context(), attempt, verify); unchecked != nil {

@@ -20,7 +20,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/httplimit"
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/loginlimit"
+	"github.com/millrace-mq/millrace/broker/auth/guard"
 )
 
 func TestGuessesAreBoundedAndValidClientsPass(t *testing.T) {
@@ -46,10 +46,10 @@ func TestGuessesAreBoundedAndValidClientsPass(t *testing.T) {
 				answered.Add(1)
 			})
 		}
-		time.Sleep(loginlimit.ReplyDelay + loginlimit.Penalty/2)
+		time.Sleep(guard.ReplyDelay + guard.LoginPenalty/2)
 		assert.NoError(t, try(working, "right"))
 		assert.NoError(t, try(from(3), "right"))
-		assert.EqualValues(t, 2*(auth.FailuresAtOnce+loginlimit.Slots), answered.Load(), "a working connection and another host do not wait")
+		assert.EqualValues(t, 2*(auth.FailuresAtOnce+guard.LoginSlots), answered.Load(), "a working connection and another host do not wait")
 		assert.NoError(t, try(from(1), "right"))
 		guessers.Wait()
 		assert.Error(t, try(working, "wrong"))

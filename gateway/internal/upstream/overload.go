@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/handshake"
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -94,8 +93,8 @@ func causeOf(err error) error {
 // explainAlert converts the TLS alert with which an overloaded broker refuses a handshake to Throttled, the code that
 // it sends without TLS. Callers then wait and try again in both cases. Other errors are returned unchanged.
 func explainAlert(err error) error {
-	if handshake.IsRefusal(err) {
-		return &protocol.Error{Code: protocol.Throttled, Detail: handshake.ErrOverloaded.Error()}
+	if netutil.IsHandshakeRefusal(err) {
+		return &protocol.Error{Code: protocol.Throttled, Detail: netutil.ErrOverloaded.Error()}
 	}
 	return err
 }

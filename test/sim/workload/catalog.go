@@ -3,7 +3,7 @@ package workload
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
@@ -39,11 +39,11 @@ func catalog() []catalogEntry {
 
 // declaredValues returns the choices of a setting, or else its minimum and maximum, without its default.
 func declaredValues(spec *protocol.SettingSpec) []string {
-	values := slices.Clone(setting.Row(spec).Choices())
+	values := slices.Clone(manage.SettingRow(spec).Choices())
 	if values == nil {
-		values = []string{setting.Text(spec, spec.Min), setting.Text(spec, spec.Max)}
+		values = []string{manage.SettingText(spec, spec.Min), manage.SettingText(spec, spec.Max)}
 	}
-	return slices.DeleteFunc(values, func(text string) bool { return text == setting.Text(spec, spec.Default) })
+	return slices.DeleteFunc(values, func(text string) bool { return text == manage.SettingText(spec, spec.Default) })
 }
 
 // tunedCatalog returns the settings whose values were chosen to fit the workloads. One that needs another comes after it.

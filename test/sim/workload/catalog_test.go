@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -15,7 +15,7 @@ func TestEverySettingGetsValidValuesFromTheCatalogOrItsDeclaration(t *testing.T)
 		for _, texts := range [][]string{new(Env).valuesOf(spec.Name), declaredValues(&spec)} {
 			require.NotEmpty(t, texts, spec.Name)
 			for _, text := range texts {
-				_, err := setting.Parse(&spec, text)
+				_, err := manage.ParseSetting(&spec, text)
 				require.NoError(t, err)
 			}
 		}

@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
@@ -114,7 +113,7 @@ func (w *jobs) readTraces(ctx context.Context, stored map[model.Address]*model.M
 			}
 			switch m := stored[address]; {
 			case e.Subscription != "":
-				if e.Kind == protocol.TraceDelivered && queueing.IsReclaimLease(e.Lease, e.Offset) {
+				if e.Kind == protocol.TraceDelivered && jobwire.IsReclaimLease(e.Lease, e.Offset) {
 					w.Reach("job reclaimed")
 				}
 				traces[e.Subscription] = append(traces[e.Subscription], w.eventOf(address, e))

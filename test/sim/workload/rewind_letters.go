@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // The dead letters of a restricted queue are refused while other messages fill half of its dead-letter topic.
@@ -105,7 +105,7 @@ func (w *rewinds) readLetters(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		origin, _ := r.Headers.Get(queueing.HeaderOriginOffset)
+		origin, _ := r.Headers.Get(jobwire.HeaderOriginOffset)
 		if offset, err := strconv.ParseUint(string(origin), 10, 64); err == nil {
 			w.history.Letters[offset]++
 		}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/test/sim/model"
@@ -54,7 +54,7 @@ func (s *Settings) Set(name, text string) {
 }
 
 func (s *Settings) parse(name, text string) protocol.Setting {
-	value, err := setting.Parse(s.spec(name), text)
+	value, err := manage.ParseSetting(s.spec(name), text)
 	if err != nil {
 		panic(fmt.Sprintf("%s=%s: %v", name, text, err))
 	}

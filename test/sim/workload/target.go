@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
@@ -133,7 +133,7 @@ func (t *Target) set(ctx context.Context, spec *protocol.SettingSpec, value int)
 	} else {
 		_, err = t.admin.AlterSubscription(ctx, t.topic.owner, protocol.SubscriptionSpec{Name: t.queueName, Settings: change})
 	}
-	t.env.Note(t.admin.Name, "sets %s=%s in %s, error %v", spec.Name, setting.Text(spec, uint64(value)), t.topic.owner, err)
+	t.env.Note(t.admin.Name, "sets %s=%s in %s, error %v", spec.Name, manage.SettingText(spec, uint64(value)), t.topic.owner, err)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // hung is a job that ignores its cancellation.
@@ -22,7 +22,7 @@ var handlerCases = []testCase{
 		s.publish(Message{Key: "k", Value: "next", Timeout: time.Hour})
 		s.work(Worker{Timeout: moment, Start: steps{"hung": s.hung()}.start})
 		s.awaitCounts("q", counts{Dead: 1, Acked: 1})
-		require.Contains(s, header(s.letter("hung"), queueing.HeaderDeadError), "timed out after ")
+		require.Contains(s, header(s.letter("hung"), jobwire.HeaderDeadError), "timed out after ")
 	}},
 
 	{"a job's timeout overrides its worker's", nil, func(s *scene) {
@@ -68,7 +68,7 @@ var handlerCases = []testCase{
 		s.work(Worker{Start: always(Step{Result: FailWithCause})})
 		s.awaitCounts("q", counts{Dead: 1})
 		require.Contains(s, s.status(Lookup{Receipt: job}, "dead", 1).Error, Reason)
-		require.Regexp(s, "wrapped.*"+Reason, header(s.letter("a"), queueing.HeaderDeadError))
+		require.Regexp(s, "wrapped.*"+Reason, header(s.letter("a"), jobwire.HeaderDeadError))
 	}},
 
 	{"a full topic costs no attempt, and holds up no other job", []Feature{Flows}, func(s *scene) {

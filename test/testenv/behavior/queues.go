@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // queueCases cover subscriptions, leases, workers and dead letters.
@@ -87,9 +87,9 @@ var queueCases = []testCase{
 		s.startedAfter("a#4", s.startOf("a#3"), 1500*time.Millisecond)
 		letter := s.letter("a")
 		require.Equal(s, []string{"k", "mine", "4", "max-attempts"},
-			[]string{string(letter.Key), header(letter, HeaderName), header(letter, queueing.HeaderAttempts), header(letter, queueing.HeaderDeadReason)})
+			[]string{string(letter.Key), header(letter, HeaderName), header(letter, jobwire.HeaderAttempts), header(letter, jobwire.HeaderDeadReason)})
 		if s.has(Reasons) {
-			require.Contains(s, header(letter, queueing.HeaderDeadError), Reason)
+			require.Contains(s, header(letter, jobwire.HeaderDeadError), Reason)
 		}
 	}},
 
@@ -103,7 +103,7 @@ var queueCases = []testCase{
 			return Step{}
 		}})
 		s.awaitCounts("q", counts{Dead: 1})
-		require.Contains(s, header(s.letter("a"), queueing.HeaderDeadError), Reason)
+		require.Contains(s, header(s.letter("a"), jobwire.HeaderDeadError), Reason)
 		s.ok(s.in.Driver.Redrive(s.Context(), s.at, false))
 		s.awaitCounts("q", counts{Dead: 2})
 		s.ok(s.in.Driver.Redrive(s.Context(), s.at, true))

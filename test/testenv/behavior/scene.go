@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/api/setting"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -141,7 +141,7 @@ func (s *scene) spec(name string, settings []string) protocol.SubscriptionSpec {
 			spec.Match = value
 			continue
 		}
-		parsed, err := setting.Parse(protocol.QueueSettingByName(key), value)
+		parsed, err := manage.ParseSetting(protocol.QueueSettingByName(key), value)
 		s.ok(err)
 		spec.Settings = append(spec.Settings, parsed)
 	}

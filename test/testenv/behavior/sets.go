@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // putMany stores n values, of which the one in the middle is "bad", in all partitions.
@@ -45,7 +45,7 @@ func oneBadJob(attempts int) func(*scene) {
 		s.putMany(1000)
 		s.work(Worker{SetSize: 1000, SetWait: time.Hour, Start: badJob})
 		s.awaitCounts("q", counts{Acked: 999, Dead: 1})
-		require.Contains(s, header(s.letter("bad"), queueing.HeaderDeadError), Reason)
+		require.Contains(s, header(s.letter("bad"), jobwire.HeaderDeadError), Reason)
 		require.Equal(s, 1000, s.setSizes()["bad#1"])
 	}
 }

@@ -5,7 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
-	"github.com/millrace-mq/millrace/protocol/queueing"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
@@ -14,7 +14,7 @@ import (
 func Fingerprint(r *protocol.Record) uint64 {
 	var digest xxhash.Digest
 	digest.Reset()
-	headers, _ := queueing.CutRedriven(r.Headers)
+	headers, _ := jobwire.CutRedriven(r.Headers)
 	for name, _, rest, ok := headers.Next(); ok; name, _, rest, ok = headers.Next() {
 		if string(name) != flow.HeaderOrigin {
 			_, _ = digest.Write(headers[:len(headers)-len(rest)]) // it cannot fail

@@ -1,7 +1,5 @@
 // Package trace reconstructs the history of selected messages from the frames of a partition's log.
 //
-// Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
-//
 // It does no I/O: the caller reads the log and feeds it the frames. Tracing adds no writes, because the control
 // records of queues and schedules already contain every event.
 package trace

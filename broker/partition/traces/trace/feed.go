@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol/cronwire"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/queueing"
 )
 
 // A watched message is one that the trace is about. A ticket identifies a delayed batch, which fires when it is due. A
@@ -47,7 +46,7 @@ func (f *Finder) messages(frame protocol.Frame) error {
 			continue
 		}
 		f.published(frame, &p, it.Record.Offset, it.Record.Headers)
-		if _, times := queueing.CutRedriven(it.Record.Headers); times > 0 {
+		if _, times := jobwire.CutRedriven(it.Record.Headers); times > 0 {
 			f.add(protocol.TraceEvent{Kind: protocol.TraceRedriven, At: h.Timestamp(), Index: frame.Index(), Offset: it.Record.Offset, Reason: strconv.FormatUint(times, 10)})
 		}
 	}
@@ -106,7 +105,7 @@ func (f *Finder) published(frame protocol.Frame, p *protocol.Prelude, offset uin
 // isLetter reports whether a message is a dead letter, which also has the headers of its job.
 func isLetter(headers protocol.Headers) bool {
 	first, _, _, _ := headers.Next()
-	return string(first) == queueing.HeaderOriginTopic
+	return string(first) == jobwire.HeaderOriginTopic
 }
 
 // batchText describes a message's batch size and priority. It is empty for a single message in the normal lane.

@@ -3,7 +3,6 @@
 //
 //	file   : head 24 | packet | packet | …
 //	packet : seconds u32 | micros or nanos u32 | kept u32 | size u32 | bytes, kept
-//
 package pcap
 
 import (

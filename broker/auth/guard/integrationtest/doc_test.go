@@ -1,2 +1,0 @@
-// Package integrationtest tests package guard in running brokers.
-package integrationtest

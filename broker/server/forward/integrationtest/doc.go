@@ -1,2 +1,0 @@
-// Package integrationtest tests package forward in running brokers.
-package integrationtest

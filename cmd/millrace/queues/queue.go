@@ -1,0 +1,371 @@
+package queues
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/manage"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
+)
+
+// Ls is the command queues ls.
+var Ls = cli.Command{
+	Name:    "subs ls",
+	Args:    "[TOPIC]",
+	MinArgs: 0, MaxArgs: 1,
+	Summary: "List all queues, or those of a topic",
+	Help: "# All queues\n" +
+		"Without a topic, it lists every queue that you may describe, with its state and its backlog of ready, leased " +
+		"and retrying jobs. state is the kind of the diagnosis that queues show prints.\n" +
+		"# The queues of a topic\n" +
+		"With a topic, it also counts the jobs that have ended: each message that a queue accepted is ready, leased, " +
+		"retrying, acked, dead, expired or filtered. CSV then has neither state nor workers.",
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
+	Examples: "millrace queues ls # the state and backlog of all queues\nmillrace queues ls emails # all counters of one topic's queues",
+	Setup: func(*flag.FlagSet) cli.RunFunc {
+		return func(ctx context.Context, c *cli.Call) error {
+			return verb.WithClient(ctx, c, func(cl *client.Client) error {
+				if len(c.Args) == 0 {
+					return listAllQueues(ctx, c, cl)
+				}
+				return listSubscriptions(ctx, c, cl)
+			})
+		}
+	},
+}
+
+// listSubscriptions prints all counters of the queues of the topic c.Args[0], followed by notes and by warnings about
+// partitions that the counts leave out. JSON has more columns than text, and CSV fewer; each row is cut to match.
+func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) error {
+	view, err := manage.AvailabilityOf(ctx, cl, c.Args[0])
+	if err != nil {
+		return err
+	}
+	columns := []string{"subscription", "kind", "consumers", "accepted", "ready", "leased", "retrying", "acked", "dead", "expired", "paused"}
+	if c.Output != cli.OutputCSV {
+		columns = append(columns, "workers", "state")
+	}
+	if c.Output == cli.OutputJSON {
+		columns = append(columns, "behind_transaction", "match", "unexamined", "filtered")
+	}
+	var notes listNotes
+	out := c.Rows(withoutKindInText(c, columns)...)
+	err = notes.eachQueue(ctx, c, cl, view, c.Args[0], func(s *protocol.SubscriptionInfo, f *activity.Figures) {
+		n := s.Counts
+		row := []any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
+			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined, n.Filtered()}
+		out.Add(withoutKindInText(c, row[:len(columns)])...)
+	})
+	if err != nil {
+		return err
+	}
+	if err := out.Flush(); err != nil {
+		return err
+	}
+	notes.print(c)
+	return warn(ctx, c, cl, view)
+}
+
+// withoutKindInText leaves the column kind out of a table for people. Both kinds of queue behave the same, and the
+// usual one is called "group", which reads as a consumer group.
+func withoutKindInText[T any](c *cli.Call, row []T) []T {
+	if c.Output == cli.OutputJSON || c.Output == cli.OutputCSV {
+		return row
+	}
+	const kindColumn = 1
+	return slices.Concat(row[:kindColumn], row[kindColumn+1:])
+}
+
+// warn prints the problems of the topic c.Args[0], since its queues' counts leave out partitions that cannot be read.
+// Of these, only a partition without a leader also makes the command fail.
+func warn(ctx context.Context, c *cli.Call, cl *client.Client, view *manage.Availability) error {
+	err := verb.Warn(ctx, c, cl, c.Args[0])
+	if omitted := verb.Omitted(view); errors.Is(omitted, protocol.NoQuorum) {
+		return errors.Join(omitted, err)
+	}
+	return err
+}
+
+// Show is the command queues show.
+var Show = cli.Command{
+	Name:    "subs show",
+	Args:    "TOPIC QUEUE",
+	MinArgs: 2, MaxArgs: 2,
+	Summary: "Show a queue's diagnosis, last minute, workers, counters and settings",
+	Help: "# JSON output\n" +
+		"With -o json: " +
+		`{"accepted","ready","leased","retrying","acked","dead","expired","filtered","topic","subscription","kind","generation","created","consumers","paused","dead_letters","match","settings":{…},"partitions":[{"partition","consumers","start","floor","end","accepted",…}],"activity":{…}}.` + "\n" +
+		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates, last_minute and " +
+		"workers. accepted is always the sum of the seven others. Below floor everything is settled.",
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
+	Examples: `millrace queues show emails mailer # accepted = ready + leased + retrying + acked + dead + expired + filtered`,
+	Setup: func(*flag.FlagSet) cli.RunFunc {
+		return func(ctx context.Context, c *cli.Call) error {
+			return verb.WithClient(ctx, c, func(cl *client.Client) error {
+				view, err := manage.AvailabilityOf(ctx, cl, c.Args[0])
+				if err != nil {
+					return err
+				}
+				info, err := view.DescribeSubscription(ctx, cl, c.Args[0], c.Args[1])
+				if err != nil {
+					return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
+				}
+				explained, err := askActivity(ctx, cl, c.Args[0], c.Args[1])
+				if err != nil {
+					return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
+				}
+				if err := printSubscription(c, c.Args[0], info, explained, view.Unavailable(c.Args[0])...); err != nil {
+					return err
+				}
+				return warn(ctx, c, cl, view)
+			})
+		}
+	},
+}
+
+// queueFacts is the JSON form of a queue's message counts.
+type queueFacts struct {
+	Accepted uint64 `json:"accepted"`
+	Ready    uint64 `json:"ready"`
+	Leased   uint64 `json:"leased"`
+	Retrying uint64 `json:"retrying"`
+	Acked    uint64 `json:"acked"`
+	Dead     uint64 `json:"dead"`
+	Expired  uint64 `json:"expired"`
+	Filtered uint64 `json:"filtered"`
+}
+
+func queueFactsOf(c protocol.QueueCounts) queueFacts {
+	return queueFacts{c.Accepted, c.Ready, c.Leased, c.Retrying, c.Acked, c.Dead, c.Expired, c.Filtered()}
+}
+
+// subscriptionFacts is the JSON form of a subscription. The names of the counts are stable.
+type subscriptionFacts struct {
+	queueFacts
+	Topic        string              `json:"topic"`
+	Subscription string              `json:"subscription"`
+	Kind         string              `json:"kind"`
+	Generation   uint32              `json:"generation"`
+	Created      string              `json:"created"` // RFC 3339
+	Consumers    uint32              `json:"consumers"`
+	Paused       bool                `json:"paused"`
+	DeadLetters  string              `json:"dead_letters"` // topic; empty = none
+	Match        string              `json:"match"`        // empty = no filter
+	Settings     map[string]uint64   `json:"settings"`     // times in milliseconds
+	Partitions   []subscriptionPlace `json:"partitions"`
+	Activity     *activity.Queue     `json:"activity,omitempty"`
+	Unavailable  []uint32            `json:"unavailable_partitions,omitempty"` // which the counts leave out
+}
+
+// subscriptionPlace is a subscription in one partition.
+type subscriptionPlace struct {
+	Partition uint32 `json:"partition"`
+	Consumers uint32 `json:"consumers"`
+	Start     uint64 `json:"start"`
+	Floor     uint64 `json:"floor"`
+	End       uint64 `json:"end"`
+	queueFacts
+}
+
+func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscriptionFacts {
+	f := subscriptionFacts{queueFacts: queueFactsOf(info.Counts), Topic: topic, Subscription: info.Spec.Name, Kind: info.Spec.Kind.String(),
+		Generation: info.Generation, Created: TimeText(info.Created), Consumers: info.Consumers, DeadLetters: deadletter.TopicOf(topic, &info.Spec),
+		Paused: info.Spec.Settings.Paused(), Match: info.Spec.Match, Settings: map[string]uint64{}, Partitions: []subscriptionPlace{}}
+	for i := range protocol.QueueSettings {
+		spec := &protocol.QueueSettings[i]
+		f.Settings[spec.Name] = info.Spec.Settings.Get(spec.ID)
+	}
+	for _, p := range info.Partitions {
+		f.Partitions = append(f.Partitions, subscriptionPlace{p.Partition, p.Consumers, p.Start, p.Floor, p.End, queueFactsOf(p.Counts)})
+	}
+	return f
+}
+
+// printSubscription prints a queue's counts, settings and partitions; CSV has only a row for each partition. explained
+// is the queue's diagnosis and recent activity, or nil. unavailable lists the partitions that the counts leave out.
+func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo, explained *activity.Queue, unavailable ...uint32) error {
+	facts := subscriptionFactsOf(topic, info)
+	facts.Activity, facts.Unavailable = explained, unavailable
+	if c.Output == cli.OutputCSV {
+		return placeRows(c, facts.Partitions)
+	}
+	return c.Object(facts, func(w io.Writer) {
+		n := facts.queueFacts
+		fmt.Fprintf(w, "%s of %s   queue, %s   created %s\n\n", facts.Subscription, topic, cli.Plural(int(facts.Consumers), "consumer"), facts.Created)
+		if facts.Paused {
+			fmt.Fprintf(w, "paused: no message is delivered until millrace queues resume %s %s\n\n", topic, safetext.ShellWord(facts.Subscription))
+		}
+		if len(unavailable) > 0 {
+			fmt.Fprintf(w, "without %s: ", manage.PartitionsInWords(unavailable))
+		}
+		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %s + %d dead + %d expired%s\n\n",
+			n.Accepted, n.Ready, n.Leased, n.Retrying, ackedText(&n), n.Dead, n.Expired, withdrawnText(explained))
+		if explained != nil {
+			printActivity(w, explained)
+		}
+		settings := cli.NewTextTable()
+		for i := range protocol.QueueSettings {
+			spec := &protocol.QueueSettings[i]
+			settings.Add([]string{"  " + spec.Name, verb.SettingLine(spec, facts.Settings[spec.Name])})
+		}
+		dead := facts.DeadLetters
+		if dead == "" {
+			dead = "none"
+		}
+		settings.Add([]string{"  dead letters", dead})
+		settings.Add([]string{"  match", filterText(facts.Match)})
+		fmt.Fprintf(w, "%s\n", settings)
+		// Print the partitions through a call that writes to w.
+		inner := &cli.Call{World: cli.World{Stdout: w}}
+		_ = placeRows(inner, facts.Partitions) // w keeps its error
+	})
+}
+
+// ackedText returns the acked messages for queues show, and the filtered ones if there are any.
+func ackedText(n *queueFacts) string {
+	if n.Filtered == 0 {
+		return fmt.Sprintf("%d acked", n.Acked)
+	}
+	return fmt.Sprintf("%d acked + %d filtered", n.Acked, n.Filtered)
+}
+
+// withdrawnText returns what follows the number of expired jobs in queues show, since cancelled and replaced jobs count
+// as expired. It gives their numbers from the queue's activity q, and is empty if there are none or q is nil.
+func withdrawnText(q *activity.Queue) string {
+	if q == nil || q.Cancelled+q.Superseded == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (of which %d cancelled, %d replaced)", q.Cancelled, q.Superseded)
+}
+
+func placeRows(c *cli.Call, list []subscriptionPlace) error {
+	out := c.Rows("partition", "consumers", "start", "floor", "end", "accepted", "ready", "leased", "retrying", "acked", "dead", "expired")
+	for _, p := range list {
+		out.Add(p.Partition, p.Consumers, p.Start, p.Floor, p.End, p.Accepted, p.Ready, p.Leased, p.Retrying, p.Acked, p.Dead, p.Expired)
+	}
+	return out.Flush()
+}
+
+// Rm is the command queues rm.
+var Rm = cli.Command{
+	Name:    "subs rm",
+	Args:    "TOPIC QUEUE",
+	MinArgs: 2, MaxArgs: 2,
+	Summary: "Remove a queue and its backlog",
+	Help: "The messages stay in the topic and in other queues. Asks for the queue's name on standard input, unless --yes " +
+		"is given. --dry-run shows what would be removed.",
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
+	Examples: `millrace queues rm emails mailer --yes # the messages stay in the topic`,
+	Setup:    withConsent("removed", protocol.OpSubscriptionDelete, removeSubscription),
+}
+
+// discardFunc asks for consent, and discards messages of the queue that info describes.
+type discardFunc func(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error
+
+// withConsent returns the Setup of a command that discards a queue's messages with the request op, after confirmation.
+// It adds --yes and --dry-run, whose help uses the word done, and passes the queue's contents to discard. The request
+// is tied to the queue as it is before the prompt, so that one which is recreated meanwhile is not affected.
+func withConsent(done string, op protocol.Opcode, discard discardFunc) func(*flag.FlagSet) cli.RunFunc {
+	return func(fs *flag.FlagSet) cli.RunFunc {
+		agree := verb.ConsentFlags(fs, done)
+		return func(ctx context.Context, c *cli.Call) error {
+			topic, name := c.Args[0], c.Args[1]
+			return verb.WithClient(ctx, c, func(cl *client.Client) error {
+				ctx, err := verb.BindToPrompt(ctx, cl, agree.Dry, op, topic, name)
+				if err != nil {
+					return err
+				}
+				info, err := contentOf(ctx, cl, topic, name)
+				if err != nil {
+					return verb.AdviseSubscription(topic, name, err)
+				}
+				return discard(ctx, c, cl, agree, info)
+			})
+		}
+	}
+}
+
+// unsubscription is the result or preview of queues rm.
+type unsubscription struct {
+	Topic        string `json:"topic"`
+	Subscription string `json:"subscription"`
+	Unsettled    uint64 `json:"unsettled"`
+	Consumers    uint32 `json:"consumers"`
+	DryRun       bool   `json:"dry_run"`
+	Unexamined   uint64 `json:"unexamined,omitzero"`
+}
+
+// queueContent is a queue with the jobs that wait behind open transactions, or for its filter.
+type queueContent struct {
+	protocol.SubscriptionInfo
+	held       activity.Held
+	unexamined uint64
+}
+
+// filterWarning names the messages that the counts leave out, although a purge or deletion affects them.
+func (q *queueContent) filterWarning() string {
+	if q.unexamined == 0 {
+		return ""
+	}
+	return fmt.Sprintf("\nThe filter has %s left to examine. The matches among them are discarded too.", cli.Plural(int(q.unexamined), "message"))
+}
+
+func (q *queueContent) unsettled() uint64 {
+	return q.Counts.Ready + q.Counts.Leased + q.Counts.Retrying + q.held.Messages
+}
+
+// contentOf describes a queue for a prompt, including two kinds of messages that its counts leave out: those behind
+// open transactions, and those that its filter has not examined. Both can become ready at any time, so they are
+// requested before the final counts, which makes sure that none is missed.
+func contentOf(ctx context.Context, cl *client.Client, topic, name string) (queueContent, error) {
+	held, heldErr := manage.HeldByTransactions(ctx, cl, topic, name)
+	info, err := cl.DescribeSubscription(ctx, topic, name)
+	if err = cmp.Or(err, heldErr); err != nil || info.Spec.Match == "" {
+		return queueContent{info, held, 0}, err
+	}
+	figures, figuresErr := askActivity(ctx, cl, topic, name)
+	info, err = cl.DescribeSubscription(ctx, topic, name) // again, for the matches that were found meanwhile
+	return queueContent{info, held, figures.Unexamined}, cmp.Or(err, figuresErr)
+}
+
+// removeSubscription deletes a queue after confirmation, and prints how many unsettled messages it had. info is what
+// the queue contains, for the prompt.
+func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error {
+	topic, name := c.Args[0], c.Args[1]
+	gone := unsubscription{topic, name, info.unsettled(), info.Consumers, agree.Dry, info.unexamined}
+	note := ""
+	if info.held.Messages > 0 {
+		note = fmt.Sprintf(" Of those messages, %s.", info.held)
+	}
+	ok, err := agree.Ask(c, name, fmt.Sprintf("This removes the queue %s of %s with %s; it has %s.",
+		name, topic, cli.Plural(int(gone.Unsettled), "unsettled message"), cli.Plural(int(gone.Consumers), "consumer"))+note+info.filterWarning())
+	if err != nil {
+		return err
+	}
+	if ok {
+		// Messages may have arrived during the prompt. If counting fails, the deletion reports what is wrong.
+		if now, err := contentOf(ctx, cl, topic, name); err == nil {
+			info = now
+			gone.Unsettled, gone.Consumers, gone.Unexamined = now.unsettled(), now.Consumers, now.unexamined
+		}
+		// A queue that is already gone is the wanted result.
+		if err := cl.DeleteSubscription(ctx, topic, name); err != nil && !errors.Is(err, protocol.UnknownSubscription) {
+			return err
+		}
+	}
+	return c.Object(gone, func(w io.Writer) {
+		fmt.Fprintf(w, "%s %s of %s: %s forgotten%s\n", agree.Verb("removed", "would remove"), name, topic,
+			cli.Plural(int(gone.Unsettled), "unsettled message"), info.filterWarning())
+	})
+}
