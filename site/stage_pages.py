@@ -27,8 +27,6 @@ OTHER_PAGES = {
     Path("CHANGELOG.md"): Path("operations/changelog.md"),
     Path("CONTRIBUTING.md"): Path("contributing/contributing.md"),
     Path("SECURITY.md"): Path("contributing/security-policy.md"),
-    Path("broker/README.md"): Path("contributing/broker-packages.md"),
-    Path("internal/README.md"): Path("contributing/internal-packages.md"),
 }
 API_PAGES = {
     STAGE / "go-api.md": Path("reference/go-api.md"),

@@ -34,7 +34,7 @@ func absolutePath(t *testing.T, name string) string {
 // documents are the texts whose commands, examples and test names are held to be true.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
-	names := []string{"README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "broker/README.md", "internal/README.md"}
+	names := []string{"README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"}
 	for _, pattern := range []string{"docs/*.md", "docs/*/*.md"} {
 		more, err := fs.Glob(repository, pattern)
 		require.NoError(t, err)
