@@ -6,21 +6,20 @@
   <version>1</version>
   <properties>
     <kafka.version>4.4.0</kafka.version>
-    <mirrormaker.version>4.3.2</mirrormaker.version>
   </properties>
   <dependencies>
     <dependency>
       <groupId>org.apache.logging.log4j</groupId>
       <artifactId>log4j-slf4j-impl</artifactId>
-      <version>2.25.5</version>
+      <version>2.26.1</version>
     </dependency>
     <dependency>
       <groupId>org.apache.logging.log4j</groupId>
       <artifactId>log4j-core</artifactId>
-      <version>2.25.5</version>
+      <version>2.26.1</version>
     </dependency>
   </dependencies>
-  <!-- Each profile is a class path, because MirrorMaker runs only on the libraries of its own version. -->
+  <!-- Each profile is a class path. -->
   <profiles>
     <profile>
       <id>kafka</id>
@@ -53,7 +52,7 @@
         <dependency>
           <groupId>org.apache.kafka</groupId>
           <artifactId>connect-mirror</artifactId>
-          <version>${mirrormaker.version}</version>
+          <version>${kafka.version}</version>
         </dependency>
       </dependencies>
     </profile>
