@@ -37,7 +37,7 @@ func TestAGeneratedClientCompilesAndWorksAQueue(t *testing.T) {
 	url, program := "http://"+server.API, filepath.Join(dir, "program")
 	require.NoError(t, os.WriteFile(program+".ts", source, 0o600))
 	run(node, tools+"openapi-ts", "--no-log-file", "-i", url+"/v1/openapi.json", "-o", filepath.Join(dir, "api"))
-	run(node, tools+"tsc", "--strict", "--skipLibCheck", "--target", "es2022", "--module", "commonjs", program+".ts")
+	run(node, tools+"tsc", "--strict", "--skipLibCheck", "--target", "es2025", "--module", "commonjs", program+".ts")
 	require.Equal(t, `anonymous UNAUTHENTICATED
 invalid required
 received {"id":1} {"id":2}
