@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { performance } from 'node:perf_hooks';
-import { createSecureContext, rootCertificates, type SecureContext } from 'node:tls';
+import { createSecureContext, getCACertificates, type SecureContext } from 'node:tls';
 
 /** Returns the present value of the header. */
 export type Authorization = () => string | undefined;
@@ -101,14 +101,6 @@ export function tlsFromEnvironment(): SecureContext | undefined {
 function authoritiesWith(path: string): string[] {
   const pem = decode(readFileSync(path));
   if (!pem.includes('-----BEGIN CERTIFICATE-----')) throw new Error(`no certificate in ${path}`);
-  return [pem, ...rootCertificates, ...extraAuthorities()];
-}
-
-function extraAuthorities(): string[] {
-  const path = process.env.NODE_EXTRA_CA_CERTS;
-  try {
-    return path ? [readFileSync(path, 'utf8')] : [];
-  } catch {
-    return []; // Node has warned of it at its start
-  }
+  // With --use-openssl-ca, the default list has no public authorities.
+  return [...new Set([pem, ...getCACertificates('bundled'), ...getCACertificates('default')])];
 }

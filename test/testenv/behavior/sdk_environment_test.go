@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -67,6 +68,19 @@ func testPreparedEnvironment(t *testing.T, sdks []sdk) {
 			defer opened.Close()
 			_, err = opened.EnsureTopic(t.Context(), Topic)
 			require.NoError(t, err)
+		})
+	}
+
+	// MILLRACE_TLS_CA adds to the authorities that Node.js trusts.
+	authority := dir + "/client/ca.crt"
+	for name, trust := range map[string][]string{
+		"extra authority":  {"NODE_EXTRA_CA_CERTS=" + authority},
+		"system authority": {"NODE_USE_SYSTEM_CA=1", "SSL_CERT_FILE=" + authority},
+	} {
+		t.Run("typescript/"+name, func(t *testing.T) {
+			k := sdks[slices.IndexFunc(sdks, func(k sdk) bool { return k.name == "typescript" })]
+			env := append(trust, "MILLRACE_TLS_CA="+dir+"/authority/peer-ca.crt", "MILLRACE_URL=https://"+server.API, "MILLRACE_TOKEN="+token)
+			require.Contains(t, output(t, k.command(env, whoAmI[k.name]...)), "shop")
 		})
 	}
 }
