@@ -116,7 +116,7 @@ var releasedTests = map[string]string{
 	"typescript": `cd client/typescript
 ln -s "$ROOT/client/typescript/node_modules" .
 npm run prepack
-node_modules/.bin/tsc --noCheck --module nodenext --target es2022 test/client.test.ts
+node_modules/.bin/tsc --ignoreConfig --noCheck --module nodenext test/client.test.ts
 exec "$NODE" test/client.test.js`,
 }
 

@@ -150,7 +150,7 @@ func compileTypeScript(t *testing.T, programs []string) (commands [][]string) {
 	require.NoError(t, os.Symlink(source+"/node_modules", dir+"/node_modules"))
 
 	compile := exec.Command(system.Tool(t, source+"/node_modules/.bin/tsc"), "--strict", "--skipLibCheck",
-		"--module", "nodenext", "--lib", "es2023", "--types", "node")
+		"--module", "nodenext", "--lib", "esnext", "--types", "node")
 	compile.Dir = dir
 	for i, program := range programs {
 		name := fmt.Sprint(dir, "/program", i)

@@ -8,8 +8,7 @@ function notify(this: AbortSignal): void {
 /** Settles as the promise does. If the signal aborts first, it calls `cancel` and rejects with the signal's reason. */
 export function abortable<T>(promise: Promise<T>, signal?: AbortSignal, cancel?: () => void): Promise<T> {
   if (!signal) return promise;
-  const shared = callbacks.get(signal) ?? new Set();
-  callbacks.set(signal, shared);
+  const shared = callbacks.getOrInsertComputed(signal, () => new Set());
   return new Promise((resolve, reject) => {
     const abort = (): void => {
       reject(signal.reason as Error);

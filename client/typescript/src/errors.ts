@@ -138,7 +138,7 @@ export function recognizeCopies(classes: Record<string, { prototype: object }>):
     Object.defineProperty(type.prototype, brand, { value: true });
     Object.defineProperty(type, Symbol.hasInstance, {
       value(this: unknown, value: unknown): boolean {
-        return this === type ? brand in Object(value) : Function.prototype[Symbol.hasInstance].call(this, value);
+        return this === type ? brand in (Object(value) as object) : Function.prototype[Symbol.hasInstance].call(this, value);
       },
     });
   }

@@ -27,10 +27,13 @@ export interface Dispatcher {
   dispatch(request: Outgoing, handler: Exchange): unknown;
 }
 
-/** Where copies of undici share the dispatcher of fetch. The number is the version of its interface. */
+/**
+ * Where copies of undici share the dispatcher of fetch. The number is the version of its interface. Every release of
+ * the package undici sets version 1, which also keeps to HTTP/1.1.
+ */
 const DISPATCHER: unique symbol = Symbol.for('undici.globalDispatcher.1');
 /** Unset if the program replaced fetch before it loaded this module. Only its source tells Node's own function apart. */
-const builtInFetch = /internal\/deps\/undici|lazyUndici/.test(String(globalThis.fetch)) ? globalThis.fetch : undefined;
+const builtInFetch = String(globalThis.fetch).includes('internal/deps/undici') ? globalThis.fetch : undefined;
 const NEWLINE = 10;
 
 /**

@@ -1,6 +1,5 @@
 // Describes what a handler has thrown.
 import { format } from 'node:util';
-import { isNativeError } from 'node:util/types';
 
 /** What the broker keeps of a reason. */
 const MAX_REASON_BYTES = 1024;
@@ -15,7 +14,7 @@ export function truncate(text: string, bytes = MAX_REASON_BYTES): string {
 }
 
 export function isError(value: unknown): value is Error & { errors?: unknown } {
-  return value instanceof Error || isNativeError(value);
+  return value instanceof Error || Error.isError(value);
 }
 
 /** Returns the error, its causes, and the members of an AggregateError. */

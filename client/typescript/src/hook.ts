@@ -27,7 +27,7 @@ export async function around<T>(hook: (next: () => Promise<T>) => unknown, actio
   let outcome: Promise<T> | undefined;
   try {
     await hook(() => {
-      outcome ??= new Promise<T>(resolve => resolve(action()));
+      outcome ??= Promise.try(action);
       outcome.catch(() => undefined); // a rejection that nobody awaits yet would end the process
       return outcome;
     });

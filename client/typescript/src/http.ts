@@ -215,15 +215,13 @@ export class Transport {
     if (request.handler) headers['Millrace-Handler'] = request.handler;
     const path = node.prefix + target(request);
     const dispatcher = this.#https && isHttps(node.origin) ? this.#https : undefined;
-    let exchange: Exchange;
-    const ended = new Promise<Exchange>(resolve => {
-      exchange = new Exchange(() => {
-        this.nodes.ended(exchange, node);
-        resolve(exchange);
-      }, request);
-      this.nodes.watch(exchange, node, timeoutMs, body?.length ?? 0);
-      exchange.start({ origin: node.origin, path, method: request.method, headers, body, headersTimeout: 0, bodyTimeout: 0 }, this.#fetch, dispatcher);
-    });
+    const { promise: ended, resolve } = Promise.withResolvers<Exchange>();
+    const exchange = new Exchange(() => {
+      this.nodes.ended(exchange, node);
+      resolve(exchange);
+    }, request);
+    this.nodes.watch(exchange, node, timeoutMs, body?.length ?? 0);
+    exchange.start({ origin: node.origin, path, method: request.method, headers, body, headersTimeout: 0, bodyTimeout: 0 }, this.#fetch, dispatcher);
     return abortable(ended, request.signal, () => exchange.cancel('aborted'));
   }
 }

@@ -94,11 +94,9 @@ export class Waiter {
   constructor(private readonly http: Transport) {}
 
   wait(selector: Selector, signal?: AbortSignal, onProgress?: Wait['onProgress']): Promise<Status> {
-    let wait: Wait;
-    const ended = new Promise<Status>((resolve, reject) => {
-      wait = { selector, signal, onProgress, resolve, reject, tries: 0 };
-      this.#enqueue(wait);
-    });
+    const { promise: ended, resolve, reject } = Promise.withResolvers<Status>();
+    const wait: Wait = { selector, signal, onProgress, resolve, reject, tries: 0 };
+    this.#enqueue(wait);
     return abortable(ended, signal, () => this.#abort(wait, signal?.reason));
   }
 

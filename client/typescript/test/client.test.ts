@@ -176,7 +176,7 @@ await test('a worker does not recreate a deleted queue', async () => {
 
 await test('SIGTERM drains all workers', async () => {
   const job = await client.publish('drain', 'a');
-  const signalled = once(process, 'SIGTERM');
+  const signalled = new Promise(resolve => process.once('SIGTERM', resolve));
   let started = 0;
   const takes = (ms: number) => async ({ signal }: Job) => {
     if (++started === 2) process.kill(process.pid, 'SIGTERM');

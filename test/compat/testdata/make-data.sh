@@ -743,7 +743,7 @@ print(AsyncpgOutbox().insert("sales", {"total": 5}, id="from-python", key="ann",
 PY
 	(
 		cd "$work/client/typescript"
-		"$here/../../../client/typescript/node_modules/.bin/tsc" --noCheck --module nodenext --target es2022 src/outbox.ts
+		"$here/../../../client/typescript/node_modules/.bin/tsc" --ignoreConfig --noCheck --module nodenext src/outbox.ts
 		node --input-type=module - <<'JS'
 import { Outbox } from './src/outbox.js';
 

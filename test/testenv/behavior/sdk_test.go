@@ -52,7 +52,7 @@ echo '{"type": "module"}' > package.json
 npm install --offline --no-audit --no-fund ./millrace-client-1.2.3-rc.1.tgz
 tools="$ROOT/client/typescript/node_modules"
 ln -s "$tools"/{@opentelemetry,@types,pg} node_modules
-"$tools/.bin/tsc" --strict --skipLibCheck --module nodenext --lib es2023 --typeRoots "$tools/@types" --types node {examples,test}/*.ts
+"$tools/.bin/tsc" --strict --skipLibCheck --module nodenext --lib es2025 --typeRoots "$tools/@types" --types node {examples,test}/*.ts
 `
 
 func TestSDK(t *testing.T) {

@@ -10,7 +10,7 @@ const entry = resolve(sources, 'index.ts');
 const program = ts.createProgram([entry], {
   strict: true,
   module: ts.ModuleKind.NodeNext,
-  lib: ['lib.es2023.d.ts'],
+  lib: ['lib.esnext.d.ts'],
   types: ['node'],
   typeRoots: [resolve(tools, 'node_modules/@types')],
 });
