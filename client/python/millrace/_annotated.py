@@ -6,24 +6,23 @@ The data names no class, so a message can only become the types that the worker'
 import contextlib
 import dataclasses
 import functools
-import inspect
 import json
 import sys
 import types
 import typing
+from annotationlib import Format, get_annotations
 from collections import abc
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import Annotated, Any, Literal, TypeAlias, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
 from uuid import UUID
 
 from ._flows import Event, Flow, Step
 from ._types import to_plain_json
 
-T = TypeVar("T")
-Hint: TypeAlias = Any  # an evaluated annotation
+type Hint = Any  # an evaluated annotation
 
 _JSON_SCALARS = (str, int, float, bool, type(None))
 _LISTS = (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
@@ -31,7 +30,7 @@ _SETS = {set: set, frozenset: frozenset, abc.Set: set, abc.MutableSet: set}
 _DICTS = (dict, abc.Mapping, abc.MutableMapping)
 
 
-def _expect(data: object, kind: type[T]) -> T:
+def _expect[T](data: object, kind: type[T]) -> T:
     if type(data) is not kind:
         raise TypeError(f"expected {kind.__name__}, not {type(data).__name__}")
     return data
@@ -165,16 +164,8 @@ def _member_hints(kind: type) -> Mapping[str, Hint]:
     hints: dict[str, Hint] = {}
     for base in reversed(kind.__mro__):
         names = {**getattr(sys.modules.get(base.__module__), "__dict__", {}), **vars(base)}
-        hints |= {name: evaluate(text, names) for name, text in _own_annotations(base).items()}
+        hints |= {name: evaluate(text, names) for name, text in get_annotations(base, format=Format.FORWARDREF).items()}
     return hints
-
-
-def _own_annotations(kind: type) -> Mapping[str, object]:
-    if sys.version_info >= (3, 14):  # they are evaluated on demand, and are not in the class's dictionary
-        from annotationlib import Format, get_annotations
-
-        return get_annotations(kind, format=Format.FORWARDREF)
-    return inspect.get_annotations(kind)
 
 
 def _unwrapped(hint: Hint) -> Hint:
@@ -183,7 +174,7 @@ def _unwrapped(hint: Hint) -> Hint:
         return _unwrapped(get_args(hint)[0])
     if isinstance(hint, typing.NewType):
         return _unwrapped(hint.__supertype__)
-    if type(hint).__name__ == "TypeAliasType":  # the statement `type` of Python 3.12
+    if isinstance(hint, typing.TypeAliasType):
         return _unwrapped(_value_of_alias(hint))
     if _is_class(get_origin(hint), Flow):  # a handle returns the last result of a flow
         return _unwrapped(get_args(hint)[0])
@@ -245,7 +236,7 @@ def load(data: object, hint: Hint) -> object:
     kind, arguments = _kind_of(hint), get_args(hint)
     if data is None and not _is_class(kind, Enum):  # `due: date = None` is common
         return None
-    if kind in (Union, types.UnionType):
+    if kind is Union:
         return _load_union(data, arguments)
     if kind is Literal:
         return _load_literal(data, arguments)
@@ -349,7 +340,7 @@ def difference(sent: Any, received: Any) -> str | None:
     if issubclass(kind, set | frozenset):
         return difference(sorted(sent, key=_as_text), sorted(received, key=_as_text))
     if issubclass(kind, list | tuple) and len(sent) == len(received):
-        return next(filter(None, map(difference, sent, received)), None)
+        return next(filter(None, map(difference, sent, received, strict=True)), None)
     # A time in a repeated hour equals none in another zone, not even the same instant with a fixed offset.
     is_equal = dump(sent) == dump(received) if issubclass(kind, datetime) else sent == received
     return None if is_equal else f"{kind.__name__} would arrive with another value"

@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from ssl import SSLContext
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from . import _admin
 from ._client import Client
@@ -28,15 +28,12 @@ from ._types import ID, Key, Outgoing, Page, Priority, Published, Status
 from ._waiter import JobName, OnProgress, Wait
 from ._worker import NewWorker, Options, Worker
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _on_thread(
+def _on_thread[**P, T](
     method: Callable[Concatenate[Client, P], T], *, waits: bool = False
-) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
+) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
     @functools.wraps(method)
-    async def call(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def call(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await self._call(lambda: method(self._client, *args, **kwargs), waits=waits)
 
     return call
@@ -137,7 +134,7 @@ class AsyncClient:
 
     async def follow(
         self, topic: str, *, cursor: str | None = None, start: Position = "start", limit: int = 100
-    ) -> AsyncGenerator[Page, None]:
+    ) -> AsyncGenerator[Page]:
         """Yields pages of messages as they arrive, and outlasts outages."""
         pages = self._client.follow(topic, cursor=cursor, start=start, limit=limit)
         while True:
@@ -273,7 +270,7 @@ class AsyncClient:
             raise
         return call
 
-    async def _call(self, function: Callable[[], T], *, waits: bool = False) -> T:
+    async def _call[T](self, function: Callable[[], T], *, waits: bool = False) -> T:
         session = self._client._session()
         deadline = time.monotonic() + session.http.timeout
         done, wake = self._future()

@@ -9,12 +9,8 @@ import time
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from ssl import SSLContext, SSLEOFError, SSLZeroReturnError
-from typing import TypeVar
 
 import httptools
-
-A = TypeVar("A")
-T = TypeVar("T")
 
 TICK = 0.25  # seconds for which one read or write may block
 MAX_STALL = 2.0  # seconds of a stall that count as silence; the broker may have stalled too
@@ -134,7 +130,7 @@ class Connection:
         return response
 
 
-def _persist(operation: Callable[[A], T], argument: A, on_silence: Callable[[float], None]) -> T:
+def _persist[A, T](operation: Callable[[A], T], argument: A, on_silence: Callable[[float], None]) -> T:
     """Time counts only after a further try, so an answer that came while this process was blocked is used."""
     silence = TICK
     tried_at = time.monotonic()
@@ -193,7 +189,7 @@ class Scope:
         self._cancelled = False
         self._connection: Connection | None = None
 
-    def run(self, function: Callable[[], T]) -> T:
+    def run[T](self, function: Callable[[], T]) -> T:
         token = current_scope.set(self)
         try:
             return function()

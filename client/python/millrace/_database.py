@@ -17,7 +17,7 @@ def for_psycopg(sql: str, *args: object) -> tuple[str, tuple[object, ...]]:
     return PLACEHOLDER.sub("%s", sql), args
 
 
-def for_sqlalchemy(sql: str, *args: object) -> "tuple[TextClause, dict[str, object]]":
+def for_sqlalchemy(sql: str, *args: object) -> tuple[TextClause, dict[str, object]]:
     from sqlalchemy import text
 
     return text(PLACEHOLDER.sub(r":p\1", sql)), {f"p{number}": arg for number, arg in enumerate(args, 1)}

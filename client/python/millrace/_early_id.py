@@ -41,7 +41,7 @@ class EarlyID(NamedTuple):
     digest: str | None = None  # of the value, if the application chose the message ID, which other calls may have too
 
     @staticmethod
-    def of(queue: str, token: str, options: PublishOptions, value: bytes) -> "EarlyID":
+    def of(queue: str, token: str, options: PublishOptions, value: bytes) -> EarlyID:
         """`options` are those that the application gave, so they have an ID only if it chose one."""
         due_at = int(time.time() + max(0, seconds(options.get("delay") or 0)))
         if "id" in options:
@@ -49,7 +49,7 @@ class EarlyID(NamedTuple):
         return EarlyID(queue, token, due_at if "delay" in options else None)
 
     @staticmethod
-    def parse(text: str) -> "EarlyID | None":
+    def parse(text: str) -> EarlyID | None:
         if match := re.fullmatch(r"([\w.-]+):([0-9a-f]{32})", str(text), re.ASCII):
             return EarlyID(match[1], match[2], None)
         match = re.fullmatch(r"([\w.-]+):([\w.~%-]+):([1-8]\d{9})(?:\.([\w-]{6}))?", str(text), re.ASCII)

@@ -4,23 +4,14 @@ from collections import deque
 from collections.abc import Callable, Iterable, ValuesView
 from dataclasses import dataclass, field, fields, is_dataclass
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 from ._errors import Dead
 from ._types import Job, Outgoing
 
-T = TypeVar("T")
-
-if TYPE_CHECKING:
-    import typing_extensions  # Python has defaults of type variables only from 3.13
-
-    R = typing_extensions.TypeVar("R", covariant=True, default=Any)
-else:
-    R = TypeVar("R", covariant=True)
-
 
 @dataclass(slots=True, kw_only=True)
-class Step(Outgoing, Generic[R]):
+class Step[R = Any](Outgoing):
     """A job of a flow. It has the options of `publish` except `id`, and by default the topic and queue of its parent.
 
     `task.bind` returns one whose type has the result of the task.
@@ -32,7 +23,7 @@ class Step(Outgoing, Generic[R]):
     _prepare: Callable[[Job], None] | None = field(default=None, repr=False, compare=False)
 
 
-class Flow(Generic[R]):
+class Flow[R = Any]:
     """Jobs that are stored exactly once, with the ack of the job that returns them. R is the final result."""
 
     def __init__(self, steps: Iterable[Step[object]]) -> None:
@@ -42,14 +33,14 @@ class Flow(Generic[R]):
                 raise TypeError(f"a flow takes a Step or task.bind(...), not a {type(step).__name__}")
 
 
-class Then(Flow[R]):
+class Then[R = Any](Flow[R]):
     """Continues the job with `step`, which its handle follows. The steps in `also` start too, but are not awaited."""
 
     def __init__(self, step: Step[R], *, also: Iterable[Step[object]] = ()) -> None:
         super().__init__([*also, step])
 
 
-class Batch(Flow[R]):
+class Batch[R = Any](Flow[R]):
     """Runs the parts, and when all have ended in any way, the callback. That finds their statuses in `job.parts`."""
 
     def __init__(self, parts: Iterable[Step[object]], callback: Step[R]) -> None:
@@ -73,7 +64,7 @@ class Emit(Flow[None]):
         super().__init__(Step(**{option.name: getattr(e, option.name) for option in fields(Event)}) for e in events)
 
 
-Eventually: TypeAlias = "T | Flow[Eventually[T]]"
+type Eventually[T] = T | Flow[Eventually[T]]
 """What a function returns if its final result is a T, directly or at the end of a flow."""
 
 _SCALARS = {str, bytes, int, float, bool, type(None)}

@@ -6,13 +6,9 @@ import inspect
 import itertools
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from ._flows import Flow
 from ._types import Job, Outgoing
-
-T = TypeVar("T")
-M = TypeVar("M", bound=Outgoing)
 
 
 class Hook:
@@ -31,7 +27,7 @@ class Hook:
 
 
 @contextlib.contextmanager
-def _around(manager: contextlib.AbstractContextManager[object], value: T) -> Iterator[T]:
+def _around[T](manager: contextlib.AbstractContextManager[object], value: T) -> Iterator[T]:
     """A hook that forgets to raise an exception again must not turn a failure into a success."""
     failures = []
     try:
@@ -47,7 +43,9 @@ def _around(manager: contextlib.AbstractContextManager[object], value: T) -> Ite
         failures.clear()  # a reference cycle would keep the failed job's memory
 
 
-def publishing(hook: Hook | None, topic: str, messages: Sequence[M]) -> contextlib.AbstractContextManager[Sequence[M]]:
+def publishing[M: Outgoing](
+    hook: Hook | None, topic: str, messages: Sequence[M]
+) -> contextlib.AbstractContextManager[Sequence[M]]:
     """Yields the messages to send. The hook gets copies."""
     if hook is None:
         return contextlib.nullcontext(messages)

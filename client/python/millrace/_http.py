@@ -104,7 +104,7 @@ def parse(body: bytearray) -> Any:
 def refusal(response: Response) -> MillraceError:
     try:
         return from_problem(json.loads(response.body), response.status)
-    except (ValueError, KeyError, TypeError):  # from a proxy, which may have passed the request on
+    except ValueError, KeyError, TypeError:  # from a proxy, which may have passed the request on
         text = response.body[:200].decode(errors="replace")
         error = MillraceError("UNAVAILABLE", f"HTTP {response.status}: {text}", response.status)
         return unknown_outcome(error) if response.status >= 500 else error

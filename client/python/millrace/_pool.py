@@ -205,7 +205,7 @@ class Pool:
         try:
             child.jobs.send(self._setup)
             problem = child.receive()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             problem = f"it {child.await_exit()}"
             if not self._started:
                 problem += '; is work() called under if __name__ == "__main__"?'
@@ -260,7 +260,7 @@ class Pool:
                 run.job.progress(answer)
             fields, spent = answer
             outcome = Outcome(*fields)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             how = "was killed, because the job was cancelled" if child.cancel.closed else child.await_exit()
             log.warning("%s: its process %s", label(run.job), how)
             outcome, spent = Outcome("nack", reason=f"the job's process {how}"), True

@@ -60,11 +60,11 @@ class Call:
         self.on_done: Callback = lambda: None
 
     @staticmethod
-    def of_one(topic: str, message: Outgoing) -> "Call":
+    def of_one(topic: str, message: Outgoing) -> Call:
         return Call(topic, {0: Line(message)}, [NOT_TRIED])
 
     @staticmethod
-    def of_many(topic: str, messages: Sequence[Outgoing]) -> "Call":
+    def of_many(topic: str, messages: Sequence[Outgoing]) -> Call:
         lines = {}
         results: list[Result] = [NOT_TRIED] * len(messages)
         for i, message in enumerate(messages):

@@ -5,7 +5,7 @@ import os
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypedDict, TypeVar, Unpack
+from typing import Any, NamedTuple, TypedDict, Unpack
 
 from ._admin import ensure_topic
 from ._client import Client, encode_settings, is_revision, revision_in_force
@@ -17,7 +17,6 @@ from ._http import Request, parse, topic_path
 from ._threads import log
 from ._types import ID, Fields, Job, Key, Priority, Published, Status, to_plain_json
 
-T = TypeVar("T")
 Settings = Mapping[str, Duration | int | bool]
 
 QUEUE = "workers"  # the broker's queue on each topic of tasks
@@ -52,11 +51,11 @@ class TaskCall(NamedTuple):
     more: Fields  # other fields of the message
 
     @staticmethod
-    def decode(value: bytes) -> "TaskCall":
+    def decode(value: bytes) -> TaskCall:
         """No retry can repair a message, so a bad one raises Dead."""
         try:
             fields = {"args": [], "kwargs": {}, **json.loads(value)}
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             fields = {}
         match fields:
             case {"task": str(task), "args": list(args), "kwargs": dict(kwargs), **more}:
@@ -78,7 +77,7 @@ class TaskCall(NamedTuple):
         options = options | {"headers": {TYPE_HEADER: self.task, **(options.get("headers") or {})}}
         return Step(self.encode(), topic=topic, queue=QUEUE, _prepare=prepare, **options)
 
-    def find(self, registered: Mapping[str, T]) -> T:
+    def find[T](self, registered: Mapping[str, T]) -> T:
         """An unknown task fails like any other, so a worker with newer code can get the retry."""
         if self.task not in registered:
             raise LookupError(f"the task {self.task[:200]!r} is not registered in this process")
@@ -97,7 +96,7 @@ def with_defaults(settings: Settings, defaults: Settings) -> Settings:
     merged = {**defaults, **settings}
     try:
         crossed = seconds(merged["backoff_min"]) > seconds(merged["backoff_max"])
-    except (KeyError, TypeError, ValueError):  # the broker judges what cannot be compared here
+    except KeyError, TypeError, ValueError:  # the broker judges what cannot be compared here
         return merged
     if crossed and "backoff_max" not in settings:
         merged["backoff_max"] = merged["backoff_min"]

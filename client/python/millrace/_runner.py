@@ -195,7 +195,7 @@ class LocalRunner:
                 result.close()
                 return RELEASE
             return run.returned(await result if inspect.isawaitable(result) else result)
-        except (KeyboardInterrupt, GeneratorExit):
+        except KeyboardInterrupt, GeneratorExit:
             raise
         except BaseException as error:
             # asyncio.run ends by cancelling every task, which is no fault of the job.

@@ -93,7 +93,7 @@ class Stamp(NamedTuple):
     renewed_at: int
 
     @staticmethod
-    def of(schedule: Fields) -> "Stamp":
+    def of(schedule: Fields) -> Stamp:
         for header in schedule.get("headers", ()):
             if header.get("name") == HEADER and (match := re.fullmatch(r"(\w+):(\d{1,18})", header.get("value", ""))):
                 return Stamp(match[1], int(match[2]))

@@ -4,6 +4,7 @@ import functools
 import inspect
 import json
 import sys
+from annotationlib import Format
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -21,11 +22,7 @@ Place = int | str  # the position or name of an argument, or RESULT
 
 def signature_of(function: Callable[..., object], follow_wrapped: bool = False) -> inspect.Signature:
     """A decorator may supply arguments, and an annotation may name what only a type checker imports."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 def _is_encodable(value: object) -> bool:
@@ -162,7 +159,7 @@ def _restore(data: object, hint: Hint) -> object:
     """
     try:
         return load(data, hint)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         if is_beyond_json(hint):
             raise
         return data

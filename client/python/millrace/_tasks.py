@@ -10,7 +10,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
+from typing import Any, Unpack, overload
 
 from ._async import AsyncClient
 from ._calls import is_call_of, is_outcome_of, own_and_final_status, replaces_calls, same_job, task_name
@@ -41,10 +41,6 @@ from ._schedules import Schedule, Schedules
 from ._task_types import TaskTypes, signature_of
 from ._types import Job, Published, Status
 from ._waiter import OnProgress
-
-P = ParamSpec("P")
-R = TypeVar("R", covariant=True)
-T = TypeVar("T")
 
 NAME_TIMEOUT = 2  # seconds for which a wait may be put off to read the name of its function
 
@@ -88,10 +84,10 @@ class Tasks:
         self._functions: dict[str, TaskTypes] = {}  # by name and by alias
 
     @overload
-    def task(self, function: Callable[P, T], /) -> "Task[P, T]": ...
+    def task[**P, T](self, function: Callable[P, T], /) -> Task[P, T]: ...
 
     @overload
-    def task(
+    def task[**P, T](
         self,
         function: None = None,
         /,
@@ -100,7 +96,7 @@ class Tasks:
         aliases: Sequence[str] = (),
         queue: str = "default",
         **options: Unpack[PublishOptions],
-    ) -> Callable[[Callable[P, T]], "Task[P, T]"]: ...
+    ) -> Callable[[Callable[P, T]], Task[P, T]]: ...
 
     def task(
         self,
@@ -117,7 +113,7 @@ class Tasks:
         A worker also runs it for calls that have one of the `aliases`, such as its former names.
         """
 
-        def register(function: Callable[P, T]) -> Task[P, T]:
+        def register[**P, T](function: Callable[P, T]) -> Task[P, T]:
             check_handler(function)
             task = Task(self, function, name or _name_of(function), queue, options)
             names = task.name, *checked_aliases(aliases)
@@ -129,7 +125,7 @@ class Tasks:
 
         return register if function is None else register(function)
 
-    def handle(self, id: str) -> "TaskHandle[Any]":
+    def handle(self, id: str) -> TaskHandle[Any]:
         """Returns the handle with this `id`, in any process."""
         if early_id := EarlyID.parse(id):
             return _OutboxHandle(self._queues, early_id, None, self._functions)
@@ -165,7 +161,7 @@ async def _awaited_result(result: Awaitable[object], types: TaskTypes) -> object
     return task_result(await result, types.dump_result)
 
 
-class Task(Generic[P, R]):
+class Task[**P, R]:
     """A registered function. Calling it runs it here and now."""
 
     def __init__(self, app: Tasks, function: Callable[P, R], name: str, queue: str, options: PublishOptions) -> None:
@@ -186,7 +182,7 @@ class Task(Generic[P, R]):
 
     def using(
         self, *, queue: str | None = None, outbox: object = None, **options: Unpack[PublishOptions]
-    ) -> "Task[P, R]":
+    ) -> Task[P, R]:
         """Returns this task with other options.
 
         `outbox` is a connection or session of psycopg, asyncpg or SQLAlchemy. `enqueue` then adds the call to the
@@ -196,7 +192,7 @@ class Task(Generic[P, R]):
         task._outbox = self._outbox if outbox is None else outbox
         return task
 
-    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskHandle[R]:
         """Stores a call. Arguments that do not fit the function or its annotations raise TypeError."""
         call = self._checked_call(args, kwargs)
         if self._outbox is not None:
@@ -207,14 +203,14 @@ class Task(Generic[P, R]):
         published = queues.enqueue(self.queue, call, **self._options)
         return TaskHandle(queues, self.queue, published, self.name, self._app._functions)
 
-    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskHandle[R]:
         if self._outbox is None:
             return await asyncio.to_thread(self.enqueue, *args, **kwargs)
         row, handle = self._for_outbox(self._checked_call(args, kwargs))
         await aexecute(self._outbox, insert_sql(), *row)
         return handle
 
-    def _for_outbox(self, call: TaskCall) -> "tuple[Row, TaskHandle[R]]":
+    def _for_outbox(self, call: TaskCall) -> tuple[Row, TaskHandle[R]]:
         queues = self._app._queues
         own_id = self._options.get("id")
         token = new_id() if own_id in (None, "") else str(own_id)
@@ -223,10 +219,10 @@ class Task(Generic[P, R]):
         return row, _OutboxHandle(queues, early_id, self.name, self._app._functions)
 
     @overload
-    def bind(self: "Task[P, Coroutine[Any, Any, Eventually[T]]]", /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
+    def bind[T](self: Task[P, Coroutine[Any, Any, Eventually[T]]], /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
 
     @overload
-    def bind(self: "Task[P, Eventually[T]]", /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
+    def bind[T](self: Task[P, Eventually[T]], /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
 
     def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[Any]:
         """Returns a call for `Then` or `Batch`, and stores nothing. It checks the arguments as `enqueue` does."""
@@ -235,10 +231,10 @@ class Task(Generic[P, R]):
         return self._checked_call(args, kwargs).step(queues.topic(self.queue), self._options, prepare)
 
     @overload
-    def result_of(self: "Task[P, Coroutine[Any, Any, Eventually[T]]]", part: Status) -> T: ...
+    def result_of[T](self: Task[P, Coroutine[Any, Any, Eventually[T]]], part: Status) -> T: ...
 
     @overload
-    def result_of(self: "Task[P, Eventually[T]]", part: Status) -> T: ...
+    def result_of[T](self: Task[P, Eventually[T]], part: Status) -> T: ...
 
     def result_of(self, part: Status) -> object:
         """Returns the result of a part that called this task. Raises TaskFailed or ResultUnavailable.
@@ -265,7 +261,7 @@ class Task(Generic[P, R]):
 
 
 @dataclass(frozen=True)
-class TaskHandle(Generic[R]):
+class TaskHandle[R]:
     """One enqueued call."""
 
     _queues: Queues = field(repr=False)
@@ -342,16 +338,16 @@ class TaskHandle(Generic[R]):
         return self._queues.client.cancel(*self._job())
 
     @overload
-    def result(
-        self: "TaskHandle[Coroutine[Any, Any, Eventually[T]]]",
+    def result[T](
+        self: TaskHandle[Coroutine[Any, Any, Eventually[T]]],
         timeout: Duration | None = None,
         *,
         on_progress: OnProgress | None = None,
     ) -> T: ...
 
     @overload
-    def result(
-        self: "TaskHandle[Eventually[T]]", timeout: Duration | None = None, *, on_progress: OnProgress | None = None
+    def result[T](
+        self: TaskHandle[Eventually[T]], timeout: Duration | None = None, *, on_progress: OnProgress | None = None
     ) -> T: ...
 
     def result(self, timeout: Duration | None = None, *, on_progress: OnProgress | None = None) -> object:
@@ -368,16 +364,16 @@ class TaskHandle(Generic[R]):
         return await asyncio.to_thread(self.cancel)
 
     @overload
-    async def aresult(
-        self: "TaskHandle[Coroutine[Any, Any, Eventually[T]]]",
+    async def aresult[T](
+        self: TaskHandle[Coroutine[Any, Any, Eventually[T]]],
         timeout: Duration | None = None,
         *,
         on_progress: OnProgress | None = None,
     ) -> T: ...
 
     @overload
-    async def aresult(
-        self: "TaskHandle[Eventually[T]]", timeout: Duration | None = None, *, on_progress: OnProgress | None = None
+    async def aresult[T](
+        self: TaskHandle[Eventually[T]], timeout: Duration | None = None, *, on_progress: OnProgress | None = None
     ) -> T: ...
 
     async def aresult(self, timeout: Duration | None = None, *, on_progress: OnProgress | None = None) -> object:
@@ -388,7 +384,7 @@ class TaskHandle(Generic[R]):
         return await asyncio.to_thread(self._result_of, last, name)
 
 
-class _OutboxHandle(TaskHandle[R]):
+class _OutboxHandle[R](TaskHandle[R]):
     """A call that went into an outbox. It has no position until the relay has published it."""
 
     _early_id: EarlyID

@@ -224,7 +224,7 @@ class Job(Message):
     attempt: int
     cancelled: threading.Event = field(default_factory=_Event, repr=False, compare=False)
     queue: str = field(default="", kw_only=True)  # that delivered it
-    parts: Sequence["Status"] = field(default=(), repr=False, kw_only=True)  # in the callback of a batch
+    parts: Sequence[Status] = field(default=(), repr=False, kw_only=True)  # in the callback of a batch
     _progress: _Progress = field(default_factory=_Progress, repr=False, compare=False, kw_only=True)
 
     def progress(self, text: str) -> None:

@@ -6,7 +6,7 @@ A writer returns the arguments of the driver's `execute`. They add a message to 
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from ._database import for_psycopg, for_sqlalchemy
 from ._durations import Duration
@@ -19,10 +19,8 @@ if TYPE_CHECKING:
 
 __all__ = ["AsyncpgOutbox", "Outbox", "PsycopgOutbox", "SQLAlchemyOutbox"]
 
-S = TypeVar("S")
 
-
-class Outbox(ABC, Generic[S]):
+class Outbox[S](ABC):
     """What the writers share. `table` may include a schema. The `publish` of `hook` surrounds each call of `insert`."""
 
     def __init__(self, *, table: str = TABLE, hook: Hook | None = None) -> None:
@@ -79,5 +77,5 @@ class AsyncpgOutbox(Outbox[tuple[str, str, str]]):
 class SQLAlchemyOutbox(Outbox["tuple[TextClause, dict[str, object]]"]):
     """`session.execute(*outbox.insert(topic, value))`, with a session or a connection, blocking or asynchronous."""
 
-    def _statement(self, row: Row) -> "tuple[TextClause, dict[str, object]]":
+    def _statement(self, row: Row) -> tuple[TextClause, dict[str, object]]:
         return for_sqlalchemy(self._sql, *row)

@@ -52,7 +52,7 @@ def make_part(
 
 
 @contextlib.contextmanager
-def working(app: "Tasks | BaseTaskBackend", queue: str = "default", *more_queues: str) -> Iterator[None]:
+def working(app: Tasks | BaseTaskBackend, queue: str = "default", *more_queues: str) -> Iterator[None]:
     """Runs the tasks of each queue on a thread, so that they see the test's mocks. `app` may be a Django backend."""
     queues, handler = (app._queues, app._run) if isinstance(app, Tasks) else _django_worker(app.alias)
     names = queue, *more_queues

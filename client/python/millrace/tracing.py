@@ -92,7 +92,7 @@ def _span(operation: str, topic: str, kind: SpanKind, attributes: Fields, links:
     ) as span:
         try:
             yield
-        except (Snooze, Release):
+        except Snooze, Release:
             raise
         except BaseException as error:  # also the CancelledError of a job that has timed out
             span.set_attribute("error.type", error.code if isinstance(error, MillraceError) else type(error).__name__)

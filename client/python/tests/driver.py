@@ -11,13 +11,12 @@ from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Iterable, Sequence
 from concurrent.futures import Future, wait
 from dataclasses import asdict
-from typing import Any, TypeVar
+from typing import Any
 
 import millrace
 
 Fields = dict[str, Any]
 Results = Sequence[millrace.Published | BaseException]
-T = TypeVar("T")
 
 
 def line(m: millrace.Message) -> Fields:
@@ -60,7 +59,7 @@ def finish_set(ends: list[Fields]) -> list[object]:
     return [entry(end) for end in ends]
 
 
-async def gather(calls: Iterable[Awaitable[T]]) -> list[T | BaseException]:
+async def gather[T](calls: Iterable[Awaitable[T]]) -> list[T | BaseException]:
     return await asyncio.gather(*calls, return_exceptions=True)
 
 

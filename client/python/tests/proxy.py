@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 class Exchange(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
-    server: "Proxy"
+    server: Proxy
 
     def handle(self) -> None:
         self.server.connections.append(self)

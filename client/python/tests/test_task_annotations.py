@@ -1,7 +1,5 @@
 """Annotations and values of tasks that refer to themselves, resolve late, or are at the edge of their type."""
 
-from __future__ import annotations
-
 import enum
 import functools
 from datetime import date, timedelta

@@ -68,7 +68,7 @@ class RushOrder(Order):
 
 
 @dataclass
-class Page(Generic[T]):
+class Page(Generic[T]):  # noqa: UP046 (applications still have this form)
     items: list[T]
 
 
@@ -265,7 +265,6 @@ def test_a_model_keeps_which_optional_fields_are_set() -> None:
     assert '"name"' not in types_of(changes).call([changes([Change()])], {}).encode()
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
 def test_lazy_annotations_may_name_what_only_a_type_checker_imports() -> None:
     source = "type Shares = list[Fraction]\n@dataclass\nclass Lazy:\n day: date\n share: Fraction | None = None"
     names: dict[str, Any] = {"__name__": __name__, "dataclass": dataclass, "date": date}

@@ -110,7 +110,6 @@ def test_bad_calls_store_nothing(millrace_client: Client) -> None:
     assert "tasks.default" not in str(millrace_client.request("GET", "/v1/topics"))
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
 def test_annotations_are_not_evaluated() -> None:
     exec("@task(name='f')\ndef f(a: NotImported): ...\nf.enqueue(1)", {"task": Tasks().task})
 

@@ -28,7 +28,7 @@ class Unprintable(BaseException):
 class Clock:
     """Lets a test move time.monotonic forward."""
 
-    def __enter__(self) -> "Clock":
+    def __enter__(self) -> Clock:
         real, self._skipped = time.monotonic, 0.0
         self._patch = mock.patch("time.monotonic", lambda: real() + self._skipped)
         self._patch.start()

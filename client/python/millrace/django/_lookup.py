@@ -20,7 +20,7 @@ class ResultID(NamedTuple):
     token: str  # the message ID
 
     @staticmethod
-    def parse(text: str) -> "ResultID":
+    def parse(text: str) -> ResultID:
         match = re.fullmatch(r"([\w.-]+):(\d{1,4}):(?:(\d{1,18})|t([1-9]\d{0,17})):([ -~]{0,128})", str(text), re.ASCII)
         if not match:
             raise LookupError("it is not a result ID")

@@ -14,10 +14,8 @@ from typing import (
     Any,
     Concatenate,
     Literal,
-    ParamSpec,
     Protocol,
     TypedDict,
-    TypeVar,
     Unpack,
     cast,
     overload,
@@ -45,18 +43,13 @@ else:
         __class_getitem__ = classmethod(GenericAlias)
 
 
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
-R_co = TypeVar("R_co", covariant=True)
-
 schedules = collections.defaultdict[str, Schedules](Schedules)  # by the alias of the backend
 
 
-class _Calls(Protocol[P, R_co]):
+class _Calls[**P, R](Protocol):
     """A task that is covariant in its result, which Django's is not. Only then can a type checker unwrap that."""
 
-    def call(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    def call(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
 
 @runtime_checkable
@@ -98,7 +91,7 @@ class Declared(Options, total=False):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Task(_DjangoTask[P, R]):
+class Task[**P, R](_DjangoTask[P, R]):
     """Backends of other kinds, such as Django's immediate one, run it without these options."""
 
     key: Key | None = None
@@ -138,7 +131,9 @@ class Task(_DjangoTask[P, R]):
         schedules[self.backend].declare(self.queue_name, schedule, call, options_of(self))
 
     @overload
-    def bind(self: _Calls[P, Coroutine[Any, Any, Eventually[T]]], /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
+    def bind[T](
+        self: _Calls[P, Coroutine[Any, Any, Eventually[T]]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Step[T]: ...
 
     @overload
     def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[R]: ...
@@ -152,7 +147,7 @@ class Task(_DjangoTask[P, R]):
         return backend._step(self.queue_name, call, options_of(self))
 
     @overload
-    def result_of(self: _Calls[P, Coroutine[Any, Any, Eventually[T]]], part: Status) -> T: ...
+    def result_of[T](self: _Calls[P, Coroutine[Any, Any, Eventually[T]]], part: Status) -> T: ...
 
     @overload
     def result_of(self, part: Status) -> R: ...
@@ -215,17 +210,17 @@ def _refuse_step(alias: str, parent: Job) -> None:
 
 
 @overload
-def task(function: Callable[P, Eventually[R]], /) -> Task[P, R]: ...
+def task[**P, R](function: Callable[P, Eventually[R]], /) -> Task[P, R]: ...
 
 
 @overload
-def task(
+def task[**P, R](
     *, takes_context: Literal[True], **options: Unpack[Declared]
 ) -> Callable[[Callable[Concatenate[TaskContext[Any, Any], P], Eventually[R]]], Task[P, R]]: ...
 
 
 @overload
-def task(
+def task[**P, R](
     *, takes_context: Literal[False] = False, **options: Unpack[Declared]
 ) -> Callable[[Callable[P, Eventually[R]]], Task[P, R]]: ...
 

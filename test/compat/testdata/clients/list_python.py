@@ -3,7 +3,6 @@
 import dataclasses
 import inspect
 import re
-import types
 import typing
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -16,7 +15,7 @@ SPECIAL_METHODS = {"__init__", "__enter__", "__exit__", "__aenter__", "__aexit__
 def alternatives(hint: object) -> Iterator[str]:
     """Splits a type, so that a union may grow at any depth. Names lack their modules, which are private."""
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
-    if origin in (typing.Union, types.UnionType, typing.Literal):
+    if origin in (typing.Union, typing.Literal):
         for argument in arguments:
             yield from alternatives(argument)
     elif isinstance(hint, list):  # the parameters of a Callable
