@@ -27,7 +27,7 @@ type Hint = Any  # an evaluated annotation
 _JSON_SCALARS = (str, int, float, bool, type(None))
 _LISTS = (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
 _SETS = {set: set, frozenset: frozenset, abc.Set: set, abc.MutableSet: set}
-_DICTS = (dict, abc.Mapping, abc.MutableMapping)
+_DICTS = (dict, frozendict, abc.Mapping, abc.MutableMapping)
 
 
 def _expect[T](data: object, kind: type[T]) -> T:
@@ -116,7 +116,7 @@ def dump(value: Any) -> object:
     if issubclass(kind, set | frozenset):
         # Sorted, because a repeated call must have the same message in every process.
         return sorted(map(dump, value), key=to_plain_json)
-    if issubclass(kind, dict):
+    if issubclass(kind, dict | frozendict):
         return {dump(key): dump(item) for key, item in value.items()}
     if _is_model(kind):
         return value.model_dump(mode="json", by_alias=True, round_trip=True, exclude=_unset_fields(value))
@@ -139,18 +139,19 @@ def _unset_fields(value: Any) -> dict[Any, Any]:
         members = value
         optional = (name for name, field in type(value).model_fields.items() if field.default is None)
         unset = {name: True for name in optional if name not in value.model_fields_set and getattr(value, name) is None}
-    elif isinstance(value, dict):
+    elif isinstance(value, dict | frozendict):
         members = (item for item in value.items() if item[0] != "__all__")  # in `exclude`, this key means every key
     elif isinstance(value, list | tuple):
         members = enumerate(value)
     return {place: nested for place, member in members if (nested := _unset_fields(member))} | unset
 
 
-def evaluate(annotation: object, names: dict[str, Any]) -> Hint:
+def evaluate(annotation: object, owner: object, names: dict[str, Any]) -> Hint:
     """Evaluates the strings in an annotation. It is Any if they name what only a type checker imports."""
     holder = types.SimpleNamespace(__annotations__={"hint": annotation})
+    parameters = {parameter.__name__: parameter for parameter in getattr(owner, "__type_params__", ())}
     try:
-        return typing.get_type_hints(holder, names, {})["hint"]
+        return typing.get_type_hints(holder, names, parameters)["hint"]
     except Exception:  # an annotation can be any expression
         return Any
 
@@ -163,8 +164,10 @@ def _member_hints(kind: type) -> Mapping[str, Hint]:
     # One annotation that cannot be evaluated must not take the others with it.
     hints: dict[str, Hint] = {}
     for base in reversed(kind.__mro__):
-        names = {**getattr(sys.modules.get(base.__module__), "__dict__", {}), **vars(base)}
-        hints |= {name: evaluate(text, names) for name, text in get_annotations(base, format=Format.FORWARDREF).items()}
+        # The module comes last, because the default of `date: date` is not its type.
+        names = {**vars(base), **getattr(sys.modules.get(base.__module__), "__dict__", {})}
+        annotations = get_annotations(base, format=Format.FORWARDREF)
+        hints |= {name: evaluate(annotation, base, names) for name, annotation in annotations.items()}
     return hints
 
 
@@ -174,7 +177,7 @@ def _unwrapped(hint: Hint) -> Hint:
         return _unwrapped(get_args(hint)[0])
     if isinstance(hint, typing.NewType):
         return _unwrapped(hint.__supertype__)
-    if isinstance(hint, typing.TypeAliasType):
+    if isinstance(_kind_of(hint), typing.TypeAliasType):
         return _unwrapped(_value_of_alias(hint))
     if _is_class(get_origin(hint), Flow):  # a handle returns the last result of a flow
         return _unwrapped(get_args(hint)[0])
@@ -184,7 +187,7 @@ def _unwrapped(hint: Hint) -> Hint:
 def _value_of_alias(alias: Hint) -> Hint:
     """Is like `evaluate`. Python evaluates an alias at its first use."""
     try:
-        return alias.__value__
+        return _substituted(_kind_of(alias).__value__, _variables_of(alias))
     except Exception:
         return Any
 
@@ -222,7 +225,7 @@ def _is_foreign(hint: Hint) -> bool:
     kind = _kind_of(hint)
     if kind is Literal:
         return any(isinstance(choice, Enum) for choice in get_args(hint))
-    if isinstance(kind, type) and (kind in _PARSERS or kind in _SETS or issubclass(kind, Enum)):
+    if isinstance(kind, type) and (kind in _PARSERS or kind in _SETS or kind is frozendict or issubclass(kind, Enum)):
         return True
     return _is_model(kind) or _is_named_tuple(kind) or dataclasses.is_dataclass(kind)
 
@@ -262,7 +265,8 @@ def load(data: object, hint: Hint) -> object:
 def _load_collection(data: object, kind: type, arguments: tuple[Hint, ...]) -> object:
     first, second = (*arguments, Any, Any)[:2]
     if kind in _DICTS:
-        return {_load_key(key, first): load(item, second) for key, item in _expect(data, dict).items()}
+        items = {_load_key(key, first): load(item, second) for key, item in _expect(data, dict).items()}
+        return frozendict(items) if kind is frozendict else items
     if kind is tuple and arguments and second is not Ellipsis:
         return tuple(load(item, hint) for item, hint in zip(_expect(data, list), arguments, strict=True))
     if kind is tuple or kind in _SETS or kind in _LISTS:
@@ -281,10 +285,12 @@ def _load_key(text: str, hint: Hint) -> object:
 
 
 def _load_members(data: Mapping[str, object], hint: Hint) -> dict[str, object]:
-    kind = _kind_of(hint)
-    hints = _member_hints(kind)
-    variables = dict(zip(getattr(kind, "__parameters__", ()), get_args(hint), strict=False))
+    hints, variables = _member_hints(_kind_of(hint)), _variables_of(hint)
     return {name: load(item, _substituted(hints.get(name, Any), variables)) for name, item in data.items()}
+
+
+def _variables_of(hint: Hint) -> Mapping[Hint, Hint]:
+    return dict(zip(getattr(_kind_of(hint), "__parameters__", ()), get_args(hint), strict=False))
 
 
 def _substituted(hint: Hint, variables: Mapping[Hint, Hint]) -> Hint:
@@ -335,7 +341,7 @@ def difference(sent: Any, received: Any) -> str | None:
         return difference(dict(sent), dict(received))
     if dataclasses.is_dataclass(kind) and not issubclass(kind, Enum):
         return difference(_fields_of(sent), _fields_of(received))
-    if issubclass(kind, dict):
+    if issubclass(kind, dict | frozendict):
         return difference([*sent.items()], [*received.items()])
     if issubclass(kind, set | frozenset):
         return difference(sorted(sent, key=_as_text), sorted(received, key=_as_text))

@@ -102,7 +102,7 @@ def _maps_to_steps(value: object) -> bool:
 def _members(value: Any) -> Iterable[object]:
     """Other iterables are left alone, because reading one may run a query or never end."""
     kind = type(value)
-    if issubclass(kind, dict):
+    if issubclass(kind, (dict, frozendict)):
         return [*value, *value.values()]
     if issubclass(kind, (list, tuple, set, frozenset, deque, ValuesView)):
         return list(value)

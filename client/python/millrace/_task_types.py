@@ -53,7 +53,7 @@ class TaskTypes:
             return self._hints[name]
         signature = self._signature
         annotation = signature.return_annotation if name == RESULT else signature.parameters[name].annotation
-        hint = evaluate(annotation, _globals_of(self.function))
+        hint = evaluate(annotation, self.function, _globals_of(self.function))
         if hint is Any:  # a later call may find the names
             return Any
         is_restored = is_beyond_json(hint) or (self._strict and has_tuples_or_keys(hint))

@@ -45,7 +45,7 @@ to_plain_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators
 def _with_text_keys(value: object) -> object:
     if isinstance(value, list | tuple):
         return [_with_text_keys(item) for item in value]
-    if not isinstance(value, dict):
+    if not isinstance(value, dict | frozendict):
         return value
     keys = [_as_text(key) if isinstance(key, date | time | UUID | Decimal) else key for key in value]
     if len(set(keys)) < len(keys):

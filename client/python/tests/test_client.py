@@ -126,7 +126,7 @@ class Blocking(unittest.TestCase):
         self.client.publish(self.topic, value, key=id, id=id)
         (m,) = self.client.read(self.topic).messages
         self.assertEqual((m.key, m.json()), (str(id), [str(id), "1.10", "2030-01-02", "2030-01-02T00:00:00+00:00"]))
-        self.client.publish(self.topic, "b", id=42)
+        self.client.publish(self.topic, frozendict({id: 1}), id=42)
         self.assertEqual([self.client.status(self.topic, "q", name).offset for name in (id, 42)], [0, 1])
 
     def test_durations(self) -> None:

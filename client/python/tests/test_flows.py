@@ -347,7 +347,7 @@ def test_a_step_is_not_taken_for_a_result(millrace_client: Client) -> None:
     cyclic: list[object] = [step]
     cyclic.append(cyclic)
     results = [step, [step], {"a": (object(), {Then(step)})}, millrace.Outgoing(step), cyclic, map(Step, "ab")]
-    results.append({"a": map(square.bind, [1])})
+    results += {"a": map(square.bind, [1])}, frozendict(a=step)
     with serving(millrace_client, lambda job: results[job.json()], max_attempts=1):
         for i in range(len(results)):
             status = outcome(millrace_client, i)

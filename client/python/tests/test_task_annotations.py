@@ -2,14 +2,18 @@
 
 import enum
 import functools
+from dataclasses import dataclass
 from datetime import date, timedelta
-from typing import TypedDict
+from typing import TYPE_CHECKING, TypedDict
 from uuid import UUID
 
 import pytest
 
 from millrace._queues import TaskCall
 from millrace._task_types import TaskTypes
+
+if TYPE_CHECKING:
+    from fractions import Fraction
 
 ID = UUID(int=7)
 DAY = date(2027, 1, 5)
@@ -23,6 +27,13 @@ class Comment(TypedDict):
 class Answer(enum.Enum):
     YES = True
     UNKNOWN = None
+
+
+@dataclass
+class Box[T]:
+    item: "T"  # noqa: UP037
+    date: "date | None" = None  # noqa: UP037
+    share: Fraction | None = None
 
 
 def delivered(types: TaskTypes, value: object) -> object:
@@ -73,3 +84,20 @@ def test_a_number_beyond_the_range_of_its_type_names_the_argument() -> None:
 
     with pytest.raises(TypeError, match="argument 1 of f does not fit its annotation"):
         TaskTypes("f", function).arguments(TaskCall("f", [1e30], {}, {}))
+
+
+def test_a_lazy_annotation_that_raises_does_not_affect_the_others() -> None:
+    @dataclass
+    class Report:
+        day: date
+        days: filter[date] | None = None  # the class is generic only for type checkers
+
+    def function(report: Report, days: filter[date] | None = None) -> None: ...
+
+    assert delivered(TaskTypes("f", function), Report(DAY)) == Report(DAY)
+
+
+def test_a_string_may_name_a_type_parameter() -> None:
+    def function[T](value: "tuple[Box[UUID], T]") -> None: ...  # noqa: UP037
+
+    assert delivered(TaskTypes("f", function), (Box(ID, DAY), 1)) == (Box(ID, DAY), 1)

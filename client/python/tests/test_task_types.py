@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from fractions import Fraction
 
 T = TypeVar("T")
+type Tree[Leaf] = Leaf | list[Tree[Leaf]]
+type ByKey[V, K] = dict[K, V]
 UserID = NewType("UserID", UUID)
 ID = UUID(int=7)
 NOON = datetime(2027, 1, 5, 12, tzinfo=UTC)
@@ -155,6 +157,10 @@ def delivered(types: TaskTypes, *args: object, **kwargs: object) -> tuple[list[o
         (dict[int, Level], {1: Level.HIGH}, {"1": "high"}),
         (Mapping[Size, UUID], {Size.LARGE: ID}, {"3": str(ID)}),
         (dict[UUID, int], {ID: 1}, {str(ID): 1}),
+        (frozendict[UUID, Level], frozendict({ID: Level.HIGH}), {str(ID): "high"}),
+        (frozendict[str, int], frozendict(a=1), {"a": 1}),
+        (Tree[UUID], [ID, [ID]], [str(ID), [str(ID)]]),
+        (ByKey[UUID, int], {1: ID}, {"1": str(ID)}),
         (Card | Cash, Cash("cash"), {"kind": "cash"}),
         (Page[Line], Page([Line(Decimal(2))]), {"items": [{"price": "2", "size": 3}]}),
         (PartlyImported, PartlyImported(NOON.date()), {"day": "2027-01-05", "share": None}),
