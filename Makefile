@@ -487,7 +487,7 @@ $(SITE_TOOLS)/.installed: site/requirements.txt site/package-lock.json
 	touch $@
 
 .PHONY: site
-site: $(SITE_TOOLS)/.installed ## Build the manual as a static site into bin/site, and check its links (needs Python 3.11 and Node.js 18)
+site: $(SITE_TOOLS)/.installed ## Build the manual as a static site into bin/site, and check its links (needs Python and Node.js)
 	$(SITE_PYTHON) -m unittest discover -q -s site -p '*_test.py'
 	rm -rf bin/site bin/site-source
 	$(SITE_TOOLS)/node_modules/.bin/typedoc --options site/typedoc.json

@@ -44,7 +44,7 @@ READERS = {
 }
 
 Files = dict[Path, Path]  # from the path in the repository to the path in the site
-Navigation = list["str | dict[str, Navigation]"]
+type Navigation = list[str | dict[str, Navigation]]
 
 
 def site_files() -> Files:
