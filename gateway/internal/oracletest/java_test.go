@@ -52,7 +52,9 @@ func (j jdk) compile(t *testing.T, pattern string) jdk {
 // command has flags that trade peak speed for a quick start.
 func (j jdk) command(class string, args ...string) *exec.Cmd {
 	flags := []string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xms256m", "-Xmx1g", "-XX:MetaspaceSize=128m",
-		"-XX:-PrintWarnings", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote", "-cp", j.classPath, class}
+		"-XX:-PrintWarnings", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote",
+		"--enable-native-access=ALL-UNNAMED", // for the compression libraries
+		"-cp", j.classPath, class}
 	return exec.Command(j.java, append(flags, args...)...)
 }
 
