@@ -4,7 +4,7 @@ import dataclasses
 import inspect
 import re
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator
 from pathlib import Path
 
 import millrace
@@ -22,6 +22,8 @@ def alternatives(hint: object) -> Iterator[str]:
         for argument in hint:
             yield from alternatives(argument)
     elif origin:
+        if origin is AsyncGenerator and len(arguments) == 1:
+            arguments += (None,)  # the default
         for i, argument in enumerate(arguments):
             yield from (f"{origin.__name__}[{i}: {name}]" for name in alternatives(argument))
     else:
