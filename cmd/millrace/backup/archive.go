@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // writer writes an archive: head, files, contents.
@@ -22,7 +23,7 @@ type writer struct {
 	// immutable
 	tar   *tar.Writer
 	when  time.Time
-	pace  *cli.Pace
+	pace  *concurrent.Pace
 	moved func(n int64) // called after each write
 
 	// of the file being written
@@ -39,7 +40,7 @@ type writer struct {
 // copyBytes is how much of a file is handled at a time.
 const copyBytes = 256 << 10
 
-func newWriter(w io.Writer, when time.Time, p *cli.Pace, moved func(int64)) *writer {
+func newWriter(w io.Writer, when time.Time, p *concurrent.Pace, moved func(int64)) *writer {
 	return &writer{tar: tar.NewWriter(w), when: when, pace: p, moved: moved, sum: sha256.New()}
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/internal/safetext"
@@ -287,7 +288,7 @@ func writeArchive(ctx context.Context, c *cli.Call, file string, m *cutSnapshot,
 	defer p.Finish()
 	err := write(c, file, func(w io.Writer) error {
 		w = spreadIfShared(w, o.dataDir)
-		cp := copier{snapshot: m.snapshot, allow: o.allow, report: report, w: newWriter(w, m.head.Created, cli.NewPace(float64(o.rate), c.Now), p.Add)}
+		cp := copier{snapshot: m.snapshot, allow: o.allow, report: report, w: newWriter(w, m.head.Created, concurrent.NewPace(float64(o.rate), c.Now), p.Add)}
 		return cp.copy(ctx, m.head)
 	})
 	report.Notes = append(report.Notes, m.head.Gaps(report.Partitions)...)

@@ -174,7 +174,7 @@ func (f *follower) copy(ctx context.Context) (err error) {
 	if err := f.prepare(ctx, m, asked); err != nil {
 		return err
 	}
-	began, limit := time.Now(), cli.NewPace(float64(f.o.rate), time.Now)
+	began, limit := time.Now(), concurrent.NewPace(float64(f.o.rate), time.Now)
 	count := func(bytes int) error {
 		f.metrics.bytes.Add(int64(bytes))
 		return limit.Wait(ctx, int64(bytes))

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -104,7 +105,7 @@ func (a *pointArchive) write(to io.Writer) error {
 	if err != nil {
 		return err
 	}
-	w := newWriter(to, a.view.Head.Created, cli.NewPace(0, a.c.Now), func(int64) {})
+	w := newWriter(to, a.view.Head.Created, concurrent.NewPace(0, a.c.Now), func(int64) {})
 	cp := copier{snapshot: s, report: &a.report, w: w, omitFrames: a.staged}
 	return errors.Join(cp.copy(a.ctx, a.view.Head), s.release())
 }

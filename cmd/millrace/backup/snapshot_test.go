@@ -16,7 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -121,7 +121,7 @@ func backUp(t *testing.T, tree vfs.FS, now func() time.Time, allow bool) ([]byte
 		return nil, report, err
 	}
 	var out bytes.Buffer
-	c := copier{snapshot: s, allow: allow, report: report, w: newWriter(&out, time.Unix(0, 0), cli.NewPace(0, now), func(int64) {})}
+	c := copier{snapshot: s, allow: allow, report: report, w: newWriter(&out, time.Unix(0, 0), concurrent.NewPace(0, now), func(int64) {})}
 	err := c.copy(t.Context(), backupfile.Head{Format: 1})
 	return out.Bytes(), report, err
 }
@@ -244,7 +244,7 @@ func TestBackupEndsAtTheCut(t *testing.T) {
 	require.NoError(t, s.take(t.Context()))
 	l.append(2) // into the segment that the backup has open
 	var out bytes.Buffer
-	c := copier{snapshot: s, report: &Report{}, w: newWriter(&out, time.Unix(0, 0), cli.NewPace(0, time.Now), func(int64) {})}
+	c := copier{snapshot: s, report: &Report{}, w: newWriter(&out, time.Unix(0, 0), concurrent.NewPace(0, time.Now), func(int64) {})}
 	require.NoError(t, c.copy(t.Context(), backupfile.Head{Format: 1}))
 	require.EqualValues(t, 5, c.report.Partitions[0].End)
 	require.NoError(t, s.release())

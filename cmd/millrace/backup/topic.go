@@ -66,7 +66,7 @@ var RestoreTopic = cli.Command{
 			if err != nil {
 				return from.finish(err)
 			}
-			r := topicRestore{c: c, cl: cl, name: name, from: from, size: from.size, pace: cli.NewPace(float64(rate), c.Now), allowExpiry: allowExpiry}
+			r := topicRestore{c: c, cl: cl, name: name, from: from, size: from.size, pace: concurrent.NewPace(float64(rate), c.Now), allowExpiry: allowExpiry}
 			result, err := r.run(ctx, &clusterinfo.RestoreBegin{Source: c.Args[0], Settings: settings.List})
 			if err = errors.Join(from.finish(err), cl.Close()); err != nil {
 				return err
@@ -102,7 +102,7 @@ type topicRestore struct {
 	name string
 	from io.Reader
 	size int64 // of the archive; 0 = unknown
-	pace *cli.Pace
+	pace *concurrent.Pace
 
 	allowExpiry bool
 

@@ -24,6 +24,7 @@ import (
 	core "github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -111,7 +112,7 @@ func (s *site) restored(archive []byte, topic string, flags ...string) string {
 
 // prepared takes a restore of orders to where only its commit is left, and abandons it as a killed command does.
 func (s *site) prepared(cl *client.Client, archive []byte, name string) (commit func(*client.Client) error) {
-	r := topicRestore{c: &cli.Call{World: cli.World{Now: time.Now}, Quiet: true}, cl: cl, name: name, from: bytes.NewReader(archive), pace: cli.NewPace(0, time.Now)}
+	r := topicRestore{c: &cli.Call{World: cli.World{Now: time.Now}, Quiet: true}, cl: cl, name: name, from: bytes.NewReader(archive), pace: concurrent.NewPace(0, time.Now)}
 	require.NoError(s, cl.Ask(s.Context(), protocol.OpRestoreBegin, name, &clusterinfo.RestoreBegin{Source: "orders"}, &r.id))
 	require.NoError(s, r.upload(s.Context()))
 	require.NoError(s, r.await(s.Context()))

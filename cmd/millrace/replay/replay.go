@@ -88,7 +88,7 @@ type replay struct {
 	cl   *client.Client
 	link *verb.Link
 	o    *options
-	pace *cli.Pace
+	pace *concurrent.Pace
 	to   uint32           // partitions of the destination topic
 	hash protocol.KeyHash // of the destination topic
 	stop context.CancelFunc
@@ -114,7 +114,7 @@ type replay struct {
 // still the same topic. If the replay is incomplete, the error says how to continue. If it is complete but
 // has skipped damage, the exit code reports that.
 func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *options) error {
-	r := &replay{c: c, cl: cl, link: l, o: o, pace: cli.NewPace(cmp.Or(o.records, o.bytes), c.Now),
+	r := &replay{c: c, cl: cl, link: l, o: o, pace: concurrent.NewPace(cmp.Or(o.records, o.bytes), c.Now),
 		facts: facts{Topic: o.topic, Into: o.into, Partitions: []*offsetRange{}, DryRun: o.dry}}
 	began := c.Now()
 	err := r.prepare(ctx)

@@ -1,10 +1,8 @@
-package cli
+package concurrent
 
 import (
 	"context"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 // Pace limits the average rate per second over a whole task, and catches up after delays.
@@ -35,5 +33,5 @@ func (p *Pace) Wait(ctx context.Context, n int64) error {
 	if left < time.Millisecond {
 		return ctx.Err()
 	}
-	return concurrent.Sleep(ctx, left)
+	return Sleep(ctx, left)
 }
