@@ -140,7 +140,7 @@ race: ## Run the tests in .ci/race.txt under the race detector (needs a C compil
 # Left out: state machines, codecs and source checks, which run on one goroutine.
 SERIAL := mq/millrace$$|/broker/(queue|group|config)$$|/(schedule|dedupe|trace)$$|/protocol(/annotate|/access|/scram)?$$|/test/(compat|docstest|housetest)$$|/internal/parse$$
 # Left to the single run in soak-race, because of their cost: simulations, offline tools, and tests that watch a cluster for many minutes.
-RACE_SLOW_PACKAGES := /(simtest|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/(replay|internal/repair)$$|/bench$$
+RACE_SLOW_PACKAGES := /(simtest|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/replay$$|/broker/repair$$|/bench$$
 RACE_SLOW_TESTS    := ^Test(IncidentsAreDiagnosed|ActivityIsTheSame|ActivityDiagnoses|OverviewDoesNotCount|OverviewAndActivityCost|SlowRestore|LargeTopicIsOnEvery)
 
 # With the race detector, the largest packages need five minutes of CPU time, and each gets half a core.

@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/consume"
 	"github.com/millrace-mq/millrace/cmd/millrace/definitions"
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
+	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/prepare"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/repair"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc"
 	"github.com/millrace-mq/millrace/cmd/millrace/operate"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
@@ -162,7 +162,7 @@ var commands = []cli.Command{
 	backup.ListPoints,
 	backup.VerifyStore,
 	verifyCommand,
-	repair.Command,
+	inspect.RepairCommand,
 	dumpCommand,
 	nc.Command,
 	nc.Frame,

@@ -19,8 +19,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/repair"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
@@ -482,7 +482,7 @@ func TestDumpAndVerifyReadWhatABrokerWrote(t *testing.T) {
 		for _, dir := range []string{b.Dir(), filepath.Dir(filepath.Dir(files[0])), filepath.Dir(files[0])} {
 			got := runLine(commands, nil, "verify", "-o", "json", dir)
 			require.Equal(t, cli.ExitOK, got.code, got.stderr)
-			var facts inspect.Report
+			var facts repair.Report
 			require.NoError(t, json.Unmarshal([]byte(got.stdout), &facts))
 			require.True(t, facts.OK)
 			require.Equal(t, int64(3), facts.Records)
@@ -522,7 +522,7 @@ func TestVerifyFindsEveryFlippedByte(t *testing.T) {
 			require.NoError(t, os.WriteFile(files[0], broken, 0o600))
 			got := runLine(commands, nil, "verify", "-o", "json", b.Dir())
 			require.Equal(t, cli.ExitDamage, got.code, "byte %d: %s %s", pos, got.stdout, got.stderr)
-			var facts inspect.Report
+			var facts repair.Report
 			require.NoError(t, json.Unmarshal([]byte(got.stdout), &facts))
 			require.False(t, facts.OK)
 			require.Equal(t, strings.TrimPrefix(files[0], b.Dir()+"/"), facts.Damage[0].File)

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"flag"
+	"io"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
@@ -32,7 +33,7 @@ var verifyCommand = cli.Command{
 			if err != nil {
 				return err
 			}
-			if err := c.Object(facts, facts.Print); err != nil || facts.OK {
+			if err := c.Object(facts, func(w io.Writer) { inspect.PrintReport(w, facts) }); err != nil || facts.OK {
 				return err
 			}
 			return cli.WithCode(cli.ExitDamage, nil)

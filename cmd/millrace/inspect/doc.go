@@ -1,3 +1,3 @@
-// Package inspect reads the files of a data directory without a broker: Dump
-// explains one file, Verify checks all of them. Neither changes what is stored.
+// Package inspect has the commands that work on a data directory without a broker. Dump explains one file. Verify and
+// Repair show the work of broker/repair.
 package inspect

@@ -2,13 +2,12 @@ package inspect
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path"
 	"path/filepath"
-	"strings"
 
+	"github.com/millrace-mq/millrace/broker/repair"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -46,7 +45,7 @@ func withJournal(c *cli.Call, f *os.File, size int64, dump func(r io.ReaderAt, s
 	if err != nil {
 		return err
 	}
-	dataDir, below, ok := enclosingDataDir(filepath.Dir(abs))
+	dataDir, below, ok := repair.EnclosingDataDir(filepath.Dir(abs))
 	if !ok {
 		return dump(f, size)
 	}
@@ -73,27 +72,4 @@ func withJournal(c *cli.Call, f *os.File, size int64, dump func(r io.ReaderAt, s
 	}
 	c.Notice("shown with its frames in the journal")
 	return dump(file, size)
-}
-
-// checkJournal adds any damage in the broker's journal, which holds copies of recent appends, to the report. It returns
-// a view of the logs that includes those appends, so that they are checked as a starting broker would find them. The
-// journal may be above the directory that is verified, so its files can be named with ../.
-func (f *Report) checkJournal(logs logTree) (logTree, error) {
-	contents, err := redo.Read(logs.root)
-	if err != nil {
-		return logs, err
-	}
-	up := ""
-	if logs.below != "." {
-		up = strings.Repeat("../", strings.Count(logs.below, "/")+1)
-	}
-	for _, d := range contents.Damage {
-		f.Damage = append(f.Damage, Damage{File: up + d.File, Pos: d.Pos, Kind: d.Why})
-	}
-	if n := len(contents.Segments()); n > 0 {
-		f.Notes = append(f.Notes, fmt.Sprintf("the journal holds %s of %s, checked as part of them; a start writes them there",
-			cli.HumanSize(contents.Bytes()), cli.Plural(n, "segment")))
-	}
-	logs.root = redo.Overlay{FS: logs.root, Contents: contents}
-	return logs, nil
 }

@@ -44,7 +44,7 @@ func TestRepairFlushesWhatItWrites(t *testing.T) {
 				return nil
 			}))
 			require.NotEmpty(t, p.steps)
-			require.NoError(t, p.apply(t.Context()))
+			require.NoError(t, p.Apply(t.Context()))
 			disktest.RequireDurable(t, disk, ".")
 		})
 	}

@@ -49,8 +49,8 @@ func TestProducerCannotCommitAcrossARepairOfItsCoordinator(t *testing.T) {
 				}
 				disk = f.disk(t)
 				plan := planOf(t, disk)
-				require.NotEmpty(t, plan.findings)
-				require.NoError(t, plan.apply(t.Context()))
+				require.NotEmpty(t, plan.Findings)
+				require.NoError(t, plan.Apply(t.Context()))
 				b.Restart(false)
 				b.Restart(false)
 				require.ErrorIs(t, tx.Commit(t.Context()), client.ErrProducerFenced)

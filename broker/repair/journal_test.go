@@ -15,7 +15,7 @@ import (
 
 // journaled is a killed broker's directory: three partitions of 40 messages, the last of them only in the journal.
 func journaled(t *testing.T) files {
-	disk, err := vfs.OS(system.DependOnFixture(t, "../../../../testdata/wal/journal"))
+	disk, err := vfs.OS(system.DependOnFixture(t, "../../testdata/wal/journal"))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, disk.Close()) }()
 	return snapshot(t, disk, ".")
@@ -24,7 +24,7 @@ func journaled(t *testing.T) files {
 // repairedPartitions starts a broker, which must find nothing wrong.
 func repairedPartitions(t *testing.T, disk vfs.FS) []*broker.Partition {
 	t.Helper()
-	require.Empty(t, planOf(t, disk).findings)
+	require.Empty(t, planOf(t, disk).Findings)
 	b := openBroker(t, disk, now)
 	require.Empty(t, b.Health().Findings)
 	topic, err := b.Topic("t")
@@ -34,13 +34,13 @@ func repairedPartitions(t *testing.T, disk vfs.FS) []*broker.Partition {
 
 func TestRepairKeepsWhatIsOnlyInTheJournal(t *testing.T) {
 	f := journaled(t)
-	require.Empty(t, planOf(t, f.disk(t)).findings)
+	require.Empty(t, planOf(t, f.disk(t)).Findings)
 	f.remove("1/MANIFEST*")
 	disk := f.disk(t)
 	p := planOf(t, disk)
-	require.NotEmpty(t, p.findings)
+	require.NotEmpty(t, p.Findings)
 	require.Equal(t, f, snapshot(t, disk, "."), "a plan changes nothing")
-	require.NoError(t, p.apply(t.Context()))
+	require.NoError(t, p.Apply(t.Context()))
 	for _, p := range repairedPartitions(t, disk) {
 		require.EqualValues(t, 40, p.Visible().Offset)
 	}
@@ -58,15 +58,15 @@ func TestRepairOfADamagedJournalNeverReusesAnOffset(t *testing.T) {
 		require.ErrorContains(t, err, "millrace repair", what)
 		one, err := newPlan(t.Context(), f.disk(t), []string{"t"}, now, func(int64) {})
 		require.NoError(t, err)
-		require.True(t, one.findings[0].Manual && len(one.steps) == 0, what)
+		require.True(t, one.Findings[0].Manual && len(one.steps) == 0, what)
 
 		for n, done := 1, false; !done; n += 3 {
 			disk := f.disk(t)
 			p := planOf(t, vfs.Fault(disk, vfs.FailFrom(n, syscall.EIO, vfs.OpSync)))
-			require.True(t, slices.ContainsFunc(p.findings, func(f finding) bool { return f.SkipTo > 40 }), what)
-			if done = p.apply(t.Context()) == nil; !done {
+			require.True(t, slices.ContainsFunc(p.Findings, func(f Finding) bool { return f.SkipTo > 40 }), what)
+			if done = p.Apply(t.Context()) == nil; !done {
 				disk = disk.Crash(rng)
-				require.NoError(t, planOf(t, disk).apply(t.Context()), "%s, step %d", what, n)
+				require.NoError(t, planOf(t, disk).Apply(t.Context()), "%s, step %d", what, n)
 			}
 			for _, p := range repairedPartitions(t, disk) {
 				require.Greater(t, p.Visible().Offset, uint64(40), "%s, step %d", what, n)

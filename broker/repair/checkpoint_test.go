@@ -3,7 +3,6 @@ package repair
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path"
 	"path/filepath"
@@ -17,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/nodefile"
@@ -73,8 +71,8 @@ func (c *checkpointed) replace(n int, body []byte) {
 	}
 }
 
-func (c *checkpointed) verify() inspect.Report {
-	report, err := inspect.Verify(c.t.Context(), &cli.Call{World: cli.World{Stdout: io.Discard, Stderr: io.Discard, Now: time.Now}}, c.root)
+func (c *checkpointed) verify() Report {
+	report, err := Verify(c.t.Context(), c.root, Watcher{Notice: c.t.Logf, Progress: func(int64) func(int64) { return func(int64) {} }})
 	require.NoError(c.t, err)
 	return report
 }

@@ -1,4 +1,4 @@
-package inspect
+package repair
 
 import (
 	"errors"
@@ -77,5 +77,5 @@ func (f *Report) checkPartitionExists(tree vfs.FS, dir string) error {
 
 // isLogFile reports whether a file makes its directory a partition.
 func isLogFile(e vfs.Entry) bool {
-	return !e.Dir && (e.Name == "MANIFEST" || e.Name == "MANIFEST.prev" || path.Ext(e.Name) == logSuffix)
+	return !e.Dir && (e.Name == "MANIFEST" || e.Name == "MANIFEST.prev" || path.Ext(e.Name) == walSuffix)
 }

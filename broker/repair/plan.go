@@ -1,5 +1,5 @@
-// Package repair is the command that makes a damaged data directory serve again. It first makes a plan, which
-// reads everything and changes nothing, and then applies it. docs/operations/repair.md describes it for operators.
+// Package repair verifies a stopped broker's data directory, and makes a damaged one serve again. A repair first makes a
+// plan, which reads everything and changes nothing, and then applies it. docs/operations/repair.md describes it for operators.
 package repair
 
 import (
@@ -24,8 +24,8 @@ import (
 
 const prevSuffix = ".prev"
 
-// finding is one thing that is wrong, and what is done about it.
-type finding struct {
+// Finding is one thing that is wrong, and what is done about it.
+type Finding struct {
 	Path      string `json:"path"` // below the data directory
 	Topic     string `json:"topic,omitempty"`
 	Partition *int   `json:"partition,omitempty"`
@@ -38,9 +38,9 @@ type finding struct {
 	Manual    bool   `json:"manual,omitempty"` // repair changes nothing here; Action is for the operator
 }
 
-// plan is what is wrong with a data directory and the steps that repair it. Each step leaves a state that
+// Plan is what is wrong with a data directory and the steps that repair it. Each step leaves a state that
 // another plan can continue from, wherever it is interrupted.
-type plan struct {
+type Plan struct {
 	disk     vfs.FS
 	now      time.Time
 	progress func(bytes int64)
@@ -49,13 +49,36 @@ type plan struct {
 
 	journalLost bool // a part of the journal cannot be read
 
-	findings []finding
+	Findings []Finding
 	steps    []func() error
 }
 
-// newPlan examines the topics named, or the whole data directory if there are none. The caller holds its lock.
-func newPlan(ctx context.Context, disk vfs.FS, only []string, now time.Time, progress func(bytes int64)) (*plan, error) {
-	p := &plan{disk: disk, now: now, progress: progress, findings: []finding{}}
+// NotFound is the error of naming a topic or a directory that has no data.
+type NotFound struct{ error }
+
+// Examine plans the repair of the topics named, or of the whole data directory if there are none. On a member of a
+// cluster the plan covers only checkpoints. The caller holds the directory's lock until it has applied the plan.
+//
+// Errors: NotFound; nodefile.ErrMember for a member whose checkpoints need no repair; those of the disk.
+func Examine(ctx context.Context, disk vfs.FS, only []string, now time.Time, progress func(bytes int64)) (*Plan, error) {
+	refusal := nodefile.RefuseMember(disk, "it has no checkpoint that cannot be restored, and any other repair would make its logs differ from the other replicas; "+
+		"start the node, and it rebuilds damaged replicas from them (docs/operations/cluster-failures.md)")
+	if refusal == nil {
+		return newPlan(ctx, disk, only, now, progress)
+	}
+	if !errors.Is(refusal, nodefile.ErrMember) {
+		return nil, refusal
+	}
+	p, err := newMemberPlan(disk, only)
+	if err == nil && len(p.Findings) == 0 {
+		return nil, refusal
+	}
+	return p, err
+}
+
+// newPlan is Examine for a standalone broker.
+func newPlan(ctx context.Context, disk vfs.FS, only []string, now time.Time, progress func(bytes int64)) (*Plan, error) {
+	p := &Plan{disk: disk, now: now, progress: progress, Findings: []Finding{}}
 	if err := p.readEnds(); err != nil {
 		return nil, err
 	}
@@ -64,7 +87,7 @@ func newPlan(ctx context.Context, disk vfs.FS, only []string, now time.Time, pro
 
 // examine plans the repair of the topics in only. If that is empty, it covers all topics and the files of the data
 // directory itself.
-func (p *plan) examine(ctx context.Context, only []string) error {
+func (p *Plan) examine(ctx context.Context, only []string) error {
 	if err := p.epochs(len(only) == 0); err != nil {
 		return err
 	}
@@ -76,35 +99,43 @@ func (p *plan) examine(ctx context.Context, only []string) error {
 	return p.topics(ctx, only)
 }
 
-// apply runs the steps in order and stops at the first failure.
-func (p *plan) apply(ctx context.Context) error {
+// Changes reports whether Apply has anything to do.
+func (p *Plan) Changes() bool { return len(p.steps) > 0 }
+
+// Apply runs the steps in order and stops at the first failure.
+func (p *Plan) Apply(ctx context.Context) error {
+	// This leaves a member as it is. Its repair only removes files, which every release accepts.
+	if err := nodefile.Raise(p.disk); err != nil {
+		return err
+	}
 	for _, step := range p.steps {
-		if err := ctx.Err(); err != nil {
-			return err
+		err := ctx.Err()
+		if err == nil {
+			err = step()
 		}
-		if err := step(); err != nil {
-			return err
+		if err != nil {
+			return fmt.Errorf("%w; the repair is not complete, run it again", err)
 		}
 	}
 	return nil
 }
 
-func (p *plan) add(f finding, step func() error) {
-	p.findings, p.steps = append(p.findings, f), append(p.steps, step)
+func (p *Plan) add(f Finding, step func() error) {
+	p.Findings, p.steps = append(p.Findings, f), append(p.steps, step)
 }
 
 // addManual records a problem that repair cannot examine or must not change, with advice for the operator.
-func (p *plan) addManual(f finding, why error) {
+func (p *Plan) addManual(f Finding, why error) {
 	f.Problem, f.Manual, f.Action = why.Error(), true, "make it a readable file or directory inside the data directory, then run repair again"
 	if errors.Is(why, storage.ErrNewer) {
 		f.Action = "run the version that wrote the data"
 	}
-	p.findings = append(p.findings, f)
+	p.Findings = append(p.Findings, f)
 }
 
 // readEnds reads the data directory's ENDS file, if it has one. That file records how far each log had reached, which
 // reveals a log that has lost its end.
-func (p *plan) readEnds() error {
+func (p *Plan) readEnds() error {
 	f, err := p.disk.Open(ends.Name)
 	if err != nil {
 		return ignoreMissing(err)
@@ -115,13 +146,13 @@ func (p *plan) readEnds() error {
 
 // node plans to quarantine a damaged NODE file, which holds the broker's ID. The broker then falls back on the previous
 // copy. If that is unusable too, both are quarantined, and the broker generates a new ID.
-func (p *plan) node() error {
+func (p *Plan) node() error {
 	const name = "NODE"
 	_, _, err := sealed.ReadEither(p.disk, name, "node", nodefile.Version)
 	if !damaged(err) {
 		return ignoreMissing(err)
 	}
-	f, files := finding{Path: name, Problem: reason(err), Action: "use the previous copy, which has the same node id"}, []string{name}
+	f, files := Finding{Path: name, Problem: reason(err), Action: "use the previous copy, which has the same node id"}, []string{name}
 	if _, _, err := sealed.Read(p.disk, name+prevSuffix, "node", nodefile.Version); err != nil {
 		f.Action, files = "the node id is lost; the broker generates a new one", []string{name + prevSuffix, name}
 	}
@@ -131,12 +162,12 @@ func (p *plan) node() error {
 
 // access plans to quarantine a damaged ACCESS file, which holds the users and rules. The previous copy goes too,
 // because a broker would fall back on it, and it may admit a user who was removed.
-func (p *plan) access() error {
+func (p *Plan) access() error {
 	_, _, err := sealed.ReadEither(p.disk, guard.File, guard.Kind, guard.NewestVersion)
 	if !damaged(err) {
 		return ignoreMissing(err)
 	}
-	p.add(finding{Path: guard.File, Problem: reason(err),
+	p.add(Finding{Path: guard.File, Problem: reason(err),
 		Action: "all users, tokens and rules are lost; with auth = on the broker starts again after: millrace user add NAME --role admin --new-password FILE --data-dir DIR"},
 		func() error { return setAside(p.disk, guard.File+prevSuffix, guard.File) })
 	return nil
@@ -144,12 +175,12 @@ func (p *plan) access() error {
 
 // rosters plans to quarantine a damaged ROSTERS file, which lists the members of Kafka groups that have a custom
 // assignor. The previous copy goes too, because it may name a member that was removed.
-func (p *plan) rosters() error {
+func (p *Plan) rosters() error {
 	_, _, err := sealed.ReadEither(p.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion)
 	if !damaged(err) {
 		return ignoreMissing(err)
 	}
-	p.add(finding{Path: meta.RostersFile, Problem: reason(err), Action: "move it to quarantine; the members of Kafka groups with a custom assignor join as new ones"},
+	p.add(Finding{Path: meta.RostersFile, Problem: reason(err), Action: "move it to quarantine; the members of Kafka groups with a custom assignor join as new ones"},
 		func() error { return setAside(p.disk, meta.RostersFile+prevSuffix, meta.RostersFile) })
 	return nil
 }
@@ -157,7 +188,7 @@ func (p *plan) rosters() error {
 // epochs reads the EPOCHS file, which records the owner epochs that deleted topics have used, and keeps that number for
 // topics whose settings must be rebuilt. If the file is damaged and fix is set, it plans to write it again with an
 // epoch above all that were used. fix is false when only some topics are repaired.
-func (p *plan) epochs(fix bool) error {
+func (p *Plan) epochs(fix bool) error {
 	e, why, err := catalog.OpenEpochs(p.disk)
 	if err != nil {
 		return err
@@ -166,7 +197,7 @@ func (p *plan) epochs(fix bool) error {
 	if why == nil || !fix {
 		return nil
 	}
-	p.add(finding{Path: catalog.EpochsFile, Problem: reason(why), Action: "write it again, with an owner epoch above all that were used"}, func() error {
+	p.add(Finding{Path: catalog.EpochsFile, Problem: reason(why), Action: "write it again, with an owner epoch above all that were used"}, func() error {
 		if err := copyAside(p.disk, catalog.EpochsFile, catalog.EpochsFile); err != nil {
 			return err
 		}

@@ -12,18 +12,18 @@ import (
 //
 // Damage in the journal may have cost any open log its end. It is therefore repaired only if whole is set, which means
 // that all topics are examined.
-func (p *plan) withJournal(whole bool, examine func() error) error {
+func (p *Plan) withJournal(whole bool, examine func() error) error {
 	disk := p.disk
 	contents, err := redo.Read(disk)
 	if err != nil {
 		return err
 	}
 	for _, d := range contents.Damage {
-		f := finding{Path: d.File, Problem: d.Why, Action: "write its intact records into the segments and keep a copy in quarantine"}
+		f := Finding{Path: d.File, Problem: d.Why, Action: "write its intact records into the segments and keep a copy in quarantine"}
 		if !whole {
 			f.Manual, f.Action = true, "run repair without --topic"
 		}
-		p.findings, p.journalLost = append(p.findings, f), true
+		p.Findings, p.journalLost = append(p.Findings, f), true
 	}
 	if p.journalLost && !whole {
 		return nil

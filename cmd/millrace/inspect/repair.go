@@ -1,4 +1,4 @@
-package repair
+package inspect
 
 import (
 	"context"
@@ -13,15 +13,15 @@ import (
 	"syscall"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/repair"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/platform"
-	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// Command is the command repair.
-var Command = cli.Command{
+// RepairCommand is the command repair.
+var RepairCommand = cli.Command{
 	Name:    "repair",
 	Offline: true,
 	Args:    "DATA_DIR",
@@ -60,7 +60,7 @@ millrace repair restored --topic orders --yes # accept the loss in one topic`,
 				return err
 			}
 			defer func() { err = errors.Join(err, disk.Close()) }()
-			return run(ctx, c, disk, only, consent)
+			return Repair(ctx, c, disk, only, consent)
 		}
 	},
 }
@@ -96,23 +96,17 @@ func checkDataDir(dir string) error {
 	return nil
 }
 
-// report is the command's result.
-type report struct {
-	OK       bool      `json:"ok"`
-	Repaired bool      `json:"repaired"`
-	Lost     uint64    `json:"lost"`
-	Findings []finding `json:"findings"`
+// repairReport is the result of the command repair.
+type repairReport struct {
+	OK       bool             `json:"ok"`
+	Repaired bool             `json:"repaired"`
+	Lost     uint64           `json:"lost"`
+	Findings []repair.Finding `json:"findings"`
 }
 
-// run locks the data directory, makes a plan, prints its findings, and applies it if the user agrees. On a member of a
+// Repair locks the data directory, makes a plan, prints its findings, and applies it if the user agrees. On a member of a
 // cluster the plan covers only checkpoints. It fails if something is left that only the operator can fix.
-func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *verb.Consent) (err error) {
-	// On a member of a cluster, this is the error to return if no checkpoint needs a repair.
-	memberErr := nodefile.RefuseMember(disk, "it has no checkpoint that cannot be restored, and any other repair would make its logs differ from the other replicas; "+
-		"start the node, and it rebuilds damaged replicas from them (docs/operations/cluster-failures.md)")
-	if memberErr != nil && !errors.Is(memberErr, nodefile.ErrMember) {
-		return memberErr
-	}
+func Repair(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *verb.Consent) (err error) {
 	lock, err := disk.Lock("LOCK", fmt.Sprintf("millrace repair, pid %d", os.Getpid()))
 	if errors.Is(err, vfs.ErrLocked) {
 		return fmt.Errorf("%s: a broker is using it, stop it first: %w", c.Args[0], err)
@@ -122,19 +116,14 @@ func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
 	progress := c.StartProgress("repair", "bytes", 0)
-	var p *plan
-	if memberErr == nil {
-		p, err = newPlan(ctx, disk, only, c.Now(), progress.Add)
-	} else if p, err = newMemberPlan(disk, only); err == nil && len(p.findings) == 0 {
-		err = memberErr
-	}
+	p, err := repair.Examine(ctx, disk, only, c.Now(), progress.Add)
 	progress.Finish()
 	if err != nil {
-		return err
+		return withExitCode(err)
 	}
 	// Count what will be lost, and show the findings.
-	r, manual, unknownEnds, lostStates := report{Findings: p.findings}, 0, 0, 0
-	for _, f := range p.findings {
+	r, manual, unknownEnds, lostStates := repairReport{Findings: p.Findings}, 0, 0, 0
+	for _, f := range p.Findings {
 		r.Lost += f.To - f.From
 		if f.Manual {
 			manual++
@@ -149,35 +138,31 @@ func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *
 	loss := describeLoss(r.Lost, unknownEnds, lostStates)
 	question := "Permanently lost after the repair: " + loss + "."
 	if c.Output == cli.OutputJSON || c.Output == cli.OutputCSV { // the user must see the list before the prompt
-		question = describe(p.findings) + question
-	} else if _, err := io.WriteString(c.Stdout, describe(p.findings)); err != nil {
+		question = describeFindings(p.Findings) + question
+	} else if _, err := io.WriteString(c.Stdout, describeFindings(p.Findings)); err != nil {
 		return err
 	}
 	// Ask, apply the plan, and report the result.
-	if len(p.steps) > 0 {
+	if p.Changes() {
 		if r.Repaired, err = consent.Ask(c, "yes", question); err != nil {
 			return err
 		}
 	}
 	if r.Repaired {
-		// This leaves a member as it is. Its repair only removes files, which every release accepts.
-		if err := nodefile.Raise(disk); err != nil {
+		if err := p.Apply(ctx); err != nil {
 			return err
 		}
-		if err := p.apply(ctx); err != nil {
-			return fmt.Errorf("%w; the repair is not complete, run it again", err)
-		}
 	}
-	r.OK = manual == 0 && (r.Repaired || len(p.steps) == 0)
+	r.OK = manual == 0 && (r.Repaired || !p.Changes())
 	err = c.Object(r, func(w io.Writer) {
 		switch {
 		case r.Repaired:
-			fmt.Fprintf(w, "repaired %s; lost: %s\n", cli.Plural(len(p.findings)-manual, "problem"), loss)
-			for _, topic := range p.topicsInDoubt() {
+			fmt.Fprintf(w, "repaired %s; lost: %s\n", cli.Plural(len(p.Findings)-manual, "problem"), loss)
+			for _, topic := range p.TopicsInDoubt() {
 				fmt.Fprintf(w, "transactions may be in doubt; start the broker, and run: millrace transactions ls --topic %s\n", cli.Printable(topic))
 			}
-		case len(p.steps) > 0:
-			fmt.Fprintf(w, "would repair %s; lost: %s\n", cli.Plural(len(p.findings)-manual, "problem"), loss)
+		case p.Changes():
+			fmt.Fprintf(w, "would repair %s; lost: %s\n", cli.Plural(len(p.Findings)-manual, "problem"), loss)
 		case manual == 0:
 			fmt.Fprintln(w, "nothing to repair")
 		}
@@ -206,9 +191,9 @@ func describeLoss(offsets uint64, unknown, stateless int) string {
 	return strings.Join(parts, " and ")
 }
 
-// describe formats the findings as text: for each, the problem, what is lost, and what repair or the operator does
+// describeFindings formats the findings as text: for each, the problem, what is lost, and what repair or the operator does
 // about it.
-func describe(findings []finding) string {
+func describeFindings(findings []repair.Finding) string {
 	var out []byte
 	losesRecords := false
 	for _, f := range findings {

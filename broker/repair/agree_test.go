@@ -57,7 +57,7 @@ func TestTraceOfAnOffsetInAGapNamesTheRangeOfTheLog(t *testing.T) {
 	f, _ := fixture(t)
 	delete(f, f.wal(1))
 	disk := f.disk(t)
-	require.NoError(t, planOf(t, disk).apply(t.Context()))
+	require.NoError(t, planOf(t, disk).Apply(t.Context()))
 	topic, err := openBroker(t, disk, now).Topic("t")
 	require.NoError(t, err)
 	for offset := uint64(4); offset < 7; offset++ {

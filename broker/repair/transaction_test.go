@@ -124,8 +124,8 @@ func TestRepairNeverGuessesAnOutcome(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			disk := transactionLog(t, tc.script).disk(t)
 			plan := planOf(t, disk)
-			require.NotEmpty(t, plan.findings)
-			require.NoError(t, plan.apply(t.Context()))
+			require.NotEmpty(t, plan.Findings)
+			require.NoError(t, plan.Apply(t.Context()))
 			require.NoError(t, openBroker(t, disk, now).Close()) // the next start reads a checkpoint
 
 			b := openBroker(t, disk, now)

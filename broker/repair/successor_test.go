@@ -25,8 +25,8 @@ func requireRepairedWithoutLoss(t *testing.T, f files) {
 	t.Helper()
 	disk := f.disk(t)
 	p := planOf(t, disk)
-	require.Equal(t, except(0, 0), left(p.findings))
-	require.NoError(t, p.apply(t.Context()))
+	require.Equal(t, except(0, 0), left(p.Findings))
+	require.NoError(t, p.Apply(t.Context()))
 	requireWorking(t, disk, except(0, 0))
 }
 
@@ -81,6 +81,6 @@ func TestRepairFindsAMergedSegmentThatReachesBeyondTheManifest(t *testing.T) {
 	f[name] = old[name]
 
 	disk = f.disk(t)
-	require.NoError(t, planOf(t, disk).apply(t.Context()))
+	require.NoError(t, planOf(t, disk).Apply(t.Context()))
 	requireWorking(t, disk, want)
 }

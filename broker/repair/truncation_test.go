@@ -31,10 +31,10 @@ func TestRepairLeavesAnInterruptedTruncationToTheBroker(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, disk.Remove(name))
 	require.NoError(t, sealed.WriteFile(disk, name, sealed.Encode(manifest.Kind, storage.Version, body)))
-	require.Empty(t, planOf(t, disk).findings)
+	require.Empty(t, planOf(t, disk).Findings)
 
 	require.NoError(t, disk.Remove(f.wal(1))) // the repair of this loss writes the manifest
-	require.NoError(t, planOf(t, disk).apply(t.Context()))
+	require.NoError(t, planOf(t, disk).Apply(t.Context()))
 	topic, err := openBroker(t, disk, now).Topic("t")
 	require.NoError(t, err)
 	require.Equal(t, []uint64{0, 1, 2, 3, 8, 9, 10, 11}, read(t, topic.Partitions()[1], false)[:8])

@@ -35,8 +35,8 @@ const (
 // skip. Checkpoints save state such as that of queues, and the archive has segments that retention or compaction
 // removed.
 type partition struct {
-	plan   *plan
-	at     finding // the place of its findings
+	plan   *Plan
+	at     Finding // the place of its findings
 	log    vfs.FS
 	files  map[string]bool     // of its directory and its archive
 	wals   map[uint64][]uint64 // ids of its segment files by base offset; made when one is missing
@@ -50,7 +50,7 @@ type partition struct {
 	durable      storage.End // what ENDS and checkpoints show to have been durable
 	unreadable   *source     // a newest segment that no manifest names and that has no valid frame; size -1 = only its index is left
 
-	findings                          []finding
+	findings                          []Finding
 	segments                          []*segment  // of the repaired log
 	archived                          []*segment  // of the repaired archive
 	end                               storage.End // of segments
@@ -62,7 +62,7 @@ type partition struct {
 // partition examines one log, its archive and its checkpoints, and adds their repair to the plan. at names the
 // partition. A log that has a manifest or segments is pieced together from them. One with neither is replaced by an
 // empty log if made says that the topic had created it; otherwise the broker will create it, and nothing is lost.
-func (p *plan) partition(ctx context.Context, at finding, made bool) error {
+func (p *Plan) partition(ctx context.Context, at Finding, made bool) error {
 	l := &partition{plan: p, at: at, log: vfs.Folder(p.disk, at.Path), files: map[string]bool{}, durable: storage.End(p.ends.Of(at.Path))}
 	dirExists, err := l.list()
 	if err != nil {
@@ -106,7 +106,7 @@ func (p *plan) partition(ctx context.Context, at finding, made bool) error {
 		l.note(manifest.Name, "records damage that is no longer there", "forget it")
 	}
 	if len(l.findings) > 0 {
-		p.findings = append(p.findings, l.findings...)
+		p.Findings = append(p.Findings, l.findings...)
 		p.steps = append(p.steps, func() error {
 			if err := l.apply(ctx); err != nil {
 				return fmt.Errorf("%s: %w", at.Path, err)
@@ -118,7 +118,7 @@ func (p *plan) partition(ctx context.Context, at finding, made bool) error {
 }
 
 // note adds a finding about a file of the log.
-func (l *partition) note(file, problem, action string) *finding {
+func (l *partition) note(file, problem, action string) *Finding {
 	f := l.at
 	f.Path, f.Problem, f.Action = path.Join(f.Path, file), problem, action
 	l.findings = append(l.findings, f)
@@ -126,7 +126,7 @@ func (l *partition) note(file, problem, action string) *finding {
 }
 
 // lose adds a finding that costs the offsets [from, to).
-func (l *partition) lose(file, problem, action string, from, to uint64) *finding {
+func (l *partition) lose(file, problem, action string, from, to uint64) *Finding {
 	f := l.note(file, problem, action)
 	f.From, f.To = from, max(from, to)
 	return f

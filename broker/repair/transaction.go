@@ -9,13 +9,13 @@ import (
 // anyTopic stands for every topic in the advice after a loss in the coordinators.
 const anyTopic = "TOPIC"
 
-// topicsInDoubt returns the topics in which the repair may leave a producer's transaction without its end. Only a replay
+// TopicsInDoubt returns the topics in which the repair may leave a producer's transaction without its end. Only a replay
 // of their logs can tell, so the broker names the transactions. It returns none if no producer has ever had one.
-func (p *plan) topicsInDoubt() (topics []string) {
+func (p *Plan) TopicsInDoubt() (topics []string) {
 	if _, _, err := p.topicDirs([]string{txncall.Topic}); err != nil {
 		return nil
 	}
-	for _, f := range p.findings {
+	for _, f := range p.Findings {
 		switch {
 		case f.Partition == nil || f.Manual:
 		case f.Topic == txncall.Topic:

@@ -12,7 +12,7 @@ import (
 	"strconv"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -20,7 +20,7 @@ import (
 )
 
 // topics examines the directories of topics in the order in which a broker loads them.
-func (p *plan) topics(ctx context.Context, only []string) error {
+func (p *Plan) topics(ctx context.Context, only []string) error {
 	names, dirs, err := p.topicDirs(only)
 	if err != nil {
 		return err
@@ -35,7 +35,7 @@ func (p *plan) topics(ctx context.Context, only []string) error {
 
 // topicDirs lists the topics in only, or all topics if that is empty, with the directory entries that have each topic's
 // name. A damaged data directory can have more than one for a topic. A name in only without any entry is an error.
-func (p *plan) topicDirs(only []string) (names []string, dirs map[string][]vfs.Entry, err error) {
+func (p *Plan) topicDirs(only []string) (names []string, dirs map[string][]vfs.Entry, err error) {
 	entries, err := p.disk.ReadDir(catalog.Root)
 	if ignoreMissing(err) != nil {
 		return nil, nil, err
@@ -51,7 +51,7 @@ func (p *plan) topicDirs(only []string) (names []string, dirs map[string][]vfs.E
 	}
 	for _, name := range only {
 		if dirs[name] == nil {
-			return nil, nil, cli.WithCode(cli.ExitNotFound, fmt.Errorf("there is no topic %q in the data directory", name))
+			return nil, nil, NotFound{fmt.Errorf("there is no topic %q in the data directory", name)}
 		}
 	}
 	return names, dirs, nil
@@ -59,10 +59,10 @@ func (p *plan) topicDirs(only []string) (names []string, dirs map[string][]vfs.E
 
 // topic plans the repair of one topic: its settings and each partition. entries are the directories that have the
 // topic's name. If there are several, the one that a broker would serve stays, and the others go to quarantine.
-func (p *plan) topic(ctx context.Context, name string, entries []vfs.Entry) error {
+func (p *Plan) topic(ctx context.Context, name string, entries []vfs.Entry) error {
 	entries = slices.DeleteFunc(entries, func(e vfs.Entry) bool {
 		if !e.Dir {
-			p.findings = append(p.findings, finding{Path: path.Join(catalog.Root, e.Name), Topic: name, Manual: true,
+			p.Findings = append(p.Findings, Finding{Path: path.Join(catalog.Root, e.Name), Topic: name, Manual: true,
 				Problem: "is a symbolic link or a file, so the topic is not served",
 				Action:  "put the topic's directory there or bind-mount it; remove the link to give the topic up"})
 		}
@@ -80,7 +80,7 @@ func (p *plan) topic(ctx context.Context, name string, entries []vfs.Entry) erro
 	for i, e := range entries {
 		dir := path.Join(catalog.Root, e.Name)
 		if i != served {
-			p.add(finding{Path: dir, Topic: name, Problem: "is a second directory of the topic; " + entries[served].Name + " is the one that is served",
+			p.add(Finding{Path: dir, Topic: name, Problem: "is a second directory of the topic; " + entries[served].Name + " is the one that is served",
 				Action: "move it, with all its messages, to the data directory's quarantine"}, func() error { return setAside(p.disk, dir) })
 		}
 	}
@@ -88,11 +88,11 @@ func (p *plan) topic(ctx context.Context, name string, entries []vfs.Entry) erro
 	dir := catalog.Dir(name, id)
 	t, err := p.settings(dir, name, id)
 	if err != nil {
-		p.addManual(finding{Path: dir, Topic: name}, err)
+		p.addManual(Finding{Path: dir, Topic: name}, err)
 		return nil
 	}
 	for n := range t.Settings.Partitions {
-		at := finding{Path: path.Join(dir, strconv.Itoa(n)), Topic: name, Partition: &n}
+		at := Finding{Path: path.Join(dir, strconv.Itoa(n)), Topic: name, Partition: &n}
 		err := p.partition(ctx, at, n < t.Made)
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -107,7 +107,7 @@ func (p *plan) topic(ctx context.Context, name string, entries []vfs.Entry) erro
 // settings returns what a topic's TOPIC file says. If that is missing or damaged, it plans to write it again from its
 // previous copy or from the defaults, and returns the result. Those settings may be out of date, so everything that
 // removes messages is turned off.
-func (p *plan) settings(dir, name string, id uint64) (catalog.Topic, error) {
+func (p *Plan) settings(dir, name string, id uint64) (catalog.Topic, error) {
 	file := path.Join(dir, catalog.File)
 	t, why := readTopic(p.disk, file, name, id)
 	if why == nil || !damaged(why) && !errors.Is(why, fs.ErrNotExist) {
@@ -146,7 +146,7 @@ func (p *plan) settings(dir, name string, id uint64) (catalog.Topic, error) {
 	if err := t.Settings.List().Check(); err != nil {
 		return t, err
 	}
-	p.add(finding{Path: file, Topic: name, Problem: reason(why), Action: action + "; " + cli.Plural(t.Made, "partition") + caveat}, func() error {
+	p.add(Finding{Path: file, Topic: name, Problem: reason(why), Action: action + "; " + humanize.Count(t.Made, "partition") + caveat}, func() error {
 		err := copyAside(p.disk, file, path.Base(dir)+"."+catalog.File)
 		// Save twice, so that the previous copy is replaced too.
 		for i := 0; i < 2 && err == nil; i++ {

@@ -67,10 +67,10 @@ func TestRepairGivesUpExactlyWhatIsLost(t *testing.T) {
 				c.damage(f)
 				disk := f.disk(t)
 				p := planOf(t, disk)
-				require.NotEmpty(t, p.findings)
-				require.Equal(t, except(c.from, c.to), left(p.findings), "%+v", p.findings)
+				require.NotEmpty(t, p.Findings)
+				require.Equal(t, except(c.from, c.to), left(p.Findings), "%+v", p.Findings)
 				require.True(t, maps.EqualFunc(f, snapshot(t, disk, "."), bytes.Equal), "planning changes nothing")
-				require.NoError(t, p.apply(context.Background()))
+				require.NoError(t, p.Apply(context.Background()))
 
 				after := slices.Collect(maps.Values(snapshot(t, disk, ".")))
 				for name, content := range f {
@@ -119,7 +119,7 @@ func TestKnownEndIsKeptAndUnknownEndIsSkipped(t *testing.T) {
 	stopped, killed := fixture(t)
 	for want, f := range map[uint64]files{0: stopped, 1 << 20: killed} {
 		delete(f, f.wal(3))
-		found := planOf(t, f.disk(t)).findings
+		found := planOf(t, f.disk(t)).Findings
 		require.Len(t, found, 1)
 		require.Equal(t, []uint64{12, messages, want}, []uint64{found[0].From, found[0].To, found[0].SkipTo})
 	}
@@ -129,13 +129,13 @@ func TestRepairOfACompactedLogWithoutManifestLosesNothing(t *testing.T) {
 	f, _ := fixture(t)
 	f.flip(f.wal(1), 20000)
 	disk := f.disk(t)
-	require.NoError(t, planOf(t, disk).apply(context.Background())) // leaves a segment in the form that compaction gives
+	require.NoError(t, planOf(t, disk).Apply(context.Background())) // leaves a segment in the form that compaction gives
 	f = snapshot(t, disk, ".")
 	f.remove("1/MANIFEST*")
 	disk = f.disk(t)
 	p := planOf(t, disk)
-	require.Equal(t, except(0, 0), left(p.findings))
-	require.NoError(t, p.apply(context.Background()))
+	require.Equal(t, except(0, 0), left(p.Findings))
+	require.NoError(t, p.Apply(context.Background()))
 	requireWorking(t, disk, except(5, 6))
 }
 
@@ -152,8 +152,8 @@ func TestRepairOfAnArchive(t *testing.T) {
 	f.flip(archived[1], 100)
 	disk = f.disk(t)
 	p := planOf(t, disk)
-	require.Equal(t, except(0, 5), left(p.findings))
-	require.NoError(t, p.apply(context.Background()))
+	require.Equal(t, except(0, 5), left(p.Findings))
+	require.NoError(t, p.Apply(context.Background()))
 	requireWorking(t, disk, except(0, 5))
 }
 
@@ -161,7 +161,7 @@ func TestLostSettingsNeverLetRetentionRemoveMessages(t *testing.T) {
 	f, _ := fixture(t)
 	f.remove("TOPIC*")
 	disk := f.disk(t)
-	require.NoError(t, planOf(t, disk).apply(context.Background()))
+	require.NoError(t, planOf(t, disk).Apply(context.Background()))
 	topic, err := openBroker(t, disk, now).Topic("t")
 	require.NoError(t, err)
 	require.Zero(t, topic.Settings().Retention)
@@ -180,7 +180,7 @@ func TestRepairWarnsThatASchemaMayBeLost(t *testing.T) {
 		require.NoError(t, b.Close())
 		f := snapshot(t, disk, ".")
 		f.flip(f.match("TOPIC")[0], 100)
-		findings := planOf(t, f.disk(t)).findings
+		findings := planOf(t, f.disk(t)).Findings
 		require.Len(t, findings, 1)
 		require.Equal(t, versions != nil, strings.Contains(findings[0].Action, "millrace schema show t"), findings[0].Action)
 	}
@@ -192,11 +192,11 @@ func TestInterruptedRepairIsFinishedByTheNext(t *testing.T) {
 	f.flip(f.wal(0), 20000)
 	f[f.wal(3)] = f[f.wal(3)][:20000]
 	delete(f, f.wal(1))
-	want := left([]finding{{From: 1, To: 2}, {From: 4, To: 8}, {From: 13, To: 14}})
+	want := left([]Finding{{From: 1, To: 2}, {From: 4, To: 8}, {From: 13, To: 14}})
 	rng := rand.New(rand.NewPCG(1, 2))
 	for n := 1; ; n++ {
 		disk := f.disk(t)
-		err := planOf(t, vfs.Fault(disk, vfs.FailFrom(n, syscall.EIO, vfs.OpCreate, vfs.OpRename, vfs.OpSync, vfs.OpSyncDir))).apply(context.Background())
+		err := planOf(t, vfs.Fault(disk, vfs.FailFrom(n, syscall.EIO, vfs.OpCreate, vfs.OpRename, vfs.OpSync, vfs.OpSyncDir))).Apply(context.Background())
 		if err == nil {
 			require.Greater(t, n, 20)
 			return
@@ -207,7 +207,7 @@ func TestInterruptedRepairIsFinishedByTheNext(t *testing.T) {
 		if rng.IntN(2) == 0 {
 			require.NoError(t, openBroker(t, disk, now).Close())
 		}
-		require.NoError(t, planOf(t, disk).apply(context.Background()), "step %d", n)
+		require.NoError(t, planOf(t, disk).Apply(context.Background()), "step %d", n)
 		p, _ := requireWorking(t, disk, want)
 		require.Equal(t, want, read(t, p, false)[:len(want)])
 	}
@@ -233,8 +233,8 @@ func TestRandomDamageIsRepaired(t *testing.T) {
 			}
 			disk := f.disk(t)
 			p := planOf(t, disk)
-			require.NoError(t, p.apply(context.Background()))
-			requireWorking(t, disk, left(p.findings))
+			require.NoError(t, p.Apply(context.Background()))
+			requireWorking(t, disk, left(p.Findings))
 		})
 	}
 }
@@ -243,7 +243,7 @@ func TestDelayedMessageSurvivesARepair(t *testing.T) {
 	_, f := fixture(t)
 	delete(f, f.wal(3))
 	disk := f.disk(t)
-	require.NoError(t, planOf(t, disk).apply(context.Background()))
+	require.NoError(t, planOf(t, disk).Apply(context.Background()))
 	topic, err := openBroker(t, disk, now.Add(2*time.Hour)).Topic("t")
 	require.NoError(t, err)
 	p := topic.Partitions()[1]
@@ -366,7 +366,7 @@ func TestCommand(t *testing.T) {
 	var r report
 	require.NoError(t, json.Unmarshal([]byte(repair(cli.ExitOK, "", dir, "--dry-run", "--yes", "-q", "-o", "json")), &r))
 	one := 1
-	require.Equal(t, report{Lost: 4, Findings: []finding{{Path: f.match("1/")[0] + stem(4, 1) + walSuffix, Topic: "t", Partition: &one, Problem: "missing", From: 4, To: 8, Action: actionGap}}}, r)
+	require.Equal(t, report{Lost: 4, Findings: []Finding{{Path: f.match("1/")[0] + stem(4, 1) + walSuffix, Topic: "t", Partition: &one, Problem: "missing", From: 4, To: 8, Action: actionGap}}}, r)
 
 	disk, err := vfs.OS(dir)
 	require.NoError(t, err)
@@ -391,7 +391,7 @@ func TestRepairNamesTheStateThatIsLostBesideMessages(t *testing.T) {
 	f, _ := fixture(t)
 	f.remove("TOPIC*")
 	delete(f, f.wal(0))
-	text := describe(planOf(t, f.disk(t)).findings)
+	text := printed(t, f.disk(t), "--dry-run")
 	require.Contains(t, text, "2 partitions unless the directories of further ones are lost too")
 	require.Contains(t, text, "their denies may no longer cover it")
 	require.Contains(t, text, "Queues, delayed messages")

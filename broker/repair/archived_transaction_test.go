@@ -1,7 +1,6 @@
 package repair
 
 import (
-	"flag"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -16,8 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -65,13 +62,7 @@ func TestArchiveHidesAbortedMessagesAfterTheLossOfAllCheckpoints(t *testing.T) {
 			}
 			disk := f.disk(t)
 			if loss == "repaired" {
-				var out strings.Builder
-				call := &cli.Call{World: cli.World{Stdout: &out, Stderr: &out, Now: time.Now}, Args: []string{"memory"}}
-				flags := flag.NewFlagSet("repair", flag.ContinueOnError)
-				consent := verb.ConsentFlags(flags, "repaired")
-				require.NoError(t, flags.Parse([]string{"--yes"}))
-				require.NoError(t, run(t.Context(), call, disk, nil, consent))
-				require.Contains(t, out.String(), "transactions may be in doubt; start the broker, and run: millrace transactions ls --topic t\n")
+				require.Contains(t, printed(t, disk, "--yes"), "transactions may be in doubt; start the broker, and run: millrace transactions ls --topic t\n")
 			}
 			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }})
 			for range 2 {

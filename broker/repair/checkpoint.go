@@ -13,7 +13,7 @@ import (
 // addUnrestorable plans to quarantine those checkpoints of the partition at that have a valid checksum but cannot be
 // restored. A checkpoint saves state such as that of queues, which the broker then rebuilds from the log. If the log no
 // longer has the records for that, the finding says that state is lost, and caveat is appended to its action.
-func (p *plan) addUnrestorable(at finding, caveat string) error {
+func (p *Plan) addUnrestorable(at Finding, caveat string) error {
 	faults, err := states.CheckpointFaults(p.disk, at.Path)
 	for _, fault := range faults {
 		f := at
@@ -29,8 +29,8 @@ func (p *plan) addUnrestorable(at finding, caveat string) error {
 
 // newMemberPlan is newPlan for a member of a cluster. It changes no log, because that must equal the other replicas,
 // and only removes checkpoints that cannot be restored.
-func newMemberPlan(disk vfs.FS, only []string) (*plan, error) {
-	p := &plan{disk: disk}
+func newMemberPlan(disk vfs.FS, only []string) (*Plan, error) {
+	p := &Plan{disk: disk}
 	names, dirs, err := p.topicDirs(only)
 	if err != nil {
 		return nil, err
@@ -47,7 +47,7 @@ func newMemberPlan(disk vfs.FS, only []string) (*plan, error) {
 				if err != nil || !e.Dir {
 					continue
 				}
-				at := finding{Path: path.Join(dir, e.Name), Topic: name, Partition: &n}
+				at := Finding{Path: path.Join(dir, e.Name), Topic: name, Partition: &n}
 				if err := p.addUnrestorable(at, "; if another replica is undamaged, start this node instead, and it is rebuilt without loss"); err != nil {
 					p.addManual(at, err)
 				}

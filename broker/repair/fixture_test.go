@@ -175,7 +175,7 @@ func read(t *testing.T, p *broker.Partition, history bool) (offsets []uint64) {
 	}
 }
 
-func planOf(t *testing.T, disk vfs.FS) *plan {
+func planOf(t *testing.T, disk vfs.FS) *Plan {
 	t.Helper()
 	p, err := newPlan(context.Background(), disk, nil, now, func(int64) {})
 	require.NoError(t, err)
@@ -183,9 +183,9 @@ func planOf(t *testing.T, disk vfs.FS) *plan {
 }
 
 // left returns the offsets of the fixture that the findings do not give up.
-func left(findings []finding) (offsets []uint64) {
+func left(findings []Finding) (offsets []uint64) {
 	for offset := range uint64(messages) {
-		if !slices.ContainsFunc(findings, func(f finding) bool { return offset >= f.From && offset < max(f.To, f.SkipTo) }) {
+		if !slices.ContainsFunc(findings, func(f Finding) bool { return offset >= f.From && offset < max(f.To, f.SkipTo) }) {
 			offsets = append(offsets, offset)
 		}
 	}
@@ -193,13 +193,13 @@ func left(findings []finding) (offsets []uint64) {
 }
 
 // except returns the offsets of the fixture without [from, to).
-func except(from, to uint64) []uint64 { return left([]finding{{From: from, To: to}}) }
+func except(from, to uint64) []uint64 { return left([]Finding{{From: from, To: to}}) }
 
 // requireWorking checks that a broker finds nothing wrong, that partition 1 has the offsets wanted, and that it takes
 // a message at an offset which was never used. It returns the partition and that offset.
 func requireWorking(t *testing.T, disk vfs.FS, want []uint64) (*broker.Partition, uint64) {
 	t.Helper()
-	require.Empty(t, planOf(t, disk).findings, "a second repair has nothing to do")
+	require.Empty(t, planOf(t, disk).Findings, "a second repair has nothing to do")
 	b := openBroker(t, disk, now)
 	require.Empty(t, b.Health().Findings)
 	topic, err := b.Topic("t")
