@@ -123,7 +123,7 @@ func entries(segments []*segment) (list []manifest.Segment, version int) {
 	for _, s := range segments {
 		list = append(list, s.Segment)
 		if s.Gaps {
-			version = gapsVersion
+			version = manifest.Version
 		}
 	}
 	return list, version

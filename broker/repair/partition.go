@@ -19,9 +19,6 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// gapsVersion is the format of a manifest or archive list that names a segment with gaps.
-const gapsVersion = 2
-
 const (
 	actionGap     = "leave a gap, which readers skip"
 	actionSalvage = "keep the intact frames, leave a gap, move the file to quarantine"
@@ -180,7 +177,7 @@ func (l *partition) segmentsFromNames(suffix string) (list []manifest.Segment) {
 // completed.
 func (l *partition) readManifest() (why, err error) {
 	for _, name := range []string{manifest.Name, manifest.Name + prevSuffix} {
-		body, _, err := sealed.Read(l.log, name, "manifest", gapsVersion)
+		body, _, err := sealed.Read(l.log, name, "manifest", manifest.Version)
 		if err == nil {
 			err = l.manifest.Decode(body)
 		}
@@ -230,7 +227,7 @@ func (l *partition) readCheckpoints() error {
 
 // readArchive reads the list of archived segments, and plans to move it to quarantine if it is damaged.
 func (l *partition) readArchive() error {
-	body, _, err := sealed.ReadEither(l.log, manifest.ArchiveName, "archive", gapsVersion)
+	body, _, err := sealed.ReadEither(l.log, manifest.ArchiveName, "archive", manifest.Version)
 	if err == nil {
 		err = l.archive.Decode(body)
 	}

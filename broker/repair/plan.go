@@ -160,28 +160,26 @@ func (p *Plan) node() error {
 	return nil
 }
 
-// access plans to quarantine a damaged ACCESS file, which holds the users and rules. The previous copy goes too,
-// because a broker would fall back on it, and it may admit a user who was removed.
+// access plans to quarantine a damaged ACCESS file, which holds the users and rules.
 func (p *Plan) access() error {
-	_, _, err := sealed.ReadEither(p.disk, guard.File, guard.Kind, guard.NewestVersion)
-	if !damaged(err) {
-		return ignoreMissing(err)
-	}
-	p.add(Finding{Path: guard.File, Problem: reason(err),
-		Action: "all users, tokens and rules are lost; with auth = on the broker starts again after: millrace user add NAME --role admin --new-password FILE --data-dir DIR"},
-		func() error { return setAside(p.disk, guard.File+prevSuffix, guard.File) })
-	return nil
+	return p.giveUpIfDamaged(guard.File,
+		"all users, tokens and rules are lost; with auth = on the broker starts again after: millrace user add NAME --role admin --new-password FILE --data-dir DIR")
 }
 
-// rosters plans to quarantine a damaged ROSTERS file, which lists the members of Kafka groups that have a custom
-// assignor. The previous copy goes too, because it may name a member that was removed.
+// rosters plans to quarantine a damaged ROSTERS file, which lists the members of Kafka groups with a custom assignor.
 func (p *Plan) rosters() error {
-	_, _, err := sealed.ReadEither(p.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion)
+	return p.giveUpIfDamaged(meta.RostersFile, "move it to quarantine; the members of Kafka groups with a custom assignor join as new ones")
+}
+
+// giveUpIfDamaged plans to quarantine one of the sealedFiles if it is damaged. The previous copy goes too, because a
+// broker would fall back on it, and it may name a user or a member that was removed.
+func (p *Plan) giveUpIfDamaged(name, action string) error {
+	format := sealedFiles[name]
+	_, _, err := sealed.ReadEither(p.disk, name, format.kind, format.version)
 	if !damaged(err) {
 		return ignoreMissing(err)
 	}
-	p.add(Finding{Path: meta.RostersFile, Problem: reason(err), Action: "move it to quarantine; the members of Kafka groups with a custom assignor join as new ones"},
-		func() error { return setAside(p.disk, meta.RostersFile+prevSuffix, meta.RostersFile) })
+	p.add(Finding{Path: name, Problem: reason(err), Action: action}, func() error { return setAside(p.disk, name+prevSuffix, name) })
 	return nil
 }
 

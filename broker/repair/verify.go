@@ -177,7 +177,7 @@ type checklist struct {
 	topics     []topicEntry
 	leftovers  []string // of interrupted creations and deletions of topics
 	partitions []string
-	sealed     []string // the files of sealedKinds
+	sealed     []string // the files of sealedFiles
 	bytes      int64    // of logs
 }
 
@@ -213,7 +213,7 @@ func verifyTree(ctx context.Context, w Watcher, tree vfs.FS, logs logTree, root 
 			return facts, err
 		}
 		r, err := logs.check(dir, isOfTopic(path.Join(root, dir)), progress)
-		if errors.Is(err, fs.ErrNotExist) && lacksManifest(tree, dir) {
+		if errors.Is(err, fs.ErrNotExist) && !backupfile.Exists(tree, path.Join(dir, "MANIFEST")) {
 			r.Damage, err = []storage.CheckDamage{{File: path.Join(dir, "MANIFEST"), Kind: "file is missing, so the segments cannot be checked"}}, nil
 		}
 		if err != nil {
@@ -223,11 +223,6 @@ func verifyTree(ctx context.Context, w Watcher, tree vfs.FS, logs logTree, root 
 	}
 	facts.OK = len(facts.Damage) == 0
 	return facts, nil
-}
-
-func lacksManifest(tree vfs.FS, dir string) bool {
-	_, err := tree.Stat(path.Join(dir, "MANIFEST"))
-	return errors.Is(err, fs.ErrNotExist)
 }
 
 // walk adds what has to be checked below dir: topics, small checksummed files, leftovers of interrupted changes, and
@@ -261,7 +256,7 @@ func (l *checklist) walk(ctx context.Context, tree vfs.FS, dir string) error {
 			if err := l.walk(ctx, tree, name); err != nil {
 				return err
 			}
-		case sealedKinds[e.Name] != "":
+		case sealedFiles[e.Name].kind != "":
 			l.sealed = append(l.sealed, name)
 		case isLogFile(e):
 			partition = true
@@ -288,24 +283,23 @@ func (l *checklist) archived(tree vfs.FS, dir string) error {
 	return err
 }
 
-// sealedKinds has the kinds of the sealed files outside partitions, by name.
-var sealedKinds = map[string]string{"NODE": "node", "TOPIC": "topic", "ACCESS": "access", "EPOCHS": "epochs", meta.RostersFile: meta.RostersKind}
+// sealedFiles has the kind and the newest version of the sealed files outside partitions, by name.
+var sealedFiles = map[string]struct {
+	kind    string
+	version int
+}{
+	nodefile.Name:      {nodefile.Kind, nodefile.Version},
+	catalog.File:       {catalog.Kind, catalog.NewestVersion},
+	guard.File:         {guard.Kind, guard.NewestVersion},
+	catalog.EpochsFile: {"epochs", storage.Version},
+	meta.RostersFile:   {meta.RostersKind, meta.RostersVersion},
+}
 
 // checkSealed reads a small checksummed file as a broker does, accepting the newest format version of its kind, and
 // adds it to the report if it is damaged. A file from a newer release is an error, and not damage.
 func (f *Report) checkSealed(tree vfs.FS, name string) error {
-	kind := sealedKinds[path.Base(name)]
-	version := storage.Version
-	if kind == nodefile.Kind {
-		version = nodefile.Version
-	}
-	if kind == guard.Kind {
-		version = guard.NewestVersion
-	}
-	if kind == catalog.Kind {
-		version = catalog.NewestVersion
-	}
-	_, _, err := storage.ReadSealed(tree, name, kind, version)
+	format := sealedFiles[path.Base(name)]
+	_, _, err := storage.ReadSealed(tree, name, format.kind, format.version)
 	var damaged *storage.SealedError
 	if errors.As(err, &damaged) && !errors.Is(err, storage.ErrNewer) {
 		f.Damage = append(f.Damage, Damage{File: name, Kind: damaged.Err.Error()})

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/scan"
 )
 
@@ -56,16 +57,11 @@ func compactedLog(name string) bool {
 		return false
 	}
 	facts, err := readSealedFacts(f, info.Size())
-	var manifest struct {
-		Segments []struct {
-			ID   uint64 `json:"id"`
-			Gaps bool   `json:"gaps"`
-		} `json:"segments"`
-	}
-	if err != nil || facts.Check != checkHolds || json.Unmarshal([]byte(facts.Body), &manifest) != nil {
+	var listed manifest.Archive // a MANIFEST lists its segments in the same way
+	if err != nil || facts.Check != checkHolds || json.Unmarshal([]byte(facts.Body), &listed) != nil {
 		return false
 	}
-	for _, s := range manifest.Segments {
+	for _, s := range listed.Segments {
 		if strconv.FormatUint(s.ID, 10) == id {
 			return s.Gaps
 		}
