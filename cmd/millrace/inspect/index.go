@@ -117,15 +117,17 @@ func dumpIndex(ctx context.Context, c *cli.Call, f *os.File, size int64, o Optio
 	if err := errors.Join(out.Flush(), ctx.Err()); err != nil {
 		return err
 	}
-	c.Notice("segment %d from offset %d, index %d; version %d; %s shown", h.segment, h.base, h.first, h.version, humanize.Plural(shown, "entry", "entries"))
+	c.Notice("segment %d from offset %d, index %d; version %d; %s shown", h.segment, h.base, h.first, h.version, entries(shown))
 	if before == nil && log.file != nil && !log.empty() {
 		c.Notice("its log has frames: the last segment's index is written a page at a time, and is rebuilt after a crash")
 	}
 	if bad > 0 {
-		return cli.WithCode(cli.ExitDamage, fmt.Errorf("%s: %s inconsistent with the log; the next start rebuilds the index", f.Name(), humanize.Plural(bad, "entry", "entries")))
+		return cli.WithCode(cli.ExitDamage, fmt.Errorf("%s: %s inconsistent with the log; the next start rebuilds the index", f.Name(), entries(int64(bad))))
 	}
 	return nil
 }
+
+func entries(n int64) string { return fmt.Sprint(n, " ", humanize.Plural(n, "entry", "entries")) }
 
 // flagsText formats the flags of an index entry for dump. The only known flag, 1, marks a control record, so any other
 // value is shown in hexadecimal.
