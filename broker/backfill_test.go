@@ -22,7 +22,7 @@ import (
 type backlogWithPriorities struct {
 	b        *Broker
 	p        *Partition
-	old      *Consumer
+	old      *partition.Consumer
 	options  Options
 	clock    clock
 	badReads atomic.Bool
@@ -57,18 +57,18 @@ func strict(name string) *protocol.SubscriptionSpec {
 }
 
 // begin creates the queue "new", and returns a consumer that has not waited for its backfill.
-func (k *backlogWithPriorities) begin(t *testing.T) (*Consumer, *bells) {
+func (k *backlogWithPriorities) begin(t *testing.T) (*partition.Consumer, *bells) {
 	s, _, err := k.p.topic.subscribe(t.Context(), strict("new"), true)
 	require.NoError(t, err)
 	rung := new(bells)
-	c, _, err := k.p.core.Inspect().ConsumeAtOnce(s.generation, strict("new"), ConsumerOptions{Consumer: 2, Wake: func() { rung.n.Add(1) }})
+	c, _, err := k.p.Inspect().ConsumeAtOnce(s.generation, strict("new"), partition.ConsumerOptions{Consumer: 2, Wake: func() { rung.n.Add(1) }})
 	require.NoError(t, err)
 	return c, rung
 }
 
 // diagnosis explains the queue "new".
 func (k *backlogWithPriorities) diagnosis() activity.Queue {
-	r := k.p.core.ReadQueue(k.p.topic.subs.byName["new"].generation, partition.ForState, func() bool { return true })
+	r := k.p.ReadQueue(k.p.topic.subs.byName["new"].generation, partition.ForState, func() bool { return true })
 	var sum activity.Reading
 	sum.Add(&r)
 	return activity.Explain(&sum, activity.Coverage{Partitions: 1}, activity.Subject{Topic: "t"})
@@ -137,8 +137,8 @@ func TestBackfillStartsAgainAfterARestart(t *testing.T) {
 		synctest.Wait()
 		k.begin(t)
 		put(t, k.p, inLane(t, protocol.LaneHigh, "meanwhile"))
-		require.NoError(t, k.p.core.Checkpoints().Save(true))
-		require.Equal(t, k.p.core.Log().Written().Index, k.p.internals().Checkpoint)
+		require.NoError(t, k.p.Checkpoints().Save(true))
+		require.Equal(t, k.p.Log().Written().Index, k.p.internals().Checkpoint)
 		k.restart(t)
 		k.requireFirst(t, criticalOffset, 2*criticalOffset+1, 0)
 	})
@@ -148,7 +148,7 @@ func TestReplayCompletesABackfillBeforeTheLeasesOfItsQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newBacklogWithPriorities(t)
 		k.requireFirst(t, criticalOffset)
-		require.NoError(t, k.p.core.Inspect().Rebuild())
+		require.NoError(t, k.p.Inspect().Rebuild())
 		put(t, k.p, entry(t, "normal"))
 		k.requireFirst(t, 2*criticalOffset+1, 0)
 	})
@@ -159,10 +159,10 @@ func TestBackfillSurvivesReadErrorsAndRequestsWaitForIt(t *testing.T) {
 		k := newBacklogWithPriorities(t)
 		k.begin(t)
 		k.badReads.Store(true)
-		_, err := k.p.core.Purge(t.Context(), "new", false)
+		_, err := k.p.Purge(t.Context(), "new", false)
 		require.ErrorIs(t, err, syscall.EIO)
 		k.badReads.Store(false)
-		page, err := k.p.core.Peek(&protocol.Peek{Name: "new", State: protocol.StateAny, Limit: 1})
+		page, err := k.p.Peek(&protocol.Peek{Name: "new", State: protocol.StateAny, Limit: 1})
 		require.NoError(t, err)
 		require.Len(t, page.Items, 1)
 		k.requireFirst(t, criticalOffset, 0)
@@ -176,7 +176,7 @@ func TestFirstLeaseOfANewQueueFindsItsJobs(t *testing.T) {
 		require.Equal(t, []uint64{criticalOffset}, offsets(lease(t, w, 1)))
 
 		w, _ = consume(t, k.p, strict("rebuilt"), 3)
-		require.NoError(t, k.p.core.Inspect().Rebuild()) // which must not empty the queue again
+		require.NoError(t, k.p.Inspect().Rebuild()) // which must not empty the queue again
 		require.Equal(t, []uint64{criticalOffset}, offsets(lease(t, w, 1)))
 	})
 }
@@ -201,7 +201,7 @@ func TestLongBackfillRefusesConsumersWithoutBlockingTheirConnection(t *testing.T
 		k := newBacklogWithPriorities(t)
 		k.begin(t)
 		k.clock.ns.Add(6 * second)
-		_, _, err := k.p.Consume(t.Context(), strict("new"), ConsumerOptions{Consumer: 3, Wake: func() {}})
+		_, _, err := k.p.Consume(t.Context(), strict("new"), partition.ConsumerOptions{Consumer: 3, Wake: func() {}})
 		require.ErrorIs(t, err, protocol.Throttled)
 	})
 }
@@ -211,7 +211,7 @@ func TestFailingBackfillIsReported(t *testing.T) {
 		k := newBacklogWithPriorities(t)
 		k.begin(t)
 		k.badReads.Store(true)
-		require.NoError(t, k.p.core.Checkpoints().Save(true))
+		require.NoError(t, k.p.Checkpoints().Save(true))
 		k.pass(35)
 		require.Contains(t, k.problems(), "reading the older messages for a new queue has failed")
 		require.Equal(t, activity.Stalled, k.diagnosis().State)

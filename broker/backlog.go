@@ -7,7 +7,7 @@ import "github.com/millrace-mq/millrace/protocol"
 func (t *Topic) Backlog(wait func() bool) protocol.Backlog {
 	total := protocol.Backlog{Share: t.Settings().BacklogShare(), Partition: protocol.AllPartitions}
 	for _, p := range t.Partitions() {
-		if b, ok := p.core.Backlog(wait); ok {
+		if b, ok := p.Backlog(wait); ok {
 			total.Add(b)
 		}
 	}

@@ -104,8 +104,6 @@ func (o *Options) complete() {
 // Ownership: safe for concurrent use.
 type Broker struct {
 	// immutable
-	brokerHandle
-	runtimeHandle
 	options Options
 	log     *slog.Logger
 	disk    *diskwatch.Disk
@@ -136,18 +134,11 @@ type Broker struct {
 	stopWatch func() // ends the goroutines of disk
 
 	closed       atomic.Bool
-	onTopics     atomic.Pointer[func()]
 	topicWatcher atomic.Pointer[func(name string)]
 	beforeRelay  atomic.Pointer[relayHook]
 	stop         context.CancelFunc // ends the background goroutines
 	joined       sync.WaitGroup     // maintenance, scheduler, dead-lettering, compactor
 }
-
-type (
-	brokerHandle  = clusterapi.Handle       // an alias, so that the embedded field is not exported
-	runtimeHandle = partition.RuntimeHandle // likewise
-	internals     struct{ *Broker }         // implements clusterapi.Internals
-)
 
 // Open opens and recovers the data directory and starts the background goroutines. A damaged topic or partition is
 // logged and refuses requests; the others are served.
@@ -215,13 +206,11 @@ func openIdle(o Options) (*Broker, error) {
 	}
 	// Build the broker, and the runtime that all of its partitions share.
 	b := &Broker{options: o, upgrade: upgrade, log: o.Log, disk: disk, store: store, ids: make(map[uint64]bool)}
-	b.brokerHandle = clusterapi.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(env.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BatchBytes: o.BatchBytes, BacklogBytes: o.BacklogBytes, ClosedProducers: o.ClosedProducers,
 		IDRetention: func() time.Duration { return b.live.Load().TransactionIDRetention },
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held,
 		DiskFull: store.Full, Store: store})
-	b.runtimeHandle = b.rt.Handle()
 	b.coordinator.open(b.rt.Memory)
 	b.clients = b.newClientBudget()
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate, StateBytes: o.StateBytes,
@@ -286,7 +275,7 @@ func (b *Broker) closeAll() error {
 	for _, t := range b.topics.inOrder() {
 		parts = append(parts, t.Partitions()...)
 	}
-	err := each(parts, func(p *Partition) error { return p.core.Close(ErrClosed) })
+	err := each(parts, func(p *Partition) error { return p.Close(ErrClosed) })
 	return errors.Join(err, b.store.Close())
 }
 
@@ -295,33 +284,28 @@ func each(parts []*Partition, f func(*Partition) error) error {
 	return errors.Join(concurrent.Errors(parts, 4*runtime.GOMAXPROCS(0), f)...)
 }
 
+// Runtime returns what the partitions share.
+func (b *Broker) Runtime() *partition.Runtime { return b.rt }
+
 // NodeID is the identity of the data directory.
 func (b *Broker) NodeID() uint64 { return b.store.NodeID() }
 
 // WasClean reports whether the last run ended with Close.
 func (b *Broker) WasClean() bool { return b.store.WasClean() }
 
-// OnTopics sets a function that is called after a topic was created, gained partitions or was deleted. It must not
+// WatchTopics sets a function that is called after a topic was created, gained partitions or was deleted. It must not
 // block or call the broker. A second call replaces the function.
-func (b *Broker) OnTopics(f func()) { b.onTopics.Store(&f) }
+func (b *Broker) WatchTopics(f func(name string)) { b.topicWatcher.Store(&f) }
 
-// WatchTopics implements clusterapi.Internals.
-func (b internals) WatchTopics(f func(name string)) { b.topicWatcher.Store(&f) }
-
-// AppliedTopic implements clusterapi.Internals.
-func (b internals) AppliedTopic(name string) clusterapi.Topic {
-	if t, ok := b.topics.get(name); ok {
-		return t
-	}
-	return nil
+// AppliedTopic is Topic without waiting for the cluster or for a creation in progress. It is nil for an unknown topic.
+func (b *Broker) AppliedTopic(name string) *Topic {
+	t, _ := b.topics.get(name)
+	return t
 }
 
-// topicChanged is called after t was created, altered or deleted. It tells the listeners that OnTopics and WatchTopics
-// have set, such as the coordinators of groups, which must assign new partitions.
+// topicChanged is called after t was created, altered or deleted. It tells the function of WatchTopics, through which
+// the coordinator of groups learns that it must assign new partitions.
 func (b *Broker) topicChanged(t *Topic) {
-	if f := b.onTopics.Load(); f != nil {
-		(*f)()
-	}
 	if f := b.topicWatcher.Load(); f != nil {
 		(*f)(t.name)
 	}

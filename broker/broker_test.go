@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -59,7 +60,7 @@ func publish(t testing.TB, p *Partition, values ...string) storage.End {
 	t.Helper()
 	end, err := p.Append(entry(t, values...), true)
 	require.NoError(t, err)
-	require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), end.Index))
+	require.NoError(t, p.PartLog().WaitDurable(context.Background(), end.Index))
 	return end
 }
 
@@ -72,10 +73,10 @@ func contents(t testing.TB, p *Partition) []string {
 // readEach returns a field of every message of the partition.
 func readEach[T any](t testing.TB, p *Partition, field func(protocol.Record) T) (list []T) {
 	t.Helper()
-	c, err := p.Seek(p.Start())
+	c, err := p.Reader().Stretch(false).Seek(p.PartLog().Start())
 	require.NoError(t, err)
 	for {
-		s, err := p.Next(&c, protocol.NoStop, 1<<20)
+		s, err := p.Reader().Next(&c, protocol.NoStop, 1<<20)
 		require.NoError(t, err)
 		if s.Size == 0 {
 			return list
@@ -149,7 +150,7 @@ func TestAckedCatalogAndCommitsSurvivePowerCuts(t *testing.T) {
 	step("create", "keep", func() { keep = obtain(t, b, "keep") }, func(s *ackedState) { s.topics["keep"] = 1 })
 	for i := range 3 {
 		step("publish", "", func() { publish(t, keep, fmt.Sprint(i)) }, func(s *ackedState) { s.values++ })
-		step("commit", "", func() { require.NoError(t, keep.Commit(context.Background(), "g", uint64(i+1))) }, func(s *ackedState) { s.offset = uint64(i + 1) })
+		step("commit", "", func() { require.NoError(t, keep.Groups().Commit(context.Background(), "g", uint64(i+1))) }, func(s *ackedState) { s.offset = uint64(i + 1) })
 	}
 	step("tend", "", func() { b.Tend(context.Background()) }, func(*ackedState) {})
 	step("create other", "other", func() { obtain(t, b, "other") }, func(s *ackedState) { s.topics["other"] = 1 })
@@ -201,7 +202,7 @@ func requireState(t *testing.T, b *Broker, acked *ackedState, at string) {
 	for i, v := range list {
 		require.Equal(t, fmt.Sprint(i), v, at)
 	}
-	offset, _ := p.Committed("g")
+	offset, _ := p.Groups().Committed("g")
 	require.GreaterOrEqual(t, offset, acked.offset, at)
 	require.LessOrEqual(t, offset, uint64(len(list)), at)
 }
@@ -252,19 +253,19 @@ func TestCommitsBeyondTheEndAreRefused(t *testing.T) {
 	p := obtain(t, b, "t")
 	publish(t, p, "a", "b")
 	ctx := context.Background()
-	require.NoError(t, p.Commit(ctx, "g", 2))
-	err := p.Commit(ctx, "g", 3)
+	require.NoError(t, p.Groups().Commit(ctx, "g", 2))
+	err := p.Groups().Commit(ctx, "g", 3)
 	require.ErrorIs(t, err, ErrCommitBeyondEnd)
 	require.Equal(t, uint64(2), CodeOf(err).To)
-	require.ErrorIs(t, p.Commit(ctx, "", 0), protocol.BadName)
-	require.ErrorIs(t, p.Commit(ctx, "a\x00", 0), protocol.BadName)
-	offset, ok := p.Committed("g")
+	require.ErrorIs(t, p.Groups().Commit(ctx, "", 0), protocol.BadName)
+	require.ErrorIs(t, p.Groups().Commit(ctx, "a\x00", 0), protocol.BadName)
+	offset, ok := p.Groups().Committed("g")
 	require.True(t, ok)
 	require.Equal(t, uint64(2), offset)
-	require.NoError(t, p.Commit(ctx, "g", 0), "a group may go back")
+	require.NoError(t, p.Groups().Commit(ctx, "g", 0), "a group may go back")
 	// The names of the original collided: a:b + c == a + b:c.
-	require.NoError(t, p.Commit(ctx, "a:b", 1))
-	_, ok = p.Committed("a")
+	require.NoError(t, p.Groups().Commit(ctx, "a:b", 1))
+	_, ok = p.Groups().Committed("a")
 	require.False(t, ok)
 }
 
@@ -278,17 +279,17 @@ func TestGroupsArePartOfTheirCheckpointWhenRetentionTakesTheirRecords(t *testing
 	b := open(t, o)
 	p := obtain(t, b, "t")
 	publish(t, p, "old")
-	require.NoError(t, p.Commit(context.Background(), "g", 1))
+	require.NoError(t, p.Groups().Commit(context.Background(), "g", 1))
 	for range 3 {
 		publish(t, p, strings.Repeat("x", 60<<10))
 	}
 	c.ns.Add(int64(2 * time.Minute))
 	publish(t, p, "new")
 	b.Tend(context.Background())
-	require.NotZero(t, p.Start(), "retention removed the records of the commit")
+	require.NotZero(t, p.PartLog().Start(), "retention removed the records of the commit")
 	require.NoError(t, b.Close())
 	b = open(t, o)
-	offset, ok := obtain(t, b, "t").Committed("g")
+	offset, ok := obtain(t, b, "t").Groups().Committed("g")
 	require.True(t, ok)
 	require.Equal(t, uint64(1), offset)
 }
@@ -309,11 +310,11 @@ func TestFailedDiskIsReportedAndStopsAcks(t *testing.T) {
 	publish(t, p, "a")
 	publish(t, other, "a")
 	woken := make(chan struct{}, 1)
-	w := &Waiter{Wake: func() { woken <- struct{}{} }}
+	w := &wait.Waiter{Wake: func() { woken <- struct{}{} }}
 	failing.Store(true)
 	end, err := p.Append(entry(t, "b"), true)
 	require.NoError(t, err)
-	parked, err := p.AwaitDurable(w, end.Index)
+	parked, err := p.PartLog().AwaitDurable(w, end.Index)
 	require.NoError(t, err)
 	if parked {
 		<-woken
@@ -321,7 +322,7 @@ func TestFailedDiskIsReportedAndStopsAcks(t *testing.T) {
 	err = <-reported
 	require.ErrorIs(t, err, storage.ErrFailed)
 	require.Contains(t, err.Error(), "topic t, partition 0")
-	index, err := p.DurableIndex()
+	index, err := p.PartLog().DurableIndex()
 	require.ErrorIs(t, err, storage.ErrFailed)
 	require.Less(t, index, end.Index)
 	_, err = p.Append(entry(t, "c"), true)
@@ -331,7 +332,7 @@ func TestFailedDiskIsReportedAndStopsAcks(t *testing.T) {
 	_, err = p.Append(entry(t, "c"), true)
 	require.Equal(t, protocol.StorageFailed, CodeOf(err).Code, "an fsync that failed once is never believed again")
 	publish(t, other, "b")
-	require.Equal(t, protocol.PartitionFailed, p.Info().State)
+	require.Equal(t, protocol.PartitionFailed, p.PartLog().Info().State)
 }
 
 func TestWaitersAreWokenOnceAndLeave(t *testing.T) {
@@ -340,23 +341,23 @@ func TestWaitersAreWokenOnceAndLeave(t *testing.T) {
 	b := open(t, o)
 	p := obtain(t, b, "t")
 	var woken [3]atomic.Int32
-	var waiters [3]*Waiter
+	var waiters [3]*wait.Waiter
 	for i := range waiters {
-		waiters[i] = &Waiter{Wake: func() { woken[i].Add(1) }}
-		parked, err := p.AwaitVisible(waiters[i], p.Visible())
+		waiters[i] = &wait.Waiter{Wake: func() { woken[i].Add(1) }}
+		parked, err := p.AwaitVisible(waiters[i], p.PartLog().Visible())
 		require.NoError(t, err)
 		require.True(t, parked)
 	}
-	require.True(t, p.LeaveVisible(waiters[1]))
-	require.False(t, p.LeaveVisible(waiters[1]))
-	before := p.Visible()
+	require.True(t, p.PartLog().LeaveVisible(waiters[1]))
+	require.False(t, p.PartLog().LeaveVisible(waiters[1]))
+	before := p.PartLog().Visible()
 	publish(t, p, "a")
 	require.Equal(t, [3]int32{1, 0, 1}, [3]int32{woken[0].Load(), woken[1].Load(), woken[2].Load()})
-	require.Zero(t, p.Waiters())
+	require.Zero(t, p.PartLog().Waiters())
 	parked, err := p.AwaitVisible(waiters[0], before)
 	require.NoError(t, err)
 	require.False(t, parked, "the end has moved already")
-	parked, err = p.AwaitVisible(waiters[0], p.Visible())
+	parked, err = p.AwaitVisible(waiters[0], p.PartLog().Visible())
 	require.NoError(t, err)
 	require.True(t, parked)
 	require.NoError(t, b.Delete("t"))
@@ -366,7 +367,7 @@ func TestWaitersAreWokenOnceAndLeave(t *testing.T) {
 	require.False(t, parked, "nobody parks in what is gone")
 	_, err = p.Append(entry(t, "b"), false)
 	require.ErrorIs(t, err, ErrDeleted)
-	_, err = p.Seek(0)
+	_, err = p.Reader().Stretch(false).Seek(0)
 	require.Equal(t, protocol.UnknownTopic, CodeOf(err).Code)
 }
 
@@ -470,22 +471,22 @@ func TestPositionsInALostSuffixAreToldAsSuch(t *testing.T) {
 		_, err := p.Append(entry(t, "written"), false)
 		require.NoError(t, err)
 	}
-	require.Equal(t, uint64(6), p.Visible().Offset)
+	require.Equal(t, uint64(6), p.PartLog().Visible().Offset)
 	for seed := range uint64(100) {
 		o.FS = disk.Crash(rand.New(rand.NewPCG(seed, seed)))
 		after := open(t, o)
 		q := obtain(t, after, "t")
-		end := q.Visible().Offset
+		end := q.PartLog().Visible().Offset
 		require.GreaterOrEqual(t, end, uint64(1), "what was durable is kept")
 		if end == 6 {
 			continue
 		}
-		_, err := q.Resolve(protocol.At(6))
+		_, err := q.Reader().Stretch(false).Resolve(protocol.At(6))
 		e := CodeOf(err)
 		require.Equal(t, protocol.LostSuffix, e.Code)
 		require.Equal(t, end, e.To)
 		require.NotZero(t, e.Epoch)
-		require.Equal(t, q.Epoch(), e.Epoch)
+		require.Equal(t, q.PartLog().Epoch(), e.Epoch)
 		return
 	}
 	t.Fatal("no crash lost anything")

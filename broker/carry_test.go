@@ -36,7 +36,7 @@ func fill(t testing.TB, p *Partition, name string, segments int) {
 		_, err := p.Append(entry(t, fmt.Sprintf("%s %d %s", name, i, strings.Repeat("x", 8000))), false)
 		require.NoError(t, err)
 	}
-	require.NoError(t, p.core.Log().Sync(context.Background()))
+	require.NoError(t, p.Log().Sync(context.Background()))
 }
 
 // tend does rounds of maintenance until retention has nothing to do: two checkpoints have to move on first.
@@ -51,14 +51,14 @@ func scheduleOne(t testing.TB, p *Partition, due int64, value string) uint64 {
 	t.Helper()
 	ticket, end, err := p.Schedule(delayed(t, due, value), true)
 	require.NoError(t, err)
-	require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), end.Index))
+	require.NoError(t, p.PartLog().WaitDurable(context.Background(), end.Index))
 	return ticket
 }
 
 // waiting lists the tickets of a partition.
 func waiting(t testing.TB, p *Partition) (list []uint64) {
 	t.Helper()
-	reply, err := p.Scheduled(&protocol.ScheduleList{})
+	reply, err := p.Delays().List(&protocol.ScheduleList{})
 	require.NoError(t, err)
 	for _, it := range reply.Items {
 		require.NotZero(t, it.Records, "ticket %d can be read", it.Index)
@@ -103,22 +103,22 @@ func TestOneLongDelayDoesNotKeepTheLog(t *testing.T) {
 			fill(t, p, "m", 3)
 			c.ns.Add(2 * 3600 * second)
 			b.Tend(context.Background())
-			size, _ := p.core.Log().Size()
+			size, _ := p.Log().Size()
 			require.Less(t, size, int64(300<<10), "round %d: the log is kept short", round)
 			require.Equal(t, tickets, waiting(t, p))
 		}
-		require.Positive(t, p.Start())
+		require.Positive(t, p.PartLog().Start())
 		carried := stat(t, b, "messages_carried")
 		require.GreaterOrEqual(t, carried, uint64(4*4))
 		require.Nil(t, p.Held())
 
-		ok, err := p.CancelScheduled(ctx, tickets[0])
+		ok, err := p.Delays().Cancel(ctx, tickets[0])
 		require.NoError(t, err)
 		require.True(t, ok)
-		ok, err = p.MoveScheduled(ctx, tickets[1], c.now()+second)
+		ok, err = p.Delays().Move(ctx, tickets[1], c.now()+second)
 		require.NoError(t, err)
 		require.True(t, ok)
-		ok, err = p.MoveScheduled(ctx, tickets[2], year+second)
+		ok, err = p.Delays().Move(ctx, tickets[2], year+second)
 		require.NoError(t, err)
 		require.True(t, ok)
 		fill(t, p, "m", 3)
@@ -199,12 +199,12 @@ func TestWhatWaitsInMostOfASegmentKeepsIt(t *testing.T) {
 	for range 6 { // messages pass through: of them no more is kept than waits
 		fill(t, p, "m", 4)
 		tend(b)
-		size, _ := p.core.Log().Size()
+		size, _ := p.Log().Size()
 		largest = max(largest, size)
 	}
 	require.Equal(t, tickets, waiting(t, p))
 	require.Positive(t, stat(t, b, "messages_carried"))
-	require.Positive(t, p.Start())
+	require.Positive(t, p.PartLog().Start())
 	pending := int64(40 * 8100)
 	require.Less(t, largest, 2*pending+4*64<<10+256<<10)
 	require.Less(t, stat(t, b, "bytes_carried"), uint64(4*pending), "it is not carried round and round")
@@ -239,7 +239,7 @@ func TestCarryingSurvivesEveryPowerCut(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	require.GreaterOrEqual(t, stat(t, b, "messages_carried"), uint64(20))
-	require.Positive(t, p.Start())
+	require.Positive(t, p.PartLog().Start())
 	begun := map[uint64]bool{}
 	for i, image := range images {
 		for n, without := range []bool{false, true} {
@@ -252,14 +252,14 @@ func TestCarryingSurvivesEveryPowerCut(t *testing.T) {
 			b, err := Open(at(disk, &later))
 			require.NoError(t, err)
 			p := obtain(t, b, "t")
-			begun[p.Start()] = true
+			begun[p.PartLog().Start()] = true
 			require.Equal(t, tickets, waiting(t, p), "image %d.%d", i, n)
 			if i%4 == n {
 				later.ns.Store(due + 3600*second)
 				for len(waiting(t, p)) > 0 {
 					b.Tick()
 				}
-				require.NoError(t, p.core.Log().Sync(context.Background()))
+				require.NoError(t, p.Log().Sync(context.Background()))
 				var want []string
 				for k := range tickets {
 					want = append(want, fmt.Sprint("v", k))
@@ -289,11 +289,11 @@ type carryModel struct {
 // look takes what entered the stream since the last look, before retention takes it.
 func (m *carryModel) look() {
 	t := m.t
-	require.NoError(t, m.p.core.Log().Sync(context.Background()))
-	require.GreaterOrEqual(t, m.offset, m.p.Start(), "nothing was removed unseen")
-	r := m.p.core.Log().FrameReader()
+	require.NoError(t, m.p.Log().Sync(context.Background()))
+	require.GreaterOrEqual(t, m.offset, m.p.PartLog().Start(), "nothing was removed unseen")
+	r := m.p.Log().FrameReader()
 	defer r.Close()
-	for m.offset < m.p.Visible().Offset {
+	for m.offset < m.p.PartLog().Visible().Offset {
 		f, err := r.Offset(m.offset)
 		require.NoError(t, err)
 		_, m.offset = f.Span()
@@ -356,7 +356,7 @@ func (m *carryModel) change(what int) {
 			m.due[ticket], m.names[ticket] = at, name
 		}
 	case 4:
-		ok, err := m.p.CancelScheduled(ctx, some)
+		ok, err := m.p.Delays().Cancel(ctx, some)
 		require.NoError(m.t, err)
 		m.look()
 		_, waits := m.due[some]
@@ -366,7 +366,7 @@ func (m *carryModel) change(what int) {
 		}
 	case 5:
 		at := m.clock.now() + m.rng.Int64N(2*24)*hours
-		ok, err := m.p.MoveScheduled(ctx, some, at)
+		ok, err := m.p.Delays().Move(ctx, some, at)
 		require.NoError(m.t, err)
 		if ok {
 			m.due[some] = at
@@ -412,7 +412,7 @@ func TestEveryDelayedMessageFiresOnceThroughRetention(t *testing.T) {
 // waiting2 is waiting for any number of tickets.
 func waiting2(t testing.TB, p *Partition) (list []uint64) {
 	for after := uint64(0); ; after = list[len(list)-1] {
-		reply, err := p.Scheduled(&protocol.ScheduleList{After: after})
+		reply, err := p.Delays().List(&protocol.ScheduleList{After: after})
 		require.NoError(t, err)
 		for _, it := range reply.Items {
 			list = append(list, it.Index)
@@ -456,12 +456,12 @@ func TestCancelsAndMovesRaceWithCarrying(t *testing.T) {
 	for i, ticket := range tickets {
 		switch i % 10 {
 		case 3:
-			ok, err := p.CancelScheduled(ctx, ticket)
+			ok, err := p.Delays().Cancel(ctx, ticket)
 			require.NoError(t, err)
 			require.True(t, ok, "carrying does not take it away from anybody")
 			cancelled[ticket] = true
 		case 7:
-			ok, err := p.MoveScheduled(ctx, ticket, start+48*3600*second)
+			ok, err := p.Delays().Move(ctx, ticket, start+48*3600*second)
 			require.NoError(t, err)
 			require.True(t, ok)
 			moved[ticket] = true
@@ -470,7 +470,7 @@ func TestCancelsAndMovesRaceWithCarrying(t *testing.T) {
 	<-tended
 	tend(b)
 	require.Positive(t, stat(t, b, "messages_carried"))
-	require.Positive(t, p.Start())
+	require.Positive(t, p.PartLog().Start())
 	require.NoError(t, b.Close())
 	dropCheckpoints(t, disk, p.dir)
 	b = open(t, at(disk, &c))
@@ -479,7 +479,7 @@ func TestCancelsAndMovesRaceWithCarrying(t *testing.T) {
 	for len(waiting2(t, p)) > len(moved) {
 		b.Tick()
 	}
-	require.NoError(t, p.core.Log().Sync(ctx))
+	require.NoError(t, p.Log().Sync(ctx))
 	for _, ticket := range waiting2(t, p) {
 		require.True(t, moved[ticket])
 	}
@@ -513,12 +513,12 @@ func TestWhatChangesBetweenReadingAndCarryingIsLeftAlone(t *testing.T) {
 		for i := range 5 {
 			tickets = append(tickets, scheduleOne(t, p, start+int64(i+1)*second, fmt.Sprint("v", i)))
 		}
-		k := delays.Carrier{Log: p.core.Log(), Last: p.core.Log().Written().Index}
-		k.Owner = &meddled{CarrierOwner: p.core.Inspect().Relocation(), at: 2, meddle: func() { // behind the reading
-			ok, err := p.CancelScheduled(ctx, tickets[1])
+		k := delays.Carrier{Log: p.Log(), Last: p.Log().Written().Index}
+		k.Owner = &meddled{CarrierOwner: p.Inspect().Relocation(), at: 2, meddle: func() { // behind the reading
+			ok, err := p.Delays().Cancel(ctx, tickets[1])
 			require.NoError(t, err)
 			require.True(t, ok)
-			ok, err = p.MoveScheduled(ctx, tickets[3], start+99*second)
+			ok, err = p.Delays().Move(ctx, tickets[3], start+99*second)
 			require.NoError(t, err)
 			require.True(t, ok)
 			c.ns.Store(start + second)
@@ -533,7 +533,7 @@ func TestWhatChangesBetweenReadingAndCarryingIsLeftAlone(t *testing.T) {
 		b = open(t, at(disk, &c))
 		p = obtain(t, b, "t")
 		for i, want := range map[uint64]int64{tickets[2]: 3, tickets[3]: 99, tickets[4]: 5} {
-			require.NoError(t, p.core.Inspect().Relocation().View(func(book *schedule.Book) error {
+			require.NoError(t, p.Inspect().Relocation().View(func(book *schedule.Book) error {
 				ticket, _, here := book.Get(i)
 				require.True(t, here)
 				require.Equal(t, start+want*second, ticket.Due)
@@ -565,8 +565,8 @@ func TestADelayedMessageThatCannotBeReadDoesNotHoldRetention(t *testing.T) {
 	tend(b)
 	require.Equal(t, []uint64{kept}, waiting(t, p))
 	require.EqualValues(t, 1, stat(t, b, "messages_schedule_lost"))
-	require.Positive(t, p.Start())
-	ok, err := p.CancelScheduled(context.Background(), lost)
+	require.Positive(t, p.PartLog().Start())
+	ok, err := p.Delays().Cancel(context.Background(), lost)
 	require.NoError(t, err)
 	require.False(t, ok)
 }

@@ -148,7 +148,7 @@ func (b *Broker) load() error {
 	err = each(parts, func(p *Partition) error {
 		defer func() { b.options.Progress(int(opened.Add(1)), len(parts)) }()
 		if err := p.reopen(b.store, p.topic.Settings()); err != nil {
-			p.core.PartLog().Refuse(fmt.Errorf("%w: %w", ErrUnavailable, err))
+			p.PartLog().Refuse(fmt.Errorf("%w: %w", ErrUnavailable, err))
 			b.log.Error("partition is not served", "topic", p.topic.name, "partition", p.number, "error", err)
 		}
 		return nil
@@ -373,7 +373,7 @@ func (b *Broker) newSettings(name string, settings protocol.TopicSettings, set s
 
 // CreateConfigTopic creates the topic that the Kafka gateway uses for its configs, with one partition. Its name is
 // reserved, so Create would refuse it.
-func (b internals) CreateConfigTopic() error {
+func (b *Broker) CreateConfigTopic() error {
 	s, err := catalog.SettingsOf(protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}}, b.topicDefaults())
 	if err != nil {
 		return err
@@ -480,7 +480,7 @@ func (b *Broker) checkTopicLimit(why purpose) error {
 
 // CheckRoom returns the error that the limits on topics and partitions would give if the topic were created with these
 // settings, or altered to them, or else that of CheckRerouting. It changes nothing.
-func (b internals) CheckRoom(topic string, settings protocol.TopicSettings) error {
+func (b *Broker) CheckRoom(topic string, settings protocol.TopicSettings) error {
 	s, err := catalog.SettingsOf(settings, b.topicDefaults())
 	if err != nil {
 		return err
@@ -526,7 +526,7 @@ func (b standalone) openNew(parts []*Partition, s *Settings, why purpose) error 
 	}
 	if err != nil {
 		return errors.Join(err, each(parts, func(p *Partition) error {
-			err := p.core.Close(ErrDeleted)
+			err := p.Close(ErrDeleted)
 			if inMemory { // on a disk, the next attempt reuses the empty logs
 				err = errors.Join(err, b.store.FS().RemoveAll(p.dir))
 			}
@@ -541,7 +541,7 @@ func (b standalone) openNew(parts []*Partition, s *Settings, why purpose) error 
 // of their creation has failed.
 func (b standalone) closeNew(parts []*Partition) error {
 	b.counts.partitions.Add(-int64(len(parts)))
-	return each(parts, func(p *Partition) error { return p.core.Close(ErrDeleted) })
+	return each(parts, func(p *Partition) error { return p.Close(ErrDeleted) })
 }
 
 // Alter changes the named settings of a topic. Partitions can only be added. If compact is removed from the cleanup
@@ -623,7 +623,7 @@ func (b standalone) alterTopic(name string, changes *settingrules.TopicDefinitio
 	t.settings.Store(&s)
 	t.parts.Store(&parts)
 	for _, p := range parts {
-		p.core.SetSettings(&s)
+		p.SetSettings(&s)
 	}
 	if len(added) > 0 {
 		t.announceGrowth()
@@ -688,9 +688,9 @@ func (b standalone) deleteTopic(name string, force bool, scope *binding.Scope) e
 		return err
 	}
 	for _, p := range t.Partitions() {
-		p.core.Reject(ErrDeleted) // refuse before the logs close
+		p.Reject(ErrDeleted) // refuse before the logs close
 	}
-	closing := each(t.Partitions(), func(p *Partition) error { return p.core.Close(ErrDeleted) })
+	closing := each(t.Partitions(), func(p *Partition) error { return p.Close(ErrDeleted) })
 	if closing != nil {
 		b.log.Warn("cannot close a deleted topic", "topic", name, "error", closing)
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func (b internals) Clients() *clientmem.Budget { return b.clients }
+// Clients returns the budget for what the clients of all listeners hold.
+func (b *Broker) Clients() *clientmem.Budget { return b.clients }
 
-func (m *clusterNode) Clients() *clientmem.Budget { return m.clients }
 
 // newClientBudget returns the memory budget for clients: what remains of the process's memory limit after the logs of
 // an in-memory broker and the state of the partitions. The default budget for state is half of what those logs leave,

@@ -123,7 +123,7 @@ func TestDelayedMessagesGoByTheClockAndFireOnceWhateverItIsSetTo(t *testing.T) {
 	fired := func() uint64 {
 		for b.Tick() {
 		}
-		return p.core.Log().Written().Offset
+		return p.Log().Written().Offset
 	}
 	c.ns.Add(-year)
 	require.Zero(t, fired())

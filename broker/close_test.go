@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -26,7 +27,7 @@ func keepBusy(b *Broker, n uint64, entries func() []protocol.SettleItem) error {
 		if err != nil {
 			return err
 		}
-		c, _, err := p.Consume(ctx, group("g"), ConsumerOptions{Create: true, Consumer: n, Holder: "w", Wake: func() {}})
+		c, _, err := p.Consume(ctx, group("g"), partition.ConsumerOptions{Create: true, Consumer: n, Holder: "w", Wake: func() {}})
 		if err != nil {
 			return err
 		}
@@ -35,7 +36,7 @@ func keepBusy(b *Broker, n uint64, entries func() []protocol.SettleItem) error {
 		}
 		c.Close()
 		if err == nil {
-			err = p.Commit(ctx, "s", 0)
+			err = p.Groups().Commit(ctx, "s", 0)
 		}
 		if err != nil {
 			return err
@@ -70,7 +71,7 @@ func TestCloseAmidWorkIsTheEnd(t *testing.T) {
 				})
 			})
 		}
-		until(t, "they are at work", func() bool { return p.core.Log().Written().Offset > 20 })
+		until(t, "they are at work", func() bool { return p.Log().Written().Offset > 20 })
 		require.NoError(t, b.Close())
 		after := ops.Load()
 		require.NoError(t, os.RemoveAll(dir))
@@ -90,12 +91,12 @@ func TestCloseAmidWorkIsTheEnd(t *testing.T) {
 // An append that meets the closed log fails, and the queues cannot be rebuilt from that log any more.
 func TestRebuildFromAClosedLogMeansShuttingDown(t *testing.T) {
 	p := obtain(t, open(t, options(vfs.NewMem())), "t")
-	c, _, err := p.Consume(t.Context(), group("g"), ConsumerOptions{Create: true, Consumer: 1, Holder: "w", Wake: func() {}})
+	c, _, err := p.Consume(t.Context(), group("g"), partition.ConsumerOptions{Create: true, Consumer: 1, Holder: "w", Wake: func() {}})
 	require.NoError(t, err)
 	defer c.Close()
 	_, err = p.Append(entry(t, "v"), false)
 	require.NoError(t, err)
-	require.NoError(t, p.core.Log().Close())
+	require.NoError(t, p.Log().Close())
 	for range 2 {
 		_, _, err = c.Lease(1, nil)
 		require.Equal(t, protocol.ShuttingDown, CodeOf(err).Code, "%v", err)

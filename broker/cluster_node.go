@@ -148,7 +148,7 @@ func (t *Topic) applyMetadata(mt *meta.Topic, s *Settings) (added int) {
 	t.parts.Store(&parts)
 	t.applySubscriptions(mt)
 	for _, p := range parts {
-		p.core.SetSettings(s)
+		p.SetSettings(s)
 		_ = p.reconcile(false) // maintenance repeats it after a failure
 	}
 	return added
@@ -159,7 +159,7 @@ func (t *Topic) applyMetadata(mt *meta.Topic, s *Settings) (added int) {
 func (t *Topic) successor(n uint32) *Partition {
 	p := newPartition(t, n)
 	if parts := t.Partitions(); int(n) < len(parts) {
-		p.core.ContinueFlow(parts[n].core)
+		p.ContinueFlow(parts[n].Core)
 	}
 	return p
 }
@@ -168,8 +168,8 @@ func (t *Topic) successor(n uint32) *Partition {
 // lead, and reserves the memory that leading it would take.
 func (t *Topic) placeholder(n uint32, why error) *Partition {
 	p := t.successor(n)
-	p.core.PartLog().Refuse(why)
-	p.core.Retire(why)
+	p.PartLog().Refuse(why)
+	p.Retire(why)
 	p.reserve = t.broker.rt.Memory.OpenReserve(t.id, t.name)
 	return p
 }
@@ -188,7 +188,7 @@ func (t *Topic) replace(p *Partition) (old *Partition) {
 func (m *clusterNode) TopicDeleted(id uint64) {
 	if t := m.topics.withID(id); t != nil {
 		for _, p := range t.Partitions() {
-			p.core.Reject(ErrDeleted)
+			p.Reject(ErrDeleted)
 		}
 	}
 }
@@ -238,7 +238,7 @@ func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w clusterapi.W
 	}
 	p := t.successor(id.Partition)
 	loaded := p.takeOverReserve(t.Partitions()[id.Partition])
-	if err := p.core.Lead(log, w, t.meta.Load().Partitions[id.Partition].Epoch); errors.Is(err, checkpoint.ErrFellBack) {
+	if err := p.Lead(log, w, t.meta.Load().Partitions[id.Partition].Epoch); errors.Is(err, checkpoint.ErrFellBack) {
 		return m.Lead(id, log, w) // a checkpoint was unusable; load again with a fresh partition
 	} else if err != nil {
 		m.log.Error("partition is not served", "topic", t.name, "partition", p.number, "error", err)
@@ -246,7 +246,7 @@ func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w clusterapi.W
 		return err
 	}
 	loaded()
-	p.core.Groups().FenceOwners(t.epochs)
+	p.Groups().FenceOwners(t.epochs)
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
 	for _, s := range t.subs.byName { // their consumers were connected to another node until now
@@ -273,9 +273,9 @@ func (t *Topic) resign(n uint32, why error) {
 	p.reserve.SetSizes(t.Partitions()[n].lastSizes()) // the next leader reports only after it has loaded the state
 	old := t.replace(p)
 	t.subs.mu.Unlock()
-	if old.core.PartLog().Replicated() {
-		old.core.Reject(why)
-		old.core.Resign()
+	if old.PartLog().Replicated() {
+		old.Reject(why)
+		old.Resign()
 	}
 }
 

@@ -158,8 +158,8 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	}
 	switch r.Op {
 	case opResolve:
-		if _, err = p.core.PartLog().ReadBarrier(ctx); err == nil {
-			reply.Offset, err = p.core.Reader().Stretch(false).Resolve(r.Position)
+		if _, err = p.PartLog().ReadBarrier(ctx); err == nil {
+			reply.Offset, err = p.Reader().Stretch(false).Resolve(r.Position)
 		}
 	case opReconcile:
 		// With Sync, the metadata is brought up to date, but only now that this node is known to lead p. If its term began
@@ -173,7 +173,7 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 		err = p.reconcile(r.Sync)
 		t.subs.mu.Unlock()
 		if err == nil {
-			err = p.core.PartLog().Barrier(ctx)
+			err = p.PartLog().Barrier(ctx)
 		}
 	case opIdle:
 		reply.Idle = p.idleFor(r.Generation)
@@ -182,9 +182,9 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 		if reply.Waiting = p.holdTransactions(ctx); reply.Waiting == nil && r.Confirm {
 			// Only the leadership needs confirming. A read barrier does that, and followers with full disks then do not
 			// prevent a deletion.
-			_, err = p.core.PartLog().ReadBarrier(ctx)
+			_, err = p.PartLog().ReadBarrier(ctx)
 		}
-		reply.OwnerEpoch = p.core.Groups().Spent()
+		reply.OwnerEpoch = p.Groups().Spent()
 	case opTransact, opAdmit, opReceive, opRelease:
 		err = p.serveTransaction(ctx, r)
 	case opCoordinate, opInspectCoordinator:
@@ -192,22 +192,22 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	case opHoldOffset:
 		err = p.holdOffset(ctx, r.frames)
 	case opAppendOccurrences:
-		err = p.core.Cron().AppendOccurrences(ctx, r.frames)
+		err = p.Cron().AppendOccurrences(ctx, r.frames)
 	case opEnd:
-		reply.Offset = p.core.PartLog().Visible().Offset
+		reply.Offset = p.PartLog().Visible().Offset
 	case opFindLetters:
-		reply.Found, err = p.core.LetterReceiver().Find(ctx, &r.Letters)
+		reply.Found, err = p.LetterReceiver().Find(ctx, &r.Letters)
 	case opLetterFate:
-		reply.Fate, err = p.core.Jobs().FindLetterFate(ctx, r.Death)
+		reply.Fate, err = p.Jobs().FindLetterFate(ctx, r.Death)
 	case opFlowHops:
-		reply.Hops, err = p.core.Jobs().FindHops(ctx, r.Jobs)
+		reply.Hops, err = p.Jobs().FindHops(ctx, r.Jobs)
 	case opAppendLetters:
 		// The sender chose this partition from its count of partitions. If the topic has grown since, a later leader of the
 		// source may have chosen another one, so the letters are refused.
 		if len(t.Partitions()) != r.Partitions {
 			return reply, &protocol.Error{Code: protocol.Fenced, Detail: "topic " + t.name + " has gained partitions"}
 		}
-		reply.Appended, err = p.core.LetterReceiver().Append(ctx, &r.Letters, r.frames)
+		reply.Appended, err = p.LetterReceiver().Append(ctx, &r.Letters, r.frames)
 	default:
 		err = &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("request %q to a partition's leader", r.Op)}
 	}

@@ -7,9 +7,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 )
 
-// Describe returns all topics of a standalone broker in the form of cluster metadata, and the highest owner epoch of
+// AsMetadata returns all topics of a standalone broker in the form of cluster metadata, and the highest owner epoch of
 // its deleted topics. It refuses while any topic or partition is unhealthy.
-func (b internals) Describe() (topics []*meta.Topic, spent uint32, err error) {
+func (b *Broker) AsMetadata() (topics []*meta.Topic, spent uint32, err error) {
 	if findings := b.Health().Findings; len(findings) > 0 {
 		return nil, 0, atTopic(findings[0].Topic, findings[0].Reason)
 	}
@@ -28,9 +28,9 @@ func (t *Topic) metadata() *meta.Topic {
 	defer t.subs.mu.Unlock()
 	mt := &meta.Topic{Name: t.name, ID: t.id, Settings: t.Settings().List(), Epochs: t.epochs, Origins: t.originList(), Labels: t.liveLabels(), Schemas: t.schemas()}
 	for _, p := range t.Partitions() {
-		_, _, newest := p.core.Subscriptions()
+		_, _, newest := p.Subscriptions()
 		mt.Generation = max(mt.Generation, newest)
-		mt.Partitions = append(mt.Partitions, meta.Partition{Epoch: p.core.PartLog().Epoch()})
+		mt.Partitions = append(mt.Partitions, meta.Partition{Epoch: p.PartLog().Epoch()})
 	}
 	for _, s := range t.subs.byName {
 		mt.Subscriptions = append(mt.Subscriptions, meta.Subscription{Generation: s.generation, Created: s.created, Spec: s.spec})

@@ -33,8 +33,8 @@ func (m *clusterNode) MemoryReport(follower meta.NodeID) budget.Report {
 		if _, follows := placed.On(follower); !follows || p.reserve != nil {
 			continue
 		}
-		sizes := p.core.Memory().Sizes()
-		if p.core.PartLog().Gone() == nil { // checked afterwards, because the end of a term empties the account
+		sizes := p.Memory().Sizes()
+		if p.PartLog().Gone() == nil { // checked afterwards, because the end of a term empties the account
 			r.Led = append(r.Led, budget.Led{Topic: p.topic.id, Partition: p.number, Sizes: sizes})
 		}
 	}
@@ -58,7 +58,7 @@ func (m *clusterNode) ApplyMemoryReports(self meta.NodeID, reports map[meta.Node
 	for p, placed := range m.placements() {
 		// Only a partition that another node leads has a reserve.
 		if p.reserve == nil {
-			p.core.Memory().SetFollowersFree(leastFree(placed, reports))
+			p.Memory().SetFollowersFree(leastFree(placed, reports))
 		} else if _, follows := placed.On(self); !follows { // its replica has moved to another node
 			p.reserve.SetSizes(budget.Sizes{})
 		}
@@ -103,13 +103,13 @@ func (p *Partition) lastSizes() budget.Sizes {
 	if p.reserve != nil {
 		return p.reserve.LastSizes()
 	}
-	return p.core.Memory().LastSizes()
+	return p.Memory().LastSizes()
 }
 
 // takeOverReserve moves the placeholder's reserved memory to p, so that nothing else takes it while p loads its state.
 // The caller calls loaded afterwards; retiring p also releases it.
 func (p *Partition) takeOverReserve(placeholder *Partition) (loaded func()) {
-	memory := p.core.Memory()
+	memory := p.Memory()
 	memory.Expect(placeholder.lastSizes())
 	placeholder.releaseReserve()
 	return func() { memory.Expect(budget.Sizes{}) }

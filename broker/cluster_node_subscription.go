@@ -53,11 +53,11 @@ func (p *Partition) reconcile(synced bool) (err error) {
 	if _, alone := p.topic.broker.catalog.(standalone); alone {
 		return p.reconcileWithTable()
 	}
-	if !p.core.PartLog().Replicated() {
+	if !p.PartLog().Replicated() {
 		return nil
 	}
 	mt, leftToDo := p.topic.meta.Load(), false
-	live, removed, _ := p.core.Subscriptions()
+	live, removed, _ := p.Subscriptions()
 	var records []protocol.SubscriptionRecord
 	// Remove the queues that the log has (live) and the metadata no longer has.
 	for g, r := range live {
@@ -72,7 +72,7 @@ func (p *Partition) reconcile(synced bool) (err error) {
 		r := protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: s.Generation, At: s.Created, Spec: s.Spec}
 		switch have, ok := live[s.Generation]; {
 		case !ok && !slices.Contains(removed, s.Generation):
-			r.Start = max(s.Start(p.number), p.core.PartLog().Start())
+			r.Start = max(s.Start(p.number), p.PartLog().Start())
 			records = append(records, r)
 		// Nothing is to be done, because a newer leader has removed the queue, or its settings are already equal.
 		case !ok || sameSettings(&have.Spec, &s.Spec):
@@ -84,7 +84,7 @@ func (p *Partition) reconcile(synced bool) (err error) {
 		}
 	}
 	for i := 0; i < len(records) && err == nil; i++ {
-		_, err = p.core.ApplySubscription(&records[i])
+		_, err = p.ApplySubscription(&records[i])
 	}
 	p.unreconciled.Store(leftToDo || err != nil)
 	return err
@@ -252,7 +252,7 @@ func (m *clusterNode) idle(ctx context.Context, t *Topic, s *subscription, limit
 // doubt.
 func (p *Partition) idleFor(generation uint32) time.Duration {
 	s := p.topic.subscriptionOf(generation)
-	info, ok := p.core.QueueInfo(generation, map[uint64]int{})
+	info, ok := p.QueueInfo(generation, map[uint64]int{})
 	if s == nil || !ok || info.Consumers > 0 || p.topic.broker.agePaused() {
 		return 0
 	}

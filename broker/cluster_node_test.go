@@ -13,9 +13,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/commits"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -54,24 +57,24 @@ func TestAResignedPartitionRefusesAndConfirmsNothingMore(t *testing.T) {
 		end, err := old.Append(entry(t, "truncated"), true)
 		require.NoError(t, err)
 		commit := make(waitingCommit, 1)
-		old.StartCommit(protocol.GroupOffset{Group: "readers", Offset: 1}, commit, 0)
-		require.NoError(t, old.core.Log().Sync(context.Background()))
+		old.Groups().StartCommit(protocol.GroupOffset{Group: "readers", Offset: 1}, commits.AnyOffset, commit, 0)
+		require.NoError(t, old.Log().Sync(context.Background()))
 		require.Equal(t, []string{"committed"}, contents(t, old), "a local flush is not a commit")
 
 		before := woken.n.Load()
 		g.failOver(0, 0) // the same node is elected again
 		publish(t, g.leader(), "a", "b")
 		publish(t, g.leader(), "c")
-		require.ErrorIs(t, old.core.PartLog().WaitDurable(context.Background(), end.Index), protocol.UnknownOutcome, "another frame is committed at its index")
+		require.ErrorIs(t, old.PartLog().WaitDurable(context.Background(), end.Index), protocol.UnknownOutcome, "another frame is committed at its index")
 		require.ErrorIs(t, <-commit, protocol.UnknownOutcome)
 		require.Greater(t, woken.n.Load(), before)
 		_, err = old.Append(entry(t, "late"), true)
 		require.Equal(t, protocol.NotLeader, CodeOf(err).Code)
 		_, _, err = w.Lease(1, nil)
 		require.Equal(t, protocol.NotLeader, CodeOf(err).Code)
-		require.ErrorIs(t, old.Barrier(context.Background()), protocol.NotLeader)
+		require.ErrorIs(t, old.PartLog().Barrier(context.Background()), protocol.NotLeader)
 		require.Equal(t, []string{"committed", "a", "b", "c"}, contents(t, g.leader()))
-		require.False(t, g.leader().Knows("readers"))
+		require.False(t, g.leader().Groups().Knows("readers"))
 	})
 }
 
@@ -97,12 +100,12 @@ func TestACheckpointWaitsForTheCommitOfWhatItHolds(t *testing.T) {
 		g := c.create("t")
 		p := g.leader()
 		publish(t, p, "a")
-		require.NoError(t, p.Commit(context.Background(), "readers", 0))
+		require.NoError(t, p.Groups().Commit(context.Background(), "readers", 0))
 		save := func() <-chan error {
 			g.hold(true)
-			g.leader().StartCommit(protocol.GroupOffset{Group: "readers", Offset: 1}, make(waitingCommit, 1), 0)
+			g.leader().Groups().StartCommit(protocol.GroupOffset{Group: "readers", Offset: 1}, make(waitingCommit, commits.AnyOffset, 1), 0)
 			saved := make(chan error, 1)
-			go func() { saved <- g.leader().core.Checkpoints().Save(true) }()
+			go func() { saved <- g.leader().Checkpoints().Save(true) }()
 			synctest.Wait()
 			require.Empty(t, saved)
 			return saved
@@ -110,7 +113,7 @@ func TestACheckpointWaitsForTheCommitOfWhatItHolds(t *testing.T) {
 		saved := save()
 		g.failOver(0, 0)
 		require.ErrorIs(t, <-saved, protocol.UnknownOutcome)
-		at, _ := g.leader().Committed("readers")
+		at, _ := g.leader().Groups().Committed("readers")
 		require.Zero(t, at)
 
 		saved = save()
@@ -125,7 +128,7 @@ func TestALeaderSavesACheckpointEvery64MiB(t *testing.T) {
 		p := c.create("t").leader()
 		for range 2 {
 			before := p.internals().Checkpoint
-			p.core.Inspect().Grow(64<<20 - 1000)
+			p.Inspect().Grow(64<<20 - 1000)
 			publish(t, p, "a")
 			synctest.Wait()
 			require.Equal(t, before, p.internals().Checkpoint)
@@ -140,7 +143,7 @@ func TestRemovedMessagesDoNotReturnAfterAFailover(t *testing.T) {
 	for name, remove := range map[string]func(*testing.T, *scriptedCluster, *Partition){
 		"retention": func(_ *testing.T, c *scriptedCluster, _ *Partition) { c.nodes[0].Tend(context.Background()) },
 		"trim": func(t *testing.T, _ *scriptedCluster, p *Partition) {
-			_, err := p.Trim(protocol.Position{Kind: protocol.PositionEnd}, false)
+			_, err := p.Retention().Trim(protocol.Position{Kind: protocol.PositionEnd}, binding.Unlimited, retention.Erase)
 			require.NoError(t, err)
 		},
 	} {
@@ -154,7 +157,7 @@ func TestRemovedMessagesDoNotReturnAfterAFailover(t *testing.T) {
 				fill(t, p, "m", 8)
 				synctest.Wait()
 				remove(t, c, p)
-				start, counts, kept := p.Start(), account(t, p, "g"), contents(t, p)
+				start, counts, kept := p.PartLog().Start(), account(t, p, "g"), contents(t, p)
 				require.Positive(t, start)
 				require.Zero(t, g.replicas[1].Log().Start(), "the follower has not copied the removal")
 
@@ -165,8 +168,8 @@ func TestRemovedMessagesDoNotReturnAfterAFailover(t *testing.T) {
 				synctest.Wait()
 				p = g.leader()
 				require.Zero(t, g.replicas[1].Log().Start())
-				require.Equal(t, start, p.Start())
-				_, err := p.Seek(0)
+				require.Equal(t, start, p.PartLog().Start())
+				_, err := p.Reader().Stretch(false).Seek(0)
 				require.Equal(t, start, CodeOf(err).From)
 				require.Equal(t, kept, contents(t, p))
 				require.Equal(t, counts, account(t, p, "g"))
@@ -189,7 +192,7 @@ func TestRetentionRemovesNothingBeforeItsRecordIsCommitted(t *testing.T) {
 		c.nodes[0].Tend(context.Background()) // gives up waiting
 		require.Zero(t, g.replicas[0].Log().Start())
 		g.failOver(1, 0)
-		require.Zero(t, g.leader().Start())
+		require.Zero(t, g.leader().PartLog().Start())
 	})
 }
 
@@ -197,7 +200,7 @@ func TestRetentionKeepsADelayedMessageUntilItsFiringIsCommitted(t *testing.T) {
 	scripted(t, func(t *testing.T, c *scriptedCluster) {
 		g := c.create("t", setting(protocol.SettingRetention, 5000))
 		scheduleOne(t, g.leader(), c.nodes[0].Now()+10*second, "later")
-		require.NoError(t, g.leader().core.Log().Seal())
+		require.NoError(t, g.leader().Log().Seal())
 		g.hold(false) // commits the frame after the segment
 		g.hold(true)
 		elapse(11 * time.Second)
@@ -221,7 +224,7 @@ func TestSubscriptionsFollowTheMetadata(t *testing.T) {
 		_, err := c.nodes[0].CreateSubscription(ctx, "t", spec, 0)
 		require.NoError(t, err)
 		queues := func() map[uint32]protocol.SubscriptionRecord {
-			live, _, _ := remote.leader().core.Subscriptions()
+			live, _, _ := remote.leader().Subscriptions()
 			return live
 		}
 		require.EqualValues(t, 1, queues()[1].Start, "the other node has committed it, from its own end")
@@ -246,7 +249,7 @@ func TestSubscriptionsFollowTheMetadata(t *testing.T) {
 		require.EqualValues(t, 777, want[1].Spec.Settings.Get(protocol.SettingVisibility))
 		remote.failOver(1, 0)
 		require.Equal(t, want, queues())
-		_, _, err = remote.leader().Consume(ctx, group("i"), ConsumerOptions{Consumer: 1, Wake: func() {}})
+		_, _, err = remote.leader().Consume(ctx, group("i"), partition.ConsumerOptions{Consumer: 1, Wake: func() {}})
 		require.NoError(t, err, "it syncs before it refuses a subscription")
 		require.Equal(t, want, queues())
 	})
@@ -264,7 +267,7 @@ func TestTopicsAreChangedThroughAnyNode(t *testing.T) {
 		require.ErrorIs(t, err, ErrFewerPartitions)
 		require.EqualValues(t, 3, stat(t, c.nodes[0].Broker, "partitions"))
 
-		_, err = g.leader().Own(&protocol.OwnerRecord{Group: "readers", Member: 1, Epoch: 5000})
+		_, _, err = g.leader().Groups().Reposition(&protocol.OwnerRecord{Group: "readers", Member: 1, Epoch: 5000}, nil)
 		require.NoError(t, err)
 		dir := g.leader().topic.dir
 		require.NoError(t, c.nodes[1].Delete("t"))
@@ -275,7 +278,7 @@ func TestTopicsAreChangedThroughAnyNode(t *testing.T) {
 			require.ErrorIs(t, err, fs.ErrNotExist)
 			require.Zero(t, stat(t, n.Broker, "partitions"))
 		}
-		require.GreaterOrEqual(t, c.create("t").leader().GroupEpoch("readers"), uint32(5000))
+		require.GreaterOrEqual(t, c.create("t").leader().Groups().Epoch("readers"), uint32(5000))
 	})
 }
 
@@ -286,7 +289,7 @@ func TestAnIdleSubscriptionIsRemovedOnlyIfEveryLeaderFindsItIdle(t *testing.T) {
 		left := func(after time.Duration) int {
 			elapse(after)
 			c.nodes[0].Tend(context.Background())
-			live, _, _ := g.leader().core.Subscriptions()
+			live, _, _ := g.leader().Subscriptions()
 			return len(live)
 		}
 		require.Equal(t, 1, left(2*time.Minute), "the other node has a consumer")
@@ -394,7 +397,7 @@ func TestAStandaloneBrokerIsDescribedAsMetadata(t *testing.T) {
 	consume(t, p, group("kept"), 1)
 	consume(t, p, group("removed"), 1)
 	require.NoError(t, b.DeleteSubscription(context.Background(), "t", "removed"))
-	topics, _, err := clusterapi.Of(b).Describe()
+	topics, _, err := b.AsMetadata()
 	require.NoError(t, err)
 	require.Len(t, topics, 1)
 	require.EqualValues(t, 2, topics[0].Generation)

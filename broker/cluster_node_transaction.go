@@ -39,7 +39,7 @@ func (m *clusterNode) deliver(ctx context.Context, to txn.Target, d *txn.Deliver
 	}
 	// Try the local partition first. If it turns out not to be served here, the call below goes to its leader.
 	if p, err := t.Partition(to.Partition); err == nil {
-		if err = p.receive(ctx, d); err == nil || p.core.PartLog().Unavailable() == nil && !errors.Is(err, protocol.NotLeader) {
+		if err = p.receive(ctx, d); err == nil || p.PartLog().Unavailable() == nil && !errors.Is(err, protocol.NotLeader) {
 			return err
 		}
 	}
@@ -75,8 +75,8 @@ func (p *Partition) serveTransaction(ctx context.Context, r *leaderRequest) erro
 		}
 		return p.receive(ctx, &d)
 	case opAdmit:
-		return p.core.Admits(r.Share, r.Source)
+		return p.Admits(r.Share, r.Source)
 	}
-	p.core.Transactions().Release()
+	p.Transactions().Release()
 	return nil
 }

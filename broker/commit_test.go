@@ -56,8 +56,8 @@ func (a *answers) wait(t testing.TB, n int) {
 	}
 }
 
-func start(p *Partition, to Committer, item int, group string, epoch uint32, at uint64) {
-	p.StartCommit(protocol.GroupOffset{Group: group, Offset: at, Epoch: epoch}, to, item)
+func start(p *Partition, to commits.Committer, item int, group string, epoch uint32, at uint64) {
+	p.Groups().StartCommit(protocol.GroupOffset{Group: group, Offset: at, Epoch: epoch}, commits.AnyOffset, to, item)
 }
 
 // gate is a disk whose flushes of logs wait while it is shut.
@@ -120,7 +120,7 @@ func TestCommitsThatArriveDuringAFlushShareOneRecord(t *testing.T) {
 	}
 	require.Equal(t, uint64(1), records(), "they wait for the flush")
 	require.Empty(t, a.errs, "and nobody is answered before it")
-	s := p.GroupState("g9")
+	s := p.Groups().State("g9")
 	require.Equal(t, offset.None, s.Committed, "what is not in the log is not in the table")
 	g.open()
 	a.wait(t, n+1)
@@ -130,7 +130,7 @@ func TestCommitsThatArriveDuringAFlushShareOneRecord(t *testing.T) {
 	require.Equal(t, uint64(2), records(), "one record for all of them")
 	require.LessOrEqual(t, b.store.Stats().Syncs-syncs, uint64(3))
 	for i := n - 9; i <= n; i++ {
-		at, ok := p.Committed(fmt.Sprint("g", i%10))
+		at, ok := p.Groups().Committed(fmt.Sprint("g", i%10))
 		require.True(t, ok)
 		require.Equal(t, uint64(i%4), at, "the last one of each group counts")
 	}
@@ -147,26 +147,26 @@ func TestAnOwnerFencesWhatWasGatheredBeforeIt(t *testing.T) {
 	<-g.at
 	start(p, a, 1, "g", 0, 3)
 	start(p, a, 2, "other", 0, 3)
-	index, err := p.Own(&protocol.OwnerRecord{Group: "g", Member: 9, Epoch: 1})
+	index, _, err := p.Groups().Reposition(&protocol.OwnerRecord{Group: "g", Member: 9, Epoch: 1}, nil)
 	require.NoError(t, err)
 	start(p, a, 3, "g", 0, 2)
 	start(p, a, 4, "g", 1, 2)
 	g.open()
 	a.wait(t, 5)
-	require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), index))
+	require.NoError(t, p.PartLog().WaitDurable(context.Background(), index))
 	require.NoError(t, a.errs[0], "it is in the log before the owner")
 	require.ErrorIs(t, a.errs[1], protocol.Fenced)
 	require.NoError(t, a.errs[2], "another group is not concerned")
 	require.ErrorIs(t, a.errs[3], protocol.Fenced)
 	require.NoError(t, a.errs[4])
-	require.Equal(t, offset.State{Committed: 2, Epoch: 1, Owner: offset.Owner{Member: 9, Epoch: 1}}, p.GroupState("g"))
+	require.Equal(t, offset.State{Committed: 2, Epoch: 1, Owner: offset.Owner{Member: 9, Epoch: 1}}, p.Groups().State("g"))
 }
 
 func TestOwnerEpochsOnlyRise(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
 	p := obtain(t, b, "t")
 	own := func(member uint64, epoch uint32) error {
-		_, err := p.Own(&protocol.OwnerRecord{Group: "g", Member: member, Epoch: epoch})
+		_, _, err := p.Groups().Reposition(&protocol.OwnerRecord{Group: "g", Member: member, Epoch: epoch}, nil)
 		return err
 	}
 	require.ErrorIs(t, own(1, 0), protocol.Fenced)
@@ -178,13 +178,13 @@ func TestOwnerEpochsOnlyRise(t *testing.T) {
 	require.Equal(t, uint32(5), CodeOf(err).Epoch, "the newest is told")
 	require.NoError(t, own(0, 6))
 	var ended []error
-	k, err := p.Claim("g", 6, func(err error) { ended = append(ended, err) })
+	k, err := p.Groups().Claim("g", 6, func(err error) { ended = append(ended, err) })
 	require.NoError(t, err)
-	_, err = p.Claim("g", 5, func(error) {})
+	_, err = p.Groups().Claim("g", 5, func(error) {})
 	require.ErrorIs(t, err, protocol.Fenced)
-	_, err = p.Claim("alone", 0, func(err error) { ended = append(ended, err) })
+	_, err = p.Groups().Claim("alone", 0, func(err error) { ended = append(ended, err) })
 	require.NoError(t, err)
-	released, err := p.Claim("g", 6, func(error) { panic("it was released") })
+	released, err := p.Groups().Claim("g", 6, func(error) { panic("it was released") })
 	require.NoError(t, err)
 	released.Release()
 	require.NoError(t, own(0, 6))
@@ -208,8 +208,8 @@ func TestGroupsOfAPartitionAreBounded(t *testing.T) {
 		require.NoError(t, a.errs[i])
 	}
 	require.ErrorIs(t, a.errs[commits.MaxGroups], protocol.Quota)
-	require.NoError(t, p.Commit(context.Background(), "7", 0), "known groups go on")
-	_, err := p.Own(&protocol.OwnerRecord{Group: "one more", Member: 1, Epoch: 1})
+	require.NoError(t, p.Groups().Commit(context.Background(), "7", 0), "known groups go on")
+	_, _, err := p.Groups().Reposition(&protocol.OwnerRecord{Group: "one more", Member: 1, Epoch: 1}, nil)
 	require.ErrorIs(t, err, protocol.Quota)
 	require.NoError(t, b.Close())
 }
@@ -230,7 +230,7 @@ func TestCommitsOfADeletedTopicAreAnsweredAndForgotten(t *testing.T) {
 	require.ErrorIs(t, a.errs[2], ErrDeleted)
 	require.Empty(t, b.rt.Offsets.Groups())
 	q := obtain(t, b, "t")
-	require.Equal(t, offset.State{Committed: offset.None}, q.GroupState("g"), "it is another topic")
+	require.Equal(t, offset.State{Committed: offset.None}, q.Groups().State("g"), "it is another topic")
 }
 
 func TestCommitsOfAKnownGroupAllocateNothing(t *testing.T) {
@@ -239,7 +239,7 @@ func TestCommitsOfAKnownGroupAllocateNothing(t *testing.T) {
 	publish(t, p, "a")
 	w := make(waitingCommit, 1)
 	commit := func() {
-		p.StartCommit(protocol.GroupOffset{Group: "g", Offset: 1}, w, 0)
+		p.Groups().StartCommit(protocol.GroupOffset{Group: "g", Offset: 1}, commits.AnyOffset, w, 0)
 		if err := <-w; err != nil {
 			t.Fatal(err)
 		}
@@ -296,11 +296,11 @@ func (s *groupScript) step(name string, next offset.State, do func()) {
 // own gives the partition to another member.
 func (s *groupScript) own(name string, round int) {
 	next := s.life[name].sure
-	next.Owner = offset.Owner{Member: uint64(round) + 1, Epoch: s.part.GroupEpoch(name) + 1, Instance: fmt.Sprint("i", round)}
+	next.Owner = offset.Owner{Member: uint64(round) + 1, Epoch: s.part.Groups().Epoch(name) + 1, Instance: fmt.Sprint("i", round)}
 	s.step(name, next, func() {
-		index, err := s.part.Own(&protocol.OwnerRecord{Group: name, Member: next.Owner.Member, Epoch: next.Owner.Epoch, Instance: next.Owner.Instance})
+		index, _, err := s.part.Groups().Reposition(&protocol.OwnerRecord{Group: name, Member: next.Owner.Member, Epoch: next.Owner.Epoch, Instance: next.Owner.Instance}, nil)
 		require.NoError(s.t, err)
-		require.NoError(s.t, s.part.core.PartLog().WaitDurable(context.Background(), index))
+		require.NoError(s.t, s.part.PartLog().WaitDurable(context.Background(), index))
 	})
 }
 
@@ -323,9 +323,9 @@ func (s *groupScript) forget(name string) {
 	if next.Owner.Member != 0 {
 		next.Owner = offset.Owner{Epoch: next.Owner.Epoch + 1}
 		s.step(name, next, func() {
-			index, err := s.part.Own(&protocol.OwnerRecord{Group: name, Epoch: next.Owner.Epoch})
+			index, _, err := s.part.Groups().Reposition(&protocol.OwnerRecord{Group: name, Epoch: next.Owner.Epoch}, nil)
 			require.NoError(s.t, err)
-			require.NoError(s.t, s.part.core.PartLog().WaitDurable(context.Background(), index))
+			require.NoError(s.t, s.part.PartLog().WaitDurable(context.Background(), index))
 		})
 	}
 	s.step(name, offset.State{Committed: offset.None}, func() {
@@ -371,7 +371,7 @@ func TestCommitsAndOwnersSurvivePowerCuts(t *testing.T) {
 		case 3:
 			s.forget(name)
 		case 2:
-			require.NoError(t, s.part.core.Checkpoints().Save(true), "a checkpoint")
+			require.NoError(t, s.part.Checkpoints().Save(true), "a checkpoint")
 		default:
 			s.commit(name, steps.Uint64N(11))
 		}
@@ -384,7 +384,7 @@ func TestCommitsAndOwnersSurvivePowerCuts(t *testing.T) {
 		require.NoError(t, err, im.at)
 		if topic, err := b.Topic("t"); err == nil {
 			for name, l := range im.life {
-				got := topic.Partitions()[0].GroupState(name)
+				got := topic.Partitions()[0].Groups().State(name)
 				half := l.sure // a SEEK is two records
 				half.Owner = l.pending.Owner
 				require.Contains(t, []offset.State{l.sure, l.pending, half}, got, "%.3s: %s", name, im.at)

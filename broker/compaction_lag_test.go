@@ -65,10 +65,10 @@ func TestCompactionStartsAtTheMaximumLag(t *testing.T) {
 		pass(hour)
 		require.Len(t, k.check(t), len(k.last))
 	}
-	runs, sealed := k.p.Cleanup().Runs, k.p.core.Log().Sealed()
+	runs, sealed := k.p.Compaction().Cleanup().Runs, k.p.Log().Sealed()
 	pass(2 * hour)
-	require.Equal(t, runs, k.p.Cleanup().Runs)
-	require.Equal(t, sealed, k.p.core.Log().Sealed())
+	require.Equal(t, runs, k.p.Compaction().Cleanup().Runs)
+	require.Equal(t, sealed, k.p.Log().Sealed())
 
 	tooLong := lagOf(protocol.SettingMinCompactionLag, 2*time.Hour)
 	_, err := b.Alter("t", protocol.TopicSettings{tooLong})

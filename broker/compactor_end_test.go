@@ -31,14 +31,14 @@ func setCleanup(t *testing.T, b *Broker, topic string, c protocol.Cleanup) {
 func TestCompactionThatIsTurnedOffTakesNothing(t *testing.T) {
 	b, k := slow(t, 1) // a byte a second
 	before := left(t, k.p)
-	require.NoError(t, k.p.CompactSoon())
-	until(t, "it runs", func() bool { return k.p.Cleanup().State == protocol.CleanupRunning })
+	require.NoError(t, k.p.Compaction().Soon())
+	until(t, "it runs", func() bool { return k.p.Compaction().Cleanup().State == protocol.CleanupRunning })
 	setCleanup(t, b, "t", protocol.CleanupDelete)
-	require.Equal(t, protocol.CleanupIdle, k.p.Cleanup().State, "it has ended when Alter returns")
+	require.Equal(t, protocol.CleanupIdle, k.p.Compaction().Cleanup().State, "it has ended when Alter returns")
 	require.Equal(t, before, left(t, k.p))
-	require.ErrorIs(t, k.p.CompactSoon(), protocol.BadRequest)
-	k.p.core.Inspect().QueueCompaction() // maintenance had looked at the settings before
-	until(t, "its turn passes", func() bool { return k.p.Cleanup().State == protocol.CleanupIdle })
+	require.ErrorIs(t, k.p.Compaction().Soon(), protocol.BadRequest)
+	k.p.Inspect().QueueCompaction() // maintenance had looked at the settings before
+	until(t, "its turn passes", func() bool { return k.p.Compaction().Cleanup().State == protocol.CleanupIdle })
 	require.Equal(t, before, left(t, k.p))
 	require.Zero(t, b.rt.Counts.CompactionErrors.Load(), "that was no failure")
 
@@ -55,15 +55,15 @@ func TestCompactionThatIsTurnedOffWhileItWaitsForItsTurnNeverRuns(t *testing.T) 
 	other := &table{p: obtain(t, b, "u"), rng: k.rng, last: map[string]uint64{}, text: map[string]string{}}
 	other.fill(t, 300)
 	before := left(t, other.p)
-	require.NoError(t, k.p.CompactSoon())
-	until(t, "it runs", func() bool { return k.p.Cleanup().State == protocol.CleanupRunning })
-	require.NoError(t, other.p.CompactSoon())
-	require.Equal(t, protocol.CleanupQueued, other.p.Cleanup().State)
+	require.NoError(t, k.p.Compaction().Soon())
+	until(t, "it runs", func() bool { return k.p.Compaction().Cleanup().State == protocol.CleanupRunning })
+	require.NoError(t, other.p.Compaction().Soon())
+	require.Equal(t, protocol.CleanupQueued, other.p.Compaction().Cleanup().State)
 	setCleanup(t, b, "u", protocol.CleanupDelete)
-	require.Equal(t, protocol.CleanupIdle, other.p.Cleanup().State)
+	require.Equal(t, protocol.CleanupIdle, other.p.Compaction().Cleanup().State)
 	setCleanup(t, b, "t", protocol.CleanupDelete)
 	b.Compact(t.Context())
-	require.Zero(t, other.p.Cleanup().Runs)
+	require.Zero(t, other.p.Compaction().Cleanup().Runs)
 	require.Equal(t, before, left(t, other.p))
 }
 
@@ -75,9 +75,9 @@ func TestClockThatIsSetBackDoesNotStopTheCompactor(t *testing.T) {
 	b := open(t, o)
 	k := compacted(t, b, 8)
 	k.fill(t, 300)
-	require.NoError(t, k.p.CompactSoon())
-	until(t, "it runs", func() bool { return k.p.Cleanup().State == protocol.CleanupRunning })
+	require.NoError(t, k.p.Compaction().Soon())
+	until(t, "it runs", func() bool { return k.p.Compaction().Cleanup().State == protocol.CleanupRunning })
 	back.Store(int64(time.Hour))
-	until(t, "it ends", func() bool { return k.p.Cleanup().State == protocol.CleanupIdle })
-	require.Less(t, len(k.check(t)), k.n, fmt.Sprint(k.p.Cleanup()))
+	until(t, "it ends", func() bool { return k.p.Compaction().Cleanup().State == protocol.CleanupIdle })
+	require.Less(t, len(k.check(t)), k.n, fmt.Sprint(k.p.Compaction().Cleanup()))
 }

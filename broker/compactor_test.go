@@ -13,7 +13,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -56,7 +59,7 @@ func (k *table) put(t testing.TB) error {
 		k.last[key] = entries[0].Base + uint64(i)
 		k.text[key] = fmt.Sprintf("%d %0400d", k.n-len(keys)+1+i, k.n-len(keys)+1+i)
 	}
-	return k.p.core.PartLog().WaitDurable(context.Background(), end.Index)
+	return k.p.PartLog().WaitDurable(context.Background(), end.Index)
 }
 
 func (k *table) fill(t testing.TB, batches int) {
@@ -76,7 +79,7 @@ func left(t testing.TB, p *Partition) []uint64 {
 func (k *table) check(t testing.TB) []uint64 {
 	t.Helper()
 	list := left(t, k.p)
-	r := k.p.core.Log().FrameReader()
+	r := k.p.Log().FrameReader()
 	defer r.Close()
 	for key, offset := range k.last {
 		require.Contains(t, list, offset, key)
@@ -90,16 +93,16 @@ func (k *table) check(t testing.TB) []uint64 {
 // compactNow compacts p and waits for that.
 func compactNow(t testing.TB, p *Partition) protocol.CleanupItem {
 	t.Helper()
-	require.NoError(t, p.CompactSoon())
+	require.NoError(t, p.Compaction().Soon())
 	p.topic.broker.Compact(context.Background())
-	it := p.Cleanup()
+	it := p.Compaction().Cleanup()
 	require.Equal(t, protocol.OK, it.Status)
 	require.Equal(t, protocol.CleanupIdle, it.State)
 	return it
 }
 
 // drain leases and acknowledges everything, and returns the offsets in the order of delivery.
-func drain(t testing.TB, c *Consumer) (list []uint64) {
+func drain(t testing.TB, c *partition.Consumer) (list []uint64) {
 	t.Helper()
 	for {
 		grants := lease(t, c, 1000)
@@ -197,18 +200,18 @@ func TestMaintenanceCompactsWhatIsDirtyEnoughAndRetainsOnlyWhereItDeletes(t *tes
 		k.fill(t, 300)
 		b.Tend(ctx)
 		b.Compact(ctx)
-		it := k.p.Cleanup()
+		it := k.p.Compaction().Cleanup()
 		require.Equal(t, cleanup != protocol.CleanupDelete, it.Records > 0, cleanup)
 		runs := it.Runs
 		b.Tend(ctx)
 		b.Compact(ctx)
-		require.Equal(t, runs, k.p.Cleanup().Runs, "nothing is dirty")
+		require.Equal(t, runs, k.p.Compaction().Cleanup().Runs, "nothing is dirty")
 		for range 3 {
 			c.ns.Add(2 * int64(time.Hour))
 			b.Tend(ctx)
 			b.Compact(ctx)
 		}
-		require.Equal(t, cleanup&protocol.CleanupDelete != 0, k.p.Start() > 0, cleanup)
+		require.Equal(t, cleanup&protocol.CleanupDelete != 0, k.p.PartLog().Start() > 0, cleanup)
 	}
 }
 
@@ -236,9 +239,9 @@ func TestTombstonesOfAQuietTopicGoWhenTheirGraceIsOver(t *testing.T) {
 	c.ns.Add(int64(time.Hour))
 	round()
 	require.NotContains(t, left(t, k.p), uint64(0))
-	runs := k.p.Cleanup().Runs
+	runs := k.p.Compaction().Cleanup().Runs
 	round()
-	require.Equal(t, runs, k.p.Cleanup().Runs)
+	require.Equal(t, runs, k.p.Compaction().Cleanup().Runs)
 }
 
 func TestDeletedTopicEndsItsCompaction(t *testing.T) {
@@ -247,14 +250,14 @@ func TestDeletedTopicEndsItsCompaction(t *testing.T) {
 	b := open(t, o)
 	k := compacted(t, b, 8)
 	k.fill(t, 300)
-	require.NoError(t, k.p.CompactSoon())
-	until(t, "it runs", func() bool { return k.p.Cleanup().State == protocol.CleanupRunning })
+	require.NoError(t, k.p.Compaction().Soon())
+	until(t, "it runs", func() bool { return k.p.Compaction().Cleanup().State == protocol.CleanupRunning })
 	require.NoError(t, b.Delete("t"))
-	require.ErrorIs(t, k.p.CompactSoon(), ErrDeleted)
+	require.ErrorIs(t, k.p.Compaction().Soon(), ErrDeleted)
 	other := compacted(t, b, 9)
 	other.fill(t, 300)
-	require.NoError(t, other.p.CompactSoon())
-	until(t, "the next one runs", func() bool { return other.p.Cleanup().State == protocol.CleanupRunning })
+	require.NoError(t, other.p.Compaction().Soon())
+	until(t, "the next one runs", func() bool { return other.p.Compaction().Cleanup().State == protocol.CleanupRunning })
 	require.NoError(t, b.Close(), "so does the end of the broker")
 }
 
@@ -264,17 +267,17 @@ func TestSubscriptionMadeAmidACompactionSeesEverythingUnchanged(t *testing.T) {
 	b := open(t, o)
 	k := compacted(t, b, 8)
 	k.fill(t, 300)
-	require.NoError(t, k.p.CompactSoon())
-	until(t, "it runs", func() bool { return k.p.Cleanup().State == protocol.CleanupRunning })
+	require.NoError(t, k.p.Compaction().Soon())
+	until(t, "it runs", func() bool { return k.p.Compaction().Cleanup().State == protocol.CleanupRunning })
 	x, _ := consume(t, k.p, group("x"), 1)
-	until(t, "it began again and ended", func() bool { return k.p.Cleanup().Runs > 0 })
+	until(t, "it began again and ended", func() bool { return k.p.Compaction().Cleanup().Runs > 0 })
 	require.Len(t, drain(t, x), k.n)
 	require.Equal(t, protocol.QueueCounts{Accepted: uint64(k.n), Acked: uint64(k.n)}, account(t, k.p, "x"))
 }
 
 func TestTopicThatIsNotCompactedRefusesIt(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
-	require.ErrorIs(t, obtain(t, b, "t").CompactSoon(), protocol.BadRequest)
+	require.ErrorIs(t, obtain(t, b, "t").Compaction().Soon(), protocol.BadRequest)
 }
 
 func TestTrimRemovesWhatIsPendingToo(t *testing.T) {
@@ -284,28 +287,28 @@ func TestTrimRemovesWhatIsPendingToo(t *testing.T) {
 	k := compacted(t, b, 10)
 	_, _ = consume(t, k.p, group("x"), 1)
 	k.fill(t, 300)
-	end := k.p.Visible().Offset
-	seen, err := k.p.Trim(protocol.At(end/2), true)
+	end := k.p.PartLog().Visible().Offset
+	seen, err := k.p.Retention().Trim(protocol.At(end/2), binding.Unlimited, retention.Preview)
 	require.NoError(t, err)
-	require.Zero(t, k.p.Start(), "a look")
-	did, err := k.p.Trim(protocol.At(end/2), false)
+	require.Zero(t, k.p.PartLog().Start(), "a look")
+	did, err := k.p.Retention().Trim(protocol.At(end/2), binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
 	require.Equal(t, seen.Start, did.Start)
 	require.Equal(t, seen.Freed, did.Freed)
 	require.Equal(t, end/2, did.Start)
 	require.Equal(t, did.Start, did.Records)
-	require.Equal(t, did.Start, k.p.Start())
+	require.Equal(t, did.Start, k.p.PartLog().Start())
 	require.InDelta(t, did.Start, left(t, k.p)[0], 8, "the file keeps only the rest of that batch")
 	require.Equal(t, protocol.QueueCounts{Accepted: end, Ready: end - did.Start, Expired: did.Start}, account(t, k.p, "x"))
-	again, err := k.p.Trim(protocol.At(0), false)
+	again, err := k.p.Retention().Trim(protocol.At(0), binding.Unlimited, retention.Erase)
 	require.NoError(t, err, "it is done already")
 	require.Zero(t, again.Records)
-	_, err = k.p.Trim(protocol.At(end+1), false)
+	_, err = k.p.Retention().Trim(protocol.At(end+1), binding.Unlimited, retention.Erase)
 	require.Error(t, err)
-	seen, err = k.p.Trim(protocol.End, true)
+	seen, err = k.p.Retention().Trim(protocol.End, binding.Unlimited, retention.Preview)
 	require.NoError(t, err)
 	require.Equal(t, end, seen.Start)
-	did, err = k.p.Trim(protocol.End, false)
+	did, err = k.p.Retention().Trim(protocol.End, binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
 	require.Equal(t, end, did.Start)
 	require.Equal(t, protocol.QueueCounts{Accepted: end, Expired: end}, account(t, k.p, "x"))
@@ -323,22 +326,22 @@ func TestTrimCarriesDelayedMessages(t *testing.T) {
 	k := compacted(t, b, 11)
 	ticket := scheduleOne(t, k.p, c.ns.Load()+int64(time.Hour), "later")
 	k.fill(t, 300)
-	end := k.p.Visible().Offset
-	seen, err := k.p.Trim(protocol.End, true)
+	end := k.p.PartLog().Visible().Offset
+	seen, err := k.p.Retention().Trim(protocol.End, binding.Unlimited, retention.Preview)
 	require.NoError(t, err)
 	require.Equal(t, end, seen.Start)
 	require.Equal(t, []uint64{ticket}, waiting(t, k.p))
-	did, err := k.p.Trim(protocol.End, false)
+	did, err := k.p.Retention().Trim(protocol.End, binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
 	require.Equal(t, end, did.Start)
 	require.Equal(t, []uint64{ticket}, waiting(t, k.p))
-	_, segments := k.p.core.Log().Size()
-	seen, err = k.p.Trim(protocol.End, true)
+	_, segments := k.p.Log().Size()
+	seen, err = k.p.Retention().Trim(protocol.End, binding.Unlimited, retention.Preview)
 	require.NoError(t, err)
 	require.Zero(t, seen.Freed, "nothing is left but what waits")
-	_, err = k.p.Trim(protocol.End, false)
+	_, err = k.p.Retention().Trim(protocol.End, binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
-	_, after := k.p.core.Log().Size()
+	_, after := k.p.Log().Size()
 	require.LessOrEqual(t, after, segments+1)
 	require.Equal(t, []uint64{ticket}, waiting(t, k.p))
 	c.ns.Add(int64(time.Hour))
@@ -395,7 +398,7 @@ func TestPowerCutAmidACompactionLosesNothing(t *testing.T) {
 			index, err := x.Settle(items, &reply)
 			require.NoError(t, err)
 			if level == protocol.LevelDurable {
-				require.NoError(t, k.p.core.PartLog().WaitDurable(context.Background(), index))
+				require.NoError(t, k.p.PartLog().WaitDurable(context.Background(), index))
 			}
 			mu.Lock()
 			for _, o := range offsets(grants) {
@@ -403,7 +406,7 @@ func TestPowerCutAmidACompactionLosesNothing(t *testing.T) {
 			}
 			compacting = true
 			mu.Unlock()
-			require.NoError(t, k.p.CompactSoon())
+			require.NoError(t, k.p.Compaction().Soon())
 			b.Compact(context.Background())
 			mu.Lock()
 			compacting = false
@@ -416,7 +419,7 @@ func TestPowerCutAmidACompactionLosesNothing(t *testing.T) {
 		}
 		disk.OnSync(nil)
 		k.check(t)
-		require.Positive(t, k.p.Cleanup().Runs)
+		require.Positive(t, k.p.Compaction().Cleanup().Runs)
 		require.Greater(t, len(cuts), 1, "at syncs, too")
 		for _, cut := range cuts {
 			if level < protocol.LevelDurable { // what was only written may be lost, and nothing beside it
@@ -456,7 +459,7 @@ func (x *cut) survived(t *testing.T, c *clock) {
 // superseded tells whether the log has a later message of the key.
 func superseded(t testing.TB, p *Partition, key string, offset uint64) bool {
 	t.Helper()
-	r := p.core.Log().FrameReader()
+	r := p.Log().FrameReader()
 	defer r.Close()
 	for _, o := range left(t, p) {
 		if o > offset {
@@ -477,15 +480,15 @@ func TestRestartAmidACompactionGoesOnWithIt(t *testing.T) {
 	b := open(t, o)
 	k := compacted(t, b, 12)
 	k.fill(t, 300)
-	require.NoError(t, k.p.CompactSoon())
-	until(t, "it runs", func() bool { return k.p.Cleanup().State == protocol.CleanupRunning })
+	require.NoError(t, k.p.Compaction().Soon())
+	until(t, "it runs", func() bool { return k.p.Compaction().Cleanup().State == protocol.CleanupRunning })
 	require.NoError(t, b.Close())
 	b = open(t, options(disk))
 	k.p = obtain(t, b, "t")
 	require.Len(t, left(t, k.p), k.n, "nothing was done yet")
 	b.Tend(context.Background())
 	b.Compact(context.Background())
-	require.Positive(t, k.p.Cleanup().Records)
+	require.Positive(t, k.p.Compaction().Cleanup().Records)
 	k.check(t)
 }
 
@@ -507,16 +510,16 @@ func TestEverybodyGoesOnAmidCompactions(t *testing.T) {
 			case idle <- struct{}{}:
 			default:
 			}
-			require.NoError(t, k.p.CompactSoon())
+			require.NoError(t, k.p.Compaction().Soon())
 			b.Compact(context.Background())
 			runtime.Gosched() // on one thread, a loop that never blocks starves the others
 		}
 	})
 	all.Go(func() { // offsets ascend, whatever goes on under the cursor
-		c, err := k.p.Seek(0)
+		c, err := k.p.Reader().Stretch(false).Seek(0)
 		require.NoError(t, err)
 		for end, last := false, int64(-1); ; {
-			s, err := k.p.Next(&c, protocol.NoStop, 4<<10)
+			s, err := k.p.Reader().Next(&c, protocol.NoStop, 4<<10)
 			require.NoError(t, err)
 			if s.Size == 0 {
 				if end {
@@ -552,7 +555,7 @@ func TestEverybodyGoesOnAmidCompactions(t *testing.T) {
 	}
 	close(over)
 	all.Wait()
-	require.Greater(t, int(k.p.Cleanup().Runs), 10)
+	require.Greater(t, int(k.p.Compaction().Cleanup().Runs), 10)
 	require.Len(t, got, k.n, "the queue got every message as it was accepted")
 	require.Equal(t, protocol.QueueCounts{Accepted: uint64(k.n), Acked: uint64(k.n)}, account(t, k.p, "x"))
 	compactNow(t, k.p)

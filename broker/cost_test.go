@@ -109,7 +109,7 @@ func TestMaintenanceOfIdlePartitionsIsBoundedAndReachesAll(t *testing.T) {
 		}
 		require.NoError(t, disk.RemoveAll(p.dir))
 	}
-	served := func(p *Partition) bool { return p.Unavailable() == nil }
+	served := func(p *Partition) bool { return p.PartLog().Unavailable() == nil }
 	b.Tend(t.Context())
 	require.False(t, slices.ContainsFunc(parts[:2], served), "partitions with new messages are checked in every round")
 	b.Tend(t.Context())

@@ -22,7 +22,7 @@ func (t topicHooks) AppendOccurrences(ctx context.Context, n uint32, frames []by
 func (b *Broker) cronCounts() (schedules, blocked uint64) {
 	for _, t := range b.Topics() {
 		if parts := t.Partitions(); len(parts) > 0 {
-			s, n := parts[recurring.Partition].core.Cron().Counts()
+			s, n := parts[recurring.Partition].Cron().Counts()
 			schedules, blocked = schedules+s, blocked+n
 		}
 	}

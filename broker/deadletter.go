@@ -24,7 +24,7 @@ var _ clusterapi.LevelGate = topicHooks{}
 func (t topicHooks) Level() meta.Level { return t.broker.upgrade.Level() }
 
 // RequireLevel implements clusterapi.LevelGate.
-func (t topicHooks) RequireLevel(level meta.Level) error { return t.broker.requireLevel(level) }
+func (t topicHooks) RequireLevel(level meta.Level) error { return t.broker.RequireLevel(level) }
 
 // DeadLetterMark returns where the dead letters of partition from end in target; 0 if that topic does not exist.
 func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {
@@ -41,13 +41,13 @@ func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {
 func (m *clusterNode) letterMark(p *Partition) uint64 {
 	end, _ := p.topic.letterEnds.Load(p.number)
 	offset, _ := end.(uint64)
-	return letters.Mark(p.topic.id, p.number, max(offset, p.core.PartLog().Visible().Offset))
+	return letters.Mark(p.topic.id, p.number, max(offset, p.PartLog().Visible().Offset))
 }
 
 // letterMark returns the durable end of the dead-letter partition p, as a mark. A letter that is written later lies
 // after it, even if the broker crashes. It returns 0 if the log could not be opened.
 func (standalone) letterMark(p *Partition) uint64 {
-	if log := p.core.Log(); log != nil {
+	if log := p.Log(); log != nil {
 		return letters.Mark(p.topic.id, p.number, log.Durable().Offset)
 	}
 	return 0
@@ -118,8 +118,8 @@ func (t *Topic) hasOwnWorkers() bool {
 	return false
 }
 
-// DeadLetterTopics implements clusterapi.Internals.
-func (b internals) DeadLetterTopics(topic string) (names []string) {
+// DeadLetterTopics returns the dead-letter topic of each queue of a topic that has one. It does not block.
+func (b *Broker) DeadLetterTopics(topic string) (names []string) {
 	t, exists := b.topics.get(topic)
 	if !exists {
 		return nil
@@ -174,7 +174,7 @@ func (l localLetters) Partitions() int { return len(l.parts) }
 
 // End returns the end offset of partition n of the dead-letter topic, including the messages of open transactions.
 func (l localLetters) End(_ context.Context, n uint32) (uint64, error) {
-	return reading.Uncommitted(l.parts[n].core.Reader().Stretch(false)).Resolve(protocol.End)
+	return reading.Uncommitted(l.parts[n].Reader().Stretch(false)).Resolve(protocol.End)
 }
 
 // Find searches partition n for dead letters that were already written. If their source was restored from a backup, the
@@ -183,9 +183,9 @@ func (l localLetters) Find(ctx context.Context, n uint32, q *letters.LetterQuery
 	if r := l.from.restored; r != nil && int(q.Source.Partition) < len(r.DyingEnds) {
 		q.Restored, q.RestoredEnd = r.At, r.DyingEnds[q.Source.Partition]
 	}
-	return l.parts[n].core.LetterReceiver().Find(ctx, q)
+	return l.parts[n].LetterReceiver().Find(ctx, q)
 }
 
 func (l localLetters) Append(ctx context.Context, n uint32, q *letters.LetterQuery, frames []byte) (bool, error) {
-	return l.parts[n].core.LetterReceiver().Append(ctx, q, frames)
+	return l.parts[n].LetterReceiver().Append(ctx, q, frames)
 }

@@ -41,7 +41,7 @@ func TestMessageIsDurablyDyingBeforeItsLetterIsWritten(t *testing.T) {
 		o := options(vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
 			if p := source.Load(); p != nil && op.Kind == vfs.OpWritev && strings.HasPrefix(op.Name, letters) {
 				looked.Add(1)
-				if p.core.Log().Durable().Index < p.core.Log().Written().Index {
+				if p.Log().Durable().Index < p.Log().Written().Index {
 					early.Add(1)
 				}
 			}
@@ -54,10 +54,10 @@ func TestMessageIsDurablyDyingBeforeItsLetterIsWritten(t *testing.T) {
 		p, dig := dieAll(t, b, "first")
 		dig()
 		until(t, "there are dead letters", func() bool { return account(t, p, "g").Dead == 1 })
-		require.NoError(t, p.core.Log().Sync(context.Background())) // dead-lettering waits for this flush, and no timer runs it
+		require.NoError(t, p.Log().Sync(context.Background())) // dead-lettering waits for this flush, and no timer runs it
 		letters = obtain(t, b, "t.dlq").dir
 		_, dig = dieAll(t, b, "a", "b")
-		require.Less(t, p.core.Log().Durable().Index, p.core.Log().Written().Index)
+		require.Less(t, p.Log().Durable().Index, p.Log().Written().Index)
 		source.Store(p)
 		dig()
 		until(t, "moved", func() bool { return looked.Load() > 0 && account(t, p, "g").Dead == 3 })
@@ -85,7 +85,7 @@ func TestLettersOfLargeMessagesGoInBatchesOfBytes(t *testing.T) {
 		until(t, "moved", func() bool { return account(t, p, "g").Dead == n })
 		dead := obtain(t, b, "t.dlq")
 		require.Equal(t, values, contents(t, dead))
-		r := dead.core.Log().FrameReader()
+		r := dead.Log().FrameReader()
 		defer r.Close()
 		for offset := uint64(0); offset < n; {
 			f, err := r.Offset(offset)
@@ -112,7 +112,7 @@ func TestOpaqueFrameHasOneLetter(t *testing.T) {
 		w, _ := consume(t, p, group("g"), 1)
 		require.Empty(t, settleAll(t, w, protocol.SettleDead, leaseAll(t, w)))
 		until(t, "moved", func() bool { return account(t, p, "g").Dead == n })
-		require.EqualValues(t, 1, obtain(t, b, "t.dlq").Visible().Offset)
+		require.EqualValues(t, 1, obtain(t, b, "t.dlq").PartLog().Visible().Offset)
 	})
 }
 
@@ -127,10 +127,10 @@ func TestSearchOfTheDeadLettersWaitsForWhatIsWritten(t *testing.T) {
 		dead := obtain(t, b, "t.dlq")
 		_, err := b.CreateSubscription(context.Background(), "t.dlq", group(settingrules.DeadLetterQueue), 0)
 		require.NoError(t, err)
-		require.NoError(t, p.core.Inspect().Rebuild()) // as at a start
+		require.NoError(t, p.Inspect().Rebuild()) // as at a start
 		_, err = dead.Append(entry(t, "busy"), false)
 		require.NoError(t, err)
-		require.Less(t, dead.Visible().Offset, dead.core.Log().Written().Offset)
+		require.Less(t, dead.PartLog().Visible().Offset, dead.Log().Written().Offset)
 		dig()
 		require.False(t, b.Bury(context.Background()))
 		until(t, "moved", func() bool { return account(t, p, "g").Dead == 1 })
@@ -196,7 +196,7 @@ func TestALetterIsFoundWhereItWentBeforeARaise(t *testing.T) {
 		until(t, "a letter", func() bool { return letters() == 4 })
 		dlq, err := b.Topic("t.dlq")
 		require.NoError(t, err)
-		require.EqualValues(t, 1, dlq.Partitions()[1].Visible().Offset, "those that come now go to the new place")
+		require.EqualValues(t, 1, dlq.Partitions()[1].PartLog().Visible().Offset, "those that come now go to the new place")
 	})
 }
 

@@ -31,7 +31,9 @@ const (
 	ownerEpochMargin = 1024
 )
 
-func (b internals) DeleteTopic(ctx context.Context, topic string, force bool) error {
+// DeleteTopic is Delete within the binding.Scope of ctx. With force it also discards the messages of transactions
+// that have not reached other topics.
+func (b *Broker) DeleteTopic(ctx context.Context, topic string, force bool) error {
 	return b.delete(topic, force, binding.From(ctx))
 }
 
@@ -69,7 +71,7 @@ func (t *Topic) mayHaveRelayed() bool {
 func (p *Partition) holdTransactions(ctx context.Context) *txn.Target {
 	ctx, cancel := context.WithTimeout(ctx, deletionWait)
 	defer cancel()
-	return p.core.Transactions().Hold(ctx)
+	return p.Transactions().Hold(ctx)
 }
 
 // holdTransactions prepares the deletion of a standalone broker's topic. It stops new transactions in every partition,
@@ -88,15 +90,15 @@ func (b standalone) holdTransactions(name string, force bool, scope *binding.Sco
 	var waiting *txn.Target
 	var silent error
 	for _, p := range t.Partitions() {
-		waiting = cmp.Or(waiting, p.core.Transactions().Hold(ctx))
-		if err := p.core.PartLog().Unavailable(); silent == nil && errors.Is(err, ErrUnavailable) {
+		waiting = cmp.Or(waiting, p.Transactions().Hold(ctx))
+		if err := p.PartLog().Unavailable(); silent == nil && errors.Is(err, ErrUnavailable) {
 			silent = err
 		}
 	}
 	err := t.checkRelayed(waiting, silent, force)
 	if err != nil {
 		for _, p := range t.Partitions() {
-			p.core.Transactions().Release()
+			p.Transactions().Release()
 		}
 	}
 	return err

@@ -20,9 +20,9 @@ func (o *Options) observeDisk() *diskwatch.Disk {
 	return disk
 }
 
-func (b internals) Disk() *diskwatch.Disk { return b.disk }
+// Disk observes the calls to the data directory.
+func (b *Broker) Disk() *diskwatch.Disk { return b.disk }
 
-func (m *clusterNode) Disk() *diskwatch.Disk { return m.disk }
 
 func (m *clusterNode) StorageFailed(err error) { m.storageFailed(err) }
 
@@ -37,7 +37,7 @@ func (p *Partition) appendUnreadable(list []health.Finding) []health.Finding {
 	}
 	inLog, inArchive := b.disk.Unreadable(p.dir), b.disk.Unreadable(path.Join(p.dir, "archive"))
 	// A partition that already counts as damaged is not reported a second time.
-	if inLog == nil && inArchive == nil || p.core.PartLog().Damaged() > 0 {
+	if inLog == nil && inArchive == nil || p.PartLog().Damaged() > 0 {
 		return list
 	}
 	f := health.Finding{Kind: health.Damaged, Topic: p.topic.name, Partition: p.number, Reason: fmt.Errorf("a segment cannot be read: %w", cmp.Or(inLog, inArchive))}

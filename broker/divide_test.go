@@ -6,8 +6,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -24,24 +25,24 @@ func withLargeSegment(t *testing.T, disk vfs.FS) (*Broker, *Partition) {
 
 func maintainAndCompact(t *testing.T, b *Broker, p *Partition) {
 	for range 5 {
-		require.NoError(t, p.core.Maintain(t.Context()))
-		partition.RuntimeOf(b).Compactor.Compact(t.Context())
+		require.NoError(t, p.Maintain(t.Context()))
+		b.Runtime().Compactor.Compact(t.Context())
 	}
 }
 
 func TestASecondSettingKeepsAQueuedDivision(t *testing.T) {
 	b, p := withLargeSegment(t, vfs.NewMem())
 	limitBytes(t, b, 20<<20)
-	require.NoError(t, p.core.Maintain(t.Context()))
+	require.NoError(t, p.Maintain(t.Context()))
 	limitBytes(t, b, 10<<20)
 	maintainAndCompact(t, b, p)
-	require.NotZero(t, p.core.Log().Start(), "wanted: %v", p.core.Retention().DivisionWanted())
+	require.NotZero(t, p.Log().Start(), "wanted: %v", p.Retention().DivisionWanted())
 }
 
 func TestATrimIsErasedAfterARestart(t *testing.T) {
 	disk := vfs.NewMem()
 	b, p := withLargeSegment(t, disk)
-	_, err := p.Trim(protocol.At(60), false)
+	_, err := p.Retention().Trim(protocol.At(60), binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
 	require.NoError(t, b.Close())
 	o := at(disk, new(clock))
@@ -49,8 +50,8 @@ func TestATrimIsErasedAfterARestart(t *testing.T) {
 	b = open(t, o)
 	p = obtain(t, b, "t")
 	maintainAndCompact(t, b, p)
-	require.EqualValues(t, 60, p.Start())
-	require.EqualValues(t, 60, p.core.Log().Start())
+	require.EqualValues(t, 60, p.PartLog().Start())
+	require.EqualValues(t, 60, p.Log().Start())
 }
 
 func TestATrimInsideTheFirstBatchDoesNotStopLaterOnes(t *testing.T) {
@@ -62,28 +63,28 @@ func TestATrimInsideTheFirstBatchDoesNotStopLaterOnes(t *testing.T) {
 	for range 5 {
 		publish(t, p, "a", "b", "c")
 	}
-	_, err := p.Trim(protocol.At(2), false)
+	_, err := p.Retention().Trim(protocol.At(2), binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
-	done, err := p.Trim(protocol.At(9), false)
+	done, err := p.Retention().Trim(protocol.At(9), binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
 	maintainAndCompact(t, b, p)
-	require.EqualValues(t, 9, p.core.Log().Start(), "%+v", done)
+	require.EqualValues(t, 9, p.Log().Start(), "%+v", done)
 }
 
 func TestATrimIsErasedAfterARestartThatFollowsItsDivision(t *testing.T) {
 	disk := vfs.NewMem()
 	b, p := withLargeSegment(t, disk)
-	_, err := p.Trim(protocol.At(60), false)
+	_, err := p.Retention().Trim(protocol.At(60), binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
-	partition.RuntimeOf(b).Compactor.Compact(t.Context())
+	b.Runtime().Compactor.Compact(t.Context())
 	require.NoError(t, b.Close())
 	o := at(disk, new(clock))
 	o.Upkeep = -1
 	b = open(t, o)
 	p = obtain(t, b, "t")
 	maintainAndCompact(t, b, p)
-	require.EqualValues(t, 60, p.Start())
-	require.EqualValues(t, 60, p.core.Log().Start())
+	require.EqualValues(t, 60, p.PartLog().Start())
+	require.EqualValues(t, 60, p.Log().Start())
 }
 
 func TestALimitThatIsLoweredDuringARoundKeepsWhatFits(t *testing.T) {
@@ -97,16 +98,16 @@ func TestALimitThatIsLoweredDuringARoundKeepsWhatFits(t *testing.T) {
 			for i := range 20 {
 				publish(t, p, string(make([]byte, 100_000)))
 				if i%2 == 1 {
-					require.NoError(t, p.core.Log().Seal())
+					require.NoError(t, p.Log().Seal())
 				}
 			}
-			old := p.core.PartLog().Topic.Settings() // the round has read the settings
+			old := p.PartLog().Topic.Settings() // the round has read the settings
 			limitBytes(t, b, 1_150_000)
 			if stale {
-				require.NoError(t, p.core.Retention().Maintain(t.Context(), old))
+				require.NoError(t, p.Retention().Maintain(t.Context(), old))
 			}
 			maintainAndCompact(t, b, p)
-			require.EqualValues(t, 9, p.Start())
+			require.EqualValues(t, 9, p.PartLog().Start())
 		})
 	}
 }

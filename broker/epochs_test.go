@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -14,9 +15,9 @@ import (
 // owned makes member 9 the owner of a partition under an epoch, durably.
 func owned(t *testing.T, p *Partition, group string, epoch uint32) {
 	t.Helper()
-	index, err := p.Own(&protocol.OwnerRecord{Group: group, Member: 9, Epoch: epoch})
+	index, _, err := p.Groups().Reposition(&protocol.OwnerRecord{Group: group, Member: 9, Epoch: epoch}, nil)
 	require.NoError(t, err)
-	require.NoError(t, p.core.PartLog().WaitDurable(t.Context(), index))
+	require.NoError(t, p.PartLog().WaitDurable(t.Context(), index))
 }
 
 // spoil makes a partition one that cannot be opened.
@@ -51,18 +52,18 @@ func TestOwnerEpochsOfATopicMadeAgainBeginBehindThoseOfTheFormer(t *testing.T) {
 			require.NoError(t, b.Delete("t"))
 			disk, b = again(t, disk, b)
 			p = obtain(t, b, "t")
-			require.EqualValues(t, 7, p.GroupEpoch("g"))
-			require.EqualValues(t, 7, p.GroupEpoch("other"), "no group has one that it had")
+			require.EqualValues(t, 7, p.Groups().Epoch("g"))
+			require.EqualValues(t, 7, p.Groups().Epoch("other"), "no group has one that it had")
 			disk, b = again(t, disk, b)
 			p = obtain(t, b, "t")
-			require.EqualValues(t, 7, p.GroupEpoch("g"), "the topic keeps where it begins")
+			require.EqualValues(t, 7, p.Groups().Epoch("g"), "the topic keeps where it begins")
 			late := make(waitingCommit, 1)
-			p.StartCommit(protocol.GroupOffset{Group: "g", Offset: 500, Epoch: 7}, late, 0)
+			p.Groups().StartCommit(protocol.GroupOffset{Group: "g", Offset: 500, Epoch: 7}, commits.AnyOffset, late, 0)
 			require.ErrorIs(t, <-late, protocol.Fenced)
-			_, err := p.Claim("g", 7, func(error) {})
+			_, err := p.Groups().Claim("g", 7, func(error) {})
 			require.ErrorIs(t, err, protocol.Fenced)
 
-			owned(t, p, "g", p.GroupEpoch("g")+1)
+			owned(t, p, "g", p.Groups().Epoch("g")+1)
 			require.NoError(t, b.Delete("t"))
 			_, b = again(t, disk, b)
 			topic, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
@@ -70,7 +71,7 @@ func TestOwnerEpochsOfATopicMadeAgainBeginBehindThoseOfTheFormer(t *testing.T) {
 			_, err = b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
 			require.NoError(t, err)
 			for _, p := range topic.Partitions() {
-				require.EqualValues(t, 8, p.GroupEpoch("g"), "also in partitions that came later")
+				require.EqualValues(t, 8, p.Groups().Epoch("g"), "also in partitions that came later")
 			}
 		})
 	}
@@ -80,13 +81,13 @@ func TestOwnerEpochsOfATopicMadeAgainBeginBehindThoseOfTheFormer(t *testing.T) {
 func TestEpochsOfForgottenGroupsAreSpentWithTheirTopic(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
 	p := obtain(t, b, "t")
-	index, err := p.Own(&protocol.OwnerRecord{Group: "g", Epoch: 7})
+	index, _, err := p.Groups().Reposition(&protocol.OwnerRecord{Group: "g", Epoch: 7}, nil)
 	require.NoError(t, err)
-	require.NoError(t, p.core.PartLog().WaitDurable(t.Context(), index))
+	require.NoError(t, p.PartLog().WaitDurable(t.Context(), index))
 	_, err = p.Topic().ForgetGroup(t.Context(), "g")
 	require.NoError(t, err)
 	require.NoError(t, b.Delete("t"))
-	require.EqualValues(t, 7, obtain(t, b, "t").GroupEpoch("g"))
+	require.EqualValues(t, 7, obtain(t, b, "t").Groups().Epoch("g"))
 }
 
 // What a partition that cannot be opened gave is not known, and taken for much.
@@ -101,9 +102,9 @@ func TestEpochsOfAPartitionThatCannotBeReadAreTakenForSpent(t *testing.T) {
 	b = open(t, options(disk))
 	topic, err := b.Topic("t")
 	require.NoError(t, err)
-	require.Error(t, topic.Partitions()[0].Unavailable())
+	require.Error(t, topic.Partitions()[0].PartLog().Unavailable())
 	require.NoError(t, b.Delete("t"))
-	require.Greater(t, obtain(t, b, "t").GroupEpoch("g"), uint32(70))
+	require.Greater(t, obtain(t, b, "t").Groups().Epoch("g"), uint32(70))
 }
 
 // A damaged EPOCHS file stops nobody, and gives no epoch twice.
@@ -120,12 +121,12 @@ func TestADamagedFileOfEpochsGivesNoneTwice(t *testing.T) {
 	require.NoError(t, f.Close())
 	b = open(t, options(disk))
 	p := obtain(t, b, "t")
-	first := p.GroupEpoch("g")
+	first := p.Groups().Epoch("g")
 	require.Greater(t, first, uint32(70))
 	owned(t, p, "g", first+1)
 	require.NoError(t, b.Delete("t"))
 	require.NoError(t, b.Close())
-	require.EqualValues(t, first+1, obtain(t, open(t, options(disk)), "t").GroupEpoch("g"), "the file is written anew")
+	require.EqualValues(t, first+1, obtain(t, open(t, options(disk)), "t").Groups().Epoch("g"), "the file is written anew")
 }
 
 // A deletion whose epochs cannot be noted does not take place.
@@ -138,7 +139,7 @@ func TestATopicWhoseEpochsCannotBeNotedIsNotDeleted(t *testing.T) {
 	_, err := b.Obtain("t")
 	require.ErrorIs(t, err, ErrDamagedTopic)
 	require.NoError(t, disk.RemoveAll(catalog.EpochsFile+".tmp"))
-	require.EqualValues(t, 7, obtain(t, open(t, options(disk.CrashClean())), "t").GroupState("g").Owner.Epoch, "the next start has it")
+	require.EqualValues(t, 7, obtain(t, open(t, options(disk.CrashClean())), "t").Groups().State("g").Owner.Epoch, "the next start has it")
 }
 
 // Forgetting a group does not fail because of partitions where it never was.
@@ -152,7 +153,7 @@ func TestAGroupIsForgottenWhateverIsWrongWithPartitionsThatItNeverRead(t *testin
 	read := obtain(t, b, "read")
 	other := obtain(t, b, "other")
 	w := make(waitingCommit, 1)
-	read.StartCommit(protocol.GroupOffset{Group: "g"}, w, 0)
+	read.Groups().StartCommit(protocol.GroupOffset{Group: "g"}, commits.AnyOffset, w, 0)
 	require.NoError(t, <-w)
 	broken := []string{path.Join(read.topic.dir, "1"), path.Join(other.topic.dir, "1")}
 	require.NoError(t, b.Close())
@@ -166,5 +167,5 @@ func TestAGroupIsForgottenWhateverIsWrongWithPartitionsThatItNeverRead(t *testin
 	n, err = obtain(t, b, "read").topic.ForgetGroup(t.Context(), "g")
 	require.ErrorIs(t, err, ErrUnavailable, "it was in the topic: what it is in the broken partition is not known")
 	require.Equal(t, 1, n, "the others have forgotten it all the same")
-	require.False(t, obtain(t, b, "read").Knows("g"))
+	require.False(t, obtain(t, b, "read").Groups().Knows("g"))
 }

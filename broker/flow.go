@@ -29,7 +29,7 @@ func (p *Partition) admitFlow(m *txn.Request) error {
 			return flow.Refusal("queue %q of topic %s would never run the step, because its filter does not match the step's header %q", e.Queue, next.name, p.Header)
 		}
 	}
-	return p.core.Flows().Prepare(m, &e)
+	return p.Flows().Prepare(m, &e)
 }
 
 // lastHeaders returns the headers of the last message in frames, which have been verified. admitFlow uses them to check

@@ -65,7 +65,7 @@ func TestDurableRepeatFlushesTheFirstCopy(t *testing.T) {
 			require.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			require.NoError(t, p.core.Cron().AppendOccurrences(ctx, nil))
+			require.NoError(t, p.Cron().AppendOccurrences(ctx, nil))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -74,7 +74,7 @@ func TestDurableRepeatFlushesTheFirstCopy(t *testing.T) {
 				p := obtain(t, open(t, Options{FS: vfs.NewMem(), Now: now, Upkeep: -1, WriteBehindInterval: time.Hour}), "t")
 				repeat(t, p)
 				time.Sleep(time.Second)
-				durable, err := p.DurableIndex()
+				durable, err := p.PartLog().DurableIndex()
 				require.NoError(t, err)
 				require.EqualValues(t, 1, durable)
 			})
@@ -94,8 +94,8 @@ func TestMissedSubscriptionIsDurableOnceItIsAdded(t *testing.T) {
 		defer time.Sleep(time.Second)
 		synctest.Wait()
 		p.topic.subs.byName = map[string]*subscription{"q": {generation: 1, name: "q", spec: protocol.SubscriptionSpec{Name: "q", From: protocol.Start}}}
-		require.NoError(t, topicHooks{p.topic}.CompleteSubscriptions(p.core))
-		durable, err := p.DurableIndex()
+		require.NoError(t, topicHooks{p.topic}.CompleteSubscriptions(p.Core))
+		durable, err := p.PartLog().DurableIndex()
 		require.NoError(t, err)
 		require.EqualValues(t, 1, durable)
 	})

@@ -9,7 +9,7 @@ import (
 // Knows reports whether a group has committed in, or owned, any partition of the topic. Such a group lags in
 // every partition: where it has no position, by all the records that are kept.
 func (t *Topic) Knows(group string) bool {
-	return slices.ContainsFunc(t.Partitions(), func(p *Partition) bool { return p.core.Groups().Knows(group) })
+	return slices.ContainsFunc(t.Partitions(), func(p *Partition) bool { return p.Groups().Knows(group) })
 }
 
 // EachGroup calls f for each group that the topic knows, with its lag in all partitions that can be read and
@@ -23,8 +23,8 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 	// Find the groups that any partition knows.
 	totals := make(map[string]*total)
 	for _, p := range parts {
-		for _, e := range p.core.Groups().Entries() {
-			if totals[e.Group()] == nil && p.core.Groups().Knows(e.Group()) {
+		for _, e := range p.Groups().Entries() {
+			if totals[e.Group()] == nil && p.Groups().Knows(e.Group()) {
 				totals[e.Group()] = new(total)
 			}
 		}
@@ -37,16 +37,16 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 	// Groups often share a position, so known caches the lag from each position of the current partition.
 	known := make(map[uint64]commits.Lag)
 	for _, p := range parts {
-		log := p.core.Log()
-		if p.core.PartLog().Unavailable() != nil {
+		log := p.Log()
+		if p.PartLog().Unavailable() != nil {
 			continue
 		}
 		clear(known)
 		for group, sum := range totals {
 			// Without a commit in this partition, or with one that retention has passed, the lag counts from the log's
 			// start.
-			from := p.core.PartLog().Start()
-			if committed, ok := p.core.Groups().Committed(group); ok {
+			from := p.PartLog().Start()
+			if committed, ok := p.Groups().Committed(group); ok {
 				from = max(from, committed)
 			}
 			l, ok := known[from]

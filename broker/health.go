@@ -52,7 +52,7 @@ func (b *Broker) health(s storage.StoreStats) health.Report {
 	})
 	for _, t := range b.topics.inOrder() {
 		for _, p := range t.Partitions() {
-			r.Findings = p.appendUnreadable(p.core.AppendFindings(r.Findings))
+			r.Findings = p.appendUnreadable(p.AppendFindings(r.Findings))
 		}
 	}
 	for i, f := range r.Findings {
@@ -75,13 +75,13 @@ func (m *clusterNode) Maintenance() *health.Maintenance { return m.rt.Maintenanc
 // files would still accept appends, and the next start would find none of them.
 func (p *Partition) checkDirectory() {
 	b := p.topic.broker
-	if _, err := b.store.FS().Stat(p.dir); !errors.Is(err, fs.ErrNotExist) || p.core.PartLog().Unavailable() != nil {
+	if _, err := b.store.FS().Stat(p.dir); !errors.Is(err, fs.ErrNotExist) || p.PartLog().Unavailable() != nil {
 		return
 	}
 	err := fmt.Errorf("%w: directory %s was removed while the broker was running", ErrUnavailable, p.dir)
 	if !b.catalog.replicated() {
 		err = fmt.Errorf("%w; %s", err, health.RepairAdvice)
 	}
-	p.core.Retire(err)
+	p.Retire(err)
 	b.log.Error("partition is not served", "topic", p.topic.name, "partition", p.number, "error", err)
 }

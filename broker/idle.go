@@ -34,8 +34,8 @@ func (b standalone) eachExpiring(f func(t *Topic, s *subscription, key string, f
 	for _, t := range b.Topics() {
 		var frames uint64
 		for _, p := range t.Partitions() {
-			if p.core.Log() != nil {
-				frames += p.core.Log().Written().Index
+			if p.Log() != nil {
+				frames += p.Log().Written().Index
 			}
 		}
 		t.subs.mu.Lock()

@@ -5,8 +5,8 @@ package broker
 func (b *Broker) rememberedIDs() (n uint64) {
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			if p.core.PartLog().Unavailable() == nil {
-				n += uint64(p.core.RememberedIDs())
+			if p.PartLog().Unavailable() == nil {
+				n += uint64(p.RememberedIDs())
 			}
 		}
 	}

@@ -11,17 +11,17 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-func (p *Partition) internals() partition.Internals { return p.core.Inspect().Internals() }
+func (p *Partition) internals() partition.Internals { return p.Inspect().Internals() }
 
 // table is the partition's producers as a checkpoint has them.
 func (p *Partition) table() (hex string) {
-	p.core.Inspect().Producers(func(d *dedupe.Table) { hex = fmt.Sprintf("%x", d.AppendSnapshot(nil)) })
+	p.Inspect().Producers(func(d *dedupe.Table) { hex = fmt.Sprintf("%x", d.AppendSnapshot(nil)) })
 	return hex
 }
 
 // knowsProducer reports whether a PRODUCER_INIT without a claim would find an epoch.
 func (p *Partition) knowsProducer(id uint64) (known bool) {
-	p.core.Inspect().Producers(func(d *dedupe.Table) {
+	p.Inspect().Producers(func(d *dedupe.Table) {
 		epoch, _, err := d.Begin(protocol.ProducerInit{ProducerID: id})
 		known = err != nil || epoch > 1
 	})
@@ -29,7 +29,7 @@ func (p *Partition) knowsProducer(id uint64) (known bool) {
 }
 
 func (p *Partition) eachRecord(ctx context.Context, offset uint64, f func(*protocol.Record)) error {
-	return logread.ScanRecords(ctx, p.core.Log(), offset, f)
+	return logread.ScanRecords(ctx, p.Log(), offset, f)
 }
 
 func readRecord(r *storage.FrameReader, offset uint64) (protocol.Record, error) {

@@ -13,7 +13,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -21,7 +24,7 @@ import (
 var ofInterest = protocol.Setting{ID: protocol.SettingRetentionPolicy, Value: uint64(protocol.RetainInterest)}
 
 // ackAll acks everything up to the offset, and returns how many messages that were.
-func ackAll(t testing.TB, w *Consumer, below uint64) (n uint64) {
+func ackAll(t testing.TB, w *partition.Consumer, below uint64) (n uint64) {
 	t.Helper()
 	for {
 		grants := lease(t, w, 100)
@@ -64,7 +67,7 @@ func TestInterestKeepsWhatASubscriptionHasNotSettled(t *testing.T) {
 	c.ns.Add(5 * 3600 * second)
 	ackAll(t, fast, 90)
 	tend(b)
-	require.Zero(t, p.Start())
+	require.Zero(t, p.PartLog().Start())
 	h := p.Held()
 	require.NotNil(t, h)
 	require.Equal(t, protocol.PartitionHold{By: protocol.HeldByInterest, Subscription: "slow", Offset: 0, Since: uint64(begun), Bytes: h.Bytes, Consumers: 1}, *h)
@@ -73,8 +76,8 @@ func TestInterestKeepsWhatASubscriptionHasNotSettled(t *testing.T) {
 	require.EqualValues(t, 40, ackAll(t, slow, 40))
 	slow.Close()
 	tend(b)
-	require.Greater(t, p.Start(), uint64(20))
-	require.LessOrEqual(t, p.Start(), uint64(40))
+	require.Greater(t, p.PartLog().Start(), uint64(20))
+	require.LessOrEqual(t, p.PartLog().Start(), uint64(40))
 	h = p.Held()
 	require.Equal(t, "slow", h.Subscription)
 	require.EqualValues(t, 40, h.Offset)
@@ -83,10 +86,10 @@ func TestInterestKeepsWhatASubscriptionHasNotSettled(t *testing.T) {
 	b = open(t, at(disk, &c))
 	p = obtain(t, b, "t")
 	tend(b)
-	require.LessOrEqual(t, p.Start(), uint64(40))
+	require.LessOrEqual(t, p.PartLog().Start(), uint64(40))
 	require.Equal(t, protocol.QueueCounts{Accepted: 90, Ready: 50, Acked: 40}, account(t, p, "slow"))
 
-	it, err := p.Trim(protocol.At(60), false)
+	it, err := p.Retention().Trim(protocol.At(60), binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
 	require.Greater(t, it.Start, uint64(45), "an explicit trim wins")
 	expired := it.Start - 40
@@ -97,7 +100,7 @@ func TestInterestKeepsWhatASubscriptionHasNotSettled(t *testing.T) {
 	require.NoError(t, b.DeleteSubscription(ctx, "t", "slow"))
 	c.ns.Add(2 * 3600 * second)
 	tend(b)
-	require.EqualValues(t, 90, p.Start(), "nobody has an interest any more")
+	require.EqualValues(t, 90, p.PartLog().Start(), "nobody has an interest any more")
 	require.Nil(t, p.Held())
 }
 
@@ -110,7 +113,7 @@ func TestPolicyOfATopicCanBeChanged(t *testing.T) {
 	fill(t, p, "m", 3)
 	c.ns.Add(2 * 3600 * second)
 	tend(b)
-	require.Zero(t, p.Start())
+	require.Zero(t, p.PartLog().Start())
 	require.NotNil(t, p.Held())
 	_, err := b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 0}})
 	require.NoError(t, err)
@@ -123,7 +126,7 @@ func TestPolicyOfATopicCanBeChanged(t *testing.T) {
 	_, err = b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingRetentionPolicy, Value: uint64(protocol.RetainLimits)}})
 	require.NoError(t, err)
 	tend(b)
-	require.EqualValues(t, 27, p.Start())
+	require.EqualValues(t, 27, p.PartLog().Start())
 	require.Equal(t, protocol.QueueCounts{Accepted: 27, Expired: 27}, account(t, p, "g"))
 	require.EqualValues(t, 27, stat(t, b, "messages_expired_retention"))
 	require.Nil(t, p.Held())
@@ -138,7 +141,7 @@ func TestWhatHasExpiredIsOfNoInterest(t *testing.T) {
 	fill(t, p, "m", 3)
 	c.ns.Add(2 * 3600 * second)
 	tend(b)
-	require.EqualValues(t, 27, p.Start())
+	require.EqualValues(t, 27, p.PartLog().Start())
 	require.Equal(t, protocol.QueueCounts{Accepted: 27, Expired: 27}, account(t, p, "g"))
 	require.Zero(t, stat(t, b, "messages_expired_retention"), "their lives had ended")
 }
@@ -190,7 +193,7 @@ func TestInterestHoldsUnderConsumersThatComeAndGo(t *testing.T) {
 		c.ns.Add(100 * second)
 		b.Tick()
 		w, _ := consume(t, p, group(name), uint64(1000+i))
-		for account(t, p, name).Acked+account(t, p, name).Dead < p.Visible().Offset {
+		for account(t, p, name).Acked+account(t, p, name).Dead < p.PartLog().Visible().Offset {
 			ackAll(t, w, 1<<60)
 			c.ns.Add(100 * second)
 			b.Tick()
@@ -199,8 +202,8 @@ func TestInterestHoldsUnderConsumersThatComeAndGo(t *testing.T) {
 	}
 	c.ns.Add(3600 * second)
 	tend(b)
-	require.Equal(t, p.Visible().Offset, p.Start())
-	require.Greater(t, p.Start(), uint64(200))
+	require.Equal(t, p.PartLog().Visible().Offset, p.PartLog().Start())
+	require.Greater(t, p.PartLog().Start(), uint64(200))
 }
 
 // lettersOf counts the letters of each offset, with the reason they give.
@@ -249,7 +252,7 @@ func TestRetentionWritesLettersFirstWhateverTheCrash(t *testing.T) {
 	c.ns.Add(2 * 3600 * second)
 	tend(b)
 	disk.OnSync(nil)
-	require.EqualValues(t, 27, p.Start())
+	require.EqualValues(t, 27, p.PartLog().Start())
 	require.Equal(t, protocol.QueueCounts{Accepted: 27, Acked: 5, Dead: 22}, account(t, p, "g"))
 	require.Len(t, lettersOf(t, b), 22)
 	mu.Lock()
@@ -261,9 +264,9 @@ func TestRetentionWritesLettersFirstWhateverTheCrash(t *testing.T) {
 		require.NoError(t, err)
 		c.ns.Add(2 * 3600 * second)
 		p := obtain(t, b, "t")
-		begun[p.Start()] = true
+		begun[p.PartLog().Start()] = true
 		found := lettersOf(t, b)
-		for offset := uint64(5); offset < p.Start(); offset++ {
+		for offset := uint64(5); offset < p.PartLog().Start(); offset++ {
 			require.Equal(t, 1, found[fmt.Sprint(offset)], "image %d: offset %d went without a letter", i, offset)
 		}
 		tend(b)
@@ -272,7 +275,7 @@ func TestRetentionWritesLettersFirstWhateverTheCrash(t *testing.T) {
 		for offset, n := range found {
 			require.Equal(t, 1, n, "image %d: letters of offset %s", i, offset)
 		}
-		require.EqualValues(t, 27, p.Start())
+		require.EqualValues(t, 27, p.PartLog().Start())
 		require.Equal(t, protocol.QueueCounts{Accepted: 27, Acked: 5, Dead: 22}, account(t, p, "g"), "image %d", i)
 		require.NoError(t, b.Close())
 	}
@@ -297,7 +300,7 @@ func TestRetentionWaitsForLettersThatCannotBeWritten(t *testing.T) {
 	full.Store("full", true)
 	c.ns.Add(2 * 3600 * second)
 	tend(b)
-	require.Zero(t, p.Start())
+	require.Zero(t, p.PartLog().Start())
 	h := p.Held()
 	require.NotNil(t, h)
 	require.Equal(t, protocol.HeldByLetters, h.By)
@@ -311,7 +314,7 @@ func TestRetentionWaitsForLettersThatCannotBeWritten(t *testing.T) {
 	b.Tick() // the lease has ended long ago
 	c.ns.Add(2 * 3600 * second)
 	tend(b)
-	require.EqualValues(t, 27, p.Start())
+	require.EqualValues(t, 27, p.PartLog().Start())
 	require.Nil(t, p.Held())
 	require.EqualValues(t, 27, account(t, p, "g").Dead)
 	var reply protocol.SettleReply
@@ -334,7 +337,7 @@ func TestDamageDoesNotHoldRetentionForEver(t *testing.T) {
 	p = obtain(t, b, "t")
 	c.ns.Add(2 * 3600 * second)
 	tend(b)
-	require.EqualValues(t, 27, p.Start())
+	require.EqualValues(t, 27, p.PartLog().Start())
 	require.EqualValues(t, 27, account(t, p, "g").Dead)
 	empty := 0
 	tp, err := b.Topic("t.dlq")
@@ -356,24 +359,24 @@ func TestRetainSparesUnsettledMessagesFromAgeButNotFromSize(t *testing.T) {
 		consume(t, p, group("other", uint64(protocol.SettingRetain), 0), 2)
 		fill(t, p, "m", 10)
 		tend(b)
-		bySize := p.Start()
+		bySize := p.PartLog().Start()
 		require.Equal(t, size != 0, bySize > 0)
 		c.ns.Add(5 * 3600 * second)
 		tend(b)
-		require.Equal(t, bySize, p.Start())
+		require.Equal(t, bySize, p.PartLog().Start())
 		require.Equal(t, "kept", p.Held().Subscription)
 
 		ackAll(t, w, 80)
 		c.ns.Add(3500 * second)
 		tend(b)
-		require.Equal(t, bySize, p.Start(), "the retention counts from the ack")
+		require.Equal(t, bySize, p.PartLog().Start(), "the retention counts from the ack")
 		c.ns.Add(200 * second)
 		tend(b)
-		require.Greater(t, p.Start(), bySize)
+		require.Greater(t, p.PartLog().Start(), bySize)
 		require.Equal(t, bySize, account(t, p, "kept").Expired)
 		ackAll(t, w, 90)
 		c.ns.Add(3700 * second)
 		tend(b)
-		require.EqualValues(t, 90, p.Start())
+		require.EqualValues(t, 90, p.PartLog().Start())
 	}
 }

@@ -102,20 +102,21 @@ func (t *Topic) liveLabels() settingrules.LabelTable {
 	return t.labelTable().Only(func(key settingrules.LabelKey) bool { return live[key] || key == settingrules.TopicLabelKey })
 }
 
-// Define creates a topic with settings and labels.
-func (b internals) Define(ctx context.Context, topic string, m *settingrules.TopicDefinition) error {
+// Define creates a topic with settings and labels, on behalf of the binding.Attempt of ctx.
+func (b *Broker) Define(ctx context.Context, topic string, m *settingrules.TopicDefinition) error {
 	_, err := b.create(topic, m.Settings, m.Set, binding.From(ctx))
 	return err
 }
 
-// Redefine changes the settings and labels of a topic.
-func (b internals) Redefine(ctx context.Context, topic string, m *settingrules.TopicDefinition) error {
+// Redefine changes the settings and labels of a topic in one step. It obeys the binding.Scope of ctx.
+func (b *Broker) Redefine(ctx context.Context, topic string, m *settingrules.TopicDefinition) error {
 	_, err := b.alter(topic, m, binding.From(ctx))
 	return err
 }
 
 // TopicLabels returns the default settings for new topics, and the labels of the topic unless its name is empty.
-func (b internals) TopicLabels(topic string) (*settingrules.TopicLabelReply, error) {
+// The labels must not be modified.
+func (b *Broker) TopicLabels(topic string) (*settingrules.TopicLabelReply, error) {
 	defaults, err := catalog.SettingsOf(nil, b.topicDefaults())
 	if err != nil || topic == "" {
 		return &settingrules.TopicLabelReply{Defaults: defaults.List()}, err

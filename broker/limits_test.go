@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -16,11 +17,11 @@ func TestJobsAreSettledAtTheLimitOfConsumers(t *testing.T) {
 	topic, err := open(t, Options{FS: vfs.NewMem(), Now: func() int64 { return 1 }}).Create("t", nil)
 	require.NoError(t, err)
 	p := topic.Partitions()[0]
-	join := func(number uint64) (*Consumer, error) {
-		c, _, err := p.Consume(t.Context(), group("q"), ConsumerOptions{Create: true, Detached: true, Consumer: number, Wake: func() {}})
+	join := func(number uint64) (*partition.Consumer, error) {
+		c, _, err := p.Consume(t.Context(), group("q"), partition.ConsumerOptions{Create: true, Detached: true, Consumer: number, Wake: func() {}})
 		return c, err
 	}
-	fill := func(number uint64) (joined []*Consumer) {
+	fill := func(number uint64) (joined []*partition.Consumer) {
 		for range maxConsumers {
 			c, err := join(number)
 			require.NoError(t, err)

@@ -58,4 +58,5 @@ func (b *Broker) topicDefaults() protocol.TopicSettings {
 	return slices.Concat(configured, protocol.TopicSettings{{ID: protocol.SettingKeyHash, Value: row.Initial()}})
 }
 
-func (b internals) AutoCreates(topic string) bool { return b.live.Load().AutoCreate(topic) }
+// AutoCreates reports whether auto_create matches a topic.
+func (b *Broker) AutoCreates(topic string) bool { return b.live.Load().AutoCreate(topic) }

@@ -71,9 +71,9 @@ func TestAPartitionThatIsGoneIsNotReplacedByAnEmptyLog(t *testing.T) {
 					p := topic.Partitions()[2]
 					_, err = p.Append(entry(t, "new"), true)
 					require.ErrorIs(t, err, ErrUnavailable)
-					_, err = p.Seek(0)
+					_, err = p.Reader().Stretch(false).Seek(0)
 					require.ErrorIs(t, err, ErrUnavailable)
-					require.ErrorIs(t, p.Commit(context.Background(), "g", 0), ErrUnavailable)
+					require.ErrorIs(t, p.Groups().Commit(context.Background(), "g", 0), ErrUnavailable)
 					require.Equal(t, protocol.PartitionFailed, topic.Info().Partitions[2].State)
 					for _, other := range topic.Partitions()[:2] {
 						require.Equal(t, []string{"kept"}, contents(t, other), "the others are served")

@@ -72,14 +72,14 @@ func (b *Broker) Tend(ctx context.Context) {
 // runs the partition's own upkeep, such as checkpoints and retention. It also checks that nobody has removed the
 // partition's directory. That costs a system call, so it is done only if the log has grown or checkIdle is set.
 func (p *Partition) maintain(ctx context.Context, checkIdle bool) {
-	if ctx.Err() != nil || p.core.PartLog().Gone() != nil {
+	if ctx.Err() != nil || p.PartLog().Gone() != nil {
 		return
 	}
-	if index := p.core.PartLog().Visible().Index; p.checkedIndex.Swap(index) != index || checkIdle {
+	if index := p.PartLog().Visible().Index; p.checkedIndex.Swap(index) != index || checkIdle {
 		p.checkDirectory()
 	}
-	reconciling := p.core.PartLog().Attempted(health.Subscriptions, p.finishReconciling(ctx))
-	if err := errors.Join(reconciling, p.core.Maintain(ctx)); p.core.PartLog().Failed(err) && ctx.Err() == nil {
+	reconciling := p.PartLog().Attempted(health.Subscriptions, p.finishReconciling(ctx))
+	if err := errors.Join(reconciling, p.Maintain(ctx)); p.PartLog().Failed(err) && ctx.Err() == nil {
 		p.topic.broker.log.Error("maintenance failed", "topic", p.topic.name, "partition", p.number, "error", err)
 	}
 }

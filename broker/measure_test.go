@@ -138,14 +138,14 @@ func TestLagIsThatOfTheFirstRecordThatIsNotCommitted(t *testing.T) {
 	}
 	lags := func() map[string]state {
 		m := map[string]state{}
-		p.EachGroup(func(group string, lag uint64, since int64) { m[group] = state{lag, since} })
+		p.Groups().EachGroup(func(group string, lag uint64, since int64) { m[group] = state{lag, since} })
 		return m
 	}
 	require.Empty(t, lags())
 	ctx := context.Background()
-	require.NoError(t, p.Commit(ctx, "slow", 0))
-	require.NoError(t, p.Commit(ctx, "half", 5))
-	require.NoError(t, p.Commit(ctx, "done", 8))
+	require.NoError(t, p.Groups().Commit(ctx, "slow", 0))
+	require.NoError(t, p.Groups().Commit(ctx, "half", 5))
+	require.NoError(t, p.Groups().Commit(ctx, "done", 8))
 	require.Equal(t, map[string]state{"slow": {8, times[0]}, "half": {3, times[2]}, "done": {0, 0}}, lags())
 }
 
@@ -167,7 +167,7 @@ func TestRecoveryIsInTheNumbers(t *testing.T) {
 	}
 	f, err := killed.OpenWrite(name)
 	require.NoError(t, err)
-	size, _ := p.core.Log().Size()
+	size, _ := p.Log().Size()
 	_, err = f.WriteAt([]byte{0xFF}, size-1)
 	require.NoError(t, err)
 	require.NoError(t, f.Close())

@@ -90,7 +90,8 @@ func (c *coordinatorMemory) update() {
 	}
 }
 
-func (b internals) MeasureCoordinator(bytes func() int64) { b.coordinator.measure.Store(&bytes) }
+// MeasureCoordinator sets the function that tells each round of maintenance how many bytes the members of groups take.
+func (b *Broker) MeasureCoordinator(bytes func() int64) { b.coordinator.measure.Store(&bytes) }
 
 // memoryWarnings returns health warnings if the memory budget for state is nearly used up, or has recently refused a
 // request. So that an operator knows what to reduce, further warnings name the largest topic and the largest users of
@@ -137,7 +138,7 @@ func (b *Broker) suspensionWarnings() (list []health.Warning) {
 	for _, t := range b.topics.inOrder() {
 		var suspended []partition.SuspendedRule
 		for _, p := range t.Partitions() {
-			suspended = append(suspended, p.core.SuspendedRules()...)
+			suspended = append(suspended, p.SuspendedRules()...)
 		}
 		slices.SortFunc(suspended, func(x, y partition.SuspendedRule) int {
 			return cmp.Or(cmp.Compare(x.Queue, y.Queue), cmp.Compare(x.Rule, y.Rule))

@@ -10,12 +10,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 func segmentsOf(p *Partition) int {
-	_, segments := p.core.Log().Size()
+	_, segments := p.Log().Size()
 	return segments
 }
 
@@ -23,19 +25,19 @@ func segmentsOf(p *Partition) int {
 func (k *table) sealedPuts(t *testing.T, segments int) {
 	for range segments {
 		k.fill(t, 1)
-		require.NoError(t, k.p.core.Log().Seal())
+		require.NoError(t, k.p.Log().Seal())
 	}
 	compactNow(t, k.p)
 }
 
 // runsInMaintenance returns how many compactions five rounds of maintenance cause.
 func runsInMaintenance(t *testing.T, b *Broker, p *Partition) int {
-	before := p.Cleanup().Runs
+	before := p.Compaction().Cleanup().Runs
 	for range 5 {
 		tend(b)
 		b.Compact(t.Context())
 	}
-	return int(p.Cleanup().Runs - before)
+	return int(p.Compaction().Cleanup().Runs - before)
 }
 
 func TestSegmentsThatCannotBeMergedCauseNoSeriesOfCompactions(t *testing.T) {
@@ -46,9 +48,9 @@ func TestSegmentsThatCannotBeMergedCauseNoSeriesOfCompactions(t *testing.T) {
 	k := compacted(t, b, 1, protocol.Setting{ID: protocol.SettingArchive, Value: 1})
 	for range 30 { // archived and unarchived segments alternate
 		k.fill(t, 1)
-		require.NoError(t, k.p.core.PartLog().Seal())
+		require.NoError(t, k.p.PartLog().Seal())
 		publish(t, k.p, "without a key")
-		require.NoError(t, k.p.core.PartLog().Seal())
+		require.NoError(t, k.p.PartLog().Seal())
 	}
 	k.sealedPuts(t, 1)
 	require.Greater(t, segmentsOf(k.p), 50)
@@ -115,7 +117,7 @@ func TestTrimWaitsForTheSplitOfAPreview(t *testing.T) {
 		splitting.Store(true)
 		for _, preview := range []bool{true, false} {
 			go func() {
-				_, err := k.p.Trim(protocol.At(middle), preview)
+				_, err := k.p.Retention().Trim(protocol.At(middle), binding.Unlimited, retention.ModeOf(preview))
 				results <- err
 			}()
 			synctest.Wait()
@@ -123,6 +125,6 @@ func TestTrimWaitsForTheSplitOfAPreview(t *testing.T) {
 		close(resume)
 		require.NoError(t, <-results)
 		require.NoError(t, <-results)
-		require.Greater(t, k.p.core.Log().Start(), offsets[0])
+		require.Greater(t, k.p.Log().Start(), offsets[0])
 	})
 }

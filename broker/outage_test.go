@@ -17,7 +17,7 @@ func TestALeaseOutlastsAFreezeOfTheBroker(t *testing.T) {
 		worker, _ := consume(t, p, oneEach("q"), 1)
 		require.Len(t, lease(t, worker, 1), 1)
 		synctest.Wait()
-		core := p.core.Inspect()
+		core := p.Inspect()
 		require.NoError(t, core.Step(func() {
 			c.ns.Add(60 * second)
 			core.Thaw()

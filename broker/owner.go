@@ -15,7 +15,7 @@ func (b *Broker) GroupNames() []string { return b.rt.Offsets.Groups() }
 
 // TopicsOfGroup returns the names of the topics in which the group has committed or owned a partition, among the
 // partitions that this node serves.
-func (b internals) TopicsOfGroup(group string) (names []string) {
+func (b *Broker) TopicsOfGroup(group string) (names []string) {
 	for _, id := range b.rt.Offsets.TopicsOf(group) {
 		if t := b.topics.withID(id); t != nil && t.Knows(group) {
 			names = append(names, t.name)
@@ -30,8 +30,8 @@ func (b internals) TopicsOfGroup(group string) (names []string) {
 func (t *Topic) spent() uint32 {
 	spent := t.epochs
 	for _, p := range t.Partitions() {
-		spent = max(spent, p.core.Groups().Spent())
-		if p.core.Log() == nil {
+		spent = max(spent, p.Groups().Spent())
+		if p.Log() == nil {
 			spent = max(spent, catalog.SpentUnread(t.epochs))
 		}
 	}
@@ -51,16 +51,16 @@ func (t *Topic) ForgetGroup(ctx context.Context, group string) (partitions int, 
 func (t *Topic) ForgetGroupIn(ctx context.Context, group string, in []*Partition) (partitions int, err error) {
 	var unread error
 	for _, p := range in {
-		if err := p.core.PartLog().Unavailable(); err != nil {
+		if err := p.PartLog().Unavailable(); err != nil {
 			if !errors.Is(err, protocol.NotLeader) { // otherwise its leader is asked
 				unread = errors.Join(unread, err)
 			}
 			continue
 		}
-		index, err := p.core.Groups().Forget(group)
+		index, err := p.Groups().Forget(group)
 		if err == nil && index != 0 {
 			partitions++
-			err = p.core.PartLog().WaitDurable(ctx, index)
+			err = p.PartLog().WaitDurable(ctx, index)
 		}
 		if err != nil {
 			return partitions, err
@@ -92,11 +92,11 @@ func (t *Topic) SeekGroup(ctx context.Context, group string, items []protocol.Of
 		if err != nil {
 			return nil, err
 		}
-		after, err := p.core.Reader().Stretch(false).Resolve(it.Position)
+		after, err := p.Reader().Stretch(false).Resolve(it.Position)
 		if err != nil {
 			return nil, err
 		}
-		parts[i], moved[i] = p, protocol.SeekItem{Partition: it.Partition, Before: p.core.Groups().State(group).Committed, After: after}
+		parts[i], moved[i] = p, protocol.SeekItem{Partition: it.Partition, Before: p.Groups().State(group).Committed, After: after}
 	}
 	if preview {
 		return moved, nil
@@ -104,7 +104,7 @@ func (t *Topic) SeekGroup(ctx context.Context, group string, items []protocol.Of
 	// Append a record to each partition, and then wait until all are durable.
 	indexes := make([]uint64, len(items))
 	for i, p := range parts {
-		index, before, err := p.core.Groups().Reposition(&protocol.OwnerRecord{Group: group}, &moved[i].After)
+		index, before, err := p.Groups().Reposition(&protocol.OwnerRecord{Group: group}, &moved[i].After)
 		// The partitions before this one have already moved, so the outcome as a whole is unknown.
 		if err != nil && i > 0 {
 			err = rpc.UnknownOutcome(err)
@@ -115,7 +115,7 @@ func (t *Topic) SeekGroup(ctx context.Context, group string, items []protocol.Of
 		indexes[i], moved[i].Before = index, before.Committed
 	}
 	for i, p := range parts {
-		if err := p.core.PartLog().WaitDurable(ctx, indexes[i]); err != nil {
+		if err := p.PartLog().WaitDurable(ctx, indexes[i]); err != nil {
 			return nil, err
 		}
 	}

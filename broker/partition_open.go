@@ -27,25 +27,24 @@ func newPartition(t *Topic, n uint32) *Partition {
 
 // newCore gives p an empty core, which holds all of its state.
 func (p *Partition) newCore() {
-	p.core = partition.New(p.topic.broker.rt, topicHooks{p.topic}, p.number, p.topic.epochs)
-	p.coreHandle = partition.HandleOf(p.core)
+	p.Core = partition.New(p.topic.broker.rt, topicHooks{p.topic}, p.number, p.topic.epochs)
 }
 
 // open opens and recovers the log of a standalone partition, and rebuilds its state. If a checkpoint turns out to be
 // unusable, it starts again with an empty core. Finally it makes the owner epochs of groups start above those of
 // earlier topics with this name, so that their members cannot commit here.
 func (p *Partition) open(store *storage.Store, s *Settings) error {
-	log, report, err := store.OpenLog(p.dir, p.core.PartLog().LogOptions(s))
+	log, report, err := store.OpenLog(p.dir, p.PartLog().LogOptions(s))
 	if err != nil {
 		return err
 	}
 	p.topic.broker.reportRecovery(p, &report)
-	if err = p.core.Open(log, s); errors.Is(err, checkpoint.ErrFellBack) {
+	if err = p.Open(log, s); errors.Is(err, checkpoint.ErrFellBack) {
 		p.newCore()
 		return p.open(store, s)
 	}
 	if err == nil {
-		p.core.Groups().FenceOwners(p.topic.epochs)
+		p.Groups().FenceOwners(p.topic.epochs)
 	}
 	return err
 }

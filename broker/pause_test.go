@@ -17,7 +17,7 @@ func TestAnInterruptedPauseIsCompletedAtTheNextStart(t *testing.T) {
 	info, err := b.CreateSubscription(t.Context(), "t", &protocol.SubscriptionSpec{Name: "q"}, 0)
 	require.NoError(t, err)
 	info.Spec.Settings = info.Spec.Settings.WithPaused(true)
-	_, err = topic.Partitions()[1].core.ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: info.Generation, Spec: info.Spec})
+	_, err = topic.Partitions()[1].ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: info.Generation, Spec: info.Spec})
 	require.NoError(t, err)
 	require.NoError(t, b.Close())
 
@@ -27,7 +27,7 @@ func TestAnInterruptedPauseIsCompletedAtTheNextStart(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, info.Spec.Settings.Paused())
 	for _, p := range topic.Partitions() {
-		live, _, _ := p.core.Subscriptions()
+		live, _, _ := p.Subscriptions()
 		require.True(t, live[info.Generation].Spec.Settings.Paused())
 	}
 }

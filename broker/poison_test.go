@@ -30,13 +30,13 @@ func TestControlRecordsThatMakeNoSenseStopNoBroker(t *testing.T) {
 				for _, topic := range []string{"t", "other"} {
 					p := obtain(t, b, topic)
 					publish(t, p, "a", "b", "c")
-					require.NoError(t, p.Commit(ctx, "g", 2))
+					require.NoError(t, p.Groups().Commit(ctx, "g", 2))
 				}
 				p := obtain(t, b, "t")
 				poison := protocol.AppendControl(nil, op.Opcode, nil, body)
-				_, err := p.core.Log().AppendMixed([]storage.Entry{{Run: protocol.Run{Bytes: poison, Frames: 1}}}, true)
+				_, err := p.Log().AppendMixed([]storage.Entry{{Run: protocol.Run{Bytes: poison, Frames: 1}}}, true)
 				require.NoError(t, err)
-				require.NoError(t, p.core.Log().Sync(ctx))
+				require.NoError(t, p.Log().Sync(ctx))
 				disk = disk.CrashClean()
 				for range 3 {
 					b := open(t, options(disk))
@@ -52,7 +52,7 @@ func TestControlRecordsThatMakeNoSenseStopNoBroker(t *testing.T) {
 					}
 					for _, topic := range served {
 						p := obtain(t, b, topic)
-						offset, ok := p.Committed("g")
+						offset, ok := p.Groups().Committed("g")
 						require.True(t, ok)
 						require.Equal(t, uint64(2), offset)
 						require.Equal(t, []string{"a", "b", "c"}, contents(t, p)[:3])

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -47,7 +48,7 @@ func benchAppend(b *testing.B, frames, records int, flags uint8) {
 	run, err := protocol.CheckRun(slices.Clone(all), protocol.DefaultMessageBytes)
 	require.NoError(b, err)
 	entries := []storage.Entry{{Run: run}}
-	var receipts []Receipt
+	var receipts []partition.Receipt
 	next, size := uint32(0), len(all)/frames
 	b.SetBytes(int64(len(all)))
 	b.ReportAllocs()
@@ -66,5 +67,5 @@ func benchAppend(b *testing.B, frames, records int, flags uint8) {
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*frames), "ns/frame")
 	b.StopTimer()
-	require.NoError(b, p.core.Log().Sync(context.Background()))
+	require.NoError(b, p.Log().Sync(context.Background()))
 }

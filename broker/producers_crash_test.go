@@ -59,13 +59,13 @@ func TestResentAfterAPowerCutIsThereOnce(t *testing.T) {
 		runs := []storage.Entry{resent(t, i), plainly(t, 8, 0, uint32(i/2), 1), resent(t, i+1)}
 		for _, r := range p.AppendOnce(runs, true, nil) {
 			require.NoError(t, r.Err)
-			require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), r.Index))
+			require.NoError(t, p.PartLog().WaitDurable(context.Background(), r.Index))
 		}
 		mu.Lock()
 		now.acked = append(now.acked, runs[0].Base, runs[2].Base)
 		mu.Unlock()
 		if i%10 == 0 {
-			require.NoError(t, p.core.Checkpoints().Save(true))
+			require.NoError(t, p.Checkpoints().Save(true))
 		}
 	}
 	require.NoError(t, b.Close())
@@ -86,7 +86,7 @@ func (im *image) resend(t *testing.T) {
 		e := []storage.Entry{resent(t, i)}
 		r := p.AppendOnce(e, true, nil)[0]
 		require.NoError(t, r.Err, "batch %d of %d, %d acknowledged", i, im.offers, len(im.acked))
-		require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), r.Index))
+		require.NoError(t, p.PartLog().WaitDurable(context.Background(), r.Index))
 		offsets[i] = e[0].Base
 		if r.Parts != nil {
 			require.Len(t, r.Parts, 1)
@@ -128,7 +128,7 @@ func TestASuffixThatWasOnlyWrittenIsMissedAndSentAgain(t *testing.T) {
 	for seed := range uint64(20) {
 		o.FS = disk.Crash(rand.New(rand.NewPCG(seed, seed)))
 		q := obtain(t, open(t, o), "t")
-		end := uint32(q.Visible().Offset)
+		end := uint32(q.PartLog().Visible().Offset)
 		if end < 6 {
 			lost = true
 			require.Equal(t, []string{fmt.Sprintf("OUT_OF_SEQUENCE from %d", end)}, send(t, q, plainly(t, 7, 0, 6, 1)), "a gap is not filled by what comes behind it")
@@ -147,12 +147,12 @@ func TestAWrittenDuplicateIsMadeDurableWhereThatIsAsked(t *testing.T) {
 	o.WriteBehindInterval = time.Hour
 	p := obtain(t, open(t, o), "t")
 	require.NoError(t, p.AppendOnce([]storage.Entry{plainly(t, 7, 0, 0, 1)}, false, nil)[0].Err)
-	require.Zero(t, p.core.Log().Durable().Index)
+	require.Zero(t, p.Log().Durable().Index)
 	r := p.AppendOnce([]storage.Entry{plainly(t, 7, 0, 0, 1)}, true, nil)[0]
 	require.EqualValues(t, 1, r.Index)
 	ctx, done := context.WithTimeout(context.Background(), 2*time.Minute) // for who breaks it
 	defer done()
-	require.NoError(t, p.core.PartLog().WaitDurable(ctx, r.Index))
+	require.NoError(t, p.PartLog().WaitDurable(ctx, r.Index))
 }
 
 func TestDuplicatesOfConcurrentConnectionsAreThereOnce(t *testing.T) {
@@ -182,14 +182,14 @@ func TestDuplicatesOfConcurrentConnectionsAreThereOnce(t *testing.T) {
 		})
 		joined.Go(func() {
 			for range batches {
-				if err := p.core.Checkpoints().Save(true); err != nil {
+				if err := p.Checkpoints().Save(true); err != nil {
 					panic(err)
 				}
 			}
 		})
 	}
 	joined.Wait()
-	require.NoError(t, p.core.Log().Sync(context.Background()))
+	require.NoError(t, p.Log().Sync(context.Background()))
 	list := contents(t, p)
 	require.Len(t, list, batches)
 	for s := range senders {
@@ -214,7 +214,7 @@ func TestTheTableOfARestartIsThatOfTheLog(t *testing.T) {
 			l.clock.ns.Add(1000)
 			l.step(1 + l.rng.Uint64N(4))
 		}
-		require.NoError(t, l.p.core.Log().Sync(context.Background()))
+		require.NoError(t, l.p.Log().Sync(context.Background()))
 		list := contents(t, l.p)
 		require.Len(t, list, len(l.there))
 		for value, offset := range l.there {
@@ -251,7 +251,7 @@ func (l *life) step(id uint64) {
 	s := l.now[id]
 	switch x := l.rng.IntN(20); x {
 	case 0:
-		epoch, err := l.p.InitProducer(context.Background(), protocol.ProducerInit{ProducerID: id})
+		epoch, err := l.p.Producers().Init(context.Background(), protocol.ProducerInit{ProducerID: id})
 		require.NoError(l, err)
 		require.Greater(l, epoch, s.epoch)
 		*s = reached{epoch: epoch}
@@ -262,7 +262,7 @@ func (l *life) step(id uint64) {
 		l.full.Store(false)
 		require.Equal(l, table, l.p.table())
 	case 2:
-		require.NoError(l, l.p.core.Checkpoints().Save(true))
+		require.NoError(l, l.p.Checkpoints().Save(true))
 	case 3:
 		l.restart()
 	default:

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -53,7 +54,7 @@ func together(t testing.TB, runs ...storage.Entry) storage.Entry {
 }
 
 // told is one receipt as text: offsets of parts in brackets, duplicates starred.
-func told(e storage.Entry, r Receipt) (s string) {
+func told(e storage.Entry, r partition.Receipt) (s string) {
 	if r.Err != nil {
 		x := CodeOf(r.Err)
 		return fmt.Sprintf("%s from %d", x.Code.Name(), x.From)
@@ -82,7 +83,7 @@ func send(t testing.TB, p *Partition, runs ...storage.Entry) (list []string) {
 	for i, r := range receipts {
 		list = append(list, told(runs[i], r))
 		if r.Err == nil {
-			require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), r.Index))
+			require.NoError(t, p.PartLog().WaitDurable(context.Background(), r.Index))
 		}
 	}
 	return list
@@ -127,13 +128,13 @@ func TestSequencesThatDoNotFollowAreRefused(t *testing.T) {
 	p := obtain(t, open(t, options(vfs.NewMem())), "t")
 	refused := func(run storage.Entry, code protocol.Code, want, got uint32, epoch uint16, hint string) {
 		t.Helper()
-		before, table := p.core.Log().Written(), p.table()
+		before, table := p.Log().Written(), p.table()
 		r := p.AppendOnce([]storage.Entry{run}, true, nil)[0]
 		e := CodeOf(r.Err)
 		require.Equal(t, code, e.Code, "%v", e)
 		require.Equal(t, [3]uint64{uint64(want), uint64(got), uint64(epoch)}, [3]uint64{e.From, e.Actual, uint64(e.Epoch)}, "%v", e)
 		require.Contains(t, e.Hint, hint)
-		require.Equal(t, before, p.core.Log().Written())
+		require.Equal(t, before, p.Log().Written())
 		require.Equal(t, table, p.table(), "a refusal changes nothing")
 	}
 	refused(plainly(t, 7, 3, 5, 1), protocol.OutOfSequence, 0, 5, 3, "unknown or expired producer")
@@ -177,7 +178,7 @@ func TestSequencesWrapAround(t *testing.T) {
 	p := obtain(t, b, "t")
 	const end = 1<<32 - 1
 	send(t, p, plainly(t, 7, 0, 0, 1))
-	p.core.Inspect().Producers(func(d *dedupe.Table) {
+	p.Inspect().Producers(func(d *dedupe.Table) {
 		saved := d.AppendSnapshot(nil)
 		binary.BigEndian.PutUint32(saved[32:], end-2) // four thousand million records later
 		*d = dedupe.Table{Limit: protocol.MaxProducers}
@@ -209,12 +210,12 @@ func TestANewEpochFencesThoseBeforeItOverRestarts(t *testing.T) {
 		p = obtain(t, b, "t")
 		require.Equal(t, table, p.table())
 	}
-	epoch, err := p.InitProducer(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 0})
+	epoch, err := p.Producers().Init(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 0})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, epoch)
 	require.Equal(t, []string{"[0+2]"}, send(t, p, plainly(t, 7, 1, 0, 2)))
 	again(true)
-	epoch, err = p.InitProducer(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 0})
+	epoch, err = p.Producers().Init(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 0})
 	require.NoError(t, err)
 	require.EqualValues(t, 2, epoch)
 	again(true)
@@ -222,13 +223,13 @@ func TestANewEpochFencesThoseBeforeItOverRestarts(t *testing.T) {
 	require.Equal(t, []string{"[2+1]"}, send(t, p, plainly(t, 7, 2, 0, 1)))
 	again(false)
 	require.Equal(t, []string{"FENCED from 0", "[2+1*]"}, send(t, p, plainly(t, 7, 1, 2, 1), plainly(t, 7, 2, 0, 1)))
-	epoch, err = p.InitProducer(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 9})
+	epoch, err = p.Producers().Init(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 9})
 	require.NoError(t, err)
 	require.EqualValues(t, 10, epoch, "the client knew of a newer one")
-	epoch, err = p.InitProducer(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 1<<16 - 2})
+	epoch, err = p.Producers().Init(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 1<<16 - 2})
 	require.NoError(t, err)
 	require.EqualValues(t, 1<<16-1, epoch)
-	_, err = p.InitProducer(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 0})
+	_, err = p.Producers().Init(ctx, protocol.ProducerInit{ProducerID: 7, Epoch: 0})
 	require.ErrorIs(t, err, protocol.Quota)
 }
 
@@ -245,7 +246,7 @@ func TestAFullDiskTakesNoSequence(t *testing.T) {
 	require.Equal(t, table, p.table())
 	known := p.knowsProducer(8)
 	require.False(t, known)
-	_, err := p.InitProducer(context.Background(), protocol.ProducerInit{ProducerID: 7})
+	_, err := p.Producers().Init(context.Background(), protocol.ProducerInit{ProducerID: 7})
 	require.Equal(t, protocol.NoSpace, CodeOf(err).Code)
 	require.Equal(t, table, p.table())
 	full.Store(false)
@@ -258,7 +259,7 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 	var c clock
 	b := open(t, at(disk, &c))
 	p := obtain(t, b, "t")
-	p.core.Inspect().Producers(func(d *dedupe.Table) { d.Limit, d.Spare = 3, 0 })
+	p.Inspect().Producers(func(d *dedupe.Table) { d.Limit, d.Spare = 3, 0 })
 	for id := uint64(1); id <= 3; id++ {
 		send(t, p, plainly(t, id, 0, 0, 1))
 	}
@@ -267,7 +268,7 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 	c.ns.Add(int64(dedupe.Settle) + 1)
 	send(t, p, plainly(t, 4, 0, 0, 1))
 	require.Equal(t, []string{"OUT_OF_SEQUENCE from 0", "[3+1*]", "[2+1*]", "[4+1*]"}, send(t, p, plainly(t, 2, 0, 1, 1), plainly(t, 1, 0, 1, 1), plainly(t, 3, 0, 0, 1), plainly(t, 4, 0, 0, 1)))
-	require.Equal(t, 3, p.core.Producers().Len())
+	require.Equal(t, 3, p.Producers().Len())
 	require.EqualValues(t, 3, b.producers())
 	require.EqualValues(t, 1, b.rt.Counts.ProducersForgotten.Load())
 	next := uint32(2)
@@ -276,11 +277,11 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 		send(t, p, plainly(t, 1, 0, next, 1))
 		next++
 	}
-	require.Equal(t, 3, p.core.Producers().Len())
+	require.Equal(t, 3, p.Producers().Len())
 	c.ns.Add(2)
 	send(t, p, plainly(t, 1, 0, next, 1), plainly(t, 1, 0, next+1, 1))
 	send(t, p, plainly(t, 5, 0, 0, 1))
-	require.Equal(t, 2, p.core.Producers().Len(), "idle for seven days")
+	require.Equal(t, 2, p.Producers().Len(), "idle for seven days")
 	many := make([]storage.Entry, 0, 10)
 	for id := uint64(10); id < 20; id++ {
 		many = append(many, plainly(t, id, 0, 0, 1))
@@ -290,7 +291,7 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 	for _, s := range send(t, p, many...) {
 		require.NotContains(t, s, "OUT")
 	}
-	require.Equal(t, 3, p.core.Producers().Len())
+	require.Equal(t, 3, p.Producers().Len())
 	table := p.table()
 	require.NoError(t, b.Close())
 	p = obtain(t, open(t, at(disk, &c)), "t")
@@ -305,7 +306,7 @@ func TestANameIsNotForgottenByRetentionAndACrash(t *testing.T) {
 	p := small(t, b, time.Hour, 128<<10)
 	begin := func(claim uint64) uint16 {
 		t.Helper()
-		epoch, err := p.InitProducer(t.Context(), protocol.ProducerInit{ProducerID: 7, Claim: claim})
+		epoch, err := p.Producers().Init(t.Context(), protocol.ProducerInit{ProducerID: 7, Claim: claim})
 		require.NoError(t, err)
 		return epoch
 	}
@@ -315,9 +316,9 @@ func TestANameIsNotForgottenByRetentionAndACrash(t *testing.T) {
 	for range 4 {       // two checkpoints come first
 		tend(b)
 	}
-	require.Greater(t, p.core.Log().Start(), uint64(10), "retention took them")
+	require.Greater(t, p.Log().Start(), uint64(10), "retention took them")
 	p = obtain(t, open(t, options(disk.CrashClean())), "t")
-	_, err := p.InitProducer(t.Context(), protocol.ProducerInit{ProducerID: 7, Epoch: older, Claim: 1})
+	_, err := p.Producers().Init(t.Context(), protocol.ProducerInit{ProducerID: 7, Epoch: older, Claim: 1})
 	require.ErrorIs(t, err, protocol.Fenced, "the earlier one does not take over again")
 	require.Greater(t, begin(3), newer)
 	require.Equal(t, []string{"FENCED from 0"}, send(t, p, plainly(t, 7, newer, 10, 1)))
@@ -366,7 +367,7 @@ func TestScheduledBatchesAreThereOnceAndFireUnjudged(t *testing.T) {
 		c.ns.Add(second)
 		for b.Tick() {
 		}
-		until(t, "fired", func() bool { return p.Visible().Offset == 5 })
+		until(t, "fired", func() bool { return p.PartLog().Visible().Offset == 5 })
 		require.Equal(t, []string{"7.0.0", "7.0.4", "7.0.1", "7.0.2", "7.0.3"}, contents(t, p))
 		require.Equal(t, table, p.table(), "firing is no batch of the producer")
 		disk = disk.CrashClean()
@@ -382,10 +383,10 @@ func TestAViewsRebuildLeavesTheProducers(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
 	p := obtain(t, b, "t")
 	send(t, p, plainly(t, 7, 0, 0, 3))
-	require.NoError(t, p.core.Checkpoints().Save(true))
+	require.NoError(t, p.Checkpoints().Save(true))
 	send(t, p, plainly(t, 7, 0, 3, 3))
 	table := p.table()
-	require.NoError(t, p.core.Inspect().Rebuild())
+	require.NoError(t, p.Inspect().Rebuild())
 	require.Equal(t, table, p.table())
 }
 

@@ -22,7 +22,7 @@ import (
 )
 
 // leaseAll leases until nothing is left, and returns the grants.
-func leaseAll(t testing.TB, c *Consumer) (list []protocol.Grant) {
+func leaseAll(t testing.TB, c *partition.Consumer) (list []protocol.Grant) {
 	t.Helper()
 	for {
 		g := lease(t, c, 1000)
@@ -34,7 +34,7 @@ func leaseAll(t testing.TB, c *Consumer) (list []protocol.Grant) {
 }
 
 // settleAll settles grants of one consumer together, and returns the refusals.
-func settleAll(t testing.TB, c *Consumer, verb protocol.SettleVerb, grants []protocol.Grant) []protocol.SettleRefusal {
+func settleAll(t testing.TB, c *partition.Consumer, verb protocol.SettleVerb, grants []protocol.Grant) []protocol.SettleRefusal {
 	t.Helper()
 	var items []protocol.SettleItem
 	for _, g := range grants {
@@ -68,7 +68,7 @@ func TestPlacesOfMessagesThatRetentionRemovedAreFree(t *testing.T) {
 		for range 3 {
 			b.Tend(context.Background())
 		}
-		require.Equal(t, uint64(20), p.Start())
+		require.Equal(t, uint64(20), p.PartLog().Start())
 		require.Equal(t, protocol.QueueCounts{Accepted: 21, Ready: 1, Expired: 20}, account(t, p, "g"))
 		until(t, "the consumer is told", func() bool { return rung.n.Load() > 0 })
 		g := lease(t, w, 100)
@@ -184,7 +184,7 @@ func withLettersOnly(t testing.TB, disk *vfs.Mem, b *Broker, dig func()) *vfs.Me
 			return
 		}
 		for _, d := range to.Partitions() {
-			if d.core.Log() != nil && strings.HasPrefix(name, d.dir) && d.core.Log().Written().Offset > 0 {
+			if d.Log() != nil && strings.HasPrefix(name, d.dir) && d.Log().Written().Offset > 0 {
 				image = disk.CrashClean()
 			}
 		}
@@ -307,7 +307,7 @@ func inPlace(t testing.TB, p *Partition, lane protocol.Lane, n int) {
 	t.Helper()
 	end, err := p.Append(inLane(t, lane, strings.Split(strings.Repeat("m,", n-1)+"m", ",")...), true)
 	require.NoError(t, err)
-	require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), end.Index))
+	require.NoError(t, p.PartLog().WaitDurable(context.Background(), end.Index))
 }
 
 // TestHighLaneGetsTheNextPlaceAndTheLowLaneItsShare fills all places with low messages and sends high
@@ -355,7 +355,7 @@ func TestHighLaneGetsTheNextPlaceAndTheLowLaneItsShare(t *testing.T) {
 }
 
 // leaseEach leases n messages, one at a time.
-func leaseEach(t testing.TB, c *Consumer, n int) (list []protocol.Grant) {
+func leaseEach(t testing.TB, c *partition.Consumer, n int) (list []protocol.Grant) {
 	t.Helper()
 	for range n {
 		list = append(list, lease(t, c, 1)...)
@@ -398,7 +398,7 @@ func TestEveryMessageOfRacingProducersIsFoundByStreamAndQueue(t *testing.T) {
 		}
 		if len(g) == 0 {
 			joined.Wait()
-			require.NoError(t, p.core.Log().Sync(context.Background()))
+			require.NoError(t, p.Log().Sync(context.Background()))
 			finished = true
 		}
 	}
@@ -443,7 +443,7 @@ func TestPastDueMessagesAllFireAtTheStart(t *testing.T) {
 			}
 			last = ticket
 		}
-		require.NoError(t, p.core.Log().Sync(context.Background()))
+		require.NoError(t, p.Log().Sync(context.Background()))
 		image := disk.CrashClean()
 		require.NoError(t, b.Close())
 		c.ns.Store(due + int64(time.Hour))
@@ -451,15 +451,15 @@ func TestPastDueMessagesAllFireAtTheStart(t *testing.T) {
 		p = obtain(t, b, "t")
 		called := 0
 		for ticket := first; ticket <= last; ticket += 97 { // before it fires, or behind it
-			ok, err := p.CancelScheduled(context.Background(), ticket)
+			ok, err := p.Delays().Cancel(context.Background(), ticket)
 			require.NoError(t, err)
 			if ok {
 				called++
 			}
 		}
 		until(t, "all of them are out", func() bool {
-			list, err := p.Scheduled(&protocol.ScheduleList{Flags: protocol.ScheduleCountsOnly})
-			return errors.Is(err, nil) && list.Waiting == 0 && p.Visible().Offset == uint64(n-called)
+			list, err := p.Delays().List(&protocol.ScheduleList{Flags: protocol.ScheduleCountsOnly})
+			return errors.Is(err, nil) && list.Waiting == 0 && p.PartLog().Visible().Offset == uint64(n-called)
 		})
 		seen := map[string]bool{}
 		for _, v := range contents(t, p) {

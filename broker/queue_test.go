@@ -44,16 +44,16 @@ func group(name string, settings ...uint64) *protocol.SubscriptionSpec {
 // bells counts how often consumers were woken.
 type bells struct{ n atomic.Int64 }
 
-func consume(t testing.TB, p *Partition, spec *protocol.SubscriptionSpec, number uint64) (*Consumer, *bells) {
+func consume(t testing.TB, p *Partition, spec *protocol.SubscriptionSpec, number uint64) (*partition.Consumer, *bells) {
 	t.Helper()
 	var b bells
-	c, _, err := p.Consume(context.Background(), spec, ConsumerOptions{Create: true, Consumer: number,
+	c, _, err := p.Consume(context.Background(), spec, partition.ConsumerOptions{Create: true, Consumer: number,
 		Holder: "w" + strconv.FormatUint(number, 10), Wake: func() { b.n.Add(1) }})
 	require.NoError(t, err)
 	return c, &b
 }
 
-func lease(t testing.TB, c *Consumer, credit int) []protocol.Grant {
+func lease(t testing.TB, c *partition.Consumer, credit int) []protocol.Grant {
 	t.Helper()
 	g, _, err := c.Lease(credit, nil)
 	require.NoError(t, err)
@@ -70,7 +70,7 @@ func offsets(grants []protocol.Grant) (list []uint64) {
 	return list
 }
 
-func settle(t testing.TB, c *Consumer, verb protocol.SettleVerb, g protocol.Grant, millis uint32) {
+func settle(t testing.TB, c *partition.Consumer, verb protocol.SettleVerb, g protocol.Grant, millis uint32) {
 	t.Helper()
 	var reply protocol.SettleReply
 	index, err := c.Settle([]protocol.SettleItem{{Verb: verb, Lease: g.Lease, Base: g.Base, Records: g.Records, Millis: millis, Reason: "because"}}, &reply)
@@ -164,7 +164,7 @@ func TestMessageThatFailsEachTimeIsADeadLetterOnce(t *testing.T) {
 		require.Equal(t, []uint64{1}, offsets(lease(t, w, 5)), "others are not held up")
 		dead := obtain(t, b, "orders.dlq")
 		require.Equal(t, []string{"poison"}, contents(t, dead))
-		r := dead.core.Log().FrameReader()
+		r := dead.Log().FrameReader()
 		defer r.Close()
 		rec, err := readRecord(r, 0)
 		require.NoError(t, err)
@@ -254,7 +254,7 @@ func TestSubscriptionOutlivesRestartsAndItsNameGetsANewGeneration(t *testing.T) 
 	require.Equal(t, uint32(1), info.Generation)
 	_, err = b.CreateSubscription(ctx, "t", spec, 0)
 	require.ErrorIs(t, err, protocol.Exists)
-	_, _, err = tp.Partitions()[1].Consume(ctx, group("g", uint64(protocol.SettingVisibility), 7000), ConsumerOptions{Consumer: 1, Wake: func() {}})
+	_, _, err = tp.Partitions()[1].Consume(ctx, group("g", uint64(protocol.SettingVisibility), 7000), partition.ConsumerOptions{Consumer: 1, Wake: func() {}})
 	require.ErrorContains(t, err, "visibility = 30000 ms, not the requested 7000 ms")
 	publish(t, tp.Partitions()[1], "late")
 	require.NoError(t, b.Close())
@@ -334,7 +334,7 @@ func TestHigherLanesComeFirstAndNothingIsLost(t *testing.T) {
 	require.NoError(t, err)
 	end, err := p.Append(inLane(t, protocol.LaneCritical, "now"), true)
 	require.NoError(t, err)
-	require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), end.Index))
+	require.NoError(t, p.PartLog().WaitDurable(context.Background(), end.Index))
 	check := func(p *Partition, name string) {
 		w, _ := consume(t, p, group(name), 1)
 		g := lease(t, w, 100)
@@ -360,7 +360,7 @@ func TestExpiredMessagesAreNotDelivered(t *testing.T) {
 	publish(t, p, "a")
 	end, err := p.Append([]storage.Entry{{Run: run}}, true)
 	require.NoError(t, err)
-	require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), end.Index))
+	require.NoError(t, p.PartLog().WaitDurable(context.Background(), end.Index))
 	c.ns.Add(2 * second)
 	publish(t, p, "b")
 	require.Equal(t, []uint64{0, 2}, offsets(lease(t, w, 10)))
@@ -380,7 +380,7 @@ func TestRestartGivesTheAccountThatWas(t *testing.T) {
 		b := open(t, at(disk, &c))
 		p := obtain(t, b, "t")
 		names := []string{"x", "y", "z"}
-		var workers []*Consumer
+		var workers []*partition.Consumer
 		join := func() {
 			workers = nil
 			for i, name := range names {
@@ -435,14 +435,14 @@ func TestRestartGivesTheAccountThatWas(t *testing.T) {
 }
 
 // work does one random thing.
-func work(t *testing.T, rng *rand.Rand, c *clock, p *Partition, w *Consumer) {
+func work(t *testing.T, rng *rand.Rand, c *clock, p *Partition, w *partition.Consumer) {
 	switch rng.IntN(5) {
 	case 0:
 		publish(t, p, "a", "b", "c", "d")
 	case 1:
 		end, err := p.Append(inLane(t, protocol.Lane(rng.IntN(int(protocol.Lanes))), "l", "m"), true)
 		require.NoError(t, err)
-		require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), end.Index))
+		require.NoError(t, p.PartLog().WaitDurable(context.Background(), end.Index))
 	default:
 		for _, g := range lease(t, w, 1+rng.IntN(6)) {
 			verb := []protocol.SettleVerb{protocol.SettleAck, protocol.SettleAck, protocol.SettleNack, protocol.SettleRelease, protocol.SettleDead, 0}[rng.IntN(6)]
@@ -482,7 +482,7 @@ func TestOneMessageAtATimeReachesSomeWaitingConsumer(t *testing.T) {
 	stop := make(chan struct{})
 	for i := range workers {
 		wake := make(chan struct{}, 1)
-		c, _, err := p.Consume(context.Background(), group("g"), ConsumerOptions{Create: true, Consumer: uint64(i + 1), Holder: "w",
+		c, _, err := p.Consume(context.Background(), group("g"), partition.ConsumerOptions{Create: true, Consumer: uint64(i + 1), Holder: "w",
 			Wake: func() {
 				select {
 				case wake <- struct{}{}:

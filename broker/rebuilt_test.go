@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -60,12 +61,12 @@ func TestQueuesThatCannotBeBuiltDecideAndSaveNothing(t *testing.T) {
 			require.ErrorIs(t, err, ErrUnavailable)
 			_, err = p.Peek(&protocol.Peek{Name: "g"})
 			require.ErrorIs(t, err, ErrUnavailable)
-			_, _, err = p.Consume(context.Background(), group("g"), ConsumerOptions{Consumer: 2, Wake: func() {}})
+			_, _, err = p.Consume(context.Background(), group("g"), partition.ConsumerOptions{Consumer: 2, Wake: func() {}})
 			require.ErrorIs(t, err, ErrUnavailable)
 			publish(t, p, "d") // messages are taken as ever
 			b.Tick()
 			require.True(t, p.internals().Dirty)
-			require.NoError(t, p.core.Checkpoints().Save(true))
+			require.NoError(t, p.Checkpoints().Save(true))
 			require.Zero(t, p.internals().Pin, "retention is blocked")
 			require.Equal(t, saved, p.internals().Checkpoint)
 			s.mute.Store(false)
@@ -90,8 +91,8 @@ func TestQueuesThatAreBuiltAnewLeaveCommitsAlone(t *testing.T) {
 	p := obtain(t, b, "t")
 	publish(t, p, "a", "b", "c")
 	ctx := context.Background()
-	require.NoError(t, p.Commit(ctx, "g", 3))
-	require.NoError(t, p.core.Checkpoints().Save(true))
+	require.NoError(t, p.Groups().Commit(ctx, "g", 3))
+	require.NoError(t, p.Checkpoints().Save(true))
 	w, _ := consume(t, p, group("q"), 1)
 	e := b.rt.Offsets.Partition(p.topic.id, p.number).Obtain("g", commits.MaxGroups)
 	e.Commit(1, 0) // and its record is on its way
@@ -99,7 +100,7 @@ func TestQueuesThatAreBuiltAnewLeaveCommitsAlone(t *testing.T) {
 	_, _, err := w.Lease(1, nil)
 	require.ErrorIs(t, err, syscall.ENOSPC)
 	s.full.Store(false)
-	offset, ok := p.Committed("g")
+	offset, ok := p.Groups().Committed("g")
 	require.True(t, ok)
 	require.EqualValues(t, 1, offset)
 }
@@ -121,7 +122,7 @@ func TestADiskThatTakesNothingCostsOneBuilding(t *testing.T) {
 		require.ErrorIs(t, err, syscall.ENOSPC)
 		_, _, err = w.Lease(1, nil)
 		require.ErrorIs(t, err, syscall.ENOSPC)
-		_, err = p.CancelScheduled(context.Background(), ticket)
+		_, err = p.Delays().Cancel(context.Background(), ticket)
 		require.ErrorIs(t, err, syscall.ENOSPC)
 		require.Equal(t, protocol.QueueCounts{Accepted: 3, Ready: 2, Leased: 1}, account(t, p, "g"), "who asks is told")
 		_, err = p.Peek(&protocol.Peek{Name: "g", State: protocol.StateReady})
@@ -131,7 +132,7 @@ func TestADiskThatTakesNothingCostsOneBuilding(t *testing.T) {
 	s.full.Store(false)
 	settle(t, w, protocol.SettleAck, out[0], 0)
 	require.Equal(t, []uint64{1}, offsets(lease(t, w, 1)))
-	ok, err := p.CancelScheduled(context.Background(), ticket)
+	ok, err := p.Delays().Cancel(context.Background(), ticket)
 	require.NoError(t, err)
 	require.True(t, ok)
 }

@@ -44,7 +44,7 @@ func TestDamagedRecordInOnePartitionRemovesNoSubscription(t *testing.T) {
 	disk := vfs.NewMem()
 	b := open(t, options(disk))
 	p := twoOf(t, b)[1]
-	size, _ := p.core.Log().Size()
+	size, _ := p.Log().Size()
 	for _, name := range []string{"g", "later"} {
 		_, err := b.CreateSubscription(ctx, "t", group(name), 0)
 		require.NoError(t, err)
@@ -120,9 +120,9 @@ func TestInterruptedRemovalIsFinishedAtTheStart(t *testing.T) {
 		b := open(t, options(image))
 		require.Equal(t, map[string]uint64{"stays": 6}, readyOf(t, b))
 		for _, p := range b.Topics()[0].Partitions() {
-			live, _, _ := p.core.Subscriptions()
+			live, _, _ := p.Subscriptions()
 			require.Len(t, live, 1)
-			require.NoError(t, p.core.Checkpoints().Save(true))
+			require.NoError(t, p.Checkpoints().Save(true))
 		}
 		require.NoError(t, b.Close())
 	}
@@ -223,7 +223,7 @@ func TestPartitionThatWasDownLosesWhatWasRemovedMeanwhile(t *testing.T) {
 	})))
 	require.NoError(t, b.DeleteSubscription(context.Background(), "t", "g"))
 	p := obtain(t, b, "t")
-	require.NoError(t, p.core.Checkpoints().Save(true))
+	require.NoError(t, p.Checkpoints().Save(true))
 	require.NoError(t, b.Close())
 	require.Equal(t, map[string]uint64{"stays": 6}, readyOf(t, open(t, options(disk))))
 }

@@ -34,13 +34,13 @@ func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
 
 // checkReroutingOf is CheckRerouting for one partition, and the settings s after the change.
 func (t *Topic) checkReroutingOf(p *Partition, s *Settings) error {
-	unavailable := p.core.PartLog().Unavailable()
+	unavailable := p.PartLog().Unavailable()
 	switch {
 	case unavailable == nil:
-		if err := p.core.CheckMovingKeys(s); err != nil {
+		if err := p.CheckMovingKeys(s); err != nil {
 			return err
 		}
-		return p.core.CheckRerouting(s.IDWindow)
+		return p.CheckRerouting(s.IDWindow)
 	case !errors.Is(unavailable, ErrUnavailable): // another node leads it
 		return nil
 	case t.dependsOnKeys(s):
@@ -70,7 +70,7 @@ func (t *Topic) dependsOnKeys(s *Settings) bool {
 }
 
 // DependsOnKeys reports whether a topic, after the changes, is compacted or has a queue with a rule for the jobs of a key.
-func (b internals) DependsOnKeys(topic string, changes protocol.TopicSettings) bool {
+func (b *Broker) DependsOnKeys(topic string, changes protocol.TopicSettings) bool {
 	t, exists := b.topics.get(topic)
 	if !exists {
 		return false

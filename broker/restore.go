@@ -19,7 +19,7 @@ import (
 
 // CheckRestore refuses a restore that cannot succeed, before its archive is read: for a bad name or setting, a name
 // that is taken, or an upgrade that is not complete.
-func (b internals) CheckRestore(ctx context.Context, r *clusterapi.Restore) error {
+func (b *Broker) CheckRestore(ctx context.Context, r *clusterapi.Restore) error {
 	if err := cmp.Or(protocol.ValidClientTopic(r.Name), protocol.ValidClientTopic(r.Source), r.Settings.Check()); err != nil {
 		return err
 	}
@@ -46,8 +46,8 @@ func errNameTaken(name string) error {
 // PrepareRestore does the slow part of restoring a topic from a backup: it unpacks the topic into a directory of its
 // own, and puts its logs on the nodes that will serve them. The topic does not exist until the caller calls Commit on
 // the result, and the caller must call Release in any case.
-func (b internals) PrepareRestore(ctx context.Context, r *clusterapi.Restore) (_ *clusterapi.PreparedRestore, err error) {
-	s := &stagedTopic{Restore: r, broker: b.Broker, root: catalog.Dir(r.Name, r.ID) + stagedSuffix, unseed: func() {}}
+func (b *Broker) PrepareRestore(ctx context.Context, r *clusterapi.Restore) (_ *clusterapi.PreparedRestore, err error) {
+	s := &stagedTopic{Restore: r, broker: b, root: catalog.Dir(r.Name, r.ID) + stagedSuffix, unseed: func() {}}
 	defer func() {
 		if err != nil {
 			s.release()
@@ -93,7 +93,7 @@ func (s *stagedTopic) release() {
 
 // SettleRestore determines the outcome of an interrupted restore. It first keeps that restore from succeeding later,
 // and then reports whether it has created the topic.
-func (b internals) SettleRestore(ctx context.Context, name string, id uint64) (created bool, err error) {
+func (b *Broker) SettleRestore(ctx context.Context, name string, id uint64) (created bool, err error) {
 	if err := protocol.ValidClientTopic(name); err != nil || id == 0 {
 		return false, err
 	}

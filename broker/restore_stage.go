@@ -113,7 +113,7 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 // backup from a later release passes here once the upgrade is complete, and is then judged by the versions of its
 // formats.
 func (b *Broker) acceptArchive(head backupfile.Head) error {
-	err := b.requireLevel(min(head.Level, meta.CurrentLevel))
+	err := b.RequireLevel(min(head.Level, meta.CurrentLevel))
 	if err == nil {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 		return err
 	}
 	for _, p := range t.Partitions() {
-		if err := p.core.PartLog().Unavailable(); err != nil {
+		if err := p.PartLog().Unavailable(); err != nil {
 			return &protocol.Error{Code: protocol.StorageFailed, Detail: "in the archive, " + CodeOf(err).Detail}
 		}
 	}
@@ -150,14 +150,14 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 	// Count the messages, and the transactions that have not reached their target partitions.
 	var targets []string
 	for n, p := range t.Partitions() {
-		mt.Partitions[n].Restored, mt.Partitions[n].RestoredEnd = s.broker.Now(), p.core.DyingEnd()
-		messages, err := p.core.Reader().CountMessages()
+		mt.Partitions[n].Restored, mt.Partitions[n].RestoredEnd = s.broker.Now(), p.DyingEnd()
+		messages, err := p.Reader().CountMessages()
 		if err != nil {
 			return err
 		}
 		s.result.Records += int64(messages)
-		s.result.Pending += p.core.Transactions().Pending()
-		for _, to := range p.core.Transactions().PendingTargets() {
+		s.result.Pending += p.Transactions().Pending()
+		for _, to := range p.Transactions().PendingTargets() {
 			targets = append(targets, fmt.Sprintf("%s/%d", to.Topic, to.Partition))
 		}
 	}
@@ -219,7 +219,7 @@ func (s *stagedTopic) noteDeadLetters(others []string) {
 func (s *stagedTopic) noteExpiry(t *Topic) error {
 	var old backupfile.Expiry
 	for _, p := range t.Partitions() {
-		if err := old.Count(p.core.Log(), p.core.PartLog().Start(), *t.Settings(), s.result.Cut, time.Unix(0, s.broker.Now())); err != nil {
+		if err := old.Count(p.Log(), p.PartLog().Start(), *t.Settings(), s.result.Cut, time.Unix(0, s.broker.Now())); err != nil {
 			return err
 		}
 	}

@@ -38,7 +38,7 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 	// Step 1: deliver the known outcomes, and note in outcomes which are still missing.
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			anyOpen := len(p.core.Tracker().List()) > 0
+			anyOpen := len(p.Tracker().List()) > 0
 			if !p.restoredIntact() {
 				if anyOpen {
 					notes = append(notes, fmt.Sprintf("%s/%d is damaged and has open transactions: after the repair, end them with millrace transactions end", t.name, p.number))
@@ -49,21 +49,21 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 			if !anyOpen {
 				continue
 			}
-			if err := p.core.Transactions().RelayRestored(ctx, formerIDs[t.id], coordinators); err != nil {
+			if err := p.Transactions().RelayRestored(ctx, formerIDs[t.id], coordinators); err != nil {
 				return nil, err
 			}
-			outcomes.Want(p.core.Transactions())
+			outcomes.Want(p.Transactions())
 		}
 	}
 	// Step 2: search all intact partitions for the missing outcomes.
 	for _, p := range intact {
-		if err := errors.Join(ctx.Err(), outcomes.Search(p.core.Transactions())); err != nil {
+		if err := errors.Join(ctx.Err(), outcomes.Search(p.Transactions())); err != nil {
 			return nil, err
 		}
 	}
 	// Step 3: end the open transactions, and report those without an outcome.
 	for _, p := range intact {
-		aborted, inDoubt, err := outcomes.End(ctx, p.core.Transactions())
+		aborted, inDoubt, err := outcomes.End(ctx, p.Transactions())
 		if err != nil {
 			return nil, err
 		}
@@ -80,7 +80,7 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 
 // restoredIntact reports whether a restored partition could be opened and accepts appends.
 func (p *Partition) restoredIntact() bool {
-	return p.core.PartLog().Unavailable() == nil && p.core.PartLog().Trouble() == nil
+	return p.PartLog().Unavailable() == nil && p.PartLog().Trouble() == nil
 }
 
 // restoredCoordinators returns the transaction coordinators in a restored directory, which may know the outcomes of the
@@ -92,8 +92,8 @@ func (b *Broker) restoredCoordinators() (list []*transactions.Service) {
 		return nil
 	}
 	for _, p := range t.Partitions() {
-		if p.core.PartLog().Unavailable() == nil {
-			list = append(list, p.core.Transactions())
+		if p.PartLog().Unavailable() == nil {
+			list = append(list, p.Transactions())
 		}
 	}
 	return list
@@ -128,7 +128,7 @@ func (b *Broker) fenceRestoredProducers(ctx context.Context) (notes []string, er
 			complete = false
 			continue
 		}
-		n, err := p.core.Coordinator().FenceRestored(ctx)
+		n, err := p.Coordinator().FenceRestored(ctx)
 		if err != nil {
 			return nil, err
 		}

@@ -34,12 +34,12 @@ func TestRetentionTakesNoRecordThatTwoCheckpointsDoNotCover(t *testing.T) {
 	settle(t, w, protocol.SettleAck, lease(t, w, 1)[0], 0)
 	moved := 0
 	for round := range 6 {
-		require.NoError(t, p.Commit(ctx, "stream", uint64(round)))
+		require.NoError(t, p.Groups().Commit(ctx, "stream", uint64(round)))
 		c.ns.Add(3600 * second)
-		before := p.Start()
+		before := p.PartLog().Start()
 		images = nil
 		b.Tend(ctx)
-		if p.Start() > before {
+		if p.PartLog().Start() > before {
 			moved++
 		}
 		want := account(t, p, "g")
@@ -61,7 +61,7 @@ func requireKept(t *testing.T, image *vfs.Mem, c *clock, want protocol.QueueCoun
 	require.NoError(t, err, what)
 	p := obtain(t, b, "t")
 	require.Equal(t, want, account(t, p, "g"), what)
-	offset, ok := p.Committed("stream")
+	offset, ok := p.Groups().Committed("stream")
 	require.True(t, ok, what)
 	require.Equal(t, committed, offset, what)
 	require.NoError(t, b.Close(), what)
@@ -108,11 +108,11 @@ func TestALogThatRetentionKeepsAtOneSizeIsSaved(t *testing.T) {
 				b.Tend(ctx)
 			}
 		}
-		now, _ := p.core.Log().Size()
+		now, _ := p.Log().Size()
 		require.Less(t, now, int64(5<<20))
-		require.Greater(t, p.Start(), start)
-		start = p.Start()
-		written := p.core.Log().Written().Index
+		require.Greater(t, p.PartLog().Start(), start)
+		start = p.PartLog().Start()
+		written := p.Log().Written().Index
 		require.Less(t, written-p.internals().Checkpoint, uint64(60), "at most about a MiB is to be replayed")
 	}
 	_, err = b.CreateSubscription(ctx, "t", group("new"), 0)

@@ -34,8 +34,8 @@ type rosterChange struct {
 	done chan error // capacity 1
 }
 
-// OpenRosters implements clusterapi.Internals.
-func (b internals) OpenRosters() clusterapi.RosterStore { return openRosters(b.store.FS(), b.log) }
+// OpenRosters reads the rosters of a standalone broker. Only one result may be in use.
+func (b *Broker) OpenRosters() clusterapi.RosterStore { return openRosters(b.store.FS(), b.log) }
 
 // openRosters reads the file of rosters. A roster lists the members of a Kafka group that assigns its own partitions,
 // so that they survive a restart. The file holds no offsets or messages, so if it is damaged the broker starts without

@@ -39,13 +39,13 @@ func TestDelayedMessageEntersTheStreamWhenItIsDueAndOnce(t *testing.T) {
 		require.NoError(t, err)
 		gone, end, err := p.Schedule(delayed(t, now+2*second, "never"), true)
 		require.NoError(t, err)
-		require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), end.Index))
+		require.NoError(t, p.PartLog().WaitDurable(context.Background(), end.Index))
 		require.Less(t, first, second2)
 		require.Empty(t, contents(t, p))
-		ok, err := p.CancelScheduled(context.Background(), gone)
+		ok, err := p.Delays().Cancel(context.Background(), gone)
 		require.NoError(t, err)
 		require.True(t, ok)
-		ok, err = p.CancelScheduled(context.Background(), gone)
+		ok, err = p.Delays().Cancel(context.Background(), gone)
 		require.NoError(t, err)
 		require.False(t, ok, "it was called off before")
 		require.NoError(t, b.Close())
@@ -60,16 +60,16 @@ func TestDelayedMessageEntersTheStreamWhenItIsDueAndOnce(t *testing.T) {
 		c.ns.Store(now + second)
 		until(t, "fired", func() bool { return rung.n.Load() > 0 })
 		require.Equal(t, []string{"sooner"}, contents(t, p))
-		ok, err = p.MoveScheduled(context.Background(), first, 0)
+		ok, err = p.Delays().Move(context.Background(), first, 0)
 		require.NoError(t, err)
 		require.True(t, ok)
 		until(t, "fired", func() bool { return len(contents(t, p)) == 2 })
 		require.Equal(t, []string{"sooner", "later"}, contents(t, p))
-		ok, err = p.CancelScheduled(context.Background(), first)
+		ok, err = p.Delays().Cancel(context.Background(), first)
 		require.NoError(t, err)
 		require.False(t, ok, "it has fired")
 		require.Equal(t, []uint64{0, 1}, append(offsets(lease(t, w, 1)), offsets(lease(t, w, 1))...))
-		list, err := p.Scheduled(&protocol.ScheduleList{})
+		list, err := p.Delays().List(&protocol.ScheduleList{})
 		require.NoError(t, err)
 		require.Zero(t, list.Waiting)
 	})
@@ -102,7 +102,7 @@ func TestDelayedMessagesFireOnceWhateverTheCrash(t *testing.T) {
 		for i := range n {
 			_, end, err := p.Schedule(delayed(t, start+int64(i/5+1)*second, fmt.Sprint(i)), true)
 			require.NoError(t, err)
-			require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), end.Index))
+			require.NoError(t, p.PartLog().WaitDurable(context.Background(), end.Index))
 			mu.Lock()
 			acked++
 			mu.Unlock()
@@ -110,7 +110,7 @@ func TestDelayedMessagesFireOnceWhateverTheCrash(t *testing.T) {
 		for i := range n / 5 {
 			c.ns.Store(start + int64(i+1)*second)
 			until(t, "fired", func() bool { return len(contents(t, p)) == 5*(i+1) })
-			require.NoError(t, p.core.Log().Sync(context.Background()))
+			require.NoError(t, p.Log().Sync(context.Background()))
 		}
 		require.NoError(t, b.Close())
 		disk.OnSync(nil)
@@ -130,7 +130,7 @@ func TestDelayedMessagesFireOnceWhateverTheCrash(t *testing.T) {
 			p := tp.Partitions()[0]
 			for b.Tick() {
 			}
-			require.NoError(t, p.core.Log().Sync(context.Background())) // what was fired is visible then
+			require.NoError(t, p.Log().Sync(context.Background())) // what was fired is visible then
 			for _, v := range contents(t, p) {
 				k, err := strconv.Atoi(v)
 				require.NoError(t, err)
@@ -163,7 +163,7 @@ func TestDelaysOutOfRangeAreRefused(t *testing.T) {
 	mixed.Bytes = append(mixed.Bytes, entry(t, "b")[0].Run.Bytes...)
 	_, _, err = p.Schedule(mixed, true)
 	require.ErrorIs(t, err, protocol.BadRequest)
-	list, err := p.Scheduled(&protocol.ScheduleList{})
+	list, err := p.Delays().List(&protocol.ScheduleList{})
 	require.NoError(t, err)
 	require.Equal(t, uint64(1), list.Waiting)
 	require.Equal(t, "k", list.Items[0].Key)

@@ -32,8 +32,8 @@ func TestBlockedReadOfOnePartitionDelaysNoOtherTimer(t *testing.T) {
 			c.ns.Add(second)
 			time.Sleep(time.Second)
 		}
-		require.Zero(t, cold.Visible().Offset)
-		require.EqualValues(t, 1, hot.Visible().Offset)
+		require.Zero(t, cold.PartLog().Visible().Offset)
+		require.EqualValues(t, 1, hot.PartLog().Visible().Offset)
 	})
 }
 
@@ -53,7 +53,7 @@ func TestTimersOfManyPartitionsFireInOrderAndEndWithTheirTopic(t *testing.T) {
 			c.ns.Add(second)
 			time.Sleep(time.Second)
 			for n, p := range topic.Partitions() {
-				require.Equal(t, order[n] < passed, p.Visible().Offset == 1, "partition %d after %d s", n, passed)
+				require.Equal(t, order[n] < passed, p.PartLog().Visible().Offset == 1, "partition %d after %d s", n, passed)
 			}
 		}
 		require.NoError(t, b.Delete("t"))
@@ -72,12 +72,12 @@ func releaseInRandomOrder(t testing.TB, n, valueBytes int) float64 {
 		_, _, err := p.Schedule(delayed(t, c.now()+second+int64(place)*1000, value), false)
 		require.NoError(t, err)
 	}
-	stored, _ := p.core.Log().Size()
+	stored, _ := p.Log().Size()
 	cost.readBytes.Store(0)
 	c.ns.Add(10 * second)
 	for b.Tick() {
 	}
-	require.EqualValues(t, n, p.core.Log().Written().Offset)
+	require.EqualValues(t, n, p.Log().Written().Offset)
 	return float64(cost.readBytes.Load()) / float64(stored)
 }
 
@@ -115,9 +115,9 @@ func BenchmarkScaleDistantTimers(b *testing.B) {
 				const messages = 300
 				before := processTime(b)
 				for range messages {
-					end := busy.Visible().Offset
+					end := busy.PartLog().Visible().Offset
 					scheduleOne(b, busy, now()+int64(2*time.Millisecond), "x")
-					for busy.Visible().Offset == end {
+					for busy.PartLog().Visible().Offset == end {
 						time.Sleep(5 * time.Millisecond)
 					}
 				}

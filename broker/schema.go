@@ -17,7 +17,7 @@ import (
 
 // PutSchema adds a version to the topic's schema, unless the schema already has that document in that mode. It returns
 // the version in either case.
-func (b internals) PutSchema(ctx context.Context, topic string, m *schemawire.Put) (reply schemawire.PutReply, err error) {
+func (b *Broker) PutSchema(ctx context.Context, topic string, m *schemawire.Put) (reply schemawire.PutReply, err error) {
 	document, _, err := schemawire.Compile([]byte(m.Document))
 	if err != nil {
 		return reply, err
@@ -53,7 +53,7 @@ func (b internals) PutSchema(ctx context.Context, topic string, m *schemawire.Pu
 
 // DeleteSchema removes all versions of the topic's schema. A bound request is refused if the topic or the schema has
 // changed since its BIND.
-func (b internals) DeleteSchema(ctx context.Context, topic string) error {
+func (b *Broker) DeleteSchema(ctx context.Context, topic string) error {
 	t, err := b.currentTopic(ctx, topic)
 	if scope := binding.From(ctx); err == nil {
 		err = cmp.Or(scope.CheckTopic(topic, t.id), scope.CheckVersion(topic, t.schemas().Fingerprint()))
@@ -69,7 +69,7 @@ func (b internals) DeleteSchema(ctx context.Context, topic string) error {
 
 // Schema returns the versions of a topic's schema, and how many messages have violated it. h is nil if the topic or its
 // schema does not exist.
-func (b internals) Schema(topic string) (h schemawire.History, violations uint64) {
+func (b *Broker) Schema(topic string) (h schemawire.History, violations uint64) {
 	if t, ok := b.topics.get(topic); ok {
 		if s := t.schema.Load(); s != nil {
 			return s.History, s.Violations.Load()

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/storage"
@@ -24,7 +24,7 @@ func BenchmarkSchemaAppend(b *testing.B) {
 				Topic: protocol.TopicSettings{{ID: protocol.SettingDurability, Value: uint64(protocol.LevelWritten)}}})
 			p := obtain(b, broker, "t")
 			if schema != "" {
-				_, err := clusterapi.Of(broker).PutSchema(b.Context(), "t", &schemawire.Put{Document: schema})
+				_, err := broker.PutSchema(b.Context(), "t", &schemawire.Put{Document: schema})
 				require.NoError(b, err)
 			}
 			var batch protocol.Batch
@@ -33,7 +33,7 @@ func BenchmarkSchemaAppend(b *testing.B) {
 			}
 			run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)
 			require.NoError(b, err)
-			entries, receipts := []storage.Entry{{Run: run}}, []Receipt{}
+			entries, receipts := []storage.Entry{{Run: run}}, []partition.Receipt{}
 			b.SetBytes(int64(len(run.Bytes)))
 			b.ReportAllocs()
 			for b.Loop() {

@@ -7,7 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -17,12 +16,12 @@ func TestSchemaRefusalOfAPartlyStoredRunNamesItsNewRecords(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
 	p := obtain(t, b, "t")
 	require.Equal(t, []string{"[0+3]"}, send(t, p, plainly(t, 7, 0, 0, 3)))
-	_, err := clusterapi.Of(b).PutSchema(t.Context(), "t", &schemawire.Put{Document: "false"})
+	_, err := b.PutSchema(t.Context(), "t", &schemawire.Put{Document: "false"})
 	require.NoError(t, err)
 	require.Equal(t, []string{"SCHEMA_VIOLATION from 3"}, send(t, p, together(t, plainly(t, 7, 0, 0, 3), plainly(t, 7, 0, 3, 2))))
 	require.Equal(t, []string{"[0+3*]"}, send(t, p, plainly(t, 7, 0, 0, 3)))
 
-	require.NoError(t, clusterapi.Of(b).DeleteSchema(t.Context(), "t"))
+	require.NoError(t, b.DeleteSchema(t.Context(), "t"))
 	require.Equal(t, []string{"[3+2]"}, send(t, p, plainly(t, 7, 0, 3, 2)), "the refusal used no sequence number")
 }
 
@@ -37,6 +36,6 @@ func TestSchemaThatIsDeletedBeforeTheReplyIsNotRefused(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
 	obtain(t, b, "t")
 	b.catalog = schemaDeleter{b.catalog}
-	_, err := clusterapi.Of(b).PutSchema(t.Context(), "t", &schemawire.Put{Document: "false"})
+	_, err := b.PutSchema(t.Context(), "t", &schemawire.Put{Document: "false"})
 	require.ErrorIs(t, err, protocol.UnknownOutcome)
 }

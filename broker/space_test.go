@@ -11,9 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -49,19 +49,19 @@ func TestALowerSizeLimitKeepsTheNewestMessagesThatFit(t *testing.T) {
 			b, log = reopenFull(t, b, disk, c)
 		}
 		p := obtain(t, b, "t")
-		size := int64(p.Info().Bytes)
+		size := int64(p.PartLog().Info().Bytes)
 		limitBytes(t, b, 1<<20)
 		tend(b)
-		require.Zero(t, p.Start(), "it is within the limit")
+		require.Zero(t, p.PartLog().Start(), "it is within the limit")
 
 		limits := protocol.TopicSettings{{ID: protocol.SettingRetentionBytes, Value: limit}}
-		preview, err := p.core.Retention().PreviewChange(limits)
+		preview, err := p.Retention().PreviewChange(limits)
 		require.NoError(t, err)
 		limitBytes(t, b, limit)
 		tend(b)
-		require.Equal(t, preview.Messages, p.Start())
-		require.EqualValues(t, 90-limit/(size/90), p.Start(), "full: %v", full)
-		require.LessOrEqual(t, int64(p.Info().Bytes), int64(limit))
+		require.Equal(t, preview.Messages, p.PartLog().Start())
+		require.EqualValues(t, 90-limit/(size/90), p.PartLog().Start(), "full: %v", full)
+		require.LessOrEqual(t, int64(p.PartLog().Info().Bytes), int64(limit))
 		require.NotContains(t, log.String(), "level=ERROR")
 	}
 }
@@ -90,18 +90,18 @@ func TestALowerAgeLimitRemovesTheOlderMessagesOfASegment(t *testing.T) {
 			_, err := b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64(c.retention.Milliseconds())}})
 			require.NoError(t, err)
 			tend(b)
-			require.Equal(t, c.start, obtain(t, b, "t").Start())
+			require.Equal(t, c.start, obtain(t, b, "t").PartLog().Start())
 
 			now.ns.Add(hour)
 			tend(b)
-			require.Equal(t, c.start, obtain(t, b, "t").Start(), "an unchanged limit removes whole segments")
+			require.Equal(t, c.start, obtain(t, b, "t").PartLog().Start(), "an unchanged limit removes whole segments")
 		})
 	}
 }
 
 // segmentFiles lists the files of the segments of "t".
 func segmentFiles(t *testing.T, p *Partition, disk vfs.FS) (names []string) {
-	files, err := disk.ReadDir(p.core.Log().Dir())
+	files, err := disk.ReadDir(p.Log().Dir())
 	require.NoError(t, err)
 	for _, f := range files {
 		if strings.HasSuffix(f.Name, ".wal") {
@@ -120,21 +120,21 @@ func TestATrimEndsAtItsPositionAndFreesTheSpaceBeforeIt(t *testing.T) {
 			b, _ = reopenFull(t, b, disk, c)
 		}
 		p := obtain(t, b, "t")
-		size, files := p.Info().Bytes, segmentFiles(t, p, disk)
+		size, files := p.PartLog().Info().Bytes, segmentFiles(t, p, disk)
 
-		preview, err := p.Trim(protocol.At(30), true)
+		preview, err := p.Retention().Trim(protocol.At(30), binding.Unlimited, retention.Preview)
 		require.NoError(t, err)
 		require.Equal(t, files, segmentFiles(t, p, disk), "a preview changes nothing")
-		done, err := p.Trim(protocol.At(30), false)
+		done, err := p.Retention().Trim(protocol.At(30), binding.Unlimited, retention.Erase)
 		require.NoError(t, err)
 		require.EqualValues(t, 30, done.Records)
 		require.InDelta(t, size/3, done.Freed, 100)
 		require.Equal(t, []uint64{preview.Start, preview.Records, preview.Freed}, []uint64{done.Start, done.Records, done.Freed})
-		require.EqualValues(t, 30, p.core.Log().Start(), "the files no longer have them")
+		require.EqualValues(t, 30, p.Log().Start(), "the files no longer have them")
 
 		require.NoError(t, b.Close())
 		b, _ = logging(t, disk, c)
-		require.EqualValues(t, 30, obtain(t, b, "t").Start())
+		require.EqualValues(t, 30, obtain(t, b, "t").PartLog().Start())
 	}
 }
 
@@ -144,13 +144,13 @@ func TestATrimInsideABatchOutlastsCompactionAndBothCheckpoints(t *testing.T) {
 	k := compacted(t, b, 1000)
 	consume(t, k.p, group("x"), 1)
 	publish(t, k.p, "a", "b", "c")
-	_, err := k.p.Trim(protocol.At(2), false)
+	_, err := k.p.Retention().Trim(protocol.At(2), binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
 
-	spent, err := k.p.core.Inspect().Spent()
+	spent, err := k.p.Inspect().Spent()
 	require.NoError(t, err)
 	var trims int
-	require.NoError(t, k.p.core.Log().Replay(0, func(f protocol.Frame) error {
+	require.NoError(t, k.p.Log().Replay(0, func(f protocol.Frame) error {
 		if f.Opcode() == protocol.ControlTrim {
 			trims++
 			require.False(t, spent.Record(f), "only this record hides the first two messages")
@@ -165,13 +165,13 @@ func TestATrimInsideABatchAlsoHoldsForReadersOfTheArchive(t *testing.T) {
 	b := open(t, at(disk, c))
 	p := obtain(t, b, "t")
 	publish(t, p, "a", "b", "c")
-	_, err := p.Trim(protocol.At(2), false)
+	_, err := p.Retention().Trim(protocol.At(2), binding.Unlimited, retention.Erase)
 	require.NoError(t, err)
-	require.EqualValues(t, 2, p.Stretch(true).Start())
+	require.EqualValues(t, 2, p.Reader().Stretch(true).Start())
 
 	require.NoError(t, b.Close())
 	p = obtain(t, open(t, at(disk, c)), "t")
-	require.EqualValues(t, 2, p.Stretch(true).Start())
+	require.EqualValues(t, 2, p.Reader().Stretch(true).Start())
 }
 
 func TestALargeSegmentIsDividedInTheBackground(t *testing.T) {
@@ -179,10 +179,10 @@ func TestALargeSegmentIsDividedInTheBackground(t *testing.T) {
 	for name, remove := range map[string]func(*Broker, *Partition){
 		"limit": func(b *Broker, _ *Partition) { limitBytes(t, b, 10<<20) },
 		"trim": func(_ *Broker, p *Partition) {
-			done, err := p.Trim(protocol.At(messages-10), false)
+			done, err := p.Retention().Trim(protocol.At(messages-10), binding.Unlimited, retention.Erase)
 			require.NoError(t, err)
 			require.Greater(t, done.Freed, uint64(50<<20))
-			require.EqualValues(t, messages-10, p.Start(), "readers need not wait")
+			require.EqualValues(t, messages-10, p.PartLog().Start(), "readers need not wait")
 		},
 	} {
 		o := at(vfs.NewMem(), new(clock))
@@ -193,12 +193,12 @@ func TestALargeSegmentIsDividedInTheBackground(t *testing.T) {
 			publish(t, p, strings.Repeat("x", 1<<20-1000))
 		}
 		remove(b, p)
-		require.NoError(t, p.core.Maintain(t.Context()))
-		require.Zero(t, p.core.Log().Start(), name)
+		require.NoError(t, p.Maintain(t.Context()))
+		require.Zero(t, p.Log().Start(), name)
 
-		partition.RuntimeOf(b).Compactor.Compact(t.Context())
-		require.NoError(t, p.core.Maintain(t.Context()))
-		require.EqualValues(t, messages-10, p.core.Log().Start(), name)
+		b.Runtime().Compactor.Compact(t.Context())
+		require.NoError(t, p.Maintain(t.Context()))
+		require.EqualValues(t, messages-10, p.Log().Start(), name)
 	}
 }
 
@@ -236,7 +236,7 @@ func TestCompactionStartsEarlyWhenSpaceRunsLow(t *testing.T) {
 			b = open(t, o)
 			p := obtain(t, b, "t")
 			runsInMaintenance(t, b, p)
-			require.Equal(t, c.early, p.Info().Bytes < written/10)
+			require.Equal(t, c.early, p.PartLog().Info().Bytes < written/10)
 			require.Zero(t, runsInMaintenance(t, b, p), "nothing is new")
 		})
 	}
@@ -251,11 +251,11 @@ func TestATrimThatFreesNothingOnAFullDiskSaysWhy(t *testing.T) {
 	b, _ = reopenFull(t, b, disk, c)
 	p = obtain(t, b, "t")
 	for _, look := range []bool{true, false} {
-		_, err := p.Trim(protocol.At(1), look)
+		_, err := p.Retention().Trim(protocol.At(1), binding.Unlimited, retention.ModeOf(look))
 		require.ErrorContains(t, err, "offset 1 lies in the first segment")
-		_, err = p.Trim(protocol.End, look)
+		_, err = p.Retention().Trim(protocol.End, binding.Unlimited, retention.ModeOf(look))
 		require.ErrorContains(t, err, "delayed messages")
-		_, err = p.Trim(protocol.Start, look)
+		_, err = p.Retention().Trim(protocol.Start, binding.Unlimited, retention.ModeOf(look))
 		require.NoError(t, err, "nothing was asked for")
 	}
 }
@@ -267,9 +267,9 @@ func TestATrimToTheEndRemovesMessagesThatAreNotVisibleYet(t *testing.T) {
 	publish(t, p, "a")
 	_, err := p.Append(entry(t, "b"), false)
 	require.NoError(t, err)
-	require.EqualValues(t, 1, p.Visible().Offset)
+	require.EqualValues(t, 1, p.PartLog().Visible().Offset)
 	for _, look := range []bool{true, false} {
-		it, err := p.Trim(protocol.End, look)
+		it, err := p.Retention().Trim(protocol.End, binding.Unlimited, retention.ModeOf(look))
 		require.NoError(t, err)
 		require.EqualValues(t, 2, it.Records)
 	}
@@ -281,7 +281,7 @@ func TestExpiredWorkIsForeseenAndLoggedOnceAMinute(t *testing.T) {
 	p := small(t, b, time.Hour, 256<<10)
 	consume(t, p, group("g", uint64(protocol.SettingRetain), 0), 1)
 	used := func() (u retention.Used) {
-		p.core.Retention().EachUsed(anyhow, func(_ string, got retention.Used) { u = got })
+		p.Retention().EachUsed(anyhow, func(_ string, got retention.Used) { u = got })
 		return u
 	}
 	warnings := func() (list []string) {
@@ -340,12 +340,12 @@ func TestATrimRemovesASealedSegmentThatHasNoSuccessor(t *testing.T) {
 		}), c)
 		p := obtain(t, b, "t")
 		noFiles.Store(true)
-		_, err := p.Trim(protocol.End, false) // seals the segment, but cannot create the next
+		_, err := p.Retention().Trim(protocol.End, binding.Unlimited, retention.Erase) // seals the segment, but cannot create the next
 		require.Error(t, err)
 		noFiles.Store(false)
 
 		for _, look := range []bool{true, false} { // the command line stops at a refused preview
-			it, err := p.Trim(protocol.End, look)
+			it, err := p.Retention().Trim(protocol.End, binding.Unlimited, retention.ModeOf(look))
 			require.NoError(t, err)
 			require.EqualValues(t, 9, it.Records)
 		}

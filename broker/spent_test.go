@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -19,7 +20,7 @@ import (
 func controls(t testing.TB, p *Partition) map[protocol.ControlOpcode]int {
 	t.Helper()
 	n := map[protocol.ControlOpcode]int{}
-	require.NoError(t, p.core.Log().Replay(0, func(f protocol.Frame) error {
+	require.NoError(t, p.Log().Replay(0, func(f protocol.Frame) error {
 		n[f.Opcode()]++
 		return nil
 	}))
@@ -31,7 +32,7 @@ type busy struct {
 	*table
 	b     *Broker
 	clock *clock
-	x     *Consumer
+	x     *partition.Consumer
 	to    *answers
 	item  int
 
@@ -61,7 +62,7 @@ func (k *busy) work(t testing.TB) {
 	}
 	k.item++
 	if k.rng.IntN(2) == 0 {
-		k.at = k.p.Visible().Offset
+		k.at = k.p.PartLog().Visible().Offset
 	}
 	start(k.p, k.to, k.item, "g", 0, k.at)
 	k.to.wait(t, 1)
@@ -72,7 +73,7 @@ func (k *busy) work(t testing.TB) {
 	due := k.clock.ns.Load() + []int64{hour / 20, 100 * hour}[k.rng.IntN(2)]
 	ticket := scheduleOne(t, k.p, due, fmt.Sprint("later ", k.started))
 	if k.rng.IntN(2) == 0 {
-		ok, err := k.p.CancelScheduled(context.Background(), ticket)
+		ok, err := k.p.Delays().Cancel(context.Background(), ticket)
 		require.NoError(t, err)
 		require.True(t, ok)
 		k.called[k.started] = true
@@ -86,7 +87,7 @@ func (k *busy) pass(t testing.TB, by int64) {
 	t.Helper()
 	k.clock.ns.Add(by)
 	until(t, "fired", func() bool { k.b.Tick(); return len(waiting2(t, k.p)) == len(k.waits) })
-	require.NoError(t, k.p.CompactSoon())
+	require.NoError(t, k.p.Compaction().Soon())
 	k.b.Compact(context.Background())
 }
 
@@ -97,7 +98,7 @@ func (k *busy) same(t testing.TB, p *Partition, counts *protocol.QueueCounts) {
 	if counts != nil {
 		require.Equal(t, *counts, account(t, p, "x"))
 	}
-	at, ok := p.Committed("g")
+	at, ok := p.Groups().Committed("g")
 	require.True(t, ok)
 	require.Equal(t, k.at, at)
 	require.Equal(t, slices.Sorted(maps.Keys(k.waits)), waiting2(t, p))
@@ -127,7 +128,7 @@ func TestControlRecordsOfACompactedTopicGo(t *testing.T) {
 			}
 			k.pass(t, hour/10)
 		}
-		before, many := k.p.core.Log().Size()
+		before, many := k.p.Log().Size()
 		was := controls(t, k.p)
 		require.Greater(t, was[protocol.ControlSettle], 300, "their grace is not over")
 		require.Greater(t, was[protocol.ControlOffset], 300)
@@ -138,7 +139,7 @@ func TestControlRecordsOfACompactedTopicGo(t *testing.T) {
 			k.pass(t, 2*hour)
 		}
 		now := controls(t, k.p)
-		after, _ := k.p.core.Log().Size()
+		after, _ := k.p.Log().Size()
 		require.Less(t, now[protocol.ControlSettle], was[protocol.ControlSettle]/3, "%v of %v", now, was)
 		require.Less(t, now[protocol.ControlLease], was[protocol.ControlLease]/3)
 		require.Less(t, now[protocol.ControlOffset], was[protocol.ControlOffset]/3)
@@ -176,7 +177,7 @@ func TestControlRecordsOfACompactedTopicGo(t *testing.T) {
 		require.Equal(t, again.Accepted, again.Acked+again.Expired)
 		c.ns.Add(200 * hour)
 		until(t, "all fired", func() bool { k.b.Tick(); return len(waiting2(t, k.p)) == 0 })
-		require.NoError(t, k.p.core.Log().Sync(context.Background()))
+		require.NoError(t, k.p.Log().Sync(context.Background()))
 		values := contents(t, k.p)
 		for _, n := range k.waits {
 			require.True(t, slices.Contains(values, fmt.Sprint("later ", n)), "%d", n)
@@ -196,7 +197,7 @@ func TestPowerCutAmidTheRemovalOfControlRecordsLosesNothing(t *testing.T) {
 	for _, g := range leaseAll(t, k.x) {
 		settle(t, k.x, protocol.SettleAck, g, 0)
 	}
-	require.NoError(t, k.p.core.Log().Sync(context.Background()))
+	require.NoError(t, k.p.Log().Sync(context.Background()))
 	k.pass(t, hour)
 	counts := account(t, k.p, "x")
 	var images []*vfs.Mem
@@ -225,15 +226,15 @@ func TestWhatACheckpointDoesNotHoldYetStays(t *testing.T) {
 	k := compacted(t, b, 60)
 	ticket := scheduleOne(t, k.p, c.ns.Load()+hour, "later")
 	k.fill(t, 100)
-	spent, err := k.p.core.Inspect().Spent()
+	spent, err := k.p.Inspect().Spent()
 	require.NoError(t, err)
-	f, err := k.p.core.Log().ReadFrame(ticket, nil)
+	f, err := k.p.Log().ReadFrame(ticket, nil)
 	require.NoError(t, err)
 	require.False(t, spent.Record(f), "it waits")
 	c.ns.Add(2 * hour)
 	until(t, "fired", func() bool { b.Tick(); return len(waiting(t, k.p)) == 0 })
 	require.False(t, spent.Record(f), "it waited then")
-	later, err := k.p.core.Inspect().Spent()
+	later, err := k.p.Inspect().Spent()
 	require.NoError(t, err)
 	require.True(t, later.Record(f))
 	later.Upto = ticket - 1
@@ -252,11 +253,11 @@ func TestOfTheNewestPositionOneRecordStays(t *testing.T) {
 	}
 	start(k.p, to, 6, "h", 0, 2)
 	to.wait(t, 1)
-	spent, err := k.p.core.Inspect().Spent()
+	spent, err := k.p.Inspect().Spent()
 	require.NoError(t, err)
 	for range 2 { // asked again it says the same
 		var stay []string
-		require.NoError(t, k.p.core.Log().Replay(0, func(f protocol.Frame) error {
+		require.NoError(t, k.p.Log().Replay(0, func(f protocol.Frame) error {
 			if f.Opcode() != protocol.ControlOffset || spent.Record(f) {
 				return nil
 			}
@@ -290,15 +291,15 @@ func TestATopicThatIsOnlyCommittedToDoesNotGrow(t *testing.T) {
 	runs := uint32(0)
 	for i := range 6 {
 		if i == 3 {
-			runs = k.p.Cleanup().Runs
+			runs = k.p.Compaction().Cleanup().Runs
 		} else if i < 3 {
 			c.ns.Add(2 * hour)
 		}
-		require.NoError(t, k.p.core.Log().Seal())
+		require.NoError(t, k.p.Log().Seal())
 		tend(b)
 		b.Compact(context.Background())
 	}
-	require.Equal(t, runs, k.p.Cleanup().Runs)
+	require.Equal(t, runs, k.p.Compaction().Cleanup().Runs)
 	for range 1500 {
 		item++
 		start(k.p, to, item, "g", 0, uint64(item%10))
@@ -309,11 +310,11 @@ func TestATopicThatIsOnlyCommittedToDoesNotGrow(t *testing.T) {
 		b.Compact(context.Background())
 		c.ns.Add(2 * hour)
 	}
-	require.Greater(t, k.p.Cleanup().Runs, runs)
-	size, _ := k.p.core.Log().Size()
+	require.Greater(t, k.p.Compaction().Cleanup().Runs, runs)
+	size, _ := k.p.Log().Size()
 	require.Less(t, size, int64(150<<10), "of %d commits", item)
 	require.Less(t, controls(t, k.p)[protocol.ControlOffset], 1500)
-	committed, ok := k.p.Committed("g")
+	committed, ok := k.p.Groups().Committed("g")
 	require.True(t, ok)
 	require.EqualValues(t, item%10, committed)
 	k.check(t)

@@ -158,7 +158,7 @@ func (b *Broker) storageStats() []protocol.Stat {
 func (b *Broker) producers() (n uint64) {
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			n += uint64(p.core.Producers().Len())
+			n += uint64(p.Producers().Len())
 		}
 	}
 	return n
@@ -168,7 +168,7 @@ func (b *Broker) producers() (n uint64) {
 func (b *Broker) held() (partitions, bytes uint64) {
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			if h := p.core.Held(); h != nil {
+			if h := p.Held(); h != nil {
 				partitions++
 				bytes += h.Bytes
 			}

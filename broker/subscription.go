@@ -250,29 +250,29 @@ func (b standalone) createSubscription(ctx context.Context, t *Topic, full proto
 	}
 	// Pause compaction until this function returns, when the new queue protects its messages.
 	for _, p := range t.Partitions() {
-		defer p.core.Compaction().Hold()()
+		defer p.Compaction().Hold()()
 	}
 	s := &subscription{name: full.Name, created: uint64(b.Now()), spec: full}
 	// The queue's generation must be above all that any partition has seen.
 	for _, p := range t.Partitions() {
-		_, _, newest := p.core.Subscriptions()
+		_, _, newest := p.Subscriptions()
 		s.generation = max(s.generation, newest+1)
 	}
 	s.used.Store(b.Steady())
 	starts := make(map[*Partition]uint64)
 	// Resolve the start in every available partition before any record is written.
 	for n, p := range t.Partitions() {
-		if err := p.Unavailable(); err != nil {
+		if err := p.PartLog().Unavailable(); err != nil {
 			continue
 		}
-		resolved, err := p.Resolve(at.position(&full))
+		resolved, err := p.Reader().Stretch(false).Resolve(at.position(&full))
 		if err != nil {
 			return err
 		}
-		starts[p] = max(at.limit(n, resolved), min(p.Start(), resolved))
+		starts[p] = max(at.limit(n, resolved), min(p.PartLog().Start(), resolved))
 	}
 	if len(starts) == 0 {
-		return t.Partitions()[0].Unavailable()
+		return t.Partitions()[0].PartLog().Unavailable()
 	}
 	err = t.record(ctx, starts, protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: s.generation, At: s.created, Spec: full})
 	if err != nil {
@@ -292,7 +292,7 @@ func (t *Topic) record(ctx context.Context, starts map[*Partition]uint64, r prot
 	indexes, err := t.write(starts, r)
 	errs := []error{err}
 	for p, index := range indexes {
-		errs = append(errs, p.core.PartLog().WaitDurable(ctx, index))
+		errs = append(errs, p.PartLog().WaitDurable(ctx, index))
 	}
 	if err = errors.Join(errs...); err != nil {
 		t.markUnreconciled()
@@ -308,7 +308,7 @@ func (t *Topic) write(starts map[*Partition]uint64, r protocol.SubscriptionRecor
 	indexes := make(map[*Partition]uint64)
 	for p, start := range starts {
 		r.Start = start
-		index, err := p.core.ApplySubscription(&r)
+		index, err := p.ApplySubscription(&r)
 		errs = append(errs, err)
 		if err == nil {
 			indexes[p] = index
@@ -455,7 +455,7 @@ func (standalone) alterSubscription(ctx context.Context, t *Topic, s *subscripti
 func (t *Topic) availablePartitions() map[*Partition]uint64 {
 	list := make(map[*Partition]uint64)
 	for _, p := range t.Partitions() {
-		if err := p.Unavailable(); err == nil {
+		if err := p.PartLog().Unavailable(); err == nil {
 			list[p] = 0
 		}
 	}
@@ -504,7 +504,7 @@ func (standalone) dropSubscription(ctx context.Context, t *Topic, s *subscriptio
 	r := protocol.SubscriptionRecord{Action: protocol.SubscriptionRemoved, Generation: s.generation, At: s.created, Spec: s.spec}
 	err := t.record(ctx, t.availablePartitions(), r)
 	for _, p := range t.Partitions() {
-		if _, still := p.core.QueueInfo(s.generation, map[uint64]int{}); !still && p.core.Log() != nil {
+		if _, still := p.QueueInfo(s.generation, map[uint64]int{}); !still && p.Log() != nil {
 			t.subs.remove(s)
 			t.broker.log.Info("queue removed", "topic", t.name, "subscription", s.spec.Name, "generation", s.generation)
 			break
@@ -567,7 +567,7 @@ func (t *Topic) loadSubscriptions(ctx context.Context) error {
 	gone := make(map[uint32]bool)
 	parts := t.availablePartitions()
 	for p := range parts {
-		live, removed, _ := p.core.Subscriptions()
+		live, removed, _ := p.Subscriptions()
 		has[p] = live
 		maps.Copy(found, live)
 		for _, g := range removed {
@@ -591,7 +591,7 @@ func (t *Topic) loadSubscriptions(ctx context.Context) error {
 				// Maintenance gives this partition the common settings.
 				p.unreconciled.Store(true)
 			} else if !ok {
-				start, err := p.core.StartFrom(r.Spec.From, r.At)
+				start, err := p.StartFrom(r.Spec.From, r.At)
 				errs = append(errs, err)
 				missing[p] = start
 			}

@@ -34,7 +34,8 @@ func (o startOffsets) limit(partition int, resolved uint64) uint64 {
 
 // CreateSubscriptionAt creates a queue that begins at a given offset in each partition, instead of at one position.
 // spec must already be complete, since no defaults are filled in.
-func (b internals) CreateSubscriptionAt(ctx context.Context, topic string, spec protocol.SubscriptionSpec, starts []uint64) error {
+// An offset outside the log is moved to its nearer end.
+func (b *Broker) CreateSubscriptionAt(ctx context.Context, topic string, spec protocol.SubscriptionSpec, starts []uint64) error {
 	t, err := b.Topic(topic)
 	if err != nil {
 		return err

@@ -90,7 +90,7 @@ func (t *Topic) confirmRequestedFilter(ctx context.Context, name string, changed
 // partition would come back with the old filter.
 func (t *Topic) requireAllPartitions(queue string) error {
 	for _, p := range t.Partitions() {
-		if err := p.Unavailable(); err != nil {
+		if err := p.PartLog().Unavailable(); err != nil {
 			cause := CodeOf(err)
 			return &protocol.Error{Code: cause.Code, Setting: "match",
 				Detail: fmt.Sprintf("the filter of queue %s was not changed, because partition %d is not served: %s", queue, p.number, cause.Detail),
@@ -102,7 +102,7 @@ func (t *Topic) requireAllPartitions(queue string) error {
 
 // ConfirmFilter is called for a worker of the HTTP API or the gateway. It waits until a change of the queue's filter is
 // in force in every partition, if one is known to be unconfirmed.
-func (b internals) ConfirmFilter(ctx context.Context, topic, queue string) error {
+func (b *Broker) ConfirmFilter(ctx context.Context, topic, queue string) error {
 	t, err := b.Topic(topic)
 	if err != nil {
 		return err
@@ -111,7 +111,7 @@ func (b internals) ConfirmFilter(ctx context.Context, topic, queue string) error
 }
 
 // FilterHeader returns the name of the header that a queue's filter reads, or "" if there is no such filter.
-func (b internals) FilterHeader(topic, queue string) string {
+func (b *Broker) FilterHeader(topic, queue string) string {
 	t, _ := b.find(topic)
 	if t == nil {
 		return ""

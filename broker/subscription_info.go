@@ -14,7 +14,7 @@ func (t *Topic) describe(s *subscription, parts int) protocol.SubscriptionInfo {
 	info := protocol.SubscriptionInfo{Generation: s.generation, Created: s.created, Spec: t.specInForce(s)}
 	seen := make(map[uint64]int) // a consumer has its number in every partition that it shares
 	for _, p := range t.Partitions() {
-		part, ok := p.core.QueueInfo(s.generation, seen)
+		part, ok := p.QueueInfo(s.generation, seen)
 		if !ok {
 			continue
 		}
@@ -38,7 +38,7 @@ func (t *Topic) specInForce(s *subscription) protocol.SubscriptionSpec {
 // then. It reports whether the queue was still reading. mu is not held.
 func (t *Topic) awaitExactCounts(ctx context.Context, name string) (wasReading bool) {
 	for _, p := range t.Partitions() {
-		found, err := p.core.AwaitNewQueue(ctx, name)
+		found, err := p.AwaitNewQueue(ctx, name)
 		wasReading = wasReading || found
 		if err != nil { // until it has finished, all its messages count as ready
 			break
@@ -93,7 +93,7 @@ func (t *Topic) Subscription(m *protocol.SubscriptionName) (info protocol.Subscr
 }
 
 // HasQueues reports whether the topic exists and has a queue. It takes no lock.
-func (b internals) HasQueues(topic string) bool {
+func (b *Broker) HasQueues(topic string) bool {
 	t, ok := b.topics.get(topic)
 	if !ok {
 		return false

@@ -20,10 +20,10 @@ func (t *Topic) markUnreconciled() {
 // makes this partition's log match the topic's table of queues: it removes those that the table lacks, and gives the
 // others the table's settings. subs.mu is held.
 func (p *Partition) reconcileWithTable() error {
-	if p.Unavailable() != nil { // it stays marked until it is served
+	if p.PartLog().Unavailable() != nil { // it stays marked until it is served
 		return nil
 	}
-	live, _, _ := p.core.Subscriptions()
+	live, _, _ := p.Subscriptions()
 	for generation, r := range live {
 		switch s := p.topic.subscriptionOf(generation); {
 		case s == nil:
@@ -34,7 +34,7 @@ func (p *Partition) reconcileWithTable() error {
 			r.Action = protocol.SubscriptionAltered
 			r.Spec = s.spec
 		}
-		if _, err := p.core.ApplySubscription(&r); err != nil {
+		if _, err := p.ApplySubscription(&r); err != nil {
 			return err
 		}
 	}

@@ -50,7 +50,7 @@ func TestChangeOfAQueueThatReachedOnlySomePartitionsIsReconciled(t *testing.T) {
 				topic, err := b.Topic("t")
 				require.NoError(t, err)
 				queuesOf := func(partition int) map[uint32]protocol.SubscriptionRecord {
-					live, _, _ := topic.Partitions()[partition].core.Subscriptions()
+					live, _, _ := topic.Partitions()[partition].Subscriptions()
 					return live
 				}
 				require.NotEqual(t, queuesOf(0), queuesOf(1))
@@ -89,7 +89,7 @@ func TestAPartitionThatMissedAChangeOfAQueueDoesNotUndoIt(t *testing.T) {
 		topic, err = b.Topic("t")
 		require.NoError(t, err)
 		for _, p := range topic.Partitions() {
-			live, _, _ := p.core.Subscriptions()
+			live, _, _ := p.Subscriptions()
 			require.Len(t, live, partitions)
 			for _, r := range live {
 				require.Equal(t, "changed", r.Spec.DeadLetter)

@@ -40,7 +40,7 @@ func TestOneStartExpiresAndCompacts(t *testing.T) {
 				require.NoError(t, err)
 				_, err = p.Append([]storage.Entry{{Run: run}}, true)
 				require.NoError(t, err)
-				require.NoError(t, p.Commit(ctx, "g", 0))
+				require.NoError(t, p.Groups().Commit(ctx, "g", 0))
 			}
 		}
 		require.NoError(t, b.Close())
@@ -53,11 +53,11 @@ func TestOneStartExpiresAndCompacts(t *testing.T) {
 		for _, topic := range b.Topics() {
 			for _, p := range topic.Partitions() {
 				if topic.Name() == "compacted" {
-					require.EqualValues(t, 4, p.Cleanup().Records)
+					require.EqualValues(t, 4, p.Compaction().Cleanup().Records)
 				} else {
-					require.EqualValues(t, 5, p.Stretch(true).Start(), topic.Name())
+					require.EqualValues(t, 5, p.Reader().Stretch(true).Start(), topic.Name())
 				}
-				_, known := p.Committed("g")
+				_, known := p.Groups().Committed("g")
 				require.True(t, known)
 			}
 		}

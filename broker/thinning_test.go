@@ -55,7 +55,7 @@ func newSnoozedAmongFinished(t *testing.T) *snoozedAmongFinished {
 		}
 		if i == 5 {
 			scheduleOne(t, k.p, k.clock.now()+10*day, "delayed")
-			_, err := k.p.CancelScheduled(t.Context(), cancelled)
+			_, err := k.p.Delays().Cancel(t.Context(), cancelled)
 			require.NoError(t, err)
 		}
 	}
@@ -69,7 +69,7 @@ func (k *snoozedAmongFinished) age(t *testing.T) int64 {
 		tend(k.b)
 		time.Sleep(time.Minute) // the compactor runs
 	}
-	size, _ := k.p.core.Log().Size()
+	size, _ := k.p.Log().Size()
 	return size
 }
 

@@ -79,21 +79,21 @@ func (t *Topic) Partition(number uint32) (*Partition, error) {
 		return nil, &PlaceError{Topic: t.name, Partition: int(number),
 			Err: fmt.Errorf("%w: the topic has %d", ErrUnknownPartition, len(parts))}
 	}
-	return parts[number], parts[number].core.PartLog().Unavailable()
+	return parts[number], parts[number].PartLog().Unavailable()
 }
 
 // Info describes the topic and its partitions.
 func (t *Topic) Info() protocol.TopicInfo {
 	info := protocol.TopicInfo{Name: t.name, ID: t.id, Settings: t.Settings().List()}
 	for _, p := range t.Partitions() {
-		info.Partitions = append(info.Partitions, p.core.PartLog().Info())
-		for h := range p.core.Holds() {
+		info.Partitions = append(info.Partitions, p.PartLog().Info())
+		for h := range p.Holds() {
 			if len(info.Holds) < protocol.MaxHolds {
 				info.Holds = append(info.Holds, h.PartitionHold)
 			}
 		}
-		if p.core.PartLog().Unavailable() == nil {
-			bytes, n := p.core.Log().Archived()
+		if p.PartLog().Unavailable() == nil {
+			bytes, n := p.Log().Archived()
 			info.Archived += uint32(n)
 			info.ArchivedBytes += uint64(bytes)
 		}
@@ -105,7 +105,7 @@ func (t *Topic) Info() protocol.TopicInfo {
 func (t *Topic) Summary() protocol.TopicSummary {
 	s := protocol.TopicSummary{Name: t.name, ID: t.id}
 	for _, p := range t.Partitions() {
-		i := p.core.PartLog().Info()
+		i := p.PartLog().Info()
 		s.Partitions++
 		s.Bytes += i.Bytes
 		s.Records += i.End - min(i.Start, i.End)
@@ -149,7 +149,7 @@ func (t *Topic) noteMade() {
 	}
 	for _, p := range t.Partitions()[t.made:] {
 		// A partition that could not be opened may never have been created, and must not be counted.
-		if p.core.Log() == nil {
+		if p.Log() == nil {
 			return
 		}
 	}

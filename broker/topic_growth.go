@@ -4,7 +4,7 @@ import "github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 
 // LocalTopic returns a topic's ID and number of partitions as this node knows them, and a channel that is closed when
 // it gains more. The result is zero for an unknown topic.
-func (b internals) LocalTopic(name string) clusterapi.LocalTopic {
+func (b *Broker) LocalTopic(name string) clusterapi.LocalTopic {
 	t, ok := b.topics.get(name)
 	if !ok {
 		return clusterapi.LocalTopic{}
@@ -16,7 +16,8 @@ func (b internals) LocalTopic(name string) clusterapi.LocalTopic {
 	return clusterapi.LocalTopic{ID: t.id, Partitions: uint32(len(t.Partitions())), Grown: *grown}
 }
 
-func (b internals) Growths() uint64 { return b.counts.growths.Load() }
+// Growths counts how often an existing topic has got more partitions on this node.
+func (b *Broker) Growths() uint64 { return b.counts.growths.Load() }
 
 // announceGrowth wakes whoever waits for the topic to gain partitions. It is called after they were published.
 func (t *Topic) announceGrowth() {

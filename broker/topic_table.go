@@ -89,4 +89,5 @@ func (all *topicTable) publicNames() []string {
 	return all.names
 }
 
-func (b internals) TopicNames() []string { return b.topics.publicNames() }
+// TopicNames returns the names of Broker.Topics. The list is shared and must not be changed.
+func (b *Broker) TopicNames() []string { return b.topics.publicNames() }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -25,7 +26,7 @@ func traceKinds(t testing.TB, p *Partition, m protocol.Trace) (list []string) {
 }
 
 // finishJobs publishes jobs, and acks each when backlog more have followed it. It waits for no flush.
-func finishJobs(t testing.TB, p *Partition, w *Consumer, jobs, backlog, valueBytes int) {
+func finishJobs(t testing.TB, p *Partition, w *partition.Consumer, jobs, backlog, valueBytes int) {
 	value := strings.Repeat("x", valueBytes)
 	for i := range jobs + backlog {
 		if i < jobs {
@@ -92,11 +93,11 @@ func TestTraceFindsEventsThatAreFarApart(t *testing.T) {
 	w, _ := consume(t, p, group("g"), 1)
 	ticket := scheduleOne(t, p, c.now()+60*second, "job")
 	pad()
-	_, err := p.MoveScheduled(t.Context(), ticket, c.now()+second)
+	_, err := p.Delays().Move(t.Context(), ticket, c.now()+second)
 	require.NoError(t, err)
 	pad()
 	c.ns.Add(second)
-	until(t, "fired", func() bool { b.Tick(); return p.Visible().Offset == 1 })
+	until(t, "fired", func() bool { b.Tick(); return p.PartLog().Visible().Offset == 1 })
 	for _, verb := range []protocol.SettleVerb{protocol.SettleRelease, protocol.SettleAck} {
 		pad()
 		grant := lease(t, w, 1)[0]
@@ -112,7 +113,7 @@ func TestTraceFindsEventsThatAreFarApart(t *testing.T) {
 	want := []string{"SCHEDULED", "MOVED", "FIRED", "DELIVERED g", "RELEASED g", "DELIVERED g", "ACKED g", "DELIVERED later"}
 	byTicket := protocol.Trace{Kind: protocol.TraceTicket, Offset: ticket}
 	require.Equal(t, want, traceKinds(t, p, byTicket))
-	require.NoError(t, p.core.Inspect().Rebuild())
+	require.NoError(t, p.Inspect().Rebuild())
 	require.Equal(t, want, traceKinds(t, p, byTicket))
 
 	crashed := o

@@ -16,7 +16,7 @@ func TestTraceOfATicketThatIsNoneSaysSo(t *testing.T) {
 	end := publish(t, p, "a")
 	ticket, _, err := p.Schedule(delayed(t, b.Now()+second, "later"), true)
 	require.NoError(t, err)
-	require.NoError(t, p.core.Log().Sync(context.Background()))
+	require.NoError(t, p.Log().Sync(context.Background()))
 	reply, err := p.Trace(context.Background(), &protocol.Trace{Kind: protocol.TraceTicket, Offset: ticket})
 	require.NoError(t, err)
 	require.NotEmpty(t, reply.Events)

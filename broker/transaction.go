@@ -19,7 +19,8 @@ import (
 
 // Transact executes a transaction in its source partition, on this node or at the partition's leader. encoded is m in
 // its wire form, for forwarding.
-func (b internals) Transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error {
+// After an error other than protocol.UnknownOutcome the request had no effect.
+func (b *Broker) Transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error {
 	t, err := b.Topic(topic)
 	if err != nil {
 		return err
@@ -58,7 +59,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 		refusal = p.topic.broker.catalog.sync(ctx)
 	}
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
-		source := p.core.BacklogLimiter().AsSource(&m.Input, m.Shares[i].Target.Topic)
+		source := p.BacklogLimiter().AsSource(&m.Input, m.Shares[i].Target.Topic)
 		// The messages come from a handler of this topic. That also applies without an input, when the source is the first
 		// target.
 		if m.Emitted {
@@ -80,7 +81,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	if relays && refusal == nil {
 		refusal = p.topic.mayRelay()
 	}
-	return p.core.Transactions().Transact(ctx, m, refusal)
+	return p.Transactions().Transact(ctx, m, refusal)
 }
 
 // admitShare refuses a share that its target partition would refuse as a publish, and sets the ID of the target topic.
@@ -97,9 +98,9 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.Sh
 		return err
 	}
 	s.Target.ID = t.id
-	check := p.core.CheckShare
+	check := p.CheckShare
 	if ofFlow {
-		check = p.core.CheckSteps
+		check = p.CheckSteps
 	}
 	run, err := check(s.Frames)
 	if err == nil && txn.Addressed(s.Frames) {
@@ -109,7 +110,7 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.Sh
 	case err != nil:
 		return err
 	case !remote:
-		return p.core.Admits(run, source)
+		return p.Admits(run, source)
 	// The share is delayed or subject to max_backlog, and only the target's leader knows whether there is room.
 	case run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0 && !source.Unlimited():
 		ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
@@ -121,10 +122,12 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.Sh
 	return err
 }
 
-// relayHook is the function of clusterapi.Internals.BeforeRelay.
+// relayHook is the function of BeforeRelay.
 type relayHook = func(ctx context.Context, to txn.Target, d *txn.Delivery)
 
-func (b internals) BeforeRelay(f relayHook) { b.beforeRelay.Store(&f) }
+// BeforeRelay sets a function that is called before each attempt to relay records of transactions. A test can block in
+// it to delay them.
+func (b *Broker) BeforeRelay(f relayHook) { b.beforeRelay.Store(&f) }
 
 // relay delivers a committed transaction's messages to one target partition. It first calls the hook from BeforeRelay,
 // if one is set.
@@ -157,8 +160,8 @@ func (b standalone) relay(ctx context.Context, to txn.Target, d *txn.Delivery) e
 // the partition keeps a mark for each source. It first gets the chance to drop the marks of source topics that have
 // been deleted.
 func (p *Partition) receive(ctx context.Context, d *txn.Delivery) error {
-	p.core.Transactions().PruneMarks(func(ids map[uint64]bool) map[uint64]bool { return p.topic.broker.catalog.deletedTopics(ctx, ids) })
-	return p.core.Transactions().Receive(ctx, d)
+	p.Transactions().PruneMarks(func(ids map[uint64]bool) map[uint64]bool { return p.topic.broker.catalog.deletedTopics(ctx, ids) })
+	return p.Transactions().Receive(ctx, d)
 }
 
 // deletedTopics keeps those of ids that no topic has. It returns none while any topic is damaged, because the ID may be
@@ -176,7 +179,7 @@ func (b standalone) deletedTopics(_ context.Context, ids map[uint64]bool) map[ui
 func (b *Broker) pendingTransactions() (n uint64) {
 	for _, t := range b.topics.inOrder() {
 		for _, p := range t.Partitions() {
-			n += p.core.Transactions().Pending()
+			n += p.Transactions().Pending()
 		}
 	}
 	return n

@@ -33,7 +33,7 @@ func put(t testing.TB, p *Partition, entries []storage.Entry) {
 	t.Helper()
 	end, err := p.Append(entries, true)
 	require.NoError(t, err)
-	require.NoError(t, p.core.PartLog().WaitDurable(context.Background(), end.Index))
+	require.NoError(t, p.PartLog().WaitDurable(context.Background(), end.Index))
 }
 
 // oneEach lets a consumer hold one message, for a second, without a pause behind it.
@@ -153,7 +153,7 @@ func TestARefusedRecordOfOneQueueKeepsNobodyOfAnotherAsleep(t *testing.T) {
 			require.Empty(t, lease(t, waits, 1))
 			rung = append(rung, r)
 		}
-		err := p.core.Inspect().Step(func() {
+		err := p.Inspect().Step(func() {
 			writes.Store(0)
 			c.ns.Add(2 * second)
 		})
@@ -175,11 +175,11 @@ func TestRemovedSubscriptionsLeaveNoBellBehind(t *testing.T) {
 		for range 10 {
 			w, rung := consume(t, p, group("g"), 1)
 			require.Empty(t, lease(t, w, 10))
-			require.Equal(t, 1, p.Waiters())
+			require.Equal(t, 1, p.PartLog().Waiters())
 			require.NoError(t, b.DeleteSubscription(context.Background(), "t", "g"))
 			require.EqualValues(t, 1, rung.n.Load(), "its consumer is told")
 			w.Close()
-			require.Zero(t, p.Waiters())
+			require.Zero(t, p.PartLog().Waiters())
 		}
 	}
 }
@@ -190,7 +190,7 @@ func TestEveryWaitingConsumerIsToldThatTheTopicIsGone(t *testing.T) {
 		for i := range 20 {
 			name := "t" + strconv.Itoa(i)
 			p := obtain(t, b, name)
-			var list []*Consumer
+			var list []*partition.Consumer
 			var rung []*bells
 			for k := range uint64(8) {
 				w, r := consume(t, p, group("g"), k+1)

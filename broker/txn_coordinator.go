@@ -79,7 +79,7 @@ func (t topicHooks) MayHaveTransactions() bool {
 
 // CheckTransactionTimeout refuses a timeout that a transactional producer asks for if it exceeds
 // transactions.max_timeout or is invalid.
-func (b internals) CheckTransactionTimeout(timeout time.Duration) error {
+func (b *Broker) CheckTransactionTimeout(timeout time.Duration) error {
 	if limit := b.live.Load().TransactionMaxTimeout; timeout > limit {
 		return &protocol.Error{Code: protocol.BadRequest, Setting: txncall.InvalidTimeout, Hint: "lower it, or raise transactions.max_timeout",
 			Detail: fmt.Sprintf("the transaction timeout %s exceeds the broker's limit of %s", timeout, limit)}
@@ -90,7 +90,8 @@ func (b internals) CheckTransactionTimeout(timeout time.Duration) error {
 // CallCoordinator sends a request about a transactional ID to the coordinator of that ID, and returns the encoded
 // reply. The coordinators' topic is created for a producer's first request, and for an operator who forces a
 // transaction to end. Without that topic, any other request finds its ID unknown.
-func (b internals) CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte, error) {
+// After an error other than protocol.UnknownOutcome the request had no effect.
+func (b *Broker) CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte, error) {
 	if err := txncall.ValidID(c.ID); err != nil {
 		return nil, err
 	}
@@ -107,7 +108,7 @@ func (b internals) CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte
 
 // ListTransactions returns one page of the transactional IDs, from the coordinator that m names. The list is empty if
 // no transactional producer has ever connected.
-func (b internals) ListTransactions(ctx context.Context, m *txncall.List) (*txncall.Listing, error) {
+func (b *Broker) ListTransactions(ctx context.Context, m *txncall.List) (*txncall.Listing, error) {
 	page := new(txncall.Listing)
 	t, err := b.coordinators(ctx, false)
 	if t == nil {
@@ -148,7 +149,7 @@ func (p *Partition) coordinate(ctx context.Context, encoded []byte) ([]byte, err
 	if err := c.Decode(encoded); err != nil {
 		return nil, err
 	}
-	coordinator := p.core.Coordinator()
+	coordinator := p.Coordinator()
 	switch c.Opcode {
 	case protocol.OpTxnInit:
 		return answer(c.Args, func(m *txncall.Init) (payload, error) { return coordinator.Init(ctx, c.ID, c.User, m) })
@@ -204,13 +205,13 @@ func (p *Partition) addPartitions(ctx context.Context, id string, m *txncall.Add
 		}
 		targets[i] = txn.Target{Topic: t.name, ID: t.id, Partition: name.Number}
 	}
-	return p.core.Coordinator().Add(ctx, id, m, targets)
+	return p.Coordinator().Add(ctx, id, m, targets)
 }
 
 // endTransaction serves TXN_END. A transaction cannot commit once another topic has the name of one of its topics, as after
 // a restore, because readers would find only a part of its messages.
 func (p *Partition) endTransaction(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
-	coordinator := p.core.Coordinator()
+	coordinator := p.Coordinator()
 	if !m.Commit {
 		return coordinator.End(ctx, id, m)
 	}
@@ -265,7 +266,7 @@ func (b *Broker) topicOf(ctx context.Context, name txncall.Partition) (*Topic, e
 // listTransactions returns a page of the transactional IDs of this coordinator, and the cursor for the next page. When
 // this coordinator has no more, the cursor moves on to the next one.
 func (p *Partition) listTransactions(ctx context.Context, m *txncall.List) (*txncall.Listing, error) {
-	items, more, err := p.core.Coordinator().List(ctx, m)
+	items, more, err := p.Coordinator().List(ctx, m)
 	if more {
 		return &txncall.Listing{More: true, Coordinator: p.number, After: items[len(items)-1].ID, Items: items}, err
 	}
@@ -276,7 +277,7 @@ func (p *Partition) listTransactions(ctx context.Context, m *txncall.List) (*txn
 // forceEnd serves TXN_FORCE, by which an operator ends a transaction. Normally the whole transaction is aborted. If m
 // names a partition, the transaction is ended only there, which is the remedy for one that its coordinator has lost.
 func (p *Partition) forceEnd(ctx context.Context, id string, m *txncall.Force) error {
-	b, coordinator := p.topic.broker, p.core.Coordinator()
+	b, coordinator := p.topic.broker, p.Coordinator()
 	if !m.InPartition() {
 		return coordinator.Abort(ctx, id, m)
 	}
@@ -290,9 +291,10 @@ func (p *Partition) forceEnd(ctx context.Context, id string, m *txncall.Force) e
 	return coordinator.EndIn(ctx, id, m, txn.Target{Topic: t.name, ID: t.id, Partition: m.Partition.Number})
 }
 
-// HoldOffsets implements clusterapi.Internals. It adds the offsets' partitions to the transaction, and then stores each
+// HoldOffsets serves TXN_OFFSETS. It adds the offsets' partitions to the transaction, and then stores each
 // offset at its partition's leader. The offsets take effect when the transaction commits.
-func (b internals) HoldOffsets(ctx context.Context, id string, m *txncall.Offsets) error {
+// After an error, the transaction may have any of them.
+func (b *Broker) HoldOffsets(ctx context.Context, id string, m *txncall.Offsets) error {
 	if err := m.Check(); err != nil {
 		return err
 	}
@@ -345,7 +347,7 @@ func (p *Partition) holdOffset(ctx context.Context, encoded []byte) error {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a partition's leader takes one offset of a transaction at a time"}
 	}
 	it := m.Items[0]
-	return p.core.Groups().HoldOffset(ctx, txn.Pending{Producer: txn.Producer(m.Producer), Metadata: it.Metadata,
+	return p.Groups().HoldOffset(ctx, txn.Pending{Producer: txn.Producer(m.Producer), Metadata: it.Metadata,
 		GroupOffset: protocol.GroupOffset{Group: m.Group, Offset: it.Offset, Epoch: it.OwnerEpoch}})
 }
 
@@ -355,7 +357,7 @@ func (b *Broker) coordinatorStats() []protocol.Stat {
 	var ids, open int
 	if t, ok := b.topics.get(txncall.Topic); ok {
 		for _, p := range t.Partitions() {
-			known, running := p.core.Coordinator().Size()
+			known, running := p.Coordinator().Size()
 			ids += known
 			open += running
 		}
@@ -382,7 +384,7 @@ func (b *Broker) coordinatorWarnings() []health.Warning {
 	}
 	most := 0
 	for _, p := range t.Partitions() {
-		ids, _ := p.core.Coordinator().Size()
+		ids, _ := p.Coordinator().Size()
 		most = max(most, ids)
 	}
 	if most < txncoord.CrowdedIDs {

@@ -25,8 +25,8 @@ type orphanSearch struct {
 // FindOrphans looks for transactions that a partition still has open although their coordinator has lost them, and
 // marks them as in doubt for an operator. Only a transaction that is past its deadline, and is not marked yet, costs a
 // question to the coordinator.
-func (b internals) FindOrphans(ctx context.Context) {
-	s, now := orphanSearch{b.Broker, map[uint32]bool{}}, b.Now()
+func (b *Broker) FindOrphans(ctx context.Context) {
+	s, now := orphanSearch{b, map[uint32]bool{}}, b.Now()
 	b.eachOpenTransaction(func(p *Partition, t txnstate.Open) {
 		if t.Deadline < now && !t.InDoubt() && ctx.Err() == nil {
 			s.check(ctx, p, t)
@@ -38,8 +38,8 @@ func (b internals) FindOrphans(ctx context.Context) {
 func (b *Broker) eachOpenTransaction(f func(*Partition, txnstate.Open)) {
 	for _, topic := range b.topics.inOrder() {
 		for _, p := range topic.Partitions() {
-			for _, t := range p.core.Tracker().List() {
-				if p.core.PartLog().Unavailable() == nil {
+			for _, t := range p.Tracker().List() {
+				if p.PartLog().Unavailable() == nil {
 					f(p, t)
 				}
 			}
@@ -56,10 +56,10 @@ func (s orphanSearch) check(ctx context.Context, p *Partition, t txnstate.Open) 
 	if s.mayEnd(ctx, t.Owner, &m) {
 		return
 	}
-	if _, err := p.core.PartLog().ReadBarrier(ctx); err != nil { // the end may have gone to a new leader
+	if _, err := p.PartLog().ReadBarrier(ctx); err != nil { // the end may have gone to a new leader
 		return
 	}
-	if p.core.Producers().MarkOrphaned(t) {
+	if p.Producers().MarkOrphaned(t) {
 		s.broker.log.Warn("a transaction is in doubt, because its coordinator has lost it; end it with millrace transactions end --topic",
 			"transactional_id", t.Owner, "topic", p.topic.name, "partition", p.number)
 	}

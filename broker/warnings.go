@@ -19,11 +19,13 @@ const (
 	safeReplicas = 3
 )
 
-func (b internals) GroupExpiry() time.Duration { return b.options.GroupExpiry }
+// GroupExpiry is how long a consumer group may be unused before it is deleted; 0 = forever.
+func (b *Broker) GroupExpiry() time.Duration { return b.options.GroupExpiry }
 
 // Warnings returns the conditions that are not failures yet but need an operator's attention: limits that are nearly
 // reached, topics with too few replicas, and suspended rules.
-func (b internals) Warnings() []health.Warning {
+// It never waits for the disk.
+func (b *Broker) Warnings() []health.Warning {
 	full := health.Warning{Text: fmt.Sprintf("topics that refuse new consumer groups, at the limit of %d", commits.MaxGroups), Advice: commits.GroupsAdvice}
 	nearGroupLimit := health.Warning{Text: fmt.Sprintf("topics with at least %d of the %d consumer groups allowed", manyGroups, commits.MaxGroups), Advice: commits.GroupsAdvice}
 	fragile := health.Warning{Text: "topics that survive no lost node, with fewer than 3 replicas", Advice: "with three nodes or more, run millrace topics set TOPIC --replicas 3"}
@@ -31,8 +33,8 @@ func (b internals) Warnings() []health.Warning {
 	for _, t := range b.topics.inOrder() {
 		groups, behind := 0, ""
 		for _, p := range t.Partitions() {
-			groups = max(groups, p.core.Groups().Count())
-			behind = cmp.Or(behind, p.core.IgnoredBacklog())
+			groups = max(groups, p.Groups().Count())
+			behind = cmp.Or(behind, p.IgnoredBacklog())
 		}
 		if behind != "" {
 			ignored.Topics = append(ignored.Topics, t.name)

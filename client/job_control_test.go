@@ -248,7 +248,7 @@ func TestRetainWithoutAlterKeepsJobsOnFollowers(t *testing.T) {
 				testenv.Sleep(5 * time.Second)
 				found, err := cluster.Leader(topic, 0).Broker.Topic(topic)
 				require.NoError(t, err)
-				if found.Partitions()[0].Start() == end {
+				if found.Partitions()[0].PartLog().Start() == end {
 					return
 				}
 			}

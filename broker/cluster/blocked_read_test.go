@@ -90,7 +90,7 @@ func TestRebuildThatWaitsForABlockedReadDelaysNoOtherChange(t *testing.T) {
 
 func TestBlockedVerificationOfALeaseLeavesTheQueueUsable(t *testing.T) {
 	withBlockedRead(t, func(t *testing.T, c *clustertest.Cluster, block, release func()) {
-		p := partition.Of(partitionOn(t, c.Nodes[0]))
+		p := partitionOn(t, c.Nodes[0]).Core
 		spec := protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{setting(protocol.SettingMaxAttempts, 1)}}
 		_, err := p.ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1, Spec: spec})
 		require.NoError(t, err)

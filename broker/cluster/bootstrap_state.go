@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	topicdir "github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/protocol"
@@ -220,8 +219,8 @@ func Init(disk vfs.FS, now func() int64, replicas int) (cluster uint64, topics i
 		return 0, 0, err
 	}
 	self := meta.NodeID(b.NodeID())
-	f := bootstrapState{Cluster: uint64(self), Replica: 1, Level: meta.CurrentLevel, Reached: clusterapi.Of(b).Level(), Genesis: meta.Genesis{Nodes: []meta.Node{{ID: self}}}}
-	f.Genesis.Topics, f.Genesis.Spent, err = clusterapi.Of(b).Describe()
+	f := bootstrapState{Cluster: uint64(self), Replica: 1, Level: meta.CurrentLevel, Reached: b.Level(), Genesis: meta.Genesis{Nodes: []meta.Node{{ID: self}}}}
+	f.Genesis.Topics, f.Genesis.Spent, err = b.AsMetadata()
 	if err = errors.Join(err, b.Close()); err != nil {
 		return 0, 0, err
 	}

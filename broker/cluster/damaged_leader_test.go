@@ -14,7 +14,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -212,7 +211,7 @@ func TestJobDamagedOnEveryReplicaCanBePurged(t *testing.T) {
 		testenv.Sleep(10 * time.Second)
 		awaitProblem(c, c.Nodes[0], "millrace jobs purge")
 		require.Contains(t, log.String(), "millrace jobs purge workers orders/0@0\"")
-		require.Less(t, partitionOn(t, c.Leader("orders", 0)).Visible().Index, uint64(100), "records of the worker's retries")
+		require.Less(t, partitionOn(t, c.Leader("orders", 0)).PartLog().Visible().Index, uint64(100), "records of the worker's retries")
 		var report jobwire.Report
 		require.NoError(t, c.Client().Ask(t.Context(), protocol.OpMessagePurge, "orders", &jobwire.Selection{Name: "workers", Offsets: []uint64{0}}, &report))
 		require.True(t, report.Items[0].Done, report)
@@ -227,14 +226,14 @@ func TestDelayedMessageDamagedOnEveryReplicaCanBeCancelled(t *testing.T) {
 		create(t, c.Client(), "orders", 1)
 		ack := sendMessage(t, c.Client(), client.Message{Topic: "orders", Value: []byte(markedValue), Delay: 20 * time.Second})
 		sendMessage(t, c.Client(), client.Message{Topic: "orders", Delay: 21 * time.Second})
-		require.NoError(t, partition.Of(partitionOn(t, c.Leader("orders", 0))).Checkpoints().Save(true)) // or a takeover would skip it
+		require.NoError(t, partitionOn(t, c.Leader("orders", 0)).Checkpoints().Save(true)) // or a takeover would skip it
 		damageEverywhere(t, c)
 		testenv.Sleep(40 * time.Second)
 		require.Contains(t, log.String(), fmt.Sprint("millrace delay cancel ", ack))
 		cancelled, err := c.Client().CancelScheduled(t.Context(), "orders", 0, ack.Ticket)
 		require.NoError(t, err)
 		require.True(t, cancelled)
-		c.Await("the next message", func() bool { return partitionOn(t, c.Leader("orders", 0)).Visible().Offset == 1 })
+		c.Await("the next message", func() bool { return partitionOn(t, c.Leader("orders", 0)).PartLog().Visible().Offset == 1 })
 	}, clustertest.Options{Log: &log})
 }
 

@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -262,7 +261,7 @@ func TestAFollowerServesAPartitionThatStartsInsideABatch(t *testing.T) {
 		require.NoError(t, producerOf(t, leader.Client()).SendAtomic(t.Context(), messages...))
 		topic, err := leader.Broker.Topic("t")
 		require.NoError(t, err)
-		require.NoError(t, partition.Of(topic.Partitions()[0]).Retention().HideBefore(t.Context(), 2))
+		require.NoError(t, topic.Partitions()[0].Retention().HideBefore(t.Context(), 2))
 
 		r := tailFollower(t, follower.Client(), client.Until(protocol.End))
 		r.expect("2", "3")

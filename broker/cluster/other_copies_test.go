@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -119,7 +118,7 @@ func TestSearchForLettersDoesNotSkipATruncatedFile(t *testing.T) {
 		require.NoError(t, f.Truncate(10))
 		require.NoError(t, f.Close())
 
-		_, err = partition.Of(p).LetterReceiver().Find(t.Context(), &letters.LetterQuery{Offsets: []uint64{0}})
+		_, err = p.LetterReceiver().Find(t.Context(), &letters.LetterQuery{Offsets: []uint64{0}})
 		require.ErrorContains(t, err, "file ends")
 	})
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -45,7 +44,7 @@ func TestRebuildWaitsWhileWritesAreBlocked(t *testing.T) {
 		storeOrders(t, c)
 		release := held.arm()
 		defer release()
-		go func() { assert.NoError(t, clusterapi.Of(c.Nodes[0].Broker).Disk().SyncDir("topics")) }()
+		go func() { assert.NoError(t, c.Nodes[0].Broker.Disk().SyncDir("topics")) }()
 		bad[0].Store(true)
 		compareReplicas(t, c.Client(), "orders")
 		awaitProblem(c, c.Nodes[1], "writes to the disk are blocked")

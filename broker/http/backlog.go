@@ -1,9 +1,6 @@
 package http
 
-import (
-	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
-)
+import "github.com/millrace-mq/millrace/broker"
 
 // backlogRow is the backlog of the topics of a row that set max_backlog.
 type backlogRow struct{ messages, limit, full, refusals uint64 }
@@ -18,7 +15,7 @@ func (r *backlogRow) add(topic *broker.Topic, wait func() bool) {
 	b := topic.Backlog(wait)
 	r.messages, r.limit, r.full = r.messages+b.Messages, r.limit+limit, r.full+uint64(b.Full)
 	for _, p := range topic.Partitions() {
-		r.refusals += partition.Of(p).Flow().BacklogRefusals.Load()
+		r.refusals += p.Flow().BacklogRefusals.Load()
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/monitor"
 )
 
@@ -44,7 +43,7 @@ func (sc *scrape) collectDetail(b *broker.Broker, c Clients) {
 			return
 		case <-time.After(diskPatience):
 		}
-		if clusterapi.Of(b).Disk().Status().Oldest.Age > diskPatience {
+		if b.Disk().Status().Oldest.Age > diskPatience {
 			abandoned.Add(1)
 			close(gaveUp)
 			return

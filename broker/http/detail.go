@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
@@ -227,8 +226,7 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 	})
 	// Add up the counters of the partitions, and of the queues in each.
 	for _, p := range topic.Partitions() {
-		core := partition.Of(p)
-		i, f := core.PartLog().Info(), core.Flow()
+		i, f := p.PartLog().Info(), p.Flow()
 		t.partitions++
 		t.logBytes += i.Bytes
 		t.segments += uint64(i.Segments)
@@ -238,18 +236,18 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 		t.batches += f.Batches.Load()
 		t.sentRecords += f.SentRecords.Load()
 		t.sentBytes += f.SentBytes.Load()
-		held := core.Tracker().Held()
-		delayed, ok := core.EachQueue(d.wait, func(subscription string, c protocol.QueueCounts, oldest int64) {
+		held := p.Tracker().Held()
+		delayed, ok := p.EachQueue(d.wait, func(subscription string, c protocol.QueueCounts, oldest int64) {
 			q := t.queue(name(subscription))
 			q.counts.Add(c)
 			q.held.Add(held)
 			q.oldest = earliest(q.oldest, oldest)
 		})
-		core.Retention().EachUsed(d.wait, func(subscription string, used retention.Used) {
+		p.Retention().EachUsed(d.wait, func(subscription string, used retention.Used) {
 			q := t.queue(name(subscription))
 			q.used.Age, q.used.Size = max(q.used.Age, used.Age), max(q.used.Size, used.Size)
 		})
-		for h := range core.Holds() {
+		for h := range p.Holds() {
 			if byQueue := h.Subscription != "" && !h.By.IsTransaction(); byQueue && h.Lasting {
 				t.queue(name(h.Subscription)).retainedBytes += h.Bytes
 				break // retention and compaction wait for the same segments
@@ -264,8 +262,8 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 	t.backlog.add(topic, d.wait)
 	// Count the schema violations. schemas is 1 if the topic has a schema.
 	for _, p := range topic.Partitions() {
-		t.violations += partition.Of(p).Flow().SchemaViolations.Load()
-		if partition.Of(p).HasSchema() {
+		t.violations += p.Flow().SchemaViolations.Load()
+		if p.HasSchema() {
 			t.schemas = 1
 		}
 	}

@@ -27,7 +27,7 @@ func lagging(t *testing.T, fault func(vfs.Op) error) *sick {
 	topic, err := s.broker.Create("orders", nil)
 	require.NoError(t, err)
 	require.NoError(t, publish(topic.Partitions()[0], true))
-	require.NoError(t, topic.Partitions()[0].Commit(t.Context(), "billing", 0))
+	require.NoError(t, topic.Partitions()[0].Groups().Commit(t.Context(), "billing", 0))
 	synctest.Wait()
 	on.Store(true)
 	return s

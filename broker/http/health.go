@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	status "github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
@@ -154,10 +153,10 @@ func (s *Server) health() health {
 	h := health{Status: s.now().String(), Problems: []Problem{}}
 	s.withBroker(func(b *broker.Broker, c Clients) {
 		h.Problems = append(h.Problems, problems(b, c)...)
-		h.Notices = status.LocalNotices(clusterapi.Of(b).UpgradeState(), clusterOf(c))
+		h.Notices = status.LocalNotices(b.UpgradeState(), clusterOf(c))
 		hidden := hiddenTopics(c)
 		named := func(topic string) bool { return hidden == nil || !hidden(topic) }
-		h.Notices = append(h.Notices, status.Describe(clusterapi.Of(b).Warnings(), named, true)...)
+		h.Notices = append(h.Notices, status.Describe(b.Warnings(), named, true)...)
 		if m := monitor.Of(c); m != nil {
 			everyName := func(string) bool { return true }
 			namedID := func(string) bool { return hidden == nil } // with auth = on, IDs are not shown without a login

@@ -243,11 +243,11 @@ func TestRetentionIsCountedByItsReason(t *testing.T) {
 			require.NoError(t, publish(aged.Partitions()[0], false))
 			require.NoError(t, publish(large.Partitions()[0], false))
 		}
-		before := large.Partitions()[0].Info().Bytes
+		before := large.Partitions()[0].PartLog().Info().Bytes
 		s.broker.Tend(t.Context())
 		s.broker.Tend(t.Context())
 		text := s.numbers("/metrics")
-		s.requireValue(text, float64(before-large.Partitions()[0].Info().Bytes), "millrace_retention_deleted_bytes_total", "reason", "size")
+		s.requireValue(text, float64(before-large.Partitions()[0].PartLog().Info().Bytes), "millrace_retention_deleted_bytes_total", "reason", "size")
 		require.Greater(t, text.Value("millrace_retention_deleted_bytes_total", "reason", "size"), float64(small))
 		s.requireValue(text, 0, "millrace_retention_deleted_bytes_total", "reason", "age")
 		bySize := text.Value("millrace_storage_segments_deleted_total", "reason", "size")
@@ -276,7 +276,7 @@ func manyTopics(t testing.TB, n int) (*broker.Broker, *server.Server) {
 		require.NoError(t, err)
 		p := topic.Partitions()[0]
 		require.NoError(t, publish(p, false))
-		require.NoError(t, p.Commit(t.Context(), "billing", 0))
+		require.NoError(t, p.Groups().Commit(t.Context(), "billing", 0))
 	}
 	return b, srv
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -29,7 +28,7 @@ func TestHealthzNamesATransactionalIDOnlyWithoutAuthentication(t *testing.T) {
 
 			topic, err := s.broker.Create("orders", nil)
 			require.NoError(t, err)
-			p, producer := partition.Of(topic.Partitions()[0]), txn.Producer{ID: 1}
+			p, producer := topic.Partitions()[0].Core, txn.Producer{ID: 1}
 			begin := txn.Parcel{Serial: 1, Frames: (&txn.Begin{Producer: producer, Owner: "secret"}).Frame()}
 			require.NoError(t, p.Transactions().Receive(t.Context(), &txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{begin}}))
 			batch := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: producer.ID}}

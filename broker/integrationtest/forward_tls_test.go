@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/tlsio"
@@ -50,7 +49,7 @@ func TestTLSTakesFewCallsOnEveryLinkOfACluster(t *testing.T) {
 		clients.RequireLargeCalls(t, 2)
 		nodes.RequireLargeCalls(t, 4) // to the leader and back, and to both followers
 		for _, n := range c.Nodes {
-			require.Less(t, clusterapi.Of(n.Broker).Clients().Used(), int64(tlsio.BatchBytes), "idle connections hold no buffer")
+			require.Less(t, n.Broker.Clients().Used(), int64(tlsio.BatchBytes), "idle connections hold no buffer")
 		}
 	})
 }

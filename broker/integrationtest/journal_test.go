@@ -57,8 +57,8 @@ func TestJournalOfVersion1IsReplayed(t *testing.T) {
 	topic, err := b.Topic("t")
 	require.NoError(t, err)
 	for i, p := range topic.Partitions() {
-		require.Equal(t, storage.End{Offset: 40, Index: 40}, p.Visible())
-		require.Zero(t, p.Epoch())
+		require.Equal(t, storage.End{Offset: 40, Index: 40}, p.PartLog().Visible())
+		require.Zero(t, p.PartLog().Epoch())
 		require.True(t, stored(i))
 	}
 }
@@ -76,7 +76,7 @@ func writeJournalFixture(t *testing.T) {
 			require.NoError(t, p.StageOnce([]storage.Entry{{Run: run}}, true, nil)[0].Err)
 		}
 		for _, p := range topic.Partitions() {
-			require.Eventually(t, func() bool { return p.Visible().Offset > uint64(offset) }, time.Minute, time.Millisecond)
+			require.Eventually(t, func() bool { return p.PartLog().Visible().Offset > uint64(offset) }, time.Minute, time.Millisecond)
 		}
 	}
 	require.NoError(t, os.RemoveAll(journalFixture))

@@ -6,7 +6,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -28,7 +27,7 @@ func TestAStandaloneBrokerHoldsAnUpgradeUntilItStartsWithoutTheHold(t *testing.T
 		o.UpgradeHold = run.hold
 		b, err := broker.Open(o)
 		require.NoError(t, err)
-		in := clusterapi.Of(b)
+		in := b
 		require.Equal(t, run.want, in.UpgradeState(), run.name)
 		err = in.RequireLevel(meta.CurrentLevel)
 		if run.want == clusterinfo.UpgradeHeld {

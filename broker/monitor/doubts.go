@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -16,7 +14,7 @@ import (
 func (m *Monitor) findOrphans(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, activity.Interval)
 	defer cancel()
-	clusterapi.Of(m.options.Broker).FindOrphans(ctx)
+	m.options.Broker.FindOrphans(ctx)
 }
 
 // localDoubts lists the transactions that the partitions led by this node report as in doubt, once for each transaction
@@ -25,8 +23,8 @@ func (m *Monitor) localDoubts() (list []activity.Doubt) {
 	now := m.options.Broker.Now()
 	for _, topic := range m.options.Broker.Topics() {
 		for _, p := range topic.Partitions() {
-			for _, t := range partition.Of(p).Tracker().List() {
-				if t.InDoubt() && partition.Of(p).PartLog().Unavailable() == nil {
+			for _, t := range p.Tracker().List() {
+				if t.InDoubt() && p.PartLog().Unavailable() == nil {
 					list = append(list, activity.Doubt{Topic: topic.Name(), ID: t.Owner, ProducerID: activity.ProducerText(t.ID), Epoch: uint32(t.Epoch),
 						Age: activity.Round(time.Duration(now - t.Began).Seconds())})
 				}

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -22,7 +21,7 @@ func (m *Monitor) groupFacts(name string) (f groupFacts) {
 	if c := m.options.Cluster; c == nil || c.MetaLeader() == c.Self() {
 		f.Members, f.Topics = m.options.Membership(name)
 	}
-	f.Topics = append(f.Topics, clusterapi.Of(m.options.Broker).TopicsOfGroup(name)...)
+	f.Topics = append(f.Topics, m.options.Broker.TopicsOfGroup(name)...)
 	return f
 }
 
@@ -43,7 +42,7 @@ func (m *Monitor) readGroup(q *groupPart) (sum activity.GroupReading) {
 	}
 	group, parts, before := string(q.Group), t.Partitions(), m.lastProgress()
 	for _, n := range q.Partitions {
-		if int(n) < len(parts) && partition.Of(parts[n]).PartLog().Unavailable() == nil {
+		if int(n) < len(parts) && parts[n].PartLog().Unavailable() == nil {
 			sum.Add(before.of(group, parts[n]).advanced(parts[n], group, m.options.Broker.Steady()).reading(parts[n], partition.InFull))
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -47,7 +46,7 @@ func (m *Monitor) Holds() []health.Hold {
 func (m *Monitor) localHolds() (holds []health.Hold) {
 	for _, t := range m.options.Broker.Topics() {
 		for _, p := range t.Partitions() {
-			for h := range partition.Of(p).Holds() {
+			for h := range p.Holds() {
 				if h.Lasting {
 					holds = append(holds, health.Hold{Topic: t.Name(), Name: []byte(h.Subscription),
 						Transaction: h.By.IsTransaction(), Compaction: h.By.IsCompaction(), Flow: h.By == protocol.HeldByFlow,
@@ -85,7 +84,7 @@ func distinctTransactions(list []activity.OpenTransaction) []activity.OpenTransa
 func (m *Monitor) localTransactions() (list []activity.OpenTransaction) {
 	for _, t := range m.options.Broker.Topics() {
 		for _, p := range t.Partitions() {
-			if open := partition.Of(p).Tracker().HoldingTransaction(); open != nil {
+			if open := p.Tracker().HoldingTransaction(); open != nil {
 				list = append(list, *open)
 			}
 		}

@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/expiry"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
 	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -87,7 +86,7 @@ type Monitor struct {
 // New returns a monitor that answers the other nodes. The caller runs Run.
 func New(o Options) *Monitor {
 	m := &Monitor{options: o, expiring: make(chan []partitionQueue, 1), sampling: make(chan struct{}, 1), counters: counters{at: o.Broker.Steady()}}
-	m.refusals = partition.RuntimeOf(o.Broker).Refusals
+	m.refusals = o.Broker.Runtime().Refusals
 	m.sampled = make(chan struct{}, 1)
 	m.unsent = map[string]refusal{}
 	m.holds = map[uint64]receivedHolds{}

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -62,7 +61,7 @@ func (m *Monitor) Overview(ctx context.Context, viewer Viewer, rights Rights) (a
 func (m *Monitor) listQueues(ctx context.Context, o *activity.Overview, candidates []ranked, rights Rights) {
 	var refs []ref
 	for _, q := range candidates {
-		if clusterapi.Of(m.options.Broker).HasSubscription(q.ID.Topic, q.ID.Generation) {
+		if m.options.Broker.HasSubscription(q.ID.Topic, q.ID.Generation) {
 			refs = append(refs, q.ref)
 		}
 	}

@@ -35,12 +35,11 @@ type progress struct {
 // advanced returns the progress after another look at the group in the partition, at the steady time at. It notes how
 // many messages the group has committed since the last look, and when it last moved.
 func (g progress) advanced(p *broker.Partition, group string, at int64) progress {
-	core := partition.Of(p)
 	old := g
-	state, passed := core.Groups().Progress(group)
+	state, passed := p.Groups().Progress(group)
 	g.passed = passed
-	g.now.at, g.now.end = at, core.PartLog().Visible().Offset
-	g.seen, g.owned, g.committed, g.next = true, state.Owner.Member != 0, state.Committed, core.PartLog().Start()
+	g.now.at, g.now.end = at, p.PartLog().Visible().Offset
+	g.seen, g.owned, g.committed, g.next = true, state.Owner.Member != 0, state.Committed, p.PartLog().Start()
 	if g.committed != offset.None {
 		g.next = max(g.next, g.committed)
 	}
@@ -98,7 +97,7 @@ func (g progress) since(firstSeen int64) progress {
 // and returns 0 for a message newer than both marks.
 func (g progress) oldest(p *broker.Partition, detail partition.Detail) time.Duration {
 	if detail == partition.InFull {
-		if lag, err := partition.Of(p).Groups().Lag(g.next); err == nil && lag.Millis != protocol.LagUnknownMillis {
+		if lag, err := p.Groups().Lag(g.next); err == nil && lag.Millis != protocol.LagUnknownMillis {
 			return time.Duration(lag.Millis) * time.Millisecond
 		}
 	}
@@ -117,7 +116,7 @@ func (g progress) reading(p *broker.Partition, detail partition.Detail) *activit
 	quiet, seconds := time.Duration(g.now.at-g.moved), max(time.Duration(g.now.at-g.older.at), time.Second).Seconds()
 	r := &activity.GroupReading{Partitions: 1, Lag: g.now.end - min(g.now.end, g.next), Active: g.owned || g.ownerless && quiet < activity.CommitGap,
 		Flow: activity.Flow{Published: float64(g.now.end-min(g.now.end, g.older.end)) / seconds, Committed: float64(g.now.read-g.older.read) / seconds}}
-	r.Transaction = partition.Of(p).Tracker().HoldingTransaction()
+	r.Transaction = p.Tracker().HoldingTransaction()
 	if g.committed != offset.None {
 		r.Removed = g.next - g.committed
 		r.Losing = r.Removed > 0 && r.Lag > 0 // without a message to read, the group has no reason to commit

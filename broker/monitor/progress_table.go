@@ -1,9 +1,6 @@
 package monitor
 
-import (
-	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
-)
+import "github.com/millrace-mq/millrace/broker"
 
 // progressTable is the progress of all groups as of one sample.
 //
@@ -71,7 +68,7 @@ func (t progressTable) noteGroup(before progressTable, id groupTopic, now int64)
 func (t progressTable) advance(before progressTable, group string, p *broker.Partition, now int64) progress {
 	key := keyOf(p)
 	current := before.of(group, p).advanced(p, group, now)
-	id, known := groupPartition{group, key}, partition.Of(p).Groups().Knows(group)
+	id, known := groupPartition{group, key}, p.Groups().Knows(group)
 	_, hadOwn := before.own[id] // after its offset is deleted, a group's pause counts from the deletion
 	if known || hadOwn {
 		t.own[id] = current.rotated()

@@ -121,7 +121,7 @@ func (m *Monitor) read(q *queuePart, p *patience) (sum activity.Reading) {
 	parts := t.Partitions()
 	for _, n := range q.Partitions {
 		if int(n) < len(parts) {
-			sum.Add(new(partition.Of(parts[n]).ReadQueue(q.ID.Generation, partition.InFull, p.next())))
+			sum.Add(new(parts[n].ReadQueue(q.ID.Generation, partition.InFull, p.next())))
 		}
 	}
 	return sum

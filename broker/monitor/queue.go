@@ -7,9 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -62,7 +60,7 @@ func (m *Monitor) Exported(ctx context.Context, topics []*broker.Topic) []activi
 			first = m.leaderOf(t, t.Partitions()[i])
 		}
 		if first == m.self() {
-			generations := clusterapi.Of(m.options.Broker).Generations(t.ID())
+			generations := m.options.Broker.Generations(t.ID())
 			for _, name := range slices.Sorted(maps.Keys(generations)) {
 				refs = append(refs, ref{queueID{t.ID(), generations[name]}, t.Name(), name})
 			}
@@ -85,7 +83,7 @@ func (m *Monitor) leaderOf(t *broker.Topic, p *broker.Partition) uint64 {
 	switch {
 	case m.options.Cluster != nil:
 		return leader(m.options.Cluster, t.ID(), p.Number())
-	case partition.Of(p).PartLog().Unavailable() != nil:
+	case p.PartLog().Unavailable() != nil:
 		return 0
 	}
 	return standalone
@@ -109,7 +107,7 @@ func (m *Monitor) Outage(t *broker.Topic) activity.Outage {
 			continue
 		}
 		// On a standalone broker, the error of the first unavailable partition gives the cause.
-		if err := partition.Of(p).PartLog().Unavailable(); err != nil && cluster == nil && outage.Partitions == nil {
+		if err := p.PartLog().Unavailable(); err != nil && cluster == nil && outage.Partitions == nil {
 			outage.Code, outage.Detail = broker.CodeOf(err).Code.Name(), broker.CodeOf(err).Detail
 		}
 		outage.Partitions = append(outage.Partitions, p.Number())

@@ -7,8 +7,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/meter"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -30,7 +28,7 @@ func (m *Monitor) NoteRefusal(topic string, messages uint64, why *protocol.Error
 	node, p := m.refusalKeeper(topic)
 	switch {
 	case node == m.self():
-		partition.Of(p).Intake().NoteRefusal(messages, why)
+		p.Intake().NoteRefusal(messages, why)
 	case node != 0 && meter.IsRefusal(why.Code):
 		name := p.Topic().Name() // topic may share memory with a request
 		m.mu.Lock()
@@ -46,7 +44,7 @@ func (m *Monitor) NoteRefusal(topic string, messages uint64, why *protocol.Error
 // prefers a partition that this node leads, since nothing need be sent then. node is 0 if the topic is unknown or has
 // no leader.
 func (m *Monitor) refusalKeeper(topic string) (node uint64, keeper *broker.Partition) {
-	if clusterapi.Of(m.options.Broker).LocalTopic(topic).Partitions == 0 { // Topic would wait for the metadata leader
+	if m.options.Broker.LocalTopic(topic).Partitions == 0 { // Topic would wait for the metadata leader
 		return 0, nil
 	}
 	t, err := m.options.Broker.Topic(topic)

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition"
@@ -83,7 +82,7 @@ func (m *Monitor) sample(scheduled bool) {
 		}
 		t.read(topic)
 		t.rankGroups(topic, unavailable)
-		if len(t.queues) > 0 || len(clusterapi.Of(m.options.Broker).Generations(topic.ID())) > 0 {
+		if len(t.queues) > 0 || len(m.options.Broker.Generations(topic.ID())) > 0 {
 			queuedTopics = append(queuedTopics, topic.Name())
 		} else {
 			t.noteUse(topic) // a topic without queues may have no reader at all
@@ -92,7 +91,7 @@ func (m *Monitor) sample(scheduled bool) {
 			}
 		}
 		if unavailable > 0 {
-			t.rankUnavailable(topic, clusterapi.Of(m.options.Broker).Generations(topic.ID()))
+			t.rankUnavailable(topic, m.options.Broker.Generations(topic.ID()))
 		} else {
 			t.rankQueues(topic, m.refusals)
 		}
@@ -130,8 +129,7 @@ func (m *Monitor) sample(scheduled bool) {
 
 // exists returns a test for queues that have not been deleted.
 func (m *Monitor) exists() func(queueID) bool {
-	internals := clusterapi.Of(m.options.Broker)
-	return func(id queueID) bool { return internals.HasSubscription(id.Topic, id.Generation) }
+	return func(id queueID) bool { return m.options.Broker.HasSubscription(id.Topic, id.Generation) }
 }
 
 // topicSampler adds up the partitions of one topic at a time.
@@ -158,9 +156,8 @@ func (t *topicSampler) read(topic *broker.Topic) {
 	clear(t.queues)
 	clear(t.groups)
 	for _, p := range topic.Partitions() {
-		core := partition.Of(p)
-		t.scratch = core.SampleQueues(t.scratch[:0], t.patience.next())
-		held := core.Tracker().HoldingTransaction() != nil
+		t.scratch = p.SampleQueues(t.scratch[:0], t.patience.next())
+		held := p.Tracker().HoldingTransaction() != nil
 		for _, q := range t.scratch {
 			sum := t.queues[q.Generation]
 			if q.MayExpire {
@@ -171,9 +168,9 @@ func (t *topicSampler) read(topic *broker.Topic) {
 			q.Rates.Add(sum.Rates)
 			t.queues[q.Generation] = queueSum{q, sum.partitions + 1}
 		}
-		if core.PartLog().Unavailable() == nil {
-			for _, e := range core.Groups().Entries() {
-				if core.Groups().Knows(e.Group()) {
+		if p.PartLog().Unavailable() == nil {
+			for _, e := range p.Groups().Entries() {
+				if p.Groups().Knows(e.Group()) {
 					t.groups[e.Group()] = true
 				}
 			}
@@ -192,7 +189,7 @@ func (t *topicSampler) rankQueues(topic *broker.Topic, refused *health.Refusals)
 		case q.Name != settingrules.DeadLetterQueue:
 			var sum activity.Reading
 			for _, p := range topic.Partitions() {
-				sum.Add(new(partition.Of(p).ReadQueue(generation, partition.ForState, t.patience.next())))
+				sum.Add(new(p.ReadQueue(generation, partition.ForState, t.patience.next())))
 			}
 			last, _ := refused.Last(health.QueueKey(r.ID))
 			own := activity.Explain(&sum, activity.Coverage{Partitions: q.partitions}, activity.Subject{Refusal: last})
@@ -224,7 +221,7 @@ func (t *topicSampler) rankGroups(topic *broker.Topic, unavailable int) {
 		t.progress.noteGroup(t.before, groupTopic{group, topic.ID()}, t.now)
 		var sum activity.GroupReading
 		for _, p := range topic.Partitions() {
-			if partition.Of(p).PartLog().Unavailable() == nil {
+			if p.PartLog().Unavailable() == nil {
 				current := t.progress.advance(t.before, group, p, t.now)
 				sum.Add(current.reading(p, partition.ForState))
 			}
@@ -255,7 +252,7 @@ func (m *Monitor) readNode() counters {
 	if meters := b.Meters(); meters != nil {
 		meters.Fsync.Snapshot(&c.flushes)
 	}
-	if free, total, err := clusterapi.Of(b).Space(); err == nil { // the health report has a disk that fails
+	if free, total, err := b.Space(); err == nil { // the health report has a disk that fails
 		c.diskFree, c.diskTotal = free, total
 	}
 	return c

@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -15,9 +14,8 @@ import (
 // described lists the topics that the error's text may mention; see health.Refusals.Note. An unknown queue is ignored.
 // The caller has checked that the user may read the queue.
 func (m *Monitor) NoteRefusedSettlement(topic, queue string, why *protocol.Error, described ...string) {
-	internals := clusterapi.Of(m.options.Broker)
-	id := internals.LocalTopic(topic).ID
-	if generation := internals.Generation(id, queue); generation != 0 {
+	id := m.options.Broker.LocalTopic(topic).ID
+	if generation := m.options.Broker.Generation(id, queue); generation != 0 {
 		m.refusals.Note(health.QueueKey{Topic: id, Generation: generation}, activity.OfSettlement, why, described...)
 	}
 }
@@ -66,7 +64,7 @@ func (m *Monitor) findStalls(ctx context.Context, queues []health.QueueKey) []ac
 		if refused == nil {
 			continue
 		}
-		for name, generation := range clusterapi.Of(m.options.Broker).Generations(t.ID()) {
+		for name, generation := range m.options.Broker.Generations(t.ID()) {
 			if slices.Contains(refused, generation) {
 				refs = append(refs, ref{queueID{t.ID(), generation}, t.Name(), name})
 			}

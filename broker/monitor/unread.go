@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -32,7 +31,7 @@ type topicUse struct {
 func (u topicUse) advanced(t *broker.Topic, grouped bool, now int64) topicUse {
 	var appended, sent uint64
 	for _, p := range t.Partitions() {
-		flow := partition.Of(p).Flow()
+		flow := p.Flow()
 		appended += flow.Records.Load()
 		sent += flow.SentRecords.Load()
 	}

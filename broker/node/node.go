@@ -126,7 +126,7 @@ func (n *Node) logHold() {
 	o := &n.Options.Broker
 	switch {
 	case o.UpgradeHold == "" || o.Log == nil:
-	case clusterapi.Of(n.Broker).UpgradeState() == clusterinfo.UpgradeComplete:
+	case n.Broker.UpgradeState() == clusterinfo.UpgradeComplete:
 		o.Log.Warn("upgrade.hold has no effect: the upgrade was already complete, and the data cannot return", "release", o.UpgradeHold)
 	default:
 		o.Log.Info("the upgrade is held: newer features are refused", "release", o.UpgradeHold)

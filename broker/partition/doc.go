@@ -13,9 +13,8 @@
 // package appender, and declares the rest of its needs as an interface, Host. The file of the same name here implements
 // that. A feature's data is a field of state, which only the functions of lock.go return.
 //
-// Core holds the parts, and callers use them directly, as in partition.Of(p).Groups().Commit. Core is not released API.
-// broker.Partition forwards each call once, to Core or to a part.
-// RuntimeOf returns what the partitions of a broker share.
+// Core holds the parts, and callers use them directly, as in p.Groups().Commit; broker.Partition embeds it. Runtime is
+// what the partitions of a broker share.
 //
 // Every Host uses the same names for the ways to lock the state. After an error the lock is not held.
 //

@@ -90,18 +90,6 @@ type Core struct {
 	intake meter.Intake
 }
 
-// Handle is embedded in broker.Partition. It has no exported field or method, so it adds nothing to the public API.
-// Packages inside this module pass a broker.Partition to Of, and so reach the methods of Core that are not released.
-type Handle struct{ core *Core }
-
-// HandleOf returns the Handle through which Of reaches p.
-func HandleOf(p *Core) Handle { return Handle{p} }
-
-func (h *Handle) unwrap() *Core { return h.core }
-
-// Of returns the Core of a *broker.Partition. The compiler reduces the call to one load.
-func Of(p interface{ unwrap() *Core }) *Core { return p.unwrap() }
-
 // New returns partition n of topic t, not yet opened. It builds every feature of the partition, and gives each a small
 // adapter (such as delayHost) through which the feature reaches the partition's locked state. The owner epochs of
 // consumer groups, which fence a group's former members, start above ownerEpoch.

@@ -52,17 +52,6 @@ type Runtime struct {
 	retention      retention.Node
 }
 
-// RuntimeHandle is embedded in broker.Broker, as Handle is in broker.Partition.
-type RuntimeHandle struct{ rt *Runtime }
-
-// Handle returns the RuntimeHandle through which RuntimeOf reaches rt.
-func (rt *Runtime) Handle() RuntimeHandle { return RuntimeHandle{rt} }
-
-func (h *RuntimeHandle) runtime() *Runtime { return h.rt }
-
-// RuntimeOf returns the Runtime of a *broker.Broker.
-func RuntimeOf(b interface{ runtime() *Runtime }) *Runtime { return b.runtime() }
-
 // NewRuntime returns a Runtime without partitions.
 func NewRuntime(c env.Config) *Runtime {
 	node := env.NewNode(c)

@@ -25,7 +25,7 @@ func TestCheckFindsEveryReadOnlyPartitionAmongOlderCopies(t *testing.T) {
 		_, err := topic.Partitions()[1].Append([]storage.Entry{{Run: batch(t, protocol.Prelude{}, nil, value(messages+offset))}}, true)
 		require.NoError(t, err)
 	}
-	require.NoError(t, topic.Partitions()[1].Commit(t.Context(), "g", 1))
+	require.NoError(t, topic.Partitions()[1].Groups().Commit(t.Context(), "g", 1))
 	killed := snapshot(t, disk, ".")
 	for _, name := range killed.match("1/*.wal") {
 		killed[name] = killed[name][:min(len(killed[name]), len(strings.TrimRight(string(killed[name]), "\x00"))+100)]

@@ -92,7 +92,7 @@ func TestArchiveWithoutTheEndOfATransactionLeavesItInDoubt(t *testing.T) {
 			require.NoError(t, err)
 			_, err = tx.Send(t.Context(), client.Message{Topic: "t", Value: []byte("m")})
 			require.NoError(t, err)
-			require.NoError(t, states.Of(partitionOf(t, b.Broker)).Log().Seal())
+			require.NoError(t, partitionOf(t, b.Broker).Log().Seal())
 			if commits {
 				require.NoError(t, tx.Commit(t.Context()))
 			} else {
@@ -109,10 +109,10 @@ func TestArchiveWithoutTheEndOfATransactionLeavesItInDoubt(t *testing.T) {
 		require.GreaterOrEqual(t, len(archived), 3)
 		delete(f, archived[2])
 		part := partitionOf(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = f.disk(t) }}).Broker)
-		open := states.Of(part).Tracker().List()
+		open := part.Tracker().List()
 		require.Len(t, open, 1)
 		require.True(t, txnstate.InDoubt(open[0].Epoch))
-		require.EqualValues(t, 1, states.Of(part).Tracker().Stable().Offset)
+		require.EqualValues(t, 1, part.Tracker().Stable().Offset)
 	})
 }
 
@@ -197,7 +197,7 @@ func TestUnreadableArchiveNeitherStopsTheLogNorRevealsAbortedMessages(t *testing
 		require.ErrorContains(t, err, "which messages before offset 2 were aborted")
 		require.Empty(t, values)
 
-		require.NoError(t, states.Of(partitionOf(t, b.Broker)).Checkpoints().Save(true))
+		require.NoError(t, partitionOf(t, b.Broker).Checkpoints().Save(true))
 		b.Restart(false)
 		values, err = valuesOf(t, b.Client(), client.IncludeDeleted())
 		require.NoError(t, err)
@@ -216,7 +216,7 @@ func TestTrimmedTransactionStaysOpenAfterTheLossOfAllCheckpoints(t *testing.T) {
 		require.NoError(t, err)
 		tx, err := p.Begin(t.Context())
 		require.NoError(t, err)
-		core := states.Of(partitionOf(t, b.Broker))
+		core := partitionOf(t, b.Broker).Core
 		for range 2 {
 			_, err = tx.Send(t.Context(), client.Message{Topic: "t", Value: []byte("open")})
 			require.NoError(t, err)

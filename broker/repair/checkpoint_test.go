@@ -15,8 +15,10 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/state"
@@ -47,9 +49,9 @@ func newCheckpointed(t *testing.T, trimmed bool) *checkpointed {
 		require.NoError(t, err)
 		p := topic.Partitions()[0]
 		_, err = p.Append([]storage.Entry{{Run: batch(t, protocol.Prelude{}, nil, group)}}, true)
-		require.NoError(t, errors.Join(err, p.Commit(t.Context(), group, 0)))
+		require.NoError(t, errors.Join(err, p.Groups().Commit(t.Context(), group, 0)))
 		if trimmed && group == "early" {
-			_, err = p.Trim(protocol.End, false)
+			_, err = p.Retention().Trim(protocol.End, binding.Unlimited, retention.Erase)
 			require.NoError(t, err)
 		}
 		require.NoError(t, b.Close())
@@ -95,7 +97,7 @@ func (c *checkpointed) start() string {
 	require.NoError(c.t, err)
 	var groups []string
 	for _, group := range []string{"early", "late"} {
-		if _, ok := topic.Partitions()[0].Committed(group); ok {
+		if _, ok := topic.Partitions()[0].Groups().Committed(group); ok {
 			groups = append(groups, group)
 		}
 	}

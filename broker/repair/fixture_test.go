@@ -135,7 +135,7 @@ func fixture(t *testing.T, settings ...protocol.Setting) (stopped, killed files)
 				require.NoError(t, err)
 			}
 		}
-		require.NoError(t, p.Commit(ctx, "g", 0)) // waits until everything is durable
+		require.NoError(t, p.Groups().Commit(ctx, "g", 0)) // waits until everything is durable
 	}
 	killed = snapshot(t, disk, ".")
 	for name, content := range killed { // drop the preallocated space, which only slows the test
@@ -150,11 +150,11 @@ func fixture(t *testing.T, settings ...protocol.Setting) (stopped, killed files)
 // read returns the offsets of the messages that a reader gets, and checks the content of those of the fixture.
 func read(t *testing.T, p *broker.Partition, history bool) (offsets []uint64) {
 	t.Helper()
-	from := p.Stretch(history)
+	from := p.Reader().Stretch(history)
 	c, err := from.Seek(from.Start())
 	require.NoError(t, err)
 	for {
-		s, err := p.Next(&c, protocol.NoStop, 1<<20)
+		s, err := p.Reader().Next(&c, protocol.NoStop, 1<<20)
 		require.NoError(t, err)
 		if s.Size == 0 {
 			return offsets
@@ -210,7 +210,7 @@ func requireWorking(t *testing.T, disk vfs.FS, want []uint64) (*broker.Partition
 	require.Equal(t, want, read(t, p, true))
 	entries := []storage.Entry{{Run: batch(t, protocol.Prelude{}, nil, "new")}}
 	_, err = p.Append(entries, true)
-	require.NoError(t, errors.Join(err, p.Commit(context.Background(), "g", p.Start())))
+	require.NoError(t, errors.Join(err, p.Groups().Commit(context.Background(), "g", p.PartLog().Start())))
 	require.GreaterOrEqual(t, entries[0].Base, uint64(messages))
 	require.Empty(t, b.Health().Findings)
 	return p, entries[0].Base

@@ -42,7 +42,7 @@ func TestRepairKeepsWhatIsOnlyInTheJournal(t *testing.T) {
 	require.Equal(t, f, snapshot(t, disk, "."), "a plan changes nothing")
 	require.NoError(t, p.Apply(t.Context()))
 	for _, p := range repairedPartitions(t, disk) {
-		require.EqualValues(t, 40, p.Visible().Offset)
+		require.EqualValues(t, 40, p.PartLog().Visible().Offset)
 	}
 }
 
@@ -69,7 +69,7 @@ func TestRepairOfADamagedJournalNeverReusesAnOffset(t *testing.T) {
 				require.NoError(t, planOf(t, disk).Apply(t.Context()), "%s, step %d", what, n)
 			}
 			for _, p := range repairedPartitions(t, disk) {
-				require.Greater(t, p.Visible().Offset, uint64(40), "%s, step %d", what, n)
+				require.Greater(t, p.PartLog().Visible().Offset, uint64(40), "%s, step %d", what, n)
 			}
 		}
 	}

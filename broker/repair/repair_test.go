@@ -18,10 +18,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
+	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -86,11 +88,11 @@ func TestRepairGivesUpExactlyWhatIsLost(t *testing.T) {
 				if c.to < messages {
 					require.EqualValues(t, messages, next, "no offset is skipped where the end is known")
 				}
-				if next > 1<<30 && part.Start() == 0 {
+				if next > 1<<30 && part.PartLog().Start() == 0 {
 					return // a queue needs seconds for such a gap
 				}
 				spec := subscription
-				worker, _, err := part.Consume(context.Background(), &spec, broker.ConsumerOptions{Consumer: 1, Wake: func() {}})
+				worker, _, err := part.Consume(context.Background(), &spec, partition.ConsumerOptions{Consumer: 1, Wake: func() {}})
 				require.NoError(t, err)
 				grants, _, err := worker.Lease(100, nil)
 				require.NoError(t, err)
@@ -174,7 +176,7 @@ func TestRepairWarnsThatASchemaMayBeLost(t *testing.T) {
 		_, err := b.Create("t", nil)
 		require.NoError(t, err)
 		for _, document := range versions {
-			_, err := clusterapi.Of(b).PutSchema(t.Context(), "t", &schemawire.Put{Document: document})
+			_, err := b.PutSchema(t.Context(), "t", &schemawire.Put{Document: document})
 			require.NoError(t, err)
 		}
 		require.NoError(t, b.Close())
@@ -248,8 +250,8 @@ func TestDelayedMessageSurvivesARepair(t *testing.T) {
 	require.NoError(t, err)
 	p := topic.Partitions()[1]
 	woken := make(chan struct{}, 1)
-	for seen := p.Visible(); seen.Offset <= 1<<20; seen = p.Visible() {
-		parked, err := p.AwaitVisible(&broker.Waiter{Wake: func() { woken <- struct{}{} }}, seen)
+	for seen := p.PartLog().Visible(); seen.Offset <= 1<<20; seen = p.PartLog().Visible() {
+		parked, err := p.AwaitVisible(&wait.Waiter{Wake: func() { woken <- struct{}{} }}, seen)
 		require.NoError(t, err)
 		if parked {
 			<-woken
@@ -320,22 +322,22 @@ func TestTrimPastMissingSegmentsMakesThePartitionWritable(t *testing.T) {
 		topic, err := b.Topic("t")
 		require.NoError(t, err)
 		p := topic.Partitions()[1]
-		_, err = p.Trim(protocol.Position{Kind: protocol.PositionOffset, Value: 7}, false)
+		_, err = p.Retention().Trim(protocol.Position{Kind: protocol.PositionOffset, Value: 7}, binding.Unlimited, retention.Erase)
 		require.ErrorIs(t, err, storage.ErrReadOnly, "a hole would stay")
 		for _, look := range []bool{true, false} {
-			require.ErrorIs(t, p.Unwritable(), storage.ErrReadOnly)
-			done, err := p.Trim(protocol.Position{Kind: protocol.PositionOffset, Value: 8}, look)
+			require.ErrorIs(t, p.PartLog().Unwritable(), storage.ErrReadOnly)
+			done, err := p.Retention().Trim(protocol.Position{Kind: protocol.PositionOffset, Value: 8}, binding.Unlimited, retention.ModeOf(look))
 			require.NoError(t, err)
 			require.EqualValues(t, 8, done.Start)
 		}
 		require.Empty(t, b.Health().Findings)
 		spec := subscription
-		worker, _, err := p.Consume(context.Background(), &spec, broker.ConsumerOptions{Consumer: 1, Wake: func() {}})
+		worker, _, err := p.Consume(context.Background(), &spec, partition.ConsumerOptions{Consumer: 1, Wake: func() {}})
 		require.NoError(t, err)
 		grants, _, err := worker.Lease(100, nil)
 		require.NoError(t, err)
 		require.EqualValues(t, 8, grants[0].Base)
-		require.NoError(t, p.Commit(context.Background(), "g", 9))
+		require.NoError(t, p.Groups().Commit(context.Background(), "g", 9))
 		requireWorking(t, disk.CrashClean(), except(0, 8))
 	}
 }

@@ -33,7 +33,7 @@ func transactionLog(t *testing.T, script string) files {
 	_, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
 	require.NoError(t, err)
 	p := partitionOf(t, b)
-	core := states.Of(p)
+	core := p.Core
 	var damaged []uint64
 	var sequence uint32
 	for serial, step := range script {
@@ -82,7 +82,7 @@ func transactionLog(t *testing.T, script string) files {
 
 // committed returns the offsets that a reader of committed messages gets.
 func committed(t *testing.T, p *broker.Partition) (offsets []uint64) {
-	from := states.Of(p).Reader().Stretch(false)
+	from := p.Reader().Stretch(false)
 	c, err := from.Seek(0)
 	require.NoError(t, err)
 	for {
@@ -132,9 +132,9 @@ func TestRepairNeverGuessesAnOutcome(t *testing.T) {
 			p := partitionOf(t, b)
 			require.Equal(t, tc.before, committed(t, p))
 			var firsts []uint64
-			for _, open := range states.Of(p).Tracker().List() {
+			for _, open := range p.Tracker().List() {
 				firsts = append(firsts, open.First)
-				require.NoError(t, states.Of(p).Transactions().EndTransaction(t.Context(), txn.End{Producer: open.Producer, NextEpoch: open.Epoch}))
+				require.NoError(t, p.Transactions().EndTransaction(t.Context(), txn.End{Producer: open.Producer, NextEpoch: open.Epoch}))
 			}
 			require.Equal(t, tc.open, firsts)
 			require.Equal(t, tc.after, committed(t, p))

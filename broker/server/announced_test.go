@@ -64,6 +64,6 @@ func TestLimitsAnnouncedFrameSizesReserveNoMemory(t *testing.T) {
 		}
 		requireSettled(t, func() bool { return stat(b, "bytes_in") >= read+uint64((len(native)+len(legacy))*protocol.HeaderSize) })
 		require.Less(t, taken()-before, uint64(8<<20))
-		require.Equal(t, uint64(len(legacy)), partition(t, b, "t", 0).Visible().Offset)
+		require.Equal(t, uint64(len(legacy)), partition(t, b, "t", 0).PartLog().Visible().Offset)
 	})
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -20,7 +19,7 @@ import (
 func TestBufferMemoryLetsRunsFinishOneAtATime(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		testenv.FillBuffers(clusterapi.Of(b.Broker).Clients(), 3<<20)
+		testenv.FillBuffers(b.Broker.Clients(), 3<<20)
 		var peers []*peer
 		var writers sync.WaitGroup
 		for range 10 {
@@ -52,7 +51,7 @@ func TestBufferMemoryRefusesARunAndKeepsWorkersGoing(t *testing.T) {
 		worker, producer := connect(t, b), connect(t, b)
 		handle := worker.open("t", 0).Handle
 		worker.queueSubscribe(handle, 1, "q", 0)
-		testenv.FillBuffers(clusterapi.Of(b.Broker).Clients(), 0)
+		testenv.FillBuffers(b.Broker.Clients(), 0)
 		go producer.nc.Write(run(protocol.LevelTopic, producer.open("t", 0).Handle, 0, sized(1000, 1000))) // ends with the connection
 		synctest.Wait()
 		worker.publish(handle, protocol.LevelTopic, "job")

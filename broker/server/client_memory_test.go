@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
@@ -20,7 +19,7 @@ import (
 
 // fillClientMemory leaves no room for requests of a priority, until free is called.
 func fillClientMemory(b *brokertest.Broker, p clientmem.Priority) (free func()) {
-	clients := clusterapi.Of(b.Broker).Clients()
+	clients := b.Broker.Clients()
 	bytes := clients.Room(p) + 1<<20 // the limit moves with the state
 	clients.Add(bytes)
 	return func() { clients.Add(-bytes) }
@@ -78,18 +77,18 @@ func TestClientMemoryRefusesNewClientsBeforeConnectedOnes(t *testing.T) {
 func TestClientMemoryWarnsFirstAndBorrowsFromState(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		clients, before := clusterapi.Of(b.Broker).Clients(), stat(b, "state_limit_bytes")
+		clients, before := b.Broker.Clients(), stat(b, "state_limit_bytes")
 		bytes := clients.Limit() / 100 * 85
 		clients.Add(bytes)
 		connect(t, b)
-		require.Contains(t, fmt.Sprint(clusterapi.Of(b.Broker).Warnings()), "the memory for clients is 8")
+		require.Contains(t, fmt.Sprint(b.Broker.Warnings()), "the memory for clients is 8")
 		b.Broker.Tend(t.Context())
 		require.Less(t, stat(b, "state_limit_bytes"), before/2)
 
 		clients.Add(-bytes)
 		b.Broker.Tend(t.Context())
 		require.Equal(t, before, stat(b, "state_limit_bytes"))
-		require.Empty(t, clusterapi.Of(b.Broker).Warnings())
+		require.Empty(t, b.Broker.Warnings())
 	})
 }
 

@@ -8,9 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
@@ -53,7 +51,7 @@ type clusterConn struct {
 // through any node, so each new access table is applied to the open connections.
 func (s *Server) joinCluster(c forward.Cluster) {
 	s.router = forward.New(forward.Options{Cluster: c, Serve: s.ServeForwarded, Buffers: s.buffers, Log: s.log, Topics: s.topicRefs,
-		DependsOnKeys: clusterapi.Of(s.broker).DependsOnKeys,
+		DependsOnKeys: s.broker.DependsOnKeys,
 		Topic: func(name string) (forward.Topic, error) {
 			t, err := s.broker.Topic(name)
 			if err != nil {
@@ -115,7 +113,7 @@ func (c *conn) barrier(p *broker.Partition) error {
 
 // barrier is conn.barrier for a caller that has a context and no connection.
 func barrier(ctx context.Context, p *broker.Partition) error {
-	if partition.Of(p).PartLog().Barrier(ctx) != nil {
+	if p.PartLog().Barrier(ctx) != nil {
 		return errLeaderChanged
 	}
 	return nil
@@ -134,7 +132,7 @@ func (c *conn) readBarrier(p *broker.Partition) (blocked bool, err error) {
 
 // readBarrier is conn.readBarrier for a caller that has a context and no connection.
 func readBarrier(ctx context.Context, p *broker.Partition) (blocked bool, err error) {
-	if blocked, err = partition.Of(p).PartLog().ReadBarrier(ctx); err != nil {
+	if blocked, err = p.PartLog().ReadBarrier(ctx); err != nil {
 		err = errLeaderChanged
 	}
 	return blocked, err

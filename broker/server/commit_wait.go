@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/wait"
 )
 
 const (
@@ -26,10 +26,10 @@ const (
 //
 // Ownership: the loop's goroutine.
 type commitWait struct {
-	batches []*runBatch      // those to wait for; empty if the loop does not wait
-	waiters []*broker.Waiter // at least one for each batch
-	missing atomic.Int64     // commits that are still needed
-	done    chan struct{}    // capacity 1
+	batches []*runBatch    // those to wait for; empty if the loop does not wait
+	waiters []*wait.Waiter // at least one for each batch
+	missing atomic.Int64   // commits that are still needed
+	done    chan struct{}  // capacity 1
 	timer   *time.Timer
 
 	timeouts     int // consecutive waits that timed out
@@ -63,7 +63,7 @@ func (w *commitWait) await() (committed bool) {
 		w.done, w.timer = make(chan struct{}, 1), time.NewTimer(0)
 	}
 	for len(w.waiters) < len(w.batches) {
-		w.waiters = append(w.waiters, &broker.Waiter{Wake: w.count})
+		w.waiters = append(w.waiters, &wait.Waiter{Wake: w.count})
 	}
 	select {
 	case <-w.done: // discard the late signal of an earlier wait that timed out

@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
@@ -29,7 +28,7 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 	}
 	if c.readsKafka.Load() && keepsKafka(t.Settings()) {
 		items |= protocol.OpenedKeepsKafka
-		if clusterapi.Of(c.server.broker).HasQueues(t.Name()) {
+		if c.server.broker.HasQueues(t.Name()) {
 			items |= protocol.OpenedHasQueues
 		}
 	}
@@ -44,7 +43,7 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 	// limited.
 	if c.hasConnectionQuota() {
 		items |= schemawire.OpenedConnectionQuota
-	} else if schemas, _ := clusterapi.Of(c.server.broker).Schema(t.Name()); len(schemas) > 0 {
+	} else if schemas, _ := c.server.broker.Schema(t.Name()); len(schemas) > 0 {
 		items |= schemawire.OpenedIsolate
 	}
 	if items == 0 {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
@@ -48,7 +47,7 @@ type membership struct {
 // takes effect. If the member has already joined on this connection, the new membership replaces the old one.
 // Assignments are pushed after the response.
 func doGroupJoin(c *conn, r *request) (_ message, err error) {
-	defer func() { partition.RuntimeOf(c.server.broker).Groups.NoteLimit(string(r.key), err) }()
+	defer func() { c.server.broker.Runtime().Groups.NoteLimit(string(r.key), err) }()
 	var m protocol.GroupJoin
 	if err := m.Decode(r.args); err != nil {
 		return nil, err
@@ -313,7 +312,7 @@ func (k *commitCall) start(p *broker.Partition, m *protocol.Commit, item int) {
 	if k.flags&protocol.CommitMonotonic != 0 {
 		mode = commits.Monotonic
 	}
-	partition.Of(p).Groups().StartCommit(g, mode, k, item)
+	p.Groups().StartCommit(g, mode, k, item)
 }
 
 // Committed records the outcome of an item, and queues the response after the last one.

@@ -8,7 +8,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/storage"
@@ -23,7 +25,7 @@ type handle struct {
 	// immutable
 	conn   *conn
 	id     uint32
-	waiter broker.Waiter
+	waiter wait.Waiter
 
 	// owned by the reader, and immutable once part is set
 	part  *broker.Partition
@@ -38,7 +40,7 @@ type handle struct {
 	acks ackQueue // guarded by outbox.mu
 }
 
-func (d *handle) core() *partition.Core { return partition.Of(d.part) }
+func (d *handle) core() *partition.Core { return d.part.Core }
 
 // cancelWait unregisters the handle's durability waiter.
 func (d *handle) cancelWait() {
@@ -335,11 +337,11 @@ func (d *handle) queueAck(o *outbox, r *producedRun) {
 }
 
 // repeated reports whether the messages of p were published before, with the same content or a different one.
-func repeated(p broker.Part) bool { return p.Duplicate || p.Conflict }
+func repeated(p dedupe.Part) bool { return p.Duplicate || p.Conflict }
 
 // queueAccepted queues the acks of a run that was not refused. Most runs get one ack. If deduplication split the run
 // into new and repeated messages, each part gets an ack of its own, and AckMore marks all but the last.
-func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done *broker.Receipt) {
+func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done *partition.Receipt) {
 	if r.level == protocol.LevelNone {
 		return
 	}

@@ -3,7 +3,6 @@ package server
 import (
 	"math"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
@@ -66,7 +65,7 @@ func (c *conn) subscribeQueue(r *request, m *protocol.QueueSubscribe, pooled *pr
 	}
 	ctx, done := c.waitContext(r)
 	defer done()
-	options := broker.ConsumerOptions{
+	options := partition.ConsumerOptions{
 		Create: m.Flags&protocol.QueueNoCreate == 0, Consumer: m.Consumer, Holder: m.Holder, Ascending: m.Flags&protocol.QueueAscending != 0,
 		Detached: s.queue.detached, LateAcks: m.Flags&protocol.QueueLateAcks != 0, Wake: wake}
 	consumer, reply, err := d.part.Consume(ctx, &m.Spec, options)

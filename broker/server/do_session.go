@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
@@ -177,7 +176,7 @@ func (c *conn) dropHandle(d *handle) {
 // durability.
 func (c *conn) openReply(handle uint32, p *broker.Partition) *protocol.OpenReply {
 	t := p.Topic()
-	s, core := t.Settings(), partition.Of(p)
+	s, core := t.Settings(), p.Core
 	return &protocol.OpenReply{Handle: handle, Partitions: uint32(len(t.Partitions())), Floor: c.reportedLevel(c.ackLevel(s.Floor, s.ReplicaAck == protocol.ReplicaAckLeader)), MaxMessage: s.MaxMessageBytes,
 		Epoch: core.PartLog().Epoch(), Start: core.PartLog().Start(), End: core.Reader().Stretch(false).End()}
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -115,16 +114,15 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 // barrier is the readBarrier of p. It is called first if the result depends on this node having the newest end of the
 // log.
 func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked bool, err error)) (reply protocol.SubscribeReply, err error) {
-	core := partition.Of(p)
 	stretch := stretchOf(p, m.Flags&protocol.SubscribeHistory != 0, m.Flags&txn.SubscribeUncommitted != 0)
 	reply.Stop = protocol.NoStop
 	// A former leader would stop too early, and an offset that was acknowledged ahead of its commit is not visible yet.
 	blocked := false
-	if m.HasTo || core.LeaderAcks().MayBeAhead() {
+	if m.HasTo || p.LeaderAcks().MayBeAhead() {
 		blocked, err = barrier()
 	}
 	// The offset may exist beyond what is visible. A plain refusal would make the client rewind.
-	if blocked && m.From.Kind == protocol.PositionOffset && m.From.Value > core.PartLog().Visible().Offset {
+	if blocked && m.From.Kind == protocol.PositionOffset && m.From.Value > p.PartLog().Visible().Offset {
 		err = clusterapi.ErrBlocked
 	}
 	if err == nil && m.HasTo {
@@ -133,7 +131,7 @@ func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked
 	if err == nil {
 		reply.Start, err = stretch.Resolve(m.From)
 	}
-	reply.End, reply.Epoch = stretch.End(), core.PartLog().Epoch()
+	reply.End, reply.Epoch = stretch.End(), p.PartLog().Epoch()
 	return reply, err
 }
 

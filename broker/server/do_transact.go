@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -144,7 +143,7 @@ func doTransact(c *conn, r *request) (message, error) {
 	c.writers.Go(func() {
 		ctx, cancel := context.WithTimeout(c.server.lifetime, maxWait)
 		defer cancel()
-		err := clusterapi.Of(c.server.broker).Transact(ctx, topic, m, whole)
+		err := c.server.broker.Transact(ctx, topic, m, whole)
 		c.refundTransaction(len(whole))
 		if err == nil {
 			c.session().AuditTransaction(topic, m, c.peer)

@@ -168,7 +168,7 @@ func TestStreamOvertakenByRetentionReportsThePosition(t *testing.T) {
 		p.must(p.response(protocol.OpSubscribe, id))
 		publish(20)
 		b.Broker.Tend(t.Context())
-		start := partition(t, b, "t", 0).Start()
+		start := partition(t, b, "t", 0).PartLog().Start()
 		require.Greater(t, start, uint64(4))
 		var more protocol.Header
 		more.PutCredit(1, 1<<20)

@@ -3,9 +3,8 @@ package server
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
+	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
@@ -14,7 +13,7 @@ import (
 // source is what a stream subscription reads: a partition that this node leads, or a follower's replica.
 type source interface {
 	Epoch() uint32
-	LeaveVisible(w *broker.Waiter) bool
+	LeaveVisible(w *wait.Waiter) bool
 }
 
 // source returns the log that the subscription reads: this node's follower replica if it has one, and otherwise the
@@ -94,18 +93,18 @@ func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byt
 				continue
 			}
 			var ok bool
-			if state.Index, ok = partition.Of(p).FollowerMayServe(state.Reply.Start); !ok {
+			if state.Index, ok = p.FollowerMayServe(state.Reply.Start); !ok {
 				continue
 			}
-			log := partition.Of(p).Log()
+			log := p.Log()
 			// The subscription starts in a compacted part of the log, so the follower is told how far the leader has
 			// compacted.
 			if replicas, ok := s.options.Cluster.(forward.Member); ok && state.Reply.Start < log.Gaps() {
 				state.Compacted = new(forward.CompactedOf(log, replicas.Compacted(name.ID, name.Partition)))
 			}
 		}
-		state.Start, state.End = partition.Of(p).PartLog().Start(), partition.Of(p).PartLog().Visible().Offset
-		state.Led = partition.Of(p).PartLog().Gone() == nil && !partition.Of(p).Tracker().RecentlyTransactional()
+		state.Start, state.End = p.PartLog().Start(), p.PartLog().Visible().Offset
+		state.Led = p.PartLog().Gone() == nil && !p.Tracker().RecentlyTransactional()
 	}
 	return states, nil
 }

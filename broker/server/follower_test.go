@@ -26,7 +26,7 @@ func followed(t *testing.T, m protocol.Subscribe) (b *brokertest.Broker, publish
 	p.create("t", floor(protocol.LevelWritten))
 	handle := p.open("t", 0).Handle
 	c.subscribe(c.open("t", 0).Handle, 1, m)
-	requireSettled(t, func() bool { return partition(t, b, "t", 0).Waiters() == 1 })
+	requireSettled(t, func() bool { return partition(t, b, "t", 0).PartLog().Waiters() == 1 })
 	return b, func(value string) { p.publish(handle, protocol.LevelTopic, value) }, c
 }
 
@@ -65,7 +65,7 @@ func TestTailLastRunEndsTheSubscriptionFromAppenderOrWriteLoop(t *testing.T) {
 		publish(strings.Repeat("x", size))
 		c.collect(0, 1)
 		requireSettled(t, func() bool { return stat(b, "subscriptions") == 0 })
-		require.Zero(t, partition(t, b, "t", 0).Waiters())
+		require.Zero(t, partition(t, b, "t", 0).PartLog().Waiters())
 	}
 }
 
@@ -81,7 +81,7 @@ func TestTailReadForSeveralPartitionsLeavesDeliveriesToWriteLoops(t *testing.T) 
 		p.ack(first)
 		p.ack(second)
 		c.collect(i, 1)
-		requireSettled(t, func() bool { return partition(t, b, "t", 0).Waiters() == 1 })
+		requireSettled(t, func() bool { return partition(t, b, "t", 0).PartLog().Waiters() == 1 })
 	}
 	require.Greater(t, stat(b, "pumps_started")-started, uint64(10))
 }
@@ -118,5 +118,5 @@ func TestTailConsumersLeaveWhileSeveralProducersServeThem(t *testing.T) {
 			require.True(t, strings.HasPrefix(record, fmt.Sprint(from+uint64(i), ":")), "record %d of round %d", i, round)
 		}
 	}
-	requireSettled(t, func() bool { return stat(b, "subscriptions") == 0 && partition(t, b, "t", 0).Waiters() == 0 })
+	requireSettled(t, func() bool { return stat(b, "subscriptions") == 0 && partition(t, b, "t", 0).PartLog().Waiters() == 0 })
 }

@@ -11,7 +11,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/service"
@@ -255,7 +254,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 	// These requests may name a message that was just acknowledged and is not visible yet. Only the partitions that may
 	// have such messages need the barrier.
 	case protocol.OpTrace, protocol.OpPeek, protocol.OpDeadLetterList, protocol.OpSeek:
-		ahead := slices.DeleteFunc(slices.Clone(led), func(p *broker.Partition) bool { return !partition.Of(p).LeaderAcks().MayBeAhead() })
+		ahead := slices.DeleteFunc(slices.Clone(led), func(p *broker.Partition) bool { return !p.LeaderAcks().MayBeAhead() })
 		if err := forward.Concurrently(ahead, confirm); err != nil {
 			return result, err
 		}
@@ -294,7 +293,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		}
 		// If this node has lost a partition during the request, the reply may lack that partition's data.
 		for _, p := range led {
-			if notLeader(partition.Of(p).PartLog().Gone()) { // the reply may lack this partition's data
+			if notLeader(p.PartLog().Gone()) { // the reply may lack this partition's data
 				return result, errLeaderChanged
 			}
 		}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
@@ -276,7 +275,7 @@ func (c *conn) commitInCluster(t *broker.Topic, m *protocol.Commit, k *commitCal
 		p, err := t.Partition(it.Partition)
 		// The item has a wrong owner epoch or an offset beyond the end, and will be refused from memory. That memory must
 		// not be stale, so the leadership is confirmed first.
-		if err == nil && (partition.Of(p).Groups().State(m.Group).Owner.Epoch != it.Epoch || it.Committed > partition.Of(p).PartLog().Visible().Offset) {
+		if err == nil && (p.Groups().State(m.Group).Owner.Epoch != it.Epoch || it.Committed > p.PartLog().Visible().Offset) {
 			err = c.barrier(p) // the item will be refused from memory, which must not be stale
 		}
 		if err == nil {

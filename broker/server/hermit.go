@@ -5,7 +5,6 @@ import (
 	"io"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -268,7 +267,7 @@ func (o *outbox) putLegacyAck(a ack) {
 
 // legacyCommit commits the group's offset and queues the one-byte reply.
 func (c *conn) legacyCommit(p *broker.Partition, h *protocol.LegacyHello) error {
-	if err := partition.Of(p).Groups().Commit(c.server.lifetime, h.Group, h.Offset); err != nil {
+	if err := p.Groups().Commit(c.server.lifetime, h.Group, h.Offset); err != nil {
 		return err
 	}
 	c.legacyCommitted()

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
@@ -117,15 +116,14 @@ func (s *Server) serveLegacyCall(ctx context.Context, call *legacyCall, frames [
 	if err != nil {
 		return 0, err
 	}
-	core := partition.Of(p)
 	if call.Group != "" {
-		return 0, core.Groups().Commit(ctx, call.Group, call.Offset)
+		return 0, p.Groups().Commit(ctx, call.Group, call.Offset)
 	}
 	entries := []storage.Entry{{Run: protocol.Run{Bytes: frames, Frames: call.Frames, Records: call.Records}}}
-	if _, err := core.Append(entries, true); err != nil {
+	if _, err := p.Append(entries, true); err != nil {
 		return 0, err
 	}
-	if err := core.PartLog().Barrier(ctx); err != nil {
+	if err := p.PartLog().Barrier(ctx); err != nil {
 		return 0, &protocol.Error{Code: protocol.UnknownOutcome, Detail: "appended but not committed: " + err.Error()}
 	}
 	return entries[0].Base, nil

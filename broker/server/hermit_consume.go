@@ -11,7 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -67,12 +66,12 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 		return err
 	}
 	// The group must not expire while this consumer reads.
-	defer partition.Of(p).Groups().Hold(group)()
+	defer p.Groups().Hold(group)()
 	from, err := c.legacyStart(p, group, resume)
 	if err != nil {
 		return err
 	}
-	cursor, err := partition.Of(p).Reader().Stretch(false).Seek(from)
+	cursor, err := p.Reader().Stretch(false).Seek(from)
 	if err != nil {
 		return err
 	}
@@ -97,13 +96,12 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 // legacyStart returns the offset at which the group resumes. An offset that is outside the log, after retention or a
 // lost suffix, is clamped to the log with a warning.
 func (c *conn) legacyStart(p *broker.Partition, group string, resume *uint64) (uint64, error) {
-	core := partition.Of(p)
-	start, err := core.Reader().Stretch(false).Resolve(protocol.Start)
+	start, err := p.Reader().Stretch(false).Resolve(protocol.Start)
 	if err != nil {
 		return 0, err
 	}
-	end := core.PartLog().Visible().Offset
-	wanted, ok := core.Groups().Committed(group)
+	end := p.PartLog().Visible().Offset
+	wanted, ok := p.Groups().Committed(group)
 	if resume != nil {
 		wanted, ok = *resume, true
 	}

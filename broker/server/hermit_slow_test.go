@@ -95,7 +95,7 @@ func TestHermitStalledConsumersHoldNoMemory(t *testing.T) {
 				_, refused := good.ack(o.Handle)
 				require.Nil(t, refused, "publishers keep their memory")
 				reader := dialHermit(t, b.Addr(), consumeHello("good", "t"))
-				for next := uint64(0); next < partition(t, b, "t", 0).Visible().Offset; next++ {
+				for next := uint64(0); next < partition(t, b, "t", 0).PartLog().Visible().Offset; next++ {
 					offset, _, _, _ := reader.frame()
 					require.Equal(t, next, offset)
 				}

@@ -128,7 +128,7 @@ func TestHermitErrorsCloseAndAppendNothing(t *testing.T) {
 		half.nc.Write(f[:len(f)-1])
 		half.nc.Close()
 		synctest.Wait()
-		require.Equal(t, uint64(1), partition(t, b, "t", 0).Visible().Offset)
+		require.Equal(t, uint64(1), partition(t, b, "t", 0).PartLog().Visible().Offset)
 		require.Len(t, b.Broker.Topics(), 1)
 	})
 }

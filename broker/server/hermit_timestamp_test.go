@@ -72,7 +72,7 @@ func TestHermitConsumersGetTheProducersTimestampAndNativeOnesTheAppendTime(t *te
 				}
 			}
 			require.Equal(t, appended, times)
-			offset, err := partition(t, b, "t", 0).Resolve(protocol.Position{Kind: protocol.PositionTime, Value: appended[2]})
+			offset, err := partition(t, b, "t", 0).Reader().Stretch(false).Resolve(protocol.Position{Kind: protocol.PositionTime, Value: appended[2]})
 			require.NoError(t, err)
 			require.Equal(t, uint64(2), offset)
 		}
@@ -92,7 +92,7 @@ func TestHermitTimestampsSurviveCompaction(t *testing.T) {
 		}
 		kept = append(kept, p.sendStamped(7, "replaced", "latest"), p.sendStamped(8, "seal", strings.Repeat("x", 70_000)))
 		b.Broker.Tend(t.Context())
-		require.NoError(t, partition(t, b, "t", 0).CompactSoon())
+		require.NoError(t, partition(t, b, "t", 0).Compaction().Soon())
 		testenv.Sleep(time.Second) // compaction is paced
 		b.Restart(true)
 		dialHermit(t, b.Addr(), consumeHello("g", "t")).expect(kept...)

@@ -2,7 +2,6 @@ package server
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -16,7 +15,7 @@ import (
 // stretchOf returns the range of p's log that a reader may see. history adds the archived messages, and uncommitted
 // adds those of open and aborted transactions.
 func stretchOf(p *broker.Partition, history, uncommitted bool) reading.Stretch {
-	stretch := partition.Of(p).Reader().Stretch(history)
+	stretch := p.Reader().Stretch(history)
 	if uncommitted {
 		return reading.Uncommitted(stretch)
 	}

@@ -91,7 +91,7 @@ func (s *txnSite) part() (part *core.Core) {
 	s.cluster.Await("the partition", func() bool {
 		topic, err := s.leader().Broker.Topic("t")
 		require.NoError(s, err)
-		part = core.Of(topic.Partitions()[0])
+		part = topic.Partitions()[0].Core
 		return part.PartLog().Unavailable() == nil
 	})
 	return part

@@ -21,7 +21,7 @@ func (h localHost) Refresh(ctx context.Context) (current bool) {
 }
 
 // TopicNames returns the sorted names of all topics.
-func (h localHost) TopicNames() []string { return clusterapi.Of(h.server.broker).TopicNames() }
+func (h localHost) TopicNames() []string { return h.server.broker.TopicNames() }
 
 // HasOutage reports whether a topic exists and has an unavailable partition.
 func (h localHost) HasOutage(topic string) bool {
@@ -40,17 +40,17 @@ func (h localHost) HasSubscriptions(topic string) bool {
 
 // Topic returns this node's view of a topic's metadata.
 func (h localHost) Topic(name string) clusterapi.LocalTopic {
-	return clusterapi.Of(h.server.broker).LocalTopic(name)
+	return h.server.broker.LocalTopic(name)
 }
 
 // ConfirmFilter makes a worker wait while a change of its queue's filter is unconfirmed.
 func (h localHost) ConfirmFilter(ctx context.Context, topic, queue string) error {
-	return clusterapi.Of(h.server.broker).ConfirmFilter(ctx, topic, queue)
+	return h.server.broker.ConfirmFilter(ctx, topic, queue)
 }
 
 // FilterHeader returns the header that a queue's filter reads.
 func (h localHost) FilterHeader(topic, queue string) string {
-	return clusterapi.Of(h.server.broker).FilterHeader(topic, queue)
+	return h.server.broker.FilterHeader(topic, queue)
 }
 
 // NoteRefusal records that the HTTP API or the gateway has refused messages for a topic, so that the topic's diagnosis

@@ -258,9 +258,9 @@ func TestLZ4IsFoundBetweenPlainSegments(t *testing.T) {
 			require.Equal(t, listed(at, 10, 100), d.records(0))
 
 			part := partition(t, b, "t", 0)
-			cursor, err := part.Seek(uint64(at))
+			cursor, err := part.Reader().Stretch(false).Seek(uint64(at))
 			require.NoError(t, err)
-			section, err := part.Next(&cursor, protocol.NoStop, 1)
+			section, err := part.Reader().Next(&cursor, protocol.NoStop, 1)
 			require.NoError(t, err)
 			require.Equal(t, f.LZ4(), section.MayHaveLZ4())
 			section.Release()

@@ -50,8 +50,8 @@ type runBatch struct {
 	// lock has capacity 1 and guards the fields below until written is set. It is held across disk I/O, and virtual time
 	// would stop for a goroutine that waits for a mutex.
 	lock        chan struct{}
-	outcomes    []broker.Receipt // one per appended entry
-	moved       bool             // the partition's end may have advanced, so its consumers must be woken
+	outcomes    []partition.Receipt // one per appended entry
+	moved       bool                // the partition's end may have advanced, so its consumers must be woken
 	written     bool
 	writeErr    error
 	ahead       bool  // in a cluster: runs may be acknowledged ahead of their commit
@@ -62,7 +62,7 @@ type runBatch struct {
 	durable uint64 // an index that is known to be durable
 }
 
-func (b *runBatch) core() *partition.Core { return partition.Of(b.part) }
+func (b *runBatch) core() *partition.Core { return b.part.Core }
 
 // add adds the connection's verified runs, each to the batch of its partition. Refused runs stay in conn.runs only, so
 // that their acks keep their order.
@@ -210,7 +210,7 @@ func (p *pass) write(b *runBatch) {
 	}
 	if b.writeErr != nil {
 		for i := range b.outcomes {
-			b.outcomes[i] = broker.Receipt{Err: b.writeErr}
+			b.outcomes[i] = partition.Receipt{Err: b.writeErr}
 		}
 	}
 	if p.replicated {

@@ -25,7 +25,7 @@ type preparation struct {
 // needsPreparation reports whether appending g to the partition would first have to open its log or start a segment,
 // which is slow.
 func needsPreparation(part *broker.Partition, g storage.Growth, now int64) bool {
-	log := partition.Of(part).Log()
+	log := part.Log()
 	return log != nil && log.NeedsPreparation(g, now)
 }
 
@@ -102,7 +102,7 @@ func (p *pass) prepare(r preparation) {
 	if r.batch != nil {
 		r.batch.core().Preparing(func() { p.appendBatch(r.batch) })
 	} else {
-		partition.Of(r.part).Prepare(r.growth)
+		r.part.Prepare(r.growth)
 	}
 }
 
@@ -112,7 +112,7 @@ func prepareCommit(t *broker.Topic, m *protocol.Commit) {
 	var idle partition.IdleLogs
 	for _, it := range m.Items {
 		if p, err := t.Partition(it.Partition); err == nil {
-			idle.Add(partition.Of(p))
+			idle.Add(p.Core)
 		}
 	}
 	idle.Open()

@@ -3,7 +3,7 @@ package server
 import (
 	"errors"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -29,7 +29,7 @@ const (
 // messages are released at once.
 type queueDelivery struct {
 	// immutable
-	consumer *broker.Consumer
+	consumer *partition.Consumer
 	detached bool          // protocol.QueueDetached
 	observes bool          // jobwire.FlagObserve
 	pool     *poolDelivery // nil unless it was started by POOL_SUBSCRIBE
@@ -191,7 +191,7 @@ func (c *conn) deliverQueue(s *subscription) error {
 func (c *conn) serveQueue(s *subscription) error {
 	q := s.queue
 	if s.parked {
-		s.part.LeaveDurable(&s.waiter)
+		s.part.PartLog().LeaveDurable(&s.waiter)
 		s.parked = false
 	}
 	if err := c.mayRead(s.part.Topic()); err != nil { // the topic's settings may have changed since the client subscribed
@@ -258,7 +258,7 @@ func (s *subscription) lease() bool {
 // it.
 func (s *subscription) sendDrained() {
 	var h protocol.Header
-	h.PutDeliver(s.id, protocol.DeliverEnd, uint16(s.part.Epoch()), s.watermark(), 0)
+	h.PutDeliver(s.id, protocol.DeliverEnd, uint16(s.part.PartLog().Epoch()), s.watermark(), 0)
 	o := &s.conn.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -271,14 +271,14 @@ func (s *subscription) sendDrained() {
 // waits for that record, or ends if the log has failed.
 func (s *subscription) leasesDurable() bool {
 	q, c := s.queue, s.conn
-	durable, err := s.part.DurableIndex()
+	durable, err := s.part.PartLog().DurableIndex()
 	if durable >= q.waitIndex {
 		q.waitIndex = 0
 		return true
 	}
 	parked := false
 	if err == nil {
-		parked, err = s.part.AwaitDurable(&s.waiter, q.waitIndex)
+		parked, err = s.part.PartLog().AwaitDurable(&s.waiter, q.waitIndex)
 	}
 	switch {
 	case err != nil:
@@ -292,7 +292,7 @@ func (s *subscription) leasesDurable() bool {
 		c.out.mu.Unlock()
 		// Another goroutine may have released s before the waiter was registered, and could not remove it then.
 		if gone {
-			s.part.LeaveDurable(&s.waiter)
+			s.part.PartLog().LeaveDurable(&s.waiter)
 		}
 	}
 	return false

@@ -111,7 +111,7 @@ func TestQueueRetentionUnderASlowConsumerLosesNothingElse(t *testing.T) {
 		for range 4 { // checkpoints first, then what they have made superfluous
 			b.Broker.Tend(t.Context())
 		}
-		start := partition(t, b, "t", 0).Start()
+		start := partition(t, b, "t", 0).PartLog().Start()
 		require.Greater(t, start, uint64(leased))
 		seen := 0
 		for next := uint64(0); next < all; {

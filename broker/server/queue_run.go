@@ -6,7 +6,6 @@ import (
 	"math"
 	"strconv"
 
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -50,7 +49,7 @@ var errCompacted = errors.New("server: compaction has removed a message since it
 //
 // Ownership: the caller releases r.section. Errors: errCompacted; those of Partition.Seek and Next.
 func (s *subscription) nextRun(r *queueRun) error {
-	core, unsent := partition.Of(s.part), s.queue.unsent()
+	core, unsent := s.part.Core, s.queue.unsent()
 	err := s.findRun(r)
 	switch {
 	case err != nil && core.NoticeCompacted(unsent, protocol.NoStop):
@@ -67,13 +66,13 @@ func (s *subscription) nextRun(r *queueRun) error {
 // decides whether to send all of that frame or only slices of it.
 func (s *subscription) findRun(r *queueRun) error {
 	base, stop := s.queue.unsent()[0].Base, s.queue.contiguousEnd()
-	at, err := s.part.Seek(base)
+	at, err := s.part.Reader().Stretch(false).Seek(base)
 	if err != nil {
 		return err
 	}
 	// The seek has landed after the first granted message, so the log has a hole there.
 	if at.Offset > base {
-		return &storage.RangeError{Offset: base, Start: at.Offset, End: s.part.Visible().Offset}
+		return &storage.RangeError{Offset: base, Start: at.Offset, End: s.part.PartLog().Visible().Offset}
 	}
 	cursor := at
 	// A limit of 1 byte yields exactly one frame.
@@ -127,13 +126,13 @@ func (s *subscription) findRun(r *queueRun) error {
 // wholeFrames fills r with the frames that start at the cursor and end at or before stop. All their messages are
 // granted. Trailing control records are left out, because the newest is often the record of these same leases.
 func (s *subscription) wholeFrames(r *queueRun, at storage.Cursor, stop uint64) error {
-	cursor, err := s.part.Seek(stop - 1)
+	cursor, err := s.part.Reader().Stretch(false).Seek(stop - 1)
 	if err != nil {
 		return err
 	}
 	// Find the file position at which the last granted frame ends.
 	base := cursor.Offset
-	last, err := s.part.Next(&cursor, protocol.NoStop, 1)
+	last, err := s.part.Reader().Next(&cursor, protocol.NoStop, 1)
 	var file vfs.File
 	var pos int64
 	if err == nil && last.Size > 0 {
@@ -165,7 +164,7 @@ func (s *subscription) wholeFrames(r *queueRun, at storage.Cursor, stop uint64) 
 
 // notVisibleError returns the error for a message that was visible when it was leased, but no longer is.
 func (s *subscription) notVisibleError(offset uint64) error {
-	return &storage.RangeError{Offset: offset, Start: s.part.Start(), End: s.part.Visible().Offset}
+	return &storage.RangeError{Offset: offset, Start: s.part.PartLog().Start(), End: s.part.PartLog().Visible().Offset}
 }
 
 // sendGrants sends one run of granted messages, as slices if nextRun chose that and the frame allows it, and otherwise
@@ -225,7 +224,7 @@ func (c *conn) sendGrants(s *subscription) error {
 // which may block.
 func (c *conn) sendWhole(s *subscription, r *queueRun) error {
 	spares := &c.server.spares
-	c.sendHead.PutDeliver(s.id, 0, uint16(s.part.Epoch()), s.watermark(), uint32(s.view.size(&r.section)))
+	c.sendHead.PutDeliver(s.id, 0, uint16(s.part.PartLog().Epoch()), s.watermark(), uint32(s.view.size(&r.section)))
 	c.sendHead.SetLeases(r.grants * protocol.GrantSize)
 	head := append(spares.frameBuffer(), c.sendHead[:]...)
 	head = s.queue.appendTable(head, r.grants, r.end)

@@ -20,7 +20,7 @@ func TestQueueStalledConnectionDoesNotKeepItsTurn(t *testing.T) {
 		stuck := tiny(t, b)
 		stuck.queueSubscribe(stuck.open("t", 0).Handle, 1, "q", 10)
 		synctest.Wait()
-		require.EqualValues(t, 1, partition(t, b, "t", 0).Waiters())
+		require.EqualValues(t, 1, partition(t, b, "t", 0).PartLog().Waiters())
 		stuck.subscribe(stuck.open("big", 0).Handle, 2, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40}) // and never reads
 		synctest.Wait()
 		c := connect(t, b)

@@ -463,7 +463,7 @@ func TestQueueConsumersThatLeaveHoldNoResources(t *testing.T) {
 		require.NoError(t, info.Decode(p.must(p.call(protocol.OpSubscriptionShow, 0, 0, "t", &protocol.SubscriptionName{Name: "q"}))))
 		require.Zero(t, info.Consumers)
 		p.publish(h, protocol.LevelTopic, "v")
-		require.LessOrEqual(t, partition(t, b, "t", 0).Waiters(), 1)
+		require.LessOrEqual(t, partition(t, b, "t", 0).PartLog().Waiters(), 1)
 	})
 }
 

@@ -88,7 +88,7 @@ func TestQueueUnsubscribeReleasesHeldMessages(t *testing.T) {
 		require.Positive(t, stat(b, "leases"))
 		p.must(p.call(protocol.OpUnsubscribe, 0, 0, "", &protocol.Unsubscribe{Subscription: 1}))
 		require.Equal(t, uint64(3), p.counts("t", "q").Ready)
-		require.Zero(t, partition(t, b, "t", 0).Waiters())
+		require.Zero(t, partition(t, b, "t", 0).PartLog().Waiters())
 		disk.set(false)
 		p.quiet()
 	})

@@ -3,7 +3,6 @@ package server
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -33,7 +32,7 @@ func (c *conn) unreadableLetters(topic string) (on access.Resource, name string)
 	if !view.Allows(access.ResourceGroup, settingrules.DeadLetterQueue, protocol.RightRead) {
 		return access.ResourceGroup, settingrules.DeadLetterQueue
 	}
-	sources := clusterapi.Of(c.server.broker).DeadLetterTopics(topic)
+	sources := c.server.broker.DeadLetterTopics(topic)
 	if len(sources) == 0 {
 		sources = []string{topic + protocol.DeadLetterSuffix}
 	}

@@ -31,7 +31,7 @@ func stuckInside(t *testing.T, begin func(b *brokertest.Broker, h uint32)) (b *b
 		b.Broker.Tend(t.Context())
 	}
 	require.Less(t, stat(b, "bytes_out"), uint64(len(letters(0))))
-	start = partition(t, b, "t", 0).Start()
+	start = partition(t, b, "t", 0).PartLog().Start()
 	require.Greater(t, start, uint64(4))
 	return b, start
 }

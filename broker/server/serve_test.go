@@ -189,7 +189,7 @@ func TestProduceInterruptedInsideARunLeavesNothingBehind(t *testing.T) {
 			c.reset()
 		}
 		requireSettled(t, func() bool { return stat(b, "connections") == 1 && stat(b, "subscriptions") == 0 })
-		require.Zero(t, partition(t, b, "t", 0).Waiters())
+		require.Zero(t, partition(t, b, "t", 0).PartLog().Waiters())
 		p.publish(o.Handle, protocol.LevelTopic, "v")
 	})
 }
@@ -316,7 +316,7 @@ func TestShutdownAnswersWhatWasReadAndRefusesTheRest(t *testing.T) {
 		<-stopped
 		b.Restart(true)
 		require.True(t, b.Broker.WasClean())
-		require.Equal(t, uint64(acked+1), partition(t, b, "t", 0).Visible().Offset, "what was acked is there, what was refused is not")
+		require.Equal(t, uint64(acked+1), partition(t, b, "t", 0).PartLog().Visible().Offset, "what was acked is there, what was refused is not")
 	})
 }
 
@@ -514,6 +514,6 @@ func TestDrainDoesNotAppendARunSentAfterItClosedTheConnection(t *testing.T) {
 		}
 		require.NoError(t, p.nc.Close())
 		require.NoError(t, <-stopped)
-		require.Zero(t, partition(t, b, "t", 0).Visible().Offset)
+		require.Zero(t, partition(t, b, "t", 0).PartLog().Visible().Offset)
 	})
 }

@@ -15,11 +15,9 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
@@ -186,7 +184,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s := &Server{broker: b, options: o, log: o.Log, buffers: buffer.New(o.InflightBytes, minDeliveryBudget), start: time.Now(),
 		conns: make(map[uint64]*conn), active: make(map[uint64]*conn), listeners: make(map[net.Listener]struct{}), empty: make(chan struct{}), drainStarted: make(chan struct{}, 1)}
 	// Set the limits on clients and logins, and prepare TLS.
-	s.clients = clusterapi.Of(b).Clients()
+	s.clients = b.Clients()
 	s.allSubscriptions = int64(unlessMemoryIsKnown(defaultAllSubscriptions))
 	s.allTransactions = max(maxConnTransactions, memlimit.ForBuffers(maxAllTransactions, memlimit.Current()))
 	s.logins = &netutil.HandshakeQueue{Limit: o.Strangers, MaxWait: maxLoginWait}
@@ -204,7 +202,7 @@ func New(b *broker.Broker, o Options) *Server {
 	}
 	s.clients.Measure(s.clientBytes)
 	s.shareBuffers()
-	partition.RuntimeOf(b).Validation.SetBudget(s.buffers)
+	b.Runtime().Validation.SetBudget(s.buffers)
 	s.loops = map[traffic][]*publishLoop{writtenRuns: newLoops(s, writtenRuns), durableRuns: newLoops(s, durableRuns)}
 	s.inMemory = b.InMemory()
 	// Build the service, which executes the requests that need no connection.
@@ -214,7 +212,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s.Reconfigure(Limits{Connections: o.Connections, Handles: o.Handles, Subscriptions: o.Subscriptions})
 	s.maxRead = max(buffer.Busy, buffer.LargestWithin(min(maxReadBuffer, o.ConnInflightBytes)))
 	s.lifetime, s.cancel = context.WithCancel(context.Background())
-	s.service.Restores = service.NewRestoreTable(s.lifetime, clusterapi.Of(b), &s.background)
+	s.service.Restores = service.NewRestoreTable(s.lifetime, b, &s.background)
 	// Start the background work.
 	s.setTick()
 	s.watchOrigins()

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -58,7 +57,7 @@ func (w *sliceWriter) init(s *subscription) { w.sub, w.tryFunc = s, w.try }
 // Errors: socket and disk errors; storage.CorruptError for a damaged frame, in which case nothing was sent.
 func (w *sliceWriter) send() (bool, error) {
 	c, part := w.sub.conn, w.sub.part
-	w.sent, w.watermark, w.epoch = 0, stretchOf(part, false, false).End(), uint16(partition.Of(part).PartLog().Epoch())
+	w.sent, w.watermark, w.epoch = 0, stretchOf(part, false, false).End(), uint16(part.PartLog().Epoch())
 	// build may run several times for one run, but must count it in the metrics only once.
 	w.counted = false
 	for {

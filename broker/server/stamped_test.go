@@ -68,7 +68,7 @@ func TestProduceOverwritesOrRefusesBrokerAssignedFields(t *testing.T) {
 			p.write(run(protocol.LevelTopic, h, 1, frame))
 			_, e := p.ack(h)
 			require.ErrorIs(t, e, protocol.Denied, name)
-			require.Equal(t, sent, partition(t, b, "t", 0).Visible().Offset, name)
+			require.Equal(t, sent, partition(t, b, "t", 0).PartLog().Visible().Offset, name)
 		}
 	})
 }

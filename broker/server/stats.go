@@ -3,7 +3,6 @@ package server
 import (
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/internal/bit"
@@ -130,5 +129,5 @@ func (s *Server) Unfit() error {
 func (s *Server) clientConnections() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return int64(len(s.conns)-s.forwarded) + clusterapi.Of(s.broker).Clients().HTTPConnections.Load()
+	return int64(len(s.conns)-s.forwarded) + s.broker.Clients().HTTPConnections.Load()
 }

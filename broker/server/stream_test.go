@@ -262,11 +262,11 @@ func TestStreamDeliversNothingAfterUnsubscribe(t *testing.T) {
 		p.publish(o.Handle, protocol.LevelTopic, "a")
 		p.must(p.call(protocol.OpUnsubscribe, 0, 0, "", &protocol.Unsubscribe{Subscription: 1}))
 		part := partition(t, b, "t", 0)
-		require.Zero(t, part.Waiters())
+		require.Zero(t, part.PartLog().Waiters())
 
 		p.subscribe(o.Handle, 1, protocol.Subscribe{From: protocol.End, Credit: 1 << 20})
 		p.must(p.call(protocol.OpClose, 0, o.Handle, "", nil))
-		require.Zero(t, part.Waiters(), "CLOSE ends the handle's subscriptions")
+		require.Zero(t, part.PartLog().Waiters(), "CLOSE ends the handle's subscriptions")
 	})
 }
 
@@ -325,14 +325,14 @@ func TestStreamWaitersAreRemovedWhenClientsDisconnect(t *testing.T) {
 			clients = append(clients, c)
 		}
 		synctest.Wait()
-		require.EqualValues(t, 100, part.Waiters())
+		require.EqualValues(t, 100, part.PartLog().Waiters())
 		synctest.Wait()
 		require.LessOrEqual(t, runtime.NumGoroutine(), base+52, "one goroutine for each idle connection")
 		for _, c := range clients {
 			require.NoError(t, c.nc.Close())
 		}
 		synctest.Wait()
-		require.Zero(t, part.Waiters())
+		require.Zero(t, part.PartLog().Waiters())
 		require.Zero(t, stat(b, "subscriptions"))
 		synctest.Wait()
 		require.LessOrEqual(t, runtime.NumGoroutine(), base+2)

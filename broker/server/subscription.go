@@ -7,7 +7,9 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/broker/server/forward"
+	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -37,9 +39,9 @@ type subscription struct {
 	uncommitted bool             // open and aborted transactions are delivered
 	legacy      *legacyConsumer  // set for a HermitMQ consumer
 	queue       *queueDelivery   // set for a queue subscription
-	claim       *broker.Claim    // set for a member of a consumer group
+	claim       *commits.Claim   // set for a member of a consumer group
 	follower    *forward.Reading // set if this node's replica is read; part is then used only for names and metrics
-	waiter      broker.Waiter
+	waiter      wait.Waiter
 
 	// owned by the owner of the write side
 	cursor storage.Cursor
@@ -62,7 +64,7 @@ type subscription struct {
 	timer   *time.Timer // one-shot: calls expire
 }
 
-func (s *subscription) core() *partition.Core { return partition.Of(s.part) }
+func (s *subscription) core() *partition.Core { return s.part.Core }
 
 // start registers s with the connection and makes it ready. If a group fenced s before it started, s ends now, after
 // the response to its request. A one-shot subscription waits up to timeout for data.

@@ -40,7 +40,7 @@ func BenchmarkCatchUp(b *testing.B) {
 			}
 			stored := int64(0)
 			for _, part := range broker.Broker.Topics()[0].Partitions() {
-				stored += int64(part.Info().Bytes)
+				stored += int64(part.PartLog().Info().Bytes)
 			}
 			before := stat(broker, "cpu_nanos")
 			b.SetBytes(stored)

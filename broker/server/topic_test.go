@@ -157,7 +157,7 @@ func TestRestartKeepsTopicsRecordsAndOffsets(t *testing.T) {
 				for i := range 20 {
 					p.publish(o.Handle, protocol.LevelTopic, fmt.Sprint(i))
 				}
-				require.NoError(t, partition(t, b, "t", 2).Commit(t.Context(), "group", 13))
+				require.NoError(t, partition(t, b, "t", 2).Groups().Commit(t.Context(), "group", 13))
 				before := p.info("t")
 				b.Restart(clean)
 				require.Equal(t, clean, b.Broker.WasClean())
@@ -167,7 +167,7 @@ func TestRestartKeepsTopicsRecordsAndOffsets(t *testing.T) {
 				require.Equal(t, before.Settings, after.Settings)
 				require.Len(t, after.Partitions, 3)
 				require.Equal(t, uint64(20), after.Partitions[2].End)
-				committed, ok := partition(t, b, "t", 2).Committed("group")
+				committed, ok := partition(t, b, "t", 2).Groups().Committed("group")
 				require.True(t, ok)
 				require.Equal(t, uint64(13), committed)
 				o = p.open("t", 2)

@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -23,7 +22,7 @@ func TestAnswersFreeTheLimitsOnUnansweredTransactions(t *testing.T) {
 			p.open("t", 0)
 			held, release := context.WithCancel(t.Context())
 			defer release()
-			clusterapi.Of(b.Broker).BeforeRelay(func(context.Context, txn.Target, *txn.Delivery) { <-held.Done() })
+			b.Broker.BeforeRelay(func(context.Context, txn.Target, *txn.Delivery) { <-held.Done() })
 			part := wholeTransaction(t, txn.Input{}, "t")
 			fitting := min(room, 32<<20) / (len(part.Data) + 16<<10)
 			for range fitting {

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -44,7 +43,7 @@ func (s *Server) watchdog() {
 		}
 		now := s.setTick()
 		// Read the count before the list of connections. A connection that opens later sees the new partitions anyway.
-		growths := clusterapi.Of(s.broker).Growths()
+		growths := s.broker.Growths()
 		// Most ticks check only the active connections. A sweep also checks the quiet ones: periodically, and whenever
 		// there is an event that concerns them too.
 		clusterNeedsAll := s.router != nil && cluster.observe(s, now)

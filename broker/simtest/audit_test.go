@@ -67,11 +67,11 @@ type record struct {
 
 // read returns what there is of a partition, with its archive when history says so.
 func (a *audit) read(p *broker.Partition, history bool) (list []record) {
-	s := p.Stretch(history)
+	s := p.Reader().Stretch(history)
 	c, err := s.Seek(s.Start())
 	require.NoError(a.t, err, a.note)
 	for {
-		section, err := p.Next(&c, protocol.NoStop, 1<<20)
+		section, err := p.Reader().Next(&c, protocol.NoStop, 1<<20)
 		require.NoError(a.t, err, a.note)
 		if section.Size == 0 {
 			return list
@@ -252,8 +252,8 @@ func (a *audit) part(topic string) *broker.Partition {
 	}
 	p, err := tp.Partition(0)
 	require.NoError(a.t, err, a.note)
-	require.NoError(a.t, p.Trouble(), a.note)
-	require.Zero(a.t, p.Damaged(), a.note)
+	require.NoError(a.t, p.PartLog().Trouble(), a.note)
+	require.Zero(a.t, p.PartLog().Damaged(), a.note)
 	return p
 }
 
@@ -304,10 +304,10 @@ func (a *audit) log(topic string, p *broker.Partition) []record {
 			a.t.Fatalf("%s: %s has a gap: %d where %d would be", a.note, topic, r.offset, i)
 		}
 	}
-	end := p.Visible().Offset
+	end := p.PartLog().Visible().Offset
 	require.EqualValues(a.t, len(list), end, "%s: %s", a.note, topic)
 	if !a.failed { // a step that was refused may be on the disk all the same
-		require.LessOrEqual(a.t, p.Start(), a.start[topic], "%s: %s", a.note, topic)
+		require.LessOrEqual(a.t, p.PartLog().Start(), a.start[topic], "%s: %s", a.note, topic)
 	}
 	require.GreaterOrEqual(a.t, end, a.known.durable[topic], "%s: %s lost what was durable", a.note, topic)
 	lost := 0
@@ -322,8 +322,8 @@ func (a *audit) log(topic string, p *broker.Partition) []record {
 	}
 	require.LessOrEqual(a.t, lost, writeBehind+3*(24<<10), "%s: %s lost more than may wait for a flush", a.note, topic)
 	if lost > 0 {
-		require.Positive(a.t, p.Epoch(), "%s: %s lost something and does not say so", a.note, topic)
-		_, err := p.Resolve(protocol.At(end + 1))
+		require.Positive(a.t, p.PartLog().Epoch(), "%s: %s lost something and does not say so", a.note, topic)
+		_, err := p.Reader().Stretch(false).Resolve(protocol.At(end + 1))
 		require.Equal(a.t, protocol.LostSuffix, broker.CodeOf(err).Code, "%s: %v", a.note, err)
 	}
 	return list
@@ -331,8 +331,8 @@ func (a *audit) log(topic string, p *broker.Partition) []record {
 
 // groups: no position lies behind the end, and none that was acknowledged is lost.
 func (a *audit) groups(p *broker.Partition) {
-	at, _ := p.Committed(readers)
-	end := p.Visible().Offset
+	at, _ := p.Groups().Committed(readers)
+	end := p.PartLog().Visible().Offset
 	require.LessOrEqual(a.t, at, end, "%s: a group is behind the end", a.note)
 	require.GreaterOrEqual(a.t, at, min(end, a.known.committed[p.Topic().Name()+"/"+readers]), "%s: a commit is lost", a.note)
 }
@@ -418,7 +418,7 @@ func (a *audit) queue(p *broker.Partition) {
 		return
 	}
 	require.True(a.t, info.Counts.Balanced() && info.Counts.Filtered() == 0, "%s: %+v", a.note, info.Counts)
-	require.Equal(a.t, p.Visible().Offset-a.known.queueStart, info.Counts.Accepted, a.note)
+	require.Equal(a.t, p.PartLog().Visible().Offset-a.known.queueStart, info.Counts.Accepted, a.note)
 	c, err := consume(p, 99)
 	require.NoError(a.t, err, a.note)
 	defer c.Close()
@@ -438,7 +438,7 @@ func (a *audit) queue(p *broker.Partition) {
 			}
 		}
 	}
-	for o, end := p.Start(), p.Visible().Offset; o < end; o++ {
+	for o, end := p.PartLog().Start(), p.PartLog().Visible().Offset; o < end; o++ {
 		if !out[o] && !a.known.settling[o] {
 			a.t.Fatalf("%s: job %d is not handed out", a.note, o)
 		}
@@ -457,7 +457,7 @@ func (a *audit) queue(p *broker.Partition) {
 		}
 	}
 	for o := range a.known.dead {
-		if a.failed && o < p.Start() { // retention took it while its letter could not be written: it has expired
+		if a.failed && o < p.PartLog().Start() { // retention took it while its letter could not be written: it has expired
 			continue
 		}
 		require.True(a.t, letters[a.known.at[jobs][o]] || a.known.at[jobs][o] == "", "%s: dead job %d is no dead letter", a.note, o)
@@ -481,6 +481,6 @@ func (a *audit) again() {
 	if p := a.part(jobs); p != nil {
 		list := a.read(p, true)
 		a.once(jobs, list)
-		require.EqualValues(a.t, p.Visible().Offset, len(list), a.note)
+		require.EqualValues(a.t, p.PartLog().Visible().Offset, len(list), a.note)
 	}
 }

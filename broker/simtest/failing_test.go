@@ -195,13 +195,13 @@ func (w *world) recovers(note string) {
 	for _, topic := range []string{jobs, loose, table} {
 		p := w.part(topic)
 		require.NotNil(w.t, p, "%s: %s", note, topic)
-		before := p.Visible().Offset
+		before := p.PartLog().Visible().Offset
 		if topic == table {
 			w.put()
 		} else {
 			w.publish(topic, true)
 		}
-		require.Greater(w.t, p.Visible().Offset, before, "%s: %s takes messages again", note, topic)
-		require.NoError(w.t, p.Trouble(), note)
+		require.Greater(w.t, p.PartLog().Visible().Offset, before, "%s: %s takes messages again", note, topic)
+		require.NoError(w.t, p.PartLog().Trouble(), note)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -59,7 +60,7 @@ func requireSurvivors(t *testing.T, disk *vfs.Mem, cuts, partitions int, message
 			require.NoError(t, err, "seed %d", seed)
 			require.Len(t, topic.Partitions(), partitions, "seed %d", seed)
 			for _, p := range topic.Partitions() {
-				require.Equal(t, messages, p.Visible().Offset, "seed %d, partition %d", seed, p.Number())
+				require.Equal(t, messages, p.PartLog().Visible().Offset, "seed %d, partition %d", seed, p.Number())
 			}
 		}()
 	}
@@ -199,8 +200,8 @@ func TestFailedFlushAnswersWaitingCommitsWithoutDeadlock(t *testing.T) {
 		appendToEach(t, parts[1:]) // occupies the only worker
 		synctest.Wait()
 		results := make(commitResults, 2)
-		parts[0].StartCommit(protocol.GroupOffset{Group: "a", Offset: 1}, results, 0)
-		parts[0].StartCommit(protocol.GroupOffset{Group: "b", Offset: 1}, results, 0)
+		parts[0].Groups().StartCommit(protocol.GroupOffset{Group: "a", Offset: 1}, commits.AnyOffset, results, 0)
+		parts[0].Groups().StartCommit(protocol.GroupOffset{Group: "b", Offset: 1}, commits.AnyOffset, results, 0)
 		failing.Store(true)
 		large := run(t, protocol.Prelude{}, nil, []string{strings.Repeat("x", 64<<10)})
 		_, err = parts[0].Append([]storage.Entry{{Run: large}}, true) // seals the segment: an fsync under the append lock
@@ -209,7 +210,7 @@ func TestFailedFlushAnswersWaitingCommitsWithoutDeadlock(t *testing.T) {
 		release()
 		require.ErrorIs(t, <-results, storage.ErrFailed)
 		require.ErrorIs(t, <-results, storage.ErrFailed)
-		require.NoError(t, parts[1].Commit(context.Background(), "a", 1))
+		require.NoError(t, parts[1].Groups().Commit(context.Background(), "a", 1))
 		require.NoError(t, b.Close())
 	})
 }

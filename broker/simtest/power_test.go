@@ -149,7 +149,7 @@ func (c *camera) develop(life string, step int) int {
 	for _, topic := range []string{jobs, loose, table, grave} {
 		if tp, err := c.w.b.Topic(topic); err == nil {
 			if p, err := tp.Partition(0); err == nil {
-				c.w.start[topic] = max(c.w.start[topic], p.Start())
+				c.w.start[topic] = max(c.w.start[topic], p.PartLog().Start())
 			}
 		}
 	}

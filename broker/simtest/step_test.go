@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -55,9 +56,9 @@ var workerSettings = protocol.SubscriptionSettings{
 }
 
 // consume makes a consumer of the queue of jobs.
-func consume(p *broker.Partition, number uint64) (*broker.Consumer, error) {
+func consume(p *broker.Partition, number uint64) (*partition.Consumer, error) {
 	spec := &protocol.SubscriptionSpec{Name: workers, From: protocol.Start, Settings: workerSettings}
-	c, _, err := p.Consume(context.Background(), spec, broker.ConsumerOptions{Create: true, Consumer: number, Holder: "worker", Wake: func() {}})
+	c, _, err := p.Consume(context.Background(), spec, partition.ConsumerOptions{Create: true, Consumer: number, Holder: "worker", Wake: func() {}})
 	return c, err
 }
 
@@ -69,7 +70,7 @@ func (w *world) lease() {
 	}
 	if w.w == nil {
 		if _, err := p.Topic().Subscription(&protocol.SubscriptionName{Name: workers}); err != nil {
-			w.j.note(fact{kind: factQueueStart, offset: p.Start()})
+			w.j.note(fact{kind: factQueueStart, offset: p.PartLog().Start()})
 		}
 		c, err := consume(p, 1)
 		if !w.fine(err) {
@@ -149,7 +150,7 @@ func (w *world) callOff() {
 	ticket := w.waiting[v]
 	delete(w.waiting, v)
 	w.j.note(fact{kind: factCalling, value: v})
-	if off, err := p.CancelScheduled(context.Background(), ticket); w.fine(err) && off {
+	if off, err := p.Delays().Cancel(context.Background(), ticket); w.fine(err) && off {
 		w.j.note(fact{kind: factCalledOff, value: v})
 	}
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -54,7 +56,7 @@ type world struct {
 	b       *broker.Broker
 	wire    wire
 	j       *journal
-	w       *broker.Consumer
+	w       *partition.Consumer
 	values  int
 	numbers uint32            // messages of the numbered producer that were answered
 	waiting map[string]uint64 // delayed values and their tickets
@@ -171,16 +173,16 @@ func (w *world) part(topic string) *broker.Partition {
 // durable returns when the partition is durable up to index.
 func durable(p *broker.Partition, index uint64) error {
 	woken := make(chan struct{}, 1)
-	waiter := &broker.Waiter{Wake: func() { woken <- struct{}{} }}
+	waiter := &wait.Waiter{Wake: func() { woken <- struct{}{} }}
 	for {
-		now, err := p.DurableIndex()
+		now, err := p.PartLog().DurableIndex()
 		if now >= index || err != nil {
 			if now >= index {
 				err = nil
 			}
 			return err
 		}
-		parked, err := p.AwaitDurable(waiter, index)
+		parked, err := p.PartLog().AwaitDurable(waiter, index)
 		if err != nil {
 			return err
 		}
@@ -350,13 +352,13 @@ func (w *world) commit(topic string) {
 	if p == nil {
 		return
 	}
-	at, _ := p.Committed(readers)
-	end := p.Visible().Offset
+	at, _ := p.Groups().Committed(readers)
+	end := p.PartLog().Visible().Offset
 	if at >= end {
 		return
 	}
 	at += 1 + w.rng.Uint64N(end-at)
-	if w.fine(p.Commit(context.Background(), readers, at)) {
+	if w.fine(p.Groups().Commit(context.Background(), readers, at)) {
 		w.j.note(fact{kind: factCommitted, topic: topic, key: readers, offset: at})
 	}
 }
@@ -368,7 +370,7 @@ func (w *world) tend() {
 }
 
 func (w *world) compact() {
-	if p := w.part(table); p != nil && w.fine(p.CompactSoon()) {
+	if p := w.part(table); p != nil && w.fine(p.Compaction().Soon()) {
 		w.b.Compact(context.Background())
 	}
 }

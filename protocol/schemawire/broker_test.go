@@ -10,9 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
@@ -321,7 +319,7 @@ func TestSchemaRefusesOnlyTheNewPartOfAPartlyStoredRun(t *testing.T) {
 				async("0")
 				b.DropAnswersAfter(0)
 				async("stored")
-				_, err := clusterapi.Of(b.Broker).PutSchema(t.Context(), "t", &schemawire.Put{Document: integers})
+				_, err := b.Broker.PutSchema(t.Context(), "t", &schemawire.Put{Document: integers})
 				require.NoError(t, err)
 				require.Empty(t, results["stored"])
 				async("1", "new", "2")
@@ -350,7 +348,7 @@ func TestSchemaRefusesBatchesWithAnApplicationsCodec(t *testing.T) {
 		create(t, c, client.TopicPartitions(1))
 		topic, err := b.Broker.Topic("t")
 		require.NoError(t, err)
-		publish := func() broker.Receipt {
+		publish := func() partition.Receipt {
 			batch := protocol.Batch{Prelude: protocol.Prelude{Codec: 3}}
 			require.NoError(t, batch.Add(nil, []byte("1"), nil))
 			run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)
@@ -423,7 +421,7 @@ func (b *budget) Charge(bytes int64) {
 func TestSchemaChargesALargeValueOnceEvenIfItIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, memory := testenv.Start(t), new(budget)
-		partition.RuntimeOf(b.Broker).Validation.SetBudget(memory)
+		b.Broker.Runtime().Validation.SetBudget(memory)
 		c := b.Client()
 		create(t, c)
 		set(t, c, integers, client.SchemaEnforce)

@@ -15,7 +15,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/broker/health"
@@ -316,7 +315,7 @@ func (c *simCluster) restart(n *node) {
 	c.starting = n
 	err := n.TryStart()
 	if err == nil {
-		clusterapi.Of(n.Broker).BeforeRelay(c.transactions.beforeRelay)
+		n.Broker.BeforeRelay(c.transactions.beforeRelay)
 	}
 	if err == nil && c.size == standalone {
 		c.directory.mount(vfs.Fault(n.Disk, func(op vfs.Op) error {

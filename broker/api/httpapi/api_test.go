@@ -18,7 +18,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/httpapi"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
 )
@@ -38,7 +37,7 @@ func run(t *testing.T, test func(t *testing.T, a *api), options ...func(*httpapi
 }
 
 func serve(t *testing.T, b *brokertest.Broker, options ...func(*httpapi.Options)) *api {
-	o := httpapi.Options{Serve: b.Server.Serve, Clients: clusterapi.Of(b.Broker).Clients()}
+	o := httpapi.Options{Serve: b.Server.Serve, Clients: b.Broker.Clients()}
 	for _, change := range options {
 		change(&o)
 	}

@@ -14,9 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -29,7 +27,7 @@ const (
 	activeReceives = 8 // those of a queue that wait for all of its partitions; the others are parked
 )
 
-func (a *api) clients() *clientmem.Budget { return clusterapi.Of(a.broker.Broker).Clients() }
+func (a *api) clients() *clientmem.Budget { return a.broker.Broker.Clients() }
 
 // postToQueue sends a request on a new connection, and returns once it is answered or waits.
 func (a *api) postToQueue(verb, body string) net.Conn {
@@ -124,7 +122,7 @@ func TestFiveThousandWaitingWorkersFitASmallContainer(t *testing.T) {
 	const scale = 25
 	run(t, func(t *testing.T, a *api) {
 		a.waitingWorkers(activeReceives, "1m")
-		fixed := a.clients().Used() + partition.RuntimeOf(a.broker.Broker).Memory.Used()
+		fixed := a.clients().Used() + a.broker.Broker.Runtime().Memory.Used()
 		a.clients().SetMemoryLimit(192<<20/scale + fixed/3*4)
 		a.waitingWorkers(5000/scale, "1m")
 		require.Zero(t, a.clients().Refusals())

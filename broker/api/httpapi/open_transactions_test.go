@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -188,7 +187,7 @@ func TestATransactionInDoubtIsShownOnlyWithItsRights(t *testing.T) {
 		require.NoError(t, err)
 		lost := txn.Parcel{Serial: 1, Frames: (&txn.Begin{Producer: txn.Producer{ID: 1}, Owner: "secret"}).Frame()}
 		delivery := txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{lost}}
-		require.NoError(t, partition.Of(topic.Partitions()[0]).Transactions().Receive(t.Context(), &delivery))
+		require.NoError(t, topic.Partitions()[0].Transactions().Receive(t.Context(), &delivery))
 		testenv.Sleep(time.Minute)
 		hide := func(on access.Resource, name string) {
 			rule := access.Rule{Name: "viewer", Resource: on, Pattern: name, Rights: 1 << protocol.RightDescribe, Deny: true}

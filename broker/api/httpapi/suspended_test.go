@@ -7,7 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -23,7 +22,7 @@ func TestEveryNodeNamesASuspendedRule(t *testing.T) {
 			require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(4), Key: fmt.Append(nil, key)}, nil))
 		}
 		require.NoError(t, p.Close(t.Context()))
-		partition.RuntimeOf(c.Leader("t", 4).Broker).Memory.SetLimit(1)
+		c.Leader("t", 4).Broker.Runtime().Memory.SetLimit(1)
 		on[0].ok("POST" + q + "/receive?wait=10s")
 		testenv.Sleep(time.Second)
 

@@ -189,3 +189,17 @@ func LogOptions(t *meta.Topic) (storage.LogOptions, error) {
 	return storage.LogOptions{SegmentBytes: RollBytes(&s), SegmentAge: s.SegmentAge, Durable: true, HasQueues: func() bool { return hasQueues },
 		Archive: s.Archive, ArchiveAge: s.ArchiveRetention, ArchiveBytes: s.ArchiveBytes}, err
 }
+
+// LocalTopic is a topic in a node's own copy of the metadata.
+type LocalTopic struct {
+	ID         uint64
+	Partitions uint32
+	Grown      <-chan struct{} // closed when the topic has more than Partitions
+}
+
+// Budget is the server's share of limits.inflight_bytes for reading and appending.
+type Budget interface {
+	Limit() int64
+	Charge(bytes int64) // negative = refund
+	Wake()              // those who wait for a refund
+}

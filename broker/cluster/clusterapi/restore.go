@@ -9,15 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
-// Restorer is the part of Internals that restores a topic from a backup.
-type Restorer interface {
-	// CheckRestore refuses what would fail whatever the archive holds.
-	CheckRestore(ctx context.Context, r *Restore) error
-	// PrepareRestore checks the archive and stores its topic where no client sees it.
-	PrepareRestore(ctx context.Context, r *Restore) (*PreparedRestore, error)
-	// SettleRestore reports whether a restore that this node is not running has created its topic. If not, it never will.
-	SettleRestore(ctx context.Context, name string, id uint64) (created bool, err error)
-}
 
 // Restore is one topic that is to be restored.
 type Restore struct {

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/group/classic"
-	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -408,7 +408,7 @@ type ownerWrite struct {
 
 	remote state // if part is nil: the state that the partition's leader reported after the write
 
-	waiter broker.Waiter
+	waiter wait.Waiter
 	err    error // set before it is reported
 }
 
@@ -436,7 +436,7 @@ func (g *coordinator) write(e *groupEvent) {
 // is also the waiter's Wake callback.
 func (w *ownerWrite) checkDurable() {
 	for {
-		durable, err := partition.Of(w.part).PartLog().DurableIndex()
+		durable, err := w.part.PartLog().DurableIndex()
 		if durable >= w.index || err != nil {
 			// A later failure of the log does not affect a record that is durable.
 			if durable >= w.index {
@@ -445,7 +445,7 @@ func (w *ownerWrite) checkDurable() {
 			w.report(err)
 			return
 		}
-		parked, err := partition.Of(w.part).PartLog().AwaitDurable(&w.waiter, w.index)
+		parked, err := w.part.PartLog().AwaitDurable(&w.waiter, w.index)
 		if parked {
 			return
 		}
@@ -573,7 +573,7 @@ func (g *coordinator) starts(list []group.Grant) ([]protocol.GroupAssigned, erro
 	}
 	return startsOf(list, func(topic string, n uint32) uint64 {
 		if t := g.groups.current(topic); t != nil && int64(n) < int64(len(t.Partitions())) {
-			return partition.Of(t.Partitions()[n]).Groups().State(g.name).Committed
+			return t.Partitions()[n].Groups().State(g.name).Committed
 		}
 		return offset.None
 	}), nil

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -52,7 +53,7 @@ func publish(t testing.TB, p *broker.Partition, values ...string) {
 	require.NoError(t, err)
 	end, err := p.Append([]storage.Entry{{Run: run}}, true)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return p.Visible().Index >= end.Index }, patient, time.Millisecond)
+	require.Eventually(t, func() bool { return p.PartLog().Visible().Index >= end.Index }, patient, time.Millisecond)
 }
 
 // committing waits for one commit.
@@ -62,7 +63,7 @@ func (c committing) Committed(_ int, err error) { c <- err }
 
 func commit(p *broker.Partition, group string, epoch uint32, at uint64) error {
 	c := make(committing, 1)
-	p.StartCommit(protocol.GroupOffset{Group: group, Offset: at, Epoch: epoch}, c, 0)
+	p.Groups().StartCommit(protocol.GroupOffset{Group: group, Offset: at, Epoch: epoch}, commits.AnyOffset, c, 0)
 	return <-c
 }
 
@@ -242,7 +243,7 @@ func requireOneOwner(t testing.TB, b *world, group string, members ...*fakeMembe
 			m.mu.Unlock()
 			if ok {
 				owners++
-				o := p.GroupState(group).Owner
+				o := p.Groups().State(group).Owner
 				require.Equal(t, s.Epoch, o.Epoch)
 				require.Equal(t, m.id, o.Member)
 			}
@@ -327,7 +328,7 @@ func TestADeletedGroupBeginsAnewAndFencesItsPast(t *testing.T) {
 	require.NoError(t, one.k.Leave())
 	_, err = b.Groups.Delete(t.Context(), "g")
 	require.ErrorIs(t, err, protocol.Exists, "its partitions are not given up yet")
-	settleGroup(t, b, &c, nil, func() bool { return p.GroupState("g").Owner.Member == 0 })
+	settleGroup(t, b, &c, nil, func() bool { return p.Groups().State("g").Owner.Member == 0 })
 	n, err := b.Groups.Delete(t.Context(), "g") // before its coordinator knows that nobody owns them
 	require.NoError(t, err)
 	require.Equal(t, 2, n)
@@ -360,14 +361,14 @@ func TestARefusedDeletionKeepsTheOffsetsOfEveryPartition(t *testing.T) {
 	require.NoError(t, err)
 	released, owned := topic.Partitions()[0], topic.Partitions()[1]
 	require.NoError(t, commit(released, "g", 0, 0))
-	_, err = owned.Own(&protocol.OwnerRecord{Group: "g", Epoch: 1, Member: 7})
+	_, _, err = owned.Groups().Reposition(&protocol.OwnerRecord{Group: "g", Epoch: 1, Member: 7}, nil)
 	require.NoError(t, err)
 
 	_, err = b.Groups.Delete(t.Context(), "g")
 	require.ErrorIs(t, err, protocol.Exists)
 	_, err = b.Groups.DeleteOffsets(t.Context(), topic, "g", nil)
 	require.ErrorIs(t, err, protocol.Exists)
-	require.True(t, released.Knows("g"))
+	require.True(t, released.Groups().Knows("g"))
 
 	deleted, err := b.Groups.DeleteOffsets(t.Context(), topic, "g", []uint32{0})
 	require.NoError(t, err)
@@ -400,7 +401,7 @@ func TestAGroupThatEverybodyLeftIsForgotten(t *testing.T) {
 	topic, err := b.Topic("t")
 	require.NoError(t, err)
 	for _, p := range topic.Partitions() {
-		require.Equal(t, offset.Owner{Epoch: 2}, p.GroupState("g").Owner, "nobody owns it, and the former epoch is fenced")
+		require.Equal(t, offset.Owner{Epoch: 2}, p.Groups().State("g").Owner, "nobody owns it, and the former epoch is fenced")
 	}
 	require.ErrorIs(t, one.k.Heartbeat(&protocol.GroupHeartbeat{Member: 1}), protocol.Fenced)
 	one.k.Close()
@@ -423,7 +424,7 @@ func TestARestartedBrokerGivesMembersTheirSession(t *testing.T) {
 	topic, err := b.Topic("t")
 	require.NoError(t, err)
 	for _, p := range topic.Partitions() {
-		require.NoError(t, commit(p, "g", p.GroupState("g").Owner.Epoch, 0))
+		require.NoError(t, commit(p, "g", p.Groups().State("g").Owner.Epoch, 0))
 	}
 	require.NoError(t, b.close())
 

@@ -33,14 +33,14 @@ func TestADeletionThatMeetsANewOwnerHasAnUnknownOutcome(t *testing.T) {
 			require.NoError(t, commit(p, "g", 0, 0))
 		}
 		return topic, func() error {
-			_, err := topic.Partitions()[1].Own(&protocol.OwnerRecord{Group: "g", Member: 1, Epoch: 1})
+			_, _, err := topic.Partitions()[1].Groups().Reposition(&protocol.OwnerRecord{Group: "g", Member: 1, Epoch: 1}, nil)
 			return err
 		}
 	}
 	requirePartlyDeleted := func(t *testing.T, topic *broker.Topic, err error) {
 		require.Equal(t, protocol.UnknownOutcome, broker.CodeOf(err).Code, "%v", err)
-		require.False(t, topic.Partitions()[0].Knows("g"))
-		require.True(t, topic.Partitions()[1].Knows("g"))
+		require.False(t, topic.Partitions()[0].Groups().Knows("g"))
+		require.True(t, topic.Partitions()[1].Groups().Knows("g"))
 	}
 	for name, remove := range deletions {
 		t.Run(name+"/standalone", func(t *testing.T) {

@@ -5,9 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/group"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -33,7 +31,7 @@ func (s *Groups) ListComplete(m *protocol.TopicList) (page protocol.GroupListRep
 	limit, size := pageLimit(m.Limit), 0
 	var names []string
 	if s.leaders == nil {
-		names = partition.RuntimeOf(s.broker).Offsets.GroupsAfter(m.After, limit+1)
+		names = s.broker.Runtime().Offsets.GroupsAfter(m.After, limit+1)
 	} else if names, err = s.leaders.names(call{Verb: verbGroups, Group: m.After}); err != nil {
 		err = errIncomplete
 	}
@@ -252,7 +250,7 @@ func (s *Groups) describe(name string, m *protocol.GroupDescribe, shown func(top
 func (s *Groups) topicsToDescribe(name string, owned map[group.Partition]group.PartitionView) (topics []*broker.Topic, err error) {
 	var names []string
 	if s.leaders == nil {
-		names = clusterapi.Of(s.broker).TopicsOfGroup(name)
+		names = s.broker.TopicsOfGroup(name)
 	} else {
 		names, err = s.leaders.names(call{Verb: verbTopics, Group: name})
 	}

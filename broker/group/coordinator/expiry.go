@@ -9,9 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -61,10 +59,10 @@ func (e *expiry) keep(names []string) {
 // period, and at least every maxExpiryInterval. In a cluster only the node that coordinates the groups does so. A
 // failure is reported to health.
 func (s *Groups) runExpiry() {
-	limit := clusterapi.Of(s.broker).GroupExpiry()
+	limit := s.broker.GroupExpiry()
 	for limit > 0 && concurrent.Sleep(s.life, min(limit/10, maxExpiryInterval)) == nil {
 		if s.coordinates() {
-			partition.RuntimeOf(s.broker).Maintenance.Note(health.GroupExpiry, health.Place{}, s.expire(limit))
+			s.broker.Runtime().Maintenance.Note(health.GroupExpiry, health.Place{}, s.expire(limit))
 		}
 	}
 }
@@ -106,10 +104,10 @@ func forgetIdle(ctx context.Context, t *broker.Topic, in []*broker.Partition, na
 		return t.ForgetGroupIn(ctx, name, in)
 	}
 	for _, p := range in {
-		if partition.Of(p).PartLog().Unavailable() != nil { // a later search finds the group there
+		if p.PartLog().Unavailable() != nil { // a later search finds the group there
 			continue
 		}
-		known, err := partition.Of(p).Groups().Expire(ctx, name, minIdle)
+		known, err := p.Groups().Expire(ctx, name, minIdle)
 		if err != nil {
 			return partitions, err
 		}
@@ -123,7 +121,7 @@ func forgetIdle(ctx context.Context, t *broker.Topic, in []*broker.Partition, na
 // allNames returns the sorted names of the groups that any partition knows.
 func (s *Groups) allNames() (names []string, err error) {
 	if s.leaders == nil {
-		return partition.RuntimeOf(s.broker).Offsets.GroupsAfter("", math.MaxInt), nil
+		return s.broker.Runtime().Offsets.GroupsAfter("", math.MaxInt), nil
 	}
 	after := ""
 	for {

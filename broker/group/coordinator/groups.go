@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/group/sharegroup"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -84,8 +83,8 @@ type Groups struct {
 // Close it before the broker. A nil log discards.
 func New(b *broker.Broker, log *slog.Logger) *Groups {
 	s := newGroups(b, log)
-	s.rosters = clusterapi.Of(b).OpenRosters()
-	partition.RuntimeOf(b).Groups.FenceByRosters(s.rosters)
+	s.rosters = b.OpenRosters()
+	b.Runtime().Groups.FenceByRosters(s.rosters)
 	s.restore()
 	s.restoreRosters()
 	s.spawn(s.run)
@@ -103,8 +102,8 @@ func newGroups(b *broker.Broker, log *slog.Logger) *Groups {
 	s.life, s.stop = context.WithCancel(context.Background())
 	s.shares = sharegroup.New(b, s.isConsumerGroup)
 	s.watchers.byTopic, s.watchers.changed = make(map[string]map[*coordinator]struct{}), make(map[string]struct{})
-	clusterapi.Of(b).WatchTopics(s.topicChanged)
-	clusterapi.Of(b).MeasureCoordinator(s.memory)
+	b.WatchTopics(s.topicChanged)
+	b.MeasureCoordinator(s.memory)
 	return s
 }
 
@@ -125,7 +124,7 @@ func (s *Groups) current(name string) *broker.Topic { return appliedTopic(s.brok
 
 // appliedTopic returns the topic of a name in the metadata that this node has applied, or nil.
 func appliedTopic(b *broker.Broker, name string) *broker.Topic {
-	t, _ := clusterapi.Of(b).AppliedTopic(name).(*broker.Topic)
+	t := b.AppliedTopic(name)
 	return t
 }
 
@@ -236,7 +235,7 @@ func (s *Groups) restore() {
 	for _, t := range s.broker.Topics() {
 		owning := make(map[string]bool)
 		for _, p := range t.Partitions() {
-			for _, r := range partition.Of(p).Groups().Owners() {
+			for _, r := range p.Groups().Owners() {
 				owning[r.Group] = true
 			}
 		}
@@ -506,7 +505,7 @@ func (s *Groups) topicsOf(names []string, returns bool) (list []*broker.Topic, m
 func checkOwnable(topics []*broker.Topic, returns bool) (first error) {
 	for _, t := range topics {
 		for _, p := range t.Partitions() {
-			err := partition.Of(p).PartLog().Unwritable()
+			err := p.PartLog().Unwritable()
 			if err == nil || errors.Is(err, broker.ErrDeleted) || returns && errors.Is(err, storage.ErrFailed) {
 				return nil
 			}

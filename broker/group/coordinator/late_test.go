@@ -67,7 +67,7 @@ func TestAPartitionBornAfterItsGroupBeginsAtItsStart(t *testing.T) {
 			b = groupBroker(t, disk.CrashClean(), &c, 2)
 			topic, err = b.Topic("t")
 			require.NoError(t, err)
-			require.EqualValues(t, 1, topic.Partitions()[2].GroupState("g").Committed)
+			require.EqualValues(t, 1, topic.Partitions()[2].Groups().State("g").Committed)
 		})
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -18,7 +17,7 @@ var errClassicFull = &protocol.Error{Code: protocol.Quota, Detail: "members or s
 
 // noteLimit logs err and reports it in health, if it says that a group has reached a limit.
 func (s *Groups) noteLimit(name string, err error) {
-	partition.RuntimeOf(s.broker).Groups.NoteLimit(name, err)
+	s.broker.Runtime().Groups.NoteLimit(name, err)
 }
 
 // noRoom is the error for a partition that has no room for another group.
@@ -48,7 +47,7 @@ func (s *Groups) checkRoom(topics []*broker.Topic, read snapshot) error {
 			return noRoom(t.Name(), uint32(n))
 		}
 		if slices.ContainsFunc(states, func(s state) bool { return s.NoMemory }) {
-			partition.RuntimeOf(s.broker).Memory.NoteRefusal(budget.Groups)
+			s.broker.Runtime().Memory.NoteRefusal(budget.Groups)
 			return budget.Refusal(budget.Groups, t.Name())
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -20,7 +19,7 @@ import (
 func addGroups(t *testing.T, p *broker.Partition, from, to int) {
 	done := make(committing, to-from)
 	for i := from; i < to; i++ {
-		p.StartCommit(protocol.GroupOffset{Group: fmt.Sprint(i)}, done, 0)
+		p.Groups().StartCommit(protocol.GroupOffset{Group: fmt.Sprint(i)}, commits.AnyOffset, done, 0)
 	}
 	for range to - from {
 		require.NoError(t, <-done)
@@ -30,7 +29,7 @@ func addGroups(t *testing.T, p *broker.Partition, from, to int) {
 func TestAFullPartitionRefusesNewGroups(t *testing.T) {
 	var c clock
 	b := groupBroker(t, vfs.NewMem(), &c, 1)
-	warnings := func() string { return fmt.Sprint(clusterapi.Of(b.Broker).Warnings()) }
+	warnings := func() string { return fmt.Sprint(b.Broker.Warnings()) }
 	early := member(t, b, "early", 1, "t")
 	settleGroup(t, b, &c, []*fakeMember{early}, func() bool { return len(early.own()) == 1 })
 
@@ -77,7 +76,7 @@ func TestOnlyUnusedGroupsExpire(t *testing.T) {
 	for _, name := range []string{"commits", "joins", "reads", "unused"} {
 		require.NoError(t, commit(parts[0], name, 0, 0))
 	}
-	claim, err := parts[0].Claim("reads", 0, func(error) {})
+	claim, err := parts[0].Groups().Claim("reads", 0, func(error) {})
 	require.NoError(t, err)
 	after := func(d time.Duration) []string {
 		c.ns.Add(int64(d))
@@ -93,7 +92,7 @@ func TestOnlyUnusedGroupsExpire(t *testing.T) {
 	require.NoError(t, k.Leave()) // it left no trace in any partition
 	settleGroup(t, b, &c, nil, func() bool { return b.Len() == 0 })
 	require.Equal(t, []string{"commits", "joins", "reads"}, after(40*time.Minute))
-	require.Zero(t, parts[0].GroupState("commits").Committed, "a commit in one partition keeps all")
+	require.Zero(t, parts[0].Groups().State("commits").Committed, "a commit in one partition keeps all")
 	claim.Release()
 	require.Equal(t, []string{"joins", "reads"}, after(40*time.Minute))
 	require.Empty(t, after(40*time.Minute))

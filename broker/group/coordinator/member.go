@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/group/classic"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -31,7 +30,7 @@ func NewMember(b *broker.Broker, log *slog.Logger, c forward.Cluster) *Groups {
 	s.leaders.index = forward.IndexOf(c, s.leaders.topics)
 	if store, ok := c.(clusterapi.RosterStore); ok {
 		s.rosters = store
-		partition.RuntimeOf(b).Groups.FenceByRosters(store)
+		b.Runtime().Groups.FenceByRosters(store)
 	}
 	c.Handle(nodeop.Groups, leadercall.Handler(s.leaders.serve))
 	s.spawn(s.run)

@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
 	"github.com/millrace-mq/millrace/broker/group/classic"
 	"github.com/millrace-mq/millrace/broker/group/sharegroup"
@@ -105,7 +104,7 @@ func (s *Groups) holdOffsets(ctx context.Context, name string, q *kafkawire.Grou
 			OwnerEpoch: txncall.NoOwner, Metadata: string(o.Metadata)})
 	}
 	return s.inGeneration(ctx, name, q.Caller, func(ctx context.Context, a admission) ([]kafkawire.Offset, error) {
-		if err := clusterapi.Of(s.broker).HoldOffsets(ctx, string(t.ID), &m); err != nil {
+		if err := s.broker.HoldOffsets(ctx, string(t.ID), &m); err != nil {
 			return nil, err
 		}
 		// A successor may have read the group's offsets before these arrived. The transaction must not commit then.
@@ -215,11 +214,11 @@ func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (repl
 	if c.Verb == verbOffsets {
 		for i, p := range parts {
 			// With Stable, the client wants no offset that an open transaction may still change.
-			if err := partition.Of(p).Groups().CheckStable(name); err != nil && c.Stable {
+			if err := p.Groups().CheckStable(name); err != nil && c.Stable {
 				results[i] = failed(err)
 				continue
 			}
-			at, metadata := partition.Of(p).Groups().CommittedWithMetadata(name)
+			at, metadata := p.Groups().CommittedWithMetadata(name)
 			results[i] = kafkawire.Offset{Offset: at, Metadata: []byte(metadata)}
 		}
 		return reply{Offsets: results}, nil
@@ -227,16 +226,16 @@ func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (repl
 	// Opening an idle log waits for the disk, so all of them are opened concurrently first.
 	var idle partition.IdleLogs
 	for _, p := range parts {
-		idle.Add(partition.Of(p))
+		idle.Add(p.Core)
 	}
 	idle.Open()
 	done := make(commitResults, len(parts))
 	for i, o := range c.Offsets {
 		// A classic member has no owner epoch, so it commits under the epoch of a partition that nobody owns.
-		if owner := partition.Of(parts[i]).Groups().State(name).Owner; c.Unowned && owner.Member == 0 {
+		if owner := parts[i].Groups().State(name).Owner; c.Unowned && owner.Member == 0 {
 			o.Epoch = owner.Epoch
 		}
-		partition.Of(parts[i]).Groups().StartCommitWithMetadata(protocol.GroupOffset{Group: name, Offset: o.Offset, Epoch: o.Epoch}, string(o.Metadata), done, i)
+		parts[i].Groups().StartCommitWithMetadata(protocol.GroupOffset{Group: name, Offset: o.Offset, Epoch: o.Epoch}, string(o.Metadata), done, i)
 	}
 	for range parts {
 		select {

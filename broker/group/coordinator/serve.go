@@ -5,9 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -22,10 +20,10 @@ var errNotLed = &protocol.Error{Code: protocol.NotLeader, Detail: "the node does
 func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err error) {
 	switch c.Verb {
 	case verbGroups:
-		r.Names = partition.RuntimeOf(l.broker).Offsets.GroupsAfter(c.Group, protocol.MaxGroupItems+1)
+		r.Names = l.broker.Runtime().Offsets.GroupsAfter(c.Group, protocol.MaxGroupItems+1)
 		return r, nil
 	case verbTopics:
-		r.Names = clusterapi.Of(l.broker).TopicsOfGroup(c.Group)
+		r.Names = l.broker.TopicsOfGroup(c.Group)
 		return r, nil
 	}
 	t, parts, err := l.led(c)
@@ -69,7 +67,7 @@ func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err er
 			s.Lag = lagOf(p, s.Committed, c.Started)
 		}
 		// If the partition has gone from this node meanwhile, its state was discarded while it was read.
-		if err == nil && partition.Of(p).PartLog().Gone() != nil {
+		if err == nil && p.PartLog().Gone() != nil {
 			err = errNotLed
 		}
 		r.States = append(r.States, s)
@@ -102,7 +100,7 @@ func (l *leaders) led(c *call) (*broker.Topic, []*broker.Partition, error) {
 // confirm returns when everything written to the partitions is committed and this node is still their leader.
 func confirm(ctx context.Context, parts []*broker.Partition) error {
 	return forward.Concurrently(parts, func(p *broker.Partition) error {
-		if partition.Of(p).PartLog().Barrier(ctx) != nil {
+		if p.PartLog().Barrier(ctx) != nil {
 			return errNotLed
 		}
 		return nil

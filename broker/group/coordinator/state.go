@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -32,7 +31,7 @@ var unknown = state{Committed: offset.None, unanswered: true}
 
 // stateOf reads a group's state in a partition that this node leads.
 func stateOf(p *broker.Partition, group string) state {
-	groups := partition.Of(p).Groups()
+	groups := p.Groups()
 	s := groups.State(group)
 	return state{Committed: s.Committed, Epoch: s.Owner.Epoch, Member: s.Owner.Member, Instance: []byte(s.Owner.Instance),
 		Spent: groups.Epoch(group), Full: groups.Refuses(group), NoMemory: !groups.FitsMemory(group), Idle: groups.Idle(group)}
@@ -70,11 +69,10 @@ func (s *Groups) trySnapshot(group string, topics ...*broker.Topic) (snapshot, e
 // that the group has a position in another partition of the topic. If it has none here, its lag then counts from the
 // first retained record.
 func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
-	core := partition.Of(p)
-	if start := core.PartLog().Start(); committed == offset.None && started && start < core.PartLog().Visible().Offset {
+	if start := p.PartLog().Start(); committed == offset.None && started && start < p.PartLog().Visible().Offset {
 		committed = start
 	}
-	l, err := core.Groups().Lag(committed)
+	l, err := p.Groups().Lag(committed)
 	if err != nil {
 		return nil
 	}
@@ -86,14 +84,13 @@ func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
 // given the partition's start, so that it does not miss the first messages. A record for nobody does that too: it is the
 // partition's first if the grant before it has failed, and a later coordinator cannot tell that such a partition is late.
 func own(p *broker.Partition, r *protocol.OwnerRecord, late bool) (index uint64, err error) {
-	core := partition.Of(p)
-	if late && core.Groups().State(r.Group).Committed == offset.None {
-		start, err := core.Reader().Stretch(false).Resolve(protocol.Start)
+	if late && p.Groups().State(r.Group).Committed == offset.None {
+		start, err := p.Reader().Stretch(false).Resolve(protocol.Start)
 		if err != nil {
 			return 0, err
 		}
-		return core.Groups().Begin(r, start)
+		return p.Groups().Begin(r, start)
 	}
-	index, _, err = core.Groups().Reposition(r, nil)
+	index, _, err = p.Groups().Reposition(r, nil)
 	return index, err
 }

@@ -3,7 +3,6 @@ package sharegroup
 import (
 	"maps"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/protocol"
@@ -33,7 +32,7 @@ func (s *Groups) charge(user, name string, set settingrules.Labels) (settingrule
 	}
 	var usage clientmem.FairShare
 	var held int // what the group already costs this user
-	next, b := settingrules.Labels{}, clusterapi.Of(s.broker)
+	next, b := settingrules.Labels{}, s.broker
 	for group := range b.Generations(b.LocalTopic(kafkawire.ConfigTopic).ID) {
 		stored, err := s.load(group)
 		if err != nil {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -37,7 +36,7 @@ func (s *Groups) lock(ctx context.Context) error {
 func (s *Groups) unlock() { <-s.writing }
 
 func (s *Groups) hasConfigTopic() bool {
-	return clusterapi.Of(s.broker).LocalTopic(kafkawire.ConfigTopic).ID != 0
+	return s.broker.LocalTopic(kafkawire.ConfigTopic).ID != 0
 }
 
 // load returns a copy of what is stored for a group: its configs, resetLabel and userLabel.
@@ -141,7 +140,7 @@ func checkConfigs(set settingrules.Labels) error {
 // createEntry creates the subscription that holds a group's labels, unless it exists.
 func (s *Groups) createEntry(ctx context.Context, name string) error {
 	if !s.hasConfigTopic() {
-		if err := clusterapi.Of(s.broker).CreateConfigTopic(); err != nil {
+		if err := s.broker.CreateConfigTopic(); err != nil {
 			return err
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/accesswire"
@@ -90,7 +89,7 @@ func (s *Groups) prepare(ctx context.Context, name string, q kafkawire.QueueRese
 }
 
 func (s *Groups) create(ctx context.Context, r *replacement) error {
-	return clusterapi.Of(s.broker).CreateSubscriptionAt(ctx, r.Topic, r.Spec, r.Starts)
+	return s.broker.CreateSubscriptionAt(ctx, r.Topic, r.Spec, r.Starts)
 }
 
 // finishReset waits for a running reset of the group's offsets, or completes one that was interrupted. A request calls
@@ -127,7 +126,7 @@ func (s *Groups) resume(ctx context.Context, name string) error {
 // queue, and restores its pause and labels. It can be repeated after a failure. It does nothing if the topic was
 // replaced, or the old queue was never removed.
 func (s *Groups) complete(ctx context.Context, name string, r *replacement) error {
-	b := clusterapi.Of(s.broker)
+	b := s.broker
 	generation := b.Generation(r.TopicID, name)
 	if b.LocalTopic(r.Topic).ID != r.TopicID || generation == r.Generation {
 		return nil

@@ -14,7 +14,6 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -147,7 +146,7 @@ func (s *Groups) exists(name string) bool {
 // It adopts a queue when it first finds it. Topics that do not exist are left out.
 func (s *Groups) findQueues(ctx context.Context, name string, topics []string, r *kafkawire.ShareReply) error {
 	for _, topic := range topics {
-		t := clusterapi.Of(s.broker).LocalTopic(topic)
+		t := s.broker.LocalTopic(topic)
 		if t.ID == 0 || topic == kafkawire.ConfigTopic {
 			continue
 		}
@@ -234,7 +233,7 @@ func isMarked(t *broker.Topic, name string) bool {
 func (s *Groups) topicsOf(name string) (list []kafkawire.ShareTopic) {
 	for _, t := range s.broker.Topics() {
 		// Generation takes no lock, so an unrelated topic that waits for its disk delays no group.
-		if clusterapi.Of(s.broker).Generation(t.ID(), name) != 0 && isMarked(t, name) {
+		if s.broker.Generation(t.ID(), name) != 0 && isMarked(t, name) {
 			list = append(list, kafkawire.ShareTopic{Name: t.Name(), ID: t.ID(), Partitions: uint32(len(t.Partitions()))})
 		}
 	}
@@ -283,7 +282,7 @@ func (s *Groups) addSettings(name string, topics []kafkawire.ShareTopic) error {
 func (s *Groups) names() []string {
 	names := s.members.names(s.broker.Steady())
 	for _, t := range s.broker.Topics() {
-		for name := range clusterapi.Of(s.broker).Generations(t.ID()) {
+		for name := range s.broker.Generations(t.ID()) {
 			if isMarked(t, name) {
 				names = append(names, name)
 			}
@@ -296,7 +295,7 @@ func (s *Groups) names() []string {
 // are the groups that have stored configs.
 func (s *Groups) list(c caller, q *kafkawire.ShareRequest) (r kafkawire.ShareReply) {
 	var names []string
-	if b := clusterapi.Of(s.broker); q.Stored {
+	if b := s.broker; q.Stored {
 		names = slices.Collect(maps.Keys(b.Generations(b.LocalTopic(kafkawire.ConfigTopic).ID)))
 	} else {
 		names = s.names()

@@ -148,7 +148,7 @@ func TestNoOtherTopicBecomesTheConfigTopic(t *testing.T) {
 	require.ErrorIs(t, err, protocol.BadName)
 	restore := &clusterapi.Restore{Name: kafkawire.ConfigTopic}
 	restore.Source = "orders"
-	err = clusterapi.Of(s.broker).CheckRestore(t.Context(), restore)
+	err = s.broker.CheckRestore(t.Context(), restore)
 	require.ErrorIs(t, err, protocol.BadName)
 }
 

@@ -6,7 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/console"
 	"github.com/millrace-mq/millrace/broker/api/httpapi"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/broker/server"
@@ -19,10 +18,10 @@ func Serve(n *node.Node, l net.Listener, hosts ...string) {
 	o := httpapi.Options{Serve: n.Server.Serve, Now: n.Broker.Now, Space: n.Options.Broker.FS.Space, Console: console.Handler(), Hosts: hosts,
 		TLS: n.Server.TLS(), Version: from.Version, Log: from.Log, Meters: from.Meters, InMemory: n.Broker.InMemory() > 0,
 		Notices: func() []string {
-			return health.LocalNotices(clusterapi.Of(n.Broker).UpgradeState(), n.Server.ClusterAdmin())
+			return health.LocalNotices(n.Broker.UpgradeState(), n.Server.ClusterAdmin())
 		},
 		Connections: from.Connections, Strangers: from.Strangers, InflightBytes: from.InflightBytes, Handles: from.Handles, Subscriptions: from.Subscriptions}
-	o.Clients = clusterapi.Of(n.Broker).Clients()
+	o.Clients = n.Broker.Clients()
 	if from.Auth {
 		o.Guard = from.Guard
 	}

@@ -26,7 +26,7 @@ type cappedPartition struct {
 func newCappedPartition(t *testing.T) *cappedPartition {
 	topic, err := testenv.Start(t).Broker.Create("t", protocol.TopicSettings{{ID: protocol.SettingMaxBacklog, Value: 1}})
 	require.NoError(t, err)
-	return &cappedPartition{T: t, core: partition.Of(topic.Partitions()[0])}
+	return &cappedPartition{T: t, core: topic.Partitions()[0].Core}
 }
 
 func (c *cappedPartition) mark(marker protocol.Frame) {

@@ -12,10 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -36,7 +34,7 @@ func startStandalone(t *testing.T) (*clustertest.Node, *client.Client) {
 	return n, n.Client()
 }
 
-func memoryOf(n *clustertest.Node) *budget.Budget { return partition.RuntimeOf(n.Broker).Memory }
+func memoryOf(n *clustertest.Node) *budget.Budget { return n.Broker.Runtime().Memory }
 
 func createTopic(t *testing.T, c *client.Client, name string, partitions int) {
 	t.Helper()
@@ -84,7 +82,7 @@ func fillWithDelays(t *testing.T, c *client.Client, topic string) (stored int) {
 func healthOf(n *clustertest.Node) (problems []health.Problem, notices string) {
 	report := n.Broker.Health()
 	all := func(string) bool { return true }
-	return report.Problems(all), strings.Join(health.Describe(clusterapi.Of(n.Broker).Warnings(), all, true), "\n")
+	return report.Problems(all), strings.Join(health.Describe(n.Broker.Warnings(), all, true), "\n")
 }
 
 func TestDelaysAreRefusedUntilTheyHaveFired(t *testing.T) {
@@ -180,7 +178,7 @@ func TestHealthNamesTheLargestUsers(t *testing.T) {
 		require.Contains(t, notices, "the largest topic takes 0.2 MiB, and its limit is 0.2 MiB: reminders;")
 		require.NotContains(t, notices, budget.Partitions.Remedy(), "one partition is negligible")
 		require.Contains(t, notices, "delayed messages take 0.2 MiB of the memory budget in topic: reminders; cancel delayed messages")
-		hidden := health.Describe(clusterapi.Of(n.Broker).Warnings(), func(string) bool { return false }, true)
+		hidden := health.Describe(n.Broker.Warnings(), func(string) bool { return false }, true)
 		require.NotContains(t, strings.Join(hidden, "\n"), "reminders")
 
 		n.Broker.Reconfigure(broker.Live{StateBytes: 2 * smallBudget})

@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -169,7 +168,7 @@ func TestTheFormulaOfTheManualMatchesTheHeapAndTheBudget(t *testing.T) {
 
 func checkFormula(t *testing.T) {
 	b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()}) // a disk in memory would count as heap
-	memory := partition.RuntimeOf(b.Broker).Memory
+	memory := b.Broker.Runtime().Memory
 	measureAfter := func(add func(c *client.Client)) (heap, counted float64) {
 		connected, disconnect := context.WithCancel(t.Context())
 		c, err := client.Open(t.Context(), b.Addr(), client.Dialer(dialWhile(connected, b)))

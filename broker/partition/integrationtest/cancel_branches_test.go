@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -253,7 +252,7 @@ func TestTheBranchesOfABatchOmitADeadPartOnlyWhenItsCancellationIsCommitted(t *t
 		list := func() ([]jobwire.Link, error) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			page, err := partition.Of(topic.Partitions()[0]).Jobs().ListBranches(ctx, &jobwire.Branches{Queue: jobwire.Queue{Name: "q"}})
+			page, err := topic.Partitions()[0].Jobs().ListBranches(ctx, &jobwire.Branches{Queue: jobwire.Queue{Name: "q"}})
 			return page.Links, err
 		}
 		links, err := list()

@@ -91,7 +91,7 @@ func (s *chunkSite) leader() *clustertest.Node {
 func (s *chunkSite) part() *partition.Core {
 	topic, err := s.leader().Broker.Topic("t")
 	require.NoError(s, err)
-	return partition.Of(topic.Partitions()[0])
+	return topic.Partitions()[0].Core
 }
 
 // save writes a checkpoint, and returns the bytes that the nodes have written for it.

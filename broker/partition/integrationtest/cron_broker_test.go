@@ -16,7 +16,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -367,7 +366,7 @@ func TestCleanupKeepsSchedulesAndRepeatsNothing(t *testing.T) {
 func cronRecords(t *testing.T, b *broker.Broker) (n int) {
 	topic, err := b.Topic("jobs")
 	require.NoError(t, err)
-	p := partition.Of(topic.Partitions()[recurring.Partition])
+	p := topic.Partitions()[recurring.Partition].Core
 	require.NoError(t, p.Log().Replay(0, func(f protocol.Frame) error {
 		if strings.HasPrefix(f.Opcode().String(), "CRON") {
 			n++
@@ -400,7 +399,7 @@ func TestPowerCutAtEveryDiskOperation(t *testing.T) {
 		}))
 		topic, err := b.Create("jobs", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
 		require.NoError(t, err)
-		schedules := partition.Of(topic.Partitions()[recurring.Partition]).Cron()
+		schedules := topic.Partitions()[recurring.Partition].Cron()
 		for n := range uint32(2) {
 			_, err := schedules.Put(t.Context(), &cronwire.Spec{Name: fmt.Sprint(n), Expression: "@every 1s", HasKey: true, Key: string(keyFor(n, 2))}, "")
 			require.NoError(t, err)
@@ -428,11 +427,11 @@ func TestPowerCutAtEveryDiskOperation(t *testing.T) {
 }
 
 func timesIn(t *testing.T, p *broker.Partition) (times []int) {
-	cursor, err := p.Seek(0)
+	cursor, err := p.Reader().Stretch(false).Seek(0)
 	require.NoError(t, err)
 	var frames bytes.Buffer
 	for {
-		section, err := p.Next(&cursor, protocol.NoStop, 1<<20)
+		section, err := p.Reader().Next(&cursor, protocol.NoStop, 1<<20)
 		require.NoError(t, err)
 		if section.Size == 0 {
 			break

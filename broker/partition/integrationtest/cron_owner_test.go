@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -214,7 +213,7 @@ func TestAnOwnedScheduleWaitsForTheServer(t *testing.T) {
 		defer func() { require.NoError(t, b.Close()) }()
 		topic, err := b.Obtain("jobs")
 		require.NoError(t, err)
-		_, err = partition.Of(topic.Partitions()[0]).Cron().Put(t.Context(), &cronwire.Spec{Name: "s", Expression: "@every 1s"}, "ann")
+		_, err = topic.Partitions()[0].Cron().Put(t.Context(), &cronwire.Spec{Name: "s", Expression: "@every 1s"}, "ann")
 		require.NoError(t, err)
 		testenv.Sleep(2500 * time.Millisecond)
 		require.Zero(t, stat(b, "cron_published"))

@@ -12,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/protocol"
@@ -55,7 +54,7 @@ func TestSchedulesCountAgainstTheMemoryBudget(t *testing.T) {
 		putUsers(t, c, 100)
 		topic, err := b.Broker.Topic("jobs")
 		require.NoError(t, err)
-		core := partition.Of(topic.Partitions()[0])
+		core := topic.Partitions()[0].Core
 		held := core.Memory().Bytes(budget.Schedules)
 		require.InDelta(t, 80_000, held, 20_000)
 

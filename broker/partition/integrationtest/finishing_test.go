@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -182,7 +181,7 @@ func TestALeaderStopsAckingAheadSoThatJobsEndOnFullFollowers(t *testing.T) {
 		testenv.Sleep(afterMaintenance)
 		topic, err := s.Leader("t", 0).Broker.Topic("t")
 		require.NoError(s, err)
-		require.True(s, partition.Of(topic.Partitions()[0]).LeaderAcks().AcksAhead())
+		require.True(s, topic.Partitions()[0].LeaderAcks().AcksAhead())
 	})
 }
 

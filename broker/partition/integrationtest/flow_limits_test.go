@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -104,7 +103,7 @@ func TestNestedBatchesFinishInBoundedMemory(t *testing.T) {
 				publishEach(t, b.Client(), jobs, keyedBy(1))
 				tree := &batchTree{depth: 3, parts: 2}
 				startWorkers(t, q, jobs, func(ctx context.Context, d *client.Delivery) error { // they fill the limit at once
-					if held := partition.RuntimeOf(b.Broker).Memory.Bytes(budget.Transactions); held > c.most {
+					if held := b.Broker.Runtime().Memory.Bytes(budget.Transactions); held > c.most {
 						t.Errorf("open batches take %d bytes", held)
 					}
 					return tree.handle(ctx, d)

@@ -75,7 +75,7 @@ func (s flowSite) leaderOf(topic string) *partition.Core {
 	}
 	t, err := node.Broker.Topic(topic)
 	require.NoError(s, err)
-	return partition.Of(t.Partitions()[0])
+	return t.Partitions()[0].Core
 }
 
 // drain returns the values of the jobs that still run.

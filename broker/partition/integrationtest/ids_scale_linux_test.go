@@ -59,7 +59,7 @@ func BenchmarkScaleIDs(b *testing.B) {
 			part := func() *partition.Core {
 				topic, err := server.Broker.Topic("t")
 				require.NoError(b, err)
-				return partition.Of(topic.Partitions()[0])
+				return topic.Partitions()[0].Core
 			}
 			c := server.Client()
 			_, err := c.EnsureTopic(b.Context(), "t", client.TopicMaxIDs(ids), client.TopicIDWindow(24*time.Hour))

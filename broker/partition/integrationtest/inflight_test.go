@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -169,7 +168,7 @@ func TestAQueueBelowTheDefaultMaxInFlightAsksNoOtherPartition(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		var peers countingSlots
-		partition.RuntimeOf(b.Broker).UseQueuePeers(&peers)
+		b.Broker.Runtime().UseQueuePeers(&peers)
 		c := createJobs(t, b.Client())
 		started := startWorkers(t, jobQueue(t, c, 0), 200, nil)
 		publishTo(t, c, 0, manyPartitions-1, 1000)

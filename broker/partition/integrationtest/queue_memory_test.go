@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/partition"
@@ -80,13 +79,13 @@ func runJobs(t *testing.T, c *client.Client, name string, n int) (offsets []uint
 func jobsPartition(t *testing.T, b *brokertest.Broker) *partition.Core {
 	topic, err := b.Broker.Topic("jobs")
 	require.NoError(t, err)
-	return partition.Of(topic.Partitions()[0])
+	return topic.Partitions()[0].Core
 }
 
 // exhaustBudget fills a small budget with state of another topic, until release is called.
 func exhaustBudget(b *brokertest.Broker) (release func()) {
 	const limit = 1 << 20
-	memory := partition.RuntimeOf(b.Broker).Memory
+	memory := b.Broker.Runtime().Memory
 	memory.SetLimit(limit)
 	other := memory.Open(1, "other")
 	other.Set(budget.IDs, limit)
@@ -95,7 +94,7 @@ func exhaustBudget(b *brokertest.Broker) (release func()) {
 
 // notices returns the notices of health, with or without the names of topics.
 func notices(b *brokertest.Broker, named bool) string {
-	return strings.Join(health.Describe(clusterapi.Of(b.Broker).Warnings(), func(string) bool { return named }, true), "\n")
+	return strings.Join(health.Describe(b.Broker.Warnings(), func(string) bool { return named }, true), "\n")
 }
 
 func TestLatestIsSuspendedWithoutMemoryAndResumes(t *testing.T) {
@@ -218,7 +217,7 @@ func TestTheKeysOfSeveralQueuesLeaveRoomForIDsAndDelays(t *testing.T) {
 		c := b.Client()
 		jobQueue(t, c, 0)
 		publishEach(t, c, keys, keyedBy(keys))
-		partition.RuntimeOf(b.Broker).Memory.SetLimit(1 << 20)
+		b.Broker.Runtime().Memory.SetLimit(1 << 20)
 		account := jobsPartition(t, b).Memory()
 		room := account.Room()
 		for _, name := range []string{"a", "b", "c"} {
@@ -394,7 +393,7 @@ func TestRetryTimersStopGrowingWhenTheyOverdrawTheBudget(t *testing.T) {
 		require.Less(t, started.Load(), int64(2500))
 		require.Positive(t, started.Load())
 		release()
-		partition.RuntimeOf(b.Broker).Memory.SetLimit(budget.Unlimited)
+		b.Broker.Runtime().Memory.SetLimit(budget.Unlimited)
 		testenv.Sleep(afterMaintenance)
 		require.EqualValues(t, jobs, started.Load())
 	})

@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -210,7 +209,7 @@ func TestTheReserveSavesCallsAndStaysSmall(t *testing.T) {
 		c.Settle()
 		var bucket countingBucket
 		for _, n := range c.Nodes {
-			partition.RuntimeOf(n.Broker).UseQueuePeers(&bucket)
+			n.Broker.Runtime().UseQueuePeers(&bucket)
 		}
 		publishTo(t, cl, 1, 1, jobs)
 		started := startWorkers(t, jobQueue(t, cl, 0, client.Rate(reserve*manyPartitions, 100*time.Millisecond)), 1, nil)
@@ -245,12 +244,12 @@ func TestAPartitionUsesItsShareOfARateOnlyIfTheBucketIsKnownToBeUnavailable(t *t
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := createJobs(t, b.Client())
-		partition.RuntimeOf(b.Broker).UseQueuePeers(failingBucket{err: protocol.UnknownOutcome})
+		b.Broker.Runtime().UseQueuePeers(failingBucket{err: protocol.UnknownOutcome})
 		publishTo(t, c, 1, 1, 50)
 		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(120, time.Second), client.QueuePartition(1)), 1, nil)
 		testenv.Sleep(2 * time.Second)
 		require.Zero(t, started.Load(), "the other partitions may be using the whole rate")
-		partition.RuntimeOf(b.Broker).UseQueuePeers(failingBucket{err: protocol.NotLeader})
+		b.Broker.Runtime().UseQueuePeers(failingBucket{err: protocol.NotLeader})
 		testenv.Sleep(2 * time.Second)
 		require.Positive(t, started.Load())
 	})

@@ -136,7 +136,7 @@ func TestALowerStrictLaneIsNotOfferedWhileAHigherOneWaitsForTheRate(t *testing.T
 		topic, err := s.leader().Broker.Topic("jobs")
 		require.NoError(s, err)
 		options := partition.ConsumerOptions{Consumer: 1, Wake: func() {}}
-		c, _, err := partition.Of(topic.Partitions()[0]).Consume(s.Context(), 1, &protocol.SubscriptionSpec{Name: "q"}, options)
+		c, _, err := topic.Partitions()[0].Core.Consume(s.Context(), 1, &protocol.SubscriptionSpec{Name: "q"}, options)
 		require.NoError(s, err)
 		pool, _, err := partition.JoinPool(c, &protocol.PoolSubscribe{})
 		require.NoError(s, err)

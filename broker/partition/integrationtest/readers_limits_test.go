@@ -29,7 +29,7 @@ func withLimitedTopic(t *testing.T, nodes int, limit int64, test func(s *site, r
 func (s *site) servedPartition() *partition.Core {
 	topic, err := s.Leader("t", 0).Broker.Topic("t")
 	require.NoError(s, err)
-	return partition.Of(topic.Partitions()[0])
+	return topic.Partitions()[0].Core
 }
 
 func TestCommitsInTransactionsRemoveNoMessage(t *testing.T) {

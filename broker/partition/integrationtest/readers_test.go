@@ -9,9 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -90,7 +88,7 @@ func (s *site) requireSmallLogs(most int64) {
 	s.onEveryNode(func(n *clustertest.Node) {
 		topic, err := n.Broker.Topic("t")
 		require.NoError(s, err)
-		log := partition.Of(topic.Partitions()[0]).Log()
+		log := topic.Partitions()[0].Log()
 		size, _ := log.Size()
 		archived, _ := log.Archived()
 		require.LessOrEqual(s, size+archived, most)
@@ -217,7 +215,7 @@ func TestARestrictedReaderDoesNotThrottlePublishers(t *testing.T) {
 		})
 
 		testenv.Sleep(15 * time.Second)
-		notices := health.Describe(clusterapi.Of(s.Leader("t", 0).Broker).Warnings(), func(string) bool { return true }, true)
+		notices := health.Describe(s.Leader("t", 0).Broker.Warnings(), func(string) bool { return true }, true)
 		require.Contains(s, strings.Join(notices, "\n"), "do not slow publishers: mine-queue of t")
 		s.allowReader(access.ResourceGroup, "mine-queue", protocol.RightWrite) // as the notice advises
 		require.EqualValues(s, 9, s.backlogNow().Messages)

@@ -7,7 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
@@ -131,7 +130,7 @@ func (s *site) writeLetterUnconfirmed(offset uint64) {
 	require.NoError(s, batch.Add(nil, []byte("poison"), headers))
 	topic, err := s.Leader("t.dlq", 0).Broker.Topic("t.dlq")
 	require.NoError(s, err)
-	_, err = partition.Of(topic.Partitions()[0]).LetterReceiver().Append(s.Context(), &letters.LetterQuery{}, batch.Seal())
+	_, err = topic.Partitions()[0].LetterReceiver().Append(s.Context(), &letters.LetterQuery{}, batch.Seal())
 	require.NoError(s, err)
 }
 

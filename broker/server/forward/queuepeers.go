@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -33,7 +32,7 @@ type peers struct {
 // ConnectQueuePeers lets the queues of a broker consult their other partitions. cluster is nil for a standalone broker.
 func ConnectQueuePeers(b *broker.Broker, cluster Cluster) {
 	p := peers{b, cluster}
-	partition.RuntimeOf(b).UseQueuePeers(p)
+	b.Runtime().UseQueuePeers(p)
 	if cluster == nil {
 		return
 	}
@@ -96,7 +95,7 @@ func (p peers) localTokens(r clusterapi.TokenRequest) (clusterapi.TokenGrant, er
 	if len(parts) == 0 {
 		return clusterapi.TokenGrant{}, &protocol.Error{Code: protocol.UnknownTopic, Detail: r.Topic}
 	}
-	return partition.Of(parts[0]).GrantTokens(r)
+	return parts[0].GrantTokens(r)
 }
 
 // Slots counts the slots of a queue's max_in_flight in its other partitions, with one call to each of their leaders.
@@ -138,7 +137,7 @@ func (p peers) localSlots(q clusterapi.SlotQuery) (sum clusterapi.SlotCount) {
 	parts := p.partitions(q.QueuePlace)
 	for _, n := range q.Partitions {
 		if int(n) < len(parts) {
-			sum.Add(partition.Of(parts[n]).CountSlots(q.Generation, q.Turn))
+			sum.Add(parts[n].CountSlots(q.Generation, q.Turn))
 		} else {
 			sum.Missing++
 		}
@@ -157,7 +156,7 @@ func (p peers) SlotFreed(at clusterapi.QueuePlace) {
 
 func (p peers) localSlotFreed(at clusterapi.QueuePlace) {
 	if parts := p.partitions(at); int(at.Partition) < len(parts) {
-		partition.Of(parts[at.Partition]).SlotFreed(at.Generation)
+		parts[at.Partition].SlotFreed(at.Generation)
 	}
 }
 
@@ -192,7 +191,7 @@ func (p peers) Suspects(q clusterapi.SuspectQuery) queue.Suspects {
 func (p peers) localSuspects(q clusterapi.SuspectQuery) (sum queue.Suspects) {
 	for _, part := range p.partitions(q.QueuePlace) {
 		if part.Number() != q.Partition {
-			sum = sum.Plus(partition.Of(part).CountSuspects(q.Generation, string(q.Holder), q.Consumer))
+			sum = sum.Plus(part.CountSuspects(q.Generation, string(q.Holder), q.Consumer))
 		}
 	}
 	return sum

@@ -62,7 +62,7 @@ type Host interface {
 	HasOutage(topic string) bool                // whether a partition is unavailable
 	HasSubscriptions(topic string) bool
 	Topic(name string) clusterapi.LocalTopic // does not wait
-	// ConfirmFilter and FilterHeader are those of clusterapi.Internals. They check no rights.
+	// ConfirmFilter and FilterHeader are those of broker.Broker. They check no rights.
 	ConfirmFilter(ctx context.Context, topic, queue string) error
 	FilterHeader(topic, queue string) string
 	// NoteRefusal counts messages that never reached the server, for the diagnosis of the topic's queues.

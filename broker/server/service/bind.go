@@ -7,8 +7,6 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -33,7 +31,7 @@ var _ = serve(protocol.OpBind, func(c *call, m *binding.Request) (Reply, error) 
 	_ = concurrent.Errors(m.Missing(s), concurrentEnds, func(n uint32) error {
 		p, err := c.partition(n)
 		if err == nil {
-			s.Ends[n], err = partition.Of(p).End(c.ctx)
+			s.Ends[n], err = p.End(c.ctx)
 		}
 		return err
 	}) // the end stays unknown, and the request itself reports the partition's failure
@@ -73,13 +71,13 @@ func (c *call) currentVersion(m *binding.Request, t *broker.Topic) (uint64, erro
 	name := binding.Name(m.Opcode, []byte(m.Args))
 	switch binding.Rules[m.Opcode].Version {
 	case binding.Queue:
-		generation := clusterapi.Of(c.Broker).Generation(t.ID(), name)
+		generation := c.Broker.Generation(t.ID(), name)
 		if missing := generation == 0; missing && createsQueue(m) {
 			return binding.Any, nil
 		}
 		return uint64(generation), nil
 	case binding.Schema:
-		history, _ := clusterapi.Of(c.Broker).Schema(c.key)
+		history, _ := c.Broker.Schema(c.key)
 		return history.Fingerprint(), nil
 	case binding.Schedule:
 		schedules, err := schedulesOf(t)
@@ -107,7 +105,7 @@ func (s *Service) CheckScope(r Request, scope *binding.Scope) error {
 		return err
 	}
 	name := binding.Name(r.Opcode, r.Args)
-	return scope.CheckVersion(name, uint64(clusterapi.Of(s.Broker).Generation(t.ID(), name)))
+	return scope.CheckVersion(name, uint64(s.Broker.Generation(t.ID(), name)))
 }
 
 // groupVersion returns a hash of a group's committed offsets, or 0 if it has none. A deletion is bound to this hash, so
@@ -126,7 +124,7 @@ func (c *call) groupVersion(group, only string) (version uint64, err error) {
 		}
 		for _, p := range page.Partitions {
 			if p.Committed != protocol.NoStop {
-				fmt.Fprintln(hash, clusterapi.Of(c.Broker).LocalTopic(p.Topic).ID, p.Partition, p.Committed)
+				fmt.Fprintln(hash, c.Broker.LocalTopic(p.Topic).ID, p.Partition, p.Committed)
 				version = hash.Sum64()
 			}
 			next.Topic, next.Partition = p.Topic, p.Partition+1

@@ -4,7 +4,6 @@ import (
 	"cmp"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -34,9 +33,9 @@ var _ = serve(protocol.OpTopicCompact, func(c *call, m *protocol.TopicCompact) (
 	}
 	reply := &protocol.CleanupReply{}
 	for _, p := range parts {
-		it := partition.Of(p).Compaction().Cleanup()
+		it := p.Compaction().Cleanup()
 		if c.flags&protocol.CleanupPreview == 0 {
-			err = partition.Of(p).Compaction().Soon()
+			err = p.Compaction().Soon()
 			if e := broker.CodeOf(err); e != nil && e.Setting == "cleanup" {
 				return nil, err // the topic is not compacted
 			}
@@ -57,7 +56,7 @@ var _ = serve(protocol.OpCompactionExplain, func(c *call, m *settingrules.Compac
 	if err != nil {
 		return nil, err
 	}
-	e, err := partition.Of(p).Compaction().Explain(m.Sealed)
+	e, err := p.Compaction().Explain(m.Sealed)
 	holder := access.ResourceGroup
 	if e.Holder == settingrules.HeldByTransaction {
 		holder = access.ResourceTransaction
@@ -73,7 +72,7 @@ var _ = serve(protocol.OpRemovalPreview, func(c *call, m *settingrules.RemovalQu
 	if err != nil {
 		return nil, err
 	}
-	removal, err := partition.Of(p).Retention().PreviewChange(m.Settings)
+	removal, err := p.Retention().PreviewChange(m.Settings)
 	return &removal, err
 })
 
@@ -94,7 +93,7 @@ var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply,
 			return nil, err
 		}
 		if err != nil {
-			it = protocol.CleanupItem{Partition: p.Number(), Status: broker.CodeOf(err).Code, Start: partition.Of(p).PartLog().Start()}
+			it = protocol.CleanupItem{Partition: p.Number(), Status: broker.CodeOf(err).Code, Start: p.PartLog().Start()}
 		}
 		reply.Items = append(reply.Items, it)
 	}
@@ -105,14 +104,13 @@ var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply,
 // were published after the request was issued. A preview changes nothing. With exact, messages before the position are
 // hidden even if their segment stays.
 func (c *call) trim(p *broker.Partition, to protocol.Position, preview, exact bool) (it protocol.CleanupItem, err error) {
-	core := partition.Of(p)
 	end, err := binding.From(c.ctx).End(p.Number())
 	if err != nil {
-		return it, cmp.Or(core.PartLog().Unavailable(), err)
+		return it, cmp.Or(p.PartLog().Unavailable(), err)
 	}
 	mode := retention.ModeOf(preview)
 	if exact {
 		mode = retention.Hide
 	}
-	return core.Retention().Trim(to, end, mode)
+	return p.Retention().Trim(to, end, mode)
 }

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -11,7 +10,7 @@ import (
 var _ = serve(protocol.OpClusterStatus, func(c *call, m *clusterinfo.StatusRequest) (Reply, error) {
 	if c.Cluster == nil {
 		refusal := *clusterinfo.ErrStandalone
-		refusal.Detail += " (upgrade: " + clusterapi.Of(c.Broker).UpgradeState().Describe(releases.At(c.Level()).Version) + ")"
+		refusal.Detail += " (upgrade: " + c.Broker.UpgradeState().Describe(releases.At(c.Level()).Version) + ")"
 		return nil, &refusal
 	}
 	return c.Cluster.Status(c.ctx, c.key, m.From, func(topic string) bool { return c.may(protocol.RightDescribe, access.ResourceTopic, topic) })

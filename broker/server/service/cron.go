@@ -2,7 +2,6 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -24,7 +23,7 @@ func schedulesOf(t *broker.Topic) (*recurring.Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	return partition.Of(p).Cron(), nil
+	return p.Cron(), nil
 }
 
 // presentCron prepares a schedule's description for the reply. It hides the message from a user who may not read the

@@ -5,7 +5,6 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -13,7 +12,7 @@ import (
 // StartCron lets the recurring schedules that have an owner fire: with authOn under their owners' rights and quotas,
 // and otherwise without limits.
 func (s *Service) StartCron(authOn bool) {
-	partition.RuntimeOf(s.Broker).Cron.SetOwners(&cronOwners{service: s, authOn: authOn})
+	s.Broker.Runtime().Cron.SetOwners(&cronOwners{service: s, authOn: authOn})
 }
 
 // scheduleOwner returns the owner of a schedule that this call sets. A client of the admin socket is no stored user, so

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -134,12 +133,12 @@ var _ = serve(protocol.OpCommitted, func(c *call, m *protocol.Committed) (Reply,
 	for _, n := range m.Partitions {
 		p, err := t.Partition(n)
 		if err == nil && c.flags&txn.CommittedStable != 0 {
-			err = partition.Of(p).Groups().CheckStable(m.Group)
+			err = p.Groups().CheckStable(m.Group)
 		}
 		if err != nil {
 			return nil, err
 		}
-		s := partition.Of(p).Groups().State(m.Group)
+		s := p.Groups().State(m.Group)
 		reply.Items = append(reply.Items, protocol.GroupStart{Partition: n, Epoch: s.Owner.Epoch, Committed: s.Committed})
 	}
 	return Counted{&reply, len(reply.Items)}, nil

@@ -25,7 +25,7 @@ func (c *call) jobPartition(q jobwire.Queue) (*partition.Core, uint64, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	return partition.Of(p), t.ID(), nil
+	return p.Core, t.ID(), nil
 }
 
 var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, error) {

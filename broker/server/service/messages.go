@@ -1,7 +1,6 @@
 package service
 
 import (
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -18,15 +17,15 @@ func (c *call) selected(m *jobwire.Selection) (Reply, error) {
 	}
 	var report jobwire.Report
 	if c.opcode == protocol.OpMessageInspect {
-		report, err = partition.Of(p).Jobs().Inspect(c.ctx, m)
+		report, err = p.Jobs().Inspect(c.ctx, m)
 	} else {
-		report, err = partition.Of(p).Act(c.ctx, c.opcode, m, c.user())
+		report, err = p.Act(c.ctx, c.opcode, m, c.user())
 	}
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
 	for i, offset := range m.Offsets {
-		if partition.Of(p).Tracker().CountAborted(offset, offset+1) > 0 { // the queue counts it as acked
+		if p.Tracker().CountAborted(offset, offset+1) > 0 { // the queue counts it as acked
 			report.Items[i] = jobwire.Item{State: protocol.StateAny, Error: jobwire.ReasonAborted}
 		}
 	}

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -48,18 +47,18 @@ func (c *call) checkQuotas(m *rpc.Preflight) error {
 		return err
 	}
 	// The user's quota applies only to a new topic, and only with authentication.
-	if err := clusterapi.Of(c.Broker).CheckRoom(c.key, settings); err != nil || !creates || c.gate == nil {
+	if err := c.Broker.CheckRoom(c.key, settings); err != nil || !creates || c.gate == nil {
 		return err
 	}
 	return c.checkTopicQuota(c.key, c.Guard.Table())
 }
 
 // Level returns the metadata level whose features may be used.
-func (s *Service) Level() meta.Level { return clusterapi.Of(s.Broker).Level() }
+func (s *Service) Level() meta.Level { return s.Broker.Level() }
 
 // RequireLevel returns UNSUPPORTED, with the reason, unless the features of a level may be used.
 func (s *Service) RequireLevel(level meta.Level) error {
-	return clusterapi.Of(s.Broker).RequireLevel(level)
+	return s.Broker.RequireLevel(level)
 }
 
 // checkLevel refuses a request that a newer release has introduced, until every node has been upgraded to its metadata

@@ -33,7 +33,7 @@ func (c *call) endJobs(m *protocol.SubscriptionPurge, end func(*partition.Core) 
 	}
 	done, errs := make([]partition.Purged, len(parts)), make([]error, len(parts))
 	for i, p := range parts {
-		done[i], errs[i] = end(partition.Of(p))
+		done[i], errs[i] = end(p.Core)
 	}
 	if len(parts) == 1 && errs[0] != nil && done[0].Index == 0 {
 		return nil, Interrupted(c.ctx, errs[0])
@@ -43,7 +43,7 @@ func (c *call) endJobs(m *protocol.SubscriptionPurge, end func(*partition.Core) 
 		it := protocol.CleanupItem{Partition: p.Number()}
 		var uncommitted error
 		if done[i].Index != 0 {
-			uncommitted = partition.Of(p).PartLog().WaitDurable(c.ctx, done[i].Index)
+			uncommitted = p.PartLog().WaitDurable(c.ctx, done[i].Index)
 		}
 		if uncommitted == nil {
 			it.Records = done[i].Messages

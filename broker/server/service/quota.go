@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -29,7 +28,7 @@ func (s Session) obtainWithinQuota(name string) (*broker.Topic, error) {
 	if err := kafkawire.RefuseConfigTopic(name); err != nil {
 		return nil, err
 	}
-	if !clusterapi.Of(s.Broker).AutoCreates(name) { // so that a client that waits for the topic does not rewrite the table
+	if !s.Broker.AutoCreates(name) { // so that a client that waits for the topic does not rewrite the table
 		return s.Broker.Obtain(name)
 	}
 	return s.createWithinQuota(name, s.Broker.Obtain)
@@ -113,7 +112,7 @@ func (s *Service) counts(record string) bool {
 // nothing.
 func (c *call) obtain() error {
 	_, err := c.Broker.Topic(c.key)
-	if errors.Is(err, broker.ErrUnknownTopic) && clusterapi.Of(c.Broker).AutoCreates(c.key) {
+	if errors.Is(err, broker.ErrUnknownTopic) && c.Broker.AutoCreates(c.key) {
 		_, err = c.define(new(settingrules.TopicDefinition))
 		if !errors.Is(err, broker.ErrTopicExists) { // otherwise another request has just created it
 			return err

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -10,13 +9,13 @@ import (
 var _ = serve(protocol.OpOtherReaders, func(c *call, m *jobwire.OtherReaders) (Reply, error) {
 	p, err := c.partition(m.Partition)
 	if err == nil {
-		err = partition.Of(p).PartLog().Unavailable()
+		err = p.PartLog().Unavailable()
 	}
 	if err != nil {
 		return nil, err
 	}
 	var readers jobwire.Readers
-	core := partition.Of(p)
+	core := p.Core
 	subscriptions, _, _ := core.Subscriptions()
 	for _, s := range subscriptions {
 		if name := s.Spec.Name; name != m.Name && name != settingrules.DeadLetterQueue {

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
@@ -31,7 +32,7 @@ var errEnded = &protocol.Error{Code: protocol.BadRequest, Hint: "run it again",
 //
 // Ownership: safe for concurrent use.
 type RestoreTable struct {
-	broker  clusterapi.Restorer
+	broker *broker.Broker
 	life    context.Context
 	workers *sync.WaitGroup
 
@@ -40,8 +41,8 @@ type RestoreTable struct {
 }
 
 // NewRestoreTable returns a table whose restores run in workers and end with ctx.
-func NewRestoreTable(ctx context.Context, broker clusterapi.Restorer, workers *sync.WaitGroup) *RestoreTable {
-	return &RestoreTable{broker: broker, life: ctx, workers: workers, running: map[uint64]*job{}}
+func NewRestoreTable(ctx context.Context, b *broker.Broker, workers *sync.WaitGroup) *RestoreTable {
+	return &RestoreTable{broker: b, life: ctx, workers: workers, running: map[uint64]*job{}}
 }
 
 type job struct {

@@ -8,7 +8,7 @@ import (
 )
 
 var _ = serve(protocol.OpSubscriptionRewind, func(c *call, m *protocol.SubscriptionRewind) (Reply, error) {
-	countUntil := partition.RuntimeOf(c.Broker).RewindCountDeadline()
+	countUntil := c.Broker.Runtime().RewindCountDeadline()
 	return c.changeRewind(m.Partition, m.Name, func(p *partition.Core, preview bool) (protocol.CleanupItem, uint64, error) {
 		done, err := p.Rewind(c.ctx, m.Name, m.To, preview, countUntil)
 		return protocol.CleanupItem{Start: done.From, Records: done.Messages}, done.Index, err
@@ -45,14 +45,14 @@ func (c *call) changeRewind(number uint32, queue string, change rewindChange) (R
 	}
 	items, indexes, errs := make([]protocol.CleanupItem, len(parts)), make([]uint64, len(parts)), make([]error, len(parts))
 	for i, p := range parts {
-		items[i], indexes[i], errs[i] = change(partition.Of(p), c.flags&protocol.CleanupPreview != 0)
+		items[i], indexes[i], errs[i] = change(p.Core, c.flags&protocol.CleanupPreview != 0)
 	}
 	if len(parts) == 1 && errs[0] != nil {
 		return nil, Interrupted(c.ctx, errs[0])
 	}
 	for i, p := range parts {
 		if errs[i] == nil && indexes[i] != 0 {
-			errs[i] = partition.Of(p).PartLog().WaitDurable(c.ctx, indexes[i])
+			errs[i] = p.PartLog().WaitDurable(c.ctx, indexes[i])
 		}
 		if errs[i] != nil {
 			items[i] = protocol.CleanupItem{Status: broker.CodeOf(Interrupted(c.ctx, errs[i])).Code}

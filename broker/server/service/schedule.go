@@ -4,7 +4,6 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -33,9 +32,9 @@ var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicke
 	if c.flags&protocol.CancelOne != 0 {
 		return c.cancelOne(p, m)
 	}
-	cancel := partition.Of(p).Delays().Cancel
+	cancel := p.Delays().Cancel
 	if c.flags&protocol.CancelFreeIDs != 0 {
-		cancel = partition.Of(p).Delays().CancelAndFreeIDs
+		cancel = p.Delays().CancelAndFreeIDs
 	}
 	done, err := cancel(c.ctx, m.Index)
 	if err != nil {
@@ -50,7 +49,7 @@ func (c *call) cancelOne(p *broker.Partition, m *protocol.ScheduleTicket) (Reply
 	if c.flags&protocol.CancelFreeIDs != 0 {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "the flags one and freeIDs cannot be combined"}
 	}
-	done, err := partition.Of(p).Delays().CancelOne(c.ctx, m.Index, m.Due)
+	done, err := p.Delays().CancelOne(c.ctx, m.Index, m.Due)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -63,7 +62,7 @@ func (c *call) scheduleMove(m *protocol.ScheduleTicket) (Reply, error) {
 	if err != nil {
 		return nil, err
 	}
-	done, err := partition.Of(p).Delays().Move(c.ctx, m.Index, int64(m.Due))
+	done, err := p.Delays().Move(c.ctx, m.Index, int64(m.Due))
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -80,7 +79,7 @@ var _ = serve(protocol.OpScheduleList, func(c *call, m *protocol.ScheduleList) (
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.Of(p).Delays().List(m)
+	reply, err := p.Delays().List(m)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +96,7 @@ var _ = serve(protocol.OpSchedulePeek, func(c *call, m *jobwire.DelayedPeek) (Re
 	if err != nil {
 		return nil, err
 	}
-	page, err := partition.Of(p).Delays().Peek(c.ctx, m, c.may(protocol.RightRead, access.ResourceTopic, c.key))
+	page, err := p.Delays().Peek(c.ctx, m, c.may(protocol.RightRead, access.ResourceTopic, c.key))
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -109,7 +108,7 @@ var _ = serve(protocol.OpScheduleRead, func(c *call, m *jobwire.DelayedRead) (Re
 	if err != nil {
 		return nil, err
 	}
-	page, err := partition.Of(p).Delays().Read(c.ctx, m)
+	page, err := p.Delays().Read(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}

@@ -1,14 +1,13 @@
 package service
 
 import (
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 )
 
 var _ = serve(protocol.OpSchemaPut, func(c *call, m *schemawire.Put) (Reply, error) {
-	reply, err := clusterapi.Of(c.Broker).PutSchema(c.ctx, c.key, m)
+	reply, err := c.Broker.PutSchema(c.ctx, c.key, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -16,14 +15,14 @@ var _ = serve(protocol.OpSchemaPut, func(c *call, m *schemawire.Put) (Reply, err
 })
 
 var _ = serveKey(protocol.OpSchemaDelete, func(c *call) (Reply, error) {
-	return nil, Interrupted(c.ctx, clusterapi.Of(c.Broker).DeleteSchema(c.ctx, c.key))
+	return nil, Interrupted(c.ctx, c.Broker.DeleteSchema(c.ctx, c.key))
 })
 
 var _ = serve(protocol.OpSchemaGet, func(c *call, m *schemawire.Get) (Reply, error) {
 	if _, err := c.topic(); err != nil {
 		return nil, err
 	}
-	h, violations := clusterapi.Of(c.Broker).Schema(c.key)
+	h, violations := c.Broker.Schema(c.key)
 	info, err := h.Info(c.key, m.Version)
 	if err != nil {
 		return nil, err
@@ -42,7 +41,7 @@ var _ = serve(protocol.OpSchemaList, func(c *call, m *protocol.TopicList) (Reply
 	}
 	page, size := &schemawire.ListReply{}, 0
 	for t := range c.Broker.TopicsAfter(m.After) {
-		h, _ := clusterapi.Of(c.Broker).Schema(t.Name())
+		h, _ := c.Broker.Schema(t.Name())
 		if len(h) == 0 || !c.may(protocol.RightDescribe, access.ResourceTopic, t.Name()) {
 			continue
 		}

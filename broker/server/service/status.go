@@ -1,7 +1,6 @@
 package service
 
 import (
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/protocol"
@@ -29,7 +28,7 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 	}
 	if c.key == health.NoticeCheck {
 		namedQueue := func(queue string) bool { return c.may(protocol.RightDescribe, access.ResourceGroup, queue) }
-		notices := health.Describe(clusterapi.Of(c.Broker).Warnings(), named, whole)
+		notices := health.Describe(c.Broker.Warnings(), named, whole)
 		notices = append(notices, health.DescribeStalls(c.Monitor.Stalls(), named, namedQueue, whole)...)
 		notices = append(notices, health.DescribeHolds(c.Monitor.Holds(), named, namedQueue, c.mayDescribeID, whole)...)
 		notices = append(notices, health.DescribeTransactions(c.Monitor.Transactions(), named, c.mayDescribeID, whole)...)

@@ -5,8 +5,6 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -51,7 +49,7 @@ var _ = serve(protocol.OpTopicCreate, func(c *call, m *protocol.TopicSettings) (
 var _ = serve(protocol.OpTopicAlter, func(c *call, m *protocol.TopicSettings) (Reply, error) {
 	t, err := c.topic()
 	if err == nil {
-		err = clusterapi.Of(c.Broker).Redefine(c.ctx, c.key, &settingrules.TopicDefinition{Settings: *m})
+		err = c.Broker.Redefine(c.ctx, c.key, &settingrules.TopicDefinition{Settings: *m})
 	}
 	if err != nil {
 		return nil, err
@@ -60,7 +58,7 @@ var _ = serve(protocol.OpTopicAlter, func(c *call, m *protocol.TopicSettings) (R
 })
 
 var _ = serveKey(protocol.OpTopicDelete, func(c *call) (Reply, error) {
-	return nil, clusterapi.Of(c.Broker).DeleteTopic(c.ctx, c.key, c.flags&protocol.DeleteForce != 0)
+	return nil, c.Broker.DeleteTopic(c.ctx, c.key, c.flags&protocol.DeleteForce != 0)
 })
 
 // TOPIC_LIST returns one page, which fits a control frame.
@@ -132,8 +130,8 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 		if err != nil {
 			a.Status = broker.CodeOf(err).Code
 		} else {
-			i := partition.Of(p).PartLog().Info()
-			a.Start, a.End, a.Durable, a.Epoch = partition.Of(p).Reader().Stretch(history).Start(), c.stretch(p, txn.OffsetsVisibleEnd|txn.OffsetsUncommitted).End(), i.Durable, i.Epoch
+			i := p.PartLog().Info()
+			a.Start, a.End, a.Durable, a.Epoch = p.Reader().Stretch(history).Start(), c.stretch(p, txn.OffsetsVisibleEnd|txn.OffsetsUncommitted).End(), i.Durable, i.Epoch
 		}
 		reply.Items = append(reply.Items, a)
 	}
@@ -144,7 +142,7 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 // includes the archive. It ends before the first open transaction, unless the request has one of the flags in
 // uncommitted.
 func (c *call) stretch(p *broker.Partition, uncommitted uint16) reading.Stretch {
-	stretch := partition.Of(p).Reader().Stretch(c.flags&protocol.OffsetsHistory != 0)
+	stretch := p.Reader().Stretch(c.flags&protocol.OffsetsHistory != 0)
 	if c.flags&uncommitted != 0 {
 		return reading.Uncommitted(stretch)
 	}
@@ -156,5 +154,5 @@ var _ = serve(protocol.OpRecordTimes, func(c *call, m *kafkawire.RecordTimesRequ
 	if err != nil {
 		return nil, err
 	}
-	return partition.Of(p).Reader().RecordTimes(m)
+	return p.Reader().RecordTimes(m)
 })

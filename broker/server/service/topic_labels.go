@@ -2,7 +2,6 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -13,7 +12,7 @@ import (
 // that nothing has changed.
 func (c *call) define(m *settingrules.TopicDefinition) (*broker.Topic, error) {
 	return c.createWithinQuota(c.key, func(name string) (*broker.Topic, error) {
-		if err := clusterapi.Of(c.Broker).Define(c.ctx, name, m); err != nil {
+		if err := c.Broker.Define(c.ctx, name, m); err != nil {
 			return nil, err
 		}
 		t, err := c.Broker.Topic(name)
@@ -37,9 +36,9 @@ var _ = serve(protocol.OpTopicRedefine, func(c *call, m *settingrules.TopicDefin
 	if _, set := m.Settings.Get(protocol.SettingPartitions); set {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "TOPIC_REDEFINE cannot add partitions", Setting: "partitions", Hint: "use TOPIC_ALTER"}
 	}
-	return nil, clusterapi.Of(c.Broker).Redefine(c.ctx, c.key, m)
+	return nil, c.Broker.Redefine(c.ctx, c.key, m)
 })
 
 var _ = serveKey(protocol.OpTopicLabels, func(c *call) (Reply, error) {
-	return clusterapi.Of(c.Broker).TopicLabels(c.key)
+	return c.Broker.TopicLabels(c.key)
 })

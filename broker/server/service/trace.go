@@ -3,7 +3,6 @@ package service
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -19,7 +18,7 @@ var _ = serve(protocol.OpTrace, func(c *call, m *protocol.Trace) (Reply, error) 
 	if err != nil {
 		return nil, err
 	}
-	reply, err := partition.Of(p).Trace(c.ctx, m)
+	reply, err := p.Trace(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}

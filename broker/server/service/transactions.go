@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/producers"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -19,7 +17,7 @@ func (e encoded) AppendTo(dst []byte) []byte { return append(dst, e...) }
 
 // callCoordinator passes the request to the coordinator of the transactional ID in its key.
 func (c *call) callCoordinator(args Reply) (encoded, error) {
-	return clusterapi.Of(c.Broker).CallCoordinator(c.ctx, &txncall.Call{Opcode: c.opcode, ID: c.key, User: c.user(), Args: args.AppendTo(nil)})
+	return c.Broker.CallCoordinator(c.ctx, &txncall.Call{Opcode: c.opcode, ID: c.key, User: c.user(), Args: args.AppendTo(nil)})
 }
 
 func (c *call) mayDescribeID(transactionalID string) bool {
@@ -27,7 +25,7 @@ func (c *call) mayDescribeID(transactionalID string) bool {
 }
 
 var _ = serve(protocol.OpTxnInit, func(c *call, m *txncall.Init) (Reply, error) {
-	if err := clusterapi.Of(c.Broker).CheckTransactionTimeout(m.Timeout); err != nil { // before the coordinators are created
+	if err := c.Broker.CheckTransactionTimeout(m.Timeout); err != nil { // before the coordinators are created
 		return nil, err
 	}
 	return c.callCoordinator(m)
@@ -36,7 +34,7 @@ var _ = serve(protocol.OpTxnInit, func(c *call, m *txncall.Init) (Reply, error) 
 var _ = serve(protocol.OpTxnAdd, func(c *call, m *txncall.Add) (Reply, error) { return c.callCoordinator(m) })
 
 var _ = serve(protocol.OpTxnOffsets, func(c *call, m *txncall.Offsets) (Reply, error) {
-	return nil, clusterapi.Of(c.Broker).HoldOffsets(c.ctx, c.key, m)
+	return nil, c.Broker.HoldOffsets(c.ctx, c.key, m)
 })
 
 var _ = serve(protocol.OpTxnEnd, func(c *call, m *txncall.End) (Reply, error) { return c.callCoordinator(m) })
@@ -46,7 +44,7 @@ var _ = serve(protocol.OpTxnForce, func(c *call, m *txncall.Force) (Reply, error
 var _ = serve(protocol.OpTxnList, func(c *call, m *txncall.List) (Reply, error) {
 	hidden := func(s txncall.Status) bool { return !c.mayDescribeID(s.ID) }
 	for {
-		page, err := clusterapi.Of(c.Broker).ListTransactions(c.ctx, m)
+		page, err := c.Broker.ListTransactions(c.ctx, m)
 		if err != nil {
 			return nil, err
 		}
@@ -85,13 +83,13 @@ var _ = serve(protocol.OpProducerList, func(c *call, m *txncall.ListProducers) (
 	if err != nil {
 		return nil, err
 	}
-	all := slices.DeleteFunc(partition.Of(p).Producers().States(), func(s producers.State) bool {
+	all := slices.DeleteFunc(p.Producers().States(), func(s producers.State) bool {
 		return s.ID < m.From || m.OpenOnly && s.Transaction == nil
 	})
 	slices.SortFunc(all, func(a, b producers.State) int {
 		return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Epoch, b.Epoch))
 	})
-	page, size := &txncall.Producers{Aborted: partition.Of(p).Tracker().CountAborted(m.CountFrom, m.CountTo)}, 0
+	page, size := &txncall.Producers{Aborted: p.Tracker().CountAborted(m.CountFrom, m.CountTo)}, 0
 	for i, s := range all {
 		if size > producerPageBytes && s.ID != all[i-1].ID {
 			page.Next = s.ID

@@ -240,7 +240,7 @@ func withoutCoordinators(t *testing.T, fill func(mark func(n int, marker protoco
 	mark := func(n int, marker protocol.Frame) {
 		serial++
 		d := txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{{Serial: serial, Frames: marker}}}
-		require.NoError(t, states.Of(topic.Partitions()[n]).Transactions().Receive(t.Context(), &d))
+		require.NoError(t, topic.Partitions()[n].Transactions().Receive(t.Context(), &d))
 	}
 	fill(mark, func(n int, p txn.Producer, value string) {
 		batch := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: p.ID, ProducerEpoch: p.Epoch, FirstSequence: sequences[n]}}
@@ -249,7 +249,7 @@ func withoutCoordinators(t *testing.T, fill func(mark func(n int, marker protoco
 		run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)
 		require.NoError(t, err)
 		run.Transactional = true
-		require.NoError(t, states.Of(topic.Partitions()[n]).AppendOnce([]storage.Entry{{Run: run}}, true, nil)[0].Err)
+		require.NoError(t, topic.Partitions()[n].AppendOnce([]storage.Entry{{Run: run}}, true, nil)[0].Err)
 	})
 	require.NoError(t, b.Close())
 	testenv.Sleep(time.Second)

@@ -11,7 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -53,7 +55,7 @@ func TestRestoreRaisesTheEpochOfAnEmptyLastSegmentOnce(t *testing.T) {
 	withBroker(data, func(b *broker.Broker) {
 		topic, err := b.Topic("t")
 		require.NoError(t, err)
-		_, err = topic.Partitions()[0].Trim(protocol.End, false)
+		_, err = topic.Partitions()[0].Retention().Trim(protocol.End, binding.Unlimited, retention.Erase)
 		require.NoError(t, err)
 	})
 	must(t, "backup", data, archive)
@@ -61,6 +63,6 @@ func TestRestoreRaisesTheEpochOfAnEmptyLastSegmentOnce(t *testing.T) {
 	withBroker(restored, func(b *broker.Broker) {
 		topic, err := b.Topic("t")
 		require.NoError(t, err)
-		require.EqualValues(t, 1, topic.Partitions()[0].Info().Epoch)
+		require.EqualValues(t, 1, topic.Partitions()[0].PartLog().Info().Epoch)
 	})
 }

@@ -22,7 +22,7 @@ func TestVerifyOfAPartOfADataDirectoryFindsAnEmptiedSegment(t *testing.T) {
 	require.NoError(t, err)
 	topic, err := b.Create("t", nil)
 	require.NoError(t, err)
-	require.NoError(t, topic.Partitions()[0].Commit(t.Context(), "g", 0))
+	require.NoError(t, topic.Partitions()[0].Groups().Commit(t.Context(), "g", 0))
 	require.NoError(t, os.CopyFS(killed, os.DirFS(live)))
 	require.NoError(t, b.Close())
 	require.NoError(t, disk.Close())

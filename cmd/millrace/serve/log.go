@@ -11,7 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/systemd"
 	"github.com/millrace-mq/millrace/internal/logqueue"
@@ -69,7 +68,7 @@ func (s *logState) closeSpool() {
 // reportTo adds the condition of the log to a broker's health.
 func (s *logState) reportTo(b *broker.Broker) {
 	if s.spool != nil {
-		partition.RuntimeOf(b).LogHealth.Set(s.spool.Status)
+		b.Runtime().LogHealth.Set(s.spool.Status)
 	}
 }
 

@@ -19,7 +19,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/clientcert"
 	"github.com/millrace-mq/millrace/broker/auth/expiry"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/broker/monitor"
@@ -150,7 +149,7 @@ func (g *gateway) useLocalNode() {
 func (g *gateway) attach(n *node.Node) {
 	g.nodeID = n.Broker.NodeID()
 	g.expiry = monitor.Of(n.Server).Credentials()
-	g.upstream.Clients = clusterapi.Of(n.Broker).Clients()
+	g.upstream.Clients = n.Broker.Clients()
 	g.upstream.Addr = n.Addr                    // for the log
 	go func() { _ = n.Server.Serve(g.local) }() // it fails only when the server closes
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -20,7 +19,7 @@ func startWithOneProducer(t *testing.T, evicts bool) (e *env, displace func()) {
 	e.createTopic("orders", 1)
 	topic, err := e.broker.Broker.Topic("orders")
 	require.NoError(t, err)
-	partition.Of(topic.Partitions()[0]).Inspect().Producers(func(table *dedupe.Table) {
+	topic.Partitions()[0].Inspect().Producers(func(table *dedupe.Table) {
 		table.Limit = 1
 		if evicts {
 			table.Spare = 0

@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txncall"
@@ -305,7 +304,7 @@ func committed(t *testing.T, b *broker.Broker, topic string) (offsets []uint64) 
 	found, err := b.Topic(topic)
 	require.NoError(t, err)
 	for _, p := range found.Partitions() {
-		at, _ := p.Committed("g")
+		at, _ := p.Groups().Committed("g")
 		offsets = append(offsets, at)
 	}
 	return offsets
@@ -551,7 +550,7 @@ func TestNewIDsStayWithinTheMemoryBudget(t *testing.T) {
 			return c.Ask(t.Context(), protocol.OpTxnInit, fmt.Sprint(id), &txncall.Init{Timeout: time.Minute}, nil)
 		}
 		require.NoError(t, initialize(0))
-		memory := partition.RuntimeOf(b.Broker).Memory
+		memory := b.Broker.Runtime().Memory
 		memory.SetLimit(memory.Used() + 64<<10)
 		id := 1
 		for ; initialize(id) == nil; id++ {

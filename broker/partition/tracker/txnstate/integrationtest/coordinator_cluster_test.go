@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -153,7 +152,7 @@ func TestEachInputIsCopiedOnceThroughFailovers(t *testing.T) {
 					for n := range uint32(partitions) {
 						topic, err := c.Leader("in", n).Broker.Topic("in")
 						require.NoError(t, err)
-						if at, _ := topic.Partitions()[n].Committed("g"); at < each {
+						if at, _ := topic.Partitions()[n].Groups().Committed("g"); at < each {
 							return false
 						}
 					}
@@ -187,7 +186,7 @@ func TestLostBeginIsSentAgain(t *testing.T) {
 		// The partition forgets the transaction, as after a failover that has lost its BEGIN.
 		topic, err := c.Leader("a", 0).Broker.Topic("a")
 		require.NoError(t, err)
-		require.NoError(t, partition.Of(topic.Partitions()[0]).Transactions().EndTransaction(t.Context(), txn.End{Producer: txn.Producer(held)}))
+		require.NoError(t, topic.Partitions()[0].Transactions().EndTransaction(t.Context(), txn.End{Producer: txn.Producer(held)}))
 		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnOffsets, "x", &offsets, nil))
 	})
 }

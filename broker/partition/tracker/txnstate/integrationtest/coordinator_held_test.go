@@ -11,8 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -31,7 +29,7 @@ func TestInitAndAbortWaitForEarlierCommits(t *testing.T) {
 		c.Settle()
 		var target *clustertest.Node
 		for _, n := range c.Nodes {
-			if topic, err := n.Broker.Topic("a"); err == nil && partition.Of(topic.Partitions()[0]).PartLog().Unavailable() == nil {
+			if topic, err := n.Broker.Topic("a"); err == nil && topic.Partitions()[0].PartLog().Unavailable() == nil {
 				target = n
 			}
 		}
@@ -63,7 +61,7 @@ func TestInitAndAbortWaitForEarlierCommits(t *testing.T) {
 		transactionalProducer(t, cl, id)
 		topic, err := target.Broker.Topic("a")
 		require.NoError(t, err)
-		at, _ := topic.Partitions()[0].Committed("g")
+		at, _ := topic.Partitions()[0].Groups().Committed("g")
 		require.EqualValues(t, 2, at)
 	})
 }
@@ -71,9 +69,9 @@ func TestInitAndAbortWaitForEarlierCommits(t *testing.T) {
 // replaceProducerIDs gives every transactional ID a new producer ID, as a restore or the end of its epochs does.
 func replaceProducerIDs(t *testing.T, nodes []*clustertest.Node) {
 	for _, n := range nodes {
-		topic := clusterapi.Of(n.Broker).AppliedTopic(txncall.Topic).(*broker.Topic)
+		topic := n.Broker.AppliedTopic(txncall.Topic)
 		for _, p := range topic.Partitions() {
-			if part := partition.Of(p); part.PartLog().Unavailable() == nil {
+			if part := p.Core; part.PartLog().Unavailable() == nil {
 				_, err := part.Coordinator().FenceRestored(t.Context())
 				require.NoError(t, err)
 			}
@@ -94,7 +92,7 @@ func TestAbortOfAnEmptyTransactionWaitsForTheLastCommit(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, tx.Commit(t.Context()))
 		require.NoError(t, begin(t, p).Abort(t.Context()))
-		at, _ := topic.Partitions()[0].Committed("g")
+		at, _ := topic.Partitions()[0].Groups().Committed("g")
 		require.EqualValues(t, 1, at)
 	})
 }
@@ -104,7 +102,7 @@ func TestReaderAtTheStableOffsetLearnsThatItsPartitionIsClosing(t *testing.T) {
 		begin(t, transactionalProducer(t, c, "x"), "a1")
 		topic, err := b.Broker.Topic("a")
 		require.NoError(t, err)
-		part := partition.Of(topic.Partitions()[0])
+		part := topic.Partitions()[0].Core
 		stretch := part.Reader().Stretch(false)
 		cursor, err := stretch.Seek(0)
 		require.NoError(t, err)
@@ -122,7 +120,7 @@ func TestFullDiskDoesNotKeepAnEndBehindABegin(t *testing.T) {
 		begin(t, transactionalProducer(t, cl, "x", client.TransactionTimeout(time.Hour)), "a1")
 		topic, err := node.Broker.Topic("a")
 		require.NoError(t, err)
-		part := partition.Of(topic.Partitions()[0])
+		part := topic.Partitions()[0].Core
 		open := part.Tracker().List()[0].Producer
 
 		node.Disk.SetSpace(1<<20, 1<<30)

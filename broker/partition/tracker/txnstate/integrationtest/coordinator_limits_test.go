@@ -10,9 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -36,7 +34,7 @@ func TestTransactionsThatFillTheMemoryBudgetEnd(t *testing.T) {
 	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
 		p := transactionalProducer(t, c, "x")
 		x, y := begin(t, p), begin(t, transactionalProducer(t, c, "y"))
-		memory := partition.RuntimeOf(b.Broker).Memory
+		memory := b.Broker.Runtime().Memory
 		for memory.Bytes(budget.OpenTransactions) <= 64<<10 { // a partition may always have that much
 			for _, tx := range []*client.Transaction{x, y} {
 				_, err := tx.Send(t.Context(), message("a"))
@@ -56,7 +54,7 @@ func TestTransactionEndsWithoutMemoryForItsCoordinator(t *testing.T) {
 		p := transactionalProducer(t, c, "x")
 		commitOffset(t, p, "a", 0, "a1")
 		x, y := begin(t, p, "a2"), begin(t, transactionalProducer(t, c, "y"), "a3")
-		partition.RuntimeOf(b.Broker).Memory.SetLimit(1)
+		b.Broker.Runtime().Memory.SetLimit(1)
 		requireQuota(t, y, "b1", budget.Setting)
 		require.NoError(t, x.CommitOffset("g", "a", 0, 1))
 		require.NoError(t, x.Commit(t.Context()), "it has the partition already")
@@ -67,7 +65,7 @@ func TestTransactionEndsWithoutMemoryForItsCoordinator(t *testing.T) {
 func TestIdleIDsMakeRoomForTheirCoordinatorsPartitions(t *testing.T) {
 	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
 		p := transactionalProducer(t, c, "oldest")
-		memory := partition.RuntimeOf(b.Broker).Memory
+		memory := b.Broker.Runtime().Memory
 		memory.SetLimit(memory.Used() + 64<<10)
 		for id := 0; c.Ask(t.Context(), protocol.OpTxnInit, fmt.Sprint(id), &txncall.Init{Timeout: time.Minute}, nil) == nil; id++ {
 			require.Less(t, id, 1000)
@@ -98,7 +96,7 @@ func TestTransactionsEndOnAFullDisk(t *testing.T) {
 		require.Equal(t, []string{"a1"}, readIsolated(t, cl, "a"))
 		topic, err := node.Broker.Topic("r")
 		require.NoError(t, err)
-		c.Await("retention", func() bool { return topic.Partitions()[0].Start() == 1 })
+		c.Await("retention", func() bool { return topic.Partitions()[0].PartLog().Start() == 1 })
 	})
 }
 
@@ -121,13 +119,13 @@ func TestTimeoutAndRetentionAreSettings(t *testing.T) {
 
 func TestAUserLeavesMemoryForTheIDsOfOthers(t *testing.T) {
 	standalone(t, func(t *testing.T, b *brokertest.Broker, _ *client.Client) {
-		node, args := clusterapi.Of(b.Broker), (&txncall.Init{Timeout: time.Minute}).AppendTo(nil)
+		node, args := b.Broker, (&txncall.Init{Timeout: time.Minute}).AppendTo(nil)
 		initAs := func(user string, n int) error {
 			_, err := node.CallCoordinator(t.Context(), &txncall.Call{Opcode: protocol.OpTxnInit, ID: fmt.Sprint(user, n), User: user, Args: args})
 			return err
 		}
 		require.NoError(t, initAs("payments", 0))
-		memory := partition.RuntimeOf(b.Broker).Memory
+		memory := b.Broker.Runtime().Memory
 		memory.SetLimit(memory.Used() + 256<<10)
 		var err error
 		for n := range 1000 {
@@ -141,7 +139,7 @@ func TestAUserLeavesMemoryForTheIDsOfOthers(t *testing.T) {
 func TestHealthWarnsBeforeACoordinatorRefusesIDs(t *testing.T) {
 	soak.Exhaustive(t)
 	standalone(t, func(t *testing.T, b *brokertest.Broker, _ *client.Client) {
-		node, args := clusterapi.Of(b.Broker), (&txncall.Init{Timeout: time.Minute}).AppendTo(nil)
+		node, args := b.Broker, (&txncall.Init{Timeout: time.Minute}).AppendTo(nil)
 		var ids []string
 		for n := 0; len(ids) < txncoord.CrowdedIDs; n++ {
 			if id := fmt.Sprint(n); txncall.CoordinatorOf(id, coordinators) == 0 {

@@ -7,8 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -32,7 +30,7 @@ func TestOnlyATransactionThatNoCoordinatorEndsIsInDoubt(t *testing.T) {
 			{Serial: 1, Frames: (&txn.Begin{Producer: txn.Producer{ID: 1}, Owner: "lost"}).Frame()},
 			{Serial: 2, Frames: (&txn.Begin{Producer: txn.Producer(running)}).Frame()},
 		}}
-		require.NoError(t, partition.Of(topic.Partitions()[0]).Transactions().Receive(t.Context(), &overdue))
+		require.NoError(t, topic.Partitions()[0].Transactions().Receive(t.Context(), &overdue))
 		add := txncall.Add{Producer: running, Partitions: []txncall.Partition{{Topic: "a"}}}
 		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnAdd, "running", &add, nil))
 
@@ -61,7 +59,7 @@ func TestATransactionWhoseEndIsOnItsWayIsNotInDoubt(t *testing.T) {
 		info, err := c.Client().DescribeTransaction(t.Context(), "x")
 		require.NoError(t, err)
 		target := c.Leader("a", 0)
-		other := clusterapi.Of(c.Others(target)[0].Broker)
+		other := c.Others(target)[0].Broker
 		m := txncall.Inquiry{Producer: txncall.Producer{ID: info.ProducerID, Epoch: info.Epoch}, In: txn.Target{Topic: "a", ID: other.LocalTopic("a").ID}}
 		willEnd := func() bool {
 			testenv.Sleep(90 * time.Second)

@@ -41,7 +41,7 @@ func TestALogWithManyAbortsIsReadAtMostTwice(t *testing.T) {
 			testenv.Sleep(time.Second)
 			topic, err := b.Broker.Topic("a")
 			require.NoError(t, err)
-			size := topic.Partitions()[0].Info().Bytes
+			size := topic.Partitions()[0].PartLog().Info().Bytes
 			bytesRead.Store(0)
 			reader()
 			factor := float64(bytesRead.Load()) / float64(size)

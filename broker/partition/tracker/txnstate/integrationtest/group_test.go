@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -55,7 +54,7 @@ func TestFloorSurvivesAFailoverFromACheckpoint(t *testing.T) {
 		batch := aboveFloor(t, c.Nodes[0].Client())
 		topic, err := c.Nodes[1].Broker.Topic("in")
 		require.NoError(t, err)
-		require.NoError(t, partition.Of(topic.Partitions()[0]).Checkpoints().Save(true))
+		require.NoError(t, topic.Partitions()[0].Checkpoints().Save(true))
 		testenv.Sleep(5 * time.Second) // the followers copy it
 		c.Nodes[1].Kill()
 		c.Leader("in", 0)
