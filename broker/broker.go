@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition"
@@ -143,7 +144,7 @@ type Broker struct {
 // Open opens and recovers the data directory and starts the background goroutines. A damaged topic or partition is
 // logged and refuses requests; the others are served.
 //
-// Errors: vfs.ErrLocked, *storage.SealedError, those of the disk.
+// Errors: vfs.ErrLocked, *sealed.Error, those of the disk.
 func Open(o Options) (*Broker, error) {
 	o.complete()
 	stopWatch := o.observeDisk().Start(o.Log) // first, because recovery can block too
@@ -275,7 +276,7 @@ func (b *Broker) closeAll() error {
 	for _, t := range b.topics.inOrder() {
 		parts = append(parts, t.Partitions()...)
 	}
-	err := each(parts, func(p *Partition) error { return p.Close(ErrClosed) })
+	err := each(parts, func(p *Partition) error { return p.Close(code.ErrClosed) })
 	return errors.Join(err, b.store.Close())
 }
 

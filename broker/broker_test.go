@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -223,11 +224,11 @@ func TestTopicWithoutReadableSettingsIsKeptAndRefused(t *testing.T) {
 
 	b = open(t, options(disk))
 	_, err = b.Obtain("t")
-	require.ErrorIs(t, err, ErrDamagedTopic, "an empty topic in its place would hide its records")
+	require.ErrorIs(t, err, code.ErrDamagedTopic, "an empty topic in its place would hide its records")
 	require.Contains(t, err.Error(), dir)
 	_, err = b.Create("t", nil)
-	require.ErrorIs(t, err, ErrDamagedTopic)
-	require.ErrorIs(t, b.Delete("t"), ErrDamagedTopic)
+	require.ErrorIs(t, err, code.ErrDamagedTopic)
+	require.ErrorIs(t, b.Delete("t"), code.ErrDamagedTopic)
 	obtain(t, b, "other")
 	list, err := disk.ReadDir(dir)
 	require.NoError(t, err)
@@ -255,8 +256,8 @@ func TestCommitsBeyondTheEndAreRefused(t *testing.T) {
 	ctx := context.Background()
 	require.NoError(t, p.Groups().Commit(ctx, "g", 2))
 	err := p.Groups().Commit(ctx, "g", 3)
-	require.ErrorIs(t, err, ErrCommitBeyondEnd)
-	require.Equal(t, uint64(2), CodeOf(err).To)
+	require.ErrorIs(t, err, code.ErrCommitBeyondEnd)
+	require.Equal(t, uint64(2), code.Of(err).To)
 	require.ErrorIs(t, p.Groups().Commit(ctx, "", 0), protocol.BadName)
 	require.ErrorIs(t, p.Groups().Commit(ctx, "a\x00", 0), protocol.BadName)
 	offset, ok := p.Groups().Committed("g")
@@ -326,11 +327,11 @@ func TestFailedDiskIsReportedAndStopsAcks(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrFailed)
 	require.Less(t, index, end.Index)
 	_, err = p.Append(entry(t, "c"), true)
-	require.Equal(t, protocol.StorageFailed, CodeOf(err).Code)
+	require.Equal(t, protocol.StorageFailed, code.Of(err).Code)
 	require.Equal(t, []string{"a"}, contents(t, p), "reads go on up to the durable end")
 	failing.Store(false)
 	_, err = p.Append(entry(t, "c"), true)
-	require.Equal(t, protocol.StorageFailed, CodeOf(err).Code, "an fsync that failed once is never believed again")
+	require.Equal(t, protocol.StorageFailed, code.Of(err).Code, "an fsync that failed once is never believed again")
 	publish(t, other, "b")
 	require.Equal(t, protocol.PartitionFailed, p.PartLog().Info().State)
 }
@@ -366,9 +367,9 @@ func TestWaitersAreWokenOnceAndLeave(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, parked, "nobody parks in what is gone")
 	_, err = p.Append(entry(t, "b"), false)
-	require.ErrorIs(t, err, ErrDeleted)
+	require.ErrorIs(t, err, code.ErrDeleted)
 	_, err = p.Reader().Stretch(false).Seek(0)
-	require.Equal(t, protocol.UnknownTopic, CodeOf(err).Code)
+	require.Equal(t, protocol.UnknownTopic, code.Of(err).Code)
 }
 
 func TestConcurrentFirstUsesCreateOneTopic(t *testing.T) {
@@ -402,7 +403,7 @@ func TestASecondBrokerIsRefusedWithTheNameOfTheFirst(t *testing.T) {
 	require.NoError(t, b.Close())
 	require.NoError(t, b.Close(), "a second Close does nothing")
 	_, err = b.Obtain("t")
-	require.Equal(t, protocol.ShuttingDown, CodeOf(err).Code)
+	require.Equal(t, protocol.ShuttingDown, code.Of(err).Code)
 	open(t, options(disk))
 }
 
@@ -429,7 +430,7 @@ func TestFailedCreationLeavesNothing(t *testing.T) {
 		}
 		require.Equal(t, int64(0), b.counts.partitions.Load())
 		_, err = b.Topic("t")
-		require.ErrorIs(t, err, ErrUnknownTopic, "failed operation %d", n)
+		require.ErrorIs(t, err, code.ErrUnknownTopic, "failed operation %d", n)
 		publish(t, obtain(t, b, "t"), "a")
 		require.NoError(t, b.Close())
 		b = open(t, options(mem.CrashClean()))
@@ -450,7 +451,7 @@ func TestTheNameOfAFailedCreationIsFreeOnceTheDiskWorks(t *testing.T) {
 	require.ErrorIs(t, err, syscall.EIO)
 	b.Tend(t.Context())
 	_, err = b.Topic("t")
-	require.ErrorIs(t, err, ErrDamagedTopic)
+	require.ErrorIs(t, err, code.ErrDamagedTopic)
 
 	failing.Store(false)
 	b.Tend(t.Context())
@@ -482,7 +483,7 @@ func TestPositionsInALostSuffixAreToldAsSuch(t *testing.T) {
 			continue
 		}
 		_, err := q.Reader().Stretch(false).Resolve(protocol.At(6))
-		e := CodeOf(err)
+		e := code.Of(err)
 		require.Equal(t, protocol.LostSuffix, e.Code)
 		require.Equal(t, end, e.To)
 		require.NotZero(t, e.Epoch)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -148,7 +149,7 @@ func (b *Broker) load() error {
 	err = each(parts, func(p *Partition) error {
 		defer func() { b.options.Progress(int(opened.Add(1)), len(parts)) }()
 		if err := p.reopen(b.store, p.topic.Settings()); err != nil {
-			p.PartLog().Refuse(fmt.Errorf("%w: %w", ErrUnavailable, err))
+			p.PartLog().Refuse(fmt.Errorf("%w: %w", code.ErrUnavailable, err))
 			b.log.Error("partition is not served", "topic", p.topic.name, "partition", p.number, "error", err)
 		}
 		return nil
@@ -198,7 +199,7 @@ func (b *Broker) loadTopic(entry string) []*Partition {
 	t.applySchemas(schemas)
 	t.parts.Store(&parts)
 	if _, taken := b.topics.get(name); taken {
-		b.damaged.set(name, atTopic(name, fmt.Errorf("%w: %s is a second directory of the topic, and only the first is used", ErrDamagedTopic, dir)))
+		b.damaged.set(name, code.AtTopic(name, fmt.Errorf("%w: %s is a second directory of the topic, and only the first is used", code.ErrDamagedTopic, dir)))
 		b.log.Error("ignoring a second directory of the same topic; see millrace repair", "topic", name, "dir", dir)
 		return nil
 	}
@@ -209,7 +210,7 @@ func (b *Broker) loadTopic(entry string) []*Partition {
 
 // refuseTopic keeps the name of a topic that cannot be served from being used again.
 func (b *Broker) refuseTopic(name, dir string, why error) {
-	b.damaged.set(name, atTopic(name, fmt.Errorf("%w: %s: %w", ErrDamagedTopic, dir, why)))
+	b.damaged.set(name, code.AtTopic(name, fmt.Errorf("%w: %s: %w", code.ErrDamagedTopic, dir, why)))
 	b.log.Error("topic is not served; see millrace repair", "topic", name, "dir", dir, "error", why)
 }
 
@@ -256,7 +257,7 @@ func (b standalone) current(_ context.Context, name string) (*Topic, error) {
 // progress or for the cluster. For a topic that is not served because it is damaged, the error gives that reason.
 func (b *Broker) find(name string) (*Topic, error) {
 	if b.closed.Load() {
-		return nil, atTopic(name, ErrClosed)
+		return nil, code.AtTopic(name, code.ErrClosed)
 	}
 	if t, ok := b.topics.get(name); ok {
 		return t, nil
@@ -264,7 +265,7 @@ func (b *Broker) find(name string) (*Topic, error) {
 	if err := b.damaged.reason(name); err != nil {
 		return nil, err
 	}
-	return nil, atTopic(name, ErrUnknownTopic)
+	return nil, code.AtTopic(name, code.ErrUnknownTopic)
 }
 
 // findBound is find for a request with a scope. It refuses a topic that was created after the request was bound.
@@ -284,14 +285,14 @@ func (b *Broker) findBound(name string, scope *binding.Scope) (*Topic, error) {
 // Errors: those of Topic and Create.
 func (b *Broker) Obtain(name string) (*Topic, error) {
 	t, err := b.Topic(name)
-	if !errors.Is(err, ErrUnknownTopic) {
+	if !errors.Is(err, code.ErrUnknownTopic) {
 		return t, err
 	}
 	if !b.live.Load().AutoCreate(name) {
-		return nil, atTopic(name, fmt.Errorf("%w, and auto_create does not match it", ErrUnknownTopic))
+		return nil, code.AtTopic(name, fmt.Errorf("%w, and auto_create does not match it", code.ErrUnknownTopic))
 	}
 	t, err = b.Create(name, nil)
-	if errors.Is(err, ErrTopicExists) { // created concurrently
+	if errors.Is(err, code.ErrTopicExists) { // created concurrently
 		return b.Topic(name)
 	}
 	return t, err
@@ -420,8 +421,8 @@ func (b standalone) createTopic(name string, s *Settings, set settingrules.Label
 // admitTopic checks that a new topic's name is free and that it fits the limits. admin is held.
 func (b standalone) admitTopic(name string, s *Settings, why purpose) error {
 	if _, err := b.find(name); err == nil {
-		return atTopic(name, ErrTopicExists)
-	} else if !errors.Is(err, ErrUnknownTopic) {
+		return code.AtTopic(name, code.ErrTopicExists)
+	} else if !errors.Is(err, code.ErrUnknownTopic) {
 		return err
 	}
 	return cmp.Or(b.checkTopicLimit(why), b.checkRoomFor(s.Partitions, why))
@@ -433,9 +434,9 @@ func (b standalone) admitTopic(name string, s *Settings, why purpose) error {
 func (b standalone) undo(t *Topic, err error) error {
 	if left := b.removeDir(t.dir); left != nil {
 		err = errors.Join(err, left)
-		b.damaged.set(t.name, atTopic(t.name, fmt.Errorf("%w: %w", ErrDamagedTopic, &leftover{t.dir, left})))
+		b.damaged.set(t.name, code.AtTopic(t.name, fmt.Errorf("%w: %w", code.ErrDamagedTopic, &leftover{t.dir, left})))
 	}
-	return atTopic(t.name, err)
+	return code.AtTopic(t.name, err)
 }
 
 // leftover is the directory of a topic whose creation has failed.
@@ -526,7 +527,7 @@ func (b standalone) openNew(parts []*Partition, s *Settings, why purpose) error 
 	}
 	if err != nil {
 		return errors.Join(err, each(parts, func(p *Partition) error {
-			err := p.Close(ErrDeleted)
+			err := p.Close(code.ErrDeleted)
 			if inMemory { // on a disk, the next attempt reuses the empty logs
 				err = errors.Join(err, b.store.FS().RemoveAll(p.dir))
 			}
@@ -541,7 +542,7 @@ func (b standalone) openNew(parts []*Partition, s *Settings, why purpose) error 
 // of their creation has failed.
 func (b standalone) closeNew(parts []*Partition) error {
 	b.counts.partitions.Add(-int64(len(parts)))
-	return each(parts, func(p *Partition) error { return p.Close(ErrDeleted) })
+	return each(parts, func(p *Partition) error { return p.Close(code.ErrDeleted) })
 }
 
 // Alter changes the named settings of a topic. Partitions can only be added. If compact is removed from the cleanup
@@ -603,18 +604,18 @@ func (b standalone) alterTopic(name string, changes *settingrules.TopicDefinitio
 	}
 	added := t.newPartitions(old.Partitions, s.Partitions)
 	if err := b.openNew(added, &s, forClients); err != nil {
-		return nil, atTopic(name, err)
+		return nil, code.AtTopic(name, err)
 	}
 	// The lock is held to the end, so that no queue is created meanwhile that would miss the new partitions.
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
 	if err := t.extendSubscriptions(added); err != nil {
-		return nil, atTopic(name, errors.Join(err, b.closeNew(added)))
+		return nil, code.AtTopic(name, errors.Join(err, b.closeNew(added)))
 	}
 	file := t.saved(&s, made)
 	file.Labels = table.Text()
 	if err := file.Save(b.store.FS(), t.dir); err != nil {
-		return nil, atTopic(name, errors.Join(err, b.closeNew(added)))
+		return nil, code.AtTopic(name, errors.Join(err, b.closeNew(added)))
 	}
 	// The change is saved, so it can now become visible.
 	t.made = made
@@ -640,7 +641,7 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	// Compressed frames stay in the logs after compress is turned off, so this flag is never cleared.
 	s.EverCompressed = s.Compress || old.EverCompressed
 	if err == nil && s.Partitions < old.Partitions {
-		err = atTopic(t.name, fmt.Errorf("%w: %d to %d", ErrFewerPartitions, old.Partitions, s.Partitions))
+		err = code.AtTopic(t.name, fmt.Errorf("%w: %d to %d", code.ErrFewerPartitions, old.Partitions, s.Partitions))
 	}
 	if err == nil {
 		err = cmp.Or(t.schemas().CheckFloor(s.Floor), settingrules.CheckLags(s.List()))
@@ -688,9 +689,9 @@ func (b standalone) deleteTopic(name string, force bool, scope *binding.Scope) e
 		return err
 	}
 	for _, p := range t.Partitions() {
-		p.Reject(ErrDeleted) // refuse before the logs close
+		p.Reject(code.ErrDeleted) // refuse before the logs close
 	}
-	closing := each(t.Partitions(), func(p *Partition) error { return p.Close(ErrDeleted) })
+	closing := each(t.Partitions(), func(p *Partition) error { return p.Close(code.ErrDeleted) })
 	if closing != nil {
 		b.log.Warn("cannot close a deleted topic", "topic", name, "error", closing)
 	}
@@ -699,7 +700,7 @@ func (b standalone) deleteTopic(name string, force bool, scope *binding.Scope) e
 		err = files.unlist(b.Broker, t.dir)
 	}
 	if err != nil {
-		err = atTopic(name, fmt.Errorf("%w: %s could not be removed: %w", ErrDamagedTopic, t.dir, err))
+		err = code.AtTopic(name, fmt.Errorf("%w: %s could not be removed: %w", code.ErrDamagedTopic, t.dir, err))
 		b.damaged.set(name, err)
 	} else {
 		b.counts.deleted.Add(1)

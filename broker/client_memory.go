@@ -13,7 +13,6 @@ import (
 // Clients returns the budget for what the clients of all listeners hold.
 func (b *Broker) Clients() *clientmem.Budget { return b.clients }
 
-
 // newClientBudget returns the memory budget for clients: what remains of the process's memory limit after the logs of
 // an in-memory broker and the state of the partitions. The default budget for state is half of what those logs leave,
 // so twice that default is the amount to share.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -78,10 +79,10 @@ func TestCloseAmidWorkIsTheEnd(t *testing.T) {
 		require.NoError(t, b.Close())
 		joined.Wait()
 		for _, err := range told {
-			require.Equal(t, protocol.ShuttingDown, CodeOf(err).Code, "%v", err)
+			require.Equal(t, protocol.ShuttingDown, code.Of(err).Code, "%v", err)
 		}
 		_, err = p.Append(entry(t, "v"), true)
-		require.ErrorIs(t, err, ErrClosed)
+		require.ErrorIs(t, err, code.ErrClosed)
 		b.Tick()
 		require.Equal(t, after, ops.Load(), "the disk is used behind the end")
 		require.NoDirExists(t, dir)
@@ -99,6 +100,6 @@ func TestRebuildFromAClosedLogMeansShuttingDown(t *testing.T) {
 	require.NoError(t, p.Log().Close())
 	for range 2 {
 		_, _, err = c.Lease(1, nil)
-		require.Equal(t, protocol.ShuttingDown, CodeOf(err).Code, "%v", err)
+		require.Equal(t, protocol.ShuttingDown, code.Of(err).Code, "%v", err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -46,7 +47,7 @@ func (m *clusterNode) replicated() bool      { return true }
 func (m *clusterNode) ApplyTopic(mt *meta.Topic) error {
 	s, err := catalog.SettingsOf(mt.Settings, nil)
 	if err != nil {
-		return atTopic(mt.Name, err)
+		return code.AtTopic(mt.Name, err)
 	}
 	m.origins.mu.Lock()
 	defer m.origins.mu.Unlock()
@@ -63,11 +64,11 @@ func (m *clusterNode) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, 
 	m.admin.Lock()
 	defer m.admin.Unlock()
 	if m.closed.Load() {
-		return false, atTopic(mt.Name, ErrClosed)
+		return false, code.AtTopic(mt.Name, code.ErrClosed)
 	}
 	// The topic exists whatever this disk does, so it is published even without a directory. Other nodes serve it meanwhile.
 	if err = m.saveTopic(mt, s); err != nil {
-		err = atTopic(mt.Name, err)
+		err = code.AtTopic(mt.Name, err)
 	}
 	t := m.topics.withID(mt.ID)
 	known := t != nil
@@ -188,7 +189,7 @@ func (t *Topic) replace(p *Partition) (old *Partition) {
 func (m *clusterNode) TopicDeleted(id uint64) {
 	if t := m.topics.withID(id); t != nil {
 		for _, p := range t.Partitions() {
-			p.Reject(ErrDeleted)
+			p.Reject(code.ErrDeleted)
 		}
 	}
 }
@@ -204,7 +205,7 @@ func (m *clusterNode) ForgetTopic(id uint64) {
 	m.admin.Lock()
 	defer m.admin.Unlock()
 	for _, p := range t.Partitions() {
-		t.resign(p.number, ErrDeleted)
+		t.resign(p.number, code.ErrDeleted)
 	}
 	for _, p := range t.Partitions() {
 		p.releaseReserve()
@@ -234,7 +235,7 @@ func (m *clusterNode) DropTopic(name string, id uint64) error {
 func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w clusterapi.Writer) error {
 	t := m.topics.withID(id.Topic)
 	if t == nil || int(id.Partition) >= len(t.Partitions()) {
-		return fmt.Errorf("%w: %s", ErrUnknownPartition, id)
+		return fmt.Errorf("%w: %s", code.ErrUnknownPartition, id)
 	}
 	p := t.successor(id.Partition)
 	loaded := p.takeOverReserve(t.Partitions()[id.Partition])
@@ -296,11 +297,11 @@ func (m *clusterNode) propose(ctx context.Context, topic string, c meta.Command)
 	switch {
 	case errors.Is(err, protocol.UnknownTopic):
 		if t, _ := m.find(topic); t != nil && t.meta.Load().Deleting {
-			return atTopic(topic, fmt.Errorf("%w: its deletion has begun; if that was interrupted, delete it again", ErrUnknownTopic))
+			return code.AtTopic(topic, fmt.Errorf("%w: its deletion has begun; if that was interrupted, delete it again", code.ErrUnknownTopic))
 		}
-		return atTopic(topic, ErrUnknownTopic)
+		return code.AtTopic(topic, code.ErrUnknownTopic)
 	case errors.Is(err, protocol.Exists) && c.CreateTopic != nil:
-		return atTopic(topic, ErrTopicExists)
+		return code.AtTopic(topic, code.ErrTopicExists)
 	}
 	return err
 }

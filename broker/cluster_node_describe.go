@@ -5,13 +5,14 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 )
 
 // AsMetadata returns all topics of a standalone broker in the form of cluster metadata, and the highest owner epoch of
 // its deleted topics. It refuses while any topic or partition is unhealthy.
 func (b *Broker) AsMetadata() (topics []*meta.Topic, spent uint32, err error) {
 	if findings := b.Health().Findings; len(findings) > 0 {
-		return nil, 0, atTopic(findings[0].Topic, findings[0].Reason)
+		return nil, 0, code.AtTopic(findings[0].Topic, findings[0].Reason)
 	}
 	b.admin.Lock()
 	defer b.admin.Unlock()

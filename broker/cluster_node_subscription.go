@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/match"
 )
@@ -191,7 +192,7 @@ func (m *clusterNode) createSubscription(ctx context.Context, t *Topic, full pro
 // a filter; see confirmFilter.
 func (m *clusterNode) awaitLeaders(ctx context.Context, t *Topic, r *leaderRequest) {
 	if _, err := m.callAll(ctx, t, r); err != nil && ctx.Err() == nil {
-		m.log.Warn("a change of queues has not reached every partition yet", "topic", t.name, "error", CodeOf(err))
+		m.log.Warn("a change of queues has not reached every partition yet", "topic", t.name, "error", code.Of(err))
 	}
 }
 

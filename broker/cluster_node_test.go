@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
@@ -69,9 +70,9 @@ func TestAResignedPartitionRefusesAndConfirmsNothingMore(t *testing.T) {
 		require.ErrorIs(t, <-commit, protocol.UnknownOutcome)
 		require.Greater(t, woken.n.Load(), before)
 		_, err = old.Append(entry(t, "late"), true)
-		require.Equal(t, protocol.NotLeader, CodeOf(err).Code)
+		require.Equal(t, protocol.NotLeader, code.Of(err).Code)
 		_, _, err = w.Lease(1, nil)
-		require.Equal(t, protocol.NotLeader, CodeOf(err).Code)
+		require.Equal(t, protocol.NotLeader, code.Of(err).Code)
 		require.ErrorIs(t, old.PartLog().Barrier(context.Background()), protocol.NotLeader)
 		require.Equal(t, []string{"committed", "a", "b", "c"}, contents(t, g.leader()))
 		require.False(t, g.leader().Groups().Knows("readers"))
@@ -170,7 +171,7 @@ func TestRemovedMessagesDoNotReturnAfterAFailover(t *testing.T) {
 				require.Zero(t, g.replicas[1].Log().Start())
 				require.Equal(t, start, p.PartLog().Start())
 				_, err := p.Reader().Stretch(false).Seek(0)
-				require.Equal(t, start, CodeOf(err).From)
+				require.Equal(t, start, code.Of(err).From)
 				require.Equal(t, kept, contents(t, p))
 				require.Equal(t, counts, account(t, p, "g"))
 
@@ -260,11 +261,11 @@ func TestTopicsAreChangedThroughAnyNode(t *testing.T) {
 		g := c.create("t")
 		c.nodes[1].lagging = true
 		_, err := c.nodes[1].Create("t", nil)
-		require.ErrorIs(t, err, ErrTopicExists)
+		require.ErrorIs(t, err, code.ErrTopicExists)
 		_, err = c.nodes[1].Alter("t", protocol.TopicSettings{setting(protocol.SettingPartitions, 3)})
 		require.NoError(t, err)
 		_, err = c.nodes[0].Alter("t", protocol.TopicSettings{setting(protocol.SettingPartitions, 2)})
-		require.ErrorIs(t, err, ErrFewerPartitions)
+		require.ErrorIs(t, err, code.ErrFewerPartitions)
 		require.EqualValues(t, 3, stat(t, c.nodes[0].Broker, "partitions"))
 
 		_, _, err = g.leader().Groups().Reposition(&protocol.OwnerRecord{Group: "readers", Member: 1, Epoch: 5000}, nil)
@@ -273,7 +274,7 @@ func TestTopicsAreChangedThroughAnyNode(t *testing.T) {
 		require.NoError(t, c.nodes[1].Delete("t"))
 		for _, n := range c.nodes {
 			_, err = n.Topic("t")
-			require.ErrorIs(t, err, ErrUnknownTopic)
+			require.ErrorIs(t, err, code.ErrUnknownTopic)
 			_, err = n.store.FS().Stat(dir)
 			require.ErrorIs(t, err, fs.ErrNotExist)
 			require.Zero(t, stat(t, n.Broker, "partitions"))
@@ -427,7 +428,7 @@ func TestATransferRebuildsNothingAndKeepsTheCounters(t *testing.T) {
 		g.w.Load().refusing.Store(true)
 		for range 2 {
 			_, _, err := w.Lease(1, nil)
-			require.Equal(t, protocol.NotLeader, CodeOf(err).Code)
+			require.Equal(t, protocol.NotLeader, code.Of(err).Code)
 		}
 		elapse(2 * time.Second)
 		require.Zero(t, p.internals().Rebuilds)
@@ -444,7 +445,7 @@ func TestADeletionWhoseReplyIsLostIsNotReportedAsRefused(t *testing.T) {
 	scripted(t, func(t *testing.T, c *scriptedCluster) {
 		c.create("t")
 		c.nodes[0].losesDeletionReply = true
-		require.Equal(t, protocol.UnknownOutcome, CodeOf(c.nodes[0].Delete("t")).Code)
-		require.ErrorIs(t, c.nodes[0].Delete("t"), ErrUnknownTopic)
+		require.Equal(t, protocol.UnknownOutcome, code.Of(c.nodes[0].Delete("t")).Code)
+		require.ErrorIs(t, c.nodes[0].Delete("t"), code.ErrUnknownTopic)
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -34,7 +35,7 @@ func (m *clusterNode) deliver(ctx context.Context, to txn.Target, d *txn.Deliver
 			return transactions.ErrTargetDeleted
 		}
 		if t = m.topics.withID(to.ID); t == nil {
-			return atTopic(to.Topic, errors.New("this node could not create the topic yet"))
+			return code.AtTopic(to.Topic, errors.New("this node could not create the topic yet"))
 		}
 	}
 	// Try the local partition first. If it turns out not to be served here, the call below goes to its leader.

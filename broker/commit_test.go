@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -175,7 +176,7 @@ func TestOwnerEpochsOnlyRise(t *testing.T) {
 	require.ErrorIs(t, own(2, 5), protocol.Fenced, "an epoch has one owner")
 	err := own(1, 4)
 	require.ErrorIs(t, err, protocol.Fenced)
-	require.Equal(t, uint32(5), CodeOf(err).Epoch, "the newest is told")
+	require.Equal(t, uint32(5), code.Of(err).Epoch, "the newest is told")
 	require.NoError(t, own(0, 6))
 	var ended []error
 	k, err := p.Groups().Claim("g", 6, func(err error) { ended = append(ended, err) })
@@ -227,7 +228,7 @@ func TestCommitsOfADeletedTopicAreAnsweredAndForgotten(t *testing.T) {
 	require.NoError(t, b.Delete("t"))
 	start(p, a, 2, "g", 0, 1)
 	a.wait(t, 3)
-	require.ErrorIs(t, a.errs[2], ErrDeleted)
+	require.ErrorIs(t, a.errs[2], code.ErrDeleted)
 	require.Empty(t, b.rt.Offsets.Groups())
 	q := obtain(t, b, "t")
 	require.Equal(t, offset.State{Committed: offset.None}, q.Groups().State("g"), "it is another topic")

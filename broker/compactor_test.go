@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
@@ -253,7 +254,7 @@ func TestDeletedTopicEndsItsCompaction(t *testing.T) {
 	require.NoError(t, k.p.Compaction().Soon())
 	until(t, "it runs", func() bool { return k.p.Compaction().Cleanup().State == protocol.CleanupRunning })
 	require.NoError(t, b.Delete("t"))
-	require.ErrorIs(t, k.p.Compaction().Soon(), ErrDeleted)
+	require.ErrorIs(t, k.p.Compaction().Soon(), code.ErrDeleted)
 	other := compacted(t, b, 9)
 	other.fill(t, 300)
 	require.NoError(t, other.p.Compaction().Soon())

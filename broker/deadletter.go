@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
@@ -60,7 +61,7 @@ func (standalone) letterMark(p *Partition) uint64 {
 func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error) {
 	b := t.broker
 	to, err := b.Topic(name)
-	if errors.Is(err, ErrUnknownTopic) {
+	if errors.Is(err, code.ErrUnknownTopic) {
 		s := t.Settings()
 		settings := protocol.TopicSettings{
 			{ID: protocol.SettingPartitions, Value: uint64(s.Partitions)},
@@ -72,7 +73,7 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 		if s.Replicas != 0 {
 			settings = append(settings, protocol.Setting{ID: protocol.SettingReplicas, Value: uint64(s.Replicas)})
 		}
-		if to, err = b.createForDeadLetters(name, settings); errors.Is(err, ErrTopicExists) {
+		if to, err = b.createForDeadLetters(name, settings); errors.Is(err, code.ErrTopicExists) {
 			to, err = b.Topic(name)
 		}
 	}

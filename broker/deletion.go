@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -45,7 +46,7 @@ func (t *Topic) mayRelay() error {
 	}
 	err := t.markRelaying()
 	if errors.Is(err, protocol.UnknownOutcome) { // of the mark; the transaction has had no effect
-		return &protocol.Error{Code: protocol.NoQuorum, Detail: CodeOf(err).Detail}
+		return &protocol.Error{Code: protocol.NoQuorum, Detail: code.Of(err).Detail}
 	}
 	return err
 }
@@ -91,7 +92,7 @@ func (b standalone) holdTransactions(name string, force bool, scope *binding.Sco
 	var silent error
 	for _, p := range t.Partitions() {
 		waiting = cmp.Or(waiting, p.Transactions().Hold(ctx))
-		if err := p.PartLog().Unavailable(); silent == nil && errors.Is(err, ErrUnavailable) {
+		if err := p.PartLog().Unavailable(); silent == nil && errors.Is(err, code.ErrUnavailable) {
 			silent = err
 		}
 	}
@@ -131,7 +132,7 @@ func firstOf(err error) *protocol.Error {
 	if first, ok := errors.AsType[*protocol.Error](err); ok {
 		return first
 	}
-	return CodeOf(err)
+	return code.Of(err)
 }
 
 // deleteTopic deletes a topic of the cluster without losing a decided transaction. It asks the leaders whether any is
@@ -175,12 +176,12 @@ func (m *clusterNode) deleteTopic(name string, force bool, scope *binding.Scope)
 func (m *clusterNode) halfDeleted(t *Topic, err error) error {
 	gone := !m.cluster.HasTopic(t.id)
 	if gone && errors.Is(err, protocol.UnknownOutcome) { // a refusal would say that this request had no effect
-		return atTopic(t.name, &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the topic is deleted, by this request or by another"})
+		return code.AtTopic(t.name, &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the topic is deleted, by this request or by another"})
 	}
 	if gone { // through another request
-		return atTopic(t.name, ErrUnknownTopic)
+		return code.AtTopic(t.name, code.ErrUnknownTopic)
 	}
-	e := *CodeOf(err)
+	e := *code.Of(err)
 	if e.Retriable() { // such a code says that nothing has changed
 		e.Code = protocol.UnknownOutcome
 	}
@@ -200,7 +201,7 @@ func (m *clusterNode) holdLeaders(ctx context.Context, t *Topic, force bool) (sp
 	if err := t.checkRelayed(waiting, silent, force); err != nil {
 		// Another request has deleted the topic meanwhile.
 		if !m.cluster.HasTopic(t.id) {
-			return 0, atTopic(t.name, ErrUnknownTopic)
+			return 0, code.AtTopic(t.name, code.ErrUnknownTopic)
 		}
 		ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 		defer cancel()

@@ -23,7 +23,6 @@ func (o *Options) observeDisk() *diskwatch.Disk {
 // Disk observes the calls to the data directory.
 func (b *Broker) Disk() *diskwatch.Disk { return b.disk }
 
-
 func (m *clusterNode) StorageFailed(err error) { m.storageFailed(err) }
 
 // appendUnreadable adds a health finding to list if the disk has failed to read one of the partition's segments, in its

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -137,7 +138,7 @@ func TestATopicWhoseEpochsCannotBeNotedIsNotDeleted(t *testing.T) {
 	require.NoError(t, disk.MkdirAll(path.Join(catalog.EpochsFile+".tmp", "in the way")))
 	require.Error(t, b.Delete("t"))
 	_, err := b.Obtain("t")
-	require.ErrorIs(t, err, ErrDamagedTopic)
+	require.ErrorIs(t, err, code.ErrDamagedTopic)
 	require.NoError(t, disk.RemoveAll(catalog.EpochsFile+".tmp"))
 	require.EqualValues(t, 7, obtain(t, open(t, options(disk.CrashClean())), "t").Groups().State("g").Owner.Epoch, "the next start has it")
 }
@@ -165,7 +166,7 @@ func TestAGroupIsForgottenWhateverIsWrongWithPartitionsThatItNeverRead(t *testin
 	require.NoError(t, err)
 	require.Zero(t, n)
 	n, err = obtain(t, b, "read").topic.ForgetGroup(t.Context(), "g")
-	require.ErrorIs(t, err, ErrUnavailable, "it was in the topic: what it is in the broken partition is not known")
+	require.ErrorIs(t, err, code.ErrUnavailable, "it was in the topic: what it is in the broken partition is not known")
 	require.Equal(t, 1, n, "the others have forgotten it all the same")
 	require.False(t, obtain(t, b, "read").Groups().Knows("g"))
 }

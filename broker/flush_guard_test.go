@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -38,7 +39,7 @@ func TestIdleTimesAreDurablyRemovedAtTheStart(t *testing.T) {
 	disk := vfs.NewMem()
 	require.NoError(t, open(t, options(disk)).Close())
 	disk = disk.CrashClean()
-	require.NoError(t, storage.WriteSealed(disk, idleFile, idleKind, idleVersion, []byte("{}")))
+	require.NoError(t, sealed.Write(disk, idleFile, idleKind, idleVersion, []byte("{}")))
 	open(t, options(disk))
 	for seed := range uint64(16) {
 		_, err := disk.Crash(rand.New(rand.NewPCG(seed, 1))).Stat(idleFile)

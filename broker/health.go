@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/broker/partition"
@@ -78,7 +79,7 @@ func (p *Partition) checkDirectory() {
 	if _, err := b.store.FS().Stat(p.dir); !errors.Is(err, fs.ErrNotExist) || p.PartLog().Unavailable() != nil {
 		return
 	}
-	err := fmt.Errorf("%w: directory %s was removed while the broker was running", ErrUnavailable, p.dir)
+	err := fmt.Errorf("%w: directory %s was removed while the broker was running", code.ErrUnavailable, p.dir)
 	if !b.catalog.replicated() {
 		err = fmt.Errorf("%w; %s", err, health.RepairAdvice)
 	}

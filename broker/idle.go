@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // The IDLE file carries over a clean restart how long subscriptions with a disconnect timeout have had no consumer,
@@ -62,7 +62,7 @@ func (b standalone) shutDown() {
 	}
 	body, err := json.Marshal(times)
 	if err == nil {
-		err = storage.WriteSealed(b.store.FS(), idleFile, idleKind, idleVersion, body)
+		err = sealed.Write(b.store.FS(), idleFile, idleKind, idleVersion, body)
 	}
 	if err != nil {
 		b.log.Warn("the idle times of queues are not saved", "error", err)
@@ -73,7 +73,7 @@ func (b standalone) shutDown() {
 // apply the same times again.
 func (b standalone) start() {
 	disk := b.store.FS()
-	body, _, err := storage.ReadSealed(disk, idleFile, idleKind, idleVersion)
+	body, _, err := sealed.ReadEither(disk, idleFile, idleKind, idleVersion)
 	if errors.Is(err, fs.ErrNotExist) {
 		return
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
@@ -211,7 +212,7 @@ func lettersOf(t testing.TB, b *Broker) map[string]int {
 	t.Helper()
 	found := map[string]int{}
 	tp, err := b.Topic("t.dlq")
-	if errors.Is(err, ErrUnknownTopic) {
+	if errors.Is(err, code.ErrUnknownTopic) {
 		return found
 	}
 	require.NoError(t, err)

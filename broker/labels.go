@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -38,7 +39,7 @@ func (b standalone) labelSubscription(_ context.Context, t *Topic, c *settingrul
 	if now, err := b.find(t.name); err != nil {
 		return err
 	} else if now != t {
-		return atTopic(t.name, ErrDeleted)
+		return code.AtTopic(t.name, code.ErrDeleted)
 	}
 	t.subs.mu.Lock()
 	s, table := t.subs.byName[c.Name], t.liveLabels()

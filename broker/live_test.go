@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -27,7 +28,7 @@ func TestOptionsOfAnOpenBrokerChangeWhatComesAfter(t *testing.T) {
 		Topic: protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}}, AutoCreate: func(name string) bool { return name != "second" }, Topics: 2,
 	})
 	_, err = b.Obtain("second")
-	require.ErrorIs(t, err, ErrUnknownTopic)
+	require.ErrorIs(t, err, code.ErrUnknownTopic)
 	third, err := b.Obtain("third")
 	require.NoError(t, err)
 	require.Len(t, third.Partitions(), 3)

@@ -11,15 +11,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // saved reads what the topic's TOPIC file says.
 func saved(t *testing.T, disk vfs.FS, dir string) (catalog.Topic, string) {
 	t.Helper()
-	body, _, err := storage.ReadSealed(disk, path.Join(dir, catalog.File), catalog.Kind, catalog.Version)
+	body, _, err := sealed.ReadEither(disk, path.Join(dir, catalog.File), catalog.Kind, catalog.Version)
 	require.NoError(t, err)
 	name, id, ok := catalog.Split(path.Base(dir))
 	require.True(t, ok)
@@ -62,18 +63,18 @@ func TestAPartitionThatIsGoneIsNotReplacedByAnEmptyLog(t *testing.T) {
 					topic, err := b.Topic("t")
 					require.NoError(t, err)
 					_, err = topic.Partition(2)
-					require.ErrorIs(t, err, ErrUnavailable)
-					e := CodeOf(err)
+					require.ErrorIs(t, err, code.ErrUnavailable)
+					e := code.Of(err)
 					require.Equal(t, protocol.StorageFailed, e.Code)
 					require.Contains(t, e.Detail, lost)
 					require.Contains(t, log.String(), lost)
 					log.Reset()
 					p := topic.Partitions()[2]
 					_, err = p.Append(entry(t, "new"), true)
-					require.ErrorIs(t, err, ErrUnavailable)
+					require.ErrorIs(t, err, code.ErrUnavailable)
 					_, err = p.Reader().Stretch(false).Seek(0)
-					require.ErrorIs(t, err, ErrUnavailable)
-					require.ErrorIs(t, p.Groups().Commit(context.Background(), "g", 0), ErrUnavailable)
+					require.ErrorIs(t, err, code.ErrUnavailable)
+					require.ErrorIs(t, p.Groups().Commit(context.Background(), "g", 0), code.ErrUnavailable)
 					require.Equal(t, protocol.PartitionFailed, topic.Info().Partitions[2].State)
 					for _, other := range topic.Partitions()[:2] {
 						require.Equal(t, []string{"kept"}, contents(t, other), "the others are served")
@@ -102,7 +103,7 @@ func TestADataDirectoryThatDidNotCountPartitionsIsServedAndCounts(t *testing.T) 
 	require.Equal(t, 2, s.Made)
 	before := strings.Replace(body, " \"made\": 2,\n", "", 1)
 	require.NotEqual(t, body, before)
-	require.NoError(t, storage.WriteSealed(disk, path.Join(dir, catalog.File), catalog.Kind, catalog.Version, []byte(before)))
+	require.NoError(t, sealed.Write(disk, path.Join(dir, catalog.File), catalog.Kind, catalog.Version, []byte(before)))
 	require.NoError(t, disk.RemoveAll(path.Join(dir, "1"))) // as after a crash before it was made
 
 	b = open(t, options(disk))
@@ -115,5 +116,5 @@ func TestADataDirectoryThatDidNotCountPartitionsIsServedAndCounts(t *testing.T) 
 
 	b = open(t, options(disk))
 	_, err = b.Topics()[0].Partition(1)
-	require.ErrorIs(t, err, ErrUnavailable, "from now on it is missed")
+	require.ErrorIs(t, err, code.ErrUnavailable, "from now on it is missed")
 }

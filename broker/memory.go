@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
@@ -49,7 +50,7 @@ func (b *Broker) admitNewTopic(name string, partitions int) error {
 	if b.rt.Memory.FitsNewTopic(bytes) {
 		return nil
 	}
-	if _, err := b.catalog.current(context.Background(), name); !errors.Is(err, ErrUnknownTopic) {
+	if _, err := b.catalog.current(context.Background(), name); !errors.Is(err, code.ErrUnknownTopic) {
 		return err
 	}
 	return b.rt.Memory.Admit(budget.NoTopic, name, budget.Partitions, bytes)

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -139,7 +140,7 @@ func (b standalone) addOrigins(t *Topic, names []string) (added bool, err error)
 	if now, err := b.find(t.name); err != nil {
 		return added, err
 	} else if now != t {
-		return added, atTopic(t.name, ErrDeleted)
+		return added, code.AtTopic(t.name, code.ErrDeleted)
 	}
 	err = t.save(t.Settings(), t.made)
 	t.originsUnsaved = err != nil

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -46,7 +47,7 @@ func TestControlRecordsThatMakeNoSenseStopNoBroker(t *testing.T) {
 					if _, err = tp.Partition(0); err == nil {
 						served = append(served, "t")
 					} else {
-						require.True(t, errors.Is(err, ErrUnavailable), "%v", err)
+						require.True(t, errors.Is(err, code.ErrUnavailable), "%v", err)
 						require.ErrorContains(t, err, op.Name+" record")
 						refused++
 					}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -167,7 +168,7 @@ func TestDuplicatesOfConcurrentConnectionsAreThereOnce(t *testing.T) {
 				e := []storage.Entry{numbered(t, protocol.Prelude{Flags: protocol.FlagLane, Lane: protocol.Lane(i % 2)}, 7, 0, uint32(i), 1)}
 				r := p.AppendOnce(e, false, nil)[0]
 				if r.Err != nil { // too old: the others are far ahead
-					if CodeOf(r.Err).From <= uint64(i) {
+					if code.Of(r.Err).From <= uint64(i) {
 						panic(r.Err)
 					}
 					offsets[s][i] = 1 << 63

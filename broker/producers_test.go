@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
 	"github.com/millrace-mq/millrace/protocol"
@@ -56,7 +57,7 @@ func together(t testing.TB, runs ...storage.Entry) storage.Entry {
 // told is one receipt as text: offsets of parts in brackets, duplicates starred.
 func told(e storage.Entry, r partition.Receipt) (s string) {
 	if r.Err != nil {
-		x := CodeOf(r.Err)
+		x := code.Of(r.Err)
 		return fmt.Sprintf("%s from %d", x.Code.Name(), x.From)
 	}
 	if r.Parts == nil {
@@ -130,7 +131,7 @@ func TestSequencesThatDoNotFollowAreRefused(t *testing.T) {
 		t.Helper()
 		before, table := p.Log().Written(), p.table()
 		r := p.AppendOnce([]storage.Entry{run}, true, nil)[0]
-		e := CodeOf(r.Err)
+		e := code.Of(r.Err)
 		require.Equal(t, code, e.Code, "%v", e)
 		require.Equal(t, [3]uint64{uint64(want), uint64(got), uint64(epoch)}, [3]uint64{e.From, e.Actual, uint64(e.Epoch)}, "%v", e)
 		require.Contains(t, e.Hint, hint)
@@ -247,7 +248,7 @@ func TestAFullDiskTakesNoSequence(t *testing.T) {
 	known := p.knowsProducer(8)
 	require.False(t, known)
 	_, err := p.Producers().Init(context.Background(), protocol.ProducerInit{ProducerID: 7})
-	require.Equal(t, protocol.NoSpace, CodeOf(err).Code)
+	require.Equal(t, protocol.NoSpace, code.Of(err).Code)
 	require.Equal(t, table, p.table())
 	full.Store(false)
 	require.Equal(t, []string{"[1+2]", "[0+1*][3+1]", "[4+1]"}, send(t, p, one, together(t, plainly(t, 7, 0, 0, 1), two), plainly(t, 8, 0, 0, 1)))

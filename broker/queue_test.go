@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -233,7 +234,7 @@ func TestDeadLettersOfDeadLettersStop(t *testing.T) {
 	settle(t, w, protocol.SettleDead, lease(t, w, 1)[0], 0)
 	require.Equal(t, protocol.QueueCounts{Accepted: 1, Dead: 1}, account(t, p, "g"))
 	_, err := b.Topic("t.dlq.dlq")
-	require.ErrorIs(t, err, ErrUnknownTopic)
+	require.ErrorIs(t, err, code.ErrUnknownTopic)
 	spec := group("h")
 	spec.DeadLetter = "t.dlq"
 	_, err = b.CreateSubscription(context.Background(), "t.dlq", spec, 0)

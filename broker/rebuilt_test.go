@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
@@ -53,16 +54,16 @@ func TestQueuesThatCannotBeBuiltDecideAndSaveNothing(t *testing.T) {
 			require.ErrorIs(t, err, syscall.ENOSPC)
 			s.full.Store(false)
 			_, _, err = w.Lease(1, nil)
-			require.ErrorIs(t, err, ErrUnavailable)
-			require.Equal(t, protocol.Throttled, CodeOf(err).Code, "the read has only just failed, so a worker tries again")
-			require.ErrorContains(t, CodeOf(err), "cannot rebuild its queues")
+			require.ErrorIs(t, err, code.ErrUnavailable)
+			require.Equal(t, protocol.Throttled, code.Of(err).Code, "the read has only just failed, so a worker tries again")
+			require.ErrorContains(t, code.Of(err), "cannot rebuild its queues")
 			item := protocol.SettleItem{Verb: protocol.SettleAck, Lease: out[0].Lease, Base: out[0].Base, Records: 1}
 			_, err = w.Settle([]protocol.SettleItem{item}, new(protocol.SettleReply))
-			require.ErrorIs(t, err, ErrUnavailable)
+			require.ErrorIs(t, err, code.ErrUnavailable)
 			_, err = p.Peek(&protocol.Peek{Name: "g"})
-			require.ErrorIs(t, err, ErrUnavailable)
+			require.ErrorIs(t, err, code.ErrUnavailable)
 			_, _, err = p.Consume(context.Background(), group("g"), partition.ConsumerOptions{Consumer: 2, Wake: func() {}})
-			require.ErrorIs(t, err, ErrUnavailable)
+			require.ErrorIs(t, err, code.ErrUnavailable)
 			publish(t, p, "d") // messages are taken as ever
 			b.Tick()
 			require.True(t, p.internals().Dirty)

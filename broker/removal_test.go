@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -196,7 +197,7 @@ func TestPartitionThatWasDownGetsTheSubscriptionFromItsStart(t *testing.T) {
 		return nil
 	}), &c))
 	_, err := b.Topics()[0].Partition(1)
-	require.ErrorIs(t, err, ErrUnavailable)
+	require.ErrorIs(t, err, code.ErrUnavailable)
 	_, err = b.CreateSubscription(context.Background(), "t", group("g"), 0)
 	require.NoError(t, err)
 	require.Equal(t, map[string]uint64{"g": 3}, readyOf(t, b))

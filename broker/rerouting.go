@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -41,14 +42,14 @@ func (t *Topic) checkReroutingOf(p *Partition, s *Settings) error {
 			return err
 		}
 		return p.CheckRerouting(s.IDWindow)
-	case !errors.Is(unavailable, ErrUnavailable): // another node leads it
+	case !errors.Is(unavailable, code.ErrUnavailable): // another node leads it
 		return nil
 	case t.dependsOnKeys(s):
 		return &protocol.Error{Code: protocol.BadRequest, Setting: "partitions", Hint: "restore or repair it",
-			Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while one with the earlier messages of its keys is not served: %s", t.name, CodeOf(unavailable).Detail)}
+			Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while one with the earlier messages of its keys is not served: %s", t.name, code.Of(unavailable).Detail)}
 	case min(s.IDWindow, t.Settings().IDWindow) > 0:
 		return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-			Detail: "topic " + t.name + " cannot gain partitions or change key_hash while one that may remember message IDs is not served: " + CodeOf(unavailable).Detail,
+			Detail: "topic " + t.name + " cannot gain partitions or change key_hash while one that may remember message IDs is not served: " + code.Of(unavailable).Detail,
 			Hint:   "restore or repair it; or accept duplicates by setting id_window=0 in the same request, and restore the window afterwards"}
 	}
 	return nil

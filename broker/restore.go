@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -32,7 +33,7 @@ func (b *Broker) CheckRestore(ctx context.Context, r *clusterapi.Restore) error 
 	}
 	if _, err := b.catalog.current(ctx, r.Name); err == nil {
 		return errNameTaken(r.Name)
-	} else if !errors.Is(err, ErrUnknownTopic) {
+	} else if !errors.Is(err, code.ErrUnknownTopic) {
 		return err
 	}
 	return nil
@@ -67,7 +68,7 @@ func (b *Broker) PrepareRestore(ctx context.Context, r *clusterapi.Restore) (_ *
 func (s *stagedTopic) commit(ctx context.Context) error {
 	b := s.broker
 	err := b.catalog.restoreTopic(ctx, s)
-	if errors.Is(err, ErrTopicExists) {
+	if errors.Is(err, code.ErrTopicExists) {
 		t, err := b.catalog.current(ctx, s.Name)
 		if err != nil {
 			return err
@@ -101,7 +102,7 @@ func (b *Broker) SettleRestore(ctx context.Context, name string, id uint64) (cre
 		return false, err
 	}
 	t, err := b.catalog.current(ctx, name)
-	if errors.Is(err, ErrUnknownTopic) {
+	if errors.Is(err, code.ErrUnknownTopic) {
 		return false, nil
 	}
 	return err == nil && t.id == id, err

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
@@ -131,7 +132,7 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 	}
 	for _, p := range t.Partitions() {
 		if err := p.PartLog().Unavailable(); err != nil {
-			return &protocol.Error{Code: protocol.StorageFailed, Detail: "in the archive, " + CodeOf(err).Detail}
+			return &protocol.Error{Code: protocol.StorageFailed, Detail: "in the archive, " + code.Of(err).Detail}
 		}
 	}
 	if err := s.redirectDeadLetters(ctx, t); err != nil {

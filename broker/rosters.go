@@ -13,7 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -43,7 +43,7 @@ func (b *Broker) OpenRosters() clusterapi.RosterStore { return openRosters(b.sto
 func openRosters(disk vfs.FS, log *slog.Logger) *rosterFile {
 	f := &rosterFile{disk: disk, writing: make(chan struct{}, 1)}
 	var rosters meta.Rosters
-	body, _, err := storage.ReadSealed(f.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion)
+	body, _, err := sealed.ReadEither(f.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion)
 	if err == nil {
 		err = json.Unmarshal(body, &rosters)
 	}
@@ -121,7 +121,7 @@ func (f *rosterFile) store(table *meta.RosterTable) error {
 	if err != nil {
 		return err
 	}
-	if err := storage.WriteSealed(f.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion, body); err != nil {
+	if err := sealed.Write(f.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion, body); err != nil {
 		return err
 	}
 	f.current.Store(table)

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/schema"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -94,7 +95,7 @@ func (b standalone) setSchema(_ context.Context, t *Topic, v *schemawire.Version
 	if now, err := b.find(t.name); err != nil {
 		return err
 	} else if now != t {
-		return atTopic(t.name, ErrDeleted)
+		return code.AtTopic(t.name, code.ErrDeleted)
 	}
 	h, err := t.schemas().Changed(t.name, v, t.Settings().Floor)
 	if err != nil {
@@ -103,7 +104,7 @@ func (b standalone) setSchema(_ context.Context, t *Topic, v *schemawire.Version
 	file := t.saved(t.Settings(), t.made)
 	file.Schemas = h.Text()
 	if err := file.Save(b.store.FS(), t.dir); err != nil {
-		return atTopic(t.name, err)
+		return code.AtTopic(t.name, err)
 	}
 	t.applySchemas(h)
 	return nil

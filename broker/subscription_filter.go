@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -61,7 +62,7 @@ func (standalone) confirmFilter(_ context.Context, t *Topic, name string, user f
 			continue
 		}
 		if err := p.reconcileWithTable(); err != nil {
-			return unconfirmedFilter(t.name, name, CodeOf(err).Code, err, "millrace health")
+			return unconfirmedFilter(t.name, name, code.Of(err).Code, err, "millrace health")
 		}
 	}
 	return nil
@@ -70,7 +71,7 @@ func (standalone) confirmFilter(_ context.Context, t *Topic, name string, user f
 // unconfirmedFilter returns the error for a filter that is stored but not in force everywhere.
 func unconfirmedFilter(topic, queue string, code protocol.Code, cause error, statusCommand string) *protocol.Error {
 	return &protocol.Error{Code: code, Setting: "match",
-		Detail: fmt.Sprintf("the filter of queue %s of topic %s is not in force in every partition yet: %s", queue, topic, CodeOf(cause).Detail),
+		Detail: fmt.Sprintf("the filter of queue %s of topic %s is not in force in every partition yet: %s", queue, topic, code.Of(cause).Detail),
 		Hint:   "repeat the request until it succeeds, and publish messages that only the new filter takes after that; see " + statusCommand}
 }
 
@@ -81,7 +82,7 @@ func (t *Topic) confirmRequestedFilter(ctx context.Context, name string, changed
 	if err == nil || !changed {
 		return err
 	}
-	unknown := *CodeOf(err)
+	unknown := *code.Of(err)
 	unknown.Code = protocol.UnknownOutcome // the change is stored, and reaches the other partitions when it can
 	return &unknown
 }
@@ -91,7 +92,7 @@ func (t *Topic) confirmRequestedFilter(ctx context.Context, name string, changed
 func (t *Topic) requireAllPartitions(queue string) error {
 	for _, p := range t.Partitions() {
 		if err := p.PartLog().Unavailable(); err != nil {
-			cause := CodeOf(err)
+			cause := code.Of(err)
 			return &protocol.Error{Code: cause.Code, Setting: "match",
 				Detail: fmt.Sprintf("the filter of queue %s was not changed, because partition %d is not served: %s", queue, p.number, cause.Detail),
 				Hint:   "repeat the request when every partition is served; see millrace health"}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/schema"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -76,8 +77,8 @@ func (t *Topic) Partition(number uint32) (*Partition, error) {
 		parts = t.Partitions()
 	}
 	if uint64(number) >= uint64(len(parts)) {
-		return nil, &PlaceError{Topic: t.name, Partition: int(number),
-			Err: fmt.Errorf("%w: the topic has %d", ErrUnknownPartition, len(parts))}
+		return nil, &code.PlaceError{Topic: t.name, Partition: int(number),
+			Err: fmt.Errorf("%w: the topic has %d", code.ErrUnknownPartition, len(parts))}
 	}
 	return parts[number], parts[number].PartLog().Unavailable()
 }

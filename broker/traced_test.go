@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -26,7 +27,7 @@ func TestTraceOfATicketThatIsNoneSaysSo(t *testing.T) {
 		0:         "partition 0 of topic dl has no ticket 0; the log ends at index 2",
 	} {
 		_, err = p.Trace(context.Background(), &protocol.Trace{Kind: protocol.TraceTicket, Offset: index})
-		e := CodeOf(err)
+		e := code.Of(err)
 		require.Equal(t, protocol.OffsetOutOfRange, e.Code)
 		require.Equal(t, text, e.Detail)
 	}

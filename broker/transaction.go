@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/broker/partition/flows"
 	"github.com/millrace-mq/millrace/broker/partition/redrives"
@@ -33,7 +34,7 @@ func (b *Broker) Transact(ctx context.Context, topic string, m *txn.Request, enc
 	}
 	// The topic was created again, and the new one does not know which transactions the old one has decided.
 	if m.TopicID != 0 && m.TopicID != t.id {
-		return atTopic(topic, ErrDeleted)
+		return code.AtTopic(topic, code.ErrDeleted)
 	}
 	p, err := t.Partition(m.Partition)
 	if errors.Is(err, protocol.NotLeader) {
@@ -143,7 +144,7 @@ func (b *Broker) relay(ctx context.Context, to txn.Target, d *txn.Delivery) erro
 func (b standalone) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	// A partition refuses with ErrDeleted before the deletion is durable, so only the catalog can tell.
 	t, err := b.Topic(to.Topic)
-	if errors.Is(err, ErrUnknownTopic) || err == nil && t.id != to.ID {
+	if errors.Is(err, code.ErrUnknownTopic) || err == nil && t.id != to.ID {
 		return transactions.ErrTargetDeleted
 	}
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -201,7 +202,7 @@ func TestEveryWaitingConsumerIsToldThatTheTopicIsGone(t *testing.T) {
 			for k, w := range list {
 				until(t, "woken", func() bool { return rung[k].n.Load() > 0 }) // a flush may have taken it out of the line, and is about to
 				_, _, err := w.Lease(1, nil)
-				require.ErrorIs(t, err, ErrDeleted)
+				require.ErrorIs(t, err, code.ErrDeleted)
 				w.Close()
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -41,7 +42,7 @@ func (b *Broker) coordinators(ctx context.Context, create bool) (*Topic, error) 
 		return t, nil
 	}
 	t, err := b.catalog.current(ctx, txncall.Topic)
-	if !errors.Is(err, ErrUnknownTopic) {
+	if !errors.Is(err, code.ErrUnknownTopic) {
 		return t, err
 	}
 	if !create {
@@ -57,7 +58,7 @@ func (b *Broker) coordinators(ctx context.Context, create bool) (*Topic, error) 
 		return nil, err
 	}
 	t, err = b.catalog.createTopic(txncall.Topic, &s, nil, nil, forClients)
-	if errors.Is(err, ErrTopicExists) { // created concurrently
+	if errors.Is(err, code.ErrTopicExists) { // created concurrently
 		return b.catalog.current(ctx, txncall.Topic)
 	}
 	return t, err
@@ -313,7 +314,7 @@ func (b *Broker) HoldOffsets(ctx context.Context, id string, m *txncall.Offsets)
 		one := txncall.Offsets{Producer: m.Producer, Group: m.Group, Items: []txncall.Offset{it}}
 		_, err = t.callLeader(ctx, it.Partition.Number, &leaderRequest{Op: opHoldOffset, frames: one.AppendTo(nil)})
 		if errors.Is(err, protocol.NoTransaction) { // the repeat adds the partition again, or learns why it cannot
-			return &protocol.Error{Code: protocol.UnknownOutcome, Detail: CodeOf(err).Detail, Hint: "send the request again"}
+			return &protocol.Error{Code: protocol.UnknownOutcome, Detail: code.Of(err).Detail, Hint: "send the request again"}
 		}
 		return err
 	}))
@@ -326,7 +327,7 @@ func mostFinal(errs []error) (first error) {
 		if err == nil {
 			continue
 		}
-		if e := CodeOf(err); !e.Retriable() && e.Code != protocol.UnknownOutcome {
+		if e := code.Of(err); !e.Retriable() && e.Code != protocol.UnknownOutcome {
 			return err
 		}
 		if first == nil {

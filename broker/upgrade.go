@@ -67,12 +67,11 @@ func (u localUpgrade) UpgradeState() clusterinfo.UpgradeState {
 	return clusterinfo.UpgradeRolling
 }
 
-
 // Level returns the level whose features may be used.
-func (b *Broker) Level() meta.Level                      { return b.upgrade.Level() }
+func (b *Broker) Level() meta.Level { return b.upgrade.Level() }
 
 // RequireLevel returns UNSUPPORTED, with the reason, unless the features of a level may be used.
-func (b *Broker) RequireLevel(level meta.Level) error    { return b.upgrade.RequireLevel(level) }
+func (b *Broker) RequireLevel(level meta.Level) error { return b.upgrade.RequireLevel(level) }
 
 // UpgradeState returns what this node knows of the upgrade to meta.CurrentLevel.
 func (b *Broker) UpgradeState() clusterinfo.UpgradeState { return b.upgrade.UpgradeState() }

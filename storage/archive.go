@@ -106,7 +106,7 @@ func (l *Log) writeArchive(list []*segment) error {
 	if err != nil {
 		return err
 	}
-	if err := WriteSealed(l.fs, archiveName, "archive", version, append(body, '\n')); err != nil {
+	if err := sealed.Write(l.fs, archiveName, "archive", version, append(body, '\n')); err != nil {
 		return err
 	}
 	l.publishArchive(list)
@@ -271,7 +271,7 @@ func (l *Log) readArchive() (a manifest.Archive, why string, err error) {
 		if err == nil {
 			err = a.Decode(body)
 		}
-		var damaged *SealedError
+		var damaged *sealed.Error
 		switch {
 		case err == nil:
 			return a, why, nil

@@ -129,7 +129,7 @@ func TestLogDoesNotOpenWithoutAnArchiveListThatMayBeIntact(t *testing.T) {
 
 func TestArchiveHasVersion2OnlyWithACompactedSegment(t *testing.T) {
 	l := markedHistory(t, vfs.NewMem())
-	_, version, err := ReadSealed(l.fs, archiveName, "archive", manifestVersion)
+	_, version, err := sealed.ReadEither(l.fs, archiveName, "archive", manifestVersion)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, version)
 
@@ -138,7 +138,7 @@ func TestArchiveHasVersion2OnlyWithACompactedSegment(t *testing.T) {
 	compact(t, l, CompactOptions{})
 	l.SetOptions(LogOptions{Archive: true})
 	retainBefore(t, l, math.MaxUint64)
-	_, version, err = ReadSealed(l.fs, archiveName, "archive", manifestVersion)
+	_, version, err = sealed.ReadEither(l.fs, archiveName, "archive", manifestVersion)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, version)
 }
@@ -196,7 +196,7 @@ func TestUnlistedFileOfTheArchiveIsAdoptedOnlyIfItIsIntactAndNew(t *testing.T) {
 				require.NoError(t, dir.Remove(archiveName))
 			}
 			_, l, _ := testLog(t, disk, newClock(), LogOptions{})
-			require.Equal(t, []string{stray}, namesEnding(t, dir, quarantineDir, ""))
+			require.Equal(t, []string{stray}, namesEnding(t, dir, QuarantineDir, ""))
 			require.Len(t, l.inArchive(), 2)
 			require.Len(t, historyFrames(t, l, 0, 1<<20), 8)
 			listed, _, err := l.readArchive()

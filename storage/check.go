@@ -61,11 +61,11 @@ func Check(fsys vfs.FS, dir string, progress func(bytes int64)) (CheckReport, er
 		fsys = redo.Overlay{FS: fsys, Contents: contents}
 	}
 	c := checker{fs: vfs.Folder(fsys, dir), dir: dir, progress: progress}
-	body, _, err := ReadSealed(c.fs, manifestName, "manifest", manifestVersion)
+	body, _, err := sealed.ReadEither(c.fs, manifestName, "manifest", manifestVersion)
 	if err == nil {
 		err = c.m.Decode(body)
 	}
-	var damaged *SealedError
+	var damaged *sealed.Error
 	if errors.As(err, &damaged) && !errors.Is(err, ErrNewer) {
 		c.r.damaged(path.Join(dir, manifestName), 0, 0, 0, damaged.Err.Error())
 		return c.r, nil
@@ -100,14 +100,14 @@ func Check(fsys vfs.FS, dir string, progress func(bytes int64)) (CheckReport, er
 // not an error. An interrupted archiving is allowed for: a segment may still be in the log, or not be moved to the
 // archive's directory yet.
 func (c *checker) archived() (a manifest.Archive, err error) {
-	body, _, err := ReadSealed(c.fs, archiveName, "archive", manifestVersion)
+	body, _, err := sealed.ReadEither(c.fs, archiveName, "archive", manifestVersion)
 	if errors.Is(err, fs.ErrNotExist) {
 		return a, nil
 	}
 	if err == nil {
 		err = a.Decode(body)
 	}
-	var damaged *SealedError
+	var damaged *sealed.Error
 	if errors.As(err, &damaged) && !errors.Is(err, ErrNewer) {
 		c.r.damaged(path.Join(c.dir, archiveName), 0, 0, 0, damaged.Err.Error())
 		return a, nil
@@ -314,7 +314,7 @@ func (c *checker) checkOtherFiles(a manifest.Archive) error {
 				c.r.Notes = append(c.r.Notes, err.Error())
 			}
 		}
-		if f.Name == quarantineDir {
+		if f.Name == QuarantineDir {
 			c.r.Notes = append(c.r.Notes, "quarantine/ is not empty")
 		}
 	}

@@ -209,7 +209,7 @@ func TestCheckOnlyNotesWhatAStartCorrects(t *testing.T) {
 		}, "not listed in a manifest", 1},
 		"damaged checkpoint": {func(s *storedLog) { s.put(inLogDir(state.Name(99)), []byte("garbage")) }, state.Name(99), 1},
 		"damaged chunk":      {func(s *storedLog) { s.put(inLogDir(checkpointfile.ChunkNames(1)[0]), []byte("garbage")) }, ".chunk", 1},
-		"quarantine":         {func(s *storedLog) { require.NoError(s.t, s.MkdirAll(inLogDir(quarantineDir))) }, "quarantine/", 1},
+		"quarantine":         {func(s *storedLog) { require.NoError(s.t, s.MkdirAll(inLogDir(QuarantineDir))) }, "quarantine/", 1},
 		"unfinished deletion": {change: func(s *storedLog) {
 			s.editManifest(func(m *manifest.Manifest) { m.Removing, m.Segments = []uint64{m.Segments[0].ID}, m.Segments[1:] })
 		}},

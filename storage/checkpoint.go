@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"
 )
 
@@ -96,7 +97,7 @@ func (l *Log) loadCheckpoint(end uint64) (index uint64, body []byte, err error) 
 	}
 	for _, index := range list {
 		body, err := state.Read(l.fs, l.dir, state.Name(index))
-		var damaged *SealedError
+		var damaged *sealed.Error
 		switch {
 		case errors.Is(err, ErrNewer):
 			return 0, nil, err
@@ -146,7 +147,7 @@ func (r *recovery) newestCheckpoint() error {
 	r.log.knownCheckpoints.Store(&list)
 	for _, index := range list {
 		_, err := state.Read(r.log.fs, r.log.dir, state.Name(index))
-		var damaged *SealedError
+		var damaged *sealed.Error
 		switch {
 		case err == nil:
 			r.checkpoint = index

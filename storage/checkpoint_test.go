@@ -121,7 +121,7 @@ func TestRejectedCheckpointsGoToQuarantine(t *testing.T) {
 
 	require.NoError(t, l.RejectCheckpoint(2))
 	requireCheckpoint(t, l, 0, nil)
-	require.Len(t, namesEnding(t, disk, path.Join(testDir, quarantineDir), state.Suffix), 2)
+	require.Len(t, namesEnding(t, disk, path.Join(testDir, QuarantineDir), state.Suffix), 2)
 }
 
 func TestCheckpointIsRejectedOnlyIfTheLogCanReplaceIt(t *testing.T) {

@@ -236,7 +236,7 @@ func TestCompactionGapsAreValidOnlyInMarkedSegments(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, manifestVersion, version)
 			body = bytes.ReplaceAll(body, []byte(`"gaps": true`), []byte(`"gaps": false`))
-			require.NoError(t, WriteSealed(img, manifest, "manifest", Version, body))
+			require.NoError(t, sealed.Write(img, manifest, "manifest", Version, body))
 		},
 		"a frame cut out": func(img *vfs.Mem) {
 			b, err := sealed.ReadFile(img, name)

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/scan"
 )
 
@@ -50,7 +51,7 @@ func (s openSegment) recordDamage(err error) error {
 	found := s.damageOf(sc, to.Pos, to.Offset)
 	// The frames end before the next index entry without a hole to explain it, so the rest is damage too.
 	if n := len(found); sc.Last.Pos < to.Pos && (n == 0 || found[n-1].EndPos != to.Pos) {
-		found = append(found, Damage{Segment: s.id, Pos: sc.Last.Pos, EndPos: to.Pos, From: sc.Last.Offset, To: to.Offset, Kind: bad.why.Error()})
+		found = append(found, manifest.Damage{Segment: s.id, Pos: sc.Last.Pos, EndPos: to.Pos, From: sc.Last.Offset, To: to.Offset, Kind: bad.why.Error()})
 	}
 	if len(found) == 0 {
 		return err
@@ -87,9 +88,9 @@ func (s openSegment) skipBadFrame(bad *CorruptError) error {
 }
 
 // damageOf converts the holes of a scan to damage. A hole at the tail extends to the given end and offset.
-func (s *segment) damageOf(sc *scan.Scan, end int64, offset uint64) (found []Damage) {
+func (s *segment) damageOf(sc *scan.Scan, end int64, offset uint64) (found []manifest.Damage) {
 	for _, h := range sc.Holes {
-		d := Damage{Segment: s.id, Pos: h.Pos, EndPos: h.End, From: h.Before.Offset, To: h.Next, Kind: h.Why.Error()}
+		d := manifest.Damage{Segment: s.id, Pos: h.Pos, EndPos: h.End, From: h.Before.Offset, To: h.Next, Kind: h.Why.Error()}
 		if h.Tail {
 			d.EndPos, d.To = end, offset
 		}
@@ -100,17 +101,17 @@ func (s *segment) damageOf(sc *scan.Scan, end int64, offset uint64) (found []Dam
 
 // replaceDamage replaces the known damage in [from, to) with found, and reports whether anything changed. Damage that
 // reaches beyond that range stays, and overlapping entries of found are dropped.
-func (s openSegment) replaceDamage(from, to int64, found []Damage) (changed bool, err error) {
+func (s openSegment) replaceDamage(from, to int64, found []manifest.Damage) (changed bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.damaged()
-	all := slices.DeleteFunc(slices.Clone(known), func(d Damage) bool { return d.Pos >= from && d.EndPos <= to })
+	all := slices.DeleteFunc(slices.Clone(known), func(d manifest.Damage) bool { return d.Pos >= from && d.EndPos <= to })
 	for _, d := range found {
-		if !slices.ContainsFunc(all, func(o Damage) bool { return o.Pos < d.EndPos && d.Pos < o.EndPos }) {
+		if !slices.ContainsFunc(all, func(o manifest.Damage) bool { return o.Pos < d.EndPos && d.Pos < o.EndPos }) {
 			all = append(all, d)
 		}
 	}
-	slices.SortFunc(all, func(a, b Damage) int { return int(a.Pos - b.Pos) })
+	slices.SortFunc(all, func(a, b manifest.Damage) int { return int(a.Pos - b.Pos) })
 	if err := s.setDamage(all); err != nil {
 		return false, err
 	}
@@ -120,9 +121,9 @@ func (s openSegment) replaceDamage(from, to int64, found []Damage) (changed bool
 // setDamage records all damage of s, and logs the first that is new; mu is held.
 //
 // Errors: those of logDamage; nothing is recorded then.
-func (s openSegment) setDamage(all []Damage) error {
+func (s openSegment) setDamage(all []manifest.Damage) error {
 	var firstNew *CorruptError
-	if i := slices.IndexFunc(all, func(d Damage) bool { return s.damageAt(d.Pos) == nil }); i >= 0 {
+	if i := slices.IndexFunc(all, func(d manifest.Damage) bool { return s.damageAt(d.Pos) == nil }); i >= 0 {
 		firstNew = s.errorOf(all[i])
 	}
 	if err := s.logDamage(firstNew); err != nil {
@@ -161,7 +162,7 @@ func (s openSegment) verify() (*index.Index, error) {
 	found := s.damageOf(sc, end.size, end.Offset)
 	endsEarly := sc.Last.Index != end.Index || sc.Last.Pos != end.size
 	if n := len(found); endsEarly && (n == 0 || found[n-1].EndPos != end.size) {
-		found = append(found, Damage{Segment: s.id, Pos: sc.Last.Pos, EndPos: end.size, From: sc.Last.Offset, To: end.Offset,
+		found = append(found, manifest.Damage{Segment: s.id, Pos: sc.Last.Pos, EndPos: end.size, From: sc.Last.Offset, To: end.Offset,
 			Kind: fmt.Sprintf("file has %d bytes of %d", size, end.size)})
 	}
 	if err := s.setDamage(found); err != nil {
@@ -181,6 +182,6 @@ func (s *segment) damageAt(pos int64) error {
 	return nil
 }
 
-func (s *segment) errorOf(d Damage) *CorruptError {
+func (s *segment) errorOf(d manifest.Damage) *CorruptError {
 	return &CorruptError{Path: s.path(), Pos: d.Pos, From: d.From, To: d.To, Err: errors.New(d.Kind)}
 }

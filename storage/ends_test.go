@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/ends"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -48,7 +49,7 @@ func TestEpochRisesForAnEmptySegmentAfterAnOlderVersionCrashed(t *testing.T) {
 	durably(t, l, 3)
 	img := withoutEnds(t, m)
 	body := `{"epoch":0,"next_segment":1,"segments":[{"id":0,"base":0,"first_index":1}]}`
-	require.NoError(t, WriteSealed(img, l.dir+"/"+manifestName, "manifest", Version, []byte(body)))
+	require.NoError(t, sealed.Write(img, l.dir+"/"+manifestName, "manifest", Version, []byte(body)))
 	edit(t, img, walOf(t, img, 0), func(f vfs.File) { require.NoError(t, f.Truncate(0)) })
 	_, again, report := testLog(t, img, c, LogOptions{Durable: true})
 	require.True(t, report.LostSuffix)

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/storage/place"
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
@@ -29,7 +28,7 @@ var (
 	ErrNewer = sealed.ErrNewer
 
 	// ErrNoFrame means that the log has no frame with that index: it was removed, or is not written yet.
-	ErrNoFrame = place.ErrNoFrame
+	ErrNoFrame = errors.New("storage: no such frame")
 
 	// ErrBusy means that the log is already being compacted, or that a segment cannot be rewritten yet.
 	ErrBusy = errors.New("storage: compaction in progress")
@@ -40,11 +39,52 @@ var (
 
 func isGone(err error) bool { return errors.Is(err, errGone) }
 
-// Types that describe a position in a log.
-type (
-	Damage       = place.Damage       // bytes of a segment that cannot be read
-	Report       = place.Report       // what opening a log found and did
-	CorruptError = place.CorruptError // damaged bytes
-	GapError     = place.GapError     // an offset that was compacted away with its frame; an ErrNoFrame
-	RangeError   = place.RangeError   // an offset that the log does not have
-)
+// CorruptError reports damaged bytes.
+type CorruptError struct {
+	Path string // of the file, relative to the store's directory
+	Pos  int64  // where the damage begins
+	From uint64 // first offset that cannot be read
+	To   uint64 // first offset after the damage; Seek(To) continues there
+	Err  error  // what is wrong with the bytes
+}
+
+// Error names file, position and offsets.
+func (e *CorruptError) Error() string {
+	return fmt.Sprintf("storage: %s damaged at %d, offsets [%d, %d): %v", e.Path, e.Pos, e.From, e.To, e.Err)
+}
+
+// Unwrap returns what is wrong with the bytes.
+func (e *CorruptError) Unwrap() error { return e.Err }
+
+// GapError reports an offset whose frame was removed by compaction. It matches ErrNoFrame.
+type GapError struct {
+	Path   string // of the log
+	Offset uint64
+	Next   uint64 // the first offset after the gap
+	Index  uint64 // of the frame that begins at Next, which may be a control record
+}
+
+// Error names the offset and where the log continues.
+func (e *GapError) Error() string {
+	return fmt.Sprintf("%v: offset %d of %s, removed by compaction up to %d", ErrNoFrame, e.Offset, e.Path, e.Next)
+}
+
+// Is matches ErrNoFrame.
+func (e *GapError) Is(err error) bool { return err == ErrNoFrame }
+
+// RangeError reports an offset that the log does not have.
+type RangeError struct {
+	Offset uint64
+	Start  uint64 // first offset kept
+	End    uint64 // the offset after the last visible one
+	Epoch  uint32
+	Lost   bool // the log has lost a suffix, and the offset may be in it
+}
+
+// Error names the offset and the range.
+func (e *RangeError) Error() string {
+	if e.Lost {
+		return fmt.Sprintf("storage: offset %d is past the end %d of a log that lost a suffix (epoch %d)", e.Offset, e.End, e.Epoch)
+	}
+	return fmt.Sprintf("storage: offset %d outside [%d, %d]", e.Offset, e.Start, e.End)
+}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/manifest"
-	"github.com/millrace-mq/millrace/storage/place"
 )
 
 // Version is the format of everything that this package writes. A file with a later version is refused, and nothing
@@ -19,10 +18,9 @@ const Version = 1
 const manifestVersion = manifest.Version
 
 const (
-	manifestName  = manifest.Name
-	nodeName      = "NODE"
-	lockName      = "LOCK"
-	quarantineDir = place.QuarantineDir
+	manifestName = manifest.Name
+	nodeName     = "NODE"
+	lockName     = "LOCK"
 
 	walSuffix = ".wal"
 	idxSuffix = ".idx"

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -32,7 +33,7 @@ type headerWalker struct {
 	file       vfs.File
 	pos        int64 // of the frame that head describes; after the last one, where the next would be
 	limit      int64
-	damage     []Damage // known damage, which is skipped
+	damage     []manifest.Damage // known damage, which is skipped
 	head       *protocol.Header
 	err        error
 	contiguous bool     // check that each frame's offset follows from the previous frame

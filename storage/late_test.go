@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -311,7 +312,7 @@ func TestOutdatedViewCannotChangeTheLog(t *testing.T) {
 	require.ErrorIs(t, err, errGone)
 	_, ok := v.acquireOpen(first.segment)
 	require.False(t, ok)
-	_, err = first.replaceDamage(0, 1, []Damage{{EndPos: 1}})
+	_, err = first.replaceDamage(0, 1, []manifest.Damage{{EndPos: 1}})
 	require.ErrorIs(t, err, errGone)
 	require.ErrorIs(t, v.replace(v.segments[:1], nil, true), errGone)
 	require.Zero(t, r.log.Damaged())

@@ -137,7 +137,7 @@ func (l *Log) saveManifest(d draft, records uint64) error {
 	m.Removing = idsOf(l.deleting)
 	body, err := json.MarshalIndent(m, "", " ")
 	if err == nil {
-		err = WriteSealed(l.fs, manifestName, "manifest", version, append(body, '\n'))
+		err = sealed.Write(l.fs, manifestName, "manifest", version, append(body, '\n'))
 	}
 	if err == nil {
 		l.ceiling = m.Ceiling
@@ -173,7 +173,7 @@ func (l *Log) readManifest() (found bool, why string, err error) {
 	if err == nil {
 		return true, "", nil
 	}
-	var damaged *SealedError
+	var damaged *sealed.Error
 	switch {
 	case errors.As(err, &damaged):
 		why = err.Error()

@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -166,7 +168,7 @@ func TestMergingStopsAtItsLimits(t *testing.T) {
 		"off":                       {CompactOptions{}, nil, []uint64{1, 2, 3, 4, 5}},
 		"pin":                       {CompactOptions{Merge: true, Pin: 4}, nil, []uint64{3, 4, 5}},
 		"span":                      {CompactOptions{Merge: true, MergeSpan: time.Minute}, nil, []uint64{2, 4, 5}},
-		"damage":                    {merging, func(list []*segment) { list[2].damage.Store(&[]Damage{{EndPos: 1}}) }, []uint64{2, 3, 5}},
+		"damage":                    {merging, func(list []*segment) { list[2].damage.Store(&[]manifest.Damage{{EndPos: 1}}) }, []uint64{2, 3, 5}},
 		"repair":                    {merging, func(list []*segment) { list[2].gaps, list[2].removed.Lost = true, true }, []uint64{2, 3, 5}},
 		"tombstones that must stay": {merging, func(list []*segment) { list[2].cleanSince = neverClean }, []uint64{2, 3, 5}},
 		"time that goes back":       {merging, func(list []*segment) { list[1].sealed.Load().lastTS += uint64(time.Hour) }, []uint64{2, 5}},
@@ -270,7 +272,7 @@ func TestOutdatedManifestFindsMergedSegments(t *testing.T) {
 	for _, firstIsRead := range []bool{false, true} { // its file then outlives the others
 		m, c := vfs.NewMem(), newClock()
 		l, k := smallPieces(t, m, c)
-		body, version, err := ReadSealed(l.fs, manifestName, "manifest", manifestVersion)
+		body, version, err := sealed.ReadEither(l.fs, manifestName, "manifest", manifestVersion)
 		require.NoError(t, err)
 		if firstIsRead {
 			defer acquired(t, l.segments()[0]).release()
@@ -280,7 +282,7 @@ func TestOutdatedManifestFindsMergedSegments(t *testing.T) {
 		compact(t, l, merging) // removes placeholders from the merged segments
 
 		image := m.CrashClean()
-		require.NoError(t, WriteSealed(vfs.Folder(image, testDir), manifestName, "manifest", version, body))
+		require.NoError(t, sealed.Write(vfs.Folder(image, testDir), manifestName, "manifest", version, body))
 		k.reopened(t, image, c, fmt.Sprint(firstIsRead))
 	}
 }

@@ -66,7 +66,7 @@ func TestMissingSegmentsThatMustBeKeptBecomePlaceholders(t *testing.T) {
 	require.EqualValues(t, 6, l.Gaps())
 	require.Zero(t, l.Damaged())
 	require.True(t, HistorySegment{l.segments()[1]}.Repaired())
-	require.Len(t, namesEnding(t, disk, path.Join(testDir, quarantineDir), ""), 2, "the torn tail and the checkpoint")
+	require.Len(t, namesEnding(t, disk, path.Join(testDir, QuarantineDir), ""), 2, "the torn tail and the checkpoint")
 	noOrphans(t, disk, l, "replaced")
 	durably(t, l, 1)
 	require.Len(t, readAll(t, l, 0, 1<<20), 6)

@@ -57,7 +57,7 @@ func TestStoreThatCannotOpenReleasesItsLock(t *testing.T) {
 	disk := vfs.NewMem()
 	require.NoError(t, sealed.Write(disk, nodeName, nodefile.Kind, 1, []byte("{")))
 	_, err := tryStore(t, disk, StoreOptions{Now: newClock().now})
-	var damaged *SealedError
+	var damaged *sealed.Error
 	require.ErrorAs(t, err, &damaged)
 	require.NoError(t, disk.Remove(nodeName))
 	openStore(t, disk, newClock())

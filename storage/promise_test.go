@@ -81,7 +81,7 @@ func TestRetentionUsesRecordTimesNotFileTimes(t *testing.T) {
 	body, version, err := sealed.Read(fsys, manifest, "manifest", manifestVersion)
 	require.NoError(t, err)
 	unknown := strings.ReplaceAll(string(body), `"last_ts": `, `"was": `)
-	require.NoError(t, WriteSealed(fsys, manifest, "manifest", version, []byte(unknown)))
+	require.NoError(t, sealed.Write(fsys, manifest, "manifest", version, []byte(unknown)))
 	s, l, _ = testLog(t, fsys, c, o)
 	c.ns.Add(int64(1000 * time.Hour))
 	n, err := l.Retain(time.Hour, 0, ^uint64(0))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -105,7 +106,7 @@ func indexAt(f vfs.File, pos, end int64) (uint64, error) {
 // checkIndexAgainst is a cheap check that the index x belongs to the log file f, for opening a segment without a scan.
 // The last entry must describe the frame at its position, and the frames after it must fit in one block, or an entry
 // would be missing.
-func checkIndexAgainst(f vfs.File, x *index.Index, size int64, damage []Damage) error {
+func checkIndexAgainst(f vfs.File, x *index.Index, size int64, damage []manifest.Damage) error {
 	if size == 0 {
 		return nil
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/scan"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -79,8 +80,8 @@ type recovery struct {
 	inArchive     map[string]int64 // sizes of the files in the archive's directory; nil = no archive
 	archived      map[uint64]bool  // ids that ARCHIVE lists, and whether the archive's directory has their files
 
-	checkpoint     uint64         // index that a checkpoint shows to have been durable
-	badCheckpoints []*SealedError // newer checkpoints that cannot be used
+	checkpoint     uint64          // index that a checkpoint shows to have been durable
+	badCheckpoints []*sealed.Error // newer checkpoints that cannot be used
 }
 
 // run recovers the log. It reads the manifest, the archive's list and the newest checkpoint, builds the list of
@@ -178,7 +179,7 @@ func (r *recovery) load() error {
 				continue
 			}
 			r.readOnly("segment %s, offsets [%d, %d), is missing", s.walName(), e.Base, e.EndOffset)
-			r.damage(s, Damage{Segment: e.ID, EndPos: e.Size, From: e.Base, To: e.EndOffset, Kind: "file is missing"})
+			r.damage(s, manifest.Damage{Segment: e.ID, EndPos: e.Size, From: e.Base, To: e.EndOffset, Kind: "file is missing"})
 			if e.EndIndex >= e.FirstIndex {
 				// A trim past it can make the log writable again.
 				r.missing.segments = append(r.missing.segments, s)
@@ -248,7 +249,7 @@ func (r *recovery) recordShortFile(s *segment, size int64) (err error) {
 	}
 	end := s.sealed.Load()
 	pos := sc.Last.Pos
-	r.damage(s, Damage{Segment: s.id, Pos: pos, EndPos: end.size, From: sc.Last.Offset, To: end.Offset,
+	r.damage(s, manifest.Damage{Segment: s.id, Pos: pos, EndPos: end.size, From: sc.Last.Offset, To: end.Offset,
 		Kind: fmt.Sprintf("file has %d bytes of %d", size, end.size)})
 	r.dirty = true
 	return nil
@@ -383,7 +384,7 @@ func (r *recovery) sealAt(s *segment, offset, index uint64, known bool) error {
 	}
 	end := sealedEnd{End: End{sc.Last.Offset, sc.Last.Index}, size: sc.Last.Pos, firstTS: sc.First, lastTS: sc.Last.TS}
 	for _, h := range sc.Holes {
-		d := Damage{Segment: s.id, Pos: h.Pos, EndPos: h.End, From: h.Before.Offset, To: h.Next, Kind: h.Why.Error()}
+		d := manifest.Damage{Segment: s.id, Pos: h.Pos, EndPos: h.End, From: h.Before.Offset, To: h.Next, Kind: h.Why.Error()}
 		if h.Tail && known { // a later segment has frames, so these were durable
 			end.Offset, end.Index, end.size = offset, index-1, h.End
 			d.To = offset
@@ -401,10 +402,10 @@ func (r *recovery) sealAt(s *segment, offset, index uint64, known bool) error {
 // the report. The file is kept because it may hold messages that an operator wants to recover. Its index is deleted,
 // since it can be rebuilt.
 func (r *recovery) quarantine(name string) error {
-	if err := vfs.MakeDir(r.log.fs, quarantineDir); err != nil {
+	if err := vfs.MakeDir(r.log.fs, QuarantineDir); err != nil {
 		return err
 	}
-	first := path.Join(quarantineDir, path.Base(name))
+	first := path.Join(QuarantineDir, path.Base(name))
 	to := first
 	for n := 1; ; n++ { // never overwrite a quarantined file
 		if _, err := r.log.fs.Stat(to); errors.Is(err, fs.ErrNotExist) {
@@ -424,7 +425,7 @@ func (r *recovery) quarantine(name string) error {
 			return err
 		}
 	}
-	return errors.Join(r.log.fs.SyncDir(quarantineDir), r.log.fs.SyncDir(path.Dir(name)))
+	return errors.Join(r.log.fs.SyncDir(QuarantineDir), r.log.fs.SyncDir(path.Dir(name)))
 }
 
 // writeIndex replaces the index file of s. If that fails, the first reader rebuilds the index, in memory if necessary.
@@ -537,7 +538,7 @@ func (r *recovery) classifyHoles(s *segment, sc *scan.Scan, committed uint64) (k
 		if h.Before.Index+1 > committed {
 			return mark{End: End{h.Before.Offset, h.Before.Index}, pos: h.Pos, ts: h.Before.TS}, h
 		}
-		d := Damage{Segment: s.id, Pos: h.Pos, EndPos: h.End, From: h.Before.Offset, To: h.Next, Kind: h.Why.Error()}
+		d := manifest.Damage{Segment: s.id, Pos: h.Pos, EndPos: h.End, From: h.Before.Offset, To: h.Next, Kind: h.Why.Error()}
 		if h.Tail {
 			r.readOnly("frames up to index %d were committed, but those after index %d cannot be read", committed, h.Before.Index)
 			d.To = h.Before.Offset + 1 // no intact frame follows to show where the lost offsets end
@@ -601,20 +602,20 @@ func (r *recovery) quarantineTail(s *segment, sc *scan.Scan, h scan.Hole) (err e
 		r.report.TornFrames = int64(sc.Last.Index - h.Before.Index)
 	}
 	r.report.TornBytes = end - h.Pos
-	if err := vfs.MakeDir(r.log.fs, quarantineDir); err != nil {
+	if err := vfs.MakeDir(r.log.fs, QuarantineDir); err != nil {
 		return err
 	}
-	name := path.Join(quarantineDir, fmt.Sprintf("%s.%d.torn", s.walName(), h.Pos))
+	name := path.Join(QuarantineDir, fmt.Sprintf("%s.%d.torn", s.walName(), h.Pos))
 	if err := ignoreMissing(r.log.fs.Remove(name)); err != nil { // left by an interrupted recovery
 		return err
 	}
 	if err := vfs.CopyRange(r.log.fs, f, h.Pos, end-h.Pos, name); err != nil {
 		return err
 	}
-	if err := errors.Join(r.log.fs.SyncDir(quarantineDir), r.log.fs.SyncDir(".")); err != nil {
+	if err := errors.Join(r.log.fs.SyncDir(QuarantineDir), r.log.fs.SyncDir(".")); err != nil {
 		return err
 	}
-	left := slices.DeleteFunc(slices.Clone(s.damaged()), func(d Damage) bool { return d.Pos >= h.Pos })
+	left := slices.DeleteFunc(slices.Clone(s.damaged()), func(d manifest.Damage) bool { return d.Pos >= h.Pos })
 	s.damage.Store(&left)
 	return nil
 }

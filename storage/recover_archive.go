@@ -78,14 +78,14 @@ func (r *recovery) restoreArchive() error {
 		s.moved.Store(inArchiveDir || !inLogDir)
 		switch {
 		case inArchiveDir && size < e.Size:
-			r.damageArchived(s, Damage{Segment: e.ID, Pos: size, EndPos: e.Size, From: e.Base, To: e.EndOffset, Kind: fmt.Sprintf("file has %d bytes of %d", size, e.Size)})
+			r.damageArchived(s, manifest.Damage{Segment: e.ID, Pos: size, EndPos: e.Size, From: e.Base, To: e.EndOffset, Kind: fmt.Sprintf("file has %d bytes of %d", size, e.Size)})
 		case inArchiveDir && inLogDir: // the rename's new entry became durable before the old one was removed
 			r.archive.Removing = append(r.archive.Removing, e.ID)
 		case inLogDir: // the crash came before the rename, which is done below
 			moving = append(moving, s)
 			delete(r.files, name)
 		case !inArchiveDir:
-			r.damageArchived(s, Damage{Segment: e.ID, EndPos: e.Size, From: e.Base, To: e.EndOffset, Kind: "file is missing"})
+			r.damageArchived(s, manifest.Damage{Segment: e.ID, EndPos: e.Size, From: e.Base, To: e.EndOffset, Kind: "file is missing"})
 		}
 		list = append(list, s)
 	}
@@ -110,8 +110,8 @@ func (r *recovery) restoreArchive() error {
 }
 
 // damageArchived records damage of an archived segment, unless a known damaged range already covers it.
-func (r *recovery) damageArchived(s *segment, d Damage) {
-	if d.EndPos > 0 && slices.ContainsFunc(s.damaged(), func(old Damage) bool { return old.Pos <= d.Pos && d.EndPos <= old.EndPos }) {
+func (r *recovery) damageArchived(s *segment, d manifest.Damage) {
+	if d.EndPos > 0 && slices.ContainsFunc(s.damaged(), func(old manifest.Damage) bool { return old.Pos <= d.Pos && d.EndPos <= old.EndPos }) {
 		return
 	}
 	r.damage(s, d)

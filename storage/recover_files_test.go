@@ -32,7 +32,7 @@ func afterPowerCuts(disk *vfs.Mem, f func(image *vfs.Mem)) {
 }
 
 // lostOffsets returns the offsets of each damaged range.
-func lostOffsets(damage []Damage) (ranges [][2]uint64) {
+func lostOffsets(damage []manifest.Damage) (ranges [][2]uint64) {
 	for _, d := range damage {
 		ranges = append(ranges, [2]uint64{d.From, d.To})
 	}
@@ -138,7 +138,7 @@ func TestRecoveryQuarantinesNewerFilesThatDoNotBelongToTheLog(t *testing.T) {
 				_, err := s.Stat(inLogDir(indexNameOf(stray)))
 				require.ErrorIs(t, err, fs.ErrNotExist)
 				s.Mem = s.Crash(rand.New(rand.NewPCG(1, 1)))
-				require.Equal(t, content, s.read(inLogDir(quarantineDir, kept)))
+				require.Equal(t, content, s.read(inLogDir(QuarantineDir, kept)))
 			}
 		})
 	}
@@ -176,7 +176,7 @@ func TestRecoveryKeepsTheBytesOfATornTailAndReportsThem(t *testing.T) {
 	require.Equal(t, Report{ScannedBytes: 4*s.frame + int64(len(tail)), ScannedFrames: 6, TornBytes: int64(len(tail)), TornFrames: report.TornFrames,
 		LostSuffix: true, Epoch: 1, IndexRebuilt: 1, Elapsed: report.Elapsed}, report)
 	require.Equal(t, End{12, 12}, l.Durable())
-	kept := inLogDir(quarantineDir, fmt.Sprintf("%s.%d.torn", path.Base(s.wals[2]), 4*s.frame))
+	kept := inLogDir(QuarantineDir, fmt.Sprintf("%s.%d.torn", path.Base(s.wals[2]), 4*s.frame))
 	afterPowerCuts(s.Mem, func(image *vfs.Mem) {
 		got, err := sealed.ReadFile(image, kept)
 		require.NoError(t, err)
@@ -195,7 +195,7 @@ func TestRecoveryKeepsATornTailInPlaceOnAFullDisk(t *testing.T) {
 	s, _ := tornLog(t)
 	before := s.read(s.wals[2])
 	_, report := quietLog(t, vfs.Fault(s.Mem, func(op vfs.Op) error {
-		if op.Kind == vfs.OpCreate && strings.Contains(op.Name, quarantineDir) {
+		if op.Kind == vfs.OpCreate && strings.Contains(op.Name, QuarantineDir) {
 			return syscall.ENOSPC
 		}
 		return nil

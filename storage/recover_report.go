@@ -3,6 +3,8 @@ package storage
 import (
 	"fmt"
 	"slices"
+
+	"github.com/millrace-mq/millrace/storage/manifest"
 )
 
 // readOnly makes the log read-only, because recovery has found data missing or could not finish. The first reason is
@@ -16,12 +18,12 @@ func (r *recovery) readOnly(format string, args ...any) {
 }
 
 // damage adds d to the known damage of s and to the report.
-func (r *recovery) damage(s *segment, d Damage) {
+func (r *recovery) damage(s *segment, d manifest.Damage) {
 	if slices.Contains(s.damaged(), d) {
 		return
 	}
 	all := append(slices.Clone(s.damaged()), d)
-	slices.SortFunc(all, func(a, b Damage) int { return int(a.Pos - b.Pos) })
+	slices.SortFunc(all, func(a, b manifest.Damage) int { return int(a.Pos - b.Pos) })
 	s.damage.Store(&all)
 	r.report.Damage = append(r.report.Damage, d)
 }
@@ -29,5 +31,5 @@ func (r *recovery) damage(s *segment, d Damage) {
 // clearDamage discards the damage that earlier runs recorded for s.
 func (r *recovery) clearDamage(s *segment) {
 	s.damage.Store(nil)
-	r.report.Damage = slices.DeleteFunc(r.report.Damage, func(d Damage) bool { return d.Segment == s.id })
+	r.report.Damage = slices.DeleteFunc(r.report.Damage, func(d manifest.Damage) bool { return d.Segment == s.id })
 }

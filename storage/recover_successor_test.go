@@ -13,10 +13,10 @@ import (
 
 // saveManifestOf returns a function that puts the present manifest of a log on a disk.
 func saveManifestOf(t *testing.T, l *Log) (restore func(disk vfs.FS)) {
-	body, version, err := ReadSealed(l.fs, manifestName, "manifest", manifestVersion)
+	body, version, err := sealed.ReadEither(l.fs, manifestName, "manifest", manifestVersion)
 	require.NoError(t, err)
 	return func(disk vfs.FS) {
-		require.NoError(t, WriteSealed(vfs.Folder(disk, testDir), manifestName, "manifest", version, body))
+		require.NoError(t, sealed.Write(vfs.Folder(disk, testDir), manifestName, "manifest", version, body))
 	}
 }
 

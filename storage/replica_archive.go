@@ -20,7 +20,7 @@ const (
 // remoteSegment is an archived segment of another replica.
 type remoteSegment struct {
 	segmentEntry
-	damage []Damage
+	damage []manifest.Damage
 }
 
 // part is the temporary name of the segment's copy. It is not in incomingDir, which Mirror and Stage clear.
@@ -116,7 +116,7 @@ func (r *Replica) fetchArchive(ask func([]byte) ([]byte, error)) (list []remoteS
 		if len(reply) < 8 || page.Decode(reply[8:]) != nil {
 			break
 		}
-		damage := map[uint64][]Damage{}
+		damage := map[uint64][]manifest.Damage{}
 		for _, d := range page.Damage {
 			damage[d.Segment] = append(damage[d.Segment], d)
 		}

@@ -78,7 +78,7 @@ func (l *Log) checkArchived(id uint64) ([]byte, error) {
 		f, err := l.fs.Open(s.walName())
 		own := l.view().segmentWith(&descriptors{owner: s, file: f}) // verification needs no index
 		if errors.Is(err, fs.ErrNotExist) {
-			err = own.setDamage([]Damage{{Segment: s.id, EndPos: own.end.size, From: s.base, To: own.end.Offset, Kind: "file is missing"}})
+			err = own.setDamage([]manifest.Damage{{Segment: s.id, EndPos: own.end.size, From: s.base, To: own.end.Offset, Kind: "file is missing"}})
 		} else if err == nil {
 			_, err = own.verify()
 			err = errors.Join(err, f.Close())

@@ -81,7 +81,7 @@ func TestArchiveIsCopiedThroughPowerCuts(t *testing.T) {
 		files, err := image.ReadDir("p/archive")
 		require.NoError(t, err)
 		require.Len(t, slices.DeleteFunc(files, func(e vfs.Entry) bool { return path.Ext(e.Name) == idxSuffix }), count)
-		_, err = image.Stat("p/" + quarantineDir)
+		_, err = image.Stat("p/" + QuarantineDir)
 		require.Error(t, err)
 	}
 }

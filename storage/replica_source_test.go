@@ -111,7 +111,7 @@ func TestArchiveCopyThatCannotBeListedIsDeletedAtTheNextStart(t *testing.T) {
 	again := follower.afterPowerCut(1)
 	_, count := again.log.Archived()
 	require.Len(t, namesEnding(t, again.log.fs, archiveDir, walSuffix), count)
-	require.Empty(t, namesEnding(t, again.log.fs, quarantineDir, ""))
+	require.Empty(t, namesEnding(t, again.log.fs, QuarantineDir, ""))
 }
 
 func TestLongArchiveIsListedInPages(t *testing.T) {

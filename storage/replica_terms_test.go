@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -57,7 +58,7 @@ func TestReplicaWithALostSegmentOpensReadOnly(t *testing.T) {
 	saved.Replica = nil // the terms could come only from the lost frames
 	body, err := json.Marshal(&saved)
 	require.NoError(t, err)
-	require.NoError(t, WriteSealed(vfs.Folder(disk, "p"), manifestName, "manifest", Version, body))
+	require.NoError(t, sealed.Write(vfs.Folder(disk, "p"), manifestName, "manifest", Version, body))
 	again, report, err := openStore(t, disk, newClock()).OpenReplica("p", LogOptions{}, func() {})
 	require.NoError(t, err)
 	require.True(t, report.ReadOnly)

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -121,7 +122,7 @@ func (s *segment) indexPlace() index.Place {
 }
 func (s *segment) path() string { return path.Join(s.log.dir, s.walName()) }
 
-func (s *segment) damaged() []Damage {
+func (s *segment) damaged() []manifest.Damage {
 	if d := s.damage.Load(); d != nil {
 		return *d
 	}

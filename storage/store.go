@@ -195,7 +195,7 @@ type StoreStats struct {
 // missing. After a crash it replays the journal.
 //
 // Durability: the unclean-shutdown marker is durable before it returns. Errors: vfs.ErrLocked with the holder's
-// name; *SealedError if NODE is damaged or newer; an error if the journal is damaged.
+// name; *sealed.Error if NODE is damaged or newer; an error if the journal is damaged.
 func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	memory, reserveGrows := vfs.VolatileSize(fsys), o.Reserve == 0
 	if memory > 0 {
@@ -254,8 +254,8 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 // treats the last run as a crash. An existing directory also opens if the disk is too full for that write, but not if
 // nodefile.Raise fails.
 func (s *Store) readNode() error {
-	body, _, err := ReadSealed(s.fs, nodeName, nodefile.Kind, nodefile.Version)
-	var damaged *SealedError
+	body, _, err := sealed.ReadEither(s.fs, nodeName, nodefile.Kind, nodefile.Version)
+	var damaged *sealed.Error
 	if errors.As(err, &damaged) && !errors.Is(err, ErrNewer) {
 		prev, _, perr := sealed.Read(s.fs, nodeName+".prev", nodefile.Kind, nodefile.Version)
 		if perr != nil {
@@ -274,7 +274,7 @@ func (s *Store) readNode() error {
 		return err
 	default:
 		if err := json.Unmarshal(body, &s.node); err != nil {
-			return &SealedError{Path: nodeName, Err: err}
+			return &sealed.Error{Path: nodeName, Err: err}
 		}
 		s.clean = s.node.Clean
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -18,7 +19,7 @@ func TestTermSurvivesReopening(t *testing.T) {
 		l.manifest.Term = 0
 		body, err := json.Marshal(l.manifest)
 		require.NoError(t, err)
-		require.NoError(t, WriteSealed(vfs.Folder(l.store.fs, l.dir), manifestName, "manifest", Version, body))
+		require.NoError(t, sealed.Write(vfs.Folder(l.store.fs, l.dir), manifestName, "manifest", Version, body))
 	}
 	for name, end := range map[string]func(*testing.T, *Log){
 		"killed":                func(*testing.T, *Log) {},

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -64,7 +65,7 @@ func wideLog(b *testing.B) (l *Log, filled []int64) {
 	}
 	body, err := json.Marshal(&m)
 	require.NoError(b, err)
-	require.NoError(b, WriteSealed(vfs.Folder(fsys, testDir), manifestName, "manifest", Version, body))
+	require.NoError(b, sealed.Write(vfs.Folder(fsys, testDir), manifestName, "manifest", Version, body))
 	store, l, rep := testLog(b, fsys, newClock(), LogOptions{})
 	require.False(b, rep.ReadOnly, rep.String())
 	for _, s := range l.segments() {

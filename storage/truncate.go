@@ -248,7 +248,7 @@ func (s openSegment) entriesBefore(pos int64) (entries []index.Entry) {
 // forgetFrom discards what is known about the bytes from pos on, and about s as a whole. Otherwise it would apply to the
 // frames that are appended there. mu and the append lock are held.
 func (s openSegment) forgetFrom(pos int64) {
-	left := slices.DeleteFunc(slices.Clone(s.damaged()), func(d Damage) bool { return d.Pos >= pos })
+	left := slices.DeleteFunc(slices.Clone(s.damaged()), func(d manifest.Damage) bool { return d.Pos >= pos })
 	s.damage.Store(&left)
 	s.removeUnverified(byteRange{pos, math.MaxInt64})
 	s.indexSum.Store(0)

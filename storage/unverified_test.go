@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -63,7 +64,7 @@ func newOldLog(t *testing.T, how string) *oldLog {
 		l.manifest.Segments[0].IndexSum = 0
 		body, err := json.Marshal(&l.manifest)
 		require.NoError(t, err)
-		require.NoError(t, WriteSealed(vfs.Folder(o.disk, l.dir), manifest.Name, manifest.Kind, Version, body))
+		require.NoError(t, sealed.Write(vfs.Folder(o.disk, l.dir), manifest.Name, manifest.Kind, Version, body))
 	}
 	o.disk = kill(t, o.disk)
 	return o

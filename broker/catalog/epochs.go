@@ -6,6 +6,7 @@ import (
 	"io/fs"
 
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -42,12 +43,12 @@ type epochsRecord struct {
 //
 // Errors: storage.ErrNewer; those of the disk.
 func OpenEpochs(disk vfs.FS) (e *Epochs, damaged, err error) {
-	body, _, err := storage.ReadSealed(disk, EpochsFile, epochsKind, epochsVersion)
+	body, _, err := sealed.ReadEither(disk, EpochsFile, epochsKind, epochsVersion)
 	if errors.Is(err, fs.ErrNotExist) {
 		return &Epochs{disk: disk}, nil, nil
 	}
 	// Only a damaged file is tolerated. A disk error or the format of a newer release stops the start.
-	if _, bad := errors.AsType[*storage.SealedError](err); err != nil && (!bad || errors.Is(err, storage.ErrNewer)) {
+	if _, bad := errors.AsType[*sealed.Error](err); err != nil && (!bad || errors.Is(err, storage.ErrNewer)) {
 		return nil, nil, err
 	}
 	var r epochsRecord
@@ -73,7 +74,7 @@ func (e *Epochs) Spend(epoch uint32) error {
 	}
 	body, err := json.Marshal(&epochsRecord{epoch})
 	if err == nil {
-		err = storage.WriteSealed(e.disk, EpochsFile, epochsKind, epochsVersion, body)
+		err = sealed.Write(e.disk, EpochsFile, epochsKind, epochsVersion, body)
 	}
 	if err == nil {
 		e.spent = epoch

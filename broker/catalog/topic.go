@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -162,9 +162,9 @@ func Dir(name string, id uint64) string { return path.Join(Root, name+"."+Format
 
 // Read reads the TOPIC file in a topic's directory, whose name gives the topic's name and id.
 //
-// Errors: those of storage.ReadSealed; unknown settings, or those of another topic.
+// Errors: those of sealed.ReadEither; unknown settings, or those of another topic.
 func Read(disk vfs.FS, dir, name string, id uint64) (t Topic, err error) {
-	body, _, err := storage.ReadSealed(disk, path.Join(dir, File), Kind, NewestVersion)
+	body, _, err := sealed.ReadEither(disk, path.Join(dir, File), Kind, NewestVersion)
 	if err != nil {
 		return t, err
 	}
@@ -189,7 +189,7 @@ func (t *Topic) Save(disk vfs.FS, dir string) error {
 	if t.Schemas != "" {
 		version = NewestVersion
 	}
-	return storage.WriteSealed(disk, path.Join(dir, File), Kind, version, body)
+	return sealed.Write(disk, path.Join(dir, File), Kind, version, body)
 }
 
 // Make atomically creates the topic's directory dir with its TOPIC file.

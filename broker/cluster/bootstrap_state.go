@@ -15,8 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/nodefile"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -59,10 +59,10 @@ func readIdentity(disk vfs.FS) (meta.NodeID, *bootstrapState, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	body, _, err := storage.ReadSealed(disk, clusterFile, clusterFileKind, clusterFileVersion)
+	body, _, err := sealed.ReadEither(disk, clusterFile, clusterFileKind, clusterFileVersion)
 	if replica.IsDamage(err) {
 		var failed error
-		if body, _, failed = storage.ReadSealed(disk, clusterFile+".prev", clusterFileKind, clusterFileVersion); failed != nil {
+		if body, _, failed = sealed.ReadEither(disk, clusterFile+".prev", clusterFileKind, clusterFileVersion); failed != nil {
 			return 0, nil, fmt.Errorf("%s and its previous copy are damaged or missing (%w); %s", clusterFile, err, replaceAdvice)
 		}
 	} else if err != nil {
@@ -87,7 +87,7 @@ func writeBootstrapState(disk vfs.FS, f *bootstrapState) error {
 		version = clusterFileVersion
 	}
 	for i := 0; i < 2 && err == nil; i++ {
-		err = storage.WriteSealed(disk, clusterFile, clusterFileKind, version, body)
+		err = sealed.Write(disk, clusterFile, clusterFileKind, version, body)
 	}
 	return err
 }
@@ -119,7 +119,7 @@ func enroll(disk vfs.FS, f *bootstrapState) error {
 		return err
 	}
 	if len(table) > 0 {
-		if err := storage.WriteSealed(disk, guard.File, guard.Kind, auth.Version, table); err != nil {
+		if err := sealed.Write(disk, guard.File, guard.Kind, auth.Version, table); err != nil {
 			return err
 		}
 	}
@@ -169,7 +169,7 @@ func claimEmpty(disk vfs.FS, holder string) (self meta.NodeID, unlock func() err
 // readAccess returns the table of users and rules in a directory's ACCESS file, or nil if there is no such file.
 // Appended edits are folded into the table.
 func readAccess(disk vfs.FS) ([]byte, error) {
-	body, _, err := storage.ReadSealed(disk, guard.File, guard.Kind, guard.NewestVersion)
+	body, _, err := sealed.ReadEither(disk, guard.File, guard.Kind, guard.NewestVersion)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // The PEERS file is a sealed file whose body is storedIPs as JSON. In a rolling restart, DNS may still have the old
@@ -29,7 +29,7 @@ type storedIPs struct {
 // better by then, and a disk that was restored elsewhere must not lead its node to the original cluster.
 func (o *Options) loadRecentIPs() {
 	var stored storedIPs
-	body, _, err := storage.ReadSealed(o.Disk, peersFile, peersFileKind, peersFileVersion)
+	body, _, err := sealed.ReadEither(o.Disk, peersFile, peersFileKind, peersFileVersion)
 	if err == nil {
 		err = json.Unmarshal(body, &stored)
 	}
@@ -49,7 +49,7 @@ func (o *Options) storeRecentIPs() {
 	}
 	body, err := json.Marshal(storedIPs{At: time.Now().UTC(), IPs: ips})
 	if err == nil {
-		err = storage.WriteSealed(o.Disk, peersFile, peersFileKind, peersFileVersion, body)
+		err = sealed.Write(o.Disk, peersFile, peersFileKind, peersFileVersion, body)
 	}
 	if err != nil {
 		o.Log.Warn("cannot store the other nodes' recent IP addresses; the next start may wait for DNS", "error", err)

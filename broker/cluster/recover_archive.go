@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -19,7 +19,7 @@ const archiveDir = "archive"
 // readArchive returns the archived segments of a survivor's log, and none if their list is missing or damaged.
 func (s *survivor) readArchive(dir string) ([]manifest.Segment, error) {
 	var a manifest.Archive
-	body, _, err := storage.ReadSealed(s.view, path.Join(dir, manifest.ArchiveName), "archive", manifest.Version)
+	body, _, err := sealed.ReadEither(s.view, path.Join(dir, manifest.ArchiveName), "archive", manifest.Version)
 	if err == nil {
 		err = a.Decode(body)
 	}

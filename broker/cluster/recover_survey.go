@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/scan"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -95,7 +96,7 @@ func bestCopy(survivors []*survivor, dir string) (best logCopy, unused []Damaged
 
 // readManifest reads a log's MANIFEST. A missing one is empty.
 func readManifest(log vfs.FS) (m manifest.Manifest, err error) {
-	body, _, err := storage.ReadSealed(log, manifest.Name, manifest.Kind, manifest.Version)
+	body, _, err := sealed.ReadEither(log, manifest.Name, manifest.Kind, manifest.Version)
 	if errors.Is(err, fs.ErrNotExist) {
 		return m, nil
 	} else if err != nil {
@@ -109,7 +110,7 @@ func readManifest(log vfs.FS) (m manifest.Manifest, err error) {
 // Damage is recorded in c.damage and is not an error. A log that does not exist leaves c empty.
 func (c *logCopy) read(log vfs.FS) error {
 	m, err := readManifest(log)
-	if _, damaged := errors.AsType[*storage.SealedError](err); damaged && !errors.Is(err, storage.ErrNewer) {
+	if _, damaged := errors.AsType[*sealed.Error](err); damaged && !errors.Is(err, storage.ErrNewer) {
 		c.damage = err.Error()
 		return nil
 	} else if err != nil || len(m.Segments) == 0 {

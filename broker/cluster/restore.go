@@ -16,11 +16,11 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
@@ -187,7 +187,7 @@ func (n *Node) serveSeed(ctx context.Context, from meta.NodeID, request []byte) 
 	defer n.seeded.notify()
 	if err := n.copySeed(ctx, from, &q); err != nil {
 		n.backups.end(q.ID)
-		return nil, broker.CodeOf(err)
+		return nil, code.Of(err)
 	}
 	return json.Marshal(struct{}{})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // A data directory that was restored from an older copy looks intact, but its replicas have forgotten votes and
@@ -109,10 +110,10 @@ type rollbackDetector struct {
 // start.
 func (r *rollbackDetector) open() error {
 	n, h := r.n, &r.history
-	body, _, err := storage.ReadSealed(n.options.Disk, runsFile, runsKind, runsVersion)
+	body, _, err := sealed.ReadEither(n.options.Disk, runsFile, runsKind, runsVersion)
 	if err == nil {
 		err = json.Unmarshal(body, h)
-	} else if !errors.As(err, new(*storage.SealedError)) && !errors.Is(err, fs.ErrNotExist) || errors.Is(err, storage.ErrNewer) {
+	} else if !errors.As(err, new(*sealed.Error)) && !errors.Is(err, fs.ErrNotExist) || errors.Is(err, storage.ErrNewer) {
 		// A damaged or missing file is handled below. Any other error, or a newer format, fails the start.
 		return err
 	}
@@ -147,7 +148,7 @@ func (r *rollbackDetector) save() error {
 	}
 	r.mu.Unlock()
 	if dirty && err == nil {
-		err = storage.WriteSealed(r.n.options.Disk, runsFile, runsKind, runsVersion, body)
+		err = sealed.Write(r.n.options.Disk, runsFile, runsKind, runsVersion, body)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 const (
@@ -101,7 +102,7 @@ func (n *Node) scrubFrom(from scrubPosition, groups []*replica.Group) {
 
 // loadScrubPosition returns where the last sweep stopped. If that is unknown, the scrub begins again.
 func (n *Node) loadScrubPosition() (p scrubPosition) {
-	body, _, err := storage.ReadSealed(n.options.Disk, scrubFile, scrubKind, scrubVersion)
+	body, _, err := sealed.ReadEither(n.options.Disk, scrubFile, scrubKind, scrubVersion)
 	if err == nil {
 		err = json.Unmarshal(body, &p)
 	}
@@ -120,7 +121,7 @@ func (n *Node) loadScrubPosition() (p scrubPosition) {
 func (n *Node) saveScrubPosition(p scrubPosition) {
 	body, err := json.Marshal(p)
 	if err == nil {
-		err = storage.WriteSealed(n.options.Disk, scrubFile, scrubKind, scrubVersion, body)
+		err = sealed.Write(n.options.Disk, scrubFile, scrubKind, scrubVersion, body)
 	}
 	if err != nil {
 		n.log.Warn("cannot store the position of the scrub; after a restart it continues from an earlier one", "file", scrubFile, "error", err)

@@ -98,9 +98,9 @@ func placeOf(err error) string {
 	return fmt.Sprintf("topic %s, partition %d: ", place.Topic, place.Partition)
 }
 
-// CodeOf maps an error of the broker or of storage to the error that a client gets. It returns nil and a
+// Of maps an error of the broker or of storage to the error that a client gets. It returns nil and a
 // *protocol.Error unchanged, and INTERNAL for an unknown error.
-func CodeOf(err error) *protocol.Error {
+func Of(err error) *protocol.Error {
 	if err == nil {
 		return nil
 	}

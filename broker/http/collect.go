@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/monitor"
 )
 
 // diskPatience is how long a scrape waits for a call to the disk.
@@ -27,7 +26,7 @@ func (sc *scrape) collectDetail(b *broker.Broker, c Clients) {
 	go func() {
 		d.hidden = hiddenTopics(c)
 		d.collect(b, c.Groups(), stats)
-		d.activity(b, monitor.Of(c))
+		d.activity(b, c.Monitor())
 		// Hand the result over. If the scrape has given up, only note that the abandoned collection has ended.
 		select {
 		case done <- struct{}{}:

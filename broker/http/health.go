@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	status "github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
@@ -157,7 +156,7 @@ func (s *Server) health() health {
 		hidden := hiddenTopics(c)
 		named := func(topic string) bool { return hidden == nil || !hidden(topic) }
 		h.Notices = append(h.Notices, status.Describe(b.Warnings(), named, true)...)
-		if m := monitor.Of(c); m != nil {
+		if m := c.Monitor(); m != nil {
 			everyName := func(string) bool { return true }
 			namedID := func(string) bool { return hidden == nil } // with auth = on, IDs are not shown without a login
 			h.Notices = append(h.Notices, status.DescribeStalls(m.Stalls(), named, everyName, true)...)
@@ -179,7 +178,7 @@ func (s *Server) health() health {
 func problems(b *broker.Broker, c Clients) (list []Problem) {
 	report := b.Health()
 	report.Beat = c.Beat()
-	if m := monitor.Of(c); m != nil {
+	if m := c.Monitor(); m != nil {
 		status.SetInvalidCertificates(&report, m.Credentials().Status().Problems())
 	}
 	if admin := clusterOf(c); admin != nil {

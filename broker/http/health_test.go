@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
 	status "github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -35,6 +36,7 @@ type sick struct {
 
 func (s *sick) Stats() []protocol.Stat      { return s.server.Stats() }
 func (s *sick) Groups() *coordinator.Groups { return s.server.Groups() }
+func (s *sick) Monitor() *monitor.Monitor   { return nil }
 func (s *sick) Beat() time.Duration {
 	if n := s.beat.Load(); n != 0 {
 		return time.Duration(n)

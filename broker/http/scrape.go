@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/expiry"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/broker/process"
 )
 
@@ -101,7 +100,7 @@ func (sc *scrape) build(s *Server, want wanted) error {
 			sc.stats[it.Name] = it.Value
 		}
 		sc.counts = c.Groups().Counts()
-		if m := monitor.Of(c); m != nil {
+		if m := c.Monitor(); m != nil {
 			credentials := m.Credentials().Status()
 			sc.certificates, sc.filesOutdated = credentials.Deadlines, len(credentials.Outdated) > 0
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -30,6 +31,7 @@ type Clients interface {
 	Stats() []protocol.Stat      // numbers of process, broker and server
 	Beat() time.Duration         // time since the server's periodic check last ran
 	Groups() *coordinator.Groups // consumer groups
+	Monitor() *monitor.Monitor   // may be nil
 }
 
 // Options configure a Server. Zero values select the defaults.

@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/httpapi"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -24,7 +23,7 @@ func BenchmarkConsole(b *testing.B) {
 	for _, topics := range []int{10, 10_000} {
 		b.Run(fmt.Sprint(topics, " topics"), func(b *testing.B) {
 			broker := startWithQueues(b, topics)
-			m := monitor.Of(broker.Server)
+			m := broker.Server.Monitor()
 			b.Run("sample", func(b *testing.B) {
 				for b.Loop() {
 					b.StopTimer() // every sample adds a point to the histories; in a broker, every third does
@@ -65,7 +64,7 @@ func BenchmarkPublishWithHistory(b *testing.B) {
 	for _, history := range []string{"off", "on", "on", "off"} { // so that a drift of the machine cancels out
 		b.Run("history="+history, func(b *testing.B) {
 			if history == "off" {
-				defer monitor.Of(broker.Server).Pause()()
+				defer broker.Server.Monitor().Pause()()
 			}
 			p, err := c.NewProducer()
 			require.NoError(b, err)

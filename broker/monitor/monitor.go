@@ -146,19 +146,3 @@ func (p *patience) wait() bool {
 	time.Sleep(pause)
 	return true
 }
-
-// Handle is embedded in server.Server. It has no exported field or method, so it adds nothing to the public API.
-type Handle struct{ monitor *Monitor }
-
-// HandleOf returns the Handle through which Of reaches m.
-func HandleOf(m *Monitor) Handle { return Handle{m} }
-
-func (h *Handle) unwrap() *Monitor { return h.monitor }
-
-// Of returns the monitor of a *server.Server, and nil for any other value.
-func Of[T any](server T) *Monitor {
-	if h, ok := any(server).(interface{ unwrap() *Monitor }); ok {
-		return h.unwrap()
-	}
-	return nil
-}

@@ -18,7 +18,7 @@ func startWithTopic(t *testing.T, partitions int) (*monitor.Monitor, *client.Cli
 	c := b.Client()
 	_, err := c.EnsureTopic(t.Context(), "t", client.TopicPartitions(partitions))
 	require.NoError(t, err)
-	return monitor.Of(b.Server), c, func(group string) {
+	return b.Server.Monitor(), c, func(group string) {
 		require.NoError(t, c.CommitGroup(t.Context(), group, "t", map[uint32]uint64{0: 0}))
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -108,7 +109,7 @@ func (m *Monitor) Outage(t *broker.Topic) activity.Outage {
 		}
 		// On a standalone broker, the error of the first unavailable partition gives the cause.
 		if err := p.PartLog().Unavailable(); err != nil && cluster == nil && outage.Partitions == nil {
-			outage.Code, outage.Detail = broker.CodeOf(err).Code.Name(), broker.CodeOf(err).Detail
+			outage.Code, outage.Detail = code.Of(err).Code.Name(), code.Of(err).Detail
 		}
 		outage.Partitions = append(outage.Partitions, p.Number())
 	}

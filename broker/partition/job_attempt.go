@@ -58,7 +58,7 @@ func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
 
 // mayPass reports whether err is a read error after which clients are asked to try again.
 func mayPass(err error) bool {
-	return logread.IsDiskFailure(err) && code.CodeOf(err).Code == protocol.Throttled
+	return logread.IsDiskFailure(err) && code.Of(err).Code == protocol.Throttled
 }
 
 // noteProgress keeps the progress text that a worker may send with the extension of a lease, so that the job's status

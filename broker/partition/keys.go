@@ -149,6 +149,6 @@ func (q *queueState) supersede(now int64) (done bool) {
 	st.encodeDecisions()
 	q.requestRedriveSearch()
 	// A job that stays unreadable must not keep an operator from purging it, nor other jobs from expiring.
-	unreadable := st.readError != nil && !code.CodeOf(st.readError).Retriable()
+	unreadable := st.readError != nil && !code.Of(st.readError).Retriable()
 	return done || unreadable
 }

@@ -64,8 +64,8 @@ func (p *Core) openState() (*state, error) {
 		}
 		unavailable := p.partLog.At(fmt.Errorf("%w: cannot rebuild its queues: %w", code.ErrUnavailable, err))
 		if read, ok := errors.AsType[*diskwatch.ReadError](err); ok && read.Retry {
-			forClients := code.CodeOf(read)
-			forClients.Detail = code.CodeOf(unavailable).Detail // it names the partition and the rebuild
+			forClients := code.Of(read)
+			forClients.Detail = code.Of(unavailable).Detail // it names the partition and the rebuild
 			return nil, passingFailure{unavailable, forClients}
 		}
 		return nil, unavailable

@@ -13,7 +13,7 @@ import (
 func (p *Core) noteRefused(generation uint32, of activity.Operation, err error, targets ...string) error {
 	if err != nil && !p.partLog.Leaving() {
 		q := health.QueueKey{Topic: p.topic.ID(), Generation: generation}
-		p.rt.Refusals.Note(q, of, code.CodeOf(err), append(targets, p.topic.Name())...)
+		p.rt.Refusals.Note(q, of, code.Of(err), append(targets, p.topic.Name())...)
 	}
 	return err
 }

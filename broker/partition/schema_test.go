@@ -45,7 +45,7 @@ func (r *running) store(e storage.Entry) error {
 func (r *running) requireViolation(err error, from, to uint64) {
 	r.Helper()
 	require.ErrorIs(r, err, protocol.SchemaViolation)
-	refusal := code.CodeOf(err)
+	refusal := code.Of(err)
 	require.Equal(r, []uint64{from, to}, []uint64{refusal.From, refusal.To})
 }
 

@@ -56,7 +56,7 @@ func (c *consumerState) applyItems(items []protocol.SettleItem, reply *protocol.
 			leasedAt = q.machine.LeasedAt(it.Lease)
 		}
 		if err := c.applyItem(it); err != nil {
-			refusal := code.CodeOf(err)
+			refusal := code.Of(err)
 			reply.Refuse(uint32(i), refusal.Code, refusal.Text())
 			continue
 		}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -63,7 +63,7 @@ func TestTraceOfAnOffsetInAGapNamesTheRangeOfTheLog(t *testing.T) {
 	for offset := uint64(4); offset < 7; offset++ {
 		_, err = topic.Partitions()[1].Trace(t.Context(), &protocol.Trace{Kind: protocol.TraceOffset, Offset: offset})
 		require.Error(t, err, "offset %d", offset)
-		e := broker.CodeOf(err)
+		e := code.Of(err)
 		require.Equal(t, protocol.OffsetOutOfRange, e.Code)
 		require.Equal(t, []uint64{offset, 0, messages}, []uint64{e.Actual, e.From, e.To})
 	}

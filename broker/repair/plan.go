@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/ends"
 	"github.com/millrace-mq/millrace/storage/nodefile"
-	"github.com/millrace-mq/millrace/storage/place"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -231,10 +230,10 @@ func ignoreMissing(err error) error {
 
 // quarantineName creates the quarantine directory of disk if necessary, and returns an unused path in it for a file.
 func quarantineName(disk vfs.FS, name string) (string, error) {
-	if err := vfs.MakeDir(disk, place.QuarantineDir); err != nil {
+	if err := vfs.MakeDir(disk, storage.QuarantineDir); err != nil {
 		return "", err
 	}
-	first := path.Join(place.QuarantineDir, path.Base(name))
+	first := path.Join(storage.QuarantineDir, path.Base(name))
 	for to, n := first, 1; ; to, n = fmt.Sprintf("%s.%d", first, n), n+1 {
 		if _, err := disk.Stat(to); err != nil {
 			return to, ignoreMissing(err)
@@ -254,7 +253,7 @@ func setAside(disk vfs.FS, names ...string) error {
 			err = disk.Rename(name, to)
 		}
 		if err == nil {
-			err = errors.Join(disk.SyncDir(place.QuarantineDir), disk.SyncDir(path.Dir(name)))
+			err = errors.Join(disk.SyncDir(storage.QuarantineDir), disk.SyncDir(path.Dir(name)))
 		}
 		if err != nil {
 			return err
@@ -282,7 +281,7 @@ func copyAside(disk vfs.FS, name, as string) (err error) {
 	if err := vfs.CopyRange(disk, f, 0, size, to); err != nil {
 		return err
 	}
-	return disk.SyncDir(place.QuarantineDir)
+	return disk.SyncDir(storage.QuarantineDir)
 }
 
 // writeTwice writes content as JSON to a small checksummed file, twice. Each write keeps the former version as the

@@ -17,7 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/broker/wait"
@@ -288,7 +288,7 @@ func TestBrokerRefusesWhatNeedsARepairAndNamesIt(t *testing.T) {
 					_, err = topic.Partitions()[1].Append([]storage.Entry{{Run: batch(t, protocol.Prelude{}, nil, "new")}}, true)
 				}
 				require.Error(t, err)
-				require.Contains(t, broker.CodeOf(err).Hint, "millrace repair")
+				require.Contains(t, code.Of(err).Hint, "millrace repair")
 				require.NoError(t, b.Close())
 			}
 		})
@@ -306,7 +306,7 @@ func TestGroupThatCouldOwnNoPartitionIsRefused(t *testing.T) {
 	delete(f, f.wal(1))
 	require.NoError(t, join(), "partition 0 is sound")
 	delete(f, f.match("0/*.wal")[0])
-	refusal := broker.CodeOf(join())
+	refusal := code.Of(join())
 	require.Equal(t, protocol.ReadOnly, refusal.Code)
 	require.Contains(t, refusal.Hint, "millrace repair")
 }

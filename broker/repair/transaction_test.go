@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	states "github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
@@ -33,20 +32,19 @@ func transactionLog(t *testing.T, script string) files {
 	_, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
 	require.NoError(t, err)
 	p := partitionOf(t, b)
-	core := p.Core
 	var damaged []uint64
 	var sequence uint32
 	for serial, step := range script {
 		var marker protocol.Frame
 		switch step {
 		case '|':
-			require.NoError(t, core.Log().Seal())
+			require.NoError(t, p.Log().Seal())
 			continue
 		case 'm':
 			run := batch(t, protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: transactional.ID, FirstSequence: sequence}, nil, "m")
 			run.Transactional = true
 			sequence++
-			receipts := core.AppendOnce([]storage.Entry{{Run: run}}, true, nil)
+			receipts := p.AppendOnce([]storage.Entry{{Run: run}}, true, nil)
 			require.NoError(t, receipts[0].Err)
 			continue
 		case 'b', 'B':
@@ -56,9 +54,9 @@ func transactionLog(t *testing.T, script string) files {
 		default:
 			marker = (&txn.End{Producer: transactional, Commit: step == 'c' || step == 'L'}).Frame()
 		}
-		require.NoError(t, core.Transactions().Receive(t.Context(), &txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{{Serial: uint64(serial + 1), Frames: marker}}}))
+		require.NoError(t, p.Transactions().Receive(t.Context(), &txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{{Serial: uint64(serial + 1), Frames: marker}}}))
 		if step == 'B' || step == 'A' || step == 'L' {
-			damaged = append(damaged, core.Log().Written().Index)
+			damaged = append(damaged, p.Log().Written().Index)
 		}
 	}
 	require.NoError(t, b.Close())

@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/ends"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/redo"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -299,8 +300,8 @@ var sealedFiles = map[string]struct {
 // adds it to the report if it is damaged. A file from a newer release is an error, and not damage.
 func (f *Report) checkSealed(tree vfs.FS, name string) error {
 	format := sealedFiles[path.Base(name)]
-	_, _, err := storage.ReadSealed(tree, name, format.kind, format.version)
-	var damaged *storage.SealedError
+	_, _, err := sealed.ReadEither(tree, name, format.kind, format.version)
+	var damaged *sealed.Error
 	if errors.As(err, &damaged) && !errors.Is(err, storage.ErrNewer) {
 		f.Damage = append(f.Damage, Damage{File: name, Kind: damaged.Err.Error()})
 		return nil

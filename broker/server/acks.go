@@ -3,7 +3,7 @@ package server
 import (
 	"unsafe"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -174,7 +174,7 @@ func (o *outbox) putAck(id uint32, a ack) {
 func (d *handle) sendDue() {
 	o := &d.conn.out
 	for {
-		durable, err := d.core().PartLog().DurableIndex()
+		durable, err := d.part.PartLog().DurableIndex()
 		o.mu.Lock()
 		for d.acks.n > 0 {
 			// An ack that is not due stops the loop, unless the log has reported an error.
@@ -189,7 +189,7 @@ func (d *handle) sendDue() {
 					d.conn.abort(err)
 					return
 				}
-				next.refused = broker.CodeOf(err) // the log has failed, so the ack will never be due
+				next.refused = code.Of(err) // the log has failed, so the ack will never be due
 			}
 			d.acks.encode(o, d.id, d.acks.pop(o, d.conn.server))
 		}
@@ -219,16 +219,16 @@ func (d *handle) sendDue() {
 // due reports whether a may be sent, given the partition's durable index. An ack with replica_ack = leader is also due
 // once this node has flushed its run.
 func (d *handle) due(a *ack, durable uint64) bool {
-	return a.target <= durable || a.local && a.target <= d.core().LeaderAcks().FlushedIndex()
+	return a.target <= durable || a.local && a.target <= d.part.LeaderAcks().FlushedIndex()
 }
 
 // await registers the handle to be woken when the ack a may be sent. That is normally when its log index is durable.
 // With replica_ack = leader, it is when this node has flushed the index. parked is false if that has already happened.
 func (d *handle) await(a *ack) (parked bool, err error) {
 	if a.local {
-		return d.core().LeaderAcks().AwaitFlushed(&d.waiter, a.target)
+		return d.part.LeaderAcks().AwaitFlushed(&d.waiter, a.target)
 	}
-	return d.core().PartLog().AwaitDurable(&d.waiter, a.target)
+	return d.part.PartLog().AwaitDurable(&d.waiter, a.target)
 }
 
 // wake is the Wake callback of the handle's waiter. One fsync wakes the handles of many partitions in turn. If another
@@ -245,7 +245,7 @@ func (d *handle) wake() {
 	}
 	first := *next.acks.peek()
 	o.mu.Unlock()
-	if durable, err := next.core().PartLog().DurableIndex(); err != nil || !next.due(&first, durable) {
+	if durable, err := next.part.PartLog().DurableIndex(); err != nil || !next.due(&first, durable) {
 		d.conn.kick()
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"context"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
@@ -97,7 +97,7 @@ func (c *conn) startInBackground(r *request) error {
 		if err != nil {
 			c.server.counts.refusedRequests.Add(1)
 			o.mu.Lock()
-			o.putError(answer.opcode, answer.correlation, broker.CodeOf(err))
+			o.putError(answer.opcode, answer.correlation, code.Of(err))
 			o.mu.Unlock()
 		}
 		c.kick()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
@@ -55,7 +56,7 @@ func (s *Server) joinCluster(c forward.Cluster) {
 		Topic: func(name string) (forward.Topic, error) {
 			t, err := s.broker.Topic(name)
 			if err != nil {
-				return forward.Topic{}, broker.CodeOf(err)
+				return forward.Topic{}, code.Of(err)
 			}
 			return topicRef(t), nil
 		}})
@@ -84,12 +85,12 @@ func lostLeadership(err error) bool {
 	if err == nil {
 		return false
 	}
-	code := broker.CodeOf(err).Code
+	code := code.Of(err).Code
 	return code == protocol.NotLeader || code == protocol.UnknownOutcome
 }
 
 // notLeader reports whether err refuses a partition that another node may lead.
-func notLeader(err error) bool { return err != nil && broker.CodeOf(err).Code == protocol.NotLeader }
+func notLeader(err error) bool { return err != nil && code.Of(err).Code == protocol.NotLeader }
 
 var (
 	// errStaleHandle makes clients open the partition again. After NOT_LEADER they would keep the handle.
@@ -141,7 +142,7 @@ func readBarrier(ctx context.Context, p *broker.Partition) (blocked bool, err er
 // needsBarrier reports whether err makes a client change its position or its sequence numbers. A former leader may lack
 // the newest records and give such an error wrongly, so the leadership must be confirmed first.
 func needsBarrier(err error) bool {
-	switch broker.CodeOf(err).Code {
+	switch code.Of(err).Code {
 	case protocol.OutOfSequence, protocol.Fenced, protocol.OffsetOutOfRange, protocol.LostSuffix:
 		return true
 	}
@@ -168,7 +169,7 @@ func (b *runBatch) reviewOutcomes() {
 		}
 	}
 	// ahead says that the partition acknowledges runs before they are committed; see ackLevel.
-	b.ahead = b.core().LeaderAcks().AcksAhead()
+	b.ahead = b.part.LeaderAcks().AcksAhead()
 }
 
 // confirmRuns is called before the acks of the current read are queued. An ack can only say that a run was stored or
@@ -284,7 +285,7 @@ func (d *handle) stale() bool {
 	}
 	d.conn.out.mu.Lock()
 	defer d.conn.out.mu.Unlock()
-	return d.acks.n == 0 && notLeader(d.core().PartLog().Gone())
+	return d.acks.n == 0 && notLeader(d.part.PartLog().Gone())
 }
 
 // retire removes a handle whose partition has another leader now. Its subscriptions end with NOT_LEADER, so that the

@@ -45,8 +45,8 @@ func (w *commitWait) begin(p *pass) bool {
 		return false
 	}
 	for _, b := range p.batches {
-		committed, err := b.core().PartLog().DurableIndex()
-		if err == nil && committed >= b.core().Log().Written().Index {
+		committed, err := b.part.PartLog().DurableIndex()
+		if err == nil && committed >= b.part.Log().Written().Index {
 			w.batches = append(w.batches, b)
 		}
 	}
@@ -72,7 +72,7 @@ func (w *commitWait) await() (committed bool) {
 	// Register a waiter with each partition. One that has already committed or failed is counted at once.
 	w.missing.Store(int64(len(w.batches) - len(w.batches)/4))
 	for i, b := range w.batches {
-		parked, err := b.core().PartLog().AwaitDurable(w.waiters[i], b.outcomes[len(b.outcomes)-1].Index)
+		parked, err := b.part.PartLog().AwaitDurable(w.waiters[i], b.outcomes[len(b.outcomes)-1].Index)
 		if !parked || err != nil {
 			w.count()
 		}
@@ -90,7 +90,7 @@ func (w *commitWait) await() (committed bool) {
 		w.timeouts, w.backoffUntil = 0, time.Now().Add(commitWaitBackoff)
 	}
 	for i, b := range w.batches {
-		b.core().PartLog().LeaveDurable(w.waiters[i]) // a late Wake can only shorten the next wait
+		b.part.PartLog().LeaveDurable(w.waiters[i]) // a late Wake can only shorten the next wait
 	}
 	return committed
 }

@@ -200,7 +200,7 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 	}
 	c.sendHead.PutDeliver(s.id, flags, uint16(s.source().Epoch()), end, uint32(size))
 	head := s.withEnds(&c.sendHead)
-	s.core().Sending(from, s.cursor.Offset, s.cursor.Offset-from, size)
+	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, size)
 	if c.servesConsole() {
 		c.server.counts.consoleRecords.Add(s.cursor.Offset - from)
 	}

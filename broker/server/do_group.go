@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/broker/server/service"
@@ -318,7 +319,7 @@ func (k *commitCall) start(p *broker.Partition, m *protocol.Commit, item int) {
 // Committed records the outcome of an item, and queues the response after the last one.
 func (k *commitCall) Committed(item int, err error) {
 	if err != nil {
-		e := broker.CodeOf(err)
+		e := code.Of(err)
 		// Only an owner may retry a commit that may have taken effect. Otherwise the retry could overwrite another
 		// client's commit.
 		if k.conn.cluster != nil && lostLeadership(e) && (k.owned || e.Code != protocol.UnknownOutcome) {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
@@ -40,12 +41,10 @@ type handle struct {
 	acks ackQueue // guarded by outbox.mu
 }
 
-func (d *handle) core() *partition.Core { return d.part.Core }
-
 // cancelWait unregisters the handle's durability waiter.
 func (d *handle) cancelWait() {
 	if d.part != nil {
-		d.core().PartLog().LeaveDurable(&d.waiter)
+		d.part.PartLog().LeaveDurable(&d.waiter)
 	}
 }
 
@@ -190,7 +189,7 @@ func (c *conn) addRun(r *producedRun) {
 	c.runBytes += max(len(r.run.Bytes), int(r.run.Decompressed))
 	c.appendDue = c.appendDue || len(c.runs) >= maxRuns
 	switch {
-	case c.appendDue, c.runBytes > maxLoopRead, r.handle.core().HasSchema():
+	case c.appendDue, c.runBytes > maxLoopRead, r.handle.part.HasSchema():
 		c.loop.seen |= otherTraffic
 	case r.refused != nil: // a refusal waits for nothing, so it suits either kind of loop
 	// The topic acknowledges runs before their commit. Those acks must not be delayed by a loop's commitWait.
@@ -329,10 +328,10 @@ func (d *handle) queueAck(o *outbox, r *producedRun) {
 			d.queueAccepted(o, r, e, done)
 			return
 		}
-		r.refused = broker.CodeOf(done.Err)
+		r.refused = code.Of(done.Err)
 	}
 	d.conn.server.countRefusedRun(r.refused.Code)
-	d.core().Intake().NoteRefusal(uint64(r.run.Records), r.refused)
+	d.part.Intake().NoteRefusal(uint64(r.run.Records), r.refused)
 	d.acks.add(o, d, ack{sequence: r.sequence, refused: r.refused})
 }
 
@@ -369,7 +368,7 @@ func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done
 		}
 		if part.Conflict {
 			a.flags |= protocol.AckConflict
-			d.core().Intake().NoteRefusal(uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
+			d.part.Intake().NoteRefusal(uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
 		}
 		if part.Cancelled {
 			a.flags |= protocol.AckCancelled

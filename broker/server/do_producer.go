@@ -31,7 +31,7 @@ func doProducerInit(c *conn, r *request) (message, error) {
 	}
 	ctx, done := c.waitContext(r)
 	defer done()
-	if reply.Epoch, err = d.core().Producers().Init(ctx, m); err != nil {
+	if reply.Epoch, err = d.part.Producers().Init(ctx, m); err != nil {
 		return nil, service.Interrupted(ctx, err)
 	}
 	return &reply, nil
@@ -48,5 +48,5 @@ func doProducerClose(c *conn, r *request) (message, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, d.core().Producers().Close(m.ProducerID)
+	return nil, d.part.Producers().Close(m.ProducerID)
 }

@@ -176,9 +176,9 @@ func (c *conn) dropHandle(d *handle) {
 // durability.
 func (c *conn) openReply(handle uint32, p *broker.Partition) *protocol.OpenReply {
 	t := p.Topic()
-	s, core := t.Settings(), p.Core
+	s := t.Settings()
 	return &protocol.OpenReply{Handle: handle, Partitions: uint32(len(t.Partitions())), Floor: c.reportedLevel(c.ackLevel(s.Floor, s.ReplicaAck == protocol.ReplicaAckLeader)), MaxMessage: s.MaxMessageBytes,
-		Epoch: core.PartLog().Epoch(), Start: core.PartLog().Start(), End: core.Reader().Stretch(false).End()}
+		Epoch: p.PartLog().Epoch(), Start: p.PartLog().Start(), End: p.Reader().Stretch(false).End()}
 }
 
 // doClose closes a handle. Its subscriptions end, and its appended runs are still acknowledged.

@@ -51,7 +51,7 @@ func doGroupSubscribe(c *conn, r *request) (message, error) {
 	if err := s.skipProcessed(&m, reply); err != nil {
 		return nil, err
 	}
-	if s.claim, err = s.core().Groups().Claim(m.Group, m.Epoch, s.fence); err != nil {
+	if s.claim, err = s.part.Groups().Claim(m.Group, m.Epoch, s.fence); err != nil {
 		return nil, err
 	}
 	c.startAfterResponse(r, s)
@@ -99,9 +99,9 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 	}
 	// A client that has received a damaged frame asks for it again by its offset, so the stored frame is verified.
 	if m.From.Kind == protocol.PositionOffset {
-		_ = d.core().Reader().Verify(reply.Start) // if anything is wrong, Seek or Next reports it
+		_ = d.part.Reader().Verify(reply.Start) // if anything is wrong, Seek or Next reports it
 	}
-	cursor, err := d.core().Reader().Stretch(m.Flags&protocol.SubscribeHistory != 0).Seek(reply.Start)
+	cursor, err := d.part.Reader().Stretch(m.Flags&protocol.SubscribeHistory != 0).Seek(reply.Start)
 	if err != nil {
 		return nil, nil, err
 	}

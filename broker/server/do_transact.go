@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -151,7 +151,7 @@ func doTransact(c *conn, r *request) (message, error) {
 		} else {
 			// The refused settlement is noted here too, because the request may not have reached the leader.
 			if len(m.Input.Acks) > 0 {
-				c.server.service.Monitor.NoteRefusedSettlement(topic, m.Input.Name, broker.CodeOf(err), append(txn.TargetTopics(m.Shares), topic)...)
+				c.server.service.Monitor.NoteRefusedSettlement(topic, m.Input.Name, code.Of(err), append(txn.TargetTopics(m.Shares), topic)...)
 			}
 			c.noteRefusedTransaction(m, err)
 		}
@@ -159,7 +159,7 @@ func doTransact(c *conn, r *request) (message, error) {
 		defer o.mu.Unlock()
 		if err != nil {
 			c.server.counts.refusedRequests.Add(1)
-			o.putError(answer.opcode, answer.correlation, broker.CodeOf(err))
+			o.putError(answer.opcode, answer.correlation, code.Of(err))
 		}
 		o.unacked--
 		o.room.Signal()
@@ -175,7 +175,7 @@ func (c *conn) noteRefusedSettlement(topic, queue string, err error, targets ...
 		return c.gate == nil || c.gate.View().Allows(on, name, protocol.RightRead)
 	}
 	if mayRead(access.ResourceTopic, topic) && mayRead(access.ResourceGroup, queue) {
-		c.server.service.Monitor.NoteRefusedSettlement(topic, queue, broker.CodeOf(err), append(targets, topic)...)
+		c.server.service.Monitor.NoteRefusedSettlement(topic, queue, code.Of(err), append(targets, topic)...)
 	}
 }
 
@@ -183,8 +183,8 @@ func (c *conn) noteRefusedSettlement(topic, queue string, err error, targets ...
 // Only errors that a publish could also get are recorded; the others concern the transaction's input. The error's text
 // is left out, because it may describe a topic that the reader of the diagnosis must not see.
 func (c *conn) noteRefusedTransaction(m *txn.Request, err error) {
-	why := &protocol.Error{Code: broker.CodeOf(err).Code, Detail: "in a transaction"}
-	if setting := activity.SettingOf(broker.CodeOf(err)); setting != "" {
+	why := &protocol.Error{Code: code.Of(err).Code, Detail: "in a transaction"}
+	if setting := activity.SettingOf(code.Of(err)); setting != "" {
 		why.Detail += " (" + setting + ")"
 	}
 	switch why.Code {

@@ -22,7 +22,7 @@ func (s *subscription) source() source {
 	if s.follower != nil {
 		return s.follower
 	}
-	return s.core().PartLog()
+	return s.part.PartLog()
 }
 
 // awaitVisible parks the subscription until the source has more than seen.
@@ -30,7 +30,7 @@ func (s *subscription) awaitVisible(seen storage.End) (parked bool, err error) {
 	if s.follower != nil {
 		return s.follower.AwaitVisible(&s.waiter, seen)
 	}
-	return s.core().AwaitVisible(&s.waiter, seen)
+	return s.part.AwaitVisible(&s.waiter, seen)
 }
 
 // nextStored returns the next section of the log, which has up to limit bytes and ends before stop, and advances the
@@ -41,7 +41,7 @@ func (s *subscription) nextStored(cursor *storage.Cursor, stop uint64, limit int
 		return s.follower.Next(cursor, stop, limit)
 	}
 	if s.uncommitted || s.queue != nil { // a queue has leased only committed messages
-		return s.core().Reader().Next(cursor, stop, limit)
+		return s.part.Reader().Next(cursor, stop, limit)
 	}
 	return s.stretch().NextCommitted(cursor, stop, limit)
 }

@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/service"
@@ -173,7 +174,7 @@ func (s *Server) topicWithID(ctx context.Context, name string, id uint64) (*brok
 		forward.Refresh(ctx, s.options.Cluster)
 		t, err = s.broker.Topic(name)
 	}
-	if errors.Is(err, broker.ErrUnknownTopic) || err == nil && t.ID() != id {
+	if errors.Is(err, code.ErrUnknownTopic) || err == nil && t.ID() != id {
 		return nil, &protocol.Error{Code: protocol.NotLeader, Detail: fmt.Sprintf("topic %s was deleted", name)}
 	}
 	return t, err
@@ -189,7 +190,7 @@ func (s *Server) serveExecution(ctx context.Context, payload []byte) ([]byte, er
 	}
 	result, err := s.runExecution(ctx, &e)
 	if err != nil {
-		return nil, broker.CodeOf(service.Interrupted(ctx, err))
+		return nil, code.Of(service.Interrupted(ctx, err))
 	}
 	return result.Encode(), nil
 }
@@ -328,7 +329,7 @@ func (s *Server) ledPartitions(ctx context.Context, e *forward.Execution) (led [
 // encodeResult converts a reply of the service to the form in which it travels between nodes.
 func encodeResult(reply service.Reply, err error) (result forward.Result, _ error) {
 	if err != nil {
-		return result, broker.CodeOf(err)
+		return result, code.Of(err)
 	}
 	if counted, ok := reply.(service.Counted); ok {
 		result.Items = counted.Items

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
@@ -60,7 +61,7 @@ func (c *conn) openRemote(r *request, t *broker.Topic, partition uint32) {
 		remote, encoded, err := c.cluster.Open(ctx, d.id, topicRef(t), partition, func() error {
 			p, err := t.Partition(partition)
 			if err != nil {
-				return broker.CodeOf(err)
+				return code.Of(err)
 			}
 			to.local, reply = p, c.openReply(d.id, p)
 			return nil
@@ -77,7 +78,7 @@ func (c *conn) openRemote(r *request, t *broker.Topic, partition uint32) {
 		if err != nil {
 			c.server.counts.refusedRequests.Add(1)
 			c.out.mu.Lock()
-			c.out.putError(answer.opcode, answer.correlation, broker.CodeOf(err))
+			c.out.putError(answer.opcode, answer.correlation, code.Of(err))
 			c.out.mu.Unlock()
 		}
 		c.kick()

@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -181,9 +182,9 @@ func (l *legacyProducer) appendFrames(frames []byte, counts []uint32) {
 	case l.route != nil:
 		l.one[0].Base, err = l.appendAtLeader(r)
 	default:
-		end, err = l.core().Append(l.one[:], level >= protocol.LevelDurable)
+		end, err = l.part.Append(l.one[:], level >= protocol.LevelDurable)
 	}
-	a := ack{base: l.one[0].Base, level: level, refused: broker.CodeOf(err)}
+	a := ack{base: l.one[0].Base, level: level, refused: code.Of(err)}
 	// The acks wait until the log is durable up to this index.
 	if err == nil && level >= protocol.LevelDurable {
 		a.target = end.Index

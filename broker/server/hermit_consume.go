@@ -193,7 +193,7 @@ func (c *conn) deliverLegacy(s *subscription) error {
 		c.parkSubscription(s, seen)
 		return nil
 	}
-	s.core().Sending(from, s.cursor.Offset, s.cursor.Offset-from, s.view.size(&section))
+	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, s.view.size(&section))
 	err = s.legacy.writer.send(&section, &s.view)
 	section.Release()
 	if err != nil {
@@ -214,7 +214,7 @@ func (c *conn) deliverLegacy(s *subscription) error {
 
 // skipRemoved moves a consumer that retention or a trim overtook to the start of the log, as HermitMQ does.
 func (c *conn) skipRemoved(s *subscription, from, start uint64) error {
-	cursor, err := s.core().Reader().Stretch(false).Seek(start)
+	cursor, err := s.part.Reader().Stretch(false).Seek(start)
 	if gone, ok := errors.AsType[*storage.RangeError](err); ok && gone.Start > start { // the log's start advanced again
 		c.requeue(s)
 		return nil

@@ -34,9 +34,9 @@ func (s *subscription) readable() storage.End {
 	case s.follower != nil:
 		return s.follower.Visible()
 	case s.uncommitted:
-		return s.core().PartLog().Visible()
+		return s.part.PartLog().Visible()
 	}
-	return s.core().Tracker().Stable()
+	return s.part.Tracker().Stable()
 }
 
 // watermark returns the end offset that DELIVER headers report to the client.
@@ -57,7 +57,7 @@ func (s *subscription) withEnds(h *protocol.Header) []byte {
 	ends := txn.Ends{Stable: h.Offset(), Visible: h.Offset()}
 	if s.follower == nil {
 		ends.Stable = stretchOf(s.part, s.history, false).End()
-		ends.Visible = s.core().PartLog().Visible().Offset
+		ends.Visible = s.part.PartLog().Visible().Offset
 	}
 	h.SetSizes(0, txn.EndsSize)
 	return ends.AppendTo(append(s.head[:0], h[:]...))
@@ -73,7 +73,7 @@ func (c *conn) sendAborted(s *subscription) error {
 	if s.cursor.Offset >= s.stop || s.oneShot {
 		flags |= protocol.DeliverDone
 	}
-	newest := uint64(s.core().Log().Newest())
+	newest := uint64(s.part.Log().Newest())
 	c.queueRun(s, flags, end, txn.AppendAborted(nil, min(s.cursor.Offset, s.stop), newest))
 	return nil
 }
@@ -83,7 +83,7 @@ func (c *conn) sendAborted(s *subscription) error {
 //
 // Errors: those of commits.Groups.OwnerStart and of Seek.
 func (s *subscription) skipProcessed(m *protocol.GroupSubscribe, reply *protocol.SubscribeReply) error {
-	start, err := s.core().Groups().OwnerStart(m.Group, m.Epoch)
+	start, err := s.part.Groups().OwnerStart(m.Group, m.Epoch)
 	if err != nil || start == 0 {
 		return err
 	}
@@ -92,8 +92,8 @@ func (s *subscription) skipProcessed(m *protocol.GroupSubscribe, reply *protocol
 	if hasPosition && reply.Start >= start {
 		return nil
 	}
-	reply.Start = max(start, s.core().PartLog().Start())
-	cursor, err := s.core().Reader().Stretch(false).Seek(reply.Start)
+	reply.Start = max(start, s.part.PartLog().Start())
+	cursor, err := s.part.Reader().Stretch(false).Seek(reply.Start)
 	if err != nil {
 		return err
 	}

@@ -243,7 +243,7 @@ func (l *publishLoop) answer(p *pass) {
 	}
 	for _, b := range p.batches {
 		if b.sync {
-			b.durable, _ = b.core().PartLog().DurableIndex() // sendDue refuses what a failed log has not flushed
+			b.durable, _ = b.part.PartLog().DurableIndex() // sendDue refuses what a failed log has not flushed
 		}
 	}
 	for _, c := range p.conns {

@@ -13,7 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
-type monitorHandle = monitor.Handle // an alias, so that the embedded field is not exported
+// Monitor returns what reports the state of topics, queues and groups.
+func (s *Server) Monitor() *monitor.Monitor { return s.service.Monitor }
 
 // startMonitor creates the monitor, which reports the state of topics, queues and groups to operators, and starts its
 // background tasks. In a cluster it also starts watching for leader changes.
@@ -21,7 +22,7 @@ func (s *Server) startMonitor() {
 	cluster, _ := s.options.Cluster.(monitor.Cluster)
 	m := monitor.New(monitor.Options{Broker: s.broker, Cluster: cluster, Stats: s.Stats, ConsoleRecords: s.counts.consoleRecords.Load,
 		Health: s.health, Visible: s.visibleTo, Membership: s.service.Groups.Membership, Credentials: s.newExpiryTracker()})
-	s.service.Monitor, s.monitorHandle = m, monitor.HandleOf(m)
+	s.service.Monitor = m
 	forward.ConnectQueuePeers(s.broker, cluster)
 	s.background.Go(func() { m.Run(s.lifetime) })
 	s.background.Go(func() { m.RunExpiry(s.lifetime) })

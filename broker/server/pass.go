@@ -62,8 +62,6 @@ type runBatch struct {
 	durable uint64 // an index that is known to be durable
 }
 
-func (b *runBatch) core() *partition.Core { return b.part.Core }
-
 // add adds the connection's verified runs, each to the batch of its partition. Refused runs stay in conn.runs only, so
 // that their acks keep their order.
 func (p *pass) add(c *conn) {
@@ -185,11 +183,11 @@ func (p *pass) appendNext(b *runBatch) {
 	// moved tells write to wake the partition's consumers, for whom a delayed run has nothing yet.
 	switch {
 	case n == 0:
-		b.outcomes = append(b.outcomes, b.core().ScheduleOnce(&rest[0], sync))
+		b.outcomes = append(b.outcomes, b.part.ScheduleOnce(&rest[0], sync))
 	case p.staged():
-		b.outcomes, b.moved = b.core().StageOnce(rest[:n], sync, b.outcomes), true
+		b.outcomes, b.moved = b.part.StageOnce(rest[:n], sync, b.outcomes), true
 	default:
-		b.outcomes, b.moved = b.core().AppendOnce(rest[:n], sync, b.outcomes), true
+		b.outcomes, b.moved = b.part.AppendOnce(rest[:n], sync, b.outcomes), true
 	}
 }
 
@@ -206,7 +204,7 @@ func redriven(r *protocol.Run) bool { return r.Flags&protocol.FlagTicket != 0 }
 func (p *pass) write(b *runBatch) {
 	b.written = true
 	if p.staged() {
-		b.writeErr = b.core().WriteStaged()
+		b.writeErr = b.part.WriteStaged()
 	}
 	if b.writeErr != nil {
 		for i := range b.outcomes {
@@ -217,7 +215,7 @@ func (p *pass) write(b *runBatch) {
 		b.reviewOutcomes()
 	}
 	if b.moved {
-		b.core().PartLog().WakeTail(len(p.batches) == 1) // deliver on this goroutine only if that delays no other partition's acks
+		b.part.PartLog().WakeTail(len(p.batches) == 1) // deliver on this goroutine only if that delays no other partition's acks
 	}
 }
 
@@ -230,7 +228,7 @@ func (p *pass) unconfirmed() bool {
 // appendLogs adds to logs the log of each batch that needs a flush, and returns the extended slice.
 func appendLogs(logs []*storage.Log, batches []*runBatch) []*storage.Log {
 	for _, b := range batches {
-		if log := b.core().Log(); log != nil && b.sync {
+		if log := b.part.Log(); log != nil && b.sync {
 			logs = append(logs, log)
 		}
 	}

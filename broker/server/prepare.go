@@ -82,7 +82,7 @@ func (p *pass) expectRuns(c *conn, like *producedRun, now int64) {
 		if d.part == nil || d.part.Topic() != like.batch.part.Topic() || p.find(d.part) != nil {
 			continue
 		}
-		if needsPreparation(d.part, g, now) && (interrupted || !d.core().LogIdle()) {
+		if needsPreparation(d.part, g, now) && (interrupted || !d.part.LogIdle()) {
 			p.preparations = append(p.preparations, preparation{part: d.part, growth: g})
 		}
 	}
@@ -100,7 +100,7 @@ func (p *pass) storeAll() {
 // prepare appends the runs of r, or only readies its log if they have not arrived yet.
 func (p *pass) prepare(r preparation) {
 	if r.batch != nil {
-		r.batch.core().Preparing(func() { p.appendBatch(r.batch) })
+		r.batch.part.Preparing(func() { p.appendBatch(r.batch) })
 	} else {
 		r.part.Prepare(r.growth)
 	}
@@ -123,7 +123,7 @@ func prepareCommit(t *broker.Topic, m *protocol.Commit) {
 func (c *conn) prepareSettles() {
 	var idle partition.IdleLogs
 	for _, s := range c.settling {
-		idle.Add(s.core())
+		idle.Add(s.part.Core)
 	}
 	idle.Open()
 }
@@ -141,7 +141,7 @@ func (c *conn) prepareLeases(s *subscription) {
 	var idle partition.IdleLogs
 	for _, other := range subs {
 		if len(idle) < partition.MaxPreparations && other.queue != nil && partition.LeaseOpensLog(other.queue.consumer) {
-			idle.Add(other.core())
+			idle.Add(other.part.Core)
 		}
 	}
 	idle.Open()

@@ -121,7 +121,6 @@ type Server struct {
 	suspension platform.PauseDetector
 
 	// immutable
-	monitorHandle
 	broker   *broker.Broker
 	inMemory int64 // Broker.InMemory
 	groups   *coordinator.Groups

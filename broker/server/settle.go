@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -122,9 +122,9 @@ func (c *conn) refuseSettle(correlation uint64, args []byte) error {
 func (c *conn) queueSettleError(correlation uint64, err error) error {
 	c.applyBatches()
 	c.server.counts.refusedRequests.Add(1)
-	c.server.options.Meters.Request(protocol.OpSettle, broker.CodeOf(err).Code, -1)
+	c.server.options.Meters.Request(protocol.OpSettle, code.Of(err).Code, -1)
 	c.out.mu.Lock()
-	c.out.putError(protocol.OpSettle, correlation, broker.CodeOf(err))
+	c.out.putError(protocol.OpSettle, correlation, code.Of(err))
 	c.out.mu.Unlock()
 	return c.flushIfLarge()
 }
@@ -149,7 +149,7 @@ func (s *subscription) applySettles() {
 	var failed *protocol.Error
 	if len(b.items) > 0 {
 		index, err := s.queue.consumer.Settle(b.items, &b.reply)
-		if failed = broker.CodeOf(err); failed != nil {
+		if failed = code.Of(err); failed != nil {
 			s.conn.server.counts.refusedRequests.Add(uint64(len(b.requests)))
 			for range b.requests {
 				s.conn.server.options.Meters.Request(protocol.OpSettle, failed.Code, -1)

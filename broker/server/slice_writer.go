@@ -179,7 +179,7 @@ func (w *sliceWriter) build(buf []byte) ([]byte, error) {
 	// The run may be built more than once, but is counted only the first time.
 	if !w.counted {
 		w.counted = true
-		w.sub.core().Sending(r.base, r.end, r.messages, int64(len(out)))
+		w.sub.part.Sending(r.base, r.end, r.messages, int64(len(out)))
 	}
 	// Write the header and the table of leases in front of the slices.
 	head := buf[size:first]

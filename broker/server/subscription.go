@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/wait"
@@ -63,8 +63,6 @@ type subscription struct {
 	timerMu sync.Mutex  // guards timer
 	timer   *time.Timer // one-shot: calls expire
 }
-
-func (s *subscription) core() *partition.Core { return s.part.Core }
 
 // start registers s with the connection and makes it ready. If a group fenced s before it started, s ends now, after
 // the response to its request. A one-shot subscription waits up to timeout for data.
@@ -199,7 +197,7 @@ func (s *subscription) release() {
 		s.conn.server.counts.queueSubscriptions.Add(-1)
 	}
 	if s.queue != nil {
-		s.core().PartLog().LeaveDurable(&s.waiter)
+		s.part.PartLog().LeaveDurable(&s.waiter)
 		s.closeQueue()
 		return
 	}
@@ -304,7 +302,7 @@ func (s *subscription) endWith(err error) {
 // refusalOf returns the error that ends a request. Workers give up after STORAGE_FAILED, so they get THROTTLED for a
 // disk failure that a retry, a restart or another leader can overcome.
 func refusalOf(op protocol.Opcode, err error) *protocol.Error {
-	e := broker.CodeOf(err)
+	e := code.Of(err)
 	ofWorker := op == protocol.OpQueueSubscribe || op == protocol.OpPoolSubscribe
 	transient := errors.Is(err, storage.ErrRefused) || errors.Is(err, storage.ErrFailed)
 	if ofWorker && transient && e.Code == protocol.StorageFailed {

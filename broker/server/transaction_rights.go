@@ -9,7 +9,7 @@ import (
 // mayContinueTransaction requires the right to write on the ID of a run's transaction. The run does not name that ID,
 // and the right may have been revoked since the coordinator checked it.
 func (d *handle) mayContinueTransaction(run *protocol.Run) error {
-	transaction, open := d.core().Tracker().TransactionOf(run)
+	transaction, open := d.part.Tracker().TransactionOf(run)
 	if !open || transaction.Owner == "" { // the partition refuses the run, or has lost the record with the ID
 		return nil
 	}

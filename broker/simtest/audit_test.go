@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/scan"
@@ -324,7 +325,7 @@ func (a *audit) log(topic string, p *broker.Partition) []record {
 	if lost > 0 {
 		require.Positive(a.t, p.PartLog().Epoch(), "%s: %s lost something and does not say so", a.note, topic)
 		_, err := p.Reader().Stretch(false).Resolve(protocol.At(end + 1))
-		require.Equal(a.t, protocol.LostSuffix, broker.CodeOf(err).Code, "%s: %v", a.note, err)
+		require.Equal(a.t, protocol.LostSuffix, code.Of(err).Code, "%s: %v", a.note, err)
 	}
 	return list
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
@@ -223,7 +224,7 @@ func run(t testing.TB, pre protocol.Prelude, keys, values []string) protocol.Run
 
 // refusal tells whether err says for certain that nothing was appended.
 func refusal(err error) bool {
-	switch broker.CodeOf(err).Code {
+	switch code.Of(err).Code {
 	case protocol.StorageFailed, protocol.UnknownOutcome:
 		return false
 	}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/storage/place"
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
@@ -27,14 +26,14 @@ const MaxID = 1 << 62
 // Manifest is the content of MANIFEST: which segments exist and how far the sealed ones reach.
 // It is JSON, so that people can read it.
 type Manifest struct {
-	Epoch       uint32         `json:"epoch"`
-	Term        uint32         `json:"term,omitempty"`     // of appends when it was written; 0 = 1
-	NextSegment uint64         `json:"next_segment"`       // lower ids have been used
-	Clean       uint64         `json:"clean,omitempty"`    // the offset below which each key has one record, except those that compaction must keep
-	Segments    []Segment      `json:"segments"`           // ascending; all but the last are sealed
-	Removing    []uint64       `json:"removing,omitempty"` // ids of segments whose files are to be deleted; startup deletes any that remain
-	Closed      *Closed        `json:"closed,omitempty"`
-	Damage      []place.Damage `json:"damage,omitempty"`
+	Epoch       uint32    `json:"epoch"`
+	Term        uint32    `json:"term,omitempty"`     // of appends when it was written; 0 = 1
+	NextSegment uint64    `json:"next_segment"`       // lower ids have been used
+	Clean       uint64    `json:"clean,omitempty"`    // the offset below which each key has one record, except those that compaction must keep
+	Segments    []Segment `json:"segments"`           // ascending; all but the last are sealed
+	Removing    []uint64  `json:"removing,omitempty"` // ids of segments whose files are to be deleted; startup deletes any that remain
+	Closed      *Closed   `json:"closed,omitempty"`
+	Damage      []Damage  `json:"damage,omitempty"`
 
 	// CutTo is the size to which the last segment is being truncated, or nil. Startup completes the truncation, because
 	// a power loss can leave part of the removed frames, which would look like damage.
@@ -97,6 +96,16 @@ type Segment struct {
 	Counted     int64 `json:"counted,omitempty"`
 }
 
+// Damage is an unreadable byte range of a segment. It stays in place; readers get an error and may skip it.
+type Damage struct {
+	Segment uint64 `json:"segment"`
+	Pos     int64  `json:"pos"`
+	EndPos  int64  `json:"end_pos"`
+	From    uint64 `json:"from"` // first offset
+	To      uint64 `json:"to"`   // first offset after it
+	Kind    string `json:"kind"` // description of the damage
+}
+
 // File returns the name of the segment's log file.
 func (s *Segment) File() string { return fmt.Sprintf("%020d-%d.wal", s.Base, s.ID) }
 
@@ -142,9 +151,9 @@ func (m *Manifest) Decode(body []byte) error {
 
 // Archive is the content of ARCHIVE.
 type Archive struct {
-	Segments []Segment      `json:"segments"` // ascending, ranges may be missing between them
-	Removing []uint64       `json:"removing,omitempty"`
-	Damage   []place.Damage `json:"damage,omitempty"`
+	Segments []Segment `json:"segments"` // ascending, ranges may be missing between them
+	Removing []uint64  `json:"removing,omitempty"`
+	Damage   []Damage  `json:"damage,omitempty"`
 }
 
 // Decode parses the content of ARCHIVE, and checks that its segments are sealed, ascend and do not overlap.

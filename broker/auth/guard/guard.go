@@ -18,7 +18,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -66,10 +65,10 @@ type Guard struct {
 
 // Open reads the table of a data directory. Without a file, the table is empty.
 //
-// Errors: *storage.SealedError for a file that is damaged or of a newer version; an error for invalid rows.
+// Errors: *sealed.Error for a file that is damaged or of a newer version; an error for invalid rows.
 func Open(disk vfs.FS, now func() int64, log *slog.Logger) (*Guard, error) {
 	g := &Guard{disk: disk, now: now, log: log, usage: make(map[string]*Usage)}
-	body, _, err := storage.ReadSealed(disk, File, Kind, NewestVersion)
+	body, _, err := sealed.ReadEither(disk, File, Kind, NewestVersion)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		var secret [auth.SecretSize]byte

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -89,12 +90,12 @@ func TestAChangeThatIsNotWrittenIsNotInForce(t *testing.T) {
 func TestADamagedOrForeignFileIsNotAnEmptyOne(t *testing.T) {
 	disk := vfs.NewMem()
 	require.NoError(t, open(t, disk).Change(put("app")))
-	body, _, err := storage.ReadSealed(disk, File, Kind, NewestVersion)
+	body, _, err := sealed.ReadEither(disk, File, Kind, NewestVersion)
 	require.NoError(t, err)
-	require.NoError(t, storage.WriteSealed(disk, File, Kind, NewestVersion+1, body))
+	require.NoError(t, sealed.Write(disk, File, Kind, NewestVersion+1, body))
 	_, err = Open(disk, nil, discard)
 	require.ErrorIs(t, err, storage.ErrNewer)
-	require.NoError(t, storage.WriteSealed(disk, File, Kind, auth.Version, bytes.Replace(body, []byte(`"app"`), []byte(`" ap"`), 1)))
+	require.NoError(t, sealed.Write(disk, File, Kind, auth.Version, bytes.Replace(body, []byte(`"app"`), []byte(`" ap"`), 1)))
 	_, err = Open(disk, nil, discard)
 	require.ErrorContains(t, err, "ACCESS: user \" ap\"")
 	f, err := disk.OpenWrite(File)

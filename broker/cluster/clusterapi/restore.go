@@ -9,7 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
-
 // Restore is one topic that is to be restored.
 type Restore struct {
 	clusterinfo.RestoreBegin

@@ -138,7 +138,7 @@ func Handler[Request, Reply any](answer func(ctx context.Context, r *Request, fr
 		}
 		reply, err := answer(ctx, &request, frames)
 		if err != nil {
-			return nil, code.CodeOf(err)
+			return nil, code.Of(err)
 		}
 		return json.Marshal(&reply)
 	}

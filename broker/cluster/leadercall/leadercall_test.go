@@ -130,7 +130,7 @@ func TestARefusalDoesNotHideAnEarlierUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost, unsent, fenced := refusal(protocol.UnknownOutcome), refusal(protocol.NoQuorum), refusal(protocol.Fenced)
 		err := Policy{}.Retry(t.Context(), Repeatable, failing(new(int), lost, unsent, fenced))
-		sent := code.CodeOf(err)
+		sent := code.Of(err)
 		require.Equal(t, protocol.UnknownOutcome, sent.Code)
 		require.Contains(t, sent.Detail, fenced.Error())
 		require.EqualError(t, err, sent.Error())

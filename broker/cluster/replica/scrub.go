@@ -21,7 +21,7 @@ import (
 // IsDamage reports whether an error of reading a log means that its files are corrupt, missing or unreadable.
 func IsDamage(err error) bool {
 	_, corrupt := errors.AsType[*storage.CorruptError](err)
-	_, unsealed := errors.AsType[*storage.SealedError](err)
+	_, unsealed := errors.AsType[*sealed.Error](err)
 	return corrupt || errors.Is(err, ErrDamaged) || unsealed && !errors.Is(err, storage.ErrNewer) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EIO)
 }
 

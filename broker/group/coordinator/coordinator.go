@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/group/classic"
 	"github.com/millrace-mq/millrace/broker/wait"
@@ -323,7 +324,7 @@ func (g *coordinator) review() {
 		if err := g.syncTopic(s.broker.Steady(), t, read, false); err != nil {
 			s.log.Warn("cannot add new partitions to a group", "group", g.name, "topic", t.Name(), "error", err)
 			if errors.Is(err, protocol.Quota) {
-				g.refuseReaders(s.broker.Steady(), t.Name(), broker.CodeOf(err))
+				g.refuseReaders(s.broker.Steady(), t.Name(), code.Of(err))
 			}
 		}
 	}
@@ -419,7 +420,7 @@ func (g *coordinator) write(e *groupEvent) {
 	w.waiter.Wake = w.checkDurable
 	parts := e.topic.Partitions()
 	if int64(e.Grant.Number) >= int64(len(parts)) {
-		w.report(broker.ErrUnknownPartition)
+		w.report(code.ErrUnknownPartition)
 		return
 	}
 	w.part = parts[e.Grant.Number]
@@ -504,7 +505,7 @@ func (g *coordinator) applyOwnerWrites(list []*ownerWrite) {
 				delete(g.late, w.grant.Partition)
 			}
 		// The write failed, but no other record has taken the epoch, so the same record may be tried again.
-		case seen == w.grant.Epoch && broker.CodeOf(w.err).Code != protocol.Fenced:
+		case seen == w.grant.Epoch && code.Of(w.err).Code != protocol.Fenced:
 			g.add(g.machine.Failed(now, w.grant, 0))
 		// Another record has taken this epoch or a later one, so the retry needs an epoch above seen.
 		default:

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -222,7 +223,7 @@ func groupBroker(t testing.TB, disk *vfs.Mem, c *clock, parts uint64) *world {
 			t.Log(err)
 		}
 	})
-	if _, err := b.Topic("t"); errors.Is(err, broker.ErrUnknownTopic) {
+	if _, err := b.Topic("t"); errors.Is(err, code.ErrUnknownTopic) {
 		_, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: parts}})
 		require.NoError(t, err)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -38,7 +39,7 @@ func TestADeletionThatMeetsANewOwnerHasAnUnknownOutcome(t *testing.T) {
 		}
 	}
 	requirePartlyDeleted := func(t *testing.T, topic *broker.Topic, err error) {
-		require.Equal(t, protocol.UnknownOutcome, broker.CodeOf(err).Code, "%v", err)
+		require.Equal(t, protocol.UnknownOutcome, code.Of(err).Code, "%v", err)
 		require.False(t, topic.Partitions()[0].Groups().Knows("g"))
 		require.True(t, topic.Partitions()[1].Groups().Knows("g"))
 	}

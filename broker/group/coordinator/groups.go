@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/group/sharegroup"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
@@ -401,7 +402,7 @@ func partlyDeleted(err error) error {
 // DeleteOffsets removes a group's offsets from partitions of a topic, or from all if none is given, and returns how many had
 // one. The group may have members that read other topics.
 //
-// Errors: as for Delete, for members that read this topic; broker.ErrUnknownPartition.
+// Errors: as for Delete, for members that read this topic; code.ErrUnknownPartition.
 func (s *Groups) DeleteOffsets(ctx context.Context, t *broker.Topic, name string, partitions []uint32) (int, error) {
 	if err := protocol.ValidGroup(name); err != nil {
 		return 0, err
@@ -425,7 +426,7 @@ func (s *Groups) DeleteOffsets(ctx context.Context, t *broker.Topic, name string
 	for i, n := range partitions {
 		var err error
 		// In a cluster the partition need not be served here, so only an unknown one is an error.
-		if parts[i], err = t.Partition(n); err != nil && (s.leaders == nil || errors.Is(err, broker.ErrUnknownPartition)) {
+		if parts[i], err = t.Partition(n); err != nil && (s.leaders == nil || errors.Is(err, code.ErrUnknownPartition)) {
 			return 0, err
 		}
 	}
@@ -491,7 +492,7 @@ func (s *Groups) topicsOf(names []string, returns bool) (list []*broker.Topic, m
 		switch {
 		case err == nil:
 			list = append(list, t)
-		case returns && (errors.Is(err, broker.ErrUnknownTopic) || errors.Is(err, broker.ErrDamagedTopic)):
+		case returns && (errors.Is(err, code.ErrUnknownTopic) || errors.Is(err, code.ErrDamagedTopic)):
 			missing = append(missing, name)
 		default:
 			return nil, nil, err
@@ -506,7 +507,7 @@ func checkOwnable(topics []*broker.Topic, returns bool) (first error) {
 	for _, t := range topics {
 		for _, p := range t.Partitions() {
 			err := p.PartLog().Unwritable()
-			if err == nil || errors.Is(err, broker.ErrDeleted) || returns && errors.Is(err, storage.ErrFailed) {
+			if err == nil || errors.Is(err, code.ErrDeleted) || returns && errors.Is(err, storage.ErrFailed) {
 				return nil
 			}
 			if first == nil {
@@ -647,7 +648,7 @@ func (k *Membership) push(p *group.Push) {
 	}
 	starts, err := k.group.starts(p.Assign)
 	if err != nil { // the member joins again and is told then
-		k.end(&protocol.Error{Code: protocol.NoQuorum, Detail: "the group's positions cannot be read: " + broker.CodeOf(err).Text()})
+		k.end(&protocol.Error{Code: protocol.NoQuorum, Detail: "the group's positions cannot be read: " + code.Of(err).Text()})
 		k.Close()
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -132,7 +133,7 @@ func TestAMemberThatReturnsNeitherMakesNorNeedsATopicThatIsGone(t *testing.T) {
 	settleGroup(t, b, &c, []*fakeMember{one}, func() bool { return len(one.own()) == 1 })
 	require.Equal(t, []string{"t/0"}, one.own())
 	_, err = b.Topic("u")
-	require.ErrorIs(t, err, broker.ErrUnknownTopic)
+	require.ErrorIs(t, err, code.ErrUnknownTopic)
 	topic, err := b.Create("u", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
 	require.NoError(t, err)
 	publish(t, topic.Partitions()[0], "first")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -279,7 +280,7 @@ func (l *leaders) seek(ctx context.Context, t *broker.Topic, group string, items
 	items = slices.Clone(items)
 	var partitions []uint32
 	for _, it := range items {
-		if _, err := t.Partition(it.Partition); errors.Is(err, broker.ErrUnknownPartition) {
+		if _, err := t.Partition(it.Partition); errors.Is(err, code.ErrUnknownPartition) {
 			return nil, err
 		}
 		partitions = append(partitions, it.Partition)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
@@ -32,7 +33,7 @@ func noRoom(topic string, number uint32) *protocol.Error {
 // the partition.
 func ownerRefusal(err error, topic string, number uint32) *protocol.Error {
 	if rpc.OverMemoryBudget.Matches(err) {
-		return broker.CodeOf(err)
+		return code.Of(err)
 	}
 	return noRoom(topic, number)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/group/classic"
 	"github.com/millrace-mq/millrace/broker/group/sharegroup"
 	"github.com/millrace-mq/millrace/broker/partition"
@@ -161,7 +162,7 @@ func failed(err error) kafkawire.Offset {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return kafkawire.Offset{Code: protocol.Timeout}
 	}
-	return kafkawire.Offset{Code: broker.CodeOf(err).Code}
+	return kafkawire.Offset{Code: code.Of(err).Code}
 }
 
 // askTopic runs c for the asked partitions of one topic, locally or at their leaders, and fills in results. Its error
@@ -176,7 +177,7 @@ func (s *Groups) askTopic(ctx context.Context, c call, topic string, asked, resu
 	for _, n := range slices.Sorted(maps.Keys(asked)) {
 		p, err := t.Partition(n)
 		// In a cluster the partition need not be served here, because its leader is asked.
-		if err != nil && (s.leaders == nil || errors.Is(err, broker.ErrUnknownPartition)) {
+		if err != nil && (s.leaders == nil || errors.Is(err, code.ErrUnknownPartition)) {
 			results[n] = failed(err)
 		} else {
 			numbers, parts = append(numbers, n), append(parts, p)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -123,7 +124,7 @@ func appendOwners(ctx context.Context, c *call, parts []*broker.Partition) ([]pr
 		}
 		_, err := own(parts[i], &protocol.OwnerRecord{Group: c.Group, Member: o.Member, Epoch: o.Epoch, Instance: string(o.Instance)}, o.Late)
 		if err != nil {
-			codes[i] = broker.CodeOf(err).Code
+			codes[i] = code.Of(err).Code
 		} else {
 			written = append(written, parts[i])
 		}

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -155,7 +155,7 @@ func (s *Groups) createEntry(ctx context.Context, name string) error {
 // forget deletes the queue that carries a group's configs. It is no error if the queue or its topic does not exist.
 func (s *Groups) forget(ctx context.Context, name string) error {
 	err := s.broker.DeleteSubscription(ctx, kafkawire.ConfigTopic, name)
-	if errors.Is(err, protocol.UnknownSubscription) || errors.Is(err, broker.ErrUnknownTopic) {
+	if errors.Is(err, protocol.UnknownSubscription) || errors.Is(err, code.ErrUnknownTopic) {
 		return nil
 	}
 	return err

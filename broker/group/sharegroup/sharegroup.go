@@ -14,6 +14,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -159,7 +160,7 @@ func (s *Groups) findQueues(ctx context.Context, name string, topics []string, r
 			r.Topics = append(r.Topics, kafkawire.ShareTopic{Name: topic, ID: t.ID, Partitions: t.Partitions})
 		case errors.Is(err, protocol.UnknownSubscription):
 			r.Missing = append(r.Missing, topic)
-		case !errors.Is(err, broker.ErrUnknownTopic) && !errors.Is(err, broker.ErrDeleted):
+		case !errors.Is(err, code.ErrUnknownTopic) && !errors.Is(err, code.ErrDeleted):
 			return err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	checkpoints "github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -65,7 +66,7 @@ func Faults(disk vfs.FS, dir string, restore func([]byte, ChunkLoader) error) (f
 	for _, index := range list {
 		name := checkpoints.Name(index)
 		body, err := checkpoints.Read(log, dir, name)
-		if _, damaged := errors.AsType[*storage.SealedError](err); damaged && !errors.Is(err, storage.ErrNewer) {
+		if _, damaged := errors.AsType[*sealed.Error](err); damaged && !errors.Is(err, storage.ErrNewer) {
 			continue
 		} else if err != nil {
 			return nil, err
@@ -94,7 +95,7 @@ func Faults(disk vfs.FS, dir string, restore func([]byte, ChunkLoader) error) (f
 // manifest is unreadable.
 func wholeFrom(log vfs.FS) (end storage.End, known bool) {
 	var m manifest.Manifest
-	body, _, err := storage.ReadSealed(log, manifest.Name, manifest.Kind, manifest.Version)
+	body, _, err := sealed.ReadEither(log, manifest.Name, manifest.Kind, manifest.Version)
 	if err != nil || m.Decode(body) != nil {
 		return end, false
 	}

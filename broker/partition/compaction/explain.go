@@ -51,7 +51,7 @@ func reasonText(err error) string {
 	if err == nil {
 		return ""
 	}
-	text := code.CodeOf(err).Text()
+	text := code.Of(err).Text()
 	return text[:min(len(text), maxBytes)]
 }
 

@@ -87,7 +87,7 @@ func (c *Service) Cleanup() protocol.CleanupItem {
 	it := protocol.CleanupItem{Partition: c.partLog.Number}
 	log, err := c.partLog.Ready()
 	if err != nil {
-		it.Status = code.CodeOf(err).Code
+		it.Status = code.Of(err).Code
 		return it
 	}
 	size, _ := log.Size()
@@ -97,7 +97,7 @@ func (c *Service) Cleanup() protocol.CleanupItem {
 	it.State, it.Runs = state, runs
 	it.Records, it.Freed = uint64(report.Records), uint64(max(0, report.Before-report.After))
 	if err != nil {
-		it.Status = code.CodeOf(err).Code
+		it.Status = code.Of(err).Code
 	}
 	return it
 }

@@ -166,7 +166,7 @@ func IsOutage(err error) bool {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return true
 	}
-	failed := code.CodeOf(err).Code
+	failed := code.Of(err).Code
 	return failed.Retriable() || failed == protocol.UnknownOutcome
 }
 

@@ -52,7 +52,7 @@ func (x *Finder) FindHops(ctx context.Context, jobs []jobwire.Link) (hops []logi
 
 // isLostJob reports whether a lookup has failed because the job is removed or damaged.
 func isLostJob(err error) bool {
-	failed := code.CodeOf(err)
+	failed := code.Of(err)
 	return failed != nil && (failed.Code == protocol.UnknownJob || failed.Code == protocol.Corrupt)
 }
 

@@ -73,7 +73,7 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 		if j.ResultIndex != 0 && !m.Search.Has(jobwire.WithDetails) {
 			j.ResultError = fmt.Sprintf("the result has %d bytes, which needs a newer client", j.ResultBytes)
 		}
-		switch failed := code.CodeOf(err); {
+		switch failed := code.Of(err); {
 		case failed == nil:
 			found[i], decided = j.Finding, max(decided, j.decided, j.relied)
 		case ctx.Err() != nil:

@@ -138,7 +138,7 @@ func (r cronRoute) publish(ctx context.Context) bool {
 		table.Published(r.to, last)
 		return true
 	}
-	why := code.CodeOf(err).Error()
+	why := code.Of(err).Error()
 	if table.Refused(r.to, strings.ToValidUTF8(why[:min(len(why), maxRefusal)], "")) {
 		s.log.Node.Log.Warn("occurrences of recurring schedules cannot be published and will be retried", "topic", s.log.Topic.Name(), "partition", r.to, "error", err)
 	}

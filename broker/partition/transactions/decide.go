@@ -61,7 +61,7 @@ func (s *Service) Transact(ctx context.Context, m *txn.Request, refusal error) e
 
 // Undecided is the error for a TXN record whose commit is unknown.
 func Undecided(cause error) error {
-	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the transaction may or may not be committed: " + code.CodeOf(cause).Text()}
+	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the transaction may or may not be committed: " + code.Of(cause).Text()}
 }
 
 // decide makes a transaction final by appending its TXN record. A retry of a transaction that is already decided

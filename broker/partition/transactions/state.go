@@ -99,7 +99,7 @@ func (x *State) Admit(m *txn.Request, now int64) (serial uint64, err error) {
 	for i := range m.Shares {
 		// Refuse while one of the targets is failing, so that it does not fill the outbox.
 		if s := x.routes[m.Shares[i].Target]; s != nil {
-			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error(), Setting: code.CodeOf(s.cause).Setting}
+			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error(), Setting: code.Of(s.cause).Setting}
 		}
 	}
 	if total := x.service.relays.bytes.Load() + txnstate.Cost(m.Shares); total > maxPendingBytes {

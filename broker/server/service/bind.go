@@ -7,6 +7,7 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -48,7 +49,7 @@ func (c *call) currentScope(m *binding.Request) (s *binding.Scope, err error) {
 	}
 	t, err := c.topic()
 	// The request may create the topic too, so it is bound to none.
-	if createsQueue(m) && errors.Is(err, broker.ErrUnknownTopic) {
+	if createsQueue(m) && errors.Is(err, code.ErrUnknownTopic) {
 		return s, nil
 	}
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -36,12 +37,12 @@ var _ = serve(protocol.OpTopicCompact, func(c *call, m *protocol.TopicCompact) (
 		it := p.Compaction().Cleanup()
 		if c.flags&protocol.CleanupPreview == 0 {
 			err = p.Compaction().Soon()
-			if e := broker.CodeOf(err); e != nil && e.Setting == "cleanup" {
+			if e := code.Of(err); e != nil && e.Setting == "cleanup" {
 				return nil, err // the topic is not compacted
 			}
 			it.Status = protocol.OK // replaces the status of the previous compaction
 			if err != nil {
-				it.Status = broker.CodeOf(err).Code
+				it.Status = code.Of(err).Code
 			} else if it.State == protocol.CleanupIdle {
 				it.State = protocol.CleanupQueued
 			}
@@ -93,7 +94,7 @@ var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply,
 			return nil, err
 		}
 		if err != nil {
-			it = protocol.CleanupItem{Partition: p.Number(), Status: broker.CodeOf(err).Code, Start: p.PartLog().Start()}
+			it = protocol.CleanupItem{Partition: p.Number(), Status: code.Of(err).Code, Start: p.PartLog().Start()}
 		}
 		reply.Items = append(reply.Items, it)
 	}

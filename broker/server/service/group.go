@@ -5,8 +5,8 @@ import (
 	"math"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -93,7 +93,7 @@ func (c *call) groupDeleted(partitions int, err error) (Reply, error) {
 	switch {
 	case err == nil:
 		return &protocol.GroupDeleted{Partitions: uint32(partitions)}, nil
-	case partitions > 0 && broker.CodeOf(err).Retriable():
+	case partitions > 0 && code.Of(err).Retriable():
 		return nil, rpc.UnknownOutcome(err)
 	}
 	return nil, Interrupted(c.ctx, err)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 )
@@ -85,7 +86,7 @@ func UnknownFlags[T uint8 | uint16](bits T, of string) error {
 // Interrupted gives a client a meaningful error for a request that stopped because ctx ended. Such an error has no code
 // and would be reported as INTERNAL, so it becomes TIMEOUT or SHUTTING_DOWN. Other errors are returned unchanged.
 func Interrupted(ctx context.Context, err error) error {
-	if err == nil || ctx.Err() == nil || broker.CodeOf(err).Code != protocol.Internal {
+	if err == nil || ctx.Err() == nil || code.Of(err).Code != protocol.Internal {
 		return err
 	}
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {

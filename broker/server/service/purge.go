@@ -3,7 +3,7 @@ package service
 import (
 	"cmp"
 
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -49,7 +49,7 @@ func (c *call) endJobs(m *protocol.SubscriptionPurge, end func(*partition.Core) 
 			it.Records = done[i].Messages
 		}
 		if err := cmp.Or(uncommitted, errs[i]); err != nil {
-			it.Status = broker.CodeOf(Interrupted(c.ctx, err)).Code
+			it.Status = code.Of(Interrupted(c.ctx, err)).Code
 		}
 		reply.Items = append(reply.Items, it)
 	}

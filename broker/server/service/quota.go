@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -44,7 +45,7 @@ func (s Session) createWithinQuota(name string, create func(string) (*broker.Top
 	}
 	if _, err := s.Broker.Topic(name); err == nil { // the topic exists, so nothing is added to the quota
 		return create(name)
-	} else if !errors.Is(err, broker.ErrUnknownTopic) {
+	} else if !errors.Is(err, code.ErrUnknownTopic) {
 		return nil, err
 	}
 	user := s.gate.View().User
@@ -104,7 +105,7 @@ func (s *Service) counts(record string) bool {
 		return true
 	}
 	_, err := s.Broker.Topic(topic)
-	return !errors.Is(err, broker.ErrUnknownTopic)
+	return !errors.Is(err, code.ErrUnknownTopic)
 }
 
 // obtain makes sure that the request's topic exists, and creates it if auto_create allows that. It creates the topic
@@ -112,9 +113,9 @@ func (s *Service) counts(record string) bool {
 // nothing.
 func (c *call) obtain() error {
 	_, err := c.Broker.Topic(c.key)
-	if errors.Is(err, broker.ErrUnknownTopic) && c.Broker.AutoCreates(c.key) {
+	if errors.Is(err, code.ErrUnknownTopic) && c.Broker.AutoCreates(c.key) {
 		_, err = c.define(new(settingrules.TopicDefinition))
-		if !errors.Is(err, broker.ErrTopicExists) { // otherwise another request has just created it
+		if !errors.Is(err, code.ErrTopicExists) { // otherwise another request has just created it
 			return err
 		}
 	}

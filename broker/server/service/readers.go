@@ -15,15 +15,14 @@ var _ = serve(protocol.OpOtherReaders, func(c *call, m *jobwire.OtherReaders) (R
 		return nil, err
 	}
 	var readers jobwire.Readers
-	core := p.Core
-	subscriptions, _, _ := core.Subscriptions()
+	subscriptions, _, _ := p.Subscriptions()
 	for _, s := range subscriptions {
 		if name := s.Spec.Name; name != m.Name && name != settingrules.DeadLetterQueue {
 			readers.Subscription = max(readers.Subscription, name)
 		}
 	}
-	for _, entry := range core.Groups().Entries() {
-		if core.Groups().Knows(entry.Group()) {
+	for _, entry := range p.Groups().Entries() {
+		if p.Groups().Knows(entry.Group()) {
 			readers.Group = max(readers.Group, entry.Group())
 		}
 	}

@@ -8,10 +8,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
@@ -32,7 +32,7 @@ var errEnded = &protocol.Error{Code: protocol.BadRequest, Hint: "run it again",
 //
 // Ownership: safe for concurrent use.
 type RestoreTable struct {
-	broker *broker.Broker
+	broker  *broker.Broker
 	life    context.Context
 	workers *sync.WaitGroup
 
@@ -83,7 +83,7 @@ func (t *RestoreTable) Begin(ctx context.Context, name string, m *clusterinfo.Re
 func (t *RestoreTable) run(j *job) {
 	prepared, err := t.broker.PrepareRestore(j.life, &j.Restore)
 	if err != nil {
-		failure := *code.CodeOf(err)
+		failure := *code.Of(err)
 		failure.Detail = fmt.Sprintf("%.2000s", failure.Detail) // it can quote the archive, and must fit in a reply
 		j.failure.Store(&failure)
 	}

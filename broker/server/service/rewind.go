@@ -1,7 +1,7 @@
 package service
 
 import (
-	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -55,7 +55,7 @@ func (c *call) changeRewind(number uint32, queue string, change rewindChange) (R
 			errs[i] = p.PartLog().WaitDurable(c.ctx, indexes[i])
 		}
 		if errs[i] != nil {
-			items[i] = protocol.CleanupItem{Status: broker.CodeOf(Interrupted(c.ctx, errs[i])).Code}
+			items[i] = protocol.CleanupItem{Status: code.Of(Interrupted(c.ctx, errs[i])).Code}
 		}
 		items[i].Partition = p.Number()
 	}

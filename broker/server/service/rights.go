@@ -2,6 +2,7 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -41,7 +42,7 @@ func (s Session) Obtain(name string) (*broker.Topic, error) {
 		return nil, err
 	}
 	t, err := s.Broker.Topic(name)
-	if err == nil || broker.CodeOf(err).Code != protocol.UnknownTopic {
+	if err == nil || code.Of(err).Code != protocol.UnknownTopic {
 		return t, err
 	}
 	if !s.may(protocol.RightCreate, access.ResourceTopic, name) {

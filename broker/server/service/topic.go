@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -37,7 +38,7 @@ func (c *call) topicInfo(t *broker.Topic) Reply {
 
 var _ = serve(protocol.OpTopicCreate, func(c *call, m *protocol.TopicSettings) (Reply, error) {
 	t, err := c.define(&settingrules.TopicDefinition{Settings: *m})
-	if err != nil && c.flags&protocol.CreateIfMissing != 0 && broker.CodeOf(err).Code == protocol.Exists {
+	if err != nil && c.flags&protocol.CreateIfMissing != 0 && code.Of(err).Code == protocol.Exists {
 		t, err = c.topic()
 	}
 	if err != nil {
@@ -128,7 +129,7 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 			a.Offset, err = c.stretch(p, txn.OffsetsUncommitted).Resolve(q.Position)
 		}
 		if err != nil {
-			a.Status = broker.CodeOf(err).Code
+			a.Status = code.Of(err).Code
 		} else {
 			i := p.PartLog().Info()
 			a.Start, a.End, a.Durable, a.Epoch = p.Reader().Stretch(history).Start(), c.stretch(p, txn.OffsetsVisibleEnd|txn.OffsetsUncommitted).End(), i.Durable, i.Epoch

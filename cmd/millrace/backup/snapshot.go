@@ -280,7 +280,7 @@ func (t *topic) refreshPartition(tree vfs.FS, n int, dir string) (changed bool, 
 		}
 	}
 	p, err := openPartition(tree, dir, n, old)
-	var damaged *storage.SealedError
+	var damaged *sealed.Error
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && backupfile.Exists(tree, t.dir), errors.As(err, &damaged) && !errors.Is(err, storage.ErrNewer):
 		// Either the partition's directory is missing although the topic exists, or its manifest is damaged.

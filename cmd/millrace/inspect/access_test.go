@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -32,7 +32,7 @@ func TestDumpHidesPasswordHashes(t *testing.T) {
 	dir := t.TempDir()
 	disk, err := vfs.OS(dir)
 	require.NoError(t, err)
-	require.NoError(t, storage.WriteSealed(disk, guard.File, guard.Kind, auth.Version, body))
+	require.NoError(t, sealed.Write(disk, guard.File, guard.Kind, auth.Version, body))
 	require.NoError(t, disk.Close())
 	name := filepath.Join(dir, guard.File)
 	secrets := []string{"736563726574", "73616c74", "73746f726564", "736572766572", "68686868"}

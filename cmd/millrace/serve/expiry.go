@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/expiry"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -68,7 +67,7 @@ func AdvertisedToClients(cfg *config.Config) string {
 }
 
 // expiry returns the tracker that warns about this node's credentials before they expire.
-func (r *running) expiry() *expiry.Tracker { return monitor.Of(r.node.Server).Credentials() }
+func (r *running) expiry() *expiry.Tracker { return r.node.Server.Monitor().Credentials() }
 
 func (r *running) certificates() []expiry.Source { return r.files.sources(r.config.Load()) }
 

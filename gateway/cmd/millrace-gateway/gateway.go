@@ -21,7 +21,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
-	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/client"
@@ -148,7 +147,7 @@ func (g *gateway) useLocalNode() {
 // since the two share one process.
 func (g *gateway) attach(n *node.Node) {
 	g.nodeID = n.Broker.NodeID()
-	g.expiry = monitor.Of(n.Server).Credentials()
+	g.expiry = n.Server.Monitor().Credentials()
 	g.upstream.Clients = n.Broker.Clients()
 	g.upstream.Addr = n.Addr                    // for the log
 	go func() { _ = n.Server.Serve(g.local) }() // it fails only when the server closes

@@ -1,4 +1,4 @@
-package place
+package storage
 
 import (
 	"fmt"
@@ -6,20 +6,11 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/storage/manifest"
 )
 
 // QuarantineDir is where a log keeps truncated bytes and unusable files.
 const QuarantineDir = "quarantine"
-
-// Damage is an unreadable byte range of a segment. It stays in place; readers get an error and may skip it.
-type Damage struct {
-	Segment uint64 `json:"segment"`
-	Pos     int64  `json:"pos"`
-	EndPos  int64  `json:"end_pos"`
-	From    uint64 `json:"from"` // first offset
-	To      uint64 `json:"to"`   // first offset after it
-	Kind    string `json:"kind"` // description of the damage
-}
 
 // Report is what opening a log found and did.
 type Report struct {
@@ -31,7 +22,7 @@ type Report struct {
 	TornBytes     int64 // truncated after the last committed frame and moved to quarantine
 	TornFrames    int64 // complete frames among them, which were never known to be durable
 	LostSuffix    bool  // the epoch rose
-	Damage        []Damage
+	Damage        []manifest.Damage
 	IndexRebuilt  int
 	SetAside      []string // files that no manifest lists, moved to quarantine
 	Epoch         uint32
