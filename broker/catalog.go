@@ -414,7 +414,7 @@ func (b standalone) createTopic(name string, s *Settings, set settingrules.Label
 	b.counts.topicCount.Add(1)
 	b.counts.created.Add(1)
 	b.topicChanged(t)
-	b.log.Info("topic created", "topic", name, "id", catalog.FormatID(t.id), "partitions", s.Partitions, "durability", s.Floor.String())
+	b.log.Info("topic created", "topic", name, "id", catalog.FormatID(t.id), "partitions", s.Partitions, "durability", s.MinDurability.String())
 	return t, nil
 }
 
@@ -562,7 +562,7 @@ func (b *Broker) alter(name string, changes *settingrules.TopicDefinition, scope
 	}
 	t, err := b.catalog.alterTopic(name, changes, scope)
 	if err == nil && !t.outdates(changes.Settings) {
-		b.log.Info("topic altered", "topic", name, "partitions", t.Settings().Partitions, "durability", t.Settings().Floor.String())
+		b.log.Info("topic altered", "topic", name, "partitions", t.Settings().Partitions, "durability", t.Settings().MinDurability.String())
 	}
 	return t, err
 }
@@ -644,7 +644,7 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 		err = code.AtTopic(t.name, fmt.Errorf("%w: %d to %d", code.ErrFewerPartitions, old.Partitions, s.Partitions))
 	}
 	if err == nil {
-		err = cmp.Or(t.schemas().CheckFloor(s.Floor), settingrules.CheckLags(s.List()))
+		err = cmp.Or(t.schemas().CheckFloor(s.MinDurability), settingrules.CheckLags(s.List()))
 	}
 	if err == nil && s.TTL != old.TTL {
 		err = t.checkQueuesAllow(s.TTL)

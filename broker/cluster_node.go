@@ -317,7 +317,7 @@ func (m *clusterNode) createTopic(name string, s *Settings, set settingrules.Lab
 		return nil, err
 	}
 	m.counts.created.Add(1)
-	m.log.Info("topic created", "topic", name, "id", catalog.FormatID(c.ID), "partitions", s.Partitions, "durability", s.Floor.String())
+	m.log.Info("topic created", "topic", name, "id", catalog.FormatID(c.ID), "partitions", s.Partitions, "durability", s.MinDurability.String())
 	t, ok := m.topics.get(name)
 	if ok {
 		return t, nil

@@ -104,7 +104,7 @@ func TestACheckpointWaitsForTheCommitOfWhatItHolds(t *testing.T) {
 		require.NoError(t, p.Groups().Commit(context.Background(), "readers", 0))
 		save := func() <-chan error {
 			g.hold(true)
-			g.leader().Groups().StartCommit(protocol.GroupOffset{Group: "readers", Offset: 1}, make(waitingCommit, commits.AnyOffset, 1), 0)
+			g.leader().Groups().StartCommit(protocol.GroupOffset{Group: "readers", Offset: 1}, commits.AnyOffset, make(waitingCommit, 1), 0)
 			saved := make(chan error, 1)
 			go func() { saved <- g.leader().Checkpoints().Save(true) }()
 			synctest.Wait()

@@ -66,7 +66,7 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 		settings := protocol.TopicSettings{
 			{ID: protocol.SettingPartitions, Value: uint64(s.Partitions)},
 			{ID: protocol.SettingKeyHash, Value: uint64(s.KeyHash)}, // a letter stays in the partition of its job
-			{ID: protocol.SettingDurability, Value: uint64(max(s.Floor, protocol.LevelDurable))},
+			{ID: protocol.SettingDurability, Value: uint64(max(s.MinDurability, protocol.LevelDurable))},
 			{ID: protocol.SettingRetention, Value: uint64(max(2*s.Retention, min(s.Retention, 1)*14*24*time.Hour) / time.Millisecond)}, // 0 (unlimited) stays 0
 			{ID: protocol.SettingMaxMessageBytes, Value: uint64(min(s.MaxMessageBytes+4*protocol.MaxReason, protocol.MaxMessageBytes))},
 		}

@@ -71,8 +71,7 @@ func partOfLog(e vfs.Entry) bool {
 	return e.Name == manifest.Name || e.Name == manifest.Name+".prev" || path.Ext(e.Name) == ".wal"
 }
 
-// topicHooks implements partition.Topic. It is a separate type so that these methods do not become part of Topic's
-// released API.
+// topicHooks implements partition.Topic. Only partitions call these methods.
 type topicHooks struct{ *Topic }
 
 func (t topicHooks) HasSubscriptions() bool { return t.subs.count.Load() > 0 }

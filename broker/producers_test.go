@@ -127,12 +127,12 @@ func TestABatchThatIsSentAgainIsThereOnceAndKeepsItsOffset(t *testing.T) {
 
 func TestSequencesThatDoNotFollowAreRefused(t *testing.T) {
 	p := obtain(t, open(t, options(vfs.NewMem())), "t")
-	refused := func(run storage.Entry, code protocol.Code, want, got uint32, epoch uint16, hint string) {
+	refused := func(run storage.Entry, refusal protocol.Code, want, got uint32, epoch uint16, hint string) {
 		t.Helper()
 		before, table := p.Log().Written(), p.table()
 		r := p.AppendOnce([]storage.Entry{run}, true, nil)[0]
 		e := code.Of(r.Err)
-		require.Equal(t, code, e.Code, "%v", e)
+		require.Equal(t, refusal, e.Code, "%v", e)
 		require.Equal(t, [3]uint64{uint64(want), uint64(got), uint64(epoch)}, [3]uint64{e.From, e.Actual, uint64(e.Epoch)}, "%v", e)
 		require.Contains(t, e.Hint, hint)
 		require.Equal(t, before, p.Log().Written())

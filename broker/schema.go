@@ -97,7 +97,7 @@ func (b standalone) setSchema(_ context.Context, t *Topic, v *schemawire.Version
 	} else if now != t {
 		return code.AtTopic(t.name, code.ErrDeleted)
 	}
-	h, err := t.schemas().Changed(t.name, v, t.Settings().Floor)
+	h, err := t.schemas().Changed(t.name, v, t.Settings().MinDurability)
 	if err != nil {
 		return err
 	}

@@ -69,8 +69,8 @@ func (standalone) confirmFilter(_ context.Context, t *Topic, name string, user f
 }
 
 // unconfirmedFilter returns the error for a filter that is stored but not in force everywhere.
-func unconfirmedFilter(topic, queue string, code protocol.Code, cause error, statusCommand string) *protocol.Error {
-	return &protocol.Error{Code: code, Setting: "match",
+func unconfirmedFilter(topic, queue string, as protocol.Code, cause error, statusCommand string) *protocol.Error {
+	return &protocol.Error{Code: as, Setting: "match",
 		Detail: fmt.Sprintf("the filter of queue %s of topic %s is not in force in every partition yet: %s", queue, topic, code.Of(cause).Detail),
 		Hint:   "repeat the request until it succeeds, and publish messages that only the new filter takes after that; see " + statusCommand}
 }

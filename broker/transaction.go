@@ -196,6 +196,6 @@ func (t *Topic) checkAddressees(frames []byte) error {
 		})
 	}
 	compacts := t.Settings().Cleanup&protocol.CleanupCompact != 0
-	topic := redrives.Topic{Name: t.name, Compacts: compacts, Queues: queues, RequireLevel: t.broker.requireLevel}
+	topic := redrives.Topic{Name: t.name, Compacts: compacts, Queues: queues, RequireLevel: t.broker.RequireLevel}
 	return topic.Admit(frames)
 }

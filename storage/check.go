@@ -209,7 +209,7 @@ func (c *checker) segment(e *segmentEntry) (err error) {
 // damage. A hole after them, or in a part that was being truncated, is only a note, because the next start removes it
 // without losing anything that was acknowledged.
 func (c *checker) holes(e *segmentEntry, name string, sc *scan.Scan) {
-	committed := max(sc.Settled, e.FirstIndex-1, c.durable.Index)
+	committed := max(sc.Committed, e.FirstIndex-1, c.durable.Index)
 	if e.Sealed {
 		committed = e.EndIndex
 	} else if c.m.Closed != nil {

@@ -93,7 +93,7 @@ func (c *checker) tail() error {
 // committedHoles reports the holes among the committed frames after index after, which were written since the manifest
 // was. A hole at the end of the file is left to the caller.
 func (c *checker) committedHoles(name string, sc *scan.Scan, after uint64) {
-	committed := max(sc.Settled, c.proven.Index)
+	committed := max(sc.Committed, c.proven.Index)
 	for _, h := range sc.Holes {
 		if !h.Tail && max(h.Before.Index, after) < committed {
 			c.r.damaged(path.Join(c.dir, name), h.Pos, h.Before.Offset, h.Next, h.Why.Error())

@@ -483,7 +483,7 @@ func (r *recovery) scanTail(s *segment) error {
 	}
 	r.clearDamage(s) // the scan supersedes it
 	sc := scanned.Scan
-	committed = max(committed, sc.Settled)
+	committed = max(committed, sc.Committed)
 	keep, torn := r.classifyHoles(s, sc, committed)
 	// Claims comes from frames after the hole that may only be part of a message's body. If they are real, the tail was
 	// durable and must not be cut.

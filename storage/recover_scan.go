@@ -63,7 +63,7 @@ func (s *segment) scanConclusively(f vfs.File, size int64, committed uint64) (se
 		if err != nil {
 			return sc, err
 		}
-		committed = max(committed, sc.Settled)
+		committed = max(committed, sc.Committed)
 		start := s.lastOf(kept)
 		skippedHead, skippedTail := len(kept) > 0, limit < size
 		endInDoubt := len(sc.Holes) > 0 || sc.Pos >= limit || sc.Last.Index < committed

@@ -45,8 +45,8 @@ type segment struct {
 
 	usage atomic.Uint64 // see count; two halves, which are read together; changed under the append lock
 
-	sealed atomic.Pointer[sealedEnd] // nil = active; changed under the append lock, and cleared only by a truncation
-	damage atomic.Pointer[[]Damage]  // ascending by Pos; see setDamage
+	sealed atomic.Pointer[sealedEnd]         // nil = active; changed under the append lock, and cleared only by a truncation
+	damage atomic.Pointer[[]manifest.Damage] // ascending by Pos; see setDamage
 
 	unverified     atomic.Pointer[[]byteRange] // ascending; replaced under mu; nil = none
 	indexSum       atomic.Uint64               // checksum of a sealed segment's index; 0 = unknown

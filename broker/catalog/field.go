@@ -17,7 +17,7 @@ var namedFields = [...]func(*Settings) field{
 	protocol.SettingRetentionBytes:   func(s *Settings) field { return numberAt(&s.RetentionBytes) },
 	protocol.SettingSegmentBytes:     func(s *Settings) field { return numberAt(&s.SegmentBytes) },
 	protocol.SettingSegmentAge:       func(s *Settings) field { return millis{&s.SegmentAge} },
-	protocol.SettingDurability:       func(s *Settings) field { return numberAt(&s.Floor) },
+	protocol.SettingDurability:       func(s *Settings) field { return numberAt(&s.MinDurability) },
 	protocol.SettingMaxMessageBytes:  func(s *Settings) field { return numberAt(&s.MaxMessageBytes) },
 	protocol.SettingTTL:              func(s *Settings) field { return millis{&s.TTL} },
 	protocol.SettingDestination:      func(s *Settings) field { return onOff{&s.Destination} },

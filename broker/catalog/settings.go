@@ -17,7 +17,7 @@ type Settings struct {
 	RetentionBytes  int64         // of a partition; 0 = no limit
 	SegmentBytes    int64
 	SegmentAge      time.Duration  // 0 = never
-	Floor           protocol.Level // never LevelTopic
+	MinDurability   protocol.Level // never LevelTopic
 	MaxMessageBytes uint32
 	TTL             time.Duration // 0 = forever
 	Destination     bool          // every message requires a subscription
@@ -77,7 +77,7 @@ func SettingsOf(list, defaults protocol.TopicSettings) (Settings, error) {
 	}
 	// List includes compress only if it is or was on, so its presence says that the logs may hold compressed frames.
 	_, s.EverCompressed = given.Get(protocol.SettingCompress)
-	if s.MaxBacklog > 0 && s.Floor == protocol.LevelNone {
+	if s.MaxBacklog > 0 && s.MinDurability == protocol.LevelNone {
 		return s, &protocol.Error{Code: protocol.BadRequest, Setting: "max_backlog",
 			Detail: "max_backlog needs a durability of at least written: a producer that expects no acknowledgement cannot retry"}
 	}
@@ -140,13 +140,13 @@ func (s *Settings) BacklogShare() uint64 {
 }
 
 // Durable reports whether the floor is at least durable. Records are then invisible until they are durable.
-func (s *Settings) Durable() bool { return s.Floor >= protocol.LevelDurable }
+func (s *Settings) Durable() bool { return s.MinDurability >= protocol.LevelDurable }
 
 // Effective returns the level at which a run is acknowledged: the requested one, or the topic's floor if that is
 // higher.
 func (s *Settings) Effective(asked protocol.Level) protocol.Level {
 	if asked == protocol.LevelTopic {
-		return s.Floor
+		return s.MinDurability
 	}
-	return max(asked, s.Floor)
+	return max(asked, s.MinDurability)
 }

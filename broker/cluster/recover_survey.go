@@ -149,7 +149,7 @@ func (c *logCopy) read(log vfs.FS) error {
 		c.end = sc.Last
 	}
 	// A hole among the committed frames is damage. A later one is only a torn tail.
-	if len(sc.Holes) > 0 && sc.Holes[0].Before.Index < sc.Settled {
+	if len(sc.Holes) > 0 && sc.Holes[0].Before.Index < sc.Committed {
 		c.damage = fmt.Sprintf("%s is unreadable at %d", last.File(), sc.Holes[0].Pos)
 	}
 	return nil

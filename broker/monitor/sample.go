@@ -161,7 +161,7 @@ func (t *topicSampler) read(topic *broker.Topic) {
 		for _, q := range t.scratch {
 			sum := t.queues[q.Generation]
 			if q.MayExpire {
-				t.expiring = append(t.expiring, partitionQueue{core, q})
+				t.expiring = append(t.expiring, partitionQueue{p.Core, q})
 			}
 			q.Eventful = q.Eventful || sum.Eventful || held // an open transaction may be hiding jobs
 			q.Counts.Add(sum.Counts)

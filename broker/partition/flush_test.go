@@ -109,7 +109,7 @@ func markFirstDead(ctx context.Context, p *Core) error {
 func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Core) error {
 	return func(ctx context.Context, p *Core) error {
 		durable := *p.topic.Settings()
-		durable.Floor = protocol.LevelDurable
+		durable.MinDurability = protocol.LevelDurable
 		p.partLog.Open(p.log, appender.Standalone(p.log), &durable) // the log itself still flushes only on request
 		ticket, _, err := p.Schedule(delayed, false)
 		if err == nil {

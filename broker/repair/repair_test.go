@@ -19,6 +19,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
+	states "github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -92,7 +93,7 @@ func TestRepairGivesUpExactlyWhatIsLost(t *testing.T) {
 					return // a queue needs seconds for such a gap
 				}
 				spec := subscription
-				worker, _, err := part.Consume(context.Background(), &spec, partition.ConsumerOptions{Consumer: 1, Wake: func() {}})
+				worker, _, err := part.Consume(context.Background(), &spec, states.ConsumerOptions{Consumer: 1, Wake: func() {}})
 				require.NoError(t, err)
 				grants, _, err := worker.Lease(100, nil)
 				require.NoError(t, err)
@@ -332,7 +333,7 @@ func TestTrimPastMissingSegmentsMakesThePartitionWritable(t *testing.T) {
 		}
 		require.Empty(t, b.Health().Findings)
 		spec := subscription
-		worker, _, err := p.Consume(context.Background(), &spec, partition.ConsumerOptions{Consumer: 1, Wake: func() {}})
+		worker, _, err := p.Consume(context.Background(), &spec, states.ConsumerOptions{Consumer: 1, Wake: func() {}})
 		require.NoError(t, err)
 		grants, _, err := worker.Lease(100, nil)
 		require.NoError(t, err)

@@ -194,7 +194,7 @@ func (l *partition) finish(last *segment, begun uint64) error {
 		if src := last.source; src == nil {
 			lost = true
 		} else {
-			known.Index = max(known.Index, src.Settled)
+			known.Index = max(known.Index, src.Committed)
 			// Frames may be lost if the search behind a hole was given up, or if a later frame claims that the hole was
 			// durable.
 			lost = lost || src.GaveUp || len(src.Holes) > 0 && src.Claims > src.Holes[0].Before.Index

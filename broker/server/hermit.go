@@ -172,7 +172,7 @@ func (l *legacyProducer) appendFrames(frames []byte, counts []uint32) {
 	for _, n := range counts {
 		r.Records += uint64(n)
 	}
-	level := l.topic().Settings().Floor
+	level := l.topic().Settings().MinDurability
 	l.one[0] = storage.Entry{Run: r}
 	var end storage.End
 	// The error stays ShuttingDown if the server is draining, and nothing is appended.

@@ -484,7 +484,7 @@ func TestIsolationPendingOffsets(t *testing.T) {
 func TestIsolationNewOwnerWaitsForThePendingOffset(t *testing.T) {
 	onTxnSite(t, 1, func(s *txnSite) {
 		s.publish("a", "b", "c")
-		_, _, _, err := s.part().Groups().Reposition(&protocol.OwnerRecord{Group: "g", Member: 1, Epoch: 1}, nil)
+		_, _, err := s.part().Groups().Reposition(&protocol.OwnerRecord{Group: "g", Member: 1, Epoch: 1}, nil)
 		require.NoError(s, err)
 		s.begin(alice)
 		require.NoError(s, s.hold(alice, 2, 1, ""))

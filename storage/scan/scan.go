@@ -29,11 +29,11 @@ type Scan struct {
 	Frames  int64
 	Records int64
 
-	Settled uint64 // highest index that any frame says was durable
-	Holes   []Hole
-	Budget  int64  // bytes that may still be hashed in search of frames after holes
-	GaveUp  bool   // the budget ran out
-	Claims  uint64 // highest index said to be durable by frames that may not belong to the log
+	Committed uint64 // highest index that any frame says was durable
+	Holes     []Hole
+	Budget    int64  // bytes that may still be hashed in search of frames after holes
+	GaveUp    bool   // the budget ran out
+	Claims    uint64 // highest index said to be durable by frames that may not belong to the log
 
 	// Entries is called for every frame, with its position and block flags. Set it before Run.
 	Entries func(index.Entry) error
@@ -115,7 +115,7 @@ func (s *Scan) accept(f protocol.Frame) error {
 	s.at.Advance(f)
 	s.Pos = s.at.Pos
 	s.Last = Mark{Offset: s.at.Offset, Index: s.at.Index, Pos: s.Pos, TS: s.at.Time}
-	s.Settled = max(s.Settled, f.Settled())
+	s.Committed = max(s.Committed, f.Settled())
 	s.Frames++
 	if !s.at.Compacted { // the header of a compacted frame also counts the records that were removed from it
 		s.Records += int64(f.Header().RecordCount())

@@ -43,7 +43,7 @@ func TestScanEndsAtPreallocatedZeros(t *testing.T) {
 	require.Empty(t, s.Holes)
 	require.Equal(t, Mark{Offset: 6, Index: 3, Pos: int64(len(data)), TS: 103}, s.Last)
 	require.Equal(t, []int64{int64(len(data)), 3, 6}, []int64{s.Pos, s.Frames, s.Records})
-	require.Equal(t, []uint64{101, 2}, []uint64{s.First, s.Settled})
+	require.Equal(t, []uint64{101, 2}, []uint64{s.First, s.Committed})
 }
 
 func TestScanFindsWhereTheLogContinuesAfterEachHole(t *testing.T) {
