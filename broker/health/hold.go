@@ -19,41 +19,20 @@ type Hold struct {
 	NoSpace     bool   `json:"no_space,omitempty"`    // the jobs of the queue have no disk space to end
 }
 
-// DescribeHolds words the notices that a queue or transaction keeps retention or compaction from working, up to
-// MaxNamed of them. named, namedQueue and namedID say which topics, queue names and transactional IDs the reader may
-// see. A last notice says that there are more; holds in hidden topics count for it only if whole says that the reader
-// may know about the whole broker.
-func DescribeHolds(holds []Hold, named, namedQueue, namedID func(string) bool, whole bool) (list []string) {
-	more := false
-	for _, h := range holds {
-		visible := named(h.Topic)
-		if !visible || len(list) == MaxNamed {
-			more = more || visible || whole
-			continue
-		}
-		list = append(list, h.describe(namedQueue, namedID))
-	}
-	if more {
-		list = append(list, "queues or transactions that are not shown hold back compaction or retention")
-	}
-	return list
-}
-
-// describe words the warning that a queue, flow or transaction keeps a topic's retention or compaction from working.
-// namedQueue and namedID say which names the reader may see.
-func (h *Hold) describe(namedQueue, namedID func(string) bool) string {
+// describeHold words the warning that a queue, flow or transaction keeps a topic's retention or compaction from working.
+func (r Reader) describeHold(h Hold) string {
 	name, work := string(h.Name), "retention"
 	if h.Compaction {
 		work = "compaction"
 	}
 	if h.Transaction {
-		if !namedID(name) {
+		if !r.ID(name) {
 			name = ""
 		}
 		return fmt.Sprintf("%s holds back the %s of topic %s; see millrace transactions ls --topic %s", activity.TransactionName(name), work, h.Topic, h.Topic)
 	}
 	queue, argument := "a queue", "QUEUE"
-	if namedQueue(name) {
+	if r.Queue(name) {
 		queue, argument = "queue "+name, safetext.ShellWord(name)
 	}
 	if h.Flow {

@@ -159,9 +159,7 @@ func (s *Server) health() health {
 		if m := c.Monitor(); m != nil {
 			everyName := func(string) bool { return true }
 			namedID := func(string) bool { return hidden == nil } // with auth = on, IDs are not shown without a login
-			h.Notices = append(h.Notices, status.DescribeStalls(m.Stalls(), named, everyName, true)...)
-			h.Notices = append(h.Notices, status.DescribeHolds(m.Holds(), named, everyName, namedID, true)...)
-			h.Notices = append(h.Notices, status.DescribeTransactions(m.Transactions(), named, namedID, true)...)
+			h.Notices = append(h.Notices, m.Notices(status.Reader{Topic: named, Queue: everyName, ID: namedID, Whole: true})...)
 			h.Notices = append(h.Notices, m.Credentials().Status().Notices(false)...)
 		}
 		if b.InMemory() > 0 {

@@ -35,10 +35,14 @@ type receivedHolds struct {
 	until int64 // steady time
 }
 
-// Holds returns the queues and transactions of the whole cluster that hold back retention or compaction for long, by
-// topic and name. It waits for no disk and no other node.
-func (m *Monitor) Holds() []health.Hold {
-	return distinctHolds(append(m.localHolds(), m.remoteHolds().Holds...))
+// Notices words what is in the way in the whole cluster: the queues that refusals have stalled, what has long held back
+// retention or compaction, and the open transactions that delay readers. It waits for no disk and no other node.
+func (m *Monitor) Notices(to health.Reader) []string {
+	remote := m.remoteHolds()
+	holds := distinctHolds(append(m.localHolds(), remote.Holds...))
+	open := distinctTransactions(append(m.localTransactions(), remote.Transactions...))
+	slices.SortFunc(open, oldestFirst)
+	return slices.Concat(to.Stalls(m.Stalls()), to.Holds(holds), to.Transactions(open))
 }
 
 // localHolds lists the queues, flows and transactions that have long been blocking retention or compaction in this
@@ -58,14 +62,8 @@ func (m *Monitor) localHolds() (holds []health.Hold) {
 	return distinctHolds(holds)
 }
 
-// Transactions returns the open transactions of the whole cluster that delay readers, the oldest first. It waits for no
-// disk and no other node.
-func (m *Monitor) Transactions() []activity.OpenTransaction {
-	list := distinctTransactions(append(m.localTransactions(), m.remoteHolds().Transactions...))
-	slices.SortFunc(list, func(a, b activity.OpenTransaction) int {
-		return cmp.Or(cmp.Compare(b.Age, a.Age), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	})
-	return list
+func oldestFirst(a, b activity.OpenTransaction) int {
+	return cmp.Or(cmp.Compare(b.Age, a.Age), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }
 
 // distinctTransactions keeps only the latest report of each partition. After a failover there can be two, because the

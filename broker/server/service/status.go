@@ -29,9 +29,7 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 	if c.key == health.NoticeCheck {
 		namedQueue := func(queue string) bool { return c.may(protocol.RightDescribe, access.ResourceGroup, queue) }
 		notices := health.Describe(c.Broker.Warnings(), named, whole)
-		notices = append(notices, health.DescribeStalls(c.Monitor.Stalls(), named, namedQueue, whole)...)
-		notices = append(notices, health.DescribeHolds(c.Monitor.Holds(), named, namedQueue, c.mayDescribeID, whole)...)
-		notices = append(notices, health.DescribeTransactions(c.Monitor.Transactions(), named, c.mayDescribeID, whole)...)
+		notices = append(notices, c.Monitor.Notices(health.Reader{Topic: named, Queue: namedQueue, ID: c.mayDescribeID, Whole: whole})...)
 		if whole {
 			mayListUsers := c.may(protocol.RightAdmin, access.ResourceCluster, "")
 			notices = append(notices, c.Monitor.Credentials().Status().Notices(mayListUsers)...)

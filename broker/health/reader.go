@@ -1,0 +1,60 @@
+package health
+
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/protocol/activity"
+)
+
+// Reader says which names the reader of notices may see.
+type Reader struct {
+	Topic, Queue, ID func(name string) bool // ID is a transactional ID
+	Whole            bool                   // it may know about the whole broker, and so that something is hidden
+}
+
+// notices words up to MaxNamed of the items that are visible. It appends others if there are more, for which hidden
+// items count only if the reader may know about the whole broker.
+func notices[T any](r Reader, items []T, visible func(T) bool, describe func(T) string, others string) (list []string) {
+	more := false
+	for _, item := range items {
+		switch {
+		case !visible(item):
+			more = more || r.Whole
+		case len(list) == MaxNamed:
+			more = true
+		default:
+			list = append(list, describe(item))
+		}
+	}
+	if more {
+		list = append(list, others)
+	}
+	return list
+}
+
+// Stalls words the notices that a queue makes no progress because its workers' requests are refused.
+func (r Reader) Stalls(stalls []activity.NamedQueue) []string {
+	visible := func(q activity.NamedQueue) bool { return r.Topic(q.Topic) && r.Queue(q.Name) }
+	describe := func(q activity.NamedQueue) string {
+		return fmt.Sprintf("queue %q of topic %s is stalled: no job has finished since a %s was refused with %s; see millrace queues show %s %s",
+			q.Name, q.Topic, q.Refusal.Of, q.Refusal.Cause(), q.Topic, safetext.ShellWord(q.Name))
+	}
+	return notices(r, stalls, visible, describe, "refusals have stalled queues that are not shown")
+}
+
+// Holds words the notices that a queue or transaction keeps retention or compaction from working.
+func (r Reader) Holds(holds []Hold) []string {
+	visible := func(h Hold) bool { return r.Topic(h.Topic) }
+	return notices(r, holds, visible, r.describeHold, "queues or transactions that are not shown hold back compaction or retention")
+}
+
+// Transactions words the notices that an open transaction delays readers.
+func (r Reader) Transactions(open []activity.OpenTransaction) []string {
+	visible := func(t activity.OpenTransaction) bool { return r.Topic(t.Topic) }
+	describe := func(t activity.OpenTransaction) string {
+		t.HideID(r.ID)
+		return t.String() + "; see millrace transactions ls --topic " + t.Topic
+	}
+	return notices(r, open, visible, describe, "open transactions that are not shown delay the readers of their partitions")
+}
