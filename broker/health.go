@@ -43,10 +43,10 @@ func (b *Broker) InMemory() int64 { return vfs.VolatileSize(b.options.FS) }
 func (b *Broker) health(s storage.StoreStats) health.Report {
 	full, failing := b.rt.Disk.Trouble(b.rt.Clock.Steady())
 	r := health.Report{FreeBytes: s.FreeBytes, Flush: time.Duration(s.SyncRunning), ClockAhead: s.ClockAhead, DiskFull: s.Full || full, DiskError: failing, InMemory: b.InMemory() > 0}
-	health.SetDisk(&r, b.disk.Status())
-	health.SetLog(&r, b.rt.LogHealth.Status())
-	health.SetMemoryFull(&r, b.rt.Memory.RefusedWithin(clientmem.RefusalReported))
-	health.SetMemoryProblems(&r, b.clients.Problems())
+	r.Disk = b.disk.Status()
+	r.Log = b.rt.LogHealth.Status()
+	r.MemoryFull = b.rt.Memory.RefusedWithin(clientmem.RefusalReported)
+	r.Memory = b.clients.Problems()
 	b.damaged.reasons.Range(func(name, reason any) bool {
 		r.Findings = append(r.Findings, partition.Finding(health.Unserved, name.(string), 0, reason.(error)))
 		return true

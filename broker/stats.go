@@ -116,7 +116,7 @@ func (b *Broker) storageStats() []protocol.Stat {
 		{Name: "partitions_unavailable", Value: h.Count(health.Unavailable)},
 		{Name: "topics_unserved", Value: h.Count(health.Unserved)},
 		{Name: "partitions_transactions_stuck", Value: h.Count(health.Undelivered)},
-		{Name: "maintenance_failing", Value: health.FailingTasks(&h)},
+		{Name: "maintenance_failing", Value: h.FailingTasks()},
 		{Name: "syncs", Value: s.Syncs},
 		{Name: "sync_nanos", Value: s.SyncNanos},
 		{Name: "sync_running_nanos", Value: uint64(s.SyncRunning)},

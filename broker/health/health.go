@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
 )
 
@@ -113,31 +114,12 @@ type Report struct {
 	Beat       time.Duration // since the server's clock last advanced
 	Cluster    []string      // what is wrong with the cluster, on a member
 
-	disk         diskwatch.Status
-	memoryFull   bool
-	memory       []string // the problems of clients and buffers
-	log          LogStatus
-	certificates []string // of the process, that are not valid
+	Disk         diskwatch.Status // the failed and blocked calls
+	MemoryFull   bool             // the memory budget has recently refused a request
+	Memory       []string         // the problems of clients and buffers
+	Log          LogStatus
+	Certificates []string // of the process, that are invalid or cannot be reloaded
 	maintenance  []string // tasks of the node as a whole that keep failing
-}
-
-// SetDisk adds the failed and blocked calls to a report.
-func SetDisk(r *Report, s diskwatch.Status) { r.disk = s }
-
-// SetInvalidCertificates adds the certificates that are invalid or cannot be reloaded to a report.
-func SetInvalidCertificates(r *Report, problems []string) { r.certificates = problems }
-
-// SetMemoryFull notes in a report whether the memory budget has recently refused a request.
-func SetMemoryFull(r *Report, full bool) { r.memoryFull = full }
-
-// SetMemoryProblems adds the refusals of clients and messages to a report.
-func SetMemoryProblems(r *Report, problems []string) { r.memory = problems }
-
-// Problem is one line of a report.
-type Problem struct {
-	Check string // process, disk, flush, memory, clock, log, certificate, cluster, topic, storage, damage, transaction or maintenance
-	Topic string // empty where the problem is about no single topic
-	Text  string
 }
 
 // Stuck describes a process whose clock stands still.
@@ -160,8 +142,8 @@ func (r *Report) Total() uint64 { return uint64(len(r.general()) + len(r.Finding
 
 // general lists the problems of the broker as a whole, as opposed to those of single topics. A failed or blocked disk
 // call is left out if a refused append or a blocked flush already reports it.
-func (r *Report) general() (list []Problem) {
-	add := func(check, text string) { list = append(list, Problem{Check: check, Text: text}) }
+func (r *Report) general() (list []operate.HealthProblem) {
+	add := func(check, text string) { list = append(list, operate.HealthProblem{Check: check, Text: text}) }
 	if r.Beat > MaxBeat {
 		add("process", Stuck(r.Beat))
 	}
@@ -172,7 +154,7 @@ func (r *Report) general() (list []Problem) {
 	}
 	if r.DiskError {
 		add("disk", "the disk refused an append a moment ago; the broker's log has the error")
-	} else if f := r.disk.Recent; f != nil {
+	} else if f := r.Disk.Recent; f != nil {
 		// The text leaves out the file, because its path contains a topic's name.
 		add("disk", fmt.Sprintf("a disk call failed a moment ago (%s: %v); the broker's log names the file", f.Op, f.Errno))
 	}
@@ -180,22 +162,22 @@ func (r *Report) general() (list []Problem) {
 	if flushBlocked {
 		add("flush", fmt.Sprintf("a disk flush has been running for %s: durable acknowledgements are waiting for it", r.Flush.Round(time.Millisecond)))
 	}
-	if c := r.disk.Oldest; c.Age > diskwatch.BlockedAfter && (c.Op != diskwatch.Flush || !flushBlocked) {
+	if c := r.Disk.Oldest; c.Age > diskwatch.BlockedAfter && (c.Op != diskwatch.Flush || !flushBlocked) {
 		add("disk", fmt.Sprintf("a disk call is blocked (%s, for %s); the broker's log names the file", c.Op, c.Age.Round(time.Second)))
 	}
-	if r.memoryFull {
+	if r.MemoryFull {
 		add("memory", "the memory budget (limits.state_bytes) refused a request that adds state a moment ago; reduce the largest users, which the notices name, or give the broker more memory")
 	}
-	for _, text := range r.memory {
+	for _, text := range r.Memory {
 		add("memory", text)
 	}
 	if r.ClockAhead {
 		add("clock", "the clock is more than an hour ahead of the time that passed since the start: retention by age and time to live are paused until the clock is set back or the broker is restarted")
 	}
-	for _, text := range r.log.problems() {
+	for _, text := range r.Log.problems() {
 		add("log", text)
 	}
-	for _, text := range r.certificates {
+	for _, text := range r.Certificates {
 		add("certificate", text)
 	}
 	for _, text := range r.maintenance {
@@ -209,14 +191,14 @@ func (r *Report) general() (list []Problem) {
 
 // Only returns a report with just the findings in the topics that named accepts, for a reader who may see only those
 // topics. It says nothing about the broker as a whole.
-func Only(r *Report, named func(topic string) bool) Report {
+func (r *Report) Only(named func(topic string) bool) Report {
 	return Report{Findings: slices.DeleteFunc(slices.Clone(r.Findings), func(f Finding) bool { return !named(f.Topic) })}
 }
 
 // Problems puts the report into words. Findings in topics that named rejects are only counted; nil names all.
 //
 // Bounds: MaxNamed + 1 lines for each kind, and ten about the broker and its cluster.
-func (r *Report) Problems(named func(topic string) bool) []Problem {
+func (r *Report) Problems(named func(topic string) bool) []operate.HealthProblem {
 	list := r.general()
 	var shown, rest [kinds]int
 	for _, f := range r.Findings {
@@ -225,12 +207,12 @@ func (r *Report) Problems(named func(topic string) bool) []Problem {
 			continue
 		}
 		shown[f.Kind]++
-		list = append(list, Problem{wording[f.Kind].check, f.Topic, f.String()})
+		list = append(list, operate.HealthProblem{Check: wording[f.Kind].check, Topic: f.Topic, Text: f.String()})
 	}
 	for kind, n := range rest {
 		if n > 0 {
 			w := wording[kind]
-			list = append(list, Problem{Check: w.check, Text: fmt.Sprintf("%d more %s", n, humanize.Plural(n, w.another, w.more))})
+			list = append(list, operate.HealthProblem{Check: w.check, Text: fmt.Sprintf("%d more %s", n, humanize.Plural(n, w.another, w.more))})
 		}
 	}
 	return list

@@ -34,9 +34,6 @@ func (s *LogSource) Status() LogStatus {
 	return LogStatus{}
 }
 
-// SetLog adds the condition of the log to a report.
-func SetLog(r *Report, s LogStatus) { r.log = s }
-
 // Stats returns what STATS says about the log.
 func (s LogStatus) Stats() []protocol.Stat {
 	return []protocol.Stat{

@@ -11,8 +11,7 @@ import (
 
 func TestABrokenLogAndLostAuditRecordsAreProblems(t *testing.T) {
 	problems := func(s LogStatus) (text string) {
-		var r Report
-		SetLog(&r, s)
+		r := Report{Log: s}
 		for _, p := range r.Problems(nil) {
 			if p.Check == "log" {
 				text += p.Text

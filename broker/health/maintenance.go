@@ -201,4 +201,4 @@ func (m *Maintenance) AddTo(r *Report, explained func(cause error) bool) {
 }
 
 // FailingTasks is the number of tasks in a report that keep failing.
-func FailingTasks(r *Report) uint64 { return r.Count(Unmaintained) + uint64(len(r.maintenance)) }
+func (r *Report) FailingTasks() uint64 { return r.Count(Unmaintained) + uint64(len(r.maintenance)) }

@@ -177,7 +177,7 @@ func problems(b *broker.Broker, c Clients) (list []Problem) {
 	report := b.Health()
 	report.Beat = c.Beat()
 	if m := c.Monitor(); m != nil {
-		status.SetInvalidCertificates(&report, m.Credentials().Status().Problems())
+		report.Certificates = m.Credentials().Status().Problems()
 	}
 	if admin := clusterOf(c); admin != nil {
 		report.Cluster = admin.Problems()

@@ -2,7 +2,7 @@ package monitor
 
 import (
 	"github.com/millrace-mq/millrace/broker/auth/expiry"
-	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
 // checkExpiry marks the warnings about certificates among the problems of an overview.
@@ -13,9 +13,9 @@ func (m *Monitor) Credentials() *expiry.Tracker { return m.options.Credentials }
 
 // expiringCertificates returns the warnings about this node's own certificates. They go into the overview, so that the
 // console of one node shows those of all.
-func (m *Monitor) expiringCertificates() (list []health.Problem) {
+func (m *Monitor) expiringCertificates() (list []operate.HealthProblem) {
 	for _, text := range m.Credentials().Status().OwnNotices() {
-		list = append(list, health.Problem{Check: checkExpiry, Text: text})
+		list = append(list, operate.HealthProblem{Check: checkExpiry, Text: text})
 	}
 	return list
 }

@@ -6,7 +6,7 @@ import (
 	"unicode"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
 const (
@@ -21,8 +21,8 @@ const (
 // and the queue is idle.
 type misspelling struct{ topic, meant string }
 
-func (m misspelling) problem() health.Problem {
-	return health.Problem{Check: checkUnread, Topic: m.topic,
+func (m misspelling) problem() operate.HealthProblem {
+	return operate.HealthProblem{Check: checkUnread, Topic: m.topic,
 		Text: fmt.Sprintf("Topic %s receives messages, but has no queue, group or reader. Did a producer mean %s?", m.topic, m.meant)}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
+	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
 // ref names a queue.
@@ -59,7 +60,7 @@ type answer struct {
 // summary is what one user may see of a sample.
 type summary struct {
 	Node                                 nodeFacts
-	Problems                             []health.Problem
+	Problems                             []operate.HealthProblem
 	Backlogs, DeadLetters, Lags          []ranked
 	AllQueues, AllDeadLetters, AllGroups census
 	Unread                               []unreadTopic `json:",omitempty"`
@@ -133,7 +134,7 @@ func (s *sample) summary(visible Visible) *summary {
 	named := func(topic string) bool { return visible(access.ResourceTopic, topic) }
 	report := s.health
 	if !visible(access.ResourceCluster, "") { // the problems of the broker itself need the right to see the cluster
-		report = health.Only(&report, named)
+		report = report.Only(named)
 	}
 	sum := &summary{Node: s.node, Problems: report.Problems(named)}
 	if visible(access.ResourceCluster, "") {

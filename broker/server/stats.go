@@ -109,7 +109,7 @@ func (s *Server) Stats() []protocol.Stat {
 func (s *Server) health() health.Report {
 	report := s.broker.Health()
 	report.Beat = s.Beat()
-	health.SetInvalidCertificates(&report, s.credentials().Status().Problems())
+	report.Certificates = s.credentials().Status().Problems()
 	if admin := s.service.Cluster; admin != nil {
 		report.Cluster = admin.Problems()
 	}

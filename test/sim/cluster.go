@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
-	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/releases"
@@ -436,7 +435,7 @@ func (c *simCluster) problem(ctx context.Context) error {
 		}
 		report := n.Broker.Health()
 		if c.hasTinyBudget() { // the load causes refusals, which no healing ends
-			health.SetMemoryFull(&report, false)
+			report.MemoryFull = false
 		}
 		if problems := report.Problems(all); len(problems) > 0 {
 			// If a disk fails both a change and its undoing, health asks the operator for a restart.

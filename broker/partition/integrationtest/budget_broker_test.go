@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -79,7 +80,7 @@ func fillWithDelays(t *testing.T, c *client.Client, topic string) (stored int) {
 }
 
 // healthOf returns the problems and the notices of a node.
-func healthOf(n *clustertest.Node) (problems []health.Problem, notices string) {
+func healthOf(n *clustertest.Node) (problems []operate.HealthProblem, notices string) {
 	report := n.Broker.Health()
 	all := func(string) bool { return true }
 	return report.Problems(all), strings.Join(health.Describe(n.Broker.Warnings(), all, true), "\n")

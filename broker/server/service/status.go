@@ -18,13 +18,11 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 	report := c.Health()
 	whole := m.Topic == "" && c.may(protocol.RightDescribe, access.ResourceCluster, "")
 	if !whole {
-		report = health.Only(&report, named)
+		report = report.Only(named)
 	}
 	reply := &operate.HealthReply{}
 	if m.After == "" {
-		for _, p := range report.Problems(named) {
-			reply.Problems = append(reply.Problems, operate.HealthProblem(p))
-		}
+		reply.Problems = report.Problems(named)
 	}
 	if c.key == health.NoticeCheck {
 		namedQueue := func(queue string) bool { return c.may(protocol.RightDescribe, access.ResourceGroup, queue) }
