@@ -23,7 +23,7 @@ const (
 	reportFor  = 3 * activity.Interval // outlasts a lost report
 )
 
-// QueueKey identifies a queue on all nodes.
+// QueueKey identifies a queue on all nodes and for good, even if its name is used again.
 type QueueKey struct {
 	Topic      uint64
 	Generation uint32

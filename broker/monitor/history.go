@@ -5,18 +5,13 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // historyBytes bounds the points of all queues on a node. It holds a whole hour of 12,000 queues that change at every
 // step. Beyond it, histories keep the length that they have.
 const historyBytes = 24 << 20
-
-// queueID identifies a queue for good, even if its name is used again.
-type queueID struct {
-	Topic      uint64
-	Generation uint32
-}
 
 // slot is a time in units of activity.Step since 1970.
 type slot int64
@@ -64,7 +59,7 @@ type history struct {
 
 // histories are those of the queues that this node has led within the last hour.
 type histories struct {
-	byID  map[queueID]*history
+	byID  map[health.QueueKey]*history
 	bytes int // of the runs
 }
 
@@ -72,11 +67,11 @@ const runBytes = int(unsafe.Sizeof(pointRun{}))
 
 // add appends a queue's point for the slot at. Slots that were missed are recorded as a gap, and a second point for the
 // same slot is ignored.
-func (all *histories) add(id queueID, at slot, p point) {
+func (all *histories) add(id health.QueueKey, at slot, p point) {
 	h := all.byID[id]
 	if h == nil {
 		if all.byID == nil {
-			all.byID = make(map[queueID]*history)
+			all.byID = make(map[health.QueueKey]*history)
 		}
 		h = new(history)
 		all.byID[id] = h
@@ -126,7 +121,7 @@ func (all *histories) extend(h *history, r pointRun) {
 func (h *history) dropOldest() { h.Runs = h.Runs[:copy(h.Runs, h.Runs[1:])] }
 
 // prune removes the histories of deleted queues, and those that ended over an hour ago.
-func (all *histories) prune(now slot, exists func(queueID) bool) {
+func (all *histories) prune(now slot, exists func(health.QueueKey) bool) {
 	for id, h := range all.byID {
 		if h.Last != now && (now-h.Last >= slot(activity.Points) || !exists(id)) {
 			all.bytes -= cap(h.Runs) * runBytes

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
@@ -21,7 +22,7 @@ func TestHistoryEqualsAPlainTable(t *testing.T) {
 			now += slot(rng.IntN(130))
 		}
 		model[now] = float64(rng.IntN(2))
-		all.add(queueID{}, now, point{Ready: compactOf(model[now]), Share: whole})
+		all.add(health.QueueKey{}, now, point{Ready: compactOf(model[now]), Share: whole})
 
 		want := []activity.QueuePoint{}
 		for at := now - slot(activity.Points) + 1; at <= now; at++ {
@@ -29,12 +30,12 @@ func TestHistoryEqualsAPlainTable(t *testing.T) {
 				want = append(want, activity.QueuePoint{Time: at.time(), Ready: ready})
 			}
 		}
-		require.True(t, slices.Equal(want, join([]history{*all.byID[queueID{}]}, now)), "at slot %d", now)
+		require.True(t, slices.Equal(want, join([]history{*all.byID[health.QueueKey{}]}, now)), "at slot %d", now)
 	}
-	all.add(queueID{}, now-10, point{Share: whole})
-	require.Len(t, join([]history{*all.byID[queueID{}]}, now), 1, "the clock was set back")
-	all.prune(now, func(queueID) bool { return false })
-	require.Equal(t, histories{byID: map[queueID]*history{}}, all)
+	all.add(health.QueueKey{}, now-10, point{Share: whole})
+	require.Len(t, join([]history{*all.byID[health.QueueKey{}]}, now), 1, "the clock was set back")
+	all.prune(now, func(health.QueueKey) bool { return false })
+	require.Equal(t, histories{byID: map[health.QueueKey]*history{}}, all)
 }
 
 func TestHistoryValuesAreAccurate(t *testing.T) {
@@ -59,12 +60,12 @@ func TestHistoryOfBusyQueuesIsBounded(t *testing.T) {
 		last := slot(points + 5)
 		for at := range last {
 			for i := range queues {
-				all.add(queueID{Topic: uint64(i)}, at+1, point{Ready: compactOf(float64(at)), Share: whole})
+				all.add(health.QueueKey{Topic: uint64(i)}, at+1, point{Ready: compactOf(float64(at)), Share: whole})
 			}
 		}
 		used := heap() - before
 		t.Logf("%d queues take %.1f MiB", queues, used)
 		require.Less(t, used, 28.0, "the meters of 10,000 busy queues take 3 MiB more")
-		require.Len(t, join([]history{*all.byID[queueID{Topic: uint64(queues - 1)}]}, last), points)
+		require.Len(t, join([]history{*all.byID[health.QueueKey{Topic: uint64(queues - 1)}]}, last), points)
 	}
 }

@@ -19,21 +19,21 @@ import (
 
 // ref names a queue.
 type ref struct {
-	ID          queueID
+	ID          health.QueueKey
 	Topic, Name string
 }
 
 // query is the request of nodeop.Activity. Each field that is set asks for the field of the same name in answer.
 type query struct {
-	Readings []queuePart   `json:",omitempty"`
-	History  *queueID      `json:",omitempty"`
-	Loads    bool          `json:",omitempty"`
-	Summary  *string       `json:",omitempty"` // the user whose rights filter it
-	Groups   [][]byte      `json:",omitempty"` // names, which need not be UTF-8
-	Lags     []groupPart   `json:",omitempty"`
-	Read     []lastMessage `json:",omitempty"` // the answer has the IDs of the topics with a reader
-	Refused  []refusal     `json:",omitempty"` // a report, which has no answer
-	Holds    *holdReport   `json:",omitempty"` // likewise
+	Readings []queuePart      `json:",omitempty"`
+	History  *health.QueueKey `json:",omitempty"`
+	Loads    bool             `json:",omitempty"`
+	Summary  *string          `json:",omitempty"` // the user whose rights filter it
+	Groups   [][]byte         `json:",omitempty"` // names, which need not be UTF-8
+	Lags     []groupPart      `json:",omitempty"`
+	Read     []lastMessage    `json:",omitempty"` // the answer has the IDs of the topics with a reader
+	Refused  []refusal        `json:",omitempty"` // a report, which has no answer
+	Holds    *holdReport      `json:",omitempty"` // likewise
 
 	LastRefusals []health.RefusalReport `json:",omitempty"` // likewise
 
@@ -45,6 +45,8 @@ type query struct {
 type queuePart struct {
 	ref
 	Partitions []uint32
+
+	index int // among the queues that the asking node explains
 }
 
 type answer struct {

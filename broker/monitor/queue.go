@@ -26,14 +26,14 @@ func noRights() Rights {
 
 // Queue explains the backlog of one queue.
 func (m *Monitor) Queue(ctx context.Context, t *broker.Topic, name string, generation uint32, rights Rights) activity.Queue {
-	q := m.explain(ctx, []ref{{ID: queueID{t.ID(), generation}, Topic: t.Name(), Name: name}}, rights)[0]
+	q := m.explain(ctx, []ref{refTo(t, name, generation)}, rights)[0]
 	q.Time = time.Unix(0, m.options.Broker.Now()).UTC()
 	return q
 }
 
 // QueueHistory returns the last hour of one queue.
 func (m *Monitor) QueueHistory(ctx context.Context, t *broker.Topic, generation uint32) activity.QueueHistory {
-	_, replies := m.askAll(ctx, &query{History: &queueID{t.ID(), generation}})
+	_, replies := m.askAll(ctx, &query{History: &health.QueueKey{Topic: t.ID(), Generation: generation}})
 	var list []history
 	for _, r := range replies {
 		list = append(list, r.History)
@@ -63,7 +63,7 @@ func (m *Monitor) Exported(ctx context.Context, topics []*broker.Topic) []activi
 		if first == m.self() {
 			generations := m.options.Broker.Generations(t.ID())
 			for _, name := range slices.Sorted(maps.Keys(generations)) {
-				refs = append(refs, ref{queueID{t.ID(), generations[name]}, t.Name(), name})
+				refs = append(refs, refTo(t, name, generations[name]))
 			}
 		}
 	}
@@ -119,12 +119,7 @@ func (m *Monitor) Outage(t *broker.Topic) activity.Outage {
 // explain diagnoses any number of queues. It sends one query to each of their leaders, sums the readings of each queue,
 // and hides what the user may not see.
 func (m *Monitor) explain(ctx context.Context, refs []ref, rights Rights) []activity.Queue {
-	type share struct {
-		query
-		// refs has, for each reading in the query, the index of its queue in the argument refs.
-		refs []int
-	}
-	shares := map[uint64]*share{}
+	parts := map[uint64][]queuePart{}
 	sums, coverage := make([]activity.Reading, len(refs)), make([]activity.Coverage, len(refs))
 	for i, r := range refs {
 		t, err := m.options.Broker.Topic(r.Topic)
@@ -132,19 +127,14 @@ func (m *Monitor) explain(ctx context.Context, refs []ref, rights Rights) []acti
 			continue
 		}
 		for node, led := range m.byLeader(t, &coverage[i]) {
-			if shares[node] == nil {
-				shares[node] = new(share)
-			}
-			s := shares[node]
-			s.refs, s.Readings = append(s.refs, i), append(s.Readings, queuePart{r, led})
+			parts[node] = append(parts[node], queuePart{r, led, i})
 		}
 	}
-	nodes := slices.Sorted(maps.Keys(shares))
-	for n, r := range m.ask(ctx, nodes, func(node uint64) *query { return &shares[node].query }) {
-		s := shares[nodes[n]]
-		for k, i := range s.refs {
+	nodes := slices.Sorted(maps.Keys(parts))
+	for n, r := range m.ask(ctx, nodes, func(node uint64) *query { return &query{Readings: parts[node]} }) {
+		for k, part := range parts[nodes[n]] {
 			if r.err == nil && k < len(r.Readings) {
-				sums[i].Add(&r.Readings[k])
+				sums[part.index].Add(&r.Readings[k])
 			}
 		}
 	}
@@ -152,10 +142,15 @@ func (m *Monitor) explain(ctx context.Context, refs []ref, rights Rights) []acti
 	for i := range list {
 		sums[i].Transaction.HideID(rights.NamedID)
 		of := activity.Subject{Topic: refs[i].Topic, Queue: refs[i].Name, Readable: rights.Readable(refs[i].Topic)}
-		of.Refusal, of.LetterRefusal = m.refusals.Last(health.QueueKey(refs[i].ID))
+		of.Refusal, of.LetterRefusal = m.refusals.Last(refs[i].ID)
 		of.Refusal.HideDetail(rights.Readable)
 		of.LetterRefusal.HideDetail(rights.Readable)
 		list[i] = activity.Explain(&sums[i], coverage[i], of)
 	}
 	return list
+}
+
+// refTo names the queue of a topic that has a generation.
+func refTo(t *broker.Topic, name string, generation uint32) ref {
+	return ref{ID: health.QueueKey{Topic: t.ID(), Generation: generation}, Topic: t.Name(), Name: name}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
@@ -31,7 +32,7 @@ func (r *ranked) groupName() string { return cmp.Or(string(r.Group), r.Name) }
 // fingerprint returns a number that is the same for a queue or group on all nodes, so that their reports can be
 // matched. A group has no ID, so its name is hashed.
 func (r *ranked) fingerprint() uint64 {
-	if r.ID == (queueID{}) {
+	if r.ID == (health.QueueKey{}) {
 		return xxhash.Sum64String(r.groupName())
 	}
 	return r.ID.Topic*0x9E3779B97F4A7C15 + uint64(r.ID.Generation)

@@ -99,7 +99,7 @@ func (m *Monitor) sample(scheduled bool) {
 		if recorded && len(t.queues) > 0 {
 			m.mu.Lock()
 			for generation, q := range t.queues {
-				m.queues.add(queueID{topic.ID(), generation}, slotOf(at), q.point(len(topic.Partitions())))
+				m.queues.add(health.QueueKey{Topic: topic.ID(), Generation: generation}, slotOf(at), q.point(len(topic.Partitions())))
 			}
 			m.mu.Unlock()
 		}
@@ -129,8 +129,8 @@ func (m *Monitor) sample(scheduled bool) {
 }
 
 // exists returns a test for queues that have not been deleted.
-func (m *Monitor) exists() func(queueID) bool {
-	return func(id queueID) bool { return m.options.Broker.HasSubscription(id.Topic, id.Generation) }
+func (m *Monitor) exists() func(health.QueueKey) bool {
+	return func(id health.QueueKey) bool { return m.options.Broker.HasSubscription(id.Topic, id.Generation) }
 }
 
 // topicSampler adds up the partitions of one topic at a time.
@@ -184,7 +184,7 @@ func (t *topicSampler) read(topic *broker.Topic) {
 // letters.
 func (t *topicSampler) rankQueues(topic *broker.Topic, refused *health.Refusals) {
 	for generation, q := range t.queues {
-		r := ranked{ref: ref{queueID{topic.ID(), generation}, topic.Name(), q.Name}, Size: q.Counts.Ready + q.Counts.Retrying}
+		r := ranked{ref: refTo(topic, q.Name, generation), Size: q.Counts.Ready + q.Counts.Retrying}
 		switch {
 		case q.MirrorsLetters || !q.Eventful:
 		case q.Name != settingrules.DeadLetterQueue:
@@ -192,7 +192,7 @@ func (t *topicSampler) rankQueues(topic *broker.Topic, refused *health.Refusals)
 			for _, p := range topic.Partitions() {
 				sum.Add(new(p.ReadQueue(generation, partition.ForState, t.patience.next())))
 			}
-			last, _ := refused.Last(health.QueueKey(r.ID))
+			last, _ := refused.Last(r.ID)
 			own := activity.Explain(&sum, activity.Coverage{Partitions: q.partitions}, activity.Subject{Refusal: last})
 			r.Urgency = own.Urgency()
 			t.backlogs = append(t.backlogs, r)
@@ -209,7 +209,7 @@ func (t *topicSampler) rankQueues(topic *broker.Topic, refused *health.Refusals)
 func (t *topicSampler) rankUnavailable(topic *broker.Topic, generations map[string]uint32) {
 	for name, generation := range generations {
 		if q := t.queues[generation]; !q.MirrorsLetters {
-			t.backlogs = append(t.backlogs, ranked{ref: ref{queueID{topic.ID(), generation}, topic.Name(), name},
+			t.backlogs = append(t.backlogs, ranked{ref: refTo(topic, name, generation),
 				Size: q.Counts.Ready + q.Counts.Retrying, Urgency: activity.Unavailable.Urgency()})
 		}
 	}

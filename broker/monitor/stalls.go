@@ -66,7 +66,7 @@ func (m *Monitor) findStalls(ctx context.Context, queues []health.QueueKey) []ac
 		}
 		for name, generation := range m.options.Broker.Generations(t.ID()) {
 			if slices.Contains(refused, generation) {
-				refs = append(refs, ref{queueID{t.ID(), generation}, t.Name(), name})
+				refs = append(refs, refTo(t, name, generation))
 			}
 		}
 	}
