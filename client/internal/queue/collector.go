@@ -40,7 +40,6 @@ type Collector struct {
 	cfg     SetConfig
 	workers *workerGroup
 	turns   chan struct{} // has an element for each running set
-	gaveUp  chan struct{} // closed when too many handlers are abandoned
 	sets    sync.WaitGroup
 
 	// guarded by mu
@@ -48,8 +47,7 @@ type Collector struct {
 	open map[setKey]*set // the sets that take more jobs
 
 	// guarded by workers.mu
-	abandoned int // hung handlers that have lost their turn
-	blocked   int // hung handlers that keep it
+	blocked int // hung handlers that keep their turn
 }
 
 // setKey is equal for jobs that may share a set. It is zero for first deliveries.
@@ -77,17 +75,12 @@ type member struct {
 
 // NewCollector returns a Collector for one call of its Work.
 func NewCollector(cfg SetConfig) *Collector {
-	return &Collector{
-		cfg:    cfg,
-		turns:  make(chan struct{}, cfg.Concurrency),
-		gaveUp: make(chan struct{}),
-		open:   map[setKey]*set{},
-	}
+	return &Collector{cfg: cfg, turns: make(chan struct{}, cfg.Concurrency), open: map[setKey]*set{}}
 }
 
 // Work is like the function Work, with a handler that calls Join.
 func (c *Collector) Work(ctx context.Context, peer *wire.Peer, cfg *Config, handler Handler) (unfinished []*Delivery, err error) {
-	c.workers = &workerGroup{handler: handler, size: c.cfg.Size * c.cfg.Concurrency, collector: c}
+	c.workers = &workerGroup{handler: handler, size: c.cfg.Size * c.cfg.Concurrency, calls: c.cfg.Concurrency, collector: c}
 	return c.workers.run(ctx, peer, cfg)
 }
 

@@ -29,6 +29,16 @@ func (e timeoutError) Error() string { return fmt.Sprint("timed out after ", tim
 // Is matches context.DeadlineExceeded.
 func (timeoutError) Is(target error) bool { return target == context.DeadlineExceeded }
 
+// unlessTimedOut returns the result of a handler that had the context ctx. One that ran past its timeout fails with that
+// timeout, whatever it returned.
+func unlessTimedOut(ctx context.Context, result error) error {
+	_, panicked := result.(*PanicError)
+	if cause, timedOut := context.Cause(ctx).(timeoutError); timedOut && !panicked {
+		return cause
+	}
+	return result
+}
+
 // timeoutOf returns the time limit of a delivery's handler; 0 means none. A valid TimeoutHeader in the message
 // overrides the queue's HandlerTimeout.
 func (w *workerGroup) timeoutOf(d *Delivery) time.Duration {
@@ -152,19 +162,29 @@ func (w *workerGroup) endGrace(r *runner, d *Delivery) {
 	}
 }
 
-// countHung counts a handler that has begun to hang (n = 1) or has returned after all (n = -1). A hung handler with a
-// timeout is replaced, so Work fails once there are more of them than workers. One without a timeout blocks its worker,
-// and if all workers stay blocked for the drain timeout, an error is logged.
-func (w *workerGroup) countHung(j *job, n int) {
+// countAbandoned counts a handler of a job or a set that was abandoned (n = 1) or has returned after all (n = -1). Once
+// there are more of them than may run, it starts a drain that ends with ErrHung, unless Work is stopping anyway.
+func (w *workerGroup) countAbandoned(n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.abandoned += n
+	if w.abandoned > w.calls && w.running.Err() == nil {
+		w.gaveUp = true
+		close(w.tooManyHung)
+		w.stop()
+		w.changed.Signal()
+	}
+}
+
+// countHung counts a handler that has begun to hang (n = 1) or has returned after all (n = -1). One with a timeout is
+// abandoned. One without blocks its worker, and if all workers stay blocked for the drain timeout, an error is logged.
+func (w *workerGroup) countHung(j *job, n int) {
 	if j.hasTimeout {
-		w.abandoned += n
-		if w.abandoned > w.size {
-			w.giveUp()
-		}
+		w.countAbandoned(n)
 		return
 	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	w.blocked += n
 	w.changed.Signal()
 	w.watchBlocked(w.blocked == len(w.runners))
@@ -193,13 +213,4 @@ func VisibleLog(peer *wire.Peer) *slog.Logger {
 		return slog.Default()
 	}
 	return peer.Log
-}
-
-// giveUp starts a drain that ends with ErrHung, unless Work is stopping anyway. The caller holds mu.
-func (w *workerGroup) giveUp() {
-	if w.running.Err() == nil {
-		w.gaveUp = true
-		w.stop()
-		w.changed.Signal()
-	}
 }

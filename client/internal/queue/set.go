@@ -36,7 +36,11 @@ func (c *Collector) run(members []*member) {
 		defer release()
 	}
 	returned := make(chan error, 1)
-	go c.call(ctx, deliveries, returned)
+	go func() {
+		err := errExited // stays if the handler calls runtime.Goexit
+		defer func() { returned <- unlessTimedOut(ctx, err) }()
+		err = call(ctx, c.cfg.Handler, deliveries)
+	}()
 	select {
 	case err := <-returned:
 		finishAll(members, err)
@@ -97,21 +101,6 @@ func contextOfAll(parent context.Context, members []*member) (context.Context, c
 	}
 }
 
-// call runs the handler and sends its error to returned, also after a panic or runtime.Goexit. A handler that ran past
-// its timeout fails with that timeout, whatever it returned.
-func (c *Collector) call(ctx context.Context, set []*Delivery, returned chan<- error) {
-	err := errExited
-	defer func() {
-		if p := recover(); p != nil {
-			err = &PanicError{Value: p, Stack: panicStack()}
-		} else if cause, timedOut := context.Cause(ctx).(timeoutError); timedOut {
-			err = cause
-		}
-		returned <- err
-	}()
-	err = c.cfg.Handler(ctx, set)
-}
-
 // handleHung deals with a handler that has not returned after its grace period, by the rules of runner. With a timeout
 // it is abandoned, which ends its turn. Without one it keeps its turn until it returns.
 func (c *Collector) handleHung(members []*member, cause error, hasTimeout bool, returned <-chan error) {
@@ -119,11 +108,11 @@ func (c *Collector) handleHung(members []*member, cause error, hasTimeout bool, 
 	consumer.peer.Log.Error("handler did not return after it was cancelled", "message", members[0].d.String(),
 		"jobs", len(members), "subscription", consumer.cfg.Spec.Name, "cause", cause)
 	if hasTimeout {
-		c.countAbandoned(1)
+		c.workers.countAbandoned(1)
 		finishAll(members, cause)
 		go func() {
 			<-returned
-			c.countAbandoned(-1)
+			c.workers.countAbandoned(-1)
 		}()
 		return
 	}
@@ -136,24 +125,8 @@ func (c *Collector) handleHung(members []*member, cause error, hasTimeout bool, 
 	select {
 	case err := <-returned:
 		finishAll(members, err)
-	case <-c.gaveUp:
+	case <-c.workers.tooManyHung:
 		finishAll(members, cause)
-	}
-}
-
-// countAbandoned counts a handler that was abandoned (n = 1) or has returned after all (n = -1). Work fails once there
-// are more of them than sets may run.
-func (c *Collector) countAbandoned(n int) {
-	w := c.workers
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	c.abandoned += n
-	if c.abandoned <= c.cfg.Concurrency || w.gaveUp {
-		return
-	}
-	w.giveUp()
-	if w.gaveUp {
-		close(c.gaveUp)
 	}
 }
 

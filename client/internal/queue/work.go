@@ -61,21 +61,23 @@ type workerGroup struct {
 	base    context.Context // parent of the handlers' contexts
 	cancel  context.CancelCauseFunc
 	size    int             // the number of workers
+	calls   int             // how many calls of the application's handler may run at a time
 	running context.Context // ends when the drain begins
 	stop    context.CancelFunc
 
 	collector *Collector // immutable; nil unless the handler joins sets
 
 	// guarded by mu
-	mu         sync.Mutex
-	unfinished []*Delivery
-	exited     bool
-	runners    map[*runner]struct{} // those that Work waits for
-	changed    sync.Cond            // wakes awaitRunners
-	blocked    int                  // runners with a hung handler
-	abandoned  int                  // hung handlers whose runners were replaced
-	allBlocked *time.Timer          // calls reportBlocked; may be nil
-	gaveUp     bool
+	mu          sync.Mutex
+	unfinished  []*Delivery
+	exited      bool
+	runners     map[*runner]struct{} // those that Work waits for
+	changed     sync.Cond            // wakes awaitRunners
+	blocked     int                  // runners with a hung handler
+	abandoned   int                  // hung handlers that have lost their place
+	allBlocked  *time.Timer          // calls reportBlocked; may be nil
+	gaveUp      bool
+	tooManyHung chan struct{} // closed when gaveUp is set
 }
 
 // Work runs n workers until ctx ends, and returns the deliveries that they could not settle in time. See
@@ -83,11 +85,11 @@ type workerGroup struct {
 //
 // Errors: those that end a consumer; an error if a handler called runtime.Goexit.
 func Work(ctx context.Context, peer *wire.Peer, cfg *Config, n int, handler Handler) (unfinished []*Delivery, err error) {
-	w := &workerGroup{handler: handler, size: n}
+	w := &workerGroup{handler: handler, size: n, calls: n}
 	return w.run(ctx, peer, cfg)
 }
 
-// run implements Work, for a group that has its handler and size.
+// run implements Work, for a group that has its handler and its limits.
 func (w *workerGroup) run(ctx context.Context, peer *wire.Peer, cfg *Config) (unfinished []*Delivery, err error) {
 	if ctx.Err() != nil {
 		return nil, nil
@@ -103,6 +105,7 @@ func (w *workerGroup) run(ctx context.Context, peer *wire.Peer, cfg *Config) (un
 		prefetch = max(prefetch, n)
 	}
 	w.runners = map[*runner]struct{}{}
+	w.tooManyHung = make(chan struct{})
 	w.changed.L = &w.mu
 	w.c = start(peer, cfg, newWindow(n, prefetch, limit), w.noteCancelled)
 	w.running, w.stop = context.WithCancel(ctx)
@@ -204,12 +207,12 @@ func (w *workerGroup) handle(r *runner, d *Delivery) (abandoned bool) {
 	if timeout > 0 || ctx.Err() != nil {
 		defer context.AfterFunc(ctx, func() { w.startGrace(r) })()
 	}
-	err = w.call(ctx, d)
+	err = call(ctx, w.handler, d)
 	return false
 }
 
-// finish settles a job after its handler has returned err. A handler that ran past its timeout fails with that timeout,
-// whatever it returned. If endGrace has already settled the job, the result is only reported.
+// finish settles a job after its handler has returned err. If endGrace has already settled the job, the result is only
+// reported.
 func (w *workerGroup) finish(j *job, err error) {
 	if j.grace != nil {
 		j.grace.Stop()
@@ -218,10 +221,7 @@ func (w *workerGroup) finish(j *job, err error) {
 		w.countHung(j, -1)
 	}
 	if j.hasTimeout {
-		_, panicked := err.(*PanicError)
-		if cause, timedOut := context.Cause(j.ctx).(timeoutError); timedOut && !panicked {
-			err = cause
-		}
+		err = unlessTimedOut(j.ctx, err)
 	}
 	if j.settled {
 		w.report(j.d, 0, err)
@@ -231,14 +231,14 @@ func (w *workerGroup) finish(j *job, err error) {
 	w.settleByResult(j.d, err)
 }
 
-// call runs the handler and converts a panic into an error.
-func (w *workerGroup) call(ctx context.Context, d *Delivery) (err error) {
+// call runs the handler of a job or of a set, and converts a panic into an error.
+func call[T any](ctx context.Context, handler func(context.Context, T) error, jobs T) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = &PanicError{Value: p, Stack: panicStack()}
 		}
 	}()
-	return w.handler(ctx, d)
+	return handler(ctx, jobs)
 }
 
 // panicStack returns the stack from the panicking function on. The frames of the recovery would use up the limited
