@@ -5,12 +5,12 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 const (
 	// The margins by which the answer of a leader may exceed the baseline; see leaderTimes.classify.
 	distantMargin = 10 * time.Millisecond  // beyond it, the leader's partitions are subscribed to all at once
-	slowMargin    = 50 * time.Millisecond  // beyond it twice in a row, the leader is slow
 	silentMargin  = 250 * time.Millisecond // beyond it once, the leader is slow
 
 	// probePatience is how long a probe waits for an answer.
@@ -29,34 +29,30 @@ type leaderID = uint64
 // probe, which leases from the slow partitions first. Probes take at most half of the concurrent receives. Of a single
 // worker, they take at most half of the time and every second receive.
 type leaderTimes struct {
-	took       map[leaderID]answerTimes
-	probes     int  // in progress
-	found      bool // the last probe got messages
-	probedLast bool // the latest receive began with a probe
+	took       map[leaderID]jobwire.AnswerTimes // of subscriptions
+	probes     int                              // in progress
+	found      bool                             // the last probe got messages
+	probedLast bool                             // the latest receive began with a probe
 	nextProbe  time.Time
 }
 
-// answerTimes is how long the last two subscriptions at a leader took.
-type answerTimes struct{ last, previous time.Duration }
-
 func (t *leaderTimes) record(leader leaderID, took time.Duration) {
-	t.took[leader] = answerTimes{last: took, previous: t.took[leader].last}
+	t.took[leader] = t.took[leader].Then(took)
 }
 
-// classify marks the slow partitions. It returns the baseline, which is three times the answer of the quickest leader.
+// classify marks the slow partitions. It returns the jobwire.Baseline of their leaders.
 func (t *leaderTimes) classify(partitions []partition) (baseline time.Duration) {
 	quickest := time.Duration(math.MaxInt64)
 	for i := range partitions {
 		if partitions[i].reachable {
-			quickest = min(quickest, t.took[partitions[i].leader].last)
+			quickest = min(quickest, t.took[partitions[i].leader].Last)
 		}
 	}
-	baseline = 3 * quickest
 	for i := range partitions {
 		took := t.took[partitions[i].leader]
-		partitions[i].slow = partitions[i].reachable && min(took.last, took.previous) >= baseline+slowMargin
+		partitions[i].slow = partitions[i].reachable && took.SlowBeside(quickest)
 	}
-	return baseline
+	return jobwire.Baseline(quickest)
 }
 
 // awaitsStatuses reports whether a partition that matches still owes its first status. When none of them has answered
@@ -94,7 +90,7 @@ func (p *picker) markSlow(match func(*partition) bool, waited time.Duration) {
 	for i := range p.partitions {
 		if part := &p.partitions[i]; match(part) {
 			silent[part.leader] = true
-			p.shared.leaders.took[part.leader] = answerTimes{waited, waited} // so that later receives find it slow too
+			p.shared.leaders.took[part.leader] = jobwire.AnswerTimes{Last: waited, Previous: waited} // so that later receives find it slow too
 		}
 	}
 	for i := range p.partitions {

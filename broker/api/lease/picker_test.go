@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 const ms = time.Millisecond
@@ -188,7 +189,7 @@ func TestPickerSlowLeaders(t *testing.T) {
 func queueWithSlowLeader(t *testing.T, delay time.Duration, messages string) *fakeQueue {
 	late := holding(messages).ledBy(2, delay)
 	q := newFakeQueue(t, holding(many(99)).ledBy(1, 0), late, late, late)
-	q.shared.leaders.took[2] = answerTimes{delay, delay}
+	q.shared.leaders.took[2] = jobwire.AnswerTimes{Last: delay, Previous: delay}
 	return q
 }
 
@@ -256,7 +257,7 @@ func TestPickerKeepsASeparateRotationForSlowPartitions(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			q := newFakeQueue(t, c.partitions...)
 			q.fair = c.fair
-			q.shared.leaders.took[2] = answerTimes{delay, delay}
+			q.shared.leaders.took[2] = jobwire.AnswerTimes{Last: delay, Previous: delay}
 			require.Equal(t, c.want, q.work(len(c.want), time.Minute))
 		})
 	}

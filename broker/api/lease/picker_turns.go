@@ -46,7 +46,7 @@ func (s *scheduler) rotationOf(slow bool) *rotation {
 
 // newScheduler returns a scheduler whose turns begin at a partition, modulo their number.
 func newScheduler(first int) scheduler {
-	s := scheduler{leaders: leaderTimes{took: map[leaderID]answerTimes{}}}
+	s := scheduler{leaders: leaderTimes{took: map[leaderID]jobwire.AnswerTimes{}}}
 	for l := range s.quick.next {
 		s.quick.next[l] = first
 	}

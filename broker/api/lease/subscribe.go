@@ -49,7 +49,7 @@ func (f *fetcher) subscribe(ctx context.Context, list []*partition) {
 func (f *fetcher) subscribeAt(leader leaderID, list []*partition) {
 	distant := func() bool {
 		var took time.Duration
-		f.queue.update(func() { took = f.queue.scheduler.leaders.took[leader].last })
+		f.queue.update(func() { took = f.queue.scheduler.leaders.took[leader].Last })
 		return leader == 0 || took >= f.picker.baseline+distantMargin
 	}
 	if !distant() {

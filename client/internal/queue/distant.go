@@ -14,18 +14,15 @@ import (
 // all of it. Short jobs are therefore prefetched from them outside the window. With long jobs or a fixed window, they share
 // half of it while other partitions have messages.
 
-// distantMargin is by how much the round trip of a distant partition exceeds three of the quickest one.
-const distantMargin = 50 * time.Millisecond
-
 // noteRoundTrip records how long a partition took to answer a request for messages, and decides whether the partition
-// is distant: much slower than the quickest one. That takes two slow answers in a row. With strict priorities no
-// partition is distant, because the order of lanes matters more than speed. The caller holds mu.
+// is distant: much slower than the quickest one. With strict priorities no partition is distant, because the order of
+// lanes matters more than speed. The caller holds mu.
 func (c *consumer) noteRoundTrip(p *queuePart, took time.Duration) {
-	usual := min(took, p.roundTrip) // the quicker of the last two answers, so that one slow answer does not count
-	p.roundTrip, p.measured = took, true
-	muchQuicker := func(other *queuePart) bool { return other.measured && 3*other.roundTrip+distantMargin <= usual }
+	p.took, p.measured = p.took.Then(took), true
+	muchQuicker := func(other *queuePart) bool { return other.measured && p.took.SlowBeside(other.took.Last) }
 	clustered := p.conn.Hello.Cluster != ""
-	p.distant = clustered && !c.pool.strict && usual >= distantMargin && slices.ContainsFunc(c.parts, muchQuicker)
+	maybeSlow := p.took.SlowBeside(0) // spares the search
+	p.distant = clustered && !c.pool.strict && maybeSlow && slices.ContainsFunc(c.parts, muchQuicker)
 	if p.distant || c.window.distant {
 		c.window.distant = slices.ContainsFunc(c.parts, func(other *queuePart) bool { return other.distant })
 	}

@@ -60,9 +60,9 @@ type poolPart struct {
 	asking   bool
 	request  request // valid while asking
 
-	roundTrip time.Duration // of the last request, if measured
-	measured  bool
-	distant   bool
+	took     jobwire.AnswerTimes // of requests for messages, if measured
+	measured bool
+	distant  bool
 }
 
 // head describes a lane's next message, according to the response to the last request for that lane.
