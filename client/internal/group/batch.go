@@ -379,12 +379,11 @@ func (m *Member) handleDamage(b *Batch, rest []byte, cause error) (n int) {
 	c := b.claim
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	n, to := c.damage.Met(cause, rest, b.piece.Last, c.next, b.piece.End)
-	if n > 0 {
-		return n
-	}
-	if to > 0 {
-		m.skip(c, c.next, to, cause)
+	switch d := c.damage.Met(cause, rest, b.piece.Last, c.next, b.piece.End); d.Remedy {
+	case wire.SkipFrame:
+		return d.Bytes
+	case wire.GiveUp:
+		m.skip(c, c.next, d.LostTo, cause)
 	}
 	m.resubscribe(c, b.sub)
 	return 0

@@ -224,62 +224,87 @@ func (r *reader) next() (*part, protocol.Frame, error) {
 			p.done = p.done || over
 			continue
 		}
-		// If frame returns neither a frame nor an error, it has skipped or refetched one, and the loop continues.
-		f, err := r.frame(p, pc)
-		if f != nil || err != nil {
-			return p, f, err
+		size, bad := pc.Check(r.pos)
+		if bad != nil {
+			if err := r.handleDamage(p, pc, bad); err != nil {
+				return nil, nil, err
+			}
+			continue
 		}
+		f := protocol.Frame(pc.Data[r.pos : r.pos+size])
+		if err := r.checkGap(p, pc, f); err != nil {
+			return nil, nil, err // if the reader continues, it gets f next
+		}
+		r.pos += size
+		if r.passOver(p, f) {
+			continue
+		}
+		if wire.CodecOf(f) != 0 {
+			var err error
+			if f, err = r.decode(p, f, pc.Data[r.pos:]); err != nil {
+				return nil, nil, err
+			}
+		}
+		p.remember(f)
+		return p, f, nil
 	}
 }
 
-// frame verifies and returns the next frame of a piece, or nil if that frame has no records to read. A damaged frame is
-// fetched once more, and then reported as a *wire.CorruptError. So is a gap in the offsets that compaction does not
-// explain.
-func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
-	b := pc.Data[r.pos:]
-	n, err := pc.Check(r.pos)
-	if err != nil {
-		// Met decides among three ways on: skip n bytes, fetch the frame again, or give up the records before the
-		// offset to.
-		n, to := p.damage.Met(err, b, pc.Last, p.next, pc.End)
-		if n > 0 { // skip the frame; the next intact one shows how many records are lost
-			r.pos += n
-			return nil, nil
-		}
+// handleDamage handles the frame at the reader's position, which has failed verification with cause.
+//
+// Errors: *wire.CorruptError, once it is known which records are lost.
+func (r *reader) handleDamage(p *part, pc *wire.Piece, cause error) error {
+	switch d := p.damage.Met(cause, pc.Data[r.pos:], pc.Last, p.next, pc.End); d.Remedy {
+	case wire.Refetch:
+		r.disconnect()
+	case wire.SkipFrame:
+		r.pos += d.Bytes
+	case wire.GiveUp:
 		defer r.disconnect()
-		if to == 0 { // request the frame again
-			return nil, nil
-		}
-		damage := &wire.CorruptError{Topic: r.cfg.Topic, Partition: p.number, From: p.next, To: to, Err: err}
-		p.next = to
-		return nil, damage
+		return r.lose(p, d.LostTo, cause)
 	}
-	f := protocol.Frame(b[:n])
+	return nil
+}
+
+// checkGap reports the records that are missing before the intact frame f as damage, unless the broker has announced
+// gaps from compaction and no damaged frame was skipped.
+func (r *reader) checkGap(p *part, pc *wire.Piece, f protocol.Frame) error {
+	skippedDamage := p.damage.Passed()
+	base, _ := f.Span()
+	missing := base > p.next && p.next < p.stop
+	compacted := skippedDamage == nil && pc.Flags&protocol.DeliverGaps != 0
+	if !missing || compacted {
+		return nil
+	}
+	return r.lose(p, min(base, p.stop), cmp.Or(skippedDamage, errMissing))
+}
+
+// lose moves a partition on to an offset, and returns the error for the records before it.
+func (r *reader) lose(p *part, to uint64, cause error) error {
+	lost := &wire.CorruptError{Topic: r.cfg.Topic, Partition: p.number, From: p.next, To: to, Err: cause}
+	p.next = to
+	return lost
+}
+
+// passOver reports whether f has no records to read: it is the broker's own, outside the range to read, or meant for
+// one queue. The records of the last kind count as read.
+func (r *reader) passOver(p *part, f protocol.Frame) bool {
 	base, end := f.Span()
-	skippedDamage := p.damage.Passed() // the error of a damaged frame that was skipped just before this one
-	// Records are missing before this frame. That is damage, unless the broker has announced gaps from compaction and
-	// no damaged frame was skipped.
-	if base > p.next && p.next < p.stop && (skippedDamage != nil || pc.Flags&protocol.DeliverGaps == 0) {
-		missing := &wire.CorruptError{Topic: r.cfg.Topic, Partition: p.number, From: p.next, To: min(base, p.stop), Err: cmp.Or(skippedDamage, errMissing)}
-		p.next = missing.To
-		return nil, missing // if the reader continues, it gets this frame next
-	}
-	r.pos += n
-	// Skip the broker's own frames, and frames outside the range to read.
 	if f.Opcode() != 0 || end <= p.next || base >= p.stop {
-		return nil, nil
+		return true
 	}
-	if !r.cfg.QueueOnly && flow.QueueOnly(f) {
-		p.next, p.lastEnd, p.lastTime = min(end, p.stop), end, f.Header().Timestamp()
-		return nil, nil
+	if r.cfg.QueueOnly || !flow.QueueOnly(f) {
+		return false
 	}
-	if wire.CodecOf(f) != 0 {
-		if f, err = r.decode(p, f, b[n:]); err != nil {
-			return nil, err
-		}
-	}
-	p.lastEnd, p.lastTime = end, f.Header().Timestamp() // for ifSameLog, after a reconnect
-	return f, nil
+	p.next = min(end, p.stop)
+	p.remember(f)
+	return true
+}
+
+// remember keeps the end and the time of the last frame, for ifSameLog after a reconnect.
+func (p *part) remember(f protocol.Frame) {
+	_, p.lastEnd = f.Span()
+	p.lastTime = f.Header().Timestamp()
 }
 
 // decode returns the decompressed form of a frame that has a codec, which is valid while it is recent. following
@@ -296,9 +321,7 @@ func (r *reader) decode(p *part, f protocol.Frame, following []byte) (protocol.F
 	}
 	plain, err := r.decompressor.take(f, following, r.read)
 	if err != nil {
-		damage := &wire.CorruptError{Topic: r.cfg.Topic, Partition: p.number, From: p.next, To: min(end, p.stop), Err: err}
-		p.next = damage.To
-		return nil, damage
+		return nil, r.lose(p, min(end, p.stop), err)
 	}
 	return plain, nil
 }

@@ -11,7 +11,7 @@ import (
 
 // A topic with many partitions has a few records in each frame, so the work for each frame dominates a catch-up. This
 // file reads simple frames in one loop: those that are small, intact, numbered, and without attributes or tombstones.
-// It reports no error in the data, but leaves such a frame to reader.frame.
+// It reports no error in the data, but leaves such a frame to reader.next.
 
 const (
 	simpleRecords = 16                                              // in a larger frame, the second walk costs more than the loop saves

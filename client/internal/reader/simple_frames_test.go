@@ -36,7 +36,8 @@ func TestSimpleFramesReadLikeOthers(t *testing.T) {
 		}
 		want := got
 		got, r.pos, r.read = nil, 0, 0
-		f, err := r.frame(general, &r.pieces[0])
+		r.subs = map[uint32]*part{0: general}
+		_, f, err := r.next()
 		require.NoError(t, err)
 		require.NotNil(t, f)
 		require.Equal(t, result, yieldRecords(r, general, f, places, collect))

@@ -26,32 +26,48 @@ func (d *Damage) Note(next uint64) bool {
 	return true
 }
 
+// Remedy is how a reader goes on after a damaged frame.
+type Remedy uint8
+
+// The remedies.
+const (
+	Refetch   Remedy = iota // subscribe again, because the frame may have been corrupted in transit
+	SkipFrame               // read on after the frame; the next intact one shows how many records are lost
+	GiveUp                  // report records as lost, and subscribe again after them
+)
+
+// Decision is a Remedy with its extent.
+type Decision struct {
+	Remedy Remedy
+	Bytes  int    // for SkipFrame, the size of the frame
+	LostTo uint64 // for GiveUp, the offset after the lost records
+}
+
 // Met decides how to continue after the frame at the start of b failed verification with cause. next is the expected
 // offset, last reports whether the run ends with b, and end is the partition's end according to the broker.
 //
-// The frame may have been corrupted in transit, so the first time both results are 0 and the caller fetches it again.
-// After that, the caller skips n bytes. If no following frame can show the extent, n is 0: the records before offset
-// to are damaged, and reading continues there.
-func (d *Damage) Met(cause error, b []byte, last bool, next, end uint64) (n int, to uint64) {
+// The first time, the frame is fetched again. After that it is skipped, or given up if no following frame can show the
+// extent of the damage.
+func (d *Damage) Met(cause error, b []byte, last bool, next, end uint64) Decision {
 	if d.Note(next) {
-		return 0, 0
+		return Decision{Remedy: Refetch}
 	}
-	n, err := protocol.SizeStored(b, protocol.MaxDataFrame)
+	size, err := protocol.SizeStored(b, protocol.MaxDataFrame)
 	if d.cause == nil { // no frame has been skipped yet
 		d.to = next + 1 // at least one record is lost, and more if the header's claim is plausible
-		if err == nil && n > 0 {
+		if err == nil && size > 0 {
 			if base, claimed := protocol.Frame(b).Span(); base <= next && claimed > next && claimed <= end {
 				d.to = claimed
 			}
-			if n < len(b) || n == len(b) && !last { // another frame follows, and will show the true extent
+			if size < len(b) || size == len(b) && !last { // another frame follows, and will show the true extent
 				d.cause = cause
-				return n, 0
+				return Decision{Remedy: SkipFrame, Bytes: size}
 			}
 		}
 	}
-	to = d.to
+	to := d.to
 	*d = Damage{at: to + 1} // if the broker sends the same frame for that offset, do not fetch it again
-	return 0, to
+	return Decision{Remedy: GiveUp, LostTo: to}
 }
 
 // Passed returns and clears the error of the frame that was skipped before an intact one. It returns nil if none was.
