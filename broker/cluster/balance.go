@@ -54,13 +54,18 @@ type balancer struct {
 	*Node
 	progress balanceProgress
 	tenure   map[meta.PartitionID]observed
-	unfit    map[meta.PartitionID]time.Time // replicas that do not move until then
-	stalled  map[meta.NodeID]time.Time      // nodes that get nothing until then
+	unfit    map[meta.PartitionID]stay
+	stalled  map[meta.NodeID]time.Time // nodes that get nothing until then
 
-	whyUnfit   map[meta.PartitionID]string    // of unfit, for the status
-	immovable  map[meta.PartitionID]time.Time // of unfit, those that do not move for disk space either
 	disks      diskHistory
 	lastMoving time.Time // the last round in which a partition was moving
+}
+
+// stay is why a partition's replica does not move for a while.
+type stay struct {
+	until    time.Time
+	why      string // for the status
+	forSpace bool   // it does not move for disk space either
 }
 
 // observed is a leadership as the balancer has seen it.
@@ -73,9 +78,7 @@ type observed struct {
 // more often while there is work. After each round the loop publishes what the balancer is doing, for status and
 // metrics. It sets no timer while balancing is off.
 func (n *Node) balance() {
-	b := &balancer{Node: n, unfit: map[meta.PartitionID]time.Time{}, stalled: map[meta.NodeID]time.Time{}}
-	b.immovable = map[meta.PartitionID]time.Time{}
-	b.whyUnfit = map[meta.PartitionID]string{}
+	b := &balancer{Node: n, unfit: map[meta.PartitionID]stay{}, stalled: map[meta.NodeID]time.Time{}}
 	for {
 		changed := n.balancing.changed.next()
 		n.balancing.mu.Lock()
@@ -179,9 +182,7 @@ func (b *balancer) poll() *conditions {
 // soon.
 func (b *balancer) round() (busy bool) {
 	now := time.Now()
-	maps.DeleteFunc(b.unfit, func(_ meta.PartitionID, until time.Time) bool { return !now.Before(until) })
-	maps.DeleteFunc(b.whyUnfit, func(id meta.PartitionID, _ string) bool { return b.unfit[id].IsZero() })
-	maps.DeleteFunc(b.immovable, func(_ meta.PartitionID, until time.Time) bool { return !now.Before(until) })
+	maps.DeleteFunc(b.unfit, func(_ meta.PartitionID, s stay) bool { return !now.Before(s.until) })
 	maps.DeleteFunc(b.stalled, func(_ meta.NodeID, until time.Time) bool { return !now.Before(until) })
 	topics := b.topics()
 	b.observe(topics, now) // before the poll, which then has every transfer by an operator that the plan could undo
@@ -320,7 +321,7 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 	placed := func(id meta.PartitionID) bool {
 		return c.kept[id] || b.clock.time().Sub(time.Unix(0, placements[id].Manual)) < manualPin
 	}
-	plan := meta.Balance{Nodes: c.all, Topics: topics, Limit: 1, Held: func(id meta.PartitionID) bool { return placed(id) || now.Before(b.unfit[id]) }}
+	plan := meta.Balance{Nodes: c.all, Topics: topics, Limit: 1, Held: func(id meta.PartitionID) bool { return placed(id) || now.Before(b.unfit[id].until) }}
 	countsUneven := len(plan.PlanReplicas()) > 0
 	if moving > 0 {
 		b.lastMoving = now
@@ -335,7 +336,7 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 	}
 	// Relief may move a replica that is too large to move for the counts.
 	reliefPlan := plan
-	reliefPlan.Held = func(id meta.PartitionID) bool { return placed(id) || now.Before(b.immovable[id]) }
+	reliefPlan.Held = func(id meta.PartitionID) bool { return placed(id) || b.unfit[id].forSpace }
 	relieving, full := reliefPlan.PlanRelief()
 	b.progress.replicasUneven = regroup || countsUneven || len(relieving) > 0
 	switch why := b.reasonToWait(c, replicaCalm); {
@@ -380,11 +381,7 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 	for _, s := range shifts {
 		move := placements[s.PartitionID].MoveOf(s)
 		if why := b.reasonToStay(ctx, c, s, forSpace); why != "" {
-			b.whyUnfit[s.PartitionID] = why
-			b.unfit[s.PartitionID] = now.Add(manualPause)
-			if forSpace {
-				b.immovable[s.PartitionID] = now.Add(manualPause)
-			}
+			b.unfit[s.PartitionID] = stay{until: now.Add(manualPause), why: why, forSpace: forSpace}
 			return "are moving", true // the other shifts may depend on this one, so the next round plans again
 		}
 		moves = append(moves, move)
@@ -407,7 +404,7 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 // exception names, for the status, the first of the shifts that cannot be made, and why. It returns "" if there is none.
 func (b *balancer) exception(shifts []meta.Shift) string {
 	for _, s := range shifts {
-		if why := b.whyUnfit[s.PartitionID]; why != "" {
+		if why := b.unfit[s.PartitionID].why; why != "" {
 			return ", apart from a replica of " + b.nameOf(s.PartitionID) + " that " + why
 		}
 	}
