@@ -8,11 +8,10 @@ import (
 // openClock returns the clock of the broker. In a cluster that is the time on which a majority agrees, and it replaces
 // o.Now, so that nothing reads the machine's clock directly.
 func openClock(o *Options) clusterapi.Clock {
-	keeper, ok := o.Cluster.(clusterapi.Timekeeper)
-	if !ok {
+	if o.Cluster == nil {
 		return clusterapi.OwnClock(o.Now, wall.New(o.Now, o.Elapsed).Steady)
 	}
-	c := keeper.Clock(o.Now, o.Elapsed)
+	c := o.Cluster.Clock(o.Now, o.Elapsed)
 	o.Now = c.Now
 	return c
 }

@@ -16,7 +16,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -70,6 +72,18 @@ func newScriptedCluster(t *testing.T) *scriptedCluster {
 
 func (n *scriptedNode) Attach(h clusterapi.Host) { n.host = h }
 func (n *scriptedNode) Coordinates() bool        { return n == n.c.nodes[0] }
+
+func (*scriptedNode) Level() meta.Level                      { return meta.CurrentLevel }
+func (*scriptedNode) RequireLevel(meta.Level) error          { return nil }
+func (*scriptedNode) UpgradeState() clusterinfo.UpgradeState { return clusterinfo.UpgradeComplete }
+
+func (*scriptedNode) Clock(now, elapsed func() int64) clusterapi.Clock {
+	return clusterapi.OwnClock(now, wall.New(now, elapsed).Steady)
+}
+
+func (*scriptedNode) Seed(context.Context, *clusterapi.Restore, *meta.Topic, string) (func(), error) {
+	return nil, protocol.Unsupported
+}
 
 func (n *scriptedNode) HasTopic(id uint64) bool {
 	n.c.mu.Lock()

@@ -24,7 +24,7 @@ func (m *clusterNode) placements() iter.Seq2[*Partition, *meta.Partition] {
 	}
 }
 
-// MemoryReport implements clusterapi.NodeHost. It tells a follower's node how much memory this node has free, and how
+// MemoryReport implements clusterapi.Host. It tells a follower's node how much memory this node has free, and how
 // much state it holds for each partition that it leads and the follower replicates.
 func (m *clusterNode) MemoryReport(follower meta.NodeID) budget.Report {
 	r := budget.Report{Free: m.rt.Memory.Free(), Coordinator: m.coordinator.own.Bytes(budget.Groups)}
@@ -41,7 +41,7 @@ func (m *clusterNode) MemoryReport(follower meta.NodeID) budget.Report {
 	return r
 }
 
-// ApplyMemoryReports implements clusterapi.NodeHost. It reserves the memory that this node would need if it took over
+// ApplyMemoryReports implements clusterapi.Host. It reserves the memory that this node would need if it took over
 // from the reporting nodes. It also tells each partition that this node leads how much memory its followers have free.
 func (m *clusterNode) ApplyMemoryReports(self meta.NodeID, reports map[meta.NodeID]budget.Report) {
 	var coordinator int64

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
@@ -18,8 +17,6 @@ import (
 
 // This file connects a topic to the topic that receives its dead letters. A mark is a position in a dead-letter
 // partition that is recorded when a job fails for good. After a restart, the search for the job's letter begins there.
-
-var _ clusterapi.LevelGate = topicHooks{}
 
 // Level implements clusterapi.LevelGate.
 func (t topicHooks) Level() meta.Level { return t.broker.upgrade.Level() }

@@ -176,15 +176,11 @@ func (b standalone) restoreTopic(_ context.Context, s *stagedTopic) error {
 // A backup of a standalone broker has no number of replicas, so it gets the cluster's default. If there are too few
 // nodes, a note in the result says so.
 func (m *clusterNode) seedTopic(ctx context.Context, s *stagedTopic) error {
-	cluster, ok := m.cluster.(clusterapi.Seeder)
-	if !ok {
-		return protocol.Unsupported
-	}
 	t := s.topic
 	if _, set := t.Settings.Get(protocol.SettingReplicas); !set { // a standalone broker's
 		t.Settings = append(t.Settings, protocol.Setting{ID: protocol.SettingReplicas, Value: uint64(meta.Wanted(m.live.Load().Topic))})
 	}
-	release, err := cluster.Seed(ctx, s.Restore, t, s.dir)
+	release, err := m.cluster.Seed(ctx, s.Restore, t, s.dir)
 	if err != nil {
 		return err
 	}

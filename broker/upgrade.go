@@ -24,7 +24,7 @@ type localUpgrade struct {
 // file instead.
 func levelToRecord(o *Options) (meta.Level, error) {
 	hold, err := meta.HoldLevel(o.UpgradeHold)
-	if _, member := o.Cluster.(clusterapi.Upgrader); member {
+	if o.Cluster != nil {
 		return 0, err
 	}
 	return cmp.Or(hold, meta.CurrentLevel), err
@@ -33,8 +33,8 @@ func levelToRecord(o *Options) (meta.Level, error) {
 // openUpgrader returns what decides the feature level: the cluster, or on a standalone broker the NODE file. The store
 // must be open.
 func openUpgrader(o *Options) (clusterapi.Upgrader, error) {
-	if cluster, ok := o.Cluster.(clusterapi.Upgrader); ok {
-		return cluster, nil
+	if o.Cluster != nil {
+		return o.Cluster, nil
 	}
 	node, err := nodefile.Read(o.FS)
 	return localUpgrade{level: min(meta.Level(node.Level), meta.CurrentLevel), held: o.UpgradeHold != ""}, err

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/binding"
 )
 
-// Supersede implements clusterapi.Changer. Before a request is repeated as attempt a, it records in the metadata that
+// Supersede implements service.Cluster. Before a request is repeated as attempt a, it records in the metadata that
 // the earlier attempts are void. An earlier attempt that is still on its way then cannot take effect after the repeat.
 func (f forwarding) Supersede(ctx context.Context, a binding.Attempt) error {
 	if f.Superseded(binding.Attempt{Request: a.Request, Number: a.Number - 1}) { // it is recorded already
@@ -23,13 +23,13 @@ func (f forwarding) Supersede(ctx context.Context, a binding.Attempt) error {
 	return nil
 }
 
-// Superseded implements clusterapi.Changer.
+// Superseded implements service.Cluster.
 func (f forwarding) Superseded(a binding.Attempt) (superseded bool) {
 	f.n.read(func(s *meta.State) { superseded = s.Superseded(a) })
 	return superseded
 }
 
-// ChangeAccess implements clusterapi.Changer.
+// ChangeAccess implements service.Cluster.
 func (f forwarding) ChangeAccess(ctx context.Context, change func(*auth.Table) (*auth.Table, error)) error {
 	return f.n.changeAccess(binding.With(f.n.life, binding.From(ctx)), change)
 }

@@ -66,7 +66,7 @@ type clock struct {
 	due      chan struct{} // capacity 1: a node went up or down
 }
 
-// Clock implements clusterapi.Timekeeper. The broker passes its wall clock and its monotonic clock, and gets the clock
+// Clock implements clusterapi.Cluster. The broker passes its wall clock and its monotonic clock, and gets the clock
 // that is checked against the other nodes. That clock starts as unconfirmed. If elapsed is nil, the wall clock serves
 // as both.
 func (n *Node) Clock(wall, elapsed func() int64) clusterapi.Clock {
@@ -338,5 +338,5 @@ func (n *Node) describeClock(node meta.NodeID, status *clusterinfo.Node) {
 	} else if node == n.self {
 		c = v.info()
 	}
-	status.Clock, status.ClockAheadMillis = string(c.State), c.AheadMillis
+	status.Clock, status.ClockAheadMillis = c.State, c.AheadMillis
 }

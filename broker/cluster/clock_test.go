@@ -61,7 +61,7 @@ func lastStamp(t *testing.T, cl *client.Client) (ahead time.Duration) {
 }
 
 func clockIn(s *clusterinfo.Status, n *clustertest.Node) clusterinfo.Clock {
-	return clusterinfo.ClockOf(&s.Nodes[slices.IndexFunc(s.Nodes, func(m clusterinfo.Node) bool { return m.Client == n.Addr })])
+	return s.Nodes[slices.IndexFunc(s.Nodes, func(m clusterinfo.Node) bool { return m.Client == n.Addr })].WallClock()
 }
 
 func awaitClock(c *clustertest.Cluster, n *clustertest.Node, state clusterinfo.ClockState) {

@@ -6,33 +6,21 @@ import (
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/broker/monitor"
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
-// Forwarding returns the node as its server needs it. The result is a clusterinfo.Admin too.
-func (n *Node) Forwarding() forward.Cluster { return forwarding{n, n} }
-
-// The broker finds these abilities by type assertion, because released interfaces cannot gain methods. Without these
-// lines, a changed signature would compile and silently turn the ability off.
-var (
-	_ clusterapi.Timekeeper = (*Node)(nil)
-	_ clusterapi.Changer    = forwarding{}
-	_ clusterinfo.Admin     = forwarding{}
-	_ monitor.Cluster       = forwarding{}
-	_ forward.LeaderIndex   = forwarding{}
-	_ forward.RoundTripper  = forwarding{}
-	_ forward.Member        = forwarding{}
-)
+// Forwarding returns the node as its server needs it.
+func (n *Node) Forwarding() server.Cluster { return forwarding{n, n} }
 
 // forwarding presents a Node to the server, which forwards clients' requests to leaders. It adapts the Node's methods
-// to the interfaces above.
+// to server.Cluster.
 type forwarding struct {
 	clusterinfo.Admin
 	n *Node
@@ -64,7 +52,7 @@ func (f forwarding) Dial(ctx context.Context, node uint64) (net.Conn, error) {
 	return f.n.net.Stream(ctx, meta.NodeID(node))
 }
 
-// RoundTrip implements forward.RoundTripper. It measures the latency to a node by timing a request that needs no disk.
+// RoundTrip implements forward.Cluster. It measures the latency to a node by timing a request that needs no disk.
 func (f forwarding) RoundTrip(ctx context.Context, node uint64) (time.Duration, error) {
 	began := time.Now()
 	_, err := f.n.askBalance(ctx, meta.NodeID(node), balanceRequest{}) // it changes nothing, and is answered from memory
@@ -74,7 +62,7 @@ func (f forwarding) RoundTrip(ctx context.Context, node uint64) (time.Duration, 
 // Sync implements forward.Cluster.
 func (f forwarding) Sync(ctx context.Context) error { return f.n.Sync(ctx) }
 
-// CaughtUp implements forward.Restarting.
+// CaughtUp implements forward.Cluster.
 func (f forwarding) CaughtUp() bool { return f.n.CaughtUp() }
 
 // Call implements forward.Cluster.
@@ -104,7 +92,7 @@ func (f forwarding) Members() (list []monitor.Member) {
 	return list
 }
 
-// Fitness implements forward.Member. It tells the server whether this node can usefully serve clients. The node is
+// Fitness implements forward.Cluster. It tells the server whether this node can usefully serve clients. The node is
 // Stalled if its disk hangs, and CutOff if it cannot reach more than half of the nodes.
 func (f forwarding) Fitness() forward.Fitness {
 	n := f.n
@@ -125,5 +113,5 @@ func (f forwarding) Fitness() forward.Fitness {
 	return forward.Fit
 }
 
-// ElectionTimeout implements forward.Member.
+// ElectionTimeout implements forward.Cluster.
 func (f forwarding) ElectionTimeout() time.Duration { return f.n.options.ElectionTimeout }

@@ -79,9 +79,7 @@ func (n *Node) findLagging() map[replicaOn]bool {
 	return lagging
 }
 
-var _ clusterinfo.ReplicaCounter = forwarding{}
-
-// CountReplicas implements clusterinfo.ReplicaCounter. It returns a function that counts the replicas in sync for each
+// CountReplicas implements service.Cluster. It returns a function that counts the replicas in sync for each
 // partition of a topic. The lagging replicas are looked up once, so that a request about many topics needs only one
 // survey of the nodes.
 func (f forwarding) CountReplicas(ctx context.Context) func(string) []clusterinfo.ReplicaCount {

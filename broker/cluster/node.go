@@ -110,8 +110,8 @@ type Node struct {
 	bootstrap *bootstrapState // the CLUSTER file; Replica, Members, Access, Level and Reached are guarded by applier.mu
 	net       *peer.Net
 	leaders   *leaders
-	host      clusterapi.NodeHost // set by Attach
-	raft      *replica.Node       // set by Open
+	host      clusterapi.Host // set by Attach
+	raft      *replica.Node   // set by Open
 	catalog   catalog
 	applier   applier
 	roster    roster
@@ -184,7 +184,7 @@ func New(o Options) (*Node, error) {
 }
 
 // Attach gives the node its broker, to which it will report topics and leaderships. broker.Open calls it.
-func (n *Node) Attach(h clusterapi.Host) { n.host = h.(clusterapi.NodeHost) }
+func (n *Node) Attach(h clusterapi.Host) { n.host = h }
 
 // attempted records the result of a background task that concerns the whole node and no single partition, so that the
 // health report can show a task that keeps failing.

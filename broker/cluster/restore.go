@@ -41,7 +41,7 @@ type seedRequest struct {
 	Partitions []int  `json:"partitions"`
 }
 
-// Seed implements clusterapi.Seeder. It distributes a topic that was unpacked from a backup into dir, before the topic
+// Seed implements clusterapi.Cluster. It distributes a topic that was unpacked from a backup into dir, before the topic
 // is created. It chooses the nodes of the replicas, records them in t, and returns when each has copied its partitions.
 // The nodes keep their copies until the caller calls release, which it must do once the topic is created or the restore
 // has failed.

@@ -25,5 +25,5 @@ func (f forwarding) RosterGroups() (groups []string) {
 
 // SetRoster implements clusterapi.RosterStore.
 func (f forwarding) SetRoster(ctx context.Context, c *meta.SetRoster) error {
-	return f.n.Propose(ctx, c.Command())
+	return f.n.Propose(ctx, meta.Command{SetRoster: c})
 }

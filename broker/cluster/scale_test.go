@@ -23,18 +23,24 @@ import (
 func TestTheLeaderIndexAgreesWithTheLeaderOfEachPartition(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		n, cl := c.Nodes[0], c.Nodes[0].Client()
-		index := n.Member.Forwarding().(forward.LeaderIndex)
-		scan := forward.IndexOf(struct{ forward.Cluster }{n.Member.Forwarding()}, func() (all []forward.Topic) {
-			for _, topic := range n.Broker.Topics() {
-				all = append(all, forward.Topic{Name: topic.Name(), ID: topic.ID(), Partitions: uint32(len(topic.Partitions()))})
-			}
-			return all
-		})
+		index := n.Member.Forwarding()
 		check := func(leaders, leaderless int) {
 			t.Helper()
 			testenv.Sleep(5 * time.Second)
-			require.ElementsMatch(t, scan.Leaders(), index.Leaders())
-			require.ElementsMatch(t, scan.Leaderless(math.MaxInt), index.Leaderless(math.MaxInt))
+			var nodes []uint64
+			var without []forward.Partition
+			for _, topic := range n.Broker.Topics() {
+				ref := forward.Topic{Name: topic.Name(), ID: topic.ID(), Partitions: uint32(len(topic.Partitions()))}
+				for number := range ref.Partitions {
+					if node := index.Leader(ref.ID, number); node == 0 {
+						without = append(without, forward.Partition{Topic: ref, Number: number})
+					} else if !slices.Contains(nodes, node) {
+						nodes = append(nodes, node)
+					}
+				}
+			}
+			require.ElementsMatch(t, nodes, index.Leaders())
+			require.ElementsMatch(t, without, index.Leaderless(math.MaxInt))
 			require.Len(t, index.Leaders(), leaders)
 			require.Len(t, index.Leaderless(math.MaxInt), leaderless)
 		}

@@ -14,7 +14,7 @@ func (f forwarding) group(topic uint64, partition uint32) *replica.Group {
 	return f.n.raft.Group(meta.PartitionID{Topic: topic, Partition: partition})
 }
 
-// View implements forward.Member. It returns read access to this node's replica of a partition, so that a consumer can
+// View implements forward.Cluster. It returns read access to this node's replica of a partition, so that a consumer can
 // be served here without forwarding to the leader. If there is no view, healthy says whether the node has an undamaged
 // replica that may offer one later.
 func (f forwarding) View(topic uint64, partition uint32) (_ forward.View, healthy bool) {
@@ -28,7 +28,7 @@ func (f forwarding) View(topic uint64, partition uint32) (_ forward.View, health
 	return nil, g.Status().Err == nil
 }
 
-// Compacted implements forward.Member. It returns the index that follows the removed and compacted segments of this
+// Compacted implements forward.Cluster. It returns the index that follows the removed and compacted segments of this
 // node's replica of a partition, or 0 if there is no replica.
 func (f forwarding) Compacted(topic uint64, partition uint32) uint64 {
 	if g := f.group(topic, partition); g != nil {

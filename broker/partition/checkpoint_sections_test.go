@@ -38,9 +38,9 @@ func TestACheckpointHoldsOnlySectionsWithContent(t *testing.T) {
 	for _, trim := range []protocol.TrimRecord{{}, {Start: 3}} {
 		c, err := checkpoint.Read(checkpoint.AppendTail(bodyOf(st), trim, textSections(saved)))
 		require.NoError(t, err)
-		require.Equal(t, trim.Start != 0, checkpoint.TrimOf(c) != nil)
+		require.Equal(t, trim.Start != 0, c.Trim != nil)
 		restored := make([]string, 3)
-		require.NoError(t, checkpoint.RestoreSections(checkpoint.SectionsOf(c), textSections(restored)))
+		require.NoError(t, checkpoint.RestoreSections(c.Sections, textSections(restored)))
 		require.Equal(t, saved, restored)
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/broker/partition/env"
@@ -40,6 +41,8 @@ func (*plainTopic) KeepsBacklog(uint32) bool           { return false }
 func (*plainTopic) FilterOutdated(uint32, string) bool { return false }
 func (*plainTopic) Name() string                       { return "t" }
 func (*plainTopic) ID() uint64                         { return 1 }
+func (*plainTopic) Level() meta.Level                  { return meta.CurrentLevel }
+func (*plainTopic) RequireLevel(meta.Level) error      { return nil }
 func (*plainTopic) HasSubscriptions() bool             { return false }
 func (*plainTopic) Schema() *schema.Schema             { return nil }
 func (*plainTopic) SubscriptionUsed(uint32)            {}

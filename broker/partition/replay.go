@@ -148,8 +148,8 @@ func (st *state) restoreCheckpoint(body []byte) (table []byte, err error) {
 		st.noteRemoved(g)
 	}
 	st.newest, st.expires = c.Newest, c.Expires
-	if checkpoint.TrimOf(c) != nil {
-		if err := st.trim.Decode(checkpoint.TrimOf(c)); err != nil {
+	if c.Trim != nil {
+		if err := st.trim.Decode(c.Trim); err != nil {
 			return nil, err
 		}
 	}
@@ -158,7 +158,7 @@ func (st *state) restoreCheckpoint(body []byte) (table []byte, err error) {
 			return nil, err
 		}
 	}
-	if err := st.restorePriorities(checkpoint.SectionsOf(c)); err != nil {
+	if err := st.restorePriorities(c.Sections); err != nil {
 		return nil, err
 	}
 	for _, b := range c.Queues {
@@ -175,7 +175,7 @@ func (st *state) restoreCheckpoint(body []byte) (table []byte, err error) {
 		st.queues[r.Generation] = q
 	}
 	st.assumeNoJobIndexes()
-	if err := checkpoint.RestoreSections(checkpoint.SectionsOf(c), st.sections()); err != nil {
+	if err := checkpoint.RestoreSections(c.Sections, st.sections()); err != nil {
 		return nil, err
 	}
 	if by := st.now - c.At; by < 0 && c.At != 0 { // the clock was set back after the checkpoint

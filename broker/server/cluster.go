@@ -8,13 +8,23 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
 	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/broker/server/forward"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 )
+
+// Cluster is what a server and its parts need from the cluster.
+type Cluster interface {
+	monitor.Cluster
+	service.Cluster
+	clusterapi.RosterStore
+}
 
 // A run is the batch of messages in one publish, and a handle is a partition that a connection has opened. The reader
 // is the goroutine that serves a connection, and the watchdog is the one that checks all connections periodically.
@@ -51,7 +61,7 @@ type clusterConn struct {
 // other nodes, and registers the handlers for the calls that those nodes make here. Users and rules can now change
 // through any node, so each new access table is applied to the open connections.
 func (s *Server) joinCluster(c forward.Cluster) {
-	s.router = forward.New(forward.Options{Cluster: c, Serve: s.ServeForwarded, Buffers: s.buffers, Log: s.log, Topics: s.topicRefs,
+	s.router = forward.New(forward.Options{Cluster: c, Serve: s.ServeForwarded, Buffers: s.buffers, Log: s.log,
 		DependsOnKeys: s.broker.DependsOnKeys,
 		Topic: func(name string) (forward.Topic, error) {
 			t, err := s.broker.Topic(name)

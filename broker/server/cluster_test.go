@@ -197,8 +197,8 @@ func TestClusterFormerLeaderDoesNotAnswerFromMemory(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				// Without its forward.Member the node keeps its clients, as one that loses only this partition's majority does.
-				cluster := lead(t, clustertest.Start(t, clustertest.Options{Server: func(o *server.Options) { o.Cluster = struct{ forward.Cluster }{o.Cluster} }}), 1)
+				// The node keeps its clients, as one that loses only this partition's majority does.
+				cluster := lead(t, clustertest.Start(t, clustertest.Options{Server: func(o *server.Options) { o.Cluster = alwaysFit{o.Cluster} }}), 1)
 				p := joinNode(t, cluster.Nodes[1])
 				handle := p.open("t", 0).Handle
 				p.write(run(protocol.LevelTopic, handle, 1, attributed(protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: 9}, "a")))
@@ -212,6 +212,11 @@ func TestClusterFormerLeaderDoesNotAnswerFromMemory(t *testing.T) {
 		})
 	}
 }
+
+// alwaysFit is a node that never finds itself cut off.
+type alwaysFit struct{ server.Cluster }
+
+func (alwaysFit) Fitness() forward.Fitness { return forward.Fit }
 
 func TestClusterNodeWithoutQuorumRefusesOpenAndStaysResponsive(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {

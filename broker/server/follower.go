@@ -99,8 +99,8 @@ func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byt
 			log := p.Log()
 			// The subscription starts in a compacted part of the log, so the follower is told how far the leader has
 			// compacted.
-			if replicas, ok := s.options.Cluster.(forward.Member); ok && state.Reply.Start < log.Gaps() {
-				state.Compacted = new(forward.CompactedOf(log, replicas.Compacted(name.ID, name.Partition)))
+			if state.Reply.Start < log.Gaps() {
+				state.Compacted = new(forward.CompactedOf(log, s.options.Cluster.Compacted(name.ID, name.Partition)))
 			}
 		}
 		state.Start, state.End = p.PartLog().Start(), p.PartLog().Visible().Offset

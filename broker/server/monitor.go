@@ -19,7 +19,7 @@ func (s *Server) Monitor() *monitor.Monitor { return s.service.Monitor }
 // startMonitor creates the monitor, which reports the state of topics, queues and groups to operators, and starts its
 // background tasks. In a cluster it also starts watching for leader changes.
 func (s *Server) startMonitor() {
-	cluster, _ := s.options.Cluster.(monitor.Cluster)
+	cluster := s.options.Cluster
 	m := monitor.New(monitor.Options{Broker: s.broker, Cluster: cluster, Stats: s.Stats, ConsoleRecords: s.counts.consoleRecords.Load,
 		Health: s.health, Visible: s.visibleTo, Membership: s.service.Groups.Membership, Credentials: s.newExpiryTracker()})
 	s.service.Monitor = m
@@ -30,14 +30,6 @@ func (s *Server) startMonitor() {
 	if s.router != nil {
 		s.background.Go(func() { s.router.WatchLeaders(s.lifetime) })
 	}
-}
-
-// topicRefs lists all topics in the form that the router needs.
-func (s *Server) topicRefs() (list []forward.Topic) {
-	for _, t := range s.broker.Topics() {
-		list = append(list, topicRef(t))
-	}
-	return list
 }
 
 // servesConsole reports whether the client is the web console, whose reads are counted separately. It goes by the

@@ -30,7 +30,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // Options configure a server. Zero values select the defaults.
@@ -45,7 +44,7 @@ type Options struct {
 
 	// Cluster makes the server a member of a cluster, whose other nodes it then serves and forwards to. Call New before
 	// the cluster starts. nil = standalone.
-	Cluster forward.Cluster
+	Cluster Cluster
 
 	// Auth requires every client to authenticate, and authorizes every request. It needs a Guard.
 	Auth    bool
@@ -196,7 +195,7 @@ func New(b *broker.Broker, o Options) *Server {
 	if o.Cluster == nil {
 		s.groups = coordinator.New(b, o.Log)
 	} else {
-		s.groups = coordinator.NewMember(b, o.Log, o.Cluster)
+		s.groups = coordinator.NewMember(b, o.Log, o.Cluster, o.Cluster)
 		s.joinCluster(o.Cluster)
 	}
 	s.clients.Measure(s.clientBytes)
@@ -207,7 +206,7 @@ func New(b *broker.Broker, o Options) *Server {
 	// Build the service, which executes the requests that need no connection.
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}
 	s.service.Attempts = new(binding.Gate)
-	s.service.Cluster, _ = o.Cluster.(clusterinfo.Admin)
+	s.service.Cluster = o.Cluster
 	s.Reconfigure(Limits{Connections: o.Connections, Handles: o.Handles, Subscriptions: o.Subscriptions})
 	s.maxRead = max(buffer.Busy, buffer.LargestWithin(min(maxReadBuffer, o.ConnInflightBytes)))
 	s.lifetime, s.cancel = context.WithCancel(context.Background())

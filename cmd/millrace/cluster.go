@@ -153,7 +153,7 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		} else if n.Unfit != "" {
 			state = "up, unfit to lead: " + n.Unfit
 		}
-		if clock := clusterinfo.ClockOf(&n); clock.State == clusterinfo.ClockDisputed {
+		if clock := n.WallClock(); clock.State == clusterinfo.ClockDisputed {
 			state += ", clock disputed (" + clock.Difference() + ")"
 		} else if clock.Suspect() {
 			// n.Unfit has already named the clock, so only the difference is added.

@@ -17,8 +17,8 @@ import (
 
 // Attempt identifies one attempt of a change. An attempt supersedes those of the same request that have a lower number,
 // so that none of them can arrive late and undo a newer change. The zero value supersedes nothing, and is never
-// superseded. It is an alias, because the public API exposes meta.Command and must gain no internal type.
-type Attempt = struct {
+// superseded.
+type Attempt struct {
 	Request uint64 `json:"request"` // random
 	Number  uint64 `json:"number"`  // 0 until the sender repeats an attempt that got no definite answer
 }

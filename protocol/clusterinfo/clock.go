@@ -24,8 +24,8 @@ type Clock struct {
 	AheadMillis int64      `json:"ahead_ms,omitempty"` // if it is wrong, disputed or jumped; negative = behind
 }
 
-// ClockOf returns the clock of a node. Node is reachable from the public API, so its fields have plain types.
-func ClockOf(n *Node) Clock { return Clock{ClockState(n.Clock), n.ClockAheadMillis} }
+// WallClock returns the state of the node's clock with its error.
+func (n *Node) WallClock() Clock { return Clock{n.Clock, n.ClockAheadMillis} }
 
 // Suspect reports that the clock differs from another one, and is not known to be right.
 func (c Clock) Suspect() bool {

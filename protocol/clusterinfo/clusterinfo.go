@@ -105,8 +105,8 @@ type Node struct {
 	Leaving  int  `json:"replicas_leaving,omitempty"` // are moving away; not counted in Replicas
 	Removing bool `json:"removing,omitempty"`
 
-	Clock            string `json:"clock,omitempty"`          // a ClockState
-	ClockAheadMillis int64  `json:"clock_ahead_ms,omitempty"` // see Clock.AheadMillis
+	Clock            ClockState `json:"clock,omitempty"`
+	ClockAheadMillis int64      `json:"clock_ahead_ms,omitempty"` // see Clock.AheadMillis
 
 	// The CopyProgress of a node that is catching up; only in the status of all topics.
 	CopyBytesLeft      uint64 `json:"copy_bytes_left,omitempty"`

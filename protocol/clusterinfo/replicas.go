@@ -1,13 +1,5 @@
 package clusterinfo
 
-import "context"
-
-// ReplicaCounter is an Admin that answers TOPIC_REPLICAS.
-type ReplicaCounter interface {
-	// CountReplicas returns a function that describes the partitions of a topic, or returns nil if it does not exist.
-	CountReplicas(ctx context.Context) func(topic string) []ReplicaCount
-}
-
 // ReplicaPage is the topic in the key, or a page of the topics that the user may describe.
 //
 //wire:message label=TOPIC_REPLICAS reply

@@ -48,9 +48,8 @@ func describeSyntax(document []byte) string {
 	return fmt.Sprint(err)
 }
 
-// Version is one stored version of a topic's schema. It is an alias, because the public API exposes the metadata of a
-// cluster and must gain no internal type.
-type Version = struct {
+// Version is one stored version of a topic's schema.
+type Version struct {
 	Number   uint32 `json:"number"`
 	Warn     bool   `json:"warn,omitempty"`
 	Created  uint64 `json:"created"` // ns since 1970

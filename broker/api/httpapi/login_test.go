@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/httpapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -181,7 +180,7 @@ func TestRestartedNodeRefusesALoginThatEndedWhileItWasDown(t *testing.T) {
 
 // lagging is a node that knows the metadata leader and cannot catch up while behind is set.
 type lagging struct {
-	forward.Cluster
+	server.Cluster
 	behind *atomic.Bool
 }
 

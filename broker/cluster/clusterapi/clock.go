@@ -1,12 +1,5 @@
 package clusterapi
 
-// Timekeeper is a Cluster that compares the clocks of its nodes.
-type Timekeeper interface {
-	// Clock is called once by broker.Open, before Attach, with the machine's wall clock and its monotonic clock, which
-	// may be nil. The broker reads the time only from the result.
-	Clock(wall, elapsed func() int64) Clock
-}
-
 // Clock is the time of a member, in ns since 1970. It is the machine's wall clock unless that is known to be wrong.
 //
 // Ownership: safe for concurrent use. No method blocks or allocates.

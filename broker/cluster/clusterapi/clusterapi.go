@@ -67,7 +67,7 @@ type Writer interface {
 }
 
 // ReplicaWriter is what the Writer of a replicated partition adds: acknowledgements before the commit, the disks of its
-// followers, and the other copies of damaged frames. It is separate because the methods of Writer are released API.
+// followers, and the other copies of damaged frames. The Writer of a standalone partition has none of these.
 type ReplicaWriter interface {
 	// SetEager sets two functions, which are called with no lock of the broker held. onFlush follows each advance of
 	// Flushed. last, which must not append, returns a control record that is appended as the term's final frame if
@@ -107,7 +107,12 @@ const (
 
 // Cluster is what a member broker needs from its cluster.
 type Cluster interface {
-	// Attach is called once by broker.Open, before any other method. It must only store h.
+	Upgrader
+
+	// Clock is called once by broker.Open, before Attach, with the machine's wall clock and its monotonic clock, which
+	// may be nil. The broker reads the time only from the result.
+	Clock(wall, elapsed func() int64) Clock
+	// Attach is called once by broker.Open, before the methods below. It must only store h.
 	Attach(h Host)
 	// Propose commits c and returns its result, after this node's Host has seen the change.
 	Propose(ctx context.Context, c meta.Command) error
@@ -120,6 +125,9 @@ type Cluster interface {
 	HasTopic(id uint64) bool
 	// Coordinates reports whether this node leads the metadata group. That node removes idle subscriptions.
 	Coordinates() bool
+	// Seed takes over dir, which has the logs of t, and gives each partition of t replicas whose nodes have a durable copy.
+	// They keep it for a meta.CreateTopic until release is called.
+	Seed(ctx context.Context, r *Restore, t *meta.Topic, dir string) (release func(), err error)
 }
 
 // Host is a member broker, as its cluster sees it.
@@ -147,11 +155,6 @@ type Host interface {
 	Reconcile(ctx context.Context, p meta.PartitionID) error
 	// Serve answers a request from Cluster.Call. It may wait for commits, so it needs its own goroutine.
 	Serve(ctx context.Context, p meta.PartitionID, request []byte) (reply []byte, err error)
-}
-
-// NodeHost is implemented by every Host. It is separate because the methods of Host are part of the released API.
-type NodeHost interface {
-	Host
 
 	// Disk observes the calls to the data directory.
 	Disk() *diskwatch.Disk

@@ -5,7 +5,6 @@ import (
 	"io"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
@@ -26,11 +25,4 @@ type PreparedRestore struct {
 	Commit func(context.Context) error
 	// Release removes the files that no topic has taken. It is the last call.
 	Release func()
-}
-
-// Seeder is a Cluster that can start a topic with existing logs.
-type Seeder interface {
-	// Seed takes over dir, which has the logs of t, and gives each partition of t replicas whose nodes have a durable copy.
-	// They keep it for a meta.CreateTopic until release is called.
-	Seed(ctx context.Context, r *Restore, t *meta.Topic, dir string) (release func(), err error)
 }

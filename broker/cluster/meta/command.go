@@ -31,7 +31,7 @@ type Command struct {
 	DeleteSubscription *DeleteSubscription `json:"delete_subscription,omitempty"`
 	SetAccess          *SetAccess          `json:"set_access,omitempty"`
 	EditAccess         *SetAccess          `json:"edit_access,omitempty"` // appends its Table, which is an edit
-	SetRoster          json.RawMessage     `json:"set_roster,omitempty"`  // a SetRoster, whose type must stay out of the released API
+	SetRoster          *SetRoster          `json:"set_roster,omitempty"`
 	AddLogin           *AddLogin           `json:"add_login,omitempty"`
 	RemoveLogin        string              `json:"remove_login,omitempty"` // its ID
 	PutNode            *Node               `json:"put_node,omitempty"`     // replaces a member's addresses and zone

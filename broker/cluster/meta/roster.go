@@ -1,7 +1,6 @@
 package meta
 
 import (
-	"encoding/json"
 	"maps"
 	"slices"
 	"time"
@@ -55,24 +54,6 @@ type RosterMember struct {
 type SetRoster struct {
 	Group  string `json:"group"`
 	Roster Roster `json:"roster"`
-}
-
-// Command returns the change as a command.
-func (c *SetRoster) Command() Command {
-	encoded, err := json.Marshal(c)
-	if err != nil {
-		panic(err) // it holds only strings and numbers
-	}
-	return Command{SetRoster: encoded}
-}
-
-// setRoster returns the change that stores the members of a classic Kafka group.
-func (s *State) setRoster(encoded []byte) (Change, error) {
-	var c SetRoster
-	if err := json.Unmarshal(encoded, &c); err != nil {
-		return Change{}, refuse(protocol.BadRequest, "roster: %v", err)
-	}
-	return Change{roster: &c}, s.rosters.Check(&c)
 }
 
 // Rosters are the rosters by group, as they are stored.

@@ -22,8 +22,8 @@ func TestRostersAreFencedBoundedAndInSnapshots(t *testing.T) {
 	require.Equal(t, Rosters{"g": {1, "connect", 7, []RosterMember{{3, "i", time.Second, time.Minute}}, nil}}, s.Rosters())
 
 	require.ErrorIs(t, s.Check(&c), protocol.Fenced)
-	require.ErrorIs(t, s.Check(new((&SetRoster{"h", Roster{Version: 1, Members: make([]RosterMember, MaxRosterMembers)}}).Command())), protocol.Quota)
-	_, err = s.Apply(new((&SetRoster{"g", Roster{Version: 2}}).Command()))
+	require.ErrorIs(t, s.Check(&Command{SetRoster: &SetRoster{"h", Roster{Version: 1, Members: make([]RosterMember, MaxRosterMembers)}}}), protocol.Quota)
+	_, err = s.Apply(&Command{SetRoster: &SetRoster{"g", Roster{Version: 2}}})
 	require.NoError(t, err)
 	require.Empty(t, s.Rosters())
 }

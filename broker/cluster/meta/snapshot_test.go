@@ -25,7 +25,7 @@ func fullState(t *testing.T) *State {
 		{SetAccess: &SetAccess{Table: []byte("users")}},
 		{AddNode: &AddNode{Node: Node{ID: 4}}},
 		{AddLogin: &AddLogin{Login: Login{ID: "hash", User: "alice", Credential: "password", Expires: 9}}},
-		(&SetRoster{"g", Roster{Version: 1, Members: []RosterMember{{ID: 1}}}}).Command(),
+		{SetRoster: &SetRoster{"g", Roster{Version: 1, Members: []RosterMember{{ID: 1}}}}},
 		{Supersede: binding.Attempt{Request: 8, Number: 1}},
 		{Reassign: []Move{{PartitionID: PartitionID{Topic: 7}, Nodes: []NodeID{1, 2, 4}}}},
 	} {

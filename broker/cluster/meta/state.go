@@ -245,7 +245,7 @@ func (s *State) plan(c *Command) (Change, error) {
 	case c.EditAccess != nil:
 		return s.changeAccess(c.EditAccess.Version, s.access.Table, c.EditAccess.Table)
 	case c.SetRoster != nil:
-		return s.setRoster(c.SetRoster)
+		return Change{roster: c.SetRoster}, s.rosters.Check(c.SetRoster)
 	case c.AddLogin != nil:
 		return s.addLogin(c.AddLogin)
 	case c.RemoveLogin != "":

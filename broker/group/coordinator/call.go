@@ -158,7 +158,7 @@ func (s *Groups) prepareJoin(name string, q *kafkawire.GroupCall, allow func(str
 // restoreNatives makes sure that the coordinator knows the members that owned the group's partitions before a restart
 // or a failover. A group with a stored roster has classic members instead, and needs nothing.
 func (s *Groups) restoreNatives(name string) error {
-	if s.storedRoster(name).Version != 0 {
+	if s.rosters.Roster(name).Version != 0 {
 		return nil
 	}
 	return s.Restore(name)

@@ -41,19 +41,8 @@ type classicGroup struct {
 	changed chan struct{}            // closed when that changes; nil = nobody waits
 }
 
-// storedRoster returns a group's roster. Its Version is 0 if there is none.
-func (s *Groups) storedRoster(name string) meta.Roster {
-	if s.rosters == nil {
-		return meta.Roster{}
-	}
-	return s.rosters.Roster(name)
-}
-
 // restoreRosters starts the coordinators of classic groups, so that members expire even if none of them returns.
 func (s *Groups) restoreRosters() {
-	if s.rosters == nil {
-		return
-	}
 	for _, name := range s.rosters.RosterGroups() {
 		g, err := s.lockCoordinator(name)
 		if err != nil {
@@ -72,7 +61,7 @@ func (s *Groups) restoreRosters() {
 // held.
 func (g *coordinator) loadRoster() {
 	c := &g.classic
-	if stored := g.groups.storedRoster(g.name); !c.saving && stored.Version != c.version {
+	if stored := g.groups.rosters.Roster(g.name); !c.saving && stored.Version != c.version {
 		c.Group, c.version, c.failure = classic.New(g.groups.broker.Steady(), stored), stored.Version, nil
 	}
 }
@@ -344,7 +333,7 @@ func (s *Groups) checkUnread(name, topic string) error {
 // lockExisting returns the locked coordinator of a group that has members, or nil. Unlike lockCoordinator it creates
 // none for an unknown group. It does create one for a group whose classic members are only in its stored roster so far.
 func (s *Groups) lockExisting(name string) *coordinator {
-	if s.find(name) == nil && (s.storedRoster(name).Version == 0 || !s.coordinates()) {
+	if s.find(name) == nil && (s.rosters.Roster(name).Version == 0 || !s.coordinates()) {
 		return nil
 	}
 	g, err := s.lockCoordinator(name)

@@ -32,11 +32,13 @@ type hungCluster struct {
 	handler func(context.Context, []byte) ([]byte, error)
 }
 
-func (c *hungCluster) Self() uint64                 { return hungNode }
-func (c *hungCluster) MetaLeader() uint64           { return hungNode }
-func (c *hungCluster) Leader(uint64, uint32) uint64 { return c.leader.Load() }
-func (c *hungCluster) Sync(context.Context) error   { return nil }
-func (c *hungCluster) Changed() <-chan struct{}     { return nil }
+func (c *hungCluster) Self() uint64                       { return hungNode }
+func (c *hungCluster) MetaLeader() uint64                 { return hungNode }
+func (c *hungCluster) Leader(uint64, uint32) uint64       { return c.leader.Load() }
+func (c *hungCluster) Leaders() []uint64                  { return []uint64{c.leader.Load()} }
+func (c *hungCluster) Leaderless(int) []forward.Partition { return nil }
+func (c *hungCluster) Sync(context.Context) error         { return nil }
+func (c *hungCluster) Changed() <-chan struct{}           { return nil }
 
 func (c *hungCluster) Handle(_ protocol.Opcode, handler func(context.Context, []byte) ([]byte, error)) {
 	c.handler = handler
@@ -65,7 +67,7 @@ func TestGroupMovesToNewLeadersWhileTheCoordinatorsDiskHangs(t *testing.T) {
 				require.NoError(t, err)
 				c := &hungCluster{hangs: hangs, resumed: make(chan struct{})}
 				c.leader.Store(hungNode)
-				w := &world{b, NewMember(b, nil, c)}
+				w := &world{b, NewMember(b, nil, c, b.OpenRosters())}
 				defer func() { require.NoError(t, w.close()) }()
 				defer close(c.resumed)
 

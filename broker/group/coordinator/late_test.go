@@ -184,7 +184,7 @@ func TestAPartitionAddedWhileTheOlderOnesHaveNoLeaderBeginsAtItsStart(t *testing
 				topic, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
 				require.NoError(t, err)
 				c := &splitCluster{}
-				w := &world{b, NewMember(b, nil, c)}
+				w := &world{b, NewMember(b, nil, c, b.OpenRosters())}
 				defer func() { require.NoError(t, w.close()) }()
 
 				var starts <-chan protocol.GroupStart

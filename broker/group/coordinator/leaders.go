@@ -32,7 +32,6 @@ const (
 type leaders struct {
 	broker  *broker.Broker
 	cluster forward.Cluster
-	index   forward.LeaderIndex
 	life    context.Context
 	spawn   func(func()) // Groups.spawn
 
@@ -327,9 +326,9 @@ func (l *leaders) forget(ctx context.Context, t *broker.Topic, in []uint32, c ca
 // names asks every node that leads a partition, and returns the sorted union of their answers. If it also returns an
 // error, the names from partitions without a reachable leader are missing.
 func (l *leaders) names(c call) (names []string, err error) {
-	err = forward.RequireLeaders(l.index)
+	err = forward.RequireLeaders(l.cluster)
 	var mu sync.Mutex
-	failed := forward.Concurrently(l.index.Leaders(), func(node uint64) error {
+	failed := forward.Concurrently(l.cluster.Leaders(), func(node uint64) error {
 		r, err := l.call(l.life, node, c)
 		mu.Lock()
 		defer mu.Unlock()
@@ -344,14 +343,6 @@ func (l *leaders) names(c call) (names []string, err error) {
 func (l *leaders) topicsOf(group string) (topics []*broker.Topic, err error) {
 	names, err := l.names(call{Verb: verbTopics, Group: group})
 	return appliedTopics(l.broker, names), err
-}
-
-// topics returns all topics.
-func (l *leaders) topics() (all []forward.Topic) {
-	for _, t := range l.broker.Topics() {
-		all = append(all, ref(t))
-	}
-	return all
 }
 
 // lags returns a group's state and lag in each partition of a topic. If the group has positions in only some of them,

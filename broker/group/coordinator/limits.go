@@ -58,7 +58,7 @@ func (s *Groups) checkRoom(topics []*broker.Topic, read snapshot) error {
 // checkClassicRoom is checkRoom for the first members of a classic group. Later ones are not delayed by calls to the
 // leaders; a full partition refuses their commits.
 func (s *Groups) checkClassicRoom(name string, subscribed []string) error {
-	if s.storedRoster(name).Version != 0 {
+	if s.rosters.Roster(name).Version != 0 {
 		return nil
 	}
 	topics := appliedTopics(s.broker, subscribed)

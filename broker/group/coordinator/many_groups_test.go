@@ -66,7 +66,7 @@ func inBubble(t *testing.T, topics []string, test func(t *testing.T, w *world, c
 			require.NoError(t, err)
 		}
 		c := new(fakeCluster)
-		w := &world{b, NewMember(b, nil, c)}
+		w := &world{b, NewMember(b, nil, c, b.OpenRosters())}
 		defer func() { require.NoError(t, w.close()) }()
 		test(t, w, c)
 	})
@@ -80,7 +80,7 @@ func pass(d time.Duration) {
 // failOver replaces the coordinators with those of a node that has just taken over.
 func (w *world) failOver(c *fakeCluster) {
 	w.Groups.Close()
-	w.Groups = NewMember(w.Broker, nil, c)
+	w.Groups = NewMember(w.Broker, nil, c, w.Broker.OpenRosters())
 }
 
 // owners joins a member with the id 1 to each of so many groups, and waits until each owns the topic's partition.

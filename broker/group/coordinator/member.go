@@ -24,14 +24,11 @@ import (
 //
 // A coordinator is rebuilt from the OWNER records when its group is first used, so members that reconnect to a new
 // metadata leader within their session keep their partitions.
-func NewMember(b *broker.Broker, log *slog.Logger, c forward.Cluster) *Groups {
+func NewMember(b *broker.Broker, log *slog.Logger, c forward.Cluster, rosters clusterapi.RosterStore) *Groups {
 	s := newGroups(b, log)
 	s.leaders = &leaders{broker: b, cluster: c, life: s.life, spawn: s.spawn, running: make(map[uint64]chan struct{})}
-	s.leaders.index = forward.IndexOf(c, s.leaders.topics)
-	if store, ok := c.(clusterapi.RosterStore); ok {
-		s.rosters = store
-		b.Runtime().Groups.FenceByRosters(store)
-	}
+	s.rosters = rosters
+	b.Runtime().Groups.FenceByRosters(rosters)
 	c.Handle(nodeop.Groups, leadercall.Handler(s.leaders.serve))
 	s.spawn(s.run)
 	s.spawn(s.runExpiry)

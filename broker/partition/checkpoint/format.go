@@ -48,18 +48,11 @@ type Body struct {
 	Expires   bool     // a message with an expiry was seen
 	Book      []byte   // the delay queue; nil = none
 	Queues    []Queue
-	Producers []byte // nil = none
-	At        int64  // when it was written, ns since 1970; 0 = unknown
-
-	trim     []byte // nil = none
-	sections []StoredSection
+	Producers []byte          // nil = none
+	At        int64           // when it was written, ns since 1970; 0 = unknown
+	Trim      []byte          // the last TRIM record; nil = none
+	Sections  []StoredSection // the optional parts
 }
-
-// TrimOf returns the last TRIM record, or nil. It is a function because the fields and methods of Body are public API.
-func TrimOf(b Body) []byte { return b.trim }
-
-// SectionsOf returns the optional sections.
-func SectionsOf(b Body) []StoredSection { return b.sections }
 
 // Queue is one subscription.
 type Queue struct {
@@ -125,12 +118,12 @@ func Read(b []byte) (body Body, err error) {
 		}
 	}
 	if version >= versionTrimmed {
-		body.trim = c.Part()
+		body.Trim = c.Part()
 	}
 	if version >= versionSectioned {
-		body.sections = c.sections()
-		if len(body.trim) == 0 {
-			body.trim = nil
+		body.Sections = c.sections()
+		if len(body.Trim) == 0 {
+			body.Trim = nil
 		}
 	}
 	if c.Bad || len(c.Rest) != 0 {

@@ -36,8 +36,7 @@ type Node struct {
 // FenceByRosters makes the partitions refuse commits that bypass the coordinator of a running classic group.
 func (n *Node) FenceByRosters(store clusterapi.RosterStore) { n.rosters.Store(&store) }
 
-// Groups is the consumer groups of a partition. It extends Commits, whose exported methods are released API, and is
-// safe for concurrent use after Attach.
+// Groups is the consumer groups of a partition. It extends Commits, and is safe for concurrent use after Attach.
 type Groups struct {
 	Commits
 	partLog   *partlog.Log

@@ -12,6 +12,8 @@ import (
 
 // Topic describes a partition's topic. Its methods take no lock, and may be called with the partition's locks held.
 type Topic interface {
+	clusterapi.LevelGate
+
 	Name() string
 	ID() uint64
 	Settings() *catalog.Settings
@@ -33,21 +35,8 @@ type Scope struct {
 }
 
 // Allows reports whether the partition may use a feature that older releases do not understand. During an upgrade it
-// may not until the topic's feature level has been raised, so that older nodes can still read what it writes. A topic
-// without such a level allows everything.
-func (s *Scope) Allows(feature meta.Level) bool {
-	gate, ok := s.Topic.(clusterapi.LevelGate)
-	return !ok || gate.Level() >= feature
-}
-
-// RequireLevel is Allows for a request that needs the feature. It returns nil, or the error that tells the client why
-// an incomplete upgrade forbids the feature.
-func (s *Scope) RequireLevel(feature meta.Level) error {
-	if gate, ok := s.Topic.(clusterapi.LevelGate); ok {
-		return gate.RequireLevel(feature)
-	}
-	return nil
-}
+// may not until the topic's feature level has been raised, so that older nodes can still read what it writes.
+func (s *Scope) Allows(feature meta.Level) bool { return s.Topic.Level() >= feature }
 
 // Place returns the key under which the health report records the partition's failed maintenance.
 func (s *Scope) Place() health.Place { return health.Place{Topic: s.Topic.Name(), Partition: s.Number} }

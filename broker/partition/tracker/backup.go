@@ -29,7 +29,7 @@ func MayHaveOpenTransactions(disk vfs.FS, dir string, log *storage.Log) (found b
 		if err != nil {
 			continue
 		}
-		if slices.ContainsFunc(checkpoint.SectionsOf(c), func(s checkpoint.StoredSection) bool { return s.Tag == sectionTag }) {
+		if slices.ContainsFunc(c.Sections, func(s checkpoint.StoredSection) bool { return s.Tag == sectionTag }) {
 			return true, nil
 		}
 		from = index

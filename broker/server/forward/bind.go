@@ -81,7 +81,7 @@ func (q *request) observe(m *binding.Request) (*binding.Scope, error) {
 		reply, err = q.askCoordinator(leadercall.ReadOnly)
 		// The coordinator's error does not say which partition has no leader, so look for one that does.
 		if errors.Is(err, protocol.NoQuorum) {
-			err = cmp.Or(RequireLeaders(q.leaders), err)
+			err = cmp.Or(RequireLeaders(q.cluster), err)
 		}
 	case versioned == binding.Schedule:
 		reply, err = q.askLeader(0, q.Args, leadercall.ReadOnly)

@@ -14,6 +14,8 @@ import (
 
 // Cluster is what a server needs from the cluster it belongs to. Node ids are never 0.
 type Cluster interface {
+	LeaderIndex
+
 	// ID is the cluster id.
 	ID() uint64
 	// Self is the id of this node.
@@ -28,18 +30,18 @@ type Cluster interface {
 	Reachable(node uint64) bool
 	// Dial opens an authenticated byte stream, which the other node passes to its server's ServeForwarded.
 	Dial(ctx context.Context, node uint64) (net.Conn, error)
+	// RoundTrip measures a request to a node on a connection that is open already.
+	RoundTrip(ctx context.Context, node uint64) (time.Duration, error)
 	// Sync returns when this node has applied every metadata change that was committed before the call.
 	Sync(ctx context.Context) error
+	// CaughtUp reports whether Sync has succeeded since this node started.
+	CaughtUp() bool
 	// Call runs the handler of op on a node, which may be this one. A *protocol.Error keeps its fields. NO_QUORUM
 	// means that the request was not sent, UNKNOWN_OUTCOME that the node went down before it replied.
 	Call(ctx context.Context, node uint64, op protocol.Opcode, request []byte) ([]byte, error)
 	// Handle sets the handler of op. Handlers run concurrently and may block.
 	Handle(op protocol.Opcode, handler func(ctx context.Context, request []byte) ([]byte, error))
-}
 
-// Member is what a node offers beyond Cluster, whose methods are part of the released API. With any other Cluster the
-// node is always fit, only leaders serve reads, and versions are not checked.
-type Member interface {
 	// Fitness returns the present state of this node. It waits for no disk.
 	Fitness() Fitness
 	// ElectionTimeout is the unit of the times after which a node or a connection counts as failed.
@@ -110,20 +112,13 @@ func Refresh(ctx context.Context, c Cluster) (current bool) {
 	return c.Sync(ctx) == nil
 }
 
-// Restarting is a Cluster whose node may have missed changes while it was down.
-type Restarting interface {
-	// CaughtUp reports whether Sync has succeeded since this node started.
-	CaughtUp() bool
-}
-
 // RefreshForLogin is Refresh before a credential is checked. A node that has not caught up since its start may still
 // hold revoked credentials and rights. It uses them only if it reaches no metadata leader within startPatience or cannot
 // catch up within catchUpPatience, so that operators can log in without a quorum, and consumers can drain a full disk.
 //
 // Errors: NoQuorum while this node is catching up with a leader.
 func RefreshForLogin(ctx context.Context, c Cluster, started time.Time) (current bool, err error) {
-	node, ok := c.(Restarting)
-	behind := func() bool { return ok && !node.CaughtUp() && time.Since(started) < catchUpPatience }
+	behind := func() bool { return !c.CaughtUp() && time.Since(started) < catchUpPatience }
 	starting, cancel := context.WithDeadline(ctx, started.Add(startPatience))
 	defer cancel()
 	// Just after the start, keep trying to sync with the metadata leader until this node has caught up.

@@ -20,12 +20,6 @@ const (
 	dialRoundTrips = 6
 )
 
-// RoundTripper is a Cluster that can tell a distant node from one that accepts no connections.
-type RoundTripper interface {
-	// RoundTrip measures a request to a node on a connection that is open already.
-	RoundTrip(ctx context.Context, node uint64) (time.Duration, error)
-}
-
 // dialQueues open links a few at a time, so that a burst of clients does not make all handshakes late. The zero value is
 // ready, and is safe for concurrent use.
 type dialQueues struct {
@@ -54,9 +48,7 @@ func (d *dialQueues) dial(ctx context.Context, c Cluster, node uint64) (nc net.C
 	defer func() { d.leave(node, err == nil) }()
 	go d.cancelIfStalled(ctx, q, cancel)
 	// If the dial is slow, measure the round trip to the node, since a distant node gets more time.
-	if rt, ok := c.(RoundTripper); ok {
-		defer time.AfterFunc(Patience/4, func() { d.measure(ctx, q, rt, node) }).Stop()
-	}
+	defer time.AfterFunc(Patience/4, func() { d.measure(ctx, q, c, node) }).Stop()
 
 	select {
 	case q.turns <- struct{}{}:
@@ -74,7 +66,7 @@ func (d *dialQueues) dial(ctx context.Context, c Cluster, node uint64) (nc net.C
 
 // measure measures the round trip to a node whose dials are slow, so that cancelIfStalled gives a distant node more
 // time. All dials to the node share the result, so it measures at most once per Patience.
-func (d *dialQueues) measure(ctx context.Context, q *dialQueue, c RoundTripper, node uint64) {
+func (d *dialQueues) measure(ctx context.Context, q *dialQueue, c Cluster, node uint64) {
 	d.mu.Lock()
 	due := time.Since(q.measured) >= Patience
 	if due {

@@ -25,6 +25,8 @@ type slowDials struct {
 
 func (*slowDials) Self() uint64 { return 1 }
 
+func (*slowDials) RoundTrip(context.Context, uint64) (time.Duration, error) { return 0, nil }
+
 func (c *slowDials) Dial(ctx context.Context, _ uint64) (net.Conn, error) {
 	c.began.Add(1)
 	select {

@@ -46,10 +46,7 @@ type fitness struct {
 // off after half an election timeout, which is long enough to replace connections that were merely closed.
 func (r *Router) Assess(now time.Time) Fitness {
 	f := &r.fitness
-	if r.member == nil {
-		return Fit
-	}
-	state := r.member.Fitness()
+	state := r.cluster.Fitness()
 	if state != CutOff {
 		f.cutOffAt = time.Time{}
 	} else if f.cutOffAt.IsZero() {

@@ -115,20 +115,16 @@ type standby struct {
 // leader. If the replica was only missing or behind, the subscription is noted as a standby, so that it can return here
 // later. wake is called when the Reading has failed. Only the goroutine that reads from the client may call Read.
 func (s *Session) Read(h *Handle, topic string, m *protocol.Subscribe, wake func()) (*Reading, storage.Cursor, *protocol.SubscribeReply) {
-	member := s.router.member
-	if member == nil {
-		return nil, storage.Cursor{}, nil
-	}
 	name, deadline := LogName{topic, h.topic, h.partition}, time.Now()
 	// A client subscribes to many partitions in a row. If the replica has just lagged for one, do not wait for each.
 	patient := deadline.Sub(s.lagged) > returnAfter*checkEvery
 	if patient {
 		deadline = deadline.Add(catchUp)
 	}
-	view, healthy := member.View(h.topic, h.partition)
+	view, healthy := s.router.cluster.View(h.topic, h.partition)
 	// A healthy replica has no view until it hears from a new leader, so wait for that.
 	for view == nil && healthy && time.Now().Before(deadline) && leadercall.Wait(s.life, nil) {
-		view, healthy = member.View(h.topic, h.partition)
+		view, healthy = s.router.cluster.View(h.topic, h.partition)
 	}
 	// Ask the leader where the subscription starts, and serve it here once the replica has reached the leader's end.
 	mayServeLater := true
@@ -313,7 +309,7 @@ func (r *Reading) compare(leader *LogState) {
 // again.
 func (s *Session) compareStandby(b *standby, leader *LogState) {
 	kept := 0
-	if view, _ := s.router.member.View(b.name.ID, b.name.Partition); view != nil {
+	if view, _ := s.router.cluster.View(b.name.ID, b.name.Partition); view != nil {
 		// The replica has kept up if it has all that the leader had at the previous check, which is b.owed.
 		if log := view.Log(); leader.Led && log.Visible().Offset >= b.owed && log.Damaged() == 0 {
 			kept = b.kept + 1

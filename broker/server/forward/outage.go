@@ -50,7 +50,7 @@ func (o *outages) noteQuorum(has bool) {
 func (r *Router) WatchLeaders(ctx context.Context) {
 	for {
 		changed := r.cluster.Changed()
-		current := r.leaderless(r.leaders)
+		current := r.leaderless(r.allLeaderless)
 		r.outages.mu.Lock()
 		maps.DeleteFunc(r.outages.since, func(id partitionID, _ time.Time) bool { return current[id].IsZero() })
 		r.outages.mu.Unlock()
@@ -65,14 +65,16 @@ func (r *Router) WatchLeaders(ctx context.Context) {
 	}
 }
 
-// leaderless returns the partitions of an index that have no leader, each with the time since when. A partition that is
-// seen without a leader for the first time is entered in r.outages with the present time.
-func (r *Router) leaderless(index LeaderIndex) map[partitionID]time.Time {
+func (r *Router) allLeaderless() []Partition { return r.cluster.Leaderless(math.MaxInt) }
+
+// leaderless returns the partitions that find reports without a leader, each with the time since when. A partition that
+// is seen without a leader for the first time is entered in r.outages with the present time.
+func (r *Router) leaderless(find func() []Partition) map[partitionID]time.Time {
 	found, o := map[partitionID]time.Time{}, &r.outages
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.noteQuorum(r.cluster.MetaLeader() != 0)
-	for _, p := range index.Leaderless(math.MaxInt) {
+	for _, p := range find() {
 		id := partitionID{p.Topic.ID, p.Number}
 		if o.since[id].IsZero() {
 			o.since[id] = time.Now()
@@ -99,15 +101,11 @@ func (r *Router) givenUp(topic uint64, partition uint32) bool {
 // unavailable executes UNAVAILABLE, which lists the partitions without a leader. It first gives each of them Patience
 // since it lost its leader, so that a normal election is not reported as an outage.
 func (q *request) unavailable() (Result, error) {
-	index := q.leaders
+	find := q.allLeaderless
 	if len(q.Key) > 0 {
-		var topics []Topic
-		if t, err := q.topic(); err == nil {
-			topics = []Topic{t}
-		}
-		index = leaderScan{q.cluster, func() []Topic { return topics }}
+		find = q.leaderlessOfTopic
 	}
-	for id, since := range q.leaderless(index) {
+	for id, since := range q.leaderless(find) {
 		for q.cluster.Leader(id.topic, id.number) == 0 && time.Since(since) < Patience {
 			if !leadercall.Wait(q.ctx, q.cluster.Changed()) {
 				return Result{}, q.ctx.Err()
@@ -115,6 +113,20 @@ func (q *request) unavailable() (Result, error) {
 		}
 	}
 	return q.local()
+}
+
+// leaderlessOfTopic returns the partitions of the request's topic that have no leader. An unknown topic has none.
+func (q *request) leaderlessOfTopic() (found []Partition) {
+	t, err := q.topic()
+	if err != nil {
+		return nil
+	}
+	for n := range t.Partitions {
+		if q.cluster.Leader(t.ID, n) == 0 {
+			found = append(found, Partition{t, n})
+		}
+	}
+	return found
 }
 
 // partially returns the handler for the partial variant of the request op, which leaves out the partitions that have

@@ -20,7 +20,7 @@ func (c *electing) MetaLeader() uint64         { return c.metaLeader }
 func TestListsWaitForTheElectionsAfterAQuorumReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := new(electing)
-		topics := IndexOf(c, func() []Topic { return []Topic{{ID: 1, Partitions: 1}} })
+		topics := func() []Partition { return []Partition{{Topic: Topic{ID: 1, Partitions: 1}}} }
 		r := &Router{cluster: c, outages: outages{since: map[partitionID]time.Time{}}}
 		loseQuorum := func(d time.Duration) {
 			c.metaLeader = 0

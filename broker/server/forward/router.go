@@ -20,8 +20,6 @@ type Options struct {
 	Cluster Cluster
 	// Topic looks up a topic. Its error is passed to the client.
 	Topic func(name string) (Topic, error)
-	// Topics lists all topics.
-	Topics func() []Topic
 	// DependsOnKeys reports whether a topic, after the changes, needs all messages of a key in one partition. It may be nil.
 	DependsOnKeys func(topic string, changes protocol.TopicSettings) bool
 	// Serve takes a link from this node to itself.
@@ -34,9 +32,7 @@ type Options struct {
 // Router is what all sessions of a server share. It is safe for concurrent use.
 type Router struct {
 	cluster Cluster
-	member  Member // nil if cluster is none
 	options Options
-	leaders LeaderIndex
 	fitness fitness
 	outages outages
 	dials   dialQueues
@@ -48,12 +44,9 @@ type Router struct {
 
 // New returns a router.
 func New(o Options) *Router {
-	r := &Router{cluster: o.Cluster, options: o, leaders: IndexOf(o.Cluster, o.Topics)}
+	r := &Router{cluster: o.Cluster, options: o}
 	r.outages.since = map[partitionID]time.Time{}
-	r.fitness.timeout = time.Second
-	if r.member, _ = o.Cluster.(Member); r.member != nil {
-		r.fitness.timeout = r.member.ElectionTimeout()
-	}
+	r.fitness.timeout = o.Cluster.ElectionTimeout()
 	return r
 }
 

@@ -2,7 +2,6 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -28,8 +27,8 @@ func (c *call) changeAccess(f func(*auth.Table) (*auth.Table, error)) error {
 		return next, nil
 	}
 	var err error
-	if member, ok := c.Cluster.(clusterapi.Changer); ok {
-		err = member.ChangeAccess(c.ctx, checked)
+	if c.Cluster != nil {
+		err = c.Cluster.ChangeAccess(c.ctx, checked)
 	} else {
 		err = c.Guard.Change(checked)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -17,8 +16,8 @@ func (s Session) Supersede(ctx context.Context, a binding.Attempt) error {
 	if !s.mayChangeAnything() { // every attempt is denied, and such a user must not write to the metadata
 		return nil
 	}
-	if member, ok := s.Cluster.(clusterapi.Changer); ok {
-		if err := member.Supersede(ctx, a); err != nil {
+	if s.Cluster != nil {
+		if err := s.Cluster.Supersede(ctx, a); err != nil {
 			return err
 		}
 	}
@@ -49,7 +48,7 @@ func (s *Service) enterAttempt(ctx context.Context) (leave func(), err error) {
 		return func() {}, nil
 	}
 	leave, err = s.Attempts.Enter(ctx, a)
-	if member, ok := s.Cluster.(clusterapi.Changer); ok && err == nil && member.Superseded(a) {
+	if s.Cluster != nil && err == nil && s.Cluster.Superseded(a) {
 		leave()
 		return nil, binding.ErrSuperseded
 	}

@@ -1,16 +1,35 @@
 package service
 
 import (
+	"context"
+
+	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
+
+// Cluster is what the handlers need from the cluster.
+type Cluster interface {
+	clusterinfo.Admin
+
+	// Supersede records an attempt in the metadata, which then refuses the earlier ones of its request.
+	Supersede(ctx context.Context, a binding.Attempt) error
+	// Superseded reports whether this node's copy of the metadata has a later attempt.
+	Superseded(a binding.Attempt) bool
+	// ChangeAccess is guard.Guard.Change on behalf of the attempt of ctx.
+	ChangeAccess(ctx context.Context, change func(*auth.Table) (*auth.Table, error)) error
+
+	// CountReplicas returns a function that describes the partitions of a topic, or returns nil if it does not exist.
+	CountReplicas(ctx context.Context) func(topic string) []clusterinfo.ReplicaCount
+}
 
 var _ = serve(protocol.OpClusterStatus, func(c *call, m *clusterinfo.StatusRequest) (Reply, error) {
 	if c.Cluster == nil {
 		refusal := *clusterinfo.ErrStandalone
-		refusal.Detail += " (upgrade: " + c.Broker.UpgradeState().Describe(releases.At(c.Level()).Version) + ")"
+		refusal.Detail += " (upgrade: " + c.Broker.UpgradeState().Describe(releases.At(c.Broker.Level()).Version) + ")"
 		return nil, &refusal
 	}
 	return c.Cluster.Status(c.ctx, c.key, m.From, func(topic string) bool { return c.may(protocol.RightDescribe, access.ResourceTopic, topic) })

@@ -10,12 +10,12 @@ import (
 )
 
 var _ = serve(protocol.OpPreflight, func(c *call, m *rpc.Preflight) (Reply, error) {
-	reply := &rpc.PreflightReply{Level: rpc.PreflightLevel(c.Level()), TopicRights: c.rights(access.ResourceTopic, c.key),
+	reply := &rpc.PreflightReply{Level: rpc.PreflightLevel(c.Broker.Level()), TopicRights: c.rights(access.ResourceTopic, c.key),
 		GroupRights: c.rights(access.ResourceGroup, c.key), ClusterRights: c.rights(access.ResourceCluster, "")}
 	if c.gate != nil && c.gate.View().OnlyACLs() {
 		reply.ClusterRights |= accesswire.OnlyACLs
 	}
-	if err := c.RequireLevel(meta.CurrentLevel); err != nil {
+	if err := c.Broker.RequireLevel(meta.CurrentLevel); err != nil {
 		reply.Obstacle = protocol.AsError(err).Text()
 	}
 	if m.Opcode == 0 {
@@ -53,19 +53,11 @@ func (c *call) checkQuotas(m *rpc.Preflight) error {
 	return c.checkTopicQuota(c.key, c.Guard.Table())
 }
 
-// Level returns the metadata level whose features may be used.
-func (s *Service) Level() meta.Level { return s.Broker.Level() }
-
-// RequireLevel returns UNSUPPORTED, with the reason, unless the features of a level may be used.
-func (s *Service) RequireLevel(level meta.Level) error {
-	return s.Broker.RequireLevel(level)
-}
-
 // checkLevel refuses a request that a newer release has introduced, until every node has been upgraded to its metadata
 // level.
 func (s *Service) checkLevel(op protocol.Opcode) error {
 	if level := meta.Level(operation.Of(op).Level); level != 0 {
-		return s.RequireLevel(level)
+		return s.Broker.RequireLevel(level)
 	}
 	return nil
 }

@@ -38,8 +38,8 @@ func (c *call) replicaDescriber() func(*broker.Topic) clusterinfo.TopicReplicas 
 	count := func(t *broker.Topic) []clusterinfo.ReplicaCount {
 		return slices.Repeat([]clusterinfo.ReplicaCount{{Replicas: 1, Up: 1, InSync: 1}}, len(t.Partitions()))
 	}
-	if cluster, ok := c.Cluster.(clusterinfo.ReplicaCounter); ok {
-		byName := cluster.CountReplicas(c.ctx)
+	if c.Cluster != nil {
+		byName := c.Cluster.CountReplicas(c.ctx)
 		count = func(t *broker.Topic) []clusterinfo.ReplicaCount { return byName(t.Name()) }
 	}
 	return func(t *broker.Topic) clusterinfo.TopicReplicas {
