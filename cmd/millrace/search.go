@@ -54,7 +54,7 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 	if err != nil {
 		return err
 	}
-	search := lookup.Search{Client: cl, View: view, Key: c.Args[0], Depth: depth}
+	search := lookup.KeySearch{Client: cl, View: view, Key: c.Args[0], Depth: depth}
 	for t, err := range cl.Topics(ctx) {
 		if err != nil {
 			return errors.Join(err, out.Flush())

@@ -56,8 +56,8 @@ func (r *run) checkRequestCost(ctx context.Context) error {
 	}
 	deadLetter := func() error {
 		topics, found := []string{rejected.Topic + protocol.DeadLetterSuffix}, 0
-		filter := deadletter.Filter{Only: deadletter.Locate(ctx, p.Client, new(manage.Availability), topics, rejected)}
-		letters := deadletter.Selection{Filter: filter, Client: p.Client, View: new(manage.Availability), Topics: topics}
+		filter := deadletter.LetterFilter{Only: deadletter.LocateLetters(ctx, p.Client, new(manage.Availability), topics, rejected)}
+		letters := deadletter.LetterSelection{LetterFilter: filter, Client: p.Client, View: new(manage.Availability), Topics: topics}
 		err := letters.Each(ctx, func(d *deadletter.Letter) error {
 			if d.Origin == rejected {
 				found++

@@ -14,8 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
-// Fate is what has become of a dead letter.
-type Fate struct {
+// LetterFate is what has become of a dead letter.
+type LetterFate struct {
 	Letter protocol.Address
 	State  string // waiting, redriven, dropped, or settled if it was not said how
 	At     uint64 // when it stopped waiting, ns since 1970
@@ -24,11 +24,11 @@ type Fate struct {
 	movedTo string // the topic of the copy, if a transaction made it and so recorded no address
 }
 
-// Fates finds the dead letters that the trace of one message mentions, and returns what has become of them, by
+// LetterFates finds the dead letters that the trace of one message mentions, and returns what has become of them, by
 // subscription. It omits letters that it cannot read, whatever the reason, so that the message can be traced without
 // them. mayRead spares requests that would be denied.
-func Fates(ctx context.Context, cl *client.Client, topic string, partition uint32, trace []protocol.TraceEvent, mayRead func(topic string) bool) map[string]Fate {
-	fates := map[string]Fate{}
+func LetterFates(ctx context.Context, cl *client.Client, topic string, partition uint32, trace []protocol.TraceEvent, mayRead func(topic string) bool) map[string]LetterFate {
+	fates := map[string]LetterFate{}
 	for _, d := range deathsIn(trace, topic, partition) {
 		// The queue has given the message up, but its letter is not stored yet.
 		if d.dead.IsZero() {
@@ -38,7 +38,7 @@ func Fates(ctx context.Context, cl *client.Client, topic string, partition uint3
 		// The default dead-letter topic stands in if the queue cannot be described, for example because it was deleted.
 		letterTopic := topic + protocol.DeadLetterSuffix
 		if info, err := view.DescribeSubscription(ctx, cl, topic, d.subscription); err == nil {
-			letterTopic = cmp.Or(TopicOf(topic, &info.Spec), letterTopic)
+			letterTopic = cmp.Or(LetterTopicOf(topic, &info.Spec), letterTopic)
 		}
 		if !mayRead(letterTopic) {
 			continue
@@ -54,10 +54,10 @@ func Fates(ctx context.Context, cl *client.Client, topic string, partition uint3
 	return fates
 }
 
-// Find looks in the dead-letter topic letterTopic for the letter that a subscription made of the message at origin. It
-// returns the zero Fate if there is none. The message's trace normally tells when the letter was stored. Without that,
-// Find searches all letters since the message was published.
-func Find(ctx context.Context, cl *client.Client, letterTopic string, origin protocol.Address, subscription string) (Fate, error) {
+// FindLetter looks in the dead-letter topic letterTopic for the letter that a subscription made of the message at origin. It
+// returns the zero LetterFate if there is none. The message's trace normally tells when the letter was stored. Without that,
+// FindLetter searches all letters since the message was published.
+func FindLetter(ctx context.Context, cl *client.Client, letterTopic string, origin protocol.Address, subscription string) (LetterFate, error) {
 	// An error is ignored, because the search below works without the trace.
 	trace, _ := Events(ctx, cl, origin)
 	trace = slices.DeleteFunc(trace, func(e protocol.TraceEvent) bool { return e.Subscription != subscription })
@@ -70,7 +70,7 @@ func Find(ctx context.Context, cl *client.Client, letterTopic string, origin pro
 				return deaths[len(deaths)-1].find(ctx, cl, new(manage.Availability), letterTopic)
 			}
 		default: // the message is not dead
-			return Fate{}, nil
+			return LetterFate{}, nil
 		}
 	}
 	// Read the message itself, and search the letters since its time for one with its content.
@@ -83,7 +83,7 @@ func Find(ctx context.Context, cl *client.Client, letterTopic string, origin pro
 		return nil
 	})
 	if err != nil || published.IsZero() {
-		return Fate{}, err
+		return LetterFate{}, err
 	}
 	ask := searchFor(origin, protocol.Since(published.Add(-clockSkew)), protocol.End)
 	return findFate(ctx, cl, new(manage.Availability), letterTopic, ask, func(d Letter) bool {
@@ -96,7 +96,7 @@ func Find(ctx context.Context, cl *client.Client, letterTopic string, origin pro
 // findFate searches the partitions of the dead-letter topic letterTopic for a letter. ask selects candidates by a header,
 // and their traces show how each was settled. The candidates are then read, because only matches can tell the right
 // one. It returns the fate of the newest match in the first partition that has one.
-func findFate(ctx context.Context, cl *client.Client, view *manage.Availability, letterTopic string, ask protocol.Trace, matches func(Letter) bool) (fate Fate, err error) {
+func findFate(ctx context.Context, cl *client.Client, view *manage.Availability, letterTopic string, ask protocol.Trace, matches func(Letter) bool) (fate LetterFate, err error) {
 	info, err := cl.DescribeTopic(ctx, letterTopic)
 	for ask.Partition = 0; err == nil && fate.State == "" && int(ask.Partition) < len(info.Partitions); ask.Partition++ {
 		if view.Skip(letterTopic, ask.Partition) {
@@ -120,7 +120,7 @@ func findFate(ctx context.Context, cl *client.Client, view *manage.Availability,
 			if r == nil {
 				return nil
 			}
-			if d := Of(r); matches(d) {
+			if d := LetterOf(r); matches(d) {
 				fate = fateOf(d.Address, ends[offsets[i]])
 			}
 			return nil
@@ -132,8 +132,8 @@ func findFate(ctx context.Context, cl *client.Client, view *manage.Availability,
 // fateOf derives a letter's fate from the trace event that settled it; the zero event means that it still waits. A
 // redrive or drop records what it did in the reason of its ack: the copy's address or, in a transaction, only its
 // topic.
-func fateOf(letter protocol.Address, end protocol.TraceEvent) Fate {
-	fate := Fate{Letter: letter, State: "settled", At: end.At}
+func fateOf(letter protocol.Address, end protocol.TraceEvent) LetterFate {
+	fate := LetterFate{Letter: letter, State: "settled", At: end.At}
 	address, redriven := strings.CutPrefix(end.Reason, jobwire.ReasonRedriven)
 	_, invalid := protocol.ParseAddress(address)
 	switch {

@@ -17,7 +17,7 @@ const copySearchTimeout = 5 * time.Second
 // findCopy searches for the copy that an atomic redrive made of a letter, because a transaction cannot record that
 // address. The copy is the only message with the letter's content and the next count of redrives that was stored at
 // about that time. It returns "" if it finds none, or several.
-func findCopy(ctx context.Context, cl *client.Client, view *manage.Availability, fate Fate) string {
+func findCopy(ctx context.Context, cl *client.Client, view *manage.Availability, fate LetterFate) string {
 	ctx, cancel := context.WithTimeout(ctx, copySearchTimeout)
 	defer cancel()
 	// Read the letter, to compare its content.

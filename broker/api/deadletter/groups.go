@@ -12,8 +12,8 @@ import (
 // maxGroupQueues bounds the queues that a group names.
 const maxGroupQueues = 100
 
-// Group is dead letters that have something in common.
-type Group struct {
+// LetterGroup is dead letters that have something in common.
+type LetterGroup struct {
 	Name          string
 	Count         uint64
 	First, Last   time.Time // of their deaths
@@ -23,20 +23,20 @@ type Group struct {
 	Queues        []string // in which they died, sorted
 }
 
-// Groups counts dead letters by the names of their groups.
-type Groups map[string]*Group
+// LetterGroups counts dead letters by the names of their groups.
+type LetterGroups map[string]*LetterGroup
 
 // Fits reports whether a letter can be added to the named group without exceeding most groups. A group that exists
 // always has room.
-func (groups Groups) Fits(name string, most int) bool {
+func (groups LetterGroups) Fits(name string, most int) bool {
 	return len(groups) < most || groups[name] != nil
 }
 
 // Add counts a letter in the named group.
-func (groups Groups) Add(name string, d *Letter) {
+func (groups LetterGroups) Add(name string, d *Letter) {
 	g, died := groups[name], d.DiedAt()
 	if g == nil {
-		g = &Group{Name: name, First: died, Example: d.Address, Reason: d.Reason, Error: d.Error}
+		g = &LetterGroup{Name: name, First: died, Example: d.Address, Reason: d.Reason, Error: d.Error}
 		groups[name] = g
 	}
 	g.Count++
@@ -48,7 +48,7 @@ func (groups Groups) Add(name string, d *Letter) {
 	g.Last = later(g.Last, died)
 }
 
-func (g *Group) addQueue(name string) {
+func (g *LetterGroup) addQueue(name string) {
 	at, listed := slices.BinarySearch(g.Queues, name)
 	if name != "" && !listed && len(g.Queues) < maxGroupQueues {
 		g.Queues = slices.Insert(g.Queues, at, name)
@@ -56,8 +56,8 @@ func (g *Group) addQueue(name string) {
 }
 
 // Sorted returns the groups, the most frequent first, and otherwise by name.
-func (groups Groups) Sorted() []*Group {
-	return slices.SortedFunc(maps.Values(groups), func(a, b *Group) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Name, b.Name)) })
+func (groups LetterGroups) Sorted() []*LetterGroup {
+	return slices.SortedFunc(maps.Values(groups), func(a, b *LetterGroup) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Name, b.Name)) })
 }
 
 func later(a, b time.Time) time.Time {

@@ -35,8 +35,8 @@ type Letter struct {
 	Record                      protocol.Record // the message, without the headers that the broker and redrives added
 }
 
-// Of reads the headers of a dead letter.
-func Of(r *client.Record) Letter {
+// LetterOf reads the headers of a dead letter.
+func LetterOf(r *client.Record) Letter {
 	facts, own := jobwire.SplitDeadLetterHeaders(r.Headers)
 	text := func(name string) string {
 		v, _ := facts.Get(name)
@@ -88,8 +88,8 @@ func (d *Letter) DiedAt() time.Time {
 	return t
 }
 
-// Facts is a dead letter as JSON shows it.
-type Facts struct {
+// LetterFacts is a dead letter as JSON shows it.
+type LetterFacts struct {
 	DeadLetter    string `json:"dead_letter"` // address
 	Origin        string `json:"origin"`      // address in its source
 	Subscription  string `json:"subscription"`
@@ -105,16 +105,16 @@ type Facts struct {
 }
 
 // Facts returns everything but the message.
-func (d *Letter) Facts() Facts {
+func (d *Letter) Facts() LetterFacts {
 	origin := ""
 	if d.Origin.Topic != "" {
 		origin = d.Origin.String()
 	}
-	return Facts{d.Address.String(), origin, d.Subscription, d.Attempts, d.FirstDelivery, d.LastDelivery, d.Holder, d.Reason, d.Error, d.Died, d.Redriven, d.Lacks}
+	return LetterFacts{d.Address.String(), origin, d.Subscription, d.Attempts, d.FirstDelivery, d.LastDelivery, d.Holder, d.Reason, d.Error, d.Died, d.Redriven, d.Lacks}
 }
 
-// Filter selects dead letters. The zero value selects all.
-type Filter struct {
+// LetterFilter selects dead letters. The zero value selects all.
+type LetterFilter struct {
 	Reason *regexp.Regexp // matches Why
 	Since  time.Time      // died then or later
 	Until  *time.Time     // died then or earlier; a pointer, because the zero time must select nothing
@@ -130,11 +130,11 @@ type Filter struct {
 
 	Also func(*Letter) bool // a further condition, which is tested last; nil = none
 
-	Only Locations // Each reads no other letters, and Move moves no others; nil = all. Match ignores it
+	Only LetterLocations // Each reads no other letters, and Move moves no others; nil = all. Match ignores it
 }
 
 // Match reports whether the filter selects a letter.
-func (f *Filter) Match(d *Letter) bool {
+func (f *LetterFilter) Match(d *Letter) bool {
 	switch {
 	case f.Reason != nil && !f.Reason.MatchString(d.Why()):
 		return false

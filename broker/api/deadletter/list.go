@@ -13,19 +13,19 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TopicOf returns the topic for the dead letters of a queue, or "" if it only counts them.
-func TopicOf(topic string, queue *protocol.SubscriptionSpec) string {
+// LetterTopicOf returns the topic for the dead letters of a queue, or "" if it only counts them.
+func LetterTopicOf(topic string, queue *protocol.SubscriptionSpec) string {
 	if queue.DeadLetter == protocol.NoDeadLetter {
 		return ""
 	}
 	return cmp.Or(queue.DeadLetter, topic+protocol.DeadLetterSuffix)
 }
 
-// Topics lists the dead-letter topics of a topic's subscriptions, or the topic itself if it holds dead letters.
-// origin is the value for Filter.Origin: those topics may also hold letters of other sources.
+// LetterTopics lists the dead-letter topics of a topic's subscriptions, or the topic itself if it holds dead letters.
+// origin is the value for LetterFilter.Origin: those topics may also hold letters of other sources.
 //
 // Errors: those of the client; UnknownTopic when neither is there.
-func Topics(ctx context.Context, cl *client.Client, topic string) (topics []string, origin string, err error) {
+func LetterTopics(ctx context.Context, cl *client.Client, topic string) (topics []string, origin string, err error) {
 	if strings.HasSuffix(topic, protocol.DeadLetterSuffix) {
 		_, err := cl.DescribeTopic(ctx, topic)
 		return []string{topic}, "", err
@@ -45,7 +45,7 @@ func Topics(ctx context.Context, cl *client.Client, topic string) (topics []stri
 			break
 		}
 		holdsLetters = holdsLetters || s.Spec.Name == client.DeadLetterSubscription
-		if name := TopicOf(topic, &s.Spec); name != "" && !slices.Contains(list, name) {
+		if name := LetterTopicOf(topic, &s.Spec); name != "" && !slices.Contains(list, name) {
 			list = append(list, name)
 		}
 	}
@@ -68,26 +68,26 @@ func Topics(ctx context.Context, cl *client.Client, topic string) (topics []stri
 	return existing, topic, nil
 }
 
-// Selection is the letters of some topics that are neither redriven nor dropped, and match a filter.
-type Selection struct {
-	Filter
+// LetterSelection is the letters of some topics that are neither redriven nor dropped, and match a filter.
+type LetterSelection struct {
+	LetterFilter
 	Client *client.Client
 	View   *manage.Availability // the partitions to leave out
 	Topics []string             // that hold the letters
 }
 
-// Select selects among the dead letters of a topic. Its errors are those of Topics.
-func Select(ctx context.Context, cl *client.Client, view *manage.Availability, topic string, f Filter) (s Selection, err error) {
-	s = Selection{Filter: f, Client: cl, View: view}
-	s.Topics, s.Origin, err = Topics(ctx, cl, topic)
+// SelectLetters selects among the dead letters of a topic. Its errors are those of LetterTopics.
+func SelectLetters(ctx context.Context, cl *client.Client, view *manage.Availability, topic string, f LetterFilter) (s LetterSelection, err error) {
+	s = LetterSelection{LetterFilter: f, Client: cl, View: view}
+	s.Topics, s.Origin, err = LetterTopics(ctx, cl, topic)
 	if err == nil && len(f.Addresses) > 0 {
-		s.Only = Locate(ctx, cl, view, s.Topics, slices.Collect(maps.Keys(f.Addresses))...)
+		s.Only = LocateLetters(ctx, cl, view, s.Topics, slices.Collect(maps.Keys(f.Addresses))...)
 	}
 	return s, err
 }
 
 // Each calls take for the selected letters, until it returns an error. The letter is valid during the call.
-func (s Selection) Each(ctx context.Context, take func(*Letter) error) error {
+func (s LetterSelection) Each(ctx context.Context, take func(*Letter) error) error {
 	return s.Examine(ctx, protocol.Address{}, func(d *Letter) error {
 		if !s.Match(d) {
 			return nil
@@ -97,7 +97,7 @@ func (s Selection) Each(ctx context.Context, take func(*Letter) error) error {
 }
 
 // Examine is Each for all letters from an address on, including those that do not match.
-func (s Selection) Examine(ctx context.Context, from protocol.Address, take func(*Letter) error) error {
+func (s LetterSelection) Examine(ctx context.Context, from protocol.Address, take func(*Letter) error) error {
 	for _, topic := range s.Topics {
 		if topic < from.Topic {
 			continue
@@ -126,7 +126,7 @@ func (s Selection) Examine(ctx context.Context, from protocol.Address, take func
 // examinePartition calls take for the waiting letters of a partition, from an offset on. The queue lists only their
 // offsets, so the letters are then read from the topic in batches. With s.Only, it checks just those offsets instead of
 // listing all.
-func (s Selection) examinePartition(ctx context.Context, topic string, partition uint32, from uint64, take func(*Letter) error) error {
+func (s LetterSelection) examinePartition(ctx context.Context, topic string, partition uint32, from uint64, take func(*Letter) error) error {
 	var offsets []uint64
 	// read reads the letters at the collected offsets, passes them to take, and empties the list.
 	read := func() error {
@@ -134,7 +134,7 @@ func (s Selection) examinePartition(ctx context.Context, topic string, partition
 			if r == nil {
 				return nil
 			}
-			d := Of(r)
+			d := LetterOf(r)
 			return take(&d)
 		})
 		offsets = offsets[:0]

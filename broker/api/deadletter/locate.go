@@ -59,11 +59,11 @@ func (d *death) matches(letter Letter) bool {
 	return letter.Origin == d.origin && (letter.Subscription == d.subscription || strings.HasPrefix(d.subscription, "#"))
 }
 
-// find looks for the letter in the topics, and returns the zero Fate if there is none. The letter is usually stored just
+// find looks for the letter in the topics, and returns the zero LetterFate if there is none. The letter is usually stored just
 // before the queue records the end, so the search starts there and widens.
-func (d *death) find(ctx context.Context, cl *client.Client, view *manage.Availability, topics ...string) (Fate, error) {
+func (d *death) find(ctx context.Context, cl *client.Client, view *manage.Availability, topics ...string) (LetterFate, error) {
 	if d.dead.IsZero() {
-		return Fate{}, nil
+		return LetterFate{}, nil
 	}
 	earliest := d.dying.Add(-clockSkew)
 	for margin := time.Millisecond; ; margin *= 4 {
@@ -79,7 +79,7 @@ func (d *death) find(ctx context.Context, cl *client.Client, view *manage.Availa
 			}
 		}
 		if widest {
-			return Fate{}, nil
+			return LetterFate{}, nil
 		}
 	}
 }
@@ -91,11 +91,11 @@ func searchFor(origin protocol.Address, from, to protocol.Position) protocol.Tra
 	return protocol.Trace{Kind: protocol.TraceHeader, Name: jobwire.HeaderOriginOffset, Value: strconv.FormatUint(origin.Offset, 10), From: from, To: to}
 }
 
-// Locations are the offsets of some letters, in ascending order for each partition of a dead-letter topic.
-type Locations map[topicPartition][]uint64
+// LetterLocations are the offsets of some letters, in ascending order for each partition of a dead-letter topic.
+type LetterLocations map[topicPartition][]uint64
 
 // allow reports whether a letter is one of them. Nil allows all.
-func (l Locations) allow(letter protocol.Address) bool {
+func (l LetterLocations) allow(letter protocol.Address) bool {
 	_, found := slices.BinarySearch(l[topicPartition{letter.Topic, letter.Partition}], letter.Offset)
 	return l == nil || found
 }
@@ -105,11 +105,11 @@ type topicPartition struct {
 	partition uint32
 }
 
-// Locate finds where some letters are, so that a selection by address need not read all letters. Each address is that
+// LocateLetters finds where some letters are, so that a selection by address need not read all letters. Each address is that
 // of a letter in the topics, or of its original message. It returns nil if the trace of an original message does not
 // lead to its letters, for example because retention has removed the message. Only reading all letters can then tell.
-func Locate(ctx context.Context, cl *client.Client, view *manage.Availability, topics []string, addresses ...protocol.Address) Locations {
-	found := Locations{}
+func LocateLetters(ctx context.Context, cl *client.Client, view *manage.Availability, topics []string, addresses ...protocol.Address) LetterLocations {
+	found := LetterLocations{}
 	for _, a := range addresses {
 		letters := []protocol.Address{a}
 		if !slices.Contains(topics, a.Topic) {

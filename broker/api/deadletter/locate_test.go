@@ -62,8 +62,8 @@ func rejectAll(t testing.TB, c *client.Client, queue string, n int, pause time.D
 // waitingLetters returns the queues whose letters of a message of t are waiting.
 func waitingLetters(t testing.TB, c *client.Client, offset uint64) (queues []string) {
 	topics, origin := []string{"t.dlq"}, protocol.Address{Topic: "t", Offset: offset}
-	filter := deadletter.Filter{Only: deadletter.Locate(t.Context(), c, new(manage.Availability), topics, origin)}
-	letters := deadletter.Selection{Filter: filter, Client: c, View: new(manage.Availability), Topics: topics}
+	filter := deadletter.LetterFilter{Only: deadletter.LocateLetters(t.Context(), c, new(manage.Availability), topics, origin)}
+	letters := deadletter.LetterSelection{LetterFilter: filter, Client: c, View: new(manage.Availability), Topics: topics}
 	require.NoError(t, letters.Each(t.Context(), func(d *deadletter.Letter) error {
 		if d.Origin == origin {
 			queues = append(queues, d.Subscription)
@@ -75,20 +75,20 @@ func waitingLetters(t testing.TB, c *client.Client, offset uint64) (queues []str
 
 func TestLettersOfAMessageAreFoundWithoutReadingTheOthers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		const jobs = 3000
+		const letters = 3000
 		var read atomic.Int64
 		c := testenv.Start(t, countReads(&read)).Client()
-		rejectAll(t, c, "a", jobs, 10*time.Millisecond)
+		rejectAll(t, c, "a", letters, 10*time.Millisecond)
 		rejectAll(t, c, "b", 0, 10*time.Millisecond)
 		require.NoError(t, c.DeleteSubscription(t.Context(), "t", "a"))
-		for _, offset := range []uint64{0, jobs / 2, jobs - 1} {
+		for _, offset := range []uint64{0, letters / 2, letters - 1} {
 			read.Store(0)
 			require.Equal(t, []string{"a", "b"}, waitingLetters(t, c, offset))
 			require.Less(t, read.Load(), int64(1<<20), "the letters take 3 MB")
 		}
 
 		read.Store(0)
-		fate, err := deadletter.Find(t.Context(), c, "t.dlq", protocol.Address{Topic: "t", Offset: 7}, "b")
+		fate, err := deadletter.FindLetter(t.Context(), c, "t.dlq", protocol.Address{Topic: "t", Offset: 7}, "b")
 		require.NoError(t, err)
 		require.Equal(t, "waiting", fate.State)
 		require.Less(t, read.Load(), int64(1<<20))

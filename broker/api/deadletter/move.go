@@ -12,14 +12,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Tally is the count of a selection that precedes a redrive or a drop. It also records which letters were counted, so
+// LetterTally is the count of a selection that precedes a redrive or a drop. It also records which letters were counted, so
 // that the move leaves out letters that have died since.
-type Tally struct {
+type LetterTally struct {
 	Selected uint64            // up to the limit of Count, or more if a redrive has passed over letters
 	Newest   time.Time         // when the last of those died
 	Queues   map[string]uint64 // the counted letters by the queue that failed them, for up to maxQueues
 
-	selection Selection
+	selection LetterSelection
 	topics    map[string]*counted
 }
 
@@ -36,15 +36,15 @@ func (c *counted) has(d *Letter) bool {
 	return c.cut || d.Address.Offset < c.ends[d.Address.Partition] && !d.DiedAt().After(c.newest)
 }
 
-// maxQueues bounds Tally.Queues.
+// maxQueues bounds LetterTally.Queues.
 const maxQueues = 20
 
 var errLimitReached = errors.New("the limit was reached")
 
 // Count counts the selected letters before a redrive or drop, up to limit; 0 means all. The result also records how far
-// each partition was read, so that Tally.Move leaves out letters that die later.
-func (s Selection) Count(ctx context.Context, limit uint64) (*Tally, error) {
-	t := &Tally{Queues: map[string]uint64{}, selection: s, topics: map[string]*counted{}}
+// each partition was read, so that LetterTally.Move leaves out letters that die later.
+func (s LetterSelection) Count(ctx context.Context, limit uint64) (*LetterTally, error) {
+	t := &LetterTally{Queues: map[string]uint64{}, selection: s, topics: map[string]*counted{}}
 	limit = cmp.Or(limit, math.MaxUint64)
 	// Each topic is counted up to the whole limit, because the letters of the topics before it may be refused.
 	for _, topic := range s.Topics {
@@ -75,7 +75,7 @@ func (s Selection) Count(ctx context.Context, limit uint64) (*Tally, error) {
 
 // Move redrives the counted letters, or drops them. Only letters that it moves count toward o.Limit. The statistics are
 // valid after an error too, and count dropped letters as Redriven.
-func (t *Tally) Move(ctx context.Context, redrive bool, o client.RedriveOptions) (total client.RedriveStats, err error) {
+func (t *LetterTally) Move(ctx context.Context, redrive bool, o client.RedriveOptions) (total client.RedriveStats, err error) {
 	s, left := t.selection, cmp.Or(o.Limit, math.MaxUint64)
 	var reached uint64
 	for _, topic := range s.Topics {
@@ -86,7 +86,7 @@ func (t *Tally) Move(ctx context.Context, redrive bool, o client.RedriveOptions)
 		}
 		o.Limit = min(c.letters, left)
 		o.Filter = func(r *client.Record) bool {
-			d := Of(r)
+			d := LetterOf(r)
 			if !c.has(&d) || !s.Only.allow(d.Address) || !s.Match(&d) {
 				return false
 			}

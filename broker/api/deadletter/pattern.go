@@ -11,9 +11,9 @@ import (
 const Placeholder = "<id>"
 
 var (
-	word      = regexp.MustCompile(`[[:alnum:]]+(?:[-_.:@+][[:alnum:]]+)*`)
-	prefix    = regexp.MustCompile(`^(?:[A-Fa-f]*[G-Zg-z][A-Za-z]*[-_:])+`) // as in order-17; never the start of a UUID
-	shortName = regexp.MustCompile(`^[A-Za-z]{1,3}[0-9]{1,3}$`)             // such as s3, utf8 and x509
+	patternWord = regexp.MustCompile(`[[:alnum:]]+(?:[-_.:@+][[:alnum:]]+)*`)
+	idPrefix    = regexp.MustCompile(`^(?:[A-Fa-f]*[G-Zg-z][A-Za-z]*[-_:])+`) // as in order-17; never the start of a UUID
+	shortName   = regexp.MustCompile(`^[A-Za-z]{1,3}[0-9]{1,3}$`)             // such as s3, utf8 and x509
 
 	beforeCode = []string{"answered", "answers", "code", "errno", "error", "exit", "exited", "got", "http", "replied", "responded", "response", "returned",
 		"returns", "signal", "smtp", "sqlstate", "status", "statuscode"}
@@ -32,7 +32,7 @@ func (d *Letter) Pattern() string {
 	// precedes a code.
 	first, isCode := true, false
 	previous := ""
-	text := word.ReplaceAllStringFunc(why[len(d.Reason):], func(w string) string {
+	text := patternWord.ReplaceAllStringFunc(why[len(d.Reason):], func(w string) string {
 		// Three characters at the very start are taken for a status code, as in "503 Service Unavailable".
 		expectsCode := isCode || first && len(w) == 3
 		first = false
@@ -48,7 +48,7 @@ func (d *Letter) Pattern() string {
 			return w
 		}
 		// name is a label before the number, with its separator. It stays, and decides whether the number is a code.
-		name := prefix.FindString(w)
+		name := idPrefix.FindString(w)
 		if name != "" {
 			expectsCode = slices.Contains(beforeCode, strings.ToLower(name[:len(name)-1]))
 		}

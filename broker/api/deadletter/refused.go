@@ -6,10 +6,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
-// Refusals splits the error of a dry run of a redrive into the letters that it predicts to stay, and the failure of
+// RedriveRefusals splits the error of a dry run of a redrive into the letters that it predicts to stay, and the failure of
 // the dry run itself.
-func Refusals(err error) (refusals []error, failure error) {
-	for _, one := range Separate(err) {
+func RedriveRefusals(err error) (refusals []error, failure error) {
+	for _, one := range SeparateErrors(err) {
 		if _, refused := errors.AsType[jobwire.LetterRefusedError](one); refused {
 			refusals = append(refusals, one)
 		} else {
@@ -19,8 +19,8 @@ func Refusals(err error) (refusals []error, failure error) {
 	return refusals, failure
 }
 
-// Separate returns the errors that errors.Join combined into err.
-func Separate(err error) (list []error) {
+// SeparateErrors returns the errors that errors.Join combined into err.
+func SeparateErrors(err error) (list []error) {
 	if err == nil {
 		return nil
 	}
@@ -29,7 +29,7 @@ func Separate(err error) (list []error) {
 		return []error{err}
 	}
 	for _, part := range joined.Unwrap() {
-		list = append(list, Separate(part)...)
+		list = append(list, SeparateErrors(part)...)
 	}
 	return list
 }

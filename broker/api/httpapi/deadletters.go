@@ -34,8 +34,8 @@ type letterFilter struct {
 }
 
 // parseLetterFilter converts the filter of a request.
-func (a admin) parseLetterFilter(in *letterFilter) (f deadletter.Filter, err error) {
-	f = deadletter.Filter{Since: valueOr(in.Since, moment{}).at, Queue: in.Queue,
+func (a admin) parseLetterFilter(in *letterFilter) (f deadletter.LetterFilter, err error) {
+	f = deadletter.LetterFilter{Since: valueOr(in.Since, moment{}).at, Queue: in.Queue,
 		Contains: in.Contains, Pattern: in.Pattern, Addresses: map[protocol.Address]bool{}}
 	if in.Until != nil {
 		f.Until = &in.Until.at
@@ -58,12 +58,12 @@ func (a admin) parseLetterFilter(in *letterFilter) (f deadletter.Filter, err err
 
 // selectLetters turns the filter of a request into a selection of dead letters. If the request accepts partial results,
 // it also records the unavailable partitions of the selected topics.
-func (a admin) selectLetters(in *letterFilter) (s deadletter.Selection, err error) {
+func (a admin) selectLetters(in *letterFilter) (s deadletter.LetterSelection, err error) {
 	f, err := a.parseLetterFilter(in)
 	if err != nil {
 		return s, err
 	}
-	s, err = deadletter.Select(a.ctx, a.Client, a.available, in.Topic, f)
+	s, err = deadletter.SelectLetters(a.ctx, a.Client, a.available, in.Topic, f)
 	slices.Sort(s.Topics)       // pages continue from an address
 	if a.available.Required() { // a page fails only if it reaches an unavailable partition
 		return s, err
@@ -82,7 +82,7 @@ type listLettersInput struct {
 
 // deadLetter has the fields of `millrace dlq export`.
 type deadLetter struct {
-	deadletter.Facts
+	deadletter.LetterFacts
 	Lane          string `json:"lane,omitzero" enum:"critical,high,low,background"`
 	FlowCancelled bool   `json:"flow_cancelled,omitzero" doc:"It was cancelled, or is a step of a cancelled flow, so a redrive skips it."`
 }
@@ -161,7 +161,7 @@ type reasonsInput struct {
 // listReasons counts the selected letters by the reason of their death. Each group has the filter that selects exactly
 // its letters.
 func listReasons(a admin, in *reasonsInput) (reasonList, error) {
-	out, groups := reasonList{Reasons: []reason{}}, deadletter.Groups{}
+	out, groups := reasonList{Reasons: []reason{}}, deadletter.LetterGroups{}
 	s, err := a.selectLetters(&in.letterFilter)
 	if err != nil {
 		return out, err
@@ -257,14 +257,14 @@ func redriveQueue(a admin, in *redriveQueueInput) (movedLetters, error) {
 	if err != nil {
 		return movedLetters{}, err
 	}
-	letters := deadletter.TopicOf(in.Topic, &info.Spec)
+	letters := deadletter.LetterTopicOf(in.Topic, &info.Spec)
 	if letters == "" { // the queue discards them
 		return movedLetters{}, nil
 	}
 	if _, err := a.DescribeTopic(a.ctx, letters); errors.Is(err, protocol.UnknownTopic) { // the first letter creates it
 		return movedLetters{}, nil
 	}
-	s := deadletter.Selection{Filter: filter, Client: a.Client, View: a.available, Topics: []string{letters}}
+	s := deadletter.LetterSelection{LetterFilter: filter, Client: a.Client, View: a.available, Topics: []string{letters}}
 	return a.moveSelected(s, &redriveInput{dropInput: dropInput{Limit: in.Limit, Preview: in.Preview}}, true)
 }
 
@@ -288,7 +288,7 @@ func (a admin) moveLetters(in *redriveInput, redrive bool) (out movedLetters, er
 }
 
 // moveSelected is moveLetters for a selection that is already made.
-func (a admin) moveSelected(s deadletter.Selection, in *redriveInput, redrive bool) (out movedLetters, err error) {
+func (a admin) moveSelected(s deadletter.LetterSelection, in *redriveInput, redrive bool) (out movedLetters, err error) {
 	tally, err := s.Count(a.ctx, in.Limit)
 	if err != nil {
 		return out, err
@@ -303,7 +303,7 @@ func (a admin) moveSelected(s deadletter.Selection, in *redriveInput, redrive bo
 	// In a preview, letters that would be refused are part of the answer and no failure of the request.
 	if in.Preview {
 		var refusals []error
-		refusals, err = deadletter.Refusals(err)
+		refusals, err = deadletter.RedriveRefusals(err)
 		out.Moved = 0
 		if len(refusals) > 0 {
 			out.Refused, out.Error = stats.Failed, errors.Join(refusals...).Error()

@@ -78,7 +78,7 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 	if err != nil {
 		return out, err
 	}
-	search := lookup.Search{Client: a.Client, View: view, Key: in.Key, Depth: in.Depth}
+	search := lookup.KeySearch{Client: a.Client, View: view, Key: in.Key, Depth: in.Depth}
 	topics, began, lastSearched := host.TopicNames(), time.Now(), ""
 	for _, topic := range topics[sort.SearchStrings(topics, lastTopic):] {
 		if !a.mayRead(topic) {

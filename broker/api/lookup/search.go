@@ -12,8 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Search looks for a key in the partitions of one topic after another.
-type Search struct {
+// KeySearch looks for a key in the partitions of one topic after another.
+type KeySearch struct {
 	Client *client.Client
 	View   *manage.Availability
 	Key    string // also the ID of a task, or a MessageId of SQS
@@ -27,7 +27,7 @@ type InPartition func(partition uint32) (matches []jobs.Match, more bool, err er
 // InTopic returns the search of a topic. A partition that View skips fails with the reason, and a topic that was
 // deleted meanwhile has no matches. If no message has the key, and the key is the ID of a Python task, that task's job
 // is the match.
-func (s Search) InTopic(ctx context.Context, topic string) InPartition {
+func (s KeySearch) InTopic(ctx context.Context, topic string) InPartition {
 	findTask := sync.OnceValues(func() (*jobs.Task, error) {
 		// The lookup would wait for the unavailable partitions, because any of them may have a message with that ID.
 		if len(s.View.Unavailable(topic)) > 0 {

@@ -36,8 +36,8 @@ func (t *Trace) ByPosition() bool {
 type History struct {
 	Topic     string
 	Partition uint32
-	Events    []protocol.TraceEvent      // at least one
-	Letters   map[string]deadletter.Fate // by queue; only in a trace by position
+	Events    []protocol.TraceEvent            // at least one
+	Letters   map[string]deadletter.LetterFate // by queue; only in a trace by position
 }
 
 // Each calls take for the selected messages in the partitions that view does not skip, until it returns an error.
@@ -55,7 +55,7 @@ func (t *Trace) Each(ctx context.Context, cl *client.Client, view *manage.Availa
 			h := History{Topic: t.Topic, Partition: t.Ask.Partition, Events: events}
 			// Finding dead letters and events takes further searches, so that is done only for a trace of a single message.
 			if t.ByPosition() {
-				h.Letters = deadletter.Fates(ctx, cl, t.Topic, h.Partition, events, mayRead)
+				h.Letters = deadletter.LetterFates(ctx, cl, t.Topic, h.Partition, events, mayRead)
 				h.nameEmitted(ctx, cl, mayRead)
 			}
 			if err := take(&h); err != nil {
@@ -88,7 +88,7 @@ func (h *History) Statuses(ctx context.Context, cl *client.Client) []jobs.QueueS
 }
 
 // Letter returns the dead letter that an event has stored, if it is known.
-func (h *History) Letter(e *protocol.TraceEvent) (deadletter.Fate, bool) {
+func (h *History) Letter(e *protocol.TraceEvent) (deadletter.LetterFate, bool) {
 	fate, found := h.Letters[e.Subscription]
 	return fate, found && e.Kind == protocol.TraceDead
 }

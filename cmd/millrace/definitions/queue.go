@@ -239,10 +239,10 @@ func filterText(filter string) string {
 }
 
 func deadLettersText(topic string, spec *protocol.SubscriptionSpec) string {
-	return cmp.Or(deadletter.TopicOf(topic, spec), none)
+	return cmp.Or(deadletter.LetterTopicOf(topic, spec), none)
 }
 
 // hasOwnDeadLetters reports whether a queue does not use the default dead-letter topic.
 func hasOwnDeadLetters(topic string, spec *protocol.SubscriptionSpec) bool {
-	return deadletter.TopicOf(topic, spec) != topic+protocol.DeadLetterSuffix
+	return deadletter.LetterTopicOf(topic, spec) != topic+protocol.DeadLetterSuffix
 }

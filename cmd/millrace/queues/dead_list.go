@@ -69,10 +69,10 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 
 // lookAtDead selects the dead letters of a topic that match f, for a command that only reads them. Such a command may
 // skip unavailable partitions and report them afterwards, so the selection carries the cluster's current availability.
-func lookAtDead(ctx context.Context, cl *client.Client, topic string, f *DeadFilter) (deadletter.Selection, error) {
+func lookAtDead(ctx context.Context, cl *client.Client, topic string, f *DeadFilter) (deadletter.LetterSelection, error) {
 	view, err := manage.AvailabilityOf(ctx, cl, "")
 	if err != nil {
-		return deadletter.Selection{}, err
+		return deadletter.LetterSelection{}, err
 	}
 	return f.apply(ctx, cl, view, topic)
 }
@@ -99,7 +99,7 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 	if err != nil {
 		return err
 	}
-	groups := deadletter.Groups{}
+	groups := deadletter.LetterGroups{}
 	err = s.Each(ctx, func(d *deadletter.Letter) error {
 		name := map[string]string{"reason": d.Why(), "queue": d.Subscription, "subscription": d.Subscription, "holder": d.Holder}[by]
 		if by == "pattern" {
@@ -205,12 +205,12 @@ func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Ad
 			if r == nil {
 				return nil
 			}
-			d := deadletter.Of(r)
+			d := deadletter.LetterOf(r)
 			return show(&d)
 		})
 	default:
 		s.Addresses = map[protocol.Address]bool{a: true}
-		s.Only = deadletter.Locate(ctx, cl, s.View, s.Topics, a)
+		s.Only = deadletter.LocateLetters(ctx, cl, s.View, s.Topics, a)
 		err = s.Each(ctx, show)
 	}
 	if err == nil {

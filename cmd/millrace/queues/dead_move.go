@@ -87,13 +87,13 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	printErr := c.Object(result, func(w io.Writer) { fmt.Fprintln(w, m.text(&result, left)) })
 	if m.Dry { // a prediction is not a failure
 		var refusals []error
-		refusals, err = deadletter.Refusals(err)
+		refusals, err = deadletter.RedriveRefusals(err)
 		for _, one := range refusals {
 			c.Notice("would fail: %s", safetext.Escape(cli.ErrorText(one)))
 		}
 	}
 	// Print all errors but the last, which the caller prints.
-	list := deadletter.Separate(err)
+	list := deadletter.SeparateErrors(err)
 	if len(list) > 1 && c.Output != cli.OutputJSON {
 		for _, one := range list[:len(list)-1] {
 			fmt.Fprintf(c.Stderr, "millrace: %s\n", safetext.Escape(cli.ErrorText(one)))
@@ -109,7 +109,7 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 
 // noteQueuesWithLetters is called when a command has found no dead letters. If --queue was given, it names the queues
 // that do have letters, in case the name was mistyped.
-func noteQueuesWithLetters(ctx context.Context, c *cli.Call, s deadletter.Selection) {
+func noteQueuesWithLetters(ctx context.Context, c *cli.Call, s deadletter.LetterSelection) {
 	asked := s.Queue
 	if asked == "" {
 		return

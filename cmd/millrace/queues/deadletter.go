@@ -30,8 +30,8 @@ type DeadFilter struct {
 // apply returns the selection of a topic's dead letters that match the filter; view says which partitions to skip.
 // Several topics can share a dead-letter topic, so it also stores in f the source topic to which the selection is
 // limited.
-func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.Availability, topic string) (deadletter.Selection, error) {
-	filter := deadletter.Filter{Reason: f.Reason, Since: f.Since, Queue: f.Queue, Pattern: f.Pattern, Contains: f.Contains}
+func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.Availability, topic string) (deadletter.LetterSelection, error) {
+	filter := deadletter.LetterFilter{Reason: f.Reason, Since: f.Since, Queue: f.Queue, Pattern: f.Pattern, Contains: f.Contains}
 	if f.Address.Topic != "" {
 		filter.Addresses = map[protocol.Address]bool{f.Address: true}
 	}
@@ -39,7 +39,7 @@ func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.
 		flows := jobtrack.NewCancellationChecker(cl, time.Now)
 		filter.Also = func(d *deadletter.Letter) bool { return d.FlowCancelled(ctx, view, flows) }
 	}
-	s, err := deadletter.Select(ctx, cl, view, topic, filter)
+	s, err := deadletter.SelectLetters(ctx, cl, view, topic, filter)
 	f.origin = s.Origin
 	return s, err
 }

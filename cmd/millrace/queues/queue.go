@@ -180,7 +180,7 @@ type subscriptionPlace struct {
 
 func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscriptionFacts {
 	f := subscriptionFacts{queueFacts: queueFactsOf(info.Counts), Topic: topic, Subscription: info.Spec.Name, Kind: info.Spec.Kind.String(),
-		Generation: info.Generation, Created: TimeText(info.Created), Consumers: info.Consumers, DeadLetters: deadletter.TopicOf(topic, &info.Spec),
+		Generation: info.Generation, Created: TimeText(info.Created), Consumers: info.Consumers, DeadLetters: deadletter.LetterTopicOf(topic, &info.Spec),
 		Paused: info.Spec.Settings.Paused(), Match: info.Spec.Match, Settings: map[string]uint64{}, Partitions: []subscriptionPlace{}}
 	for i := range protocol.QueueSettings {
 		spec := &protocol.QueueSettings[i]

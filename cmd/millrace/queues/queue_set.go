@@ -240,7 +240,7 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 		row := s.ID.Spec()
 		out.Add(row.Name, verb.SettingText(row, before.Spec.Settings.Get(s.ID)), verb.SettingText(row, after.Spec.Settings.Get(s.ID)))
 	}
-	if was, is := deadletter.TopicOf(c.Args[0], &before.Spec), deadletter.TopicOf(c.Args[0], &after.Spec); was != is {
+	if was, is := deadletter.LetterTopicOf(c.Args[0], &before.Spec), deadletter.LetterTopicOf(c.Args[0], &after.Spec); was != is {
 		out.Add(deadLettersName, cmp.Or(was, noDeadLetters), cmp.Or(is, noDeadLetters))
 	}
 	if spec.Match != "" {

@@ -113,7 +113,7 @@ func (m *mover) run(ctx context.Context) {
 	case errors.Is(err, errGatewayStopped):
 		t.Reported = time.Time{}
 	default:
-		t.Status, t.FailureReason = failed, fmt.Sprintf("%.400v", deadletter.Separate(err)[0])
+		t.Status, t.FailureReason = failed, fmt.Sprintf("%.400v", deadletter.SeparateErrors(err)[0])
 		m.server.options.Log.Warn("an SQS move task failed", "queue", t.source, "moved", moved, "error", err)
 	}
 	if err := m.step(ctx, func(x *exchange) error { return x.finishTask(t) }); err != nil {
@@ -208,7 +208,7 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 	}
 	// First redrive the letters that return to their own topic.
 	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: true, Confirm: visible, Filter: func(r *client.Record) bool {
-		return returns(deadletter.Of(r)) && selected(r)
+		return returns(deadletter.LetterOf(r)) && selected(r)
 	}})
 	if stats.Cancelled > 0 {
 		refused = cmp.Or(refused, fmt.Errorf("did not move %d of the messages, because their flows were cancelled; delete them, or move them to another queue", stats.Cancelled))
@@ -219,7 +219,7 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 	}
 	// Then move the remaining letters into the destination.
 	rest, restErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: true, Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
-		return !returns(deadletter.Of(r)) && selected(r)
+		return !returns(deadletter.LetterOf(r)) && selected(r)
 	}})
 	return stats.Redriven + rest.Redriven, errors.Join(refused, err, restErr)
 }

@@ -101,7 +101,7 @@ func (x *exchange) withdrawLetter(topic string, r lease.Receipt) error {
 		return ifTemporary(err)
 	}
 	defer x.closeClient(cl)
-	fate, err := deadletter.Find(x.context(), cl, target, protocol.Address{Topic: topic, Partition: r.Partition, Offset: r.Offset}, subscription)
+	fate, err := deadletter.FindLetter(x.context(), cl, target, protocol.Address{Topic: topic, Partition: r.Partition, Offset: r.Offset}, subscription)
 	if err != nil || fate.State == "" {
 		return ifTemporary(err)
 	}
