@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
-	"github.com/millrace-mq/millrace/broker/api/lookup"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -54,7 +53,7 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 	if err != nil {
 		return err
 	}
-	search := lookup.KeySearch{Client: cl, View: view, Key: c.Args[0], Depth: depth}
+	search := jobs.KeySearch{Client: cl, View: view, Key: c.Args[0], Depth: depth}
 	for t, err := range cl.Topics(ctx) {
 		if err != nil {
 			return errors.Join(err, out.Flush())

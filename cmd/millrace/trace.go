@@ -5,7 +5,7 @@ import (
 	"flag"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/api/lookup"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -57,7 +57,7 @@ var traceCommand = cli.Command{
 			named := *c
 			named.Args = []string{topic}
 			return verb.WithClient(ctx, &named, func(cl *client.Client) error {
-				trace := lookup.Trace{Topic: topic, Partition: o.partition.Chosen(), Ask: asks}
+				trace := jobs.Trace{Topic: topic, Partition: o.partition.Chosen(), Ask: asks}
 				if err := trace.FindTask(ctx, cl, o.id); err != nil {
 					return err
 				}
@@ -80,7 +80,7 @@ type traceOptions struct {
 
 // findHeader sets the header that the trace searches for, if --header was given. The flag's text can be read as
 // NAME=VALUE or as NAME:VALUE, so the topic's available partitions are asked which reading matches a message.
-func (o *traceOptions) findHeader(ctx context.Context, cl *client.Client, trace *lookup.Trace) error {
+func (o *traceOptions) findHeader(ctx context.Context, cl *client.Client, trace *jobs.Trace) error {
 	if o.header == "" {
 		return nil
 	}
@@ -92,7 +92,7 @@ func (o *traceOptions) findHeader(ctx context.Context, cl *client.Client, trace 
 }
 
 // headers returns the possible readings of --header, since both = and : can separate the name from the value.
-func (o *traceOptions) headers() []lookup.Header { return lookup.SplitHeader(o.header, "=") }
+func (o *traceOptions) headers() []jobs.Header { return jobs.SplitHeader(o.header, "=") }
 
 // query builds the trace request from the argument and flags. The argument is a topic if --key, --header or --id asks
 // for a search, and otherwise a ticket or an address, whose partition is then also stored in o.

@@ -6,7 +6,7 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -56,9 +56,9 @@ func (r *run) checkRequestCost(ctx context.Context) error {
 	}
 	deadLetter := func() error {
 		topics, found := []string{rejected.Topic + protocol.DeadLetterSuffix}, 0
-		filter := deadletter.LetterFilter{Only: deadletter.LocateLetters(ctx, p.Client, new(manage.Availability), topics, rejected)}
-		letters := deadletter.LetterSelection{LetterFilter: filter, Client: p.Client, View: new(manage.Availability), Topics: topics}
-		err := letters.Each(ctx, func(d *deadletter.Letter) error {
+		filter := jobs.LetterFilter{Only: jobs.LocateLetters(ctx, p.Client, new(manage.Availability), topics, rejected)}
+		letters := jobs.LetterSelection{LetterFilter: filter, Client: p.Client, View: new(manage.Availability), Topics: topics}
+		err := letters.Each(ctx, func(d *jobs.Letter) error {
 			if d.Origin == rejected {
 				found++
 			}

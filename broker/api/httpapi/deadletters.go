@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -34,8 +34,8 @@ type letterFilter struct {
 }
 
 // parseLetterFilter converts the filter of a request.
-func (a admin) parseLetterFilter(in *letterFilter) (f deadletter.LetterFilter, err error) {
-	f = deadletter.LetterFilter{Since: valueOr(in.Since, moment{}).at, Queue: in.Queue,
+func (a admin) parseLetterFilter(in *letterFilter) (f jobs.LetterFilter, err error) {
+	f = jobs.LetterFilter{Since: valueOr(in.Since, moment{}).at, Queue: in.Queue,
 		Contains: in.Contains, Pattern: in.Pattern, Addresses: map[protocol.Address]bool{}}
 	if in.Until != nil {
 		f.Until = &in.Until.at
@@ -58,12 +58,12 @@ func (a admin) parseLetterFilter(in *letterFilter) (f deadletter.LetterFilter, e
 
 // selectLetters turns the filter of a request into a selection of dead letters. If the request accepts partial results,
 // it also records the unavailable partitions of the selected topics.
-func (a admin) selectLetters(in *letterFilter) (s deadletter.LetterSelection, err error) {
+func (a admin) selectLetters(in *letterFilter) (s jobs.LetterSelection, err error) {
 	f, err := a.parseLetterFilter(in)
 	if err != nil {
 		return s, err
 	}
-	s, err = deadletter.SelectLetters(a.ctx, a.Client, a.available, in.Topic, f)
+	s, err = jobs.SelectLetters(a.ctx, a.Client, a.available, in.Topic, f)
 	slices.Sort(s.Topics)       // pages continue from an address
 	if a.available.Required() { // a page fails only if it reaches an unavailable partition
 		return s, err
@@ -82,7 +82,7 @@ type listLettersInput struct {
 
 // deadLetter has the fields of `millrace dlq export`.
 type deadLetter struct {
-	deadletter.LetterFacts
+	jobs.LetterFacts
 	Lane          string `json:"lane,omitzero" enum:"critical,high,low,background"`
 	FlowCancelled bool   `json:"flow_cancelled,omitzero" doc:"It was cancelled, or is a step of a cancelled flow, so a redrive skips it."`
 }
@@ -109,7 +109,7 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	var last protocol.Address
 	examined, scanned := 0, 0
 	flows := jobtrack.NewCancellationChecker(a.Client, time.Now)
-	err = s.Examine(a.ctx, from, func(d *deadletter.Letter) error {
+	err = s.Examine(a.ctx, from, func(d *jobs.Letter) error {
 		selected := s.Match(d)
 		// The page ends when enough has been examined, or when a selected letter no longer fits.
 		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.share.ReplyFull(size)) {
@@ -161,12 +161,12 @@ type reasonsInput struct {
 // listReasons counts the selected letters by the reason of their death. Each group has the filter that selects exactly
 // its letters.
 func listReasons(a admin, in *reasonsInput) (reasonList, error) {
-	out, groups := reasonList{Reasons: []reason{}}, deadletter.LetterGroups{}
+	out, groups := reasonList{Reasons: []reason{}}, jobs.LetterGroups{}
 	s, err := a.selectLetters(&in.letterFilter)
 	if err != nil {
 		return out, err
 	}
-	err = s.Each(a.ctx, func(d *deadletter.Letter) error {
+	err = s.Each(a.ctx, func(d *jobs.Letter) error {
 		why := d.Why()
 		if in.By == "pattern" {
 			why = d.Pattern()
@@ -257,14 +257,14 @@ func redriveQueue(a admin, in *redriveQueueInput) (movedLetters, error) {
 	if err != nil {
 		return movedLetters{}, err
 	}
-	letters := deadletter.LetterTopicOf(in.Topic, &info.Spec)
+	letters := jobs.LetterTopicOf(in.Topic, &info.Spec)
 	if letters == "" { // the queue discards them
 		return movedLetters{}, nil
 	}
 	if _, err := a.DescribeTopic(a.ctx, letters); errors.Is(err, protocol.UnknownTopic) { // the first letter creates it
 		return movedLetters{}, nil
 	}
-	s := deadletter.LetterSelection{LetterFilter: filter, Client: a.Client, View: a.available, Topics: []string{letters}}
+	s := jobs.LetterSelection{LetterFilter: filter, Client: a.Client, View: a.available, Topics: []string{letters}}
 	return a.moveSelected(s, &redriveInput{dropInput: dropInput{Limit: in.Limit, Preview: in.Preview}}, true)
 }
 
@@ -288,7 +288,7 @@ func (a admin) moveLetters(in *redriveInput, redrive bool) (out movedLetters, er
 }
 
 // moveSelected is moveLetters for a selection that is already made.
-func (a admin) moveSelected(s deadletter.LetterSelection, in *redriveInput, redrive bool) (out movedLetters, err error) {
+func (a admin) moveSelected(s jobs.LetterSelection, in *redriveInput, redrive bool) (out movedLetters, err error) {
 	tally, err := s.Count(a.ctx, in.Limit)
 	if err != nil {
 		return out, err
@@ -303,7 +303,7 @@ func (a admin) moveSelected(s deadletter.LetterSelection, in *redriveInput, redr
 	// In a preview, letters that would be refused are part of the answer and no failure of the request.
 	if in.Preview {
 		var refusals []error
-		refusals, err = deadletter.RedriveRefusals(err)
+		refusals, err = jobs.RedriveRefusals(err)
 		out.Moved = 0
 		if len(refusals) > 0 {
 			out.Refused, out.Error = stats.Failed, errors.Join(refusals...).Error()

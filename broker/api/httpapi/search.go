@@ -9,9 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
 	"github.com/millrace-mq/millrace/broker/api/jobs"
-	"github.com/millrace-mq/millrace/broker/api/lookup"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -78,7 +76,7 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 	if err != nil {
 		return out, err
 	}
-	search := lookup.KeySearch{Client: a.Client, View: view, Key: in.Key, Depth: in.Depth}
+	search := jobs.KeySearch{Client: a.Client, View: view, Key: in.Key, Depth: in.Depth}
 	topics, began, lastSearched := host.TopicNames(), time.Now(), ""
 	for _, topic := range topics[sort.SearchStrings(topics, lastTopic):] {
 		if !a.mayRead(topic) {
@@ -123,7 +121,7 @@ func (a admin) addMatches(out *keyMatches, topic string, partition uint32, match
 			offsets = append(offsets, m.Offset)
 		}
 	}
-	return deadletter.ReadAt(a.ctx, a.Client, topic, partition, offsets, func(i int, r *client.Record) (err error) {
+	return jobs.ReadAt(a.ctx, a.Client, topic, partition, offsets, func(i int, r *client.Record) (err error) {
 		if r != nil {
 			out.Matches[first+i].content, err = a.holdContent(&protocol.Record{Key: r.Key, Value: jobwire.Prefix(r.Value, maxSearchValue)})
 		}

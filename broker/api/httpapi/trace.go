@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/lookup"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -60,8 +60,8 @@ type letterFate struct {
 }
 
 // headers returns what the parameter header can mean.
-func (in *traceInput) headers() []lookup.Header {
-	return lookup.SplitHeader(valueOr(in.Header, ""), ":")
+func (in *traceInput) headers() []jobs.Header {
+	return jobs.SplitHeader(valueOr(in.Header, ""), ":")
 }
 
 // request builds the TRACE request from the one selector that the input must have. FindHeader completes that of a header.
@@ -109,7 +109,7 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 	if err != nil {
 		return out, err
 	}
-	t := lookup.Trace{Topic: in.Topic, Partition: in.Partition, Ask: m}
+	t := jobs.Trace{Topic: in.Topic, Partition: in.Partition, Ask: m}
 	// An offset or a ticket names a message only within a partition, which may be left out only if there is just one.
 	if t.ByPosition() && in.Partition == nil {
 		partitions, err := manage.SelectPartitions(a.ctx, a.Client, in.Topic, nil)
@@ -127,7 +127,7 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 	if err := t.FindHeader(a.ctx, a.Client, a.available, in.headers()); err != nil {
 		return out, err
 	}
-	err = t.Each(a.ctx, a.Client, a.available, a.mayRead, func(h *lookup.History) error {
+	err = t.Each(a.ctx, a.Client, a.available, a.mayRead, func(h *jobs.History) error {
 		if t.ByPosition() { // there is only one message
 			for _, s := range h.Statuses(a.ctx, a.Client) {
 				out.Jobs = append(out.Jobs, jobStatusOf(in.Topic, s.Queue, s.JobStatus))
@@ -152,7 +152,7 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 }
 
 // traceEventOf converts an event to JSON. The protocol has a delayed message's ticket in the field Lease.
-func (a admin) traceEventOf(h *lookup.History, e *protocol.TraceEvent) traceEvent {
+func (a admin) traceEventOf(h *jobs.History, e *protocol.TraceEvent) traceEvent {
 	event := traceEvent{Event: e.Kind.String(), Partition: h.Partition, Offset: known(e.Offset), At: instant(e.At), Queue: e.Subscription,
 		Attempt: e.Attempt, Until: instant(e.Until), Actor: e.Actor, Reason: e.Reason, Parent: flow.ParentIn(e), ContinuedBy: h.ContinuedBy(a.ctx, a.Client, e)}
 	// A message that is still delayed has no offset yet.

@@ -1,4 +1,5 @@
-// Package jobs inspects, changes and finds single messages through a client, for the command line and the HTTP API.
+// Package jobs inspects, changes and finds messages through a client, for the command line and the HTTP API. It also
+// reads their histories (trace*.go), and lists and redrives dead letters (letter*.go).
 package jobs
 
 import (

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
@@ -137,7 +136,7 @@ func (s *FinishedSearch) examine(ctx context.Context, offsets []uint64, take fun
 	}
 	more = true
 	for _, status := range statuses {
-		err := deadletter.ReadAt(ctx, s.Client, s.Topic, s.Partition, []uint64{status.Offset}, func(_ int, r *client.Record) (err error) {
+		err := ReadAt(ctx, s.Client, s.Topic, s.Partition, []uint64{status.Offset}, func(_ int, r *client.Record) (err error) {
 			// If compaction has removed both the message and its outcome, there is nothing to show.
 			if r != nil || status.State != protocol.StateSettled {
 				more, err = take(status, r)
@@ -160,7 +159,7 @@ func (s *FinishedSearch) withHeaders(ctx context.Context, offsets []uint64) (mat
 		return offsets, nil
 	}
 	ascending := slices.Sorted(slices.Values(offsets))
-	err = deadletter.ReadAt(ctx, s.Client, s.Topic, s.Partition, ascending, func(i int, r *client.Record) error {
+	err = ReadAt(ctx, s.Client, s.Topic, s.Partition, ascending, func(i int, r *client.Record) error {
 		s.Budget.Spend(r)
 		if r != nil && s.Match.Selects(r.Headers) {
 			matching = append(matching, ascending[i])

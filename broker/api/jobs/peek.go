@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -80,7 +79,7 @@ func (p Peek) read(ctx context.Context, cl *client.Client, partition uint32, ite
 	for i := range items {
 		offsets[i] = items[i].Offset
 	}
-	return deadletter.ReadAt(ctx, cl, p.Topic, partition, offsets, func(i int, r *client.Record) error {
+	return ReadAt(ctx, cl, p.Topic, partition, offsets, func(i int, r *client.Record) error {
 		return take(Peeked{items[i], partition, r, texts[offsets[i]]})
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -58,7 +57,7 @@ func RedrivenTo(ctx context.Context, cl *client.Client, topic, queue string, s c
 	dying := protocol.TraceEvent{Kind: protocol.TraceDying, Subscription: queue, Offset: s.Offset, At: uint64(s.EndedAt.UnixNano())}
 	dead := dying
 	dead.Kind = protocol.TraceDead
-	return deadletter.LetterFates(ctx, cl, topic, s.Partition, []protocol.TraceEvent{dying, dead}, mayRead)[queue].Copy
+	return LetterFates(ctx, cl, topic, s.Partition, []protocol.TraceEvent{dying, dead}, mayRead)[queue].Copy
 }
 
 // QueueStatus is a job's status in a named queue.

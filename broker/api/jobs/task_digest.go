@@ -7,7 +7,6 @@ import (
 	"encoding/base64"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -29,7 +28,7 @@ func (id decoded) checkDigest(ctx context.Context, cl *client.Client, topic stri
 		}
 		return nil
 	}
-	return deadletter.ReadAt(ctx, cl, topic, at.Partition, []uint64{at.Offset}, func(_ int, r *client.Record) error {
+	return ReadAt(ctx, cl, topic, at.Partition, []uint64{at.Offset}, func(_ int, r *client.Record) error {
 		if r == nil || !id.matches(r.Value, r.Headers) {
 			return unknown(topic)
 		}

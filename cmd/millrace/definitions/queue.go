@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/parse"
@@ -239,10 +239,10 @@ func filterText(filter string) string {
 }
 
 func deadLettersText(topic string, spec *protocol.SubscriptionSpec) string {
-	return cmp.Or(deadletter.LetterTopicOf(topic, spec), none)
+	return cmp.Or(jobs.LetterTopicOf(topic, spec), none)
 }
 
 // hasOwnDeadLetters reports whether a queue does not use the default dead-letter topic.
 func hasOwnDeadLetters(topic string, spec *protocol.SubscriptionSpec) bool {
-	return deadletter.LetterTopicOf(topic, spec) != topic+protocol.DeadLetterSuffix
+	return jobs.LetterTopicOf(topic, spec) != topic+protocol.DeadLetterSuffix
 }

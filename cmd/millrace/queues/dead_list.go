@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
@@ -36,7 +36,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 	}
 	now, left := c.Now(), most
 	flows, cancelled := jobtrack.NewCancellationChecker(cl, time.Now), 0
-	err = s.Each(ctx, func(d *deadletter.Letter) error {
+	err = s.Each(ctx, func(d *jobs.Letter) error {
 		if left == 0 && most > 0 {
 			c.Notice("there are more; -n 0 lists all")
 			return errEnough
@@ -69,10 +69,10 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 
 // lookAtDead selects the dead letters of a topic that match f, for a command that only reads them. Such a command may
 // skip unavailable partitions and report them afterwards, so the selection carries the cluster's current availability.
-func lookAtDead(ctx context.Context, cl *client.Client, topic string, f *DeadFilter) (deadletter.LetterSelection, error) {
+func lookAtDead(ctx context.Context, cl *client.Client, topic string, f *DeadFilter) (jobs.LetterSelection, error) {
 	view, err := manage.AvailabilityOf(ctx, cl, "")
 	if err != nil {
-		return deadletter.LetterSelection{}, err
+		return jobs.LetterSelection{}, err
 	}
 	return f.apply(ctx, cl, view, topic)
 }
@@ -99,8 +99,8 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 	if err != nil {
 		return err
 	}
-	groups := deadletter.LetterGroups{}
-	err = s.Each(ctx, func(d *deadletter.Letter) error {
+	groups := jobs.LetterGroups{}
+	err = s.Each(ctx, func(d *jobs.Letter) error {
 		name := map[string]string{"reason": d.Why(), "queue": d.Subscription, "subscription": d.Subscription, "holder": d.Holder}[by]
 		if by == "pattern" {
 			name = d.Pattern()
@@ -146,7 +146,7 @@ func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilt
 	}
 	out := cli.NewLazyWriter(c.Stdout)
 	n := 0
-	err = s.Each(ctx, func(d *deadletter.Letter) error {
+	err = s.Each(ctx, func(d *jobs.Letter) error {
 		line, err := deadJSON(d)
 		if err != nil {
 			return err
@@ -166,7 +166,7 @@ func ExportDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilt
 }
 
 // deadJSON encodes a dead letter as one line: its origin and reason, then the original key, value, headers and lane.
-func deadJSON(d *deadletter.Letter) ([]byte, error) {
+func deadJSON(d *jobs.Letter) ([]byte, error) {
 	line, err := cli.MarshalLine(d.Facts())
 	if err != nil {
 		return nil, err
@@ -185,7 +185,7 @@ func deadJSON(d *deadletter.Letter) ([]byte, error) {
 // Errors: those of the client; ExitNotFound when there is no such dead letter.
 func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Address) error {
 	shown := false
-	show := func(d *deadletter.Letter) error {
+	show := func(d *jobs.Letter) error {
 		shown = true
 		return printDead(ctx, c, cl, d)
 	}
@@ -201,16 +201,16 @@ func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Ad
 		if err != nil || int(a.Partition) < len(info.Partitions) && a.Offset >= info.Partitions[a.Partition].End {
 			break // a read at the end of the log would wait for the next letter
 		}
-		err = deadletter.ReadAt(ctx, cl, a.Topic, a.Partition, []uint64{a.Offset}, func(_ int, r *client.Record) error {
+		err = jobs.ReadAt(ctx, cl, a.Topic, a.Partition, []uint64{a.Offset}, func(_ int, r *client.Record) error {
 			if r == nil {
 				return nil
 			}
-			d := deadletter.LetterOf(r)
+			d := jobs.LetterOf(r)
 			return show(&d)
 		})
 	default:
 		s.Addresses = map[protocol.Address]bool{a: true}
-		s.Only = deadletter.LocateLetters(ctx, cl, s.View, s.Topics, a)
+		s.Only = jobs.LocateLetters(ctx, cl, s.View, s.Topics, a)
 		err = s.Each(ctx, show)
 	}
 	if err == nil {
@@ -224,7 +224,7 @@ func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Ad
 
 // printDead prints one dead letter. The text form has its details, headers, error and value, followed by the history of
 // the original message.
-func printDead(ctx context.Context, c *cli.Call, cl *client.Client, d *deadletter.Letter) error {
+func printDead(ctx context.Context, c *cli.Call, cl *client.Client, d *jobs.Letter) error {
 	if c.Output == cli.OutputJSON {
 		line, err := deadJSON(d)
 		if err == nil {
@@ -266,7 +266,7 @@ func history(ctx context.Context, cl *client.Client, a protocol.Address) string 
 	if view, err := manage.AvailabilityOf(ctx, cl, a.Topic); err == nil && view.Skip(a.Topic, a.Partition) {
 		return fmt.Sprintf("the history of %s is unavailable: %v\n", a, view.Reason(a.Topic))
 	}
-	life, err := deadletter.Events(ctx, cl, a)
+	life, err := jobs.Events(ctx, cl, a)
 	if err != nil {
 		return fmt.Sprintf("%s has no history: %v\n", a, err)
 	}

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -79,7 +79,7 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	// Fewer letters were moved than expected, so a concurrent redrive has taken some. Count again how many are left.
 	if result.Moved < expected && !m.Dry && err == nil {
 		left = 0
-		err = s.Each(ctx, func(*deadletter.Letter) error {
+		err = s.Each(ctx, func(*jobs.Letter) error {
 			left++
 			return nil
 		})
@@ -87,13 +87,13 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	printErr := c.Object(result, func(w io.Writer) { fmt.Fprintln(w, m.text(&result, left)) })
 	if m.Dry { // a prediction is not a failure
 		var refusals []error
-		refusals, err = deadletter.RedriveRefusals(err)
+		refusals, err = jobs.RedriveRefusals(err)
 		for _, one := range refusals {
 			c.Notice("would fail: %s", safetext.Escape(cli.ErrorText(one)))
 		}
 	}
 	// Print all errors but the last, which the caller prints.
-	list := deadletter.SeparateErrors(err)
+	list := jobs.SeparateErrors(err)
 	if len(list) > 1 && c.Output != cli.OutputJSON {
 		for _, one := range list[:len(list)-1] {
 			fmt.Fprintf(c.Stderr, "millrace: %s\n", safetext.Escape(cli.ErrorText(one)))
@@ -109,7 +109,7 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 
 // noteQueuesWithLetters is called when a command has found no dead letters. If --queue was given, it names the queues
 // that do have letters, in case the name was mistyped.
-func noteQueuesWithLetters(ctx context.Context, c *cli.Call, s deadletter.LetterSelection) {
+func noteQueuesWithLetters(ctx context.Context, c *cli.Call, s jobs.LetterSelection) {
 	asked := s.Queue
 	if asked == "" {
 		return

@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/safetext"
@@ -30,16 +30,16 @@ type DeadFilter struct {
 // apply returns the selection of a topic's dead letters that match the filter; view says which partitions to skip.
 // Several topics can share a dead-letter topic, so it also stores in f the source topic to which the selection is
 // limited.
-func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.Availability, topic string) (deadletter.LetterSelection, error) {
-	filter := deadletter.LetterFilter{Reason: f.Reason, Since: f.Since, Queue: f.Queue, Pattern: f.Pattern, Contains: f.Contains}
+func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.Availability, topic string) (jobs.LetterSelection, error) {
+	filter := jobs.LetterFilter{Reason: f.Reason, Since: f.Since, Queue: f.Queue, Pattern: f.Pattern, Contains: f.Contains}
 	if f.Address.Topic != "" {
 		filter.Addresses = map[protocol.Address]bool{f.Address: true}
 	}
 	if f.Cancelled {
 		flows := jobtrack.NewCancellationChecker(cl, time.Now)
-		filter.Also = func(d *deadletter.Letter) bool { return d.FlowCancelled(ctx, view, flows) }
+		filter.Also = func(d *jobs.Letter) bool { return d.FlowCancelled(ctx, view, flows) }
 	}
-	s, err := deadletter.SelectLetters(ctx, cl, view, topic, filter)
+	s, err := jobs.SelectLetters(ctx, cl, view, topic, filter)
 	f.origin = s.Origin
 	return s, err
 }

@@ -9,7 +9,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -180,7 +180,7 @@ type subscriptionPlace struct {
 
 func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscriptionFacts {
 	f := subscriptionFacts{queueFacts: queueFactsOf(info.Counts), Topic: topic, Subscription: info.Spec.Name, Kind: info.Spec.Kind.String(),
-		Generation: info.Generation, Created: TimeText(info.Created), Consumers: info.Consumers, DeadLetters: deadletter.LetterTopicOf(topic, &info.Spec),
+		Generation: info.Generation, Created: TimeText(info.Created), Consumers: info.Consumers, DeadLetters: jobs.LetterTopicOf(topic, &info.Spec),
 		Paused: info.Spec.Settings.Paused(), Match: info.Spec.Match, Settings: map[string]uint64{}, Partitions: []subscriptionPlace{}}
 	for i := range protocol.QueueSettings {
 		spec := &protocol.QueueSettings[i]

@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
@@ -240,7 +240,7 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 		row := s.ID.Spec()
 		out.Add(row.Name, verb.SettingText(row, before.Spec.Settings.Get(s.ID)), verb.SettingText(row, after.Spec.Settings.Get(s.ID)))
 	}
-	if was, is := deadletter.LetterTopicOf(c.Args[0], &before.Spec), deadletter.LetterTopicOf(c.Args[0], &after.Spec); was != is {
+	if was, is := jobs.LetterTopicOf(c.Args[0], &before.Spec), jobs.LetterTopicOf(c.Args[0], &after.Spec); was != is {
 		out.Add(deadLettersName, cmp.Or(was, noDeadLetters), cmp.Or(is, noDeadLetters))
 	}
 	if spec.Match != "" {

@@ -10,8 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
-	"github.com/millrace-mq/millrace/broker/api/lookup"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -29,7 +28,7 @@ const maxStatuses = 10
 //
 // Errors: those of the client; ExitNotFound where there is no such message.
 func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, ask protocol.Trace) error {
-	trace := lookup.Trace{Topic: c.Args[0], Partition: chosen, Ask: ask}
+	trace := jobs.Trace{Topic: c.Args[0], Partition: chosen, Ask: ask}
 	view, err := manage.AvailabilityOf(ctx, cl, trace.Topic)
 	if err != nil {
 		return err
@@ -39,7 +38,7 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 		rows = c.Rows("message", "kind", "at", "index", "attempt", "lease", "until", "subscription", "actor", "reason", "dead_letter", "copy", "parent", "continued_by")
 	}
 	messages := 0
-	err = trace.Each(ctx, cl, view, func(string) bool { return true }, func(h *lookup.History) error {
+	err = trace.Each(ctx, cl, view, func(string) bool { return true }, func(h *jobs.History) error {
 		messages++
 		if rows != nil {
 			return addEvents(ctx, rows, cl, h)
@@ -90,7 +89,7 @@ func absent(topic string, ask *protocol.Trace, err error) error {
 
 // addEvents adds a row for each event in a message's history. The event at which a delayed message became due also says
 // how late that was.
-func addEvents(ctx context.Context, rows *cli.RowPrinter, cl *client.Client, h *lookup.History) error {
+func addEvents(ctx context.Context, rows *cli.RowPrinter, cl *client.Client, h *jobs.History) error {
 	due := uint64(0)
 	for i := range h.Events {
 		e := &h.Events[i]
@@ -116,10 +115,10 @@ func addEvents(ctx context.Context, rows *cli.RowPrinter, cl *client.Client, h *
 // printHistory prints the text form of one message's trace: a heading with its key, size, time and attempts, its
 // current state in each queue, its timeline, and what became of its dead letters. number counts the messages from 1.
 // The state costs a request for each queue, so only the first maxStatuses messages get it.
-func printHistory(ctx context.Context, c *cli.Call, cl *client.Client, h *lookup.History, number int) error {
+func printHistory(ctx context.Context, c *cli.Call, cl *client.Client, h *jobs.History, number int) error {
 	head, events := h.Name(), h.Events
 	if events[0].Offset != protocol.NoStop { // a message that is still delayed has no offset to read
-		err := deadletter.ReadAt(ctx, cl, h.Topic, h.Partition, []uint64{events[0].Offset}, func(_ int, r *client.Record) error {
+		err := jobs.ReadAt(ctx, cl, h.Topic, h.Partition, []uint64{events[0].Offset}, func(_ int, r *client.Record) error {
 			switch {
 			case r == nil:
 				head += "  gone"

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -113,7 +113,7 @@ func (m *mover) run(ctx context.Context) {
 	case errors.Is(err, errGatewayStopped):
 		t.Reported = time.Time{}
 	default:
-		t.Status, t.FailureReason = failed, fmt.Sprintf("%.400v", deadletter.SeparateErrors(err)[0])
+		t.Status, t.FailureReason = failed, fmt.Sprintf("%.400v", jobs.SeparateErrors(err)[0])
 		m.server.options.Log.Warn("an SQS move task failed", "queue", t.source, "moved", moved, "error", err)
 	}
 	if err := m.step(ctx, func(x *exchange) error { return x.finishTask(t) }); err != nil {
@@ -195,7 +195,7 @@ func (m *mover) report(x *exchange) error {
 func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 	visible := func(r *client.Record) (bool, error) { return m.isVisible(ctx, r) }
 	destination := queueOfARN(m.task.DestinationArn)
-	returns := func(d deadletter.Letter) bool { return destination == "" || destination == d.Origin.Topic }
+	returns := func(d jobs.Letter) bool { return destination == "" || destination == d.Origin.Topic }
 	// refused keeps the first reason for which a letter was left behind. The other letters are still moved.
 	var refused error
 	selected := func(r *client.Record) bool {
@@ -208,7 +208,7 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 	}
 	// First redrive the letters that return to their own topic.
 	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: true, Confirm: visible, Filter: func(r *client.Record) bool {
-		return returns(deadletter.LetterOf(r)) && selected(r)
+		return returns(jobs.LetterOf(r)) && selected(r)
 	}})
 	if stats.Cancelled > 0 {
 		refused = cmp.Or(refused, fmt.Errorf("did not move %d of the messages, because their flows were cancelled; delete them, or move them to another queue", stats.Cancelled))
@@ -219,7 +219,7 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 	}
 	// Then move the remaining letters into the destination.
 	rest, restErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: true, Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
-		return !returns(deadletter.LetterOf(r)) && selected(r)
+		return !returns(jobs.LetterOf(r)) && selected(r)
 	}})
 	return stats.Redriven + rest.Redriven, errors.Join(refused, err, restErr)
 }

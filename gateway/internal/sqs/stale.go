@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/lease"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -101,7 +101,7 @@ func (x *exchange) withdrawLetter(topic string, r lease.Receipt) error {
 		return ifTemporary(err)
 	}
 	defer x.closeClient(cl)
-	fate, err := deadletter.FindLetter(x.context(), cl, target, protocol.Address{Topic: topic, Partition: r.Partition, Offset: r.Offset}, subscription)
+	fate, err := jobs.FindLetter(x.context(), cl, target, protocol.Address{Topic: topic, Partition: r.Partition, Offset: r.Offset}, subscription)
 	if err != nil || fate.State == "" {
 		return ifTemporary(err)
 	}

@@ -1,12 +1,10 @@
-// Package lookup searches for messages and reads their histories, for the command line and the HTTP API.
-package lookup
+package jobs
 
 import (
 	"context"
 	"errors"
 	"sync"
 
-	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -20,31 +18,31 @@ type KeySearch struct {
 	Depth  uint64 // how many of the newest messages of each partition are examined
 }
 
-// InPartition returns the matches in one partition. more reports that it stopped at jobs.MaxMatches. After an error,
+// InPartition returns the matches in one partition. more reports that it stopped at MaxMatches. After an error,
 // the matches are those that were found until then.
-type InPartition func(partition uint32) (matches []jobs.Match, more bool, err error)
+type InPartition func(partition uint32) (matches []Match, more bool, err error)
 
 // InTopic returns the search of a topic. A partition that View skips fails with the reason, and a topic that was
 // deleted meanwhile has no matches. If no message has the key, and the key is the ID of a Python task, that task's job
 // is the match.
 func (s KeySearch) InTopic(ctx context.Context, topic string) InPartition {
-	findTask := sync.OnceValues(func() (*jobs.Task, error) {
+	findTask := sync.OnceValues(func() (*Task, error) {
 		// The lookup would wait for the unavailable partitions, because any of them may have a message with that ID.
 		if len(s.View.Unavailable(topic)) > 0 {
 			return nil, nil
 		}
-		return jobs.FindTask(ctx, s.Client, topic, s.Key)
+		return FindTask(ctx, s.Client, topic, s.Key)
 	})
-	return func(n uint32) ([]jobs.Match, bool, error) {
+	return func(n uint32) ([]Match, bool, error) {
 		if s.View.Skip(topic, n) {
 			return nil, false, s.View.Reason(topic)
 		}
-		matches, more, err := jobs.Search(ctx, s.Client, topic, n, s.Key, s.Depth)
+		matches, more, err := Search(ctx, s.Client, topic, n, s.Key, s.Depth)
 		if err == nil && len(matches) == 0 {
-			var task *jobs.Task
+			var task *Task
 			task, err = findTask()
 			if task != nil && task.Partition == n {
-				matches, more, err = jobs.Traced(ctx, s.Client, topic, task.Trace())
+				matches, more, err = Traced(ctx, s.Client, topic, task.Trace())
 			}
 		}
 		if errors.Is(err, protocol.UnknownJob) || errors.Is(err, protocol.UnknownTopic) {

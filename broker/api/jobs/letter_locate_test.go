@@ -1,4 +1,4 @@
-package deadletter_test
+package jobs_test
 
 import (
 	"context"
@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
@@ -62,9 +62,9 @@ func rejectAll(t testing.TB, c *client.Client, queue string, n int, pause time.D
 // waitingLetters returns the queues whose letters of a message of t are waiting.
 func waitingLetters(t testing.TB, c *client.Client, offset uint64) (queues []string) {
 	topics, origin := []string{"t.dlq"}, protocol.Address{Topic: "t", Offset: offset}
-	filter := deadletter.LetterFilter{Only: deadletter.LocateLetters(t.Context(), c, new(manage.Availability), topics, origin)}
-	letters := deadletter.LetterSelection{LetterFilter: filter, Client: c, View: new(manage.Availability), Topics: topics}
-	require.NoError(t, letters.Each(t.Context(), func(d *deadletter.Letter) error {
+	filter := jobs.LetterFilter{Only: jobs.LocateLetters(t.Context(), c, new(manage.Availability), topics, origin)}
+	letters := jobs.LetterSelection{LetterFilter: filter, Client: c, View: new(manage.Availability), Topics: topics}
+	require.NoError(t, letters.Each(t.Context(), func(d *jobs.Letter) error {
 		if d.Origin == origin {
 			queues = append(queues, d.Subscription)
 		}
@@ -88,7 +88,7 @@ func TestLettersOfAMessageAreFoundWithoutReadingTheOthers(t *testing.T) {
 		}
 
 		read.Store(0)
-		fate, err := deadletter.FindLetter(t.Context(), c, "t.dlq", protocol.Address{Topic: "t", Offset: 7}, "b")
+		fate, err := jobs.FindLetter(t.Context(), c, "t.dlq", protocol.Address{Topic: "t", Offset: 7}, "b")
 		require.NoError(t, err)
 		require.Equal(t, "waiting", fate.State)
 		require.Less(t, read.Load(), int64(1<<20))

@@ -1,5 +1,4 @@
-// Package deadletter lists and decodes the dead letters of a topic through a client, for the command line and the HTTP API.
-package deadletter
+package jobs
 
 import (
 	"bytes"

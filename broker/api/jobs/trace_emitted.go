@@ -1,11 +1,10 @@
-package lookup
+package jobs
 
 import (
 	"context"
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -42,11 +41,11 @@ func (h *History) appendEmitted(ctx context.Context, cl *client.Client, names []
 	acked := time.Unix(0, int64(ack.At))
 	search := protocol.Trace{Partition: target.Partition, Kind: protocol.TraceHeader, Name: flow.HeaderEmitter, Value: flow.Emitter(job, ack.Subscription),
 		From: protocol.Since(acked.Add(emittedEarliest)), To: protocol.Since(acked.Add(emittedLatest))}
-	for events, err := range jobs.Histories(ctx, cl, target.Topic, search) {
+	for events, err := range Histories(ctx, cl, target.Topic, search) {
 		if err != nil || len(names) == maxEmitted { // the history is of use without the rest
 			break
 		}
-		names = append(names, jobs.Name(target.Topic, target.Partition, events[0].Offset, events[0].Lease))
+		names = append(names, Name(target.Topic, target.Partition, events[0].Offset, events[0].Lease))
 	}
 	return names
 }

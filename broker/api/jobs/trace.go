@@ -1,10 +1,8 @@
-package lookup
+package jobs
 
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/broker/api/deadletter"
-	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -20,7 +18,7 @@ type Trace struct {
 
 // FindTask makes the trace select the job of a task instead, if id is the ID of one.
 func (t *Trace) FindTask(ctx context.Context, cl *client.Client, id string) error {
-	task, err := jobs.FindTask(ctx, cl, t.Topic, id)
+	task, err := FindTask(ctx, cl, t.Topic, id)
 	if task != nil {
 		t.Partition, t.Ask = &task.Partition, task.Trace()
 	}
@@ -36,8 +34,8 @@ func (t *Trace) ByPosition() bool {
 type History struct {
 	Topic     string
 	Partition uint32
-	Events    []protocol.TraceEvent            // at least one
-	Letters   map[string]deadletter.LetterFate // by queue; only in a trace by position
+	Events    []protocol.TraceEvent // at least one
+	Letters   map[string]LetterFate // by queue; only in a trace by position
 }
 
 // Each calls take for the selected messages in the partitions that view does not skip, until it returns an error.
@@ -48,14 +46,14 @@ func (t *Trace) Each(ctx context.Context, cl *client.Client, view *manage.Availa
 		if view.Skip(t.Topic, t.Ask.Partition) {
 			continue
 		}
-		for events, err := range jobs.Histories(ctx, cl, t.Topic, t.Ask) {
+		for events, err := range Histories(ctx, cl, t.Topic, t.Ask) {
 			if err != nil {
 				return err
 			}
 			h := History{Topic: t.Topic, Partition: t.Ask.Partition, Events: events}
 			// Finding dead letters and events takes further searches, so that is done only for a trace of a single message.
 			if t.ByPosition() {
-				h.Letters = deadletter.LetterFates(ctx, cl, t.Topic, h.Partition, events, mayRead)
+				h.Letters = LetterFates(ctx, cl, t.Topic, h.Partition, events, mayRead)
 				h.nameEmitted(ctx, cl, mayRead)
 			}
 			if err := take(&h); err != nil {
@@ -79,16 +77,16 @@ func (t *Trace) StoppedAt(ctx context.Context, cl *client.Client, view *manage.A
 
 // Name is the address of the message, or its ticket while it has none.
 func (h *History) Name() string {
-	return jobs.Name(h.Topic, h.Partition, h.Events[0].Offset, h.Events[0].Lease)
+	return Name(h.Topic, h.Partition, h.Events[0].Offset, h.Events[0].Lease)
 }
 
 // Statuses returns the message's current status in each queue.
-func (h *History) Statuses(ctx context.Context, cl *client.Client) []jobs.QueueStatus {
-	return jobs.Statuses(ctx, cl, h.Topic, jobs.OfEvent(h.Partition, &h.Events[0]))
+func (h *History) Statuses(ctx context.Context, cl *client.Client) []QueueStatus {
+	return Statuses(ctx, cl, h.Topic, OfEvent(h.Partition, &h.Events[0]))
 }
 
 // Letter returns the dead letter that an event has stored, if it is known.
-func (h *History) Letter(e *protocol.TraceEvent) (deadletter.LetterFate, bool) {
+func (h *History) Letter(e *protocol.TraceEvent) (LetterFate, bool) {
 	fate, found := h.Letters[e.Subscription]
 	return fate, found && e.Kind == protocol.TraceDead
 }
@@ -98,9 +96,9 @@ func (h *History) ContinuedBy(ctx context.Context, cl *client.Client, e *protoco
 	if !flow.Continues(e) {
 		return ""
 	}
-	s, err := jobs.Status(ctx, cl, h.Topic, e.Subscription, jobs.OfEvent(h.Partition, e))
+	s, err := Status(ctx, cl, h.Topic, e.Subscription, OfEvent(h.Partition, e))
 	if err != nil { // the history is of use without it
 		return ""
 	}
-	return jobs.Next(s)
+	return Next(s)
 }
