@@ -3,16 +3,17 @@ package backup
 import (
 	"archive/tar"
 	"bufio"
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"fmt"
 	"hash"
 	"io"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
@@ -110,28 +111,30 @@ func (w *writer) copyRange(ctx context.Context, r io.ReaderAt, pos, n int64) err
 	return nil
 }
 
-// finish ends the archive with the list of contents, against which a restore checks every file. The lines are encoded
-// first, because tar needs the size of an entry before its data.
+// finish ends the archive with the list of contents, against which a restore checks every file.
 func (w *writer) finish() error {
-	w.contents = append(w.contents, backupfile.Line{Total: &w.total})
-	size := int64(0)
-	lines := make([][]byte, len(w.contents))
-	for i := range w.contents {
-		text, err := cli.MarshalLine(&w.contents[i])
-		if err != nil {
-			return err
-		}
-		lines[i] = text
-		size += int64(len(text))
-	}
-	err := w.tar.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: backupfile.ContentsName, Size: size, Mode: 0o600, ModTime: w.when, Format: tar.FormatPAX})
-	for _, text := range lines {
-		if err == nil {
-			_, err = w.tar.Write(text)
-		}
-	}
+	text, err := jsonLines(append(w.contents, backupfile.Line{Total: &w.total})...)
 	if err != nil {
 		return err
 	}
+	if err := w.begin(backupfile.ContentsName, int64(len(text))); err != nil {
+		return err
+	}
+	if _, err := w.tar.Write(text); err != nil {
+		return err
+	}
 	return w.tar.Close()
+}
+
+// jsonLines encodes each value on a line.
+func jsonLines[T any](values ...T) ([]byte, error) {
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	for _, v := range values {
+		if err := encoder.Encode(v); err != nil {
+			return nil, err
+		}
+	}
+	return text.Bytes(), nil
 }

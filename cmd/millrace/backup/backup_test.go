@@ -213,7 +213,7 @@ func TestABackupHasTheUsersUnlessTheyAreLeftOut(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 
-	m, err := pathSource(b.Dir(), true, time.Now)(t.Context(), nil)
+	m, err := FromDirectory(quiet(), b.Dir(), Options{}).cut(t.Context(), nil)
 	require.NoError(t, err)
 	require.NotEmpty(t, m.access, "a continuous backup has them too")
 	require.NoError(t, m.close())

@@ -31,7 +31,7 @@ func TestClusterBackupHoldsSubscriptionChangesThatALeaderMissed(t *testing.T) {
 		holder.Start()
 		c.Leader("jobs", 0)
 		file := filepath.Join(t.TempDir(), "cluster.tar")
-		_, err := backUpCluster(t, cl, file, backupOptions{}, func() {})
+		_, err := backUpCluster(t, cl, file, Options{}, func() {})
 		require.NoError(t, err)
 
 		cl = clusterFrom(t, file).Client()
@@ -62,7 +62,7 @@ func TestClusterBackupOfCompactedAndLeaderAcknowledgedTopics(t *testing.T) {
 		require.Len(t, values(t, cl, "users"), 4)
 		sent(t, cl, "fast", "a", "b")
 		file := filepath.Join(t.TempDir(), "cluster.tar")
-		_, err = backUpCluster(t, cl, file, backupOptions{}, func() {})
+		_, err = backUpCluster(t, cl, file, Options{}, func() {})
 		require.NoError(t, err)
 
 		c := clusterFrom(t, file)

@@ -19,7 +19,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
@@ -47,10 +46,10 @@ func (a hookedAsker) Ask(ctx context.Context, op protocol.Opcode, key string, as
 }
 
 // backUpCluster writes a backup to file, and calls afterCut between the cut and the copy.
-func backUpCluster(t *testing.T, cl *client.Client, file string, o backupOptions, afterCut func()) (*Report, error) {
+func backUpCluster(t *testing.T, cl *client.Client, file string, o Options, afterCut func()) (*Report, error) {
 	a := hookedAsker{cl, make(chan func(), 1)}
 	a.before <- afterCut
-	return backupCluster(t.Context(), &cli.Call{World: cli.World{Now: time.Now}, Args: []string{file}, Quiet: true}, a, &o)
+	return archiveCluster(t.Context(), a, file, o)
 }
 
 // clusterFrom restores an archive, verifies it, and makes it a cluster of three.
@@ -133,7 +132,7 @@ func TestClusterIsRestoredFromABackupOfFiveNodes(t *testing.T) {
 		require.NoError(t, err)
 
 		file := filepath.Join(t.TempDir(), "cluster.tar")
-		_, err = backUpCluster(t, cl, file, backupOptions{}, func() {
+		_, err = backUpCluster(t, cl, file, Options{}, func() {
 			sent(t, cl, "jobs", "after the cut")
 			for _, n := range old.Nodes {
 				_ = n.Member.Transfer(ctx, "big", &clusterinfo.Transfer{To: n.Member.Self().String()}) // refused where it has no replica
@@ -196,7 +195,7 @@ func TestClusterBackupHoldsTheCauseOfEveryMessage(t *testing.T) {
 				}
 				done <- err
 			}()
-			r, err := backUpCluster(t, cl, filepath.Join(t.TempDir(), "chain.tar"), backupOptions{}, func() {})
+			r, err := backUpCluster(t, cl, filepath.Join(t.TempDir(), "chain.tar"), Options{}, func() {})
 			require.NoError(t, err)
 			require.NoError(t, <-done)
 			total := r.Partitions[0].End + r.Partitions[1].End + r.Partitions[2].End
@@ -220,19 +219,19 @@ func TestClusterBackupThatFailsLeavesNothing(t *testing.T) {
 		file := filepath.Join(dir, "cluster.tar")
 		cl = c.Others(holder)[0].Client()
 
-		_, err := backUpCluster(t, cl, file, backupOptions{topics: []string{"typo"}}, func() {})
+		_, err := backUpCluster(t, cl, file, Options{Topics: []string{"typo"}}, func() {})
 		require.ErrorIs(t, err, protocol.UnknownTopic)
-		_, err = backUpCluster(t, cl, file, backupOptions{}, func() { holder.Kill(); holder.Start() })
+		_, err = backUpCluster(t, cl, file, Options{}, func() { holder.Kill(); holder.Start() })
 		require.ErrorContains(t, err, "no longer holds the files")
 		c.Settle()
 		holder.Kill()
-		_, err = backUpCluster(t, cl, file, backupOptions{}, func() {})
+		_, err = backUpCluster(t, cl, file, Options{}, func() {})
 		require.ErrorContains(t, err, "single/0 has no leader")
 		left, err := os.ReadDir(dir)
 		require.NoError(t, err)
 		require.Empty(t, left)
 
-		r, err := backUpCluster(t, cl, file, backupOptions{topics: []string{"triple"}}, func() {})
+		r, err := backUpCluster(t, cl, file, Options{Topics: []string{"triple"}}, func() {})
 		require.NoError(t, err)
 		require.Len(t, r.Partitions, 1)
 
@@ -243,7 +242,7 @@ func TestClusterBackupThatFailsLeavesNothing(t *testing.T) {
 		for range 3 {
 			require.NoError(t, begin())
 		}
-		_, err = backUpCluster(t, cl, filepath.Join(dir, "last.tar"), backupOptions{topics: []string{"triple"}}, func() {})
+		_, err = backUpCluster(t, cl, filepath.Join(dir, "last.tar"), Options{Topics: []string{"triple"}}, func() {})
 		require.NoError(t, err)
 		require.NoError(t, begin(), "the end of a backup has freed the last place")
 		require.ErrorIs(t, begin(), protocol.Quota)
@@ -274,7 +273,7 @@ func TestRestoredEpochIsAboveThoseOfFailovers(t *testing.T) {
 		made(t, cl, "t", partitions(1), protocol.Setting{ID: protocol.SettingReplicaAck, Value: uint64(protocol.ReplicaAckLeader)})
 		sent(t, cl, "t", "a")
 		file := filepath.Join(t.TempDir(), "cluster.tar")
-		_, err := backUpCluster(t, cl, file, backupOptions{}, func() {})
+		_, err := backUpCluster(t, cl, file, Options{}, func() {})
 		require.NoError(t, err)
 		c.Leader("t", 0).Kill()
 		seen, err := c.Leader("t", 0).Client().DescribeTopic(t.Context(), "t")

@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -33,14 +31,14 @@ type connections struct {
 
 // newConnections takes ownership of first. The extra connections are opened in the background, and only once enough
 // reads are in flight to need them.
-func newConnections(ctx context.Context, c *cli.Call, first *client.Client) *connections {
+func newConnections(ctx context.Context, env Env, first *client.Client) *connections {
 	all := &connections{first: first}
 	ctx, cancel := context.WithCancel(ctx)
 	var opening sync.WaitGroup
 	all.openExtra = sync.OnceFunc(func() {
 		for i := range all.extra {
 			opening.Go(func() {
-				if cl, err := verb.Open(ctx, c); err == nil { // otherwise the first connection does its work
+				if cl, err := env.Connect(ctx); err == nil { // otherwise the first connection does its work
 					all.extra[i].Store(cl)
 				}
 			})

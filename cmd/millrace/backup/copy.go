@@ -15,8 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/state"
@@ -49,6 +49,7 @@ type Report struct {
 	Damage     []Damage        `json:"damage"`
 	Notes      []string        `json:"notes"`
 	Seconds    float64         `json:"seconds"`
+	Point      string          `json:"point,omitempty"` // of the store that was restored from
 }
 
 // PartitionCopy is what was copied of a partition.
@@ -56,9 +57,6 @@ type PartitionCopy = backupfile.PartitionCopy
 
 // Damage is an unreadable file or range of a log.
 type Damage = backupfile.Damage
-
-// add adds a partition to the totals.
-func (r *Report) add(p *PartitionCopy) { r.Partitions = append(r.Partitions, *p) }
 
 // note records a harmless anomaly.
 func (r *Report) note(format string, args ...any) {
@@ -71,7 +69,7 @@ func (r *Report) note(format string, args ...any) {
 // Errors: the damage, unless it is allowed.
 func (c *copier) damaged(d Damage) error {
 	if !c.allow {
-		return cli.WithCode(cli.ExitDamage, &d)
+		return &Error{Damaged, &d}
 	}
 	c.report.Damage = append(c.report.Damage, d)
 	c.w.contents = append(c.w.contents, backupfile.Line{Damage: &d})
@@ -81,9 +79,9 @@ func (c *copier) damaged(d Damage) error {
 // copy writes the whole archive: its head, the users if the snapshot has them, every topic with its partitions, and the
 // list of contents.
 //
-// Errors: *Damage with exit code 6, unless it is allowed; those of disk and writer; the context's.
-func (c *copier) copy(ctx context.Context, h backupfile.Head) error {
-	text, err := cli.MarshalLine(h)
+// Errors: *Damage with the class Damaged, unless it is allowed; those of disk and writer; the context's.
+func (c *copier) copy(ctx context.Context) error {
+	text, err := jsonLines(c.head)
 	if err != nil {
 		return err
 	}
@@ -164,7 +162,7 @@ func (c *copier) partition(ctx context.Context, t *topic, p *partition) (err err
 		return err
 	}
 	c.w.contents = append(c.w.contents, backupfile.Line{Partition: &facts})
-	c.report.add(&facts)
+	c.report.Partitions = append(c.report.Partitions, facts)
 	return c.quarantine(ctx, path.Join(p.dir, backupfile.QuarantineDir))
 }
 
@@ -315,7 +313,7 @@ func (c *copier) verifyFrames(ctx context.Context, name string, k *walk) error {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 		if damage != nil {
-			return cli.WithCode(cli.ExitDamage, &Damage{File: name, Pos: k.Pos, Why: damage.Error()})
+			return &Error{Damaged, &Damage{File: name, Pos: k.Pos, Why: damage.Error()}}
 		}
 		k.take(frame)
 	}
@@ -371,7 +369,7 @@ func (c *copier) quarantine(ctx context.Context, dir string) error {
 	}
 	for _, e := range list {
 		if _, err := backupfile.PlaceOf(path.Join(dir, e.Name)); err != nil || e.Dir {
-			c.report.note("skipping %s", path.Join(dir, cli.Printable(e.Name)))
+			c.report.note("skipping %s", path.Join(dir, safetext.Printable(e.Name)))
 			continue
 		}
 		h, err := openWithSize(c.tree, dir, e.Name)

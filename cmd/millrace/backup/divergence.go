@@ -40,7 +40,7 @@ func storedEnds(chain *chainWriter) map[string]storedEnd {
 // or a repaired directory may not. It returns the directory of the first partition that lacks the chain's last frame,
 // or "" if there is none. Frames that retention or compaction has removed do not count, and neither does damage, which
 // the copy reports.
-func divergence(m *cutSnapshot, chain *chainWriter) (dir string, _ error) {
+func divergence(m *snapshot, chain *chainWriter) (dir string, _ error) {
 	ends := storedEnds(chain)
 	for _, t := range m.sorted() {
 		for _, p := range t.parts {
@@ -65,7 +65,7 @@ func divergence(m *cutSnapshot, chain *chainWriter) (dir string, _ error) {
 //
 // All replicas agree on the boundaries of segments that are not compacted, so a different boundary is a divergence too.
 // If retention or compaction has removed the frame, nothing can be concluded, and the result is false.
-func (e storedEnd) isLostBy(m *cutSnapshot, p *partition, seen version) (bool, error) {
+func (e storedEnd) isLostBy(m *snapshot, p *partition, seen version) (bool, error) {
 	segments := p.manifest.Segments
 	// Find the source's segment that covers the stored segment's first index. It is the one before after.
 	after := slices.IndexFunc(segments, func(s backupfile.Segment) bool { return s.FirstIndex > e.firstIndex })

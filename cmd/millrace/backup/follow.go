@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
@@ -33,10 +33,10 @@ var errPartial = errors.New("the points lack")
 //
 // Ownership: one goroutine. Pruning has another, which uses the metrics, lastCut and the clock.
 type follower struct {
-	c       *cli.Call
-	o       backupOptions
+	env     Env
+	o       Options
 	store   backupstore.Store
-	source  source
+	source  cutter
 	writer  string // see backupstore.Stamp
 	metrics followMetrics
 
@@ -65,7 +65,7 @@ func (f *follower) run(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	startPruning := sync.OnceFunc(func() { pruning.Go(func() { f.keepPruning(ctx) }) })
-	f.metrics.fullEvery.Store(int64(f.o.fullEvery.Seconds()))
+	f.metrics.fullEvery.Store(int64(f.o.FullEvery.Seconds()))
 	for first := true; ; first = false {
 		began := time.Now()
 		err := f.round(ctx)
@@ -73,7 +73,7 @@ func (f *follower) run(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return nil
 		case errors.Is(err, errOtherSource), errors.Is(err, backupstore.ErrOverwrites), errors.Is(err, sealed.ErrNewer), errors.Is(err, nodefile.ErrMember):
-			return cli.WithCode(cli.ExitConfig, err)
+			return &Error{Config, err}
 		case errors.Is(err, backupstore.ErrSecondWriter), first && f.misconfigured(err):
 			return err
 		}
@@ -95,7 +95,7 @@ func (f *follower) run(ctx context.Context) error {
 
 // interval returns the time between the starts of two rounds. It grows while the store damages one full copy after another.
 func (f *follower) interval() time.Duration {
-	interval := f.o.every
+	interval := f.o.Every
 	for n := 1; n < f.abandoned && interval < checkEvery; n++ {
 		interval *= 2
 	}
@@ -111,14 +111,17 @@ func (f *follower) misconfigured(err error) bool {
 	}
 	// Nodes hold the files of a backup that was killed for another minute.
 	busy := errors.Is(err, protocol.Quota) && protocol.AsError(err).Setting == clusterinfo.BackupsLimit
-	unanswered := errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.UnknownOutcome) || cli.CodeOf(err) == cli.ExitTimeout
+	unanswered := errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.UnknownOutcome) || isTimeout(err)
 	unreadable := errors.Is(err, protocol.StorageFailed) || errors.Is(err, protocol.Corrupt)
 	return !busy && !unanswered && !unreadable
 }
 
-// warn prints a line even with --quiet.
-func warn(c *cli.Call, format string, args ...any) {
-	fmt.Fprintln(c.Stderr, "millrace: "+cli.Printable(fmt.Sprintf(format, args...)))
+// isTimeout reports whether a broker that could be reached has not answered in time.
+func isTimeout(err error) bool {
+	if network, ok := errors.AsType[*net.OpError](err); ok && network.Op == "dial" {
+		return false
+	}
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, protocol.Timeout)
 }
 
 // report counts a failed round, and prints the outcome of a round if it differs from the previous one. Rounds are
@@ -127,17 +130,17 @@ func (f *follower) report(err error) {
 	text := ""
 	if err != nil {
 		f.metrics.failures.Add(1)
-		text = cli.ErrorText(err)
+		text = f.env.ErrorText(err)
 	}
 	switch {
 	case errors.Is(err, errWaiting) && text != f.lastError:
-		warn(f.c, "%s", text)
+		f.env.Warn("%s", text)
 	case errors.Is(err, errPartial) && text != f.lastError:
-		warn(f.c, "%s; the other topics are still backed up", text)
+		f.env.Warn("%s; the other topics are still backed up", text)
 	case err != nil && text != f.lastError:
-		warn(f.c, "a round failed; trying again every %s: %s", f.o.every, text)
+		f.env.Warn("a round failed; trying again every %s: %s", f.o.Every, text)
 	case err == nil && (f.lastError != "" || !f.started):
-		f.c.Notice("%s is up to date at point %s; following every %s", f.o.follow, f.current.Last(), f.o.every)
+		f.env.Notice("%s is up to date at point %s; following every %s", f.o.Store, f.current.Last(), f.o.Every)
 		f.started = true
 	}
 	f.lastError = text
@@ -151,7 +154,7 @@ func (f *follower) round(ctx context.Context) error {
 	err := f.copy(ctx)
 	if f.current != nil && !errors.As(err, new(*backupstore.Damage)) && !errors.Is(err, backupstore.ErrSecondWriter) {
 		// Reading gets more time than writing took, so that it catches up.
-		failed := f.verify(ctx, f.o.every+min(2*time.Since(began), longestReadBack))
+		failed := f.verify(ctx, f.o.Every+min(2*time.Since(began), longestReadBack))
 		if err == nil || errors.As(failed, new(*backupstore.Damage)) {
 			err = failed
 		}
@@ -165,7 +168,7 @@ func (f *follower) round(ctx context.Context) error {
 func (f *follower) copy(ctx context.Context) (err error) {
 	stopWatching := f.watchDelay()
 	defer stopWatching()
-	asked := f.c.Now()
+	asked := f.env.Now()
 	m, err := f.source(ctx, f.resume)
 	if err != nil {
 		return err
@@ -174,7 +177,7 @@ func (f *follower) copy(ctx context.Context) (err error) {
 	if err := f.prepare(ctx, m, asked); err != nil {
 		return err
 	}
-	began, limit := time.Now(), concurrent.NewPace(float64(f.o.rate), time.Now)
+	began, limit := time.Now(), concurrent.NewPace(float64(f.o.Rate), time.Now)
 	count := func(bytes int) error {
 		f.metrics.bytes.Add(int64(bytes))
 		return limit.Wait(ctx, int64(bytes))
@@ -182,13 +185,13 @@ func (f *follower) copy(ctx context.Context) (err error) {
 	err = f.extend(ctx, m, count)
 	stored := err == nil || errors.Is(err, errPartial)
 	if stopWatching() && stored && setFlag(&f.metrics.behind, false) {
-		f.c.Notice("the backup has caught up")
+		f.env.Notice("the backup has caught up")
 	}
 	if err != nil {
 		return err
 	}
 	// The full copy gets more time than the new data took, so that it catches up.
-	return f.advanceNextChain(ctx, m, count, max(f.o.every, 2*time.Since(began)))
+	return f.advanceNextChain(ctx, m, count, max(f.o.Every, 2*time.Since(began)))
 }
 
 // leastDelay is the least by which a point must be late to be reported.
@@ -201,10 +204,10 @@ func (f *follower) watchDelay() (stop func() (inTime bool)) {
 	if f.current == nil || f.current.Since.IsZero() { // a full copy takes as long as it takes
 		return func() bool { return true }
 	}
-	limit := f.o.every + max(f.o.every, leastDelay)
+	limit := f.o.Every + max(f.o.Every, leastDelay)
 	return time.AfterFunc(limit, func() {
 		if setFlag(&f.metrics.behind, true) {
-			warn(f.c, "the backup is falling behind: a point takes over %s, although --every is %s; check the speed of the store and the source, and --rate", limit, f.o.every)
+			f.env.Warn("the backup is falling behind: a point takes over %s, although --every is %s; check the speed of the store and the source, and --rate", limit, f.o.Every)
 		}
 	}).Stop
 }
@@ -222,7 +225,7 @@ func (f *follower) resume(dir string, s *backupfile.Segment) backupstore.File {
 // backup and this source, is intact, and has a history that the source continues. It opens the store on first use, and
 // may switch to another chain. It also records the cut's time for pruning, and warns about wrong clocks; asked is when
 // this machine requested the cut.
-func (f *follower) prepare(ctx context.Context, m *cutSnapshot, asked time.Time) error {
+func (f *follower) prepare(ctx context.Context, m *snapshot, asked time.Time) error {
 	if m.head.Node == "" {
 		return errors.New("the data directory has no identity yet: start its broker once")
 	}
@@ -236,11 +239,11 @@ func (f *follower) prepare(ctx context.Context, m *cutSnapshot, asked time.Time)
 	}
 	m.steady = f.clock.now()
 	f.lastCut.Store(m.head.Cut.UnixNano())
-	for _, warning := range f.clocks.observe(m.head.Cut, m.steady, asked, f.c.Now()) {
-		warn(f.c, "%s", warning)
+	for _, warning := range f.clocks.observe(m.head.Cut, m.steady, asked, f.env.Now()) {
+		f.env.Warn("%s", warning)
 	}
 	if m.levelAssumed {
-		warn(f.c, "point of %s: %s", m.head.Cut.Format(backupstore.TimeLayout), levelAssumedWarning)
+		f.env.Warn("point of %s: %s", m.head.Cut.Format(backupstore.TimeLayout), levelAssumedWarning)
 	}
 	if err := f.checkStore(ctx); err != nil {
 		return err
@@ -281,9 +284,9 @@ func (w *chainWriter) probe(ctx context.Context) error {
 // incrementOf prepares to copy what is new in the cut m to the chain to. It stamps the chain's next records with this
 // backup's identity, interval and steady time, which a later takeover and pruning rely on. written is called with the
 // size of each write.
-func (f *follower) incrementOf(m *cutSnapshot, to *chainWriter, written func(int) error) *increment {
-	to.Stamp.Writer, to.Stamp.Every, to.Stamp.Steady = f.writer, f.o.every, m.steady
-	return &increment{cutSnapshot: m, to: to, written: written}
+func (f *follower) incrementOf(m *snapshot, to *chainWriter, written func(int) error) *increment {
+	to.Stamp.Writer, to.Stamp.Every, to.Stamp.Steady = f.writer, f.o.Every, m.steady
+	return &increment{snapshot: m, to: to, written: written}
 }
 
 // newChain returns a writer for an empty chain, numbered after the newest one that this backup has begun.
@@ -293,11 +296,11 @@ func (f *follower) newChain() *chainWriter {
 
 // extend adds the snapshot to the current chain as a point. If some topics cannot be copied, it stores the point
 // without them and returns errPartial. count is called with the bytes of each write.
-func (f *follower) extend(ctx context.Context, m *cutSnapshot, count func(int) error) error {
+func (f *follower) extend(ctx context.Context, m *snapshot, count func(int) error) error {
 	n := f.incrementOf(m, f.current, count)
 	// A chain's first point is a full copy, which takes long enough to show progress.
 	if f.current.Last().Number == 0 && f.lastError == "" {
-		p := f.c.StartProgress("full copy", "bytes", m.total())
+		p := f.env.Progress("full copy", m.total())
 		defer p.Finish()
 		n.written = func(bytes int) error {
 			p.Add(int64(bytes))
@@ -322,13 +325,13 @@ func (f *follower) extend(ctx context.Context, m *cutSnapshot, count func(int) e
 // advanceNextChain works on the full copy that begins the next chain, if one is due. It stops after the allowed time,
 // so that the current chain still gets its points, and a later round continues. Once the copy is complete, the next
 // chain becomes the current one.
-func (f *follower) advanceNextChain(ctx context.Context, m *cutSnapshot, count func(int) error, allowed time.Duration) error {
+func (f *follower) advanceNextChain(ctx context.Context, m *snapshot, count func(int) error, allowed time.Duration) error {
 	if f.next == nil {
 		// Compute the current chain's age by two clocks. The cut times include periods in which no backup ran, and the
 		// steady clock continues if the source's clock is set back. The absolute value is for a chain of release 0.5.0,
 		// which has no steady time, so that a wrong clock can have put its beginning in the future.
 		age := max(m.head.Cut.Sub(f.current.Since), m.steady.Sub(f.current.Began).Abs())
-		if !f.o.newChain && age < f.o.fullEvery {
+		if !f.o.NewChain && age < f.o.FullEvery {
 			return nil
 		}
 		f.next = f.newChain()
@@ -365,7 +368,7 @@ func (f *follower) changeChain(ctx context.Context) error {
 	if f.next.Since.IsZero() {
 		return nil
 	}
-	f.current, f.next, f.o.newChain = f.next, nil, false
-	f.c.Notice("a new chain begins at point %s", f.current.Last())
+	f.current, f.next, f.o.NewChain = f.next, nil, false
+	f.env.Notice("a new chain begins at point %s", f.current.Last())
 	return nil
 }

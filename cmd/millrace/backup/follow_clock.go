@@ -3,12 +3,12 @@ package backup
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/humanize"
 )
 
 const (
-	// clockTolerance is the largest error of a clock that is not reported.
-	clockTolerance = time.Minute
+	// ClockTolerance is the largest error of a clock that is not reported.
+	ClockTolerance = time.Minute
 	// longPause is the shortest time without a backup that is reported.
 	longPause = time.Hour
 )
@@ -35,18 +35,18 @@ func (w *clockWatch) observe(cut, steady, began, ended time.Time) (warnings []st
 	// jump is how much further the source's clock has moved than the steady clock since the last cut.
 	jump := cut.Sub(w.cut) - steady.Sub(w.steady)
 	switch {
-	case jump < -clockTolerance:
-		warnings = append(warnings, "the source's clock has gone back by "+cli.HumanSpan(-jump)+"; some points have wrong times, so choose with backups ls")
+	case jump < -ClockTolerance:
+		warnings = append(warnings, "the source's clock has gone back by "+humanize.Span(-jump)+"; some points have wrong times, so choose with backups ls")
 	// Before this process's first cut, the difference may only be time without a backup.
-	case w.running && jump > clockTolerance:
-		warnings = append(warnings, "the source's clock has jumped ahead by "+cli.HumanSpan(jump)+"; that time does not count toward --keep")
+	case w.running && jump > ClockTolerance:
+		warnings = append(warnings, "the source's clock has jumped ahead by "+humanize.Span(jump)+"; that time does not count toward --keep")
 	case jump > longPause:
-		warnings = append(warnings, "the last point is "+cli.HumanSpan(jump)+" old, or a clock is wrong; that time does not count toward --keep")
+		warnings = append(warnings, "the last point is "+humanize.Span(jump)+" old, or a clock is wrong; that time does not count toward --keep")
 	}
 	difference := max(began.Sub(cut), cut.Sub(ended))
-	disagrees := difference > clockTolerance
+	disagrees := difference > ClockTolerance
 	if disagrees && !w.disagreed {
-		warnings = append(warnings, "this machine's clock differs from the brokers' by "+cli.HumanSpan(difference)+"; points have the brokers' time")
+		warnings = append(warnings, "this machine's clock differs from the brokers' by "+humanize.Span(difference)+"; points have the brokers' time")
 	}
 	*w = clockWatch{cut: cut, steady: steady, running: true, disagreed: disagrees}
 	return warnings

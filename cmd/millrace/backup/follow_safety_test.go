@@ -46,7 +46,7 @@ type transcript struct {
 
 func listen(f *follower) *transcript {
 	said := new(transcript)
-	f.c.Stderr, f.c.Quiet = said, false
+	hear(f, said, said)
 	return said
 }
 
@@ -65,10 +65,10 @@ func (l *transcript) String() string {
 // skewedFollower returns a follower whose machine's clock is wrong by *skew.
 func (s *site) skewedFollower(store string, skew *time.Duration) *follower {
 	f := s.follower(store)
-	f.c.Now = func() time.Time { return time.Now().Add(*skew) }
-	f.source = (&clusterSource{cl: s.cl, now: f.c.Now}).cut
+	f.env.Now = func() time.Time { return time.Now().Add(*skew) }
+	f.source = (&clusterSource{cl: s.cl, now: f.env.Now}).cut
 	if s.cluster == nil {
-		f.source = directorySource(s.disks()[0], nil, f.c.Now)
+		f.source = directorySource(s.disks()[0], nil, f.env.Now)
 	}
 	return f
 }
@@ -92,19 +92,19 @@ func TestClockThatIsAheadDeletesNothing(t *testing.T) {
 		store, skew := s.TempDir(), time.Duration(0)
 		for range 2 {
 			f := s.follower(store)
-			f.o.newChain = true
+			f.o.NewChain = true
 			s.point(f)
 		}
 		skew = 8 * day
 		f := s.skewedFollower(store, &skew)
-		f.o.keep = 7 * day
+		f.o.Keep = 7 * day
 		said := listen(f)
 		s.point(f)
 		f.prune(s.Context())
 		require.Contains(s, chainsIn(s.T, store), "1")
 		require.Contains(s, said.String(), "clock")
 
-		f.o.keep = time.Second
+		f.o.Keep = time.Second
 		testenv.Sleep(2 * time.Second)
 		s.point(f)
 		f.prune(s.Context())
@@ -125,10 +125,10 @@ func TestBackupGoesOnAfterTheClockIsSetBack(t *testing.T) {
 		sent(t, s.cl, "t", "b")
 		s.point(f)
 		require.Contains(t, said.String(), "has gone back by 8d")
-		require.Equal(t, f.c.Now().Unix(), f.metrics.verified.Load())
+		require.Equal(t, f.env.Now().Unix(), f.metrics.verified.Load())
 		requireValues(t, store, first, "a")
 
-		f.o.fullEvery = time.Second
+		f.o.FullEvery = time.Second
 		testenv.Sleep(time.Second)
 		s.point(f)
 		require.Equal(t, 2, f.current.Last().Chain, "full copies are still made")
@@ -141,7 +141,7 @@ func TestWrongClockOfTheRestoringMachineIsHandled(t *testing.T) {
 		sent(t, s.cl, "t", "a")
 		f := s.skewedFollower(store, &skew)
 		s.point(f)
-		must(t, "restore", store, t.TempDir(), "--at", f.c.Now().Format(time.RFC3339Nano))
+		must(t, "restore", store, t.TempDir(), "--at", f.env.Now().Format(time.RFC3339Nano))
 		require.Contains(t, run(t.Context(), nil, "backups", "verify", store, "--max-age", "5m").stderr, "its age is unknown")
 	})
 }
@@ -228,7 +228,7 @@ func TestChangedHistoryBeginsAChainAndKeepsTheOldOne(t *testing.T) {
 
 				f := older.follower(store)
 				said := listen(f)
-				f.o.keep, f.o.newChain = time.Nanosecond, true
+				f.o.Keep, f.o.NewChain = time.Nanosecond, true
 				s.point(f)
 				require.Contains(t, said.String(), "keeping chain 1")
 				s.point(f)
@@ -431,7 +431,7 @@ func TestPointIsVerifiedOnlyIfItReadsBack(t *testing.T) {
 		for range 3 {
 			b.requireNewChain("has the wrong checksum")
 		}
-		require.Equal(b, 4*b.f.o.every, b.f.interval(), "full copies must not fill the store")
+		require.Equal(b, 4*b.f.o.Every, b.f.interval(), "full copies must not fill the store")
 
 		b.store.writing = func(_ string, data []byte) []byte { return bytes.ToUpper(data) }
 		require.ErrorIs(b, b.f.round(b.Context()), backupstore.ErrUnreadable)
@@ -439,7 +439,7 @@ func TestPointIsVerifiedOnlyIfItReadsBack(t *testing.T) {
 		b.store.writing = nil
 		requireValues(b.T, b.dir, b.point(b.f), "first", "second")
 		require.Equal(b, time.Now().Unix(), b.f.metrics.fullCopy.Load())
-		require.Equal(b, b.f.o.every, b.f.interval())
+		require.Equal(b, b.f.o.Every, b.f.interval())
 	})
 }
 
@@ -464,7 +464,7 @@ func TestLaterDamageInTheStoreIsFoundAtTheGivenRate(t *testing.T) {
 			require.NoError(b, err)
 			require.NoError(b, os.WriteFile(name, bytes.ReplaceAll(data, []byte("third"), []byte("THIRD")), 0o600))
 		}
-		b.f.o.verifyEvery, b.f.o.verifyRate = time.Hour, 128<<10 // one small point in a second
+		b.f.o.VerifyEvery, b.f.o.VerifyRate = time.Hour, 128<<10 // one small point in a second
 		for range 2 {
 			b.point(b.f)
 			testenv.Sleep(time.Second)
@@ -498,7 +498,7 @@ func TestBackupThatFallsBehindSaysSo(t *testing.T) {
 
 func TestNoPointFollowsInAChainThatMayHaveBeenReplaced(t *testing.T) {
 	withTroubledBackup(t, func(b *troubledBackup) {
-		b.f.o.newChain, b.store.losesReply = true, "chain-00000002/000000001.record"
+		b.f.o.NewChain, b.store.losesReply = true, "chain-00000002/000000001.record"
 		require.ErrorIs(b, b.f.round(b.Context()), io.ErrClosedPipe)
 		sent(b.T, b.cl, "t", "second")
 		requireValues(b.T, b.dir, b.point(b.f), "first", "second")
@@ -508,7 +508,7 @@ func TestNoPointFollowsInAChainThatMayHaveBeenReplaced(t *testing.T) {
 
 func TestFailedPruningHasAMetric(t *testing.T) {
 	withTroubledBackup(t, func(b *troubledBackup) {
-		b.f.o.keep, b.f.o.newChain = time.Nanosecond, true
+		b.f.o.Keep, b.f.o.NewChain = time.Nanosecond, true
 		b.point(b.f)
 		b.point(b.f)
 		b.store.deleting = fs.ErrPermission
@@ -526,7 +526,7 @@ func TestDeletedTopicIsFoundInAnEarlierChain(t *testing.T) {
 		sent(b.T, b.cl, "t", "second")
 		b.point(b.f)
 		require.NoError(b, b.cl.ForceDeleteTopic(b.Context(), "t"))
-		b.f.o.newChain = true
+		b.f.o.NewChain = true
 		b.point(b.f)
 
 		listed := run(b.Context(), nil, "backups", "ls", b.dir, "--topic", "other", "-o", "json").stdout
@@ -589,7 +589,7 @@ func TestKeepingEverythingReadsNoOldChain(t *testing.T) {
 	withTroubledBackup(t, func(b *troubledBackup) {
 		require.NoError(b, b.f.current.Keep(b.Context()))
 		for range 2 {
-			b.f.o.newChain = true
+			b.f.o.NewChain = true
 			b.point(b.f)
 		}
 		store := &watchedStore{Store: b.f.store}
@@ -605,7 +605,7 @@ func TestMovedBackupWaitsNoLongerThanItSays(t *testing.T) {
 		s, store := standaloneSite(t, nil), t.TempDir()
 		sent(t, s.cl, "t", "a")
 		original, moved := s.namedFollower(store, "first boot"), s.namedFollower(store, "second boot")
-		original.o.every, moved.o.every = time.Minute, time.Hour
+		original.o.Every, moved.o.Every = time.Minute, time.Hour
 		s.point(original)
 		ctx, stop := context.WithTimeout(t.Context(), 3*time.Minute+time.Second)
 		defer stop()
@@ -622,7 +622,7 @@ func TestMovedBackupOutlastsAFailedReadOfItsSource(t *testing.T) {
 		s.point(s.namedFollower(store, "first boot"))
 		moved := s.namedFollower(store, "second boot")
 		cut := moved.source
-		moved.source = func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
+		moved.source = func(ctx context.Context, resume resumeFunc) (*snapshot, error) {
 			m, err := cut(ctx, resume)
 			require.NoError(t, err)
 			log := &m.sorted()[0].parts[0].logs[0]

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/humanize"
 )
 
 // A clone of a data directory or a cluster has the ID of its original. So a backup also records where it runs and
@@ -57,7 +57,7 @@ type takeover struct {
 
 // open reads the store, and takes it over as soon as no other backup can be writing to it. Until then it returns
 // errWaiting, and is called again in each round. It fails if the other backup turns out to be running.
-func (f *follower) open(ctx context.Context, m *cutSnapshot) error {
+func (f *follower) open(ctx context.Context, m *snapshot) error {
 	// The first call reads the store, and decides how long to wait.
 	if f.takeover == nil {
 		found, err := backupstore.Resume(ctx, f.store)
@@ -88,7 +88,7 @@ func (f *follower) open(ctx context.Context, m *cutSnapshot) error {
 		return err
 	}
 	if time.Now().Before(f.takeover.until) {
-		return fmt.Errorf("%w, for up to %s: the last one backed up %s", errWaiting, cli.HumanSpan(other.Patience()), describe(other))
+		return fmt.Errorf("%w, for up to %s: the last one backed up %s", errWaiting, humanize.Span(other.Patience()), describe(other))
 	}
 	found := f.takeover.Resumed
 	f.takeover = nil
@@ -106,7 +106,7 @@ func describe(p *backupstore.Predecessor) string {
 
 // checkOrigin refuses a source whose ID is not that of the points in the store. Otherwise the backups of an empty
 // replacement broker would in time make pruning delete the real data.
-func (f *follower) checkOrigin(m *cutSnapshot) error {
+func (f *follower) checkOrigin(m *snapshot) error {
 	if f.origin != "" && f.origin != m.head.Node {
 		return fmt.Errorf("%w (%s, not %s); choose another directory or prefix", errOtherSource, f.origin, m.head.Node)
 	}
@@ -116,7 +116,7 @@ func (f *follower) checkOrigin(m *cutSnapshot) error {
 // takeoverDelay returns how long the store must stay unchanged before this backup may write to it. There is no wait for
 // an empty store, or one that this same backup wrote last. The wait is longest if the source does not continue the
 // stored history, because it may then be a clone.
-func (f *follower) takeoverDelay(found backupstore.Resumed, m *cutSnapshot) (time.Duration, error) {
+func (f *follower) takeoverDelay(found backupstore.Resumed, m *snapshot) (time.Duration, error) {
 	other := &found.Predecessor
 	if found.Source == "" || other.Writer == f.writer {
 		return 0, nil
@@ -141,18 +141,18 @@ func (f *follower) takeoverDelay(found backupstore.Resumed, m *cutSnapshot) (tim
 // adopt makes this backup the store's writer, and continues the chains and the clocks where found says that the
 // previous backup left them. An empty store is tested first, and its clocks start at the cut m. If the newest chain was
 // damaged, the operator is told that a full copy follows.
-func (f *follower) adopt(ctx context.Context, found backupstore.Resumed, m *cutSnapshot) error {
+func (f *follower) adopt(ctx context.Context, found backupstore.Resumed, m *snapshot) error {
 	current, last := newChainWriter(found.Current), found.Predecessor
 	if found.Source == "" { // a store with records may be full, and must then be pruned first
 		if err := current.probe(ctx); err != nil {
 			return err
 		}
 		last.Cut, last.Steady = m.head.Cut, m.head.Cut
-		f.recheck.due = time.Now().Add(f.o.verifyEvery)
+		f.recheck.due = time.Now().Add(f.o.VerifyEvery)
 	}
 	if found.Damage != nil {
-		warn(f.c, "%v; making a full copy", found.Damage)
-		f.metrics.noteDamage(f.c.Now())
+		f.env.Warn("%v; making a full copy", found.Damage)
+		f.metrics.noteDamage(f.env.Now())
 	}
 	f.origin, f.current, f.checked = m.head.Node, current, time.Now()
 	if found.Next != nil {
@@ -166,7 +166,7 @@ func (f *follower) adopt(ctx context.Context, found backupstore.Resumed, m *cutS
 
 // checkHistory begins a new chain if the source does not continue the history in the current one. The old chain may
 // then be the only copy of that history, so it is marked to be kept from pruning.
-func (f *follower) checkHistory(ctx context.Context, m *cutSnapshot) error {
+func (f *follower) checkHistory(ctx context.Context, m *snapshot) error {
 	diverged, err := divergence(m, f.current)
 	if diverged == "" || err != nil {
 		return err
@@ -189,7 +189,7 @@ func (f *follower) checkHistory(ctx context.Context, m *cutSnapshot) error {
 		f.metrics.kept.Add(1)
 		outcome += fmt.Sprintf(", and keeping chain %d until you delete it", last.Chain)
 	}
-	warn(f.c, "the source no longer continues the stored history of %s, as after a clone, a repair or a return to older files; %s", diverged, outcome)
+	f.env.Warn("the source no longer continues the stored history of %s, as after a clone, a repair or a return to older files; %s", diverged, outcome)
 	f.current, f.next = next, nil
 	return nil
 }

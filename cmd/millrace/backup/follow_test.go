@@ -44,11 +44,11 @@ func (s *site) command(ctx context.Context, args ...string) outcome {
 
 // follower returns a new process's follower, whose rounds the test makes.
 func (s *site) follower(store string) *follower {
-	f := &follower{c: &cli.Call{World: cli.World{Now: time.Now, Stderr: io.Discard}, Quiet: true}, store: backupstore.Directory(store)}
-	f.o.every, f.o.fullEvery = time.Second, 24*time.Hour
+	f := &follower{env: quiet(), store: backupstore.Directory(store)}
+	f.o.Every, f.o.FullEvery = time.Second, 24*time.Hour
 	f.source = (&clusterSource{cl: s.cl, now: time.Now}).cut
 	if s.cluster == nil {
-		f.source = func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
+		f.source = func(ctx context.Context, resume resumeFunc) (*snapshot, error) {
 			return directorySource(s.disks()[0], nil, time.Now)(ctx, resume)
 		}
 	}
@@ -66,7 +66,7 @@ func (s *site) point(f *follower) string {
 // brokerAt restores a point in memory, and calls check with a client of the result.
 func brokerAt(t *testing.T, store, at string, check func(*client.Client)) {
 	t.Helper()
-	in, err := openInput(t.Context(), &cli.Call{World: cli.World{Now: time.Now}, Quiet: true}, store, nil, pointOptions{at: at})
+	in, err := openInput(t.Context(), quiet(), store, nil, PointOptions{At: at})
 	require.NoError(t, err)
 	r := restorer{tree: vfs.NewMem(), stage: "stage"}
 	require.NoError(t, in.finish(r.unpack(t.Context(), in, backupfile.Options{Now: time.Now})))
@@ -147,7 +147,7 @@ func TestFramesAfterTheCutAreLeftOutWithACoarseClock(t *testing.T) {
 		sent(t, s.cl, "t", "before")
 		f := s.follower(store)
 		cut := f.source
-		f.source = func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
+		f.source = func(ctx context.Context, resume resumeFunc) (*snapshot, error) {
 			m, err := cut(ctx, resume)
 			require.True(t, time.Now().After(m.head.Cut))
 			sent(t, s.cl, "t", "after")
@@ -206,7 +206,7 @@ func TestFollowerStopsWhenAnotherHasBegunAChain(t *testing.T) {
 		s, store := standaloneSite(t, nil), t.TempDir()
 		first, second := s.follower(store), s.follower(store)
 		s.point(first)
-		second.o.newChain = true
+		second.o.NewChain = true
 		s.point(second)
 		sent(t, s.cl, "t", "no restore would find this in the first chain")
 		require.ErrorIs(t, first.round(t.Context()), backupstore.ErrSecondWriter)
@@ -279,7 +279,7 @@ func TestPointsContinueDuringAFullCopy(t *testing.T) {
 		}
 		f := s.follower(store)
 		s.point(f)
-		f.o.rate, f.o.newChain = 30<<10, true
+		f.o.Rate, f.o.NewChain = 30<<10, true
 		rounds := 0
 		for ; f.current.Last().Chain == 1; rounds++ {
 			sent(t, s.cl, "t", "more")
@@ -325,9 +325,9 @@ func TestDamagedTopicIsLeftOutOfThePoint(t *testing.T) {
 		require.NoError(t, err)
 		changed(t, s.disks()[0], path.Join(dir, m.End().Stem()+backupfile.LogSuffix), func(b []byte) { b[bytes.Index(b, []byte("first"))]++ })
 		f, said := s.follower(store), new(strings.Builder)
-		f.c.Stderr = said
+		hear(f, io.Discard, said)
 		f.report(f.round(t.Context()))
-		require.Contains(t, said.String(), "millrace: the points lack bad: "+dir)
+		require.Contains(t, said.String(), "the points lack bad: "+dir)
 		require.Contains(t, run(t.Context(), nil, "restore", store, t.TempDir(), "--at", "1/1").stderr, "1/1 lacks bad")
 		require.Equal(t, cli.ExitNotFound, run(t.Context(), nil, "restore", store, t.TempDir()).code)
 		require.Equal(t, 1, must(t, "restore", store, t.TempDir(), "--allow-partial").Topics)
@@ -462,7 +462,7 @@ func TestFollowerReportsASealedSegmentThatLacksItsLastFrame(t *testing.T) {
 		require.NoError(t, file.Close())
 
 		f, said := s.follower(t.TempDir()), new(strings.Builder)
-		f.c.Stderr = said
+		hear(f, io.Discard, said)
 		f.report(f.round(t.Context()))
 		require.Regexp(t, "the points lack bad: .*the manifest says", said.String())
 	})

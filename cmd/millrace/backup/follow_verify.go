@@ -45,11 +45,11 @@ func (f *follower) verify(ctx context.Context, allowed time.Duration) error {
 // the last call, at most one round's worth. After the chain's end it pauses for --verify-every.
 func (f *follower) readAgain(ctx context.Context, deadline time.Time) error {
 	r, now := &f.recheck, time.Now()
-	if f.o.verifyEvery == 0 || now.Before(r.due) {
+	if f.o.VerifyEvery == 0 || now.Before(r.due) {
 		return nil
 	}
-	rate := float64(f.o.verifyRate)
-	r.credit = min(r.credit+rate*now.Sub(r.paid).Seconds(), rate*f.o.every.Seconds())
+	rate := float64(f.o.VerifyRate)
+	r.credit = min(r.credit+rate*now.Sub(r.paid).Seconds(), rate*f.o.Every.Seconds())
 	r.paid = now
 	for r.credit > 0 && time.Now().Before(deadline) {
 		cost, done, err := f.current.verifier.ReadAgain(ctx, int64(r.credit))
@@ -58,7 +58,7 @@ func (f *follower) readAgain(ctx context.Context, deadline time.Time) error {
 			return fmt.Errorf("verifying the chain: %w", err)
 		}
 		if done {
-			r.due = time.Now().Add(f.o.verifyEvery)
+			r.due = time.Now().Add(f.o.VerifyEvery)
 			break
 		}
 	}
@@ -75,7 +75,7 @@ func (f *follower) abandon(ctx context.Context, err error) error {
 	}
 	f.current, f.next = f.newChain(), nil
 	f.abandoned++
-	f.metrics.noteDamage(f.c.Now())
+	f.metrics.noteDamage(f.env.Now())
 	err = fmt.Errorf("%w; making a full copy", err)
 	return errors.Join(err, backupstore.MarkDamaged(ctx, f.store, damage))
 }

@@ -166,7 +166,7 @@ func testHistory(s *site, seed uint64) {
 	h.latest = map[string]string{}
 	store := s.TempDir()
 	f := s.follower(store)
-	steps := []func(){h.failOver, h.rebuild, h.cleanUp, h.recreate, func() { f = s.follower(store) }, func() { f.o.newChain = true }}
+	steps := []func(){h.failOver, h.rebuild, h.cleanUp, h.recreate, func() { f = s.follower(store) }, func() { f.o.NewChain = true }}
 	var times []string
 	var states []acknowledged
 	for _, step := range slices.Concat(h.rng.Perm(len(steps)), h.rng.Perm(len(steps))) {

@@ -257,7 +257,9 @@ func TestTruncatedArchiveIsRefused(t *testing.T) {
 	for n := 0; n < end; n += 97 {
 		_, _, err := unpack(t, whole[:n], false)
 		require.Error(t, err, n)
-		require.Equal(t, cli.ExitDamage, cli.CodeOf(err), "%d: %v", n, err)
+		var refusal *Error
+		require.ErrorAs(t, err, &refusal, n)
+		require.Equal(t, Damaged, refusal.Class, "%d: %v", n, err)
 	}
 }
 

@@ -75,7 +75,7 @@ const writeBytes = 1 << 20
 
 // increment makes a chain's files equal to those of a snapshot, by storing what is new.
 type increment struct {
-	*cutSnapshot
+	*snapshot
 	to      *chainWriter
 	written func(bytes int) error // called after each write; its error ends the copy
 
@@ -170,11 +170,11 @@ func (n *increment) partition(ctx context.Context, p *partition) error {
 
 // versionOf describes the open file h of partition p, so that a later round can tell without reading it whether it may
 // have changed.
-func (m *cutSnapshot) versionOf(p *partition, h *openFile) version {
+func (m *snapshot) versionOf(p *partition, h *openFile) version {
 	return version{name: path.Join(p.dir, h.name), node: m.nodes[p.dir], epoch: p.manifest.Epoch, size: h.size}
 }
 
-func (m *cutSnapshot) segmentVersion(p *partition, h *openFile, s *backupfile.Segment) version {
+func (m *snapshot) segmentVersion(p *partition, h *openFile, s *backupfile.Segment) version {
 	v := m.versionOf(p, h)
 	v.segment = *s
 	return v

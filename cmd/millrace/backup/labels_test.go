@@ -46,7 +46,7 @@ func TestLabelsSurviveBackupAndRestoreOfACluster(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		cl, file := clustertest.Start(t).Client(), filepath.Join(t.TempDir(), "cluster.tar")
 		labeled(t, cl)
-		_, err := backUpCluster(t, cl, file, backupOptions{}, func() {})
+		_, err := backUpCluster(t, cl, file, Options{}, func() {})
 		require.NoError(t, err)
 		requireLabels(t, clusterFrom(t, file).Client(), "jobs")
 	})

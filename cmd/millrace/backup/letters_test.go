@@ -86,7 +86,7 @@ func TestSettledLetterOfADeletedTopicDoesNotCountForARestoredJob(t *testing.T) {
 			testenv.Sleep(15 * time.Second)
 		}, func() []byte {
 			file := filepath.Join(t.TempDir(), "orders.tar")
-			_, err := backUpCluster(t, s.cl, file, backupOptions{topics: []string{"orders"}}, func() {})
+			_, err := backUpCluster(t, s.cl, file, Options{Topics: []string{"orders"}}, func() {})
 			require.NoError(t, err)
 			archive, err := os.ReadFile(file)
 			require.NoError(t, err)

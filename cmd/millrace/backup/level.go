@@ -55,25 +55,16 @@ func askUpgrade(ctx context.Context, cl rpc.Asker) *clusterinfo.Status {
 	}
 }
 
-// levelOfCluster returns the upgrade level of a cluster's data, which tells the oldest release that can read it. If the
-// cluster does not say, the current level is assumed, so that the backup promises no rollback.
-func levelOfCluster(ctx context.Context, cl rpc.Asker) (level meta.Level, assumed bool) {
-	s := askUpgrade(ctx, cl)
-	if s == nil {
-		return meta.CurrentLevel, true
-	}
-	return levelOfStatus(s), false
-}
-
-// followedLevel is levelOfCluster for a continuous backup, which may run across several upgrades.
-type followedLevel struct {
+// clusterLevel finds the upgrade level of a cluster's data, also across the upgrades that a continuous backup outlasts.
+// If the cluster does not say, the current level is assumed, so that the backup promises no rollback.
+type clusterLevel struct {
 	upgraded meta.Level // the level of an upgrade that is known to be complete, or 0
 }
 
 // ask returns the cluster's level, and whether it had to be assumed. The cluster's status involves every node, so once
 // an upgrade is known to be complete, ask only checks cheaply that the level has not risen since. The level tells which
 // releases can read the data.
-func (f *followedLevel) ask(ctx context.Context, cl rpc.Asker) (level meta.Level, assumed bool) {
+func (f *clusterLevel) ask(ctx context.Context, cl rpc.Asker) (level meta.Level, assumed bool) {
 	if f.upgraded != 0 {
 		var reply rpc.PreflightReply
 		if err := cl.Ask(ctx, protocol.OpPreflight, "", &rpc.Preflight{}, &reply); err == nil && meta.Level(reply.Level) <= f.upgraded {

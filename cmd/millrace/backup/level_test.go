@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,7 +19,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
@@ -68,7 +68,7 @@ func (c *upgradedCluster) Ask(_ context.Context, _ protocol.Opcode, _ string, _ 
 }
 
 func TestAContinuousBackupNoticesALaterUpgrade(t *testing.T) {
-	var followed followedLevel
+	var followed clusterLevel
 	c := &upgradedCluster{from: releases.Latest().Version, level: meta.CurrentLevel}
 	for range 2 {
 		level, _ := followed.ask(t.Context(), c)
@@ -182,8 +182,7 @@ func TestOnlyBackupsOfLevel9HaveAFormatThatRelease090Refuses(t *testing.T) {
 		require.NoError(t, s.cl.Close())
 		s.cluster.Nodes[0].Kill()
 		file := filepath.Join(t.TempDir(), "survivor.tar")
-		c := &cli.Call{World: cli.World{Now: time.Now}, Args: []string{"data", file}, Quiet: true}
-		_, err := backupSurvivor(t.Context(), c, s.cluster.Nodes[0].Disk, &backupOptions{})
+		_, err := archiveSurvivor(t.Context(), s.cluster.Nodes[0].Disk, file)
 		require.NoError(t, err)
 		archive, err := os.ReadFile(file)
 		require.NoError(t, err)
@@ -211,19 +210,18 @@ func TestABackupAsksAgainForTheLevelAndWarnsIfItMustAssumeOne(t *testing.T) {
 		made(t, s.cl, "orders", partitions(1))
 		for _, failures := range []int{statusAttempts - 1, statusAttempts} {
 			wantWarning := failures == statusAttempts
-			c := &cli.Call{World: cli.World{Now: time.Now}, Args: []string{filepath.Join(t.TempDir(), "b.tar")}, Quiet: true}
-			report, err := backupCluster(t.Context(), c, &statusFailures{s.cl, failures}, &backupOptions{})
+			report, err := archiveCluster(t.Context(), &statusFailures{s.cl, failures}, filepath.Join(t.TempDir(), "b.tar"), Options{})
 			require.NoError(t, err)
 			require.Equal(t, wantWarning, slices.Contains(report.Notes, levelAssumedWarning))
 
 			var stderr bytes.Buffer
 			f := s.follower(t.TempDir())
 			cut := f.source
-			f.c.Stderr = &stderr
-			f.source = func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
+			hear(f, io.Discard, &stderr)
+			f.source = func(ctx context.Context, resume resumeFunc) (*snapshot, error) {
 				m, err := cut(ctx, resume)
 				require.NoError(t, err)
-				m.setLevel(new(followedLevel).ask(ctx, &statusFailures{s.cl, failures}))
+				m.setLevel(new(clusterLevel).ask(ctx, &statusFailures{s.cl, failures}))
 				return m, nil
 			}
 			s.point(f)

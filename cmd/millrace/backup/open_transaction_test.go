@@ -51,7 +51,7 @@ func withOutcomes(t *testing.T, cl *client.Client) {
 }
 
 // restoredOffline restores an archive into an empty directory, and calls check with a client of the result.
-func restoredOffline(t *testing.T, archive []byte, o restoreOptions, check func(*client.Client)) {
+func restoredOffline(t *testing.T, archive []byte, o RestoreOptions, check func(*client.Client)) {
 	t.Helper()
 	disk := vfs.NewMem()
 	o.now = time.Now
@@ -90,7 +90,7 @@ func TestRestoredTopicHasNoOpenTransaction(t *testing.T) {
 		require.Equal(s, want, values(s.T, s.cl, "stored"))
 		require.Equal(s, want[:1], values(s.T, s.cl, "orders"), "the original's transaction stays open")
 
-		restoredOffline(s.T, archive, restoreOptions{topics: []string{"orders"}}, func(cl *client.Client) {
+		restoredOffline(s.T, archive, RestoreOptions{Topics: []string{"orders"}}, func(cl *client.Client) {
 			require.Equal(s, want, values(s.T, cl, "orders"))
 			_, err := cl.DescribeTransaction(s.Context(), "open")
 			require.ErrorIs(s, err, protocol.UnknownTransaction)
@@ -112,12 +112,9 @@ func TestRestoreTakesADecisionFromTheCoordinator(t *testing.T) {
 		tx := begun(t, s.cl, "decided")
 		blocked.Store(true)
 		require.NoError(t, tx.Commit(t.Context()))
-		m, err := directorySource(s.disks()[0], []string{"orders"}, time.Now)(t.Context(), nil)
-		require.NoError(t, err)
 		file, store := filepath.Join(t.TempDir(), "orders.tar"), t.TempDir()
-		_, err = writeArchive(t.Context(), &cli.Call{World: cli.World{Now: time.Now}, Quiet: true}, file, m, &backupOptions{})
+		_, err := Archive(t.Context(), quiet(), Source{cut: directorySource(s.disks()[0], []string{"orders"}, time.Now)}, file, Options{})
 		require.NoError(t, err)
-		require.NoError(t, m.close())
 		s.point(s.follower(store))
 		blocked.Store(false)
 		archive, err := os.ReadFile(file)
@@ -129,10 +126,10 @@ func TestRestoreTakesADecisionFromTheCoordinator(t *testing.T) {
 		got := s.command(t.Context(), "topics", "restore", "orders", store, "--as", "stored")
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
 		require.Equal(t, want, values(t, s.cl, "stored"))
-		restoredOffline(t, archive, restoreOptions{topics: []string{"orders"}, as: "renamed"}, func(cl *client.Client) {
+		restoredOffline(t, archive, RestoreOptions{Topics: []string{"orders"}, As: "renamed"}, func(cl *client.Client) {
 			require.Equal(t, want, values(t, cl, "renamed"))
 		})
-		restoredOffline(t, archive, restoreOptions{}, func(cl *client.Client) {
+		restoredOffline(t, archive, RestoreOptions{}, func(cl *client.Client) {
 			require.Equal(t, want, values(t, cl, "orders"))
 		})
 	})
@@ -143,7 +140,7 @@ func TestFoundedClusterKeepsTheCoordinatorsOfABackup(t *testing.T) {
 		s := clusterSite(t, clustertest.Options{})
 		withOutcomes(t, s.cl)
 		file := filepath.Join(t.TempDir(), "orders.tar")
-		_, err := backUpCluster(t, s.cl, file, backupOptions{topics: []string{"orders"}}, func() {})
+		_, err := backUpCluster(t, s.cl, file, Options{Topics: []string{"orders"}}, func() {})
 		require.NoError(t, err)
 		for _, n := range s.cluster.Nodes {
 			n.Stop()
@@ -182,7 +179,7 @@ func TestProducerCannotCommitWhatTheBackupHasInPart(t *testing.T) {
 			require.NoError(t, send(1)) // the restore loses it
 
 			restored = vfs.NewMem()
-			report, err := restoreInto(t.Context(), bytes.NewReader(archive), restored, "memory", restoreOptions{now: time.Now})
+			report, err := restoreInto(t.Context(), bytes.NewReader(archive), restored, "memory", RestoreOptions{now: time.Now})
 			require.NoError(t, err)
 			b.Restart(false)
 			if err = send(2); err == nil {
@@ -220,7 +217,7 @@ func TestProducerCannotCommitAcrossTheRestoreOfATopic(t *testing.T) {
 		require.Equal(s, []string{"plain"}, values(s.T, s.cl, "invoices"))
 		require.Equal(s, []string{"earlier"}, values(s.T, s.cl, "orders"))
 
-		report, err := restoreInto(s.Context(), bytes.NewReader(archive), vfs.NewMem(), "memory", restoreOptions{topics: []string{"orders"}, now: time.Now})
+		report, err := restoreInto(s.Context(), bytes.NewReader(archive), vfs.NewMem(), "memory", RestoreOptions{Topics: []string{"orders"}, now: time.Now})
 		require.NoError(s, err)
 		require.Contains(s, strings.Join(report.Notes, "\n"), "keeps only those parts")
 	})

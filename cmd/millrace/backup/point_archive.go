@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -18,7 +17,7 @@ import (
 //
 // Ownership: one goroutine.
 type pointArchive struct {
-	c      *cli.Call
+	env    Env
 	ctx    context.Context
 	stop   context.CancelFunc
 	view   *backupstore.View
@@ -44,13 +43,13 @@ type pointFile struct {
 
 // newPointArchive prepares to present a point as an archive. It separates the files whose content the point already
 // holds from those that must be downloaded, and leaves out topics that the point lacks.
-func newPointArchive(ctx context.Context, c *cli.Call, view *backupstore.View, topics []string) (*pointArchive, error) {
-	a := &pointArchive{c: c, view: view, topics: topics}
+func newPointArchive(ctx context.Context, env Env, view *backupstore.View, topics []string) (*pointArchive, error) {
+	a := &pointArchive{env: env, view: view, topics: topics}
 	for _, f := range view.Files {
 		place, err := backupfile.PlaceOf(f.Name)
 		switch {
 		case err != nil:
-			return nil, cli.WithCode(cli.ExitDamage, err)
+			return nil, &Error{Damaged, err}
 		case slices.Contains(view.Missing, place.Topic):
 		case f.Data != nil:
 			a.small = append(a.small, pointFile{Content: f, place: place})
@@ -105,9 +104,9 @@ func (a *pointArchive) write(to io.Writer) error {
 	if err != nil {
 		return err
 	}
-	w := newWriter(to, a.view.Head.Created, concurrent.NewPace(0, a.c.Now), func(int64) {})
+	w := newWriter(to, a.view.Head.Created, concurrent.NewPace(0, a.env.Now), func(int64) {})
 	cp := copier{snapshot: s, report: &a.report, w: w, omitFrames: a.staged}
-	return errors.Join(cp.copy(a.ctx, a.view.Head), s.release())
+	return errors.Join(cp.copy(a.ctx), s.close())
 }
 
 // snapshot presents the point's files as the snapshot of a data directory, which the copier can archive. Large files
@@ -130,7 +129,7 @@ func (a *pointArchive) snapshot() (*snapshot, error) {
 			return nil, err
 		}
 	}
-	s, err := tree.snapshot(a.ctx, snapshot{now: a.c.Now, exact: true})
+	s, err := tree.snapshot(a.ctx, snapshot{now: a.env.Now, exact: true, head: a.view.Head})
 	if err != nil {
 		return nil, err
 	}

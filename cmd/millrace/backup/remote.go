@@ -75,7 +75,7 @@ var errRebuilding = errors.New("the node has marked its replica, which is rebuil
 // reportDamage asks the node that holds a damaged file to verify it, so that the node rebuilds its replica. failure is
 // returned with errRebuilding added if the node confirms the damage, and otherwise with advice. Other errors, and
 // damage in a backup that is not of a cluster, are returned unchanged.
-func (m *cutSnapshot) reportDamage(ctx context.Context, failure error) error {
+func (m *snapshot) reportDamage(ctx context.Context, failure error) error {
 	damage, ok := errors.AsType[*Damage](failure)
 	if !ok || m.nodes == nil || ctx.Err() != nil {
 		return failure

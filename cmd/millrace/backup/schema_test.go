@@ -50,7 +50,7 @@ func TestSchemaSurvivesAClusterBackup(t *testing.T) {
 		cl := clustertest.Start(t).Client()
 		madeWithSchema(t, cl)
 		file := filepath.Join(t.TempDir(), "cluster.tar")
-		_, err := backUpCluster(t, cl, file, backupOptions{}, func() {})
+		_, err := backUpCluster(t, cl, file, Options{}, func() {})
 		require.NoError(t, err)
 		requireSchema(t, clusterFrom(t, file).Client(), "a")
 	})

@@ -14,7 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -41,6 +41,22 @@ type snapshot struct {
 
 	journalDamage []Damage
 	access        []byte // the ACCESS file; nil = it is not copied
+
+	// set by the source
+	head         backupfile.Head
+	levelAssumed bool              // the cluster did not tell its level
+	nodes        map[string]uint64 // of a cluster: the node that has each partition's directory
+	missing      []string          // topics that have no part in the cut
+	holders      []func() error    // release what holds the files, in this order
+
+	steady time.Time // of a continuous backup: the time of the cut by its steadyClock
+}
+
+// setLevel records in the backup's head the upgrade level of the data, which tells the oldest release that can read it.
+// assumed means that the cluster did not say, which the operator is later warned about.
+func (s *snapshot) setLevel(level meta.Level, assumed bool) {
+	s.head.SetLevel(level)
+	s.levelAssumed = assumed
 }
 
 // topic is a topic of the snapshot.
@@ -60,7 +76,7 @@ const maxSweeps = 100
 // until a sweep finds nothing new; the cut is the time at which that sweep began. If the clock was set back, the cut
 // moves forward to the newest frame that was seen.
 //
-// Errors: cli.ExitNotFound if the data directory or a selected topic does not exist; those of the disk.
+// Errors: NotFound if the data directory or a selected topic does not exist; those of the disk.
 func (s *snapshot) take(ctx context.Context) error {
 	s.topics = map[string]*topic{}
 	journaled, err := newestInJournal(s.tree)
@@ -119,7 +135,7 @@ func (s *snapshot) newest() (ts uint64) {
 func (s *snapshot) found() error {
 	for _, name := range s.only {
 		if !slices.ContainsFunc(s.sorted(), func(t *topic) bool { return t.Name == name }) {
-			return cli.WithCode(cli.ExitNotFound, fmt.Errorf("there is no topic %q", name))
+			return &Error{NotFound, fmt.Errorf("there is no topic %q", name)}
 		}
 	}
 	return nil
@@ -134,11 +150,14 @@ func (s *snapshot) sorted() []*topic {
 	return list
 }
 
-// release closes the remaining files.
-func (s *snapshot) release() error {
+// close closes the remaining files, and releases what holds them.
+func (s *snapshot) close() error {
 	var err error
 	for _, t := range s.topics {
 		err = errors.Join(err, t.release())
+	}
+	for _, release := range s.holders {
+		err = errors.Join(err, release())
 	}
 	return err
 }
@@ -156,7 +175,7 @@ func (t *topic) release() error {
 func (s *snapshot) sweep(ctx context.Context) (changed bool, err error) {
 	entries, err := s.tree.ReadDir(catalog.Root)
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, cli.WithCode(cli.ExitNotFound, fmt.Errorf("not a data directory: it has no %s", catalog.Root))
+		return false, &Error{NotFound, fmt.Errorf("not a data directory: it has no %s", catalog.Root)}
 	}
 	if err != nil {
 		return false, err

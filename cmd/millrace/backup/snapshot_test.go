@@ -114,15 +114,15 @@ func (l *logged) append(frames int) {
 
 // backUp copies a tree into memory.
 func backUp(t *testing.T, tree vfs.FS, now func() time.Time, allow bool) ([]byte, *Report, error) {
-	s := &snapshot{tree: tree, now: now}
-	defer func() { require.NoError(t, s.release()) }()
+	s := &snapshot{head: backupfile.Head{Format: 1}, tree: tree, now: now}
+	defer func() { require.NoError(t, s.close()) }()
 	report := &Report{}
 	if err := s.take(t.Context()); err != nil {
 		return nil, report, err
 	}
 	var out bytes.Buffer
 	c := copier{snapshot: s, allow: allow, report: report, w: newWriter(&out, time.Unix(0, 0), concurrent.NewPace(0, now), func(int64) {})}
-	err := c.copy(t.Context(), backupfile.Head{Format: 1})
+	err := c.copy(t.Context())
 	return out.Bytes(), report, err
 }
 
@@ -240,14 +240,14 @@ func TestBackupIsCompleteDespiteConcurrentLogChanges(t *testing.T) {
 func TestBackupEndsAtTheCut(t *testing.T) {
 	l := startLog(t)
 	l.append(5)
-	s := &snapshot{tree: l.disk, now: func() time.Time { return time.Unix(0, l.now()) }}
+	s := &snapshot{head: backupfile.Head{Format: 1}, tree: l.disk, now: func() time.Time { return time.Unix(0, l.now()) }}
 	require.NoError(t, s.take(t.Context()))
 	l.append(2) // into the segment that the backup has open
 	var out bytes.Buffer
 	c := copier{snapshot: s, report: &Report{}, w: newWriter(&out, time.Unix(0, 0), concurrent.NewPace(0, time.Now), func(int64) {})}
-	require.NoError(t, c.copy(t.Context(), backupfile.Head{Format: 1}))
+	require.NoError(t, c.copy(t.Context()))
 	require.EqualValues(t, 5, c.report.Partitions[0].End)
-	require.NoError(t, s.release())
+	require.NoError(t, s.close())
 }
 
 func TestAClockThatWasSetBackLosesNothing(t *testing.T) {

@@ -12,9 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -23,55 +21,80 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// cutSnapshot is a broker's or a cluster's files as of one cut.
-type cutSnapshot struct {
-	*snapshot
-	head    backupfile.Head
-	nodes   map[string]uint64 // of a cluster: the node that has each partition's directory
-	missing []string          // topics that have no part in the cut
-	end     func()            // releases what holds the files; may be nil
-	steady  time.Time         // of a continuous backup: the time of the cut by its steadyClock
-
-	levelAssumed bool // the cluster did not tell its level
-}
-
-// setLevel records in the backup's head the upgrade level of the data, which tells the oldest release that can read it.
-// assumed means that the cluster did not say, which the operator is later warned about.
-func (m *cutSnapshot) setLevel(level meta.Level, assumed bool) {
-	m.head.SetLevel(level)
-	m.levelAssumed = assumed
-}
-
-func (m *cutSnapshot) close() error {
-	if m.end != nil {
-		defer m.end()
-	}
-	return m.release()
-}
-
-// source returns the files of a broker or cluster as of now, which is called making a cut. resume, which may be nil,
+// cutter returns the files of a broker or cluster as of now, which is called making a cut. resume, which may be nil,
 // tells it which parts of segments are already stored and need not be scanned.
-type source func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error)
+type cutter func(ctx context.Context, resume resumeFunc) (*snapshot, error)
 
-// directorySource returns a source that takes a snapshot of a standalone broker's data directory, limited to topics
-// unless that is empty. It refuses the directory of a cluster's member, whose logs may be behind or hold uncommitted
-// messages.
-func directorySource(tree vfs.FS, topics []string, now func() time.Time) source {
-	return func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
-		if err := nodefile.RefuseMember(tree, "use millrace cluster backup, because a replica's log can be behind or hold uncommitted messages; "+
-			"if the majority is lost, stop the node and add --survivor"); err != nil {
+// Source is a data directory or a cluster that is backed up.
+type Source struct {
+	cut     cutter
+	name    string // its path or addresses, which tell it from a clone that has the same ID
+	dataDir string // empty for a cluster
+}
+
+// FromDirectory returns the source for a data directory. It opens dir anew for each cut. If the directory is moved away
+// and replaced, a continuous backup then reads the new one, and not the old one through an open handle.
+func FromDirectory(env Env, dir string, o Options) Source {
+	cut := func(ctx context.Context, resume resumeFunc) (m *snapshot, err error) {
+		tree, err := openDirectory(ctx, dir)
+		if err != nil {
 			return nil, err
 		}
-		began := now()
-		s := &snapshot{tree: tree, only: topics, now: now, resume: resume}
-		if err := s.take(ctx); err != nil {
-			return nil, errors.Join(err, s.release())
+		if o.Survivor {
+			m, err = cutSurvivor(ctx, tree, dir, o, env.Now)
+		} else {
+			m, err = cutStandalone(ctx, tree, o, env.Now, resume)
 		}
-		head := backupfile.Head{Created: began.UTC(), Cut: time.Unix(0, int64(s.clock)).UTC(), Node: nodeID(tree),
-			Access: backupfile.Exists(tree, guard.File)}
-		head.SetLevel(levelOfDirectory(tree))
-		return &cutSnapshot{snapshot: s, head: head}, nil
+		if err != nil {
+			return nil, errors.Join(err, tree.Close())
+		}
+		m.holders = append(m.holders, tree.Close)
+		return m, nil
 	}
+	return Source{cut: cut, name: directoryName(dir), dataDir: dir}
+}
+
+// FromCluster connects to the cluster with a list of addresses. The caller calls disconnect after the backup.
+func FromCluster(ctx context.Context, env Env, addrs string, o Options) (_ Source, disconnect func() error, _ error) {
+	cl, err := env.Connect(ctx)
+	if err != nil {
+		return Source{}, nil, err
+	}
+	all := newConnections(ctx, env, cl)
+	s := &clusterSource{cl: cl, reader: all, topics: o.Topics, users: !o.NoUsers, once: o.Store == "", now: env.Now}
+	return Source{cut: s.cut, name: clusterName(addrs)}, all.close, nil
+}
+
+// cutStandalone takes a snapshot of a standalone broker's data directory, which may be in use. It refuses the directory
+// of a cluster's member, whose logs may be behind or hold uncommitted messages.
+func cutStandalone(ctx context.Context, tree vfs.FS, o Options, now func() time.Time, resume resumeFunc) (*snapshot, error) {
+	if err := nodefile.RefuseMember(tree, "use millrace cluster backup, because a replica's log can be behind or hold uncommitted messages; "+
+		"if the majority is lost, stop the node and add --survivor"); err != nil {
+		return nil, err
+	}
+	began := now()
+	s := &snapshot{tree: tree, only: o.Topics, now: now, resume: resume}
+	if err := s.take(ctx); err != nil {
+		return nil, errors.Join(err, s.close())
+	}
+	s.head = backupfile.Head{Created: began.UTC(), Cut: time.Unix(0, int64(s.clock)).UTC(), Node: nodeID(tree),
+		Access: backupfile.Exists(tree, guard.File)}
+	s.head.SetLevel(levelOfDirectory(tree))
+	if !o.NoUsers {
+		if err := s.addUsers(); err != nil {
+			return nil, errors.Join(err, s.close())
+		}
+	}
+	return s, nil
+}
+
+// nodeID returns the id of a data directory, which records an archive's origin. It is empty if it cannot be read.
+func nodeID(tree vfs.FS) string {
+	node, err := nodefile.Read(tree)
+	if err != nil || node.ID == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%016x", node.ID)
 }
 
 // openDirectory opens a data directory, which must exist. If ctx carries a file system for dir (backupfile.Mounted),
@@ -83,40 +106,18 @@ func openDirectory(ctx context.Context, dir string) (vfs.FS, error) {
 	info, err := os.Stat(dir) // vfs.OS would create it
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, cli.WithCode(cli.ExitNotFound, err)
+		return nil, &Error{NotFound, err}
 	case err != nil:
 		return nil, err
 	case !info.IsDir():
-		return nil, cli.Usagef("backup: %s is not a directory", dir)
+		return nil, usagef("backup: %s is not a directory", dir)
 	}
 	return vfs.OS(dir)
 }
 
-// pathSource returns a source that opens the data directory dir anew for each snapshot. If the directory is moved away
-// and replaced, a continuous backup then reads the new one, and not the old one through an open handle.
-func pathSource(dir string, users bool, now func() time.Time) source {
-	return func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
-		tree, err := openDirectory(ctx, dir)
-		if err != nil {
-			return nil, err
-		}
-		m, err := directorySource(tree, nil, now)(ctx, resume)
-		if err != nil {
-			return nil, errors.Join(err, tree.Close())
-		}
-		m.end = func() { _ = tree.Close() } // nothing was written
-		if users {
-			if err := m.addUsers(tree); err != nil {
-				return nil, errors.Join(err, m.close())
-			}
-		}
-		return m, nil
-	}
-}
-
 // cutCluster asks the nodes of a cluster to hold their files as of one moment, the cut, and returns these as one
 // snapshot. The nodes keep the files until the snapshot is closed. The caller sets the upgrade level in its head.
-func cutCluster(ctx context.Context, cl rpc.Asker, request clusterinfo.BackupRequest, now func() time.Time) (*cutSnapshot, error) {
+func cutCluster(ctx context.Context, cl rpc.Asker, request clusterinfo.BackupRequest, now func() time.Time) (*snapshot, error) {
 	began := now()
 	var held clusterinfo.Backup
 	if err := cl.Ask(ctx, protocol.OpClusterBackup, "", &request, &held); err != nil {
@@ -125,18 +126,13 @@ func cutCluster(ctx context.Context, cl rpc.Asker, request clusterinfo.BackupReq
 		}
 		return nil, err
 	}
-	m := &cutSnapshot{end: keepHeld(ctx, cl, held.ID), head: backupfile.Head{Created: began.UTC(),
-		Cut: time.Unix(0, int64(held.Cut)).UTC(), Node: fmt.Sprintf("%016x", held.Cluster)}}
+	release := keepHeld(ctx, cl, held.ID)
 	tree, nodes, err := openRemote(ctx, cl, &held)
-	if err == nil {
-		m.nodes = nodes
-		m.snapshot, err = tree.snapshot(ctx, snapshot{now: now, exact: true})
-	}
 	if err != nil {
-		m.end()
-		return nil, err
+		return nil, errors.Join(err, release())
 	}
-	return m, nil
+	head := backupfile.Head{Created: began.UTC(), Cut: time.Unix(0, int64(held.Cut)).UTC(), Node: fmt.Sprintf("%016x", held.Cluster)}
+	return tree.snapshot(ctx, snapshot{now: now, exact: true, head: head, nodes: nodes, holders: []func() error{release}})
 }
 
 // withHint replaces the advice in a broker's error.
@@ -146,37 +142,40 @@ func withHint(err error, hint string) error {
 	return &refusal
 }
 
-// clusterSource cuts a cluster again and again, without the topics that lack a leader.
+// clusterSource cuts a cluster. If it does so again and again, it leaves out the topics that lack a leader.
 type clusterSource struct {
 	cl     *client.Client
-	reader rpc.Asker // reads the files; nil = cl
+	reader rpc.Asker // makes the cut and reads the files; nil = cl
+	topics []string  // empty = all
+	once   bool      // the backup is not continuous
 	users  bool
 	now    func() time.Time
 
 	failed bool // the last cut failed, or was partial
-	level  followedLevel
+	level  clusterLevel
 }
 
 // cut makes a cut of the cluster. A partition without a leader would fail every cut, so after a failure it asks only
 // for the topics that are available, and records the others as missing.
-func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *cutSnapshot, err error) {
-	request := clusterinfo.BackupRequest{Users: s.users}
+func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *snapshot, err error) {
+	request := clusterinfo.BackupRequest{Users: s.users, Topics: s.topics}
 	var missing []string
 	if s.failed {
 		if request.Topics, missing, err = s.available(ctx); err != nil {
 			return nil, err
 		}
 	}
-	m, err = cutCluster(ctx, cmp.Or[rpc.Asker](s.reader, s.cl), request, s.now)
+	reader := cmp.Or[rpc.Asker](s.reader, s.cl)
+	m, err = cutCluster(ctx, reader, request, s.now)
 	s.failed = err != nil || len(missing) > 0
-	if errors.Is(err, protocol.NoQuorum) { // the node suggests --topic, which --follow refuses
+	if errors.Is(err, protocol.NoQuorum) && !s.once { // the node suggests --topic, which --follow refuses
 		err = withHint(err, "see millrace cluster status")
 	}
 	if err != nil {
 		return nil, err
 	}
 	m.missing = missing
-	m.setLevel(s.level.ask(ctx, s.cl))
+	m.setLevel(s.level.ask(ctx, reader))
 	return m, nil
 }
 

@@ -7,7 +7,7 @@ import (
 	"os"
 
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -39,7 +39,7 @@ func (a *pointArchive) spool() (remove func(), err error) {
 		return func() {}, nil
 	}
 	if spooled.File, err = createTemporary(a.size); err != nil {
-		a.c.Notice("making %d requests to the store instead of %d, because there is no room for a temporary file (see TMPDIR): %v", directRequests, spooledRequests, err)
+		a.env.Notice("making %d requests to the store instead of %d, because there is no room for a temporary file (see TMPDIR): %v", directRequests, spooledRequests, err)
 		return func() {}, nil
 	}
 	name := spooled.Name()
@@ -51,7 +51,7 @@ func (a *pointArchive) spool() (remove func(), err error) {
 			_ = os.Remove(name) // it is in the temporary directory
 		}
 	}
-	a.c.Notice("downloading %s to a temporary file", cli.HumanSize(a.size))
+	a.env.Notice("downloading %s to a temporary file", humanize.Size(a.size))
 	if err := download.Run(a.ctx, func(int64) {}); err != nil {
 		remove()
 		return nil, err
@@ -77,7 +77,7 @@ func createTemporary(size int64) (*os.File, error) {
 		return nil, err
 	}
 	if uint64(size) > free/2 {
-		return nil, fmt.Errorf("%s is more than half of the free space in %s", cli.HumanSize(size), os.TempDir())
+		return nil, fmt.Errorf("%s is more than half of the free space in %s", humanize.Size(size), os.TempDir())
 	}
 	return os.CreateTemp("", "millrace-restore-")
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -48,7 +48,7 @@ func (r *restorer) fromStore(ctx context.Context, a *pointArchive, dir, as strin
 		interrupted = err != nil && ctx.Err() != nil || errors.Is(err, errExpiring)
 	}
 	if interrupted {
-		warn(a.c, "%s keeps what was downloaded; run the command again to continue, or remove it", stage)
+		a.env.Warn("%s keeps what was downloaded; run the command again to continue, or remove it", stage)
 		return errors.Join(err, lock.Close())
 	}
 	return errors.Join(err, prune(r.tree, storeStage, map[string]bool{stageLock: true}), lock.Close(), r.tree.RemoveAll(storeStage))
@@ -58,7 +58,7 @@ func (r *restorer) fromStore(ctx context.Context, a *pointArchive, dir, as strin
 // fetched. The archive a then reads these local copies instead of the store. as is the new name of the only topic, or
 // empty.
 func (r *restorer) download(ctx context.Context, a *pointArchive, as string) error {
-	progress := a.c.StartProgress("restore", "bytes", a.size)
+	progress := a.env.Progress("restore", a.size)
 	defer progress.Finish()
 	if err := r.reclaim(a.large, as); err != nil {
 		return err
@@ -76,7 +76,7 @@ func (r *restorer) download(ctx context.Context, a *pointArchive, as string) err
 		a.large[i].local = file
 	}
 	if kept > 0 {
-		a.c.Notice("continuing an interrupted restore, which has downloaded %s of %s", cli.HumanSize(kept), cli.HumanSize(a.size))
+		a.env.Notice("continuing an interrupted restore, which has downloaded %s of %s", humanize.Size(kept), humanize.Size(a.size))
 	}
 	a.staged = true
 	return download.Run(ctx, progress.Add)

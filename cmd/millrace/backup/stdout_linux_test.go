@@ -8,8 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
-
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
 func TestRedirectedFileOfAnotherUserMustBePrivate(t *testing.T) {
@@ -18,7 +16,7 @@ func TestRedirectedFileOfAnotherUserMustBePrivate(t *testing.T) {
 	out, err := os.OpenFile(file, unix.O_PATH, 0) // its mode cannot be changed, like that of another user's file
 	require.NoError(t, err)
 	defer out.Close()
-	c := &cli.Call{World: cli.World{Stdout: out}}
+	c := Env{Stdout: out}
 	written := 0
 	work := func(io.Writer) error {
 		written++

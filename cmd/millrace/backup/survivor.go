@@ -6,50 +6,47 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// backupSurvivor writes an archive from the directory of a stopped member of a cluster that has lost its majority
-// (--survivor). It locks the directory, and presents the member's metadata and logs as the directory of a standalone
-// broker, which is then copied as usual. The member may lack the last messages, so each log gets an epoch above any
-// that the cluster has used.
-func backupSurvivor(ctx context.Context, c *cli.Call, disk vfs.FS, o *backupOptions) (report *Report, err error) {
-	dir, began := c.Args[0], c.Now()
+// cutSurvivor takes a snapshot of the directory of a stopped member of a cluster that has lost its majority. It locks
+// the directory, and presents the member's metadata and logs as the directory of a standalone broker. The member may
+// lack the last messages, so each log gets an epoch above any that the cluster has used.
+func cutSurvivor(ctx context.Context, disk vfs.FS, dir string, o Options, now func() time.Time) (*snapshot, error) {
+	began := now()
 	lock, err := disk.Lock(lockName, "millrace backup")
 	if err != nil {
 		return nil, fmt.Errorf("%s: --survivor needs a stopped node: %w", dir, err)
 	}
-	defer func() { err = errors.Join(err, lock.Close()) }()
 	image, err := cluster.ReadSurvivorImage(cluster.Directory{Name: dir, Disk: disk})
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", dir, err)
+		return nil, errors.Join(fmt.Errorf("%s: %w", dir, err), lock.Close())
 	}
 	tree, err := survivorTree(disk, image)
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, lock.Close())
 	}
-	s, err := tree.snapshot(ctx, snapshot{only: o.topics, now: c.Now})
+	head := backupfile.Head{Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk), Survivor: true}
+	head.SetLevel(meta.CurrentLevel)
+	s, err := tree.snapshot(ctx, snapshot{only: o.Topics, now: now, head: head, holders: []func() error{lock.Close}})
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, s.release()) }()
 	for _, t := range s.sorted() {
 		for _, p := range t.parts {
 			p.manifest.Epoch += image.Epochs[p.dir]
 		}
 	}
-	if o.noUsers {
+	if o.NoUsers {
 		s.access = nil
 	}
-	head := backupfile.Head{Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk), Survivor: true}
-	head.SetLevel(meta.CurrentLevel)
-	return writeArchive(ctx, c, c.Args[1], &cutSnapshot{snapshot: s, head: head}, o)
+	return s, nil
 }
 
 // survivorTree presents a cluster member's data as the directory of a standalone broker. It has the files that image

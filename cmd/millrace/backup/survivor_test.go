@@ -4,12 +4,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -30,15 +28,14 @@ func TestLastSurvivorIsBackedUp(t *testing.T) {
 		s.cluster.Settle()
 		survivor := s.cluster.Others(s.cluster.Leader("single", 0))[0]
 		file := filepath.Join(t.TempDir(), "survivor.tar")
-		c := &cli.Call{World: cli.World{Now: time.Now}, Args: []string{"data", file}, Quiet: true}
-		_, err = backupSurvivor(t.Context(), c, survivor.Disk, &backupOptions{})
+		_, err = archiveSurvivor(t.Context(), survivor.Disk, file)
 		require.ErrorContains(t, err, "needs a stopped node")
 		require.NoError(t, s.cl.Close())
 		for _, n := range s.cluster.Nodes {
 			n.Kill()
 		}
 
-		report, err := backupSurvivor(t.Context(), c, survivor.Disk, &backupOptions{})
+		report, err := archiveSurvivor(t.Context(), survivor.Disk, file)
 		require.NoError(t, err)
 		const gap = "single: the partitions [0] are empty"
 		require.Contains(t, strings.Join(report.Notes, "\n"), gap)

@@ -18,7 +18,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -31,18 +30,42 @@ const lockName = "LOCK"
 // lostAndFound is what mkfs leaves in the root of a new file system.
 const lostAndFound = "lost+found"
 
-// restoreOptions specify what is restored.
-type restoreOptions struct {
-	topics []string // empty = all
-	as     string   // name for the only topic
-	allow  bool     // damage
+// RestoreOptions specify what is restored.
+type RestoreOptions struct {
+	Topics      []string // empty = all
+	As          string   // name for the only topic
+	Point       PointOptions
+	Settings    protocol.TopicSettings // to change; in a directory only retention and ttl
+	AllowExpiry bool
+	AllowDamage bool  // only for a directory
+	Rate        int64 // only for a running broker: bytes per second; 0 = no limit
+
+	// set by RestoreDirectory
 	now    func() time.Time
+	stored *pointArchive // the archive, if it comes from a store
+}
 
-	allowExpiry bool
-
-	stored   *pointArchive // the archive, if it comes from a store
-	point    pointOptions
-	settings protocol.TopicSettings // retention and ttl
+// RestoreDirectory restores the archive or store name into the data directory dir. The name - is standard input.
+func RestoreDirectory(ctx context.Context, env Env, name, dir string, o RestoreOptions) (*Report, error) {
+	from, err := openInput(ctx, env, name, o.Topics, o.Point)
+	if err != nil {
+		return nil, err
+	}
+	began := env.Now()
+	archive := from.Reader
+	o.now, o.stored = env.Now, from.stored
+	if o.stored == nil { // otherwise the download shows its progress
+		p := env.Progress("restore", from.size)
+		defer p.Finish()
+		archive = &counted{from, p}
+	}
+	report, err := restore(ctx, archive, dir, o)
+	if err := from.finish(err); err != nil {
+		return nil, err
+	}
+	report.File, report.Point, report.Seconds = name, from.point, env.Now().Sub(began).Seconds()
+	report.Notes = append(report.Notes, from.notes...)
+	return report, nil
 }
 
 // restore creates a data directory from an archive, or adds topics to an existing one.
@@ -50,7 +73,7 @@ type restoreOptions struct {
 // Durability: everything is durable when it returns nil. Errors leave the directory unchanged, or remove it if restore
 // created it. The exceptions are a killed process, a restore from a store that can be continued, and a disk failure while several
 // topics are added: those already added remain, complete.
-func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) (report *Report, err error) {
+func restore(ctx context.Context, from io.Reader, dir string, o RestoreOptions) (report *Report, err error) {
 	if tree := backupfile.Mounted(ctx, dir); tree != nil {
 		return restoreInto(ctx, from, tree, dir, o)
 	}
@@ -76,7 +99,7 @@ func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) 
 
 // restoreInto is restore for a directory that is open as tree. It unpacks the archive into a staging directory there,
 // and then moves it into place as the whole directory, or as further topics of an existing one.
-func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o restoreOptions) (report *Report, err error) {
+func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o RestoreOptions) (report *Report, err error) {
 	lock, existing, err := prepare(tree, dir, &o)
 	if err != nil {
 		return nil, err
@@ -85,29 +108,29 @@ func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o
 		defer func() { err = errors.Join(err, lock.Close()) }()
 	}
 	r := restorer{tree: tree, stage: fmt.Sprintf("%s%08x%s", backupfile.StagePrefix, rand.Uint32(), backupfile.StageSuffix)}
-	options := backupfile.Options{Only: o.topics, As: o.as, NewIDs: existing || o.as != "", AllowDamage: o.allow, Now: o.now, Lifetimes: o.settings}
+	options := backupfile.Options{Only: o.Topics, As: o.As, NewIDs: existing || o.As != "", AllowDamage: o.AllowDamage, Now: o.now, Lifetimes: o.Settings}
 	finish := func() error {
 		if err := r.unpack(ctx, from, options); err != nil {
 			return err
 		}
-		if err := checkExpiry(r.expiring, o.allowExpiry); err != nil {
+		if err := checkExpiry(r.got.Expiring, o.AllowExpiry); err != nil {
 			return err
 		}
 		if !existing {
-			if r.access != nil {
+			if r.got.Access != nil {
 				r.report.note("users, passwords and tokens are those of the backup, and cluster.admin_password_file does not change them; " +
 					"to set another password, run millrace user passwd NAME FILE --data-dir DIR")
 			}
 			return r.moveIntoEmpty(dir)
 		}
-		if r.access != nil {
+		if r.got.Access != nil {
 			r.report.note("the archive's users, tokens and rules are not restored into an existing data directory")
 		}
 		return r.addToExisting()
 	}
 	if o.stored != nil {
 		r.stage, options.Logs = storeStage, downloadDir
-		err = r.fromStore(ctx, o.stored, dir, o.as, finish)
+		err = r.fromStore(ctx, o.stored, dir, o.As, finish)
 	} else {
 		err = errors.Join(finish(), tree.RemoveAll(r.stage))
 	}
@@ -123,31 +146,26 @@ type restorer struct {
 	stage string // below it
 
 	// set by unpack
-	level  meta.Level
-	access []byte // the body of its ACCESS file; nil = it has none
-	topics []catalog.Topic
+	got    *backupfile.Unpacked
 	report *Report
-
-	expiring []string // see backupfile.Expiry
 }
 
 // unpack extracts and verifies the selected topics in the staging directory, ends the transactions that were open in
-// them, and prepares the report. It gives each kind of refusal its exit code.
+// them, and prepares the report. It gives each kind of refusal its class.
 func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Options) error {
 	got, err := backupfile.Unpack(ctx, from, r.tree, r.stage, o)
 	var damage backupfile.DeclaredDamage
 	switch {
 	case errors.As(err, &damage):
-		return cli.WithCode(cli.ExitDamage, fmt.Errorf("%w; --allow-damage restores it anyway: %w", err, &damage[0]))
+		return &Error{Damaged, fmt.Errorf("%w; --allow-damage restores it anyway: %w", err, &damage[0])}
 	case errors.Is(err, backupfile.ErrRefused):
-		return cli.WithCode(cli.ExitDamage, err)
+		return &Error{Damaged, err}
 	case errors.As(err, new(backupfile.MissingTopic)):
-		return cli.WithCode(cli.ExitNotFound, err)
+		return &Error{NotFound, err}
 	case err != nil:
 		return err
 	}
-	r.access, r.topics = got.Access, got.Topics
-	r.level, r.expiring = got.Head.Level, got.Expiring
+	r.got = got
 	r.report = &Report{Cut: got.Head.Cut, Topics: len(got.Topics), Files: got.Files, Bytes: got.Bytes,
 		Partitions: append([]PartitionCopy{}, got.Partitions...), Damage: append([]Damage{}, got.Damage...), Notes: []string{}}
 	r.report.Notes = append(r.report.Notes, got.Head.Gaps(got.Partitions)...)
@@ -156,16 +174,16 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 		r.report.note("users, tokens and rules are not restored: with auth = on the broker needs an admin to start: run millrace user add NAME "+
 			"--role admin --new-password FILE --data-dir DIR, or put a copy of %s there", guard.File)
 	}
-	return r.endTransactions(ctx, got, o.Now)
+	return r.endTransactions(ctx, o.Now)
 }
 
 // endTransactions ends the transactions that were open when the backup was made, by opening the staged topics as a
 // broker would. If the transaction coordinators' topic is restored too, the old producers are fenced. Otherwise that
 // topic serves only to end the transactions, and is then removed from the staging directory.
-func (r *restorer) endTransactions(ctx context.Context, got *backupfile.Unpacked, now func() time.Time) (err error) {
-	stage := vfs.Folder(r.tree, r.stage)
+func (r *restorer) endTransactions(ctx context.Context, now func() time.Time) (err error) {
+	got, stage := r.got, vfs.Folder(r.tree, r.stage)
 	options := broker.Options{FS: stage, Now: func() int64 { return now().UnixNano() }, Holder: "millrace restore", JournalBytes: -1}
-	options.UpgradeHold = meta.HoldAt(r.level) // what it stores must not exceed the level that the directory gets
+	options.UpgradeHold = meta.HoldAt(got.Head.Level) // what it stores must not exceed the level that the directory gets
 	var notes []string
 	switch {
 	case got.KeepsCoordinators:
@@ -189,7 +207,7 @@ func missingDirs(dir string) (list []string, err error) {
 		info, err := os.Stat(dir)
 		switch {
 		case err == nil && !info.IsDir():
-			return nil, cli.Usagef("restore: %s is not a directory", dir)
+			return nil, usagef("restore: %s is not a directory", dir)
 		case err == nil:
 			return list, nil
 		case !errors.Is(err, fs.ErrNotExist):
@@ -204,7 +222,7 @@ func missingDirs(dir string) (list []string, err error) {
 // interrupted restore from a store. An existing data directory accepts only topics that were selected with --topic and
 // that it does not have; it is then locked to keep brokers out, and existing is true. The directory of a cluster's
 // member is refused.
-func prepare(tree vfs.FS, dir string, o *restoreOptions) (lock io.Closer, existing bool, err error) {
+func prepare(tree vfs.FS, dir string, o *RestoreOptions) (lock io.Closer, existing bool, err error) {
 	if err := nodefile.RefuseMember(tree, "restore the topic into the running cluster with millrace topics restore TOPIC FILE"); err != nil {
 		return nil, false, fmt.Errorf("%s: %w", dir, err)
 	}
@@ -215,15 +233,15 @@ func prepare(tree vfs.FS, dir string, o *restoreOptions) (lock io.Closer, existi
 	err = checkEmpty(tree, dir, allowedStage)
 	// Stop here if the directory is empty. Otherwise the restore can continue only with selected topics in a data
 	// directory.
-	if err == nil || len(o.topics) == 0 || !backupfile.Exists(tree, catalog.Root) {
+	if err == nil || len(o.Topics) == 0 || !backupfile.Exists(tree, catalog.Root) {
 		return nil, false, err
 	}
 	if lock, err = takeLock(tree, dir); err != nil {
 		return nil, false, err
 	}
-	names := o.topics
-	if o.as != "" {
-		names = []string{o.as}
+	names := o.Topics
+	if o.As != "" {
+		names = []string{o.As}
 	}
 	for _, name := range names {
 		if err := checkTopicAbsent(tree, name); err != nil {
@@ -287,9 +305,9 @@ func (r *restorer) moveIntoEmpty(dir string) (err error) {
 	if err := checkEmpty(r.tree, dir, r.stage); err != nil {
 		return err
 	}
-	err = passOnLevel(r.tree, r.level)
-	if err == nil && r.access != nil {
-		err = sealed.Write(r.tree, guard.File, guard.Kind, auth.Version, r.access)
+	err = passOnLevel(r.tree, r.got.Head.Level)
+	if err == nil && r.got.Access != nil {
+		err = sealed.Write(r.tree, guard.File, guard.Kind, auth.Version, r.got.Access)
 	}
 	if err == nil {
 		err = r.tree.Rename(path.Join(r.stage, catalog.Root), catalog.Root)
@@ -306,10 +324,10 @@ func (r *restorer) moveIntoEmpty(dir string) (err error) {
 // addToExisting moves the staged topics into an existing data directory, with one rename for each. It first checks that
 // the directory's upgrade level allows the archive's data. The caller holds the directory's lock.
 func (r *restorer) addToExisting() error {
-	if err := passOnLevel(r.tree, r.level); err != nil {
+	if err := passOnLevel(r.tree, r.got.Head.Level); err != nil {
 		return err
 	}
-	for _, t := range r.topics {
+	for _, t := range r.got.Topics {
 		if err := checkTopicAbsent(r.tree, t.Name); err != nil {
 			return err
 		}

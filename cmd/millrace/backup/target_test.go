@@ -21,7 +21,7 @@ import (
 func TestRestoreAcceptsANewFileSystemAndBackupRefusesALinkedTopic(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, lostAndFound), 0))
-	_, err := restore(context.Background(), bytes.NewReader(sound(t)), dir, restoreOptions{now: time.Now, allowExpiry: true})
+	_, err := restore(context.Background(), bytes.NewReader(sound(t)), dir, RestoreOptions{now: time.Now, AllowExpiry: true})
 	require.NoError(t, err)
 	require.DirExists(t, filepath.Join(dir, lostAndFound))
 

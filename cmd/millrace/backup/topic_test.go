@@ -72,7 +72,7 @@ func clusterSite(t *testing.T, o clustertest.Options) *site {
 	}
 	s.backUp = func() []byte {
 		file := filepath.Join(t.TempDir(), "cluster.tar")
-		_, err := backUpCluster(t, s.cl, file, backupOptions{}, func() {})
+		_, err := backUpCluster(t, s.cl, file, Options{}, func() {})
 		require.NoError(t, err)
 		archive, err := os.ReadFile(file)
 		require.NoError(t, err)
@@ -111,7 +111,7 @@ func (s *site) restored(archive []byte, topic string, flags ...string) string {
 
 // prepared takes a restore of orders to where only its commit is left, and abandons it as a killed command does.
 func (s *site) prepared(cl *client.Client, archive []byte, name string) (commit func(*client.Client) error) {
-	r := topicRestore{c: &cli.Call{World: cli.World{Now: time.Now}, Quiet: true}, cl: cl, name: name, from: bytes.NewReader(archive), pace: concurrent.NewPace(0, time.Now)}
+	r := topicRestore{env: quiet(), cl: cl, name: name, from: bytes.NewReader(archive), pace: concurrent.NewPace(0, time.Now)}
 	require.NoError(s, cl.Ask(s.Context(), protocol.OpRestoreBegin, name, &clusterinfo.RestoreBegin{Source: "orders"}, &r.id))
 	require.NoError(s, r.upload(s.Context()))
 	require.NoError(s, r.await(s.Context()))
@@ -303,7 +303,7 @@ func TestRestoredTopicWritesEachDeadLetterOnce(t *testing.T) {
 			sent(t, s.cl, "orders", "dying")
 			s.settle("orders", true)
 			sent(t, s.cl, "orders", "ready")
-			_, err := backUpCluster(t, s.cl, file, backupOptions{topics: []string{"orders"}}, func() {})
+			_, err := backUpCluster(t, s.cl, file, Options{Topics: []string{"orders"}}, func() {})
 			require.NoError(t, err)
 		})
 		dieTwice := func(value string) {

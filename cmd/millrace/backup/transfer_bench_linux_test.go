@@ -52,9 +52,9 @@ func (f *followBench) client() *client.Client {
 }
 
 // source is that of a follower in this process.
-func (f *followBench) source() source {
+func (f *followBench) source() cutter {
 	if *benchNodes == 0 {
-		return pathSource(f.data, true, time.Now)
+		return FromDirectory(quiet(), f.data, Options{}).cut
 	}
 	return (&clusterSource{cl: f.client(), now: time.Now}).cut
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"math/rand/v2"
 	"net"
@@ -85,11 +84,11 @@ func (w *watchedStore) List(ctx context.Context, prefix string, each func(string
 func isData(name string) bool { return strings.HasSuffix(name, ".data") }
 
 // newTestFollower returns a follower into watchedURL, whose rounds the caller makes.
-func newTestFollower(ctx context.Context, t testing.TB, from source) *follower {
-	f := &follower{c: &cli.Call{World: cli.World{Now: time.Now, Stderr: io.Discard}, Quiet: true}, source: from}
-	f.o.every, f.o.fullEvery = time.Second, 24*time.Hour
+func newTestFollower(ctx context.Context, t testing.TB, from cutter) *follower {
+	f := &follower{env: quiet(), source: from}
+	f.o.Every, f.o.FullEvery = time.Second, 24*time.Hour
 	var err error
-	f.store, err = openStore(ctx, f.c, watchedURL)
+	f.store, err = OpenStore(ctx, f.env, watchedURL)
 	require.NoError(t, err)
 	return f
 }

@@ -45,7 +45,7 @@ func (t *virtualTree) Open(name string) (vfs.File, error) {
 }
 
 // snapshot takes a snapshot of the tree, with the options that are set in s. It includes the users'
-// file ACCESS, if the tree has one. The caller releases the result.
+// file ACCESS, if the tree has one. The caller closes the result. After an error, s is closed.
 func (t *virtualTree) snapshot(ctx context.Context, s snapshot) (*snapshot, error) {
 	s.tree = t
 	err := s.take(ctx)
@@ -53,7 +53,7 @@ func (t *virtualTree) snapshot(ctx context.Context, s snapshot) (*snapshot, erro
 		s.access, err = sealed.ReadFile(t, guard.File)
 	}
 	if err != nil {
-		return nil, errors.Join(err, s.release())
+		return nil, errors.Join(err, s.close())
 	}
 	return &s, nil
 }

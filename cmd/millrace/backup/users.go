@@ -12,18 +12,16 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-const usersHelp = "The backup includes users, tokens and rules with their password keys, unless --no-users is given.\n"
-
 // usersReads is how often ACCESS is read before it counts as damaged. A read can overlap the broker's append to it.
 const usersReads = 3
 
 // addUsers adds the users, tokens and rules of a standalone broker's directory to its snapshot. They are stored as a
 // cluster's are, without appended edits. The file is read with the rights of this process, so a backup gives nobody keys
 // that they could not read before.
-func (m *cutSnapshot) addUsers(tree vfs.FS) error {
-	body, err := readUsers(tree)
+func (s *snapshot) addUsers() error {
+	body, err := readUsers(s.tree)
 	for n := 1; n < usersReads && errors.As(err, new(*sealed.Error)); n++ {
-		body, err = readUsers(tree)
+		body, err = readUsers(s.tree)
 	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -31,8 +29,8 @@ func (m *cutSnapshot) addUsers(tree vfs.FS) error {
 	case err != nil:
 		return fmt.Errorf("cannot copy the users, tokens and rules; --no-users leaves them out: %w", err)
 	}
-	m.access = sealed.Encode(guard.Kind, auth.Version, body)
-	m.head.Access = false
+	s.access = sealed.Encode(guard.Kind, auth.Version, body)
+	s.head.Access = false
 	return nil
 }
 
