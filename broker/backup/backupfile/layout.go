@@ -1,4 +1,4 @@
-// Package backupfile reads, checks and unpacks the archives that cmd/millrace/backup writes and describes. The offline
+// Package backupfile reads, checks and unpacks the archives that broker/backup writes and describes. The offline
 // restore and a running broker both use it.
 package backupfile
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 
+	"github.com/millrace-mq/millrace/broker/backup"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
@@ -32,13 +33,13 @@ until [ -e nodes.json ]; do kill -0 $dev; sleep 0.02; done
 export MILLRACE_ADDR=$(grep -o '"client":"[^"]*' nodes.json | tail -1 | cut -d'"' -f4); millrace produce orders hi -q`,
 	Examples: "millrace cluster backup cluster.tar --rate 50MiB # then: millrace restore cluster.tar DIR",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		var o Options
+		var o backup.Options
 		backupFlags(fs, &o)
 		return longRunning(func(ctx context.Context, c *cli.Call) error {
 			if err := checkFlags(fs, &o, c.Args); err != nil {
 				return err
 			}
-			from, disconnect, err := FromCluster(ctx, envOf(c), c.Addr, o)
+			from, disconnect, err := backup.FromCluster(ctx, envOf(c), c.Addr, o)
 			if err != nil {
 				return err
 			}

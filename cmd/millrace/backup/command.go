@@ -1,3 +1,4 @@
+// Package backup has the commands for backups and restores. They parse and print; broker/backup does the work.
 package backup
 
 import (
@@ -8,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/backup"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -44,28 +46,28 @@ var Backup = cli.Command{
 	Examples: "millrace backup data orders.tar --topic orders # one topic of a running broker\n" +
 		"millrace backup data - --rate 50MiB > all.tar # everything, rate-limited, to standard output",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		var o Options
+		var o backup.Options
 		backupFlags(fs, &o)
 		fs.BoolVar(&o.Survivor, "survivor", false, "copy a stopped member of a cluster that has lost its majority")
 		return longRunning(func(ctx context.Context, c *cli.Call) error {
 			if err := checkFlags(fs, &o, c.Args[1:]); err != nil {
 				return err
 			}
-			return backUpTo(ctx, c, FromDirectory(envOf(c), c.Args[0], o), c.Args[1:], o)
+			return backUpTo(ctx, c, backup.FromDirectory(envOf(c), c.Args[0], o), c.Args[1:], o)
 		})
 	},
 }
 
 // backUpTo runs a backup into the store of --follow, or else into the archive file[0].
-func backUpTo(ctx context.Context, c *cli.Call, from Source, file []string, o Options) error {
+func backUpTo(ctx context.Context, c *cli.Call, from backup.Source, file []string, o backup.Options) error {
 	env := envOf(c)
 	if o.Store != "" {
 		stopWatchdog := serve.StartWatchdog(c.Getenv, func(err error) { env.Warn("%v", err) })
 		defer stopWatchdog()
 		defer limitMemory(c)()
-		return Follow(ctx, env, from, o)
+		return backup.Follow(ctx, env, from, o)
 	}
-	report, err := Archive(ctx, env, from, file[0], o)
+	report, err := backup.Archive(ctx, env, from, file[0], o)
 	if err != nil {
 		return err
 	}
@@ -77,7 +79,7 @@ func backUpTo(ctx context.Context, c *cli.Call, from Source, file []string, o Op
 
 // printReport prints the result of a backup or restore. If damaged data was copied, it returns an error with the exit
 // code for damage.
-func printReport(c *cli.Call, report *Report, what string) error {
+func printReport(c *cli.Call, report *backup.Report, what string) error {
 	if err := c.Object(report, func(w io.Writer) { writeReport(w, report, what) }); err != nil || len(report.Damage) == 0 {
 		return err
 	}
@@ -113,7 +115,7 @@ var Restore = cli.Command{
 	Examples: "millrace restore orders.tar restored # into a new directory\n" +
 		"millrace restore orders.tar restored --topic orders --as orders.old # into an existing one, under another name",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		var o RestoreOptions
+		var o backup.RestoreOptions
 		topicsVar(fs, &o.Topics, "restore only `TOPIC`; repeatable")
 		fs.StringVar(&o.As, "as", "", "restore the topic under `NAME`")
 		fs.BoolVar(&o.AllowDamage, "allow-damage", false, "restore an archive of damaged data made with backup --allow-damage")
@@ -141,10 +143,10 @@ var Restore = cli.Command{
 				}
 			}
 			verb.WarnOfOwner(c, c.Args[1])
-			if IsStore(c.Args[0]) {
+			if backup.IsStore(c.Args[0]) {
 				defer limitMemory(c)()
 			}
-			report, err := RestoreDirectory(ctx, envOf(c), c.Args[0], c.Args[1], o)
+			report, err := backup.RestoreDirectory(ctx, envOf(c), c.Args[0], c.Args[1], o)
 			if err != nil {
 				return err
 			}
@@ -154,7 +156,7 @@ var Restore = cli.Command{
 }
 
 // writeReport writes a report as text: notes, damage, a line for each topic, and the totals. what begins the last line.
-func writeReport(w io.Writer, r *Report, what string) {
+func writeReport(w io.Writer, r *backup.Report, what string) {
 	var records, bytes int64
 	for i := range r.Partitions {
 		records += r.Partitions[i].Records

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/backup"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -63,12 +64,12 @@ func allowExpiryVar(fs *flag.FlagSet, allow *bool) {
 	fs.BoolVar(allow, "allow-expiry", false, "restore even if retention or ttl then removes messages")
 }
 
-func atVar(fs *flag.FlagSet, o *PointOptions) {
-	fs.StringVar(&o.At, "at", "", "restore from a STORE as of `TIME`: "+AtForms)
+func atVar(fs *flag.FlagSet, o *backup.PointOptions) {
+	fs.StringVar(&o.At, "at", "", "restore from a STORE as of `TIME`: "+backup.AtForms)
 }
 
 // backupFlags adds the flags of both backup commands.
-func backupFlags(fs *flag.FlagSet, o *Options) {
+func backupFlags(fs *flag.FlagSet, o *backup.Options) {
 	topicsVar(fs, &o.Topics, "copy only `TOPIC`; repeatable")
 	rateVar(fs, &o.Rate, "copy at most `SIZE` per second, such as 50MiB; 0 = no limit")
 	fs.BoolVar(&o.AllowDamage, "allow-damage", false, "copy damaged data and report where it is")
@@ -86,7 +87,7 @@ func backupFlags(fs *flag.FlagSet, o *Options) {
 const shortestRound = 100 * time.Millisecond
 
 // checkFlags refuses flags that contradict each other. file has the argument FILE, if it is given.
-func checkFlags(fs *flag.FlagSet, o *Options, file []string) error {
+func checkFlags(fs *flag.FlagSet, o *backup.Options, file []string) error {
 	if (o.Store == "") == (len(file) == 0) {
 		return cli.Usagef("backup: give either FILE or --follow STORE")
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/backup"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
@@ -34,7 +35,7 @@ var ListPoints = cli.Command{
 		return func(ctx context.Context, c *cli.Call) error {
 			rows := c.Rows("point", "time", "bytes", "missing", "topics")
 			err := verifyStore(ctx, c, false, func(p backupstore.Point, bytes int64) error {
-				if len(topics) > 0 && len(new(PointOptions).Lacking(p, topics)) > 0 {
+				if len(topics) > 0 && len(new(backup.PointOptions).Lacking(p, topics)) > 0 {
 					return nil
 				}
 				rows.Add(p.ID.String(), p.Head.Cut.Format(backupstore.TimeLayout), cli.ByteSize(bytes),
@@ -113,7 +114,7 @@ var VerifyStore = cli.Command{
 			case err != nil || maxAge == 0:
 			case began.Sub(newest) > maxAge:
 				err = fmt.Errorf("there is no complete point of the last %s", cli.HumanSpan(maxAge))
-			case ahead > max(maxAge, ClockTolerance): // it would pass long after the backup has stopped
+			case ahead > max(maxAge, backup.ClockTolerance): // it would pass long after the backup has stopped
 				err = fmt.Errorf("the newest complete point is %s ahead of this machine's clock, so its age is unknown", cli.HumanSpan(ahead))
 			}
 			return errors.Join(err, rows.Flush())
@@ -125,7 +126,7 @@ var VerifyStore = cli.Command{
 // Without readData it only checks that the data objects exist. Damage, and a store without any point, are errors with
 // their own exit codes.
 func verifyStore(ctx context.Context, c *cli.Call, readData bool, each func(backupstore.Point, int64) error) error {
-	store, err := OpenStore(ctx, envOf(c), c.Args[0])
+	store, err := backup.OpenStore(ctx, envOf(c), c.Args[0])
 	if err != nil {
 		return withExitCode(err)
 	}

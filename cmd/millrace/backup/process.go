@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"runtime/debug"
 
+	"github.com/millrace-mq/millrace/broker/backup"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -23,23 +24,23 @@ func longRunning(run cli.RunFunc) cli.RunFunc {
 	}
 }
 
-var exitCodes = map[Class]cli.ExitCode{
-	Usage:    cli.ExitUsage,
-	NotFound: cli.ExitNotFound,
-	Damaged:  cli.ExitDamage,
-	Config:   cli.ExitConfig,
+var exitCodes = map[backup.Class]cli.ExitCode{
+	backup.Usage:    cli.ExitUsage,
+	backup.NotFound: cli.ExitNotFound,
+	backup.Damaged:  cli.ExitDamage,
+	backup.Config:   cli.ExitConfig,
 }
 
 func withExitCode(err error) error {
-	if e, ok := errors.AsType[*Error](err); ok {
+	if e, ok := errors.AsType[*backup.Error](err); ok {
 		return cli.WithCode(exitCodes[e.Class], err)
 	}
 	return err
 }
 
 // envOf lets a backup or restore use the clock, the broker and the terminal of a call.
-func envOf(c *cli.Call) Env {
-	return Env{
+func envOf(c *cli.Call) backup.Env {
+	return backup.Env{
 		Now:     c.Now,
 		Connect: func(ctx context.Context) (*client.Client, error) { return verb.Open(ctx, c) },
 		Stdin:   c.Stdin,
@@ -49,7 +50,7 @@ func envOf(c *cli.Call) Env {
 			fmt.Fprintln(c.Stderr, "millrace: "+cli.Printable(fmt.Sprintf(format, args...)))
 		},
 		ErrorText: cli.ErrorText,
-		Progress:  func(label string, total int64) Progress { return c.StartProgress(label, "bytes", total) },
+		Progress:  func(label string, total int64) backup.Progress { return c.StartProgress(label, "bytes", total) },
 		Log:       logqueue.Of(c.Stderr),
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/backup"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -40,7 +41,7 @@ var RestoreTopic = cli.Command{
 	Examples: "millrace topics restore orders orders.tar # after it was deleted\n" +
 		"millrace topics restore orders orders.tar --as orders.old --set retention=90d # beside an existing one",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		var o RestoreOptions
+		var o backup.RestoreOptions
 		fs.StringVar(&o.As, "as", "", "restore the topic under `NAME`")
 		atVar(fs, &o.Point)
 		allowExpiryVar(fs, &o.AllowExpiry)
@@ -53,10 +54,10 @@ var RestoreTopic = cli.Command{
 			if err := cmp.Or(protocol.ValidClientTopic(c.Args[0]), protocol.ValidClientTopic(name)); err != nil {
 				return err
 			}
-			if IsStore(c.Args[1]) {
+			if backup.IsStore(c.Args[1]) {
 				defer limitMemory(c)()
 			}
-			result, err := RestoreIntoBroker(ctx, envOf(c), c.Args[1], o)
+			result, err := backup.RestoreIntoBroker(ctx, envOf(c), c.Args[1], o)
 			// Report damage by its detail and hint, because the error's own text would add a range of offsets.
 			if e, ok := errors.AsType[*protocol.Error](err); ok && e.Code == protocol.Corrupt {
 				return verb.Advised(strings.TrimSuffix(e.Detail+"; "+e.Hint, "; "), e)

@@ -67,7 +67,7 @@ func TestBackupFlushesTheLastSegmentOfItsSource(t *testing.T) {
 
 func TestBackupFlushesTheJournalOfItsSource(t *testing.T) {
 	dir := t.TempDir()
-	require.NoError(t, os.CopyFS(dir, os.DirFS("../../../testdata/wal/journal")))
+	require.NoError(t, os.CopyFS(dir, os.DirFS("../../testdata/wal/journal")))
 	tree, err := vfs.OS(dir)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, tree.Close()) }()

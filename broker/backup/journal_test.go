@@ -20,7 +20,7 @@ import (
 
 func TestBackupOfAKilledBrokerHasWhatIsOnlyInTheJournal(t *testing.T) {
 	dir := t.TempDir()
-	require.NoError(t, os.CopyFS(dir, os.DirFS("../../../testdata/wal/journal")))
+	require.NoError(t, os.CopyFS(dir, os.DirFS("../../testdata/wal/journal")))
 	tree, err := vfs.OS(dir)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, tree.Close()) }()
