@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -33,7 +32,7 @@ const limitPause = 500 * time.Millisecond
 type executor struct {
 	// immutable
 	w       *worker
-	runner  *job.Runner
+	runner  *jobRunner
 	stop    context.Context         // ends at the first signal
 	abort   context.Context         // ends at the second
 	cancel  context.CancelCauseFunc // ends the run
@@ -71,7 +70,7 @@ func (w *worker) execute(parent context.Context, q *client.Queue) error {
 		x.rows = w.c.Rows("topic", "partition", "offset", "attempt", "exit", "outcome", "ms", "reason")
 	}
 	var err error
-	if x.runner, err = job.NewRunner(w.c, w.o.exec, x.stdout, abort.Done()); err != nil {
+	if x.runner, err = newJobRunner(w.c, w.o.exec, x.stdout, abort.Done()); err != nil {
 		return fmt.Errorf("%w: %w", errFailed, err)
 	}
 	x.runner.KeepOutput = w.o.queue.result
@@ -138,7 +137,7 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	result, err := x.runner.Run(command, &d.Record, "MILLRACE_GROUP="+w.o.queue.name, fmt.Sprintf("MILLRACE_ATTEMPT=%d", d.Attempt))
 	took, exit, reason := w.c.Now().Sub(began), result.Exit, result.Reason
 	failed := err != nil || exit != 0 && exit != exitData
-	notStarted, mayStartLater := errors.AsType[*job.StartError](err)
+	notStarted, mayStartLater := errors.AsType[*startError](err)
 	// First handle the cases in which the command did not run or was interrupted.
 	switch cause := context.Cause(command); {
 	case errors.Is(cause, protocol.LeaseLost):
@@ -213,7 +212,7 @@ const inDoubtDelay = 5 * time.Second
 // cutShort handles a job whose command failed because the worker is stopping, and not through its own fault. It reports
 // the job as released, and returns the error that makes the client release it without using an attempt. After a signal
 // it also counts the job, which gives consume exit code 7.
-func (x *executor) cutShort(d *client.Delivery, r job.Result, took time.Duration) error {
+func (x *executor) cutShort(d *client.Delivery, r jobResult, took time.Duration) error {
 	x.free()
 	if x.stop.Err() != nil {
 		x.mu.Lock()

@@ -14,7 +14,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -61,7 +60,7 @@ type groupConsumer struct {
 	stops   map[string][]uint64 // offsets of --to, by topic and partition; nil = no end
 	ids     map[string]uint64   // of the topics in which stops were resolved
 	group   *client.Group
-	runner  *job.Runner     // nil without --exec
+	runner  *jobRunner      // nil without --exec
 	drained context.Context // ends when a running command must stop
 
 	interrupted atomic.Bool  // no further message
@@ -253,7 +252,7 @@ func (m *groupConsumer) execute(stop context.Context) (err error) {
 	defer late.Stop()
 	defer context.AfterFunc(stop, func() { late.Reset(cmp.Or(m.o.drain, cli.Forever)) })()
 	m.drained = drained
-	if m.runner, err = job.NewRunner(m.c, m.o.exec, stdout, abort.Done()); err != nil {
+	if m.runner, err = newJobRunner(m.c, m.o.exec, stdout, abort.Done()); err != nil {
 		return err
 	}
 	return errors.Join(m.run(stop), m.runner.Close())
@@ -392,10 +391,10 @@ func (m *groupConsumer) print(stop context.Context, rec *client.Record) error {
 }
 
 // runCommand runs the command for a message, and repeats a start that fails until parent ends.
-func (m *groupConsumer) runCommand(parent context.Context, rec *client.Record) (job.Result, error) {
+func (m *groupConsumer) runCommand(parent context.Context, rec *client.Record) (jobResult, error) {
 	for {
 		result, err := m.runner.Run(m.drained, rec, "MILLRACE_GROUP="+m.o.group.name)
-		notStarted, mayStartLater := errors.AsType[*job.StartError](err)
+		notStarted, mayStartLater := errors.AsType[*startError](err)
 		if !mayStartLater {
 			return result, err
 		}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"time"
-
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 )
 
 // stopHelp is the help text on stopping a worker.
@@ -30,7 +28,7 @@ var errDrainOver = errors.New("--drain-timeout is over")
 
 // failedByStop reports whether a command's failure is due to the worker's stop. stop ends at the worker's signal, which
 // may arrive just after the command got its own, so this waits briefly for it.
-func failedByStop(stop context.Context, r job.Result) bool {
+func failedByStop(stop context.Context, r jobResult) bool {
 	lag := stopLag
 	if r.Terminated {
 		lag = stopLagTerminated

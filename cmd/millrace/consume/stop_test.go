@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 )
 
 func TestAFailureJustBeforeTheSignalBelongsToTheStop(t *testing.T) {
@@ -26,7 +24,7 @@ func TestAFailureJustBeforeTheSignalBelongsToTheStop(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			stop, cancel := context.WithTimeout(t.Context(), c.signalIn)
 			defer cancel()
-			require.Equal(t, c.want, failedByStop(stop, job.Result{Exit: 1, Terminated: c.terminated}), "%+v", c)
+			require.Equal(t, c.want, failedByStop(stop, jobResult{Exit: 1, Terminated: c.terminated}), "%+v", c)
 		})
 	}
 }

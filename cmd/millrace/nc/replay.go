@@ -8,15 +8,15 @@ import (
 	"os"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/replay"
+	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 )
 
 // replayFacts is what nc replay prints.
 type replayFacts struct {
 	Session string `json:"session"`
 	Same    bool   `json:"same"`
-	replay.Result
-	Differences []replay.Difference `json:"differences,omitempty"`
+	session.ReplayResult
+	Differences []session.Difference `json:"differences,omitempty"`
 }
 
 // Replay is nc replay.
@@ -48,11 +48,11 @@ var Replay = cli.Command{
 				return openError(err)
 			}
 			defer func() { _ = in.Close() }() // opened read-only
-			r, err := replay.Run(ctx, in, replay.Options{Dial: c.Dial, Patience: c.Patience(), Places: *strict, Now: c.Now, Login: c.Authenticate})
+			r, err := session.Replay(ctx, in, session.ReplayOptions{Dial: c.Dial, Patience: c.Patience(), Places: *strict, Now: c.Now, Login: c.Authenticate})
 			if err != nil {
 				return damaged(err)
 			}
-			facts := replayFacts{Session: c.Args[0], Same: len(r.Differences) == 0, Result: r}
+			facts := replayFacts{Session: c.Args[0], Same: len(r.Differences) == 0, ReplayResult: r}
 			if *expect {
 				facts.Differences = r.Differences
 			}

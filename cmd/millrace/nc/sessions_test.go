@@ -18,9 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc"
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/replay"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/tap"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -224,7 +222,7 @@ func write(t *testing.T, file string, scene func(*testing.T, string)) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() {
-		done <- tap.Serve(ctx, l, tap.Options{To: b.Addr(), Observe: func(e tap.Event) error {
+		done <- nc.ServeProxy(ctx, l, nc.ProxyOptions{To: b.Addr(), Observe: func(e nc.ProxyEvent) error {
 			e.Delta = e.At.Sub(begin)
 			return w.Write(e.Chunk)
 		}})
@@ -251,7 +249,7 @@ func TestRecordedSessionsReplayIdentically(t *testing.T) {
 			in, err := os.Open(filepath.Join(sessionDir, name+".mrs"))
 			require.NoError(t, err)
 			defer func() { require.NoError(t, in.Close()) }()
-			r, err := replay.Run(context.Background(), in, replay.Options{Dial: func(ctx context.Context) (net.Conn, error) { return (&net.Dialer{}).DialContext(ctx, "tcp", b.Addr()) }, Patience: patience / 2, Places: true, Now: time.Now})
+			r, err := session.Replay(context.Background(), in, session.ReplayOptions{Dial: func(ctx context.Context) (net.Conn, error) { return (&net.Dialer{}).DialContext(ctx, "tcp", b.Addr()) }, Patience: patience / 2, Places: true, Now: time.Now})
 			require.NoError(t, err)
 			for _, d := range r.Differences {
 				t.Errorf("%+v\nif the change is meant: go test ./cmd/millrace/nc -run TestRecordedSessions -record", d)

@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/tap"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
@@ -71,14 +70,14 @@ var Tap = cli.Command{
 			if f.faults.Some() {
 				c.Notice("faults: %s", f.faults.String())
 			}
-			return tap.Serve(ctx, l, tap.Options{To: *to, Faults: f.faults, Observe: t.observe})
+			return ServeProxy(ctx, l, ProxyOptions{To: *to, Faults: f.faults, Observe: t.observe})
 		}
 	},
 }
 
 // faultFlagSet are the flags of faults as texts.
 type faultFlagSet struct {
-	faults                       tap.Faults
+	faults                       ProxyFaults
 	delay, split, drop, truncate *string
 }
 
@@ -99,7 +98,7 @@ func faultFlags(fs *flag.FlagSet) *faultFlagSet {
 // random seed, which the tap prints so that the run can be repeated.
 func (f *faultFlagSet) read(fs *flag.FlagSet) (err error) {
 	if *f.delay != "" {
-		if f.faults.Delay, err = tap.ParseDelay(*f.delay); err != nil {
+		if f.faults.Delay, err = parseFaultDelay(*f.delay); err != nil {
 			return fmt.Errorf("--delay: %w", err)
 		}
 	}
@@ -108,13 +107,13 @@ func (f *faultFlagSet) read(fs *flag.FlagSet) (err error) {
 		to         *[2]int64
 	}{{"--drop", *f.drop, &f.faults.Drop}, {"--truncate", *f.truncate, &f.faults.Truncate}} {
 		if p.text != "" {
-			if *p.to, err = tap.ParseBytes(p.text); err != nil {
+			if *p.to, err = parseFaultBytes(p.text); err != nil {
 				return fmt.Errorf("%s: %w", p.name, err)
 			}
 		}
 	}
 	if *f.split != "" {
-		r, err := tap.ParseBytes(*f.split)
+		r, err := parseFaultBytes(*f.split)
 		if err != nil || r[1] > 1<<20 {
 			return fmt.Errorf("--split %s: bytes from 1 to 1 MiB", *f.split)
 		}
@@ -159,7 +158,7 @@ type tapping struct {
 // observe handles one event of a proxied connection: it records the event if --record is given, and prints it. Data is
 // collected for each direction until it makes whole frames. When a direction closes, its leftover bytes are printed,
 // and if it is the broker's, the unanswered requests are forgotten.
-func (t *tapping) observe(e tap.Event) error {
+func (t *tapping) observe(e ProxyEvent) error {
 	if t.out != nil {
 		if err := t.record(e); err != nil {
 			return err
@@ -202,7 +201,7 @@ func (t *tapping) observe(e tap.Event) error {
 // record writes an event to the session file. Data first passes through a stream.Veil for its direction, which masks
 // credentials and may hold bytes back until their frame is complete. When the direction closes, the bytes that are
 // still held are written first.
-func (t *tapping) record(e tap.Event) error {
+func (t *tapping) record(e ProxyEvent) error {
 	c := e.Chunk
 	c.Delta = e.At.Sub(t.begin)
 	w, kind := streamKey{e.Connection, toClient}, session.FromBroker

@@ -1,4 +1,4 @@
-package job
+package consume
 
 import (
 	"io"
@@ -29,7 +29,7 @@ func TestASlowReaderDoesNotShortenAResult(t *testing.T) {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
 			var stdout pausedOutput
-			r, err := NewRunner(&cli.Call{World: cli.World{Stderr: io.Discard}}, line, &stdout, nil)
+			r, err := newJobRunner(&cli.Call{World: cli.World{Stderr: io.Discard}}, line, &stdout, nil)
 			require.NoError(t, err)
 			r.KeepOutput = true
 			var record client.Record

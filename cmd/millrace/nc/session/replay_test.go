@@ -1,4 +1,4 @@
-package replay
+package session
 
 import (
 	"bytes"
@@ -10,19 +10,18 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
 
-// begin is when the recordings of these tests began.
-var begin = time.Date(2026, 11, 30, 10, 0, 0, 0, time.UTC)
+// replayBegin is when the recordings of these tests began.
+var replayBegin = time.Date(2026, 11, 30, 10, 0, 0, 0, time.UTC)
 
 func build(t testing.TB, line string) []byte {
 	t.Helper()
 	words, err := annotate.Words(line)
 	require.NoError(t, err)
-	b, err := annotate.Build(words, begin)
+	b, err := annotate.Build(words, replayBegin)
 	require.NoError(t, err)
 	return b
 }
@@ -31,17 +30,17 @@ func build(t testing.TB, line string) []byte {
 func recorded(t testing.TB, lines ...string) []byte {
 	t.Helper()
 	var out bytes.Buffer
-	w, err := session.NewWriter(&out, session.Head{Started: begin})
+	w, err := NewWriter(&out, Head{Started: replayBegin})
 	require.NoError(t, err)
-	require.NoError(t, w.Write(session.Chunk{Kind: session.Opened, Connection: 1}))
+	require.NoError(t, w.Write(Chunk{Kind: Opened, Connection: 1}))
 	for _, line := range lines {
-		kind := session.FromClient
+		kind := FromClient
 		if line[0] == '<' {
-			kind = session.FromBroker
+			kind = FromBroker
 		}
-		require.NoError(t, w.Write(session.Chunk{Kind: kind, Connection: 1, Bytes: build(t, line[2:])}))
+		require.NoError(t, w.Write(Chunk{Kind: kind, Connection: 1, Bytes: build(t, line[2:])}))
 	}
-	require.NoError(t, w.Write(session.Chunk{Kind: session.ClientClosed, Connection: 1}))
+	require.NoError(t, w.Write(Chunk{Kind: ClientClosed, Connection: 1}))
 	require.NoError(t, w.Flush())
 	return out.Bytes()
 }
@@ -82,9 +81,9 @@ func dialing(addr string) func(context.Context) (net.Conn, error) {
 	return func(ctx context.Context) (net.Conn, error) { return (&net.Dialer{}).DialContext(ctx, "tcp", addr) }
 }
 
-func play(t *testing.T, b []byte, addr string, places bool) Result {
+func play(t *testing.T, b []byte, addr string, places bool) ReplayResult {
 	t.Helper()
-	r, err := Run(context.Background(), bytes.NewReader(b), Options{Dial: dialing(addr), Patience: 2 * time.Second, Places: places, Now: func() time.Time { return begin.Add(24 * time.Hour) }})
+	r, err := Replay(context.Background(), bytes.NewReader(b), ReplayOptions{Dial: dialing(addr), Patience: 2 * time.Second, Places: places, Now: func() time.Time { return replayBegin.Add(24 * time.Hour) }})
 	require.NoError(t, err)
 	return r
 }
@@ -105,8 +104,8 @@ func TestRecordedIDsAreTranslated(t *testing.T) {
 	require.NoError(t, err)
 	move := <-came
 	require.EqualValues(t, 77, binary.BigEndian.Uint64(move[protocol.HeaderSize+1+4:]), "the ticket")
-	require.EqualValues(t, begin.Add(26*time.Hour).UnixNano(), binary.BigEndian.Uint64(move[protocol.HeaderSize+1+4+8:]))
-	require.EqualValues(t, begin.Add(25*time.Hour).UnixNano(), protocol.Frame(f).Prelude().DeliverAt)
+	require.EqualValues(t, replayBegin.Add(26*time.Hour).UnixNano(), binary.BigEndian.Uint64(move[protocol.HeaderSize+1+4+8:]))
+	require.EqualValues(t, replayBegin.Add(25*time.Hour).UnixNano(), protocol.Frame(f).Prelude().DeliverAt)
 }
 
 func TestOnlyMaskedFieldsMayDiffer(t *testing.T) {
@@ -156,12 +155,12 @@ func TestMessageComparisonIgnoresFraming(t *testing.T) {
 func TestInvalidBytesKeepTheirOrder(t *testing.T) {
 	rec, err := load(bytes.NewReader(recorded(t, "> OPEN key=t", "> raw hex:7f", "< GOAWAY status=UNSUPPORTED", "> PING")))
 	require.NoError(t, err)
-	var kinds []session.Kind
+	var kinds []Kind
 	var frames []bool
 	for _, s := range rec.steps {
 		kinds, frames = append(kinds, s.kind), append(frames, s.frame)
 	}
-	require.Equal(t, []session.Kind{session.Opened, session.FromClient, session.FromClient, session.FromBroker, session.FromClient, session.ClientClosed}, kinds)
+	require.Equal(t, []Kind{Opened, FromClient, FromClient, FromBroker, FromClient, ClientClosed}, kinds)
 	require.Equal(t, []bool{false, true, false, true, false, false}, frames, "and what follows goes as it came")
 }
 

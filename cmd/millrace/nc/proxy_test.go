@@ -1,4 +1,4 @@
-package tap
+package nc
 
 import (
 	"bytes"
@@ -38,7 +38,7 @@ func echo(t *testing.T) string {
 }
 
 // through sends b through a tap with faults to an echo and returns what comes back and what was seen.
-func through(t *testing.T, f Faults, b []byte) (got []byte, events []Event, err error) {
+func through(t *testing.T, f ProxyFaults, b []byte) (got []byte, events []ProxyEvent, err error) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -46,7 +46,7 @@ func through(t *testing.T, f Faults, b []byte) (got []byte, events []Event, err 
 	done := make(chan error, 1)
 	var mu sync.Mutex
 	go func() {
-		done <- Serve(ctx, l, Options{To: echo(t), Faults: f, Observe: func(e Event) error {
+		done <- ServeProxy(ctx, l, ProxyOptions{To: echo(t), Faults: f, Observe: func(e ProxyEvent) error {
 			mu.Lock()
 			defer mu.Unlock()
 			e.Bytes = bytes.Clone(e.Bytes)
@@ -70,7 +70,7 @@ func through(t *testing.T, f Faults, b []byte) (got []byte, events []Event, err 
 	return got, events, err
 }
 
-func said(events []Event, kind session.Kind) (b []byte) {
+func said(events []ProxyEvent, kind session.Kind) (b []byte) {
 	for _, e := range events {
 		if e.Kind == kind {
 			b = append(b, e.Bytes...)
@@ -81,7 +81,7 @@ func said(events []Event, kind session.Kind) (b []byte) {
 
 func TestBytesAreForwardedUnchanged(t *testing.T) {
 	b := bytes.Repeat([]byte("0123456789"), 10_000)
-	got, events, err := through(t, Faults{}, b)
+	got, events, err := through(t, ProxyFaults{}, b)
 	require.NoError(t, err)
 	require.Equal(t, b, got)
 	require.Equal(t, b, said(events, session.FromClient))
@@ -93,7 +93,7 @@ func TestBytesAreForwardedUnchanged(t *testing.T) {
 func TestSplitAndDelayChangeNoByte(t *testing.T) {
 	b := bytes.Repeat([]byte("abc"), 300)
 	start := time.Now()
-	got, _, err := through(t, Faults{Split: [2]int{1, 7}, Delay: [2]time.Duration{time.Microsecond, 20 * time.Microsecond}, Seed: 3}, b)
+	got, _, err := through(t, ProxyFaults{Split: [2]int{1, 7}, Delay: [2]time.Duration{time.Microsecond, 20 * time.Microsecond}, Seed: 3}, b)
 	require.NoError(t, err)
 	require.Equal(t, b, got)
 	require.Greater(t, time.Since(start), 900/7*time.Microsecond)
@@ -101,7 +101,7 @@ func TestSplitAndDelayChangeNoByte(t *testing.T) {
 
 func TestSeedDeterminesFaultPositions(t *testing.T) {
 	b := make([]byte, 5000)
-	f := Faults{Flip: 0.01, Seed: 11, Only: "client"}
+	f := ProxyFaults{Flip: 0.01, Seed: 11, Only: "client"}
 	first, events, err := through(t, f, b)
 	require.NoError(t, err)
 	require.NotEqual(t, b, first)
@@ -123,7 +123,7 @@ func TestSeedDeterminesFaultPositions(t *testing.T) {
 	require.Len(t, faultsOf(events), flips, "each is told")
 }
 
-func faultsOf(events []Event) (texts []string) {
+func faultsOf(events []ProxyEvent) (texts []string) {
 	for _, e := range events {
 		if e.Kind == session.Fault {
 			texts = append(texts, string(e.Bytes))
@@ -134,11 +134,11 @@ func faultsOf(events []Event) (texts []string) {
 
 func TestConnectionsEndAtTheConfiguredByte(t *testing.T) {
 	b := make([]byte, 5000)
-	got, events, err := through(t, Faults{Truncate: [2]int64{100, 100}, Only: "client"}, b)
+	got, events, err := through(t, ProxyFaults{Truncate: [2]int64{100, 100}, Only: "client"}, b)
 	require.NoError(t, err)
 	require.Len(t, got, 100)
 	require.Equal(t, []string{"client → broker: truncated after 100 bytes"}, faultsOf(events))
-	got, events, err = through(t, Faults{Drop: [2]int64{50, 90}, Seed: 5, Only: "broker"}, b)
+	got, events, err = through(t, ProxyFaults{Drop: [2]int64{50, 90}, Seed: 5, Only: "broker"}, b)
 	require.True(t, err != nil || len(got) < 91, "the client sees a reset")
 	require.Less(t, len(got), 91)
 	require.Regexp(t, `^broker → client: connection dropped after [5-9]\d bytes$`, faultsOf(events)[0])
@@ -146,7 +146,7 @@ func TestConnectionsEndAtTheConfiguredByte(t *testing.T) {
 
 // The same bytes are changed however the input is split.
 func TestFaultsDoNotDependOnReadBoundaries(t *testing.T) {
-	f := &Faults{Flip: 0.05, Truncate: [2]int64{1, 2000}, Seed: 9}
+	f := &ProxyFaults{Flip: 0.05, Truncate: [2]int64{1, 2000}, Seed: 9}
 	run := func(step int) (out []byte, notes []string) {
 		l := newDirection(f, 7, true)
 		for left := make([]byte, 2000); len(left) > 0; {
@@ -166,7 +166,7 @@ func TestFaultsDoNotDependOnReadBoundaries(t *testing.T) {
 		require.Equal(t, want, got)
 		require.ElementsMatch(t, wantNotes, notes)
 	}
-	every, b := newDirection(&Faults{Flip: 1}, 1, true), make([]byte, 100)
+	every, b := newDirection(&ProxyFaults{Flip: 1}, 1, true), make([]byte, 100)
 	_, _, notes := every.inject(b)
 	require.Len(t, notes, 100, "a probability of 1 leaves no byte")
 	require.NotContains(t, string(b), "\x00")
@@ -175,21 +175,21 @@ func TestFaultsDoNotDependOnReadBoundaries(t *testing.T) {
 }
 
 func TestFaultsRoundTripThroughText(t *testing.T) {
-	f := Faults{Seed: 4, Flip: 1e-5, Only: "broker"}
+	f := ProxyFaults{Seed: 4, Flip: 1e-5, Only: "broker"}
 	var err error
-	f.Delay, err = ParseDelay("10ms..1s")
+	f.Delay, err = parseFaultDelay("10ms..1s")
 	require.NoError(t, err)
-	f.Drop, err = ParseBytes("1_000..2000")
+	f.Drop, err = parseFaultBytes("1_000..2000")
 	require.NoError(t, err)
 	f.Split = [2]int{1, 7}
 	require.Equal(t, "--delay 10ms..1s --split 1..7 --flip 1e-05 --drop 1000..2000 --only broker --seed 4", f.String())
 	require.True(t, f.Some())
-	require.False(t, (&Faults{Seed: 1}).Some())
+	require.False(t, (&ProxyFaults{Seed: 1}).Some())
 	for _, bad := range []string{"", "x", "5..3", "0", "-1"} {
-		_, err := ParseBytes(bad)
+		_, err := parseFaultBytes(bad)
 		require.Error(t, err, bad)
 	}
-	_, err = ParseDelay("2s..1s")
+	_, err = parseFaultDelay("2s..1s")
 	require.Error(t, err)
 }
 
@@ -199,7 +199,7 @@ func TestObserverEndsTheTap(t *testing.T) {
 	full := errors.New("disk full")
 	done := make(chan error, 1)
 	go func() {
-		done <- Serve(context.Background(), l, Options{To: "127.0.0.1:1", Observe: func(Event) error { return full }})
+		done <- ServeProxy(context.Background(), l, ProxyOptions{To: "127.0.0.1:1", Observe: func(ProxyEvent) error { return full }})
 	}()
 	c, err := net.Dial("tcp", l.Addr().String())
 	require.NoError(t, err)
@@ -216,7 +216,7 @@ func TestStoppedTapRecordsNoBrokerCloseFirst(t *testing.T) {
 	to, done := echo(t), make(chan error, 1)
 	first := map[uint32]session.Kind{} // owned by the tap until it stops
 	go func() {
-		done <- Serve(ctx, l, Options{To: to, Observe: func(e Event) error {
+		done <- ServeProxy(ctx, l, ProxyOptions{To: to, Observe: func(e ProxyEvent) error {
 			if _, seen := first[e.Connection]; !seen && (e.Kind == session.ClientClosed || e.Kind == session.BrokerClosed) {
 				first[e.Connection] = e.Kind
 			}
@@ -245,7 +245,7 @@ func TestStoppedTapRecordsNoBrokerCloseFirst(t *testing.T) {
 func TestClientCloseDuringDeliveryIsAttributedToClient(t *testing.T) {
 	client, far := net.Pipe()
 	var order []session.Kind // owned by the tap until it stops
-	p := &proxy{o: Options{To: echo(t), Observe: func(e Event) error {
+	p := &proxy{o: ProxyOptions{To: echo(t), Observe: func(e ProxyEvent) error {
 		order = append(order, e.Kind)
 		return nil
 	}}}

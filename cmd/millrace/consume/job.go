@@ -1,8 +1,4 @@
-// Package job runs the commands of consume --exec, and ensures that neither they nor their children outlive the worker.
-//
-// Each command leads its own Unix session. The terminal's signals do not reach it, and its children can be found even
-// if they start process groups, as timeout(1) does. Only a process that calls setsid escapes.
-package job
+package consume
 
 import (
 	"bytes"
@@ -24,6 +20,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// The code in job*.go runs the commands of consume --exec, and ensures that neither they nor their children outlive the worker.
+//
+// Each command leads its own Unix session. The terminal's signals do not reach it, and its children can be found even
+// if they start process groups, as timeout(1) does. Only a process that calls setsid escapes.
+
 const (
 	// grace is the time between SIGTERM and SIGKILL while the worker still holds the command's message.
 	grace = 5 * time.Second
@@ -36,9 +37,9 @@ const (
 	maxStartPause = 10 * time.Second
 )
 
-// Runner runs a command line for messages. It is safe for concurrent use.
-type Runner struct {
-	// KeepOutput makes Run set Result.Output. It is set before the first Run.
+// jobRunner runs a command line for messages. It is safe for concurrent use.
+type jobRunner struct {
+	// KeepOutput makes Run set jobResult.Output. It is set before the first Run.
 	KeepOutput bool
 
 	// immutable
@@ -56,22 +57,22 @@ type Runner struct {
 	startPause time.Duration // after the next failed start; 0 = no command has started yet
 }
 
-// StartError is a failed start after commands have started, for example for lack of memory or processes. The caller
+// startError is a failed start after commands have started, for example for lack of memory or processes. The caller
 // should try again after Pause.
-type StartError struct {
+type startError struct {
 	Err   error
 	Pause time.Duration
 }
 
 // Error implements error.
-func (e *StartError) Error() string { return "the command cannot start: " + e.Err.Error() }
+func (e *startError) Error() string { return "the command cannot start: " + e.Err.Error() }
 
 // Unwrap returns the cause.
-func (e *StartError) Unwrap() error { return e.Err }
+func (e *startError) Unwrap() error { return e.Err }
 
-// NewRunner returns a runner that must be closed. The commands write to stdout and c.Stderr. Closing abort, which may
+// newJobRunner returns a runner that must be closed. The commands write to stdout and c.Stderr. Closing abort, which may
 // be nil, shortens the time between SIGTERM and SIGKILL.
-func NewRunner(c *cli.Call, line string, stdout io.Writer, abort <-chan struct{}) (*Runner, error) {
+func newJobRunner(c *cli.Call, line string, stdout io.Writer, abort <-chan struct{}) (*jobRunner, error) {
 	if err := platform.RequireUnix("--exec"); err != nil {
 		return nil, err
 	}
@@ -79,11 +80,11 @@ func NewRunner(c *cli.Call, line string, stdout io.Writer, abort <-chan struct{}
 	if err != nil {
 		return nil, err
 	}
-	return &Runner{c: c, line: line, stdout: stdout, abort: abort, watchdog: w}, nil
+	return &jobRunner{c: c, line: line, stdout: stdout, abort: abort, watchdog: w}, nil
 }
 
-// Result says how a command ended.
-type Result struct {
+// jobResult says how a command ended.
+type jobResult struct {
 	Exit       int    // -1 if a signal ended it
 	Reason     string // of a nonzero Exit: the status and the end of its standard error
 	Terminated bool   // the status is that of SIGTERM, SIGINT or SIGHUP
@@ -95,10 +96,10 @@ type Result struct {
 // Run runs the command with sh, with the message's value on standard input and its other details in the environment.
 // When ctx ends, the command and its children get SIGTERM and then SIGKILL.
 //
-// Errors: the command could not be started; a *StartError if that may pass.
-func (r *Runner) Run(ctx context.Context, m *client.Record, env ...string) (Result, error) {
+// Errors: the command could not be started; a *startError if that may pass.
+func (r *jobRunner) Run(ctx context.Context, m *client.Record, env ...string) (jobResult, error) {
 	if err := ctx.Err(); err != nil {
-		return Result{}, err
+		return jobResult{}, err
 	}
 	cmd := r.watchdog.command(r.line)
 	cmd.Env = slices.Concat(r.c.Env, []string{"MILLRACE_TOPIC=" + m.Topic, fmt.Sprintf("MILLRACE_PARTITION=%d", m.Partition),
@@ -116,9 +117,9 @@ func (r *Runner) Run(ctx context.Context, m *client.Record, env ...string) (Resu
 	}
 	cmd.WaitDelay = outputWait
 	if err := r.start(cmd); err != nil {
-		return Result{}, errors.Join(err, finishOutput())
+		return jobResult{}, errors.Join(err, finishOutput())
 	}
-	result := Result{session: cmd.Process.Pid}
+	result := jobResult{session: cmd.Process.Pid}
 	// If ctx ends, terminate the command. After a lost lease the grace period is short, because another worker may
 	// already have the job.
 	terminated := make(chan struct{})
@@ -158,10 +159,10 @@ func (r *Runner) Run(ctx context.Context, m *client.Record, env ...string) (Resu
 }
 
 // EndChildren ends the processes that a command has left behind, and waits for that.
-func (r *Runner) EndChildren(of Result) { r.terminate(grace, of.session) }
+func (r *jobRunner) EndChildren(of jobResult) { r.terminate(grace, of.session) }
 
 // Close ends the processes that commands have left behind. No Run may be in progress.
-func (r *Runner) Close() error {
+func (r *jobRunner) Close() error {
 	r.mu.Lock()
 	left := r.sessions
 	r.sessions = nil
@@ -174,8 +175,8 @@ func (r *Runner) Close() error {
 }
 
 // start starts a command, and records its session so that its processes can be ended later. Once any command has
-// started, a failure to start is taken to be temporary, and returns a *StartError with a growing pause.
-func (r *Runner) start(cmd *exec.Cmd) error {
+// started, a failure to start is taken to be temporary, and returns a *startError with a growing pause.
+func (r *jobRunner) start(cmd *exec.Cmd) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err := r.watchdog.check(); err != nil {
@@ -186,7 +187,7 @@ func (r *Runner) start(cmd *exec.Cmd) error {
 		if r.startPause == 0 || errors.Is(err, syscall.E2BIG) {
 			return err
 		}
-		failed := &StartError{Err: err, Pause: r.startPause}
+		failed := &startError{Err: err, Pause: r.startPause}
 		r.startPause = min(2*r.startPause, maxStartPause)
 		return failed
 	}
@@ -201,7 +202,7 @@ func (r *Runner) start(cmd *exec.Cmd) error {
 // prune forgets the commands' Unix sessions in which no process is left, and tells the watchdog. The system can reuse
 // the ID of such a session, and a later signal would then hit an unrelated process. It schedules itself again while any
 // session remains.
-func (r *Runner) prune() {
+func (r *jobRunner) prune() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.pruning = nil
@@ -218,7 +219,7 @@ func (r *Runner) prune() {
 
 // terminate sends SIGTERM to the processes of the given Unix sessions, and waits until they are gone. Those that remain
 // after limit get SIGKILL. Signal 0 serves to check for them meanwhile, and an abort shortens the limit to shortGrace.
-func (r *Runner) terminate(limit time.Duration, sessions ...int) {
+func (r *jobRunner) terminate(limit time.Duration, sessions ...int) {
 	began := time.Now()
 	for signal := syscall.SIGTERM; signalSessions(sessions, signal); signal = 0 {
 		select {

@@ -1,11 +1,4 @@
-// Package replay sends the clients' half of a recorded session to a broker, and compares what it answers with
-// what was recorded.
-//
-// Frames are sent in the recorded order, each after the responses that preceded it have arrived. Values that the broker
-// chose and clients repeated (handles, leases, tickets, producer ids, leased offsets) are replaced by the current ones,
-// and times are shifted by the age of the recording. Answers are compared field by field; the mask table of package
-// annotate lists the fields that may differ.
-package replay
+package session
 
 import (
 	"errors"
@@ -14,9 +7,16 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
 )
+
+// The code in replay*.go sends the clients' half of a recorded session to a broker, and compares what it answers with
+// what was recorded.
+//
+// Frames are sent in the recorded order, each after the responses that preceded it have arrived. Values that the broker
+// chose and clients repeated (handles, leases, tickets, producer ids, leased offsets) are replaced by the current ones,
+// and times are shifted by the age of the recording. Answers are compared field by field; the mask table of package
+// annotate lists the fields that may differ.
 
 // Limits of a replayed session.
 const (
@@ -26,7 +26,7 @@ const (
 
 // step is one frame or change of a connection, in the order of the recording.
 type step struct {
-	kind       session.Kind
+	kind       Kind
 	connection uint32
 	bytes      []byte
 	frame      bool // bytes are a whole frame
@@ -34,14 +34,14 @@ type step struct {
 
 // recording is a session prepared for replay.
 type recording struct {
-	head  session.Head
+	head  Head
 	steps []step
 }
 
 // side is one direction of a connection while it is loaded.
 type side struct {
 	connection uint32
-	kind       session.Kind
+	kind       Kind
 	feed       *stream.Feed
 	waiting    []byte // bytes of an incomplete frame
 	raw        bool   // after invalid bytes, data is passed on unparsed
@@ -49,9 +49,9 @@ type side struct {
 
 // load reads a session whole.
 //
-// Errors: session.ErrDamaged; more than 256 MiB or 256 connections.
+// Errors: ErrDamaged; more than 256 MiB or 256 connections.
 func load(r io.Reader) (*recording, error) {
-	s, err := session.NewReader(r)
+	s, err := NewReader(r)
 	if err != nil {
 		return nil, err
 	}
@@ -69,9 +69,9 @@ func load(r io.Reader) (*recording, error) {
 		if sum += len(c.Bytes); sum > maxBytes {
 			return nil, fmt.Errorf("session of more than %d bytes", maxBytes)
 		}
-		kind := session.FromBroker
-		if c.Kind == session.FromClient || c.Kind == session.ClientClosed {
-			kind = session.FromClient
+		kind := FromBroker
+		if c.Kind == FromClient || c.Kind == ClientClosed {
+			kind = FromClient
 		}
 		d := sides[[2]uint32{c.Connection, uint32(kind)}]
 		if d == nil {
@@ -82,15 +82,15 @@ func load(r io.Reader) (*recording, error) {
 			sides[[2]uint32{c.Connection, uint32(kind)}] = d
 		}
 		switch c.Kind {
-		case session.FromClient, session.FromBroker:
+		case FromClient, FromBroker:
 			err = rec.take(d, c.Bytes)
-		case session.ClientClosed, session.BrokerClosed:
+		case ClientClosed, BrokerClosed:
 			if len(d.waiting) > 0 && !d.raw { // a frame that was cut off
 				rec.steps = append(rec.steps, step{d.kind, d.connection, d.waiting, false})
 				d.waiting = nil
 			}
 			rec.steps = append(rec.steps, step{kind: c.Kind, connection: c.Connection})
-		case session.Opened:
+		case Opened:
 			rec.steps = append(rec.steps, step{kind: c.Kind, connection: c.Connection})
 		}
 		if err != nil {

@@ -1,4 +1,4 @@
-package job
+package consume
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ import (
 )
 
 // watchdogScript reads session IDs until its input closes, which happens when the worker exits in any way. It then
-// does what Runner.terminate does. The fields of a stat file after the process name are state, parent, group and
+// does what jobRunner.terminate does. The fields of a stat file after the process name are state, parent, group and
 // session; counting them skips a name that contains a newline.
 const watchdogScript = `trap '' HUP INT TERM
 while read -r verb ids; do

@@ -1,4 +1,4 @@
-package replay
+package session
 
 import (
 	"context"
@@ -13,15 +13,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 	"github.com/millrace-mq/millrace/protocol/binding"
 )
 
-// Options specify how a session is played.
-type Options struct {
+// ReplayOptions specify how a session is played.
+type ReplayOptions struct {
 	Dial     func(ctx context.Context) (net.Conn, error) // connects to the broker
 	Patience time.Duration                               // how long to wait for a response; 0 = 5 s
 	Places   bool                                        // offsets and counts have to be the same, too: for a broker without the session's topics
@@ -42,8 +41,8 @@ type Difference struct {
 	Got        string `json:"got"`
 }
 
-// Result summarizes a replay.
-type Result struct {
+// ReplayResult summarizes a replay.
+type ReplayResult struct {
 	Connections int `json:"connections"`
 	Sent        int `json:"sent"`     // frames of clients
 	Compared    int `json:"compared"` // answers and messages
@@ -56,13 +55,13 @@ type Result struct {
 // maxDifferences limits the reported differences.
 const maxDifferences = 100
 
-// Run plays a session.
+// Replay plays a session.
 //
-// Errors: session.ErrDamaged; a broker that cannot be reached; the end of ctx. Differences are not errors.
-func Run(ctx context.Context, in io.Reader, o Options) (Result, error) {
+// Errors: ErrDamaged; a broker that cannot be reached; the end of ctx. Differences are not errors.
+func Replay(ctx context.Context, in io.Reader, o ReplayOptions) (ReplayResult, error) {
 	rec, err := load(in)
 	if err != nil {
-		return Result{}, err
+		return ReplayResult{}, err
 	}
 	if o.Patience == 0 {
 		o.Patience = 5 * time.Second
@@ -90,12 +89,12 @@ type id struct {
 
 // player is a running replay.
 type player struct {
-	o           Options
+	o           ReplayOptions
 	timeShift   time.Duration
 	connections map[uint32]*connection
 	changed     chan struct{}
 	readers     sync.WaitGroup
-	result      Result
+	result      ReplayResult
 
 	// mu guards what the readers change, in the connections too.
 	mu  sync.Mutex
@@ -121,32 +120,32 @@ type connection struct {
 func (p *player) step(ctx context.Context, s step) error {
 	w := p.connections[s.connection]
 	if w == nil {
-		if s.kind == session.ClientClosed || s.kind == session.BrokerClosed {
+		if s.kind == ClientClosed || s.kind == BrokerClosed {
 			return nil
 		}
 		var err error
-		if w, err = p.open(ctx, s.connection); err != nil || s.kind == session.Opened {
+		if w, err = p.open(ctx, s.connection); err != nil || s.kind == Opened {
 			return err
 		}
 	}
 	switch s.kind {
-	case session.FromClient:
+	case FromClient:
 		if err := p.await(ctx, p.complete); err != nil {
 			return err
 		}
 		return p.send(w, s)
-	case session.FromBroker:
+	case FromBroker:
 		if s.frame {
 			p.expect(w, s.bytes)
 		}
-	case session.ClientClosed:
+	case ClientClosed:
 		if err := p.await(ctx, p.complete); err != nil {
 			return err
 		}
 		if half, ok := w.conn.(interface{ CloseWrite() error }); ok {
 			_ = half.CloseWrite() // it may be closed by the broker already
 		}
-	case session.BrokerClosed:
+	case BrokerClosed:
 		if err := p.await(ctx, func() bool { return w.ended }); err != nil {
 			return err
 		}

@@ -1,5 +1,4 @@
-// Package tap is a proxy that shows the traffic between clients and a broker, and injects faults.
-package tap
+package nc
 
 import (
 	"context"
@@ -15,48 +14,50 @@ import (
 	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
-// maxConnections bounds the clients at one time; further ones wait in the kernel.
-const maxConnections = 1024
+// The code in proxy*.go is a proxy that shows the traffic between clients and a broker, and injects faults.
 
-const readBytes = 32 << 10
+// maxProxied bounds the clients at one time; further ones wait in the kernel.
+const maxProxied = 1024
 
-// Event is one step of a connection.
+const proxyReadBytes = 32 << 10
+
+// ProxyEvent is one step of a connection.
 //
 // Ownership: Bytes are valid during the call.
-type Event struct {
+type ProxyEvent struct {
 	session.Chunk
 	At time.Time
 }
 
-// Options configure a tap.
-type Options struct {
+// ProxyOptions configure a tap.
+type ProxyOptions struct {
 	To     string
-	Faults Faults
+	Faults ProxyFaults
 
 	// Observe is called for every event, in order and from one goroutine at a time. It sees bytes after the faults and
 	// before they are forwarded. Its first error ends the tap.
-	Observe func(Event) error
+	Observe func(ProxyEvent) error
 }
 
 // proxy is a running tap.
 type proxy struct {
-	o      Options
+	o      ProxyOptions
 	cancel context.CancelCauseFunc
 
 	// mu keeps events in order; it is held over Observe, which prints and writes a file, never over a socket.
 	mu sync.Mutex
 }
 
-// Serve accepts connections of l and forwards them until ctx ends, then closes l and all of them.
+// ServeProxy accepts connections of l and forwards them until ctx ends, then closes l and all of them.
 //
 // Errors: those of Observe and of the listener; the end of ctx is not an error.
-func Serve(ctx context.Context, l net.Listener, o Options) error {
+func ServeProxy(ctx context.Context, l net.Listener, o ProxyOptions) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	p := &proxy{o: o, cancel: cancel}
 	stop := context.AfterFunc(ctx, func() { _ = l.Close() }) // ends Accept
 	defer stop()
-	room := make(chan struct{}, maxConnections)
+	room := make(chan struct{}, maxProxied)
 	var forwards sync.WaitGroup
 	defer forwards.Wait()
 	for id := uint32(1); ; id++ {
@@ -84,7 +85,7 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 func (p *proxy) emit(kind session.Kind, connection uint32, b []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	e := Event{session.Chunk{Kind: kind, Connection: connection, Bytes: b}, time.Now()}
+	e := ProxyEvent{session.Chunk{Kind: kind, Connection: connection, Bytes: b}, time.Now()}
 	if err := p.o.Observe(e); err != nil {
 		p.cancel(err)
 	}
@@ -140,7 +141,7 @@ func (p *proxy) pump(ctx context.Context, id uint32, from, to net.Conn, client b
 		kind, name = session.FromClient, "client → broker"
 	}
 	l := newDirection(&p.o.Faults, id, client)
-	b := make([]byte, readBytes)
+	b := make([]byte, proxyReadBytes)
 	for {
 		n, err := from.Read(b)
 		part, end, notes := l.inject(b[:n])

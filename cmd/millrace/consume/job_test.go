@@ -1,4 +1,4 @@
-package job
+package consume
 
 import (
 	"io"
@@ -13,7 +13,7 @@ import (
 )
 
 func TestFailedStartMayPassOnceACommandHasStarted(t *testing.T) {
-	r, err := NewRunner(&cli.Call{World: cli.World{Stderr: io.Discard}}, "true", io.Discard, nil)
+	r, err := newJobRunner(&cli.Call{World: cli.World{Stderr: io.Discard}}, "true", io.Discard, nil)
 	require.NoError(t, err)
 	path := os.Getenv("PATH")
 	runWith := func(path string) error {
@@ -21,7 +21,7 @@ func TestFailedStartMayPassOnceACommandHasStarted(t *testing.T) {
 		_, err := r.Run(t.Context(), &client.Record{})
 		return err
 	}
-	var failed *StartError
+	var failed *startError
 	err = runWith("")
 	require.Error(t, err)
 	require.NotErrorAs(t, err, &failed)
@@ -37,7 +37,7 @@ func TestFailedStartMayPassOnceACommandHasStarted(t *testing.T) {
 
 func TestResultShowsAStopSignal(t *testing.T) {
 	for line, want := range map[string]bool{"kill -s TERM $$": true, "exit 143": true, "exit 130": true, "kill -s KILL $$": false, "exit 1": false} {
-		r, err := NewRunner(&cli.Call{World: cli.World{Stderr: io.Discard}}, line, io.Discard, nil)
+		r, err := newJobRunner(&cli.Call{World: cli.World{Stderr: io.Discard}}, line, io.Discard, nil)
 		require.NoError(t, err)
 		result, err := r.Run(t.Context(), &client.Record{})
 		require.NoError(t, err)

@@ -1,4 +1,4 @@
-package tap
+package nc
 
 import (
 	"errors"
@@ -13,9 +13,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Faults are the faults that a tap injects. The zero value injects none. Their byte positions depend only on the seed,
+// ProxyFaults are the faults that a tap injects. The zero value injects none. Their byte positions depend only on the seed,
 // the connection number and the direction, not on how reads are split. Delays depend on the seed and the writes.
-type Faults struct {
+type ProxyFaults struct {
 	Seed     uint64
 	Delay    [2]time.Duration // before each write, from … to
 	Split    [2]int           // bytes of each write, from … to; 0 = as they were read
@@ -26,14 +26,14 @@ type Faults struct {
 }
 
 // Some reports whether any fault is enabled.
-func (f *Faults) Some() bool {
+func (f *ProxyFaults) Some() bool {
 	g := *f
 	g.Seed, g.Only = 0, ""
-	return g != Faults{}
+	return g != ProxyFaults{}
 }
 
 // String writes the faults as the flags of nc tap take them, with the seed.
-func (f *Faults) String() string {
+func (f *ProxyFaults) String() string {
 	var words []string
 	add := func(on bool, name, value string) {
 		if on {
@@ -57,8 +57,8 @@ func between(a, b string) string {
 	return a + ".." + b
 }
 
-// ParseBytes reads a size or from..to, which are at least 1.
-func ParseBytes(text string) (r [2]int64, err error) {
+// parseFaultBytes reads a size or from..to, which are at least 1.
+func parseFaultBytes(text string) (r [2]int64, err error) {
 	from, to, both := strings.Cut(text, "..")
 	if !both {
 		to = from
@@ -74,8 +74,8 @@ func ParseBytes(text string) (r [2]int64, err error) {
 	return r, nil
 }
 
-// ParseDelay reads a duration or from..to.
-func ParseDelay(text string) (r [2]time.Duration, err error) {
+// parseFaultDelay reads a duration or from..to.
+func parseFaultDelay(text string) (r [2]time.Duration, err error) {
 	from, to, both := strings.Cut(text, "..")
 	if !both {
 		to = from
@@ -105,7 +105,7 @@ const (
 
 // direction is the fault state of one direction of a connection.
 type direction struct {
-	f        *Faults
+	f        *ProxyFaults
 	sizes    *rand.Rand
 	delays   *rand.Rand
 	flips    *rand.Rand
@@ -116,7 +116,7 @@ type direction struct {
 }
 
 // newDirection chooses the fault positions of one direction. A direction that Only excludes gets none.
-func newDirection(f *Faults, connection uint32, fromClient bool) *direction {
+func newDirection(f *ProxyFaults, connection uint32, fromClient bool) *direction {
 	stream := uint64(connection) << 1
 	if fromClient {
 		stream |= 1
@@ -126,7 +126,7 @@ func newDirection(f *Faults, connection uint32, fromClient bool) *direction {
 	source := func(what uint64) *rand.Rand { return rand.New(rand.NewPCG(f.Seed, stream<<3|what)) }
 	l := &direction{f: f, sizes: source(0), delays: source(1), flips: source(2), nextFlip: never, drop: never, truncate: never}
 	if f.Only == "client" && !fromClient || f.Only == "broker" && fromClient {
-		l.f = &Faults{}
+		l.f = &ProxyFaults{}
 	}
 	places := source(3)
 	if f := l.f; f.Drop[1] > 0 {
