@@ -40,7 +40,7 @@ millrace cluster recover --data-dir survivor --accept-loss # make it the only me
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		load := serve.ConfigFlags(fs, nil)
 		var o cluster.RecoverOptions
-		var others directoryList
+		var others cli.List
 		fs.BoolVar(&o.AcceptLoss, "accept-loss", false, "recover, and give up what only the lost nodes had")
 		fs.BoolVar(&o.AllowEmpty, "allow-empty", false, "let partitions of which no copy survives start empty")
 		fs.Var(&others, "from", "also use the data `DIR` of another stopped survivor; repeatable")
@@ -77,18 +77,6 @@ millrace cluster recover --data-dir survivor --accept-loss # make it the only me
 		}
 	},
 }
-
-// directoryList is a flag that can be repeated.
-type directoryList []string
-
-// Set implements flag.Value.
-func (l *directoryList) Set(dir string) error {
-	*l = append(*l, dir)
-	return nil
-}
-
-// String implements flag.Value.
-func (l *directoryList) String() string { return strings.Join(*l, ",") }
 
 // printRecovery prints the text form of cluster recover: how far each partition survives, the damaged copies that were
 // not used, what may be lost, and whether dir was changed.

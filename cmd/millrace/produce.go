@@ -128,7 +128,7 @@ type produceOptions struct {
 	input     *string
 	raw       bool
 	headers   headersFlag
-	files     listFlag
+	files     cli.List
 	partition verb.Partition
 	level     levelFlag
 	count     int64
@@ -170,18 +170,6 @@ func (t *textFlag) Set(text string) error {
 
 // String returns the text.
 func (t *textFlag) String() string { return t.text }
-
-// listFlag is a repeatable string flag.
-type listFlag []string
-
-// Set adds a text.
-func (l *listFlag) Set(text string) error {
-	*l = append(*l, text)
-	return nil
-}
-
-// String joins the texts.
-func (l *listFlag) String() string { return strings.Join(*l, " ") }
 
 // headersFlag collects NAME:VALUE and NAME=VALUE.
 type headersFlag []client.Header

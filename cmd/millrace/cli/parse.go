@@ -109,3 +109,15 @@ func ChoiceVar(fs *flag.FlagSet, name, value, usage string, others ...string) *s
 	fs.Var(c, name, usage)
 	return &c.value
 }
+
+// List is a flag that can be repeated.
+type List []string
+
+// Set implements flag.Value.
+func (l *List) Set(text string) error {
+	*l = append(*l, text)
+	return nil
+}
+
+// String implements flag.Value.
+func (l *List) String() string { return strings.Join(*l, ",") }

@@ -30,7 +30,7 @@ var Apply = cli.Command{
 		"millrace apply -f shop.conf # carry it out\n" +
 		"millrace apply -f shop.conf --check # exit code 8 if the broker differs",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		var files Files
+		var files cli.List
 		var o Options
 		fs.Var(&files, "file", "`FILE` of definitions; - = standard input; repeatable")
 		cli.Alias(fs, "f", "file")
@@ -43,7 +43,7 @@ var Apply = cli.Command{
 			if len(files) == 0 {
 				return cli.Usagef("apply: name the file with -f FILE")
 			}
-			set, err := files.Read(ctx, c)
+			set, err := Read(ctx, c, files...)
 			if err != nil {
 				return err
 			}

@@ -82,7 +82,7 @@ func (s *site) export(args ...string) string {
 
 func (s *site) plan(text string) *plan {
 	s.t.Helper()
-	set, err := (&Files{writeFile(s.t, text)}).Read(s.t.Context(), &cli.Call{Quiet: true})
+	set, err := Read(s.t.Context(), &cli.Call{Quiet: true}, writeFile(s.t, text))
 	require.NoError(s.t, err)
 	p, err := makePlan(s.t.Context(), set, s.client, Caller{})
 	require.NoError(s.t, err)

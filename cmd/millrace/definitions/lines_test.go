@@ -32,7 +32,7 @@ func TestAScheduleWithoutCronIsToldWhichLineItLacks(t *testing.T) {
 func TestARuleMayBeQuotedAsAWhole(t *testing.T) {
 	rulesOf := func(value string) []access.Rule {
 		file := writeFile(t, "[user app]\nallow = "+value)
-		set, err := (&Files{file}).Read(t.Context(), &cli.Call{Quiet: true})
+		set, err := Read(t.Context(), &cli.Call{Quiet: true}, file)
 		require.NoError(t, err, value)
 		require.Len(t, set.subjects[0].rules, 1)
 		return set.subjects[0].rules

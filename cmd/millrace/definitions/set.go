@@ -79,23 +79,11 @@ func (s *Set) DropUsers() bool {
 	return had
 }
 
-// Files is a repeatable flag that names files of definitions.
-type Files []string
-
-// String implements flag.Value.
-func (f *Files) String() string { return strings.Join(*f, ",") }
-
-// Set implements flag.Value.
-func (f *Files) Set(name string) error {
-	*f = append(*f, name)
-	return nil
-}
-
-// Read parses the files; - is standard input. Its error lists every mistake, with its file and line.
-func (f *Files) Read(ctx context.Context, c *cli.Call) (*Set, error) {
+// Read parses files of definitions; - is standard input. Its error lists every mistake, with its file and line.
+func Read(ctx context.Context, c *cli.Call, names ...string) (*Set, error) {
 	set := &Set{declared: map[string]place{}}
 	var found problems
-	for _, name := range *f {
+	for _, name := range names {
 		var text []byte
 		var err error
 		if name == "-" {

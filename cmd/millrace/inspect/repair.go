@@ -47,7 +47,7 @@ var RepairCommand = cli.Command{
 	Examples: `millrace repair restored --dry-run # what is lost
 millrace repair restored --topic orders --yes # accept the loss in one topic`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		var only topicNames
+		var only cli.List
 		fs.Var(&only, "topic", "repair only the topic `NAME`; repeatable")
 		consent := verb.ConsentFlags(fs, "lost and repaired")
 		return func(ctx context.Context, c *cli.Call) (err error) {
@@ -64,18 +64,6 @@ millrace repair restored --topic orders --yes # accept the loss in one topic`,
 		}
 	},
 }
-
-// topicNames is a flag that may be repeated.
-type topicNames []string
-
-// Set adds a name.
-func (n *topicNames) Set(name string) error {
-	*n = append(*n, name)
-	return nil
-}
-
-// String returns the names.
-func (n *topicNames) String() string { return strings.Join(*n, ",") }
 
 // checkDataDir rejects a path that is not a data directory, or whose broker could not read the files that this process
 // creates.

@@ -109,7 +109,7 @@ var Issue = cli.Command{
 	Examples: `millrace cluster issue prod --node mq4 # writes prod/nodes/mq4
 millrace cluster issue prod --renew # new certificates for all hosts`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		var nodes list
+		var nodes cli.List
 		shared := sharedFlags(fs)
 		fs.Var(&nodes, "node", "write the files of a new node at `HOST`; repeatable")
 		renew := fs.Bool("renew", false, "replace the certificates of all nodes and gateways")
@@ -145,7 +145,7 @@ millrace cluster issue prod --renew # new certificates for all hosts`,
 
 // options are the flags of both commands.
 type options struct {
-	gateways, names, zones list
+	gateways, names, zones cli.List
 	validity               time.Duration
 }
 
@@ -157,18 +157,6 @@ func sharedFlags(fs *flag.FlagSet) *options {
 	cli.DurationVar(fs, &o.validity, "expires", defaultValidity, "the certificates expire after `DURATION`")
 	return o
 }
-
-// list is a flag that can be repeated.
-type list []string
-
-// Set implements flag.Value.
-func (l *list) Set(value string) error {
-	*l = append(*l, value)
-	return nil
-}
-
-// String implements flag.Value.
-func (l *list) String() string { return strings.Join(*l, ",") }
 
 // finish saves the files that w has collected, and prints its warnings, the files by directory, and when the new
 // certificates expire.

@@ -12,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/definitions"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/internal/platform"
@@ -93,7 +92,7 @@ func Dev(build Build) cli.Command {
 			"millrace dev --nodes 3 # a cluster of three processes",
 		Setup: func(fs *flag.FlagSet) cli.RunFunc {
 			data := fs.String("data", "", "keep the data in `DIR`")
-			var files definitions.Files
+			var files cli.List
 			fs.Var(&files, "apply", "create the topics, queues and other definitions in `FILE`; repeatable")
 			nodes := fs.Int("nodes", 0, "run a cluster of `N` processes instead of one broker")
 			portFile := fs.String("port-file", "", "write the addresses as JSON to `FILE` once ready")

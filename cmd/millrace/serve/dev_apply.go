@@ -16,14 +16,14 @@ import (
 
 // readDevDefinitions reads the files of dev --apply, so that a mistake is reported before a broker starts. Without
 // files, the result is nil.
-func readDevDefinitions(ctx context.Context, c *cli.Call, cfg *config.Config, files definitions.Files) (*definitions.Set, error) {
+func readDevDefinitions(ctx context.Context, c *cli.Call, cfg *config.Config, files cli.List) (*definitions.Set, error) {
 	if len(files) == 0 {
 		return nil, nil
 	}
 	if cfg.Security.AuthOn() && cfg.Cluster.AdminPasswordFile == "off" {
 		return nil, cli.Usagef("dev: with authentication, --apply logs in as admin, and needs --cluster.admin_password_file")
 	}
-	set, err := files.Read(ctx, c)
+	set, err := definitions.Read(ctx, c, files...)
 	if err != nil {
 		return nil, err
 	}
