@@ -20,7 +20,7 @@ import (
 // This build uses the features up to meta.BaseLevel without a check. So a directory gets that level before anything
 // else is written to it, and a cluster that has not reached it must stop as a whole for the upgrade.
 
-// ErrOldCluster is the error of New for a rolling upgrade of a cluster that is below meta.BaseLevel.
+// ErrOldCluster is the error of New for a rolling upgrade of a cluster that is below meta.BaseLevel, and of joining one.
 var ErrOldCluster = errors.New("this cluster cannot be upgraded one node at a time")
 
 var errOldMember = errors.New("this member's cluster has not been upgraded yet, and nothing has changed: " +
@@ -114,6 +114,17 @@ func (o *Options) refuseOldPeers(self meta.NodeID, f *bootstrapState) error {
 	return fmt.Errorf("%w: this directory has not completed an upgrade to %s, and the node at %s runs that release or an older one; "+
 		"nothing has changed: either stop all nodes before you start this release, or first run %[2]s on all nodes, without upgrade.hold, "+
 		"until millrace cluster status shows that the upgrade is complete", ErrOldCluster, base, <-old)
+}
+
+// refuseOldCluster returns ErrOldCluster if the cluster that has just added this node, and has sent f, is below
+// meta.BaseLevel. Only that reply tells the level, so the node is a member by then. Its directory is left as that
+// release can open it.
+func (f *bootstrapState) refuseOldCluster(self meta.NodeID) error {
+	if f.Reached >= meta.BaseLevel {
+		return nil
+	}
+	return fmt.Errorf("%w: it has not completed an upgrade to %s, so this release cannot run in it; this node is now its member %s: "+
+		"either start it with %[2]s, or remove it with millrace cluster remove %[3]s", ErrOldCluster, releases.At(meta.BaseLevel).Version, self)
 }
 
 // storedPeers returns the seeds, and the addresses that the directory has for the other members. It writes nothing.

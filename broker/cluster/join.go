@@ -66,7 +66,10 @@ func askSeeds(ctx context.Context, o Options, seeds []string, request joinReques
 				return false, err
 			}
 			o.Log.Info("joined the cluster", "cluster", fmt.Sprintf("%016x", f.Cluster), "node", request.ID.String(), "through", seed)
-			return true, enroll(o.Disk, f)
+			if err := enroll(o.Disk, f); err != nil {
+				return true, err
+			}
+			return true, f.refuseOldCluster(request.ID)
 		}
 		// A definite refusal ends the join. After any other error, the next seed is asked.
 		if refusal, ok := errors.AsType[*protocol.Error](err); ok && !refusal.Retriable() && refusal.Code != protocol.UnknownOutcome {
