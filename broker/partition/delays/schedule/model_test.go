@@ -18,7 +18,6 @@ type modelEntry struct {
 	due    int64
 	value  uint64 // rises with insertions
 	handle Handle
-	late   bool // inserted by fire and due then
 }
 
 type wheelModel struct {
@@ -50,13 +49,13 @@ func (m *wheelModel) delay() int64 {
 	return d
 }
 
-func (m *wheelModel) insert(inFire bool) {
+func (m *wheelModel) insert() {
 	due := m.now + m.delay()
 	if m.rnd.IntN(4) == 0 && len(m.list) != 0 {
 		due = m.list[m.rnd.IntN(len(m.list))].due
 	}
 	m.value++
-	e := modelEntry{due: due, value: m.value, handle: m.wheel.Insert(due, m.value), late: inFire && due <= m.now}
+	e := modelEntry{due: due, value: m.value, handle: m.wheel.Insert(due, m.value)}
 	i, _ := m.find(e)
 	m.list = slices.Insert(m.list, i, e)
 }
@@ -82,14 +81,9 @@ func (m *wheelModel) bury(i int) {
 }
 
 // first is the position of the entry that has to fire next; −1 when none has.
-func (m *wheelModel) first(inFire bool) int {
-	for i := range m.list {
-		if m.list[i].due > m.now {
-			return -1
-		}
-		if !m.list[i].late || !inFire {
-			return i
-		}
+func (m *wheelModel) first() int {
+	if len(m.list) > 0 && m.list[0].due <= m.now {
+		return 0
 	}
 	return -1
 }
@@ -111,24 +105,21 @@ func (m *wheelModel) advance() {
 	n := 0
 	more := m.wheel.Advance(m.now, most, func(value uint64, due int64) {
 		n++
-		i := m.first(true)
+		i := m.first()
 		if i < 0 || m.list[i].value != value || m.list[i].due != due {
 			require.Failf(m.t, "fired", "%d due %d at %d, model has %d of %d", value, due, m.now, i, len(m.list))
 		}
 		m.bury(i)
 		if m.rnd.IntN(8) == 0 {
-			m.insert(true)
+			m.insert()
 			m.cancel()
 		}
 	})
 	m.fires += n
 	if n < most {
-		require.Negative(m.t, m.first(true), "fired less than is due")
+		require.Negative(m.t, m.first(), "fired less than is due")
 	}
-	for i := range m.list {
-		m.list[i].late = false
-	}
-	require.Equal(m.t, m.first(false) >= 0, more)
+	require.Equal(m.t, m.first() >= 0, more)
 }
 
 func (m *wheelModel) check() {
@@ -151,7 +142,7 @@ func TestWheelAgreesWithASortedSlice(t *testing.T) {
 	for n := 0; n < operations; n++ {
 		switch r := m.rnd.IntN(16); {
 		case r < 9 && len(m.list) < 2000:
-			m.insert(false)
+			m.insert()
 		case r < 13:
 			m.cancel()
 		default:

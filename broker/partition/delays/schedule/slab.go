@@ -7,7 +7,7 @@ package schedule
 // by a chunk. The buckets are allocated on first use, so that an empty wheel is small.
 func (w *Wheel) take() uint32 {
 	if w.heads == nil {
-		w.heads = new([buckets + 1]uint32)
+		w.heads = new([buckets]uint32)
 	}
 	if slot := w.free; slot != 0 {
 		w.free = w.at(slot).next
@@ -109,11 +109,8 @@ func (w *Wheel) unlink(slot uint32, b int) {
 }
 
 // setOccupied records whether bucket b has entries, in the bitmap of its level. The bitmaps let first find the next
-// occupied bucket without visiting the empty ones. listLate is no bucket, and has no bit.
+// occupied bucket without visiting the empty ones.
 func (w *Wheel) setOccupied(b int, occupied bool) {
-	if b == listLate {
-		return
-	}
 	m := &w.level0[b>>6&3]
 	if b >= 1<<level0Bits {
 		m = &w.levels[b>>levelBits-1<<(level0Bits-levelBits)]

@@ -152,12 +152,6 @@ var HistogramBounds = [8]int64{
 // those due later than the bound before and not later than HistogramBounds[i]; those due later.
 type Histogram [len(HistogramBounds) + 1]uint64
 
-// Histogram counts the tickets, at the cost of Summary.
-func (b *Book) Histogram(now int64) Histogram {
-	h, _ := b.Summary(now)
-	return h
-}
-
 // Summary counts the tickets, and returns the exact time at which the first pending one is due, or math.MaxInt64 if
 // there is none. It reads the wheel's memory once in order, O(n): some milliseconds for a million.
 func (b *Book) Summary(now int64) (h Histogram, first int64) {

@@ -28,7 +28,7 @@ import (
 // The due list and the extra heap (entries inserted after their tick was reached) are compared
 // with the exact time, so an entry does not fire early or wait for the next tick.
 //
-// Lists are doubly linked by slot through the slab; no link is held across a call of fire:
+// Lists are doubly linked by slot through the slab:
 //
 //	heads[b] ──▶ slot ◀──▶ slot ◀──▶ slot ──▶ 0
 //
@@ -48,20 +48,14 @@ const (
 	drainStep  = 1 << 14                      // entries that a Book places in one Take: half a millisecond
 	releaseCap = 1 << 16                      // entries: memory for more is released when the wheel is empty
 	chunkBits  = 7                            // entries of a chunk of the slab: 128, 4 KiB
-	slotBits   = 28                           // of a Handle
+	slotBits   = 28                           // of the number of a slot
 	maxSlots   = 1 << slotBits                // slot 0 is reserved
-	seqMask    = 1<<(64-slotBits) - 1         // of a Handle
 	whereMask  = 1<<whereBits - 1             // of an entry's mark
 	whereBits  = 16                           // of an entry's mark
-	listLate   = buckets                      // inserted by fire and due already
-	inDueList  = buckets + 1                  // prev is the run, next the position
-	inExtra    = buckets + 2                  // next is the position
-	inOverflow = buckets + 3                  // next is the position
+	inDueList  = buckets                      // prev is the run, next the position
+	inExtra    = buckets + 1                  // next is the position
+	inOverflow = buckets + 2                  // next is the position
 )
-
-// Handle identifies an entry of a Wheel; 0 is none. It holds the entry's slot and 36 bits of its insertion number,
-// so a stale handle does not match another entry.
-type Handle uint64
 
 // entry is one timer: 32 bytes.
 type entry struct {
@@ -76,14 +70,13 @@ type entry struct {
 //
 // Ownership: not safe for concurrent use; the owner holds a lock. Bounds: it panics above 2^28 − 1 entries; the
 // owner has a lower limit. An entry takes 32 bytes, in chunks of 4 KiB, plus 4 beyond 7.7 days and 24 while it is
-// due but not fired. The buckets take 2 KiB from the first Insert. Insert and Cancel do not allocate once the slab
+// due but not fired. The buckets take 2 KiB from the first insert. insert and cancel do not allocate once the slab
 // has grown. Peak memory is kept, and released when the wheel empties after holding more than 65536 entries.
 type Wheel struct {
 	cursor int64 // tick; every entry in a level is due after it
-	now    int64 // ns; the time of the last Advance
+	now    int64 // ns; the time of the last set
 	seq    uint64
 	count  int
-	firing bool // inside Advance
 	// byValue orders equal due times by value instead of insertion.
 	byValue bool
 
@@ -91,10 +84,10 @@ type Wheel struct {
 	free   uint32                   // first free slot
 	used   uint32                   // slots ever taken from the chunks, slot 0 included
 
-	heads    *[buckets + 1]uint32 // first slot of each list; 0 = empty
-	level0   [4]uint64            // which lists are not empty
-	levels   [3]uint64            // of level 1, 2, 3
-	draining int                  // 1 + the bucket that is being emptied; the due list is not merged until that ends; 0 = none
+	heads    *[buckets]uint32 // first slot of each list; 0 = empty
+	level0   [4]uint64        // which lists are not empty
+	levels   [3]uint64        // of level 1, 2, 3
+	draining int              // 1 + the bucket that is being emptied; the due list is not merged until that ends; 0 = none
 	dueList  dueList
 	extra    []uint32 // heap of slots
 	overflow []uint32 // heap of slots
@@ -108,81 +101,18 @@ func (w *Wheel) at(slot uint32) *entry {
 	return &w.chunks[slot>>chunkBits][slot&(1<<chunkBits-1)]
 }
 
-// Insert adds an entry that fires at due. An entry that is already due fires in the next call of Advance, also if a
-// fire callback inserts it.
-func (w *Wheel) Insert(due int64, value uint64) Handle {
-	slot := w.insert(due, value)
-	return Handle(w.at(slot).mark>>whereBits&seqMask)<<slotBits | Handle(slot)
-}
-
-// insert adds an entry and returns its slot. If a fire callback inserts one that is already due, it goes to a separate
-// list, so that it fires in the next Advance and not in this one.
+// insert adds an entry and returns its slot.
 func (w *Wheel) insert(due int64, value uint64) uint32 {
 	slot := w.take()
 	w.seq++
 	e := w.at(slot)
 	e.due, e.value, e.mark = due, value, w.seq<<whereBits
 	w.count++
-	if w.firing && due <= w.now {
-		w.link(slot, listLate)
-	} else {
-		w.place(slot)
-	}
+	w.place(slot)
 	return slot
 }
 
-// Cancel removes a pending entry, so that it never fires. It returns false if the entry is fired, firing or cancelled.
-func (w *Wheel) Cancel(h Handle) bool {
-	slot, ok := w.find(h)
-	if ok {
-		w.cancel(slot)
-	}
-	return ok
-}
-
-// Due returns the time at which a pending entry is due.
-func (w *Wheel) Due(h Handle) (int64, bool) {
-	slot, ok := w.find(h)
-	if !ok {
-		return 0, false
-	}
-	return w.at(slot).due, true
-}
-
-// Len is the number of pending entries.
-func (w *Wheel) Len() int { return w.count }
-
-// Advance sets the current time and calls fire for up to most due entries, ordered by time and then by insertion. It
-// returns true if due entries remain; they stay pending and can be cancelled.
-//
-// fire may call Insert, Cancel, Due and Len. What fires does not depend on how often Advance is called or how far
-// the time moves; a jump of years costs the buckets and entries that it passes. A clock set back by more than 2.56
-// s, or forward by more than 7.76 days, costs one pass over all entries.
-func (w *Wheel) Advance(now int64, most int, fire func(value uint64, due int64)) (more bool) {
-	if w.firing {
-		panic("schedule: Advance called by fire")
-	}
-	w.set(now)
-	w.firing = true
-	for range most {
-		value, due, ok := w.pop()
-		if !ok {
-			break
-		}
-		fire(value, due)
-	}
-	w.firing = false
-	// Entries that fire has inserted and that are due already were kept in listLate. They are filed now, for the next
-	// call.
-	for w.heads != nil && w.heads[listLate] != 0 {
-		slot := w.heads[listLate]
-		w.unlink(slot, listLate)
-		w.place(slot)
-	}
-	return w.ready(math.MaxInt) != 0
-}
-
-// Next returns a time before which Advance fires nothing, or math.MaxInt64 if the wheel is empty. It is the due time
+// Next returns a time before which nothing is due, or math.MaxInt64 if the wheel is empty. It is the due time
 // of the first entry or, if its bucket has more than 64, the bucket's first tick. A caller that sleeps until Next
 // wakes needlessly at most once for each bucket that an entry passes through.
 func (w *Wheel) Next() int64 {
@@ -190,10 +120,6 @@ func (w *Wheel) Next() int64 {
 		return math.MaxInt64
 	}
 	next := int64(math.MaxInt64)
-	// Late entries exist only while Next is called from fire. Their list is not sorted, so the earliest time is returned.
-	if slot := w.heads[listLate]; slot != 0 {
-		next = math.MinInt64
-	}
 	// A bucket is being drained, and the list of due entries is not sorted yet. The current tick is a safe bound.
 	if w.draining != 0 {
 		if len(w.extra) != 0 {
@@ -222,17 +148,6 @@ func (w *Wheel) Next() int64 {
 	return next
 }
 
-// find returns the slot of a pending entry.
-func (w *Wheel) find(h Handle) (uint32, bool) {
-	slot := uint32(h & (maxSlots - 1))
-	if slot == 0 || slot >= w.used {
-		return 0, false
-	}
-	// A slot is reused, so the handle must also have the sequence number of the entry that is there now.
-	mark := w.at(slot).mark
-	return slot, mark != 0 && mark>>whereBits&seqMask == uint64(h>>slotBits)
-}
-
 // set updates the time. After a large step it places all entries again, which is cheaper than emptying each bucket
 // (forward) or keeping new entries in the extra heap (backward).
 func (w *Wheel) set(now int64) {
@@ -244,18 +159,6 @@ func (w *Wheel) set(now int64) {
 	case t-w.cursor >= reach, w.cursor-t > rewindGap:
 		w.replace(t)
 	}
-}
-
-// pop removes the first entry that is due.
-func (w *Wheel) pop() (value uint64, due int64, ok bool) {
-	slot := w.ready(math.MaxInt)
-	if slot == 0 {
-		return 0, 0, false
-	}
-	e := w.at(slot)
-	value, due = e.value, e.due
-	w.cancel(slot)
-	return value, due, true
 }
 
 // ready returns the slot of the first entry that is due, or 0. It empties one bucket at a time, so that the work after
@@ -385,7 +288,7 @@ func (w *Wheel) move(t int64) {
 // replace rebuilds the wheel around a cursor at tick t, after the clock has jumped. It empties all buckets and heaps,
 // and files every entry again.
 func (w *Wheel) replace(t int64) {
-	*w.heads, w.draining = [buckets + 1]uint32{}, 0
+	*w.heads, w.draining = [buckets]uint32{}, 0
 	w.level0, w.levels = [4]uint64{}, [3]uint64{}
 	w.dueList.reset()
 	w.extra, w.overflow = w.extra[:0], w.overflow[:0]

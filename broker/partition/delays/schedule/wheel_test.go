@@ -261,27 +261,6 @@ func TestClockSetForwardByYearsFiresAllInOrder(t *testing.T) {
 	require.Equal(t, 1, w.Len())
 }
 
-func TestEntryInsertedByFireWaitsForTheNextAdvance(t *testing.T) {
-	w := parked(somewhere)
-	w.Insert(somewhere, 1)
-	count := 0
-	again := func(uint64, int64) {
-		count++
-		h := w.Insert(somewhere, 3)
-		require.Equal(t, int64(math.MinInt64), w.Next())
-		require.True(t, w.Cancel(h))
-		w.Insert(somewhere, 2)
-	}
-	require.True(t, w.Advance(somewhere, math.MaxInt, again))
-	require.Equal(t, 1, count)
-	require.True(t, w.Advance(somewhere, math.MaxInt, again))
-	require.Equal(t, 2, count)
-	require.Equal(t, somewhere, w.Next())
-	require.PanicsWithValue(t, "schedule: Advance called by fire", func() {
-		w.Advance(somewhere, 1, func(uint64, int64) { w.Advance(somewhere, 1, again) })
-	})
-}
-
 func TestStaleHandleHitsNothing(t *testing.T) {
 	w := new(Wheel)
 	for _, h := range []Handle{0, 1, 1 << slotBits, math.MaxUint64} {
