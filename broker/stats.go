@@ -135,7 +135,7 @@ func (b *Broker) storageStats() []protocol.Stat {
 		{Name: "index_rebuilds", Value: s.IndexRebuilds},
 		{Name: "index_hits", Value: s.IndexHits},
 		{Name: "index_misses", Value: s.IndexMisses},
-		{Name: "sync_alls", Value: s.SyncAlls},
+		{Name: "sync_alls", Value: 0}, // every log is flushed by its own fdatasync
 		{Name: "journal_used_bytes", Value: uint64(s.JournalUsed)},
 		{Name: "journal_writes", Value: s.JournalWrites},
 		{Name: "journal_bytes", Value: s.JournalBytes},

@@ -11,15 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/storage/state"
 )
 
-// SaveCheckpoint stores body as the state that the control records up to index produce. The previous checkpoint is
-// also kept. Appends do not wait for it.
-//
-// Durability: the log and the checkpoint are durable when it returns nil, so a checkpoint never covers frames that a
-// power loss can remove. A Replica refuses an index that is not committed. Bounds: 256 MiB.
-func (l *Log) SaveCheckpoint(index uint64, body []byte) error {
-	return l.saveCheckpoint(index, &checkpointfile.File{Rest: body})
-}
-
 // saveCheckpoint writes a checkpoint's file and prunes the older ones. It first makes the log and the chunks durable,
 // because the checkpoint depends on both.
 func (l *Log) saveCheckpoint(index uint64, file *checkpointfile.File) error {

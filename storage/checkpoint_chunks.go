@@ -24,8 +24,12 @@ func (l *Log) SaveChunk(data []byte) error {
 	return checkpointfile.WriteChunk(l.fs, data)
 }
 
-// SaveChunkedCheckpoint is SaveCheckpoint for a body of any size, which may refer to chunks. A body of several times
-// chunkBytes is stored in chunks too, of which only the new ones are written.
+// SaveChunkedCheckpoint stores body, which may refer to chunks, as the state that the control records up to index
+// produce. A body of several times chunkBytes is stored in chunks too, of which only the new ones are written. The
+// previous checkpoint is also kept. Appends do not wait for it.
+//
+// Durability: the log and the checkpoint are durable when it returns nil, so a checkpoint never covers frames that a
+// power loss can remove. A Replica refuses an index that is not committed.
 func (l *Log) SaveChunkedCheckpoint(index uint64, body []byte, chunks []uint64, chunkBytes int) error {
 	leading, rest := checkpointfile.Split(body, chunkBytes)
 	file := checkpointfile.File{Referenced: chunks, Rest: rest}

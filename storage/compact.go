@@ -30,8 +30,6 @@ type CompactOptions struct {
 	// MergeSpan limits the time between the first and the last frame of a merged segment, because retention removes only
 	// whole segments; default: no limit.
 	MergeSpan time.Duration
-	// Divide allows dividing a segment whose result the disk has no room for, so that it can be rewritten in pieces.
-	Divide bool
 
 	// Spent reports whether a control record, or the ticket of a released frame, is no longer needed. Those are removed
 	// like tombstones.

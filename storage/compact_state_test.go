@@ -195,15 +195,6 @@ func TestIdleReplicaDoesNotRollForTheRecordThatAnnouncedItsLastRoll(t *testing.T
 	}
 }
 
-func TestOverdueLeavesTheNewestBytesThatMustStay(t *testing.T) {
-	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{})
-	putSegments(t, l, "a", "b", "c")
-	segment := firstSegmentSize(l)
-	end, size := l.OverdueKeeping(0, 1, segment+1)
-	require.Equal(t, End{Offset: 1, Index: 1}, end)
-	require.Equal(t, segment, size)
-}
-
 func TestNothingIsOverdueByAgeWhileTheClockIsAhead(t *testing.T) {
 	l, now, passed := aged(t, vfs.NewMem(), LogOptions{})
 	putSegments(t, l, "a")

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -96,7 +97,7 @@ func TestAFollowerTakesMessagesBackOnlyAboveItsReserve(t *testing.T) {
 	compact(t, follower.log, CompactOptions{Needed: none, Spent: func(protocol.Frame) bool { return false }})
 
 	disk.capacity.Store(leader.size() + smallReserve/2)
-	_, err := follower.Mirror(leader.Serve)
+	_, err := follower.Mirror(context.Background(), leader.Serve)
 	require.ErrorIs(t, err, ErrNoSpace)
 	require.Less(t, follower.size(), int64(smallReserve))
 	copies, _ := follower.log.fs.ReadDir(incomingDir) // it may not exist
@@ -236,11 +237,11 @@ func TestAValueDoesNotReturnBeforeItsTombstone(t *testing.T) {
 
 	// b leads without having copied that, and prunes.
 	compact(t, b.log, CompactOptions{Prune: true, Spent: func(protocol.Frame) bool { return true }})
-	_, err := a.Mirror(b.Serve)
+	_, err := a.Mirror(context.Background(), b.Serve)
 	require.NoError(t, err)
 	b.log.StopCatchingUp()
 	second := b.log.segments()[1].id
-	_, err = a.Mirror(func(request []byte) ([]byte, error) {
+	_, err = a.Mirror(context.Background(), func(request []byte) ([]byte, error) {
 		if string(request) == string(fileRequest(requestSegment, second, 0)) {
 			return nil, protocol.NoQuorum // b fails
 		}
@@ -262,7 +263,7 @@ func TestACopyThatNoManifestCouldListIsDeletedByTheNextCopy(t *testing.T) {
 		}
 		return nil
 	})
-	_, err := follower.Mirror(leader.Serve)
+	_, err := follower.Mirror(context.Background(), leader.Serve)
 	require.ErrorIs(t, err, syscall.EIO)
 
 	disk.heal()

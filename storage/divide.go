@@ -28,26 +28,6 @@ const (
 // Durability: that of Compact. Errors: ErrBusy also while the segment is not sealed, a follower needs it, or a reader
 // keeps it from being divided on a full disk; those of Compact. The next compaction may merge the pieces again.
 func (l *Log) Divide(ctx context.Context, offset uint64, o CompactOptions) (changed bool, err error) {
-	return l.divideAt(ctx, offset, o, func(in *input) (bool, error) {
-		if in == nil && l.Start() < offset && segmentForOffset(l.segments(), offset).base < offset {
-			return false, fmt.Errorf("%w: the segment of offset %d is still being written or replicated", ErrBusy, offset)
-		}
-		return in != nil, nil
-	})
-}
-
-// Split is Divide for a compacted segment of at most 64 MiB in a log without an archive. It leaves others alone.
-func (l *Log) Split(ctx context.Context, offset uint64) (bool, error) {
-	return l.divideAt(ctx, offset, CompactOptions{}, func(in *input) (bool, error) {
-		_, archived := l.Archived()
-		hasArchive := l.opts.Load().Archive || archived > 0
-		return in != nil && in.gaps && in.end.size <= maxMergedBytes && !hasArchive, nil
-	})
-}
-
-// divideAt is the common part of Divide and Split. It divides the segment that holds offset, if accept returns true for
-// it. accept gets nil if offset lies inside no segment that may be rewritten.
-func (l *Log) divideAt(ctx context.Context, offset uint64, o CompactOptions, accept func(*input) (bool, error)) (changed bool, err error) {
 	if !l.compacting.CompareAndSwap(false, true) {
 		return false, ErrBusy
 	}
@@ -57,19 +37,20 @@ func (l *Log) divideAt(ctx context.Context, offset uint64, o CompactOptions, acc
 	if err := c.selectSegments(); err != nil {
 		return false, err
 	}
-	var in *input
-	if i := slices.IndexFunc(c.list, func(s input) bool { return s.base < offset && offset < s.end.Offset }); i >= 0 {
-		in = &c.list[i]
+	i := slices.IndexFunc(c.list, func(s input) bool { return s.base < offset && offset < s.end.Offset })
+	if i < 0 {
+		if l.Start() < offset && segmentForOffset(l.segments(), offset).base < offset {
+			return false, fmt.Errorf("%w: the segment of offset %d is still being written or replicated", ErrBusy, offset)
+		}
+		return false, nil
 	}
-	if ok, err := accept(in); !ok {
-		return false, err
-	}
+	in := c.list[i]
 	release, err := l.store.takeTurn(ctx, in.end.size)
 	if err != nil {
 		return false, err
 	}
 	defer release()
-	pieces, err := c.divideBefore(ctx, *in, offset)
+	pieces, err := c.divideBefore(ctx, in, offset)
 	if isCorrupt(err) {
 		err = nil
 	}
@@ -124,11 +105,8 @@ func (c *compaction) divideBefore(ctx context.Context, s input, offset uint64) (
 
 // divideToFit divides s into pieces that can each be rewritten in the free space, when the whole rewrite, of size
 // bytes, cannot. A piece's result is planned to take three quarters of the room, allowing for the growth of the whole.
-// It returns an error for lack of space if dividing is not allowed, or s has no point at which to divide it.
+// It returns an error for lack of space if s has no point at which to divide it.
 func (c *compaction) divideToFit(ctx context.Context, s input, size int64, space rewriteSpace) ([]input, error) {
-	if !c.o.Divide {
-		return nil, space.tooSmallFor(s.segment, size)
-	}
 	growth := max(1, float64(size)/float64(s.end.size))
 	d, err := c.planDivision(ctx, s, 0, int64(float64(space.room/4*3)/growth), space)
 	if err != nil {

@@ -237,7 +237,7 @@ func TestCompactionFreesAFullDisk(t *testing.T) {
 			disk.fill(t, r.log)
 
 			var report CompactReport
-			images := r.crashImages(func() { report = compact(t, r.log, CompactOptions{Divide: true}) })
+			images := r.crashImages(func() { report = compact(t, r.log, CompactOptions{}) })
 			require.EqualValues(t, largeFrames-keys, report.Records)
 			require.Equal(t, keys > 5, report.Divided > 0)
 			require.False(t, r.log.store.Full())
@@ -261,10 +261,8 @@ func TestCompactionSaysWhyItCannotFreeAFullDisk(t *testing.T) {
 	disk.fill(t, r.log)
 	used := disk.used()
 
-	_, err := r.log.Compact(t.Context(), CompactOptions{})
-	require.ErrorIs(t, err, ErrNoSpace, "older followers could not copy a divided segment")
 	r.log.SetOptions(LogOptions{Archive: true})
-	_, err = r.log.Compact(t.Context(), CompactOptions{Divide: true})
+	_, err := r.log.Compact(t.Context(), CompactOptions{})
 	require.ErrorIs(t, err, ErrNoSpace)
 	require.ErrorContains(t, err, "the archive keeps")
 	require.Equal(t, used, disk.used())
@@ -380,7 +378,7 @@ func TestAFollowerThatWaitsForItsTurnCanBeCancelled(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		_, err = follower.MirrorContext(ctx, leader.Serve)
+		_, err = follower.Mirror(ctx, leader.Serve)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 	})
 }
@@ -395,7 +393,7 @@ func TestAFollowerThatCannotShrinkSaysWhetherARebuildWouldHelp(t *testing.T) {
 		compact(t, leader.log, CompactOptions{})
 		disk.capacity.Store(disk.used() + largeValue)
 
-		_, err := follower.Mirror(leader.Serve)
+		_, err := follower.Mirror(context.Background(), leader.Serve)
 		require.ErrorIs(t, err, ErrNoSpace)
 		require.Equal(t, helps, errors.Is(err, ErrNoRoomForBoth), "%d keys", keys)
 	}
@@ -410,7 +408,7 @@ func TestALostLeaderIsNoReasonToRebuildAFullFollower(t *testing.T) {
 	compact(t, leader.log, CompactOptions{})
 	disk.fill(t, follower.log)
 
-	_, err := follower.Mirror(leader.altering(requestSegment, func(uint64, []byte) ([]byte, error) { return nil, protocol.NoQuorum }))
+	_, err := follower.Mirror(context.Background(), leader.altering(requestSegment, func(uint64, []byte) ([]byte, error) { return nil, protocol.NoQuorum }))
 	require.ErrorIs(t, err, protocol.NoQuorum)
 	require.NotErrorIs(t, err, ErrNoRoomForBoth)
 }

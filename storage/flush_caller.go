@@ -56,13 +56,6 @@ func FlushAs(caller FlushCaller, logs []*Log) {
 	flushLogs(logs, block)
 }
 
-// FlushNow requests a flush of everything that was appended to the logs, which belong to one store. It flushes the
-// journal, or a single log, on the caller's goroutine, which saves two thread switches. Other flushes run in the
-// background, and are requested before it blocks.
-//
-// Durability: none on return; Durable and OnDurable report it.
-func FlushNow(logs []*Log) { flushLogs(logs, true) }
-
 // flushLogs requests a flush of each log that has unflushed frames. Logs whose frames are all in the journal share one
 // flush of the journal. With block, the caller's goroutine does that shared flush, or the flush of a single log.
 // Everything else runs in the background.

@@ -21,12 +21,6 @@ func (s *Section) Archived() (HistorySegment, bool) {
 	return HistorySegment{seg}, seg.archiveOnly
 }
 
-// Rewritten reports whether compaction or a repair wrote the segment.
-func (h HistorySegment) Rewritten() bool { return h.seg.gaps }
-
-// Repaired reports whether the segment may lack frames that compaction has not removed.
-func (h HistorySegment) Repaired() bool { return h.seg.repaired() }
-
 // Cleaned reports whether compaction by key has examined all of the segment. It can also stop in the middle of one.
 func (h HistorySegment) Cleaned() bool {
 	h.seg.log.mu.Lock()

@@ -307,7 +307,7 @@ func (r *testReplica) mergeRange(first, last uint64) {
 }
 
 func (r *testReplica) mirror(leader *testReplica) {
-	_, err := r.Mirror(leader.Serve)
+	_, err := r.Mirror(context.Background(), leader.Serve)
 	require.NoError(r.t, err)
 }
 
@@ -417,14 +417,14 @@ func TestSplitLetsATrimRemovePartOfAMergedSegment(t *testing.T) {
 	compact(t, leader.log, merging)
 	follower.mirror(leader)
 	want := leader.contents()
-	for _, offset := range []uint64{0, 6, 7} {
-		split, err := leader.log.Split(t.Context(), offset)
+	for _, offset := range []uint64{0, 6} {
+		split, err := leader.log.Divide(t.Context(), offset, CompactOptions{})
 		require.NoError(t, err)
-		require.False(t, split, "offset %d is a boundary, or not compacted", offset)
+		require.False(t, split, "offset %d is a boundary", offset)
 	}
 	require.NoError(t, leader.log.Sync(t.Context()))
 	images := leader.crashImages(func() {
-		split, err := leader.log.Split(t.Context(), 4)
+		split, err := leader.log.Divide(t.Context(), 4, CompactOptions{})
 		require.NoError(t, err)
 		require.True(t, split)
 	})
@@ -450,10 +450,10 @@ func TestSplitKeepsABatchWholeAndWaitsForCompaction(t *testing.T) {
 	r.lead(1, 1)
 	r.SetCommitted(math.MaxUint64)
 	compact(t, r.log, CompactOptions{Progress: func(_, _ int64) {
-		_, err := r.log.Split(t.Context(), 5)
+		_, err := r.log.Divide(t.Context(), 5, CompactOptions{})
 		require.ErrorIs(t, err, ErrBusy)
 	}})
-	split, err := r.log.Split(t.Context(), 5)
+	split, err := r.log.Divide(t.Context(), 5, CompactOptions{})
 	require.NoError(t, err)
 	require.False(t, split, "only the last frame is left, and it holds the offset")
 }
@@ -495,7 +495,7 @@ func TestFollowerThatHasOnlyTheOriginalAdoptsASplit(t *testing.T) {
 	leader.SetCommitted(math.MaxUint64)
 	follower.SetCommitted(math.MaxUint64)
 	compact(t, leader.log, merging)
-	split, err := leader.log.Split(t.Context(), 5)
+	split, err := leader.log.Divide(t.Context(), 5, CompactOptions{})
 	require.NoError(t, err)
 	require.True(t, split)
 	follower.mirror(leader)
@@ -506,7 +506,7 @@ func TestRepeatedSplitsDoNotMultiplyTheCountOfRemovals(t *testing.T) {
 	r, _ := mergingReplicas(t, "a", "b", "c", "d", "e", "f")
 	for range 10 {
 		compact(t, r.log, merging)
-		_, err := r.log.Split(t.Context(), 3)
+		_, err := r.log.Divide(t.Context(), 3, CompactOptions{})
 		require.NoError(t, err)
 	}
 	require.Less(t, r.log.segments()[1].removals, int64(30))

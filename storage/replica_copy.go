@@ -24,15 +24,11 @@ const incomingDir = "incoming"
 // Mirror makes a follower's files follow the leader's. ask carries a request to the leader's Serve. It copies the
 // newest checkpoint first, then removes the segments that the leader removed, then copies compacted segments, oldest
 // first, so that a tombstone never goes before the value it deletes.
+// When ctx ends, it also stops its local work, which may wait for other logs on a full disk.
 //
 // It changes nothing beyond the local commit index. If that holds it back, it returns the commit index at which to
 // call it again; otherwise 0.
-func (r *Replica) Mirror(ask func(request []byte) (reply []byte, err error)) (retryAt uint64, err error) {
-	return r.MirrorContext(context.Background(), ask)
-}
-
-// MirrorContext is like Mirror. When ctx ends, it also stops its local work, which may wait for other logs on a full disk.
-func (r *Replica) MirrorContext(ctx context.Context, ask func(request []byte) (reply []byte, err error)) (retryAt uint64, err error) {
+func (r *Replica) Mirror(ctx context.Context, ask func(request []byte) (reply []byte, err error)) (retryAt uint64, err error) {
 	if err := r.InstallCheckpoint(); err != nil {
 		return 0, err
 	}

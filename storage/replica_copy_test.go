@@ -2,6 +2,7 @@ package storage
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"io/fs"
@@ -42,7 +43,7 @@ func (r *testReplica) newFollower(commit uint64) *testReplica {
 
 func (r *testReplica) requireMirror(source *testReplica, wantRetryAt uint64) {
 	r.t.Helper()
-	retryAt, err := r.Mirror(source.Serve)
+	retryAt, err := r.Mirror(context.Background(), source.Serve)
 	require.NoError(r.t, err)
 	require.Equal(r.t, wantRetryAt, retryAt)
 }
@@ -85,7 +86,7 @@ func TestCopiedCheckpointWaitsForItsCommit(t *testing.T) {
 	requireCheckpoint(t, follower.log, 0, nil)
 
 	follower.SetCommitted(12)
-	_, err := follower.Mirror(unreachable)
+	_, err := follower.Mirror(context.Background(), unreachable)
 	require.ErrorIs(t, err, errUnreachable)
 	requireCheckpoint(t, follower.log, 12, []byte("twelve"))
 	for seed := range uint64(4) {
@@ -94,7 +95,7 @@ func TestCopiedCheckpointWaitsForItsCommit(t *testing.T) {
 		require.EqualValues(t, 12, again.Committed())
 	}
 
-	retryAt, err := follower.Mirror(leader.refusing(requestCheckpoint))
+	retryAt, err := follower.Mirror(context.Background(), leader.refusing(requestCheckpoint))
 	require.NoError(t, err, "a checkpoint is copied once")
 	require.Zero(t, retryAt)
 	_, err = follower.log.fs.Stat(incomingDir)
@@ -162,7 +163,7 @@ func TestCopiedCheckpointMustPassTheOwnersCheck(t *testing.T) {
 			require.Equal(t, body, got)
 			return refusal
 		})
-		_, err := follower.Mirror(leader.Serve)
+		_, err := follower.Mirror(context.Background(), leader.Serve)
 		require.ErrorIs(t, err, refusal)
 		requireCheckpoint(t, follower.log, 0, nil)
 		require.Empty(t, namesEnding(t, follower.log.fs, incomingDir, ""))
@@ -175,7 +176,7 @@ func TestFollowerCopiesAndVerifiesTheChunksThatItLacks(t *testing.T) {
 	ids := []uint64{checkpointfile.IDOf(shared)}
 	require.NoError(t, leader.log.SaveChunk(shared))
 	require.NoError(t, leader.log.SaveChunkedCheckpoint(10, body, ids, testChunkBytes))
-	_, err := follower.Mirror(leader.altering(requestChunk, func(_ uint64, reply []byte) ([]byte, error) { return reply[1:], nil }))
+	_, err := follower.Mirror(context.Background(), leader.altering(requestChunk, func(_ uint64, reply []byte) ([]byte, error) { return reply[1:], nil }))
 	require.ErrorContains(t, err, "has another hash")
 
 	follower.requireMirror(leader, 0)
@@ -189,7 +190,7 @@ func TestFollowerCopiesAndVerifiesTheChunksThatItLacks(t *testing.T) {
 	})
 	require.NoError(t, follower.log.fs.Remove(chunks[ofBody]))
 	require.NoError(t, leader.log.SaveChunkedCheckpoint(12, body, ids, testChunkBytes))
-	_, err = follower.Mirror(leader.refusing(requestChunk))
+	_, err = follower.Mirror(context.Background(), leader.refusing(requestChunk))
 	require.NoError(t, err)
 	requireCheckpoint(t, follower.log, 12, body)
 	require.Equal(t, chunks, namesEnding(t, follower.log.fs, ".", ".chunk"), "the lost copy is restored")
@@ -200,7 +201,7 @@ func TestInterruptedCopyContinuesUnlessItsBeginningIsTorn(t *testing.T) {
 		leader, follower := followedLeader(t, 15)
 		body := bytes.Repeat([]byte("state"), 100)
 		require.NoError(t, leader.log.SaveCheckpoint(12, body))
-		_, err := follower.Mirror(leader.altering(requestCheckpoint, func(pos uint64, reply []byte) ([]byte, error) {
+		_, err := follower.Mirror(context.Background(), leader.altering(requestCheckpoint, func(pos uint64, reply []byte) ([]byte, error) {
 			if pos > 0 {
 				return nil, errUnreachable
 			}
@@ -212,7 +213,7 @@ func TestInterruptedCopyContinuesUnlessItsBeginningIsTorn(t *testing.T) {
 		}
 
 		var asked []uint64
-		_, err = follower.Mirror(leader.altering(requestCheckpoint, func(pos uint64, reply []byte) ([]byte, error) {
+		_, err = follower.Mirror(context.Background(), leader.altering(requestCheckpoint, func(pos uint64, reply []byte) ([]byte, error) {
 			asked = append(asked, pos)
 			return reply, nil
 		}))
@@ -281,7 +282,7 @@ func TestFollowerAdoptsHowFarTheLeaderHasCompacted(t *testing.T) {
 		require.EqualValues(t, 20, r.log.Compacted())
 		require.EqualValues(t, 20, r.log.Gaps())
 	}
-	_, err := follower.Mirror(leader.refusing(requestSegment))
+	_, err := follower.Mirror(context.Background(), leader.refusing(requestSegment))
 	require.NoError(t, err, "a segment is copied once")
 
 	follower.requireMirror(behind, 0)
@@ -311,7 +312,7 @@ func TestFollowerRefusesACompactedSegmentThatEndsInsideItsOwn(t *testing.T) {
 	other := openTestReplica(t, vfs.NewMem(), 0)
 	other.lead(2, 15)
 	other.SetCommitted(15)
-	_, err := other.Mirror(leader.Serve)
+	_, err := other.Mirror(context.Background(), leader.Serve)
 	require.ErrorContains(t, err, "other boundaries")
 	require.Len(t, other.contents(), 15)
 }
@@ -319,7 +320,7 @@ func TestFollowerRefusesACompactedSegmentThatEndsInsideItsOwn(t *testing.T) {
 func TestCopyOfASegmentThatWasRemovedMeanwhileIsDiscarded(t *testing.T) {
 	leader, follower := followedLeader(t, 15)
 	compact(t, leader.log, CompactOptions{})
-	_, err := follower.Mirror(leader.altering(requestSegment, func(_ uint64, reply []byte) ([]byte, error) {
+	_, err := follower.Mirror(context.Background(), leader.altering(requestSegment, func(_ uint64, reply []byte) ([]byte, error) {
 		follower.trim(10)
 		return reply, nil
 	}))

@@ -157,7 +157,7 @@ func (r *Replica) removeParts() error {
 // messages, the rewrite counts as a pruning, so that the old versions are not archived.
 func (r *Replica) rewriteOf(run leaderRun) *compaction {
 	l := r.log
-	c := &compaction{log: l, o: CompactOptions{Divide: true, Prune: !run.removed().Messages}}
+	c := &compaction{log: l, o: CompactOptions{Prune: !run.removed().Messages}}
 	c.o.setDefaults(l.store.opts.Now)
 	l.mu.Lock()
 	defer l.mu.Unlock()

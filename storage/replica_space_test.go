@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"encoding/binary"
 	"testing"
 
@@ -69,7 +70,7 @@ func TestFollowerOnAFullDiskRemovesSegmentsBeforeItCanInstallTheCheckpoint(t *te
 	leader, follower := followedLeader(t, 12)
 	leader.shrink()
 	follower.setFree(50)
-	_, err := follower.Mirror(leader.Serve)
+	_, err := follower.Mirror(context.Background(), leader.Serve)
 	require.ErrorIs(t, err, ErrNoSpace)
 	require.EqualValues(t, 1, follower.Start(), "no segment goes without the checkpoint")
 
@@ -88,7 +89,7 @@ func TestChunksOfACopiedCheckpointTakeAtMostHalfOfTheFreeSpace(t *testing.T) {
 	require.NoError(t, leader.log.SaveChunk(chunk))
 	require.NoError(t, leader.log.SaveChunkedCheckpoint(15, nil, []uint64{checkpointfile.IDOf(chunk)}, testChunkBytes))
 	follower.setFree(3999) // a chunk has two copies
-	_, err := follower.Mirror(leader.Serve)
+	_, err := follower.Mirror(context.Background(), leader.Serve)
 	require.ErrorIs(t, err, ErrNoSpace)
 	follower.setFree(4000)
 	follower.requireMirror(leader, 0)

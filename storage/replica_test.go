@@ -239,14 +239,14 @@ func TestReplicaMirrorsFilesThroughPowerCuts(t *testing.T) {
 	leader.shrink()
 
 	follower.SetCommitted(14)
-	retryAt, err := follower.Mirror(leader.Serve)
+	retryAt, err := follower.Mirror(context.Background(), leader.Serve)
 	require.NoError(t, err)
 	require.EqualValues(t, 15, retryAt)
 	require.Equal(t, whole, follower.contents(), "nothing goes before the checkpoint is installed")
 
 	mirror := func(r *testReplica) {
 		r.SetCommitted(15)
-		retryAt, err := r.Mirror(leader.Serve)
+		retryAt, err := r.Mirror(context.Background(), leader.Serve)
 		require.NoError(t, err)
 		require.Zero(t, retryAt)
 		r.requireLike(leader)

@@ -21,24 +21,19 @@ func (r *Replica) Start() uint64 {
 	return 1
 }
 
-// Walk passes the verified frames from index from to index to, which must be committed, to visit. It stops at the end
-// of the segment, at a concurrent truncation, or after a frame for which visit returns false, and returns the last index
-// that it covered. If the segment is compacted, compacted is its size; otherwise it is 0.
-//
-// Ownership: a frame is valid during the call of visit. Errors: ErrNoFrame before Start; *CorruptError; those of the
-// disk.
-func (r *Replica) Walk(from, to uint64, visit func(protocol.Frame) bool) (last uint64, compacted int64, err error) {
-	last, version, err := r.WalkVersion(from, to, visit)
-	return last, version.Size, err
-}
-
 // SegmentVersion identifies the content of a compacted segment among the replicas. It is zero for any other segment.
 type SegmentVersion struct {
 	First, Last    uint64 // indexes
 	Size, Removals int64  // see manifest.Segment
 }
 
-// WalkVersion is Walk with the whole version of the segment. Merged segments of other ranges often have the same size.
+// WalkVersion passes the verified frames from index from to index to, which must be committed, to visit. It stops at the end
+// of the segment, at a concurrent truncation, or after a frame for which visit returns false, and returns the last index
+// that it covered. If the segment is compacted, version identifies it; otherwise it is zero. Merged segments of other
+// ranges often have the same size.
+//
+// Ownership: a frame is valid during the call of visit. Errors: ErrNoFrame before Start; *CorruptError; those of the
+// disk.
 func (r *Replica) WalkVersion(from, to uint64, visit func(protocol.Frame) bool) (last uint64, version SegmentVersion, err error) {
 	frames := r.log.FrameReader()
 	defer frames.Close()

@@ -31,31 +31,26 @@ func (l *Log) Retain(age time.Duration, bytes int64, keep uint64) (removed int, 
 	if err := l.rollAged(l.now(), age); err != nil {
 		return 0, err
 	}
-	n, _, _ := l.overdue(age, bytes, 0, l.removable(keep))
+	n, _, _ := l.overdue(age, bytes, l.removable(keep))
 	return l.dropFront(n, true)
 }
 
 // Overdue returns the end and the size of what Retain would remove if nothing had to be kept. It does not seal the
 // active segment.
 func (l *Log) Overdue(age time.Duration, bytes int64) (end End, size int64) {
-	return l.OverdueKeeping(age, bytes, 0)
-}
-
-// OverdueKeeping is Overdue, except that the size limit leaves at least the newest least bytes.
-func (l *Log) OverdueKeeping(age time.Duration, bytes, least int64) (end End, size int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.store.agePaused() {
 		age = 0
 	}
-	_, end, size = l.overdue(age, bytes, least, ^uint64(0))
+	_, end, size = l.overdue(age, bytes, ^uint64(0))
 	return end, size
 }
 
 // overdue returns the number, the end and the total size of the oldest segments that retention would remove. A segment
-// goes if it is older than age, or if the log is larger than bytes and at least least bytes remain without it. The last
-// segment stays, and so does everything from index keep on.
-func (l *Log) overdue(age time.Duration, bytes, least int64, keep uint64) (n int, last End, size int64) {
+// goes if it is older than age, or if the log is larger than bytes. The last segment stays, and so does everything
+// from index keep on.
+func (l *Log) overdue(age time.Duration, bytes int64, keep uint64) (n int, last End, size int64) {
 	list, now := l.segments(), l.now()
 	total, _ := l.Size()
 	for ; n < len(list)-1; n++ {
@@ -64,7 +59,7 @@ func (l *Log) overdue(age time.Duration, bytes, least int64, keep uint64) (n int
 			break
 		}
 		old := age > 0 && end.lastTS > 0 && now > end.lastTS && time.Duration(now-end.lastTS) > age
-		tooLarge := bytes > 0 && total-size > bytes && total-size-end.size >= least
+		tooLarge := bytes > 0 && total-size > bytes
 		if !old && !tooLarge {
 			break
 		}

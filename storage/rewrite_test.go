@@ -188,7 +188,7 @@ func TestAFollowerCopiesARewriteOfTheSameSize(t *testing.T) {
 		require.Equal(t, 1, compact(t, leader.log, CompactOptions{}).Rewritten)
 		sizes = append(sizes, firstSegmentSize(leader.log))
 
-		_, err := follower.Mirror(leader.Serve)
+		_, err := follower.Mirror(context.Background(), leader.Serve)
 		require.NoError(t, err)
 		require.Equal(t, leader.contents(), follower.contents())
 	}

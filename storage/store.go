@@ -159,7 +159,6 @@ type StoreStats struct {
 	SyncNanos       uint64 // total time of those calls
 	SyncRunning     int64  // duration in ns of the oldest running flush; 0 = none
 	Unsynced        int64  // bytes appended whose flush has not started
-	SyncAlls        uint64 // always 0: every log is flushed by its own fdatasync
 	SegmentsRolled  uint64
 	SegmentsRemoved uint64
 	Compacted       uint64 // segments that key compaction rewrote

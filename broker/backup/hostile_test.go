@@ -22,6 +22,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 )
 
 // piece is an entry of a test archive.
@@ -94,7 +95,7 @@ func sound(t *testing.T) []byte {
 	t.Helper()
 	l := startLog(t)
 	l.append(20)
-	require.NoError(t, l.log.SaveCheckpoint(l.log.Written().Index, []byte("x")))
+	require.NoError(t, l.log.SaveChunkedCheckpoint(l.log.Written().Index, []byte("x"), nil, checkpointfile.ChunkBytes))
 	archive, _, err := backUp(t, l.disk, func() time.Time { return time.Unix(0, l.now()) }, false)
 	require.NoError(t, err)
 	return archive

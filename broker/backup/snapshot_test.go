@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -176,13 +177,13 @@ func TestBackupIsCompleteDespiteConcurrentLogChanges(t *testing.T) {
 	acts := map[string]func(l *logged){
 		"retention": func(l *logged) {
 			l.append(20)
-			require.NoError(l.t, l.log.SaveCheckpoint(l.log.Written().Index, []byte("x")))
+			require.NoError(l.t, l.log.SaveChunkedCheckpoint(l.log.Written().Index, []byte("x"), nil, checkpointfile.ChunkBytes))
 			_, err := l.log.Retain(0, 700, math.MaxUint64)
 			require.NoError(l.t, err)
 		},
 		"archive": func(l *logged) {
 			l.append(20)
-			require.NoError(l.t, l.log.SaveCheckpoint(l.log.Written().Index, []byte("x")))
+			require.NoError(l.t, l.log.SaveChunkedCheckpoint(l.log.Written().Index, []byte("x"), nil, checkpointfile.ChunkBytes))
 			_, err := l.log.Retain(0, 700, math.MaxUint64)
 			require.NoError(l.t, err)
 		},
@@ -196,7 +197,7 @@ func TestBackupIsCompleteDespiteConcurrentLogChanges(t *testing.T) {
 		"checkpoints": func(l *logged) {
 			for range 3 {
 				l.append(1)
-				require.NoError(l.t, l.log.SaveCheckpoint(l.log.Written().Index, []byte("x")))
+				require.NoError(l.t, l.log.SaveChunkedCheckpoint(l.log.Written().Index, []byte("x"), nil, checkpointfile.ChunkBytes))
 			}
 		},
 	}
@@ -208,7 +209,7 @@ func TestBackupIsCompleteDespiteConcurrentLogChanges(t *testing.T) {
 					l = startLog(t, true)
 				}
 				l.append(30)
-				require.NoError(t, l.log.SaveCheckpoint(l.log.Written().Index-3, []byte("x")))
+				require.NoError(t, l.log.SaveChunkedCheckpoint(l.log.Written().Index-3, []byte("x"), nil, checkpointfile.ChunkBytes))
 				before := l.n
 				m := &meddler{FS: l.disk, left: n, act: func() { act(l) }}
 				archive, _, err := backUp(t, m, func() time.Time { return time.Unix(0, l.now()) }, false)

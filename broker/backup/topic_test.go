@@ -430,7 +430,7 @@ func TestRestoreDoesNotCountDeletedRecords(t *testing.T) {
 		sent(t, s.cl, "orders", "1", "2", "3")
 		topic, err := s.cluster.Leader("orders", 0).Broker.Topic("orders")
 		require.NoError(t, err)
-		require.NoError(t, topic.Partitions()[0].Retention().HideBefore(t.Context(), 1))
+		require.NoError(t, topic.Partitions()[0].Retention().HideBefore(t.Context(), 1, false))
 		require.Contains(t, s.restored(s.backUp(), "orders", "--as", "copy"), "1 partition, 2 records")
 		require.Equal(t, []string{"2", "3"}, values(t, s.cl, "copy"))
 	})

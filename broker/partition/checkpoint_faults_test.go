@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 )
 
 // commitAndSave commits an offset and saves a checkpoint. A bad one has a valid checksum, but cannot be restored.
@@ -25,7 +26,7 @@ func (r *running) commitAndSave(offset uint64, bad bool) {
 	st := r.p.lockState()
 	body := bodyOf(st)
 	st.Unlock()
-	require.NoError(r, r.p.log.SaveCheckpoint(r.p.log.Written().Index, body[:len(body)/2]))
+	require.NoError(r, r.p.log.SaveChunkedCheckpoint(r.p.log.Written().Index, body[:len(body)/2], nil, checkpointfile.ChunkBytes))
 }
 
 func (r *running) checkpointFaults() []checkpoint.Fault {
@@ -76,7 +77,7 @@ func TestACheckpointOfANewerVersionIsLeftInPlace(t *testing.T) {
 		r.publish("b")
 		body := bodyOf(idleState(r.p))
 		body[0] = 0xFF
-		require.NoError(r, r.p.log.SaveCheckpoint(r.p.log.Written().Index, body))
+		require.NoError(r, r.p.log.SaveChunkedCheckpoint(r.p.log.Written().Index, body, nil, checkpointfile.ChunkBytes))
 		r.kill()
 		require.ErrorIs(r, r.open(), storage.ErrNewer)
 		_, err := CheckpointFaults(r.disk, "p")

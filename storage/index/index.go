@@ -483,15 +483,6 @@ func (x *Index) Same(x2 *Index) (err error) {
 	return errors.Join(err, gerr)
 }
 
-// Cut drops the entries from ordinal n on. Errors: ErrFault.
-func (x *Index) Cut(n int) error {
-	old := int(x.count.Load())
-	x.count.Store(uint32(n))
-	b := *x.view.Load()
-	x.dirty(n, old)
-	return Guard(func() { clear(b[Size(n):Size(old)]) })
-}
-
 // Touch reads a byte of every page. Called inside Guard, it tests whether all of the mapping is still accessible.
 func (x *Index) Touch() {
 	b := *x.view.Load()

@@ -201,7 +201,7 @@ func (g *Group) advanceFiles() {
 	version := f.announced
 	var retryIndex uint64
 	g.copyFrom(g.nodeOf(g.leader), g.n.copy.mirrors, func(ctx context.Context, ask func([]byte) ([]byte, error)) (err error) {
-		retryIndex, err = g.replica.MirrorContext(ctx, ask)
+		retryIndex, err = g.replica.Mirror(ctx, ask)
 		return err
 	}, func() { f.mirrored, f.retryIndex = version, retryIndex })
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
 )
@@ -449,7 +450,7 @@ func TestRolledBackReplicaStopsAndIsReplaced(t *testing.T) {
 		end := publish(t, w, 10)
 		require.NoError(t, log.Seal())
 		require.NoError(t, w.Barrier(ctx))
-		require.NoError(t, log.SaveCheckpoint(end.Index, []byte("state")))
+		require.NoError(t, log.SaveChunkedCheckpoint(end.Index, []byte("state"), nil, checkpointfile.ChunkBytes))
 		trimmed, err := log.Trim(end.Offset, end.Index+1, false)
 		require.NoError(t, err)
 		require.Equal(t, 1, trimmed.Segments)

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 )
 
 // The simulator checks these invariants after every turn of a worker:
@@ -149,7 +150,7 @@ func (h *simHost) catchUp() {
 func (h *simHost) maintain() error {
 	body, err := json.Marshal(h.state)
 	must(err)
-	if err = h.log.SaveCheckpoint(h.state.Index, body); err == nil && h.state.Trim > h.log.Start() {
+	if err = h.log.SaveChunkedCheckpoint(h.state.Index, body, nil, checkpointfile.ChunkBytes); err == nil && h.state.Trim > h.log.Start() {
 		_, err = h.log.Trim(h.state.Trim, h.state.Index+1, false)
 	}
 	h.done(err)

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
@@ -184,7 +185,7 @@ var directed = []struct {
 		s.isolate(1)
 		old.publish(10)
 		s.drain(nil)
-		s.check(old.log.SaveCheckpoint(old.log.Written().Index, nil) != nil, 6, "a checkpoint of uncommitted frames was saved")
+		s.check(old.log.SaveChunkedCheckpoint(old.log.Written().Index, nil, nil, checkpointfile.ChunkBytes) != nil, 6, "a checkpoint of uncommitted frames was saved")
 		s.deposeUnnoticed(nil).publish(20)
 	}},
 	{"snapshot against append, then takeover", ruleInstallCheckpoint, "invariant 6", func(s *sim) {

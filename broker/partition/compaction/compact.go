@@ -154,7 +154,6 @@ func (c *Service) options(needs *retention.Needs) storage.CompactOptions {
 		DeleteRetention: max(settings.DeleteRetention, 1),
 		Merge:           !c.host.DiskFull(), // a full follower would have to copy the result for nothing
 		MergeSpan:       mergeSpan(settings),
-		Divide:          true,
 		Rate:            c.retention.CompactRate(),
 		Wait:            concurrent.Sleep,
 	}
