@@ -330,7 +330,7 @@ func (s *groupScript) forget(name string) {
 		})
 	}
 	s.step(name, offset.State{Committed: offset.None}, func() {
-		_, err := s.part.topic.ForgetGroup(context.Background(), name)
+		_, err := s.part.topic.ForgetGroup(context.Background(), name, s.part.topic.Partitions())
 		require.NoError(s.t, err)
 	})
 }

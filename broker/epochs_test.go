@@ -85,7 +85,7 @@ func TestEpochsOfForgottenGroupsAreSpentWithTheirTopic(t *testing.T) {
 	index, _, err := p.Groups().Reposition(&protocol.OwnerRecord{Group: "g", Epoch: 7}, nil)
 	require.NoError(t, err)
 	require.NoError(t, p.PartLog().WaitDurable(t.Context(), index))
-	_, err = p.Topic().ForgetGroup(t.Context(), "g")
+	_, err = p.Topic().ForgetGroup(t.Context(), "g", p.Topic().Partitions())
 	require.NoError(t, err)
 	require.NoError(t, b.Delete("t"))
 	require.EqualValues(t, 7, obtain(t, b, "t").Groups().Epoch("g"))
@@ -162,10 +162,12 @@ func TestAGroupIsForgottenWhateverIsWrongWithPartitionsThatItNeverRead(t *testin
 		spoil(t, disk, dir)
 	}
 	b = open(t, options(disk))
-	n, err := obtain(t, b, "other").topic.ForgetGroup(t.Context(), "g")
+	otherTopic := obtain(t, b, "other").topic
+	n, err := otherTopic.ForgetGroup(t.Context(), "g", otherTopic.Partitions())
 	require.NoError(t, err)
 	require.Zero(t, n)
-	n, err = obtain(t, b, "read").topic.ForgetGroup(t.Context(), "g")
+	readTopic := obtain(t, b, "read").topic
+	n, err = readTopic.ForgetGroup(t.Context(), "g", readTopic.Partitions())
 	require.ErrorIs(t, err, code.ErrUnavailable, "it was in the topic: what it is in the broken partition is not known")
 	require.Equal(t, 1, n, "the others have forgotten it all the same")
 	require.False(t, obtain(t, b, "read").Groups().Knows("g"))

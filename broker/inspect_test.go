@@ -29,7 +29,11 @@ func (p *Partition) knowsProducer(id uint64) (known bool) {
 }
 
 func (p *Partition) eachRecord(ctx context.Context, offset uint64, f func(*protocol.Record)) error {
-	return logread.ScanRecords(ctx, p.Log(), offset, f)
+	end := p.Log().Written().Offset
+	if err := p.Log().Sync(ctx); err != nil {
+		return err
+	}
+	return logread.ScanRecords(p.Log(), offset, end, func(uint64, error) bool { return false }, f)
 }
 
 func readRecord(r *storage.FrameReader, offset uint64) (protocol.Record, error) {

@@ -38,17 +38,12 @@ func (t *Topic) spent() uint32 {
 	return spent
 }
 
-// ForgetGroup deletes the positions of a group without members, and returns in how many partitions it had one. It
-// skips unavailable partitions, and reports them as an error if the group was found in others.
+// ForgetGroup deletes the positions of a group without members in some partitions, and returns in how many it had
+// one. It skips unavailable partitions, and reports them as an error if the group was found in others.
 //
 // Durability: durable when it returns nil. Errors: protocol.Exists while a member owns a partition; those of the log.
 // After an error some partitions may have deleted the group, and the call can be repeated.
-func (t *Topic) ForgetGroup(ctx context.Context, group string) (partitions int, err error) {
-	return t.ForgetGroupIn(ctx, group, t.Partitions())
-}
-
-// ForgetGroupIn is ForgetGroup for some of the topic's partitions.
-func (t *Topic) ForgetGroupIn(ctx context.Context, group string, in []*Partition) (partitions int, err error) {
+func (t *Topic) ForgetGroup(ctx context.Context, group string, in []*Partition) (partitions int, err error) {
 	var unread error
 	for _, p := range in {
 		if err := p.PartLog().Unavailable(); err != nil {

@@ -72,6 +72,3 @@ func (f *failures) pay(now int64) {
 		f.last = now
 	}
 }
-
-// Len is how many addresses are known.
-func (t *Throttle) Len() int { return len(t.by) }

@@ -210,17 +210,6 @@ func (t *Topic) Make(disk vfs.FS, dir string) error {
 	return disk.SyncDir(Root)
 }
 
-// Bury deletes a topic's directory: it renames it durably to gone, and then removes it. left is the error for which
-// files remain there; Interrupted identifies them at the next start.
-//
-// Durability: the deletion is durable if err is nil.
-func Bury(disk vfs.FS, dir string) (gone string, left, err error) {
-	if gone, err = Unlist(disk, dir); err != nil {
-		return gone, nil, err
-	}
-	return gone, disk.RemoveAll(gone), nil
-}
-
 // Unlist is Bury that leaves the removal of gone to the caller.
 func Unlist(disk vfs.FS, dir string) (gone string, err error) {
 	gone = dir + suffixGone

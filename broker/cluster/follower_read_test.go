@@ -261,7 +261,7 @@ func TestAFollowerServesAPartitionThatStartsInsideABatch(t *testing.T) {
 		require.NoError(t, producerOf(t, leader.Client()).SendAtomic(t.Context(), messages...))
 		topic, err := leader.Broker.Topic("t")
 		require.NoError(t, err)
-		require.NoError(t, topic.Partitions()[0].Retention().HideBefore(t.Context(), 2))
+		require.NoError(t, topic.Partitions()[0].Retention().HideBefore(t.Context(), 2, false))
 
 		r := tailFollower(t, follower.Client(), client.Until(protocol.End))
 		r.expect("2", "3")

@@ -189,7 +189,7 @@ func (l *leasing) pick(credit int, filter queue.Filter) []protocol.Grant {
 	for {
 		st.leases.Grants = st.leases.Grants[:0]
 		q.flows.SetPreferred(&r)
-		met := q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)
+		met := q.machine.Lease(r, filter, st.now, &st.leases, &st.record)
 		// A record that has filled up with expiries ends the call, although messages may be ready behind them.
 		onlyPassedOver := len(st.leases.Grants) == 0 && len(st.record.Items) > 0
 		mayReadOn := st.steps > 0 && st.readError == nil

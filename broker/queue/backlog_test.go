@@ -44,7 +44,7 @@ func (q *keyedQueue) leaseOnce(credit int) (grants []protocol.Grant, met Outcome
 		reads++
 		return key(offset)
 	}
-	met = q.LeaseFiltered(r, Filter{Detached: true}, q.now, &rec, new(protocol.SettleRecord))
+	met = q.Lease(r, Filter{Detached: true}, q.now, &rec, new(protocol.SettleRecord))
 	return rec.Grants, met, reads
 }
 
@@ -190,7 +190,7 @@ func TestKeysOfHeldMessagesAreReadInStepsAndAgainAfterAFailure(t *testing.T) {
 		failure = errors.New("unreadable")
 		return 0, false
 	}
-	q.Lease(r, 0, new(protocol.LeaseRecord), new(protocol.SettleRecord))
+	q.Lease(r, Filter{}, 0, new(protocol.LeaseRecord), new(protocol.SettleRecord))
 	require.False(t, q.Relet(q.request(1), 0, 0, new(protocol.LeaseRecord)))
 	require.Empty(t, q.take(keys), "every key is held")
 }
@@ -200,13 +200,13 @@ func TestOneCallExpiresAndEndsQuietPeriodsInSteps(t *testing.T) {
 	q.publishEach(100)
 	steps := 10
 	r := LeaseRequest{Consumer: 1, Credit: 1, Steps: &steps, Fresh: func(offset uint64) (uint64, int64) { return offset + 1, 1 }}
-	require.Equal(t, MetScanLimit, q.LeaseFiltered(r, Filter{}, 5, new(protocol.LeaseRecord), new(protocol.SettleRecord)))
+	require.Equal(t, MetScanLimit, q.Lease(r, Filter{}, 5, new(protocol.LeaseRecord), new(protocol.SettleRecord)))
 	require.EqualValues(t, 10, q.Counts().Expired)
 
 	q = newKeyed(t, func(c *Config) { c.Latest, c.Quiet = true, 10 })
 	q.publishEach(100)
 	require.Empty(t, q.take(1))
-	require.True(t, q.Tick(10, 30, new(protocol.SettleRecord)))
+	require.True(t, q.Tick(10, 30, nil, new(protocol.SettleRecord)))
 	require.EqualValues(t, 70, q.KeyWaits().Quiet)
 }
 

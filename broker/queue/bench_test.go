@@ -24,7 +24,7 @@ func (w *worker) work(t testing.TB, size, step int, reverse bool) {
 	w.now++
 	w.rec.Items = w.rec.Items[:0]
 	w.q.Extend(w.q.End() + uint64(size))
-	w.q.Lease(LeaseRequest{Consumer: 1, Holder: "worker", Credit: size, Term: 1}, w.now, &w.lease, &w.rec)
+	w.q.Lease(LeaseRequest{Consumer: 1, Holder: "worker", Credit: size, Term: 1}, Filter{}, w.now, &w.lease, &w.rec)
 	for i := range w.lease.Grants {
 		g := &w.lease.Grants[i]
 		for o := 0; o < int(g.Records); o += step {
@@ -88,7 +88,7 @@ func BenchmarkInFlight(b *testing.B) {
 			}
 		}
 		w.q.Extend(w.q.End() + 1)
-		w.q.Lease(LeaseRequest{Consumer: 1, Credit: 1, Term: 1}, w.now, &w.lease, &w.rec)
+		w.q.Lease(LeaseRequest{Consumer: 1, Credit: 1, Term: 1}, Filter{}, w.now, &w.lease, &w.rec)
 		ids[i] = w.lease.Grants[0]
 	}
 }
@@ -105,8 +105,8 @@ func BenchmarkNackLease(b *testing.B) {
 	for n := range b.N {
 		now := int64(n) * 1e6
 		rec.Items = rec.Items[:0]
-		q.Tick(now, math.MaxInt, &rec)
-		q.Lease(LeaseRequest{Consumer: 1, Credit: 1, Term: 1}, now, &lease, &rec)
+		q.Tick(now, math.MaxInt, nil, &rec)
+		q.Lease(LeaseRequest{Consumer: 1, Credit: 1, Term: 1}, Filter{}, now, &lease, &rec)
 		it := protocol.SettleItem{Verb: protocol.SettleNack, Lease: lease.Grants[0].Lease, Base: 0, Records: 1, Millis: 1}
 		if err := q.Settle(1, &it, now, &rec); err != nil {
 			b.Fatal(err)

@@ -2,7 +2,7 @@ package queue
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// Filter restricts the messages that LeaseFiltered leases. The zero value allows all of them.
+// Filter restricts the messages that Lease leases. The zero value allows all of them.
 type Filter struct {
 	Skip     [protocol.Lanes]bool // lanes not to lease from
 	Prefetch bool                 // the messages may wait in the consumer: stop at the first one that is on its last attempt
@@ -19,7 +19,7 @@ type Filter struct {
 	Isolation *Isolation
 }
 
-// Outcome reports what a call of LeaseFiltered encountered.
+// Outcome reports what a call of Lease encountered.
 type Outcome uint8
 
 // The bits of an Outcome.

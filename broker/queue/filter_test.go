@@ -29,7 +29,7 @@ func TestOrderedKeysFlowPastHotKey(t *testing.T) {
 	var grants []protocol.Grant
 	for more := true; more; {
 		looked = 0
-		more = q.LeaseFiltered(request, Filter{}, 0, &rec, &settled) == MetScanLimit
+		more = q.Lease(request, Filter{}, 0, &rec, &settled) == MetScanLimit
 		require.LessOrEqual(t, looked, MaxAside+16, "one call does a bounded amount of work")
 		grants = append(grants, rec.Grants...)
 	}
@@ -37,10 +37,10 @@ func TestOrderedKeysFlowPastHotKey(t *testing.T) {
 	require.Equal(t, []uint64{0, hot, hot + 5}, []uint64{grants[0].Base, grants[1].Base, grants[1].End()})
 	for g, want := grants[0], uint64(1); want < 1000; want++ {
 		say(t, q, 1, protocol.SettleRelease, g, 0, 0)
-		q.Lease(request, 0, &rec, &settled)
+		q.Lease(request, Filter{}, 0, &rec, &settled)
 		require.Equal(t, g.Base, rec.Grants[0].Base, "a returned message keeps its place")
 		say(t, q, 1, protocol.SettleAck, rec.Grants[0], 0, 0)
-		q.Lease(request, 0, &rec, &settled)
+		q.Lease(request, Filter{}, 0, &rec, &settled)
 		require.Len(t, rec.Grants, 1)
 		g = rec.Grants[0]
 		require.Equal(t, want, g.Base)
@@ -76,16 +76,16 @@ func TestPrefetchStopsAtALastAttempt(t *testing.T) {
 		var rec protocol.LeaseRecord
 		var settled protocol.SettleRecord
 		request := LeaseRequest{Consumer: 1, Credit: 3, Term: 1, Key: func(o uint64) (uint64, bool) { return o, true }}
-		require.Zero(t, q.LeaseFiltered(request, Filter{Prefetch: true}, 0, &rec, &settled))
+		require.Zero(t, q.Lease(request, Filter{Prefetch: true}, 0, &rec, &settled))
 		id := rec.Grants[0].Lease
 		say(t, q, 1, protocol.SettleRelease, protocol.Grant{Lease: id, Base: 0, Records: 1}, 0, 0)
 		say(t, q, 1, protocol.SettleNack, protocol.Grant{Lease: id, Base: 1, Records: 1}, 0, 0)
 		say(t, q, 1, protocol.SettleRelease, protocol.Grant{Lease: id, Base: 2, Records: 1}, 0, 0)
 
-		require.Equal(t, MetLastAttempt, q.LeaseFiltered(request, Filter{Prefetch: true}, 0, &rec, &settled))
+		require.Equal(t, MetLastAttempt, q.Lease(request, Filter{Prefetch: true}, 0, &rec, &settled))
 		require.Equal(t, []protocol.Grant{{Lease: id + 1, Base: 0, Records: 1, Attempt: 1}}, rec.Grants)
 		request.Credit = 1
-		require.Equal(t, MetLastAttempt, q.LeaseFiltered(request, Filter{}, 0, &rec, &settled))
+		require.Equal(t, MetLastAttempt, q.Lease(request, Filter{}, 0, &rec, &settled))
 		require.Equal(t, []protocol.Grant{{Lease: id + 2, Base: 1, Records: 1, Attempt: 2}}, rec.Grants)
 	}
 }

@@ -19,7 +19,7 @@ func FuzzRestore(f *testing.F) {
 	q.Extend(4500)
 	var lease protocol.LeaseRecord
 	var rec protocol.SettleRecord
-	q.Lease(LeaseRequest{Consumer: 1, Holder: "a", Credit: 90, Term: 1}, 1, &lease, &rec)
+	q.Lease(LeaseRequest{Consumer: 1, Holder: "a", Credit: 90, Term: 1}, Filter{}, 1, &lease, &rec)
 	for i, verb := range []protocol.SettleVerb{protocol.SettleAck, protocol.SettleNack, protocol.SettleDead, protocol.SettleRelease, protocol.SettleNack} {
 		g := lease.Grants[0]
 		it := protocol.SettleItem{Verb: verb, Lease: g.Lease, Base: g.Base + uint64(i) + 1, Records: 1, Millis: uint32(i)}
@@ -45,13 +45,13 @@ func FuzzRestore(f *testing.F) {
 		var lease protocol.LeaseRecord
 		var rec protocol.SettleRecord
 		q.Extend(q.End() + 10)
-		q.Lease(LeaseRequest{Consumer: 1, Credit: 1000}, 5, &lease, &rec)
+		q.Lease(LeaseRequest{Consumer: 1, Credit: 1000}, Filter{}, 5, &lease, &rec)
 		for _, g := range lease.Grants {
 			if err := q.Settle(1, &protocol.SettleItem{Verb: protocol.SettleNack, Lease: g.Lease, Base: g.Base, Records: g.Records}, 5, &rec); err != nil {
 				t.Fatal(err)
 			}
 		}
-		q.Tick(math.MaxInt64, 1000, &rec)
+		q.Tick(math.MaxInt64, 1000, nil, &rec)
 		q.Peek(protocol.StateAny, 0, 1000, nil)
 		rec.Items = rec.Items[:0]
 		q.Expire(q.Floor(), min(q.Floor()+100_000, q.End()), 5, &rec)

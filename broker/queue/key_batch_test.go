@@ -15,7 +15,7 @@ func newOrdered(t *testing.T) *keyedQueue { return newKeyed(t, func(c *Config) {
 // takeBatches makes one call with Filter.KeyBatches.
 func (q *keyedQueue) takeBatches(r LeaseRequest) (offsets []uint64) {
 	var rec protocol.LeaseRecord
-	q.LeaseFiltered(r, Filter{Detached: true, KeyBatches: true}, q.now, &rec, new(protocol.SettleRecord))
+	q.Lease(r, Filter{Detached: true, KeyBatches: true}, q.now, &rec, new(protocol.SettleRecord))
 	for _, g := range rec.Grants {
 		offsets = append(offsets, g.Base)
 	}
@@ -119,7 +119,7 @@ func TestKeyBatchDoesNotOvertakeAPostponedSuspect(t *testing.T) {
 		tick(q.Queue, q.now)
 		var rec protocol.LeaseRecord
 		filter := Filter{KeyBatches: true, Isolation: &Isolation{Checked: true, Held: Suspects{All: 1, Last: 1}}}
-		q.LeaseFiltered(q.request(3), filter, q.now, &rec, new(protocol.SettleRecord))
+		q.Lease(q.request(3), filter, q.now, &rec, new(protocol.SettleRecord))
 		require.EqualValues(t, want, q.Counts().Leased)
 	}
 }

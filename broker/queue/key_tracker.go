@@ -183,32 +183,6 @@ func (q *Queue) lockHeldKeys(g *leaseCall) bool {
 	return true
 }
 
-// Holding calls f for every leased, retrying or dying message, by offset; with Config.BackoffFreesKey, not for retrying
-// ones. After a restart, an owner may read their keys and call Lock before the first Lease. Otherwise Lease reads them,
-// in steps.
-func (q *Queue) Holding(f func(offset uint64)) {
-	if q.tracker != nil {
-		q.tracker.lockFrom = allLocked
-	}
-	for _, h := range q.holdsByOffset() {
-		if h.kind == holdDelay && q.tracker != nil && q.tracker.backoffFrees {
-			continue
-		}
-		for b, e := h.nextRange(h.base, h.end()); b < e; b, e = h.nextRange(e, h.end()) {
-			for o := b; o < e; o++ {
-				f(o)
-			}
-		}
-	}
-}
-
-// Lock sets the key hash of a message that Holding reported.
-func (q *Queue) Lock(offset, hash uint64) {
-	if q.tracker != nil {
-		q.tracker.lock(offset, hash)
-	}
-}
-
 // acquireKey enforces one message per key at a time. It shortens p to its first message, and reports whether that
 // message may be leased, in which case its key is now locked. If another message has the key, this one moves to the
 // key's wait list, so that the lane can continue behind it. If there is no memory for that, the lane is blocked for the

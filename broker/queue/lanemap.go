@@ -307,7 +307,7 @@ func (m *laneMap) forget(b *laneBlock) {
 	}
 }
 
-// append writes the map. Lengths count chunks, and a set is that of Queue.AppendSnapshot.
+// append writes the map. Lengths count chunks, and a set is that of Queue.appendSnapshot.
 //
 //	end | blocks × ( gap after the previous one | length and lane u8, or 0 and 3 × set )
 func (m *laneMap) append(dst []byte) []byte {

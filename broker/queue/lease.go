@@ -66,7 +66,7 @@ type LeaseRequest struct {
 	PreferredAt func(offset uint64) (end uint64, preferred bool)
 }
 
-// leaseCall is the state of one call of LeaseFiltered: the request, what the call may still lease, and the records that
+// leaseCall is the state of one call of Lease: the request, what the call may still lease, and the records that
 // it fills.
 type leaseCall struct {
 	LeaseRequest
@@ -119,17 +119,13 @@ func (g *leaseCall) stepOrStop() {
 // Lease leases ready messages, from the lanes by their shares and within a lane by offset. It overwrites rec with
 // the grants; without grants there is nothing to log. Messages found to be expired are appended to settled, which
 // must be logged before rec.
+// It leases only what f allows; an ascending request ignores f.Skip. The result says which limits or special messages
+// the call has met, so that the caller knows whether to ask again.
 //
 // Bounds: Credit; Config.ConsumerInFlight minus what the consumer holds; Config.MaxInFlight minus all leased
 // messages; protocol.MaxGrants grants, each of one range, lane and attempt and at most MaxLease messages;
 // RecordItems; MaxHolds; LeaseRequest.Steps.
-func (q *Queue) Lease(r LeaseRequest, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) {
-	q.LeaseFiltered(r, Filter{}, now, rec, settled)
-}
-
-// LeaseFiltered is Lease for the messages that f allows. An ascending request ignores f.Skip. The result says which
-// limits or special messages the call has met, so that the caller knows whether to ask again.
-func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) Outcome {
+func (q *Queue) Lease(r LeaseRequest, f Filter, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) Outcome {
 	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder,
 		Deadline: uint64(addSaturating(now, max(q.c.Visibility, int64(r.MinVisibility)))), Grants: rec.Grants[:0]}
 	settled.Generation = q.generation

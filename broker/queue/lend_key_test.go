@@ -40,7 +40,7 @@ func TestALentKeyKeepsItsLimitAndCountsAsLeasable(t *testing.T) {
 		require.Equal(t, []uint64{4}, takePreferred())
 
 		q.now += 2e9
-		q.Tick(q.now, 10, new(protocol.SettleRecord))
+		q.Tick(q.now, 10, nil, new(protocol.SettleRecord))
 		require.Nil(t, q.tracker.lenders)
 		require.Empty(t, takePreferred(), "the lender waits for the borrower")
 		q.end(protocol.SettleAck, 4)

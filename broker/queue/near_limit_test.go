@@ -31,10 +31,10 @@ func takeSet(q *Queue, credit int, iso Isolation, now int64) (n int, met Outcome
 	var rec protocol.LeaseRecord
 	var settled protocol.SettleRecord
 	request := LeaseRequest{Consumer: 2, Holder: "w", Credit: credit, Term: 1}
-	met = q.LeaseFiltered(request, Filter{Isolation: &iso}, now, &rec, &settled)
+	met = q.Lease(request, Filter{Isolation: &iso}, now, &rec, &settled)
 	if iso.Met && len(rec.Grants) == 0 {
 		iso.Checked, iso.Held = true, iso.Held.Plus(q.SuspectsOf("w", 0, now))
-		met = q.LeaseFiltered(request, Filter{Isolation: &iso}, now, &rec, &settled)
+		met = q.Lease(request, Filter{Isolation: &iso}, now, &rec, &settled)
 	}
 	for _, g := range rec.Grants {
 		n += int(g.Records)

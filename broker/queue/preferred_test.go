@@ -31,7 +31,7 @@ func (q *keyedQueue) takePreferring(n int, ranges ...span) (offsets []uint64, re
 		r.PreferredAt = func(offset uint64) (uint64, bool) {
 			return offset + 1, slices.ContainsFunc(ranges, func(s span) bool { return s.base <= offset && offset < s.end })
 		}
-		met = q.LeaseFiltered(r, Filter{}, q.now, &rec, new(protocol.SettleRecord))
+		met = q.Lease(r, Filter{}, q.now, &rec, new(protocol.SettleRecord))
 	}
 	for _, g := range rec.Grants {
 		for offset := g.Base; offset < g.End(); offset++ {
@@ -75,7 +75,7 @@ func TestPreferredMessagesGoFirstWithinTheLimitsOfTheirKeys(t *testing.T) {
 		for ; q.Floor() < q.End(); q.now++ {
 			require.Less(t, q.now, int64(5000), "the queue is stuck: %+v", q.c)
 			q.SetKeyMemory(memory)
-			q.Tick(q.now, 100, new(protocol.SettleRecord))
+			q.Tick(q.now, 100, nil, new(protocol.SettleRecord))
 			var want, got []uint64
 			if r.IntN(3) == 0 {
 				got = q.take(1)
@@ -128,7 +128,7 @@ func TestAnExpiredMessageThatWasOvertakenStillReplaces(t *testing.T) {
 	r := q.request(3)
 	r.Fresh = func(offset uint64) (uint64, int64) { return offset + 1, []int64{0, 1, 0}[offset] }
 	r.Preferred = func() (base, end uint64) { return 2 + q.leased, 3 }
-	q.Lease(r, 5, new(protocol.LeaseRecord), new(protocol.SettleRecord))
+	q.Lease(r, Filter{}, 5, new(protocol.LeaseRecord), new(protocol.SettleRecord))
 	require.Equal(t, protocol.StateLeased, q.State(2))
 	require.Equal(t, protocol.StateSettled, q.State(0))
 }
@@ -149,7 +149,7 @@ func TestABusyKeyHidesNoPreferredMessages(t *testing.T) {
 	r.Preferred = func() (base, end uint64) { return 3, q.End() }
 	r.PreferredAt = func(offset uint64) (uint64, bool) { return offset + 1, offset >= 3 }
 	r.Steps = new(2 * maxBusyRanges)
-	require.Equal(t, MetScanLimit, q.LeaseFiltered(r, Filter{}, 0, new(protocol.LeaseRecord), new(protocol.SettleRecord)))
+	require.Equal(t, MetScanLimit, q.Lease(r, Filter{}, 0, new(protocol.LeaseRecord), new(protocol.SettleRecord)))
 
 	for offset := first; offset < q.End(); offset++ {
 		got, reads := q.takePreferring(1, span{base: 3, end: q.End()})

@@ -28,7 +28,7 @@ func (p *Priorities) New(generation uint32, start uint64, c Config) *Queue {
 	return q
 }
 
-// Restore is the function Restore for a queue that uses p. It also reads what AppendSharedSnapshot wrote, once p has
+// Restore rebuilds a queue that uses p from a snapshot of any version. It reads what AppendSharedSnapshot wrote, once p has
 // been restored from the snapshot of the same moment.
 func (p *Priorities) Restore(src []byte, c Config) (*Queue, error) {
 	q, err := restore(src, c, p)

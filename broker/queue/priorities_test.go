@@ -229,7 +229,7 @@ func TestRefusedPrioritiesKeepTheOrderOfAKey(t *testing.T) {
 		for q.Floor() < size {
 			var filter Filter
 			filter.Skip[r.IntN(int(protocol.Lanes))] = true
-			q.LeaseFiltered(request, filter, 0, &rec, new(protocol.SettleRecord))
+			q.Lease(request, filter, 0, &rec, new(protocol.SettleRecord))
 			for _, g := range rec.Grants {
 				for o := g.Base; o < g.End(); o++ {
 					require.True(t, o < 2*keys || acked[o-2*keys], "%d overtook a message of its key and priority", o)
@@ -247,7 +247,7 @@ func TestRefusedPrioritiesKeepTheOrderOfAKey(t *testing.T) {
 		}
 		require.False(t, q.Suspended().Priorities)
 		require.False(t, q.Suspended().Keys)
-		q.Lease(request, 0, &rec, new(protocol.SettleRecord))
+		q.Lease(request, Filter{}, 0, &rec, new(protocol.SettleRecord))
 		require.Equal(t, c.keyRules(), q.tracker.keyRules)
 	}
 }

@@ -23,7 +23,7 @@ func plain() Config { return ConfigOf(nil, true) }
 func take(q *Queue, consumer uint64, n int, now int64) []protocol.Grant {
 	var rec protocol.LeaseRecord
 	var settled protocol.SettleRecord
-	q.Lease(LeaseRequest{Consumer: consumer, Holder: fmt.Sprint("c", consumer), Credit: n, Term: 1}, now, &rec, &settled)
+	q.Lease(LeaseRequest{Consumer: consumer, Holder: fmt.Sprint("c", consumer), Credit: n, Term: 1}, Filter{}, now, &rec, &settled)
 	return rec.Grants
 }
 
@@ -39,7 +39,7 @@ func say(t *testing.T, q *Queue, consumer uint64, verb protocol.SettleVerb, g pr
 
 func tick(q *Queue, now int64) []protocol.Settled {
 	var rec protocol.SettleRecord
-	for q.Tick(now, 1000, &rec) {
+	for q.Tick(now, 1000, nil, &rec) {
 	}
 	return rec.Items
 }
@@ -264,8 +264,8 @@ func TestMemoryStaysSmallWithStuckMessage(t *testing.T) {
 		size, q := heapOf(func() *Queue {
 			q := New(1, 0, wide())
 			q.Extend(many)
-			q.Lease(LeaseRequest{Consumer: 1, Credit: 1, Term: 1}, 0, new(protocol.LeaseRecord), new(protocol.SettleRecord))
-			q.Lease(LeaseRequest{Consumer: 2, Credit: 1, Term: 1}, 0, new(protocol.LeaseRecord), new(protocol.SettleRecord))
+			q.Lease(LeaseRequest{Consumer: 1, Credit: 1, Term: 1}, Filter{}, 0, new(protocol.LeaseRecord), new(protocol.SettleRecord))
+			q.Lease(LeaseRequest{Consumer: 2, Credit: 1, Term: 1}, Filter{}, 0, new(protocol.LeaseRecord), new(protocol.SettleRecord))
 			var rec protocol.SettleRecord
 			require.Equal(t, uint64(many), q.Expire(1, many, 0, &rec))
 			return q
@@ -324,7 +324,7 @@ func TestLeaseIDIsNotReusedAfterReplay(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(10)
 	var rec protocol.LeaseRecord
-	q.Lease(LeaseRequest{Consumer: 1, Credit: 3, Term: 7}, 0, &rec, new(protocol.SettleRecord))
+	q.Lease(LeaseRequest{Consumer: 1, Credit: 3, Term: 7}, Filter{}, 0, &rec, new(protocol.SettleRecord))
 	replayed := New(1, 0, plain())
 	replayed.Extend(10)
 	replayed.ApplyLease(&rec, 0)
@@ -442,7 +442,7 @@ func TestSettleRecordFitsIntoFrame(t *testing.T) {
 	}
 	var rec protocol.SettleRecord
 	q, calls := holes(), 1
-	for ; q.Tick(100*second, 1000, &rec); calls++ {
+	for ; q.Tick(100*second, 1000, nil, &rec); calls++ {
 		fits(&rec)
 	}
 	require.Equal(t, 10, calls, "a call ends a lease with 512 pieces")

@@ -156,7 +156,7 @@ func (r *modelCheck) lease() {
 	if r.batches {
 		filter = Filter{KeyBatches: r.IntN(4) > 0, Detached: r.IntN(2) == 0}
 	}
-	met := r.q.LeaseFiltered(request, filter, r.now, &rec, &settled)
+	met := r.q.Lease(request, filter, r.now, &rec, &settled)
 	r.apply(&settled, func(x *modelMessage, s *protocol.Settled) bool {
 		return x.state == protocol.StateReady && x.expireAt != 0 && x.expireAt <= r.now && s.At == r.died(s, uint64(r.now))
 	})
@@ -443,7 +443,7 @@ func (r *modelCheck) tick() {
 		if r.IntN(2) == 0 {
 			most = 1000
 		}
-		more = r.q.Tick(r.now, most, &rec)
+		more = r.q.Tick(r.now, most, nil, &rec)
 		now := r.now
 		r.record(func(q *Queue) { q.endDueDelays(now, most) }) // pauses end unlogged
 		for o := r.m.floor; o < r.m.end(); o++ {

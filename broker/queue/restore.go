@@ -31,14 +31,11 @@ type restorer struct {
 	taken    map[uint64]*bitmap // by chunk number: the offsets decoded so far as settled, returned or held
 }
 
-// Restore rebuilds the queue that AppendSnapshot wrote, with the settings c.
+// restore decodes and validates a snapshot, part by part in the order in which appendSnapshot wrote it. shared has the
+// priorities that the partition's queues store together. Without it, the versions that refer to those cannot be read.
 //
 // Bounds: src is untrusted; memory is proportional to its length, plus at most 32 MiB for a range of settled
 // messages. Errors: ErrSnapshot.
-func Restore(src []byte, c Config) (*Queue, error) { return restore(src, c, nil) }
-
-// restore decodes and validates a snapshot, part by part in the order in which appendSnapshot wrote it. shared has the
-// priorities that the partition's queues store together. Without it, the versions that refer to those cannot be read.
 func restore(src []byte, c Config, shared *Priorities) (*Queue, error) {
 	newest := byte(snapshotCounts)
 	if shared == nil {
@@ -313,7 +310,7 @@ func (r *restorer) chunk(number uint64) {
 
 // installChunk stores a decoded chunk in the queue and updates the counts. rows[0] marks the settled messages, and
 // rows[1+l] those that are ready again in lane l. The attempt counts of the latter are in planes, or all equal to same
-// if there are no planes. It fails on content that AppendSnapshot never writes.
+// if there are no planes. It fails on content that appendSnapshot never writes.
 func (r *restorer) installChunk(number uint64, rows *[1 + protocol.Lanes]bitmap, planes []bitmap, same uint16) {
 	q, first := r.q, number<<chunkShift
 	c := q.makeChunk(first)

@@ -12,19 +12,15 @@ import (
 // Tick ends the retry delays and leases that are due. A message whose lease expired waits for its backoff, or dies
 // if that was its last attempt; both are appended to rec. The end of a delay is not logged: the first Tick after a
 // replay repeats it.
+// own has the limits on attempts of single messages, and may be nil.
 //
 // Bounds: a call ends up to most each of delays, quiet periods and leases, and stops at RecordItems; more reports that others are
 // due.
-func (q *Queue) Tick(now int64, most int, rec *protocol.SettleRecord) (more bool) {
-	return q.TickWithLimits(now, most, nil, rec)
-}
-
-// TickWithLimits is Tick for messages that may have their own limits on attempts.
-func (q *Queue) TickWithLimits(now int64, most int, own AttemptLimits, rec *protocol.SettleRecord) (more bool) {
+func (q *Queue) Tick(now int64, most int, own AttemptLimits, rec *protocol.SettleRecord) (more bool) {
 	return q.TickWithLimitReader(now, most, own.read, rec)
 }
 
-// TickWithLimitReader is TickWithLimits for limits whose reading can fail.
+// TickWithLimitReader is Tick for limits whose reading can fail.
 func (q *Queue) TickWithLimitReader(now int64, most int, limits LimitReader, rec *protocol.SettleRecord) (more bool) {
 	rec.Generation = q.generation
 	q.endDueDelays(now, most)

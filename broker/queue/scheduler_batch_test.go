@@ -13,7 +13,7 @@ func TestFairQueueLeasesNoBatchOfLastAttempts(t *testing.T) {
 	for attempts, prefetched := range map[uint16]uint64{1: 0, 2: 4} {
 		q := newKeyed(t, func(c *Config) { c.Fair, c.MaxAttempts = true, attempts })
 		q.publish(1, 2, 1, 2)
-		q.LeaseFiltered(q.request(9), Filter{Prefetch: true}, q.now, new(protocol.LeaseRecord), new(protocol.SettleRecord))
+		q.Lease(q.request(9), Filter{Prefetch: true}, q.now, new(protocol.LeaseRecord), new(protocol.SettleRecord))
 		require.Equal(t, prefetched, q.Counts().Leased, "max_attempts = %d", attempts)
 	}
 }

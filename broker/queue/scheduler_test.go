@@ -55,7 +55,7 @@ func (q *keyedQueue) request(n int) LeaseRequest {
 func (q *keyedQueue) take(n int) (offsets []uint64) {
 	var rec protocol.LeaseRecord
 	for met := MetScanLimit; met&MetScanLimit != 0 && len(rec.Grants) == 0; {
-		met = q.LeaseFiltered(q.request(n), Filter{Detached: true}, q.now, &rec, new(protocol.SettleRecord))
+		met = q.Lease(q.request(n), Filter{Detached: true}, q.now, &rec, new(protocol.SettleRecord))
 	}
 	for _, g := range rec.Grants {
 		offsets = append(offsets, g.Base)
@@ -164,7 +164,7 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 				q.Lane(q.End(), q.End()+1, lanes[q.End()])
 				q.publish(key)
 			}
-			q.Tick(q.now, 100, new(protocol.SettleRecord))
+			q.Tick(q.now, 100, nil, new(protocol.SettleRecord))
 			ready, _ := q.Leasable(1)
 			for _, offset := range q.take(r.IntN(4)) {
 				key := q.keys[offset]

@@ -121,7 +121,7 @@ func (s *script) do(t *testing.T, w []string) {
 	case "ack", "nack", "release", "extend", "reject":
 		s.settle(w, &rec)
 	case "tick":
-		for s.q.Tick(now, 100, &rec) {
+		for s.q.Tick(now, 100, nil, &rec) {
 		}
 	case "expire":
 		base, end := s.span(w[1])
@@ -233,7 +233,7 @@ func (s *script) lease(name string, credit int) {
 	s.q.Lease(LeaseRequest{Consumer: s.consumer(name), Holder: name, Credit: credit, Term: 1,
 		Fresh: func(o uint64) (uint64, int64) { return o + 1, int64(s.until[o]) },
 		Key:   func(o uint64) (uint64, bool) { return s.keys[o], s.keys[o] != 0 },
-	}, int64(s.now), &rec, &settled)
+	}, Filter{}, int64(s.now), &rec, &settled)
 	s.show(&settled)
 	at := int64(s.now)
 	s.record(func(q *Queue) { q.ApplyLease(&rec, at) })

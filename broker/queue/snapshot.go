@@ -23,7 +23,15 @@ const (
 	snapshotRewound = 0x80 // a bit beside any version: rewindState.repeated follows that byte
 )
 
-// AppendSnapshot appends the queue's state to dst: everything that records determine, and nothing volatile (keys,
+// AppendSharedSnapshot is appendSnapshot without the lanes that the queue's Priorities have, which the owner stores
+// once, and with the Withdrawals. In place of the spans, it has:
+//
+//	sharedFrom | the queue's own lanes, as laneMap.append writes them
+func (q *Queue) AppendSharedSnapshot(dst []byte) []byte {
+	return q.appendSnapshot(dst, snapshotCounts)
+}
+
+// appendSnapshot appends the queue's state in a version: everything that records determine, and nothing volatile (keys,
 // lane shares, deadlines shortened by Disconnect). Two queues with the same input have the same snapshot.
 //
 // Numbers are uvarints, times are varints; lists begin with their count.
@@ -36,17 +44,6 @@ const (
 //
 //	chunk: rows in use, a bit each: done, returned by lane | their sets | planes | attempts, or planes × set
 //	set:   0 and 512 bytes, or the number of runs × ( gap | length )
-func (q *Queue) AppendSnapshot(dst []byte) []byte { return q.appendSnapshot(dst, snapshotSkips) }
-
-// AppendSharedSnapshot is AppendSnapshot without the lanes that the queue's Priorities have, which the owner stores
-// once, and with the Withdrawals. In place of the spans, it has:
-//
-//	sharedFrom | the queue's own lanes, as laneMap.append writes them
-func (q *Queue) AppendSharedSnapshot(dst []byte) []byte {
-	return q.appendSnapshot(dst, snapshotCounts)
-}
-
-// appendSnapshot writes the snapshot in the given version. See AppendSnapshot for the format.
 func (q *Queue) appendSnapshot(dst []byte, version byte) []byte {
 	// Encode the priorities first, because the header depends on them.
 	spansEnd := q.spansEnd()

@@ -4,7 +4,6 @@ package operate
 const (
 	MaxLevelMillis = 24 * 3600 * 1000 // longest duration of a temporary level
 	MaxLines       = 40               // of a page
-	MaxLine        = 1024             // bytes of a line; longer lines are truncated
 )
 
 // LogLevel sets or requests the log level.

@@ -36,9 +36,6 @@ type Status struct {
 	Changed  int64 `wire:"means=time"` // ns since 1970
 }
 
-// MinStatus is the size of a Status without its names.
-const MinStatus = minSizeStatus
-
 // List requests a page of one coordinator's transactional IDs, sorted.
 //
 //wire:message name=TxnList,label=TXN_LIST

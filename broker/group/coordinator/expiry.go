@@ -101,7 +101,7 @@ func (s *Groups) expire(limit time.Duration) (failed error) {
 // partition then checks that again under its lock, so that a commit that has just arrived is not lost.
 func forgetIdle(ctx context.Context, t *broker.Topic, in []*broker.Partition, name string, minIdle time.Duration) (partitions int, err error) {
 	if minIdle == 0 {
-		return t.ForgetGroupIn(ctx, name, in)
+		return t.ForgetGroup(ctx, name, in)
 	}
 	for _, p := range in {
 		if p.PartLog().Unavailable() != nil { // a later search finds the group there

@@ -441,7 +441,7 @@ func (s *Groups) DeleteOffsets(ctx context.Context, t *broker.Topic, name string
 	}
 	// A standalone broker (no leaders) removes the offsets itself. A cluster node asks the partitions' leaders.
 	if s.leaders == nil {
-		deleted, err := t.ForgetGroupIn(ctx, name, parts)
+		deleted, err := t.ForgetGroup(ctx, name, parts)
 		if deleted == 0 {
 			return 0, err
 		}

@@ -76,7 +76,7 @@ func (r *Run) offerTo(t *idtable.Table, delayed bool, limit int) bool {
 		if delayed && o.first && frameHasNew { // the records of a frame share a ticket
 			next, frameHasNew = next+1, false
 		}
-		if o.verdict, o.position, o.relative = t.OfferEither(o.fingerprint, o.otherForm, next); o.verdict != idtable.New {
+		if o.verdict, o.position, o.relative = t.Offer(o.fingerprint, o.otherForm, next); o.verdict != idtable.New {
 			continue
 		}
 		if t.Len() > limit {

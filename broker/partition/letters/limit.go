@@ -81,7 +81,7 @@ func (r *Receiver) hasLettersOfOthers(ctx context.Context, source *LetterSource)
 		r.turn.Lock()
 		from := max(first, r.newest.end)
 		to := max(from, min(from+step, visible))
-		err := logread.ScanRecordsBetween(log, from, to, r.log.HandOverUnlessLost, r.newest.add)
+		err := logread.ScanRecords(log, from, to, r.log.HandOverUnlessLost, r.newest.add)
 		if err == nil {
 			r.newest.end = max(r.newest.end, to)
 		}

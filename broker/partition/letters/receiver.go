@@ -67,7 +67,7 @@ func (r *Receiver) Find(ctx context.Context, q *LetterQuery) (found []uint64, er
 	for _, offset := range q.Offsets {
 		wanted[offset] = true
 	}
-	err = logread.ScanRecordsBetween(log, q.From, end, r.log.HandOverUnlessLost, func(letter *protocol.Record) {
+	err = logread.ScanRecords(log, q.From, end, r.log.HandOverUnlessLost, func(letter *protocol.Record) {
 		if offset, mine := q.Source.Offset(letter.Headers); mine && wanted[offset] && !r.predates(q, offset, letter) {
 			found, wanted[offset] = append(found, offset), false
 		}

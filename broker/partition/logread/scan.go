@@ -39,20 +39,9 @@ func ScanRanges(ctx context.Context, log *storage.Log, ranges []logindex.Range, 
 	return found, nil
 }
 
-// ScanRecords flushes the log and calls f for every record from offset on, skipping damage and compaction gaps.
-//
-// Errors: those of the disk and ctx.
-func ScanRecords(ctx context.Context, log *storage.Log, offset uint64, f func(*protocol.Record)) error {
-	written := log.Written()
-	if err := log.Sync(ctx); err != nil {
-		return err
-	}
-	return ScanRecordsBetween(log, offset, written.Offset, func(uint64, error) bool { return false }, f)
-}
-
-// ScanRecordsBetween calls f for every message in [offset, end), which must be visible. It asks failAt about each
+// ScanRecords calls f for every message in [offset, end), which must be visible. It asks failAt about each
 // damaged offset: true fails the scan, and false skips the offset. Gaps from compaction are skipped.
-func ScanRecordsBetween(log *storage.Log, offset, end uint64, failAt func(uint64, error) bool, f func(*protocol.Record)) error {
+func ScanRecords(log *storage.Log, offset, end uint64, failAt func(uint64, error) bool, f func(*protocol.Record)) error {
 	return ScanRecordsUntil(log, offset, end, failAt, func(r *protocol.Record) bool {
 		f(r)
 		return false

@@ -136,7 +136,7 @@ func (r *Service) trimTo(ctx context.Context, offset uint64, mode TrimMode) (sto
 	erases := hiddenBytes > 0 && (mode == Erase || full)
 	if err == nil {
 		// Segments may be gone already, so a failure from here on has an unknown outcome.
-		err = rpc.UnknownOutcome(r.hideBefore(ctx, offset, erases))
+		err = rpc.UnknownOutcome(r.HideBefore(ctx, offset, erases))
 	}
 	if err != nil || !erases {
 		return done, err

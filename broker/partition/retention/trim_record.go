@@ -137,14 +137,9 @@ func (r *Service) divideAsRecorded(ctx context.Context, record protocol.TrimReco
 	return err
 }
 
-// HideBefore makes the partition start at an offset inside a segment, durably.
-func (r *Service) HideBefore(ctx context.Context, offset uint64) error {
-	return r.hideBefore(ctx, offset, false)
-}
-
-// hideBefore makes the partition start at an offset inside a segment, by committing a TRIM record. With erases, the
+// HideBefore makes the partition start at an offset inside a segment, by committing a TRIM record. With erases, the
 // record also tells the next leader or process to free the space of the hidden messages.
-func (r *Service) hideBefore(ctx context.Context, offset uint64, erases bool) error {
+func (r *Service) HideBefore(ctx context.Context, offset uint64, erases bool) error {
 	log, err := r.partLog.Ready()
 	if err != nil || offset <= r.partLog.Start() && !erases {
 		return err

@@ -4,7 +4,6 @@ package buffer
 import (
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/memlimit"
 	"github.com/millrace-mq/millrace/protocol"
@@ -224,14 +223,6 @@ func (b *Pool) Wake() {
 	b.wakes.Add(1)
 	b.freed.Broadcast()
 	b.mu.Unlock()
-}
-
-// Await waits until Take(n) may succeed. It returns false if over returns true or the deadline passes first. The
-// server's watchdog calls Wake regularly, so Await needs no timer.
-func (b *Pool) Await(n int, deadline time.Time, over func() bool) bool {
-	size := int64(Rounded(n))
-	fits := func() bool { return b.used.Load()+size <= b.limit && b.reading.Fits(size) }
-	return b.wait(fits, func() bool { return over() || time.Now().After(deadline) })
 }
 
 // AwaitOut waits until n bytes are available for delivering, and returns false if over becomes true first. Such

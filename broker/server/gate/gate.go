@@ -178,19 +178,6 @@ func (g *Gate) View() *auth.View { return g.view }
 // Table is the table that the view was built from. A new pointer means a new view.
 func (g *Gate) Table() *auth.Table { return g.table }
 
-// ByCertificate authenticates the connection as the user that a verified certificate names. It returns false if
-// there is no such user. The server uses ByClientCertificate, which also applies the certificate's other names.
-//
-// Errors: Quota.
-func (g *Gate) ByCertificate(name string) (bool, error) {
-	i := &Identity{User: name}
-	t := g.guard.Table()
-	if name == "" || i.View(t) == nil {
-		return false, nil
-	}
-	return true, g.admit(i, t, "certificate")
-}
-
 // Resume gives the connection an identity that another connection has proved. No login is audited.
 //
 // Errors: Unauthenticated if the identity is no longer valid; Quota.

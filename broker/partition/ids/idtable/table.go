@@ -142,12 +142,8 @@ func (t *Table) firstPending() number { return t.entries.end() - number(t.pendin
 // if so. A new ID is entered as pending, until Commit or Rollback, so that a repeat within the same append is found
 // too. next is the message's position relative to the start of the append. pending reports that the returned position
 // is such a relative one.
-func (t *Table) Offer(f Fingerprint, next Position) (v Verdict, at Position, pending bool) {
-	return t.OfferEither(f, f, next)
-}
-
-// OfferEither is Offer for a message whose original may have been entered with another form of its fingerprint.
-func (t *Table) OfferEither(f, other Fingerprint, next Position) (v Verdict, at Position, pending bool) {
+// The original may have been entered with the other form of the fingerprint.
+func (t *Table) Offer(f, other Fingerprint, next Position) (v Verdict, at Position, pending bool) {
 	s, tag := t.index.find(&t.entries, &f)
 	if s.free() {
 		t.index.fill(s, tag, t.entries.push(f))

@@ -17,9 +17,6 @@ const (
 	MaxNames = 10_000
 )
 
-// RedrivenHeader is the header of a redriven message. Its value counts the redrives.
-const RedrivenHeader = "x-redriven"
-
 // Finder collects what happened to the watched messages of one partition, from the frames of its log:
 //
 //	PUBLISHED            their frame                          reason: batch of n or its parent, lane; until: it expires

@@ -174,8 +174,8 @@ func TestAScheduledMessageIsToldFromItsTicketOn(t *testing.T) {
 
 func TestARedrivenMessageSaysSo(t *testing.T) {
 	w := &written{t: t}
-	w.batch(protocol.Prelude{}, message{value: "a", headers: []string{RedrivenHeader, "9"}}, message{value: "b", headers: []string{"h", "v", RedrivenHeader, "2"}})
-	w.batch(protocol.Prelude{Codec: 1}, message{value: "packed", headers: []string{RedrivenHeader, "1"}})
+	w.batch(protocol.Prelude{}, message{value: "a", headers: []string{"x-redriven", "9"}}, message{value: "b", headers: []string{"h", "v", "x-redriven", "2"}})
+	w.batch(protocol.Prelude{Codec: 1}, message{value: "packed", headers: []string{"x-redriven", "1"}})
 	opaque, err := protocol.AppendOpaque(nil, []byte("k"), []byte("body"), 3)
 	require.NoError(t, err)
 	w.stamp(opaque)
@@ -193,7 +193,7 @@ func TestARedrivenMessageSaysSo(t *testing.T) {
 
 func TestFramesThatAreFedAgainAreToldOnce(t *testing.T) {
 	w := &written{t: t}
-	inner := batch(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: second}, message{value: "later", headers: []string{RedrivenHeader, "1"}})
+	inner := batch(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: second}, message{value: "later", headers: []string{"x-redriven", "1"}})
 	record, err := protocol.AppendSchedule(nil, inner)
 	require.NoError(t, err)
 	ticket := w.stamp(record)
@@ -374,7 +374,7 @@ func TestLongTextsOfHostileRecordsAreCut(t *testing.T) {
 
 func TestFramesThatConcernNobodyCostNoMemory(t *testing.T) {
 	w := &written{t: t}
-	w.batch(protocol.Prelude{Flags: protocol.FlagLane, Lane: 1}, message{value: "a", headers: []string{RedrivenHeader, "1"}}, message{value: "b"})
+	w.batch(protocol.Prelude{Flags: protocol.FlagLane, Lane: 1}, message{value: "a", headers: []string{"x-redriven", "1"}}, message{value: "b"})
 	w.lease(1, "somebody", 9, protocol.Grant{Lease: 1, Base: 0, Records: 2, Attempt: 1}, protocol.Grant{Lease: 2, Base: 1 << 60, Records: 2, Attempt: 1})
 	w.settle(1, protocol.Settled{Verb: protocol.SettledRetry, Lease: 1, Base: 0, Records: 2, Reason: "it failed"})
 	inner := batch(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: second}, message{value: "later"})
