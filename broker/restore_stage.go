@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
-	"github.com/millrace-mq/millrace/storage/state"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -102,7 +102,7 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	for n := range s.topic.Partitions {
 		number := strconv.Itoa(n)
 		log := vfs.Folder(disk, path.Join(s.dir, number))
-		if err := errors.Join(state.Move(log, path.Join(was, number), path.Join(catalog.Dir(s.Name, s.ID), number)), log.SyncDir(".")); err != nil {
+		if err := errors.Join(checkpointfile.Move(log, path.Join(was, number), path.Join(catalog.Dir(s.Name, s.ID), number)), log.SyncDir(".")); err != nil {
 			return err
 		}
 	}

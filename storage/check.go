@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/storage/redo"
 	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -304,8 +303,8 @@ func (c *checker) checkOtherFiles(a manifest.Archive) error {
 		if _, id, ok := parseStem(f.Name, walSuffix); ok && !known[id] {
 			c.r.Notes = append(c.r.Notes, f.Name+": not listed in a manifest; the next start adopts or quarantines it")
 		}
-		if _, ok := state.Index(f.Name); ok {
-			if _, err := state.Read(c.fs, c.dir, f.Name); err != nil {
+		if _, ok := checkpointfile.Index(f.Name); ok {
+			if _, err := checkpointfile.Load(c.fs, c.dir, f.Name); err != nil {
 				c.r.Notes = append(c.r.Notes, err.Error())
 			}
 		}

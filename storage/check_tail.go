@@ -7,9 +7,9 @@ import (
 	"path"
 	"slices"
 
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/scan"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -24,8 +24,8 @@ func (c *checker) readDurable(root vfs.FS) (err error) {
 		if base, id, ok := parseStem(f.Name, walSuffix); ok && id >= c.m.NextSegment {
 			c.newer = append(c.newer, segmentEntry{ID: id, Base: base})
 		}
-		if index, ok := state.Index(f.Name); ok && index > c.proven.Index {
-			if _, err := state.Read(c.fs, c.dir, f.Name); err == nil { // checkOtherFiles reports unusable checkpoints
+		if index, ok := checkpointfile.Index(f.Name); ok && index > c.proven.Index {
+			if _, err := checkpointfile.Load(c.fs, c.dir, f.Name); err == nil { // checkOtherFiles reports unusable checkpoints
 				c.proven.Index = index
 			}
 		}

@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/scan"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -178,7 +177,7 @@ func TestCheckLocatesDamage(t *testing.T) {
 			s.truncate(2, 2*s.frame)
 		}, segment: 2, frame: 2, from: 10, to: 12, kind: "12 was durable"},
 		"checkpoint after the end": {closed: true, change: func(s *storedLog) {
-			require.NoError(s.t, state.Write(vfs.Folder(s.Mem, testDir), testDir, 13, nil))
+			require.NoError(s.t, (&checkpointfile.File{Rest: nil}).Write(vfs.Folder(s.Mem, testDir), testDir, checkpointfile.Name(13)))
 		}, segment: 2, frame: 4, from: 12, to: 12, kind: "13 was durable"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -207,7 +206,7 @@ func TestCheckOnlyNotesWhatAStartCorrects(t *testing.T) {
 		"unfinished compaction": {func(s *storedLog) {
 			s.put(inLogDir(stem(4, 99)+walSuffix), s.read(s.wals[1]))
 		}, "not listed in a manifest", 1},
-		"damaged checkpoint": {func(s *storedLog) { s.put(inLogDir(state.Name(99)), []byte("garbage")) }, state.Name(99), 1},
+		"damaged checkpoint": {func(s *storedLog) { s.put(inLogDir(checkpointfile.Name(99)), []byte("garbage")) }, checkpointfile.Name(99), 1},
 		"damaged chunk":      {func(s *storedLog) { s.put(inLogDir(checkpointfile.ChunkNames(1)[0]), []byte("garbage")) }, ".chunk", 1},
 		"quarantine":         {func(s *storedLog) { require.NoError(s.t, s.MkdirAll(inLogDir(QuarantineDir))) }, "quarantine/", 1},
 		"unfinished deletion": {change: func(s *storedLog) {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 )
 
 // saveCheckpoint writes a checkpoint's file and prunes the older ones. It first makes the log and the chunks durable,
@@ -32,14 +31,14 @@ func (l *Log) saveCheckpoint(index uint64, file *checkpointfile.File) error {
 		return err
 	}
 	l.knownCheckpoints.Store(nil) // the list that recovery found is now out of date
-	if err := file.Write(l.fs, l.dir, state.Name(index)); err != nil {
+	if err := file.Write(l.fs, l.dir, checkpointfile.Name(index)); err != nil {
 		return err
 	}
 	if err := l.pruneCheckpoints(); err != nil {
 		return err
 	}
 	// Rewriting a checkpoint of the same index leaves a previous copy, which is not needed.
-	return ignoreMissing(l.fs.Remove(state.Name(index) + ".prev"))
+	return ignoreMissing(l.fs.Remove(checkpointfile.Name(index) + ".prev"))
 }
 
 // pruneCheckpoints removes all checkpoints but the newest two, and then the chunks that those two do not need. The
@@ -51,7 +50,7 @@ func (l *Log) pruneCheckpoints() error {
 	}
 	var kept []uint64
 	for _, f := range slices.Backward(files) {
-		index, ok := state.Index(f.Name)
+		index, ok := checkpointfile.Index(f.Name)
 		if !ok {
 			continue
 		}
@@ -70,7 +69,7 @@ func (l *Log) checkpoints() ([]uint64, error) {
 	if list := l.knownCheckpoints.Load(); list != nil {
 		return *list, nil
 	}
-	return state.List(l.fs)
+	return checkpointfile.List(l.fs)
 }
 
 // LoadCheckpoint returns the newest readable checkpoint. If there is none, the index is 0 and the state must be
@@ -87,7 +86,7 @@ func (l *Log) loadCheckpoint(end uint64) (index uint64, body []byte, err error) 
 		return 0, nil, err
 	}
 	for _, index := range list {
-		body, err := state.Read(l.fs, l.dir, state.Name(index))
+		body, err := checkpointfile.Load(l.fs, l.dir, checkpointfile.Name(index))
 		var damaged *sealed.Error
 		switch {
 		case errors.Is(err, ErrNewer):
@@ -121,7 +120,7 @@ func (l *Log) RejectCheckpoint(index uint64) error {
 	l.checkpointMu.Lock()
 	defer l.checkpointMu.Unlock()
 	l.knownCheckpoints.Store(nil)
-	return (&recovery{log: l}).quarantine(state.Name(index))
+	return (&recovery{log: l}).quarantine(checkpointfile.Name(index))
 }
 
 // newestCheckpoint finds the newest usable checkpoint, which proves that the log was durable up to its index. Newer
@@ -129,7 +128,7 @@ func (l *Log) RejectCheckpoint(index uint64) error {
 func (r *recovery) newestCheckpoint() error {
 	var list []uint64
 	for name := range r.files {
-		if index, ok := state.Index(name); ok {
+		if index, ok := checkpointfile.Index(name); ok {
 			list = append(list, index)
 		}
 	}
@@ -137,7 +136,7 @@ func (r *recovery) newestCheckpoint() error {
 	slices.Reverse(list)
 	r.log.knownCheckpoints.Store(&list)
 	for _, index := range list {
-		_, err := state.Read(r.log.fs, r.log.dir, state.Name(index))
+		_, err := checkpointfile.Load(r.log.fs, r.log.dir, checkpointfile.Name(index))
 		var damaged *sealed.Error
 		switch {
 		case err == nil:

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -129,10 +128,10 @@ func (l *Log) neededChunks(checkpoints []uint64) (map[checkpointfile.ChunkID]boo
 	needed := map[checkpointfile.ChunkID]bool{}
 	var err error
 	for _, index := range checkpoints {
-		err = errors.Join(err, checkpointfile.Needed(l.fs, state.Name(index), needed))
+		err = errors.Join(err, checkpointfile.Needed(l.fs, checkpointfile.Name(index), needed))
 	}
 	if l.replica != nil && l.replica.incoming.Load() != 0 {
-		err = errors.Join(err, checkpointfile.Needed(l.fs, path.Join(incomingDir, state.Name(l.replica.incoming.Load())), needed))
+		err = errors.Join(err, checkpointfile.Needed(l.fs, path.Join(incomingDir, checkpointfile.Name(l.replica.incoming.Load())), needed))
 	}
 	return needed, err
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -94,8 +93,8 @@ func TestCheckpointsSinceTheStartReplaceThoseThatRecoveryFound(t *testing.T) {
 	older, err := l.OlderCheckpoint()
 	require.NoError(t, err)
 	require.EqualValues(t, 4, older)
-	require.Equal(t, []string{state.Name(4), state.Name(6)}, namesEnding(t, disk, testDir, state.Suffix))
-	require.Empty(t, namesEnding(t, disk, testDir, state.Suffix+".prev"))
+	require.Equal(t, []string{checkpointfile.Name(4), checkpointfile.Name(6)}, namesEnding(t, disk, testDir, checkpointfile.Suffix))
+	require.Empty(t, namesEnding(t, disk, testDir, checkpointfile.Suffix+".prev"))
 }
 
 func TestCheckpointMakesItsFramesDurableAndCoversNoOthers(t *testing.T) {
@@ -121,7 +120,7 @@ func TestRejectedCheckpointsGoToQuarantine(t *testing.T) {
 
 	require.NoError(t, l.RejectCheckpoint(2))
 	requireCheckpoint(t, l, 0, nil)
-	require.Len(t, namesEnding(t, disk, path.Join(testDir, QuarantineDir), state.Suffix), 2)
+	require.Len(t, namesEnding(t, disk, path.Join(testDir, QuarantineDir), checkpointfile.Suffix), 2)
 }
 
 func TestCheckpointIsRejectedOnlyIfTheLogCanReplaceIt(t *testing.T) {
@@ -139,12 +138,12 @@ func TestCheckpointIsRejectedOnlyIfTheLogCanReplaceIt(t *testing.T) {
 func TestUnreadableCheckpointIsNotTakenForAMissingOne(t *testing.T) {
 	disk := newHookedDisk(checkpointedLog(t))
 	_, l, _ := testLog(t, disk, newClock(), LogOptions{})
-	disk.fail(vfs.OpOpen, state.Name(4))
+	disk.fail(vfs.OpOpen, checkpointfile.Name(4))
 	_, _, err := l.LoadCheckpoint()
 	require.ErrorIs(t, err, syscall.EIO)
 
 	disk.heal()
-	require.NoError(t, sealed.Write(l.fs, state.Name(4), "state", 99, nil))
+	require.NoError(t, sealed.Write(l.fs, checkpointfile.Name(4), "state", 99, nil))
 	_, _, err = l.LoadCheckpoint()
 	require.ErrorIs(t, err, ErrNewer)
 	_, _, err = openStore(t, disk.mem.CrashClean(), newClock()).OpenLog(testDir, LogOptions{})
@@ -206,8 +205,8 @@ func TestChunkedCheckpointIsWholeAfterAnyPowerCut(t *testing.T) {
 	body := chunkedState(1)
 	images := r.crashImages(func() { require.NoError(t, r.log.SaveChunkedCheckpoint(1, body, nil, testChunkBytes)) })
 	for i, image := range images {
-		loaded, err := state.Read(vfs.Folder(image, "p"), "p", state.Name(1))
-		if i == len(images)-1 || len(namesEnding(t, image, "p", state.Suffix)) > 0 {
+		loaded, err := checkpointfile.Load(vfs.Folder(image, "p"), "p", checkpointfile.Name(1))
+		if i == len(images)-1 || len(namesEnding(t, image, "p", checkpointfile.Suffix)) > 0 {
 			require.NoError(t, err)
 			require.Equal(t, body, loaded)
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/state"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -25,7 +25,7 @@ func withMissingSegments(t *testing.T) *vfs.Mem {
 	disk = disk.CrashClean()
 	dir, end := vfs.Folder(disk, testDir), l.writtenMark()
 	flip(t, dir, end.seg.walName(), end.pos-1, 0)
-	flip(t, dir, state.Name(9), 20, 0)
+	flip(t, dir, checkpointfile.Name(9), 20, 0)
 	for _, s := range l.segments()[1:3] {
 		require.NoError(t, dir.Remove(s.walName()))
 	}

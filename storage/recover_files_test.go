@@ -12,11 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/ends"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -42,7 +42,7 @@ func lostOffsets(damage []manifest.Damage) (ranges [][2]uint64) {
 func TestRecoveryLeavesALogUnchangedIfDataIsMissing(t *testing.T) {
 	for reason, change := range map[string]func(*storedLog){
 		"a checkpoint shows that index 13 was durable": func(s *storedLog) {
-			require.NoError(s.t, state.Write(vfs.Folder(s.Mem, testDir), testDir, 13, nil))
+			require.NoError(s.t, (&checkpointfile.File{Rest: nil}).Write(vfs.Folder(s.Mem, testDir), testDir, checkpointfile.Name(13)))
 		},
 		"the manifest and the segment at offset 8 are missing": func(s *storedLog) {
 			s.removeManifests()

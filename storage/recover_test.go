@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
@@ -399,7 +399,7 @@ func TestCheckpointOfANewerVersionIsRefusedWithoutWriting(t *testing.T) {
 	})
 	before, err := sealed.ReadFile(img, wal)
 	require.NoError(t, err)
-	require.NoError(t, sealed.Write(img, path.Join(testDir, state.Name(3)), "state", 1000, nil))
+	require.NoError(t, sealed.Write(img, path.Join(testDir, checkpointfile.Name(3)), "state", 1000, nil))
 	_, _, err = openStore(t, img, c).OpenLog(testDir, LogOptions{Durable: true})
 	require.ErrorIs(t, err, ErrNewer)
 	after, err := sealed.ReadFile(img, wal)

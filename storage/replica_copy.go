@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -84,7 +83,7 @@ func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, erro
 	if err != nil || files.Checkpoint <= max(own, r.incoming.Load()) {
 		return files, err
 	}
-	name := path.Join(incomingDir, state.Name(files.Checkpoint))
+	name := path.Join(incomingDir, checkpointfile.Name(files.Checkpoint))
 	err = r.fetchCheckpoint(ask, files, name+".part")
 	if err == nil {
 		err = l.fs.Rename(name+".part", name)
@@ -96,7 +95,7 @@ func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, erro
 		return nil, err
 	}
 	if older := r.incoming.Swap(files.Checkpoint); older != 0 {
-		err = l.fs.Remove(path.Join(incomingDir, state.Name(older)))
+		err = l.fs.Remove(path.Join(incomingDir, checkpointfile.Name(older)))
 	}
 	return files, err
 }
@@ -222,7 +221,7 @@ func (r *Replica) verifier(e *manifest.Segment) func(vfs.File) error {
 
 // findIncoming looks for a checkpoint that was copied but not installed before the log was last closed.
 func (r *Replica) findIncoming() error {
-	list, err := state.List(vfs.Folder(r.log.fs, incomingDir))
+	list, err := checkpointfile.List(vfs.Folder(r.log.fs, incomingDir))
 	if len(list) > 0 {
 		r.incoming.Store(list[0])
 	}
@@ -242,7 +241,7 @@ func (r *Replica) InstallCheckpoint() error {
 	l.checkpointMu.Lock()
 	defer l.checkpointMu.Unlock()
 	l.knownCheckpoints.Store(nil)
-	if err := l.fs.Rename(path.Join(incomingDir, state.Name(index)), state.Name(index)); err != nil {
+	if err := l.fs.Rename(path.Join(incomingDir, checkpointfile.Name(index)), checkpointfile.Name(index)); err != nil {
 		return err
 	}
 	r.incoming.Store(0)
@@ -337,7 +336,7 @@ func (r *Replica) Stage(ask func(request []byte) (reply []byte, err error)) (ind
 	if err != nil {
 		return 0, err
 	}
-	wanted := map[string]bool{state.Name(r.incoming.Load()): true}
+	wanted := map[string]bool{checkpointfile.Name(r.incoming.Load()): true}
 	for i := range files.Segments {
 		wanted[path.Base(partName(&files.Segments[i]))] = true
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -81,7 +80,7 @@ func TestCopiedCheckpointWaitsForItsCommit(t *testing.T) {
 	follower.requireMirror(leader, 10)
 	require.NoError(t, leader.log.SaveCheckpoint(12, []byte("twelve")))
 	follower.requireMirror(leader, 12)
-	require.Equal(t, []string{state.Name(12)}, namesEnding(t, follower.log.fs, incomingDir, ""))
+	require.Equal(t, []string{checkpointfile.Name(12)}, namesEnding(t, follower.log.fs, incomingDir, ""))
 	require.NoError(t, follower.InstallCheckpoint())
 	requireCheckpoint(t, follower.log, 0, nil)
 
@@ -209,7 +208,7 @@ func TestInterruptedCopyContinuesUnlessItsBeginningIsTorn(t *testing.T) {
 		}))
 		require.ErrorIs(t, err, errUnreachable)
 		if torn {
-			flip(t, follower.log.fs, incomingDir+"/"+state.Name(12)+".part", 90, 0)
+			flip(t, follower.log.fs, incomingDir+"/"+checkpointfile.Name(12)+".part", 90, 0)
 		}
 
 		var asked []uint64
@@ -369,7 +368,7 @@ func TestStageDiscardsTheSegmentsOfAnOlderSnapshot(t *testing.T) {
 	leader.trim(20)
 	_, err = follower.Stage(leader.Serve)
 	require.NoError(t, err)
-	require.Equal(t, []string{state.Name(15)}, namesEnding(t, follower.log.fs, incomingDir, ""))
+	require.Equal(t, []string{checkpointfile.Name(15)}, namesEnding(t, follower.log.fs, incomingDir, ""))
 
 	require.NoError(t, follower.Restore())
 	require.EqualValues(t, 11, follower.Start())

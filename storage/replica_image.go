@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -74,7 +73,7 @@ func (m *Image) openCheckpoints(limit int) error {
 		return err
 	}
 	files = slices.DeleteFunc(files, func(f vfs.Entry) bool {
-		_, isCheckpoint := state.Index(f.Name)
+		_, isCheckpoint := checkpointfile.Index(f.Name)
 		_, isChunk := checkpointfile.ParseChunkName(f.Name)
 		return !isCheckpoint && !isChunk
 	})

@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -196,14 +195,14 @@ func (l *Log) StopCatchingUp() bool {
 // checkpointName is the file of a checkpoint. A new leader may have to pass on one that it cannot install yet.
 func (r *Replica) checkpointName(index uint64) string {
 	if index == r.incoming.Load() {
-		return path.Join(incomingDir, state.Name(index))
+		return path.Join(incomingDir, checkpointfile.Name(index))
 	}
-	return state.Name(index)
+	return checkpointfile.Name(index)
 }
 
 // newestCheckpoint returns the index of the newest installed checkpoint; 0 when there is none.
 func (r *Replica) newestCheckpoint() (uint64, error) {
-	list, err := state.List(r.log.fs)
+	list, err := checkpointfile.List(r.log.fs)
 	if len(list) == 0 {
 		return 0, err
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -131,7 +131,7 @@ func TestReplicaThatContinuesAloneSkipsIndexesButNoOffsets(t *testing.T) {
 		require.Len(t, readAll(t, r.log, 0, 1<<20), 30)
 		require.NoError(t, r.InstallCheckpoint())
 		requireCheckpoint(t, r.log, 0, nil)
-		require.Empty(t, namesEnding(t, r.log.fs, incomingDir, state.Suffix))
+		require.Empty(t, namesEnding(t, r.log.fs, incomingDir, checkpointfile.Suffix))
 		r.lead(1, 1)
 		require.EqualValues(t, 9, r.TermAt(end.Index))
 		require.EqualValues(t, 9, r.TermAt(end.Index+1))

@@ -8,9 +8,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/scan"
-	"github.com/millrace-mq/millrace/storage/state"
 )
 
 // Start returns the first index that retention and trims have not removed.
@@ -117,13 +117,13 @@ func walkCompacted(s openSegment, from, to uint64, visit func(protocol.Frame) bo
 
 // CheckpointSums returns a hash of each installed checkpoint's file, by index. Followers copy these files unchanged.
 func (r *Replica) CheckpointSums() (map[uint64]uint64, error) {
-	list, err := state.List(r.log.fs)
+	list, err := checkpointfile.List(r.log.fs)
 	if err != nil {
 		return nil, err
 	}
 	sums := map[uint64]uint64{}
 	for _, at := range list {
-		f, err := r.log.fs.Open(state.Name(at))
+		f, err := r.log.fs.Open(checkpointfile.Name(at))
 		if errors.Is(err, fs.ErrNotExist) { // a newer one replaced it
 			continue
 		} else if err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/state"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -173,14 +173,14 @@ func TestCheckpointsAreKeptAndDamagedOnesSkipped(t *testing.T) {
 		durably(t, l, 2)
 		require.NoError(t, l.SaveCheckpoint(l.Durable().Index, []byte{byte(i)}))
 	}
-	list, err := state.List(l.fs)
+	list, err := checkpointfile.List(l.fs)
 	require.NoError(t, err)
 	require.Equal(t, []uint64{10, 8}, list)
 	index, body, err := l.LoadCheckpoint()
 	require.NoError(t, err)
 	require.Equal(t, uint64(10), index)
 	require.Equal(t, []byte{4}, body)
-	flip(t, m, testDir+"/"+state.Name(10), 30, 1)
+	flip(t, m, testDir+"/"+checkpointfile.Name(10), 30, 1)
 	index, body, err = l.LoadCheckpoint()
 	require.NoError(t, err)
 	require.Equal(t, uint64(8), index)
@@ -199,7 +199,7 @@ func TestCheckpointThatIsUnusableIsQuarantinedAndThePreviousOneIsUsed(t *testing
 			return errors.Join(disk.Remove(own), disk.Rename(foreign, own))
 		},
 		"of another log, beyond the end of this one": func(disk vfs.FS, own, foreign string) error {
-			return errors.Join(disk.Remove(own), disk.Rename(foreign, path.Join(path.Dir(own), state.Name(1000))))
+			return errors.Join(disk.Remove(own), disk.Rename(foreign, path.Join(path.Dir(own), checkpointfile.Name(1000))))
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
@@ -211,9 +211,9 @@ func TestCheckpointThatIsUnusableIsQuarantinedAndThePreviousOneIsUsed(t *testing
 				durably(t, l, 6)
 				require.NoError(t, l.SaveCheckpoint(l.Durable().Index, []byte{byte(i)}))
 			}
-			own := testDir + "/" + state.Name(12)
+			own := testDir + "/" + checkpointfile.Name(12)
 			require.NoError(t, errors.Join(l.Close(), other.Close(), s.Close()))
-			require.NoError(t, spoil(m, own, "other/"+state.Name(6)))
+			require.NoError(t, spoil(m, own, "other/"+checkpointfile.Name(6)))
 
 			s, l, r := testLog(t, m, c, LogOptions{})
 			require.False(t, r.ReadOnly, r.Reason)
@@ -225,7 +225,7 @@ func TestCheckpointThatIsUnusableIsQuarantinedAndThePreviousOneIsUsed(t *testing
 			require.Equal(t, []byte{0}, body)
 			durably(t, l, 1)
 			require.NoError(t, l.SaveCheckpoint(l.Durable().Index, []byte("next")))
-			list, err := state.List(l.fs)
+			list, err := checkpointfile.List(l.fs)
 			require.NoError(t, err)
 			require.Equal(t, []uint64{13, 6}, list, "two that can be used")
 			require.NoError(t, errors.Join(l.Close(), s.Close()))

@@ -19,7 +19,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
-	"github.com/millrace-mq/millrace/storage/state"
 )
 
 // copier writes the files of a snapshot into an archive, and verifies them on the way.
@@ -205,7 +204,7 @@ func (c *copier) states(ctx context.Context, p *partition) error {
 			c.report.note("skipping %s: %v", name, err)
 			continue
 		}
-		if index, ok := state.Index(h.name); ok {
+		if index, ok := checkpointfile.Index(h.name); ok {
 			p.manifest.Settled = max(p.manifest.Settled, index)
 		}
 		if err := c.w.file(ctx, name, body); err != nil {

@@ -27,8 +27,8 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -238,7 +238,7 @@ func TestRestoreReportsACheckpointThatWasDamagedAtTheSource(t *testing.T) {
 		sent(t, s.cl, "t", "a")
 		info, err := s.cl.DescribeTopic(t.Context(), "t")
 		require.NoError(t, err)
-		name := path.Join(catalog.Dir("t", info.ID), "0", state.Name(1))
+		name := path.Join(catalog.Dir("t", info.ID), "0", checkpointfile.Name(1))
 		require.NoError(t, sealed.WriteFile(s.disks()[0], name, []byte("damaged")))
 		s.point(s.follower(store))
 		require.Contains(t, strings.Join(must(t, "restore", store, t.TempDir()).Notes, "\n"), "skipping "+name)

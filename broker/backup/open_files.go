@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -225,7 +224,7 @@ func (p *partition) openStates(tree vfs.FS) error {
 	}
 	opened := map[checkpointfile.ChunkID]bool{}
 	for _, e := range list {
-		if _, ok := state.Index(e.Name); !ok {
+		if _, ok := checkpointfile.Index(e.Name); !ok {
 			continue
 		}
 		h, err := openWithSize(tree, p.dir, e.Name)

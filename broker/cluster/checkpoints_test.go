@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
-	"github.com/millrace-mq/millrace/storage/state"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -38,11 +38,11 @@ func checkpointOrders(t *testing.T, c *clustertest.Cluster) string {
 func spoilCheckpoints(t *testing.T, disk vfs.FS, dir string, count int) {
 	t.Helper()
 	log := vfs.Folder(disk, dir)
-	list, err := state.List(log)
+	list, err := checkpointfile.List(log)
 	require.NoError(t, err)
 	require.NotEmpty(t, list)
 	for _, index := range list[:min(count, len(list))] {
-		require.NoError(t, errors.Join(state.Write(log, dir, index, []byte{checkpoint.VersionDated, 0xFF}), log.Remove(state.Name(index)+".prev")))
+		require.NoError(t, errors.Join((&checkpointfile.File{Rest: []byte{checkpoint.VersionDated, 0xFF}}).Write(log, dir, checkpointfile.Name(index)), log.Remove(checkpointfile.Name(index)+".prev")))
 	}
 }
 

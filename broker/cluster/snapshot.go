@@ -19,7 +19,6 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -127,7 +126,7 @@ func tryReadSnapshot(disk vfs.FS) (s *meta.State, index uint64, size int, err er
 	var newest []byte
 	// A copied snapshot moves from incoming to the log's directory. Looking in that order cannot miss one that is moving.
 	for _, dir := range []string{"incoming", "."} {
-		list, err := state.List(vfs.Folder(disk, path.Join(metaDir, dir)))
+		list, err := checkpointfile.List(vfs.Folder(disk, path.Join(metaDir, dir)))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, 0, 0, err
 		}
@@ -135,7 +134,7 @@ func tryReadSnapshot(disk vfs.FS) (s *meta.State, index uint64, size int, err er
 			if at <= index {
 				break
 			}
-			body, err := state.Read(log, metaDir, path.Join(dir, state.Name(at)))
+			body, err := checkpointfile.Load(log, metaDir, path.Join(dir, checkpointfile.Name(at)))
 			if err == nil {
 				newest, index = body, at
 			} else if _, damaged := errors.AsType[*sealed.Error](err); !damaged || errors.Is(err, sealed.ErrNewer) {

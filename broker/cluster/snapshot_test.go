@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/state"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -90,7 +90,7 @@ func TestTheMetadataLogIsTrimmedAndNodesContinueFromASnapshot(t *testing.T) {
 			n.PowerCut(rand.New(rand.NewPCG(1, uint64(i))))
 		}
 		// The previous snapshot and the frames after it replace a damaged one.
-		names := metadataFiles(t, a, state.Suffix)
+		names := metadataFiles(t, a, checkpointfile.Suffix)
 		require.Len(t, names, 2)
 		f, err := a.Disk.OpenWrite(path.Join("meta", names[1]))
 		require.NoError(t, err)
@@ -141,7 +141,7 @@ func TestSchemaReachesANodeThroughASnapshot(t *testing.T) {
 func TestANodeThatCrashesWhileItInstallsASnapshotRemovesDeletedTopics(t *testing.T) {
 	var failing atomic.Bool
 	fault := func(n *clustertest.Node, op vfs.Op) error {
-		installs := op.Kind == vfs.OpRename && strings.HasSuffix(op.Name, state.Suffix)
+		installs := op.Kind == vfs.OpRename && strings.HasSuffix(op.Name, checkpointfile.Suffix)
 		if failing.Load() && n.Index == 2 && (installs || strings.HasPrefix(op.Name, catalog.Root+"/gone")) {
 			return fs.ErrPermission
 		}
@@ -164,7 +164,7 @@ func TestANodeThatCrashesWhileItInstallsASnapshotRemovesDeletedTopics(t *testing
 		c.Await("the snapshot", func() bool { return lagging.Member.Topic("gone") == nil })
 		lagging.Kill()
 		failing.Store(false)
-		waiting, err := state.List(vfs.Folder(lagging.Disk, "meta/incoming"))
+		waiting, err := checkpointfile.List(vfs.Folder(lagging.Disk, "meta/incoming"))
 		require.NoError(t, err)
 		require.Len(t, waiting, 1)
 		_, err = lagging.Disk.Stat(dir)
@@ -191,7 +191,7 @@ func TestRecoveryReadsATrimmedMetadataLog(t *testing.T) {
 		for _, n := range c.Nodes {
 			n.Kill()
 		}
-		require.Len(t, metadataFiles(t, survivor, state.Suffix), 2)
+		require.Len(t, metadataFiles(t, survivor, checkpointfile.Suffix), 2)
 		_, err := cluster.Recover(t.Context(), recovery(c, survivor))
 		require.NoError(t, err)
 		survivor.Start()

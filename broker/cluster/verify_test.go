@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
-	"github.com/millrace-mq/millrace/storage/state"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -148,9 +148,9 @@ func TestVerifyComparesCompactedSegmentsAndCheckpoints(t *testing.T) {
 		dir := path.Join(catalog.Dir("users", leader.Member.Topic("users").ID), "0")
 		follower.Stop()
 		log := vfs.Folder(follower.Disk, dir)
-		list, err := state.List(log)
+		list, err := checkpointfile.List(log)
 		require.NoError(t, err)
-		require.NoError(t, state.Write(log, dir, list[0], []byte("another state")))
+		require.NoError(t, (&checkpointfile.File{Rest: []byte("another state")}).Write(log, dir, checkpointfile.Name(list[0])))
 		follower.Start()
 		c.Settle()
 		result, _ = compareReplicas(t, cl, "users")

@@ -20,8 +20,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/nodefile"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -59,7 +59,7 @@ func newCheckpointed(t *testing.T, trimmed bool) *checkpointed {
 	topics, err := disk.ReadDir("topics")
 	require.NoError(t, err)
 	c.disk, c.dir = disk, path.Join("topics", topics[0].Name, "0")
-	c.existing, err = state.List(vfs.Folder(disk, c.dir))
+	c.existing, err = checkpointfile.List(vfs.Folder(disk, c.dir))
 	require.NoError(t, err)
 	require.Len(t, c.existing, 2)
 	return c
@@ -68,8 +68,8 @@ func newCheckpointed(t *testing.T, trimmed bool) *checkpointed {
 // replace gives the newest n checkpoints another body, with a valid checksum.
 func (c *checkpointed) replace(n int, body []byte) {
 	for _, index := range c.existing[:n] {
-		require.NoError(c.t, state.Write(vfs.Folder(c.disk, c.dir), c.dir, index, body))
-		require.NoError(c.t, os.Remove(filepath.Join(c.root, c.dir, state.Name(index)+prevSuffix)))
+		require.NoError(c.t, (&checkpointfile.File{Rest: body}).Write(vfs.Folder(c.disk, c.dir), c.dir, checkpointfile.Name(index)))
+		require.NoError(c.t, os.Remove(filepath.Join(c.root, c.dir, checkpointfile.Name(index)+prevSuffix)))
 	}
 }
 
@@ -116,7 +116,7 @@ func TestUnrestorableCheckpointFallsBackWithoutLoss(t *testing.T) {
 			require.True(t, report.OK)
 			require.Contains(t, fmt.Sprint(report.Notes), "a checkpoint cannot be restored")
 			require.Equal(t, "early late", c.start())
-			kept, err := state.List(vfs.Folder(c.disk, c.dir+"/quarantine"))
+			kept, err := checkpointfile.List(vfs.Folder(c.disk, c.dir+"/quarantine"))
 			require.NoError(t, err)
 			require.Equal(t, c.existing[:tc.bad], kept)
 			require.Contains(t, c.repair(cli.ExitOK), "nothing to repair")
@@ -145,7 +145,7 @@ func TestRepairOfAMemberRemovesOnlyUnrestorableCheckpoints(t *testing.T) {
 	require.Contains(t, c.repair(cli.ExitRuntime), "member of a cluster")
 	c.replace(2, nonsense)
 	require.Contains(t, c.repair(cli.ExitOK), "if another replica is undamaged, start this node instead")
-	left, err := state.List(vfs.Folder(c.disk, c.dir))
+	left, err := checkpointfile.List(vfs.Folder(c.disk, c.dir))
 	require.NoError(t, err)
 	require.Empty(t, left)
 	require.NoFileExists(t, filepath.Join(c.root, c.dir, "MANIFEST"))
@@ -156,7 +156,7 @@ func TestCheckpointOfANewerVersionIsLeftAlone(t *testing.T) {
 	c.replace(1, []byte{checkpoint.VersionNewest + 1})
 	require.Contains(t, c.start(), "run the version that wrote the data")
 	require.Contains(t, c.repair(cli.ExitDamage), "run the version that wrote the data")
-	require.FileExists(t, filepath.Join(c.root, c.dir, state.Name(c.existing[0])))
+	require.FileExists(t, filepath.Join(c.root, c.dir, checkpointfile.Name(c.existing[0])))
 }
 
 func TestHealthNamesRemediesOtherThanRepair(t *testing.T) {

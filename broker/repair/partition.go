@@ -13,9 +13,9 @@ import (
 	"strconv"
 
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -208,11 +208,11 @@ func (l *partition) readManifest() (why, err error) {
 // its index, which is noted in l.durable so that a lost end of the log is detected.
 func (l *partition) readCheckpoints() error {
 	for _, name := range slices.Sorted(maps.Keys(l.files)) {
-		index, ok := state.Index(name)
+		index, ok := checkpointfile.Index(name)
 		if !ok {
 			continue
 		}
-		switch _, err := state.Read(l.log, l.at.Path, name); {
+		switch _, err := checkpointfile.Load(l.log, l.at.Path, name); {
 		case err == nil:
 			l.durable.Index = max(l.durable.Index, index)
 		case damaged(err):

@@ -10,8 +10,8 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
-	"github.com/millrace-mq/millrace/storage/state"
 )
 
 const (
@@ -263,7 +263,7 @@ func (l *partition) ceiling(begun, atLeast uint64) uint64 {
 func (l *partition) startEmptyLog(problem string) {
 	start := max(uint64(l.plan.now.UnixMicro()), max(l.durable.Offset, l.durable.Index)+2*segmentOffsets)
 	for _, name := range slices.Sorted(maps.Keys(l.files)) {
-		if _, ok := state.Index(name); ok {
+		if _, ok := checkpointfile.Index(name); ok {
 			l.quarantineBefore = append(l.quarantineBefore, name)
 		}
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/sim/seeded"
@@ -153,7 +152,7 @@ func (d *disk) countFile(op vfs.Op) {
 		d.history.Reach("removed chunk")
 	case op.Kind == vfs.OpWrite && op.Name == "ACCESS": // a whole table is written under another name
 		d.history.Reach("edit of users or rules")
-	case path.Ext(op.To) != state.Suffix: // a checkpoint gets its name by a rename
+	case path.Ext(op.To) != checkpointfile.Suffix: // a checkpoint gets its name by a rename
 	case strings.HasPrefix(op.To, "meta/"):
 		d.history.Reach("metadata snapshot")
 	default:

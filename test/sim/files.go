@@ -10,8 +10,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/redo"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
@@ -96,7 +96,7 @@ func readCheckpoint(disk vfs.FS, dir string) error {
 	if index == 0 {
 		return nil
 	}
-	_, err := state.Read(vfs.Folder(disk, dir), dir, state.Name(index))
+	_, err := checkpointfile.Load(vfs.Folder(disk, dir), dir, checkpointfile.Name(index))
 	return err
 }
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/sim/workload"
@@ -88,7 +88,7 @@ func (c *simCluster) judgeReplays(bound int64) (v model.Verdict) {
 func newestCheckpoint(disk vfs.FS, dir string) (index uint64, size int64) {
 	entries, _ := disk.ReadDir(dir) // it may have been removed
 	for _, e := range entries {
-		if at, ok := state.Index(e.Name); ok && at > index {
+		if at, ok := checkpointfile.Index(e.Name); ok && at > index {
 			index, size = at, e.Size
 		}
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/sim/workload"
@@ -125,7 +124,7 @@ func (w *rewriter) rewrite(ctx context.Context, kind rewrite) error {
 // refuseCopiedSegments lets a follower store new frames and checkpoints, but not the leader's rewritten segments.
 func refuseCopiedSegments(op vfs.Op) error {
 	isCopy := strings.HasPrefix(op.Name, "topics/"+rewrittenTopic+".") && path.Ext(op.Name) == ".part"
-	if isCopy && !strings.Contains(op.Name, state.Suffix) {
+	if isCopy && !strings.Contains(op.Name, checkpointfile.Suffix) {
 		return syscall.EIO
 	}
 	return nil
@@ -282,7 +281,7 @@ func (c *simCluster) loseCheckpoints(topic string, nodes []*node) (err error) {
 
 func removeCheckpoints(disk vfs.FS, topic string) (err error) {
 	for _, name := range filesBelow(disk, "topics") {
-		isCheckpoint := path.Ext(name) == state.Suffix || path.Ext(name) == checkpointfile.ChunkSuffix
+		isCheckpoint := path.Ext(name) == checkpointfile.Suffix || path.Ext(name) == checkpointfile.ChunkSuffix
 		if isCheckpoint && strings.HasPrefix(name, "topics/"+topic+".") {
 			err = errors.Join(err, disk.Remove(name), disk.SyncDir(path.Dir(name)))
 		}

@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
-	"github.com/millrace-mq/millrace/storage/state"
 )
 
 // Archive format versions. All have the same layout. The number only keeps out the releases that would misread the data.
@@ -178,7 +177,7 @@ func PlaceOf(name string) (p Place, err error) {
 	p.partition, p.rest = int(n), strings.Join(parts[3:], "/")
 	last := parts[len(parts)-1]
 	inArchive := len(parts) == 5 && parts[3] == ArchiveDir
-	_, isState := state.Index(last)
+	_, isState := checkpointfile.Index(last)
 	_, isChunk := checkpointfile.ParseChunkName(last)
 	// The name is inside a partition's directory. With four parts it is a file there, and with five in a subdirectory.
 	switch {

@@ -24,8 +24,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -300,7 +300,7 @@ func (r *restorer) finish(ctx context.Context) error {
 				owners[log] = t
 				// A checkpoint names its directory, which has changed with the topic's name or ID.
 				if was := path.Join(t.was.dir, strconv.Itoa(n)); was != log {
-					if err := state.Move(vfs.Folder(r.tree, path.Join(r.stage, log)), was, log); err != nil {
+					if err := checkpointfile.Move(vfs.Folder(r.tree, path.Join(r.stage, log)), was, log); err != nil {
 						return err
 					}
 				}

@@ -12,9 +12,9 @@ import (
 	"syscall"
 
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -155,11 +155,11 @@ func (g *Group) readPiece(at *storage.End, last uint64) (size int, err error) {
 // if there is no checkpoint.
 func (g *Group) checkCheckpoint() error {
 	dir := vfs.Folder(g.n.cfg.Store.FS(), g.cfg.Dir)
-	list, err := state.List(dir)
+	list, err := checkpointfile.List(dir)
 	if err != nil || len(list) == 0 {
 		return err
 	}
-	if _, err = state.Read(dir, g.cfg.Dir, state.Name(list[0])); errors.Is(err, fs.ErrNotExist) {
+	if _, err = checkpointfile.Load(dir, g.cfg.Dir, checkpointfile.Name(list[0])); errors.Is(err, fs.ErrNotExist) {
 		return nil // newer ones have replaced it
 	}
 	return err
@@ -188,7 +188,7 @@ func (g *Group) checkRestorable() error {
 // lostCheckpoint reports whether recovery set a damaged checkpoint aside, and no other checkpoint covers the frames
 // that are gone. It replaces checkRestorable at a start, when the damaged file is no longer in place.
 func (g *Group) lostCheckpoint(report *storage.Report) bool {
-	return slices.ContainsFunc(report.SetAside, func(note string) bool { return strings.Contains(note, state.Suffix+":") }) && !g.restorable()
+	return slices.ContainsFunc(report.SetAside, func(note string) bool { return strings.Contains(note, checkpointfile.Suffix+":") }) && !g.restorable()
 }
 
 // lostManifest reports whether a log has segments but no readable manifest. Recovery would have to guess its terms and

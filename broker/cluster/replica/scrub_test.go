@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/storage"
-	"github.com/millrace-mq/millrace/storage/state"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -60,7 +60,7 @@ func TestScrubFindsADamagedCheckpoint(t *testing.T) {
 
 func TestACheckpointThatIsReplacedDuringAScrubIsNoDamage(t *testing.T) {
 	_, h := ledGroup(t, 1)
-	h.n.fail(vfs.OpOpen, "p/"+state.Name(h.state.Index), fs.ErrNotExist)
+	h.n.fail(vfs.OpOpen, "p/"+checkpointfile.Name(h.state.Index), fs.ErrNotExist)
 	require.NotEmpty(t, h.n.scrub(t.Context(), storage.End{}))
 	require.NoError(t, h.life.g.Status().Err)
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
-	"github.com/millrace-mq/millrace/storage/state"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -158,11 +158,11 @@ func (n *simNode) damageFrames(t *testing.T, indexes ...uint64) {
 // damageCheckpoints overwrites a part of every checkpoint.
 func (n *simNode) damageCheckpoints(t *testing.T) {
 	n.damaged = true
-	indexes, err := state.List(vfs.Folder(n.mem, "p"))
+	indexes, err := checkpointfile.List(vfs.Folder(n.mem, "p"))
 	require.NoError(t, err)
 	require.NotEmpty(t, indexes)
 	for _, index := range indexes {
-		overwrite(t, n.mem, "p/"+state.Name(index), 30)
+		overwrite(t, n.mem, "p/"+checkpointfile.Name(index), 30)
 	}
 }
 

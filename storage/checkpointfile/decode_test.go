@@ -1,17 +1,16 @@
-package state
+package checkpointfile
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 func TestDecodeReturnsNoPartOfABodyThatHasChunks(t *testing.T) {
 	disk := vfs.NewMem()
-	file := checkpointfile.File{Leading: []checkpointfile.ChunkID{1}, Rest: []byte("the rest")}
+	file := File{Leading: []ChunkID{1}, Rest: []byte("the rest")}
 	require.NoError(t, file.Write(disk, "p", Name(7)))
 	stored, err := disk.Open(Name(7))
 	require.NoError(t, err)
