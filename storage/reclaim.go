@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/storage/spread"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -127,7 +126,7 @@ func (r *reclaimer) free(f deletedFile) {
 func (r *reclaimer) shrink(f deletedFile) {
 	step := reclaimStep()
 	for size := (f.size - 1) / step * step; size >= 0 && !r.urgent(0); size -= step {
-		if spread.Step(r.store.opts.Now, func() error { return f.Truncate(size) }) != nil {
+		if spreadStep(r.store.opts.Now, func() error { return f.Truncate(size) }) != nil {
 			return // closing frees the rest
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/internal/safetext"
-	"github.com/millrace-mq/millrace/storage/spread"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // spreadIfShared returns a writer that flushes in steps if w is a file on the file system of dataDir, and otherwise w.
@@ -30,5 +30,5 @@ func spreadIfShared(w io.Writer, dataDir string) io.Writer {
 	if !known || file.Device != dir.Device {
 		return w
 	}
-	return &spread.Writer{File: f, Now: func() int64 { return time.Now().UnixNano() }}
+	return &storage.SpreadWriter{File: f, Now: func() int64 { return time.Now().UnixNano() }}
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/storage/spread"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 func TestOnlyAnArchiveOnTheBrokersDiskIsFlushedInSteps(t *testing.T) {
@@ -19,7 +19,7 @@ func TestOnlyAnArchiveOnTheBrokersDiskIsFlushedInSteps(t *testing.T) {
 	f, err := os.Create(filepath.Join(dir, "archive"))
 	require.NoError(t, err)
 	defer f.Close()
-	require.IsType(t, &spread.Writer{}, spreadIfShared(f, dir))
+	require.IsType(t, &storage.SpreadWriter{}, spreadIfShared(f, dir))
 	require.Same(t, f, spreadIfShared(f, "/dev"), "another file system")
 	require.Same(t, f, spreadIfShared(f, ""), "a cluster")
 }
@@ -42,7 +42,7 @@ func (f *slowFile) Sync() error {
 func TestFlushesInStepsPauseAndReportErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, began := &slowFile{}, time.Now()
-		w := spread.Writer{File: f, Now: func() int64 { return time.Now().UnixNano() }}
+		w := storage.SpreadWriter{File: f, Now: func() int64 { return time.Now().UnixNano() }}
 		half := make([]byte, 512<<10)
 		for range 5 {
 			_, err := w.Write(half)
