@@ -14,8 +14,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
-	"github.com/millrace-mq/millrace/broker/process"
 	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/storage"
@@ -216,7 +216,7 @@ func (n *Node) serveBackup(ctx context.Context, _ meta.NodeID, request []byte) (
 // from the backup. only, if not empty, selects topics. A partition whose leader is changing is left out, which the node
 // that runs the backup notices. All backups together may use half of the process's file descriptors.
 func (n *Node) holdImages(ctx context.Context, b *heldBackup, only []string) error {
-	var self process.Process
+	var self platform.Process
 	self.Read()
 	budget := int(min(self.MaxOpen/2, 1<<20))
 	topics := n.topics()

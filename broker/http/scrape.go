@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/expiry"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/process"
+	"github.com/millrace-mq/millrace/internal/platform"
 )
 
 // scrape is the state of one response of /metrics. It is reused for later ones.
@@ -30,7 +30,7 @@ type scrape struct {
 	stats    map[string]uint64
 	counts   group.Counts // of all groups
 	detail   detail
-	process  process.Process
+	process  platform.Process
 	snapshot metrics.Snapshot
 
 	certificates  []expiry.Deadline

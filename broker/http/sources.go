@@ -5,8 +5,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/process"
 	"github.com/millrace-mq/millrace/internal/bit"
+	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -202,22 +202,22 @@ var sources = map[*metrics.Family]source{
 	}),
 
 	metrics.GoInfo:        {true, func(sc *scrape) { sc.w.Uint(1, sc.server.options.GoVersion) }},
-	metrics.GoGoroutines:  {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.Goroutines)) }},
+	metrics.GoGoroutines:  {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(platform.Goroutines)) }},
 	metrics.GoThreads:     {true, func(sc *scrape) { sc.w.Uint(sc.process.Threads) }},
-	metrics.GoHeap:        {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.HeapBytes)) }},
-	metrics.GoHeapObjects: {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.HeapObjects)) }},
-	metrics.GoMemory:      {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.MemoryBytes)) }},
-	metrics.GoAllocated:   {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.Allocated)) }},
-	metrics.GoCycles:      {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.Cycles)) }},
+	metrics.GoHeap:        {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(platform.HeapBytes)) }},
+	metrics.GoHeapObjects: {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(platform.HeapObjects)) }},
+	metrics.GoMemory:      {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(platform.MemoryBytes)) }},
+	metrics.GoAllocated:   {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(platform.Allocated)) }},
+	metrics.GoCycles:      {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(platform.Cycles)) }},
 	metrics.GoPause:       {true, func(sc *scrape) { sc.w.Float(sc.process.Paused()) }},
-	metrics.GoMaxProcs:    {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(process.MaxProcs)) }},
+	metrics.GoMaxProcs:    {true, func(sc *scrape) { sc.w.Uint(sc.process.Runtime(platform.MaxProcs)) }},
 
 	metrics.ProcessCPU:      {true, func(sc *scrape) { sc.w.Float((sc.process.User + sc.process.System).Seconds()) }},
 	metrics.ProcessResident: {true, func(sc *scrape) { sc.w.Uint(sc.process.Resident) }},
 	metrics.ProcessVirtual:  {true, func(sc *scrape) { sc.w.Uint(sc.process.Virtual) }},
-	metrics.ProcessOpen:     {true, func(sc *scrape) { sc.w.Uint(process.OpenFiles()) }},
+	metrics.ProcessOpen:     {true, func(sc *scrape) { sc.w.Uint(platform.OpenFiles()) }},
 	metrics.ProcessMaxOpen:  {true, func(sc *scrape) { sc.w.Uint(sc.process.MaxOpen) }},
-	metrics.ProcessStart:    {true, func(sc *scrape) { sc.w.Float(seconds(process.Start)) }},
+	metrics.ProcessStart:    {true, func(sc *scrape) { sc.w.Float(seconds(platform.ProcessStart)) }},
 
 	metrics.DroppedSeries:    {false, func(sc *scrape) { sc.w.Uint(uint64(sc.detail.dropped)) }},
 	metrics.SkippedPartition: {false, func(sc *scrape) { sc.w.Uint(uint64(sc.detail.skipped)) }},

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/broker/server/operator"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
@@ -19,7 +19,7 @@ import (
 )
 
 // invalidConfig is a process whose configuration file cannot be reloaded.
-type invalidConfig struct{ operator.Process }
+type invalidConfig struct{ service.Process }
 
 func (invalidConfig) Draining() bool { return false }
 func (invalidConfig) Config(bool) operate.ConfigReply {

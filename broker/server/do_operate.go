@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -123,7 +122,7 @@ func doDrain(c *conn, r *request) (message, error) {
 		return nil, err
 	}
 	process := c.server.options.Process
-	if err := operator.Known(process, r.opcode); m.Begin && err != nil {
+	if err := service.RequireProcess(process, r.opcode); m.Begin && err != nil {
 		return nil, err
 	}
 	if !c.observesDrain.Swap(true) {

@@ -21,7 +21,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/buffer"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
-	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/broker/server/socket"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -38,7 +37,7 @@ type Options struct {
 	Version string       // as sent in HELLO
 	Log     *slog.Logger // default: discard
 
-	Process operator.Process // handles operator requests for the process; nil = they are refused
+	Process service.Process // handles operator requests for the process; nil = they are refused
 
 	Meters *metrics.Meters // observe requests and connections; may be nil
 

@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/server/operator"
+	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -38,7 +38,7 @@ type counts struct {
 // Stats returns the counters of the process, the broker and the server.
 func (s *Server) Stats() []protocol.Stat {
 	c := &s.counts
-	list := append(operator.ProcessStats(), s.broker.Stats()...)
+	list := append(service.ProcessStats(), s.broker.Stats()...)
 	if g := s.options.Guard; g != nil {
 		list = append(list, g.Stats()...)
 	}

@@ -81,7 +81,7 @@ const (
 	Unaudited Audit = iota + 1
 	Changes
 	Destroys // unless it is a preview
-	Operates // as Changes, if operator.Changes says that it does more than read
+	Operates // as Changes, if it does more than read
 )
 
 // The routes from Refreshed on go through package forward.

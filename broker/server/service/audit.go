@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/server/gate"
-	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/accesswire"
@@ -31,7 +30,7 @@ func (s Session) Audit(r Request, reply Reply, removing []string, peer func() st
 	if r.Opcode == protocol.OpSubscriptionCreate {
 		s.auditFilter(r, removing, peer)
 	}
-	kind, audited := gate.Audited(r.Opcode, r.Flags, operator.Changes(r.Opcode, r.Args))
+	kind, audited := gate.Audited(r.Opcode, r.Flags, changesProcess(r.Opcode, r.Args))
 	if !audited || s.Guard == nil || hadNoEffect(r, reply) {
 		return
 	}

@@ -21,7 +21,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/broker/server/gate"
-	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -31,9 +30,9 @@ import (
 type Service struct {
 	Broker  *broker.Broker
 	Groups  *coordinator.Groups
-	Guard   *guard.Guard     // users, rules and the audit log; nil = nothing is audited
-	Process operator.Process // nil when the broker is embedded in another program
-	Cluster Cluster          // nil on a standalone broker
+	Guard   *guard.Guard // users, rules and the audit log; nil = nothing is audited
+	Process Process      // nil when the broker is embedded in another program
+	Cluster Cluster      // nil on a standalone broker
 	Monitor *monitor.Monitor
 
 	Restores *RestoreTable

@@ -2,7 +2,6 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -59,7 +58,7 @@ var _ = serveKey(protocol.OpStats, func(c *call) (Reply, error) {
 func init() {
 	for _, op := range []protocol.Opcode{protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines} {
 		serve(op, func(c *call, args *rawArgs) (Reply, error) {
-			reply, items, err := operator.Ask(c.Process, op, *args)
+			reply, items, err := askProcess(c.Process, op, *args)
 			if err != nil {
 				return nil, err
 			}

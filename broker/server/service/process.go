@@ -1,11 +1,12 @@
-// Package operator is the server's interface to its process, for drain, configuration and log requests.
-package operator
+package service
 
 import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/protocol/operation"
 )
+
+// This file is the server's interface to its process, for drain, configuration and log requests.
 
 // Process is the process around a server. Safe for concurrent use; none of its methods waits for a client.
 type Process interface {
@@ -21,13 +22,10 @@ type Process interface {
 	LogLines(after uint64) operate.LogLinesReply
 }
 
-// Message is the payload of a response.
-type Message interface{ AppendTo([]byte) []byte }
-
-// Ask answers CONFIG, LOG_LEVEL and LOG_LINES; p may be nil. items is the item count for the response header.
+// askProcess answers CONFIG, LOG_LEVEL and LOG_LINES; p may be nil. items is the item count for the response header.
 //
 // Errors: BadRequest; Unsupported for a server that is embedded in another program, as in tests.
-func Ask(p Process, op protocol.Opcode, args []byte) (reply Message, items int, err error) {
+func askProcess(p Process, op protocol.Opcode, args []byte) (reply interface{ AppendTo([]byte) []byte }, items int, err error) {
 	var config operate.Config
 	var level operate.LogLevel
 	var lines operate.LogLines
@@ -40,7 +38,7 @@ func Ask(p Process, op protocol.Opcode, args []byte) (reply Message, items int, 
 		err = lines.Decode(args)
 	}
 	if err == nil {
-		err = Known(p, op)
+		err = RequireProcess(p, op)
 	}
 	if err != nil {
 		return nil, 0, err
@@ -57,17 +55,17 @@ func Ask(p Process, op protocol.Opcode, args []byte) (reply Message, items int, 
 	return &r, len(r.Lines), nil
 }
 
-// Known refuses requests that need a process if there is none.
-func Known(p Process, op protocol.Opcode) error {
+// RequireProcess refuses requests that need a process if there is none.
+func RequireProcess(p Process, op protocol.Opcode) error {
 	if p != nil {
 		return nil
 	}
 	return &protocol.Error{Code: protocol.Unsupported, Detail: op.String() + ": the broker is embedded in another program"}
 }
 
-// Changes reports whether an operator's request changes the process, so that it must be audited. DRAIN and CONFIG only
+// changesProcess reports whether an operator's request changes the process, so that it must be audited. DRAIN and CONFIG only
 // ask, unless their first byte says to begin or to reload. LOG_LEVEL only asks, unless it names a level.
-func Changes(op protocol.Opcode, args []byte) bool {
+func changesProcess(op protocol.Opcode, args []byte) bool {
 	switch op {
 	case protocol.OpDrain, protocol.OpConfig:
 		return len(args) > 0 && args[0] != 0

@@ -1,5 +1,4 @@
-// Package process reads this process's statistics from the operating system and the Go runtime.
-package process
+package platform
 
 import (
 	"bytes"
@@ -7,19 +6,19 @@ import (
 	"runtime/metrics"
 	"strconv"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/platform"
 )
 
-// Start is the approximate start time of the process.
-var Start = time.Now()
+// This file reads this process's statistics from the operating system and the Go runtime.
 
-// Number is a number of the runtime.
-type Number int
+// ProcessStart is the approximate start time of the process.
+var ProcessStart = time.Now()
+
+// RuntimeNumber is a number of the runtime.
+type RuntimeNumber int
 
 // The numbers, in the order of samples.
 const (
-	Goroutines Number = iota
+	Goroutines RuntimeNumber = iota
 	HeapBytes
 	HeapObjects
 	MemoryBytes // that the runtime has from the operating system
@@ -59,15 +58,15 @@ func (p *Process) Read() {
 	}
 	metrics.Read(samples)
 	*p = Process{samples: samples}
-	if user, system, err := platform.CPUTime(); err == nil {
+	if user, system, err := CPUTime(); err == nil {
 		p.User, p.System = user, system
 	}
-	p.MaxOpen = platform.OpenFileLimit()
+	p.MaxOpen = OpenFileLimit()
 	p.stat()
 }
 
 // Runtime returns a number of the runtime.
-func (p *Process) Runtime(n Number) uint64 { return p.samples[n].Value.Uint64() }
+func (p *Process) Runtime(n RuntimeNumber) uint64 { return p.samples[n].Value.Uint64() }
 
 // Paused is the processor time that pauses of the garbage collector took.
 func (p *Process) Paused() float64 { return p.samples[pauses].Value.Float64() }

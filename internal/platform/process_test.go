@@ -1,4 +1,4 @@
-package process
+package platform
 
 import (
 	"os"
@@ -24,7 +24,7 @@ func TestProcessIsRead(t *testing.T) {
 	require.InDelta(t, runtime.NumGoroutine(), p.Runtime(Goroutines), 20)
 	require.Positive(t, p.Runtime(HeapBytes))
 	require.GreaterOrEqual(t, p.Paused(), 0.0)
-	require.WithinDuration(t, time.Now(), Start, time.Hour)
+	require.WithinDuration(t, time.Now(), ProcessStart, time.Hour)
 	before := OpenFiles()
 	for range 7 {
 		f, err := os.Open(os.DevNull)
