@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -207,7 +206,7 @@ func openIdle(o Options) (*Broker, error) {
 	}
 	// Build the broker, and the runtime that all of its partitions share.
 	b := &Broker{options: o, upgrade: upgrade, log: o.Log, disk: disk, store: store, ids: make(map[uint64]bool)}
-	b.rt = partition.NewRuntime(env.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
+	b.rt = partition.NewRuntime(env.Config{Now: o.Now, Clock: env.NewWallClock(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BatchBytes: o.BatchBytes, BacklogBytes: o.BacklogBytes, ClosedProducers: o.ClosedProducers,
 		IDRetention: func() time.Duration { return b.live.Load().TransactionIDRetention },
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held,

@@ -2,14 +2,14 @@ package broker
 
 import (
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/broker/partition/env"
 )
 
 // openClock returns the clock of the broker. In a cluster that is the time on which a majority agrees, and it replaces
 // o.Now, so that nothing reads the machine's clock directly.
 func openClock(o *Options) clusterapi.Clock {
 	if o.Cluster == nil {
-		return clusterapi.OwnClock(o.Now, wall.New(o.Now, o.Elapsed).Steady)
+		return clusterapi.OwnClock(o.Now, env.NewWallClock(o.Now, o.Elapsed).Steady)
 	}
 	c := o.Cluster.Clock(o.Now, o.Elapsed)
 	o.Now = c.Now

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/storage"
@@ -78,7 +78,7 @@ func (*scriptedNode) RequireLevel(meta.Level) error          { return nil }
 func (*scriptedNode) UpgradeState() clusterinfo.UpgradeState { return clusterinfo.UpgradeComplete }
 
 func (*scriptedNode) Clock(now, elapsed func() int64) clusterapi.Clock {
-	return clusterapi.OwnClock(now, wall.New(now, elapsed).Steady)
+	return clusterapi.OwnClock(now, env.NewWallClock(now, elapsed).Steady)
 }
 
 func (*scriptedNode) Seed(context.Context, *clusterapi.Restore, *meta.Topic, string) (func(), error) {

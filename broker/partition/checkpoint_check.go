@@ -7,7 +7,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -30,7 +29,7 @@ func CheckCheckpoint(body []byte) error { return checkCheckpoint(body, nil) }
 // log. The check therefore runs the same code as a real recovery.
 func checkCheckpoint(body []byte, chunks checkpoint.ChunkLoader) error {
 	now := func() int64 { return 1 }
-	p := New(NewRuntime(env.Config{Now: now, Clock: wall.New(now, nil), Time: clusterapi.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &scratchTopic{}, 0, 0)
+	p := New(NewRuntime(env.Config{Now: now, Clock: env.NewWallClock(now, nil), Time: clusterapi.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &scratchTopic{}, 0, 0)
 	p.scratchChunks = chunks
 	p.groups.BeginRestore(1)
 	st := p.lockState()

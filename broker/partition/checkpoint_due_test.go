@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
-	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -41,7 +41,7 @@ func TestSlowCheckpointsArePostponedUpToALimit(t *testing.T) {
 		}
 		return nil
 	}))
-	p.rt.Clock = wall.New(now.Load, nil)
+	p.rt.Clock = env.NewWallClock(now.Load, nil)
 	saves := func(bytes uint64) bool {
 		end, err := p.log.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, false)
 		require.NoError(t, err)

@@ -5,8 +5,8 @@ import (
 	"math"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/inflight"
 	"github.com/millrace-mq/millrace/broker/partition/meter"
+	"github.com/millrace-mq/millrace/broker/partition/rate"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -54,7 +54,7 @@ type Consumer struct {
 	queue   *queueHandle
 	locked  concurrent.GuardedRef[state, consumerState]
 	options ConsumerOptions
-	slots   *inflight.Gate
+	slots   *rate.SlotGate
 	turn    wait.Turn // its entry in the queue's waiting list
 }
 

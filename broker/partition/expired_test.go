@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/storage"
@@ -25,7 +24,7 @@ func TestAQueueDropsRemovedMessagesInSteps(t *testing.T) {
 	}
 	var floors []uint64
 	clock := p.rt.Clock
-	p.rt.Clock = wall.New(func() int64 { // it is read whenever the state's lock is taken
+	p.rt.Clock = env.NewWallClock(func() int64 { // it is read whenever the state's lock is taken
 		floors = append(floors, st.queues[1].machine.Floor())
 		return p.rt.Now()
 	}, nil)

@@ -7,9 +7,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
 	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -50,7 +50,7 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 				largestStep, before = max(largestStep, before-table.Len()), table.Len()
 				return p.rt.Now()
 			}
-			p.rt.Clock = wall.New(endStep, p.rt.Now)
+			p.rt.Clock = env.NewWallClock(endStep, p.rt.Now)
 			request(t, p)
 			endStep()
 			require.Equal(t, ids.ExpiryStep, largestStep)

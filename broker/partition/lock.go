@@ -6,7 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/invariants"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -149,7 +149,7 @@ func (p *Core) listQueues() []*queueHandle {
 func (st *state) readClock() {
 	now, offset := st.part.rt.Clock.Read()
 	st.now = now
-	if by := offset - st.offset; wall.WasSet(by) {
+	if by := offset - st.offset; env.ClockWasSet(by) {
 		st.offset = offset
 		st.shift(by)
 		st.coordinator.Shift(by)

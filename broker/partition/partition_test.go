@@ -22,7 +22,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/producers"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/broker/partition/schema"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -60,7 +59,7 @@ func openPartitionWith(t *testing.T, disk vfs.FS, writeBehind time.Duration, set
 	require.NoError(t, err)
 	s, err := catalog.SettingsOf(settings, nil)
 	require.NoError(t, err)
-	p := New(NewRuntime(env.Config{Store: store, Now: now, Clock: wall.New(now, nil), Time: clusterapi.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &plainTopic{settings: s}, 0, 0)
+	p := New(NewRuntime(env.Config{Store: store, Now: now, Clock: env.NewWallClock(now, nil), Time: clusterapi.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &plainTopic{settings: s}, 0, 0)
 	log, _, err := store.OpenLog("p", p.partLog.LogOptions(&s))
 	require.NoError(t, err)
 	require.NoError(t, p.Open(log, &s))

@@ -7,9 +7,9 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/producers"
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -212,7 +212,7 @@ func (st *state) replay(f protocol.Frame) error {
 			}
 			q.cover(storage.End{Offset: f.Header().Offset(), Index: f.Index()})
 			// The clock may have been set back since the record was written.
-			st.leases.Deadline = wall.Until(st.leases.Deadline, at, st.now)
+			st.leases.Deadline = env.RebaseDeadline(st.leases.Deadline, at, st.now)
 			q.machine.ApplyLease(&st.leases, at)
 			st.traces.MentionLeases(&st.mentions, st.leases.Grants)
 		}
@@ -227,7 +227,7 @@ func (st *state) replay(f protocol.Frame) error {
 			q.cover(storage.End{Offset: f.Header().Offset(), Index: f.Index()})
 			for i := range st.record.Items {
 				it := &st.record.Items[i]
-				it.At = wall.Until(it.At, at, st.now)
+				it.At = env.RebaseDeadline(it.At, at, st.now)
 			}
 			q.machine.ApplySettle(&st.record, at)
 			st.mentionOutcomes(q, st.record.Items)

@@ -20,7 +20,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
 	"github.com/millrace-mq/millrace/broker/partition/schema"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -138,7 +137,7 @@ func (r *running) open() error {
 	steady := func() int64 { return time.Now().UnixNano() }
 	store, err := storage.OpenStore(r.disk, storage.StoreOptions{Now: r.now})
 	require.NoError(r, err)
-	rt := NewRuntime(env.Config{Store: store, Now: r.now, Clock: wall.New(r.now, steady), Time: clusterapi.OwnClock(r.now, steady), Log: slog.New(slog.DiscardHandler),
+	rt := NewRuntime(env.Config{Store: store, Now: r.now, Clock: env.NewWallClock(r.now, steady), Time: clusterapi.OwnClock(r.now, steady), Log: slog.New(slog.DiscardHandler),
 		CheckpointBytes: r.checkpointBytes,
 		CompactRate:     func() int64 { return -1 },
 		IDRetention:     func() time.Duration { return idRetention },

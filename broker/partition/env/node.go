@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -22,7 +21,7 @@ const MinCheckpointBytes = 1 << 20
 // Config is what the partitions of a broker are given. Only Meters may be nil.
 type Config struct {
 	Now    func() int64     // ns since 1970
-	Clock  *wall.Clock      // detects steps of Now
+	Clock  *WallClock       // detects steps of Now
 	Time   clusterapi.Clock // the source of Now, and how far it can be trusted
 	Log    *slog.Logger
 	Meters *metrics.Meters

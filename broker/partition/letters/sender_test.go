@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/partlog"
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -98,7 +97,7 @@ func logOfThree(t *testing.T) *partlog.Log {
 	}
 	_, err = log.Append([]storage.Entry{{Run: protocol.Run{Bytes: batch.Seal(), Frames: 1, Records: 3}}}, true)
 	require.NoError(t, err)
-	l := &partlog.Log{Scope: env.Scope{Node: &env.Node{Config: env.Config{Now: now, Clock: wall.New(now, nil), Log: slog.New(slog.DiscardHandler)}}}}
+	l := &partlog.Log{Scope: env.Scope{Node: &env.Node{Config: env.Config{Now: now, Clock: env.NewWallClock(now, nil), Log: slog.New(slog.DiscardHandler)}}}}
 	l.Open(log, appender.Standalone(log), &catalog.Settings{})
 	return l
 }

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/inflight"
 	"github.com/millrace-mq/millrace/broker/partition/partlog"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -24,7 +23,7 @@ const (
 // full. Its state is not logged, and its times are ns since 1970.
 type Limiter struct {
 	// Slots is the other limit that the partitions share. Next, EndWaits and Shift include it.
-	Slots inflight.Slots
+	Slots Slots
 
 	PerDay uint64 // of the whole queue; 0 = no limit
 	tokens float64

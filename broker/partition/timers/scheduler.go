@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/platform"
 )
@@ -107,9 +106,9 @@ func (c *Scheduler) first() int64 {
 
 // readClock returns the time. If somebody has set the system clock since the last call, the due times in the heap may
 // be wrong, and only a partition's own step can correct them. So all timers are then made due at once. mu is held.
-func (c *Scheduler) readClock(clock *wall.Clock) int64 {
+func (c *Scheduler) readClock(clock *env.WallClock) int64 {
 	now, offset := clock.Read()
-	if wall.WasSet(offset - c.offset) {
+	if env.ClockWasSet(offset - c.offset) {
 		c.offset = offset
 		for _, t := range slices.Concat(c.armed, c.running) {
 			t.stale, t.at = true, 0
@@ -120,7 +119,7 @@ func (c *Scheduler) readClock(clock *wall.Clock) int64 {
 
 // start marks the partitions that are due as running, as far as there is room, and appends them to dst. It also
 // returns how long the scheduler may sleep; 0 = until it is woken.
-func (c *Scheduler) start(clock *wall.Clock, dst []*Timer) ([]*Timer, time.Duration) {
+func (c *Scheduler) start(clock *env.WallClock, dst []*Timer) ([]*Timer, time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.readClock(clock)

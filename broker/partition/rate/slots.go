@@ -1,12 +1,4 @@
-// Package inflight shares a queue's max_in_flight among its partitions. One slot is one leased message.
-//
-// No partition keeps the books, so there is nothing to recover after a failover. One that needs more slots first claims
-// them, then counts those of all the others, and keeps as much of its claim as fits. Of two that do so at once, at least
-// one sees the other's claim. It keeps its slots for later leases, so a queue that stays below its limit rarely counts.
-//
-// If too few are free, the partition joins a line and counts again. That takes the unused slots from all that are not
-// before it in the line. While any partition waits, a slot serves for one lease only, so the partitions take turns.
-package inflight
+package rate
 
 import (
 	"math"
@@ -16,6 +8,15 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+// This file shares a queue's max_in_flight among its partitions. One slot is one leased message.
+//
+// No partition keeps the books, so there is nothing to recover after a failover. One that needs more slots first claims
+// them, then counts those of all the others, and keeps as much of its claim as fits. Of two that do so at once, at least
+// one sees the other's claim. It keeps its slots for later leases, so a queue that stays below its limit rarely counts.
+//
+// If too few are free, the partition joins a line and counts again. That takes the unused slots from all that are not
+// before it in the line. While any partition waits, a slot serves for one lease only, so the partitions take turns.
 
 const (
 	// shortestWait is the pause before consumers ask again after they have lost a race for a slot, ns.
@@ -31,7 +32,7 @@ const (
 // Slots is what one partition has of the limit. It is part of the partition's locked state, and is not logged. Its times
 // are ns since 1970.
 type Slots struct {
-	gate *Gate // nil until a consumer joins
+	gate *SlotGate // nil until a consumer joins
 
 	limit, partitions int // 0 = the limit is not shared
 
@@ -52,16 +53,16 @@ type Slots struct {
 	missingSince int64 // since when counts have been incomplete; 0 = the last was complete
 }
 
-// Gate is the part of Slots that consumers use without the lock.
-type Gate struct {
+// SlotGate is the part of Slots that consumers use without the lock.
+type SlotGate struct {
 	Covers   atomic.Int64  // the result of Slots.Covers when the lock was last released
 	Claiming chan struct{} // capacity 1; held from Claim to Settle, so that there is one claim at a time
 }
 
 // Gate returns the gate for a consumer that joins.
-func (s *Slots) Gate() *Gate {
+func (s *Slots) Gate() *SlotGate {
 	if s.gate == nil {
-		s.gate = &Gate{Claiming: make(chan struct{}, 1)}
+		s.gate = &SlotGate{Claiming: make(chan struct{}, 1)}
 	}
 	return s.gate
 }

@@ -1,4 +1,4 @@
-package wall
+package env
 
 import (
 	"testing"
@@ -8,7 +8,7 @@ import (
 
 func TestSteadyTimeIsNotSet(t *testing.T) {
 	now, passed := int64(1000), int64(5)
-	c := New(func() int64 { return now }, func() int64 { return passed })
+	c := NewWallClock(func() int64 { return now }, func() int64 { return passed })
 	now, passed = now+70, passed+20
 	require.EqualValues(t, 1020, c.Steady())
 	at, offset := c.Read()
@@ -17,7 +17,7 @@ func TestSteadyTimeIsNotSet(t *testing.T) {
 	now = -5
 	require.EqualValues(t, 1020, c.Steady())
 
-	c = New(func() int64 { return now }, nil)
+	c = NewWallClock(func() int64 { return now }, nil)
 	now = 9
 	require.EqualValues(t, 9, c.Steady())
 	_, offset = c.Read()
@@ -26,14 +26,14 @@ func TestSteadyTimeIsNotSet(t *testing.T) {
 
 func TestSlewingIsNotSetting(t *testing.T) {
 	for by, want := range map[int64]bool{0: false, 999_999_999: false, -999_999_999: false, 1_000_000_000: true, -1_000_000_000: true} {
-		require.Equal(t, want, WasSet(by), "%d", by)
+		require.Equal(t, want, ClockWasSet(by), "%d", by)
 	}
 }
 
 func TestEndsLastFromNowWhenTheClockWasSetBack(t *testing.T) {
-	require.EqualValues(t, 130, Until(130, 100, 100))
-	require.EqualValues(t, 130, Until(130, 100, 120), "time has passed")
-	require.EqualValues(t, 70, Until(130, 100, 40), "30 from now")
-	require.EqualValues(t, 70, Until(70, 100, 50), "reckoned by the clock that was set back")
-	require.EqualValues(t, 0, Until(0, 100, 50))
+	require.EqualValues(t, 130, RebaseDeadline(130, 100, 100))
+	require.EqualValues(t, 130, RebaseDeadline(130, 100, 120), "time has passed")
+	require.EqualValues(t, 70, RebaseDeadline(130, 100, 40), "30 from now")
+	require.EqualValues(t, 70, RebaseDeadline(70, 100, 50), "reckoned by the clock that was set back")
+	require.EqualValues(t, 0, RebaseDeadline(0, 100, 50))
 }
