@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // small makes topic t with small segments, and retention by age and bytes.
@@ -379,7 +379,7 @@ func (m *carryModel) change(what int) {
 // checkpoints.
 func TestEveryDelayedMessageFiresOnceThroughRetention(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &carryModel{t: t, rng: rand.New(rand.NewPCG(modeltest.Seed(t), 1)), disk: vfs.NewMem(), due: map[uint64]int64{}, names: map[uint64]string{}, fired: map[string]bool{}}
+		m := &carryModel{t: t, rng: rand.New(rand.NewPCG(soak.Seed(t), 1)), disk: vfs.NewMem(), due: map[uint64]int64{}, names: map[uint64]string{}, fired: map[string]bool{}}
 		m.b = open(t, at(m.disk, &m.clock))
 		m.p = small(t, m.b, time.Hour, 400<<10)
 		carried := uint64(0)

@@ -1,9 +1,6 @@
 package client
 
-import (
-	"github.com/millrace-mq/millrace/internal/murmur"
-	"github.com/millrace-mq/millrace/protocol"
-)
+import "github.com/millrace-mq/millrace/protocol"
 
 // TopicKeyHash sets the hash by which every interface chooses the partition of a key. Changing it moves keys to other
 // partitions, and running producers follow within 5 s.
@@ -40,4 +37,4 @@ func (c *producerConfig) partitionOf(topic protocol.KeyHash, key []byte, partiti
 
 // Murmur2 is the hash of the default partitioner of Kafka's Java client, franz-go, kafka-python and KafkaJS: 31 bits of
 // MurmurHash2 with Kafka's seed. Pass it to KeyHash.
-func Murmur2(key []byte) uint32 { return murmur.Sum(key) }
+func Murmur2(key []byte) uint32 { return protocol.KeyHashMurmur2.Partition(key, 1<<31) } // the hash has 31 bits

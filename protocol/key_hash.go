@@ -1,9 +1,8 @@
 package protocol
 
 import (
+	"encoding/binary"
 	"hash/crc32"
-
-	"github.com/millrace-mq/millrace/internal/murmur"
 )
 
 const (
@@ -34,7 +33,7 @@ func (h KeyHash) String() string {
 func (h KeyHash) Partition(key []byte, partitions uint32) uint32 {
 	switch h {
 	case KeyHashMurmur2:
-		return murmur.Sum(key) % max(partitions, 1)
+		return murmur2(key) % max(partitions, 1)
 	case KeyHashCRC32:
 		return crc32.ChecksumIEEE(key) % max(partitions, 1)
 	}
@@ -46,3 +45,20 @@ func (h KeyHash) Opened() uint32 { return uint32(h) << 8 }
 
 // OpenedKeyHash returns the topic's hash from the items field of OPEN's response.
 func OpenedKeyHash(items uint32) KeyHash { return KeyHash(items >> 8 & 0xF) }
+
+// murmur2 is the hash of Kafka's default partitioner: 31 bits of MurmurHash2 with Kafka's seed.
+func murmur2(key []byte) uint32 {
+	const seed, multiplier = 0x9747b28c, 0x5bd1e995
+	h := seed ^ uint32(len(key))
+	for ; len(key) >= 4; key = key[4:] {
+		k := binary.LittleEndian.Uint32(key) * multiplier
+		h = h*multiplier ^ (k^k>>24)*multiplier
+	}
+	if len(key) > 0 {
+		var tail [4]byte
+		copy(tail[:], key)
+		h = (h ^ binary.LittleEndian.Uint32(tail[:])) * multiplier
+	}
+	h = (h ^ h>>13) * multiplier
+	return (h ^ h>>15) & 0x7fffffff
+}

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -95,7 +96,7 @@ func TestRetentionKeepsTheWholeLogAfterATakeoverWithDamagedCheckpoints(t *testin
 		saved = append(saved, idleState(p).saved.Index)
 	}
 	for _, index := range saved {
-		f, err := disk.OpenWrite("p/" + checkpoints.Name(index))
+		f, err := disk.OpenWrite("p/" + checkpointfile.Name(index))
 		require.NoError(t, err)
 		_, err = f.WriteAt([]byte("damage"), 40)
 		require.NoError(t, errors.Join(err, f.Close()))

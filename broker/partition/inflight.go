@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file makes max_in_flight one limit for all partitions of a queue. Package inflight has the rules.
+// This file makes max_in_flight one limit for all partitions of a queue. rate.Slots has the rules.
 
 // slotPassers is how many queues pass on their slots at a time, so that one slow node does not delay all.
 const slotPassers = 16

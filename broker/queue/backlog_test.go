@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -121,7 +121,7 @@ func TestRestoredQueueKeepsToItsMemory(t *testing.T) {
 }
 
 func TestFairQueueKeepsItsRoundsWhileItReads(t *testing.T) {
-	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
+	r := rand.New(rand.NewPCG(soak.Seed(t), 0))
 	for range 100 {
 		keys := make([]uint64, 60)
 		for i := range keys {

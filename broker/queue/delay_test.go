@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 const hour = 3600 * second
@@ -56,7 +56,7 @@ func sharing(t *testing.T) (*Queue, []protocol.Grant) {
 
 // Shared pauses are built in random order, cut by expiry, saved and restored; each message keeps its own state and time.
 func TestRetrySharedDelaysKeepEachDueTime(t *testing.T) {
-	r := rand.New(rand.NewPCG(modeltest.Seed(t), 2))
+	r := rand.New(rand.NewPCG(soak.Seed(t), 2))
 	q, grants := sharing(t)
 	var singles []protocol.Grant
 	for _, g := range grants {

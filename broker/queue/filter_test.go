@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 func TestOrderedKeysFlowPastHotKey(t *testing.T) {
@@ -48,7 +48,7 @@ func TestOrderedKeysFlowPastHotKey(t *testing.T) {
 }
 
 func TestOrderedWaitListStaysSorted(t *testing.T) {
-	r := rand.New(rand.NewPCG(modeltest.Seed(t), 3))
+	r := rand.New(rand.NewPCG(soak.Seed(t), 3))
 	q, l := New(1, 0, Config{Ordered: true}), new(waitList)
 	want := []uint64{}
 	for step := range uint64(20_000) {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // takePreferring is take with preferred ranges. It also counts the keys that were read.
@@ -42,7 +42,7 @@ func (q *keyedQueue) takePreferring(n int, ranges ...span) (offsets []uint64, re
 }
 
 func TestPreferredMessagesGoFirstWithinTheLimitsOfTheirKeys(t *testing.T) {
-	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
+	r := rand.New(rand.NewPCG(soak.Seed(t), 0))
 	for range 300 {
 		q := newKeyed(t, func(c *Config) {
 			c.Fair, c.Strict, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(2) == 0, r.IntN(3), 0
@@ -175,7 +175,7 @@ func TestTheSearchForPreferredMessagesCountsAsMemoryForKeys(t *testing.T) {
 }
 
 func TestDistantPreferredMessagesGoFirstInTheOrderOfTheirKeys(t *testing.T) {
-	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
+	r := rand.New(rand.NewPCG(soak.Seed(t), 0))
 	changeRules := func(c *Config) {
 		c.Fair, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(3), 0
 		c.Ordered = c.KeyInFlight == 1

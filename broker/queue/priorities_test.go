@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 func TestLaneMapMatchesALanePerOffset(t *testing.T) {
 	const size = 6 * chunkSize
-	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
+	r := rand.New(rand.NewPCG(soak.Seed(t), 0))
 	for range 30 {
 		var m laneMap
 		var want [size]protocol.Lane
@@ -203,7 +203,7 @@ func TestDamagedPrioritiesAreRefusedOrUsable(t *testing.T) {
 
 func TestRefusedPrioritiesKeepTheOrderOfAKey(t *testing.T) {
 	const size, keys = 60, 4
-	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
+	r := rand.New(rand.NewPCG(soak.Seed(t), 0))
 	request := LeaseRequest{Consumer: 1, Credit: 3, Key: func(offset uint64) (uint64, bool) { return 1 + offset/2%keys, true }}
 	for range 100 {
 		var p Priorities

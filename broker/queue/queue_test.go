@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -46,7 +46,7 @@ func tick(q *Queue, now int64) []protocol.Settled {
 
 // N1: ten low messages, then a critical one: it comes first, and none of the ten is lost.
 func TestPrioritiesLoseNothing(t *testing.T) {
-	r := rand.New(rand.NewPCG(modeltest.Seed(t), 1))
+	r := rand.New(rand.NewPCG(soak.Seed(t), 1))
 	q := New(1, 0, wide())
 	const many = 5000
 	lanes := make([]protocol.Lane, many)

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // logged is one thing that a log would tell a machine that is replayed.
@@ -704,7 +704,7 @@ func TestQueueMatchesPerMessageModel(t *testing.T) {
 		"key batches":           func(c *Config) { c.Ordered = true },
 		"key batches, no pause": func(c *Config) { c.Ordered, c.BackoffMin, c.BackoffMax, c.MaxAttempts = true, 0, 0, 5 },
 	}
-	seed := modeltest.Seed(t)
+	seed := soak.Seed(t)
 	for name, change := range kinds {
 		for _, backlog := range []uint64{120, 900, 12_000} {
 			t.Run(fmt.Sprint(name, " ", backlog), func(t *testing.T) {
@@ -717,7 +717,7 @@ func TestQueueMatchesPerMessageModel(t *testing.T) {
 				if raceEnabled {
 					usual /= 10
 				}
-				randomRun(t, c, strings.HasPrefix(name, "key batches"), seed, backlog, modeltest.Steps(t, usual))
+				randomRun(t, c, strings.HasPrefix(name, "key batches"), seed, backlog, soak.Steps(t, usual))
 			})
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // keyedQueue is a queue with its messages. Key 0 is none.
@@ -137,7 +137,7 @@ func TestLatestKeepsTheLastChange(t *testing.T) {
 }
 
 func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
-	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
+	r := rand.New(rand.NewPCG(soak.Seed(t), 0))
 	for range 200 {
 		q := newKeyed(t, func(c *Config) {
 			c.Fair, c.Latest, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(2) == 0, 1+r.IntN(3), 0

@@ -33,3 +33,11 @@ type ConfigReply struct {
 	Keys     []Key    `wire:"max=MaxKeys"`
 	Problems []string `wire:"max=MaxProblems,item=problem"`
 }
+
+// Clip cuts a text to n bytes, so that a reply fits its frame.
+func Clip(text string, n int) string {
+	if len(text) <= n {
+		return text
+	}
+	return text[:n-len("…")] + "…"
+}

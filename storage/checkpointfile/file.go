@@ -1,4 +1,4 @@
-// Package checkpointfile reads and writes the files of a checkpoint. Package storage/state gives them their names.
+// Package checkpointfile names, reads and writes the files of a checkpoint.
 //
 // A checkpoint is a sealed file that begins with its log's directory, so that no other log loads it. Large state is in
 // chunks: immutable files beside it, which consecutive checkpoints share.

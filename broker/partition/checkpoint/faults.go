@@ -28,7 +28,7 @@ func (s *Saver) FallBack(index uint64, why error) error {
 		return fmt.Errorf("checkpoint at index %d: %w", index, why)
 	}
 	if err := s.log.Storage.RejectCheckpoint(index); err != nil {
-		return fmt.Errorf("%w: %s: %v; the log cannot replace it: %w", clusterapi.ErrCheckpoint, checkpoints.Name(index), why, err)
+		return fmt.Errorf("%w: %s: %v; the log cannot replace it: %w", clusterapi.ErrCheckpoint, checkpointfile.Name(index), why, err)
 	}
 	s.log.Node.Log.Warn("a checkpoint cannot be restored and was moved to quarantine; the older one and the log replace it",
 		"topic", s.log.Topic.Name(), "partition", s.log.Number, "index", index, "error", why)
@@ -54,7 +54,7 @@ type Fault struct {
 func Faults(disk vfs.FS, dir string, restore func([]byte, ChunkLoader) error) (faults []Fault, err error) {
 	log := vfs.Folder(disk, dir)
 	whole, known := wholeFrom(log) // first, because a running log removes records only after it has added checkpoints
-	list, err := checkpoints.List(log)
+	list, err := checkpointfile.List(log)
 	if err != nil {
 		return nil, err
 	}
@@ -63,8 +63,8 @@ func Faults(disk vfs.FS, dir string, restore func([]byte, ChunkLoader) error) (f
 	// before it in the list.
 	usable, newerFaults := uint64(0), 0
 	for _, index := range list {
-		name := checkpoints.Name(index)
-		body, err := checkpoints.Read(log, dir, name)
+		name := checkpointfile.Name(index)
+		body, err := checkpointfile.Load(log, dir, name)
 		if _, damaged := errors.AsType[*sealed.Error](err); damaged && !errors.Is(err, storage.ErrNewer) {
 			continue
 		} else if err != nil {

@@ -2,9 +2,9 @@ package env
 
 import "time"
 
-// This file pairs the wall clock with a monotonic clock to detect clock steps.
-
-// WallClock is a wall clock with a monotonic clock. Ownership: immutable, safe for concurrent use.
+// WallClock pairs the wall clock with a monotonic clock to detect its steps.
+//
+// Ownership: immutable, safe for concurrent use.
 type WallClock struct {
 	now     func() int64
 	elapsed func() int64

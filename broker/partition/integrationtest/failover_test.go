@@ -17,9 +17,9 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // site is a cluster of three nodes with a topic "t", and a client that knows all of them.
@@ -209,8 +209,8 @@ func TestDelayedMessagesFireOnceAndNeverEarlyOverFailovers(t *testing.T) {
 // Workers ack most messages, fail some once, and fail every tenth for good, while nodes are killed, cut off and
 // drained at random.
 func TestEveryMessageIsAckedOrHasOneDeadLetterUnderFaults(t *testing.T) {
-	seed := modeltest.Seed(t)
-	for round := range uint64(modeltest.Steps(t, 2)) {
+	seed := soak.Seed(t)
+	for round := range uint64(soak.Steps(t, 2)) {
 		onCluster(t, []client.TopicOption{client.TopicPartitions(3)}, func(s *site) { workUnderFaults(s, rand.New(rand.NewPCG(seed, round))) })
 	}
 }

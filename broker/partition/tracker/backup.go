@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -14,13 +15,13 @@ import (
 // TXN_BEGIN record follows. dir is the log's path on disk. It changes nothing.
 func MayHaveOpenTransactions(disk vfs.FS, dir string, log *storage.Log) (found bool, err error) {
 	files := vfs.Folder(disk, dir)
-	indexes, err := checkpoints.List(files)
+	indexes, err := checkpointfile.List(files)
 	if err != nil {
 		return false, err
 	}
 	var from uint64
 	for _, index := range indexes {
-		body, err := checkpoints.Read(files, dir, checkpoints.Name(index))
+		body, err := checkpointfile.Load(files, dir, checkpointfile.Name(index))
 		if err != nil { // a broker does not use it either
 			continue
 		}

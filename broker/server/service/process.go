@@ -75,11 +75,3 @@ func changesProcess(op protocol.Opcode, args []byte) bool {
 	}
 	return operation.Of(op).Audit == operation.Operates
 }
-
-// Clip cuts a text to n bytes, so that a reply fits its frame.
-func Clip(text string, n int) string {
-	if len(text) <= n {
-		return text
-	}
-	return text[:n-len("…")] + "…"
-}

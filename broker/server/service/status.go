@@ -54,7 +54,7 @@ var _ = serveKey(protocol.OpStats, func(c *call) (Reply, error) {
 	return Counted{&protocol.Stats{Items: items}, len(items)}, nil
 })
 
-// CONFIG, LOG_LEVEL and LOG_LINES are decoded by package operator, which passes them to the process.
+// CONFIG, LOG_LEVEL and LOG_LINES are decoded by askProcess, which passes them to the process.
 func init() {
 	for _, op := range []protocol.Opcode{protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines} {
 		serve(op, func(c *call, args *rawArgs) (Reply, error) {

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/internal/flagcheck"
 	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/internal/logqueue"
 )
@@ -91,7 +90,7 @@ func (c *Call) dispatch(ctx context.Context, args []string) error {
 	case !cmd.EmptyArgs && slices.Contains(c.Args, ""):
 		return Usagef("%s: argument %d is empty; usage: %s", cmd.Name, slices.Index(c.Args, "")+1, cmd.usage())
 	}
-	if err := flagcheck.Check(fs, rest); err != nil {
+	if err := CheckFlags(fs, rest); err != nil {
 		return Usagef("%s: %w", cmd.Name, err)
 	}
 	if !cmd.Offline {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -41,7 +40,7 @@ func (p *processControl) Config(reload bool) (reply operate.ConfigReply) {
 	}
 	cfg := p.r.config.Load()
 	for _, k := range config.Keys() {
-		reply.Keys = append(reply.Keys, operate.Key{Name: k.Name, Value: service.Clip(cfg.Text(k.Name), operate.MaxText), Origin: service.Clip(cfg.Origin(k.Name).String(), operate.MaxText)})
+		reply.Keys = append(reply.Keys, operate.Key{Name: k.Name, Value: operate.Clip(cfg.Text(k.Name), operate.MaxText), Origin: operate.Clip(cfg.Origin(k.Name).String(), operate.MaxText)})
 	}
 	return reply
 }
@@ -50,17 +49,17 @@ func (p *processControl) Config(reload bool) (reply operate.ConfigReply) {
 func (p *processControl) reload() (reply operate.ConfigReply) {
 	changes, err := p.r.reloadConfig(p.loadConfig, p.log)
 	for _, ch := range changes {
-		reply.Keys = append(reply.Keys, operate.Key{Name: ch.Key, Value: service.Clip(ch.New, operate.MaxText), Before: service.Clip(ch.Old, operate.MaxText),
-			Origin: service.Clip(ch.Origin.String(), operate.MaxText), Restart: !ch.Reloadable})
+		reply.Keys = append(reply.Keys, operate.Key{Name: ch.Key, Value: operate.Clip(ch.New, operate.MaxText), Before: operate.Clip(ch.Old, operate.MaxText),
+			Origin: operate.Clip(ch.Origin.String(), operate.MaxText), Restart: !ch.Reloadable})
 	}
 	var problems config.Problems
 	switch {
 	case errors.As(err, &problems):
 		for _, one := range problems[:min(len(problems), operate.MaxProblems)] {
-			reply.Problems = append(reply.Problems, service.Clip(one.Error(), operate.MaxText))
+			reply.Problems = append(reply.Problems, operate.Clip(one.Error(), operate.MaxText))
 		}
 	case err != nil:
-		reply.Problems = []string{service.Clip(err.Error(), operate.MaxText)}
+		reply.Problems = []string{operate.Clip(err.Error(), operate.MaxText)}
 	}
 	return reply
 }

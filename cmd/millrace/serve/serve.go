@@ -25,7 +25,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/broker/node/member"
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/definitions"
 	"github.com/millrace-mq/millrace/internal/memlimit"
@@ -175,7 +174,7 @@ func newRunning(cfg *config.Config, lines *logState) *running {
 // the audit spool and the users need the directory to be locked by then.
 //
 // Errors name the directory and, if it is locked, the lock's holder.
-func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc *service, p service.Process) (err error) {
+func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc *service, p *processControl) (err error) {
 	cfg := r.config.Load()
 	if r.files, err = openCredentials(cfg, log); err != nil {
 		return err

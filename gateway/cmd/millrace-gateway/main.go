@@ -18,7 +18,6 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
-	"github.com/millrace-mq/millrace/internal/flagcheck"
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/internal/safetext"
 )
@@ -95,7 +94,7 @@ func run(ctx context.Context, args []string) error {
 		return cli.Usagef("unexpected argument %q; see --help", cmp.Or(fs.Arg(0), command))
 	}
 
-	if err := flagcheck.Check(fs, args); err != nil {
+	if err := cli.CheckFlags(fs, args); err != nil {
 		return cli.Usagef("%w", err)
 	}
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -322,9 +322,9 @@ func (m bookModel) carry(t *testing.T, b *Book, index, place uint64) {
 }
 
 func TestBookAgreesWithAMap(t *testing.T) {
-	rnd := rand.New(rand.NewPCG(modeltest.Seed(t), 2))
+	rnd := rand.New(rand.NewPCG(soak.Seed(t), 2))
 	m, b, now, last := bookModel{}, new(Book), somewhere, uint64(0)
-	for n := range modeltest.Steps(t, 20_000) {
+	for n := range soak.Steps(t, 20_000) {
 		index := last - min(last, rnd.Uint64N(4000))
 		e, here := m[index]
 		pending := here && e.State == Pending

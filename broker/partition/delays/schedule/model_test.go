@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // modelEntry is an entry of the model: a sorted slice of these is the specification of a Wheel.
@@ -137,8 +137,8 @@ func TestWheelAgreesWithASortedSlice(t *testing.T) {
 	if testing.Short() {
 		operations /= 8
 	}
-	operations = modeltest.Steps(t, operations)
-	m := &wheelModel{t: t, rnd: rand.New(rand.NewPCG(modeltest.Seed(t), 1)), now: somewhere}
+	operations = soak.Steps(t, operations)
+	m := &wheelModel{t: t, rnd: rand.New(rand.NewPCG(soak.Seed(t), 1)), now: somewhere}
 	for n := 0; n < operations; n++ {
 		switch r := m.rnd.IntN(16); {
 		case r < 9 && len(m.list) < 2000:

@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -28,7 +28,7 @@ import (
 func TestBrokerRefusesMalformedFrames(t *testing.T) {
 	system.Test(t)
 	b := brokertest.Start(t)
-	seed := modeltest.Seed(t)
+	seed := soak.Seed(t)
 	seen := map[string]bool{}
 	r, err := Run(context.Background(), Options{Addr: b.Addr(), Patience: 30 * time.Second, Every: 12, Seed: seed, Report: func(c Case) error {
 		seen[c.Base] = true

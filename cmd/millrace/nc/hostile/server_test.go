@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
-	"github.com/millrace-mq/millrace/test/modeltest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -236,7 +236,7 @@ func TestClientSurvivesHostileServer(t *testing.T) {
 
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		seed := modeltest.Seed(t)
+		seed := soak.Seed(t)
 		var wg sync.WaitGroup
 		room := make(chan struct{}, 16)
 		changed := atomic.Int64{}

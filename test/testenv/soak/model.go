@@ -1,11 +1,12 @@
-// Package modeltest sets the seed and length of the tests that compare a state machine with a model.
-package modeltest
+package soak
 
 import (
 	"os"
 	"strconv"
 	"testing"
 )
+
+// This file sets the seed and length of the tests that compare a state machine with a model.
 
 // Seed returns MILLRACE_SEED, or a fixed default, and logs it.
 func Seed(t testing.TB) uint64 {

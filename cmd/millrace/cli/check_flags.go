@@ -1,4 +1,4 @@
-package flagcheck
+package cli
 
 import (
 	"flag"
@@ -7,13 +7,13 @@ import (
 	"strings"
 )
 
-// Check refuses the first flag in args that has an empty value, or several different ones. fs has parsed args without an
+// CheckFlags refuses the first flag in args that has an empty value, or several different ones. fs has parsed args without an
 // error. An empty value usually comes from an unset shell variable, and the command would run as if the flag had been
 // omitted. Of several values, only the last would count.
 //
 // A flag's usage makes the exceptions: "empty =" gives that value a meaning, and "repeatable" marks a flag that collects
 // its values. Errors leave the values out, since they may be secret.
-func Check(fs *flag.FlagSet, args []string) error {
+func CheckFlags(fs *flag.FlagSet, args []string) error {
 	values := map[string]string{}
 	for i := 0; i < len(args) && args[i] != "--"; i++ {
 		name, value, joined := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
@@ -22,7 +22,7 @@ func Check(fs *flag.FlagSet, args []string) error {
 			continue
 		}
 		// Find the value as package flag does: after "=", implied for a boolean, or in the next argument.
-		if !joined && isBool(f) {
+		if !joined && isBoolFlag(f) {
 			value = "true"
 		} else if !joined {
 			i++
@@ -39,11 +39,6 @@ func Check(fs *flag.FlagSet, args []string) error {
 		}
 	}
 	return nil
-}
-
-func isBool(f *flag.Flag) bool {
-	b, ok := f.Value.(interface{ IsBoolFlag() bool })
-	return ok && b.IsBoolFlag()
 }
 
 // longestName returns the longest name of a flag, with its dashes. Aliases such as -o and --output share one value, so
