@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // TestEverySentinelHasAWireCode reads the sentinels from the source, so that a new one cannot
@@ -24,7 +25,7 @@ func TestEverySentinelHasAWireCode(t *testing.T) {
 		"code.ErrFewerPartitions": code.ErrFewerPartitions, "code.ErrDamagedTopic": code.ErrDamagedTopic,
 		"code.ErrUnavailable": code.ErrUnavailable, "code.ErrCommitBeyondEnd": code.ErrCommitBeyondEnd,
 		"storage.ErrClosed": storage.ErrClosed, "storage.ErrFailed": storage.ErrFailed, "storage.ErrNoSpace": storage.ErrNoSpace, "storage.ErrNoMemory": storage.ErrNoMemory,
-		"storage.ErrRefused": storage.ErrRefused, "storage.ErrReadOnly": storage.ErrReadOnly, "storage.ErrNewer": storage.ErrNewer, "storage.ErrNoFrame": storage.ErrNoFrame, "storage.ErrBusy": storage.ErrBusy,
+		"storage.ErrRefused": storage.ErrRefused, "storage.ErrReadOnly": storage.ErrReadOnly, "sealed.ErrNewer": sealed.ErrNewer, "storage.ErrNoFrame": storage.ErrNoFrame, "storage.ErrBusy": storage.ErrBusy,
 		"storage.ErrNoRoomForBoth": storage.ErrNoRoomForBoth,
 	}
 	for pkg, path := range map[string]string{"broker": "errors.go", "storage": "../storage/errors.go"} {

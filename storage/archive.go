@@ -275,7 +275,7 @@ func (l *Log) readArchive() (a manifest.Archive, why string, err error) {
 		switch {
 		case err == nil:
 			return a, why, nil
-		case errors.Is(err, ErrNewer):
+		case errors.Is(err, sealed.ErrNewer):
 			return a, why, err
 		case errors.As(err, &damaged):
 			why = err.Error()

@@ -124,7 +124,7 @@ func TestLogDoesNotOpenWithoutAnArchiveListThatMayBeIntact(t *testing.T) {
 
 	require.NoError(t, sealed.Write(l.fs, archiveName, "archive", manifestVersion+1, nil))
 	_, _, err = openStore(t, mem.CrashClean(), newClock()).OpenLog(testDir, LogOptions{})
-	require.ErrorIs(t, err, ErrNewer)
+	require.ErrorIs(t, err, sealed.ErrNewer)
 }
 
 func TestArchiveHasVersion2OnlyWithACompactedSegment(t *testing.T) {

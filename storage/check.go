@@ -65,7 +65,7 @@ func Check(fsys vfs.FS, dir string, progress func(bytes int64)) (CheckReport, er
 		err = c.m.Decode(body)
 	}
 	var damaged *sealed.Error
-	if errors.As(err, &damaged) && !errors.Is(err, ErrNewer) {
+	if errors.As(err, &damaged) && !errors.Is(err, sealed.ErrNewer) {
 		c.r.damaged(path.Join(dir, manifestName), 0, 0, 0, damaged.Err.Error())
 		return c.r, nil
 	}
@@ -107,7 +107,7 @@ func (c *checker) archived() (a manifest.Archive, err error) {
 		err = a.Decode(body)
 	}
 	var damaged *sealed.Error
-	if errors.As(err, &damaged) && !errors.Is(err, ErrNewer) {
+	if errors.As(err, &damaged) && !errors.Is(err, sealed.ErrNewer) {
 		c.r.damaged(path.Join(c.dir, archiveName), 0, 0, 0, damaged.Err.Error())
 		return a, nil
 	}

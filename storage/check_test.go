@@ -257,7 +257,7 @@ func TestCheckReportsDamagedListsAndRefusesNewerOnes(t *testing.T) {
 		}
 		s.put(inLogDir(name), sealed.Encode(kind, manifestVersion+1, []byte("{}")))
 		_, err := Check(s.Mem, testDir, nil)
-		require.ErrorIs(t, err, ErrNewer)
+		require.ErrorIs(t, err, sealed.ErrNewer)
 	}
 }
 

@@ -89,7 +89,7 @@ func (l *Log) loadCheckpoint(end uint64) (index uint64, body []byte, err error) 
 		body, err := checkpointfile.Load(l.fs, l.dir, checkpointfile.Name(index))
 		var damaged *sealed.Error
 		switch {
-		case errors.Is(err, ErrNewer):
+		case errors.Is(err, sealed.ErrNewer):
 			return 0, nil, err
 		case errors.As(err, &damaged), err == nil && index > end:
 			continue
@@ -142,7 +142,7 @@ func (r *recovery) newestCheckpoint() error {
 		case err == nil:
 			r.checkpoint = index
 			return nil
-		case errors.Is(err, ErrNewer):
+		case errors.Is(err, sealed.ErrNewer):
 			return err
 		case errors.As(err, &damaged):
 			r.badCheckpoints = append(r.badCheckpoints, damaged)

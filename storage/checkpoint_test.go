@@ -145,9 +145,9 @@ func TestUnreadableCheckpointIsNotTakenForAMissingOne(t *testing.T) {
 	disk.heal()
 	require.NoError(t, sealed.Write(l.fs, checkpointfile.Name(4), "state", 99, nil))
 	_, _, err = l.LoadCheckpoint()
-	require.ErrorIs(t, err, ErrNewer)
+	require.ErrorIs(t, err, sealed.ErrNewer)
 	_, _, err = openStore(t, disk.mem.CrashClean(), newClock()).OpenLog(testDir, LogOptions{})
-	require.ErrorIs(t, err, ErrNewer)
+	require.ErrorIs(t, err, sealed.ErrNewer)
 }
 
 // sharedChunk returns a log of six frames with a chunk, and the names of its two copies.

@@ -3,8 +3,6 @@ package storage
 import (
 	"errors"
 	"fmt"
-
-	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 var (
@@ -24,8 +22,6 @@ var (
 	ErrNoRoomForBoth = fmt.Errorf("%w for the leader's segments beside this replica's outdated ones", ErrNoSpace)
 	// ErrReadOnly means that part of the log is missing. The rest can be read.
 	ErrReadOnly = errors.New("storage: read-only")
-	// ErrNewer means that a file was written by a later version. Nothing was changed.
-	ErrNewer = sealed.ErrNewer
 
 	// ErrNoFrame means that the log has no frame with that index: it was removed, or is not written yet.
 	ErrNoFrame = errors.New("storage: no such frame")

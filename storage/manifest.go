@@ -164,7 +164,7 @@ func (l *Log) saveRemoving(d draft, removed []*segment) (gone []*segment, err er
 // new directory. why is the reason if MANIFEST was damaged.
 func (l *Log) readManifest() (found bool, why string, err error) {
 	body, _, err := sealed.Read(l.fs, manifestName, "manifest", manifestVersion)
-	if errors.Is(err, ErrNewer) {
+	if errors.Is(err, sealed.ErrNewer) {
 		return false, "", err
 	}
 	if err == nil {

@@ -24,7 +24,7 @@ import (
 // above S are a torn tail, which is copied to quarantine/ and truncated. Invalid bytes at or below S are damage:
 // they stay in place, readers get an error, and later frames are kept. Recovery is idempotent.
 //
-// Errors: those of the disk, ErrNewer. A log with missing data opens read-only, and the report gives the reason.
+// Errors: those of the disk, sealed.ErrNewer. A log with missing data opens read-only, and the report gives the reason.
 func (s *Store) OpenLog(dir string, o LogOptions) (*Log, Report, error) {
 	start := s.opts.Now()
 	if err := s.journal.checkReopen(dir); err != nil {

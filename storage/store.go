@@ -255,7 +255,7 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 func (s *Store) readNode() error {
 	body, _, err := sealed.ReadEither(s.fs, nodeName, nodefile.Kind, nodefile.Version)
 	var damaged *sealed.Error
-	if errors.As(err, &damaged) && !errors.Is(err, ErrNewer) {
+	if errors.As(err, &damaged) && !errors.Is(err, sealed.ErrNewer) {
 		prev, _, perr := sealed.Read(s.fs, nodeName+".prev", nodefile.Kind, nodefile.Version)
 		if perr != nil {
 			return fmt.Errorf("%w (and %w); without it the node's id is lost: run millrace repair, or remove %s, to start under a new one", err, perr, nodeName)

@@ -17,8 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/safetext"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // copier writes the files of a snapshot into an archive, and verifies them on the way.
@@ -198,7 +198,7 @@ func (c *copier) states(ctx context.Context, p *partition) error {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 		if err := checkState(p.dir, h.name, body); err != nil {
-			if errors.Is(err, storage.ErrNewer) {
+			if errors.Is(err, sealed.ErrNewer) {
 				return err
 			}
 			c.report.note("skipping %s: %v", name, err)

@@ -88,7 +88,7 @@ const openTries = 100
 // has changed meanwhile. It reuses the files that old has open, and closes the rest of old. If a file is missing
 // although the manifest is unchanged, it returns the partition without that file.
 //
-// Errors: fs.ErrNotExist when the partition is gone; storage.ErrNewer; *sealed.Error for a damaged manifest;
+// Errors: fs.ErrNotExist when the partition is gone; sealed.ErrNewer; *sealed.Error for a damaged manifest;
 // too many open files, with advice.
 func openPartition(tree vfs.FS, dir string, number int, old *partition) (_ *partition, err error) {
 	defer func() { err = errors.Join(err, old.release()) }()

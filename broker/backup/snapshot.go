@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -242,10 +241,10 @@ func (s *snapshot) scan(t *topic) error {
 // changed since the last sweep. Damaged settings are kept in t.err instead of being returned, so that the copy can
 // apply --allow-damage.
 //
-// Errors: fs.ErrNotExist when it is gone; storage.ErrNewer; those of the disk.
+// Errors: fs.ErrNotExist when it is gone; sealed.ErrNewer; those of the disk.
 func (t *topic) openPartitions(tree vfs.FS) (changed bool, err error) {
 	file, err := t.settings(tree)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, storage.ErrNewer) {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, sealed.ErrNewer) {
 		return false, err
 	}
 	t.err = err
@@ -301,7 +300,7 @@ func (t *topic) refreshPartition(tree vfs.FS, n int, dir string) (changed bool, 
 	p, err := openPartition(tree, dir, n, old)
 	var damaged *sealed.Error
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && backupfile.Exists(tree, t.dir), errors.As(err, &damaged) && !errors.Is(err, storage.ErrNewer):
+	case errors.Is(err, fs.ErrNotExist) && backupfile.Exists(tree, t.dir), errors.As(err, &damaged) && !errors.Is(err, sealed.ErrNewer):
 		// Either the partition's directory is missing although the topic exists, or its manifest is damaged.
 		why := &Damage{File: dir, Why: "the directory is missing"}
 		if damaged != nil {

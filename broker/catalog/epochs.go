@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -41,14 +40,14 @@ type epochsRecord struct {
 // OpenEpochs reads the EPOCHS file. damaged reports that it is unreadable; a value above any epoch ever used is then
 // assumed.
 //
-// Errors: storage.ErrNewer; those of the disk.
+// Errors: sealed.ErrNewer; those of the disk.
 func OpenEpochs(disk vfs.FS) (e *Epochs, damaged, err error) {
 	body, _, err := sealed.ReadEither(disk, EpochsFile, epochsKind, epochsVersion)
 	if errors.Is(err, fs.ErrNotExist) {
 		return &Epochs{disk: disk}, nil, nil
 	}
 	// Only a damaged file is tolerated. A disk error or the format of a newer release stops the start.
-	if _, bad := errors.AsType[*sealed.Error](err); err != nil && (!bad || errors.Is(err, storage.ErrNewer)) {
+	if _, bad := errors.AsType[*sealed.Error](err); err != nil && (!bad || errors.Is(err, sealed.ErrNewer)) {
 		return nil, nil, err
 	}
 	var r epochsRecord

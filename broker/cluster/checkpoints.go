@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/internal/humanize"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // errNoUsableCheckpoint is why a replica is not rebuilt when no replica can restore the partition's state.
@@ -22,7 +22,7 @@ var errNoUsableCheckpoint = errors.New("no replica is undamaged: stop each repli
 // the follower keeps those frames. One written by a newer release is accepted, since this node can read it after its
 // own upgrade.
 func acceptCheckpoint(body []byte) error {
-	if err := partition.CheckCheckpoint(body); !errors.Is(err, storage.ErrNewer) {
+	if err := partition.CheckCheckpoint(body); !errors.Is(err, sealed.ErrNewer) {
 		return err
 	}
 	return nil

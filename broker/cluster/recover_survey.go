@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/redo"
@@ -110,7 +109,7 @@ func readManifest(log vfs.FS) (m manifest.Manifest, err error) {
 // Damage is recorded in c.damage and is not an error. A log that does not exist leaves c empty.
 func (c *logCopy) read(log vfs.FS) error {
 	m, err := readManifest(log)
-	if _, damaged := errors.AsType[*sealed.Error](err); damaged && !errors.Is(err, storage.ErrNewer) {
+	if _, damaged := errors.AsType[*sealed.Error](err); damaged && !errors.Is(err, sealed.ErrNewer) {
 		c.damage = err.Error()
 		return nil
 	} else if err != nil || len(m.Segments) == 0 {

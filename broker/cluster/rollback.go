@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
@@ -113,7 +112,7 @@ func (r *rollbackDetector) open() error {
 	body, _, err := sealed.ReadEither(n.options.Disk, runsFile, runsKind, runsVersion)
 	if err == nil {
 		err = json.Unmarshal(body, h)
-	} else if !errors.As(err, new(*sealed.Error)) && !errors.Is(err, fs.ErrNotExist) || errors.Is(err, storage.ErrNewer) {
+	} else if !errors.As(err, new(*sealed.Error)) && !errors.Is(err, fs.ErrNotExist) || errors.Is(err, sealed.ErrNewer) {
 		// A damaged or missing file is handled below. Any other error, or a newer format, fails the start.
 		return err
 	}

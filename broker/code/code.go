@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -79,7 +80,7 @@ var codes = []struct {
 	{storage.ErrReadOnly, protocol.ReadOnly, "restore the missing files, or stop the broker and run millrace repair, which shows what is lost"},
 	{storage.ErrNoFrame, protocol.OffsetOutOfRange, ""},
 	{storage.ErrBusy, protocol.Throttled, "the partition is being compacted"},
-	{storage.ErrNewer, protocol.Unsupported, "run the version that wrote the data"},
+	{sealed.ErrNewer, protocol.Unsupported, "run the version that wrote the data"},
 	{vfs.ErrLocked, protocol.StorageFailed, ""},
 }
 

@@ -62,9 +62,6 @@ func New(name string, c Config) *Group {
 	return &Group{name: name, c: c, next: math.MaxInt64, computed: math.MinInt64 / 2}
 }
 
-// Name returns what New was given.
-func (g *Group) Name() string { return g.name }
-
 // Counts returns the group's totals.
 func (g *Group) Counts() Counts { return g.counts }
 

@@ -22,7 +22,7 @@ func (t *scratchTopic) Settings() *catalog.Settings { return &t.settings }
 
 // CheckCheckpoint restores the body of a checkpoint, without the chunks that it refers to, and discards the state.
 //
-// Errors: storage.ErrNewer; otherwise why no version can restore it.
+// Errors: sealed.ErrNewer; otherwise why no version can restore it.
 func CheckCheckpoint(body []byte) error { return checkCheckpoint(body, nil) }
 
 // checkCheckpoint finds out whether a checkpoint can be loaded, by restoring it into a temporary partition that has no

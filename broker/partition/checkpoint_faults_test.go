@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // commitAndSave commits an offset and saves a checkpoint. A bad one has a valid checksum, but cannot be restored.
@@ -79,9 +79,9 @@ func TestACheckpointOfANewerVersionIsLeftInPlace(t *testing.T) {
 		body[0] = 0xFF
 		require.NoError(r, r.p.log.SaveChunkedCheckpoint(r.p.log.Written().Index, body, nil, checkpointfile.ChunkBytes))
 		r.kill()
-		require.ErrorIs(r, r.open(), storage.ErrNewer)
+		require.ErrorIs(r, r.open(), sealed.ErrNewer)
 		_, err := CheckpointFaults(r.disk, "p")
-		require.ErrorIs(r, err, storage.ErrNewer)
+		require.ErrorIs(r, err, sealed.ErrNewer)
 		require.Contains(r, Finding(health.Damaged, "t", 0, err).Advice, "version")
 	})
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // sectionedBody is a checkpoint of version 9 without a TRIM record. Section 200 holds "a", and section 202 "bc".
@@ -52,7 +52,7 @@ func TestUnknownAndMalformedSectionsAreRefused(t *testing.T) {
 	body, err := hex.DecodeString(sectionedBody)
 	require.NoError(t, err)
 	_, err = st.restoreCheckpoint(body)
-	require.ErrorIs(t, err, storage.ErrNewer)
+	require.ErrorIs(t, err, sealed.ErrNewer)
 	require.ErrorContains(t, err, "unknown section 200")
 
 	head := body[: len(body)-13 : len(body)-13]

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // Finding describes a problem of a topic or partition for the health report. If the partition cannot be served at all,
@@ -19,7 +20,7 @@ func Finding(kind health.Kind, topic string, partition uint32, reason error) hea
 		reason = at.Err
 	}
 	f := health.Finding{Kind: kind, Topic: topic, Partition: partition, Reason: reason}
-	if kind == health.Unserved || kind == health.Unavailable || errors.Is(reason, storage.ErrNewer) {
+	if kind == health.Unserved || kind == health.Unavailable || errors.Is(reason, sealed.ErrNewer) {
 		f.Advice = Remedy(reason)
 	}
 	return f
@@ -31,7 +32,7 @@ func Remedy(reason error) string {
 	_, system := errors.AsType[syscall.Errno](reason)
 	_, corrupt := errors.AsType[*storage.CorruptError](reason)
 	switch {
-	case errors.Is(reason, storage.ErrNewer):
+	case errors.Is(reason, sealed.ErrNewer):
 		return "run the version that wrote the data"
 	case corrupt, errors.Is(reason, fs.ErrNotExist):
 		return ""

@@ -24,6 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/schema"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -95,7 +96,7 @@ func TestACheckpointOfAnEarlierVersionIsRead(t *testing.T) {
 	require.Nil(t, table)
 	body[0] = 0xFF
 	_, err = st.restoreCheckpoint(body)
-	require.ErrorIs(t, err, storage.ErrNewer)
+	require.ErrorIs(t, err, sealed.ErrNewer)
 }
 
 func TestProducersOfACheckpointThatCannotBeReadAreRefused(t *testing.T) {

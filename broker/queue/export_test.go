@@ -1,5 +1,10 @@
 package queue
 
+import (
+	"cmp"
+	"slices"
+)
+
 // Holding calls f for every leased, retrying or dying message, by offset; with Config.BackoffFreesKey, not for retrying
 // ones. After a restart, an owner may read their keys and call Lock before the first Lease. Otherwise Lease reads them,
 // in steps.
@@ -31,3 +36,19 @@ func (q *Queue) AppendSnapshot(dst []byte) []byte { return q.appendSnapshot(dst,
 
 // Restore rebuilds the queue that AppendSnapshot wrote, with the settings c.
 func Restore(src []byte, c Config) (*Queue, error) { return restore(src, c, nil) }
+
+// holdsByOffset returns all holds, sorted by their first offset.
+func (q *Queue) holdsByOffset() []*hold {
+	var list []*hold
+	for _, h := range q.leases {
+		list = append(list, h)
+	}
+	if q.delays != nil {
+		list = append(list, *q.delays...)
+	}
+	for d := q.oldestDying(); d != nil; d = d.next {
+		list = append(list, d.hold)
+	}
+	slices.SortFunc(list, func(a, b *hold) int { return cmp.Compare(a.base, b.base) })
+	return list
+}

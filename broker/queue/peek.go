@@ -1,11 +1,6 @@
 package queue
 
-import (
-	"cmp"
-	"slices"
-
-	"github.com/millrace-mq/millrace/protocol"
-)
+import "github.com/millrace-mq/millrace/protocol"
 
 // Peek appends to dst up to limit unsettled messages from offset from on, in offset order. state selects ready,
 // leased or retrying ones; the latter include dying ones, whose At is 0. StateAny selects all of them, and settled
@@ -49,20 +44,4 @@ func (p *piece) peek(offset uint64) protocol.PeekItem {
 		it.State = protocol.StateRetrying
 	}
 	return it
-}
-
-// holdsByOffset returns all holds, sorted by their first offset.
-func (q *Queue) holdsByOffset() []*hold {
-	var list []*hold
-	for _, h := range q.leases {
-		list = append(list, h)
-	}
-	if q.delays != nil {
-		list = append(list, *q.delays...)
-	}
-	for d := q.oldestDying(); d != nil; d = d.next {
-		list = append(list, d.hold)
-	}
-	slices.SortFunc(list, func(a, b *hold) int { return cmp.Compare(a.base, b.base) })
-	return list
 }

@@ -126,7 +126,7 @@ func (p *Plan) add(f Finding, step func() error) {
 // addManual records a problem that repair cannot examine or must not change, with advice for the operator.
 func (p *Plan) addManual(f Finding, why error) {
 	f.Problem, f.Manual, f.Action = why.Error(), true, "make it a readable file or directory inside the data directory, then run repair again"
-	if errors.Is(why, storage.ErrNewer) {
+	if errors.Is(why, sealed.ErrNewer) {
 		f.Action = "run the version that wrote the data"
 	}
 	p.Findings = append(p.Findings, f)

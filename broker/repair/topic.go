@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -165,7 +164,7 @@ func headerHasSchema(disk vfs.FS, file string) bool {
 }
 
 // readTopic reads one copy of a TOPIC file, without falling back to the previous one. A file of another topic counts as
-// damaged. One with settings that this version does not know gives storage.ErrNewer.
+// damaged. One with settings that this version does not know gives sealed.ErrNewer.
 func readTopic(disk vfs.FS, file, name string, id uint64) (catalog.Topic, error) {
 	body, _, err := sealed.Read(disk, file, catalog.Kind, catalog.NewestVersion)
 	if err != nil {
@@ -177,7 +176,7 @@ func readTopic(disk vfs.FS, file, name string, id uint64) (catalog.Topic, error)
 	}
 	t, err := catalog.Read(oneFile{disk, file}, ".", name, id)
 	if err != nil {
-		err = fmt.Errorf("%w: %w", storage.ErrNewer, err) // the file is intact and this topic's, so it must be newer
+		err = fmt.Errorf("%w: %w", sealed.ErrNewer, err) // the file is intact and this topic's, so it must be newer
 	}
 	return t, err
 }

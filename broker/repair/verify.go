@@ -302,7 +302,7 @@ func (f *Report) checkSealed(tree vfs.FS, name string) error {
 	format := sealedFiles[path.Base(name)]
 	_, _, err := sealed.ReadEither(tree, name, format.kind, format.version)
 	var damaged *sealed.Error
-	if errors.As(err, &damaged) && !errors.Is(err, storage.ErrNewer) {
+	if errors.As(err, &damaged) && !errors.Is(err, sealed.ErrNewer) {
 		f.Damage = append(f.Damage, Damage{File: name, Kind: damaged.Err.Error()})
 		return nil
 	}

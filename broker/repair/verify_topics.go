@@ -9,7 +9,7 @@ import (
 	"strconv"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -32,7 +32,7 @@ func (f *Report) checkTopics(tree vfs.FS, topics []topicEntry) error {
 			continue
 		}
 		saved, err := catalog.Read(tree, t.path, t.name, t.id)
-		if errors.Is(err, storage.ErrNewer) || errors.Is(err, fs.ErrPermission) {
+		if errors.Is(err, sealed.ErrNewer) || errors.Is(err, fs.ErrPermission) {
 			return err
 		}
 		if err != nil {

@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -94,7 +93,7 @@ func TestADamagedOrForeignFileIsNotAnEmptyOne(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, sealed.Write(disk, File, Kind, NewestVersion+1, body))
 	_, err = Open(disk, nil, discard)
-	require.ErrorIs(t, err, storage.ErrNewer)
+	require.ErrorIs(t, err, sealed.ErrNewer)
 	require.NoError(t, sealed.Write(disk, File, Kind, auth.Version, bytes.Replace(body, []byte(`"app"`), []byte(`" ap"`), 1)))
 	_, err = Open(disk, nil, discard)
 	require.ErrorContains(t, err, "ACCESS: user \" ap\"")

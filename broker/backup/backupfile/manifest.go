@@ -172,7 +172,7 @@ func ReadReplaced(tree vfs.FS, name, kind string, newest int) (body []byte, vers
 
 // ReadManifest reads the manifest of a partition. An empty one stands for a log that has none yet.
 //
-// Errors: *sealed.Error when it is damaged; storage.ErrNewer; fs.ErrNotExist when the partition is gone.
+// Errors: *sealed.Error when it is damaged; sealed.ErrNewer; fs.ErrNotExist when the partition is gone.
 func ReadManifest(tree vfs.FS, dir string) (Manifest, error) {
 	name := path.Join(dir, ManifestName)
 	m, err := ReadNaming(tree, name, KindOfManifest)
@@ -190,7 +190,7 @@ func ReadManifest(tree vfs.FS, dir string) (Manifest, error) {
 
 // ReadNaming reads and decodes a file that lists segments: a partition's MANIFEST or its ARCHIVE, as kind says.
 //
-// Errors: fs.ErrNotExist; *sealed.Error when it is damaged; storage.ErrNewer.
+// Errors: fs.ErrNotExist; *sealed.Error when it is damaged; sealed.ErrNewer.
 func ReadNaming(tree vfs.FS, name, kind string) (Manifest, error) {
 	body, version, err := ReadReplaced(tree, name, kind, MaxManifest)
 	if err != nil {

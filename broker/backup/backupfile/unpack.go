@@ -336,7 +336,7 @@ func (r *restorer) finish(ctx context.Context) error {
 func (r *restorer) topic(t *restored) (err error) {
 	stage := vfs.Folder(r.tree, r.stage)
 	if t.known, err = catalog.Read(stage, t.dir, t.was.Topic, t.was.id); err != nil {
-		if errors.Is(err, storage.ErrNewer) || isDiskFailure(err) {
+		if errors.Is(err, sealed.ErrNewer) || isDiskFailure(err) {
 			return err
 		}
 		return refuse("%s: %w", t.was.Topic, err)
@@ -370,7 +370,7 @@ func isDiskFailure(err error) bool {
 func (r *restorer) raise(dir string) error {
 	name := path.Join(dir, ManifestName)
 	body, version, err := sealed.Read(r.tree, name, "manifest", MaxManifest)
-	if errors.Is(err, storage.ErrNewer) || isDiskFailure(err) {
+	if errors.Is(err, sealed.ErrNewer) || isDiskFailure(err) {
 		return err
 	}
 	var m Manifest

@@ -109,8 +109,8 @@ type AddOrigins struct {
 	Origins []string `json:"origins"`
 }
 
-// SetSchema adds a version to a topic's schema, or removes the schema. It is an alias, as LabelSubscription is.
-type SetSchema = struct {
+// SetSchema adds a version to a topic's schema, or removes the schema.
+type SetSchema struct {
 	Topic   uint64              `json:"topic"`
 	Version *schemawire.Version `json:"version,omitempty"` // without a number; nil = remove
 }
@@ -136,9 +136,8 @@ type AlterSubscription struct {
 	Unconfirmed uint64 `json:"unconfirmed,omitempty"` // see Subscription; ignored if 0, or if the filter keeps its values
 }
 
-// ConfirmFilter records that every partition has stored a change of a filter. It has no effect after a later change. It is
-// an alias for the same reason as LabelSubscription.
-type ConfirmFilter = struct {
+// ConfirmFilter records that every partition has stored a change of a filter. It has no effect after a later change.
+type ConfirmFilter struct {
 	Topic      uint64 `json:"topic"`
 	Generation uint32 `json:"generation"`
 	Change     uint64 `json:"change"` // Subscription.Unconfirmed
@@ -151,9 +150,8 @@ type PauseSubscription struct {
 	Paused     bool   `json:"paused"`
 }
 
-// LabelSubscription removes labels of a subscription, and then sets others. It is an alias, because the public
-// API exposes Command and must gain no internal type.
-type LabelSubscription = struct {
+// LabelSubscription removes labels of a subscription, and then sets others.
+type LabelSubscription struct {
 	Topic      uint64            `json:"topic"`
 	Generation uint32            `json:"generation"`
 	Remove     []string          `json:"remove,omitempty"`

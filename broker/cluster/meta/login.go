@@ -13,7 +13,7 @@ const MaxLogins = 4096
 const MaxUserLogins = 64
 
 // Login is what a cluster stores of a browser's login. It holds no secret.
-type Login = struct {
+type Login struct {
 	ID         string `json:"id"` // the hash of the cookie
 	User       string `json:"user"`
 	Credential string `json:"credential"` // gate.Identity.Fingerprint
@@ -21,8 +21,7 @@ type Login = struct {
 }
 
 // AddLogin stores a login. It drops the expired ones, and the user's oldest beyond MaxUserLogins.
-// Like Login it is an alias, because the Go API exposes Command and may gain no named internal type.
-type AddLogin = struct {
+type AddLogin struct {
 	Login Login `json:"login"`
 	Now   int64 `json:"now"` // the proposer's time, ns since 1970
 }

@@ -22,7 +22,7 @@ import (
 func IsDamage(err error) bool {
 	_, corrupt := errors.AsType[*storage.CorruptError](err)
 	_, unsealed := errors.AsType[*sealed.Error](err)
-	return corrupt || errors.Is(err, ErrDamaged) || unsealed && !errors.Is(err, storage.ErrNewer) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EIO)
+	return corrupt || errors.Is(err, ErrDamaged) || unsealed && !errors.Is(err, sealed.ErrNewer) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EIO)
 }
 
 // MarkDamaged records damage that a reader of the log has found. The replica goes on taking part, and reports

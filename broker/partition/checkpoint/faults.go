@@ -24,7 +24,7 @@ var ErrFellBack = errors.New("a checkpoint was moved to quarantine")
 // the checkpoint itself may be fine.
 func (s *Saver) FallBack(index uint64, why error) error {
 	// The records that a newer checkpoint covers may be newer too, and the next read of a chunk may succeed.
-	if errors.Is(why, storage.ErrNewer) || errors.Is(why, ErrChunkUnread) {
+	if errors.Is(why, sealed.ErrNewer) || errors.Is(why, ErrChunkUnread) {
 		return fmt.Errorf("checkpoint at index %d: %w", index, why)
 	}
 	if err := s.log.Storage.RejectCheckpoint(index); err != nil {
@@ -50,7 +50,7 @@ type Fault struct {
 // restore. A fault is fatal if no older checkpoint and the remaining log can replace that checkpoint. It passes over
 // files with a wrong checksum, which recovery removes. It changes nothing, so the log may be open.
 //
-// Errors: storage.ErrNewer; those of the disk.
+// Errors: sealed.ErrNewer; those of the disk.
 func Faults(disk vfs.FS, dir string, restore func([]byte, ChunkLoader) error) (faults []Fault, err error) {
 	log := vfs.Folder(disk, dir)
 	whole, known := wholeFrom(log) // first, because a running log removes records only after it has added checkpoints
@@ -65,7 +65,7 @@ func Faults(disk vfs.FS, dir string, restore func([]byte, ChunkLoader) error) (f
 	for _, index := range list {
 		name := checkpointfile.Name(index)
 		body, err := checkpointfile.Load(log, dir, name)
-		if _, damaged := errors.AsType[*sealed.Error](err); damaged && !errors.Is(err, storage.ErrNewer) {
+		if _, damaged := errors.AsType[*sealed.Error](err); damaged && !errors.Is(err, sealed.ErrNewer) {
 			continue
 		} else if err != nil {
 			return nil, err
@@ -73,7 +73,7 @@ func Faults(disk vfs.FS, dir string, restore func([]byte, ChunkLoader) error) (f
 		switch err := restore(body, chunks.Read); {
 		case err == nil:
 			usable = max(usable, index)
-		case errors.Is(err, storage.ErrNewer), errors.Is(err, ErrChunkUnread):
+		case errors.Is(err, sealed.ErrNewer), errors.Is(err, ErrChunkUnread):
 			return nil, fmt.Errorf("%s: %w", name, err)
 		default:
 			faults = append(faults, Fault{File: name, Err: fmt.Errorf("%w: %w", clusterapi.ErrCheckpoint, err)})

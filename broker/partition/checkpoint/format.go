@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // Versions of a checkpoint body. Version 1 is the body of one OFFSET record. Version 2 adds queues and delayed
@@ -36,7 +36,7 @@ const (
 )
 
 // ErrFormat is wrapped by every error of Read. The file's checksum was right, so it means a bug, or
-// together with storage.ErrNewer a later version. A later format needs a new version or section to be told from a bug.
+// together with sealed.ErrNewer a later version. A later format needs a new version or section to be told from a bug.
 var ErrFormat = errors.New("checkpoint: unknown body format")
 
 // Body is what a checkpoint holds.
@@ -84,7 +84,7 @@ func Read(b []byte) (body Body, err error) {
 	case version == VersionOffsets:
 		return Body{Offsets: b[1:]}, nil
 	case version > VersionNewest:
-		return body, fmt.Errorf("%w: %w: version %d", storage.ErrNewer, ErrFormat, version)
+		return body, fmt.Errorf("%w: %w: version %d", sealed.ErrNewer, ErrFormat, version)
 	case version < VersionViews:
 		return body, fmt.Errorf("%w: version %d", ErrFormat, version)
 	}

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // Tag identifies an optional section of a checkpoint. Tags are stored, so they are never reused.
@@ -58,7 +58,7 @@ func RestoreSections(stored []StoredSection, sections []Section) error {
 			sections = sections[1:]
 		}
 		if len(sections) == 0 || sections[0].Tag != s.Tag {
-			return fmt.Errorf("%w: %w: unknown section %d", storage.ErrNewer, ErrFormat, s.Tag)
+			return fmt.Errorf("%w: %w: unknown section %d", sealed.ErrNewer, ErrFormat, s.Tag)
 		}
 		if err := sections[0].Restore(s.Body); err != nil {
 			return fmt.Errorf("section %d: %w", s.Tag, err)

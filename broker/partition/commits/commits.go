@@ -182,16 +182,11 @@ func (b *commitBatch) reset() {
 	b.positions, b.answers = b.positions[:0], b.answers[:0]
 }
 
-// Start stores the next offset that a group wants to read, under an owner epoch.
+// start validates a commit and adds it to the next batch. If no batch is in flight, it sends that batch at once.
+// Otherwise drive sends it when the one in flight has ended. The result goes to to, with no lock held.
 //
 // Durability: durable when Committed is called with nil. Bounds: no allocation for a known group. Errors, passed to
 // Committed: protocol.Fenced unless the epoch is the newest (0 without an owner), protocol.Quota, those of the log.
-func (c *Commits) Start(g protocol.GroupOffset, to Committer, item int) {
-	c.start(g, "", AnyOffset, to, item)
-}
-
-// start validates a commit and adds it to the next batch. If no batch is in flight, it sends that batch at once.
-// Otherwise drive sends it when the one in flight has ended. The result goes to to, with no lock held.
 func (c *Commits) start(g protocol.GroupOffset, metadata string, mode CommitMode, to Committer, item int) {
 	c.mu.Lock()
 	e, err := c.enter(g.Group, g.Epoch)

@@ -107,7 +107,7 @@ type waitingCommit chan error
 func (w waitingCommit) Committed(_ int, err error) { w <- err }
 
 // StartCommit starts the commit of a group's offset, and reports the result by calling to.Committed with item; see
-// Commits.Start. It refuses a group that is run by Kafka members with their own assignor, whose commits must go through
+// Commits.start. It refuses a group that is run by Kafka members with their own assignor, whose commits must go through
 // the group's coordinator.
 func (c *Groups) StartCommit(g protocol.GroupOffset, mode CommitMode, to Committer, item int) {
 	if err := c.CheckNotClassic(g.Group); err != nil {

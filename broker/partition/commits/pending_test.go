@@ -20,7 +20,7 @@ func pendingAt(group string, offset uint64) txn.Pending {
 // gather leaves a commit of group g waiting behind one that is in flight.
 func gather(c *Commits, offset uint64, mode CommitMode) {
 	done := make(waitingCommit, 2)
-	c.Start(protocol.GroupOffset{Group: "other"}, done, 0)
+	c.start(protocol.GroupOffset{Group: "other"}, "", AnyOffset, done, 0)
 	c.start(protocol.GroupOffset{Group: "g", Offset: offset}, "", mode, done, 0)
 }
 

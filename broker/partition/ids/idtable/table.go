@@ -234,12 +234,9 @@ func (t *Table) complete(n number, position Position, at int64) {
 	t.noteTicket(n, position)
 }
 
-// Expire forgets the oldest IDs for as long as their time is at or before limit. It must not be called while IDs are
-// pending.
-func (t *Table) Expire(limit int64) { t.ExpireSome(limit, t.Len()) }
-
 // ExpireSome forgets up to most of the IDs whose time is at or before limit, and reports whether more are left. The
 // caller can release its lock between calls. If even the latest entry has expired, the whole table is dropped at once.
+// It must not be called while IDs are pending.
 func (t *Table) ExpireSome(limit int64, most int) (more bool) {
 	if t.latest <= limit {
 		*t = Table{}
