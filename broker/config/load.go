@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
@@ -252,7 +253,7 @@ func keyNames() []string {
 // didYouMean returns the end of an error message that suggests the name nearest to a misspelled word, or "" if none is
 // near.
 func didYouMean(word string, names []string) string {
-	if near := Nearest(word, names); near != "" {
+	if near := parse.Nearest(word, names); near != "" {
 		return fmt.Sprintf("; did you mean %s?", near)
 	}
 	return ""

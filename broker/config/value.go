@@ -123,16 +123,16 @@ func (k *Key) assign(c *Config, text string) error {
 		*field, err = k.parseString(text)
 	case *int:
 		var n int64
-		if n, err = ParseCount(text); err == nil {
+		if n, err = parse.Count(text); err == nil {
 			err = k.inRange(n, func(n int64) string { return strconv.FormatInt(n, 10) }, " "+k.Unit)
 		}
 		*field = int(n)
 	case *int64:
-		if *field, err = ParseSize(text); err == nil {
+		if *field, err = parse.Size(text); err == nil {
 			err = k.inRange(*field, FormatSize, "")
 		}
 	case *time.Duration:
-		if *field, err = ParseDuration(text); err == nil {
+		if *field, err = parse.Duration(text); err == nil {
 			err = k.inRange(int64(*field), formatNanoseconds, "")
 		}
 	case *protocol.Level:
@@ -202,7 +202,7 @@ func oneOf(text string, choices []string) error {
 	if slices.Contains(choices, text) {
 		return nil
 	}
-	if near := Nearest(text, choices); near != "" {
+	if near := parse.Nearest(text, choices); near != "" {
 		return fmt.Errorf("not one of %s; did you mean %s?", strings.Join(choices, ", "), near)
 	}
 	return fmt.Errorf("not one of %s", strings.Join(choices, ", "))
@@ -273,7 +273,7 @@ func format(field any) string {
 	case *int64:
 		return FormatSize(*f)
 	case *time.Duration:
-		return FormatDuration(*f)
+		return parse.FormatDuration(*f)
 	case *protocol.Level:
 		return f.String()
 	case *TopicPatterns:

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/parse"
 )
 
 func TestSizes(t *testing.T) {
@@ -13,29 +15,29 @@ func TestSizes(t *testing.T) {
 		"64kB": 64000, "8MiB": 8 << 20, "8 MiB": 8 << 20, "1GB": 1_000_000_000, "1g": 1 << 30, "2TiB": 2 << 40, "7B": 7,
 		"9223372036854775807": 1<<63 - 1,
 	} {
-		got, err := ParseSize(text)
+		got, err := parse.Size(text)
 		require.NoError(t, err, text)
 		require.Equal(t, want, got, text)
-		again, err := ParseSize(FormatSize(got))
+		again, err := parse.Size(FormatSize(got))
 		require.NoError(t, err)
 		require.Equal(t, got, again)
 	}
 	for _, text := range []string{"", "MiB", "-1", "1.5", "1__0", "_1", "1_", "1GBB", "9223372036854775808", "8388608TiB", "0x10", "1 2"} {
-		_, err := ParseSize(text)
+		_, err := parse.Size(text)
 		require.Error(t, err, text)
 	}
-	_, err := ParseSize("64 KiBs")
+	_, err := parse.Size("64 KiBs")
 	require.EqualError(t, err, `not a size (unknown unit " KiBs"; try "64KiB")`)
 }
 
 func TestCountsArePowersOfTen(t *testing.T) {
 	for text, want := range map[string]int64{"12": 12, "1_000_000": 1e6, "1M": 1e6, "10k": 1e4, "2G": 2e9} {
-		got, err := ParseCount(text)
+		got, err := parse.Count(text)
 		require.NoError(t, err, text)
 		require.Equal(t, want, got, text)
 	}
 	for _, text := range []string{"", "k", "1MiB", "1e6", "-3"} {
-		_, err := ParseCount(text)
+		_, err := parse.Count(text)
 		require.Error(t, err, text)
 	}
 }
@@ -45,18 +47,18 @@ func TestDurations(t *testing.T) {
 		"0": 0, "250ms": 250 * time.Millisecond, "30s": 30 * time.Second, "7d": 168 * time.Hour, "1w1d": 192 * time.Hour,
 		"1h30m": 90 * time.Minute, "1_000us": time.Millisecond, "5µs": 5 * time.Microsecond, "0s": 0,
 	} {
-		got, err := ParseDuration(text)
+		got, err := parse.Duration(text)
 		require.NoError(t, err, text)
 		require.Equal(t, want, got, text)
-		again, err := ParseDuration(FormatDuration(got))
+		again, err := parse.Duration(parse.FormatDuration(got))
 		require.NoError(t, err)
 		require.Equal(t, got, again)
 	}
 	for _, text := range []string{"", "10", "s", "-1s", "1m1d", "300y", "200000d", "106751d24h"} {
-		_, err := ParseDuration(text)
+		_, err := parse.Duration(text)
 		require.Error(t, err, text)
 	}
-	require.Equal(t, "1d1h1m1s1ms1us1ns", FormatDuration(25*time.Hour+time.Minute+time.Second+time.Millisecond+time.Microsecond+1))
+	require.Equal(t, "1d1h1m1s1ms1us1ns", parse.FormatDuration(25*time.Hour+time.Minute+time.Second+time.Millisecond+time.Microsecond+1))
 }
 
 func TestAddresses(t *testing.T) {
@@ -100,12 +102,12 @@ func TestZeroIsAcceptedOnlyWhereDefined(t *testing.T) {
 
 func TestNearest(t *testing.T) {
 	names := []string{"storage.data_dir", "storage.write_behind", "durability", "legacy"}
-	require.Equal(t, "storage.data_dir", Nearest("storage.datadir", names))
-	require.Equal(t, "storage.data_dir", Nearest("data-dir", names))
-	require.Equal(t, "durability", Nearest("Durabilty", names))
-	require.Empty(t, Nearest("x", names))
-	require.Empty(t, Nearest("", names))
-	require.Empty(t, Nearest("completely.different", names))
+	require.Equal(t, "storage.data_dir", parse.Nearest("storage.datadir", names))
+	require.Equal(t, "storage.data_dir", parse.Nearest("data-dir", names))
+	require.Equal(t, "durability", parse.Nearest("Durabilty", names))
+	require.Empty(t, parse.Nearest("x", names))
+	require.Empty(t, parse.Nearest("", names))
+	require.Empty(t, parse.Nearest("completely.different", names))
 }
 
 func TestBooleanWordsAreNotTopicPatterns(t *testing.T) {
@@ -127,6 +129,6 @@ func TestBooleanWordsAreNotTopicPatterns(t *testing.T) {
 }
 
 func TestNearestBreaksTiesByPrefixAndSuffix(t *testing.T) {
-	require.Equal(t, "key", Nearest("ky", []string{"H", "k", "key"}))
-	require.Equal(t, "count", Nearest("cout", []string{"coat", "count"}))
+	require.Equal(t, "key", parse.Nearest("ky", []string{"H", "k", "key"}))
+	require.Equal(t, "count", parse.Nearest("cout", []string{"coat", "count"}))
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/millrace-mq/millrace/broker/config"
+	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
@@ -34,7 +34,7 @@ func misspellings(unread, queued []string) (list []misspelling) {
 		if i*len(queued) > maxComparisons {
 			break
 		}
-		meant := config.Nearest(name, queued)
+		meant := parse.Nearest(name, queued)
 		if len(meant) >= minComparedName && withoutDigits(meant) != withoutDigits(name) {
 			list = append(list, misspelling{name, meant})
 		}

@@ -9,11 +9,11 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
-	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -52,7 +52,7 @@ func (d *deadFlags) filter(c *cli.Call) (f queues.DeadFilter, err error) {
 		}
 	}
 	if d.since != "" {
-		if ago, err := config.ParseDuration(strings.TrimPrefix(d.since, "-")); err == nil {
+		if ago, err := parse.Duration(strings.TrimPrefix(d.since, "-")); err == nil {
 			f.Since = c.Now().Add(-ago)
 		} else if f.Since, err = queues.ParseMoment(d.since, c.Now()); err != nil {
 			return f, cli.Usagef("--since: %w", err)

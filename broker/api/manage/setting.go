@@ -53,22 +53,22 @@ func ParseSetting(spec *protocol.SettingSpec, text string) (protocol.Setting, er
 		value, err = parse.Rate(text)
 	case settings.Percent:
 		var n int64
-		n, err = config.ParseCount(strings.TrimSuffix(text, "%"))
+		n, err = parse.Count(strings.TrimSuffix(text, "%"))
 		value = uint64(n)
 	case settings.Duration:
 		var d time.Duration
-		d, err = config.ParseDuration(text)
+		d, err = parse.Duration(text)
 		if err == nil && d%time.Millisecond != 0 {
 			err = fmt.Errorf("whole milliseconds only")
 		}
 		value = uint64(d / time.Millisecond)
 	case settings.Size:
 		var n int64
-		n, err = config.ParseSize(text)
+		n, err = parse.Size(text)
 		value = uint64(n)
 	default:
 		var n int64
-		n, err = config.ParseCount(text)
+		n, err = parse.Count(text)
 		value = uint64(n)
 	}
 	// A negative number is reported as out of range, with the bounds, and not as malformed.
@@ -112,7 +112,7 @@ func SettingText(spec *protocol.SettingSpec, value uint64) string {
 	case settings.Percent:
 		return fmt.Sprint(value, "%")
 	case settings.Duration:
-		return config.FormatDuration(time.Duration(min(value, mostMillis)) * time.Millisecond)
+		return parse.FormatDuration(time.Duration(min(value, mostMillis)) * time.Millisecond)
 	case settings.Size:
 		return config.FormatSize(int64(min(value, 1<<62)))
 	}

@@ -63,7 +63,7 @@ func ready() *bench {
 func (b *bench) Committed(item int, err error) { b.told[item] = err }
 
 func (b *bench) start(item int, group string, epoch uint32, at uint64) {
-	b.start(protocol.GroupOffset{Group: group, Offset: at, Epoch: epoch}, "", AnyOffset, b, item)
+	b.Commits.start(protocol.GroupOffset{Group: group, Offset: at, Epoch: epoch}, "", AnyOffset, b, item)
 }
 
 func TestAMonotonicCommitNeverMovesAGroupBack(t *testing.T) {

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/internal/humanize"
 	"github.com/millrace-mq/millrace/internal/logqueue"
+	"github.com/millrace-mq/millrace/internal/parse"
 )
 
 // Command is one row of the command table.
@@ -259,7 +259,7 @@ func (c *Call) firstWords() []string {
 // Suggestion returns "; did you mean X?" for a word that is close to one of names, with prefix before the name, and
 // otherwise "". A word that is itself in names gets no suggestion, since it is then no typing mistake.
 func Suggestion(word string, names []string, prefix string) string {
-	if near := config.Nearest(word, names); near != "" && near != word && !slices.Contains(names, word) { // the name was created meanwhile, or exists in part
+	if near := parse.Nearest(word, names); near != "" && near != word && !slices.Contains(names, word) { // the name was created meanwhile, or exists in part
 		return "; did you mean " + prefix + near + "?"
 	}
 	return ""

@@ -36,19 +36,19 @@ func (q *quantity[T]) String() string {
 // SizeVar registers a size flag: 4096, 64KiB, 1GB.
 func SizeVar(fs *flag.FlagSet, p *int64, name string, value int64, usage string) {
 	*p = value
-	fs.Var(&quantity[int64]{p, config.ParseSize, config.FormatSize}, name, usage)
+	fs.Var(&quantity[int64]{p, parse.Size, config.FormatSize}, name, usage)
 }
 
 // CountVar registers a count flag: 1000, 1_000_000, 1M.
 func CountVar(fs *flag.FlagSet, p *int64, name string, value int64, usage string) {
 	*p = value
-	fs.Var(&quantity[int64]{p, config.ParseCount, func(n int64) string { return fmt.Sprint(n) }}, name, usage)
+	fs.Var(&quantity[int64]{p, parse.Count, func(n int64) string { return fmt.Sprint(n) }}, name, usage)
 }
 
 // DurationVar registers a duration flag: 250ms, 30s, 7d, 0.
 func DurationVar(fs *flag.FlagSet, p *time.Duration, name string, value time.Duration, usage string) {
 	*p = value
-	fs.Var(&quantity[time.Duration]{p, config.ParseDuration, config.FormatDuration}, name, usage)
+	fs.Var(&quantity[time.Duration]{p, parse.Duration, parse.FormatDuration}, name, usage)
 }
 
 // boolFlag is a boolean flag of package flag that also takes yes, no, on and off.

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	wire "github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -71,7 +72,7 @@ func Bundle(version string) cli.Command {
 
 // within parses a duration with an upper limit.
 func within(text, name string, most time.Duration) (time.Duration, error) {
-	d, err := config.ParseDuration(text)
+	d, err := parse.Duration(text)
 	if err != nil {
 		return 0, cli.Usagef("%s: %v", name, err)
 	}

@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
-	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -106,7 +106,7 @@ type (
 
 // Set parses a number.
 func (t *count) Set(text string) error {
-	n, err := config.ParseCount(text)
+	n, err := parse.Count(text)
 	t.n, t.given = uint64(n), true
 	return err
 }
@@ -126,7 +126,7 @@ func (t *ageLimit) Set(text string) (err error) {
 		t.d = time.Duration(s * float64(time.Second))
 		return nil
 	}
-	t.d, err = config.ParseDuration(text)
+	t.d, err = parse.Duration(text)
 	return err
 }
 

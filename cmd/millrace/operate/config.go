@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -116,7 +116,7 @@ var LogLevel = cli.Command{
 				m.Level = strings.ToLower(c.Args[0])
 			}
 			if *how != "" {
-				d, err := config.ParseDuration(*how)
+				d, err := parse.Duration(*how)
 				switch {
 				case err != nil:
 					return cli.Usagef("--for: %v", err)

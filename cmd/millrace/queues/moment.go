@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/parse"
@@ -18,7 +17,7 @@ func ParseMoment(text string, now time.Time) (time.Time, error) {
 		return now, nil
 	}
 	if ahead, ok := strings.CutPrefix(text, "+"); ok {
-		d, err := config.ParseDuration(ahead)
+		d, err := parse.Duration(ahead)
 		if err != nil {
 			return time.Time{}, err
 		}

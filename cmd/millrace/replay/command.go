@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -112,7 +111,7 @@ func parseRate(text string) (records, bytes float64, err error) {
 	if n, err := strconv.ParseFloat(text, 64); err == nil && n > 0.001 && n < 1e12 {
 		return n, 0, nil
 	}
-	size, err := config.ParseSize(text)
+	size, err := parse.Size(text)
 	if err != nil || size <= 0 {
 		return 0, 0, fmt.Errorf("%q is not a rate; write 1000/s or 10MB/s", text)
 	}
