@@ -25,10 +25,11 @@ func TestEverySentinelHasAWireCode(t *testing.T) {
 		"code.ErrFewerPartitions": code.ErrFewerPartitions, "code.ErrDamagedTopic": code.ErrDamagedTopic,
 		"code.ErrUnavailable": code.ErrUnavailable, "code.ErrCommitBeyondEnd": code.ErrCommitBeyondEnd,
 		"storage.ErrClosed": storage.ErrClosed, "storage.ErrFailed": storage.ErrFailed, "storage.ErrNoSpace": storage.ErrNoSpace, "storage.ErrNoMemory": storage.ErrNoMemory,
-		"storage.ErrRefused": storage.ErrRefused, "storage.ErrReadOnly": storage.ErrReadOnly, "sealed.ErrNewer": sealed.ErrNewer, "storage.ErrNoFrame": storage.ErrNoFrame, "storage.ErrBusy": storage.ErrBusy,
+		"storage.ErrRefused": storage.ErrRefused, "storage.ErrReadOnly": storage.ErrReadOnly, "storage.ErrNoFrame": storage.ErrNoFrame, "storage.ErrBusy": storage.ErrBusy,
 		"storage.ErrNoRoomForBoth": storage.ErrNoRoomForBoth,
 	}
-	for pkg, path := range map[string]string{"broker": "errors.go", "storage": "../storage/errors.go"} {
+	require.NotEqual(t, protocol.Internal, code.Of(sealed.ErrNewer).Code)
+	for pkg, path := range map[string]string{"code": "code/code.go", "storage": "../storage/errors.go"} {
 		f, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)
 		require.NoError(t, err)
 		ast.Inspect(f, func(n ast.Node) bool {

@@ -33,11 +33,9 @@ var (
 	errStalled = &protocol.Error{Code: protocol.NoQuorum, Detail: "this node's disk does not respond", Hint: "use another node"}
 )
 
-// fitness is whether this node should keep serving clients. It ignores short interruptions in what the Member reports,
+// fitness is whether this node should keep serving clients. It ignores short interruptions in what the Cluster reports,
 // so that clients are not sent away needlessly.
 type fitness struct {
-	timeout time.Duration
-
 	cutOffAt time.Time // owned by the caller of Assess; zero = the node is not cut off
 	state    atomic.Uint32
 }
@@ -52,7 +50,7 @@ func (r *Router) Assess(now time.Time) Fitness {
 	} else if f.cutOffAt.IsZero() {
 		f.cutOffAt = now
 	}
-	if state == CutOff && now.Sub(f.cutOffAt) < f.timeout/2 {
+	if state == CutOff && now.Sub(f.cutOffAt) < r.cluster.ElectionTimeout()/2 {
 		state = Fit
 	}
 	f.state.Store(uint32(state))

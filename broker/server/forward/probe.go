@@ -93,7 +93,7 @@ func (p *probe) step(now time.Time, timeout time.Duration) (ping, dead bool) {
 // silent pings the link if that is due, and reports whether a ping has gone unanswered. The session's mu is held.
 func (l *leaderLink) silent(now time.Time) bool {
 	s := l.session
-	ping, dead := l.probe.step(now, s.router.fitness.timeout)
+	ping, dead := l.probe.step(now, s.router.cluster.ElectionTimeout())
 	if ping && !l.probe.writing {
 		l.probe.writing = true
 		s.spawn(l.ping)

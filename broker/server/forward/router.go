@@ -46,7 +46,6 @@ type Router struct {
 func New(o Options) *Router {
 	r := &Router{cluster: o.Cluster, options: o}
 	r.outages.since = map[partitionID]time.Time{}
-	r.fitness.timeout = o.Cluster.ElectionTimeout()
 	return r
 }
 
