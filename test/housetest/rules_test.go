@@ -159,12 +159,12 @@ var pure = []string{
 // impureProtocol are the packages below protocol that read a connection or files. All others there are pure.
 var impureProtocol = []string{"protocol/authn", "protocol/wiregen"}
 
-// pureFiles begins the paths of a state machine that shares a package with its driver.
-const pureFiles = "broker/api/lease/picker"
+// pureFiles matches the state machines that share a package with their drivers.
+var pureFiles = regexp.MustCompile(`^(broker/api/lease/picker|broker/partition/env/wall_clock)`)
 
 func isPure(s *source) bool {
 	isMessages := strings.HasPrefix(s.dir, "protocol/") && !slices.Contains(impureProtocol, s.dir)
-	return slices.Contains(pure, s.dir) || isMessages || strings.HasPrefix(s.path, pureFiles)
+	return slices.Contains(pure, s.dir) || isMessages || pureFiles.MatchString(s.path)
 }
 
 // checkPure: a pure package imports neither the system nor storage.
