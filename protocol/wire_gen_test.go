@@ -25,103 +25,6 @@ import (
 // declaredMessages returns an empty value of each message, by its name.
 func declaredMessages() map[string]message {
 	return map[string]message{
-		"ScramPut":              new(accesswire.ScramPut),
-		"UserDefine":            new(accesswire.UserDefine),
-		"ScramListReply":        new(accesswire.ScramListReply),
-		"RuleEdit":              new(accesswire.RuleEdit),
-		"RuleChange":            new(accesswire.RuleChange),
-		"RulePage":              new(accesswire.RulePage),
-		"HostCheck":             new(accesswire.HostCheck),
-		"Bind":                  new(binding.Request),
-		"BindReply":             new(binding.Reply),
-		"ClusterBackup":         new(clusterinfo.BackupRequest),
-		"ClusterBackupReply":    new(clusterinfo.Backup),
-		"BackupRead":            new(clusterinfo.BackupRead),
-		"BackupReadReply":       new(clusterinfo.BackupData),
-		"ClusterChange":         new(clusterinfo.Change),
-		"ClusterChangeReply":    new(clusterinfo.ChangeReply),
-		"ClusterStatus":         new(clusterinfo.StatusRequest),
-		"ClusterStatusReply":    new(clusterinfo.StatusReply),
-		"ClusterTransfer":       new(clusterinfo.Transfer),
-		"ReplicaPage":           new(clusterinfo.ReplicaPage),
-		"RestoreBegin":          new(clusterinfo.RestoreBegin),
-		"RestoreID":             new(clusterinfo.RestoreID),
-		"RestoreStep":           new(clusterinfo.RestoreStep),
-		"RoutesReply":           new(clusterinfo.Routes),
-		"ClusterVerify":         new(clusterinfo.VerifyRequest),
-		"CronSpec":              new(cronwire.Spec),
-		"CronInfo":              new(cronwire.Info),
-		"CronPutReply":          new(cronwire.PutReply),
-		"CronList":              new(cronwire.List),
-		"CronListReply":         new(cronwire.ListReply),
-		"CronPause":             new(cronwire.Pause),
-		"CronDelete":            new(cronwire.Delete),
-		"CronRecord":            new(cronwire.Record),
-		"CronFireRecord":        new(cronwire.FireRecord),
-		"CronDeclaration":       new(cronwire.Declaration),
-		"CronDeclareReply":      new(cronwire.DeclareReply),
-		"FlowDeadSteps":         new(flow.DeadSteps),
-		"JobFlowsPage":          new(flow.Page),
-		"JobFlows":              new(flow.List),
-		"JobBranches":           new(jobwire.Branches),
-		"JobBranchesPage":       new(jobwire.BranchesPage),
-		"DelayedRead":           new(jobwire.DelayedRead),
-		"JobFind":               new(jobwire.Find),
-		"JobPosition":           new(jobwire.Position),
-		"JobParts":              new(jobwire.Parts),
-		"JobPartsPage":          new(jobwire.PartsPage),
-		"JobResultRead":         new(jobwire.ResultRead),
-		"JobResultPage":         new(jobwire.ResultPage),
-		"MessageSelection":      new(jobwire.Selection),
-		"MessageReport":         new(jobwire.Report),
-		"DelayedPeek":           new(jobwire.DelayedPeek),
-		"DelayedPage":           new(jobwire.DelayedPage),
-		"JobLookups":            new(jobwire.Lookups),
-		"JobFindings":           new(jobwire.Findings),
-		"OtherReaders":          new(jobwire.OtherReaders),
-		"OtherReadersReply":     new(jobwire.Readers),
-		"JobLookup":             new(jobwire.Lookup),
-		"JobStatus":             new(jobwire.Status),
-		"JobWatch":              new(jobwire.Watch),
-		"JobChanges":            new(jobwire.Changes),
-		"RecordTimes":           new(kafkawire.RecordTimesRequest),
-		"RecordTimesPage":       new(kafkawire.RecordTimesPage),
-		"Preflight":             new(rpc.Preflight),
-		"PreflightReply":        new(rpc.PreflightReply),
-		"SchemaPut":             new(schemawire.Put),
-		"SchemaGet":             new(schemawire.Get),
-		"SchemaInfo":            new(schemawire.Info),
-		"SchemaPutReply":        new(schemawire.PutReply),
-		"SchemaListReply":       new(schemawire.ListReply),
-		"RemovalPreview":        new(settingrules.RemovalQuery),
-		"RemovalPreviewReply":   new(settingrules.Removal),
-		"CompactionInquiry":     new(settingrules.CompactionInquiry),
-		"CompactionExplanation": new(settingrules.CompactionExplanation),
-		"LabelChange":           new(settingrules.LabelChange),
-		"LabelsReply":           new(settingrules.LabelReply),
-		"TopicDefinition":       new(settingrules.TopicDefinition),
-		"TopicLabelsReply":      new(settingrules.TopicLabelReply),
-		"TxnEnds":               new(txn.Ends),
-		"TxnBegin":              new(txn.Begin),
-		"TxnPending":            new(txn.Pending),
-		"TransactPart":          new(txn.Part),
-		"TxnStatus":             new(txncall.Status),
-		"TxnList":               new(txncall.List),
-		"TxnListing":            new(txncall.Listing),
-		"TxnDescribe":           new(txncall.Describe),
-		"TxnDescription":        new(txncall.Description),
-		"TxnForce":              new(txncall.Force),
-		"TxncallCall":           new(txncall.Call),
-		"TxncallInquiry":        new(txncall.Inquiry),
-		"TxncallInquiryReply":   new(txncall.InquiryReply),
-		"TxnInit":               new(txncall.Init),
-		"TxnAdd":                new(txncall.Add),
-		"TxnAdded":              new(txncall.Added),
-		"TxnOffsets":            new(txncall.Offsets),
-		"TxnEnd":                new(txncall.End),
-		"ProducerList":          new(txncall.ListProducers),
-		"ProducerListing":       new(txncall.Producers),
-		"TxnProducer":           new(txncall.Producer),
 		"Auth":                  new(access.Auth),
 		"AuthReply":             new(access.AuthReply),
 		"Rule":                  new(access.Rule),
@@ -133,6 +36,15 @@ func declaredMessages() map[string]message {
 		"UserInfo":              new(access.UserInfo),
 		"UserListReply":         new(access.UserListReply),
 		"TokenPut":              new(access.TokenPut),
+		"ScramPut":              new(accesswire.ScramPut),
+		"UserDefine":            new(accesswire.UserDefine),
+		"ScramListReply":        new(accesswire.ScramListReply),
+		"RuleEdit":              new(accesswire.RuleEdit),
+		"RuleChange":            new(accesswire.RuleChange),
+		"RulePage":              new(accesswire.RulePage),
+		"HostCheck":             new(accesswire.HostCheck),
+		"Bind":                  new(binding.Request),
+		"BindReply":             new(binding.Reply),
 		"TopicCompact":          new(protocol.TopicCompact),
 		"TopicTrim":             new(protocol.TopicTrim),
 		"CleanupReply":          new(protocol.CleanupReply),
@@ -202,6 +114,58 @@ func declaredMessages() map[string]message {
 		"TopicListReply":        new(protocol.TopicListReply),
 		"Trace":                 new(protocol.Trace),
 		"TraceReply":            new(protocol.TraceReply),
+		"ClusterBackup":         new(clusterinfo.BackupRequest),
+		"ClusterBackupReply":    new(clusterinfo.Backup),
+		"BackupRead":            new(clusterinfo.BackupRead),
+		"BackupReadReply":       new(clusterinfo.BackupData),
+		"ClusterChange":         new(clusterinfo.Change),
+		"ClusterChangeReply":    new(clusterinfo.ChangeReply),
+		"ClusterStatus":         new(clusterinfo.StatusRequest),
+		"ClusterStatusReply":    new(clusterinfo.StatusReply),
+		"ClusterTransfer":       new(clusterinfo.Transfer),
+		"ReplicaPage":           new(clusterinfo.ReplicaPage),
+		"RestoreBegin":          new(clusterinfo.RestoreBegin),
+		"RestoreID":             new(clusterinfo.RestoreID),
+		"RestoreStep":           new(clusterinfo.RestoreStep),
+		"RoutesReply":           new(clusterinfo.Routes),
+		"ClusterVerify":         new(clusterinfo.VerifyRequest),
+		"CronSpec":              new(cronwire.Spec),
+		"CronInfo":              new(cronwire.Info),
+		"CronPutReply":          new(cronwire.PutReply),
+		"CronList":              new(cronwire.List),
+		"CronListReply":         new(cronwire.ListReply),
+		"CronPause":             new(cronwire.Pause),
+		"CronDelete":            new(cronwire.Delete),
+		"CronRecord":            new(cronwire.Record),
+		"CronFireRecord":        new(cronwire.FireRecord),
+		"CronDeclaration":       new(cronwire.Declaration),
+		"CronDeclareReply":      new(cronwire.DeclareReply),
+		"FlowDeadSteps":         new(flow.DeadSteps),
+		"JobFlowsPage":          new(flow.Page),
+		"JobFlows":              new(flow.List),
+		"JobBranches":           new(jobwire.Branches),
+		"JobBranchesPage":       new(jobwire.BranchesPage),
+		"DelayedRead":           new(jobwire.DelayedRead),
+		"JobFind":               new(jobwire.Find),
+		"JobPosition":           new(jobwire.Position),
+		"JobParts":              new(jobwire.Parts),
+		"JobPartsPage":          new(jobwire.PartsPage),
+		"JobResultRead":         new(jobwire.ResultRead),
+		"JobResultPage":         new(jobwire.ResultPage),
+		"MessageSelection":      new(jobwire.Selection),
+		"MessageReport":         new(jobwire.Report),
+		"DelayedPeek":           new(jobwire.DelayedPeek),
+		"DelayedPage":           new(jobwire.DelayedPage),
+		"JobLookups":            new(jobwire.Lookups),
+		"JobFindings":           new(jobwire.Findings),
+		"OtherReaders":          new(jobwire.OtherReaders),
+		"OtherReadersReply":     new(jobwire.Readers),
+		"JobLookup":             new(jobwire.Lookup),
+		"JobStatus":             new(jobwire.Status),
+		"JobWatch":              new(jobwire.Watch),
+		"JobChanges":            new(jobwire.Changes),
+		"RecordTimes":           new(kafkawire.RecordTimesRequest),
+		"RecordTimesPage":       new(kafkawire.RecordTimesPage),
 		"Config":                new(operate.Config),
 		"Key":                   new(operate.Key),
 		"ConfigReply":           new(operate.ConfigReply),
@@ -217,106 +181,45 @@ func declaredMessages() map[string]message {
 		"LogLevelReply":         new(operate.LogLevelReply),
 		"LogLines":              new(operate.LogLines),
 		"LogLinesReply":         new(operate.LogLinesReply),
+		"Preflight":             new(rpc.Preflight),
+		"PreflightReply":        new(rpc.PreflightReply),
+		"SchemaPut":             new(schemawire.Put),
+		"SchemaGet":             new(schemawire.Get),
+		"SchemaInfo":            new(schemawire.Info),
+		"SchemaPutReply":        new(schemawire.PutReply),
+		"SchemaListReply":       new(schemawire.ListReply),
+		"RemovalPreview":        new(settingrules.RemovalQuery),
+		"RemovalPreviewReply":   new(settingrules.Removal),
+		"CompactionInquiry":     new(settingrules.CompactionInquiry),
+		"CompactionExplanation": new(settingrules.CompactionExplanation),
+		"LabelChange":           new(settingrules.LabelChange),
+		"LabelsReply":           new(settingrules.LabelReply),
+		"TopicDefinition":       new(settingrules.TopicDefinition),
+		"TopicLabelsReply":      new(settingrules.TopicLabelReply),
+		"TxnEnds":               new(txn.Ends),
+		"TxnBegin":              new(txn.Begin),
+		"TxnPending":            new(txn.Pending),
+		"TransactPart":          new(txn.Part),
+		"TxnStatus":             new(txncall.Status),
+		"TxnList":               new(txncall.List),
+		"TxnListing":            new(txncall.Listing),
+		"TxnDescribe":           new(txncall.Describe),
+		"TxnDescription":        new(txncall.Description),
+		"TxnForce":              new(txncall.Force),
+		"TxncallCall":           new(txncall.Call),
+		"TxncallInquiry":        new(txncall.Inquiry),
+		"TxncallInquiryReply":   new(txncall.InquiryReply),
+		"TxnInit":               new(txncall.Init),
+		"TxnAdd":                new(txncall.Add),
+		"TxnAdded":              new(txncall.Added),
+		"TxnOffsets":            new(txncall.Offsets),
+		"TxnEnd":                new(txncall.End),
+		"ProducerList":          new(txncall.ListProducers),
+		"ProducerListing":       new(txncall.Producers),
+		"TxnProducer":           new(txncall.Producer),
 	}
 }
 
-func FuzzScramPut(f *testing.F)              { fuzzMessage(f, "ScramPut") }
-func FuzzUserDefine(f *testing.F)            { fuzzMessage(f, "UserDefine") }
-func FuzzScramListReply(f *testing.F)        { fuzzMessage(f, "ScramListReply") }
-func FuzzRuleEdit(f *testing.F)              { fuzzMessage(f, "RuleEdit") }
-func FuzzRuleChange(f *testing.F)            { fuzzMessage(f, "RuleChange") }
-func FuzzRulePage(f *testing.F)              { fuzzMessage(f, "RulePage") }
-func FuzzHostCheck(f *testing.F)             { fuzzMessage(f, "HostCheck") }
-func FuzzBind(f *testing.F)                  { fuzzMessage(f, "Bind") }
-func FuzzBindReply(f *testing.F)             { fuzzMessage(f, "BindReply") }
-func FuzzClusterBackup(f *testing.F)         { fuzzMessage(f, "ClusterBackup") }
-func FuzzClusterBackupReply(f *testing.F)    { fuzzMessage(f, "ClusterBackupReply") }
-func FuzzBackupRead(f *testing.F)            { fuzzMessage(f, "BackupRead") }
-func FuzzBackupReadReply(f *testing.F)       { fuzzMessage(f, "BackupReadReply") }
-func FuzzClusterChange(f *testing.F)         { fuzzMessage(f, "ClusterChange") }
-func FuzzClusterChangeReply(f *testing.F)    { fuzzMessage(f, "ClusterChangeReply") }
-func FuzzClusterStatus(f *testing.F)         { fuzzMessage(f, "ClusterStatus") }
-func FuzzClusterStatusReply(f *testing.F)    { fuzzMessage(f, "ClusterStatusReply") }
-func FuzzClusterTransfer(f *testing.F)       { fuzzMessage(f, "ClusterTransfer") }
-func FuzzReplicaPage(f *testing.F)           { fuzzMessage(f, "ReplicaPage") }
-func FuzzRestoreBegin(f *testing.F)          { fuzzMessage(f, "RestoreBegin") }
-func FuzzRestoreID(f *testing.F)             { fuzzMessage(f, "RestoreID") }
-func FuzzRestoreStep(f *testing.F)           { fuzzMessage(f, "RestoreStep") }
-func FuzzRoutesReply(f *testing.F)           { fuzzMessage(f, "RoutesReply") }
-func FuzzClusterVerify(f *testing.F)         { fuzzMessage(f, "ClusterVerify") }
-func FuzzCronSpec(f *testing.F)              { fuzzMessage(f, "CronSpec") }
-func FuzzCronInfo(f *testing.F)              { fuzzMessage(f, "CronInfo") }
-func FuzzCronPutReply(f *testing.F)          { fuzzMessage(f, "CronPutReply") }
-func FuzzCronList(f *testing.F)              { fuzzMessage(f, "CronList") }
-func FuzzCronListReply(f *testing.F)         { fuzzMessage(f, "CronListReply") }
-func FuzzCronPause(f *testing.F)             { fuzzMessage(f, "CronPause") }
-func FuzzCronDelete(f *testing.F)            { fuzzMessage(f, "CronDelete") }
-func FuzzCronRecord(f *testing.F)            { fuzzMessage(f, "CronRecord") }
-func FuzzCronFireRecord(f *testing.F)        { fuzzMessage(f, "CronFireRecord") }
-func FuzzCronDeclaration(f *testing.F)       { fuzzMessage(f, "CronDeclaration") }
-func FuzzCronDeclareReply(f *testing.F)      { fuzzMessage(f, "CronDeclareReply") }
-func FuzzFlowDeadSteps(f *testing.F)         { fuzzMessage(f, "FlowDeadSteps") }
-func FuzzJobFlowsPage(f *testing.F)          { fuzzMessage(f, "JobFlowsPage") }
-func FuzzJobFlows(f *testing.F)              { fuzzMessage(f, "JobFlows") }
-func FuzzJobBranches(f *testing.F)           { fuzzMessage(f, "JobBranches") }
-func FuzzJobBranchesPage(f *testing.F)       { fuzzMessage(f, "JobBranchesPage") }
-func FuzzDelayedRead(f *testing.F)           { fuzzMessage(f, "DelayedRead") }
-func FuzzJobFind(f *testing.F)               { fuzzMessage(f, "JobFind") }
-func FuzzJobPosition(f *testing.F)           { fuzzMessage(f, "JobPosition") }
-func FuzzJobParts(f *testing.F)              { fuzzMessage(f, "JobParts") }
-func FuzzJobPartsPage(f *testing.F)          { fuzzMessage(f, "JobPartsPage") }
-func FuzzJobResultRead(f *testing.F)         { fuzzMessage(f, "JobResultRead") }
-func FuzzJobResultPage(f *testing.F)         { fuzzMessage(f, "JobResultPage") }
-func FuzzMessageSelection(f *testing.F)      { fuzzMessage(f, "MessageSelection") }
-func FuzzMessageReport(f *testing.F)         { fuzzMessage(f, "MessageReport") }
-func FuzzDelayedPeek(f *testing.F)           { fuzzMessage(f, "DelayedPeek") }
-func FuzzDelayedPage(f *testing.F)           { fuzzMessage(f, "DelayedPage") }
-func FuzzJobLookups(f *testing.F)            { fuzzMessage(f, "JobLookups") }
-func FuzzJobFindings(f *testing.F)           { fuzzMessage(f, "JobFindings") }
-func FuzzOtherReaders(f *testing.F)          { fuzzMessage(f, "OtherReaders") }
-func FuzzOtherReadersReply(f *testing.F)     { fuzzMessage(f, "OtherReadersReply") }
-func FuzzJobLookup(f *testing.F)             { fuzzMessage(f, "JobLookup") }
-func FuzzJobStatus(f *testing.F)             { fuzzMessage(f, "JobStatus") }
-func FuzzJobWatch(f *testing.F)              { fuzzMessage(f, "JobWatch") }
-func FuzzJobChanges(f *testing.F)            { fuzzMessage(f, "JobChanges") }
-func FuzzRecordTimes(f *testing.F)           { fuzzMessage(f, "RecordTimes") }
-func FuzzRecordTimesPage(f *testing.F)       { fuzzMessage(f, "RecordTimesPage") }
-func FuzzPreflight(f *testing.F)             { fuzzMessage(f, "Preflight") }
-func FuzzPreflightReply(f *testing.F)        { fuzzMessage(f, "PreflightReply") }
-func FuzzSchemaPut(f *testing.F)             { fuzzMessage(f, "SchemaPut") }
-func FuzzSchemaGet(f *testing.F)             { fuzzMessage(f, "SchemaGet") }
-func FuzzSchemaInfo(f *testing.F)            { fuzzMessage(f, "SchemaInfo") }
-func FuzzSchemaPutReply(f *testing.F)        { fuzzMessage(f, "SchemaPutReply") }
-func FuzzSchemaListReply(f *testing.F)       { fuzzMessage(f, "SchemaListReply") }
-func FuzzRemovalPreview(f *testing.F)        { fuzzMessage(f, "RemovalPreview") }
-func FuzzRemovalPreviewReply(f *testing.F)   { fuzzMessage(f, "RemovalPreviewReply") }
-func FuzzCompactionInquiry(f *testing.F)     { fuzzMessage(f, "CompactionInquiry") }
-func FuzzCompactionExplanation(f *testing.F) { fuzzMessage(f, "CompactionExplanation") }
-func FuzzLabelChange(f *testing.F)           { fuzzMessage(f, "LabelChange") }
-func FuzzLabelsReply(f *testing.F)           { fuzzMessage(f, "LabelsReply") }
-func FuzzTopicDefinition(f *testing.F)       { fuzzMessage(f, "TopicDefinition") }
-func FuzzTopicLabelsReply(f *testing.F)      { fuzzMessage(f, "TopicLabelsReply") }
-func FuzzTxnEnds(f *testing.F)               { fuzzMessage(f, "TxnEnds") }
-func FuzzTxnBegin(f *testing.F)              { fuzzMessage(f, "TxnBegin") }
-func FuzzTxnPending(f *testing.F)            { fuzzMessage(f, "TxnPending") }
-func FuzzTransactPart(f *testing.F)          { fuzzMessage(f, "TransactPart") }
-func FuzzTxnStatus(f *testing.F)             { fuzzMessage(f, "TxnStatus") }
-func FuzzTxnList(f *testing.F)               { fuzzMessage(f, "TxnList") }
-func FuzzTxnListing(f *testing.F)            { fuzzMessage(f, "TxnListing") }
-func FuzzTxnDescribe(f *testing.F)           { fuzzMessage(f, "TxnDescribe") }
-func FuzzTxnDescription(f *testing.F)        { fuzzMessage(f, "TxnDescription") }
-func FuzzTxnForce(f *testing.F)              { fuzzMessage(f, "TxnForce") }
-func FuzzTxncallCall(f *testing.F)           { fuzzMessage(f, "TxncallCall") }
-func FuzzTxncallInquiry(f *testing.F)        { fuzzMessage(f, "TxncallInquiry") }
-func FuzzTxncallInquiryReply(f *testing.F)   { fuzzMessage(f, "TxncallInquiryReply") }
-func FuzzTxnInit(f *testing.F)               { fuzzMessage(f, "TxnInit") }
-func FuzzTxnAdd(f *testing.F)                { fuzzMessage(f, "TxnAdd") }
-func FuzzTxnAdded(f *testing.F)              { fuzzMessage(f, "TxnAdded") }
-func FuzzTxnOffsets(f *testing.F)            { fuzzMessage(f, "TxnOffsets") }
-func FuzzTxnEnd(f *testing.F)                { fuzzMessage(f, "TxnEnd") }
-func FuzzProducerList(f *testing.F)          { fuzzMessage(f, "ProducerList") }
-func FuzzProducerListing(f *testing.F)       { fuzzMessage(f, "ProducerListing") }
-func FuzzTxnProducer(f *testing.F)           { fuzzMessage(f, "TxnProducer") }
 func FuzzAuth(f *testing.F)                  { fuzzMessage(f, "Auth") }
 func FuzzAuthReply(f *testing.F)             { fuzzMessage(f, "AuthReply") }
 func FuzzRule(f *testing.F)                  { fuzzMessage(f, "Rule") }
@@ -328,6 +231,15 @@ func FuzzUserPut(f *testing.F)               { fuzzMessage(f, "UserPut") }
 func FuzzUserInfo(f *testing.F)              { fuzzMessage(f, "UserInfo") }
 func FuzzUserListReply(f *testing.F)         { fuzzMessage(f, "UserListReply") }
 func FuzzTokenPut(f *testing.F)              { fuzzMessage(f, "TokenPut") }
+func FuzzScramPut(f *testing.F)              { fuzzMessage(f, "ScramPut") }
+func FuzzUserDefine(f *testing.F)            { fuzzMessage(f, "UserDefine") }
+func FuzzScramListReply(f *testing.F)        { fuzzMessage(f, "ScramListReply") }
+func FuzzRuleEdit(f *testing.F)              { fuzzMessage(f, "RuleEdit") }
+func FuzzRuleChange(f *testing.F)            { fuzzMessage(f, "RuleChange") }
+func FuzzRulePage(f *testing.F)              { fuzzMessage(f, "RulePage") }
+func FuzzHostCheck(f *testing.F)             { fuzzMessage(f, "HostCheck") }
+func FuzzBind(f *testing.F)                  { fuzzMessage(f, "Bind") }
+func FuzzBindReply(f *testing.F)             { fuzzMessage(f, "BindReply") }
 func FuzzTopicCompact(f *testing.F)          { fuzzMessage(f, "TopicCompact") }
 func FuzzTopicTrim(f *testing.F)             { fuzzMessage(f, "TopicTrim") }
 func FuzzCleanupReply(f *testing.F)          { fuzzMessage(f, "CleanupReply") }
@@ -397,6 +309,58 @@ func FuzzTopicList(f *testing.F)             { fuzzMessage(f, "TopicList") }
 func FuzzTopicListReply(f *testing.F)        { fuzzMessage(f, "TopicListReply") }
 func FuzzTrace(f *testing.F)                 { fuzzMessage(f, "Trace") }
 func FuzzTraceReply(f *testing.F)            { fuzzMessage(f, "TraceReply") }
+func FuzzClusterBackup(f *testing.F)         { fuzzMessage(f, "ClusterBackup") }
+func FuzzClusterBackupReply(f *testing.F)    { fuzzMessage(f, "ClusterBackupReply") }
+func FuzzBackupRead(f *testing.F)            { fuzzMessage(f, "BackupRead") }
+func FuzzBackupReadReply(f *testing.F)       { fuzzMessage(f, "BackupReadReply") }
+func FuzzClusterChange(f *testing.F)         { fuzzMessage(f, "ClusterChange") }
+func FuzzClusterChangeReply(f *testing.F)    { fuzzMessage(f, "ClusterChangeReply") }
+func FuzzClusterStatus(f *testing.F)         { fuzzMessage(f, "ClusterStatus") }
+func FuzzClusterStatusReply(f *testing.F)    { fuzzMessage(f, "ClusterStatusReply") }
+func FuzzClusterTransfer(f *testing.F)       { fuzzMessage(f, "ClusterTransfer") }
+func FuzzReplicaPage(f *testing.F)           { fuzzMessage(f, "ReplicaPage") }
+func FuzzRestoreBegin(f *testing.F)          { fuzzMessage(f, "RestoreBegin") }
+func FuzzRestoreID(f *testing.F)             { fuzzMessage(f, "RestoreID") }
+func FuzzRestoreStep(f *testing.F)           { fuzzMessage(f, "RestoreStep") }
+func FuzzRoutesReply(f *testing.F)           { fuzzMessage(f, "RoutesReply") }
+func FuzzClusterVerify(f *testing.F)         { fuzzMessage(f, "ClusterVerify") }
+func FuzzCronSpec(f *testing.F)              { fuzzMessage(f, "CronSpec") }
+func FuzzCronInfo(f *testing.F)              { fuzzMessage(f, "CronInfo") }
+func FuzzCronPutReply(f *testing.F)          { fuzzMessage(f, "CronPutReply") }
+func FuzzCronList(f *testing.F)              { fuzzMessage(f, "CronList") }
+func FuzzCronListReply(f *testing.F)         { fuzzMessage(f, "CronListReply") }
+func FuzzCronPause(f *testing.F)             { fuzzMessage(f, "CronPause") }
+func FuzzCronDelete(f *testing.F)            { fuzzMessage(f, "CronDelete") }
+func FuzzCronRecord(f *testing.F)            { fuzzMessage(f, "CronRecord") }
+func FuzzCronFireRecord(f *testing.F)        { fuzzMessage(f, "CronFireRecord") }
+func FuzzCronDeclaration(f *testing.F)       { fuzzMessage(f, "CronDeclaration") }
+func FuzzCronDeclareReply(f *testing.F)      { fuzzMessage(f, "CronDeclareReply") }
+func FuzzFlowDeadSteps(f *testing.F)         { fuzzMessage(f, "FlowDeadSteps") }
+func FuzzJobFlowsPage(f *testing.F)          { fuzzMessage(f, "JobFlowsPage") }
+func FuzzJobFlows(f *testing.F)              { fuzzMessage(f, "JobFlows") }
+func FuzzJobBranches(f *testing.F)           { fuzzMessage(f, "JobBranches") }
+func FuzzJobBranchesPage(f *testing.F)       { fuzzMessage(f, "JobBranchesPage") }
+func FuzzDelayedRead(f *testing.F)           { fuzzMessage(f, "DelayedRead") }
+func FuzzJobFind(f *testing.F)               { fuzzMessage(f, "JobFind") }
+func FuzzJobPosition(f *testing.F)           { fuzzMessage(f, "JobPosition") }
+func FuzzJobParts(f *testing.F)              { fuzzMessage(f, "JobParts") }
+func FuzzJobPartsPage(f *testing.F)          { fuzzMessage(f, "JobPartsPage") }
+func FuzzJobResultRead(f *testing.F)         { fuzzMessage(f, "JobResultRead") }
+func FuzzJobResultPage(f *testing.F)         { fuzzMessage(f, "JobResultPage") }
+func FuzzMessageSelection(f *testing.F)      { fuzzMessage(f, "MessageSelection") }
+func FuzzMessageReport(f *testing.F)         { fuzzMessage(f, "MessageReport") }
+func FuzzDelayedPeek(f *testing.F)           { fuzzMessage(f, "DelayedPeek") }
+func FuzzDelayedPage(f *testing.F)           { fuzzMessage(f, "DelayedPage") }
+func FuzzJobLookups(f *testing.F)            { fuzzMessage(f, "JobLookups") }
+func FuzzJobFindings(f *testing.F)           { fuzzMessage(f, "JobFindings") }
+func FuzzOtherReaders(f *testing.F)          { fuzzMessage(f, "OtherReaders") }
+func FuzzOtherReadersReply(f *testing.F)     { fuzzMessage(f, "OtherReadersReply") }
+func FuzzJobLookup(f *testing.F)             { fuzzMessage(f, "JobLookup") }
+func FuzzJobStatus(f *testing.F)             { fuzzMessage(f, "JobStatus") }
+func FuzzJobWatch(f *testing.F)              { fuzzMessage(f, "JobWatch") }
+func FuzzJobChanges(f *testing.F)            { fuzzMessage(f, "JobChanges") }
+func FuzzRecordTimes(f *testing.F)           { fuzzMessage(f, "RecordTimes") }
+func FuzzRecordTimesPage(f *testing.F)       { fuzzMessage(f, "RecordTimesPage") }
 func FuzzConfig(f *testing.F)                { fuzzMessage(f, "Config") }
 func FuzzKey(f *testing.F)                   { fuzzMessage(f, "Key") }
 func FuzzConfigReply(f *testing.F)           { fuzzMessage(f, "ConfigReply") }
@@ -412,3 +376,39 @@ func FuzzLogLevel(f *testing.F)              { fuzzMessage(f, "LogLevel") }
 func FuzzLogLevelReply(f *testing.F)         { fuzzMessage(f, "LogLevelReply") }
 func FuzzLogLines(f *testing.F)              { fuzzMessage(f, "LogLines") }
 func FuzzLogLinesReply(f *testing.F)         { fuzzMessage(f, "LogLinesReply") }
+func FuzzPreflight(f *testing.F)             { fuzzMessage(f, "Preflight") }
+func FuzzPreflightReply(f *testing.F)        { fuzzMessage(f, "PreflightReply") }
+func FuzzSchemaPut(f *testing.F)             { fuzzMessage(f, "SchemaPut") }
+func FuzzSchemaGet(f *testing.F)             { fuzzMessage(f, "SchemaGet") }
+func FuzzSchemaInfo(f *testing.F)            { fuzzMessage(f, "SchemaInfo") }
+func FuzzSchemaPutReply(f *testing.F)        { fuzzMessage(f, "SchemaPutReply") }
+func FuzzSchemaListReply(f *testing.F)       { fuzzMessage(f, "SchemaListReply") }
+func FuzzRemovalPreview(f *testing.F)        { fuzzMessage(f, "RemovalPreview") }
+func FuzzRemovalPreviewReply(f *testing.F)   { fuzzMessage(f, "RemovalPreviewReply") }
+func FuzzCompactionInquiry(f *testing.F)     { fuzzMessage(f, "CompactionInquiry") }
+func FuzzCompactionExplanation(f *testing.F) { fuzzMessage(f, "CompactionExplanation") }
+func FuzzLabelChange(f *testing.F)           { fuzzMessage(f, "LabelChange") }
+func FuzzLabelsReply(f *testing.F)           { fuzzMessage(f, "LabelsReply") }
+func FuzzTopicDefinition(f *testing.F)       { fuzzMessage(f, "TopicDefinition") }
+func FuzzTopicLabelsReply(f *testing.F)      { fuzzMessage(f, "TopicLabelsReply") }
+func FuzzTxnEnds(f *testing.F)               { fuzzMessage(f, "TxnEnds") }
+func FuzzTxnBegin(f *testing.F)              { fuzzMessage(f, "TxnBegin") }
+func FuzzTxnPending(f *testing.F)            { fuzzMessage(f, "TxnPending") }
+func FuzzTransactPart(f *testing.F)          { fuzzMessage(f, "TransactPart") }
+func FuzzTxnStatus(f *testing.F)             { fuzzMessage(f, "TxnStatus") }
+func FuzzTxnList(f *testing.F)               { fuzzMessage(f, "TxnList") }
+func FuzzTxnListing(f *testing.F)            { fuzzMessage(f, "TxnListing") }
+func FuzzTxnDescribe(f *testing.F)           { fuzzMessage(f, "TxnDescribe") }
+func FuzzTxnDescription(f *testing.F)        { fuzzMessage(f, "TxnDescription") }
+func FuzzTxnForce(f *testing.F)              { fuzzMessage(f, "TxnForce") }
+func FuzzTxncallCall(f *testing.F)           { fuzzMessage(f, "TxncallCall") }
+func FuzzTxncallInquiry(f *testing.F)        { fuzzMessage(f, "TxncallInquiry") }
+func FuzzTxncallInquiryReply(f *testing.F)   { fuzzMessage(f, "TxncallInquiryReply") }
+func FuzzTxnInit(f *testing.F)               { fuzzMessage(f, "TxnInit") }
+func FuzzTxnAdd(f *testing.F)                { fuzzMessage(f, "TxnAdd") }
+func FuzzTxnAdded(f *testing.F)              { fuzzMessage(f, "TxnAdded") }
+func FuzzTxnOffsets(f *testing.F)            { fuzzMessage(f, "TxnOffsets") }
+func FuzzTxnEnd(f *testing.F)                { fuzzMessage(f, "TxnEnd") }
+func FuzzProducerList(f *testing.F)          { fuzzMessage(f, "ProducerList") }
+func FuzzProducerListing(f *testing.F)       { fuzzMessage(f, "ProducerListing") }
+func FuzzTxnProducer(f *testing.F)           { fuzzMessage(f, "TxnProducer") }

@@ -1363,6 +1363,23 @@ var Messages = []MessageSpec{
 		{"host", "str", "", "an IP address", nil},
 		{"rulecheck", "rulecheck", "", "", nil},
 	}},
+	{"SubscriptionRewind", "makes a queue of the topic in the key deliver its messages from a position again. With the flag preview, it changes nothing", []MessageField{
+		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},
+		{"name", "str", "", "", nil},
+		{"to", "position", "", "", nil},
+	}},
+	{"RewindWithdraw", "cancels a rewind of a queue of the topic in the key that still waits, and takes the finished jobs of a replay out of the queue, unless they are leased. In the reply, the state queued says that a rewind was waiting, and records counts those jobs. With the flag preview, it changes nothing", []MessageField{
+		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},
+		{"name", "str", "", "", nil},
+	}},
+	{"RewindRecord", "the body of a REWIND record. A rewind has two: after the first, the queue leases nothing; the second follows once no message is leased, and begins the replay. A record that has an end but does not begin is a withdrawal, which needs metadata level 8: no rewind waits any longer, and the finished jobs that wait for their replay in [from, end) are settled", []MessageField{
+		{"generation", "u32", "", "of the queue", nil},
+		{"begins", "u8", "bool", "this is the second record", nil},
+		{"to", "position", "", "of the request", nil},
+		{"from", "u64", "", "the first offset to deliver again", nil},
+		{"end", "u64", "", "the offset after the last one that the queue had; 0 in the first record", nil},
+		{"at", "u64", "time", "ns since 1970", nil},
+	}},
 	{"CronDeclaration", "sets or removes a recurring schedule of the topic in the key, unless that has a higher revision", []MessageField{
 		{"spec", "cronspec", "", "only its name counts for a removal", nil},
 		{"revision", "u64", "", "from 1 to 2^53", nil},
@@ -1427,22 +1444,5 @@ var Messages = []MessageSpec{
 		{"name", "str", "", "of the queue, or the transactional ID; empty if the user may not describe it", nil},
 		{"offset", "u64", "", "the first one that is skipped; 0 for a replica", nil},
 		{"flags", "u8", "", "1: before that offset, there are new messages or expired tombstones; 2: the last compaction has skipped damaged segments", nil},
-	}},
-	{"SubscriptionRewind", "makes a queue of the topic in the key deliver its messages from a position again. With the flag preview, it changes nothing", []MessageField{
-		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},
-		{"name", "str", "", "", nil},
-		{"to", "position", "", "", nil},
-	}},
-	{"RewindWithdraw", "cancels a rewind of a queue of the topic in the key that still waits, and takes the finished jobs of a replay out of the queue, unless they are leased. In the reply, the state queued says that a rewind was waiting, and records counts those jobs. With the flag preview, it changes nothing", []MessageField{
-		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},
-		{"name", "str", "", "", nil},
-	}},
-	{"RewindRecord", "the body of a REWIND record. A rewind has two: after the first, the queue leases nothing; the second follows once no message is leased, and begins the replay. A record that has an end but does not begin is a withdrawal, which needs metadata level 8: no rewind waits any longer, and the finished jobs that wait for their replay in [from, end) are settled", []MessageField{
-		{"generation", "u32", "", "of the queue", nil},
-		{"begins", "u8", "bool", "this is the second record", nil},
-		{"to", "position", "", "of the request", nil},
-		{"from", "u64", "", "the first offset to deliver again", nil},
-		{"end", "u64", "", "the offset after the last one that the queue had; 0 in the first record", nil},
-		{"at", "u64", "time", "ns since 1970", nil},
 	}},
 }
