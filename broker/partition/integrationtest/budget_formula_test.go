@@ -175,8 +175,10 @@ func checkFormula(t *testing.T) {
 		require.NoError(t, err)
 		add(c)
 		disconnect() // after an orderly Close, the broker would forget the producers
-		// The monitor's next sample keeps data about the new items, and no sample runs during the measurement.
-		testenv.Sleep(activity.Interval)
+		// The monitor's next sample keeps data about the new items. While it runs, it also holds that of the last one,
+		// so the heap is measured halfway between two samples.
+		nextSample := time.Now().Truncate(activity.Interval).Add(activity.Interval)
+		testenv.Sleep(time.Until(nextSample) + activity.Interval/2)
 		require.Contains(t, b.Server.Stats(), protocol.Stat{Name: "connections", Value: 0})
 		_ = c.Close() // it has no connection
 		b.Broker.Tend(t.Context())
