@@ -281,3 +281,8 @@ func TestGarbageIsCollectedDuringARun(t *testing.T) {
 		assert.Greater(t, after.NumGC, before.NumGC)
 	})
 }
+
+func TestShortKeysHaveDistinctHashes(t *testing.T) {
+	needSeededRuntime(t)
+	require.NotEqual(t, maphash.String(hashSeed, "k1"), maphash.String(hashSeed, "k2"))
+}

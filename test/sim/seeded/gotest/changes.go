@@ -22,7 +22,8 @@ func seededMapHash(typ *abi.MapType, key unsafe.Pointer, seed uintptr) uintptr
 //go:linkname seededIterationRand
 func seededIterationRand() uint64
 
-var seededHashKey = [4]uintptr{0x9e3779b97f4a7c15, 0xbf58476d1ce4e5b9, 0x94d049bb133111eb, 0x2545f4914f6cdd1d}
+// The first key must differ from the seeds. They would cancel out, and all short keys would collide.
+var seededHashKey = [4]uintptr{0xd6e8feb86659fd93, 0xbf58476d1ce4e5b9, 0x94d049bb133111eb, 0x2545f4914f6cdd1d}
 `
 
 // Package seeded finds this method with a type assertion, so it also compiles with the ordinary runtime.
