@@ -16,6 +16,7 @@ export async function follow(EventSource, control, base, name) {
 
 if (globalThis.process) {
   const { EventSource } = await import('eventsource');
+  setInterval(() => {}, 60_000); // the package's timer for reconnecting does not keep the process alive
   const [control, ...routes] = process.argv.slice(2);
   for (const [name, base] of routes.map(route => route.split('='))) follow(EventSource, control, base, `node/${name}`);
 }
