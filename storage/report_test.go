@@ -18,7 +18,7 @@ func TestReportNamesEveryFinding(t *testing.T) {
 		"quarantined a; quarantined b":        {Clean: true, SetAside: []string{"a", "b"}},
 		"READ-ONLY: why; see millrace repair": {Clean: true, ReadOnly: true, Reason: "why"},
 
-		"DAMAGE in segment 1 at 2: offsets [4, 5): why":                                                 {Clean: true, Damage: []manifest.Damage{{1, 2, 3, 4, 5, "why"}}},
+		"DAMAGE in segment 1 at 2: offsets [4, 5): why":                                                 {Clean: true, Damage: []manifest.Damage{{Segment: 1, Pos: 2, EndPos: 3, From: 4, To: 5, Kind: "why"}}},
 		"torn tail: truncated 7 bytes with 2 whole frames not known to be durable (kept in quarantine)": {TornBytes: 7, TornFrames: 2},
 		"after a power loss or disk failure, a suffix that was not yet durable may be lost: epoch 3":    {LostSuffix: true, Epoch: 3},
 	} {
