@@ -311,7 +311,7 @@ func (r *reader) subscribeAndScan(limit int) error {
 			intakes[i].Behind = r.more
 		}
 		subs, err := r.subscribe(func(slot int) *native.Inbox { return intakes[slot].Inbox }, &to, 0)
-		defer native.UnsubscribeAll(subs)
+		defer native.Unsubscribe(subs...)
 		if err != nil {
 			return err
 		}
@@ -537,7 +537,7 @@ func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired
 	in := r.share.NewIntake()
 	defer in.Close()
 	subs, err := r.subscribe(func(int) *native.Inbox { return in.Inbox }, nil, max(1, readCredit/len(r.parts)))
-	defer native.UnsubscribeAll(subs)
+	defer native.Unsubscribe(subs...)
 	if err != nil {
 		return err
 	}

@@ -123,7 +123,7 @@ func (f *fetcher) unsubscribe(request context.Context) {
 			awaited = append(awaited, f.subs[i].Subscription)
 		}
 	}
-	native.UnsubscribeAll(idle)
+	native.Unsubscribe(idle...)
 	if len(awaited) > 0 {
 		f.unsubscribeAndWait(request, awaited)
 	}
@@ -142,7 +142,7 @@ func (f *fetcher) unsubscribeAndWait(request context.Context, subs []*native.Sub
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), limit)
 	defer cancel()
-	if wait := native.UnsubscribeAll(subs); wait(ctx) != nil && len(f.taken) > 0 && ctx.Err() != nil {
+	if wait := native.StartUnsubscribe(subs); wait(ctx) != nil && len(f.taken) > 0 && ctx.Err() != nil {
 		f.unfinished = wait
 	}
 }
@@ -166,7 +166,7 @@ func (f *fetcher) releaseSurplus(request context.Context) {
 		m := protocol.PoolSubscribe{Lease: old.arrived.Lease, Offset: old.arrived.End()}
 		m.Consumer, m.Holder = f.consumer, f.Holder
 		sub, _, err := subscribeDetached(ctx, f.session, f.Queue, uint32(old.partition.number), native.NewInbox(), protocol.OpPoolSubscribe, m)
-		native.UnsubscribeAll([]*native.Subscription{sub})
+		native.Unsubscribe(sub)
 		if err != nil {
 			f.receiver.Log.Debug("leases that no worker holds may last until their deadline", "error", err)
 		}

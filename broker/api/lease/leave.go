@@ -23,7 +23,7 @@ func Leave(ctx context.Context, s *native.Session, q Queue, holder string) (fail
 		m := protocol.PoolSubscribe{Lease: math.MaxUint64}
 		m.Consumer, m.Holder, m.Flags = newConsumer(), holder, jobwire.FlagLeave
 		sub, _, err := subscribeDetached(ctx, s, q, partition, native.NewInbox(), protocol.OpPoolSubscribe, m)
-		native.UnsubscribeAll([]*native.Subscription{sub})
+		native.Unsubscribe(sub)
 		failed = cmp.Or(failed, err)
 	}
 	return failed

@@ -232,7 +232,7 @@ func settleAs(ctx context.Context, s *native.Session, q Queue, as span, items []
 	}
 	m.Flags = protocol.QueueLateAcks
 	sub, subscribeReply, err := subscribeDetached(ctx, s, q, as.Partition, native.NewInbox(), protocol.OpQueueSubscribe, m)
-	defer native.UnsubscribeAll([]*native.Subscription{sub})
+	defer native.Unsubscribe(sub)
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ func (o outbox) send() {
 		sub.Request(0, protocol.CreditWatch)
 	}
 	if len(o.end) > 0 { // it allocates even for none
-		native.UnsubscribeAll(o.end)
+		native.Unsubscribe(o.end...)
 	}
 }
 

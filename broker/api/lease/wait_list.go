@@ -134,7 +134,7 @@ func (r *receive) park(ctx context.Context) (woken bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	defer func() { native.UnsubscribeAll([]*native.Subscription{sub}) }()
+	defer func() { native.Unsubscribe(sub) }()
 	r.mayCreate = false // a queue that is deleted during the wait stays deleted
 	wakeUp := r.waiter.park()
 	defer r.waiter.unpark()

@@ -120,7 +120,7 @@ func (p *Partition) adopt(ctx context.Context, again *Partition) bool {
 	return true
 }
 
-// Subscribe starts a stream that delivers to in. UnsubscribeAll ends it.
+// Subscribe starts a stream that delivers to in. Unsubscribe ends it.
 func (p *Partition) Subscribe(ctx context.Context, in *Inbox, m protocol.Subscribe) (sub *Subscription, reply protocol.SubscribeReply, err error) {
 	build := func(id uint32) Message {
 		m.Subscription = id

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// JoinPool makes the connection a pool consumer of an existing queue of either kind. UnsubscribeAll ends the
+// JoinPool makes the connection a pool consumer of an existing queue of either kind. Unsubscribe ends the
 // subscription.
 func (p *Partition) JoinPool(ctx context.Context, in *Inbox, m protocol.PoolSubscribe) (sub *Subscription, reply protocol.QueueSubscribeReply, err error) {
 	m.Flags |= protocol.QueueNoCreate

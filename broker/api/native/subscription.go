@@ -65,7 +65,7 @@ type Inbox struct {
 
 	// Allocate, if it is set before the first subscription, provides the memory for the frames of a delivery, or nil to
 	// drop them. Delivery.Free calls free. While Allocate waits, the link reads nothing, so it may wait only if no other
-	// client uses the link. Deliveries that arrive after UnsubscribeAll are freed. With Allocate, a delivery may lack
+	// client uses the link. Deliveries that arrive after Unsubscribe are freed. With Allocate, a delivery may lack
 	// the control records behind its last message.
 	Allocate func(size int) (frames []byte, free func())
 
@@ -388,8 +388,13 @@ func (s *Subscription) Settle(ctx context.Context, items []protocol.SettleItem, 
 	return settling.Wait(ctx, reply)
 }
 
-// UnsubscribeAll ends the subscriptions that are not nil. After wait has returned nil, every delivery is in its inbox.
-func UnsubscribeAll(subs []*Subscription) (wait func(context.Context) error) {
+// Unsubscribe ends the subscriptions that are not nil, without waiting for the answers.
+func Unsubscribe(subs ...*Subscription) {
+	StartUnsubscribe(subs)
+}
+
+// StartUnsubscribe is Unsubscribe for a caller that waits. After wait has returned nil, every delivery is in its inbox.
+func StartUnsubscribe(subs []*Subscription) (wait func(context.Context) error) {
 	var answers []*pending
 	for _, s := range subs {
 		if s != nil {

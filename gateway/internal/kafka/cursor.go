@@ -101,7 +101,7 @@ func (cur *cursor) stop() {
 	if cur.starting != nil {
 		cur.starting.cancel()
 	}
-	native.UnsubscribeAll([]*native.Subscription{cur.sub})
+	native.Unsubscribe(cur.sub)
 	cur.partition.Close()
 	cur.discard()
 	*cur = cursor{key: cur.key, name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID,

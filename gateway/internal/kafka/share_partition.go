@@ -72,7 +72,7 @@ type poolJoin struct {
 }
 
 func (j poolJoin) close() {
-	native.UnsubscribeAll([]*native.Subscription{j.sub})
+	native.Unsubscribe(j.sub)
 	j.handle.Close()
 }
 
