@@ -94,7 +94,7 @@ IN_WORKSPACE = $(GO) -C gateway
 ORDINARY = $$($(IN_WORKSPACE) list work | grep -v -E '/(test/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
-LONGEST := $(addprefix ../,test/docstest storage/diskwatch/integrationtest cmd/millrace storage broker/crashtest \
+LONGEST := $(addprefix ../,test/docstest broker/integrationtest cmd/millrace storage broker/crashtest \
              broker/api/httpapi broker/cluster gateway/internal/kafka gateway/cmd/millrace-gateway gateway/internal/sqs \
              broker/backup broker/server broker/simtest client broker/cluster/replica broker)
 
@@ -324,7 +324,7 @@ soak-tests:
 	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) -C gateway test -count=1 -timeout 1h ./...
 	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./test/compat
 	TEST_SOAK=1 $(GO) -C gateway test -count=1 -timeout 1h -tags compat ./test/compat
-	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h ./broker/draintest
+	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h -run Drained ./broker/crashtest
 
 # The first seed comes from the clock, so that no two runs share a seed.
 soak-sim:

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -199,7 +199,7 @@ func (w *worker) consume(ctx context.Context) error {
 	}
 	for d, err := range w.queue.Deliveries(ctx) {
 		if err != nil {
-			return errors.Join(context.Cause(ctx), fmt.Errorf("after %d %s: %w", w.handed, humanize.Plural(w.handed, "delivery", "deliveries"), err))
+			return errors.Join(context.Cause(ctx), fmt.Errorf("after %d %s: %w", w.handed, display.Plural(w.handed, "delivery", "deliveries"), err))
 		}
 		if w.handed == 0 {
 			w.first = time.Now()

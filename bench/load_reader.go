@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -87,7 +87,7 @@ func (r *reader) read(ctx context.Context, b *Bench, name string, opts ...client
 	left := r.ends
 	for rec, err := range c.Read(ctx, r.topic, opts...) {
 		if err != nil {
-			return errors.Join(context.Cause(ctx), fmt.Errorf("after %s: %w", humanize.Count(r.records, "record"), err))
+			return errors.Join(context.Cause(ctx), fmt.Errorf("after %s: %w", display.Count(r.records, "record"), err))
 		}
 		if r.since.follows(rec) || r.key != nil && !bytes.Equal(rec.Key, r.key) {
 			continue

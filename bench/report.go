@@ -14,7 +14,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -223,7 +223,7 @@ func reportSpread(repeats []RepeatReport) SpreadReport {
 func Caveats(scenario string, shape Shape, addr string, place Place, cores int) []string {
 	var all []string
 	if near := netutil.AllAddrs(addr, loopback); near || place == PlaceHere {
-		shared := fmt.Sprintf("load generator and broker share %s, so both limit the rates", humanize.Count(cores, "core"))
+		shared := fmt.Sprintf("load generator and broker share %s, so both limit the rates", display.Count(cores, "core"))
 		if control := congestionControl(); near && control != "" {
 			shared += " (loopback, " + control + ")"
 		}

@@ -9,7 +9,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // Text formats the report as text.
@@ -56,25 +56,25 @@ func (r *Report) Text(w io.Writer) error {
 // shapeText is the first line: what was done.
 func (r *Report) shapeText() string {
 	if r.Scenario == ScenarioIdle {
-		return fmt.Sprintf("idle  %s", humanize.Count(r.Clients, "connection"))
+		return fmt.Sprintf("idle  %s", display.Count(r.Clients, "connection"))
 	}
 	text := fmt.Sprintf("%s  %s of %s messages, %s each", r.Scenario, gauge.CountText(float64(r.Acked)), gauge.CountText(float64(r.Messages)), gauge.SizeText(int64(r.Size)))
 	if r.Delay != nil {
 		return text + fmt.Sprintf(", %s, due after %s over %s", r.Level, secondsText(r.Delay.DelaySeconds), secondsText(r.Delay.SpreadSeconds))
 	}
 	if r.Queue != nil {
-		text += fmt.Sprintf(", %s, %d in flight each, acks by %s, %s", humanize.Count(r.Queue.Workers, "worker"), r.Queue.Prefetch, r.Queue.Ack, r.Level)
+		text += fmt.Sprintf(", %s, %d in flight each, acks by %s, %s", display.Count(r.Queue.Workers, "worker"), r.Queue.Prefetch, r.Queue.Ack, r.Level)
 		if r.Queue.Live {
 			text += ", while they are published"
 		}
 		return text
 	}
-	text += ", " + humanize.Count(r.Clients, "client")
+	text += ", " + display.Count(r.Clients, "client")
 	if r.Scenario == ScenarioConsume {
 		return text
 	}
 	if r.Conns != r.Clients {
-		text += " on " + humanize.Count(r.Conns, "connection")
+		text += " on " + display.Count(r.Conns, "connection")
 	}
 	text += fmt.Sprintf(", batches of %d, %s", r.Batch, r.Level)
 	switch {
@@ -88,7 +88,7 @@ func (r *Report) shapeText() string {
 		text += fmt.Sprintf(", %s/s requested", gauge.CountText(r.TargetRate))
 	}
 	if r.Partitions > 1 {
-		text += ", " + humanize.Count(r.Partitions, "partition")
+		text += ", " + display.Count(r.Partitions, "partition")
 	}
 	return text
 }

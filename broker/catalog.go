@@ -25,7 +25,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // This file creates, finds, alters and deletes topics. A standalone broker records each topic in the TOPIC file of its
@@ -216,7 +215,7 @@ func (b *Broker) refuseTopic(name, dir string, why error) {
 
 // Topics returns all topics, sorted by name, except the hidden one of the transaction coordinators.
 func (b *Broker) Topics() []*Topic {
-	return slices.DeleteFunc(slices.Clone(b.topics.inOrder()), func(t *Topic) bool { return t.name == txncall.Topic })
+	return slices.DeleteFunc(slices.Clone(b.topics.inOrder()), func(t *Topic) bool { return t.name == txn.Topic })
 }
 
 // TopicsAfter yields those of Topics whose names sort after name. Unlike Topics, it does not copy the list.
@@ -226,7 +225,7 @@ func (b *Broker) TopicsAfter(name string) iter.Seq[*Topic] {
 		first := sort.Search(len(topics), func(i int) bool { return topics[i].name > name })
 		for _, t := range topics[first:] {
 			// The topic of the transaction coordinators is hidden from users.
-			if t.name != txncall.Topic && !yield(t) {
+			if t.name != txn.Topic && !yield(t) {
 				return
 			}
 		}
@@ -237,7 +236,7 @@ func (b *Broker) TopicsAfter(name string) iter.Seq[*Topic] {
 //
 // Errors: protocol.BadName, ErrUnknownTopic, ErrDamagedTopic, ErrClosed.
 func (b *Broker) Topic(name string) (*Topic, error) {
-	if t, ok := b.topics.get(name); ok && name != txncall.Topic { // that name is refused as reserved
+	if t, ok := b.topics.get(name); ok && name != txn.Topic { // that name is refused as reserved
 		return t, nil
 	}
 	if err := protocol.ValidClientTopic(name); err != nil {

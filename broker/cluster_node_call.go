@@ -39,7 +39,7 @@ const (
 	opReceive  leaderOp = "receive"  // transactions.Service.Receive
 	opRelease  leaderOp = "release"  // transactions.Service.Release
 
-	opCoordinate         leaderOp = "coordinate"          // a txncall.Call that can change its transactional ID
+	opCoordinate         leaderOp = "coordinate"          // a txn.Call that can change its transactional ID
 	opInspectCoordinator leaderOp = "inspect_coordinator" // one that only reads
 	opHoldOffset         leaderOp = "hold_offset"         // commits.Groups.HoldOffset
 )

@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -73,9 +73,9 @@ func newScriptedCluster(t *testing.T) *scriptedCluster {
 func (n *scriptedNode) Attach(h clusterapi.Host) { n.host = h }
 func (n *scriptedNode) Coordinates() bool        { return n == n.c.nodes[0] }
 
-func (*scriptedNode) Level() meta.Level                      { return meta.CurrentLevel }
-func (*scriptedNode) RequireLevel(meta.Level) error          { return nil }
-func (*scriptedNode) UpgradeState() clusterinfo.UpgradeState { return clusterinfo.UpgradeComplete }
+func (*scriptedNode) Level() meta.Level                    { return meta.CurrentLevel }
+func (*scriptedNode) RequireLevel(meta.Level) error        { return nil }
+func (*scriptedNode) UpgradeState() adminwire.UpgradeState { return adminwire.UpgradeComplete }
 
 func (*scriptedNode) Clock(now, elapsed func() int64) clusterapi.Clock {
 	return clusterapi.OwnClock(now, env.NewWallClock(now, elapsed).Steady)

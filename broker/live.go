@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settings"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Live are the options that can change while the broker runs. They apply to topics created, compactions started and
@@ -39,7 +39,7 @@ func (l *Live) complete() {
 	if l.CompactRate == 0 {
 		l.CompactRate = 64 << 20
 	}
-	l.TransactionMaxTimeout = cmp.Or(l.TransactionMaxTimeout, txncall.DefaultMaxTimeout)
+	l.TransactionMaxTimeout = cmp.Or(l.TransactionMaxTimeout, txn.DefaultMaxTimeout)
 	l.TransactionIDRetention = cmp.Or(l.TransactionIDRetention, txncoord.Retention)
 }
 

@@ -16,9 +16,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/code"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -39,7 +39,7 @@ type stagedTopic struct {
 	// set by stage
 	dir    string      // of the topic, below the broker's directory
 	topic  *meta.Topic // under its new name and id
-	result clusterinfo.RestoreResult
+	result adminwire.RestoreResult
 
 	unseed func()
 }
@@ -69,7 +69,7 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	case err != nil:
 		return err
 	}
-	s.result = clusterinfo.RestoreResult{Topic: s.Name, ID: catalog.FormatID(s.ID), Cut: time.Unix(0, got.Head.Cut.UnixNano()).UTC(), Notes: []string{}}
+	s.result = adminwire.RestoreResult{Topic: s.Name, ID: catalog.FormatID(s.ID), Cut: time.Unix(0, got.Head.Cut.UnixNano()).UTC(), Notes: []string{}}
 	s.result.Notes = append(s.result.Notes, got.Head.Gaps(got.Partitions)...)
 	s.result.Notes = append(s.result.Notes, got.Notes...)
 	for _, p := range got.Partitions {
@@ -87,7 +87,7 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	notes, err := staged.endRestoredTransactions(ctx, got.FormerIDs)
 	s.result.Notes = append(s.result.Notes, notes[:min(len(notes), maxListed)]...)
 	if more := len(notes) - maxListed; more > 0 {
-		s.note("not shown: %s about open transactions", humanize.Count(more, "more note"))
+		s.note("not shown: %s about open transactions", display.Count(more, "more note"))
 	}
 	if err == nil {
 		err = s.read(ctx, staged)
@@ -163,7 +163,7 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 		}
 	}
 	if s.result.Pending > 0 {
-		s.note("%s pending at the cut will not be completed: check whether the messages reached %s", humanize.Count(s.result.Pending, "transaction"), listed(targets))
+		s.note("%s pending at the cut will not be completed: check whether the messages reached %s", display.Count(s.result.Pending, "transaction"), listed(targets))
 	}
 	if groups := staged.GroupNames(); len(groups) > 0 && s.Name != s.Source {
 		s.note("its offsets count in the lag of these groups until it is removed: %s", listed(groups))

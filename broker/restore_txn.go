@@ -8,8 +8,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/partition/transactions"
-	"github.com/millrace-mq/millrace/internal/humanize"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/internal/display"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -69,10 +69,10 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 		}
 		place := fmt.Sprintf("%s/%d", p.topic.name, p.number)
 		if aborted > 0 {
-			notes = append(notes, fmt.Sprintf("%s: aborted %s for which the archive has no outcome", place, humanize.Count(aborted, "open transaction")))
+			notes = append(notes, fmt.Sprintf("%s: aborted %s for which the archive has no outcome", place, display.Count(aborted, "open transaction")))
 		}
 		if inDoubt > 0 {
-			notes = append(notes, fmt.Sprintf("%s has %s in doubt, and readers wait until you run millrace transactions end", place, humanize.Count(inDoubt, "transaction")))
+			notes = append(notes, fmt.Sprintf("%s has %s in doubt, and readers wait until you run millrace transactions end", place, display.Count(inDoubt, "transaction")))
 		}
 	}
 	return notes, nil
@@ -84,10 +84,10 @@ func (p *Partition) restoredIntact() bool {
 }
 
 // restoredCoordinators returns the transaction coordinators in a restored directory, which may know the outcomes of the
-// transactions that were open at the backup. They are the partitions of txncall.Topic; those that cannot be read are
+// transactions that were open at the backup. They are the partitions of txn.Topic; those that cannot be read are
 // left out.
 func (b *Broker) restoredCoordinators() (list []*transactions.Service) {
-	t, ok := b.topics.get(txncall.Topic)
+	t, ok := b.topics.get(txn.Topic)
 	if !ok {
 		return nil
 	}
@@ -118,7 +118,7 @@ func FenceRestoredProducers(ctx context.Context, o Options) (notes []string, err
 // so that the rest of the restore goes on.
 func (b *Broker) fenceRestoredProducers(ctx context.Context) (notes []string, err error) {
 	const damaged = "transaction coordinators are damaged, so their producers are not fenced: stop those before you start the broker"
-	t, ok := b.topics.get(txncall.Topic)
+	t, ok := b.topics.get(txn.Topic)
 	if !ok {
 		return []string{damaged}, nil
 	}
@@ -134,7 +134,7 @@ func (b *Broker) fenceRestoredProducers(ctx context.Context) (notes []string, er
 		}
 		aborted += n
 	}
-	notes = []string{fmt.Sprintf("aborted %s; transactional producers are fenced, so restart them", humanize.Count(aborted, "open transaction"))}
+	notes = []string{fmt.Sprintf("aborted %s; transactional producers are fenced, so restart them", display.Count(aborted, "open transaction"))}
 	if !complete {
 		notes = append(notes, "some "+damaged)
 	}
@@ -152,6 +152,6 @@ func (d onlyCoordinators) ReadDir(dir string) ([]vfs.Entry, error) {
 	}
 	return slices.DeleteFunc(entries, func(e vfs.Entry) bool {
 		name, _, _ := catalog.Split(e.Name)
-		return name != txncall.Topic
+		return name != txn.Topic
 	}), err
 }

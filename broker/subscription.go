@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/partition"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -409,7 +409,7 @@ func (t *Topic) createOrAlter(ctx context.Context, spec *protocol.SubscriptionSp
 	case s != nil:
 		err = &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s", spec.Name, t.name),
 			Hint: fmt.Sprintf("change it with: millrace queues set %s %s NAME=VALUE; to deliver earlier messages again: millrace queues rewind %[1]s %[2]s --to POSITION",
-				t.name, safetext.ShellWord(spec.Name))}
+				t.name, display.ShellWord(spec.Name))}
 	default:
 		err = t.createSubscription(ctx, spec)
 	}

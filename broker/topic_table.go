@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // topicTable has a broker's topics by name, by ID and in the order of their names. Lookups take no lock.
@@ -81,7 +81,7 @@ func (all *topicTable) publicNames() []string {
 	if all.names == nil {
 		all.names = make([]string, 0, len(all.sorted))
 		for _, t := range all.sorted {
-			if t.name != txncall.Topic {
+			if t.name != txn.Topic {
 				all.names = append(all.names, t.name)
 			}
 		}

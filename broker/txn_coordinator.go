@@ -14,15 +14,14 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // A coordinator is the partition of a hidden topic that keeps the state of a transactional ID, and decides whether its
 // transaction commits. A target is a partition to which a transaction publishes.
 
-// This file takes the requests of package txncall to the partitions that serve them, on this node or another.
+// This file takes the requests of transactional producers to the partitions that serve them, on this node or another.
 
-// coordinatorSettings are those of txncall.Topic. A checkpoint has all of a coordinator's state, and retention never
+// coordinatorSettings are those of txn.Topic. A checkpoint has all of a coordinator's state, and retention never
 // removes the records after it, so the limit can be small. Limits on age would make an idle coordinator write.
 var coordinatorSettings = protocol.TopicSettings{
 	{ID: protocol.SettingPartitions, Value: 8},
@@ -38,10 +37,10 @@ const concurrentOffsets = 32
 // coordinators returns the hidden topic whose partitions are the transaction coordinators. The first transactional
 // producer creates it. Without create, the result is nil if it does not exist yet.
 func (b *Broker) coordinators(ctx context.Context, create bool) (*Topic, error) {
-	if t, ok := b.topics.get(txncall.Topic); ok {
+	if t, ok := b.topics.get(txn.Topic); ok {
 		return t, nil
 	}
-	t, err := b.catalog.current(ctx, txncall.Topic)
+	t, err := b.catalog.current(ctx, txn.Topic)
 	if !errors.Is(err, code.ErrUnknownTopic) {
 		return t, err
 	}
@@ -57,9 +56,9 @@ func (b *Broker) coordinators(ctx context.Context, create bool) (*Topic, error) 
 	if err != nil {
 		return nil, err
 	}
-	t, err = b.catalog.createTopic(txncall.Topic, &s, nil, nil, forClients)
+	t, err = b.catalog.createTopic(txn.Topic, &s, nil, nil, forClients)
 	if errors.Is(err, code.ErrTopicExists) { // created concurrently
-		return b.catalog.current(ctx, txncall.Topic)
+		return b.catalog.current(ctx, txn.Topic)
 	}
 	return t, err
 }
@@ -68,7 +67,7 @@ func (b *Broker) coordinators(ctx context.Context, create bool) (*Topic, error) 
 // without it there are none. The exception is a restored topic, which may come from a broker that had one.
 func (t topicHooks) MayHaveTransactions() bool {
 	b := t.broker
-	if _, exists := b.topics.get(txncall.Topic); exists || b.damaged.reason(txncall.Topic) != nil {
+	if _, exists := b.topics.get(txn.Topic); exists || b.damaged.reason(txn.Topic) != nil {
 		return true
 	}
 	restored := t.restored != nil
@@ -82,18 +81,18 @@ func (t topicHooks) MayHaveTransactions() bool {
 // transactions.max_timeout or is invalid.
 func (b *Broker) CheckTransactionTimeout(timeout time.Duration) error {
 	if limit := b.live.Load().TransactionMaxTimeout; timeout > limit {
-		return &protocol.Error{Code: protocol.BadRequest, Setting: txncall.InvalidTimeout, Hint: "lower it, or raise transactions.max_timeout",
+		return &protocol.Error{Code: protocol.BadRequest, Setting: txn.InvalidTimeout, Hint: "lower it, or raise transactions.max_timeout",
 			Detail: fmt.Sprintf("the transaction timeout %s exceeds the broker's limit of %s", timeout, limit)}
 	}
-	return txncall.CheckTimeout(timeout)
+	return txn.CheckTimeout(timeout)
 }
 
 // CallCoordinator sends a request about a transactional ID to the coordinator of that ID, and returns the encoded
 // reply. The coordinators' topic is created for a producer's first request, and for an operator who forces a
 // transaction to end. Without that topic, any other request finds its ID unknown.
 // After an error other than protocol.UnknownOutcome the request had no effect.
-func (b *Broker) CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte, error) {
-	if err := txncall.ValidID(c.ID); err != nil {
+func (b *Broker) CallCoordinator(ctx context.Context, c *txn.Call) ([]byte, error) {
+	if err := txn.ValidID(c.ID); err != nil {
 		return nil, err
 	}
 	// A partition can have an open transaction although the coordinators were lost.
@@ -104,18 +103,18 @@ func (b *Broker) CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte, 
 	if t == nil {
 		return nil, txncoord.Unknown(c.ID)
 	}
-	return t.callCoordinator(ctx, txncall.CoordinatorOf(c.ID, len(t.Partitions())), c)
+	return t.callCoordinator(ctx, txn.CoordinatorOf(c.ID, len(t.Partitions())), c)
 }
 
 // ListTransactions returns one page of the transactional IDs, from the coordinator that m names. The list is empty if
 // no transactional producer has ever connected.
-func (b *Broker) ListTransactions(ctx context.Context, m *txncall.List) (*txncall.Listing, error) {
-	page := new(txncall.Listing)
+func (b *Broker) ListTransactions(ctx context.Context, m *txn.List) (*txn.Listing, error) {
+	page := new(txn.Listing)
 	t, err := b.coordinators(ctx, false)
 	if t == nil {
 		return page, err
 	}
-	reply, err := t.callCoordinator(ctx, m.Coordinator, &txncall.Call{Opcode: protocol.OpTxnList, Args: m.AppendTo(nil)})
+	reply, err := t.callCoordinator(ctx, m.Coordinator, &txn.Call{Opcode: protocol.OpTxnList, Args: m.AppendTo(nil)})
 	if err != nil {
 		return nil, err
 	}
@@ -124,9 +123,9 @@ func (b *Broker) ListTransactions(ctx context.Context, m *txncall.List) (*txncal
 
 // callCoordinator has the leader of partition n of the coordinators' topic serve a request, and returns the encoded
 // reply. Requests that only read are marked as such, so that they are retried after a change of leader.
-func (t *Topic) callCoordinator(ctx context.Context, n uint32, c *txncall.Call) ([]byte, error) {
+func (t *Topic) callCoordinator(ctx context.Context, n uint32, c *txn.Call) ([]byte, error) {
 	op := opCoordinate
-	if c.Opcode == protocol.OpTxnList || c.Opcode == protocol.OpTxnDescribe || c.Opcode == txncall.OpInquire {
+	if c.Opcode == protocol.OpTxnList || c.Opcode == protocol.OpTxnDescribe || c.Opcode == txn.OpInquire {
 		op = opInspectCoordinator
 	}
 	reply, err := t.callLeader(ctx, n, &leaderRequest{Op: op, frames: c.AppendTo(nil)})
@@ -144,30 +143,30 @@ func (t *Topic) callLeader(ctx context.Context, n uint32, r *leaderRequest) (lea
 }
 
 // coordinate serves a request about a transactional ID at the coordinator that this partition holds. It decodes the
-// txncall.Call, passes its arguments to the handler of its opcode, and returns the encoded reply.
+// txn.Call, passes its arguments to the handler of its opcode, and returns the encoded reply.
 func (p *Partition) coordinate(ctx context.Context, encoded []byte) ([]byte, error) {
-	var c txncall.Call
+	var c txn.Call
 	if err := c.Decode(encoded); err != nil {
 		return nil, err
 	}
 	coordinator := p.Coordinator()
 	switch c.Opcode {
 	case protocol.OpTxnInit:
-		return answer(c.Args, func(m *txncall.Init) (payload, error) { return coordinator.Init(ctx, c.ID, c.User, m) })
+		return answer(c.Args, func(m *txn.Init) (payload, error) { return coordinator.Init(ctx, c.ID, c.User, m) })
 	case protocol.OpTxnAdd:
-		return answer(c.Args, func(m *txncall.Add) (payload, error) { return p.addPartitions(ctx, c.ID, m) })
+		return answer(c.Args, func(m *txn.Add) (payload, error) { return p.addPartitions(ctx, c.ID, m) })
 	case protocol.OpTxnEnd:
-		return answer(c.Args, func(m *txncall.End) (payload, error) { return p.endTransaction(ctx, c.ID, m) })
+		return answer(c.Args, func(m *txn.EndRequest) (payload, error) { return p.endTransaction(ctx, c.ID, m) })
 	case protocol.OpTxnList:
-		return answer(c.Args, func(m *txncall.List) (payload, error) { return p.listTransactions(ctx, m) })
+		return answer(c.Args, func(m *txn.List) (payload, error) { return p.listTransactions(ctx, m) })
 	case protocol.OpTxnDescribe:
-		return answer(c.Args, func(m *txncall.Describe) (payload, error) { return coordinator.Describe(ctx, c.ID, m) })
+		return answer(c.Args, func(m *txn.Describe) (payload, error) { return coordinator.Describe(ctx, c.ID, m) })
 	case protocol.OpTxnForce:
-		return answer(c.Args, func(m *txncall.Force) (payload, error) { return nil, p.forceEnd(ctx, c.ID, m) })
-	case txncall.OpInquire:
-		return answer(c.Args, func(m *txncall.Inquiry) (payload, error) {
+		return answer(c.Args, func(m *txn.Force) (payload, error) { return nil, p.forceEnd(ctx, c.ID, m) })
+	case txn.OpInquire:
+		return answer(c.Args, func(m *txn.Inquiry) (payload, error) {
 			ends, err := coordinator.WillEnd(ctx, c.ID, txn.Producer(m.Producer), m.In)
-			return &txncall.InquiryReply{WillEnd: ends}, err
+			return &txn.InquiryReply{WillEnd: ends}, err
 		})
 	}
 	return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("request %s to a transaction coordinator", c.Opcode)}
@@ -197,7 +196,7 @@ func answer[T any, P interface {
 //
 // It does not wait for the metadata, so it may add a topic that was just deleted and created again. The new topic then
 // refuses the producer's runs, and the producer adds it once more.
-func (p *Partition) addPartitions(ctx context.Context, id string, m *txncall.Add) (*txncall.Added, error) {
+func (p *Partition) addPartitions(ctx context.Context, id string, m *txn.Add) (*txn.Added, error) {
 	targets := make([]txn.Target, len(m.Partitions))
 	for i, name := range m.Partitions {
 		t, err := p.topic.broker.topicOf(ctx, name)
@@ -211,7 +210,7 @@ func (p *Partition) addPartitions(ctx context.Context, id string, m *txncall.Add
 
 // endTransaction serves TXN_END. A transaction cannot commit once another topic has the name of one of its topics, as after
 // a restore, because readers would find only a part of its messages.
-func (p *Partition) endTransaction(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
+func (p *Partition) endTransaction(ctx context.Context, id string, m *txn.EndRequest) (*txn.Producer, error) {
 	coordinator := p.Coordinator()
 	if !m.Commit {
 		return coordinator.End(ctx, id, m)
@@ -253,7 +252,7 @@ func (b *Broker) findReplaced(ctx context.Context, targets []txn.Target) (_ txn.
 }
 
 // topicOf returns the topic of a partition, if the partition exists. It need not be served at the moment.
-func (b *Broker) topicOf(ctx context.Context, name txncall.Partition) (*Topic, error) {
+func (b *Broker) topicOf(ctx context.Context, name txn.Partition) (*Topic, error) {
 	t, err := b.Topic(name.Topic)
 	if err == nil && name.Number >= uint32(len(t.Partitions())) { // this node may not know that the topic has grown
 		t, err = b.catalog.current(ctx, name.Topic)
@@ -266,18 +265,18 @@ func (b *Broker) topicOf(ctx context.Context, name txncall.Partition) (*Topic, e
 
 // listTransactions returns a page of the transactional IDs of this coordinator, and the cursor for the next page. When
 // this coordinator has no more, the cursor moves on to the next one.
-func (p *Partition) listTransactions(ctx context.Context, m *txncall.List) (*txncall.Listing, error) {
+func (p *Partition) listTransactions(ctx context.Context, m *txn.List) (*txn.Listing, error) {
 	items, more, err := p.Coordinator().List(ctx, m)
 	if more {
-		return &txncall.Listing{More: true, Coordinator: p.number, After: items[len(items)-1].ID, Items: items}, err
+		return &txn.Listing{More: true, Coordinator: p.number, After: items[len(items)-1].ID, Items: items}, err
 	}
 	next := p.number + 1
-	return &txncall.Listing{More: int(next) < len(p.topic.Partitions()), Coordinator: next, Items: items}, err
+	return &txn.Listing{More: int(next) < len(p.topic.Partitions()), Coordinator: next, Items: items}, err
 }
 
 // forceEnd serves TXN_FORCE, by which an operator ends a transaction. Normally the whole transaction is aborted. If m
 // names a partition, the transaction is ended only there, which is the remedy for one that its coordinator has lost.
-func (p *Partition) forceEnd(ctx context.Context, id string, m *txncall.Force) error {
+func (p *Partition) forceEnd(ctx context.Context, id string, m *txn.Force) error {
 	b, coordinator := p.topic.broker, p.Coordinator()
 	if !m.InPartition() {
 		return coordinator.Abort(ctx, id, m)
@@ -295,23 +294,23 @@ func (p *Partition) forceEnd(ctx context.Context, id string, m *txncall.Force) e
 // HoldOffsets serves TXN_OFFSETS. It adds the offsets' partitions to the transaction, and then stores each
 // offset at its partition's leader. The offsets take effect when the transaction commits.
 // After an error, the transaction may have any of them.
-func (b *Broker) HoldOffsets(ctx context.Context, id string, m *txncall.Offsets) error {
+func (b *Broker) HoldOffsets(ctx context.Context, id string, m *txn.Offsets) error {
 	if err := m.Check(); err != nil {
 		return err
 	}
-	add := txncall.Add{Producer: m.Producer}
+	add := txn.Add{Producer: m.Producer}
 	for _, it := range m.Items {
 		add.Partitions = append(add.Partitions, it.Partition)
 	}
-	if _, err := b.CallCoordinator(ctx, &txncall.Call{Opcode: protocol.OpTxnAdd, ID: id, Args: add.AppendTo(nil)}); err != nil {
+	if _, err := b.CallCoordinator(ctx, &txn.Call{Opcode: protocol.OpTxnAdd, ID: id, Args: add.AppendTo(nil)}); err != nil {
 		return err
 	}
-	return mostFinal(concurrent.Errors(m.Items, concurrentOffsets, func(it txncall.Offset) error {
+	return mostFinal(concurrent.Errors(m.Items, concurrentOffsets, func(it txn.Offset) error {
 		t, err := b.topicOf(ctx, it.Partition)
 		if err != nil {
 			return err
 		}
-		one := txncall.Offsets{Producer: m.Producer, Group: m.Group, Items: []txncall.Offset{it}}
+		one := txn.Offsets{Producer: m.Producer, Group: m.Group, Items: []txn.Offset{it}}
 		_, err = t.callLeader(ctx, it.Partition.Number, &leaderRequest{Op: opHoldOffset, frames: one.AppendTo(nil)})
 		if errors.Is(err, protocol.NoTransaction) { // the repeat adds the partition again, or learns why it cannot
 			return &protocol.Error{Code: protocol.UnknownOutcome, Detail: code.Of(err).Detail, Hint: "send the request again"}
@@ -338,9 +337,9 @@ func mostFinal(errs []error) (first error) {
 }
 
 // holdOffset stores a group's offset for this partition as part of an open transaction. The offset takes effect when
-// that commits. encoded is a txncall.Offsets with exactly one item.
+// that commits. encoded is a txn.Offsets with exactly one item.
 func (p *Partition) holdOffset(ctx context.Context, encoded []byte) error {
-	var m txncall.Offsets
+	var m txn.Offsets
 	if err := m.Decode(encoded); err != nil {
 		return err
 	}
@@ -356,7 +355,7 @@ func (p *Partition) holdOffset(ctx context.Context, encoded []byte) error {
 // limits that apply to their producers.
 func (b *Broker) coordinatorStats() []protocol.Stat {
 	var ids, open int
-	if t, ok := b.topics.get(txncall.Topic); ok {
+	if t, ok := b.topics.get(txn.Topic); ok {
 		for _, p := range t.Partitions() {
 			known, running := p.Coordinator().Size()
 			ids += known
@@ -365,8 +364,8 @@ func (b *Broker) coordinatorStats() []protocol.Stat {
 	}
 	c, live := &b.rt.Counts.Coordinators, b.live.Load()
 	return []protocol.Stat{
-		{Name: txncall.StatMaxTimeout, Value: uint64(live.TransactionMaxTimeout.Milliseconds())},
-		{Name: txncall.StatIDRetention, Value: uint64(live.TransactionIDRetention.Milliseconds())},
+		{Name: txn.StatMaxTimeout, Value: uint64(live.TransactionMaxTimeout.Milliseconds())},
+		{Name: txn.StatIDRetention, Value: uint64(live.TransactionIDRetention.Milliseconds())},
 		{Name: "transactional_ids", Value: uint64(ids)},
 		{Name: "transactional_ids_evicted", Value: c.Evictions.Load()},
 		{Name: "transactional_open", Value: uint64(open)},
@@ -379,7 +378,7 @@ func (b *Broker) coordinatorStats() []protocol.Stat {
 
 // coordinatorWarnings warns if a coordinator that this node leads is near its limit of IDs.
 func (b *Broker) coordinatorWarnings() []health.Warning {
-	t, exists := b.topics.get(txncall.Topic)
+	t, exists := b.topics.get(txn.Topic)
 	if !exists {
 		return nil
 	}

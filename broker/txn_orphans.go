@@ -7,7 +7,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // This file finds the transactions that a partition has open and their coordinator has lost. They are reported, and not
@@ -52,7 +51,7 @@ func (b *Broker) eachOpenTransaction(f func(*Partition, txnstate.Open)) {
 func (s orphanSearch) check(ctx context.Context, p *Partition, t txnstate.Open) {
 	ctx, cancel := context.WithTimeout(ctx, inquiryWait)
 	defer cancel()
-	m := txncall.Inquiry{Producer: txncall.Producer(t.Producer), In: txn.Target{Topic: p.topic.name, ID: p.topic.id, Partition: p.number}}
+	m := txn.Inquiry{Producer: txn.Producer(t.Producer), In: txn.Target{Topic: p.topic.name, ID: p.topic.id, Partition: p.number}}
 	if s.mayEnd(ctx, t.Owner, &m) {
 		return
 	}
@@ -68,7 +67,7 @@ func (s orphanSearch) check(ctx context.Context, p *Partition, t txnstate.Open) 
 // mayEnd asks whether a coordinator is still going to end an open transaction. It returns false only if that is
 // certainly not so; a coordinator that does not answer counts as yes, and is not asked again in this search. If the
 // transactional ID is unknown (empty), all coordinators are asked.
-func (s orphanSearch) mayEnd(ctx context.Context, id string, m *txncall.Inquiry) bool {
+func (s orphanSearch) mayEnd(ctx context.Context, id string, m *txn.Inquiry) bool {
 	t, err := s.broker.coordinators(ctx, false)
 	// Without the coordinators' topic nobody will end the transaction. After an error that is not certain.
 	if t == nil {
@@ -76,14 +75,14 @@ func (s orphanSearch) mayEnd(ctx context.Context, id string, m *txncall.Inquiry)
 	}
 	coordinators := len(t.Partitions())
 	for n := range uint32(coordinators) {
-		if id != "" && n != txncall.CoordinatorOf(id, coordinators) {
+		if id != "" && n != txn.CoordinatorOf(id, coordinators) {
 			continue
 		}
 		if s.silent[n] {
 			return true
 		}
-		var reply txncall.InquiryReply
-		encoded, err := t.callCoordinator(ctx, n, &txncall.Call{Opcode: txncall.OpInquire, ID: id, Args: m.AppendTo(nil)})
+		var reply txn.InquiryReply
+		encoded, err := t.callCoordinator(ctx, n, &txn.Call{Opcode: txn.OpInquire, ID: id, Args: m.AppendTo(nil)})
 		s.silent[n] = err != nil || reply.Decode(encoded) != nil
 		if s.silent[n] || reply.WillEnd {
 			return true

@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 )
 
@@ -57,14 +57,14 @@ func (u localUpgrade) RequireLevel(level meta.Level) error {
 
 // UpgradeState says whether the broker uses all features of this release, is kept back by upgrade.hold, or has not been
 // able to record the new level yet.
-func (u localUpgrade) UpgradeState() clusterinfo.UpgradeState {
+func (u localUpgrade) UpgradeState() adminwire.UpgradeState {
 	switch {
 	case u.level == meta.CurrentLevel:
-		return clusterinfo.UpgradeComplete
+		return adminwire.UpgradeComplete
 	case u.held:
-		return clusterinfo.UpgradeHeld
+		return adminwire.UpgradeHeld
 	}
-	return clusterinfo.UpgradeRolling
+	return adminwire.UpgradeRolling
 }
 
 // Level returns the level whose features may be used.
@@ -74,4 +74,4 @@ func (b *Broker) Level() meta.Level { return b.upgrade.Level() }
 func (b *Broker) RequireLevel(level meta.Level) error { return b.upgrade.RequireLevel(level) }
 
 // UpgradeState returns what this node knows of the upgrade to meta.CurrentLevel.
-func (b *Broker) UpgradeState() clusterinfo.UpgradeState { return b.upgrade.UpgradeState() }
+func (b *Broker) UpgradeState() adminwire.UpgradeState { return b.upgrade.UpgradeState() }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -45,7 +44,7 @@ func (c *Client) defineUser(ctx context.Context, name string, put access.UserPut
 	if _, err := rand.Read(salt); err != nil {
 		return info, err
 	}
-	m, err := accesswire.WithSHA512(put, password, salt)
+	m, err := access.WithSHA512(put, password, salt)
 	if err == nil {
 		err = c.Ask(ctx, protocol.OpUserDefine, name, m, &info)
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // AddRules allows or denies rights in addition to the stored rules. An allow rule never takes a right away, and a deny
@@ -19,24 +18,24 @@ func (c *Client) AddRules(ctx context.Context, rules ...access.Rule) error {
 			return err
 		}
 	}
-	return c.changeRules(ctx, accesswire.Add, accesswire.DeniesFirst(rules)...)
+	return c.changeRules(ctx, access.Add, access.DeniesFirst(rules)...)
 }
 
 // RemoveRights undoes AddRules: it removes the rights of r from the stored rule, and the rule with its last right.
 // Native rights and Kafka's operations are removed separately. Rights that the rule does not have are ignored.
 func (c *Client) RemoveRights(ctx context.Context, r access.Rule) error {
-	return c.changeRules(ctx, accesswire.Remove, r)
+	return c.changeRules(ctx, access.Remove, r)
 }
 
 // PutRule stores a rule in place of those that differ from it only in their rights. To keep their rights, use AddRules.
 // Activity that is no longer allowed ends immediately. The rule is durable when PutRule returns nil.
 func (c *Client) PutRule(ctx context.Context, r access.Rule) error {
-	return c.changeRules(ctx, accesswire.Replace, r)
+	return c.changeRules(ctx, access.Replace, r)
 }
 
 // DeleteRule removes the rules that match r, ignoring its rights. It returns UnknownUser if there is none.
 func (c *Client) DeleteRule(ctx context.Context, r access.Rule) error {
-	err := c.changeRules(ctx, accesswire.Delete, r)
+	err := c.changeRules(ctx, access.Delete, r)
 	goneAfterALostAnswer := errors.Is(err, protocol.UnknownOutcome) && errors.Is(err, protocol.UnknownUser)
 	if goneAfterALostAnswer {
 		return nil
@@ -45,9 +44,9 @@ func (c *Client) DeleteRule(ctx context.Context, r access.Rule) error {
 }
 
 // changeRules applies an action to rules, in as many requests as their size needs.
-func (c *Client) changeRules(ctx context.Context, action accesswire.Action, changes ...access.Rule) error {
+func (c *Client) changeRules(ctx context.Context, action access.Action, changes ...access.Rule) error {
 	for len(changes) > 0 {
-		batch := accesswire.RuleChange{Action: action, Items: accesswire.Batch(changes)}
+		batch := access.RuleChange{Action: action, Items: access.Batch(changes)}
 		if err := c.Ask(ctx, protocol.OpRuleChange, "", &batch, nil); err != nil {
 			return err
 		}
@@ -59,7 +58,7 @@ func (c *Client) changeRules(ctx context.Context, action accesswire.Action, chan
 // Rules lists all rules, the oldest first. An error is yielded last.
 func (c *Client) Rules(ctx context.Context) iter.Seq2[access.Rule, error] {
 	return func(yield func(access.Rule, error) bool) {
-		rules, err := accesswire.ListRules(func(from *access.RuleList, page *accesswire.RulePage) error {
+		rules, err := access.ListRules(func(from *access.RuleList, page *access.RulePage) error {
 			return c.Ask(ctx, protocol.OpRuleList, "", from, page)
 		})
 		if err != nil {
@@ -76,6 +75,6 @@ func (c *Client) Rules(ctx context.Context) iter.Seq2[access.Rule, error] {
 
 // CheckAccess reports whether a user has a right, and why. It returns UnknownUser if there is no such user.
 func (c *Client) CheckAccess(ctx context.Context, user string, m access.RuleCheck) (answer access.RuleCheckReply, err error) {
-	err = c.Ask(ctx, protocol.OpRuleCheck, user, &accesswire.HostCheck{Host: m.Host, Check: m}, &answer)
+	err = c.Ask(ctx, protocol.OpRuleCheck, user, &access.HostCheck{Host: m.Host, Check: m}, &answer)
 	return answer, err
 }

@@ -183,7 +183,7 @@ func (c *Client) request(ctx context.Context, op protocol.Opcode, topic string, 
 	return c.link.Request(ctx, op, 0, topic, payload)
 }
 
-// Ask sends a request that this package has no method for, such as those of package protocol/operate, and
+// Ask sends a request that this package has no method for, such as those of package protocol/adminwire, and
 // decodes the response. ask is nil for a request without arguments, and answer is nil for an empty
 // response. A request that is unsafe to repeat is not retried.
 //

@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // Sentinel errors. Errors from the broker are *protocol.Error and match their protocol.Code, as in
@@ -87,7 +87,7 @@ const maxNamed = 10
 // Error counts the unfinished deliveries and names the first ten.
 func (e *UnfinishedError) Error() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "client: Work ended with %s:", humanize.Count(len(e.Deliveries), "unfinished message"))
+	fmt.Fprintf(&b, "client: Work ended with %s:", display.Count(len(e.Deliveries), "unfinished message"))
 	for _, d := range e.Deliveries[:min(len(e.Deliveries), maxNamed)] {
 		b.WriteString(" " + d.String())
 	}

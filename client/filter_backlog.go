@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
@@ -37,7 +37,7 @@ func (c *Client) FilterBacklog(ctx context.Context, topic, name string, dryRun b
 			e.Detail, e.Hint = fmt.Sprintf("queue %s of %s has no filter", name, topic), "give it one first"
 		default:
 			e.Detail = fmt.Sprintf("filtering the backlog of %s of %s failed in %d of %s, first in partition %d",
-				name, topic, len(failed), humanize.Count(len(items), "partition"), failed[0].Partition)
+				name, topic, len(failed), display.Count(len(items), "partition"), failed[0].Partition)
 			e.Hint = "repeat it to filter the rest"
 		}
 		err = e

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -32,8 +32,8 @@ func setTopic(t *testing.T, c *client.Client, id protocol.SettingID, value uint6
 func openHandles(t *testing.T, c *client.Client) (n int) {
 	t.Helper()
 	testenv.Sleep(time.Millisecond)
-	var reply operate.ConnsReply
-	require.NoError(t, c.Ask(t.Context(), protocol.OpConns, "", &operate.ConnsList{}, &reply))
+	var reply adminwire.ConnsReply
+	require.NoError(t, c.Ask(t.Context(), protocol.OpConns, "", &adminwire.ConnsList{}, &reply))
 	for _, conn := range reply.Items {
 		n += int(conn.Handles)
 	}

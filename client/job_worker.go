@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // ErrNoWorker means that a job with RequireWorker has not ended, and that its queue has no worker.
@@ -27,7 +27,7 @@ func (j Job) RequireWorker() Job {
 //
 // Errors: protocol.UnknownTopic, protocol.UnknownSubscription.
 func (q *Queue) HasWorker(ctx context.Context) (bool, error) {
-	var reply clusterinfo.StatusReply
+	var reply adminwire.StatusReply
 	if err := q.c.Ask(ctx, protocol.OpSubscriptionActivity, q.cfg.Topic, &protocol.SubscriptionName{Name: q.cfg.Spec.Name}, &reply); err != nil {
 		return false, err
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
@@ -30,7 +30,7 @@ func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (pur
 		reason := (&protocol.Error{Code: failed[0].Status}).Text()
 		e := &protocol.Error{Code: failed[0].Status, Hint: "repeat it to purge the rest",
 			Detail: fmt.Sprintf("the purge of %s of %s failed in %d of %s, first in partition %d (%s); %s purged",
-				name, topic, len(failed), humanize.Count(partitions, "partition"), failed[0].Partition, reason, humanize.Count(purged, "message"))}
+				name, topic, len(failed), display.Count(partitions, "partition"), failed[0].Partition, reason, display.Count(purged, "message"))}
 		if e.Code == protocol.UnknownSubscription && len(failed) == partitions {
 			e.Detail, e.Hint = fmt.Sprintf("topic %s has no queue %q", topic, name), ""
 		}

@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
@@ -245,8 +245,8 @@ func TestQueueConsumesNewPartitions(t *testing.T) {
 		})
 		require.Zero(t, (<-got).Partition)
 		handles := func() (connections int, n uint32) {
-			var page operate.ConnsReply
-			require.NoError(t, c.Ask(t.Context(), protocol.OpConns, "", &operate.ConnsList{}, &page))
+			var page adminwire.ConnsReply
+			require.NoError(t, c.Ask(t.Context(), protocol.OpConns, "", &adminwire.ConnsList{}, &page))
 			for _, one := range page.Items {
 				n += one.Handles
 			}

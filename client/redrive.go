@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -178,7 +178,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if more := r.stats.Failed - uint64(len(r.errs)); more > 0 {
-		r.errs = append(r.errs, fmt.Errorf("%s of %s failed; only the first %d errors are shown", humanize.Count(more, "more dead letter"), r.topic, maxRedriveErrors))
+		r.errs = append(r.errs, fmt.Errorf("%s of %s failed; only the first %d errors are shown", display.Count(more, "more dead letter"), r.topic, maxRedriveErrors))
 	}
 	unfit, refusals := r.full.report()
 	r.stats.Failed += unfit
@@ -188,7 +188,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	}
 	if r.untried > 0 {
 		r.errs = append(r.errs, fmt.Errorf("did not try %s of %s that the queue %s withheld: %s",
-			humanize.Count(r.untried, "selected dead letter"), r.topic, DeadLetterSubscription, whyUntried))
+			display.Count(r.untried, "selected dead letter"), r.topic, DeadLetterSubscription, whyUntried))
 	}
 	return r.stats, errors.Join(append(r.errs, err, closeErr)...)
 }

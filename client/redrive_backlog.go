@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // fullTopics holds the topics for which a redrive has given up waiting at max_backlog. It is safe for concurrent use.
@@ -51,7 +51,7 @@ func (f *fullTopics) report() (letters uint64, errs []error) {
 	for _, name := range slices.Sorted(maps.Keys(f.topics)) {
 		t := f.topics[name]
 		letters += t.letters
-		errs = append(errs, fmt.Errorf("%s did not fit into %s: %w", humanize.Count(t.letters, "dead letter"), name, t.first))
+		errs = append(errs, fmt.Errorf("%s did not fit into %s: %w", display.Count(t.letters, "dead letter"), name, t.first))
 	}
 	return letters, errs
 }

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/match"
@@ -120,7 +120,7 @@ func (r *redrive) addresseeInto(m *Message, letter *Record) (addressee, error) {
 func queueGone(topic, name string) error {
 	return &protocol.Error{Code: protocol.UnknownSubscription,
 		Detail: fmt.Sprintf("topic %s has no queue %q, which failed this job", topic, name),
-		Hint:   fmt.Sprintf("create it again (millrace queues create %s %s), or give the job to the other queues (--queue %[2]s --into %[1]s)", topic, safetext.ShellWord(name))}
+		Hint:   fmt.Sprintf("create it again (millrace queues create %s %s), or give the job to the other queues (--queue %[2]s --into %[1]s)", topic, display.ShellWord(name))}
 }
 
 // explainRefusal adds the queue's name and advice to the broker's refusal of a copy whose queue was removed meanwhile.

@@ -6,13 +6,13 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // whyUntried explains why the queue of the letters has not delivered some that are ready. Consumers retry a temporary
 // refusal, such as that of a full disk, without reporting it, so only the broker's diagnosis has it.
 func (r *redrive) whyUntried(ctx context.Context) string {
-	var reply clusterinfo.StatusReply
+	var reply adminwire.StatusReply
 	var queue struct { // a part of activity.Queue, which applications should not have to link
 		Diagnosis string    `json:"diagnosis"`
 		Refusal   *struct{} `json:"refusal"`

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 var (
@@ -34,7 +34,7 @@ const defaultTransactionTimeout = time.Minute
 func TransactionTimeout(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
 		c.transactionTimeout = d
-		return txncall.CheckTimeout(d)
+		return txn.CheckTimeout(d)
 	}
 }
 
@@ -60,7 +60,7 @@ type TransactionalProducer struct {
 
 	// guarded by turn
 	sender    *Producer
-	producer  txncall.Producer
+	producer  txn.Producer
 	last      *Transaction // nil before the first
 	owesAbort bool         // the coordinator may still have the last transaction open
 	committed bool         // the coordinator's last decision was a commit, which its partitions may not have yet
@@ -77,7 +77,7 @@ type TransactionalProducer struct {
 // Errors: BadName; BadRequest; protocol.Denied; protocol.Quota.
 func (c *Client) NewTransactionalProducer(ctx context.Context, id string, opts ...ProducerOption) (*TransactionalProducer, error) {
 	cfg, err := newProducerConfig(opts)
-	if err = errors.Join(err, txncall.ValidID(id)); err != nil {
+	if err = errors.Join(err, txn.ValidID(id)); err != nil {
 		return nil, err
 	}
 	if cfg.name != "" || !cfg.numbered {
@@ -99,7 +99,7 @@ func (c *Client) NewTransactionalProducer(ctx context.Context, id string, opts .
 // processes with the transactional ID. Later calls name the producer's current epoch, and do not take the ID back from
 // a successor.
 func (p *TransactionalProducer) initialize(ctx context.Context) error {
-	m := txncall.Init{Timeout: p.cfg.transactionTimeout, Instance: randomProducerID(), Producer: p.producer}
+	m := txn.Init{Timeout: p.cfg.transactionTimeout, Instance: randomProducerID(), Producer: p.producer}
 	reply, _, err := p.sender.callCoordinator(ctx, protocol.OpTxnInit, p.id, m.AppendTo(nil))
 	if err != nil {
 		return err
@@ -183,13 +183,13 @@ func (p *TransactionalProducer) completeLast(ctx context.Context) error {
 // unknown reports that the request may have taken effect despite the error, which includes a failure inside the
 // coordinator.
 func (p *TransactionalProducer) end(ctx context.Context, commit bool) (unknown bool, err error) {
-	m := txncall.End{Producer: p.producer, Commit: commit, RaiseEpoch: true}
+	m := txn.EndRequest{Producer: p.producer, Commit: commit, RaiseEpoch: true}
 	reply, unknown, err := p.sender.callCoordinator(ctx, protocol.OpTxnEnd, p.id, m.AppendTo(nil))
 	if err != nil {
 		unknown = unknown || errors.Is(err, protocol.Internal) || errors.Is(err, protocol.StorageFailed)
 		return unknown, p.noteFenced(err)
 	}
-	var next txncall.Producer
+	var next txn.Producer
 	if err := next.Decode(reply); err != nil {
 		return true, err
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // TransactionInfo describes a transactional ID and its latest transaction.
@@ -25,7 +25,7 @@ type TransactionInfo struct {
 	Partitions map[string][]uint32
 }
 
-func transactionInfoOf(s *txncall.Status) TransactionInfo {
+func transactionInfoOf(s *txn.Status) TransactionInfo {
 	info := TransactionInfo{ID: s.ID, User: s.User, ProducerID: s.Producer.ID, Epoch: s.Producer.Epoch, State: s.State.String(),
 		Timeout: s.Timeout, Changed: time.Unix(0, s.Changed)}
 	if s.Began != 0 {
@@ -38,8 +38,8 @@ func transactionInfoOf(s *txncall.Status) TransactionInfo {
 // seven days after its last transaction, by default. An error ends the iteration.
 func (c *Client) Transactions(ctx context.Context) iter.Seq2[TransactionInfo, error] {
 	return func(yield func(TransactionInfo, error) bool) {
-		for page := (txncall.Listing{More: true}); page.More; {
-			if err := c.Ask(ctx, protocol.OpTxnList, "", &txncall.List{Coordinator: page.Coordinator, After: page.After}, &page); err != nil {
+		for page := (txn.Listing{More: true}); page.More; {
+			if err := c.Ask(ctx, protocol.OpTxnList, "", &txn.List{Coordinator: page.Coordinator, After: page.After}, &page); err != nil {
 				yield(TransactionInfo{}, err)
 				return
 			}
@@ -77,11 +77,11 @@ func (c *Client) DescribeTransaction(ctx context.Context, id string) (Transactio
 }
 
 // describeTransaction fetches one page of a transactional ID's description, leaving out the first skip partitions.
-func (c *Client) describeTransaction(ctx context.Context, id string, skip uint32) (page txncall.Description, err error) {
-	if err := txncall.ValidID(id); err != nil {
+func (c *Client) describeTransaction(ctx context.Context, id string, skip uint32) (page txn.Description, err error) {
+	if err := txn.ValidID(id); err != nil {
 		return page, err
 	}
-	err = c.Ask(ctx, protocol.OpTxnDescribe, id, &txncall.Describe{Skip: skip}, &page)
+	err = c.Ask(ctx, protocol.OpTxnDescribe, id, &txn.Describe{Skip: skip}, &page)
 	return page, err
 }
 
@@ -94,5 +94,5 @@ func (c *Client) AbortTransaction(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	return c.Ask(ctx, protocol.OpTxnForce, id, &txncall.Force{Serial: page.Status.Serial}, nil)
+	return c.Ask(ctx, protocol.OpTxnForce, id, &txn.Force{Serial: page.Status.Serial}, nil)
 }

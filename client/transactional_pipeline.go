@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // This file has what the pipelines of a TransactionalProducer's sender do differently. Before its first run in a
@@ -72,10 +72,10 @@ func (t *Transaction) addWaiting() {
 	waiting := t.waiting
 	t.waiting = nil
 	p.mu.Unlock()
-	for pipelines := range slices.Chunk(waiting, txncall.MaxItems) {
-		m := txncall.Add{Producer: t.producer}
+	for pipelines := range slices.Chunk(waiting, txn.MaxItems) {
+		m := txn.Add{Producer: t.producer}
 		for _, l := range pipelines {
-			m.Partitions = append(m.Partitions, txncall.Partition{Topic: l.topic.name, Number: l.partition})
+			m.Partitions = append(m.Partitions, txn.Partition{Topic: l.topic.name, Number: l.partition})
 		}
 		_, _, err := p.callCoordinator(t.ctx, protocol.OpTxnAdd, t.p.id, m.AppendTo(nil))
 		if t.ctx.Err() != nil { // the transaction is aborted, which fails its messages

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/group"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Transaction is a transaction of a TransactionalProducer. Its messages are stored at once, with their final offsets,
@@ -22,7 +22,7 @@ type Transaction struct {
 	// immutable
 	p        *TransactionalProducer
 	sender   *Producer
-	producer txncall.Producer
+	producer txn.Producer
 	ctx      context.Context // of its TXN_ADD requests; ends with the transaction
 	cancel   context.CancelFunc
 
@@ -49,7 +49,7 @@ type Transaction struct {
 // groupPartition identifies a committed offset: that of one group in one partition.
 type groupPartition struct {
 	group string
-	txncall.Partition
+	txn.Partition
 }
 
 func newTransaction(p *TransactionalProducer) *Transaction {
@@ -168,7 +168,7 @@ func (t *Transaction) inputOf(b *group.Batch) *group.Input {
 	if !t.isOpen() {
 		return nil
 	}
-	at := groupPartition{b.Group(), txncall.Partition{Topic: b.Topic(), Number: b.Partition()}}
+	at := groupPartition{b.Group(), txn.Partition{Topic: b.Topic(), Number: b.Partition()}}
 	in, known := t.inputs[at]
 	var err error
 	if known {
@@ -202,7 +202,7 @@ func (t *Transaction) CommitOffset(group, topic string, partition uint32, offset
 	if !t.isOpen() {
 		return ErrTransactionEnded
 	}
-	t.offsets[groupPartition{group, txncall.Partition{Topic: topic, Number: partition}}] = offset
+	t.offsets[groupPartition{group, txn.Partition{Topic: topic, Number: partition}}] = offset
 	return nil
 }
 
@@ -271,9 +271,9 @@ func (t *Transaction) prepare(ctx context.Context) error {
 // ends of what Consume has yielded. They are sent only now, each with one value, so that a late repeat of a request
 // cannot replace a newer offset.
 func (t *Transaction) storeOffsets(ctx context.Context) error {
-	byGroup := map[string][]txncall.Offset{}
+	byGroup := map[string][]txn.Offset{}
 	for at, offset := range t.offsets {
-		byGroup[at.group] = append(byGroup[at.group], txncall.Offset{Partition: at.Partition, Offset: offset})
+		byGroup[at.group] = append(byGroup[at.group], txn.Offset{Partition: at.Partition, Offset: offset})
 	}
 	stalls := map[*group.Input]error{}
 	for at, in := range t.inputs {
@@ -295,9 +295,9 @@ func (t *Transaction) storeOffsets(ctx context.Context) error {
 		in.WarnOfStall(stall) // an abort would undo the progress in the other partitions
 	}
 	for name, offsets := range byGroup {
-		for items := range slices.Chunk(offsets, txncall.MaxItems) {
+		for items := range slices.Chunk(offsets, txn.MaxItems) {
 			t.started.Store(true) // the coordinator may now know the transaction, so it must be told the outcome
-			m := txncall.Offsets{Producer: t.producer, Group: name, Items: items}
+			m := txn.Offsets{Producer: t.producer, Group: name, Items: items}
 			_, _, err := t.sender.callCoordinator(ctx, protocol.OpTxnOffsets, t.p.id, m.AppendTo(nil))
 			// FENCED is taken to mean that a consumed partition has a new owner. If the producer itself is fenced, the
 			// abort finds that out.

@@ -3,7 +3,6 @@ package protocol_test
 import (
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"strings"
 )
 
@@ -15,7 +14,7 @@ func accessVectors() []vector {
 	quotas := access.Quotas{Bytes: 1 << 20, Messages: 1000, Connections: 10, Topics: 5}
 	rule := access.Rule{Subject: access.SubjectUser, Name: "app", Resource: access.ResourceTopic, Match: access.MatchPrefix, Pattern: "orders.", Rights: access.RightsOf(RightRead, RightDescribe)}
 	info := access.UserInfo{Name: "app", Roles: access.RoleProducer, Password: true, Quotas: quotas, Changed: at, Tokens: []access.TokenInfo{{ID: "k3x9", Created: at, Expires: at + 1}}}
-	keys := accesswire.ScramPut{Mechanism: "SCRAM-SHA-512", Iterations: 4096, Salt: "0123456789abcdef", StoredKey: strings.Repeat("k", 64), ServerKey: strings.Repeat("v", 64)}
+	keys := access.ScramPut{Mechanism: "SCRAM-SHA-512", Iterations: 4096, Salt: "0123456789abcdef", StoredKey: strings.Repeat("k", 64), ServerKey: strings.Repeat("v", 64)}
 	return []vector{
 		{"auth-scram-first", "the example of RFC 7677: the client's first message", call(OpAuth, 2, "", &access.Auth{Mechanism: "SCRAM-SHA-256", Data: "n,,n=user,r=rOprNGfwEbeRWgbNEkqO"})},
 		{"auth-scram-challenge", "both nonces, salt and iterations", response{Opcode: OpAuth, Correlation: 2, Message: &access.AuthReply{
@@ -44,19 +43,19 @@ func accessVectors() []vector {
 		{"acl-delete-reply", "success without payload", response{Opcode: OpACLDelete, Correlation: 10}},
 		{"acl-check", "may app write orders.new?", call(OpACLCheck, 11, "app", &access.RuleCheck{Right: RightWrite, Resource: access.ResourceTopic, Name: "orders.new"})},
 		{"acl-check-reply", "no", response{Opcode: OpACLCheck, Correlation: 11, Message: &access.RuleCheckReply{Reason: "nothing allows it"}}},
-		{"user-define", "a new user with keys for SCRAM-SHA-512", call(OpUserDefine, 12, "app", &accesswire.UserDefine{Keys: keys, User: access.UserPut{What: access.UserNew}})},
+		{"user-define", "a new user with keys for SCRAM-SHA-512", call(OpUserDefine, 12, "app", &access.UserDefine{Keys: keys, User: access.UserPut{What: access.UserNew}})},
 		{"user-define-reply", "the user after the change", response{Opcode: OpUserDefine, Correlation: 12, Message: &info}},
 		{"scram-put", "the keys of one mechanism", call(OpScramPut, 13, "app", &keys)},
 		{"scram-put-reply", "success without payload", response{Opcode: OpScramPut, Correlation: 13}},
 		{"scram-list", "the first page", call(OpScramList, 14, "", &TopicList{})},
-		{"scram-list-reply", "the last page", response{Opcode: OpScramList, Correlation: 14, Items: 1, Message: &accesswire.ScramListReply{Items: []accesswire.ScramUser{{Name: "app", SHA512: 4096}}}}},
-		{"acl-edit", "adds Kafka's operation All", call(OpACLEdit, 15, "", &accesswire.RuleEdit{Rule: access.Rule{Name: "app", Pattern: "orders", Rights: access.KafkaACL | access.KafkaAll}})},
+		{"scram-list-reply", "the last page", response{Opcode: OpScramList, Correlation: 14, Items: 1, Message: &access.ScramListReply{Items: []access.ScramUser{{Name: "app", SHA512: 4096}}}}},
+		{"acl-edit", "adds Kafka's operation All", call(OpACLEdit, 15, "", &access.RuleEdit{Rule: access.Rule{Name: "app", Pattern: "orders", Rights: access.KafkaACL | access.KafkaAll}})},
 		{"acl-edit-reply", "success without payload", response{Opcode: OpACLEdit, Correlation: 15}},
-		{"rule-change", "removes the rights of a range of hosts", call(OpRuleChange, 16, "", &accesswire.RuleChange{Action: accesswire.Remove, Items: hostRules})},
+		{"rule-change", "removes the rights of a range of hosts", call(OpRuleChange, 16, "", &access.RuleChange{Action: access.Remove, Items: hostRules})},
 		{"rule-change-reply", "success without payload", response{Opcode: OpRuleChange, Correlation: 16}},
 		{"rule-list", "the first page", call(OpRuleList, 17, "", &access.RuleList{})},
-		{"rule-list-reply", "the last page", response{Opcode: OpRuleList, Correlation: 17, Items: 1, Message: &accesswire.RulePage{Items: hostRules}}},
-		{"rule-check", "for one address", call(OpRuleCheck, 18, "app", &accesswire.HostCheck{Host: "192.0.2.7", Check: access.RuleCheck{Right: RightRead, Name: "orders"}})},
+		{"rule-list-reply", "the last page", response{Opcode: OpRuleList, Correlation: 17, Items: 1, Message: &access.RulePage{Items: hostRules}}},
+		{"rule-check", "for one address", call(OpRuleCheck, 18, "app", &access.HostCheck{Host: "192.0.2.7", Check: access.RuleCheck{Right: RightRead, Name: "orders"}})},
 		{"rule-check-reply", "a refusal", response{Opcode: OpRuleCheck, Correlation: 18, Message: &access.RuleCheckReply{Reason: "no role or rule allows it"}}},
 	}
 }
@@ -65,16 +64,16 @@ func accessSamples() map[string]message {
 	quotas := access.Quotas{Bytes: 1, Messages: 2, Connections: 3, Topics: 4}
 	rule := access.Rule{Deny: true, Subject: 1, Name: "admin", Resource: 1, Match: 2, Pattern: "*", Rights: 4}
 	info := access.UserInfo{Name: "u", Roles: 1, Password: true, Quotas: quotas, Changed: 5, Tokens: []access.TokenInfo{{ID: "t", Created: 6, Expires: 7}}}
-	keys := accesswire.ScramPut{Mechanism: "m", Iterations: 1, Salt: "s", StoredKey: "k", ServerKey: "v"}
+	keys := access.ScramPut{Mechanism: "m", Iterations: 1, Salt: "s", StoredKey: "k", ServerKey: "v"}
 	put := access.UserPut{What: 1, Roles: 2, Iterations: 3, Salt: "s", StoredKey: "k", ServerKey: "v", Quotas: quotas}
 	return map[string]message{
 		"Auth": &access.Auth{Mechanism: "m", Data: "d"}, "AuthReply": &access.AuthReply{Done: true, Data: "d", User: "u", Roles: 1},
-		"UserPut": &put, "ScramPut": &keys, "UserDefine": &accesswire.UserDefine{Keys: keys, User: put}, "RuleEdit": &accesswire.RuleEdit{Remove: true, Rule: rule},
-		"ScramListReply": &accesswire.ScramListReply{More: true, Items: []accesswire.ScramUser{{Name: "u", SHA256: 1, SHA512: 2}}},
+		"UserPut": &put, "ScramPut": &keys, "UserDefine": &access.UserDefine{Keys: keys, User: put}, "RuleEdit": &access.RuleEdit{Remove: true, Rule: rule},
+		"ScramListReply": &access.ScramListReply{More: true, Items: []access.ScramUser{{Name: "u", SHA256: 1, SHA512: 2}}},
 		"UserInfo":       &info, "UserListReply": &access.UserListReply{More: true, Items: []access.UserInfo{info}}, "TokenPut": &access.TokenPut{ID: "t", Hash: "h", Expires: 1},
 		"Rule": &rule, "RuleList": &access.RuleList{Skip: 1}, "RuleListReply": &access.RuleListReply{More: true, Items: []access.Rule{rule}},
 		"RuleCheck": &access.RuleCheck{Right: 2, Resource: 1, Name: "n"}, "RuleCheckReply": &access.RuleCheckReply{Allowed: true, Reason: "r"},
 	}
 }
 
-var hostRules = []accesswire.HostRule{{Host: "192.0.2.0/24", Rule: access.Rule{Name: "app", Pattern: "orders", Rights: access.AllRights}}}
+var hostRules = []access.HostRule{{Host: "192.0.2.0/24", Rule: access.Rule{Name: "app", Pattern: "orders", Rights: access.AllRights}}}

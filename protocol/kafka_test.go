@@ -11,13 +11,13 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkabatch"
-	kbt "github.com/millrace-mq/millrace/test/kafkabatchtest"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
-var kafkaRecords = []kbt.Record{
+var kafkaRecords = []wiretest.KafkaRecord{
 	{Key: []byte("k"), Value: bytes.Repeat([]byte("value "), 100)},
-	{Key: []byte{}, Value: []byte{}, Headers: []kbt.Header{{Name: []byte("a"), Value: []byte{}}, {Name: []byte("b")}}},
-	{Headers: []kbt.Header{{Name: []byte("x-kafka-null"), Value: []byte("own")}}},
+	{Key: []byte{}, Value: []byte{}, Headers: []wiretest.KafkaHeader{{Name: []byte("a"), Value: []byte{}}, {Name: []byte("b")}}},
+	{Headers: []wiretest.KafkaHeader{{Name: []byte("x-kafka-null"), Value: []byte("own")}}},
 }
 
 // plainKafkaRecords returns the plain form of kafkaRecords.
@@ -25,7 +25,7 @@ func plainKafkaRecords(t *testing.T) protocol.Frame {
 	var b protocol.Batch
 	for i, pairs := range [][]string{{}, {"a", "", "b", "", "x-kafka-null", "\x00\x01"}, {"x-kafka-null", "own", "x-kafka-null", ""}} {
 		var headers protocol.Headers
-		millis := binary.BigEndian.AppendUint64(nil, kbt.FirstMillis+uint64(i))
+		millis := binary.BigEndian.AppendUint64(nil, wiretest.KafkaFirstMillis+uint64(i))
 		for pair := range slices.Chunk(append(pairs, "x-time", string(millis)), 2) {
 			var err error
 			headers, err = headers.Append(pair[0], []byte(pair[1]))
@@ -38,8 +38,8 @@ func plainKafkaRecords(t *testing.T) protocol.Frame {
 
 func TestKafkaFrameHasThePlainFormOfItsRecords(t *testing.T) {
 	want := plainKafkaRecords(t)
-	for _, codec := range kbt.Codecs {
-		f := kbt.Frame(codec, kafkaRecords...)
+	for _, codec := range wiretest.KafkaCodecs {
+		f := wiretest.KafkaFrame(codec, kafkaRecords...)
 		sent := slices.Clone(f.KafkaBatch())
 		_, err := protocol.CheckRun(f, protocol.DefaultMessageBytes)
 		require.ErrorIs(t, err, protocol.Unsupported)
@@ -70,34 +70,34 @@ func TestKafkaFrameHasThePlainFormOfItsRecords(t *testing.T) {
 }
 
 func TestKafkaRunIsRefused(t *testing.T) {
-	encoded := kbt.Encode(kafkaRecords...)
-	batch := func() kafkabatch.Batch { return kbt.Batch(kafkabatch.None, 3, encoded) }
+	encoded := wiretest.EncodeKafka(kafkaRecords...)
+	batch := func() kafkabatch.Batch { return wiretest.KafkaBatch(kafkabatch.None, 3, encoded) }
 	with := func(at int, value byte) []byte {
 		b := batch()
 		b[at] = value
-		return kbt.Enclose(protocol.Prelude{}, kbt.Seal(b))
+		return wiretest.EncloseKafka(protocol.Prelude{}, wiretest.SealKafka(b))
 	}
 	of := func(codec kafkabatch.Codec, count int, records []byte) []byte {
-		return kbt.Enclose(protocol.Prelude{}, kbt.Batch(codec, count, records))
+		return wiretest.EncloseKafka(protocol.Prelude{}, wiretest.KafkaBatch(codec, count, records))
 	}
 	header := func(name, value []byte) []byte {
-		return kbt.Frame(kafkabatch.None, kbt.Record{Headers: []kbt.Header{{Name: name, Value: value}}})
+		return wiretest.KafkaFrame(kafkabatch.None, wiretest.KafkaRecord{Headers: []wiretest.KafkaHeader{{Name: name, Value: value}}})
 	}
 	var ids protocol.Prelude
 	ids.MarkIDs(0)
 	damaged := batch()
 	damaged[kafkabatch.RecordsAt+20]++
 	head, tail := protocol.EncloseKafka(nil, protocol.Prelude{}, batch(), 4)
-	gzipped := kbt.Compress(kafkabatch.Gzip, encoded)
+	gzipped := wiretest.CompressKafka(kafkabatch.Gzip, encoded)
 	for want, runs := range map[string][][]byte{
 		"alone in its run": {
-			bytes.Repeat(of(kafkabatch.None, 3, encoded), 2), kbt.Enclose(ids, batch()), plainKafkaRecords(t),
-			kbt.Enclose(protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: 1}, batch()),
-			kbt.Enclose(protocol.Prelude{Opcode: protocol.ControlNoop}, batch()),
+			bytes.Repeat(of(kafkabatch.None, 3, encoded), 2), wiretest.EncloseKafka(ids, batch()), plainKafkaRecords(t),
+			wiretest.EncloseKafka(protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: 1}, batch()),
+			wiretest.EncloseKafka(protocol.Prelude{Opcode: protocol.ControlNoop}, batch()),
 		},
-		"CRC":                 {kbt.Enclose(protocol.Prelude{}, damaged)},
+		"CRC":                 {wiretest.EncloseKafka(protocol.Prelude{}, damaged)},
 		"number of records":   {slices.Concat(head, []byte(batch()), tail[:])},
-		"length is wrong":     {kbt.Enclose(protocol.Prelude{}, slices.Concat(make([]byte, 12), []byte(batch()[12:])))},
+		"length is wrong":     {wiretest.EncloseKafka(protocol.Prelude{}, slices.Concat(make([]byte, 12), []byte(batch()[12:])))},
 		"format":              {with(kafkabatch.MagicAt, 1)},
 		"only a broker sets":  {with(kafkabatch.CheckedAt+1, 0x20), with(kafkabatch.CheckedAt+1, 0x08), with(kafkabatch.CheckedAt, 1)},
 		"codec":               {of(kafkabatch.Zstd, 3, encoded)},
@@ -106,13 +106,13 @@ func TestKafkaRunIsRefused(t *testing.T) {
 		"record 3 is malform": {of(kafkabatch.None, 4, encoded), of(kafkabatch.None, 6, bytes.Repeat(encoded, 2))},
 		"record 0 is malform": {header(nil, nil)},
 		"one gzip member":     {of(kafkabatch.Gzip, 3, bytes.Repeat(gzipped, 2))},
-		"one LZ4 frame":       {of(kafkabatch.LZ4, 3, append(kbt.Compress(kafkabatch.LZ4, encoded), 0))},
+		"one LZ4 frame":       {of(kafkabatch.LZ4, 3, append(wiretest.CompressKafka(kafkabatch.LZ4, encoded), 0))},
 		"header name":         {header(make([]byte, protocol.MaxHeaderName+1), nil)},
 		"headers":             {header([]byte("h"), make([]byte, protocol.MaxHeaders-20))},
-		"key":                 {kbt.Frame(kafkabatch.None, kbt.Record{Key: make([]byte, protocol.MaxKey+1)})},
+		"key":                 {wiretest.KafkaFrame(kafkabatch.None, wiretest.KafkaRecord{Key: make([]byte, protocol.MaxKey+1)})},
 		"records of a Kafka batch": {
-			kbt.Frame(kafkabatch.LZ4, kbt.Record{Value: make([]byte, protocol.MaxDecompressed)}),
-			kbt.Frame(kafkabatch.None, make([]kbt.Record, protocol.MaxDecompressed/25+1)...), // only the plain form is too large
+			wiretest.KafkaFrame(kafkabatch.LZ4, wiretest.KafkaRecord{Value: make([]byte, protocol.MaxDecompressed)}),
+			wiretest.KafkaFrame(kafkabatch.None, make([]wiretest.KafkaRecord, protocol.MaxDecompressed/25+1)...), // only the plain form is too large
 		},
 	} {
 		for i, run := range runs {
@@ -125,9 +125,9 @@ func TestKafkaRunIsRefused(t *testing.T) {
 }
 
 func TestKafkaBatchCountsAgainstTheLimitAsItWasSent(t *testing.T) {
-	large := kbt.Values(strings.Repeat("x", 5000))
-	for _, codec := range kbt.Codecs {
-		_, err := protocol.CheckKafkaRun(kbt.Frame(codec, large...), 1024)
+	large := wiretest.KafkaValues(strings.Repeat("x", 5000))
+	for _, codec := range wiretest.KafkaCodecs {
+		_, err := protocol.CheckKafkaRun(wiretest.KafkaFrame(codec, large...), 1024)
 		if shrinks := codec == kafkabatch.Gzip || codec == kafkabatch.LZ4; shrinks {
 			require.NoError(t, err)
 		} else {
@@ -138,11 +138,11 @@ func TestKafkaBatchCountsAgainstTheLimitAsItWasSent(t *testing.T) {
 
 // Whatever is accepted has a valid plain form of the declared size.
 func FuzzKafkaRun(f *testing.F) {
-	for _, codec := range kbt.Codecs {
-		f.Add(uint8(codec), uint8(3), kbt.Compress(codec, kbt.Encode(kafkaRecords...)))
+	for _, codec := range wiretest.KafkaCodecs {
+		f.Add(uint8(codec), uint8(3), wiretest.CompressKafka(codec, wiretest.EncodeKafka(kafkaRecords...)))
 	}
 	f.Fuzz(func(t *testing.T, codec, count uint8, records []byte) {
-		frame := kbt.Enclose(protocol.Prelude{}, kbt.Batch(kafkabatch.Codec(codec), int(count), records))
+		frame := wiretest.EncloseKafka(protocol.Prelude{}, wiretest.KafkaBatch(kafkabatch.Codec(codec), int(count), records))
 		if _, err := protocol.CheckKafkaRun(frame, protocol.DefaultMessageBytes); err != nil {
 			_, err = protocol.AppendDecompressed(nil, frame)
 			require.Error(t, err)

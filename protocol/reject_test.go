@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
@@ -81,7 +81,7 @@ func checked(m interface {
 func messages() map[string]message {
 	all := declaredMessages()
 	for _, name := range []string{"ClusterVerifyReply", "JSONReply", "RestoreStatus"} { // unexported types with this layout
-		all[name] = new(clusterinfo.StatusReply)
+		all[name] = new(adminwire.StatusReply)
 	}
 	return all
 }

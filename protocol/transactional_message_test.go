@@ -5,30 +5,30 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
 	. "github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // transactionalSamples has a message of each kind, with every field set.
 func transactionalSamples() map[string]message {
-	producer := txncall.Producer{ID: 9, Epoch: 2}
-	audit := txncall.Partition{Topic: "audit", Number: 1}
-	status := txncall.Status{ID: "billing-1", User: "app", Producer: producer, State: txncall.Open, Serial: 3, Timeout: time.Minute, Began: at, Changed: at + 1}
+	producer := txn.Producer{ID: 9, Epoch: 2}
+	audit := txn.Partition{Topic: "audit", Number: 1}
+	status := txn.Status{ID: "billing-1", User: "app", Producer: producer, State: txn.Open, Serial: 3, Timeout: time.Minute, Began: at, Changed: at + 1}
 	return map[string]message{
-		"TxnInit":        &txncall.Init{Timeout: time.Minute, Instance: 77, Producer: producer},
+		"TxnInit":        &txn.Init{Timeout: time.Minute, Instance: 77, Producer: producer},
 		"TxnProducer":    &producer,
-		"TxnAdd":         &txncall.Add{Producer: producer, Verify: true, Partitions: []txncall.Partition{audit}},
-		"TxnAdded":       &txncall.Added{Serial: 3},
-		"TxnOffsets":     &txncall.Offsets{Producer: producer, Group: "billing", Items: []txncall.Offset{{Partition: audit, Offset: 5000, OwnerEpoch: 7, Metadata: "hi"}}},
-		"TxnEnd":         &txncall.End{Producer: producer, Commit: true, RaiseEpoch: true, Serial: 3},
+		"TxnAdd":         &txn.Add{Producer: producer, Verify: true, Partitions: []txn.Partition{audit}},
+		"TxnAdded":       &txn.Added{Serial: 3},
+		"TxnOffsets":     &txn.Offsets{Producer: producer, Group: "billing", Items: []txn.Offset{{Partition: audit, Offset: 5000, OwnerEpoch: 7, Metadata: "hi"}}},
+		"TxnEnd":         &txn.EndRequest{Producer: producer, Commit: true, RaiseEpoch: true, Serial: 3},
 		"TxnStatus":      &status,
-		"TxnList":        &txncall.List{Coordinator: 4, After: "a", OpenOnly: true},
-		"TxnListing":     &txncall.Listing{More: true, Coordinator: 4, After: "billing-1", Items: []txncall.Status{status}},
-		"TxnDescribe":    &txncall.Describe{Skip: 250},
-		"TxnDescription": &txncall.Description{Status: status, Next: 500, Partitions: []txncall.Partition{audit}},
-		"TxnForce":       &txncall.Force{Serial: 3, Partition: audit, Producer: producer, Commit: true},
+		"TxnList":        &txn.List{Coordinator: 4, After: "a", OpenOnly: true},
+		"TxnListing":     &txn.Listing{More: true, Coordinator: 4, After: "billing-1", Items: []txn.Status{status}},
+		"TxnDescribe":    &txn.Describe{Skip: 250},
+		"TxnDescription": &txn.Description{Status: status, Next: 500, Partitions: []txn.Partition{audit}},
+		"TxnForce":       &txn.Force{Serial: 3, Partition: audit, Producer: producer, Commit: true},
 
-		"ProducerList": &txncall.ListProducers{Partition: 1, From: 9, OpenOnly: true, CountFrom: 3, CountTo: 8},
-		"ProducerListing": &txncall.Producers{Next: 12, Items: []txncall.ProducerState{
+		"ProducerList": &txn.ListProducers{Partition: 1, From: 9, OpenOnly: true, CountFrom: 3, CountTo: 8},
+		"ProducerListing": &txn.Producers{Next: 12, Items: []txn.ProducerState{
 			{Producer: producer, NextSequence: 30, LastUse: at + 1, Began: at, First: 4000, ID: "billing-1"}}},
 	}
 }
@@ -54,7 +54,7 @@ func transactionalVectors() (list []vector) {
 			vector{v.name, v.text, request{Opcode: v.opcode, Correlation: 7, Key: v.key, Message: samples[v.args]}},
 			vector{v.name + "-reply", "success", response{Opcode: v.opcode, Correlation: 7, Message: samples[v.reply]}})
 	}
-	state := txncoord.Entry{Status: *samples["TxnStatus"].(*txncall.Status), Instance: 77, Previous: txncall.Producer{ID: 9, Epoch: 1}, Cause: txncoord.Committed}
+	state := txncoord.Entry{Status: *samples["TxnStatus"].(*txn.Status), Instance: 77, Previous: txn.Producer{ID: 9, Epoch: 1}, Cause: txncoord.Committed}
 	return append(list, vector{"control-txn-id", "the input of a coordinator's TXN record: the third transaction of billing-1 is open",
 		data{Timestamp: at, Prelude: Prelude{Opcode: ControlTxnID}, Body: state.AppendTo(nil), Index: 909, Term: 2}})
 }

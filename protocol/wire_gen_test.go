@@ -7,19 +7,16 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/binding"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
-	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // declaredMessages returns an empty value of each message, by its name.
@@ -27,22 +24,52 @@ func declaredMessages() map[string]message {
 	return map[string]message{
 		"Auth":                  new(access.Auth),
 		"AuthReply":             new(access.AuthReply),
+		"ScramPut":              new(access.ScramPut),
+		"UserDefine":            new(access.UserDefine),
+		"ScramListReply":        new(access.ScramListReply),
+		"RuleEdit":              new(access.RuleEdit),
 		"Rule":                  new(access.Rule),
 		"RuleList":              new(access.RuleList),
 		"RuleListReply":         new(access.RuleListReply),
 		"RuleCheck":             new(access.RuleCheck),
 		"RuleCheckReply":        new(access.RuleCheckReply),
+		"RuleChange":            new(access.RuleChange),
+		"RulePage":              new(access.RulePage),
+		"HostCheck":             new(access.HostCheck),
 		"UserPut":               new(access.UserPut),
 		"UserInfo":              new(access.UserInfo),
 		"UserListReply":         new(access.UserListReply),
 		"TokenPut":              new(access.TokenPut),
-		"ScramPut":              new(accesswire.ScramPut),
-		"UserDefine":            new(accesswire.UserDefine),
-		"ScramListReply":        new(accesswire.ScramListReply),
-		"RuleEdit":              new(accesswire.RuleEdit),
-		"RuleChange":            new(accesswire.RuleChange),
-		"RulePage":              new(accesswire.RulePage),
-		"HostCheck":             new(accesswire.HostCheck),
+		"ClusterBackup":         new(adminwire.BackupRequest),
+		"ClusterBackupReply":    new(adminwire.Backup),
+		"BackupRead":            new(adminwire.BackupRead),
+		"BackupReadReply":       new(adminwire.BackupData),
+		"ClusterChange":         new(adminwire.Change),
+		"ClusterChangeReply":    new(adminwire.ChangeReply),
+		"Config":                new(adminwire.Config),
+		"Key":                   new(adminwire.Key),
+		"ConfigReply":           new(adminwire.ConfigReply),
+		"ConnsList":             new(adminwire.ConnsList),
+		"Conn":                  new(adminwire.Conn),
+		"ConnsReply":            new(adminwire.ConnsReply),
+		"Kill":                  new(adminwire.Kill),
+		"Drain":                 new(adminwire.Drain),
+		"DrainReply":            new(adminwire.DrainReply),
+		"Health":                new(adminwire.Health),
+		"HealthReply":           new(adminwire.HealthReply),
+		"LogLevel":              new(adminwire.LogLevel),
+		"LogLevelReply":         new(adminwire.LogLevelReply),
+		"LogLines":              new(adminwire.LogLines),
+		"LogLinesReply":         new(adminwire.LogLinesReply),
+		"ReplicaPage":           new(adminwire.ReplicaPage),
+		"RestoreBegin":          new(adminwire.RestoreBegin),
+		"RestoreID":             new(adminwire.RestoreID),
+		"RestoreStep":           new(adminwire.RestoreStep),
+		"RoutesReply":           new(adminwire.Routes),
+		"ClusterStatus":         new(adminwire.StatusRequest),
+		"ClusterStatusReply":    new(adminwire.StatusReply),
+		"ClusterTransfer":       new(adminwire.Transfer),
+		"ClusterVerify":         new(adminwire.VerifyRequest),
 		"Bind":                  new(binding.Request),
 		"BindReply":             new(binding.Reply),
 		"TopicCompact":          new(protocol.TopicCompact),
@@ -114,21 +141,6 @@ func declaredMessages() map[string]message {
 		"TopicListReply":        new(protocol.TopicListReply),
 		"Trace":                 new(protocol.Trace),
 		"TraceReply":            new(protocol.TraceReply),
-		"ClusterBackup":         new(clusterinfo.BackupRequest),
-		"ClusterBackupReply":    new(clusterinfo.Backup),
-		"BackupRead":            new(clusterinfo.BackupRead),
-		"BackupReadReply":       new(clusterinfo.BackupData),
-		"ClusterChange":         new(clusterinfo.Change),
-		"ClusterChangeReply":    new(clusterinfo.ChangeReply),
-		"ClusterStatus":         new(clusterinfo.StatusRequest),
-		"ClusterStatusReply":    new(clusterinfo.StatusReply),
-		"ClusterTransfer":       new(clusterinfo.Transfer),
-		"ReplicaPage":           new(clusterinfo.ReplicaPage),
-		"RestoreBegin":          new(clusterinfo.RestoreBegin),
-		"RestoreID":             new(clusterinfo.RestoreID),
-		"RestoreStep":           new(clusterinfo.RestoreStep),
-		"RoutesReply":           new(clusterinfo.Routes),
-		"ClusterVerify":         new(clusterinfo.VerifyRequest),
 		"CronSpec":              new(cronwire.Spec),
 		"CronInfo":              new(cronwire.Info),
 		"CronPutReply":          new(cronwire.PutReply),
@@ -166,21 +178,6 @@ func declaredMessages() map[string]message {
 		"JobChanges":            new(jobwire.Changes),
 		"RecordTimes":           new(kafkawire.RecordTimesRequest),
 		"RecordTimesPage":       new(kafkawire.RecordTimesPage),
-		"Config":                new(operate.Config),
-		"Key":                   new(operate.Key),
-		"ConfigReply":           new(operate.ConfigReply),
-		"ConnsList":             new(operate.ConnsList),
-		"Conn":                  new(operate.Conn),
-		"ConnsReply":            new(operate.ConnsReply),
-		"Kill":                  new(operate.Kill),
-		"Drain":                 new(operate.Drain),
-		"DrainReply":            new(operate.DrainReply),
-		"Health":                new(operate.Health),
-		"HealthReply":           new(operate.HealthReply),
-		"LogLevel":              new(operate.LogLevel),
-		"LogLevelReply":         new(operate.LogLevelReply),
-		"LogLines":              new(operate.LogLines),
-		"LogLinesReply":         new(operate.LogLinesReply),
 		"Preflight":             new(rpc.Preflight),
 		"PreflightReply":        new(rpc.PreflightReply),
 		"SchemaPut":             new(schemawire.Put),
@@ -196,48 +193,78 @@ func declaredMessages() map[string]message {
 		"LabelsReply":           new(settingrules.LabelReply),
 		"TopicDefinition":       new(settingrules.TopicDefinition),
 		"TopicLabelsReply":      new(settingrules.TopicLabelReply),
+		"TxnStatus":             new(txn.Status),
+		"TxnList":               new(txn.List),
+		"TxnListing":            new(txn.Listing),
+		"TxnDescribe":           new(txn.Describe),
+		"TxnDescription":        new(txn.Description),
+		"TxnForce":              new(txn.Force),
+		"TxnCall":               new(txn.Call),
+		"TxnInquiry":            new(txn.Inquiry),
+		"TxnInquiryReply":       new(txn.InquiryReply),
 		"TxnEnds":               new(txn.Ends),
 		"TxnBegin":              new(txn.Begin),
 		"TxnPending":            new(txn.Pending),
+		"TxnInit":               new(txn.Init),
+		"TxnAdd":                new(txn.Add),
+		"TxnAdded":              new(txn.Added),
+		"TxnOffsets":            new(txn.Offsets),
+		"TxnEnd":                new(txn.EndRequest),
+		"ProducerList":          new(txn.ListProducers),
+		"ProducerListing":       new(txn.Producers),
 		"TransactPart":          new(txn.Part),
-		"TxnStatus":             new(txncall.Status),
-		"TxnList":               new(txncall.List),
-		"TxnListing":            new(txncall.Listing),
-		"TxnDescribe":           new(txncall.Describe),
-		"TxnDescription":        new(txncall.Description),
-		"TxnForce":              new(txncall.Force),
-		"TxncallCall":           new(txncall.Call),
-		"TxncallInquiry":        new(txncall.Inquiry),
-		"TxncallInquiryReply":   new(txncall.InquiryReply),
-		"TxnInit":               new(txncall.Init),
-		"TxnAdd":                new(txncall.Add),
-		"TxnAdded":              new(txncall.Added),
-		"TxnOffsets":            new(txncall.Offsets),
-		"TxnEnd":                new(txncall.End),
-		"ProducerList":          new(txncall.ListProducers),
-		"ProducerListing":       new(txncall.Producers),
-		"TxnProducer":           new(txncall.Producer),
+		"TxnProducer":           new(txn.Producer),
 	}
 }
 
 func FuzzAuth(f *testing.F)                  { fuzzMessage(f, "Auth") }
 func FuzzAuthReply(f *testing.F)             { fuzzMessage(f, "AuthReply") }
+func FuzzScramPut(f *testing.F)              { fuzzMessage(f, "ScramPut") }
+func FuzzUserDefine(f *testing.F)            { fuzzMessage(f, "UserDefine") }
+func FuzzScramListReply(f *testing.F)        { fuzzMessage(f, "ScramListReply") }
+func FuzzRuleEdit(f *testing.F)              { fuzzMessage(f, "RuleEdit") }
 func FuzzRule(f *testing.F)                  { fuzzMessage(f, "Rule") }
 func FuzzRuleList(f *testing.F)              { fuzzMessage(f, "RuleList") }
 func FuzzRuleListReply(f *testing.F)         { fuzzMessage(f, "RuleListReply") }
 func FuzzRuleCheck(f *testing.F)             { fuzzMessage(f, "RuleCheck") }
 func FuzzRuleCheckReply(f *testing.F)        { fuzzMessage(f, "RuleCheckReply") }
+func FuzzRuleChange(f *testing.F)            { fuzzMessage(f, "RuleChange") }
+func FuzzRulePage(f *testing.F)              { fuzzMessage(f, "RulePage") }
+func FuzzHostCheck(f *testing.F)             { fuzzMessage(f, "HostCheck") }
 func FuzzUserPut(f *testing.F)               { fuzzMessage(f, "UserPut") }
 func FuzzUserInfo(f *testing.F)              { fuzzMessage(f, "UserInfo") }
 func FuzzUserListReply(f *testing.F)         { fuzzMessage(f, "UserListReply") }
 func FuzzTokenPut(f *testing.F)              { fuzzMessage(f, "TokenPut") }
-func FuzzScramPut(f *testing.F)              { fuzzMessage(f, "ScramPut") }
-func FuzzUserDefine(f *testing.F)            { fuzzMessage(f, "UserDefine") }
-func FuzzScramListReply(f *testing.F)        { fuzzMessage(f, "ScramListReply") }
-func FuzzRuleEdit(f *testing.F)              { fuzzMessage(f, "RuleEdit") }
-func FuzzRuleChange(f *testing.F)            { fuzzMessage(f, "RuleChange") }
-func FuzzRulePage(f *testing.F)              { fuzzMessage(f, "RulePage") }
-func FuzzHostCheck(f *testing.F)             { fuzzMessage(f, "HostCheck") }
+func FuzzClusterBackup(f *testing.F)         { fuzzMessage(f, "ClusterBackup") }
+func FuzzClusterBackupReply(f *testing.F)    { fuzzMessage(f, "ClusterBackupReply") }
+func FuzzBackupRead(f *testing.F)            { fuzzMessage(f, "BackupRead") }
+func FuzzBackupReadReply(f *testing.F)       { fuzzMessage(f, "BackupReadReply") }
+func FuzzClusterChange(f *testing.F)         { fuzzMessage(f, "ClusterChange") }
+func FuzzClusterChangeReply(f *testing.F)    { fuzzMessage(f, "ClusterChangeReply") }
+func FuzzConfig(f *testing.F)                { fuzzMessage(f, "Config") }
+func FuzzKey(f *testing.F)                   { fuzzMessage(f, "Key") }
+func FuzzConfigReply(f *testing.F)           { fuzzMessage(f, "ConfigReply") }
+func FuzzConnsList(f *testing.F)             { fuzzMessage(f, "ConnsList") }
+func FuzzConn(f *testing.F)                  { fuzzMessage(f, "Conn") }
+func FuzzConnsReply(f *testing.F)            { fuzzMessage(f, "ConnsReply") }
+func FuzzKill(f *testing.F)                  { fuzzMessage(f, "Kill") }
+func FuzzDrain(f *testing.F)                 { fuzzMessage(f, "Drain") }
+func FuzzDrainReply(f *testing.F)            { fuzzMessage(f, "DrainReply") }
+func FuzzHealth(f *testing.F)                { fuzzMessage(f, "Health") }
+func FuzzHealthReply(f *testing.F)           { fuzzMessage(f, "HealthReply") }
+func FuzzLogLevel(f *testing.F)              { fuzzMessage(f, "LogLevel") }
+func FuzzLogLevelReply(f *testing.F)         { fuzzMessage(f, "LogLevelReply") }
+func FuzzLogLines(f *testing.F)              { fuzzMessage(f, "LogLines") }
+func FuzzLogLinesReply(f *testing.F)         { fuzzMessage(f, "LogLinesReply") }
+func FuzzReplicaPage(f *testing.F)           { fuzzMessage(f, "ReplicaPage") }
+func FuzzRestoreBegin(f *testing.F)          { fuzzMessage(f, "RestoreBegin") }
+func FuzzRestoreID(f *testing.F)             { fuzzMessage(f, "RestoreID") }
+func FuzzRestoreStep(f *testing.F)           { fuzzMessage(f, "RestoreStep") }
+func FuzzRoutesReply(f *testing.F)           { fuzzMessage(f, "RoutesReply") }
+func FuzzClusterStatus(f *testing.F)         { fuzzMessage(f, "ClusterStatus") }
+func FuzzClusterStatusReply(f *testing.F)    { fuzzMessage(f, "ClusterStatusReply") }
+func FuzzClusterTransfer(f *testing.F)       { fuzzMessage(f, "ClusterTransfer") }
+func FuzzClusterVerify(f *testing.F)         { fuzzMessage(f, "ClusterVerify") }
 func FuzzBind(f *testing.F)                  { fuzzMessage(f, "Bind") }
 func FuzzBindReply(f *testing.F)             { fuzzMessage(f, "BindReply") }
 func FuzzTopicCompact(f *testing.F)          { fuzzMessage(f, "TopicCompact") }
@@ -309,21 +336,6 @@ func FuzzTopicList(f *testing.F)             { fuzzMessage(f, "TopicList") }
 func FuzzTopicListReply(f *testing.F)        { fuzzMessage(f, "TopicListReply") }
 func FuzzTrace(f *testing.F)                 { fuzzMessage(f, "Trace") }
 func FuzzTraceReply(f *testing.F)            { fuzzMessage(f, "TraceReply") }
-func FuzzClusterBackup(f *testing.F)         { fuzzMessage(f, "ClusterBackup") }
-func FuzzClusterBackupReply(f *testing.F)    { fuzzMessage(f, "ClusterBackupReply") }
-func FuzzBackupRead(f *testing.F)            { fuzzMessage(f, "BackupRead") }
-func FuzzBackupReadReply(f *testing.F)       { fuzzMessage(f, "BackupReadReply") }
-func FuzzClusterChange(f *testing.F)         { fuzzMessage(f, "ClusterChange") }
-func FuzzClusterChangeReply(f *testing.F)    { fuzzMessage(f, "ClusterChangeReply") }
-func FuzzClusterStatus(f *testing.F)         { fuzzMessage(f, "ClusterStatus") }
-func FuzzClusterStatusReply(f *testing.F)    { fuzzMessage(f, "ClusterStatusReply") }
-func FuzzClusterTransfer(f *testing.F)       { fuzzMessage(f, "ClusterTransfer") }
-func FuzzReplicaPage(f *testing.F)           { fuzzMessage(f, "ReplicaPage") }
-func FuzzRestoreBegin(f *testing.F)          { fuzzMessage(f, "RestoreBegin") }
-func FuzzRestoreID(f *testing.F)             { fuzzMessage(f, "RestoreID") }
-func FuzzRestoreStep(f *testing.F)           { fuzzMessage(f, "RestoreStep") }
-func FuzzRoutesReply(f *testing.F)           { fuzzMessage(f, "RoutesReply") }
-func FuzzClusterVerify(f *testing.F)         { fuzzMessage(f, "ClusterVerify") }
 func FuzzCronSpec(f *testing.F)              { fuzzMessage(f, "CronSpec") }
 func FuzzCronInfo(f *testing.F)              { fuzzMessage(f, "CronInfo") }
 func FuzzCronPutReply(f *testing.F)          { fuzzMessage(f, "CronPutReply") }
@@ -361,21 +373,6 @@ func FuzzJobWatch(f *testing.F)              { fuzzMessage(f, "JobWatch") }
 func FuzzJobChanges(f *testing.F)            { fuzzMessage(f, "JobChanges") }
 func FuzzRecordTimes(f *testing.F)           { fuzzMessage(f, "RecordTimes") }
 func FuzzRecordTimesPage(f *testing.F)       { fuzzMessage(f, "RecordTimesPage") }
-func FuzzConfig(f *testing.F)                { fuzzMessage(f, "Config") }
-func FuzzKey(f *testing.F)                   { fuzzMessage(f, "Key") }
-func FuzzConfigReply(f *testing.F)           { fuzzMessage(f, "ConfigReply") }
-func FuzzConnsList(f *testing.F)             { fuzzMessage(f, "ConnsList") }
-func FuzzConn(f *testing.F)                  { fuzzMessage(f, "Conn") }
-func FuzzConnsReply(f *testing.F)            { fuzzMessage(f, "ConnsReply") }
-func FuzzKill(f *testing.F)                  { fuzzMessage(f, "Kill") }
-func FuzzDrain(f *testing.F)                 { fuzzMessage(f, "Drain") }
-func FuzzDrainReply(f *testing.F)            { fuzzMessage(f, "DrainReply") }
-func FuzzHealth(f *testing.F)                { fuzzMessage(f, "Health") }
-func FuzzHealthReply(f *testing.F)           { fuzzMessage(f, "HealthReply") }
-func FuzzLogLevel(f *testing.F)              { fuzzMessage(f, "LogLevel") }
-func FuzzLogLevelReply(f *testing.F)         { fuzzMessage(f, "LogLevelReply") }
-func FuzzLogLines(f *testing.F)              { fuzzMessage(f, "LogLines") }
-func FuzzLogLinesReply(f *testing.F)         { fuzzMessage(f, "LogLinesReply") }
 func FuzzPreflight(f *testing.F)             { fuzzMessage(f, "Preflight") }
 func FuzzPreflightReply(f *testing.F)        { fuzzMessage(f, "PreflightReply") }
 func FuzzSchemaPut(f *testing.F)             { fuzzMessage(f, "SchemaPut") }
@@ -391,19 +388,18 @@ func FuzzLabelChange(f *testing.F)           { fuzzMessage(f, "LabelChange") }
 func FuzzLabelsReply(f *testing.F)           { fuzzMessage(f, "LabelsReply") }
 func FuzzTopicDefinition(f *testing.F)       { fuzzMessage(f, "TopicDefinition") }
 func FuzzTopicLabelsReply(f *testing.F)      { fuzzMessage(f, "TopicLabelsReply") }
-func FuzzTxnEnds(f *testing.F)               { fuzzMessage(f, "TxnEnds") }
-func FuzzTxnBegin(f *testing.F)              { fuzzMessage(f, "TxnBegin") }
-func FuzzTxnPending(f *testing.F)            { fuzzMessage(f, "TxnPending") }
-func FuzzTransactPart(f *testing.F)          { fuzzMessage(f, "TransactPart") }
 func FuzzTxnStatus(f *testing.F)             { fuzzMessage(f, "TxnStatus") }
 func FuzzTxnList(f *testing.F)               { fuzzMessage(f, "TxnList") }
 func FuzzTxnListing(f *testing.F)            { fuzzMessage(f, "TxnListing") }
 func FuzzTxnDescribe(f *testing.F)           { fuzzMessage(f, "TxnDescribe") }
 func FuzzTxnDescription(f *testing.F)        { fuzzMessage(f, "TxnDescription") }
 func FuzzTxnForce(f *testing.F)              { fuzzMessage(f, "TxnForce") }
-func FuzzTxncallCall(f *testing.F)           { fuzzMessage(f, "TxncallCall") }
-func FuzzTxncallInquiry(f *testing.F)        { fuzzMessage(f, "TxncallInquiry") }
-func FuzzTxncallInquiryReply(f *testing.F)   { fuzzMessage(f, "TxncallInquiryReply") }
+func FuzzTxnCall(f *testing.F)               { fuzzMessage(f, "TxnCall") }
+func FuzzTxnInquiry(f *testing.F)            { fuzzMessage(f, "TxnInquiry") }
+func FuzzTxnInquiryReply(f *testing.F)       { fuzzMessage(f, "TxnInquiryReply") }
+func FuzzTxnEnds(f *testing.F)               { fuzzMessage(f, "TxnEnds") }
+func FuzzTxnBegin(f *testing.F)              { fuzzMessage(f, "TxnBegin") }
+func FuzzTxnPending(f *testing.F)            { fuzzMessage(f, "TxnPending") }
 func FuzzTxnInit(f *testing.F)               { fuzzMessage(f, "TxnInit") }
 func FuzzTxnAdd(f *testing.F)                { fuzzMessage(f, "TxnAdd") }
 func FuzzTxnAdded(f *testing.F)              { fuzzMessage(f, "TxnAdded") }
@@ -411,4 +407,5 @@ func FuzzTxnOffsets(f *testing.F)            { fuzzMessage(f, "TxnOffsets") }
 func FuzzTxnEnd(f *testing.F)                { fuzzMessage(f, "TxnEnd") }
 func FuzzProducerList(f *testing.F)          { fuzzMessage(f, "ProducerList") }
 func FuzzProducerListing(f *testing.F)       { fuzzMessage(f, "ProducerListing") }
+func FuzzTransactPart(f *testing.F)          { fuzzMessage(f, "TransactPart") }
 func FuzzTxnProducer(f *testing.F)           { fuzzMessage(f, "TxnProducer") }

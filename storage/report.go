@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/storage/manifest"
 )
 
@@ -36,10 +36,10 @@ func (r *Report) String() string {
 	}
 	var p []string
 	if r.ScannedBytes > 0 {
-		p = append(p, fmt.Sprintf("scanned %s, %s in %v", humanize.Count(r.ScannedFrames, "frame"), humanize.Count(r.ScannedBytes, "byte"), r.Elapsed.Round(time.Microsecond)))
+		p = append(p, fmt.Sprintf("scanned %s, %s in %v", display.Count(r.ScannedFrames, "frame"), display.Count(r.ScannedBytes, "byte"), r.Elapsed.Round(time.Microsecond)))
 	}
 	if r.TornBytes > 0 {
-		p = append(p, fmt.Sprintf("torn tail: truncated %s with %s not known to be durable (kept in %s)", humanize.Count(r.TornBytes, "byte"), humanize.Count(r.TornFrames, "whole frame"), QuarantineDir))
+		p = append(p, fmt.Sprintf("torn tail: truncated %s with %s not known to be durable (kept in %s)", display.Count(r.TornBytes, "byte"), display.Count(r.TornFrames, "whole frame"), QuarantineDir))
 	}
 	if r.LostSuffix {
 		p = append(p, fmt.Sprintf("after a power loss or disk failure, a suffix that was not yet durable may be lost: epoch %d", r.Epoch))

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkabatch"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/test/kafkabatchtest"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 const (
@@ -24,11 +24,11 @@ const (
 // Its first record has the key "k", and the others have keys of their own.
 func appendGrowingBatch(t *testing.T, l *Log) {
 	t.Helper()
-	records := []kafkabatchtest.Record{{Key: []byte("k"), Value: []byte("v")}}
+	records := []wiretest.KafkaRecord{{Key: []byte("k"), Value: []byte("v")}}
 	for i := range uint64(growingRecords - 1) {
-		records = append(records, kafkabatchtest.Record{Key: fmt.Appendf(nil, "%04d", l.Written().Offset+i), Value: []byte("v")})
+		records = append(records, wiretest.KafkaRecord{Key: fmt.Appendf(nil, "%04d", l.Written().Offset+i), Value: []byte("v")})
 	}
-	run, err := protocol.CheckKafkaRun(kafkabatchtest.Frame(kafkabatch.None, records...), 1<<20)
+	run, err := protocol.CheckKafkaRun(wiretest.KafkaFrame(kafkabatch.None, records...), 1<<20)
 	require.NoError(t, err)
 	_, err = l.Append([]Entry{{Run: run}}, false)
 	require.NoError(t, err)

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/storage/ends"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/redo"
@@ -455,7 +455,7 @@ func (s *Store) Close() error {
 	s.sync.close()
 	switch {
 	case open > 0:
-		err = errors.Join(fmt.Errorf("storage: %s still open", humanize.Count(open, "log")), err)
+		err = errors.Join(fmt.Errorf("storage: %s still open", display.Count(open, "log")), err)
 	// A log has failed, so the marker is not written and the journal stays.
 	case s.failed.Load():
 	// Every log was flushed when it was closed, so the journal is no longer needed.

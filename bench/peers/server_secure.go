@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // user is the name with which clients log in.
@@ -67,12 +67,12 @@ func (r *run) initCluster(ctx context.Context, s *server) error {
 // begin with too few replicas.
 func (s *server) awaitNodes(ctx context.Context, addrs []string) error {
 	checkSync := func(c *client.Client) error {
-		status, err := clusterinfo.AskStatus(ctx, c, "")
+		status, err := adminwire.AskStatus(ctx, c, "")
 		if err != nil {
 			return err
 		}
 		replicas := status.Metadata.Replicas
-		behind := slices.ContainsFunc(replicas, func(r clusterinfo.Replica) bool { return !r.State.Current() })
+		behind := slices.ContainsFunc(replicas, func(r adminwire.Replica) bool { return !r.State.Current() })
 		if behind || len(replicas) < len(addrs) {
 			return fmt.Errorf("not in sync: %+v", status)
 		}

@@ -3,7 +3,6 @@ package auth
 import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // An ACL is a rule that was made through Kafka's API, and names Kafka's operations instead of millrace's rights. The
@@ -29,12 +28,12 @@ func (v *View) addACLs(rules []access.Rule) {
 // add files one rule under the views that it affects. An allow rule that is not an ACL is only noted, because it cannot
 // grant one of Kafka's operations.
 func (a *aclView) add(r *access.Rule) {
-	native := !accesswire.IsACL(r.Rights)
+	native := !access.IsACL(r.Rights)
 	if native && !r.Deny {
 		a.nativeAllows = true
 		return
 	}
-	a.allowed.scopes[r.Resource].addAs(r, accesswire.CoveredOperations(r))
+	a.allowed.scopes[r.Resource].addAs(r, access.CoveredOperations(r))
 	if native {
 		a.nativeDenies.scopes[r.Resource].add(r)
 	} else if r.Deny {
@@ -66,7 +65,7 @@ func (v *View) OnlyACLs() bool { return v != nil && v.acls != nil && !v.acls.nat
 // consumer without Read is refused when it fetches.
 func (v *View) MayBeAssigned(topic string) bool {
 	return v.Allows(access.ResourceTopic, topic, protocol.RightRead) ||
-		v.AllowsInstead(access.ResourceTopic, topic, protocol.RightRead, accesswire.ACLDescribe)
+		v.AllowsInstead(access.ResourceTopic, topic, protocol.RightRead, access.ACLDescribe)
 }
 
 // MayListGroup reports whether Kafka's ListGroups shows a group. The ACL Describe on the cluster shows all.
@@ -74,7 +73,7 @@ func (v *View) MayListGroup(name string) bool {
 	if v.Allows(access.ResourceGroup, name, protocol.RightDescribe) {
 		return true
 	}
-	return v.AllowsInstead(access.ResourceCluster, "", protocol.RightDescribe, accesswire.ACLDescribe) &&
+	return v.AllowsInstead(access.ResourceCluster, "", protocol.RightDescribe, access.ACLDescribe) &&
 		!v.acls.deniesNatively(access.ResourceGroup, name, protocol.RightDescribe)
 }
 

@@ -11,7 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -469,10 +468,10 @@ func TestUsersTokensAndRulesAreDeletedAtTheirLimits(t *testing.T) {
 	keep(table.PutToken(name(0), &access.TokenPut{ID: name(1)}, 1))
 	keep(addToken(access.MaxTokens))
 
-	for i := range accesswire.MaxRules {
+	for i := range access.MaxRules {
 		table.rules = append(table.rules, rule(i)) // PutRule copies all rules
 	}
-	refused(table.PutRule(rule(accesswire.MaxRules)))
+	refused(table.PutRule(rule(access.MaxRules)))
 	keep(table.DeleteRule(rule(1)))
-	keep(table.PutRule(rule(accesswire.MaxRules)))
+	keep(table.PutRule(rule(access.MaxRules)))
 }

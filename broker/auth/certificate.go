@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // MayCertify reports whether the user, a gateway, may log in a client as another user because of its certificate. A
@@ -37,9 +36,9 @@ func (v *View) Certified(client *View) *View {
 	for i := range rules {
 		switch r := &rules[i]; {
 		case !allowsChangingRules(*r):
-		case accesswire.IsACL(r.Rights):
+		case access.IsACL(r.Rights):
 			// A Kafka ACL keeps its other operations, and loses those that list or change rules.
-			r.Rights = access.KafkaACL | accesswire.CoveredOperations(r)&^(accesswire.ACLAlter|accesswire.ListAccess)
+			r.Rights = access.KafkaACL | access.CoveredOperations(r)&^(access.ACLAlter|access.ListAccess)
 		default:
 			r.Rights &^= access.RightsOf(protocol.RightAdmin)
 		}
@@ -49,5 +48,5 @@ func (v *View) Certified(client *View) *View {
 
 // allowsChangingRules reports whether r allows changing users and rules.
 func allowsChangingRules(r access.Rule) bool {
-	return r.Resource == access.ResourceCluster && !r.Deny && accesswire.CoveredOperations(&r)&accesswire.ACLAlter != 0
+	return r.Resource == access.ResourceCluster && !r.Deny && access.CoveredOperations(&r)&access.ACLAlter != 0
 }

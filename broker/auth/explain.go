@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // Explain reports whether a user may do something, and why.
@@ -94,7 +93,7 @@ func (v *View) Denial(on access.Resource, name string, right protocol.Right) *ac
 func (v *View) firstRule(m *access.RuleCheck, deny bool) *access.Rule {
 	for i := range v.rules {
 		r := &v.rules[i]
-		if r.Deny != deny || r.Resource != m.Resource || !accesswire.RightsOfACL(r).Has(m.Right) {
+		if r.Deny != deny || r.Resource != m.Resource || !access.RightsOfACL(r).Has(m.Right) {
 			continue
 		}
 		p := pattern{text: r.Pattern, match: r.Match}

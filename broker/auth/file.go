@@ -11,7 +11,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -164,8 +163,8 @@ func parseRules(rows []ruleBody) (rules []access.Rule, err error) {
 
 // checkLimits refuses a decoded table that has more users or rules than a request could create.
 func (t *Table) checkLimits() error {
-	if len(t.rules) > accesswire.MaxRules || t.users.len > access.MaxUsers {
-		return fmt.Errorf("%d users and %d rules; the limits are %d and %d", t.users.len, len(t.rules), access.MaxUsers, accesswire.MaxRules)
+	if len(t.rules) > access.MaxRules || t.users.len > access.MaxUsers {
+		return fmt.Errorf("%d users and %d rules; the limits are %d and %d", t.users.len, len(t.rules), access.MaxUsers, access.MaxRules)
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package auth
 import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // Operations returns which of Kafka's operations the user may perform on a resource, with the mark access.KafkaACL. It
@@ -21,24 +20,24 @@ func (v *View) Operations(resource access.Resource, name string) access.Rights {
 func (v *View) addOperations(rules []access.Rule) {
 	v.operations = &View{origins: v.origins}
 	for on := range resources {
-		v.operations.scopes[on].role = accesswire.ACLOperations(on, v.scopes[on].role)
+		v.operations.scopes[on].role = access.ACLOperations(on, v.scopes[on].role)
 	}
 	for i := range rules {
 		r := &rules[i]
-		covered := accesswire.CoveredOperations(r)
+		covered := access.CoveredOperations(r)
 		v.operations.scopes[r.Resource].addAs(r, covered)
-		allowsPartOfAlter := accesswire.IsACL(r.Rights) && !r.Deny && covered&(accesswire.ACLAlter|access.KafkaAlterConfigs) != 0
+		allowsPartOfAlter := access.IsACL(r.Rights) && !r.Deny && covered&(access.ACLAlter|access.KafkaAlterConfigs) != 0
 		if allowsPartOfAlter && r.Resource != access.ResourceGroup {
 			v.scopes[r.Resource].some |= access.RightsOf(protocol.RightAlter) // for Some, a part of the right counts
 		}
 	}
 	if v.createsAnyTopic() {
-		everyTopic := &access.Rule{Match: access.MatchPrefix, Rights: access.KafkaACL | accesswire.ACLCreate}
+		everyTopic := &access.Rule{Match: access.MatchPrefix, Rights: access.KafkaACL | access.ACLCreate}
 		v.scopes[access.ResourceTopic].add(everyTopic)
 	}
 }
 
 // createsAnyTopic reports whether the user has Kafka's Create on the cluster.
 func (v *View) createsAnyTopic() bool {
-	return v.Operations(access.ResourceCluster, "")&accesswire.ACLCreate != 0
+	return v.Operations(access.ResourceCluster, "")&access.ACLCreate != 0
 }

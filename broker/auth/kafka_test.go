@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -58,7 +57,7 @@ func TestNativeDenyOnTheClusterOverridesACLs(t *testing.T) {
 			access.Rule{Resource: access.ResourceCluster, Rights: access.KafkaACL | access.KafkaAll},
 			access.Rule{Resource: access.ResourceCluster, Rights: denied, Deny: true})
 		require.False(t, v.Allows(access.ResourceTopic, "orders", protocol.RightCreate), denied)
-		require.Zero(t, v.Operations(access.ResourceCluster, "")&accesswire.ACLAlter, denied)
+		require.Zero(t, v.Operations(access.ResourceCluster, "")&access.ACLAlter, denied)
 	}
 }
 
@@ -66,8 +65,8 @@ func TestNativeDenyOnTheClusterOverridesACLs(t *testing.T) {
 func TestACLForAPartOfAlterCountsAsSomeRight(t *testing.T) {
 	for _, r := range []access.Rule{
 		{Pattern: "orders", Rights: access.KafkaACL | access.KafkaAlterConfigs},
-		{Pattern: "orders", Rights: access.KafkaACL | accesswire.ACLAlter},
-		{Resource: access.ResourceCluster, Rights: access.KafkaACL | accesswire.ACLAlter},
+		{Pattern: "orders", Rights: access.KafkaACL | access.ACLAlter},
+		{Resource: access.ResourceCluster, Rights: access.KafkaACL | access.ACLAlter},
 	} {
 		v := viewWithRules(t, r)
 		require.True(t, v.Some(r.Resource, protocol.RightAlter), r.String())
@@ -76,7 +75,7 @@ func TestACLForAPartOfAlterCountsAsSomeRight(t *testing.T) {
 }
 
 func TestOnlyAnACLGetsKafkasAnswer(t *testing.T) {
-	acl := viewWithRules(t, access.Rule{Pattern: "orders", Rights: access.KafkaACL | accesswire.ACLDescribe})
+	acl := viewWithRules(t, access.Rule{Pattern: "orders", Rights: access.KafkaACL | access.ACLDescribe})
 	require.True(t, acl.MayBeAssigned("orders"))
 	require.True(t, acl.OnlyACLs())
 

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
@@ -60,15 +59,15 @@ func answers(v *auth.View) map[question]access.Rights {
 			rights, operations := v.Rights(on, name), v.Operations(on, name)
 			all[question{"Rights", on, name}] = rights
 			// Every request that an operation permits is also permitted by the right that includes it.
-			implied := accesswire.ACLOperations(on, rights)
-			if accesswire.IsACL(operations) {
+			implied := access.ACLOperations(on, rights)
+			if access.IsACL(operations) {
 				implied &^= access.KafkaDescribeConfigs // except for this one, which the gateway checks
 			}
 			all[question{"Operations", on, name}] = implied | operations&^access.KafkaACL
 			for right := protocol.RightRead; right <= protocol.RightAdmin; right++ {
 				note("Some", right, v.Some(on, right))
 				note("not Denies", right, !v.Denies(name, right))
-				note("AllowsInstead", right, v.AllowsInstead(on, name, right, accesswire.ACLDescribe))
+				note("AllowsInstead", right, v.AllowsInstead(on, name, right, access.ACLDescribe))
 			}
 			note("logs in", 0, true)
 			note("not OnlyACLs", 0, !v.OnlyACLs())
@@ -112,7 +111,7 @@ func TestAnAllowTakesNothingAwayAndADenyGrantsNothing(t *testing.T) {
 			for range 15 {
 				stored := table.Rules()
 				rule := randomRule(rng, stored)
-				rules, err := accesswire.ApplyEdits(stored, accesswire.Add, []access.Rule{rule})
+				rules, err := access.ApplyEdits(stored, access.Add, []access.Rule{rule})
 				require.NoError(t, err)
 				table = table.WithRules(rules)
 				after := answers(view().From(host))
@@ -134,9 +133,9 @@ func TestAPatternCertifiesAUserWithoutItsRightToChangeRules(t *testing.T) {
 	changesRules := func(v *auth.View) bool {
 		v = v.From(netip.MustParseAddr("10.0.0.1"))
 		require.True(t, v.Allows(access.ResourceCluster, "", protocol.RightDescribe))
-		return v.Allows(access.ResourceCluster, "", protocol.RightAdmin) || v.Operations(access.ResourceCluster, "")&accesswire.ACLAlter != 0
+		return v.Allows(access.ResourceCluster, "", protocol.RightAdmin) || v.Operations(access.ResourceCluster, "")&access.ACLAlter != 0
 	}
-	for _, rights := range []access.Rights{access.AllRights, access.KafkaACL | access.KafkaAll, access.KafkaACL | accesswire.ACLAlter} {
+	for _, rights := range []access.Rights{access.AllRights, access.KafkaACL | access.KafkaAll, access.KafkaACL | access.ACLAlter} {
 		for _, host := range []string{"", "10.0.0.1"} {
 			client := viewWithRules(t, access.Rule{Resource: access.ResourceCluster, Rights: rights, Host: host})
 			require.False(t, changesRules(viewWithRules(t, pattern).Certified(client)))

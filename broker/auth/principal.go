@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // CertificateRevocation returns the rule that revokes a certificate, or nil. It also applies to admins. A pattern never
@@ -12,7 +11,7 @@ import (
 func (t *Table) CertificateRevocation(names, fingerprints []string) *access.Rule {
 	for _, i := range t.index().certificates {
 		r := &t.rules[i]
-		if !accesswire.IsRevocation(r) {
+		if !access.IsRevocation(r) {
 			continue
 		}
 		revokes := false

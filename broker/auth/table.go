@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -280,17 +279,17 @@ func (t *Table) PutToken(name string, m *access.TokenPut, now int64) (*Table, er
 
 // PutRule returns a table with the rule, replacing those that differ only in their rights.
 //
-// Errors: those of Rule.Check; Quota beyond accesswire.MaxRules.
-func (t *Table) PutRule(r access.Rule) (*Table, error) { return t.changeRule(accesswire.Replace, r) }
+// Errors: those of Rule.Check; Quota beyond access.MaxRules.
+func (t *Table) PutRule(r access.Rule) (*Table, error) { return t.changeRule(access.Replace, r) }
 
 // DeleteRule returns a table without the rules that equal r apart from their rights.
 //
 // Errors: UnknownUser when there is none.
-func (t *Table) DeleteRule(r access.Rule) (*Table, error) { return t.changeRule(accesswire.Delete, r) }
+func (t *Table) DeleteRule(r access.Rule) (*Table, error) { return t.changeRule(access.Delete, r) }
 
 // changeRule returns a table in which one action is applied to the rules.
-func (t *Table) changeRule(action accesswire.Action, r access.Rule) (*Table, error) {
-	rules, err := accesswire.ApplyEdits(t.rules, action, []access.Rule{r})
+func (t *Table) changeRule(action access.Action, r access.Rule) (*Table, error) {
+	rules, err := access.ApplyEdits(t.rules, action, []access.Rule{r})
 	if err != nil {
 		return nil, err
 	}

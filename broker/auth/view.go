@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
@@ -100,7 +99,7 @@ func newView(u *User, origins map[string][]string, rules []access.Rule) *View {
 	for i := range rules {
 		r := &rules[i]
 		v.scopes[r.Resource].add(r)
-		hasACLs = hasACLs || accesswire.IsACL(r.Rights)
+		hasACLs = hasACLs || access.IsACL(r.Rights)
 	}
 	if hasACLs && !v.admin {
 		v.addOperations(rules)
@@ -122,7 +121,7 @@ func concerns(r *access.Rule, u *User) bool {
 	return false
 }
 
-func (s *scope) add(r *access.Rule) { s.addAs(r, accesswire.RightsOfACL(r)) }
+func (s *scope) add(r *access.Rule) { s.addAs(r, access.RightsOfACL(r)) }
 
 // addAs adds the rule r to the scope, as allowing or denying rights in place of its own. That lets one rule be
 // evaluated both as millrace's rights and as Kafka's operations. Rules for one exact name are merged, and patterns are
@@ -144,7 +143,7 @@ func (s *scope) addAs(r *access.Rule, rights access.Rights) {
 	}
 	s.patterns = append(s.patterns, pattern{r.Pattern, r.Match, g})
 	// In Kafka, an ACL for all topics also covers those that start with an underscore, which a plain pattern does not.
-	if accesswire.IsACL(r.Rights) && accesswire.AllowsEveryTopic(r) {
+	if access.IsACL(r.Rights) && access.AllowsEveryTopic(r) {
 		s.patterns = append(s.patterns, pattern{"_", access.MatchPrefix, g})
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
@@ -17,12 +17,12 @@ const renewEvery = 10 * time.Second
 // keepHeld keeps the nodes holding the files of the backup id, which they would otherwise release after a minute. It
 // renews the backup until the returned function is called, which tells the nodes to release the files.
 func keepHeld(ctx context.Context, cl rpc.Asker, id uint64) (release func() error) {
-	tell := func(action clusterinfo.BackupAction) func(context.Context) {
+	tell := func(action adminwire.BackupAction) func(context.Context) {
 		return func(ctx context.Context) {
-			_ = cl.Ask(ctx, protocol.OpBackupRead, "", &clusterinfo.BackupRead{Backup: id, Action: action}, nil) // the hold expires, which fails any later read
+			_ = cl.Ask(ctx, protocol.OpBackupRead, "", &adminwire.BackupRead{Backup: id, Action: action}, nil) // the hold expires, which fails any later read
 		}
 	}
-	end := keepAlive(ctx, tell(clusterinfo.BackupRenew), tell(clusterinfo.BackupEnd))
+	end := keepAlive(ctx, tell(adminwire.BackupRenew), tell(adminwire.BackupEnd))
 	return func() error {
 		end()
 		return nil

@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -35,7 +35,7 @@ type hookedAsker struct {
 }
 
 func (a hookedAsker) Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error {
-	if m, ok := ask.(*clusterinfo.BackupRead); ok && m.File > 0 {
+	if m, ok := ask.(*adminwire.BackupRead); ok && m.File > 0 {
 		select {
 		case f := <-a.before:
 			f()
@@ -135,7 +135,7 @@ func TestClusterIsRestoredFromABackupOfFiveNodes(t *testing.T) {
 		_, err = backUpCluster(t, cl, file, Options{}, func() {
 			sent(t, cl, "jobs", "after the cut")
 			for _, n := range old.Nodes {
-				_ = n.Member.Transfer(ctx, "big", &clusterinfo.Transfer{To: n.Member.Self().String()}) // refused where it has no replica
+				_ = n.Member.Transfer(ctx, "big", &adminwire.Transfer{To: n.Member.Self().String()}) // refused where it has no replica
 			}
 			require.NoError(t, cl.DeleteTopic(ctx, "big"))
 			testenv.Sleep(65 * time.Second) // the renewals keep the files
@@ -237,7 +237,7 @@ func TestClusterBackupThatFailsLeavesNothing(t *testing.T) {
 
 		// Backups whose client died are limited, and expire.
 		begin := func() error {
-			return cl.Ask(t.Context(), protocol.OpClusterBackup, "", &clusterinfo.BackupRequest{Topics: []string{"triple"}}, nil)
+			return cl.Ask(t.Context(), protocol.OpClusterBackup, "", &adminwire.BackupRequest{Topics: []string{"triple"}}, nil)
 		}
 		for range 3 {
 			require.NoError(t, begin())

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
@@ -368,7 +368,7 @@ func (c *copier) quarantine(ctx context.Context, dir string) error {
 	}
 	for _, e := range list {
 		if _, err := backupfile.PlaceOf(path.Join(dir, e.Name)); err != nil || e.Dir {
-			c.report.note("skipping %s", path.Join(dir, safetext.Printable(e.Name)))
+			c.report.note("skipping %s", path.Join(dir, display.Printable(e.Name)))
 			continue
 		}
 		h, err := openWithSize(c.tree, dir, e.Name)

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
@@ -110,7 +110,7 @@ func (f *follower) misconfigured(err error) bool {
 		return false
 	}
 	// Nodes hold the files of a backup that was killed for another minute.
-	busy := errors.Is(err, protocol.Quota) && protocol.AsError(err).Setting == clusterinfo.BackupsLimit
+	busy := errors.Is(err, protocol.Quota) && protocol.AsError(err).Setting == adminwire.BackupsLimit
 	unanswered := errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.UnknownOutcome) || isTimeout(err)
 	unreadable := errors.Is(err, protocol.StorageFailed) || errors.Is(err, protocol.Corrupt)
 	return !busy && !unanswered && !unreadable

@@ -3,7 +3,7 @@ package backup
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 const (
@@ -36,17 +36,17 @@ func (w *clockWatch) observe(cut, steady, began, ended time.Time) (warnings []st
 	jump := cut.Sub(w.cut) - steady.Sub(w.steady)
 	switch {
 	case jump < -ClockTolerance:
-		warnings = append(warnings, "the source's clock has gone back by "+humanize.Span(-jump)+"; some points have wrong times, so choose with backups ls")
+		warnings = append(warnings, "the source's clock has gone back by "+display.Span(-jump)+"; some points have wrong times, so choose with backups ls")
 	// Before this process's first cut, the difference may only be time without a backup.
 	case w.running && jump > ClockTolerance:
-		warnings = append(warnings, "the source's clock has jumped ahead by "+humanize.Span(jump)+"; that time does not count toward --keep")
+		warnings = append(warnings, "the source's clock has jumped ahead by "+display.Span(jump)+"; that time does not count toward --keep")
 	case jump > longPause:
-		warnings = append(warnings, "the last point is "+humanize.Span(jump)+" old, or a clock is wrong; that time does not count toward --keep")
+		warnings = append(warnings, "the last point is "+display.Span(jump)+" old, or a clock is wrong; that time does not count toward --keep")
 	}
 	difference := max(began.Sub(cut), cut.Sub(ended))
 	disagrees := difference > ClockTolerance
 	if disagrees && !w.disagreed {
-		warnings = append(warnings, "this machine's clock differs from the brokers' by "+humanize.Span(difference)+"; points have the brokers' time")
+		warnings = append(warnings, "this machine's clock differs from the brokers' by "+display.Span(difference)+"; points have the brokers' time")
 	}
 	*w = clockWatch{cut: cut, steady: steady, running: true, disagreed: disagrees}
 	return warnings

@@ -6,7 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // keepPruning deletes expired chains at once and then regularly, until ctx ends. It does so every checkEvery, or more
@@ -40,7 +40,7 @@ func (f *follower) prune(ctx context.Context) {
 	}
 	result, err := backupstore.Prune(ctx, f.store, horizon)
 	if result.Deleted > 0 {
-		f.env.Notice("deleted %s", humanize.Count(result.Deleted, "old chain"))
+		f.env.Notice("deleted %s", display.Count(result.Deleted, "old chain"))
 	}
 	if ctx.Err() != nil {
 		return

@@ -29,7 +29,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -278,7 +278,7 @@ func TestDamagedLeaderIsRebuiltAndTheBackupGoesOn(t *testing.T) {
 		s.cluster.Settle()
 		damageLeader := func() { s.damageSegment(s.cluster.Leader("t", 0).Disk, "oldold") }
 
-		m, err := cutCluster(t.Context(), s.cl, clusterinfo.BackupRequest{}, time.Now)
+		m, err := cutCluster(t.Context(), s.cl, adminwire.BackupRequest{}, time.Now)
 		require.NoError(t, err)
 		p := m.sorted()[0].parts[0]
 		require.NotErrorIs(t, m.reportDamage(t.Context(), &Damage{File: path.Join(p.dir, p.logs[0].name)}), errRebuilding, "the node checks for itself")
@@ -544,7 +544,7 @@ func TestFollowerWaitsForTheHoldsOfKilledBackups(t *testing.T) {
 		s := clusterSite(t, clustertest.Options{})
 		var err error
 		for err == nil {
-			err = s.cl.Ask(t.Context(), protocol.OpClusterBackup, "", &clusterinfo.BackupRequest{}, &clusterinfo.Backup{})
+			err = s.cl.Ask(t.Context(), protocol.OpClusterBackup, "", &adminwire.BackupRequest{}, &adminwire.Backup{})
 		}
 		f := s.follower(t.TempDir())
 		err = f.round(t.Context())

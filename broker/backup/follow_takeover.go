@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // A clone of a data directory or a cluster has the ID of its original. So a backup also records where it runs and
@@ -88,7 +88,7 @@ func (f *follower) open(ctx context.Context, m *snapshot) error {
 		return err
 	}
 	if time.Now().Before(f.takeover.until) {
-		return fmt.Errorf("%w, for up to %s: the last one backed up %s", errWaiting, humanize.Span(other.Patience()), describe(other))
+		return fmt.Errorf("%w, for up to %s: the last one backed up %s", errWaiting, display.Span(other.Patience()), describe(other))
 	}
 	found := f.takeover.Resumed
 	f.takeover = nil

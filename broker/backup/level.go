@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -43,10 +43,10 @@ const levelAssumedWarning = "the cluster did not say whether its upgrade is comp
 
 // askUpgrade asks the cluster for its status until that says whether the upgrade to this release is complete. It
 // returns nil if the state is still unknown after statusAttempts tries.
-func askUpgrade(ctx context.Context, cl rpc.Asker) *clusterinfo.Status {
+func askUpgrade(ctx context.Context, cl rpc.Asker) *adminwire.Status {
 	for attempt := 1; ; attempt++ {
-		s, err := clusterinfo.AskStatus(ctx, cl, "")
-		if err == nil && clusterinfo.UpgradeState(s.Upgrade) != clusterinfo.UpgradeUnknown {
+		s, err := adminwire.AskStatus(ctx, cl, "")
+		if err == nil && adminwire.UpgradeState(s.Upgrade) != adminwire.UpgradeUnknown {
 			return s
 		}
 		if attempt == statusAttempts || concurrent.Sleep(ctx, statusPause) != nil {
@@ -76,7 +76,7 @@ func (f *clusterLevel) ask(ctx context.Context, cl rpc.Asker) (level meta.Level,
 		return max(f.upgraded, meta.CurrentLevel), f.upgraded == 0
 	}
 	level = max(f.upgraded, levelOfStatus(status))
-	if level >= meta.CurrentLevel && clusterinfo.UpgradeState(status.Upgrade) == clusterinfo.UpgradeComplete {
+	if level >= meta.CurrentLevel && adminwire.UpgradeState(status.Upgrade) == adminwire.UpgradeComplete {
 		f.upgraded = level
 	}
 	return level, false
@@ -84,9 +84,9 @@ func (f *clusterLevel) ask(ctx context.Context, cl rpc.Asker) (level meta.Level,
 
 // levelOfStatus derives the level of a cluster's data from its status: that of the previous release while the cluster
 // can still return to it, and a higher one after. The node may run a later release.
-func levelOfStatus(s *clusterinfo.Status) meta.Level {
+func levelOfStatus(s *adminwire.Status) meta.Level {
 	previous, known := releases.Find(s.PreviousRelease)
-	complete := clusterinfo.UpgradeState(s.Upgrade) == clusterinfo.UpgradeComplete
+	complete := adminwire.UpgradeState(s.Upgrade) == adminwire.UpgradeComplete
 	switch {
 	case !known && complete: // the node is newer than this program
 		return meta.CurrentLevel + 1

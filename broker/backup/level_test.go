@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -32,19 +32,19 @@ import (
 
 func TestAnArchiveHasTheLevelOfItsCluster(t *testing.T) {
 	for _, c := range []struct {
-		state   clusterinfo.UpgradeState
+		state   adminwire.UpgradeState
 		release string
 		want    meta.Level
 	}{
-		{clusterinfo.UpgradeComplete, "0.8.0", 8},
-		{clusterinfo.UpgradeRolling, "0.9.0", 8},
-		{clusterinfo.UpgradeHeld, "0.9.0", 8},
-		{clusterinfo.UpgradeComplete, "0.9.0", 9},
-		{clusterinfo.UpgradeUnknown, "0.9.0", meta.CurrentLevel},
-		{clusterinfo.UpgradeHeld, "99.0.0", meta.CurrentLevel},
-		{clusterinfo.UpgradeComplete, "99.0.0", meta.CurrentLevel + 1},
+		{adminwire.UpgradeComplete, "0.8.0", 8},
+		{adminwire.UpgradeRolling, "0.9.0", 8},
+		{adminwire.UpgradeHeld, "0.9.0", 8},
+		{adminwire.UpgradeComplete, "0.9.0", 9},
+		{adminwire.UpgradeUnknown, "0.9.0", meta.CurrentLevel},
+		{adminwire.UpgradeHeld, "99.0.0", meta.CurrentLevel},
+		{adminwire.UpgradeComplete, "99.0.0", meta.CurrentLevel + 1},
 	} {
-		status := &clusterinfo.Status{Upgrade: string(c.state), PreviousRelease: c.release, CanReturn: new(c.state.CanReturn())}
+		status := &adminwire.Status{Upgrade: string(c.state), PreviousRelease: c.release, CanReturn: new(c.state.CanReturn())}
 		require.Equal(t, c.want, levelOfStatus(status), c)
 	}
 }
@@ -60,9 +60,9 @@ func (c *upgradedCluster) Ask(_ context.Context, _ protocol.Opcode, _ string, _ 
 	switch answer := answer.(type) {
 	case *rpc.PreflightReply:
 		answer.Level = rpc.PreflightLevel(c.level)
-	case *clusterinfo.Status:
+	case *adminwire.Status:
 		c.statuses++
-		*answer = clusterinfo.Status{Upgrade: string(clusterinfo.UpgradeComplete), PreviousRelease: c.from, CanReturn: new(false)}
+		*answer = adminwire.Status{Upgrade: string(adminwire.UpgradeComplete), PreviousRelease: c.from, CanReturn: new(false)}
 	}
 	return nil
 }
@@ -197,7 +197,7 @@ type statusFailures struct {
 }
 
 func (a *statusFailures) Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error {
-	if _, isStatus := answer.(*clusterinfo.Status); isStatus && a.left > 0 {
+	if _, isStatus := answer.(*adminwire.Status); isStatus && a.left > 0 {
 		a.left--
 		return protocol.NoQuorum
 	}
@@ -241,7 +241,7 @@ func TestArchiveOfFormat4IsRestored(t *testing.T) {
 	require.EqualValues(t, 80, r.Partitions[0].End)
 }
 
-// The fixture is a backup of the topic t in broker/partition/integrationtest/testdata/steps.tar.gz.
+// The fixture is a backup of the topic t in broker/integrationtest/testdata/steps.tar.gz.
 func TestArchiveOfFormat5IsRestored(t *testing.T) {
 	archive, err := os.ReadFile("testdata/format5.tar")
 	require.NoError(t, err)

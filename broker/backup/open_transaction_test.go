@@ -19,7 +19,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -284,7 +283,7 @@ func TestRestoreLeavesATransactionInDoubtToTheOperator(t *testing.T) {
 		s := standaloneSite(t, nil)
 		require.Contains(t, s.restored(archive, "orders"), "orders/0 has 1 transaction in doubt")
 		require.Empty(t, values(t, s.cl, "orders"))
-		commit := txncall.Force{Partition: txncall.Partition{Topic: "orders"}, Producer: txncall.Producer(p), Commit: true}
+		commit := txn.Force{Partition: txn.Partition{Topic: "orders"}, Producer: txn.Producer(p), Commit: true}
 		require.NoError(t, s.cl.Ask(t.Context(), protocol.OpTxnForce, "billing", &commit, nil))
 		require.Equal(t, []string{"in doubt"}, values(t, s.cl, "orders"))
 	})

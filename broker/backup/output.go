@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/platform"
-	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // write calls work to write an archive to a file, or to standard output for -.
@@ -23,7 +23,7 @@ func write(env Env, file string, work func(io.Writer) error) error {
 // toStdout writes an archive to standard output, which must not be a terminal. A file that the shell has created is made
 // private first, like one that is named.
 func toStdout(env Env, work func(io.Writer) error) error {
-	f, ok := safetext.Raw(env.Stdout).(*os.File)
+	f, ok := display.Raw(env.Stdout).(*os.File)
 	if !ok {
 		return work(env.Stdout)
 	}

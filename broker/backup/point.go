@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/parse"
 )
 
@@ -151,10 +151,10 @@ func availablePoints(ctx context.Context, store backupstore.Store) string {
 // missing.
 func (o *PointOptions) notes(v *backupstore.View, topics []string, at, now time.Time) (notes []string) {
 	if gap := at.Sub(v.Head.Cut); gap > 2*time.Minute { // an idle backup has a point each minute
-		notes = append(notes, fmt.Sprintf("the point is %s older than --at", humanize.Span(gap)))
+		notes = append(notes, fmt.Sprintf("the point is %s older than --at", display.Span(gap)))
 	}
 	if ahead := v.Latest.Sub(now); strings.HasPrefix(o.At, "-") && ahead > ClockTolerance {
-		notes = append(notes, fmt.Sprintf("--at counts from this machine's clock, which is %s behind the newest point", humanize.Span(ahead)))
+		notes = append(notes, fmt.Sprintf("--at counts from this machine's clock, which is %s behind the newest point", display.Span(ahead)))
 	}
 	if v.Repeated {
 		notes = append(notes, "the source's clock was set back, so another point may have been made at that time; backups ls shows their order")

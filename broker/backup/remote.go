@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -24,14 +24,14 @@ const maxList = 1 << 30
 // openRemote presents the files that a cluster's nodes hold for a backup as one data directory. It fetches each node's
 // list of files, which includes the content of small ones; the others are read from the node on demand. It also returns
 // the node that has each directory.
-func openRemote(ctx context.Context, cl rpc.Asker, held *clusterinfo.Backup) (*virtualTree, map[string]uint64, error) {
+func openRemote(ctx context.Context, cl rpc.Asker, held *adminwire.Backup) (*virtualTree, map[string]uint64, error) {
 	tree, err := newVirtualTree()
 	if err != nil {
 		return nil, nil, err
 	}
 	nodes, batch := map[string]uint64{}, &batchSize{1, readsAtOnce}
-	read := func(m clusterinfo.BackupRead) (string, error) {
-		var reply clusterinfo.BackupData
+	read := func(m adminwire.BackupRead) (string, error) {
+		var reply adminwire.BackupData
 		err := cl.Ask(ctx, protocol.OpBackupRead, "", &m, &reply)
 		return reply.Data, err
 	}
@@ -39,20 +39,20 @@ func openRemote(ctx context.Context, cl rpc.Asker, held *clusterinfo.Backup) (*v
 		// Read the node's list of files in chunks, and add each file to the tree.
 		var text []byte
 		for more := true; more && len(text) < maxList; {
-			chunk, err := read(clusterinfo.BackupRead{Backup: held.ID, Node: node, Position: uint64(len(text))})
+			chunk, err := read(adminwire.BackupRead{Backup: held.ID, Node: node, Position: uint64(len(text))})
 			if err != nil {
 				return nil, nil, err
 			}
-			text, more = append(text, chunk...), len(chunk) == clusterinfo.BackupChunk
+			text, more = append(text, chunk...), len(chunk) == adminwire.BackupChunk
 		}
-		var list []clusterinfo.BackupFile
+		var list []adminwire.BackupFile
 		if err := json.Unmarshal(text, &list); err != nil {
 			return nil, nil, fmt.Errorf("the list of files of node %016x: %w", node, err)
 		}
 		for i, f := range list {
 			nodes[path.Dir(f.Name)] = node
 			// File 0 is the list itself.
-			request := clusterinfo.BackupRead{Backup: held.ID, Node: node, File: uint32(i) + 1}
+			request := adminwire.BackupRead{Backup: held.ID, Node: node, File: uint32(i) + 1}
 			open := func(empty vfs.File) (vfs.File, error) { return &remoteFile{empty, f.Size, request, read, batch}, nil }
 			if err := tree.add(f.Name, f.Data, open); err != nil {
 				return nil, nil, err
@@ -95,7 +95,7 @@ func (m *snapshot) reportDamage(ctx context.Context, failure error) error {
 // as its position, so that the node reads no data for it.
 func (f *remoteFile) confirmsDamage() bool {
 	m := f.request
-	m.Action, m.Position = clusterinfo.BackupVerifyFile, uint64(f.size)
+	m.Action, m.Position = adminwire.BackupVerifyFile, uint64(f.size)
 	reason, err := f.read(m)
 	return err == nil && reason != ""
 }
@@ -104,8 +104,8 @@ func (f *remoteFile) confirmsDamage() bool {
 type remoteFile struct {
 	vfs.File
 	size    int64
-	request clusterinfo.BackupRead
-	read    func(clusterinfo.BackupRead) (string, error)
+	request adminwire.BackupRead
+	read    func(adminwire.BackupRead) (string, error)
 	batch   *batchSize // shared by all files
 }
 
@@ -125,7 +125,7 @@ func (f *remoteFile) ReadAt(p []byte, pos int64) (int, error) {
 		began, sent := time.Now(), 0
 		for i := 0; i < f.batch.chunks && done < n; i++ {
 			sent++
-			part, m := p[done:min(n, done+clusterinfo.BackupChunk)], f.request
+			part, m := p[done:min(n, done+adminwire.BackupChunk)], f.request
 			m.Position = uint64(pos) + uint64(done)
 			done += len(part)
 			reads.Go(func() {

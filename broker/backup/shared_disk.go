@@ -5,15 +5,15 @@ import (
 	"os"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/platform"
-	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // spreadIfShared returns a writer that flushes in steps if w is a file on the file system of dataDir, and otherwise w.
 // One flush of a whole archive would delay the broker's flushes for seconds.
 func spreadIfShared(w io.Writer, dataDir string) io.Writer {
-	f, isFile := safetext.Raw(w).(*os.File)
+	f, isFile := display.Raw(w).(*os.File)
 	if !isFile {
 		return w
 	}

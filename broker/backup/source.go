@@ -14,9 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -117,9 +117,9 @@ func openDirectory(ctx context.Context, dir string) (vfs.FS, error) {
 
 // cutCluster asks the nodes of a cluster to hold their files as of one moment, the cut, and returns these as one
 // snapshot. The nodes keep the files until the snapshot is closed. The caller sets the upgrade level in its head.
-func cutCluster(ctx context.Context, cl rpc.Asker, request clusterinfo.BackupRequest, now func() time.Time) (*snapshot, error) {
+func cutCluster(ctx context.Context, cl rpc.Asker, request adminwire.BackupRequest, now func() time.Time) (*snapshot, error) {
 	began := now()
-	var held clusterinfo.Backup
+	var held adminwire.Backup
 	if err := cl.Ask(ctx, protocol.OpClusterBackup, "", &request, &held); err != nil {
 		if rpc.NotInCluster.Matches(err) {
 			err = withHint(err, "on its machine, use millrace backup DATA_DIR with a FILE or --follow STORE")
@@ -158,7 +158,7 @@ type clusterSource struct {
 // cut makes a cut of the cluster. A partition without a leader would fail every cut, so after a failure it asks only
 // for the topics that are available, and records the others as missing.
 func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *snapshot, err error) {
-	request := clusterinfo.BackupRequest{Users: s.users, Topics: s.topics}
+	request := adminwire.BackupRequest{Users: s.users, Topics: s.topics}
 	var missing []string
 	if s.failed {
 		if request.Topics, missing, err = s.available(ctx); err != nil {
@@ -183,7 +183,7 @@ func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *snapshot, err
 // only so many partitions, so if it is incomplete, each topic is asked about separately. Both lists are empty unless
 // there are topics of both kinds, and the caller then asks for the whole cluster.
 func (s *clusterSource) available(ctx context.Context) (led, missing []string, err error) {
-	all, err := clusterinfo.AskStatus(ctx, s.cl, "")
+	all, err := adminwire.AskStatus(ctx, s.cl, "")
 	if err != nil || all.WithoutLeader == 0 {
 		return nil, nil, err
 	}
@@ -191,9 +191,9 @@ func (s *clusterSource) available(ctx context.Context) (led, missing []string, e
 		if err != nil {
 			return nil, nil, err
 		}
-		leaderless := slices.ContainsFunc(all.Partitions, func(p clusterinfo.Partition) bool { return p.Topic == t.Name && p.Leader == "" })
+		leaderless := slices.ContainsFunc(all.Partitions, func(p adminwire.Partition) bool { return p.Topic == t.Name && p.Leader == "" })
 		if all.More && !leaderless {
-			own, err := clusterinfo.AskStatus(ctx, s.cl, t.Name)
+			own, err := adminwire.AskStatus(ctx, s.cl, t.Name)
 			leaderless = err != nil || own.WithoutLeader > 0
 		}
 		if leaderless {
@@ -203,8 +203,8 @@ func (s *clusterSource) available(ctx context.Context) (led, missing []string, e
 		}
 	}
 	// The internal topic of the transaction coordinators is not in the list of topics.
-	if slices.ContainsFunc(all.Partitions, func(p clusterinfo.Partition) bool { return p.Topic == txncall.Topic && p.Leader == "" }) {
-		missing = append(missing, txncall.Topic)
+	if slices.ContainsFunc(all.Partitions, func(p adminwire.Partition) bool { return p.Topic == txn.Topic && p.Leader == "" }) {
+		missing = append(missing, txn.Topic)
 		slices.Sort(missing)
 	}
 	if len(led) == 0 || len(missing) == 0 {

@@ -7,7 +7,7 @@ import (
 	"os"
 
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -51,7 +51,7 @@ func (a *pointArchive) spool() (remove func(), err error) {
 			_ = os.Remove(name) // it is in the temporary directory
 		}
 	}
-	a.env.Notice("downloading %s to a temporary file", humanize.Size(a.size))
+	a.env.Notice("downloading %s to a temporary file", display.Size(a.size))
 	if err := download.Run(a.ctx, func(int64) {}); err != nil {
 		remove()
 		return nil, err
@@ -77,7 +77,7 @@ func createTemporary(size int64) (*os.File, error) {
 		return nil, err
 	}
 	if uint64(size) > free/2 {
-		return nil, fmt.Errorf("%s is more than half of the free space in %s", humanize.Size(size), os.TempDir())
+		return nil, fmt.Errorf("%s is more than half of the free space in %s", display.Size(size), os.TempDir())
 	}
 	return os.CreateTemp("", "millrace-restore-")
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/humanize"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/internal/display"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -76,7 +76,7 @@ func (r *restorer) download(ctx context.Context, a *pointArchive, as string) err
 		a.large[i].local = file
 	}
 	if kept > 0 {
-		a.env.Notice("continuing an interrupted restore, which has downloaded %s of %s", humanize.Size(kept), humanize.Size(a.size))
+		a.env.Notice("continuing an interrupted restore, which has downloaded %s of %s", display.Size(kept), display.Size(a.size))
 	}
 	a.staged = true
 	return download.Run(ctx, progress.Add)
@@ -108,7 +108,7 @@ func (r *restorer) reclaim(files []pointFile, as string) error {
 			return err
 		}
 		topic := f.place.Topic
-		if topic != txncall.Topic { // the coordinators' topic is never renamed
+		if topic != txn.Topic { // the coordinators' topic is never renamed
 			topic = cmp.Or(as, topic)
 		}
 		if dir, ok := unpacked[topic]; ok && f.place.Kind == backupfile.KindLog {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -51,7 +51,7 @@ func TestLastSurvivorIsBackedUp(t *testing.T) {
 		s.cl = clusterFrom(t, file).Client()
 		require.Equal(t, "ready", s.settle("jobs", false))
 		sent(t, s.cl, "single", "new")
-		commit := txncall.End{Producer: txncall.Producer{ID: running.ProducerID, Epoch: running.Epoch}, Commit: true}
+		commit := txn.EndRequest{Producer: txn.Producer{ID: running.ProducerID, Epoch: running.Epoch}, Commit: true}
 		require.ErrorIs(t, s.cl.Ask(t.Context(), protocol.OpTxnEnd, "billing", &commit, nil), protocol.UnknownTransaction)
 		require.Empty(t, values(t, s.cl, "orders"))
 	})

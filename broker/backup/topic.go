@@ -9,19 +9,19 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 const (
-	chunksAtOnce = clusterinfo.RestoreWindow / 2
+	chunksAtOnce = adminwire.RestoreWindow / 2
 	windowPoll   = 5 * time.Millisecond  // while the node has no room for more chunks
 	statusPoll   = 50 * time.Millisecond // while it checks and copies
 )
 
 // RestoredTopic is the result of RestoreIntoBroker.
 type RestoredTopic struct {
-	*clusterinfo.RestoreResult
+	*adminwire.RestoreResult
 	Point string `json:"point,omitempty"` // of a store
 }
 
@@ -38,7 +38,7 @@ func RestoreIntoBroker(ctx context.Context, env Env, name string, o RestoreOptio
 	}
 	r := topicRestore{env: env, cl: cl, name: cmp.Or(o.As, o.Topics[0]), from: from, size: from.size,
 		pace: concurrent.NewPace(float64(o.Rate), env.Now), allowExpiry: o.AllowExpiry}
-	result, err := r.run(ctx, &clusterinfo.RestoreBegin{Source: o.Topics[0], Settings: o.Settings})
+	result, err := r.run(ctx, &adminwire.RestoreBegin{Source: o.Topics[0], Settings: o.Settings})
 	if err = errors.Join(from.finish(err), cl.Close()); err != nil {
 		return nil, err
 	}
@@ -57,22 +57,22 @@ type topicRestore struct {
 
 	allowExpiry bool
 
-	id     clusterinfo.RestoreID
-	status clusterinfo.RestoreStatus // of the last poll
+	id     adminwire.RestoreID
+	status adminwire.RestoreStatus // of the last poll
 }
 
 // run restores a topic into a running broker: it begins the restore, uploads the archive, waits until the broker has
 // checked it, and commits. Meanwhile it keeps the restore alive, and it cancels the restore if it stops early.
-func (r *topicRestore) run(ctx context.Context, m *clusterinfo.RestoreBegin) (*clusterinfo.RestoreResult, error) {
+func (r *topicRestore) run(ctx context.Context, m *adminwire.RestoreBegin) (*adminwire.RestoreResult, error) {
 	if err := r.cl.Ask(ctx, protocol.OpRestoreBegin, r.name, m, &r.id); err != nil {
 		return nil, err
 	}
-	tell := func(action clusterinfo.RestoreAction) func(context.Context) {
+	tell := func(action adminwire.RestoreAction) func(context.Context) {
 		return func(ctx context.Context) {
-			_ = r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, &clusterinfo.RestoreStep{Restore: r.id.Restore, Action: action}, nil) // if this fails, the restore expires by itself
+			_ = r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, &adminwire.RestoreStep{Restore: r.id.Restore, Action: action}, nil) // if this fails, the restore expires by itself
 		}
 	}
-	defer keepAlive(ctx, tell(clusterinfo.RestorePoll), tell(clusterinfo.RestoreCancel))()
+	defer keepAlive(ctx, tell(adminwire.RestorePoll), tell(adminwire.RestoreCancel))()
 	err := r.upload(ctx)
 	if err == nil {
 		err = r.await(ctx)
@@ -98,7 +98,7 @@ func (r *topicRestore) run(ctx context.Context, m *clusterinfo.RestoreBegin) (*c
 // result. If the broker reports that the restore has failed, that failure is the error.
 func (r *topicRestore) poll(ctx context.Context, every time.Duration, ready func() bool) error {
 	for {
-		if err := r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, &clusterinfo.RestoreStep{Restore: r.id.Restore}, &r.status); err != nil {
+		if err := r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, &adminwire.RestoreStep{Restore: r.id.Restore}, &r.status); err != nil {
 			return err
 		}
 		if e := r.status.Failure; e != nil {
@@ -118,10 +118,10 @@ func (r *topicRestore) poll(ctx context.Context, every time.Duration, ready func
 func (r *topicRestore) upload(ctx context.Context) error {
 	p := r.env.Progress("upload", r.size)
 	defer p.Finish()
-	buf := make([]byte, clusterinfo.RestoreChunkBytes)
+	buf := make([]byte, adminwire.RestoreChunkBytes)
 	size := batchSize{1, chunksAtOnce}
 	for next, more := uint64(0), true; more && r.status.Result == nil; {
-		var batch []*clusterinfo.RestoreStep
+		var batch []*adminwire.RestoreStep
 		for ; more && len(batch) < size.chunks; next++ {
 			n, err := io.ReadFull(r.from, buf)
 			more = err == nil
@@ -132,16 +132,16 @@ func (r *topicRestore) upload(ctx context.Context) error {
 				return err
 			}
 			p.Add(int64(n))
-			batch = append(batch, &clusterinfo.RestoreStep{Restore: r.id.Restore, Action: clusterinfo.RestoreWrite, Chunk: next, Data: string(buf[:n])})
+			batch = append(batch, &adminwire.RestoreStep{Restore: r.id.Restore, Action: adminwire.RestoreWrite, Chunk: next, Data: string(buf[:n])})
 		}
-		send := func(m *clusterinfo.RestoreStep) error { return r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, m, nil) }
+		send := func(m *adminwire.RestoreStep) error { return r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, m, nil) }
 		began := time.Now()
 		if err := cmp.Or(concurrent.Errors(batch, chunksAtOnce, send)...); err != nil {
 			return err
 		}
 		size.took(len(batch), time.Since(began))
 		// Wait until the node's window has room for another full batch.
-		if err := r.poll(ctx, windowPoll, func() bool { return next+chunksAtOnce <= r.status.Next+clusterinfo.RestoreWindow }); err != nil {
+		if err := r.poll(ctx, windowPoll, func() bool { return next+chunksAtOnce <= r.status.Next+adminwire.RestoreWindow }); err != nil {
 			return err
 		}
 	}

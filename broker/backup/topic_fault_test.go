@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -31,15 +31,15 @@ func TestKilledRestoreLeavesNothing(t *testing.T) {
 	onEachSite(t, func(s *site) {
 		archive := s.deleted(2)
 		commit := s.prepared(s.cl, archive, "orders")
-		var id clusterinfo.RestoreID
+		var id adminwire.RestoreID
 		ask := func(op protocol.Opcode, m interface{ AppendTo([]byte) []byte }) error {
 			return s.cl.Ask(s.Context(), op, "orders", m, &id)
 		}
 		for range 3 {
-			require.NoError(s, ask(protocol.OpRestoreBegin, &clusterinfo.RestoreBegin{Source: "orders"}))
+			require.NoError(s, ask(protocol.OpRestoreBegin, &adminwire.RestoreBegin{Source: "orders"}))
 		}
-		require.ErrorIs(s, ask(protocol.OpRestoreBegin, &clusterinfo.RestoreBegin{Source: "orders"}), protocol.Quota)
-		require.ErrorContains(s, ask(protocol.OpRestoreStep, &clusterinfo.RestoreStep{Restore: id.Restore, Action: clusterinfo.RestoreWrite, Chunk: clusterinfo.RestoreWindow}), "too far ahead")
+		require.ErrorIs(s, ask(protocol.OpRestoreBegin, &adminwire.RestoreBegin{Source: "orders"}), protocol.Quota)
+		require.ErrorContains(s, ask(protocol.OpRestoreStep, &adminwire.RestoreStep{Restore: id.Restore, Action: adminwire.RestoreWrite, Chunk: adminwire.RestoreWindow}), "too far ahead")
 		require.ErrorContains(s, ask(protocol.OpRestoreCommit, &id), "no checked topic")
 		require.False(s, s.has("orders"))
 		s.requireTidy(65 * time.Second)
@@ -125,7 +125,7 @@ func TestRestorePlacesNothingOnANodeThatLeaves(t *testing.T) {
 		archive, first, leaving := s.deleted(4), s.cluster.Nodes[0].Client(), s.cluster.Nodes[3]
 		made(t, s.cl, "other", partitions(4)) // so that the removal takes a while
 		commit := s.prepared(first, archive, "orders")
-		require.NoError(t, first.Ask(t.Context(), protocol.OpClusterChange, "", &clusterinfo.Change{Action: clusterinfo.Remove, Node: leaving.Addr}, nil))
+		require.NoError(t, first.Ask(t.Context(), protocol.OpClusterChange, "", &adminwire.Change{Action: adminwire.Remove, Node: leaving.Addr}, nil))
 		require.ErrorContains(t, commit(first), "began during the restore")
 		s.cluster.Await("the removal", leaving.Removed)
 		leaving.Stop()

@@ -25,7 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -112,7 +112,7 @@ func (s *site) restored(archive []byte, topic string, flags ...string) string {
 // prepared takes a restore of orders to where only its commit is left, and abandons it as a killed command does.
 func (s *site) prepared(cl *client.Client, archive []byte, name string) (commit func(*client.Client) error) {
 	r := topicRestore{env: quiet(), cl: cl, name: name, from: bytes.NewReader(archive), pace: concurrent.NewPace(0, time.Now)}
-	require.NoError(s, cl.Ask(s.Context(), protocol.OpRestoreBegin, name, &clusterinfo.RestoreBegin{Source: "orders"}, &r.id))
+	require.NoError(s, cl.Ask(s.Context(), protocol.OpRestoreBegin, name, &adminwire.RestoreBegin{Source: "orders"}, &r.id))
 	require.NoError(s, r.upload(s.Context()))
 	require.NoError(s, r.await(s.Context()))
 	return func(cl *client.Client) error { return cl.Ask(s.Context(), protocol.OpRestoreCommit, name, &r.id, nil) }

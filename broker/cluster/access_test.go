@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -104,12 +104,12 @@ func TestARestartedNodeWithoutAQuorumUsesItsStoredUsersUntilItCatchesUp(t *testi
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		password, _, _ := missRevocations(t, c)
 		operator := c.Nodes[2].Client(password)
-		_, err := clusterinfo.AskStatus(t.Context(), operator, "")
+		_, err := adminwire.AskStatus(t.Context(), operator, "")
 		require.NoError(t, err)
 		c.Heal()
 		c.Settle()
 		c.Await("the old password to be refused", func() bool {
-			_, err := clusterinfo.AskStatus(t.Context(), operator, "")
+			_, err := adminwire.AskStatus(t.Context(), operator, "")
 			return errors.Is(err, protocol.Unauthenticated)
 		})
 	}, clustertest.WithAuth(t))

@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -131,12 +131,12 @@ func TestStatusNamesOnlyTopicsThatTheUserMayDescribe(t *testing.T) {
 		c.Settle()
 
 		ann := c.Nodes[0].Client(login)
-		s, err := clusterinfo.AskStatus(t.Context(), ann, "")
+		s, err := adminwire.AskStatus(t.Context(), ann, "")
 		require.NoError(t, err)
 		require.Equal(t, 2, s.UnderReplicated)
 		require.Len(t, s.Partitions, 1)
 		require.Equal(t, "open", s.Partitions[0].Topic)
-		_, err = clusterinfo.AskStatus(t.Context(), ann, "secret")
+		_, err = adminwire.AskStatus(t.Context(), ann, "secret")
 		require.ErrorIs(t, err, protocol.Denied)
 	}, clustertest.WithAuth(t))
 }
@@ -147,7 +147,7 @@ func TestStatusOfALargeTopicComesInPages(t *testing.T) {
 		create(t, cl, name, 250, setting(protocol.SettingReplicas, 1))
 		c.Settle()
 		require.True(t, c.Nodes[0].Status(name).More)
-		s, err := clusterinfo.AskStatus(t.Context(), cl, name)
+		s, err := adminwire.AskStatus(t.Context(), cl, name)
 		require.NoError(t, err)
 		require.Len(t, s.Partitions, 250)
 		for i, p := range s.Partitions {
@@ -166,13 +166,13 @@ func TestTransferRefusals(t *testing.T) {
 		c.Settle()
 		for want, m := range map[string]struct {
 			topic string
-			clusterinfo.Transfer
+			adminwire.Transfer
 		}{
-			"UNKNOWN_TOPIC":         {"missing", clusterinfo.Transfer{To: other.Addr}},
-			"UNKNOWN_PARTITION":     {"orders", clusterinfo.Transfer{Partition: 1, To: other.Addr}},
-			"names 0 nodes":         {"orders", clusterinfo.Transfer{To: "elsewhere:1"}},
-			"is down":               {"orders", clusterinfo.Transfer{To: c.Nodes[2].Peer}},
-			"has no voting replica": {"single", clusterinfo.Transfer{To: other.Addr}},
+			"UNKNOWN_TOPIC":         {"missing", adminwire.Transfer{To: other.Addr}},
+			"UNKNOWN_PARTITION":     {"orders", adminwire.Transfer{Partition: 1, To: other.Addr}},
+			"names 0 nodes":         {"orders", adminwire.Transfer{To: "elsewhere:1"}},
+			"is down":               {"orders", adminwire.Transfer{To: c.Nodes[2].Peer}},
+			"has no voting replica": {"single", adminwire.Transfer{To: other.Addr}},
 		} {
 			require.ErrorContains(t, cl.Ask(t.Context(), protocol.OpClusterTransfer, m.topic, &m.Transfer, nil), want)
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/bit"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -189,7 +189,7 @@ func (n *Node) archivesComplete() error {
 	if count == 0 {
 		return nil
 	}
-	return fmt.Errorf("the archives of %s on this node are still being compared or copied", humanize.Count(count, "replica"))
+	return fmt.Errorf("the archives of %s on this node are still being compared or copied", display.Count(count, "replica"))
 }
 
 // reportArchive adds a problem to this node's report if a replica's archive cannot be copied, or if a move that the
@@ -224,5 +224,5 @@ func (n *Node) archiveProblems() []string {
 	if count == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("%s cannot be copied now; millrace cluster status says why", humanize.Count(count, "archive"))}
+	return []string{fmt.Sprintf("%s cannot be copied now; millrace cluster status says why", display.Count(count, "archive"))}
 }

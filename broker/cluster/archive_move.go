@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 )
@@ -164,7 +164,7 @@ func (n *Node) archiveCopied(ctx context.Context, j *job, from meta.NodeID) arch
 		case r.Failure != "":
 			wait = archiveWait{fmt.Sprintf("node %s cannot copy the archive %s", name, r.Failure), true}
 		case r.Lacks > 0:
-			wait.text = fmt.Sprintf("node %s has yet to copy %s of the archive", name, humanize.Count(r.Lacks, "byte"))
+			wait.text = fmt.Sprintf("node %s has yet to copy %s of the archive", name, display.Count(r.Lacks, "byte"))
 		}
 	}
 	return wait

@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -66,7 +66,7 @@ func historyOn(t *testing.T, c *clustertest.Cluster, n *clustertest.Node, topic 
 }
 
 func moveAudit(t *testing.T, from, to *clustertest.Node) error {
-	return change(t, from.Client(), "audit", clusterinfo.Change{Action: clusterinfo.Move, Node: from.Addr, To: to.Addr})
+	return change(t, from.Client(), "audit", adminwire.Change{Action: adminwire.Move, Node: from.Addr, To: to.Addr})
 }
 
 // slowCopies makes the archive of "audit" take about ten seconds.
@@ -97,7 +97,7 @@ func TestRemovingANodeKeepsItsArchive(t *testing.T) {
 		gone := fillAudit(t, c)
 		c.NewNode().Start()
 		c.Settle()
-		require.NoError(t, change(t, c.Client(), "", clusterinfo.Change{Action: clusterinfo.Remove, Node: gone.Addr}))
+		require.NoError(t, change(t, c.Client(), "", adminwire.Change{Action: adminwire.Remove, Node: gone.Addr}))
 		awaitRemoval(c, gone)
 		require.Equal(t, auditKeys, historyOn(t, c, c.Leader("audit", 0), "audit"))
 	}, slowCopies)

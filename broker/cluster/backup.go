@@ -17,11 +17,11 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -55,11 +55,11 @@ type backupStep struct {
 	Topics []string `json:"topics,omitempty"`
 }
 
-// BeginBackup implements clusterinfo.BackupSource. It takes all reachable nodes through the hold, pause and cut steps
+// BeginBackup implements adminwire.BackupSource. It takes all reachable nodes through the hold, pause and cut steps
 // that the top of this file describes, and adds the topics' settings and the users as files of this node. The reply
 // names the nodes from which the client reads the files. It makes one attempt, and fails with protocol.NoQuorum if
 // another may succeed.
-func (n *Node) BeginBackup(ctx context.Context, m *clusterinfo.BackupRequest) (_ *clusterinfo.Backup, err error) {
+func (n *Node) BeginBackup(ctx context.Context, m *adminwire.BackupRequest) (_ *adminwire.Backup, err error) {
 	if _, _, err := n.backupContent(ctx, m, nil); err != nil {
 		return nil, err
 	}
@@ -75,7 +75,7 @@ func (n *Node) BeginBackup(ctx context.Context, m *clusterinfo.BackupRequest) (_
 			n.tellBackup(id, stepEnd)
 		}
 	}()
-	b := &clusterinfo.Backup{ID: id, Cluster: n.ID()}
+	b := &adminwire.Backup{ID: id, Cluster: n.ID()}
 	var covered map[meta.PartitionID]bool
 	var topics []*meta.Topic
 	var access []byte
@@ -109,9 +109,9 @@ func (n *Node) BeginBackup(ctx context.Context, m *clusterinfo.BackupRequest) (_
 // withCoordinators adds the internal topic of the transaction coordinators to a backup of selected topics, because a
 // restore reads from it whether each transaction committed. It leaves that topic out while one of its partitions has no
 // leader, so that the selected topics can still be backed up. A request for all topics is returned unchanged.
-func (n *Node) withCoordinators(m *clusterinfo.BackupRequest) *clusterinfo.BackupRequest {
+func (n *Node) withCoordinators(m *adminwire.BackupRequest) *adminwire.BackupRequest {
 	topics := n.topics()
-	at := slices.IndexFunc(topics, func(t *meta.Topic) bool { return t.Name == txncall.Topic })
+	at := slices.IndexFunc(topics, func(t *meta.Topic) bool { return t.Name == txn.Topic })
 	if at < 0 || len(m.Topics) == 0 {
 		return m
 	}
@@ -121,14 +121,14 @@ func (n *Node) withCoordinators(m *clusterinfo.BackupRequest) *clusterinfo.Backu
 		}
 	}
 	wider := *m
-	wider.Topics = append(slices.Clone(m.Topics), txncall.Topic)
+	wider.Topics = append(slices.Clone(m.Topics), txn.Topic)
 	return &wider
 }
 
 // backupContent brings this node's metadata up to date, and returns the topics and the table of users that a backup
 // request selects. covered, if not nil, is the set of partitions whose leaders hold files for the backup. A selected
 // partition that is missing from it fails the backup, which would be incomplete.
-func (n *Node) backupContent(ctx context.Context, m *clusterinfo.BackupRequest, covered map[meta.PartitionID]bool) (topics []*meta.Topic, access []byte, err error) {
+func (n *Node) backupContent(ctx context.Context, m *adminwire.BackupRequest, covered map[meta.PartitionID]bool) (topics []*meta.Topic, access []byte, err error) {
 	if err := n.Sync(ctx); err != nil {
 		return nil, nil, err
 	}
@@ -202,24 +202,24 @@ func (n *Node) tellBackup(id uint64, kind stepKind) {
 	_, _ = n.stepEverywhere(ctx, nodes, backupStep{Backup: id, Kind: kind}) // a hold that is missed expires, and reading it then fails
 }
 
-// ReadBackup implements clusterinfo.BackupSource. It serves a client's requests after BeginBackup. A renewal or the end
+// ReadBackup implements adminwire.BackupSource. It serves a client's requests after BeginBackup. A renewal or the end
 // of the backup goes to all nodes, and a request to read or verify a file goes to the node that holds the file.
-func (n *Node) ReadBackup(ctx context.Context, m *clusterinfo.BackupRead) (*clusterinfo.BackupData, error) {
+func (n *Node) ReadBackup(ctx context.Context, m *adminwire.BackupRead) (*adminwire.BackupData, error) {
 	var data []byte
 	var err error
 	switch node := meta.NodeID(m.Node); m.Action {
-	case clusterinfo.BackupRenew:
+	case adminwire.BackupRenew:
 		n.tellBackup(m.Backup, stepRenew)
-	case clusterinfo.BackupEnd:
+	case adminwire.BackupEnd:
 		n.tellBackup(m.Backup, stepEnd)
-	case clusterinfo.BackupReadFile, clusterinfo.BackupVerifyFile:
+	case adminwire.BackupReadFile, adminwire.BackupVerifyFile:
 		if data, err = n.net.Call(ctx, node, nodeop.BackupRead, m.AppendTo(nil)); err != nil {
 			return nil, n.backupError(node, err)
 		}
 	default:
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("BACKUP_READ has no action %d", m.Action)}
 	}
-	return &clusterinfo.BackupData{Data: string(data)}, nil
+	return &adminwire.BackupData{Data: string(data)}, nil
 }
 
 // metadataFiles returns the TOPIC and ACCESS files that a standalone broker with these topics and users would have. A

@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -65,7 +65,7 @@ func (t *backups) begin(id uint64, log *slog.Logger) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.held) >= maxBackups || t.held[id] != nil {
-		return &protocol.Error{Code: protocol.Quota, Detail: "backups and restores in progress", Actual: maxBackups + 1, Limit: maxBackups, Setting: clusterinfo.BackupsLimit,
+		return &protocol.Error{Code: protocol.Quota, Detail: "backups and restores in progress", Actual: maxBackups + 1, Limit: maxBackups, Setting: adminwire.BackupsLimit,
 			Hint: "wait for one to end; one that was killed ends after a minute"}
 	}
 	if t.held == nil {
@@ -120,9 +120,9 @@ func (t *backups) add(id uint64, files []storage.ImageFile) error {
 // The caller holds mu.
 func (b *heldBackup) add(files []storage.ImageFile) (err error) {
 	b.files = append(b.files, files...)
-	list := make([]clusterinfo.BackupFile, len(b.files))
+	list := make([]adminwire.BackupFile, len(b.files))
 	for i, f := range b.files {
-		list[i] = clusterinfo.BackupFile{Name: f.Name, Size: f.Size, Data: f.Data}
+		list[i] = adminwire.BackupFile{Name: f.Name, Size: f.Size, Data: f.Data}
 	}
 	b.list, err = json.Marshal(list)
 	return err
@@ -317,7 +317,7 @@ func (n *Node) cutImages(ctx context.Context, b *heldBackup) (err error) {
 // serveBackupRead returns a chunk of a file that this node holds for a backup. For BackupVerifyFile it checks the file
 // instead, and replies with the text of the damage, if there is any.
 func (n *Node) serveBackupRead(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
-	var m clusterinfo.BackupRead
+	var m adminwire.BackupRead
 	if err := m.Decode(request); err != nil {
 		return nil, err
 	}
@@ -329,7 +329,7 @@ func (n *Node) serveBackupRead(ctx context.Context, _ meta.NodeID, request []byt
 	switch {
 	case errors.Is(err, protocol.Corrupt):
 		_ = b.verify(ctx, f) // it marks the replica if the file is too short; the client gets the error of the read
-	case err == nil && m.Action == clusterinfo.BackupVerifyFile:
+	case err == nil && m.Action == adminwire.BackupVerifyFile:
 		if damage := b.verify(ctx, f); damage != nil {
 			return []byte(damage.Error()), nil
 		}
@@ -340,7 +340,7 @@ func (n *Node) serveBackupRead(ctx context.Context, _ meta.NodeID, request []byt
 
 // read returns the chunk that m asks for, and the file that it is from. File 0 is the JSON list of the other files,
 // which are numbered from 1. An empty chunk is the end of the file.
-func (b *heldBackup) read(m *clusterinfo.BackupRead) (_ []byte, f storage.ImageFile, _ error) {
+func (b *heldBackup) read(m *adminwire.BackupRead) (_ []byte, f storage.ImageFile, _ error) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	if b.ended {
@@ -348,13 +348,13 @@ func (b *heldBackup) read(m *clusterinfo.BackupRead) (_ []byte, f storage.ImageF
 	}
 	if m.File == 0 {
 		rest := b.list[min(m.Position, uint64(len(b.list))):]
-		return rest[:min(len(rest), clusterinfo.BackupChunk)], f, nil
+		return rest[:min(len(rest), adminwire.BackupChunk)], f, nil
 	}
 	if uint64(m.File) > uint64(len(b.files)) || b.files[m.File-1].File == nil || m.Position > uint64(b.files[m.File-1].Size) {
 		return nil, f, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("the backup has no position %d in file %d", m.Position, m.File)}
 	}
 	f = b.files[m.File-1]
-	data := make([]byte, min(clusterinfo.BackupChunk, f.Size-int64(m.Position)))
+	data := make([]byte, min(adminwire.BackupChunk, f.Size-int64(m.Position)))
 	if len(data) == 0 {
 		return nil, f, nil
 	}

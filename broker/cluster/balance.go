@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -282,7 +282,7 @@ func (b *balancer) obstacles(c *conditions, otherwise string) string {
 	var reasons, unfit []string
 	for _, m := range c.up {
 		if left := c.cooldown(m.ID); left > 0 {
-			minutes := humanize.Count(int(math.Ceil(left.Minutes())), "more minute")
+			minutes := display.Count(int(math.Ceil(left.Minutes())), "more minute")
 			reasons = append(reasons, m.Name()+" (failed repeatedly, and must stay up for "+minutes+")")
 		} else if slices.Contains(c.closed, m.ID) {
 			unfit = append(unfit, m.Name())

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -43,7 +43,7 @@ func termsOf(n *clustertest.Node, topic string) (terms []uint32) {
 // awaitBalancer waits until the status has a text. It polls slowly, because every poll asks all nodes.
 func awaitBalancer(t *testing.T, n *clustertest.Node, text string) {
 	t.Helper()
-	var s *clusterinfo.Status
+	var s *adminwire.Status
 	for range 100 {
 		testenv.Sleep(6 * time.Second) // longer than a round
 		if s = n.Status(""); strings.Contains(s.Balancing, text) {

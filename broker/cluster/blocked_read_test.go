@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -63,7 +63,7 @@ func TestVerifyCountsABlockedReadAsDamageUntilItReturns(t *testing.T) {
 			block()
 			for range 2 { // the first meets the read, and the second knows of it
 				result, _ := compareReplicas(t, c.Nodes[asked].Client(), "orders")
-				require.Equal(t, clusterinfo.Unreadable, result.Verdict)
+				require.Equal(t, adminwire.Unreadable, result.Verdict)
 			}
 			testenv.Sleep(30 * time.Second)
 			release()
@@ -77,7 +77,7 @@ func TestRebuildThatWaitsForABlockedReadDelaysNoOtherChange(t *testing.T) {
 	withBlockedRead(t, func(t *testing.T, c *clustertest.Cluster, block, release func()) {
 		c.Transfer("orders", 0, c.Nodes[1])
 		block()
-		_ = c.Nodes[0].Member.Transfer(t.Context(), "orders", &clusterinfo.Transfer{To: c.Nodes[0].Member.Self().String()}) // it never serves
+		_ = c.Nodes[0].Member.Transfer(t.Context(), "orders", &adminwire.Transfer{To: c.Nodes[0].Member.Self().String()}) // it never serves
 		testenv.Sleep(80 * time.Second)
 		require.Contains(t, problemsOf(c.Nodes[0]), "cannot carry out a change")
 		create(t, c.Nodes[1].Client(), "other", 1)

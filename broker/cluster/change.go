@@ -11,9 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 const (
@@ -23,10 +23,10 @@ const (
 	minPrefix = 4
 )
 
-// Change implements clusterinfo.Admin. It records an operator's request to move a replica, remove a node, or cancel
+// Change implements adminwire.Admin. It records an operator's request to move a replica, remove a node, or cancel
 // either, and does not wait for data to be copied. It plans again if the metadata changed meanwhile. For a short time
 // it also retries refusals that an election or a briefly absent node may have caused.
-func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) (*clusterinfo.ChangeReply, error) {
+func (n *Node) Change(ctx context.Context, topic string, m *adminwire.Change) (*adminwire.ChangeReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	patience := time.Now().Add(leaderPatience * n.options.ElectionTimeout)
@@ -56,7 +56,7 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 
 // planManualChange plans an operator's change against this node's metadata. It stamps the plan's moves with the current
 // time, which tells the balancer to leave those replicas where the operator put them.
-func (n *Node) planManualChange(ctx context.Context, topic string, m *clusterinfo.Change) (p plan, err error) {
+func (n *Node) planManualChange(ctx context.Context, topic string, m *adminwire.Change) (p plan, err error) {
 	spaces := n.askSpace(ctx)
 	n.read(func(s *meta.State) {
 		p, err = planChange(s, topic, m, n.catalog.former, n.net.Up, n.hasSpace, s.Room(spaces))
@@ -83,8 +83,8 @@ func (n *Node) checkRenewal(ctx context.Context, topic string, p *plan) error {
 
 // checkAndPropose proposes a plan's command after two last checks. The plan must not remove the only node through which
 // two others reach each other. A plan with nothing to do proposes nothing.
-func (n *Node) checkAndPropose(ctx context.Context, m *clusterinfo.Change, p *plan) error {
-	removes := m.Action == clusterinfo.Remove || m.Action == clusterinfo.Shrink
+func (n *Node) checkAndPropose(ctx context.Context, m *adminwire.Change, p *plan) error {
+	removes := m.Action == adminwire.Remove || m.Action == adminwire.Shrink
 	if removes && p.what != "" && len(n.Nodes()) == 3 { // no other node could take over the tunnel
 		if err := n.refuseIfCarryingTunnel(n.survey(ctx, 0), p.node); err != nil {
 			return err
@@ -114,8 +114,8 @@ func (n *Node) pauseBefore(ctx context.Context, deadline time.Time) bool {
 }
 
 // reportChange logs a plan that was recorded, and returns its reply.
-func (n *Node) reportChange(p *plan) *clusterinfo.ChangeReply {
-	reply := &clusterinfo.ChangeReply{Changed: p.what != ""}
+func (n *Node) reportChange(p *plan) *adminwire.ChangeReply {
+	reply := &adminwire.ChangeReply{Changed: p.what != ""}
 	if p.node != 0 {
 		reply.Node = p.node.String()
 	}
@@ -158,12 +158,12 @@ func badChange(hint, format string, args ...any) (plan, error) {
 
 // planChange turns an operator's request to move a replica, remove a node, or cancel either, into a plan. It changes
 // nothing. Repeating a request that has taken effect gives an empty plan and no error.
-func planChange(s *meta.State, topic string, m *clusterinfo.Change, former []meta.Node, up, hasSpace func(meta.NodeID) bool, room *meta.Room) (plan, error) {
+func planChange(s *meta.State, topic string, m *adminwire.Change, former []meta.Node, up, hasSpace func(meta.NodeID) bool, room *meta.Room) (plan, error) {
 	switch m.Action {
-	case clusterinfo.Remove, clusterinfo.Shrink, clusterinfo.CancelRemove:
+	case adminwire.Remove, adminwire.Shrink, adminwire.CancelRemove:
 		return planRemoval(s, m, former, up, hasSpace, room)
 	// These two are planned below.
-	case clusterinfo.Move, clusterinfo.CancelMove:
+	case adminwire.Move, adminwire.CancelMove:
 	default:
 		return badChange("", "unknown action %d", m.Action)
 	}
@@ -172,8 +172,8 @@ func planChange(s *meta.State, topic string, m *clusterinfo.Change, former []met
 	case t == nil:
 		return plan{}, unknownTopic(topic)
 	case int(m.Partition) >= len(t.Partitions):
-		return plan{}, &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %s", topic, humanize.Count(len(t.Partitions), "partition"))}
-	case m.Action == clusterinfo.CancelMove:
+		return plan{}, &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %s", topic, display.Count(len(t.Partitions), "partition"))}
+	case m.Action == adminwire.CancelMove:
 		return planCancel(s, topicPartition{t, m.Partition})
 	}
 	to, err := memberNamed(s, m.To)
@@ -269,7 +269,7 @@ func planCancel(s *meta.State, p topicPartition) (plan, error) {
 	case !placement.Moving():
 		return plan{}, nil
 	case len(before) != len(placement.Replicas):
-		return badChange("change the topic's replicas setting instead", "%s is going from %d to %s", p, len(before), humanize.Count(len(placement.Replicas), "replica"))
+		return badChange("change the topic's replicas setting instead", "%s is going from %d to %s", p, len(before), display.Count(len(placement.Replicas), "replica"))
 	// The nodes are the same, so there is nowhere to move back to. Different replica IDs on them mean a rebuild.
 	case slices.Equal(before, placement.Nodes()):
 		if slices.Equal(placement.Before, placement.Replicas) {
@@ -283,13 +283,13 @@ func planCancel(s *meta.State, p topicPartition) (plan, error) {
 
 // planRemoval plans to start or cancel the removal of a node. Removing a node that is already gone succeeds with an
 // empty plan, so the request can be repeated.
-func planRemoval(s *meta.State, m *clusterinfo.Change, former []meta.Node, up, hasSpace func(meta.NodeID) bool, room *meta.Room) (plan, error) {
+func planRemoval(s *meta.State, m *adminwire.Change, former []meta.Node, up, hasSpace func(meta.NodeID) bool, room *meta.Room) (plan, error) {
 	node, err := memberNamed(s, m.Node)
 	if err != nil {
 		switch id, removed := removedNamed(s, m.Node, former); {
 		case !removed:
 			return plan{}, err
-		case m.Action == clusterinfo.CancelRemove:
+		case m.Action == adminwire.CancelRemove:
 			return badChange("it can join again with an empty data directory", "node %s has been removed", id)
 		default:
 			return plan{node: id}, nil
@@ -297,9 +297,9 @@ func planRemoval(s *meta.State, m *clusterinfo.Change, former []meta.Node, up, h
 	}
 	var c *meta.RemoveNode
 	what := "removal of a node started"
-	if m.Action != clusterinfo.CancelRemove {
+	if m.Action != adminwire.CancelRemove {
 		// A removal in progress has had its confirmation.
-		c, err = s.PlanRemoval(node.ID, m.Action == clusterinfo.Shrink || node.Removing, up, hasSpace, room)
+		c, err = s.PlanRemoval(node.ID, m.Action == adminwire.Shrink || node.Removing, up, hasSpace, room)
 	} else {
 		what = "removal of a node cancelled"
 		if node.Removing {

@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/broker/partition"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
@@ -86,7 +86,7 @@ func (n *Node) takeoverProblems() (list []string) {
 	}
 	slices.Sort(list)
 	if len(list) > 1 {
-		return []string{list[0], fmt.Sprintf("this node cannot serve %s", humanize.Count(len(list)-1, "other partition"))}
+		return []string{list[0], fmt.Sprintf("this node cannot serve %s", display.Count(len(list)-1, "other partition"))}
 	}
 	return list
 }

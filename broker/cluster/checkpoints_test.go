@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -80,7 +80,7 @@ func TestReplicaThatCannotRestoreItsCheckpointsIsRebuilt(t *testing.T) {
 				spoilCheckpoints(t, victim.Disk, dir, 2)
 				switch finder {
 				case "takeover":
-					_ = victim.Member.Transfer(t.Context(), "orders", &clusterinfo.Transfer{To: victim.Member.Self().String()}) // it wins and gives up
+					_ = victim.Member.Transfer(t.Context(), "orders", &adminwire.Transfer{To: victim.Member.Self().String()}) // it wins and gives up
 				case "verify":
 					require.Contains(t, fmt.Sprint(compareReplicas(t, c.Client(), "orders")), "a checkpoint cannot be restored")
 				}

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 )
 
@@ -34,17 +34,17 @@ const (
 
 // clockReport is the reply to nodeop.Clock. Times are ns since 1970.
 type clockReport struct {
-	Wall     int64             `json:"wall"`
-	Kept     int64             `json:"kept"` // the time that the node uses
-	Anchored bool              `json:"anchored,omitempty"`
-	Verdict  clusterinfo.Clock `json:"verdict"`
+	Wall     int64           `json:"wall"`
+	Kept     int64           `json:"kept"` // the time that the node uses
+	Anchored bool            `json:"anchored,omitempty"`
+	Verdict  adminwire.Clock `json:"verdict"`
 }
 
 // peerClock is the result of asking a node that was reachable.
 type peerClock struct {
 	sample  clockSample
-	at      time.Duration     // monotonic time of the sample
-	verdict clusterinfo.Clock // ClockUnknown if there is no sample
+	at      time.Duration   // monotonic time of the sample
+	verdict adminwire.Clock // ClockUnknown if there is no sample
 }
 
 // comparison is the result of one round. It is immutable.
@@ -94,7 +94,7 @@ func (c *clock) read() (own clockOffset, elapsed time.Duration) {
 // comparison has accepted it.
 func (c *clock) timeAt(v *comparison, offset clockOffset) int64 {
 	own, elapsed := c.read()
-	if v.alone || v.state != clusterinfo.ClockWrong && (own-offset).Abs() <= clockTolerance {
+	if v.alone || v.state != adminwire.ClockWrong && (own-offset).Abs() <= clockTolerance {
 		offset = own
 	}
 	return int64(elapsed + offset)
@@ -131,20 +131,20 @@ func (c *clock) Reference() int64 {
 func (c *clock) Unconfirmed() bool {
 	v := c.last.Load()
 	own, elapsed := c.read()
-	return !v.alone && (v.state != clusterinfo.ClockAgreed || (own-v.earliest).Abs() > clockTolerance || elapsed < v.confirmedFrom)
+	return !v.alone && (v.state != adminwire.ClockAgreed || (own-v.earliest).Abs() > clockTolerance || elapsed < v.confirmedFrom)
 }
 
 // time is Now as a time.Time.
 func (c *clock) time() time.Time { return time.Unix(0, c.Now()) }
 
-func (v *clockVerdict) info() clusterinfo.Clock {
-	return clusterinfo.Clock{State: v.state, AheadMillis: v.ahead.Milliseconds()}
+func (v *clockVerdict) info() adminwire.Clock {
+	return adminwire.Clock{State: v.state, AheadMillis: v.ahead.Milliseconds()}
 }
 
 // unfit reports whether this node should avoid leading because its own clock is shown to be wrong or has jumped. A mere
 // disagreement between nodes does not count, since it does not show whose clock is at fault.
 func (v *clockVerdict) unfit() bool {
-	return v.state == clusterinfo.ClockWrong || v.state == clusterinfo.ClockJumped
+	return v.state == adminwire.ClockWrong || v.state == adminwire.ClockJumped
 }
 
 // prepareClock registers the handler that reports this node's clock to other nodes, and has compareClocks run whenever
@@ -165,7 +165,7 @@ func (n *Node) prepareClock() {
 // wrong, and logs each change of the verdict.
 func (n *Node) compareClocks() {
 	c, began := &n.clock, time.Now()
-	logged := clusterinfo.ClockAgreed
+	logged := adminwire.ClockAgreed
 	tick := time.NewTicker(clockInterval)
 	defer tick.Stop()
 	for {
@@ -176,7 +176,7 @@ func (n *Node) compareClocks() {
 		}
 		var samples []clockSample
 		for _, p := range v.peers {
-			if p.verdict.State != clusterinfo.ClockUnknown {
+			if p.verdict.State != adminwire.ClockUnknown {
 				samples = append(samples, p.sample)
 			}
 		}
@@ -200,7 +200,7 @@ func (n *Node) compareClocks() {
 		c.last.Store(v)
 		c.compared.notify()
 		// An unconfirmed clock is normal just after the start, when the other nodes are not connected yet.
-		if v.state != logged && (v.state != clusterinfo.ClockUnconfirmed || time.Since(began) >= clockStartWait) {
+		if v.state != logged && (v.state != adminwire.ClockUnconfirmed || time.Since(began) >= clockStartWait) {
 			logged = v.state
 			n.logClock(v.info())
 		}
@@ -230,7 +230,7 @@ func (n *Node) askClocks(members []meta.Node, before map[meta.NodeID]peerClock) 
 			old, ok := before[m.ID]
 			p = old
 			if !ok || time.Duration(n.clock.elapsed())-old.at > clockSampleLife {
-				p = peerClock{verdict: clusterinfo.Clock{State: clusterinfo.ClockUnknown}}
+				p = peerClock{verdict: adminwire.Clock{State: adminwire.ClockUnknown}}
 			}
 		}
 		mu.Lock()
@@ -289,11 +289,11 @@ func (n *Node) askedAll(v *comparison) bool {
 }
 
 // logClock logs a new verdict on this node's clock, with its consequence.
-func (n *Node) logClock(c clusterinfo.Clock) {
+func (n *Node) logClock(c adminwire.Clock) {
 	switch {
 	case c.Suspect():
 		n.log.Error(clockProblem(c))
-	case c.State == clusterinfo.ClockAgreed:
+	case c.State == adminwire.ClockAgreed:
 		n.log.Info("a majority of the nodes agrees with this node's clock: removal by age resumes")
 	default:
 		n.log.Warn("no majority of the nodes confirms this node's clock: nothing is removed by age until one does")
@@ -301,11 +301,11 @@ func (n *Node) logClock(c clusterinfo.Clock) {
 }
 
 // clockProblem describes a suspect clock.
-func clockProblem(c clusterinfo.Clock) string {
+func clockProblem(c adminwire.Clock) string {
 	switch c.State {
-	case clusterinfo.ClockWrong:
+	case adminwire.ClockWrong:
 		return fmt.Sprintf("this node's clock is %s, compared with the majority of the nodes: it uses their time, removes nothing by age, and leads only if no other node can; correct the clock", c.Difference())
-	case clusterinfo.ClockJumped:
+	case adminwire.ClockJumped:
 		return fmt.Sprintf("this node's clock has jumped and is now %s, and no majority confirms it: it removes nothing by age, and leads only if no other node can; correct the clock, or restart the node if the clock is right", c.Difference())
 	}
 	return fmt.Sprintf("this node's clock is %s, compared with another node, and no majority agrees with either: nothing is removed by age; correct the clocks", c.Difference())
@@ -325,14 +325,14 @@ func (n *Node) clockStats() []protocol.Stat {
 	c := n.clock.last.Load().info()
 	return []protocol.Stat{
 		{Name: "cluster_clock_wrong", Value: bit.Of[uint64](c.Suspect())},
-		{Name: "cluster_clock_unconfirmed", Value: bit.Of[uint64](c.State != clusterinfo.ClockAgreed)},
+		{Name: "cluster_clock_unconfirmed", Value: bit.Of[uint64](c.State != adminwire.ClockAgreed)},
 	}
 }
 
 // describeClock adds the state of a node's clock to that node's row in the cluster's status. Each node judges its own
 // clock, so the state of another node is the one that it reported in the last comparison.
-func (n *Node) describeClock(node meta.NodeID, status *clusterinfo.Node) {
-	v, c := n.clock.last.Load(), clusterinfo.Clock{State: clusterinfo.ClockUnknown}
+func (n *Node) describeClock(node meta.NodeID, status *adminwire.Node) {
+	v, c := n.clock.last.Load(), adminwire.Clock{State: adminwire.ClockUnknown}
 	if p, ok := v.peers[node]; ok {
 		c = p.verdict
 	} else if node == n.self {

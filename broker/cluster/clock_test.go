@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -60,11 +60,11 @@ func lastStamp(t *testing.T, cl *client.Client) (ahead time.Duration) {
 	return ahead
 }
 
-func clockIn(s *clusterinfo.Status, n *clustertest.Node) clusterinfo.Clock {
-	return s.Nodes[slices.IndexFunc(s.Nodes, func(m clusterinfo.Node) bool { return m.Client == n.Addr })].WallClock()
+func clockIn(s *adminwire.Status, n *clustertest.Node) adminwire.Clock {
+	return s.Nodes[slices.IndexFunc(s.Nodes, func(m adminwire.Node) bool { return m.Client == n.Addr })].WallClock()
 }
 
-func awaitClock(c *clustertest.Cluster, n *clustertest.Node, state clusterinfo.ClockState) {
+func awaitClock(c *clustertest.Cluster, n *clustertest.Node, state adminwire.ClockState) {
 	c.Await(fmt.Sprint("a clock that is ", state), func() bool { return clockIn(n.Status(""), n).State == state })
 }
 
@@ -80,8 +80,8 @@ func TestWrongClockIsReportedAndDoesNotLead(t *testing.T) {
 		require.NotEqual(t, bad.Index, c.Leader("t", 0).Index)
 		require.NotEqual(t, bad.Index, c.Leader("", 0).Index)
 		require.Contains(t, strings.Join(bad.Member.Problems(), "\n"), "this node's clock is 192h0m0s "+map[bool]string{true: "ahead", false: "behind"}[skew > 0])
-		require.Equal(t, clusterinfo.Clock{State: clusterinfo.ClockWrong, AheadMillis: skew.Milliseconds()}, clockIn(good.Status(""), bad))
-		require.Equal(t, clusterinfo.Clock{State: clusterinfo.ClockAgreed}, clockIn(bad.Status(""), good))
+		require.Equal(t, adminwire.Clock{State: adminwire.ClockWrong, AheadMillis: skew.Milliseconds()}, clockIn(good.Status(""), bad))
+		require.Equal(t, adminwire.Clock{State: adminwire.ClockAgreed}, clockIn(bad.Status(""), good))
 		require.EqualValues(t, 1, statOf(bad, "cluster_clock_wrong"))
 		require.Zero(t, statOf(good, "cluster_clock_wrong")+statOf(good, "cluster_clock_unconfirmed"))
 
@@ -139,7 +139,7 @@ func TestLeaderWithAWrongClockKeepsTheTimeOfTheMajority(t *testing.T) {
 
 				n.SkewClock(0)
 				c.Heal()
-				awaitClock(c, n, clusterinfo.ClockAgreed)
+				awaitClock(c, n, adminwire.ClockAgreed)
 				testenv.Sleep(16 * time.Second)
 				for _, name := range []string{"work", "idle"} {
 					info, err := cl.DescribeSubscription(ctx, "t", name)
@@ -158,7 +158,7 @@ func TestTokenExpiresByTheTimeOfTheMajority(t *testing.T) {
 		require.NoError(t, err)
 		n := c.Nodes[0]
 		restartSkewed(n, skew)
-		awaitClock(c, n, clusterinfo.ClockWrong)
+		awaitClock(c, n, adminwire.ClockWrong)
 		require.NoError(t, n.Client(client.Token(token)).Close())
 		testenv.Sleep(11 * time.Second)
 		_, err = client.Open(t.Context(), n.Addr, client.Dialer(c.Dial), client.Token(token))
@@ -207,7 +207,7 @@ func TestDisputedClocksFireNothingEarlyAndAgeNothing(t *testing.T) {
 		}
 
 		c.Nodes[2].Start()
-		awaitClock(c, bad, clusterinfo.ClockWrong)
+		awaitClock(c, bad, adminwire.ClockWrong)
 		testenv.Sleep(25 * time.Second)
 		require.Equal(t, numbers(0, 2), read(t, cl, "t"))
 	})
@@ -225,7 +225,7 @@ func TestClocksThatDriftApartAreReported(t *testing.T) {
 		}
 		c.Nodes[1].SkewClock(0)
 		for _, n := range c.Nodes {
-			awaitClock(c, n, clusterinfo.ClockAgreed)
+			awaitClock(c, n, adminwire.ClockAgreed)
 		}
 	}, clustertest.Options{Nodes: 2})
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 const (
@@ -36,7 +36,7 @@ func (s clockSample) agrees(own clockOffset) bool {
 
 // clockVerdict is the result of comparing clocks, and the state from which the next one follows.
 type clockVerdict struct {
-	state clusterinfo.ClockState
+	state adminwire.ClockState
 	alone bool          // the cluster has one node, whose clock is always right
 	ahead time.Duration // of this node's wall clock over the time it is compared with; 0 if they agree
 
@@ -50,7 +50,7 @@ type clockVerdict struct {
 
 // firstClockVerdict is the state of a node that has just started.
 func firstClockVerdict(own clockOffset) clockVerdict {
-	return clockVerdict{state: clusterinfo.ClockUnconfirmed, earliest: own, latest: own, start: own}
+	return clockVerdict{state: adminwire.ClockUnconfirmed, earliest: own, latest: own, start: own}
 }
 
 // next returns the verdict on this node's wall clock, own, after a new round of samples. The clock is right if it
@@ -63,7 +63,7 @@ func (v clockVerdict) next(own clockOffset, others []clockSample, members int) c
 	others = slices.SortedFunc(slices.Values(others), func(a, b clockSample) int { return cmp.Compare(a.wall, b.wall) })
 	theirs, outvoted := majorityTime(others, quorum)
 	tolerance := clockTolerance
-	if outvoted && v.state == clusterinfo.ClockWrong {
+	if outvoted && v.state == adminwire.ClockWrong {
 		// A wrong clock must come closer to count as right again, or one at the limit would move leaders back and
 		// forth.
 		tolerance = clockRecovery
@@ -71,9 +71,9 @@ func (v clockVerdict) next(own clockOffset, others []clockSample, members int) c
 	// A verdict or sample is anchored if its time comes from a majority, now or earlier.
 	switch anchor := slices.IndexFunc(others, func(s clockSample) bool { return s.anchored }); {
 	case inMajority(own, others, quorum, tolerance):
-		return v.anchor(clusterinfo.ClockAgreed, own, own).confirm()
+		return v.anchor(adminwire.ClockAgreed, own, own).confirm()
 	case outvoted:
-		return v.anchor(clusterinfo.ClockWrong, own, theirs).confirm()
+		return v.anchor(adminwire.ClockWrong, own, theirs).confirm()
 	case v.anchored:
 		return v.withoutMajority(own, v.earliest, others)
 	case anchor >= 0:
@@ -84,7 +84,7 @@ func (v clockVerdict) next(own clockOffset, others []clockSample, members int) c
 
 // anchor returns the verdict with the given state, and with right, which is a majority's time, as the time to use. own
 // is this node's wall clock, from which it computes how far that clock is off.
-func (v clockVerdict) anchor(state clusterinfo.ClockState, own, right clockOffset) clockVerdict {
+func (v clockVerdict) anchor(state adminwire.ClockState, own, right clockOffset) clockVerdict {
 	v.state, v.ahead, v.earliest, v.latest, v.anchored = state, own-right, right, right, true
 	return v
 }
@@ -102,13 +102,13 @@ func (v clockVerdict) confirm() clockVerdict {
 // node's clock is wrong if it has left that time. Two clocks that drift apart slowly each stay close to the time that
 // their node remembers, so neither is wrong, and they are reported as disputed.
 func (v clockVerdict) withoutMajority(own, right clockOffset, others []clockSample) clockVerdict {
-	if v = v.anchor(clusterinfo.ClockWrong, own, right); v.ahead.Abs() > clockTolerance {
+	if v = v.anchor(adminwire.ClockWrong, own, right); v.ahead.Abs() > clockTolerance {
 		return v
 	}
-	v.state, v.ahead = clusterinfo.ClockUnconfirmed, 0
+	v.state, v.ahead = adminwire.ClockUnconfirmed, 0
 	for _, s := range others {
 		if s.anchored && (s.wall-s.kept).Abs() <= clockTolerance && !s.agrees(own) {
-			v.state, v.ahead = clusterinfo.ClockDisputed, own-s.wall
+			v.state, v.ahead = adminwire.ClockDisputed, own-s.wall
 		}
 	}
 	return v
@@ -117,18 +117,18 @@ func (v clockVerdict) withoutMajority(own, right clockOffset, others []clockSamp
 // withoutReference gives the verdict when no majority's time has ever been known. Any clock may then be the right one,
 // including this node's before a jump, so earliest and latest are widened to include them all.
 func (v clockVerdict) withoutReference(own clockOffset, others []clockSample) clockVerdict {
-	v.state, v.ahead, v.earliest, v.latest = clusterinfo.ClockUnconfirmed, 0, own, own
+	v.state, v.ahead, v.earliest, v.latest = adminwire.ClockUnconfirmed, 0, own, own
 	for _, s := range append(others, clockSample{wall: v.start}) {
 		if s.agrees(own) {
 			continue
 		}
-		v.state, v.earliest, v.latest = clusterinfo.ClockDisputed, min(v.earliest, s.wall), max(v.latest, s.wall)
+		v.state, v.earliest, v.latest = adminwire.ClockDisputed, min(v.earliest, s.wall), max(v.latest, s.wall)
 		if (own - s.wall).Abs() > v.ahead.Abs() {
 			v.ahead = own - s.wall
 		}
 	}
 	if jump := own - v.start; jump.Abs() > clockTolerance {
-		v.state, v.ahead = clusterinfo.ClockJumped, jump
+		v.state, v.ahead = adminwire.ClockJumped, jump
 	}
 	return v
 }

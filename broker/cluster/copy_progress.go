@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // copySurveyInterval separates the surveys from which the metrics of a node that catches up take its progress.
@@ -23,9 +23,9 @@ type stagedSnapshot struct {
 // leader does not know how far that replica got.
 func (s *survey) lackingBytes(id meta.PartitionID, r replicaView) uint64 {
 	switch {
-	case r.State.Current(), r.State == clusterinfo.Down:
+	case r.State.Current(), r.State == adminwire.Down:
 		return 0
-	case r.State == clusterinfo.Damaged: // it will be copied again
+	case r.State == adminwire.Damaged: // it will be copied again
 		return s.views[id].Bytes
 	}
 	return r.LagBytes - min(r.LagBytes, s.staged[replicaOn{id, r.Node}])
@@ -33,7 +33,7 @@ func (s *survey) lackingBytes(id meta.PartitionID, r replicaView) uint64 {
 
 // copyProgress returns, for each node whose replicas of the topics lack data, how much is left to copy and how long
 // that will take.
-func (s *survey) copyProgress(topics []*meta.Topic) map[meta.NodeID]*clusterinfo.CopyProgress {
+func (s *survey) copyProgress(topics []*meta.Topic) map[meta.NodeID]*adminwire.CopyProgress {
 	total, left := map[meta.NodeID]uint64{}, map[meta.NodeID]uint64{}
 	for _, p := range partitionsOf(topics...) {
 		want := p.placement().Replicas
@@ -42,12 +42,12 @@ func (s *survey) copyProgress(topics []*meta.Topic) map[meta.NodeID]*clusterinfo
 			left[r.Node] += s.lackingBytes(p.id(), r)
 		}
 	}
-	progress := map[meta.NodeID]*clusterinfo.CopyProgress{}
+	progress := map[meta.NodeID]*adminwire.CopyProgress{}
 	for node, bytes := range left {
 		if bytes == 0 {
 			continue
 		}
-		p := &clusterinfo.CopyProgress{BytesLeft: bytes, BytesTotal: max(total[node], bytes), BytesPerSecond: s.copyRates[node]}
+		p := &adminwire.CopyProgress{BytesLeft: bytes, BytesTotal: max(total[node], bytes), BytesPerSecond: s.copyRates[node]}
 		if p.BytesPerSecond > 0 {
 			p.SecondsLeft = (bytes + p.BytesPerSecond - 1) / p.BytesPerSecond
 		}
@@ -72,7 +72,7 @@ func (n *Node) watchCopying() {
 // copyStats returns the metrics of how much this node has yet to copy, as watchCopying last found it. They are 0 while
 // it lacks nothing.
 func (n *Node) copyStats() []protocol.Stat {
-	var p clusterinfo.CopyProgress
+	var p adminwire.CopyProgress
 	if latest := n.copying.Load(); latest != nil {
 		p = *latest
 	}

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // votersFirst returns the placement of the metadata group with its voters before its learners, and the number of
@@ -28,7 +28,7 @@ func allReplicas(p *meta.Partition) []meta.Replica {
 
 // underReplicated reports whether a partition that has a leader has too few replicas in sync, or a damaged one. row is
 // its description.
-func (s *survey) underReplicated(id meta.PartitionID, row *clusterinfo.Partition) bool {
+func (s *survey) underReplicated(id meta.PartitionID, row *adminwire.Partition) bool {
 	current := 0
 	for _, r := range slices.Concat(row.Replicas, row.Leaving) {
 		if r.State.Current() {
@@ -41,15 +41,15 @@ func (s *survey) underReplicated(id meta.PartitionID, row *clusterinfo.Partition
 // describe returns the status row of a group. The first voters replicas of placement are meant to vote, and the rest
 // are learners. If a replica's node is missing from nodes, because it was removed after the placement was read,
 // describe adds it.
-func (s *survey) describe(id meta.PartitionID, placement *meta.Partition, voters int, nodes map[meta.NodeID]*clusterinfo.Node) clusterinfo.Partition {
-	p := clusterinfo.Partition{Partition: id.Partition, Term: s.views[id].Term, Commit: s.views[id].Commit, Moving: len(placement.Leaving) > 0}
+func (s *survey) describe(id meta.PartitionID, placement *meta.Partition, voters int, nodes map[meta.NodeID]*adminwire.Node) adminwire.Partition {
+	p := adminwire.Partition{Partition: id.Partition, Term: s.views[id].Term, Commit: s.views[id].Commit, Moving: len(placement.Leaving) > 0}
 	for i, r := range s.replicas(id, allReplicas(placement), voters) {
 		if nodes[r.Node] == nil {
-			nodes[r.Node] = &clusterinfo.Node{ID: r.Node.String()}
+			nodes[r.Node] = &adminwire.Node{ID: r.Node.String()}
 		}
-		row := clusterinfo.Replica{Node: r.Node.String(), Client: nodes[r.Node].Client, State: r.State, Lag: r.Lag, LagBytes: s.lackingBytes(id, r), Voter: r.Voter}
+		row := adminwire.Replica{Node: r.Node.String(), Client: nodes[r.Node].Client, State: r.State, Lag: r.Lag, LagBytes: s.lackingBytes(id, r), Voter: r.Voter}
 		row.Problem = s.problems[replicaOn{id, r.Node}]
-		if r.State == clusterinfo.Leader {
+		if r.State == adminwire.Leader {
 			p.Leader = row.Client
 		}
 		if i >= len(placement.Replicas) {

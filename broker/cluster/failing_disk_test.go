@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -58,7 +58,7 @@ func TestUnreadableReplicaIsRebuilt(t *testing.T) {
 		},
 		"verify": func(t *testing.T, c *clustertest.Cluster) {
 			result, _ := compareReplicas(t, c.Client(), "orders")
-			require.Equal(t, clusterinfo.Unreadable, result.Verdict)
+			require.Equal(t, adminwire.Unreadable, result.Verdict)
 		},
 		"recovery": func(_ *testing.T, c *clustertest.Cluster) {
 			c.Nodes[0].Kill()

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -40,7 +40,7 @@ func TestArchivesThatARecoveryGathersAreDurable(t *testing.T) {
 func TestMarkOfARemovedNodeIsDurable(t *testing.T) {
 	var atRemoval atomic.Pointer[vfs.Mem]
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		require.NoError(t, change(t, c.Nodes[0].Client(), "", clusterinfo.Change{Action: clusterinfo.Remove, Node: c.Nodes[3].Addr}))
+		require.NoError(t, change(t, c.Nodes[0].Client(), "", adminwire.Change{Action: adminwire.Remove, Node: c.Nodes[3].Addr}))
 		c.Await("the removal", func() bool { return atRemoval.Load() != nil })
 		for seed := range uint64(16) {
 			_, err := atRemoval.Load().Crash(rand.New(rand.NewPCG(seed, 1))).Stat("REMOVED")

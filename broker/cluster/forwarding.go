@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // Forwarding returns the node as its server needs it.
@@ -22,7 +22,7 @@ func (n *Node) Forwarding() server.Cluster { return forwarding{n, n} }
 // forwarding presents a Node to the server, which forwards clients' requests to leaders. It adapts the Node's methods
 // to server.Cluster.
 type forwarding struct {
-	clusterinfo.Admin
+	adminwire.Admin
 	n *Node
 }
 

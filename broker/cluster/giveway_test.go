@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -260,7 +260,7 @@ func TestLeaderWithABadDiskGivesWay(t *testing.T) {
 				}
 				require.EqualValues(t, 1, counterOf("cluster_unfit_to_lead", c.Nodes...))
 				require.EqualValues(t, status.UnderReplicated, counterOf("cluster_partitions_under_replicated", c.Nodes...))
-				err := c.Nodes[1].Member.Transfer(t.Context(), "t", &clusterinfo.Transfer{To: bad.Addr})
+				err := c.Nodes[1].Member.Transfer(t.Context(), "t", &adminwire.Transfer{To: bad.Addr})
 				require.ErrorContains(t, err, "cannot lead: "+cause)
 				if cause == "disk stalled" {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -292,9 +292,9 @@ func TestFullNodeGetsNoReplicaThatAnotherCanTake(t *testing.T) {
 				require.NotEqual(t, full.Addr, r.Client)
 			}
 		}
-		_, err := full.Member.Change(t.Context(), "t", &clusterinfo.Change{Action: clusterinfo.Move, Node: c.Nodes[1].Addr, To: full.Addr})
+		_, err := full.Member.Change(t.Context(), "t", &adminwire.Change{Action: adminwire.Move, Node: c.Nodes[1].Addr, To: full.Addr})
 		require.ErrorContains(t, err, "has a full disk")
-		_, err = full.Member.Change(t.Context(), "", &clusterinfo.Change{Action: clusterinfo.Remove, Node: c.Nodes[1].Addr})
+		_, err = full.Member.Change(t.Context(), "", &adminwire.Change{Action: adminwire.Remove, Node: c.Nodes[1].Addr})
 		require.ErrorContains(t, err, "which has a full disk")
 
 		create(t, cl, "everywhere", 4, setting(protocol.SettingReplicas, 4))

@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/bit"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // laggardsAge is how long one survey serves TOPIC_REPLICAS, which every Kafka client causes and any user may send.
@@ -82,14 +82,14 @@ func (n *Node) findLagging() map[replicaOn]bool {
 // CountReplicas implements service.Cluster. It returns a function that counts the replicas in sync for each
 // partition of a topic. The lagging replicas are looked up once, so that a request about many topics needs only one
 // survey of the nodes.
-func (f forwarding) CountReplicas(ctx context.Context) func(string) []clusterinfo.ReplicaCount {
+func (f forwarding) CountReplicas(ctx context.Context) func(string) []adminwire.ReplicaCount {
 	lagging := f.n.lagging(ctx)
-	return func(topic string) []clusterinfo.ReplicaCount {
+	return func(topic string) []adminwire.ReplicaCount {
 		routes, err := f.n.Routes(topic)
 		if err != nil {
 			return nil
 		}
-		return clusterinfo.CountReplicas(routes, func(partition uint32, node uint64) bool {
+		return adminwire.CountReplicas(routes, func(partition uint32, node uint64) bool {
 			return lagging[replicaOn{meta.PartitionID{Topic: routes.Topic, Partition: partition}, meta.NodeID(node)}]
 		})
 	}

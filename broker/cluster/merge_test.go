@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -85,7 +85,7 @@ func (k *table) requireOnEveryNode() {
 	k.Helper()
 	k.c.Settle()
 	result, _ := compareReplicas(k.T, k.cl, "table")
-	require.Equal(k, clusterinfo.Equal, result.Verdict, "%+v", result)
+	require.Equal(k, adminwire.Equal, result.Verdict, "%+v", result)
 	for _, n := range k.c.Others(nil) {
 		require.Empty(k, n.Member.Problems())
 		k.c.Transfer("table", 0, n)
@@ -153,7 +153,7 @@ func TestTableKeepsFewSegmentsOnEveryNode(t *testing.T) {
 		k.requireFewSegments()
 
 		replaced := c.Leader("table", 0)
-		remove := clusterinfo.Change{Action: clusterinfo.Remove, Node: replaced.Member.Self().String()}
+		remove := adminwire.Change{Action: adminwire.Remove, Node: replaced.Member.Self().String()}
 		c.NewNode().Start()
 		c.Settle()
 		replaced.Kill()
@@ -248,6 +248,6 @@ func TestLeaderThatMissedACompactionRepeatsIt(t *testing.T) {
 		lagging.Store(nil)
 		testenv.Sleep(time.Minute)
 		result, _ := compareReplicas(t, k.cl, "table")
-		require.Equal(t, clusterinfo.Equal, result.Verdict, "%+v", result)
+		require.Equal(t, adminwire.Equal, result.Verdict, "%+v", result)
 	}, clustertest.Options{Fault: failCopiesTo(&lagging)})
 }

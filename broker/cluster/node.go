@@ -22,7 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -128,7 +128,7 @@ type Node struct {
 	upgrade upgrade
 
 	scrubbed scrubCounts
-	copying  atomic.Pointer[clusterinfo.CopyProgress] // of this node, as of the last survey; nil = it lacks nothing
+	copying  atomic.Pointer[adminwire.CopyProgress] // of this node, as of the last survey; nil = it lacks nothing
 
 	lockedOut sync.Once
 	takeovers takeovers

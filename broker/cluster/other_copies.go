@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // sourceCheckTime is for how many election timeouts one round of rebuilds reads other copies.
@@ -18,7 +18,7 @@ var errStillChecking = errors.New("the copy to rebuild from is being read")
 // lacks implements replica.Config.Lacks. It asks another replica whether it cannot read the wanted frames either.
 // Without an answer it returns false, because that replica may still have the only good copy.
 func (n *Node) lacks(r meta.Replica, id meta.PartitionID, wanted replica.Wanted) bool {
-	a := n.askDigest(n.life, r, digestRequest{ID: id, Wanted: &wanted}, new(clusterinfo.Compared))
+	a := n.askDigest(n.life, r, digestRequest{ID: id, Wanted: &wanted}, new(adminwire.Compared))
 	return a != nil && a.Lacks
 }
 
@@ -42,7 +42,7 @@ func (n *Node) checkSource(id meta.PartitionID, source meta.Replica, c sourceChe
 		if c.done < c.last {
 			q.From, q.To = c.done+1, c.last
 		}
-		var result clusterinfo.Compared
+		var result adminwire.Compared
 		a := n.askDigest(n.life, source, q, &result)
 		switch {
 		case a == nil:
@@ -63,7 +63,7 @@ func (n *Node) checkSource(id meta.PartitionID, source meta.Replica, c sourceChe
 // is in sync. It returns the zero value if there is none.
 func (s *survey) sourceFor(id meta.PartitionID, p *meta.Partition, node meta.NodeID) (source meta.Replica) {
 	for _, r := range s.views[id].Replicas {
-		if r.Node != node && r.Voter && r.State.Current() && (source.ID == 0 || r.State == clusterinfo.Leader) {
+		if r.Node != node && r.Voter && r.State.Current() && (source.ID == 0 || r.State == adminwire.Leader) {
 			source, _ = p.Local(r.Node)
 		}
 	}

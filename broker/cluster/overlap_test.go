@@ -11,7 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -84,7 +84,7 @@ func TestTheLastSoundReplicaIsNotDropped(t *testing.T) {
 		testenv.Sleep(10 * time.Second)
 		require.True(t, storesFirst(sound, "orders"))
 
-		require.NoError(t, change(t, cl, "orders", clusterinfo.Change{Action: clusterinfo.Move, Node: damaged.Addr, To: sound.Addr}))
+		require.NoError(t, change(t, cl, "orders", adminwire.Change{Action: adminwire.Move, Node: damaged.Addr, To: sound.Addr}))
 		awaitMoved(c, "orders")
 		require.Equal(t, numbers(0, 10), read(t, cl, "orders"))
 	}, scrubbing)
@@ -105,7 +105,7 @@ func TestNoReplicaIsDiscardedWhileTheSoundOneLags(t *testing.T) {
 		}
 		lagging.Start()
 		testenv.Sleep(5 * time.Second)
-		err := change(t, cl, "orders", clusterinfo.Change{Action: clusterinfo.Move, Node: damaged[0].Addr, To: damaged[0].Addr})
+		err := change(t, cl, "orders", adminwire.Change{Action: adminwire.Move, Node: damaged[0].Addr, To: damaged[0].Addr})
 		require.ErrorContains(t, err, "a majority of the others in sync")
 	}, scrubbing)
 }
@@ -151,7 +151,7 @@ func TestFaultsDuringARemoval(t *testing.T) {
 				require.ElementsMatch(t, idsOf(c.Nodes[:3]...), p.Nodes())
 				c.Settle()
 				stalled.Store(true)
-				require.NoError(t, change(t, cl, "", clusterinfo.Change{Action: clusterinfo.Remove, Node: gone.Addr}))
+				require.NoError(t, change(t, cl, "", adminwire.Change{Action: adminwire.Remove, Node: gone.Addr}))
 				testenv.Sleep(2 * time.Second)
 				fault(t, c)
 				stalled.Store(false)

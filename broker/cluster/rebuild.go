@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/display"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
 )
 
@@ -234,7 +234,7 @@ func (s *survey) canSpare(id meta.PartitionID, p *meta.Partition, node meta.Node
 		}
 	}
 	damaged := len(s.damaged[id])
-	state := fmt.Sprintf("%d of %d replicas %s damaged", damaged, len(p.Replicas), humanize.Plural(damaged, "is", "are"))
+	state := fmt.Sprintf("%d of %d replicas %s damaged", damaged, len(p.Replicas), display.Plural(damaged, "is", "are"))
 	switch {
 	case healthy > voters/2:
 		return nil
@@ -326,9 +326,9 @@ func (s *rebuildSurvey) addRebuilds(node meta.NodeID, r *report) {
 // rebuildState returns the state to show for a replica, given the state that its leader sees. The leader cannot tell a
 // rebuild from ordinary catching up, so the replica's own report takes precedence, unless the replica leads or is
 // damaged.
-func (s *rebuildSurvey) rebuildState(r replicaOn, state clusterinfo.State) clusterinfo.State {
-	if s.rebuilding[r] && state != clusterinfo.Leader && state != clusterinfo.Damaged {
-		return clusterinfo.Rebuilding
+func (s *rebuildSurvey) rebuildState(r replicaOn, state adminwire.State) adminwire.State {
+	if s.rebuilding[r] && state != adminwire.Leader && state != adminwire.Damaged {
+		return adminwire.Rebuilding
 	}
 	return state
 }
@@ -353,10 +353,10 @@ func (n *Node) rebuildProblems() (list []string) {
 	}
 	if count := n.rebuilding(); count > 0 {
 		list = append(list, fmt.Sprintf("%s on this node %s being rebuilt; see millrace cluster status",
-			humanize.Count(count, "replica"), humanize.Plural(count, "is", "are")))
+			display.Count(count, "replica"), display.Plural(count, "is", "are")))
 	}
 	if count := len(n.rebuilds.reasons()); count > 0 {
-		list = append(list, fmt.Sprintf("%s on this node cannot be rebuilt now; millrace cluster status says why", humanize.Count(count, "damaged replica")))
+		list = append(list, fmt.Sprintf("%s on this node cannot be rebuilt now; millrace cluster status says why", display.Count(count, "damaged replica")))
 	}
 	return slices.Concat(list, n.awaitedCopyProblems(), n.archiveProblems(), n.takeoverProblems())
 }
@@ -384,7 +384,7 @@ func (n *Node) awaitedCopyProblems() (list []string) {
 	for node, names := range awaited {
 		what := slices.Min(names)
 		if len(names) > 1 {
-			what += " and " + humanize.Count(len(names)-1, "other partition")
+			what += " and " + display.Count(len(names)-1, "other partition")
 		}
 		list = append(list, fmt.Sprintf("node %s is down and may have the only sound copy of %s, so work on damaged messages waits: "+
 			"start it, or, if it is lost for good, see millrace cluster recover", n.member(node).Name(), what))

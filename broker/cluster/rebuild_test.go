@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -151,7 +151,7 @@ func TestDamagedCopyIsKeptWhileTheRebuildRunsAndOverAKill(t *testing.T) {
 		stalled.Store(true)
 		for range 2 {
 			victim.Start()
-			awaitProblem(c, c.Nodes[0], string(clusterinfo.Rebuilding))
+			awaitProblem(c, c.Nodes[0], string(adminwire.Rebuilding))
 			testenv.Sleep(5 * time.Second)
 			require.Len(t, filesEnding(victim.Disk, "damaged", ".wal"), 1)
 			require.EqualValues(t, 1, statOf(victim, "cluster_replicas_rebuilding"))
@@ -584,7 +584,7 @@ func TestReplicaWithoutAUsableCheckpointIsRebuiltInsteadOfLeading(t *testing.T) 
 				}
 				flip(t, victim.Disk, filesEnding(victim.Disk, replicaDir(c, "orders"), ".state")...)
 				if victim.Running() {
-					_ = victim.Member.Transfer(t.Context(), "orders", &clusterinfo.Transfer{To: victim.Member.Self().String()}) // it wins and gives up
+					_ = victim.Member.Transfer(t.Context(), "orders", &adminwire.Transfer{To: victim.Member.Self().String()}) // it wins and gives up
 				} else {
 					victim.Start()
 				}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -72,9 +72,9 @@ func TestOperatorChoosesWhichOfTwoDamagedReplicasGoesFirst(t *testing.T) {
 		awaitProblem(c, c.Nodes[0], "naming its node in both")
 		require.Zero(t, c.Nodes[0].Member.Topic("orders").Partitions[0].Version)
 
-		sound := clusterinfo.Change{Action: clusterinfo.Move, Node: c.Nodes[0].Addr, To: c.Nodes[0].Addr}
+		sound := adminwire.Change{Action: adminwire.Move, Node: c.Nodes[0].Addr, To: c.Nodes[0].Addr}
 		require.ErrorContains(t, change(t, c.Client(), "orders", sound), "one of those undamaged")
-		require.NoError(t, change(t, c.Client(), "orders", clusterinfo.Change{Action: clusterinfo.Move, Node: victims[0].Addr, To: victims[0].Addr}))
+		require.NoError(t, change(t, c.Client(), "orders", adminwire.Change{Action: adminwire.Move, Node: victims[0].Addr, To: victims[0].Addr}))
 		awaitRebuilds(t, c, victims[1], 1)
 		requireOnEveryNode(t, c, "orders", slices.Repeat([]string{string(make([]byte, 33<<10))}, 3))
 	}, scrubbing)

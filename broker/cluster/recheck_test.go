@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -23,7 +23,7 @@ func TestNothingIsRemovedByAgeRightAfterTheTimeIsSetBack(t *testing.T) {
 			n.SkewClock(-time.Hour)
 		}
 		testenv.Sleep(4 * time.Second)
-		require.Equal(t, clusterinfo.ClockAgreed, clockIn(first.Status(""), first).State)
+		require.Equal(t, adminwire.ClockAgreed, clockIn(first.Status(""), first).State)
 		require.False(t, first.Member.RemovesByAge())
 		testenv.Sleep(3 * time.Second)
 		require.True(t, first.Member.RemovesByAge())

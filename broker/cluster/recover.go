@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -184,7 +184,7 @@ func (r *Recovery) check(allowEmpty bool) error {
 	}
 	if n := r.Empty(); n > 0 && !allowEmpty {
 		return fmt.Errorf("%d of %s %s no copy here; name the directories of other survivors with --from, or add --allow-empty to lose %s messages",
-			n, humanize.Count(len(r.Partitions), "partition"), humanize.Plural(n, "has", "have"), humanize.Plural(n, "its", "their"))
+			n, display.Count(len(r.Partitions), "partition"), display.Plural(n, "has", "have"), display.Plural(n, "its", "their"))
 	}
 	return nil
 }

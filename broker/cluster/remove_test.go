@@ -15,15 +15,15 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
-func change(t *testing.T, cl *client.Client, topic string, m clusterinfo.Change) error {
-	return cl.Ask(t.Context(), protocol.OpClusterChange, topic, &m, new(clusterinfo.ChangeReply))
+func change(t *testing.T, cl *client.Client, topic string, m adminwire.Change) error {
+	return cl.Ask(t.Context(), protocol.OpClusterChange, topic, &m, new(adminwire.ChangeReply))
 }
 
 // awaitRemoval waits until a node is no member and nothing moves, and stops the node if it runs.
@@ -35,13 +35,13 @@ func awaitRemoval(c *clustertest.Cluster, gone *clustertest.Node) {
 	for _, n := range c.Others(nil) {
 		c.Await("the removal", func() bool {
 			s := n.Status("")
-			return s.Moving == 0 && !slices.ContainsFunc(s.Nodes, func(m clusterinfo.Node) bool { return m.Peer == gone.Peer })
+			return s.Moving == 0 && !slices.ContainsFunc(s.Nodes, func(m adminwire.Node) bool { return m.Peer == gone.Peer })
 		})
 	}
 }
 
 func metadataVoters(n *clustertest.Node) int {
-	return len(slices.DeleteFunc(n.Status("").Metadata.Replicas, func(r clusterinfo.Replica) bool { return !r.Voter }))
+	return len(slices.DeleteFunc(n.Status("").Metadata.Replicas, func(r adminwire.Replica) bool { return !r.Voter }))
 }
 
 func TestTheMetadataLeaderRemovesItselfUnderLoad(t *testing.T) {
@@ -49,7 +49,7 @@ func TestTheMetadataLeaderRemovesItselfUnderLoad(t *testing.T) {
 		underLoad(t, c, 1, func() {
 			testenv.Sleep(time.Second)
 			gone := c.Leader("", 0)
-			require.NoError(t, change(t, gone.Client(), "", clusterinfo.Change{Action: clusterinfo.Remove, Node: gone.Addr}))
+			require.NoError(t, change(t, gone.Client(), "", adminwire.Change{Action: adminwire.Remove, Node: gone.Addr}))
 			awaitRemoval(c, gone)
 			require.Equal(t, 3, metadataVoters(c.Others(nil)[0]))
 			require.ErrorIs(t, gone.TryStart(), cluster.ErrRemoved)
@@ -66,7 +66,7 @@ func TestADeadNodeIsReplacedAndLockedOut(t *testing.T) {
 		dead, cl := c.Nodes[0], c.Nodes[1].Client()
 		create(t, cl, "orders", 2)
 		publish(t, cl, "orders", 0, 20)
-		remove := clusterinfo.Change{Action: clusterinfo.Remove, Node: dead.Member.Self().String()}
+		remove := adminwire.Change{Action: adminwire.Remove, Node: dead.Member.Self().String()}
 		dead.Kill()
 		c.Settle()
 		require.ErrorContains(t, change(t, cl, "", remove), "could hold only 1")
@@ -91,7 +91,7 @@ func TestThreeNodesShrinkToOne(t *testing.T) {
 		c.Nodes[0].Kill()
 		c.Settle()
 		for _, gone := range c.Nodes[:2] {
-			require.NoError(t, change(t, cl, "", clusterinfo.Change{Action: clusterinfo.Shrink, Node: gone.Addr}))
+			require.NoError(t, change(t, cl, "", adminwire.Change{Action: adminwire.Shrink, Node: gone.Addr}))
 			awaitRemoval(c, gone)
 		}
 		c.Nodes[2].Kill()
@@ -109,7 +109,7 @@ func TestANodeFindsAClusterWhoseOtherMembersAreAllNew(t *testing.T) {
 			heir := c.NewNode()
 			heir.Start()
 			c.Settle()
-			require.NoError(t, change(t, heir.Client(), "", clusterinfo.Change{Action: clusterinfo.Remove, Node: gone.Addr}))
+			require.NoError(t, change(t, heir.Client(), "", adminwire.Change{Action: adminwire.Remove, Node: gone.Addr}))
 			awaitRemoval(c, gone)
 		}
 		away.Start()
@@ -128,7 +128,7 @@ func stuckMove(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, cl 
 		publish(t, cl, "orders", 0, 20)
 		refusing.Store(to, true)
 		for range 2 {
-			require.NoError(t, change(t, cl, "orders", clusterinfo.Change{Action: clusterinfo.Move, Node: from.Addr, To: to.Addr}))
+			require.NoError(t, change(t, cl, "orders", adminwire.Change{Action: adminwire.Move, Node: from.Addr, To: to.Addr}))
 		}
 		testenv.Sleep(time.Second)
 		s := from.Status("")
@@ -151,7 +151,7 @@ func stuckMove(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, cl 
 func TestAMoveWhoseTargetDied(t *testing.T) {
 	t.Run("is cancelled", func(t *testing.T) {
 		stuckMove(t, func(t *testing.T, c *clustertest.Cluster, cl *client.Client, from, to *clustertest.Node) {
-			require.NoError(t, change(t, cl, "orders", clusterinfo.Change{Action: clusterinfo.CancelMove}))
+			require.NoError(t, change(t, cl, "orders", adminwire.Change{Action: adminwire.CancelMove}))
 			to.Start()
 			awaitMoved(c, "orders")
 			require.Equal(t, []bool{true, false}, []bool{storesFirst(from, "orders"), storesFirst(to, "orders")})
@@ -189,14 +189,14 @@ func TestBadChangesAreRefused(t *testing.T) {
 		cl := a.Client()
 		has.Kill()
 		c.Leader("", 0)
-		for want, m := range map[string]clusterinfo.Change{
+		for want, m := range map[string]adminwire.Change{
 			"unknown action":      {},
-			"has 1 partition":     {Action: clusterinfo.Move, Partition: 1},
-			"is not a member":     {Action: clusterinfo.Remove, Node: a.Member.Self().String()[:1]},
-			"has no replica on":   {Action: clusterinfo.Move, Node: a.Addr, To: b.Addr},
-			"is down":             {Action: clusterinfo.Move, Node: has.Addr, To: has.Addr},
-			"has no majority":     {Action: clusterinfo.Move, Node: has.Addr, To: a.Addr},
-			"could lose messages": {Action: clusterinfo.Shrink, Node: has.Addr},
+			"has 1 partition":     {Action: adminwire.Move, Partition: 1},
+			"is not a member":     {Action: adminwire.Remove, Node: a.Member.Self().String()[:1]},
+			"has no replica on":   {Action: adminwire.Move, Node: a.Addr, To: b.Addr},
+			"is down":             {Action: adminwire.Move, Node: has.Addr, To: has.Addr},
+			"has no majority":     {Action: adminwire.Move, Node: has.Addr, To: a.Addr},
+			"could lose messages": {Action: adminwire.Shrink, Node: has.Addr},
 		} {
 			require.ErrorContains(t, change(t, cl, "orders", m), want)
 		}
@@ -271,7 +271,7 @@ func TestRemovalSurvivesACrashAtEachStep(t *testing.T) {
 					awaitMoved(c, "orders")
 				}
 				c.Transfer("orders", 0, gone)
-				remove := clusterinfo.Change{Action: clusterinfo.Remove, Node: gone.Member.Self().String()}
+				remove := adminwire.Change{Action: adminwire.Remove, Node: gone.Member.Self().String()}
 				wire.tripped = make(chan *clustertest.Node, 1)
 				wire.set(step + 1)
 				_ = change(t, cl, "", remove) // it is repeated below
@@ -352,13 +352,13 @@ func TestMovesUnderFaults(t *testing.T) {
 						c.Settle()
 						for range 6 {
 							topic := loadTopics[rng.IntN(len(loadTopics))]
-							m := clusterinfo.Change{Action: clusterinfo.Move, Node: c.Nodes[rng.IntN(4)].Addr, To: c.Nodes[rng.IntN(4)].Addr}
+							m := adminwire.Change{Action: adminwire.Move, Node: c.Nodes[rng.IntN(4)].Addr, To: c.Nodes[rng.IntN(4)].Addr}
 							if change(t, cl, topic, m) == nil { // many make no sense, and are refused
 								accepted++
 							}
 							testenv.Sleep(time.Duration(rng.IntN(150)) * time.Millisecond)
 							if rng.IntN(3) == 0 {
-								_ = change(t, cl, topic, clusterinfo.Change{Action: clusterinfo.CancelMove}) // likewise
+								_ = change(t, cl, topic, adminwire.Change{Action: adminwire.CancelMove}) // likewise
 							}
 						}
 						victim := c.Nodes[rng.IntN(4)]
@@ -403,9 +403,9 @@ func TestAChangeThatWouldFillADiskIsRefused(t *testing.T) {
 					c.Settle()
 				}
 				const refusal = `too little disk space: its new replicas need 1\d\d KiB, and 16.* MiB are free, of which 16.* MiB are reserved`
-				remove := clusterinfo.Change{Action: clusterinfo.Remove, Node: gone.Addr}
+				remove := adminwire.Change{Action: adminwire.Remove, Node: gone.Addr}
 				require.Regexp(t, refusal, change(t, cl, "", remove))
-				require.Regexp(t, refusal, change(t, cl, "orders", clusterinfo.Change{Action: clusterinfo.Move, Node: gone.Addr, To: target.Addr}))
+				require.Regexp(t, refusal, change(t, cl, "orders", adminwire.Change{Action: adminwire.Move, Node: gone.Addr, To: target.Addr}))
 				require.Zero(t, asked.Status("").Moving)
 
 				added := c.NewNode()

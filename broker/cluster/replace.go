@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/bit"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // Replace is Join for a node that Join refused with protocol.Exists, because a member has its address. It answers on l,
@@ -78,7 +78,7 @@ func (n *Node) predecessor(ctx context.Context, request *joinRequest) (meta.Node
 		return !local || s.hasQuorum(p.id())
 	})
 	if len(stranded) > 0 {
-		subject := humanize.Plural(len(stranded), fmt.Sprintf("%s has", stranded[0]), fmt.Sprintf("%d partitions, such as %s, have", len(stranded), stranded[0]))
+		subject := display.Plural(len(stranded), fmt.Sprintf("%s has", stranded[0]), fmt.Sprintf("%d partitions, such as %s, have", len(stranded), stranded[0]))
 		return wait("%s no quorum without it. Start the nodes that are down, or put that member's data directory back. "+
 			"If the data is gone, delete those topics, or see millrace cluster recover", subject)
 	}
@@ -89,7 +89,7 @@ func (n *Node) predecessor(ctx context.Context, request *joinRequest) (meta.Node
 // alive, and must not be replaced.
 func (s *survey) reaches(node meta.NodeID) bool {
 	for _, v := range s.views {
-		if slices.ContainsFunc(v.Replicas, func(r replicaView) bool { return r.Node == node && r.State != clusterinfo.Down }) {
+		if slices.ContainsFunc(v.Replicas, func(r replicaView) bool { return r.Node == node && r.State != adminwire.Down }) {
 			return true
 		}
 	}
@@ -102,7 +102,7 @@ func (s *survey) hasQuorum(id meta.PartitionID) bool {
 	for _, r := range s.views[id].Replicas {
 		if r.Voter {
 			voters++
-			up += int(bit.Of[uint64](r.State != clusterinfo.Down))
+			up += int(bit.Of[uint64](r.State != adminwire.Down))
 		}
 	}
 	return up > voters/2

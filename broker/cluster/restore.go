@@ -23,7 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/storage"
@@ -196,9 +196,9 @@ func (n *Node) serveSeed(ctx context.Context, from meta.NodeID, request []byte) 
 // It makes each partition durable and verifies it, because it becomes a replica's log without passing through Raft.
 func (n *Node) copySeed(ctx context.Context, from meta.NodeID, q *seedRequest) error {
 	open := func(file int) io.Reader {
-		return &heldReader{ctx: ctx, n: n, next: clusterinfo.BackupRead{Backup: q.ID, Node: uint64(from), File: uint32(file)}}
+		return &heldReader{ctx: ctx, n: n, next: adminwire.BackupRead{Backup: q.ID, Node: uint64(from), File: uint32(file)}}
 	}
-	var files []clusterinfo.BackupFile
+	var files []adminwire.BackupFile
 	if err := json.NewDecoder(open(0)).Decode(&files); err != nil {
 		return err
 	}
@@ -243,7 +243,7 @@ func (n *Node) copySeed(ctx context.Context, from meta.NodeID, q *seedRequest) e
 type heldReader struct {
 	ctx    context.Context
 	n      *Node
-	next   clusterinfo.BackupRead
+	next   adminwire.BackupRead
 	unread []byte
 }
 

@@ -2,16 +2,16 @@ package cluster
 
 import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
-// Routes implements clusterinfo.Admin. It returns what a client needs to send requests directly to leaders: the nodes
+// Routes implements adminwire.Admin. It returns what a client needs to send requests directly to leaders: the nodes
 // with their addresses and, unless topic is empty, the leader and replicas of each of its partitions. It asks no other
 // node.
-func (n *Node) Routes(topic string) (*clusterinfo.Routes, error) {
-	routes := &clusterinfo.Routes{Self: uint64(n.self)}
+func (n *Node) Routes(topic string) (*adminwire.Routes, error) {
+	routes := &adminwire.Routes{Self: uint64(n.self)}
 	for _, m := range n.peers() {
-		routes.Nodes = append(routes.Nodes, clusterinfo.RouteNode{ID: uint64(m.ID), Client: routeText(m.Client), Zone: routeText(m.Zone), Up: n.net.Up(m.ID)})
+		routes.Nodes = append(routes.Nodes, adminwire.RouteNode{ID: uint64(m.ID), Client: routeText(m.Client), Zone: routeText(m.Zone), Up: n.net.Up(m.ID)})
 	}
 	if topic == "" {
 		return routes, nil
@@ -20,10 +20,10 @@ func (n *Node) Routes(topic string) (*clusterinfo.Routes, error) {
 	if t == nil {
 		return nil, unknownTopic(topic)
 	}
-	routes.Topic, routes.Partitions = t.ID, make([]clusterinfo.Route, len(t.Partitions))
+	routes.Topic, routes.Partitions = t.ID, make([]adminwire.Route, len(t.Partitions))
 	for i, p := range t.Partitions {
 		leader, term := n.Leader(meta.PartitionID{Topic: t.ID, Partition: uint32(i)})
-		route := clusterinfo.Route{Leader: uint64(leader), Term: term}
+		route := adminwire.Route{Leader: uint64(leader), Term: term}
 		for _, r := range p.Replicas {
 			route.Replicas = append(route.Replicas, uint64(r.Node))
 		}
@@ -35,7 +35,7 @@ func (n *Node) Routes(topic string) (*clusterinfo.Routes, error) {
 // routeText returns a node's address or zone for the routes, or "" if the text is too long to be encoded there. A
 // truncated address would point clients to the wrong place.
 func routeText(s string) string {
-	if len(s) > clusterinfo.MaxRouteText {
+	if len(s) > adminwire.MaxRouteText {
 		return ""
 	}
 	return s

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -22,13 +22,13 @@ func TestRoutesNameNodesLeadersAndReplicas(t *testing.T) {
 		require.NoError(t, err)
 		c.Settle()
 
-		var routes clusterinfo.Routes
+		var routes adminwire.Routes
 		require.NoError(t, cl.Ask(t.Context(), protocol.OpRoutes, "t", nil, &routes))
 		require.EqualValues(t, c.Nodes[0].Member.Self(), routes.Self)
 		require.Len(t, routes.Partitions, 3)
 		for i, p := range c.Nodes[0].Status("t").Partitions {
 			route := routes.Partitions[i]
-			require.Equal(t, clusterinfo.RouteNode{ID: route.Leader, Client: p.Leader, Up: true}, routes.Node(route.Leader))
+			require.Equal(t, adminwire.RouteNode{ID: route.Leader, Client: p.Leader, Up: true}, routes.Node(route.Leader))
 			require.Equal(t, p.Term, route.Term)
 			require.Len(t, route.Replicas, 3)
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -166,9 +166,9 @@ func (r *replacement) run(t *testing.T, compacted bool, test func(t *testing.T, 
 }
 
 // progress returns what the first node says of the one that copies.
-func (r *replacement) progress() *clusterinfo.CopyProgress {
+func (r *replacement) progress() *adminwire.CopyProgress {
 	for _, n := range r.Nodes[0].Status("").Nodes {
-		if p := clusterinfo.CopyProgressOf(&n); p != nil {
+		if p := adminwire.CopyProgressOf(&n); p != nil {
 			return p
 		}
 	}

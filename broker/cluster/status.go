@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/internal/bit"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // statusBytes bounds an encoded Status, which has to fit a control frame.
@@ -21,11 +21,11 @@ const statusBytes = protocol.MaxControlFrame - 4<<10
 // maxZoneExamples is small enough for the examples to fit beside statusBytes.
 const maxZoneExamples = 5
 
-// Status implements clusterinfo.Admin. It asks all nodes for their reports, and describes the nodes, the metadata group
+// Status implements adminwire.Admin. It asks all nodes for their reports, and describes the nodes, the metadata group
 // and the partitions. With a topic it lists that topic's partitions, beginning at number from. Without one it lists
 // only the partitions that need attention and whose topic the caller may see (visible). The list ends with More when
 // the reply is full, but the totals count every partition.
-func (n *Node) Status(ctx context.Context, topic string, from uint32, visible func(string) bool) (*clusterinfo.Status, error) {
+func (n *Node) Status(ctx context.Context, topic string, from uint32, visible func(string) bool) (*adminwire.Status, error) {
 	// stale means that this node could not bring its metadata up to date.
 	stale := true
 	if leader, _ := n.Leader(meta.Group); leader != 0 {
@@ -54,21 +54,21 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 	}
 	s := n.survey(ctx, only)
 
-	status := &clusterinfo.Status{Cluster: fmt.Sprintf("%016x", n.ID()), Node: n.self.String(), Partitions: []clusterinfo.Partition{}}
+	status := &adminwire.Status{Cluster: fmt.Sprintf("%016x", n.ID()), Node: n.self.String(), Partitions: []adminwire.Partition{}}
 	upgrade, release := n.surveyUpgrade(ctx, stale)
 	status.Upgrade, status.PreviousRelease, status.CanReturn = string(upgrade), release.Version, new(upgrade.CanReturn())
 	status.Stale, status.ZoneExamples = stale, map[string]string{}
 	status.Balancing = n.balanceActivity(ctx)
 	// Describe the nodes and the metadata group.
-	nodes := map[meta.NodeID]*clusterinfo.Node{}
-	var copying map[meta.NodeID]*clusterinfo.CopyProgress
+	nodes := map[meta.NodeID]*adminwire.Node{}
+	var copying map[meta.NodeID]*adminwire.CopyProgress
 	if topic == "" { // a node's rate is shared by all topics
 		copying = s.copyProgress(topics)
 	}
 	members := n.peers()
-	status.Nodes = make([]clusterinfo.Node, len(members))
+	status.Nodes = make([]adminwire.Node, len(members))
 	for i, m := range members {
-		status.Nodes[i] = clusterinfo.Node{ID: m.ID.String(), Client: m.Client, Peer: m.Peer, Zone: m.Zone, Removing: m.Removing, Up: s.silent[m.ID] == nil}
+		status.Nodes[i] = adminwire.Node{ID: m.ID.String(), Client: m.Client, Peer: m.Peer, Zone: m.Zone, Removing: m.Removing, Up: s.silent[m.ID] == nil}
 		if progress := copying[m.ID]; progress != nil {
 			progress.AddTo(&status.Nodes[i])
 		}
@@ -100,7 +100,7 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 			} else {
 				node.Leaving++
 			}
-			if r.State == clusterinfo.Leader {
+			if r.State == adminwire.Leader {
 				node.Leaders++
 			}
 		}
@@ -119,7 +119,7 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 		} else if !healthy {
 			status.UnderReplicated++
 		}
-		needsNoAttention := healthy && !row.Moving && !slices.ContainsFunc(row.Replicas, func(r clusterinfo.Replica) bool { return r.Problem != "" })
+		needsNoAttention := healthy && !row.Moving && !slices.ContainsFunc(row.Replicas, func(r adminwire.Replica) bool { return r.Problem != "" })
 		if topic == "" && row.CriticalZone != "" && len(status.ZoneExamples) < maxZoneExamples && visible(p.topic.Name) {
 			status.ZoneExamples[p.String()] = row.CriticalZone
 		}
@@ -151,7 +151,7 @@ func unknownTopic(name string) error {
 	return &protocol.Error{Code: protocol.UnknownTopic, Detail: "topic " + name}
 }
 
-// Restartable implements clusterinfo.Admin. Every group with a replica on this node must have a leader, and a majority
+// Restartable implements adminwire.Admin. Every group with a replica on this node must have a leader, and a majority
 // of its voters must be on other nodes, in sync, and able to store messages. A fault of the disk that this node shares
 // is no obstacle, since the restart may be its remedy.
 func (n *Node) Restartable(ctx context.Context) error {
@@ -171,7 +171,7 @@ func (n *Node) Restartable(ctx context.Context) error {
 		}
 		for _, r := range s.replicas(id, want, 0) {
 			// This node's replica does not vote, so the quorum does not depend on it.
-			if r.Node == n.self && !r.Voter && r.State != clusterinfo.NoLeader {
+			if r.Node == n.self && !r.Voter && r.State != adminwire.NoLeader {
 				return true
 			}
 			if r.Voter {
@@ -191,9 +191,9 @@ func (n *Node) Restartable(ctx context.Context) error {
 	}
 	switch {
 	case !survives(meta.Group, group.Replicas):
-		return fmt.Errorf("the metadata group and %s need this node for their quorum", humanize.Count(blocked, "partition"))
+		return fmt.Errorf("the metadata group and %s need this node for their quorum", display.Count(blocked, "partition"))
 	case blocked > 0:
-		return fmt.Errorf("%s %s quorum", humanize.Count(blocked, "partition"), humanize.Plural(blocked, "needs this node for its", "need this node for their"))
+		return fmt.Errorf("%s %s quorum", display.Count(blocked, "partition"), display.Plural(blocked, "needs this node for its", "need this node for their"))
 	}
 	return n.refuseIfCarryingTunnel(s, n.self)
 }
@@ -225,7 +225,7 @@ func (n *Node) localStatus() (l localStatus) {
 	}
 	l.report = n.report(0)
 	s.add(n.self, &l.report)
-	nodes := map[meta.NodeID]*clusterinfo.Node{}
+	nodes := map[meta.NodeID]*adminwire.Node{}
 	for _, v := range l.Led {
 		if v.ID == meta.Group {
 			continue
@@ -244,7 +244,7 @@ func (n *Node) localStatus() (l localStatus) {
 	return l
 }
 
-// Stats implements clusterinfo.Admin. It returns this node's cluster metrics, without asking any other node.
+// Stats implements adminwire.Admin. It returns this node's cluster metrics, without asking any other node.
 func (n *Node) Stats() []protocol.Stat {
 	l, net := n.localStatus(), n.net.Stats()
 	var raft replica.Stats
@@ -303,7 +303,7 @@ func (n *Node) zoneStats() []protocol.Stat {
 	}
 }
 
-// Problems implements clusterinfo.Admin. It returns the lines that the cluster adds to this node's health report, such
+// Problems implements adminwire.Admin. It returns the lines that the cluster adds to this node's health report, such
 // as unreachable nodes, partitions without a quorum and damaged replicas. It asks no other node, so it answers during
 // an outage too.
 func (n *Node) Problems() (list []string) {
@@ -323,9 +323,9 @@ func (n *Node) Problems() (list []string) {
 	if leader, _ := n.Leader(meta.Group); leader == 0 {
 		list = append(list, "the metadata group has no leader: topics, queues and users cannot be changed, and groups do not work")
 	}
-	add(l.noQuorum, humanize.Plural(l.noQuorum, "%d partition with a replica on this node has no quorum", "%d partitions with a replica on this node have no quorum"))
-	add(l.noSpace, humanize.Plural(l.noSpace, "%d partition that this node leads refuses", "%d partitions that this node leads refuse")+" messages, because other replicas are on full disks")
-	add(l.damaged, humanize.Plural(l.damaged, "%d replica on this node is damaged", "%d replicas on this node are damaged"))
+	add(l.noQuorum, display.Plural(l.noQuorum, "%d partition with a replica on this node has no quorum", "%d partitions with a replica on this node have no quorum"))
+	add(l.noSpace, display.Plural(l.noSpace, "%d partition that this node leads refuses", "%d partitions that this node leads refuse")+" messages, because other replicas are on full disks")
+	add(l.damaged, display.Plural(l.damaged, "%d replica on this node is damaged", "%d replicas on this node are damaged"))
 	list = append(list, n.rebuildProblems()...)
 	list = append(list, n.clockProblems()...)
 	if n.applier.failure.Load() != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 )
 
@@ -41,11 +41,11 @@ type view struct {
 }
 
 type replicaView struct {
-	ID    uint64            `json:"id,omitempty"` // 0 from a version that cannot replace a replica
-	Node  meta.NodeID       `json:"node"`
-	State clusterinfo.State `json:"state"`
-	Lag   uint64            `json:"lag,omitempty"`
-	Voter bool              `json:"voter,omitempty"`
+	ID    uint64          `json:"id,omitempty"` // 0 from a version that cannot replace a replica
+	Node  meta.NodeID     `json:"node"`
+	State adminwire.State `json:"state"`
+	Lag   uint64          `json:"lag,omitempty"`
+	Voter bool            `json:"voter,omitempty"`
 
 	LagBytes uint64 `json:"lag_bytes,omitempty"`
 }
@@ -92,7 +92,7 @@ func (n *Node) serveReport(ctx context.Context, _ meta.NodeID, request []byte) (
 	r := n.report(topic)
 	behind := func(v view) bool {
 		return slices.ContainsFunc(v.Replicas, func(r replicaView) bool {
-			return r.State == clusterinfo.Behind || r.State == clusterinfo.InSync && r.Lag > 0
+			return r.State == adminwire.Behind || r.State == adminwire.InSync && r.Lag > 0
 		})
 	}
 	for range 7 {
@@ -109,8 +109,8 @@ func (n *Node) serveReport(ctx context.Context, _ meta.NodeID, request []byte) (
 	}
 	for _, v := range r.Led {
 		for i := range v.Replicas {
-			if f := &v.Replicas[i]; f.State == clusterinfo.InSync && f.Lag > 0 {
-				f.State = clusterinfo.Behind
+			if f := &v.Replicas[i]; f.State == adminwire.InSync && f.Lag > 0 {
+				f.State = adminwire.Behind
 			}
 		}
 	}
@@ -125,16 +125,16 @@ func (n *Node) viewOf(g *replica.Group, s replica.Status, commit uint64) view {
 		if m.Match == 0 && !m.Learner && !m.Reachable && s.TermStart > 0 {
 			m.Match = s.TermStart - 1
 		}
-		r := replicaView{ID: m.ID, Node: m.Node, State: clusterinfo.InSync, Lag: commit - min(commit, m.Match), Voter: !m.Learner}
+		r := replicaView{ID: m.ID, Node: m.Node, State: adminwire.InSync, Lag: commit - min(commit, m.Match), Voter: !m.Learner}
 		switch {
 		case m.Node == n.self:
-			r.State, r.Lag = clusterinfo.Leader, 0
+			r.State, r.Lag = adminwire.Leader, 0
 		case !n.net.Up(m.Node):
-			r.State = clusterinfo.Down
+			r.State = adminwire.Down
 		case m.Copying:
-			r.State = clusterinfo.Copying
+			r.State = adminwire.Copying
 		case m.Behind && r.Lag > 0 || !m.Reachable:
-			r.State = clusterinfo.Behind
+			r.State = adminwire.Behind
 		}
 		if r.Lag > 0 {
 			r.LagBytes = g.BytesAfter(m.Match)
@@ -215,24 +215,24 @@ func (s *survey) replicas(id meta.PartitionID, want []meta.Replica, voters int) 
 	v, led := s.views[id]
 	list := make([]replicaView, len(want))
 	for i, w := range want {
-		r := replicaView{Node: w.Node, State: clusterinfo.NoLeader}
+		r := replicaView{Node: w.Node, State: adminwire.NoLeader}
 		// An old release reports no replica IDs (0), so the node alone has to match.
 		if at := slices.IndexFunc(v.Replicas, func(r replicaView) bool { return r.Node == w.Node && (r.ID == w.ID || r.ID == 0) }); at >= 0 {
 			r = v.Replicas[at]
 		} else if led {
 			// The leader has not added this replica yet, so it lacks everything.
-			r.State, r.Lag, r.LagBytes = clusterinfo.Joining, v.Commit, v.Bytes
+			r.State, r.Lag, r.LagBytes = adminwire.Joining, v.Commit, v.Bytes
 			if s.silent[w.Node] != nil {
-				r.State = clusterinfo.Down
+				r.State = adminwire.Down
 			}
 		}
 		switch {
-		case slices.Contains(s.damaged[id], w.Node) && r.State != clusterinfo.Leader:
-			r.State = clusterinfo.Damaged
+		case slices.Contains(s.damaged[id], w.Node) && r.State != adminwire.Leader:
+			r.State = adminwire.Damaged
 		case !led && s.silent[w.Node] != nil:
-			r.State = clusterinfo.Down
-		case r.State == clusterinfo.InSync && !r.Voter && i < voters:
-			r.State = clusterinfo.Joining
+			r.State = adminwire.Down
+		case r.State == adminwire.InSync && !r.Voter && i < voters:
+			r.State = adminwire.Joining
 		}
 		r.State = s.rebuildState(replicaOn{id, w.Node}, r.State)
 		list[i] = r

@@ -8,10 +8,10 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
-// Synced implements clusterinfo.Admin. It returns nil once every replica on this node is in sync and has its archive,
+// Synced implements adminwire.Admin. It returns nil once every replica on this node is in sync and has its archive,
 // so that a rolling restart can go on to the next node. It asks the leaders, because a follower does not know what it
 // lacks.
 func (n *Node) Synced(ctx context.Context) error {
@@ -43,7 +43,7 @@ func (n *Node) Synced(ctx context.Context) error {
 		}
 	}
 	if count > 0 {
-		return fmt.Errorf("%s on this node %s not in sync; see millrace cluster status", humanize.Count(count, "replica"), humanize.Plural(count, "is", "are"))
+		return fmt.Errorf("%s on this node %s not in sync; see millrace cluster status", display.Count(count, "replica"), display.Plural(count, "is", "are"))
 	}
 	// A former member with this node's address may still count in a majority until it is removed.
 	if old, ok := leavingAtAddressOf(nodes, n.self); ok {

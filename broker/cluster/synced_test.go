@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -91,7 +91,7 @@ func TestAMoveToADeadNodeDelaysAReplacement(t *testing.T) {
 				if remedy == "start" {
 					dead.Start()
 				} else {
-					require.NoError(t, change(t, stays.Client(), "", clusterinfo.Change{Action: clusterinfo.Remove, Node: old}))
+					require.NoError(t, change(t, stays.Client(), "", adminwire.Change{Action: adminwire.Remove, Node: old}))
 				}
 				c.Await("the new node to be in sync", func() bool { return wiped.Member.Synced(t.Context()) == nil })
 				require.Equal(t, numbers(0, 20), read(t, wiped.Client(), "orders"))

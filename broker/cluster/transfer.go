@@ -12,19 +12,19 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 )
 
 // handoverWorkers is how many leaderships a stopping node transfers at a time.
 const handoverWorkers = 128
 
-// Transfer implements clusterinfo.Admin. It moves the leadership of a partition, or of the metadata group if topic is
+// Transfer implements adminwire.Admin. It moves the leadership of a partition, or of the metadata group if topic is
 // empty, to the node that an operator has named. It waits until that node serves the group, and then tells the node to
 // keep the leadership, so that the balancer does not undo the transfer.
-func (n *Node) Transfer(ctx context.Context, topic string, m *clusterinfo.Transfer) error {
+func (n *Node) Transfer(ctx context.Context, topic string, m *adminwire.Transfer) error {
 	if leader, _ := n.Leader(meta.Group); leader != 0 {
 		_ = n.Sync(ctx) // without a metadata quorum the local copy has to do
 	}
@@ -61,7 +61,7 @@ func (n *Node) findGroup(topic string, partition uint32) (id meta.PartitionID, r
 		return id, nil, unknownTopic(topic)
 	}
 	if int(partition) >= len(t.Partitions) {
-		return id, nil, &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %s", topic, humanize.Count(len(t.Partitions), "partition"))}
+		return id, nil, &protocol.Error{Code: protocol.UnknownPartition, Detail: fmt.Sprintf("topic %s has %s", topic, display.Count(len(t.Partitions), "partition"))}
 	}
 	return meta.PartitionID{Topic: t.ID, Partition: partition}, t.Partitions[partition].Replicas, nil
 }

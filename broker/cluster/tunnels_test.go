@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -100,7 +100,7 @@ func TestOperatorsSeeACutLink(t *testing.T) {
 		require.EqualValues(t, 2, counterOf("cluster_nodes_relayed", c.Nodes...))
 		require.NoError(t, a.Member.Restartable(t.Context()))
 		require.ErrorContains(t, third.Member.Restartable(t.Context()), "only through")
-		_, err := a.Member.Change(t.Context(), "", &clusterinfo.Change{Action: clusterinfo.Shrink, Node: third.Addr})
+		_, err := a.Member.Change(t.Context(), "", &adminwire.Change{Action: adminwire.Shrink, Node: third.Addr})
 		require.ErrorContains(t, err, "only through")
 
 		c.Heal()

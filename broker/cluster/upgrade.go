@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/releases"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 )
 
@@ -56,14 +56,14 @@ func (u *upgrade) reachedElsewhere(level meta.Level) {
 // UpgradeState implements clusterapi.Upgrader. Each release has a metadata level, which the cluster adopts when all
 // members support it. One node at this release's level therefore proves that the upgrade is complete, and cannot be
 // undone. Before that, the upgrade is held if a member has the setting upgrade.hold, and rolling otherwise.
-func (n *Node) UpgradeState() clusterinfo.UpgradeState {
+func (n *Node) UpgradeState() adminwire.UpgradeState {
 	if n.upgrade.complete() {
-		return clusterinfo.UpgradeComplete
+		return adminwire.UpgradeComplete
 	}
 	if _, at := n.holder(); at != 0 {
-		return clusterinfo.UpgradeHeld
+		return adminwire.UpgradeHeld
 	}
-	return clusterinfo.UpgradeRolling
+	return adminwire.UpgradeRolling
 }
 
 // holder returns the member whose upgrade.hold limits the cluster most, and the level that it allows, or 0 if there is
@@ -82,15 +82,15 @@ func (n *Node) holder() (holder meta.Node, at meta.Level) {
 // surveyUpgrade returns the state of the upgrade for the cluster's status, and the release that the state refers to.
 // Unlike UpgradeState, it first asks the other nodes. stale says that this node is cut off from the majority; an
 // incomplete upgrade is then reported as unknown, because the others may have completed it.
-func (n *Node) surveyUpgrade(ctx context.Context, stale bool) (clusterinfo.UpgradeState, releases.Release) {
+func (n *Node) surveyUpgrade(ctx context.Context, stale bool) (adminwire.UpgradeState, releases.Release) {
 	n.askLevels(ctx)
 	state := n.UpgradeState()
 	level, _ := n.lowestLevel() // keepLevel is about to store it
 	if level == meta.CurrentLevel {
-		state = clusterinfo.UpgradeComplete
+		state = adminwire.UpgradeComplete
 	}
-	if stale && state != clusterinfo.UpgradeComplete {
-		state = clusterinfo.UpgradeUnknown
+	if stale && state != adminwire.UpgradeComplete {
+		state = adminwire.UpgradeUnknown
 	}
 	_, held := n.holder()
 	return state, releases.At(max(level, held, n.upgrade.highest()))
@@ -165,7 +165,7 @@ func (n *Node) storeLevel() error {
 	n.upgrade.load(n.bootstrap)
 	if reached > max(before, stored) { // a new cluster has had no upgrade
 		from := releases.At(reached - 1).Version
-		n.log.Info("the upgrade is "+clusterinfo.UpgradeComplete.Describe(from), "from", from)
+		n.log.Info("the upgrade is "+adminwire.UpgradeComplete.Describe(from), "from", from)
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -88,7 +88,7 @@ func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 			require.False(t, admits(n, 5))
 		}
 		c.Settle()
-		requireUpgrade(t, clusterinfo.UpgradeHeld, true, c.Nodes...)
+		requireUpgrade(t, adminwire.UpgradeHeld, true, c.Nodes...)
 	}, clustertest.Options{Fault: fault, Cluster: func(_ *clustertest.Node, o *cluster.Options) {
 		o.Build = next
 		if otherSecret {

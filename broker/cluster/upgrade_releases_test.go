@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/releases"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -26,7 +26,7 @@ func TestAHeldUpgradeReturnsToEachRelease(t *testing.T) {
 				for range 2 { // the second round begins with the rollback
 					restart(released, c.Nodes...)
 					restart(held, c.Nodes...)
-					requireUpgrade(t, clusterinfo.UpgradeHeld, true, c.Nodes...)
+					requireUpgrade(t, adminwire.UpgradeHeld, true, c.Nodes...)
 					for _, n := range c.Nodes {
 						require.Equal(t, version, n.Status("").PreviousRelease)
 						require.NoError(t, n.Member.RequireLevel(r.Level))
@@ -34,7 +34,7 @@ func TestAHeldUpgradeReturnsToEachRelease(t *testing.T) {
 					}
 				}
 				restart(newBuild, c.Nodes...)
-				requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes...)
+				requireUpgrade(t, adminwire.UpgradeComplete, false, c.Nodes...)
 				require.NoError(t, c.Nodes[0].Member.RequireLevel(meta.CurrentLevel))
 			})
 		})

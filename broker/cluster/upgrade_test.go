@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -46,7 +46,7 @@ func upgradingWith(t *testing.T, fault func(*clustertest.Node, vfs.Op) error, te
 
 func useNewFeature(n *clustertest.Node) error { return n.Member.RequireLevel(meta.CurrentLevel) }
 
-func requireUpgrade(t *testing.T, state clusterinfo.UpgradeState, canReturn bool, nodes ...*clustertest.Node) {
+func requireUpgrade(t *testing.T, state adminwire.UpgradeState, canReturn bool, nodes ...*clustertest.Node) {
 	t.Helper()
 	for _, n := range nodes {
 		s := n.Status("")
@@ -61,11 +61,11 @@ func TestAnUpgradeIsHeldUntilTheLastNodeLetsGo(t *testing.T) {
 		restart(newBuild, c.Nodes[:2]...)
 		last.Stop()
 		c.Settle()
-		requireUpgrade(t, clusterinfo.UpgradeRolling, true, first)
+		requireUpgrade(t, adminwire.UpgradeRolling, true, first)
 		require.ErrorContains(t, useNewFeature(first), last.Addr+" runs a version", "an old node counts while it is down")
 
 		restart(heldBuild, last)
-		requireUpgrade(t, clusterinfo.UpgradeHeld, true, c.Nodes...)
+		requireUpgrade(t, adminwire.UpgradeHeld, true, c.Nodes...)
 		for _, n := range c.Nodes {
 			require.Equal(t, meta.BaseLevel, n.Member.Level())
 			require.ErrorContains(t, useNewFeature(n), "the upgrade is held on node "+last.Addr)
@@ -75,12 +75,12 @@ func TestAnUpgradeIsHeldUntilTheLastNodeLetsGo(t *testing.T) {
 		require.ErrorContains(t, useNewFeature(first), last.Addr+" is down")
 
 		restart(newBuild, last)
-		requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes...)
+		requireUpgrade(t, adminwire.UpgradeComplete, false, c.Nodes...)
 		require.NoError(t, useNewFeature(first))
 
 		restart(heldBuild, c.Nodes...)
 		restart(heldBuild, c.NewNode())
-		requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes...)
+		requireUpgrade(t, adminwire.UpgradeComplete, false, c.Nodes...)
 		require.NoError(t, useNewFeature(first), "a late hold turns nothing off")
 	})
 }
@@ -91,19 +91,19 @@ func TestANodeThatMissedTheEndOfAnUpgradePromisesNoWayBack(t *testing.T) {
 		restart(newBuild, c.Nodes[:2]...)
 		away.Isolate()
 		restart(newBuild, c.Nodes[2])
-		requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes[1:]...)
-		requireUpgrade(t, clusterinfo.UpgradeUnknown, false, away)
+		requireUpgrade(t, adminwire.UpgradeComplete, false, c.Nodes[1:]...)
+		requireUpgrade(t, adminwire.UpgradeUnknown, false, away)
 
 		away.Kill()
 		c.Heal()
 		restart(heldBuild, away)
-		requireUpgrade(t, clusterinfo.UpgradeComplete, false, away)
+		requireUpgrade(t, adminwire.UpgradeComplete, false, away)
 		require.NoError(t, useNewFeature(away))
 	})
 }
 
 func TestInitKeepsTheUpgradeStateOfAStandaloneBroker(t *testing.T) {
-	for hold, want := range map[string]clusterinfo.UpgradeState{"0.9.0": clusterinfo.UpgradeHeld, "": clusterinfo.UpgradeComplete} {
+	for hold, want := range map[string]adminwire.UpgradeState{"0.9.0": adminwire.UpgradeHeld, "": adminwire.UpgradeComplete} {
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.New(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = heldBuild }})
 			n, now := c.NewNode(), func() int64 { return time.Now().UnixNano() }
@@ -120,7 +120,7 @@ func TestInitKeepsTheUpgradeStateOfAStandaloneBroker(t *testing.T) {
 }
 
 func TestRecoveryKeepsTheUpgradeState(t *testing.T) {
-	for want, build := range map[clusterinfo.UpgradeState]peer.Build{clusterinfo.UpgradeHeld: heldBuild, clusterinfo.UpgradeComplete: newBuild} {
+	for want, build := range map[adminwire.UpgradeState]peer.Build{adminwire.UpgradeHeld: heldBuild, adminwire.UpgradeComplete: newBuild} {
 		upgrading(t, func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node)) {
 			survivor, other := c.Nodes[0], c.Nodes[1]
 			restart(build, survivor, other)
@@ -131,7 +131,7 @@ func TestRecoveryKeepsTheUpgradeState(t *testing.T) {
 			_, err := cluster.Recover(t.Context(), recovery(c, survivor, other))
 			require.NoError(t, err)
 			restart(heldBuild, survivor)
-			requireUpgrade(t, want, want == clusterinfo.UpgradeHeld, survivor)
+			requireUpgrade(t, want, want == adminwire.UpgradeHeld, survivor)
 		})
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
@@ -165,19 +165,19 @@ type answer struct {
 	client string
 }
 
-// Verify implements clusterinfo.Admin. It compares the replicas' frames by their hashes, one range at a time, and then
+// Verify implements adminwire.Admin. It compares the replicas' frames by their hashes, one range at a time, and then
 // their checkpoints. One call does a bounded amount of work, and sets Next if the client has to continue. It needs no
 // leader, because committed frames are final on every replica.
-func (n *Node) Verify(ctx context.Context, topic string, m *clusterinfo.VerifyRequest) (*clusterinfo.Comparison, error) {
+func (n *Node) Verify(ctx context.Context, topic string, m *adminwire.VerifyRequest) (*adminwire.Comparison, error) {
 	id, replicas, err := n.replicasToCompare(ctx, topic, m)
 	if err != nil {
 		return nil, err
 	}
-	c := &clusterinfo.Comparison{Topic: topic, Partition: id.Partition, Commit: m.To}
+	c := &adminwire.Comparison{Topic: topic, Partition: id.Partition, Commit: m.To}
 	var all []int
 	for i, r := range replicas {
 		all = append(all, i)
-		c.Replicas = append(c.Replicas, clusterinfo.Compared{Node: r.Node.String(), Client: cmp.Or(n.member(r.Node).Client, r.Node.String()), Replica: r.ID})
+		c.Replicas = append(c.Replicas, adminwire.Compared{Node: r.Node.String(), Client: cmp.Or(n.member(r.Node).Client, r.Node.String()), Replica: r.ID})
 	}
 	// ask returns the answers of the replicas without a problem, and records new problems.
 	ask := func(q digestRequest) []*answer {
@@ -218,7 +218,7 @@ func (n *Node) Verify(ctx context.Context, topic string, m *clusterinfo.VerifyRe
 
 // replicasToCompare returns the group that a request names, and its replicas. An empty topic means the metadata group.
 // Only the first request of a comparison brings this node's metadata up to date.
-func (n *Node) replicasToCompare(ctx context.Context, topic string, m *clusterinfo.VerifyRequest) (id meta.PartitionID, replicas []meta.Replica, err error) {
+func (n *Node) replicasToCompare(ctx context.Context, topic string, m *adminwire.VerifyRequest) (id meta.PartitionID, replicas []meta.Replica, err error) {
 	if leader, _ := n.Leader(meta.Group); leader != 0 && m.From == 0 {
 		brief, cancel := context.WithTimeout(ctx, n.options.ElectionTimeout)
 		_ = n.Sync(brief) // without a metadata quorum the local copy has to do
@@ -229,7 +229,7 @@ func (n *Node) replicasToCompare(ctx context.Context, topic string, m *clusterin
 
 // askDigest sends q to a replica and returns its answer. If there is no usable answer, it returns nil and writes the
 // reason to result.Problem.
-func (n *Node) askDigest(ctx context.Context, r meta.Replica, q digestRequest, result *clusterinfo.Compared) *answer {
+func (n *Node) askDigest(ctx context.Context, r meta.Replica, q digestRequest, result *adminwire.Compared) *answer {
 	limit := digestTime
 	if q.From != 0 {
 		limit = framesTime
@@ -260,7 +260,7 @@ func (n *Node) askDigest(ctx context.Context, r meta.Replica, q digestRequest, r
 //
 // Replicas with the same version of a segment must have the same frames. Between different versions, only frames that
 // compaction has left unchanged on both sides are comparable.
-func compareFrames(c *clusterinfo.Comparison, answers []*answer) (last uint64) {
+func compareFrames(c *adminwire.Comparison, answers []*answer) (last uint64) {
 	last = slices.MinFunc(answers, func(a, b *answer) int { return cmp.Compare(a.Last, b.Last) }).Last
 	holders := slices.DeleteFunc(slices.Clone(answers), func(a *answer) bool { return a.Removed })
 	// frames has each holder's frame at the current index, or the zero value if the holder lacks it.
@@ -292,7 +292,7 @@ func compareFrames(c *clusterinfo.Comparison, answers []*answer) (last uint64) {
 				if !canCompare(i, j) {
 					skipped = true
 				} else if frames[i] != frames[j] {
-					c.Difference = &clusterinfo.Difference{Index: index, Versions: versions(holders, func(k int) (uint64, bool) {
+					c.Difference = &adminwire.Difference{Index: index, Versions: versions(holders, func(k int) (uint64, bool) {
 						return frames[k].Sum, canCompare(k, i) || canCompare(k, j)
 					})}
 					return last
@@ -311,7 +311,7 @@ func compareFrames(c *clusterinfo.Comparison, answers []*answer) (last uint64) {
 // compareCheckpoints compares the hashes of the checkpoints that several replicas have for the same index. It records
 // the first difference in c, and counts the checkpoints that matched. A checkpoint that only one replica has is not
 // counted, since nothing was compared.
-func compareCheckpoints(c *clusterinfo.Comparison, answers []*answer) {
+func compareCheckpoints(c *adminwire.Comparison, answers []*answer) {
 	copies := map[uint64]int{}
 	for _, a := range answers {
 		for index := range a.Checkpoints {
@@ -324,7 +324,7 @@ func compareCheckpoints(c *clusterinfo.Comparison, answers []*answer) {
 			return sum, has
 		})
 		if len(found) > 1 {
-			c.Difference = &clusterinfo.Difference{Index: index, Checkpoint: true, Versions: found}
+			c.Difference = &adminwire.Difference{Index: index, Checkpoint: true, Versions: found}
 			return
 		}
 		if copies[index] > 1 {

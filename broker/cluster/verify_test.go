@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -21,11 +21,11 @@ import (
 )
 
 // compareReplicas runs a whole comparison of partition 0, and counts its requests.
-func compareReplicas(t *testing.T, cl *client.Client, topic string) (result *clusterinfo.Comparison, steps int) {
+func compareReplicas(t *testing.T, cl *client.Client, topic string) (result *adminwire.Comparison, steps int) {
 	t.Helper()
-	result, err := clusterinfo.Verify(t.Context(), 0, func(ctx context.Context, m *clusterinfo.VerifyRequest) (*clusterinfo.Comparison, error) {
+	result, err := adminwire.Verify(t.Context(), 0, func(ctx context.Context, m *adminwire.VerifyRequest) (*adminwire.Comparison, error) {
 		steps++
-		step := new(clusterinfo.Comparison)
+		step := new(adminwire.Comparison)
 		return step, cl.Ask(ctx, protocol.OpClusterVerify, topic, m, step)
 	})
 	require.NoError(t, err)
@@ -91,18 +91,18 @@ func TestVerifyFindsAForgedFrameAndAnAbsentReplica(t *testing.T) {
 		publish(t, cl, "orders", 0, 3)
 
 		result, steps := compareReplicas(t, cl, "orders")
-		require.Equal(t, clusterinfo.Equal, result.Verdict)
+		require.Equal(t, adminwire.Equal, result.Verdict)
 		require.Equal(t, result.Commit, result.Frames)
 		require.Greater(t, steps, 1)
 		result, _ = compareReplicas(t, cl, "")
-		require.Equal(t, clusterinfo.Equal, result.Verdict)
+		require.Equal(t, adminwire.Equal, result.Verdict)
 		require.NotZero(t, result.Frames)
 
 		dir := path.Join(catalog.Dir("orders", leader.Member.Topic("orders").ID), "0")
 		follower.Stop()
 		testenv.Sleep(time.Second)
 		result, _ = compareReplicas(t, cl, "orders")
-		require.Equal(t, clusterinfo.Incomplete, result.Verdict)
+		require.Equal(t, adminwire.Incomplete, result.Verdict)
 		require.Equal(t, result.Commit, result.Frames, "the other two are compared")
 		for _, r := range result.Replicas {
 			require.Equal(t, r.Client == follower.Addr, r.Problem == "its node is down")
@@ -112,16 +112,16 @@ func TestVerifyFindsAForgedFrameAndAnAbsentReplica(t *testing.T) {
 		follower.Start()
 		c.Settle()
 		result, _ = compareReplicas(t, cl, "orders")
-		require.Equal(t, clusterinfo.Different, result.Verdict)
+		require.Equal(t, adminwire.Different, result.Verdict)
 		require.Equal(t, index, result.Difference.Index)
 		require.Equal(t, []string{follower.Addr}, result.Difference.Versions[1])
 
-		_, err = leader.Member.Change(t.Context(), "orders", &clusterinfo.Change{Action: clusterinfo.Move, Node: follower.Addr, To: follower.Addr})
+		_, err = leader.Member.Change(t.Context(), "orders", &adminwire.Change{Action: adminwire.Move, Node: follower.Addr, To: follower.Addr})
 		require.NoError(t, err)
 		awaitMoved(c, "orders")
 		c.Settle()
 		result, _ = compareReplicas(t, cl, "orders")
-		require.Equal(t, clusterinfo.Equal, result.Verdict, "after the documented remedy")
+		require.Equal(t, adminwire.Equal, result.Verdict, "after the documented remedy")
 	})
 }
 
@@ -139,7 +139,7 @@ func TestVerifyComparesCompactedSegmentsAndCheckpoints(t *testing.T) {
 		require.Len(t, read(t, cl, "users"), 4)
 
 		result, _ := compareReplicas(t, cl, "users")
-		require.Equal(t, clusterinfo.Equal, result.Verdict)
+		require.Equal(t, adminwire.Equal, result.Verdict)
 		require.GreaterOrEqual(t, result.Frames, uint64(4))
 		require.Less(t, result.Frames, result.Commit)
 		require.Zero(t, result.Skipped)

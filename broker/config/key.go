@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Kind is the type of a key's value.
@@ -194,7 +194,7 @@ var keys = slices.Concat([]Key{
 	{Name: "groups.expiry", Kind: KindDuration, Default: "0s", Min: int64(time.Minute), Max: int64(100 * year), Zero: "never",
 		Doc:   "A consumer group is deleted with its offsets after this long without members, readers and commits. A restart or a change of leader starts the time again.",
 		field: func(c *Config) any { return &c.GroupExpiry }},
-	{Name: "transactions.max_timeout", Kind: KindDuration, Default: "1h", Min: int64(time.Second), Max: int64(txncall.MaxTimeout), Reloadable: true,
+	{Name: "transactions.max_timeout", Kind: KindDuration, Default: "1h", Min: int64(time.Second), Max: int64(txn.MaxTimeout), Reloadable: true,
 		Doc:   "The longest transaction timeout that a producer may ask for when it starts. A producer that dies can delay the readers of its partitions for this long.",
 		field: func(c *Config) any { return &c.TransactionMaxTimeout }},
 	{Name: "transactions.id_retention", Kind: KindDuration, Default: "7d", Min: int64(time.Hour), Max: int64(year), Reloadable: true,

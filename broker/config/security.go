@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 )
 
 // Security holds the keys auth and tls.*, and the listen.* keys that control access.
@@ -122,7 +122,7 @@ func (c *Config) checkSecurity(problems *Problems) {
 	if s.ClientCA != "off" && s.Cert == "off" {
 		add("tls.client_ca", "tls.cert is off: client certificates require TLS")
 	}
-	if _, err := clientcert.ParseMapping(s.PrincipalMapping); err != nil {
+	if _, err := certs.ParseMapping(s.PrincipalMapping); err != nil {
 		add("tls.principal_mapping", err.Error())
 	}
 	if _, err := parsePrefixes(s.Proxies); err != nil {

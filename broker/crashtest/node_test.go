@@ -1,5 +1,5 @@
 // Package crashtest tests the guarantees of queues against broker and consumer processes that exit at named crash
-// points, are killed by signals, or are suspended.
+// points, are killed by signals, or are suspended. It also drains and restarts brokers under load.
 //
 // For a crash point, the broker is built with the tag faults, and MILLRACE_FAULT names it. It then exits with code 86; any
 // other code fails the test, because the crash point was not reached. A crash is not a power cut: the kernel keeps

@@ -11,8 +11,8 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/internal/display"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
 )
 
@@ -142,8 +142,8 @@ func (r *Report) Total() uint64 { return uint64(len(r.general()) + len(r.Finding
 
 // general lists the problems of the broker as a whole, as opposed to those of single topics. A failed or blocked disk
 // call is left out if a refused append or a blocked flush already reports it.
-func (r *Report) general() (list []operate.HealthProblem) {
-	add := func(check, text string) { list = append(list, operate.HealthProblem{Check: check, Text: text}) }
+func (r *Report) general() (list []adminwire.HealthProblem) {
+	add := func(check, text string) { list = append(list, adminwire.HealthProblem{Check: check, Text: text}) }
 	if r.Beat > MaxBeat {
 		add("process", Stuck(r.Beat))
 	}
@@ -198,7 +198,7 @@ func (r *Report) Only(named func(topic string) bool) Report {
 // Problems puts the report into words. Findings in topics that named rejects are only counted; nil names all.
 //
 // Bounds: MaxNamed + 1 lines for each kind, and ten about the broker and its cluster.
-func (r *Report) Problems(named func(topic string) bool) []operate.HealthProblem {
+func (r *Report) Problems(named func(topic string) bool) []adminwire.HealthProblem {
 	list := r.general()
 	var shown, rest [kinds]int
 	for _, f := range r.Findings {
@@ -207,12 +207,12 @@ func (r *Report) Problems(named func(topic string) bool) []operate.HealthProblem
 			continue
 		}
 		shown[f.Kind]++
-		list = append(list, operate.HealthProblem{Check: wording[f.Kind].check, Topic: f.Topic, Text: f.String()})
+		list = append(list, adminwire.HealthProblem{Check: wording[f.Kind].check, Topic: f.Topic, Text: f.String()})
 	}
 	for kind, n := range rest {
 		if n > 0 {
 			w := wording[kind]
-			list = append(list, operate.HealthProblem{Check: w.check, Text: fmt.Sprintf("%d more %s", n, humanize.Plural(n, w.another, w.more))})
+			list = append(list, adminwire.HealthProblem{Check: w.check, Text: fmt.Sprintf("%d more %s", n, display.Plural(n, w.another, w.more))})
 		}
 	}
 	return list

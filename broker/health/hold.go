@@ -3,7 +3,7 @@ package health
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -33,7 +33,7 @@ func (r Reader) describeHold(h Hold) string {
 	}
 	queue, argument := "a queue", "QUEUE"
 	if r.Queue(name) {
-		queue, argument = "queue "+name, safetext.ShellWord(name)
+		queue, argument = "queue "+name, display.ShellWord(name)
 	}
 	if h.Flow {
 		return fmt.Sprintf("an open flow of %s is older than the retention of topic %s, which keeps its steps; "+

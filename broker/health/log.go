@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/bit"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -48,11 +48,11 @@ func (s LogStatus) Stats() []protocol.Stat {
 func (s LogStatus) problems() (list []string) {
 	if s.Err != nil {
 		list = append(list, fmt.Sprintf("the log does not accept lines (%v), with %s dropped so far; check what reads standard error, and read the latest lines with millrace debug log",
-			s.Err, humanize.Count(s.Dropped, "line")))
+			s.Err, display.Count(s.Dropped, "line")))
 	}
 	if s.SpoolErr != nil {
 		list = append(list, fmt.Sprintf("the file of audit records that wait for the log has failed (%v), with %s lost so far; check the disk and what reads standard error",
-			s.SpoolErr, humanize.Count(s.AuditLost, "record")))
+			s.SpoolErr, display.Count(s.AuditLost, "record")))
 	}
 	return list
 }

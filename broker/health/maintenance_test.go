@@ -7,13 +7,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 func TestOnlyATaskThatKeepsFailingIsAProblem(t *testing.T) {
 	var now time.Duration
 	m, at, cause := NewMaintenance(func() int64 { return int64(now) }), Place{"t", 1}, errors.New("no luck")
-	problems := func() []operate.HealthProblem {
+	problems := func() []adminwire.HealthProblem {
 		var r Report
 		m.AddTo(&r, func(error) bool { return false })
 		require.EqualValues(t, len(r.Problems(nil)), r.FailingTasks())
@@ -32,12 +32,12 @@ func TestOnlyATaskThatKeepsFailingIsAProblem(t *testing.T) {
 	require.Empty(t, problems(), "a success ends the streak")
 	fail(Retention, at, 1)
 	m.Note(Checkpoint, at, nil)
-	require.Equal(t, []operate.HealthProblem{{Check: "maintenance", Topic: "t", Text: "t/1 is not maintained: retention has failed for 20s: no luck; until it succeeds, the log keeps growing"}}, problems())
+	require.Equal(t, []adminwire.HealthProblem{{Check: "maintenance", Topic: "t", Text: "t/1 is not maintained: retention has failed for 20s: no luck; until it succeeds, the log keeps growing"}}, problems())
 	m.Forget(at)
 	require.Empty(t, problems())
 
 	fail(MetadataSnapshot, Place{}, 3)
-	require.Equal(t, []operate.HealthProblem{{Check: "maintenance", Topic: "", Text: "saving a snapshot of the metadata has failed for 20s: no luck; until it succeeds, the metadata log keeps growing"}}, problems())
+	require.Equal(t, []adminwire.HealthProblem{{Check: "maintenance", Topic: "", Text: "saving a snapshot of the metadata has failed for 20s: no luck; until it succeeds, the metadata log keeps growing"}}, problems())
 	now += usualMemory + 1
 	require.Empty(t, problems(), "it is no longer tried")
 }

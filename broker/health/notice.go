@@ -2,9 +2,9 @@ package health
 
 import (
 	"github.com/millrace-mq/millrace/internal/bit"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // The names in STATS from which notices are made.
@@ -25,7 +25,7 @@ func Notices(stats []protocol.Stat) (list []string) {
 		case StatUpgradeHeld:
 			list = append(list, "the upgrade is held: the data can return to the previous release, and newer features are refused")
 		case StatZonePartitions:
-			list = append(list, humanize.Count(s.Value, "partition")+" would lose "+humanize.Plural(s.Value, "its", "their")+zoneAdvice)
+			list = append(list, display.Count(s.Value, "partition")+" would lose "+display.Plural(s.Value, "its", "their")+zoneAdvice)
 		case StatZoneMetadata:
 			list = append(list, "the metadata group would lose its"+zoneAdvice)
 		}
@@ -34,7 +34,7 @@ func Notices(stats []protocol.Stat) (list []string) {
 }
 
 // LocalNotices is Notices inside a broker, which need not wait for the rest of STATS. cluster is nil if it is standalone.
-func LocalNotices(upgrade clusterinfo.UpgradeState, cluster clusterinfo.Admin) []string {
+func LocalNotices(upgrade adminwire.UpgradeState, cluster adminwire.Admin) []string {
 	stats := []protocol.Stat{UpgradeStat(upgrade)}
 	if cluster != nil {
 		stats = append(stats, cluster.Stats()...)
@@ -43,6 +43,6 @@ func LocalNotices(upgrade clusterinfo.UpgradeState, cluster clusterinfo.Admin) [
 }
 
 // UpgradeStat returns what STATS says about an upgrade.
-func UpgradeStat(s clusterinfo.UpgradeState) protocol.Stat {
-	return protocol.Stat{Name: StatUpgradeHeld, Value: bit.Of[uint64](s == clusterinfo.UpgradeHeld)}
+func UpgradeStat(s adminwire.UpgradeState) protocol.Stat {
+	return protocol.Stat{Name: StatUpgradeHeld, Value: bit.Of[uint64](s == adminwire.UpgradeHeld)}
 }

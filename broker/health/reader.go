@@ -3,7 +3,7 @@ package health
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
@@ -38,7 +38,7 @@ func (r Reader) Stalls(stalls []activity.NamedQueue) []string {
 	visible := func(q activity.NamedQueue) bool { return r.Topic(q.Topic) && r.Queue(q.Name) }
 	describe := func(q activity.NamedQueue) string {
 		return fmt.Sprintf("queue %q of topic %s is stalled: no job has finished since a %s was refused with %s; see millrace queues show %s %s",
-			q.Name, q.Topic, q.Refusal.Of, q.Refusal.Cause(), q.Topic, safetext.ShellWord(q.Name))
+			q.Name, q.Topic, q.Refusal.Of, q.Refusal.Cause(), q.Topic, display.ShellWord(q.Name))
 	}
 	return notices(r, stalls, visible, describe, "refusals have stalled queues that are not shown")
 }

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // NoticeCheck as the key of HEALTH adds the warnings to the reply's problems, where it is their check.
@@ -54,8 +54,8 @@ func Describe(warnings []Warning, named func(topic string) bool, whole bool) (li
 }
 
 // TakeWarnings removes the warnings from a reply to HEALTH, and returns them. Older brokers send none.
-func TakeWarnings(reply *operate.HealthReply) (list []string) {
-	var problems []operate.HealthProblem
+func TakeWarnings(reply *adminwire.HealthReply) (list []string) {
+	var problems []adminwire.HealthProblem
 	for _, p := range reply.Problems {
 		if p.Check == NoticeCheck {
 			list = append(list, p.Text)

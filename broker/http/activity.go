@@ -5,7 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/monitor"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
@@ -37,7 +37,7 @@ func perFigures(write func(sc *scrape, f *activity.Figures, topic, queue string)
 	return source{write: func(sc *scrape) {
 		for i := range sc.detail.figures {
 			q := &sc.detail.figures[i]
-			write(sc, &q.Figures, q.Topic, safetext.Escape(q.Name))
+			write(sc, &q.Figures, q.Topic, display.Escape(q.Name))
 		}
 	}}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -200,7 +200,7 @@ func (d *detail) groups(g *coordinator.Groups) {
 		case !d.want.detail:
 			d.members[0].members += uint64(members)
 		case d.series < d.want.series:
-			d.members = append(d.members, memberRow{safetext.Escape(name), uint64(members)})
+			d.members = append(d.members, memberRow{display.Escape(name), uint64(members)})
 			d.series++
 		default:
 			d.dropped++
@@ -215,7 +215,7 @@ func (d *detail) groups(g *coordinator.Groups) {
 func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 	name := func(n string) string {
 		if d.want.detail {
-			return safetext.Escape(n) // also keeps apart names that differ in bytes which are not UTF-8
+			return display.Escape(n) // also keeps apart names that differ in bytes which are not UTF-8
 		}
 		return ""
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	status "github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 const maxBeat = status.MaxBeat
@@ -87,8 +87,8 @@ func (s *Server) unfit() (err error) {
 }
 
 // clusterOf returns the cluster that the server is a member of, or nil.
-func clusterOf(c Clients) clusterinfo.Admin {
-	if member, ok := c.(interface{ ClusterAdmin() clusterinfo.Admin }); ok {
+func clusterOf(c Clients) adminwire.Admin {
+	if member, ok := c.(interface{ ClusterAdmin() adminwire.Admin }); ok {
 		return member.ClusterAdmin()
 	}
 	return nil
@@ -109,17 +109,17 @@ func (s *Server) restartz(w nethttp.ResponseWriter, r *nethttp.Request) {
 			return
 		}
 	}
-	s.askCluster(w, r, clusterinfo.Admin.Restartable, "this node can be stopped", "standalone: no quorum depends on this broker")
+	s.askCluster(w, r, adminwire.Admin.Restartable, "this node can be stopped", "standalone: no quorum depends on this broker")
 }
 
 // syncz reports whether this node's replicas have caught up, so that a rolling restart can go on to the next node.
 func (s *Server) syncz(w nethttp.ResponseWriter, r *nethttp.Request) {
-	s.askCluster(w, r, clusterinfo.Admin.Synced, "in sync", "standalone: this broker has no replicas")
+	s.askCluster(w, r, adminwire.Admin.Synced, "in sync", "standalone: this broker has no replicas")
 }
 
 // askCluster answers 200 if a serving broker passes the check or is standalone, and otherwise 503 with the reason.
-func (s *Server) askCluster(w nethttp.ResponseWriter, r *nethttp.Request, check func(clusterinfo.Admin, context.Context) error, passed, standalone string) {
-	var admin clusterinfo.Admin
+func (s *Server) askCluster(w nethttp.ResponseWriter, r *nethttp.Request, check func(adminwire.Admin, context.Context) error, passed, standalone string) {
+	var admin adminwire.Admin
 	if !s.withBroker(func(_ *broker.Broker, c Clients) { admin = clusterOf(c) }) || s.now() != serving {
 		s.text(w, nethttp.StatusServiceUnavailable, s.now().String())
 		return

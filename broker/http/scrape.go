@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/internal/platform"
@@ -33,7 +33,7 @@ type scrape struct {
 	process  platform.Process
 	snapshot metrics.Snapshot
 
-	certificates  []expiry.Deadline
+	certificates  []certs.Deadline
 	filesOutdated bool // a certificate or secret cannot be reloaded
 }
 

@@ -1,2 +1,3 @@
-// Package integrationtest tests the packages broker, guard and forward in running brokers.
+// Package integrationtest tests the broker's packages in running brokers. Their own tests cannot start a broker
+// without compiling most of it a second time.
 package integrationtest

@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -17,12 +17,12 @@ func TestAStandaloneBrokerHoldsAnUpgradeUntilItStartsWithoutTheHold(t *testing.T
 	require.ErrorContains(t, err, "only at release 0.9.0")
 	for _, run := range []struct {
 		name, hold string
-		want       clusterinfo.UpgradeState
+		want       adminwire.UpgradeState
 	}{
-		{"first", "0.9.0", clusterinfo.UpgradeHeld},
-		{"again", "0.9.0", clusterinfo.UpgradeHeld},
-		{"released", "", clusterinfo.UpgradeComplete},
-		{"too late", "0.9.0", clusterinfo.UpgradeComplete},
+		{"first", "0.9.0", adminwire.UpgradeHeld},
+		{"again", "0.9.0", adminwire.UpgradeHeld},
+		{"released", "", adminwire.UpgradeComplete},
+		{"too late", "0.9.0", adminwire.UpgradeComplete},
 	} {
 		o.UpgradeHold = run.hold
 		b, err := broker.Open(o)
@@ -30,7 +30,7 @@ func TestAStandaloneBrokerHoldsAnUpgradeUntilItStartsWithoutTheHold(t *testing.T
 		in := b
 		require.Equal(t, run.want, in.UpgradeState(), run.name)
 		err = in.RequireLevel(meta.CurrentLevel)
-		if run.want == clusterinfo.UpgradeHeld {
+		if run.want == adminwire.UpgradeHeld {
 			require.ErrorContains(t, err, "held on this broker, and release 0.9.0")
 		} else {
 			require.NoError(t, err)

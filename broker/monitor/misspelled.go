@@ -6,7 +6,7 @@ import (
 	"unicode"
 
 	"github.com/millrace-mq/millrace/internal/parse"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 const (
@@ -21,8 +21,8 @@ const (
 // and the queue is idle.
 type misspelling struct{ topic, meant string }
 
-func (m misspelling) problem() operate.HealthProblem {
-	return operate.HealthProblem{Check: checkUnread, Topic: m.topic,
+func (m misspelling) problem() adminwire.HealthProblem {
+	return adminwire.HealthProblem{Check: checkUnread, Topic: m.topic,
 		Text: fmt.Sprintf("Topic %s receives messages, but has no queue, group or reader. Did a producer mean %s?", m.topic, m.meant)}
 }
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/server/forward"
@@ -54,7 +54,7 @@ type Options struct {
 	Health  func() health.Report
 	Visible func(ctx context.Context, viewer Viewer) (Visible, error)
 
-	Credentials *expiry.Tracker
+	Credentials *certs.ExpiryTracker
 
 	Membership     func(group string) (members int, topics []string) // as this node's coordinator knows it
 	ConsoleRecords func() uint64                                     // the part of the stat records_sent that the console has read

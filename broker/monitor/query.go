@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
-	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
 // ref names a queue.
@@ -62,7 +62,7 @@ type answer struct {
 // summary is what one user may see of a sample.
 type summary struct {
 	Node                                 nodeFacts
-	Problems                             []operate.HealthProblem
+	Problems                             []adminwire.HealthProblem
 	Backlogs, DeadLetters, Lags          []ranked
 	AllQueues, AllDeadLetters, AllGroups census
 	Unread                               []unreadTopic `json:",omitempty"`

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol/activity"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
@@ -23,7 +23,7 @@ type sample struct {
 	backlogs, deadLetters, lags []ranked
 
 	misspellings []misspelling
-	certificates []operate.HealthProblem // that expire soon
+	certificates []adminwire.HealthProblem // that expire soon
 
 	at     int64               // by Broker.Steady
 	uses   map[uint64]topicUse // by ID, of the topics without a queue

@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/server"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -126,7 +126,7 @@ func (n *Node) logHold() {
 	o := &n.Options.Broker
 	switch {
 	case o.UpgradeHold == "" || o.Log == nil:
-	case n.Broker.UpgradeState() == clusterinfo.UpgradeComplete:
+	case n.Broker.UpgradeState() == adminwire.UpgradeComplete:
 		o.Log.Warn("upgrade.hold has no effect: the upgrade was already complete, and the data cannot return", "release", o.UpgradeHold)
 	default:
 		o.Log.Info("the upgrade is held: newer features are refused", "release", o.UpgradeHold)

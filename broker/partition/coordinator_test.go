@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -20,19 +19,19 @@ const transactionTimeout = time.Minute
 
 func (r *running) target() txn.Target { return r.p.partLog.AsTarget() }
 
-func (r *running) initProducer(id string) txncall.Producer {
-	p, err := r.p.coordinator.Init(r.Context(), id, "", &txncall.Init{Timeout: transactionTimeout})
+func (r *running) initProducer(id string) txn.Producer {
+	p, err := r.p.coordinator.Init(r.Context(), id, "", &txn.Init{Timeout: transactionTimeout})
 	require.NoError(r, err)
 	return *p
 }
 
-func (r *running) addPeer(id string, p txncall.Producer) error {
-	_, err := r.p.coordinator.Add(r.Context(), id, &txncall.Add{Producer: p}, []txn.Target{r.peer.target()})
+func (r *running) addPeer(id string, p txn.Producer) error {
+	_, err := r.p.coordinator.Add(r.Context(), id, &txn.Add{Producer: p}, []txn.Target{r.peer.target()})
 	return err
 }
 
 // openTransaction starts a new producer, whose transaction stores one message in the peer.
-func (r *running) openTransaction(id string) txncall.Producer {
+func (r *running) openTransaction(id string) txn.Producer {
 	p := r.initProducer(id)
 	require.NoError(r, r.addPeer(id, p))
 	r.peer.sendTransactional(txn.Producer(p))
@@ -47,8 +46,8 @@ func (r *running) sendTransactional(p txn.Producer) {
 	synctest.Wait()
 }
 
-func (r *running) endTransaction(id string, p txncall.Producer, commit bool) error {
-	_, err := r.p.coordinator.End(r.Context(), id, &txncall.End{Producer: p, Commit: commit})
+func (r *running) endTransaction(id string, p txn.Producer, commit bool) error {
+	_, err := r.p.coordinator.End(r.Context(), id, &txn.EndRequest{Producer: p, Commit: commit})
 	synctest.Wait()
 	return err
 }
@@ -95,12 +94,12 @@ func TestTheDecisionOfACoordinatorReachesThePartitions(t *testing.T) {
 		r.requireCoordinates(2, 0)
 		require.NoError(r, r.endTransaction("first", first, true), "a repeat")
 		require.ErrorIs(r, r.endTransaction("first", first, false), protocol.TransactionState)
-		page, _, err := r.p.coordinator.List(r.Context(), &txncall.List{})
+		page, _, err := r.p.coordinator.List(r.Context(), &txn.List{})
 		require.NoError(r, err)
 		require.Len(r, page, 2)
-		d, err := r.p.coordinator.Describe(r.Context(), "second", &txncall.Describe{})
+		d, err := r.p.coordinator.Describe(r.Context(), "second", &txn.Describe{})
 		require.NoError(r, err)
-		require.Equal(r, txncall.Aborted, d.Status.State)
+		require.Equal(r, txn.Aborted, d.Status.State)
 		r.stop()
 		r.requireCoordinates(0, 0)
 	})
@@ -164,9 +163,9 @@ func TestInitAndAbortWaitForAnEarlierCommitToArrive(t *testing.T) {
 		}
 		require.True(r, willEnd())
 
-		_, err := r.p.coordinator.End(r.Context(), "id", &txncall.End{Producer: p, RaiseEpoch: true})
+		_, err := r.p.coordinator.End(r.Context(), "id", &txn.EndRequest{Producer: p, RaiseEpoch: true})
 		require.ErrorIs(r, err, protocol.UnknownOutcome)
-		_, err = r.p.coordinator.Init(r.Context(), "id", "", &txncall.Init{Timeout: transactionTimeout})
+		_, err = r.p.coordinator.Init(r.Context(), "id", "", &txn.Init{Timeout: transactionTimeout})
 		require.ErrorIs(r, err, protocol.UnknownOutcome)
 
 		r.endOutage()
@@ -191,7 +190,7 @@ func TestAPartitionIsAddedOnlyWhenItHasTheBeginOfTheTransaction(t *testing.T) {
 func TestATransactionIsAbortedByAnOperatorOrWithItsTopic(t *testing.T) {
 	withRunning(t, func(r *running) {
 		forced, replaced := r.openTransaction("forced"), r.openTransaction("replaced")
-		require.NoError(r, r.p.coordinator.Abort(r.Context(), "forced", &txncall.Force{Serial: 1}))
+		require.NoError(r, r.p.coordinator.Abort(r.Context(), "forced", &txn.Force{Serial: 1}))
 		require.NoError(r, r.p.coordinator.AbortReplaced(r.Context(), "replaced", replaced, r.peer.target()))
 		require.ErrorIs(r, r.endTransaction("forced", forced, true), protocol.TransactionAborted)
 		require.ErrorIs(r, r.endTransaction("replaced", replaced, true), protocol.TransactionAborted)
@@ -216,7 +215,7 @@ func TestATransactionWhoseDecisionMayBeLostWaitsForAnOperator(t *testing.T) {
 				r.pass(2 * transactionTimeout)
 				require.Equal(r, []string{"held"}, r.peer.outcomes(), "other partitions may have the commit")
 				require.ErrorIs(r, r.endTransaction("id", p, false), protocol.Fenced)
-				require.NoError(r, r.p.coordinator.EndIn(r.Context(), "id", &txncall.Force{Producer: p, Commit: true}, r.peer.target()))
+				require.NoError(r, r.p.coordinator.EndIn(r.Context(), "id", &txn.Force{Producer: p, Commit: true}, r.peer.target()))
 				require.Equal(r, []string{"committed"}, r.peer.outcomes())
 			})
 		})
@@ -253,11 +252,11 @@ func TestMaintenanceForgetsIdleTransactionalIDs(t *testing.T) {
 func TestIdleTransactionalIDsMakeRoomInAFullBudget(t *testing.T) {
 	withRunning(t, func(r *running) {
 		r.p.rt.Memory.SetLimit(budget.OverdraftFloor)
-		var last txncall.Producer
+		var last txn.Producer
 		ids := 0
 		for ; ; ids++ {
 			require.Less(r, ids, 1000, "IDs take no memory")
-			p, err := r.p.coordinator.Init(r.Context(), fmt.Sprintf("%04d", ids), "", &txncall.Init{Timeout: transactionTimeout})
+			p, err := r.p.coordinator.Init(r.Context(), fmt.Sprintf("%04d", ids), "", &txn.Init{Timeout: transactionTimeout})
 			if err != nil {
 				require.ErrorIs(r, err, protocol.Quota)
 				break
@@ -266,7 +265,7 @@ func TestIdleTransactionalIDsMakeRoomInAFullBudget(t *testing.T) {
 		}
 		addThree := func() error {
 			targets := []txn.Target{{Topic: "a", ID: 3}, {Topic: "b", ID: 4}, {Topic: "c", ID: 5}}
-			_, err := r.p.coordinator.Add(r.Context(), fmt.Sprintf("%04d", ids-1), &txncall.Add{Producer: last}, targets)
+			_, err := r.p.coordinator.Add(r.Context(), fmt.Sprintf("%04d", ids-1), &txn.Add{Producer: last}, targets)
 			return err
 		}
 		require.ErrorIs(r, addThree(), protocol.Quota)

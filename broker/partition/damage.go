@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/partition/meter"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -85,7 +85,7 @@ func (h *Consumer) verifyRetries(grants []protocol.Grant, first uint16) {
 func (q *queueState) reportDamage(damage *storage.CorruptError) (remedy string) {
 	p := q.part
 	q.damagedAt = p.rt.Clock.Steady()
-	remedy = fmt.Sprintf("if no replica can read them, run millrace jobs purge %s %s/%d@%d", safetext.ShellWord(q.spec.Name), p.topic.Name(), p.number, damage.From)
+	remedy = fmt.Sprintf("if no replica can read them, run millrace jobs purge %s %s/%d@%d", display.ShellWord(q.spec.Name), p.topic.Name(), p.number, damage.From)
 	if damage.To > damage.From+1 {
 		remedy += fmt.Sprintf(", also for the offsets up to %d", damage.To-1)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -141,7 +141,7 @@ func (o openedQueue) refusePart(q *queueState, part uint64) error {
 	q.refresh(ready)
 	at := protocol.Address{Topic: o.part.topic.Name(), Partition: o.part.number, Offset: part}
 	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s is one part of a larger batch, whose callback would run without it", at),
-		Hint: fmt.Sprintf("cancel the flow's first job to end all of it, or end only this part with: millrace jobs cancel %s %s", safetext.ShellWord(o.id.name), at)}
+		Hint: fmt.Sprintf("cancel the flow's first job to end all of it, or end only this part with: millrace jobs cancel %s %s", display.ShellWord(o.id.name), at)}
 }
 
 // lockForAction is lockBound that also applies the TTL and the setting latest. A job that an operator ends has then replaced
@@ -156,7 +156,7 @@ func (o openedQueue) lockForAction(ctx context.Context, op protocol.Opcode) (*qu
 		if op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter {
 			st.Unlock()
 			return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %q of %s keeps no dead letters", o.id.name, o.part.topic.Name()),
-				Hint: fmt.Sprintf("to discard them, run: millrace jobs purge %s ADDRESS", safetext.ShellWord(o.id.name))}
+				Hint: fmt.Sprintf("to discard them, run: millrace jobs purge %s ADDRESS", display.ShellWord(o.id.name))}
 		}
 		q.advanceAndExpire(st.now)
 		st.encodeDecisions()

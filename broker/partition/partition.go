@@ -170,7 +170,7 @@ func (p *Core) LetterReceiver() *letters.Receiver { return p.letterReceiver }
 // that transactions send to it.
 func (p *Core) Transactions() *transactions.Service { return p.transactions }
 
-// Coordinator returns the transaction coordinator. Only the partitions of the internal topic txncall.Topic use theirs.
+// Coordinator returns the transaction coordinator. Only the partitions of the internal topic txn.Topic use theirs.
 func (p *Core) Coordinator() *coordinator.Coordinator { return p.coordinator }
 
 // Checkpoints returns what saves checkpoints.

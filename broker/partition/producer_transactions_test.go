@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -95,7 +94,7 @@ func (c *coordinated) sendPlain() {
 }
 
 func (c *coordinated) hold(p txn.Producer, group string, offset uint64) error {
-	return c.p.groups.HoldOffset(c.Context(), txn.Pending{Producer: p, GroupOffset: protocol.GroupOffset{Group: group, Offset: offset, Epoch: txncall.AnyOwner}})
+	return c.p.groups.HoldOffset(c.Context(), txn.Pending{Producer: p, GroupOffset: protocol.GroupOffset{Group: group, Offset: offset, Epoch: txn.AnyOwner}})
 }
 
 // lose damages the frame at an index, in a sealed segment, and crashes.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -139,7 +139,7 @@ func (q *Queue) leaseFor(consumer uint64, it *protocol.SettleItem) (*hold, error
 // settleError returns an error that names the item's lease and messages.
 func settleError(code protocol.Code, it *protocol.SettleItem, why string) error {
 	return &protocol.Error{Code: code, Detail: fmt.Sprintf("%s of %s from %d of lease %d-%d: %s",
-		it.Verb, humanize.Count(it.Records, "message"), it.Base, it.Lease>>48, it.Lease&(1<<48-1), why)}
+		it.Verb, display.Count(it.Records, "message"), it.Base, it.Lease>>48, it.Lease&(1<<48-1), why)}
 }
 
 // markFailed sets s to the outcome of a failed attempt. If the message has reached limit (0 = none), it is dead or

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -43,7 +43,7 @@ func TestProducerCannotCommitAcrossARepairOfItsCoordinator(t *testing.T) {
 				f := snapshot(t, disk, ".")
 				for name, content := range f {
 					at := bytes.Index(content, []byte("forgotten"))
-					if strings.Contains(name, txncall.Topic) && strings.HasSuffix(name, ".wal") && at >= 0 {
+					if strings.Contains(name, txn.Topic) && strings.HasSuffix(name, ".wal") && at >= 0 {
 						f.flip(name, at)
 					}
 				}

@@ -12,7 +12,7 @@ import (
 	"strconv"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -145,7 +145,7 @@ func (p *Plan) settings(dir, name string, id uint64) (catalog.Topic, error) {
 	if err := t.Settings.List().Check(); err != nil {
 		return t, err
 	}
-	p.add(Finding{Path: file, Topic: name, Problem: reason(why), Action: action + "; " + humanize.Count(t.Made, "partition") + caveat}, func() error {
+	p.add(Finding{Path: file, Topic: name, Problem: reason(why), Action: action + "; " + display.Count(t.Made, "partition") + caveat}, func() error {
 		err := copyAside(p.disk, file, path.Base(dir)+"."+catalog.File)
 		// Save twice, so that the previous copy is replaced too.
 		for i := 0; i < 2 && err == nil; i++ {

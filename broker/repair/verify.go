@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	states "github.com/millrace-mq/millrace/broker/partition"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/ends"
 	"github.com/millrace-mq/millrace/storage/nodefile"
@@ -341,7 +341,7 @@ func (f *Report) checkJournal(logs logTree) (logTree, error) {
 	}
 	if n := len(contents.Segments()); n > 0 {
 		f.Notes = append(f.Notes, fmt.Sprintf("the journal holds %s of %s, checked as part of them; a start writes them there",
-			humanize.Size(contents.Bytes()), humanize.Count(n, "segment")))
+			display.Size(contents.Bytes()), display.Count(n, "segment")))
 	}
 	logs.root = redo.Overlay{FS: logs.root, Contents: contents}
 	return logs, nil

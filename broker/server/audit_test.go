@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -22,8 +22,8 @@ import (
 type invalidConfig struct{ service.Process }
 
 func (invalidConfig) Draining() bool { return false }
-func (invalidConfig) Config(bool) operate.ConfigReply {
-	return operate.ConfigReply{Problems: []string{"unknown key"}}
+func (invalidConfig) Config(bool) adminwire.ConfigReply {
+	return adminwire.ConfigReply{Problems: []string{"unknown key"}}
 }
 
 func TestAuditLogRecordsWhatHappened(t *testing.T) {
@@ -48,7 +48,7 @@ func TestAuditLogRecordsWhatHappened(t *testing.T) {
 			{protocol.OpOffsetDelete, "t", &protocol.Committed{Group: "g"}, `what=OFFSET_DELETE on="t g"`},
 			{protocol.OpScheduleCancel, "t", &protocol.ScheduleTicket{Index: 99}, ""},
 			{protocol.OpTopicTrim, "t", &protocol.TopicTrim{Partition: protocol.AllPartitions, To: protocol.At(99)}, ""},
-			{protocol.OpConfig, "", &operate.Config{Reload: true}, ""},
+			{protocol.OpConfig, "", &adminwire.Config{Reload: true}, ""},
 			{protocol.OpSubscriptionPurge, "t", &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "missing"}, ""},
 			{protocol.OpSubscriptionPurge, "t", &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "q"}, `what=SUBSCRIPTION_PURGE on="t q"`},
 			{protocol.OpSubscriptionRewind, "t", &protocol.SubscriptionRewind{Partition: protocol.AllPartitions, Name: "q"}, `what=SUBSCRIPTION_REWIND on="t q"`},

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/system"
@@ -232,11 +231,11 @@ func TestAuthOffRefusesUserAdministration(t *testing.T) {
 			case protocol.OpUserPut:
 				m = &access.UserPut{What: access.UserNew}
 			case protocol.OpUserDefine:
-				m = &accesswire.UserDefine{}
+				m = &access.UserDefine{}
 			case protocol.OpScramPut:
-				m = &accesswire.ScramPut{}
+				m = &access.ScramPut{}
 			case protocol.OpACLEdit:
-				m = &accesswire.RuleEdit{}
+				m = &access.RuleEdit{}
 			case protocol.OpUserList, protocol.OpScramList:
 				m = &protocol.TopicList{}
 			case protocol.OpTokenPut:

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 )
 
@@ -80,7 +80,7 @@ func (s *Server) joinCluster(c forward.Cluster) {
 }
 
 // ClusterAdmin returns the administration of the server's cluster, or nil on a standalone broker.
-func (s *Server) ClusterAdmin() clusterinfo.Admin { return s.service.Cluster }
+func (s *Server) ClusterAdmin() adminwire.Admin { return s.service.Cluster }
 
 // topicRef returns the description of a topic that the router needs to forward requests for it.
 func topicRef(t *broker.Topic) forward.Topic {

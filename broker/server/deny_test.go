@@ -22,7 +22,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
@@ -186,10 +185,10 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(forAdmins, protocol.OpUserDefine, protocol.OpScramPut, protocol.OpScramList, protocol.OpACLEdit, protocol.OpRuleChange, protocol.OpRuleList, protocol.OpRuleCheck)
 		classify(reachesNoTopic, protocol.OpHello, protocol.OpAuth, protocol.OpClose, protocol.OpUnsubscribe, protocol.OpGroupLeave)
 		classify(func(op protocol.Opcode, topic string) {
-			refused(op, 0, "x", &txncall.Add{Partitions: []txncall.Partition{{Topic: "mine"}, {Topic: topic}}})
+			refused(op, 0, "x", &txn.Add{Partitions: []txn.Partition{{Topic: "mine"}, {Topic: topic}}})
 		}, protocol.OpTxnAdd)
 		classify(func(op protocol.Opcode, topic string) {
-			refused(op, 0, "x", &txncall.Offsets{Group: "g", Items: []txncall.Offset{{Partition: txncall.Partition{Topic: topic}}}})
+			refused(op, 0, "x", &txn.Offsets{Group: "g", Items: []txn.Offset{{Partition: txn.Partition{Topic: topic}}}})
 		}, protocol.OpTxnOffsets)
 		classify(reachesNoTopic, protocol.OpTxnInit, protocol.OpTxnEnd, protocol.OpTxnList)
 		classify(filtersFaults, protocol.OpTxnDescribe, protocol.OpTxnForce) // TestTransactionalIDsHaveRightsOfTheirOwn

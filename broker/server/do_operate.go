@@ -8,19 +8,19 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server/service"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // doConns returns one page of the server's connections, in the order of their ids.
 func doConns(c *conn, r *request) (message, error) {
-	var m operate.ConnsList
+	var m adminwire.ConnsList
 	if err := m.Decode(r.args); err != nil {
 		return nil, err
 	}
 	list := slices.DeleteFunc(c.server.snapshot(nil), func(c *conn) bool { return c.id <= m.After })
 	slices.SortFunc(list, func(a, b *conn) int { return cmp.Compare(a.id, b.id) })
-	n := min(len(list), operate.MaxConns)
-	reply := operate.ConnsReply{More: n < len(list)}
+	n := min(len(list), adminwire.MaxConns)
+	reply := adminwire.ConnsReply{More: n < len(list)}
 	for _, one := range list[:n] {
 		reply.Items = append(reply.Items, one.describe())
 	}
@@ -29,10 +29,10 @@ func doConns(c *conn, r *request) (message, error) {
 
 // describe returns the connection's entry for CONNS. The byte counts come from the kernel, so only the handle count is
 // maintained just for this. Any goroutine may call it.
-func (c *conn) describe() operate.Conn {
+func (c *conn) describe() adminwire.Conn {
 	now := int64(time.Since(c.server.start))
 	kernel := c.sock.Kernel()
-	d := operate.Conn{ID: c.id, Peer: c.peer(), Legacy: c.established.Load() && !c.native.Load(), Opcode: protocol.Opcode(c.lastOpcode.Load()),
+	d := adminwire.Conn{ID: c.id, Peer: c.peer(), Legacy: c.established.Load() && !c.native.Load(), Opcode: protocol.Opcode(c.lastOpcode.Load()),
 		AgeMillis: millisSince(now, c.createdAt), IdleMillis: millisSince(now, c.lastReadAt.Load()), BytesIn: kernel.In, BytesOut: kernel.Out,
 		Handles: uint32(c.numHandles.Load()), Consumers: uint32(c.numConsumers.Load()), Memberships: uint32(c.numMemberships.Load())}
 	if name := c.clientName.Load(); name != nil {
@@ -48,14 +48,14 @@ func (c *conn) describe() operate.Conn {
 	o.mu.Unlock()
 	switch {
 	case closing:
-		d.State = operate.ConnClosing
+		d.State = adminwire.ConnClosing
 	case !c.established.Load():
-		d.State = operate.ConnGreeting
+		d.State = adminwire.ConnGreeting
 	case c.sock.Stalled() != 0 && now-c.sock.Stalled() > int64(time.Second):
 		// Stalled is the time since which a write has been waiting for the peer.
-		d.State = operate.ConnStalled
+		d.State = adminwire.ConnStalled
 	default:
-		d.State = operate.ConnServing
+		d.State = adminwire.ConnServing
 	}
 	return d
 }
@@ -65,7 +65,7 @@ func millisSince(now, then int64) uint64 { return uint64(max(0, now-then) / int6
 // doKill serves KILL, which closes a connection for an operator. The close happens after the response, because the
 // connection may be the operator's own.
 func doKill(c *conn, r *request) (message, error) {
-	var m operate.Kill
+	var m adminwire.Kill
 	if err := m.Decode(r.args); err != nil {
 		return nil, err
 	}
@@ -91,8 +91,8 @@ func (c *conn) kill() {
 
 // Progress returns the progress of the drain, which is the server's graceful shutdown. It counts the connections that
 // remain and their unfinished work, leaving out those that only watch the drain.
-func (s *Server) Progress() operate.DrainReply {
-	var d operate.DrainReply
+func (s *Server) Progress() adminwire.DrainReply {
+	var d adminwire.DrainReply
 	for _, c := range s.snapshot(nil) {
 		if c.observesDrain.Load() {
 			continue
@@ -106,10 +106,10 @@ func (s *Server) Progress() operate.DrainReply {
 	}
 	switch p := s.options.Process; {
 	case s.draining.Load():
-		d.State = operate.DrainLeaves
+		d.State = adminwire.DrainLeaves
 		d.LeftMillis = millisSince(s.drainDeadline.Load(), s.tick.Load())
 	case p != nil && p.Draining():
-		d.State = operate.DrainAsked
+		d.State = adminwire.DrainAsked
 	}
 	return d
 }
@@ -117,7 +117,7 @@ func (s *Server) Progress() operate.DrainReply {
 // doDrain reports the progress of the drain, and starts it if the request says so. The connection is marked as an
 // observer, so that the drain closes it last.
 func doDrain(c *conn, r *request) (message, error) {
-	var m operate.Drain
+	var m adminwire.Drain
 	if err := m.Decode(r.args); err != nil {
 		return nil, err
 	}

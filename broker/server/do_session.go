@@ -9,7 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // doHello serves HELLO, the first request of a connection. It checks the protocol version, records which features the
@@ -93,7 +92,7 @@ func doHello(c *conn, r *request) (message, error) {
 // features are the HELLO features that this server always offers.
 const features = protocol.FeaturePressure | protocol.FeatureProducer | protocol.FeatureDelay | protocol.FeatureExpire | protocol.FeatureLanes | protocol.FeatureQueues | protocol.FeatureGroups | protocol.FeatureLeave | protocol.FeaturePool | protocol.FeatureTransactions | protocol.FeatureIDs | protocol.FeatureMonotonicCommit |
 	protocol.FeatureTopicLabels | protocol.FeatureUserThrottle | protocol.FeaturePartial | protocol.FeatureBind | protocol.FeatureProducerClose | protocol.FeatureAttempts | protocol.FeatureJobControl |
-	protocol.FeatureFilters | txn.FeatureIsolation | flow.Feature | txncall.Feature
+	protocol.FeatureFilters | txn.FeatureIsolation | flow.Feature | txn.Feature
 
 // doOpen serves OPEN, which gives the client a handle: a number by which later frames name a partition. It creates a
 // missing topic unless the request or the broker's policy forbids that. If another node leads the partition, it is

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -51,7 +51,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	select {
 	case <-s.empty:
 	case <-ctx.Done():
-		err = fmt.Errorf("server: %s closed forcibly: %w", humanize.Count(s.connections(), "connection"), ctx.Err())
+		err = fmt.Errorf("server: %s closed forcibly: %w", display.Count(s.connections(), "connection"), ctx.Err())
 	}
 	return errors.Join(err, s.Close())
 }

@@ -3,18 +3,18 @@ package server
 import (
 	"crypto/x509"
 
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 )
 
 // newExpiryTracker returns the tracker that warns of tokens and certificates that are in use and about to expire.
-func (s *Server) newExpiryTracker() *expiry.Tracker {
+func (s *Server) newExpiryTracker() *certs.ExpiryTracker {
 	if !s.options.Auth { // stored tokens are not used
-		return expiry.NewTracker(nil)
+		return certs.NewExpiryTracker(nil)
 	}
-	return expiry.NewTracker(s.options.Guard.Table)
+	return certs.NewExpiryTracker(s.options.Guard.Table)
 }
 
-func (s *Server) credentials() *expiry.Tracker { return s.service.Monitor.Credentials() }
+func (s *Server) credentials() *certs.ExpiryTracker { return s.service.Monitor.Credentials() }
 
 // noteTokens marks the tokens with which the connections have logged in as in use, so that operators are warned before
 // those tokens expire.

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -34,9 +34,9 @@ func TestHealthPagesThroughManyTopicsAndNamesTen(t *testing.T) {
 		}
 		c := testenv.Start(t, brokertest.Options{Broker: withUnserved(t, names...)}).Client()
 		var listed []string
-		var problems []operate.HealthProblem
-		ask, pages := operate.Health{}, 0
-		for page := (operate.HealthReply{More: true}); page.More; pages++ {
+		var problems []adminwire.HealthProblem
+		ask, pages := adminwire.Health{}, 0
+		for page := (adminwire.HealthReply{More: true}); page.More; pages++ {
 			require.NoError(t, c.Ask(t.Context(), protocol.OpHealth, "", &ask, &page))
 			problems = append(problems, page.Problems...)
 			for _, item := range page.Topics {
@@ -60,9 +60,9 @@ func TestHealthNamesOnlyTopicsThatTheUserMayDescribe(t *testing.T) {
 		open := on(access.ResourceTopic, "open", protocol.RightDescribe)
 		s.user("app", 0, open)
 		s.user("monitor", 0, open, access.Rule{Resource: access.ResourceCluster, Rights: access.RightsOf(protocol.RightDescribe)})
-		ask := func(user, topic string) (reply operate.HealthReply) {
+		ask := func(user, topic string) (reply adminwire.HealthReply) {
 			p := s.as(user)
-			payload := p.must(p.call(protocol.OpHealth, 0, 0, "", &operate.Health{Topic: topic}))
+			payload := p.must(p.call(protocol.OpHealth, 0, 0, "", &adminwire.Health{Topic: topic}))
 			require.Equal(t, user == "root", strings.Contains(string(payload), "pay"))
 			require.NoError(t, reply.Decode(payload))
 			return reply

@@ -11,15 +11,15 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkabatch"
 	"github.com/millrace-mq/millrace/protocol/rpc"
-	kbt "github.com/millrace-mq/millrace/test/kafkabatchtest"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 // publishKafka publishes texts(0, 60, size) in frames of ten records: one for each codec, a plain one and an LZ4 one.
 func (p *peer) publishKafka(t *testing.T, size int) {
-	for i, codec := range kbt.Codecs {
-		require.Nil(t, p.sendFrames(kbt.Frame(codec, kbt.Values(texts(10*i, 10, size)...)...)))
+	for i, codec := range wiretest.KafkaCodecs {
+		require.Nil(t, p.sendFrames(wiretest.KafkaFrame(codec, wiretest.KafkaValues(texts(10*i, 10, size)...)...)))
 	}
 	require.Nil(t, p.sendFrames(batch(texts(40, 10, size)...)))
 	require.Nil(t, p.sendFrames(asLZ4(t, batch(texts(50, 10, size)...))))
@@ -45,7 +45,7 @@ func TestKafkaFrameIsRefusedWhereTheTopicForbidsIt(t *testing.T) {
 			h, _ = connect(t, b).call(protocol.OpOpen, 0, 0, "t", &protocol.Open{})
 			require.Zero(t, h.RecordCount()&protocol.OpenedKeepsKafka)
 			for codec, kept := range map[kafkabatch.Codec]bool{kafkabatch.None: c.plain, kafkabatch.Gzip: c.compressed} {
-				if refused := p.sendFrames(kbt.Frame(codec, kbt.Values("v")...)); kept {
+				if refused := p.sendFrames(wiretest.KafkaFrame(codec, wiretest.KafkaValues("v")...)); kept {
 					require.Nil(t, refused)
 				} else {
 					require.Equal(t, protocol.Unsupported, refused.Code)
@@ -99,8 +99,8 @@ func TestKafkaFrameThatShrinksReachesAnOlderReader(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := connect(t, testenv.Start(t))
 		for at := range 5 {
-			require.Nil(t, p.sendFrames(kbt.Frame(kafkabatch.Gzip, kbt.Values(texts(at, 1, 10)...)...)))
-			require.Nil(t, p.sendFrames(kbt.Frame(kafkabatch.None, kbt.Values(texts(at, 1, 10)...)...)))
+			require.Nil(t, p.sendFrames(wiretest.KafkaFrame(kafkabatch.Gzip, wiretest.KafkaValues(texts(at, 1, 10)...)...)))
+			require.Nil(t, p.sendFrames(wiretest.KafkaFrame(kafkabatch.None, wiretest.KafkaValues(texts(at, 1, 10)...)...)))
 		}
 		d := p.streamAll().deliver()
 		require.Len(t, d.records(0), 10)
@@ -120,12 +120,12 @@ func TestKafkaFramesAreReplicatedAndCompacted(t *testing.T) {
 		p := viaFollower(protocol.FeatureKafka)
 		p.create("t", protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}, protocol.Setting{ID: protocol.SettingSegmentAge, Value: 1000})
 		c.Settle()
-		records := kbt.Values(texts(0, 50, 100)...)
+		records := wiretest.KafkaValues(texts(0, 50, 100)...)
 		for i := range records {
 			records[i].Key = []byte{byte(i % 40)}
 		}
-		require.Nil(t, p.sendFrames(kbt.Frame(kafkabatch.Gzip, records[:25]...)))
-		require.Nil(t, p.sendFrames(kbt.Frame(kafkabatch.Snappy, records[25:]...)))
+		require.Nil(t, p.sendFrames(wiretest.KafkaFrame(kafkabatch.Gzip, records[:25]...)))
+		require.Nil(t, p.sendFrames(wiretest.KafkaFrame(kafkabatch.Snappy, records[25:]...)))
 		testenv.Sleep(time.Minute) // the segment is sealed and compacted
 		c.Transfer("t", 0, c.Nodes[1])
 
@@ -145,7 +145,7 @@ func TestKafkaFramesAreReplicatedAndCompacted(t *testing.T) {
 }
 
 func TestConvertedFlagRaisesTheLimitOnlyWhereItIsNeeded(t *testing.T) {
-	plain, kafka := batch(texts(0, 1, 2000)...), kbt.Frame(kafkabatch.None, kbt.Values(texts(0, 1, 2000)...)...)
+	plain, kafka := batch(texts(0, 1, 2000)...), wiretest.KafkaFrame(kafkabatch.None, wiretest.KafkaValues(texts(0, 1, 2000)...)...)
 	for _, c := range []struct {
 		compression protocol.Compression
 		frames      []byte

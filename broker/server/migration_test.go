@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -140,8 +140,8 @@ func TestHealthNamesTopicsThatSurviveNoLostNode(t *testing.T) {
 		}
 		cluster.Settle()
 		ask := func(key, topic string) string {
-			var reply operate.HealthReply
-			require.NoError(t, c.Ask(t.Context(), protocol.OpHealth, key, &operate.Health{Topic: topic}, &reply))
+			var reply adminwire.HealthReply
+			require.NoError(t, c.Ask(t.Context(), protocol.OpHealth, key, &adminwire.Health{Topic: topic}, &reply))
 			return fmt.Sprint(health.TakeWarnings(&reply))
 		}
 		require.Contains(t, ask(health.NoticeCheck, ""), "fewer than 3 replicas: one, two;")

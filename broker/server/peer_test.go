@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 var noDeadline time.Time
@@ -60,7 +59,7 @@ func connect(t testing.TB, b *brokertest.Broker) *peer {
 	var reply protocol.HelloReply
 	require.NoError(t, reply.Decode(p.must(p.call(protocol.OpHello, 0, 0, "", &hello))))
 	require.Equal(t, uint8(1), reply.Version)
-	require.Equal(t, protocol.FeatureMonotonicCommit|protocol.FeaturePressure|protocol.FeatureProducer|protocol.FeatureDelay|protocol.FeatureExpire|protocol.FeatureLanes|protocol.FeatureQueues|protocol.FeatureGroups|protocol.FeatureLeave|protocol.FeaturePool|protocol.FeatureIDs|protocol.FeatureTransactions|protocol.FeatureTopicLabels|protocol.FeatureUserThrottle|protocol.FeaturePartial|protocol.FeatureBind|protocol.FeatureProducerClose|protocol.FeatureAttempts|protocol.FeatureJobControl|protocol.FeatureFilters|txn.FeatureIsolation|flow.Feature|txncall.Feature, reply.Features)
+	require.Equal(t, protocol.FeatureMonotonicCommit|protocol.FeaturePressure|protocol.FeatureProducer|protocol.FeatureDelay|protocol.FeatureExpire|protocol.FeatureLanes|protocol.FeatureQueues|protocol.FeatureGroups|protocol.FeatureLeave|protocol.FeaturePool|protocol.FeatureIDs|protocol.FeatureTransactions|protocol.FeatureTopicLabels|protocol.FeatureUserThrottle|protocol.FeaturePartial|protocol.FeatureBind|protocol.FeatureProducerClose|protocol.FeatureAttempts|protocol.FeatureJobControl|protocol.FeatureFilters|txn.FeatureIsolation|flow.Feature|txn.Feature, reply.Features)
 	return p
 }
 

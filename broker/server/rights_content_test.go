@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -119,8 +119,8 @@ func TestBacklogAndHoldsNameOnlyQueuesThatTheUserMayDescribe(t *testing.T) {
 			var info protocol.TopicInfo
 			require.NoError(t, info.Decode(p.must(p.call(protocol.OpTopicDescribe, 0, 0, "t", nil))))
 			require.Len(t, info.Holds, 1)
-			var reply operate.HealthReply
-			require.NoError(t, reply.Decode(p.must(p.call(protocol.OpHealth, 0, 0, health.NoticeCheck, &operate.Health{}))))
+			var reply adminwire.HealthReply
+			require.NoError(t, reply.Decode(p.must(p.call(protocol.OpHealth, 0, 0, health.NoticeCheck, &adminwire.Health{}))))
 			notices := health.TakeWarnings(&reply)
 			require.Len(t, notices, 1)
 			holder, _, _ := strings.Cut(notices[0], " holds back the retention of topic t")

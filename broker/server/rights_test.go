@@ -12,18 +12,16 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/binding"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
-	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -48,16 +46,16 @@ func askedOf() map[protocol.Opcode]asked {
 	return map[protocol.Opcode]asked{
 		protocol.OpTopicDefine: {key: "defined", args: &settingrules.TopicDefinition{}}, protocol.OpTopicRedefine: {key: "t", args: &settingrules.TopicDefinition{}},
 		protocol.OpTopicLabels: {key: "t"}, protocol.OpTopicReplicas: {key: "t", args: &protocol.TopicList{}},
-		protocol.OpTxnInit: {resource: access.ResourceTransaction, key: "x", args: &txncall.Init{}}, protocol.OpTxnEnd: {resource: access.ResourceTransaction, key: "x", args: &txncall.End{}},
-		protocol.OpTxnList: {resource: access.ResourceTransaction, args: &txncall.List{}}, protocol.OpTxnDescribe: {resource: access.ResourceTransaction, key: "x", args: &txncall.Describe{}},
-		protocol.OpTxnAdd: {resource: access.ResourceTransaction, key: "x", args: &txncall.Add{Partitions: []txncall.Partition{{Topic: "t"}}},
+		protocol.OpTxnInit: {resource: access.ResourceTransaction, key: "x", args: &txn.Init{}}, protocol.OpTxnEnd: {resource: access.ResourceTransaction, key: "x", args: &txn.EndRequest{}},
+		protocol.OpTxnList: {resource: access.ResourceTransaction, args: &txn.List{}}, protocol.OpTxnDescribe: {resource: access.ResourceTransaction, key: "x", args: &txn.Describe{}},
+		protocol.OpTxnAdd: {resource: access.ResourceTransaction, key: "x", args: &txn.Add{Partitions: []txn.Partition{{Topic: "t"}}},
 			also: []access.Rule{on(topic, "t", protocol.RightWrite)}},
-		protocol.OpTxnOffsets: {resource: access.ResourceTransaction, key: "x", args: &txncall.Offsets{Group: "g", Items: []txncall.Offset{{Partition: txncall.Partition{Topic: "t"}}}},
+		protocol.OpTxnOffsets: {resource: access.ResourceTransaction, key: "x", args: &txn.Offsets{Group: "g", Items: []txn.Offset{{Partition: txn.Partition{Topic: "t"}}}},
 			also: []access.Rule{on(topic, "t", protocol.RightRead), on(ofGroup, "g", protocol.RightRead)}},
-		protocol.OpTxnForce: {resource: access.ResourceTransaction, key: "x", args: &txncall.Force{Partition: txncall.Partition{Topic: "t"}},
+		protocol.OpTxnForce: {resource: access.ResourceTransaction, key: "x", args: &txn.Force{Partition: txn.Partition{Topic: "t"}},
 			also: []access.Rule{{Resource: cluster, Rights: access.RightsOf(protocol.RightAdmin)}}},
 		protocol.OpRoutes: {own: true},
-		protocol.OpHealth: {own: true, args: &operate.Health{}},
+		protocol.OpHealth: {own: true, args: &adminwire.Health{}},
 		protocol.OpClose:  {own: true}, protocol.OpUnsubscribe: {own: true, args: &protocol.Unsubscribe{Subscription: 9}}, protocol.OpSettle: {own: true, args: &protocol.Settle{Subscription: 9}},
 		protocol.OpTopicCreate: {key: "new", args: &protocol.TopicSettings{}}, protocol.OpTopicAlter: {key: "t", args: &protocol.TopicSettings{}},
 		protocol.OpTopicDelete: {key: "gone"}, protocol.OpTopicList: {args: &protocol.TopicList{}}, protocol.OpTopicDescribe: {key: "t"},
@@ -98,7 +96,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpScheduleRead:         {key: "t", args: &jobwire.DelayedRead{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &settingrules.LabelChange{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpOtherReaders:         {key: "t", args: &jobwire.OtherReaders{Name: "g"}},
-		protocol.OpProducerList:         {key: "t", args: &txncall.ListProducers{}},
+		protocol.OpProducerList:         {key: "t", args: &txn.ListProducers{}},
 		protocol.OpRemovalPreview:       {key: "t", args: &settingrules.RemovalQuery{}},
 		protocol.OpCompactionExplain:    {key: "t", args: &settingrules.CompactionInquiry{}},
 		protocol.OpRecordTimes:          {key: "t", args: &kafkawire.RecordTimesRequest{}},
@@ -129,17 +127,17 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpUserPut: {resource: cluster, key: "x", args: &access.UserPut{}}, protocol.OpUserList: {resource: cluster, args: &protocol.TopicList{}},
 		protocol.OpUserDelete: {resource: cluster, key: "x"}, protocol.OpTokenPut: {resource: cluster, key: "x", args: &access.TokenPut{ID: "x"}},
 		protocol.OpACLPut: {resource: cluster, args: &access.Rule{}}, protocol.OpACLList: {resource: cluster, args: &access.RuleList{}},
-		protocol.OpUserDefine: {resource: cluster, key: "x", args: &accesswire.UserDefine{}}, protocol.OpScramPut: {resource: cluster, key: "x", args: &accesswire.ScramPut{}},
-		protocol.OpScramList: {resource: cluster, args: &protocol.TopicList{}}, protocol.OpACLEdit: {resource: cluster, args: &accesswire.RuleEdit{}},
-		protocol.OpRuleChange: {resource: cluster, args: &accesswire.RuleChange{}}, protocol.OpRuleList: {resource: cluster, args: &access.RuleList{}},
-		protocol.OpRuleCheck: {resource: cluster, key: "x", args: &accesswire.HostCheck{}},
-		protocol.OpConns:     {resource: cluster, args: &operate.ConnsList{}}, protocol.OpKill: {resource: cluster, args: &operate.Kill{ID: 1 << 40}}, protocol.OpDrain: {resource: cluster, args: &operate.Drain{}},
-		protocol.OpConfig: {resource: cluster, args: &operate.Config{}}, protocol.OpLogLevel: {resource: cluster, args: &operate.LogLevel{}}, protocol.OpLogLines: {resource: cluster, args: &operate.LogLines{}},
-		protocol.OpRestoreBegin: {resource: cluster, args: &clusterinfo.RestoreBegin{}}, protocol.OpRestoreStep: {resource: cluster, args: &clusterinfo.RestoreStep{}}, protocol.OpRestoreCommit: {resource: cluster, args: &clusterinfo.RestoreID{}},
-		protocol.OpClusterBackup: {resource: cluster, args: &clusterinfo.BackupRequest{}}, protocol.OpBackupRead: {resource: cluster, args: &clusterinfo.BackupRead{}},
-		protocol.OpClusterVerify: {resource: cluster, args: &clusterinfo.VerifyRequest{}},
-		protocol.OpClusterChange: {resource: cluster, args: &clusterinfo.Change{}},
-		protocol.OpClusterStatus: {resource: cluster, args: &clusterinfo.StatusRequest{}}, protocol.OpClusterTransfer: {resource: cluster, args: &clusterinfo.Transfer{}},
+		protocol.OpUserDefine: {resource: cluster, key: "x", args: &access.UserDefine{}}, protocol.OpScramPut: {resource: cluster, key: "x", args: &access.ScramPut{}},
+		protocol.OpScramList: {resource: cluster, args: &protocol.TopicList{}}, protocol.OpACLEdit: {resource: cluster, args: &access.RuleEdit{}},
+		protocol.OpRuleChange: {resource: cluster, args: &access.RuleChange{}}, protocol.OpRuleList: {resource: cluster, args: &access.RuleList{}},
+		protocol.OpRuleCheck: {resource: cluster, key: "x", args: &access.HostCheck{}},
+		protocol.OpConns:     {resource: cluster, args: &adminwire.ConnsList{}}, protocol.OpKill: {resource: cluster, args: &adminwire.Kill{ID: 1 << 40}}, protocol.OpDrain: {resource: cluster, args: &adminwire.Drain{}},
+		protocol.OpConfig: {resource: cluster, args: &adminwire.Config{}}, protocol.OpLogLevel: {resource: cluster, args: &adminwire.LogLevel{}}, protocol.OpLogLines: {resource: cluster, args: &adminwire.LogLines{}},
+		protocol.OpRestoreBegin: {resource: cluster, args: &adminwire.RestoreBegin{}}, protocol.OpRestoreStep: {resource: cluster, args: &adminwire.RestoreStep{}}, protocol.OpRestoreCommit: {resource: cluster, args: &adminwire.RestoreID{}},
+		protocol.OpClusterBackup: {resource: cluster, args: &adminwire.BackupRequest{}}, protocol.OpBackupRead: {resource: cluster, args: &adminwire.BackupRead{}},
+		protocol.OpClusterVerify: {resource: cluster, args: &adminwire.VerifyRequest{}},
+		protocol.OpClusterChange: {resource: cluster, args: &adminwire.Change{}},
+		protocol.OpClusterStatus: {resource: cluster, args: &adminwire.StatusRequest{}}, protocol.OpClusterTransfer: {resource: cluster, args: &adminwire.Transfer{}},
 		protocol.OpACLDelete: {resource: cluster, args: &access.Rule{}}, protocol.OpACLCheck: {resource: cluster, key: "x", args: &access.RuleCheck{}},
 	}
 }

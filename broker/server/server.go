@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
@@ -136,7 +136,7 @@ type Server struct {
 	limiter  guard.LoginLimiter
 	tls      *tls.Config // Options.TLS, with handshakes that wait in logins
 
-	mapping *clientcert.Mapping // of Options.PrincipalMapping
+	mapping *certs.Mapping // of Options.PrincipalMapping
 
 	clients          *clientmem.Budget
 	memory           *clientmem.Account // of txnBytes

@@ -3,7 +3,7 @@ package server
 import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // mayContinueTransaction requires the right to write on the ID of a run's transaction. The run does not name that ID,
@@ -17,7 +17,7 @@ func (d *handle) mayContinueTransaction(run *protocol.Run) error {
 	for !g.View().Allows(access.ResourceTransaction, transaction.Owner, protocol.RightWrite) {
 		if !d.conn.refreshRights() {
 			denied := protocol.AsError(g.Denied("PRODUCE", protocol.RightWrite, access.ResourceTransaction, transaction.Owner))
-			denied.Setting = txncall.DeniedID
+			denied.Setting = txn.DeniedID
 			return denied
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -21,16 +21,16 @@ func TestTransactionalIDsHaveRightsOfTheirOwn(t *testing.T) {
 		root, app, watcher := s.as("root"), s.as("app"), s.as("watcher")
 		root.create("open")
 		root.create("secret")
-		var producer txncall.Producer
-		for i := range 10 * txncall.MaxListed { // each coordinator has several pages
-			app.must(app.call(protocol.OpTxnInit, 0, 0, fmt.Sprint("hidden", i), &txncall.Init{Timeout: time.Minute}))
+		var producer txn.Producer
+		for i := range 10 * txn.MaxListed { // each coordinator has several pages
+			app.must(app.call(protocol.OpTxnInit, 0, 0, fmt.Sprint("hidden", i), &txn.Init{Timeout: time.Minute}))
 		}
-		require.NoError(t, producer.Decode(app.must(app.call(protocol.OpTxnInit, 0, 0, "mine", &txncall.Init{Timeout: time.Minute}))))
-		app.must(app.call(protocol.OpTxnAdd, 0, 0, "mine", &txncall.Add{Producer: producer, Partitions: []txncall.Partition{{Topic: "secret"}, {Topic: "open"}}}))
+		require.NoError(t, producer.Decode(app.must(app.call(protocol.OpTxnInit, 0, 0, "mine", &txn.Init{Timeout: time.Minute}))))
+		app.must(app.call(protocol.OpTxnAdd, 0, 0, "mine", &txn.Add{Producer: producer, Partitions: []txn.Partition{{Topic: "secret"}, {Topic: "open"}}}))
 
 		listed := func(p *peer) (ids []string, replies string) {
-			for page := (txncall.Listing{More: true}); page.More; {
-				reply := p.must(p.call(protocol.OpTxnList, 0, 0, "", &txncall.List{Coordinator: page.Coordinator, After: page.After}))
+			for page := (txn.Listing{More: true}); page.More; {
+				reply := p.must(p.call(protocol.OpTxnList, 0, 0, "", &txn.List{Coordinator: page.Coordinator, After: page.After}))
 				require.NoError(t, page.Decode(reply))
 				replies += string(reply)
 				for _, s := range page.Items {
@@ -40,19 +40,19 @@ func TestTransactionalIDsHaveRightsOfTheirOwn(t *testing.T) {
 			return ids, replies
 		}
 		ids, _ := listed(app)
-		require.Len(t, ids, 10*txncall.MaxListed+1)
+		require.Len(t, ids, 10*txn.MaxListed+1)
 		ids, replies := listed(watcher)
 		require.Equal(t, []string{"mine"}, ids)
 		require.NotContains(t, replies, "hidden")
 
-		var d txncall.Description
-		require.NoError(t, d.Decode(watcher.must(watcher.call(protocol.OpTxnDescribe, 0, 0, "mine", &txncall.Describe{}))))
+		var d txn.Description
+		require.NoError(t, d.Decode(watcher.must(watcher.call(protocol.OpTxnDescribe, 0, 0, "mine", &txn.Describe{}))))
 		require.Equal(t, "app", d.Status.User)
-		require.Equal(t, []txncall.Partition{{Topic: "open"}}, d.Partitions)
+		require.Equal(t, []txn.Partition{{Topic: "open"}}, d.Partitions)
 
-		h, refusal := app.call(protocol.OpTxnForce, 0, 0, "mine", &txncall.Force{Serial: 1})
+		h, refusal := app.call(protocol.OpTxnForce, 0, 0, "mine", &txn.Force{Serial: 1})
 		require.Equal(t, "an admin can grant it: millrace acl add app delete transaction:mine", errorOf(h.Status(), refusal).Hint)
-		root.must(root.call(protocol.OpTxnForce, 0, 0, "mine", &txncall.Force{Serial: 1}))
+		root.must(root.call(protocol.OpTxnForce, 0, 0, "mine", &txn.Force{Serial: 1}))
 		require.Contains(t, fmt.Sprint(s.log.about("changed")), "abort mine")
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"net"
 	"syscall"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/broker/server/socket"
 	"github.com/millrace-mq/millrace/internal/netutil"
@@ -77,7 +77,7 @@ func (c *conn) transportHandshake() error {
 	if from.IsValid() {
 		c.remoteAddr.Store(&from)
 	}
-	ctx := clientcert.WithConn(c.login.Context(c.server.lifetime), monitoredConn{c})
+	ctx := certs.WithConn(c.login.Context(c.server.lifetime), monitoredConn{c})
 	err = socket.ShakeHands(ctx, c.sock.Net(), maxLoginWait+c.server.options.Handshake)
 	if err == nil {
 		tlsio.Established(c.tlsConn())

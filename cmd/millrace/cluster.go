@@ -22,7 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -103,7 +103,7 @@ millrace cluster status orders -o json # leader, term and replicas of each parti
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				ctx, cancel := c.Deadline(ctx)
 				defer cancel()
-				s, err := clusterinfo.AskStatus(ctx, cl, topic)
+				s, err := adminwire.AskStatus(ctx, cl, topic)
 				if err != nil {
 					return verb.Advise(ctx, c, cl, topic, err)
 				}
@@ -115,7 +115,7 @@ millrace cluster status orders -o json # leader, term and replicas of each parti
 
 // printClusterStatus prints the text form of cluster status: a summary, a table of the nodes, a table of the listed
 // partitions, and the problems of replicas.
-func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
+func printClusterStatus(w io.Writer, s *adminwire.Status) {
 	// Print the summary.
 	metadata := "metadata has NO LEADER"
 	if s.Metadata.Leader != "" {
@@ -128,7 +128,7 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 	if s.Balancing != "" {
 		fmt.Fprintf(w, "\nbalancing: %s", cli.Printable(s.Balancing))
 	}
-	fmt.Fprintf(w, "\nupgrade: %s", cli.Printable(clusterinfo.UpgradeState(s.Upgrade).Describe(s.PreviousRelease)))
+	fmt.Fprintf(w, "\nupgrade: %s", cli.Printable(adminwire.UpgradeState(s.Upgrade).Describe(s.PreviousRelease)))
 	if s.Stale {
 		fmt.Fprint(w, "\nthis node cannot reach a majority: its members and placements may be out of date")
 	}
@@ -153,12 +153,12 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		} else if n.Unfit != "" {
 			state = "up, unfit to lead: " + n.Unfit
 		}
-		if clock := n.WallClock(); clock.State == clusterinfo.ClockDisputed {
+		if clock := n.WallClock(); clock.State == adminwire.ClockDisputed {
 			state += ", clock disputed (" + clock.Difference() + ")"
 		} else if clock.Suspect() {
 			// n.Unfit has already named the clock, so only the difference is added.
 			state += ", " + clock.Difference()
-		} else if clock.State == clusterinfo.ClockUnconfirmed {
+		} else if clock.State == adminwire.ClockUnconfirmed {
 			state += ", clock unconfirmed"
 		}
 		if n.Holds {
@@ -171,7 +171,7 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 	}
 	fmt.Fprint(w, nodes)
 	for _, n := range s.Nodes {
-		if p := clusterinfo.CopyProgressOf(&n); p != nil {
+		if p := adminwire.CopyProgressOf(&n); p != nil {
 			fmt.Fprintf(w, "catching up: %s %s\n", cli.Printable(cmp.Or(n.Client, n.ID)), describeCopying(p))
 		}
 	}
@@ -189,8 +189,8 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		var followers []string
 		for _, r := range p.Replicas {
 			switch {
-			case r.State == clusterinfo.Leader:
-			case r.DiskFull && (r.State == clusterinfo.InSync || r.State == clusterinfo.Behind):
+			case r.State == adminwire.Leader:
+			case r.DiskFull && (r.State == adminwire.InSync || r.State == adminwire.Behind):
 				followers = append(followers, fmt.Sprintf("%s disk-full (lag %d)", r.Client, r.Lag))
 			case r.Lag > 0:
 				followers = append(followers, fmt.Sprintf("%s %s (lag %d)", r.Client, r.State, r.Lag))
@@ -210,7 +210,7 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 }
 
 // describeCopying says how far a node has caught up, and how long the rest will take.
-func describeCopying(p *clusterinfo.CopyProgress) string {
+func describeCopying(p *adminwire.CopyProgress) string {
 	held := p.BytesTotal - p.BytesLeft
 	text := fmt.Sprintf("has %s of %s (%d%%)", cli.HumanSize(int64(held)), cli.HumanSize(int64(p.BytesTotal)), 100*held/max(p.BytesTotal, 1))
 	if p.SecondsLeft == 0 {
@@ -222,7 +222,7 @@ func describeCopying(p *clusterinfo.CopyProgress) string {
 
 // printCriticalZones warns about the metadata group and the partitions that would lose their majority of replicas if
 // one zone failed. The status may name only some of these partitions, so the rest are given as a count.
-func printCriticalZones(w io.Writer, s *clusterinfo.Status) {
+func printCriticalZones(w io.Writer, s *adminwire.Status) {
 	if zone := s.Metadata.CriticalZone; zone != "" {
 		fmt.Fprintf(w, "\nnotice: the metadata group would lose its majority with zone %s; cluster.balance = on corrects that", cli.Printable(zone))
 	}
@@ -247,15 +247,15 @@ func printCriticalZones(w io.Writer, s *clusterinfo.Status) {
 
 // printReplicaProblems prints a line for each replica that reports a problem, such as damage. The metadata group has no
 // row in the table of partitions, so a rebuild of one of its replicas is reported here too.
-func printReplicaProblems(w io.Writer, s *clusterinfo.Status) {
+func printReplicaProblems(w io.Writer, s *adminwire.Status) {
 	// gap is the empty line before the first problem.
 	gap := "\n"
-	for i, p := range append([]clusterinfo.Partition{s.Metadata}, s.Partitions...) {
+	for i, p := range append([]adminwire.Partition{s.Metadata}, s.Partitions...) {
 		for _, r := range slices.Concat(p.Replicas, p.Leaving) {
 			name, text := fmt.Sprintf("%s/%d", p.Topic, p.Partition), r.Problem
 			if i == 0 {
 				name = "metadata"
-				if text == "" && r.State == clusterinfo.Rebuilding {
+				if text == "" && r.State == adminwire.Rebuilding {
 					text = string(r.State)
 				}
 			}
@@ -280,7 +280,7 @@ var clusterTransferCommand = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		to := fs.String("to", "", "the new leader: a `NODE`'s client address, peer address, id, or the start of its id")
 		return func(ctx context.Context, c *cli.Call) error {
-			m, topic := clusterinfo.Transfer{To: *to}, ""
+			m, topic := adminwire.Transfer{To: *to}, ""
 			if c.Args[0] != "metadata" {
 				name, number, _ := strings.Cut(c.Args[0], "/")
 				partition, err := strconv.ParseUint(number, 10, 32)

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 const (
@@ -49,14 +49,14 @@ millrace cluster move audit/0 --cancel # keep the replicas that it had, unless t
 		return func(ctx context.Context, c *cli.Call) error {
 			topic, number, _ := strings.Cut(c.Args[0], "/")
 			partition, err := strconv.ParseUint(number, 10, 32)
-			m := clusterinfo.Change{Action: clusterinfo.Move, Partition: uint32(partition), Node: *from, To: *to}
+			m := adminwire.Change{Action: adminwire.Move, Partition: uint32(partition), Node: *from, To: *to}
 			switch {
 			case err != nil || topic == "":
 				return cli.Usagef("cluster move: %q is not TOPIC/PARTITION, such as orders/0", c.Args[0])
 			case *cancel && *from+*to != "":
 				return cli.Usagef("cluster move: --cancel takes neither --from nor --to")
 			case *cancel:
-				m.Action = clusterinfo.CancelMove
+				m.Action = adminwire.CancelMove
 			case *from == "" || *to == "" || max(len(*from), len(*to)) > maxNodeName:
 				return cli.Usagef("cluster move: name both nodes with --from NODE --to NODE; millrace cluster status %s lists the replicas", cli.Printable(topic))
 			}
@@ -69,7 +69,7 @@ millrace cluster move audit/0 --cancel # keep the replicas that it had, unless t
 
 // askChange sends one request to move a replica or remove a node, or to cancel either. --timeout limits only this
 // request; the caller follows the progress of the change afterwards.
-func askChange(ctx context.Context, c *cli.Call, cl *client.Client, topic string, m *clusterinfo.Change) (reply clusterinfo.ChangeReply, err error) {
+func askChange(ctx context.Context, c *cli.Call, cl *client.Client, topic string, m *adminwire.Change) (reply adminwire.ChangeReply, err error) {
 	ctx, cancel := c.Deadline(ctx)
 	defer cancel()
 	err = cl.Ask(ctx, protocol.OpClusterChange, topic, m, &reply)
@@ -78,14 +78,14 @@ func askChange(ctx context.Context, c *cli.Call, cl *client.Client, topic string
 
 // moveReplica asks the cluster to move a replica or to cancel a move, and prints where the partition then is. With
 // wait, it follows the move until it ends, and fails if someone else has changed it meanwhile.
-func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic string, m *clusterinfo.Change, wait bool) error {
+func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic string, m *adminwire.Change, wait bool) error {
 	reply, err := askChange(ctx, c, cl, topic, m)
 	if errors.Is(err, protocol.UnknownTopic) { // the usual advice, to create the topic, does not help a move
 		return verb.Advised(fmt.Sprintf("UNKNOWN_TOPIC: there is no topic %q; millrace topics ls lists them", topic), err)
 	} else if err != nil {
 		return err
 	}
-	var p clusterinfo.Partition
+	var p adminwire.Partition
 	// Poll the partition's status. p keeps the last one, and current says whether it was up to date.
 	current, o := false, observer{call: c, client: cl}
 	w := changeWatch{call: c, label: "moving " + c.Args[0], unit: "frames"}
@@ -118,12 +118,12 @@ func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic stri
 	}
 	// Print the result.
 	if !current {
-		p = clusterinfo.Partition{Topic: topic, Partition: m.Partition, Moving: reply.Changed, Replicas: []clusterinfo.Replica{}}
+		p = adminwire.Partition{Topic: topic, Partition: m.Partition, Moving: reply.Changed, Replicas: []adminwire.Replica{}}
 		return c.Object(p, func(w io.Writer) {
 			fmt.Fprintf(w, "the change of %s is recorded; its progress is unknown\n", cli.Printable(c.Args[0]))
 		})
 	}
-	if reply.Node != "" && !slices.ContainsFunc(p.Replicas, func(r clusterinfo.Replica) bool { return r.Node == reply.Node }) {
+	if reply.Node != "" && !slices.ContainsFunc(p.Replicas, func(r adminwire.Replica) bool { return r.Node == reply.Node }) {
 		return fmt.Errorf("the move of %s was cancelled or changed meanwhile; see millrace cluster status %s", c.Args[0], topic)
 	}
 	return c.Object(p, func(w io.Writer) {
@@ -134,7 +134,7 @@ func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic stri
 		state := "is on"
 		if p.Moving {
 			state = "is moving to"
-		} else if m.Action == clusterinfo.CancelMove && !reply.Changed {
+		} else if m.Action == adminwire.CancelMove && !reply.Changed {
 			state = "was not moving, and is on"
 		}
 		fmt.Fprintln(w, cli.Printable(c.Args[0]), state, cli.Printable(strings.Join(nodes, ", ")))
@@ -144,18 +144,18 @@ func moveReplica(ctx context.Context, c *cli.Call, cl *client.Client, topic stri
 // obstacleOf says why a partition's move cannot progress, so that the waiting user can be told: the new replica is down
 // or damaged, the leader reports a problem, or there is no leader. It returns "" if the partition is not moving or
 // nothing is in the way.
-func obstacleOf(p *clusterinfo.Partition) string {
+func obstacleOf(p *adminwire.Partition) string {
 	name := "the metadata group"
 	if p.Topic != "" {
 		name = fmt.Sprintf("%s/%d", p.Topic, p.Partition)
 	}
 	for _, r := range p.Replicas {
-		if p.Moving && r.Joining && (r.State == clusterinfo.Down || r.State == clusterinfo.Damaged) {
+		if p.Moving && r.Joining && (r.State == adminwire.Down || r.State == adminwire.Damaged) {
 			return fmt.Sprintf("the new replica of %s on %s is %s", name, r.Client, r.State)
 		}
 	}
 	for _, r := range slices.Concat(p.Replicas, p.Leaving) {
-		if p.Moving && r.State == clusterinfo.Leader && r.Problem != "" { // such as an archive that is not copied yet
+		if p.Moving && r.State == adminwire.Leader && r.Problem != "" { // such as an archive that is not copied yet
 			return name + ": " + cli.Printable(r.Problem)
 		}
 	}

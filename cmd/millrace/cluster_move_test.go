@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
 )
@@ -26,7 +26,7 @@ func TestMoveOfADeletedTopicDoesNotAdviseCreatingIt(t *testing.T) {
 			conn := s.Greet()
 			request := conn.Request(protocol.OpClusterChange)
 			if started {
-				conn.Reply(request, &clusterinfo.ChangeReply{Node: "bbbb", Changed: true})
+				conn.Reply(request, &adminwire.ChangeReply{Node: "bbbb", Changed: true})
 				request = conn.Request(protocol.OpClusterStatus)
 			}
 			conn.Refuse(request, &protocol.Error{Code: protocol.UnknownTopic})

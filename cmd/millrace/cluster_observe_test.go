@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
@@ -39,9 +39,9 @@ func TestAStaleStatusDoesNotMakeAMoveLookCancelled(t *testing.T) {
 		s := clienttest.ListenWith(t, memnet.Listen)
 		r := startOnMemnet(t.Context(), s.Addr(), nil, "cluster", "move", "t/0", "--from", "aaaa", "--to", "bbbb", "--no-wait")
 		conn := s.Greet()
-		conn.Reply(conn.Request(protocol.OpClusterChange), &clusterinfo.ChangeReply{Node: "bbbb", Changed: true})
-		conn.Reply(conn.Request(protocol.OpClusterStatus), &clusterinfo.Status{Stale: true, Metadata: clusterinfo.Partition{Leader: "a:1"},
-			Partitions: []clusterinfo.Partition{{Replicas: []clusterinfo.Replica{{Node: "aaaa"}}}}})
+		conn.Reply(conn.Request(protocol.OpClusterChange), &adminwire.ChangeReply{Node: "bbbb", Changed: true})
+		conn.Reply(conn.Request(protocol.OpClusterStatus), &adminwire.Status{Stale: true, Metadata: adminwire.Partition{Leader: "a:1"},
+			Partitions: []adminwire.Partition{{Replicas: []adminwire.Replica{{Node: "aaaa"}}}}})
 		got := r.wait()
 		require.Zero(t, got.code, got.stderr)
 		require.Contains(t, got.stdout, "is recorded; its progress is unknown")
@@ -71,15 +71,15 @@ func TestRefusedRemovalNamesTheTopicToLower(t *testing.T) {
 
 func TestStatusNamesFullFollowersAndCriticalZones(t *testing.T) {
 	var out strings.Builder
-	printClusterStatus(&out, &clusterinfo.Status{ZoneDependent: 3, ZoneExamples: map[string]string{"t/1": "a"},
-		Partitions: []clusterinfo.Partition{{Topic: "t", CriticalZone: "b", Replicas: []clusterinfo.Replica{{Client: "h:1", State: clusterinfo.InSync, DiskFull: true}}}}})
+	printClusterStatus(&out, &adminwire.Status{ZoneDependent: 3, ZoneExamples: map[string]string{"t/1": "a"},
+		Partitions: []adminwire.Partition{{Topic: "t", CriticalZone: "b", Replicas: []adminwire.Replica{{Client: "h:1", State: adminwire.InSync, DiskFull: true}}}}})
 	require.Contains(t, out.String(), "t/0 needs zone b for its majority\n  t/1 needs zone a for its majority\n  and 1 more")
 	require.Contains(t, out.String(), "h:1 disk-full")
 }
 
 func TestStatusShowsHowFarNodesHaveCaughtUp(t *testing.T) {
 	var out strings.Builder
-	printClusterStatus(&out, &clusterinfo.Status{Nodes: []clusterinfo.Node{
+	printClusterStatus(&out, &adminwire.Status{Nodes: []adminwire.Node{
 		{Client: "a:1"},
 		{Client: "b:1", CopyBytesLeft: 3 << 30, CopyBytesTotal: 4 << 30, CopyBytesPerSecond: 64 << 20, CopySecondsLeft: 48},
 		{Client: "c:1", CopyBytesLeft: 1 << 20, CopyBytesTotal: 1 << 20},

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 var clusterRemoveCommand = cli.Command{
@@ -38,16 +38,16 @@ millrace cluster remove "$node" --shrink # from three nodes to two, with one rep
 		cancel := fs.Bool("cancel", false, "cancel the removal in progress")
 		noWait := fs.Bool("no-wait", false, "return once the removal is recorded; cluster status shows its progress")
 		return func(ctx context.Context, c *cli.Call) error {
-			m := clusterinfo.Change{Action: clusterinfo.Remove, Node: c.Args[0]}
+			m := adminwire.Change{Action: adminwire.Remove, Node: c.Args[0]}
 			switch {
 			case m.Node == "" || len(m.Node) > maxNodeName:
 				return cli.Usagef("cluster remove: name a node from millrace cluster status")
 			case *cancel && *shrink:
 				return cli.Usagef("cluster remove: --cancel and --shrink exclude each other")
 			case *cancel:
-				m.Action = clusterinfo.CancelRemove
+				m.Action = adminwire.CancelRemove
 			case *shrink:
-				m.Action = clusterinfo.Shrink
+				m.Action = adminwire.Shrink
 			}
 			return removeNode(ctx, c, &m, !*noWait && !*cancel)
 		}
@@ -66,13 +66,13 @@ type removal struct {
 // removeNode starts or cancels the removal of a node, and prints the node's state. With wait, it follows the removal
 // until it ends. It uses a second connection for that, with more addresses if the node that it asked is the one that
 // will stop.
-func removeNode(ctx context.Context, c *cli.Call, m *clusterinfo.Change, wait bool) error {
+func removeNode(ctx context.Context, c *cli.Call, m *adminwire.Change, wait bool) error {
 	var r removal
-	var before *clusterinfo.Status
+	var before *adminwire.Status
 	err := verb.WithClient(ctx, c, func(cl *client.Client) (err error) {
 		request, cancel := c.Deadline(ctx)
 		defer cancel()
-		if before, err = clusterinfo.AskStatus(request, cl, ""); err != nil {
+		if before, err = adminwire.AskStatus(request, cl, ""); err != nil {
 			return err
 		}
 		reply, err := askChange(ctx, c, cl, "", m)
@@ -114,7 +114,7 @@ func removeNode(ctx context.Context, c *cli.Call, m *clusterinfo.Change, wait bo
 	if err != nil {
 		return err
 	}
-	if r.State == "member" && m.Action != clusterinfo.CancelRemove {
+	if r.State == "member" && m.Action != adminwire.CancelRemove {
 		return fmt.Errorf("the removal of node %s was cancelled meanwhile", m.Node)
 	}
 	return c.Object(r, func(w io.Writer) {
@@ -127,9 +127,9 @@ func removeNode(ctx context.Context, c *cli.Call, m *clusterinfo.Change, wait bo
 }
 
 // expect sets the state that the cluster's reply implies.
-func (r *removal) expect(action clusterinfo.Action, reply clusterinfo.ChangeReply) {
+func (r *removal) expect(action adminwire.Action, reply adminwire.ChangeReply) {
 	r.Node, r.State = reply.Node, "removing"
-	if action == clusterinfo.CancelRemove {
+	if action == adminwire.CancelRemove {
 		r.State = "member"
 	} else if !reply.Changed { // repeating a removal in progress is a change
 		r.State = "removed"
@@ -137,8 +137,8 @@ func (r *removal) expect(action clusterinfo.Action, reply clusterinfo.ChangeRepl
 }
 
 // observe updates the node's state from the cluster's status, in which a removed node no longer appears.
-func (r *removal) observe(s *clusterinfo.Status) {
-	switch i := slices.IndexFunc(s.Nodes, func(n clusterinfo.Node) bool { return n.ID == r.Node }); {
+func (r *removal) observe(s *adminwire.Status) {
+	switch i := slices.IndexFunc(s.Nodes, func(n adminwire.Node) bool { return n.ID == r.Node }); {
 	case i < 0:
 		r.State, r.Left = "removed", 0
 	case s.Nodes[i].Removing:

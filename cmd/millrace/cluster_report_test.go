@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -29,7 +29,7 @@ not used: a NEWER, damaged copy of the metadata in b; it reaches at least 1970-0
 
 func TestVerifySummaryCountsFramesThatWereNotCompared(t *testing.T) {
 	var out strings.Builder
-	v := verification{Incomplete: 1, Frames: 5, Skipped: 2, Partitions: []*clusterinfo.Comparison{{Topic: "t", Frames: 5, Skipped: 2}}}
+	v := verification{Incomplete: 1, Frames: 5, Skipped: 2, Partitions: []*adminwire.Comparison{{Topic: "t", Frames: 5, Skipped: 2}}}
 	v.print(&out)
 	require.Contains(t, out.String(), "t/0: 2 frames not compared")
 	require.Contains(t, out.String(), "1 incomplete; 2 frames NOT compared\n")
@@ -44,9 +44,9 @@ func TestVerifyIncludesTheTransactionCoordinators(t *testing.T) {
 			require.Zero(t, got.code, got.stderr)
 			return got.stdout
 		}
-		require.NotContains(t, verify(), txncall.Topic)
+		require.NotContains(t, verify(), txn.Topic)
 		_, err := c.Client().NewTransactionalProducer(t.Context(), "billing")
 		require.NoError(t, err)
-		require.Contains(t, verify(), txncall.Topic)
+		require.Contains(t, verify(), txn.Topic)
 	})
 }

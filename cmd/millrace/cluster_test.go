@@ -16,25 +16,25 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/soak"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // awaitStatus asks for the status of a cluster until accept accepts it.
-func awaitStatus(t *testing.T, addr, topic string, accept func(*clusterinfo.Status) bool) (s clusterinfo.Status) {
+func awaitStatus(t *testing.T, addr, topic string, accept func(*adminwire.Status) bool) (s adminwire.Status) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		r := runLine(commands, nil, strings.Fields("cluster status -o json -a "+addr+" "+topic)...)
-		s = clusterinfo.Status{}
+		s = adminwire.Status{}
 		return json.Unmarshal([]byte(r.stdout), &s) == nil && accept(&s)
 	}, system.Patience, 10*time.Millisecond)
 	return s
 }
 
-func inSync(s *clusterinfo.Status) bool {
+func inSync(s *adminwire.Status) bool {
 	return s.Metadata.Leader != "" && s.WithoutLeader+s.UnderReplicated == 0 &&
-		!slices.ContainsFunc(s.Metadata.Replicas, func(r clusterinfo.Replica) bool { return !r.State.Current() || r.Client == "" })
+		!slices.ContainsFunc(s.Metadata.Replicas, func(r adminwire.Replica) bool { return !r.State.Current() || r.Client == "" })
 }
 
 func fetchPage(addr, path string) (int, string) {
@@ -59,12 +59,12 @@ func TestBenchSurvivesAKillOfTheLeader(t *testing.T) {
 		messages, rate = "1M", "500000"
 	}
 	bench := system.Start(t, exec.Command(program, "bench", "e2e", "-n", messages, "--rate", rate, "--verify", "--topic", "e2e", "--addr", all))
-	before := awaitStatus(t, all, "e2e", func(s *clusterinfo.Status) bool { return s.Partitions[0].Commit > 200 && inSync(s) }).Partitions[0]
+	before := awaitStatus(t, all, "e2e", func(s *adminwire.Status) bool { return s.Partitions[0].Commit > 200 && inSync(s) }).Partitions[0]
 	leader := slices.Index(strings.Split(all, ","), before.Leader)
 	require.NoError(t, syscall.Kill(dev.Nodes[leader].PID, syscall.SIGKILL))
 	require.Zero(t, bench.Wait(t), "%s\n%s\n%s", &bench.Stdout, &bench.Stderr, &dev.Stderr)
 	require.Contains(t, bench.Stdout.String(), "0 lost, 0 duplicated, 0 reordered, 0 altered")
-	awaitStatus(t, all, "e2e", func(s *clusterinfo.Status) bool { return s.Partitions[0].Term > before.Term && s.UnderReplicated == 1 })
+	awaitStatus(t, all, "e2e", func(s *adminwire.Status) bool { return s.Partitions[0].Term > before.Term && s.UnderReplicated == 1 })
 
 	survivor := dev.Nodes[(leader+1)%3].HTTP
 	code, text := fetchPage(survivor, "/restartz")
@@ -110,7 +110,7 @@ func TestStandaloneBrokerGrowsToThreeNodes(t *testing.T) {
 	require.Contains(t, stranger.Stderr.String(), "all nodes need the same")
 	b := serve("b", "--peer", "127.0.0.1:0", "--join", a.Peer).Ready(t)
 	serve("c", "--peer", "127.0.0.1:0", "--join", b.Peer).Ready(t)
-	awaitStatus(t, b.Client, "orders", func(s *clusterinfo.Status) bool { return inSync(s) && len(s.Partitions[0].Replicas) == 3 })
+	awaitStatus(t, b.Client, "orders", func(s *adminwire.Status) bool { return inSync(s) && len(s.Partitions[0].Replicas) == 3 })
 	require.Eventually(t, func() bool {
 		code, _ := fetchPage(a.HTTP, "/restartz")
 		return code == http.StatusOK

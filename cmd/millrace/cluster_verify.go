@@ -12,8 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 var clusterVerifyCommand = cli.Command{
@@ -35,7 +35,7 @@ millrace cluster verify orders -o json # the result for each partition`,
 		return func(ctx context.Context, c *cli.Call) error {
 			topic := strings.Join(c.Args, "")
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
-				v := verification{Partitions: []*clusterinfo.Comparison{}}
+				v := verification{Partitions: []*adminwire.Comparison{}}
 				if err := v.run(ctx, c, cl, topic); err != nil {
 					return verb.Advise(ctx, c, cl, topic, err)
 				}
@@ -56,15 +56,15 @@ millrace cluster verify orders -o json # the result for each partition`,
 
 // verification is the output of cluster verify. The counts include the metadata group.
 type verification struct {
-	Equal      int                       `json:"equal"`
-	Single     int                       `json:"single"`
-	Incomplete int                       `json:"incomplete"`
-	Damaged    int                       `json:"damaged"`
-	Different  int                       `json:"different"`
-	Frames     uint64                    `json:"frames"`
-	Skipped    uint64                    `json:"frames_skipped"`
-	Metadata   *clusterinfo.Comparison   `json:"metadata,omitempty"`
-	Partitions []*clusterinfo.Comparison `json:"partitions"`
+	Equal      int                     `json:"equal"`
+	Single     int                     `json:"single"`
+	Incomplete int                     `json:"incomplete"`
+	Damaged    int                     `json:"damaged"`
+	Different  int                     `json:"different"`
+	Frames     uint64                  `json:"frames"`
+	Skipped    uint64                  `json:"frames_skipped"`
+	Metadata   *adminwire.Comparison   `json:"metadata,omitempty"`
+	Partitions []*adminwire.Comparison `json:"partitions"`
 }
 
 // run compares the replicas of one topic or, if topic is empty, of the metadata and all topics.
@@ -84,7 +84,7 @@ func (v *verification) run(ctx context.Context, c *cli.Call, cl *client.Client, 
 		}
 		names = append(names, t.Name)
 	}
-	names = append(names, txncall.Topic) // it is not listed, and exists only if transactions were used
+	names = append(names, txn.Topic) // it is not listed, and exists only if transactions were used
 	for _, name := range names {
 		if err := v.compareTopic(ctx, c, cl, name); err != nil && !errors.Is(err, protocol.UnknownTopic) { // deleted meanwhile
 			return err
@@ -108,11 +108,11 @@ func (v *verification) compareTopic(ctx context.Context, c *cli.Call, cl *client
 
 // compare compares the replicas of one partition, or of the cluster's metadata if topic is empty, and adds the verdict
 // to the totals. A comparison can take several requests, and --timeout applies to each one.
-func (v *verification) compare(ctx context.Context, c *cli.Call, cl *client.Client, topic string, partition uint32) (*clusterinfo.Comparison, error) {
-	result, err := clusterinfo.Verify(ctx, partition, func(ctx context.Context, m *clusterinfo.VerifyRequest) (*clusterinfo.Comparison, error) {
+func (v *verification) compare(ctx context.Context, c *cli.Call, cl *client.Client, topic string, partition uint32) (*adminwire.Comparison, error) {
+	result, err := adminwire.Verify(ctx, partition, func(ctx context.Context, m *adminwire.VerifyRequest) (*adminwire.Comparison, error) {
 		ctx, cancel := c.Deadline(ctx)
 		defer cancel()
-		step := new(clusterinfo.Comparison)
+		step := new(adminwire.Comparison)
 		return step, cl.Ask(ctx, protocol.OpClusterVerify, topic, m, step)
 	})
 	if err != nil {
@@ -120,13 +120,13 @@ func (v *verification) compare(ctx context.Context, c *cli.Call, cl *client.Clie
 	}
 	v.Frames, v.Skipped = v.Frames+result.Frames, v.Skipped+result.Skipped
 	switch result.Verdict {
-	case clusterinfo.Equal:
+	case adminwire.Equal:
 		v.Equal++
-	case clusterinfo.Single:
+	case adminwire.Single:
 		v.Single++
-	case clusterinfo.Different:
+	case adminwire.Different:
 		v.Different++
-	case clusterinfo.Unreadable:
+	case adminwire.Unreadable:
 		v.Damaged++
 	default:
 		v.Incomplete++
@@ -156,7 +156,7 @@ func (v *verification) print(w io.Writer) {
 
 // printComparison prints what needs attention in one partition or in the metadata: where the replicas differ, which are
 // damaged, and what could not be compared. It prints nothing if all replicas were compared and are equal.
-func printComparison(w io.Writer, name string, p *clusterinfo.Comparison) {
+func printComparison(w io.Writer, name string, p *adminwire.Comparison) {
 	if d := p.Difference; d != nil {
 		what := "frames"
 		if d.Checkpoint {

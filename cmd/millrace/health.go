@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 var healthCommand = cli.Command{
@@ -96,8 +96,8 @@ func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error
 		facts.Stats[s.Name] = s.Value
 	}
 	facts.Notices = report.Notices(stats.Items)
-	var reply operate.HealthReply
-	if err := cl.Ask(ctx, protocol.OpHealth, report.NoticeCheck, &operate.Health{}, &reply); err != nil {
+	var reply adminwire.HealthReply
+	if err := cl.Ask(ctx, protocol.OpHealth, report.NoticeCheck, &adminwire.Health{}, &reply); err != nil {
 		return err
 	}
 	facts.Notices = append(facts.Notices, report.TakeWarnings(&reply)...)

@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
 	"github.com/millrace-mq/millrace/test/testenv/system"
@@ -100,7 +100,7 @@ func TestDrainSucceedsWheneverTheBrokerExits(t *testing.T) {
 			s := clienttest.ListenWith(t, memnet.Listen)
 			drain := startOnMemnet(t.Context(), s.Addr(), nil, "drain", "-o", "json")
 			conn := s.Greet()
-			conn.Reply(conn.Request(protocol.OpDrain), &operate.DrainReply{State: operate.DrainLeaves})
+			conn.Reply(conn.Request(protocol.OpDrain), &adminwire.DrainReply{State: adminwire.DrainLeaves})
 			if round%2 == 0 {
 				conn.Request(protocol.OpDrain)
 			}

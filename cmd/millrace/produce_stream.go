@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -162,7 +162,7 @@ const longOutcomes = 500
 // because nothing else tells which lines to send again.
 func (s *stream) printOutcomes(text string, reason error) {
 	if len(text) > longOutcomes && reason != nil {
-		fmt.Fprintf(s.c.Stderr, "reason: %s\n", safetext.Escape(reason.Error()))
+		fmt.Fprintf(s.c.Stderr, "reason: %s\n", display.Escape(reason.Error()))
 	}
 	fmt.Fprint(s.c.Stderr, text)
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
@@ -149,7 +149,7 @@ func printSchemaCheck(w io.Writer, check *client.SchemaCheck) {
 	if more := check.Failed - uint64(len(check.Failures)); more > 0 {
 		fmt.Fprintf(w, "and %d more\n", more)
 	}
-	fmt.Fprintf(w, "%s checked, %d failed\n", humanize.Count(check.Checked, "message"), check.Failed)
+	fmt.Fprintf(w, "%s checked, %d failed\n", display.Count(check.Checked, "message"), check.Failed)
 }
 
 var schemaCheckCommand = cli.Command{
@@ -182,7 +182,7 @@ var schemaCheckCommand = cli.Command{
 				}
 				err = c.Object(schemaCheckFactsOf(c.Args[0], &check), func(w io.Writer) { printSchemaCheck(w, &check) })
 				if err == nil && check.Failed > 0 {
-					err = fmt.Errorf("the schema would refuse %s", humanize.Count(check.Failed, "message"))
+					err = fmt.Errorf("the schema would refuse %s", display.Count(check.Failed, "message"))
 				}
 				return err
 			})
@@ -251,7 +251,7 @@ var schemaShowCommand = cli.Command{
 				}
 				f := schemaFactsOf(&s)
 				return c.Object(f, func(w io.Writer) {
-					state := humanize.Count(s.Violations, "violation")
+					state := display.Count(s.Violations, "violation")
 					if s.Version != s.Latest {
 						state = fmt.Sprintf("replaced by version %d", s.Latest)
 					}
@@ -325,7 +325,7 @@ var schemaRmCommand = cli.Command{
 				if err != nil {
 					return err
 				}
-				what := fmt.Sprintf("the schema of %s (%s)", topic, humanize.Count(s.Latest-s.Oldest+1, "version"))
+				what := fmt.Sprintf("the schema of %s (%s)", topic, display.Count(s.Latest-s.Oldest+1, "version"))
 				ok, err := consent.Ask(c, topic, "This removes "+what+".")
 				if ok {
 					err = cl.DeleteSchema(ctx, topic)

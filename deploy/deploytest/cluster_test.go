@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -143,7 +143,7 @@ func (c *cluster) cli(through *container, args ...string) string {
 	return p.Stdout.String()
 }
 
-func (c *cluster) status(through *container) (s clusterinfo.Status) {
+func (c *cluster) status(through *container) (s adminwire.Status) {
 	require.NoError(c.t, json.Unmarshal([]byte(c.cli(through, "cluster", "status", "-o", "json")), &s))
 	return s
 }

@@ -15,7 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // The two releases that make kubernetes-test builds. Each has a directory in builds with bin, deploy and image.tar.
@@ -122,10 +122,10 @@ func (o *operator) install(t *testing.T, release string) {
 }
 
 // requireCluster waits until the cluster has exactly n members, all up, and every partition has all its replicas.
-func (o *operator) requireCluster(t *testing.T, n int) (status clusterinfo.Status) {
+func (o *operator) requireCluster(t *testing.T, n int) (status adminwire.Status) {
 	t.Helper()
 	eventually(t, "a whole cluster", func() bool {
-		status = clusterinfo.Status{}
+		status = adminwire.Status{}
 		require.NoError(t, json.Unmarshal([]byte(o.millrace(t, "cluster status -o json")), &status))
 		return len(status.Nodes) == n && status.WithoutLeader == 0 && status.UnderReplicated == 0
 	})

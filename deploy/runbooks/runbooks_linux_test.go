@@ -21,7 +21,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -157,7 +157,7 @@ func follow(s *site, script string, want scenario) {
 	kept := 0
 	for _, n := range s.awaitInSync(c, len(want.members)).Nodes {
 		members = append(members, n.Client)
-		if slices.ContainsFunc(founders, func(f clusterinfo.Node) bool { return f.ID == n.ID }) {
+		if slices.ContainsFunc(founders, func(f adminwire.Node) bool { return f.ID == n.ID }) {
 			kept++
 		}
 	}
@@ -248,13 +248,13 @@ func await(t *testing.T, what string, done func() bool) {
 }
 
 // awaitInSync waits until the cluster has that many nodes, and each partition three replicas that are in sync.
-func (s *site) awaitInSync(c *client.Client, nodes int) (status *clusterinfo.Status) {
+func (s *site) awaitInSync(c *client.Client, nodes int) (status *adminwire.Status) {
 	await(s.t, "all replicas", func() bool {
 		var err error
-		status, err = clusterinfo.AskStatus(s.t.Context(), c, "orders")
+		status, err = adminwire.AskStatus(s.t.Context(), c, "orders")
 		return err == nil && len(status.Nodes) == nodes && status.WithoutLeader+status.UnderReplicated == 0 &&
-			!slices.ContainsFunc(status.Nodes, func(n clusterinfo.Node) bool { return !n.Up || n.Client == "" }) &&
-			!slices.ContainsFunc(status.Partitions, func(p clusterinfo.Partition) bool { return len(p.Replicas) != 3 })
+			!slices.ContainsFunc(status.Nodes, func(n adminwire.Node) bool { return !n.Up || n.Client == "" }) &&
+			!slices.ContainsFunc(status.Partitions, func(p adminwire.Partition) bool { return len(p.Replicas) != 3 })
 	})
 	return status
 }

@@ -8,14 +8,14 @@ import (
 	"os"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/platform"
-	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // Attach returns the writer that replaces a program's standard error for the rest of the process. It has a queue if
 // stderr is a file, and escapes text if stderr does.
 func Attach(stderr io.Writer, wait time.Duration) io.Writer {
-	file, isFile := safetext.Raw(stderr).(*os.File)
+	file, isFile := display.Raw(stderr).(*os.File)
 	if !isFile {
 		return stderr
 	}
@@ -33,15 +33,15 @@ func Attach(stderr io.Writer, wait time.Duration) io.Writer {
 	if file == os.Stderr {
 		log.SetOutput(q) // of libraries, such as net/http
 	}
-	if _, escapes := stderr.(*safetext.Writer); escapes {
-		return safetext.NewWriter(q)
+	if _, escapes := stderr.(*display.Writer); escapes {
+		return display.NewWriter(q)
 	}
 	return q
 }
 
 // Of returns the queue of a writer from Attach, or nil.
 func Of(w io.Writer) *Queue {
-	q, _ := safetext.Raw(w).(*Queue)
+	q, _ := display.Raw(w).(*Queue)
 	return q
 }
 
@@ -55,7 +55,7 @@ func (q *Queue) File() *os.File { return q.file }
 func Format(text bool, level slog.Leveler) func(io.Writer) slog.Handler {
 	options := &slog.HandlerOptions{Level: level}
 	return func(w io.Writer) slog.Handler {
-		escaped := safetext.NewWriter(w) // slog passes DEL on, and in JSON also C1 and bidirectional controls
+		escaped := display.NewWriter(w) // slog passes DEL on, and in JSON also C1 and bidirectional controls
 		if text {
 			return slog.NewTextHandler(escaped, options)
 		}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 func TestAttachEscapesTextOnlyIfStandardErrorDoes(t *testing.T) {
@@ -31,7 +31,7 @@ func TestAttachEscapesTextOnlyIfStandardErrorDoes(t *testing.T) {
 		}
 		require.Equal(t, line, logged(func(f *os.File) io.Writer { return f }))
 
-		escaped := logged(func(f *os.File) io.Writer { return safetext.NewWriter(f) })
+		escaped := logged(func(f *os.File) io.Writer { return display.NewWriter(f) })
 		require.Contains(t, escaped, "[2J")
 		require.NotContains(t, escaped, "\x1b")
 	})

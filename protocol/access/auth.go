@@ -1,4 +1,3 @@
-// Package access defines the messages for authentication, users, tokens and access rules.
 package access
 
 // AUTH mechanisms other than that of package scram.

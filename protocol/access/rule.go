@@ -16,7 +16,6 @@ const (
 	MaxUserName  = 100    // not a limit of the broker; see MaxPrincipal
 	MaxUsers     = 10_000 // of a broker
 	MaxTokens    = 16     // of a user
-	MaxRules     = 10_000 // not a limit of the broker, which stores 50,000
 	MaxTokenID   = 32     // bytes
 	MaxPattern   = protocol.MaxGroup
 	MaxPrincipal = MaxPattern // bytes of a user name

@@ -61,7 +61,131 @@ func (m *AuthReply) decode(r *protocol.Fields) {
 	m.Roles = Roles(r.U8())
 }
 
+const minSizeScramPut = 12 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *ScramPut) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *ScramPut) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("SCRAM_PUT")
+}
+
+func (m *ScramPut) appendTo(dst []byte) []byte {
+	dst = protocol.AppendStr(dst, m.Mechanism)
+	dst = binary.BigEndian.AppendUint32(dst, m.Iterations)
+	dst = protocol.AppendStr(dst, m.Salt)
+	dst = protocol.AppendStr(dst, m.StoredKey)
+	dst = protocol.AppendStr(dst, m.ServerKey)
+	return dst
+}
+
+func (m *ScramPut) decode(r *protocol.Fields) {
+	*m = ScramPut{}
+	m.Mechanism = r.Str()
+	m.Iterations = r.U32()
+	m.Salt = r.Str()
+	m.StoredKey = r.Str()
+	m.ServerKey = r.Str()
+}
+
+const minSizeUserDefine = 48 // bytes, with empty strings and lists
+
+const minSizeUserPut = 36 // bytes, with empty strings and lists
+
+const minSizeQuotas = 24 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *UserDefine) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *UserDefine) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("USER_DEFINE")
+}
+
+func (m *UserDefine) appendTo(dst []byte) []byte {
+	dst = m.Keys.appendTo(dst)
+	dst = m.User.appendTo(dst)
+	return dst
+}
+
+func (m *UserDefine) decode(r *protocol.Fields) {
+	*m = UserDefine{}
+	m.Keys.decode(r)
+	m.User.decode(r)
+}
+
+const minSizeScramListReply = 5 // bytes, with empty strings and lists
+
+const minSizeScramUser = 10 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *ScramListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *ScramListReply) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("SCRAM_LIST reply")
+}
+
+func (m *ScramListReply) appendTo(dst []byte) []byte {
+	dst = append(dst, bit.Of[uint8](m.More))
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		dst = protocol.AppendStr(dst, itemI.Name)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.SHA256)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.SHA512)
+	}
+	return dst
+}
+
+func (m *ScramListReply) decode(r *protocol.Fields) {
+	*m = ScramListReply{}
+	m.More = r.U8() != 0
+	if n := r.Count(MaxScramUsers, 10); n > cap(m.Items) {
+		m.Items = make([]ScramUser, n)
+	} else {
+		m.Items = m.Items[:n]
+	}
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		itemI.Name = r.Str()
+		itemI.SHA256 = r.U32()
+		itemI.SHA512 = r.U32()
+	}
+}
+
+const minSizeRuleEdit = 11 // bytes, with empty strings and lists
+
 const minSizeRule = 10 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *RuleEdit) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *RuleEdit) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("ACL_EDIT")
+}
+
+func (m *RuleEdit) appendTo(dst []byte) []byte {
+	dst = append(dst, bit.Of[uint8](m.Remove))
+	dst = m.Rule.appendTo(dst)
+	return dst
+}
+
+func (m *RuleEdit) decode(r *protocol.Fields) {
+	*m = RuleEdit{}
+	m.Remove = r.U8() != 0
+	m.Rule.decode(r)
+}
 
 // AppendTo appends the message to dst.
 func (m *Rule) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -203,9 +327,107 @@ func (m *RuleCheckReply) decode(r *protocol.Fields) {
 	m.Reason = r.Str()
 }
 
-const minSizeUserPut = 36 // bytes, with empty strings and lists
+const minSizeRuleChange = 5 // bytes, with empty strings and lists
 
-const minSizeQuotas = 24 // bytes, with empty strings and lists
+const minSizeHostRule = 12 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *RuleChange) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *RuleChange) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("RULE_CHANGE")
+}
+
+func (m *RuleChange) appendTo(dst []byte) []byte {
+	dst = append(dst, uint8(m.Action))
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		dst = protocol.AppendStr(dst, itemI.Host)
+		dst = itemI.Rule.appendTo(dst)
+	}
+	return dst
+}
+
+func (m *RuleChange) decode(r *protocol.Fields) {
+	*m = RuleChange{}
+	m.Action = Action(r.U8())
+	if n := r.Count(MaxBatch, 12); n > cap(m.Items) {
+		m.Items = make([]HostRule, n)
+	} else {
+		m.Items = m.Items[:n]
+	}
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		itemI.Host = r.Str()
+		itemI.Rule.decode(r)
+	}
+}
+
+const minSizeRulePage = 5 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *RulePage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *RulePage) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("RULE_LIST reply")
+}
+
+func (m *RulePage) appendTo(dst []byte) []byte {
+	dst = append(dst, bit.Of[uint8](m.More))
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		dst = protocol.AppendStr(dst, itemI.Host)
+		dst = itemI.Rule.appendTo(dst)
+	}
+	return dst
+}
+
+func (m *RulePage) decode(r *protocol.Fields) {
+	*m = RulePage{}
+	m.More = r.U8() != 0
+	if n := r.Count(MaxBatch, 12); n > cap(m.Items) {
+		m.Items = make([]HostRule, n)
+	} else {
+		m.Items = m.Items[:n]
+	}
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		itemI.Host = r.Str()
+		itemI.Rule.decode(r)
+	}
+}
+
+const minSizeHostCheck = 6 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *HostCheck) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *HostCheck) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("RULE_CHECK")
+}
+
+func (m *HostCheck) appendTo(dst []byte) []byte {
+	dst = protocol.AppendStr(dst, m.Host)
+	dst = m.Check.appendTo(dst)
+	return dst
+}
+
+func (m *HostCheck) decode(r *protocol.Fields) {
+	*m = HostCheck{}
+	m.Host = r.Str()
+	m.Check.decode(r)
+}
 
 // AppendTo appends the message to dst.
 func (m *UserPut) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // Command is a command that a diagnosis quotes. The console shows a link in its place.
@@ -15,15 +15,15 @@ type Command struct {
 }
 
 func (s Subject) deadLettersCommand() string {
-	return fmt.Sprintf("millrace dlq ls %s --queue %s", s.Topic, safetext.ShellWord(s.Queue))
+	return fmt.Sprintf("millrace dlq ls %s --queue %s", s.Topic, display.ShellWord(s.Queue))
 }
 
 func (s Subject) flowsCommand() string {
-	return fmt.Sprintf("millrace jobs flows %s %s", safetext.ShellWord(cmp.Or(s.Queue, "QUEUE")), s.Topic)
+	return fmt.Sprintf("millrace jobs flows %s %s", display.ShellWord(cmp.Or(s.Queue, "QUEUE")), s.Topic)
 }
 
 func (s Subject) withdrawalCommand() string {
-	return fmt.Sprintf("millrace queues rewind %s %s --withdraw", s.Topic, safetext.ShellWord(s.Queue))
+	return fmt.Sprintf("millrace queues rewind %s %s --withdraw", s.Topic, display.ShellWord(s.Queue))
 }
 
 // commandsIn returns the commands that a diagnosis of the subject quotes.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // State is the kind of a diagnosis.
@@ -99,8 +99,8 @@ func (a *absence) add(w *WorkerReading, atLeast time.Duration) {
 }
 
 func (a absence) String() string {
-	return fmt.Sprintf("%s that %s %s %s not been seen for %s and may have died", humanize.Count(a.workers, "worker"), humanize.Plural(a.workers, "holds", "hold"),
-		count(a.held, "job"), humanize.Plural(a.workers, "has", "have"), span(a.least.Seconds()))
+	return fmt.Sprintf("%s that %s %s %s not been seen for %s and may have died", display.Count(a.workers, "worker"), display.Plural(a.workers, "holds", "hold"),
+		count(a.held, "job"), display.Plural(a.workers, "has", "have"), span(a.least.Seconds()))
 }
 
 // diagnose returns the state of a queue and the sentence that explains it. It finds the main cause, and then adds a
@@ -109,7 +109,7 @@ func (a absence) String() string {
 func (e *evidence) diagnose(c Coverage) (State, string) {
 	if n := c.Unavailable; n > 0 {
 		return Unavailable, fmt.Sprintf("%d of %s %s unavailable, so %s jobs are not delivered.",
-			n, humanize.Count(c.Partitions, "partition"), humanize.Plural(n, "is", "are"), humanize.Plural(n, "its", "their"))
+			n, display.Count(c.Partitions, "partition"), display.Plural(n, "is", "are"), display.Plural(n, "its", "their"))
 	}
 	state, sentence := e.refine(e.cause())
 	// absent describes the holders of leases that have not been heard from. A lease often expires before its holder
@@ -156,7 +156,7 @@ func (c Coverage) qualify(measured int, state State, sentence string) (State, st
 	if missing <= 0 {
 		return state, sentence + "."
 	}
-	gap := fmt.Sprintf("%d of %s %s not measured, because a node did not answer in time", missing, humanize.Count(c.Partitions, "partition"), humanize.Plural(missing, "is", "are"))
+	gap := fmt.Sprintf("%d of %s %s not measured, because a node did not answer in time", missing, display.Count(c.Partitions, "partition"), display.Plural(missing, "is", "are"))
 	if !state.NeedsAttention() {
 		return Unknown, gap + "."
 	}
@@ -182,9 +182,9 @@ func (e *evidence) cause() (State, string) {
 	case e.rewindStalls():
 		return Stalled, e.stalledRewind()
 	case e.Backfills > 0:
-		return Measuring, "The queue is new or rewound, and is still reading the topic's older messages in " + humanize.Count(e.Backfills, "partition")
+		return Measuring, "The queue is new or rewound, and is still reading the topic's older messages in " + display.Count(e.Backfills, "partition")
 	case e.Rewinds > 0:
-		return Measuring, "A rewind waits for running jobs in " + humanize.Count(e.Rewinds, "partition") + ", and no other job starts there until then"
+		return Measuring, "A rewind waits for running jobs in " + display.Count(e.Rewinds, "partition") + ", and no other job starts there until then"
 	case e.workers == 0 && e.backlog() > 0:
 		return NoWorker, fmt.Sprintf("No worker for %s, and %s", e.LastWorker, waiting(e.backlog(), "job"))
 	case e.stalledByRefusals():
@@ -245,11 +245,11 @@ func (e *evidence) cause() (State, string) {
 		return Stalled, waiting(e.Ready, "job") + ", and workers finish none"
 	// Workers hold jobs, and finish none.
 	case rates.finished() == 0 && e.Leased > 0:
-		return Stalled, fmt.Sprintf("%s %s %s, the oldest for %s, and %s finished none for %s", humanize.Count(e.holders, "worker"), humanize.Plural(e.holders, "holds", "hold"),
-			count(e.Leased, "job"), span(e.longestLease.Seconds()), humanize.Plural(e.holders, "has", "have"), e.LastFinish)
+		return Stalled, fmt.Sprintf("%s %s %s, the oldest for %s, and %s finished none for %s", display.Count(e.holders, "worker"), display.Plural(e.holders, "holds", "hold"),
+			count(e.Leased, "job"), span(e.longestLease.Seconds()), display.Plural(e.holders, "has", "have"), e.LastFinish)
 	// Workers are present, but take no job.
 	case rates.finished() == 0:
-		return Stalled, fmt.Sprintf("%s, but %s %s none%s", waiting(e.Ready, "job"), humanize.Count(e.workers, "worker"), humanize.Plural(e.workers, "takes", "take"), e.limit())
+		return Stalled, fmt.Sprintf("%s, but %s %s none%s", waiting(e.Ready, "job"), display.Count(e.workers, "worker"), display.Plural(e.workers, "takes", "take"), e.limit())
 	}
 	// Some jobs finish, so compare the rate of arrivals (in) with that of finishes (out). One must exceed the other by
 	// the factor margin to count as faster.
@@ -285,7 +285,7 @@ func (e *evidence) stalledRewind() string {
 		remedy = "let them be written"
 	}
 	return fmt.Sprintf("A rewind waits for %s in %s, where no other job has started for %s; %s",
-		awaited, humanize.Count(e.Rewinds, "partition"), span(e.RewindWait.Seconds()), remedy)
+		awaited, display.Count(e.Rewinds, "partition"), span(e.RewindWait.Seconds()), remedy)
 }
 
 // keyProgress words the diagnosis of a fair or latest queue that is still reading the keys of its backlog, which it
@@ -415,9 +415,9 @@ func factor(f float64) string {
 	return strings.TrimSuffix(strconv.FormatFloat(f, 'f', 1, 64), ".0")
 }
 
-// count is humanize.Count with thousands separators.
+// count is display.Count with thousands separators.
 func count(n uint64, noun string) string {
-	return grouped(n) + " " + humanize.Plural(n, noun, noun+"s")
+	return grouped(n) + " " + display.Plural(n, noun, noun+"s")
 }
 
 // grouped is a number with thousands separators.
@@ -430,5 +430,5 @@ func grouped(n uint64) string {
 }
 
 func waiting(n uint64, noun string) string {
-	return count(n, noun) + humanize.Plural(n, " waits", " wait")
+	return count(n, noun) + display.Plural(n, " waits", " wait")
 }

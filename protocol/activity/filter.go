@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 const (
@@ -93,8 +93,8 @@ func (e *evidence) unmatchedValuesClause(values []string) string {
 	if more := len(values) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("%d more", more))
 	}
-	return fmt.Sprintf("the filter's %s %s %s not matched in %s", humanize.Plural(len(values), "value", "values"), enumerate(names),
-		humanize.Plural(len(values), "has", "have"), count(e.Filter.Compared, "message"))
+	return fmt.Sprintf("the filter's %s %s %s not matched in %s", display.Plural(len(values), "value", "values"), enumerate(names),
+		display.Plural(len(values), "has", "have"), count(e.Filter.Compared, "message"))
 }
 
 func (e *evidence) unexaminedClause() string {

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -174,7 +174,7 @@ func (e *evidence) overdue(base State) finding {
 	if total == 0 || base == Stalled || total == 1 && e.named == e.address(job) {
 		return finding{}
 	}
-	clause := fmt.Sprintf("worker %s has held %s for %s%s", cmp.Or(Quote(holder), `""`), count(most, "job"), humanize.Plural(most, "", "up to "), span(w.HeldFor.Seconds()))
+	clause := fmt.Sprintf("worker %s has held %s for %s%s", cmp.Or(Quote(holder), `""`), count(most, "job"), display.Plural(most, "", "up to "), span(w.HeldFor.Seconds()))
 	if total > most {
 		clause += fmt.Sprintf(" (other workers: %d more)", total-most)
 	}
@@ -257,7 +257,7 @@ func (e *evidence) discarded() finding {
 		return finding{}
 	}
 	clause := fmt.Sprintf("%s %s discarded without a dead letter, most recently %s, %s ago",
-		count(d.Jobs, "job"), humanize.Plural(d.Jobs, "was", "were"), e.address(d.Last), span(d.Ago.Seconds()))
+		count(d.Jobs, "job"), display.Plural(d.Jobs, "was", "were"), e.address(d.Last), span(d.Ago.Seconds()))
 	return finding{Dying, float64(d.Jobs), d.Ago < Window, clause, d.Last}
 }
 

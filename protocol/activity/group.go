@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -85,7 +85,7 @@ func ExplainGroup(r *GroupReading, c Coverage) GroupActivity {
 			lag = "at least " + lag
 		}
 		g.State = Unavailable
-		g.Diagnosis = fmt.Sprintf("%d of %s %s unavailable, and the lag of the others is %s.", n, humanize.Count(c.Partitions, "partition"), humanize.Plural(n, "is", "are"), lag)
+		g.Diagnosis = fmt.Sprintf("%d of %s %s unavailable, and the lag of the others is %s.", n, display.Count(c.Partitions, "partition"), display.Plural(n, "is", "are"), lag)
 		return g
 	}
 	state, sentence := r.cause()
@@ -135,5 +135,5 @@ func (r *GroupReading) where(n int, worst string) string {
 	case 1:
 		return " in " + worst
 	}
-	return " in " + worst + " and " + humanize.Count(n-1, "other partition")
+	return " in " + worst + " and " + display.Count(n-1, "other partition")
 }

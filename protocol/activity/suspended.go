@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // Rule is a rule of queues that can be suspended, in most cases for lack of memory for the backlog.
@@ -67,5 +67,5 @@ func shortageClause(suspended []Rule) string {
 		rules = append(rules, rule.Describe())
 	}
 	return "the backlog has outgrown the broker's memory budget or arrives too fast, which suspends the " +
-		humanize.Plural(len(rules), "rule ", "rules ") + strings.Join(rules, " and ")
+		display.Plural(len(rules), "rule ", "rules ") + strings.Join(rules, " and ")
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // lineSet has one bit for each Line.
@@ -95,7 +95,7 @@ func (e *evidence) describe(line Line) string {
 		}
 		details = append(details, example)
 	}
-	text := grouped(n) + " " + humanize.Plural(n, spec.one, spec.many)
+	text := grouped(n) + " " + display.Plural(n, spec.one, spec.many)
 	if len(details) > 0 {
 		text += " (" + strings.Join(details, ", ") + ")"
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // ValueSpec names one value of a set, or one bit of a set of flags.
@@ -237,13 +237,13 @@ var Values = []ValueSpec{
 	{"features", true, 1 << 62, "credentials", "the client has a password or token; if its certificate names a user, the broker may still ask for AUTH, and ends it after one step as that user unless the credentials are an admin's"},
 	{"features", true, protocol.FeatureUnfit, "unfit", "a client that sends it gets it back while the node is cut off from its cluster, or its disk hangs"},
 	{"features", true, protocol.FeatureRoutes, "routes", "set by a member of a cluster: ROUTES"},
-	{"conn state", false, uint64(operate.ConnGreeting), "greeting", "HELLO, or AUTH where required, is not complete"},
-	{"conn state", false, uint64(operate.ConnServing), "serving", ""},
-	{"conn state", false, uint64(operate.ConnStalled), "stalled", "the client is not reading"},
-	{"conn state", false, uint64(operate.ConnClosing), "closing", "the broker no longer reads from it"},
-	{"drain state", false, uint64(operate.DrainNone), "serving", ""},
-	{"drain state", false, uint64(operate.DrainAsked), "grace", "clients are served, and readiness is denied"},
-	{"drain state", false, uint64(operate.DrainLeaves), "draining", "clients are asked to leave"},
+	{"conn state", false, uint64(adminwire.ConnGreeting), "greeting", "HELLO, or AUTH where required, is not complete"},
+	{"conn state", false, uint64(adminwire.ConnServing), "serving", ""},
+	{"conn state", false, uint64(adminwire.ConnStalled), "stalled", "the client is not reading"},
+	{"conn state", false, uint64(adminwire.ConnClosing), "closing", "the broker no longer reads from it"},
+	{"drain state", false, uint64(adminwire.DrainNone), "serving", ""},
+	{"drain state", false, uint64(adminwire.DrainAsked), "grace", "clients are served, and readiness is denied"},
+	{"drain state", false, uint64(adminwire.DrainLeaves), "draining", "clients are asked to leave"},
 	{"roles", true, uint64(access.RoleAdmin), "admin", "everything"},
 	{"roles", true, uint64(access.RoleProducer), "producer", "write, create and describe topics; write and describe transactional IDs"},
 	{"roles", true, uint64(access.RoleConsumer), "consumer", "read and describe topics; read, create, delete and describe groups"},

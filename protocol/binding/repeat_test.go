@@ -17,8 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/binding"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -289,7 +289,7 @@ func TestUserWithoutRightsRecordsNoRepeat(t *testing.T) {
 		guest := c.Nodes[0].Client(client.User("guest", "a long password"))
 		commit := func() uint64 {
 			testenv.Sleep(time.Second)
-			return must(clusterinfo.AskStatus(t.Context(), s.admin, "")).Metadata.Commit
+			return must(adminwire.AskStatus(t.Context(), s.admin, "")).Metadata.Commit
 		}
 		before := commit()
 		must(binding.Continue(t.Context(), guest, binding.Attempt{Request: 7, Number: 1}))

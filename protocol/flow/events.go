@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -118,7 +118,7 @@ func EmittedReason(shares []txn.Share) string {
 	if records := protocol.Records(first); !records.Next() || EventReason(records.Record.Headers) == "" {
 		return ""
 	}
-	reason := reasonEmitted + humanize.Count(Messages(shares...), "event") + " to"
+	reason := reasonEmitted + display.Count(Messages(shares...), "event") + " to"
 	if len(shares) > maxNamedTargets {
 		return fmt.Sprintf("%s %d partitions", reason, len(shares))
 	}

@@ -42,7 +42,7 @@ const (
 	Legacy     protocol.Opcode = 0xD9 // an append or a commit of a HermitMQ client
 	Groups     protocol.Opcode = 0xDA // a group coordinator's access to partitions
 	Follower   protocol.Opcode = 0xDB // to a leader: a forward.LogQuery; the reply is []forward.LogState
-	BackupRead protocol.Opcode = 0xDC // a clusterinfo.BackupRead; the reply is the data
+	BackupRead protocol.Opcode = 0xDC // a adminwire.BackupRead; the reply is the data
 	Seed       protocol.Opcode = 0xE8 // a seedRequest: the node copies partitions of a restore with BackupRead
 	Clock      protocol.Opcode = 0xDD // the reply is a clockReport
 	Activity   protocol.Opcode = 0xDE // a query of package monitor

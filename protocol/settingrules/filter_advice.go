@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/match"
 )
@@ -36,7 +36,7 @@ func RequireFilter(topic string, queue *protocol.SubscriptionSpec, asked string)
 	if asked == "" || NamesFilter(queue, asked) {
 		return nil
 	}
-	command := fmt.Sprintf("millrace queues set %s %s --match %s", topic, safetext.ShellWord(queue.Name), filterArgument(asked))
+	command := fmt.Sprintf("millrace queues set %s %s --match %s", topic, display.ShellWord(queue.Name), filterArgument(asked))
 	return &protocol.Error{Code: protocol.Exists, Setting: "match",
 		Detail: fmt.Sprintf("queue %s of topic %s exists with %s, but the request asks for %s", queue.Name, topic, describeFilter(queue.Match), describeFilter(asked)),
 		Hint: "if a newer deployment has set the filter, keep it, and give each deployment a revision, with which older workers still start; " +
@@ -59,5 +59,5 @@ func filterArgument(filter string) string {
 	case len(filter) > maxShownFilter:
 		return "FILTER"
 	}
-	return safetext.ShellWord(match.Escaped(filter))
+	return display.ShellWord(match.Escaped(filter))
 }

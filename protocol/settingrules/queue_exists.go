@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/parse"
-	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settings"
 )
@@ -45,7 +45,7 @@ func RequireSameQueue(topic string, queue, asked *protocol.SubscriptionSpec) *pr
 	if len(changes) == 0 {
 		return nil
 	}
-	hint := fmt.Sprintf("omit the setting, or change it with: millrace queues set %s %s %s", topic, safetext.ShellWord(queue.Name), strings.Join(changes, " "))
+	hint := fmt.Sprintf("omit the setting, or change it with: millrace queues set %s %s %s", topic, display.ShellWord(queue.Name), strings.Join(changes, " "))
 	return refuse(first, hint)
 }
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"iter"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -47,5 +47,5 @@ func UnfilteredWarning(ctx context.Context, broker Describer, topic string, queu
 
 func requireMatchIsVoid(topic, queue string) string {
 	return fmt.Sprintf("require_match of topic %s refuses no message while the queue %s has no filter; "+
-		"list the values that it wants with: millrace queues set %[1]s %[3]s --match HEADER=VALUE", topic, queue, safetext.ShellWord(queue))
+		"list the values that it wants with: millrace queues set %[1]s %[3]s --match HEADER=VALUE", topic, queue, display.ShellWord(queue))
 }

@@ -5,8 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/match"
 )
@@ -35,7 +34,7 @@ func FullWarning(ctx context.Context, meter BacklogMeter, topic string, created 
 	return fmt.Sprintf("queue %s starts with %s in %s/%d, where max_backlog allows %d, so publishes are refused until it catches up; "+
 		"to avoid that, remove it and create it again from a time, which replays stored messages without counting them "+
 		"(--from 1970-01-01T00:00Z), or from the end, which skips them (--from end)",
-		created.Name, humanize.Count(b.Largest, "message"), topic, b.Partition, b.Share)
+		created.Name, display.Count(b.Largest, "message"), topic, b.Partition, b.Share)
 }
 
 // RewindAdvice tells the user how to get the messages that a queue's earlier filter kept out, if the new filter would
@@ -47,7 +46,7 @@ func RewindAdvice(topic string, before *protocol.SubscriptionInfo, filter string
 		return ""
 	}
 	return fmt.Sprintf("messages that were already filtered stay out of %s; to get them, and the finished jobs again: millrace queues rewind %s %s --to %s",
-		before.Spec.Name, topic, safetext.ShellWord(before.Spec.Name), ownStart(before))
+		before.Spec.Name, topic, display.ShellWord(before.Spec.Name), ownStart(before))
 }
 
 // ownStart returns the value of --to that rewinds a queue to its first message, and no further. A queue that began at

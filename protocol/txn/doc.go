@@ -10,6 +10,9 @@
 //
 // Each transaction has a serial that rises within its source. Shares reach a target in that order, so a target needs
 // one mark per source to skip what it already has.
+//
+// The package also defines the requests of transactional producers, and those that list, describe and force the end of
+// their transactions. The key of each is the transactional ID. Package txncoord has the state machine that answers them.
 package txn
 
 import "time"

@@ -15,14 +15,6 @@ import (
 // MaxRanges bounds the ranges of offsets that one transaction has in one partition. Its consecutive batches are one range.
 const MaxRanges = 500_000
 
-// Producer is one epoch of a producer.
-//
-//wire:part unlisted
-type Producer struct {
-	ID    uint64
-	Epoch uint16
-}
-
 // AppendTo appends the producer to dst.
 func (p Producer) AppendTo(dst []byte) []byte { return p.appendTo(dst) }
 

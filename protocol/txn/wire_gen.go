@@ -5,9 +5,286 @@ package txn
 import (
 	"bytes"
 	"encoding/binary"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+const minSizeStatus = 43 // bytes, with empty strings and lists
+
+const minSizeProducer = 10 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Status) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Status) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("status of a transactional ID")
+}
+
+func (m *Status) appendTo(dst []byte) []byte {
+	dst = protocol.AppendStr(dst, m.ID)
+	dst = protocol.AppendStr(dst, m.User)
+	dst = m.Producer.appendTo(dst)
+	dst = append(dst, uint8(m.State))
+	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(m.Timeout.Milliseconds()))
+	dst = binary.BigEndian.AppendUint64(dst, uint64(m.Began))
+	dst = binary.BigEndian.AppendUint64(dst, uint64(m.Changed))
+	return dst
+}
+
+func (m *Status) decode(r *protocol.Fields) {
+	*m = Status{}
+	m.ID = r.Str()
+	m.User = r.Str()
+	m.Producer.decode(r)
+	m.State = State(r.U8())
+	m.Serial = r.U64()
+	m.Timeout = time.Duration(r.U32()) * time.Millisecond
+	m.Began = int64(r.U64())
+	m.Changed = int64(r.U64())
+}
+
+const minSizeList = 7 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *List) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *List) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_LIST")
+}
+
+func (m *List) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Coordinator)
+	dst = protocol.AppendStr(dst, m.After)
+	dst = append(dst, bit.Of[uint8](m.OpenOnly))
+	return dst
+}
+
+func (m *List) decode(r *protocol.Fields) {
+	*m = List{}
+	m.Coordinator = r.U32()
+	m.After = r.Str()
+	m.OpenOnly = r.U8() != 0
+}
+
+const minSizeListing = 11 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Listing) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Listing) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_LIST reply")
+}
+
+func (m *Listing) appendTo(dst []byte) []byte {
+	dst = append(dst, bit.Of[uint8](m.More))
+	dst = binary.BigEndian.AppendUint32(dst, m.Coordinator)
+	dst = protocol.AppendStr(dst, m.After)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
+	}
+	return dst
+}
+
+func (m *Listing) decode(r *protocol.Fields) {
+	*m = Listing{}
+	m.More = r.U8() != 0
+	m.Coordinator = r.U32()
+	m.After = r.Str()
+	if n := r.Count(MaxListed, 43); n > cap(m.Items) {
+		m.Items = make([]Status, n)
+	} else {
+		m.Items = m.Items[:n]
+	}
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		itemI.decode(r)
+	}
+}
+
+const minSizeDescribe = 4 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Describe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Describe) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_DESCRIBE")
+}
+
+func (m *Describe) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Skip)
+	return dst
+}
+
+func (m *Describe) decode(r *protocol.Fields) {
+	*m = Describe{}
+	m.Skip = r.U32()
+}
+
+const minSizeDescription = 51 // bytes, with empty strings and lists
+
+const minSizePartition = 6 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Description) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Description) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_DESCRIBE reply")
+}
+
+func (m *Description) appendTo(dst []byte) []byte {
+	dst = m.Status.appendTo(dst)
+	dst = binary.BigEndian.AppendUint32(dst, m.Next)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
+	for i := range m.Partitions {
+		itemI := &m.Partitions[i]
+		dst = protocol.AppendStr(dst, itemI.Topic)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Number)
+	}
+	return dst
+}
+
+func (m *Description) decode(r *protocol.Fields) {
+	*m = Description{}
+	m.Status.decode(r)
+	m.Next = r.U32()
+	if n := r.Count(MaxItems, 6); n > cap(m.Partitions) {
+		m.Partitions = make([]Partition, n)
+	} else {
+		m.Partitions = m.Partitions[:n]
+	}
+	for i := range m.Partitions {
+		itemI := &m.Partitions[i]
+		itemI.Topic = r.Str()
+		itemI.Number = r.U32()
+	}
+}
+
+const minSizeForce = 25 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Force) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Force) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_FORCE")
+}
+
+func (m *Force) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
+	dst = protocol.AppendStr(dst, m.Partition.Topic)
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition.Number)
+	dst = m.Producer.appendTo(dst)
+	dst = append(dst, bit.Of[uint8](m.Commit))
+	return dst
+}
+
+func (m *Force) decode(r *protocol.Fields) {
+	*m = Force{}
+	m.Serial = r.U64()
+	m.Partition.Topic = r.Str()
+	m.Partition.Number = r.U32()
+	m.Producer.decode(r)
+	m.Commit = r.U8() != 0
+}
+
+const minSizeCall = 8 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Call) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Call) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("request to a transaction coordinator")
+}
+
+func (m *Call) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
+	dst = protocol.AppendStr(dst, m.ID)
+	dst = protocol.AppendStr(dst, m.User)
+	dst = binary.BigEndian.AppendUint16(dst, uint16(len(m.Args)))
+	dst = append(dst, m.Args...)
+	return dst
+}
+
+func (m *Call) decode(r *protocol.Fields) {
+	*m = Call{}
+	m.Opcode = protocol.Opcode(r.U16())
+	m.ID = r.Str()
+	m.User = r.Str()
+	m.Args = r.Take(int(r.U16()))
+}
+
+const minSizeInquiry = 24 // bytes, with empty strings and lists
+
+const minSizeTarget = 14 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Inquiry) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Inquiry) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("inquiry about a transaction")
+}
+
+func (m *Inquiry) appendTo(dst []byte) []byte {
+	dst = m.Producer.appendTo(dst)
+	dst = m.In.appendTo(dst)
+	return dst
+}
+
+func (m *Inquiry) decode(r *protocol.Fields) {
+	*m = Inquiry{}
+	m.Producer.decode(r)
+	m.In.decode(r)
+}
+
+const minSizeInquiryReply = 1 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *InquiryReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *InquiryReply) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("reply to an inquiry about a transaction")
+}
+
+func (m *InquiryReply) appendTo(dst []byte) []byte {
+	dst = append(dst, bit.Of[uint8](m.WillEnd))
+	return dst
+}
+
+func (m *InquiryReply) decode(r *protocol.Fields) {
+	*m = InquiryReply{}
+	m.WillEnd = r.U8() != 0
+}
 
 const minSizeEnds = 16 // bytes, with empty strings and lists
 
@@ -28,20 +305,6 @@ func (m *Ends) decode(r *protocol.Fields) {
 	*m = Ends{}
 	m.Stable = r.U64()
 	m.Visible = r.U64()
-}
-
-const minSizeProducer = 10 // bytes, with empty strings and lists
-
-func (m *Producer) appendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint64(dst, m.ID)
-	dst = binary.BigEndian.AppendUint16(dst, m.Epoch)
-	return dst
-}
-
-func (m *Producer) decode(r *protocol.Fields) {
-	*m = Producer{}
-	m.ID = r.U64()
-	m.Epoch = r.U16()
 }
 
 const minSizeBegin = 20 // bytes, with empty strings and lists
@@ -100,6 +363,250 @@ func (m *Pending) decode(r *protocol.Fields) {
 	m.Metadata = r.Str()
 }
 
+const minSizeInit = 22 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Init) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Init) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_INIT")
+}
+
+func (m *Init) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, uint32(m.Timeout.Milliseconds()))
+	dst = binary.BigEndian.AppendUint64(dst, m.Instance)
+	dst = m.Producer.appendTo(dst)
+	return dst
+}
+
+func (m *Init) decode(r *protocol.Fields) {
+	*m = Init{}
+	m.Timeout = time.Duration(r.U32()) * time.Millisecond
+	m.Instance = r.U64()
+	m.Producer.decode(r)
+}
+
+const minSizeAdd = 15 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Add) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Add) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_ADD")
+}
+
+func (m *Add) appendTo(dst []byte) []byte {
+	dst = m.Producer.appendTo(dst)
+	dst = append(dst, bit.Of[uint8](m.Verify))
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
+	for i := range m.Partitions {
+		itemI := &m.Partitions[i]
+		dst = protocol.AppendStr(dst, itemI.Topic)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Number)
+	}
+	return dst
+}
+
+func (m *Add) decode(r *protocol.Fields) {
+	*m = Add{}
+	m.Producer.decode(r)
+	m.Verify = r.U8() != 0
+	if n := r.Count(MaxItems, 6); n > cap(m.Partitions) {
+		m.Partitions = make([]Partition, n)
+	} else {
+		m.Partitions = m.Partitions[:n]
+	}
+	for i := range m.Partitions {
+		itemI := &m.Partitions[i]
+		itemI.Topic = r.Str()
+		itemI.Number = r.U32()
+	}
+}
+
+const minSizeAdded = 8 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Added) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Added) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_ADD reply")
+}
+
+func (m *Added) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
+	return dst
+}
+
+func (m *Added) decode(r *protocol.Fields) {
+	*m = Added{}
+	m.Serial = r.U64()
+}
+
+const minSizeOffsets = 16 // bytes, with empty strings and lists
+
+const minSizeOffset = 20 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Offsets) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Offsets) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_OFFSETS")
+}
+
+func (m *Offsets) appendTo(dst []byte) []byte {
+	dst = m.Producer.appendTo(dst)
+	dst = protocol.AppendStr(dst, m.Group)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		dst = protocol.AppendStr(dst, itemI.Partition.Topic)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition.Number)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.OwnerEpoch)
+		dst = protocol.AppendStr(dst, itemI.Metadata)
+	}
+	return dst
+}
+
+func (m *Offsets) decode(r *protocol.Fields) {
+	*m = Offsets{}
+	m.Producer.decode(r)
+	m.Group = r.Str()
+	if n := r.Count(MaxItems, 20); n > cap(m.Items) {
+		m.Items = make([]Offset, n)
+	} else {
+		m.Items = m.Items[:n]
+	}
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		itemI.Partition.Topic = r.Str()
+		itemI.Partition.Number = r.U32()
+		itemI.Offset = r.U64()
+		itemI.OwnerEpoch = r.U32()
+		itemI.Metadata = r.Str()
+	}
+}
+
+const minSizeEndRequest = 20 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *EndRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *EndRequest) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("TXN_END")
+}
+
+func (m *EndRequest) appendTo(dst []byte) []byte {
+	dst = m.Producer.appendTo(dst)
+	dst = append(dst, bit.Of[uint8](m.Commit))
+	dst = append(dst, bit.Of[uint8](m.RaiseEpoch))
+	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
+	return dst
+}
+
+func (m *EndRequest) decode(r *protocol.Fields) {
+	*m = EndRequest{}
+	m.Producer.decode(r)
+	m.Commit = r.U8() != 0
+	m.RaiseEpoch = r.U8() != 0
+	m.Serial = r.U64()
+}
+
+const minSizeListProducers = 29 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *ListProducers) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *ListProducers) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("PRODUCER_LIST")
+}
+
+func (m *ListProducers) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = binary.BigEndian.AppendUint64(dst, m.From)
+	dst = append(dst, bit.Of[uint8](m.OpenOnly))
+	dst = binary.BigEndian.AppendUint64(dst, m.CountFrom)
+	dst = binary.BigEndian.AppendUint64(dst, m.CountTo)
+	return dst
+}
+
+func (m *ListProducers) decode(r *protocol.Fields) {
+	*m = ListProducers{}
+	m.Partition = r.U32()
+	m.From = r.U64()
+	m.OpenOnly = r.U8() != 0
+	m.CountFrom = r.U64()
+	m.CountTo = r.U64()
+}
+
+const minSizeProducers = 20 // bytes, with empty strings and lists
+
+const minSizeProducerState = 40 // bytes, with empty strings and lists
+
+// AppendTo appends the message to dst.
+func (m *Producers) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Producers) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("PRODUCER_LIST reply")
+}
+
+func (m *Producers) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, m.Next)
+	dst = binary.BigEndian.AppendUint64(dst, m.Aborted)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		dst = itemI.Producer.appendTo(dst)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.NextSequence)
+		dst = binary.BigEndian.AppendUint64(dst, uint64(itemI.LastUse))
+		dst = binary.BigEndian.AppendUint64(dst, uint64(itemI.Began))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.First)
+		dst = protocol.AppendStr(dst, itemI.ID)
+	}
+	return dst
+}
+
+func (m *Producers) decode(r *protocol.Fields) {
+	*m = Producers{}
+	m.Next = r.U64()
+	m.Aborted = r.U64()
+	if n := r.Count(maxProducers, 40); n > cap(m.Items) {
+		m.Items = make([]ProducerState, n)
+	} else {
+		m.Items = m.Items[:n]
+	}
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		itemI.Producer.decode(r)
+		itemI.NextSequence = r.U32()
+		itemI.LastUse = int64(r.U64())
+		itemI.Began = int64(r.U64())
+		itemI.First = r.U64()
+		itemI.ID = r.Str()
+	}
+}
+
 const minSizePart = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
@@ -127,8 +634,6 @@ func (m *Part) decode(r *protocol.Fields) {
 	m.Data = bytes.Clone(r.Take(int(r.U16())))
 }
 
-const minSizeTarget = 14 // bytes, with empty strings and lists
-
 func (m *Target) appendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Topic)
 	dst = binary.BigEndian.AppendUint64(dst, m.ID)
@@ -141,4 +646,23 @@ func (m *Target) decode(r *protocol.Fields) {
 	m.Topic = r.Str()
 	m.ID = r.U64()
 	m.Partition = r.U32()
+}
+
+// Decode reads the message from src.
+func (m *Producer) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("transactional producer")
+}
+
+func (m *Producer) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, m.ID)
+	dst = binary.BigEndian.AppendUint16(dst, m.Epoch)
+	return dst
+}
+
+func (m *Producer) decode(r *protocol.Fields) {
+	*m = Producer{}
+	m.ID = r.U64()
+	m.Epoch = r.U16()
 }

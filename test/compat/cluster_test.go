@@ -14,7 +14,7 @@ import (
 	brokerserver "github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -83,7 +83,7 @@ func TestClustersOfTheReleaseOpenWhole(t *testing.T) {
 				c := openCluster(t, dir)
 				cl := c.Client(admin)
 				for _, n := range c.Nodes { // every node's copy is whole
-					for _, p := range append(n.Status("").Partitions, clusterinfo.Partition{}) {
+					for _, p := range append(n.Status("").Partitions, adminwire.Partition{}) {
 						c.Transfer(p.Topic, p.Partition, n)
 					}
 					c.Settle()

@@ -39,7 +39,7 @@ var releasedRefusals = []struct {
 	{rpc.DeadLettersMustWait, protocol.Quota, "the dead letters of the restricted queue mail wait, because orders.dlq is full",
 		"broker/partition/letters", `"the dead letters of the restricted queue %s wait`},
 	{rpc.NotInCluster, protocol.Unsupported, "this broker is not a member of a cluster",
-		"protocol/clusterinfo", `"this broker is not a member of a cluster"`},
+		"protocol/adminwire", `"this broker is not a member of a cluster"`},
 	{rpc.BackupReleased, protocol.BadRequest,
 		"the node no longer holds the files of this backup, because it restarted or the backup stalled for a minute",
 		"broker/cluster", `"the node no longer holds the files of this backup, because it restarted or the backup stalled for a minute"`},

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/client"
 )
 
@@ -79,7 +79,7 @@ func (w *carriedWork) finish(round string) {
 
 // fingerprintOf returns the fingerprint that a round revokes.
 func fingerprintOf(round string) string {
-	return fmt.Sprintf("%s%x", clientcert.FingerprintPrefix, sha256.Sum256([]byte(round)))
+	return fmt.Sprintf("%s%x", certs.FingerprintPrefix, sha256.Sum256([]byte(round)))
 }
 
 // commit ends the transaction that has been open through all rounds.

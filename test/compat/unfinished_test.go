@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // unfinished is the work that one round of a release's testdata/flowclient, filterclient and rewindclient has left. Its
@@ -80,7 +80,7 @@ func (u unfinished) requireTransactions(states map[string]string) {
 func (u unfinished) commit(name string) {
 	info, err := u.c.DescribeTransaction(u.t.Context(), u.named(name))
 	require.NoError(u.t, err)
-	end := txncall.End{Producer: txncall.Producer{ID: info.ProducerID, Epoch: info.Epoch}, Commit: true, RaiseEpoch: true}
+	end := txn.EndRequest{Producer: txn.Producer{ID: info.ProducerID, Epoch: info.Epoch}, Commit: true, RaiseEpoch: true}
 	require.NoError(u.t, u.c.Ask(u.t.Context(), protocol.OpTxnEnd, info.ID, &end, nil))
 }
 

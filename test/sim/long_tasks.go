@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/sim/workload"
 )
@@ -65,7 +65,7 @@ func (r *run) storeBulk(ctx context.Context, p *workload.Process, topic string) 
 			return nil, err
 		}
 	}
-	s, err := clusterinfo.AskStatus(ctx, p.Client, topic)
+	s, err := adminwire.AskStatus(ctx, p.Client, topic)
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func (r *run) checkScrub(ctx context.Context) error {
 // copySample is what the status said of a node that catches up.
 type copySample struct {
 	at time.Duration
-	clusterinfo.CopyProgress
+	adminwire.CopyProgress
 }
 
 // checkReplacement gives a node an empty disk, and judges the speed of its copy and what the status says of it.
@@ -153,16 +153,16 @@ func (r *run) checkReplacement(ctx context.Context) error {
 }
 
 // copyProgressOf returns nil if the status fails or shows no progress.
-func copyProgressOf(ctx context.Context, p *workload.Process, n *node) *clusterinfo.CopyProgress {
-	s, err := clusterinfo.AskStatus(ctx, p.Client, "")
+func copyProgressOf(ctx context.Context, p *workload.Process, n *node) *adminwire.CopyProgress {
+	s, err := adminwire.AskStatus(ctx, p.Client, "")
 	if err != nil {
 		return nil
 	}
-	i := slices.IndexFunc(s.Nodes, func(m clusterinfo.Node) bool { return m.Client == n.Addr && m.CopyBytesLeft > 0 })
+	i := slices.IndexFunc(s.Nodes, func(m adminwire.Node) bool { return m.Client == n.Addr && m.CopyBytesLeft > 0 })
 	if i < 0 {
 		return nil
 	}
-	return clusterinfo.CopyProgressOf(&s.Nodes[i])
+	return adminwire.CopyProgressOf(&s.Nodes[i])
 }
 
 func (r *run) judgeCopy(samples []copySample) {

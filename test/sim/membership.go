@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/sim/workload"
 )
@@ -31,20 +31,20 @@ func (c *simCluster) administer(what string, requests func(context.Context, *wor
 }
 
 // anyPartition returns the state of a random partition.
-func anyPartition(ctx context.Context, p *workload.Process, rng *rand.Rand) (clusterinfo.Partition, error) {
+func anyPartition(ctx context.Context, p *workload.Process, rng *rand.Rand) (adminwire.Partition, error) {
 	var topics []string
 	for t, err := range p.Topics(ctx) {
 		if err != nil {
-			return clusterinfo.Partition{}, err
+			return adminwire.Partition{}, err
 		}
 		topics = append(topics, t.Name)
 	}
 	if len(topics) == 0 {
-		return clusterinfo.Partition{}, errors.New("there is no topic")
+		return adminwire.Partition{}, errors.New("there is no topic")
 	}
-	s, err := clusterinfo.AskStatus(ctx, p.Client, workload.OneOf(rng, topics...))
+	s, err := adminwire.AskStatus(ctx, p.Client, workload.OneOf(rng, topics...))
 	if err != nil || len(s.Partitions) == 0 {
-		return clusterinfo.Partition{}, errors.Join(err, errors.New("no partition is known"))
+		return adminwire.Partition{}, errors.Join(err, errors.New("no partition is known"))
 	}
 	return workload.OneOf(rng, s.Partitions...), nil
 }
@@ -52,13 +52,13 @@ func anyPartition(ctx context.Context, p *workload.Process, rng *rand.Rand) (clu
 // transferLeader makes the node the leader of a partition, or of the metadata.
 func transferLeader(c *simCluster, n *node, rng *rand.Rand) {
 	_ = c.administer("transfer", func(ctx context.Context, p *workload.Process) (err error) {
-		var target clusterinfo.Partition
+		var target adminwire.Partition
 		if rng.IntN(4) > 0 {
 			if target, err = anyPartition(ctx, p, rng); err != nil {
 				return err
 			}
 		}
-		request := &clusterinfo.Transfer{Partition: target.Partition, To: n.Addr}
+		request := &adminwire.Transfer{Partition: target.Partition, To: n.Addr}
 		return p.Ask(ctx, protocol.OpClusterTransfer, target.Topic, request, nil)
 	}) // the node may have no replica
 }
@@ -71,20 +71,20 @@ func moveReplica(c *simCluster, n *node, rng *rand.Rand) {
 		if err != nil {
 			return err
 		}
-		move := &clusterinfo.Change{Action: clusterinfo.Move, Partition: target.Partition, To: n.Addr}
+		move := &adminwire.Change{Action: adminwire.Move, Partition: target.Partition, To: n.Addr}
 		move.Node = workload.OneOf(rng, target.Replicas...).Client
-		if slices.ContainsFunc(target.Replicas, func(r clusterinfo.Replica) bool { return r.Client == n.Addr }) {
+		if slices.ContainsFunc(target.Replicas, func(r adminwire.Replica) bool { return r.Client == n.Addr }) {
 			move.Node = n.Addr
 		}
 		if move.Node == n.Addr || !stalls {
-			return p.Ask(ctx, protocol.OpClusterChange, target.Topic, move, new(clusterinfo.ChangeReply))
+			return p.Ask(ctx, protocol.OpClusterChange, target.Topic, move, new(adminwire.ChangeReply))
 		}
 		return c.moveToFailingNode(ctx, p, target, move, n)
 	}) // a refused move changes nothing
 }
 
 // moveToFailingNode starts a move that cannot finish yet, and requires that the partition keeps its voters meanwhile.
-func (c *simCluster) moveToFailingNode(ctx context.Context, p *workload.Process, before clusterinfo.Partition, move *clusterinfo.Change, to *node) error {
+func (c *simCluster) moveToFailingNode(ctx context.Context, p *workload.Process, before adminwire.Partition, move *adminwire.Change, to *node) error {
 	refuseReplica := func(op vfs.Op) error {
 		if strings.HasPrefix(op.Name, "topics/"+before.Topic+".") {
 			return syscall.EIO
@@ -92,11 +92,11 @@ func (c *simCluster) moveToFailingNode(ctx context.Context, p *workload.Process,
 		return nil
 	}
 	to.disk.inject(diskFault{kinds: writeCalls, effect: refuseReplica})
-	if err := p.Ask(ctx, protocol.OpClusterChange, before.Topic, move, new(clusterinfo.ChangeReply)); err != nil {
+	if err := p.Ask(ctx, protocol.OpClusterChange, before.Topic, move, new(adminwire.ChangeReply)); err != nil {
 		return err
 	}
 	c.pass(time.Second)
-	s, err := clusterinfo.AskStatus(ctx, p.Client, before.Topic)
+	s, err := adminwire.AskStatus(ctx, p.Client, before.Topic)
 	if err != nil || len(s.Partitions) <= int(before.Partition) {
 		return err
 	}
@@ -109,7 +109,7 @@ func (c *simCluster) moveToFailingNode(ctx context.Context, p *workload.Process,
 	return nil
 }
 
-func voters(p clusterinfo.Partition) (count int) {
+func voters(p adminwire.Partition) (count int) {
 	for _, r := range slices.Concat(p.Replicas, p.Leaving) {
 		if r.Voter {
 			count++
@@ -131,7 +131,7 @@ func removeMember(c *simCluster, n *node, _ *rand.Rand) {
 		return
 	}
 	err := c.administer("remove", func(ctx context.Context, p *workload.Process) error {
-		return p.Ask(ctx, protocol.OpClusterChange, "", &clusterinfo.Change{Action: clusterinfo.Shrink, Node: n.Addr}, new(clusterinfo.ChangeReply))
+		return p.Ask(ctx, protocol.OpClusterChange, "", &adminwire.Change{Action: adminwire.Shrink, Node: n.Addr}, new(adminwire.ChangeReply))
 	})
 	for deadline := time.Now().Add(workload.Patience); err == nil && !n.Removed() && time.Now().Before(deadline); {
 		c.pass(500 * time.Millisecond)

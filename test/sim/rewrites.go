@@ -11,7 +11,7 @@ import (
 	"syscall"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/sim/model"
@@ -115,7 +115,7 @@ func (w *rewriter) rewrite(ctx context.Context, kind rewrite) error {
 	}
 	if c.size >= 2 && w.On("rewrites.transfers", 80) {
 		_ = c.administer(fmt.Sprint("transfer to ", next), func(ctx context.Context, p *workload.Process) error {
-			return p.Ask(ctx, protocol.OpClusterTransfer, rewrittenTopic, &clusterinfo.Transfer{To: next.Addr}, nil)
+			return p.Ask(ctx, protocol.OpClusterTransfer, rewrittenTopic, &adminwire.Transfer{To: next.Addr}, nil)
 		}) // the node may have no replica
 	}
 	return nil

@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/sim/workload"
 )
@@ -56,7 +55,7 @@ type trigger struct {
 	step     txnStep
 	failures map[*node]failure
 
-	target txn.Target // of the step; zero until it is known. A decision may be in any partition of txncall.Topic.
+	target txn.Target // of the step; zero until it is known. A decision may be in any partition of txn.Topic.
 	due    bool       // the next append there is the step
 }
 
@@ -171,7 +170,7 @@ func (f *txnFaults) onRequest(n *node, operation string) {
 	switch t := f.trigger; {
 	case t == nil || t.due:
 	case t.step == decision && operation == "TXN_END":
-		t.target, t.due = txn.Target{Topic: txncall.Topic}, true
+		t.target, t.due = txn.Target{Topic: txn.Topic}, true
 	case t.step == firstRun && operation == "PRODUCE" && t.failures[n].leads(t.target):
 		t.due = true
 		t.failures[n].before()

@@ -1,5 +1,5 @@
-// Package wiretest has helpers shared by the tests of protocol and annotate: golden files, the vectors in
-// testdata/wire, frame builders, and a source reader.
+// Package wiretest has helpers for tests of the wire format: golden files, the vectors in testdata/wire, a source
+// reader, and builders of frames and of Kafka's record batches.
 package wiretest
 
 import (

@@ -13,7 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 type millraceCluster struct {
@@ -57,11 +57,11 @@ func (c *millraceCluster) Stop() {
 func (c *millraceCluster) Leader() (int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	all, err := clusterinfo.AskStatus(ctx, c.admin, "")
+	all, err := adminwire.AskStatus(ctx, c.admin, "")
 	if err != nil {
 		return 0, err
 	}
-	s, err := clusterinfo.AskStatus(ctx, c.admin, millraceTopic)
+	s, err := adminwire.AskStatus(ctx, c.admin, millraceTopic)
 	if err != nil {
 		return 0, err
 	}
@@ -69,7 +69,7 @@ func (c *millraceCluster) Leader() (int, error) {
 		return 0, fmt.Errorf("partitions are missing: %+v", s)
 	}
 	leader := slices.Index(c.clients, s.Partitions[0].Leader)
-	if leader < 0 || len(all.Partitions) > 0 || slices.ContainsFunc(all.Metadata.Replicas, func(r clusterinfo.Replica) bool { return !r.State.Current() }) {
+	if leader < 0 || len(all.Partitions) > 0 || slices.ContainsFunc(all.Metadata.Replicas, func(r adminwire.Replica) bool { return !r.State.Current() }) {
 		return 0, fmt.Errorf("not in sync: %+v", all)
 	}
 	return leader, nil
@@ -80,7 +80,7 @@ func (c *millraceCluster) Transfer() error {
 	if err != nil {
 		return err
 	}
-	return c.admin.Ask(context.Background(), protocol.OpClusterTransfer, millraceTopic, &clusterinfo.Transfer{To: c.clients[(leader+1)%3]}, nil)
+	return c.admin.Ask(context.Background(), protocol.OpClusterTransfer, millraceTopic, &adminwire.Transfer{To: c.clients[(leader+1)%3]}, nil)
 }
 
 func (c *millraceCluster) Sender() (func([]byte) error, error) {

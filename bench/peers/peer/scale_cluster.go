@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 var costTable = ScaleTable{"nodes | partitions | creating them | idle CPU, of a core | peak memory | descriptors | sent by an idle node | " +
@@ -38,27 +38,27 @@ func (m *members) open(node int) *client.Client {
 	return get(m.cluster.openAt(m.cluster.clients[node]))
 }
 
-func (m *members) await(done func(*clusterinfo.Status) bool) {
+func (m *members) await(done func(*adminwire.Status) bool) {
 	m.until(m.maxPause, func() bool {
-		s, err := clusterinfo.AskStatus(m.ctx, m.admin, "")
+		s, err := adminwire.AskStatus(m.ctx, m.admin, "")
 		return err == nil && done(s)
 	})
 }
 
 // awaitSync waits until every replica has caught up with a leader.
 func (m *members) awaitSync() {
-	m.await(func(s *clusterinfo.Status) bool {
+	m.await(func(s *adminwire.Status) bool {
 		return len(s.Nodes) == len(m.Processes) && s.WithoutLeader+s.UnderReplicated == 0 && !slices.ContainsFunc(s.Nodes, isDown) &&
-			!slices.ContainsFunc(s.Metadata.Replicas, func(r clusterinfo.Replica) bool { return !r.State.Current() })
+			!slices.ContainsFunc(s.Metadata.Replicas, func(r adminwire.Replica) bool { return !r.State.Current() })
 	})
 }
 
-func isDown(n clusterinfo.Node) bool { return !n.Up }
+func isDown(n adminwire.Node) bool { return !n.Up }
 
 // kill returns when all partitions have a leader again.
 func (m *members) kill(node int) {
 	m.Processes[node].end(syscall.SIGKILL)
-	m.await(func(s *clusterinfo.Status) bool { return s.WithoutLeader == 0 && slices.ContainsFunc(s.Nodes, isDown) })
+	m.await(func(s *adminwire.Status) bool { return s.WithoutLeader == 0 && slices.ContainsFunc(s.Nodes, isDown) })
 }
 
 // restart returns the seconds until the node is in sync.

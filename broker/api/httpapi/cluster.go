@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 type clusterInput struct {
@@ -12,14 +12,14 @@ type clusterInput struct {
 }
 
 type clusterState struct {
-	Clustered bool                `json:"clustered" doc:"false for a standalone broker, which has no status."`
-	Status    *clusterinfo.Status `json:"status,omitzero" doc:"As millrace cluster status -o json prints it. A leader is named by its client address."`
+	Clustered bool              `json:"clustered" doc:"false for a standalone broker, which has no status."`
+	Status    *adminwire.Status `json:"status,omitzero" doc:"As millrace cluster status -o json prints it. A leader is named by its client address."`
 }
 
 // getCluster returns the status of the cluster. A standalone broker refuses the request as unsupported, which becomes
 // clustered: false.
 func getCluster(a admin, in *clusterInput) (clusterState, error) {
-	status, err := clusterinfo.AskStatus(a.ctx, a.Client, in.Topic)
+	status, err := adminwire.AskStatus(a.ctx, a.Client, in.Topic)
 	if errors.Is(err, protocol.Unsupported) {
 		return clusterState{}, nil
 	}
@@ -27,10 +27,10 @@ func getCluster(a admin, in *clusterInput) (clusterState, error) {
 		return clusterState{}, err
 	}
 	// Lists are empty, never null.
-	status.Partitions = append([]clusterinfo.Partition{}, status.Partitions...)
-	status.Metadata.Replicas = append([]clusterinfo.Replica{}, status.Metadata.Replicas...)
+	status.Partitions = append([]adminwire.Partition{}, status.Partitions...)
+	status.Metadata.Replicas = append([]adminwire.Replica{}, status.Metadata.Replicas...)
 	for i := range status.Partitions {
-		status.Partitions[i].Replicas = append([]clusterinfo.Replica{}, status.Partitions[i].Replicas...)
+		status.Partitions[i].Replicas = append([]adminwire.Replica{}, status.Partitions[i].Replicas...)
 	}
 	return clusterState{true, status}, nil
 }
@@ -42,5 +42,5 @@ type transferInput struct {
 }
 
 func transferLeadership(a admin, in *transferInput) (noContent, error) {
-	return noContent{}, a.Ask(a.ctx, protocol.OpClusterTransfer, in.Topic, &clusterinfo.Transfer{Partition: in.Partition, To: in.To}, nil)
+	return noContent{}, a.Ask(a.ctx, protocol.OpClusterTransfer, in.Topic, &adminwire.Transfer{Partition: in.Partition, To: in.To}, nil)
 }

@@ -4,7 +4,7 @@ import (
 	"net/http"
 
 	"github.com/millrace-mq/millrace/broker/api/native"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -17,7 +17,7 @@ const maxRunBytes = 4 * maxFrameBytes
 func (p *publication) checkPartition(m *newMessage, facts native.TopicFacts) error {
 	if m.partition != nil && *m.partition >= facts.Partitions {
 		return refuse(http.StatusNotFound, protocol.UnknownPartition, "topic %s has %s, so none with the number %d",
-			p.topic, humanize.Count(facts.Partitions, "partition"), *m.partition)
+			p.topic, display.Count(facts.Partitions, "partition"), *m.partition)
 	}
 	return nil
 }

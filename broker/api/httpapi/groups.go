@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -197,7 +197,7 @@ func seekGroup(a admin, in *seekInput) (seekResult, error) {
 		return seekResult{}, err
 	}
 	if in.To == nil && len(in.Offsets) != len(partitions) {
-		return seekResult{}, badRequest(`"offsets": has %s for %s`, humanize.Count(len(in.Offsets), "item"), humanize.Count(len(partitions), "partition"))
+		return seekResult{}, badRequest(`"offsets": has %s for %s`, display.Count(len(in.Offsets), "item"), display.Count(len(partitions), "partition"))
 	}
 	to := make([]protocol.OffsetsItem, len(partitions))
 	now := a.now()

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/server/gate"
@@ -78,7 +78,7 @@ func (c *credential) withdrawn() bool {
 // secret is what a client presents. At most one of password, token, certificate and cookie is set.
 type secret struct {
 	user, password, token, cookie string
-	certificate                   clientcert.Certificate
+	certificate                   certs.Certificate
 }
 
 func (s secret) isPassword() bool { return s.token == "" && s.certificate.IsZero() && s.cookie == "" }
@@ -209,7 +209,7 @@ func (x *exchange) authenticate() (err error) {
 		}
 	case x.r.TLS != nil && len(x.r.TLS.VerifiedChains) > 0:
 		if p.certificate.IsZero() {
-			p.certificate = clientcert.Of(p.conn)
+			p.certificate = certs.Of(p.conn)
 		}
 		x.credential, err = x.verify(secret{certificate: p.certificate})
 	default:

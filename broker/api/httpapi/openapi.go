@@ -15,7 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol/activity"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // schema is the subset of JSON Schema 2020-12 that the document uses.
@@ -128,7 +128,7 @@ func (g *generator) schemaOf(t reflect.Type) *schema {
 		return &schema{Type: "object", AdditionalProperties: g.schemaOf(t.Elem())}
 	case reflect.Struct:
 		// The types of these two packages get a prefix, because their names would collide with those of this package.
-		if t.PkgPath() == reflect.TypeFor[clusterinfo.Status]().PkgPath() {
+		if t.PkgPath() == reflect.TypeFor[adminwire.Status]().PkgPath() {
 			return g.named("Cluster"+t.Name(), t, g.object(t))
 		}
 		if t.PkgPath() == reflect.TypeFor[activity.Queue]().PkgPath() {

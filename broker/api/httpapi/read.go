@@ -14,7 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/httplimit"
 	"github.com/millrace-mq/millrace/broker/api/native"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/match"
@@ -178,7 +178,7 @@ func (r *reader) start(from protocol.Position) error {
 		offset, err := strconv.ParseUint(text, 10, 64)
 		if err != nil || i >= len(r.parts) {
 			return badRequest("cursor %.100q is not from a read of %s", r.in.Cursor,
-				humanize.Plural(len(r.parts), "this partition", fmt.Sprintf("these %d partitions", len(r.parts))))
+				display.Plural(len(r.parts), "this partition", fmt.Sprintf("these %d partitions", len(r.parts))))
 		}
 		r.parts[i].next = protocol.At(offset)
 	}

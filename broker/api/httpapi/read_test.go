@@ -13,7 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/httpapi"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -37,11 +37,11 @@ func (r reply) offsets() string {
 // killLinks ends the API's connections to the broker, as the loss of a node does.
 func (a *api) killLinks() {
 	c := a.broker.Client()
-	var conns operate.ConnsReply
-	require.NoError(a.t, c.Ask(context.Background(), protocol.OpConns, "", &operate.ConnsList{}, &conns))
+	var conns adminwire.ConnsReply
+	require.NoError(a.t, c.Ask(context.Background(), protocol.OpConns, "", &adminwire.ConnsList{}, &conns))
 	killed := 0
 	for _, conn := range conns.Items {
-		if strings.HasPrefix(conn.Client, "http-api") && c.Ask(context.Background(), protocol.OpKill, "", &operate.Kill{ID: conn.ID}, nil) == nil {
+		if strings.HasPrefix(conn.Client, "http-api") && c.Ask(context.Background(), protocol.OpKill, "", &adminwire.Kill{ID: conn.ID}, nil) == nil {
 			killed++
 		}
 	}

@@ -30,7 +30,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/httplimit"
 	"github.com/millrace-mq/millrace/broker/api/lease"
 	"github.com/millrace-mq/millrace/broker/api/native"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
@@ -229,7 +229,7 @@ type peer struct {
 	client        httplimit.Client // for whom it counts, once it is admitted
 	scratch       [128]byte        // for a short response
 
-	certificate clientcert.Certificate // once a request has logged in with it
+	certificate certs.Certificate // once a request has logged in with it
 }
 
 type peerKey struct{}

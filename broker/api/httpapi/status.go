@@ -6,7 +6,7 @@ import (
 	report "github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 type health struct {
@@ -34,8 +34,8 @@ type healthInput struct {
 
 // getHealth returns the broker's problems and notices, as far as the caller may see them.
 func getHealth(a admin, in *healthInput) (health, error) {
-	var reply operate.HealthReply
-	err := a.Ask(a.ctx, protocol.OpHealth, report.NoticeCheck, &operate.Health{Topic: in.Topic}, &reply)
+	var reply adminwire.HealthReply
+	err := a.Ask(a.ctx, protocol.OpHealth, report.NoticeCheck, &adminwire.Health{Topic: in.Topic}, &reply)
 	// Warnings arrive among the problems. They are moved to the notices, so that they do not make the broker unhealthy.
 	warnings := report.TakeWarnings(&reply)
 	out := health{OK: len(reply.Problems)+len(reply.Topics) == 0, Problems: []healthProblem{}, Topics: []topicHealth{}}

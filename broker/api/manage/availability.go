@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -184,7 +184,7 @@ func (v *Availability) Err() error {
 // PartitionsInWords is a list of partitions in words.
 func PartitionsInWords(partitions []uint32) string {
 	numbers := strings.ReplaceAll(strings.Trim(fmt.Sprint(partitions), "[]"), " ", ", ")
-	return humanize.Plural(len(partitions), "partition ", "partitions ") + numbers
+	return display.Plural(len(partitions), "partition ", "partitions ") + numbers
 }
 
 // GroupsIncomplete reports whether the broker may omit groups or their topics. Unlike the client's method, it does not

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -209,7 +209,7 @@ func (c *Compaction) Warnings() (list []string) {
 		}
 	}
 	if warned > maxWarned {
-		list = append(list, "there are also warnings for "+humanize.Count(warned-maxWarned, "other partition"))
+		list = append(list, "there are also warnings for "+display.Count(warned-maxWarned, "other partition"))
 	}
 	return list
 }
@@ -238,7 +238,7 @@ func (c *Compaction) Err() error {
 			format = "the compaction failed in %s of %s, such as partition %d: %s"
 		}
 		first := failed[0]
-		return &protocol.Error{Code: first.Status, Detail: fmt.Sprintf(format, humanize.Count(len(failed), "partition"), c.topic, first.Partition, first.Reason)}
+		return &protocol.Error{Code: first.Status, Detail: fmt.Sprintf(format, display.Count(len(failed), "partition"), c.topic, first.Partition, first.Reason)}
 	}
 	if !c.Blocked {
 		return nil

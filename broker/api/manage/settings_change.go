@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -134,16 +134,16 @@ func (r *Removal) Warnings() (list []string) {
 		list = append(list, fmt.Sprintf("this change removes %s from the archive of %s", r.amount(r.ArchiveMessages, r.ArchiveBytes), r.topic))
 	}
 	if r.ExpiredJobs > 0 {
-		list = append(list, fmt.Sprintf("this change expires up to %s of %s", humanize.Count(r.ExpiredJobs, "unfinished job"), r.topic))
+		list = append(list, fmt.Sprintf("this change expires up to %s of %s", display.Count(r.ExpiredJobs, "unfinished job"), r.topic))
 	}
 	if r.Uncounted > 0 {
 		list = append(list, fmt.Sprintf("this change may remove messages from %s of %s in which they could not be counted",
-			humanize.Count(r.Uncounted, "partition"), r.topic))
+			display.Count(r.Uncounted, "partition"), r.topic))
 	}
 	if r.Compacts {
 		text := fmt.Sprintf("after this change, %s keeps only the latest message of each key", r.topic)
 		if r.stored > 0 {
-			text += "; it has up to " + humanize.Count(r.stored, "message")
+			text += "; it has up to " + display.Count(r.stored, "message")
 		}
 		list = append(list, text)
 	}
@@ -152,7 +152,7 @@ func (r *Removal) Warnings() (list []string) {
 
 // amount formats a number of messages with their size, preceded by "up to" if the count is only an upper bound.
 func (r *Removal) amount(messages, bytes uint64) string {
-	text := fmt.Sprintf("%s (%s)", humanize.Count(messages, "message"), humanize.Size(int64(bytes)))
+	text := fmt.Sprintf("%s (%s)", display.Count(messages, "message"), display.Size(int64(bytes)))
 	if r.AtMost() {
 		return "up to " + text
 	}

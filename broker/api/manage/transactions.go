@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/rpc"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // This file asks a broker what its open transactions hold back, for the command line and the HTTP API.
@@ -52,7 +52,7 @@ type TransactionPartition struct {
 
 // Transaction is a transaction that is open in a partition.
 type Transaction struct {
-	txncall.ProducerState
+	txn.ProducerState
 	InDoubt bool // its end was lost, so only an operator can end it
 }
 
@@ -61,7 +61,7 @@ func (p *TransactionPartition) Blocking() (t Transaction, found bool) {
 	if len(p.Open) == 0 {
 		return t, false
 	}
-	return p.Open[0], p.Open[0].First != txncall.NoMessage
+	return p.Open[0], p.Open[0].First != txn.NoMessage
 }
 
 // ListTransactions asks the partitions that view does not skip, or only the chosen one. They succeed or fail separately.
@@ -75,8 +75,8 @@ func ListTransactions(ctx context.Context, cl *client.Client, view *Availability
 	concurrent.Range(len(list), partitionsAskedAtOnce, func(i int) {
 		p := &list[i]
 		p.Number = numbers[i]
-		var states []txncall.ProducerState
-		states, p.Err = txncall.OpenIn(ctx, cl, txncall.Partition{Topic: topic, Number: p.Number})
+		var states []txn.ProducerState
+		states, p.Err = txn.OpenIn(ctx, cl, txn.Partition{Topic: topic, Number: p.Number})
 		for _, s := range states {
 			known, err := doubts()
 			p.Err = cmp.Or(p.Err, err)
@@ -88,7 +88,7 @@ func ListTransactions(ctx context.Context, cl *client.Client, view *Availability
 
 // inDoubt reports whether the open transaction of producer p has lost its end: its epoch is marked so, or the broker's
 // overview lists it.
-func inDoubt(doubts []activity.Doubt, topic string, p txncall.Producer) bool {
+func inDoubt(doubts []activity.Doubt, topic string, p txn.Producer) bool {
 	id := activity.ProducerText(p.ID)
 	return txnstate.InDoubt(p.Epoch) || slices.ContainsFunc(doubts, func(d activity.Doubt) bool {
 		return d.Topic == topic && d.ProducerID == id && d.Epoch == uint32(p.Epoch)

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
@@ -107,10 +107,10 @@ type TopicFacts struct {
 	MaxMessage uint32
 	Items      uint32 // of the response to OPEN
 	KeyHash    protocol.KeyHash
-	Led        clusterinfo.Led
-	Routes     []clusterinfo.Route // by partition; empty on a standalone broker
-	Grown      <-chan struct{}     // closed when the topic may have gained partitions
-	isolate    bool                // schemawire.OpenedIsolate
+	Led        adminwire.Led
+	Routes     []adminwire.Route // by partition; empty on a standalone broker
+	Grown      <-chan struct{}   // closed when the topic may have gained partitions
+	isolate    bool              // schemawire.OpenedIsolate
 	at         time.Time
 	epoch      uint64 // shared.topicEpoch
 	rotation   *atomic.Uint32
@@ -381,7 +381,7 @@ func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts
 	err = s.onLink(ctx, func(l *sharedLink) error {
 		reply, err := l.inspect(ctx, topic, create)
 		facts.Partitions, facts.MaxMessage, facts.Items = reply.Partitions, reply.MaxMessage, reply.items
-		facts.Led, facts.Routes = clusterinfo.LedIn(&reply.routes), reply.routes.Partitions
+		facts.Led, facts.Routes = adminwire.LedIn(&reply.routes), reply.routes.Partitions
 		facts.isolate, facts.KeyHash = reply.isolate, reply.keyHash
 		return err
 	})

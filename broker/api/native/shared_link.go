@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -445,7 +445,7 @@ type openReply struct {
 	items   uint32
 	keyHash protocol.KeyHash
 	isolate bool
-	routes  clusterinfo.Routes
+	routes  adminwire.Routes
 }
 
 // inspect returns a topic's partitions, limits and leaders, and creates the topic if create is set. The facts come from
@@ -461,10 +461,10 @@ func (l *sharedLink) inspect(ctx context.Context, topic string, create bool) (op
 		return openReply{}, err
 	}
 	missing := errors.Is(err, protocol.UnknownTopic)
-	reply, err := l.probeAny(ctx, topic, m, clusterinfo.LedIn(&routes))
+	reply, err := l.probeAny(ctx, topic, m, adminwire.LedIn(&routes))
 	if missing && errors.Is(err, protocol.NoQuorum) { // the OPEN may have created the topic
 		routes, _ = l.routes(ctx, topic) // without them the first error stands
-		if led := clusterinfo.LedIn(&routes); len(led) > 0 {
+		if led := adminwire.LedIn(&routes); len(led) > 0 {
 			reply, err = l.probeAny(ctx, topic, m, led)
 		}
 	}
@@ -473,7 +473,7 @@ func (l *sharedLink) inspect(ctx context.Context, topic string, create bool) (op
 }
 
 // routes asks for the leaders of a topic. A standalone broker has none.
-func (l *sharedLink) routes(ctx context.Context, topic string) (routes clusterinfo.Routes, err error) {
+func (l *sharedLink) routes(ctx context.Context, topic string) (routes adminwire.Routes, err error) {
 	if !l.member {
 		return routes, nil
 	}
@@ -486,7 +486,7 @@ func (l *sharedLink) routes(ctx context.Context, topic string) (routes clusterin
 
 // probeAny opens the partitions in led one after another, or all partitions if led is empty, and returns the first
 // answer. It moves on only from a partition whose storage has failed.
-func (l *sharedLink) probeAny(ctx context.Context, topic string, m protocol.Open, led clusterinfo.Led) (openReply, error) {
+func (l *sharedLink) probeAny(ctx context.Context, topic string, m protocol.Open, led adminwire.Led) (openReply, error) {
 	for i, failed := 0, error(nil); ; i++ {
 		m.Partition = uint32(i)
 		if len(led) > 0 {

@@ -7,7 +7,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // This file tells a user who lacks a right which command of an admin would help.
@@ -51,11 +50,11 @@ func (n Need) Hint(v *auth.View) string {
 	}
 	switch {
 	case denial != nil && !anyName:
-		return "a rule denies it; an admin can find it with: " + accesswire.RuleCommand("check", &rule)
+		return "a rule denies it; an admin can find it with: " + access.RuleCommand("check", &rule)
 	case n.OneOfSeveral:
-		return "an admin can grant it: " + accesswire.RuleCommandFor("add", "RIGHT", &rule)
+		return "an admin can grant it: " + access.RuleCommandFor("add", "RIGHT", &rule)
 	}
-	return "an admin can grant it: " + accesswire.RuleCommand("add", &rule)
+	return "an admin can grant it: " + access.RuleCommand("add", &rule)
 }
 
 // AuditReason returns the text of a refusal for the audit log. It includes the hint about an unknown address, because

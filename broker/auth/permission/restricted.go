@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -85,7 +85,7 @@ func viewsOf(table *auth.Table) (views []*auth.View) {
 			continue
 		}
 		seen[r.Name] = true
-		own := clientcert.Aliases{RulesOnly: true}.Table(table, r.Name)
+		own := certs.Aliases{RulesOnly: true}.Table(table, r.Name)
 		views = append(views, own.View(r.Name).FromAnyHost())
 	}
 	return views

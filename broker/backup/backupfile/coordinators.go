@@ -4,13 +4,13 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Selects reports whether a backup or restore of the topics in only needs a topic. An empty list selects all. The
 // transaction coordinators are always needed, because they have the outcomes of the others' transactions.
 func Selects(only []string, topic string) bool {
-	return len(only) == 0 || topic == txncall.Topic || slices.Contains(only, topic)
+	return len(only) == 0 || topic == txn.Topic || slices.Contains(only, topic)
 }
 
 // partialTransactions warns of what a restore of single topics cannot prevent.
@@ -23,7 +23,7 @@ const partialTransactions = "the source has used transactions, and only the sele
 // the caller what it needs to end the transactions.
 func (r *restorer) planTransactions() {
 	report := &r.report
-	coordinatorsAt := slices.IndexFunc(report.Topics, func(t catalog.Topic) bool { return t.Name == txncall.Topic })
+	coordinatorsAt := slices.IndexFunc(report.Topics, func(t catalog.Topic) bool { return t.Name == txn.Topic })
 	// The backup has the coordinators' topic, all topics keep their IDs, and it is not one surviving node's copy.
 	if coordinatorsAt >= 0 && len(r.Only) == 0 && !r.NewIDs && !report.Head.Survivor {
 		report.KeepsCoordinators = true
@@ -40,8 +40,8 @@ func (r *restorer) planTransactions() {
 		}
 	}
 	if coordinatorsAt >= 0 {
-		report.Coordinators = catalog.Dir(txncall.Topic, report.Topics[coordinatorsAt].ID)
+		report.Coordinators = catalog.Dir(txn.Topic, report.Topics[coordinatorsAt].ID)
 		report.Topics = slices.Delete(report.Topics, coordinatorsAt, coordinatorsAt+1)
-		report.Partitions = slices.DeleteFunc(report.Partitions, func(p PartitionCopy) bool { return p.Topic == txncall.Topic })
+		report.Partitions = slices.DeleteFunc(report.Partitions, func(p PartitionCopy) bool { return p.Topic == txn.Topic })
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -54,7 +54,7 @@ func (e *Expiry) Losses() (losses []string) {
 	}
 	if a := e.ttl; a.aged > 0 {
 		losses = append(losses, fmt.Sprintf("ttl would expire the unfinished jobs among %d of %s at once; keep them with --set ttl=0",
-			a.aged, humanize.Count(a.young, "record")))
+			a.aged, display.Count(a.young, "record")))
 	}
 	return losses
 }
@@ -69,5 +69,5 @@ func (e *Expiry) Notes() []string {
 
 func (e *Expiry) retentionLoss() string {
 	return fmt.Sprintf("retention would remove %d of %s at once; keep them with --set retention=DURATION",
-		e.retention.aged, humanize.Count(e.retention.young, "record"))
+		e.retention.aged, display.Count(e.retention.young, "record"))
 }

@@ -20,9 +20,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/partition/tracker"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -83,7 +83,7 @@ type DeclaredDamage []Damage
 
 // Error counts the damage.
 func (d DeclaredDamage) Error() string {
-	return "the archive contains damaged data, in " + humanize.Count(len(d), "place")
+	return "the archive contains damaged data, in " + display.Count(len(d), "place")
 }
 
 // Unpack makes the new directory stage a data directory with the selected topics, checked and durable. The caller
@@ -195,7 +195,7 @@ func (r *restorer) write(ctx context.Context, p *Place, entry string, size int64
 	t := r.topics[p.dir]
 	if t == nil {
 		t = &restored{was: *p, name: cmp.Or(r.As, p.Topic), id: p.id, parts: map[int]bool{}}
-		if p.Topic == txncall.Topic { // the partitions know their coordinators by this ID
+		if p.Topic == txn.Topic { // the partitions know their coordinators by this ID
 			t.name = p.Topic
 		} else if r.NewIDs {
 			t.id = rand.Uint64()>>1 + 1
@@ -310,7 +310,7 @@ func (r *restorer) finish(ctx context.Context) error {
 		}
 		for n := range t.parts {
 			if n >= t.known.Settings.Partitions {
-				return refuse("%s has %s, but files of partition %d", t.was.Topic, humanize.Count(t.known.Settings.Partitions, "partition"), n)
+				return refuse("%s has %s, but files of partition %d", t.was.Topic, display.Count(t.known.Settings.Partitions, "partition"), n)
 			}
 		}
 	}
@@ -342,7 +342,7 @@ func (r *restorer) topic(t *restored) (err error) {
 		return refuse("%s: %w", t.was.Topic, err)
 	}
 	// The file stays as it is for the coordinators' topic, and for a topic in which the restore changes nothing.
-	if t.name == txncall.Topic || t.name == t.was.Topic && t.id == t.was.id && len(r.Lifetimes) == 0 {
+	if t.name == txn.Topic || t.name == t.was.Topic && t.id == t.was.id && len(r.Lifetimes) == 0 {
 		return nil
 	}
 	if v, ok := r.Lifetimes.Get(protocol.SettingRetention); ok {

@@ -5,12 +5,12 @@ import (
 	"io"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // Restore is one topic that is to be restored.
 type Restore struct {
-	clusterinfo.RestoreBegin
+	adminwire.RestoreBegin
 	Name    string
 	ID      uint64
 	Archive io.Reader
@@ -20,7 +20,7 @@ type Restore struct {
 
 // PreparedRestore is a topic whose files are durable.
 type PreparedRestore struct {
-	Result clusterinfo.RestoreResult
+	Result adminwire.RestoreResult
 	// Commit creates the topic in one step. It can be repeated.
 	Commit func(context.Context) error
 	// Release removes the files that no topic has taken. It is the last call.

@@ -4,7 +4,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // LevelGate decides which features a cluster or a standalone broker may use. Its methods do not wait.
@@ -20,7 +20,7 @@ type LevelGate interface {
 type Upgrader interface {
 	LevelGate
 	// UpgradeState returns what this node knows of the upgrade to meta.CurrentLevel.
-	UpgradeState() clusterinfo.UpgradeState
+	UpgradeState() adminwire.UpgradeState
 }
 
 // HeldBy returns the refusal of a feature while a node holds the upgrade at a level.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -78,10 +78,10 @@ func TestLagOfADeadLeaderCountsFromTheElection(t *testing.T) {
 		publish(5)
 
 		after := c.Leader("t", 0).Status("t").Partitions[0]
-		lags := map[clusterinfo.State]uint64{}
+		lags := map[adminwire.State]uint64{}
 		for _, r := range after.Replicas {
 			lags[r.State] = r.Lag
 		}
-		require.Equal(t, after.Commit-before, lags[clusterinfo.Down])
+		require.Equal(t, after.Commit-before, lags[adminwire.Down])
 	})
 }

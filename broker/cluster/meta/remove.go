@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -137,7 +137,7 @@ func (s *State) PlanRemoval(node NodeID, shrink bool, up, hasSpace func(NodeID) 
 				want = odd(len(loads)) // an even number of replicas survives no more failures than one fewer
 				if !shrink {
 					return nil, &protocol.Error{Code: protocol.BadRequest, Hint: shrinkHint + lowerHint(t, want),
-						Detail: fmt.Sprintf("%s has %s, and without node %s the cluster could hold only %d", what, humanize.Count(len(p.Replicas), "replica"), name, want)}
+						Detail: fmt.Sprintf("%s has %s, and without node %s the cluster could hold only %d", what, display.Count(len(p.Replicas), "replica"), name, want)}
 				}
 			}
 			// Drop the removed node, and nodes that were to get a replica but are down or full. Then fit the list to want.

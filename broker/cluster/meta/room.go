@@ -3,7 +3,7 @@ package meta
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -77,7 +77,7 @@ func (r *Room) Check() error {
 		}
 		return &protocol.Error{Code: protocol.BadRequest, Hint: "let another node join first, free disk space, or lower the replicas of large topics",
 			Detail: fmt.Sprintf("node %s has too little disk space: its new replicas need %s, and %s are free, of which %s are reserved", node.Name(),
-				humanize.Size(r.planned[node.ID]+r.arriving[node.ID]), humanize.Size(space.Free), humanize.Size(space.Reserve))}
+				display.Size(r.planned[node.ID]+r.arriving[node.ID]), display.Size(space.Free), display.Size(space.Reserve))}
 	}
 	return nil
 }

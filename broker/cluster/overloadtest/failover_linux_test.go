@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -86,7 +86,7 @@ func publishTenants(t *testing.T, c *client.Client) {
 
 // leaderOfJobs returns the client address of the topic's leader, or "" if none is known.
 func leaderOfJobs(t *testing.T, c *client.Client) string {
-	status, err := clusterinfo.AskStatus(t.Context(), c, "jobs")
+	status, err := adminwire.AskStatus(t.Context(), c, "jobs")
 	if err != nil || len(status.Partitions) == 0 {
 		return ""
 	}

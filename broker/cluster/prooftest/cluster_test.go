@@ -22,7 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/prooftest/check"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -188,16 +188,16 @@ func (c *cluster) topic(name string, partitions int, opts ...client.TopicOption)
 	})
 }
 
-func (c *cluster) status(topic string) (s *clusterinfo.Status) {
+func (c *cluster) status(topic string) (s *adminwire.Status) {
 	await(c.t, "the status", func() (err error) {
-		s, err = clusterinfo.AskStatus(c.t.Context(), c.admin, topic)
+		s, err = adminwire.AskStatus(c.t.Context(), c.admin, topic)
 		return err
 	})
 	return s
 }
 
 // partition returns the state of a partition, or of the metadata group if topic is empty, once it has a leader.
-func (c *cluster) partition(topic string, partition uint32) (p clusterinfo.Partition) {
+func (c *cluster) partition(topic string, partition uint32) (p adminwire.Partition) {
 	await(c.t, "a leader", func() error {
 		s := c.status(topic)
 		p = s.Metadata
@@ -217,7 +217,7 @@ func (c *cluster) leader(topic string, partition uint32) *node {
 }
 
 func (c *cluster) transfer(topic string, partition uint32, to *node) error {
-	return c.admin.Ask(c.t.Context(), protocol.OpClusterTransfer, topic, &clusterinfo.Transfer{Partition: partition, To: to.addr()}, nil)
+	return c.admin.Ask(c.t.Context(), protocol.OpClusterTransfer, topic, &adminwire.Transfer{Partition: partition, To: to.addr()}, nil)
 }
 
 // requireAlive fails the test if a broker has exited by itself.

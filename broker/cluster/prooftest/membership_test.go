@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // spare returns the host that is not a member, or nil. Joins and removals therefore alternate.
@@ -47,7 +47,7 @@ func (r *round) remove(n *node) func() {
 	r.insist("cluster", "remove", n.addr(), "--no-wait")
 	return func() {
 		await(r.t, "the removal", func() error {
-			if slices.ContainsFunc(r.status("").Nodes, func(m clusterinfo.Node) bool { return m.Client == n.addr() }) {
+			if slices.ContainsFunc(r.status("").Nodes, func(m adminwire.Node) bool { return m.Client == n.addr() }) {
 				return fmt.Errorf("%s is still a member", n)
 			}
 			if n.process != nil && !n.process.Exited() {

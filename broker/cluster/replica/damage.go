@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
 )
@@ -32,7 +32,7 @@ func (n *Node) watchUnreadable() {
 // read again.
 func (g *Group) recordedDamage() error {
 	if n := g.log.Damaged(); n > 0 {
-		return fmt.Errorf("%w: its log is unreadable in %s", ErrDamaged, humanize.Count(n, "place"))
+		return fmt.Errorf("%w: its log is unreadable in %s", ErrDamaged, display.Count(n, "place"))
 	}
 	if err := g.n.cfg.Disk.Unreadable(g.cfg.Dir); err != nil {
 		return fmt.Errorf("%w: %w", ErrDamaged, err)

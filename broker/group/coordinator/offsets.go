@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // inGeneration calls store if the caller may commit. A classic member owns no epoch that a partition could check, so the
@@ -85,14 +85,14 @@ func (s *Groups) commit(ctx context.Context, name string, q *kafkawire.GroupCall
 // all of them, or returns an error.
 func (s *Groups) holdOffsets(ctx context.Context, name string, q *kafkawire.GroupCall, allow func(string) error) (kafkawire.GroupReply, error) {
 	t := q.Transaction
-	if t == nil || len(q.Offsets) > txncall.MaxItems {
+	if t == nil || len(q.Offsets) > txn.MaxItems {
 		return kafkawire.GroupReply{}, &protocol.Error{Code: protocol.BadRequest,
-			Detail: fmt.Sprintf("the verb %s needs a transaction, and takes at most %d offsets", q.Verb, txncall.MaxItems)}
+			Detail: fmt.Sprintf("the verb %s needs a transaction, and takes at most %d offsets", q.Verb, txn.MaxItems)}
 	}
 	if err := sharegroup.Require(ctx, q, protocol.RightWrite, access.ResourceTransaction, string(t.ID)); err != nil {
 		return kafkawire.GroupReply{}, err
 	}
-	m := txncall.Offsets{Producer: txncall.Producer{ID: t.ProducerID, Epoch: t.Epoch}, Group: name}
+	m := txn.Offsets{Producer: txn.Producer{ID: t.ProducerID, Epoch: t.Epoch}, Group: name}
 	for _, o := range q.Offsets {
 		if err := cmp.Or(protocol.ValidClientTopic(o.Topic), allow(o.Topic)); err != nil {
 			return kafkawire.GroupReply{}, err
@@ -101,8 +101,8 @@ func (s *Groups) holdOffsets(ctx context.Context, name string, q *kafkawire.Grou
 			return kafkawire.GroupReply{}, &protocol.Error{Code: protocol.TooLarge, Detail: "metadata of a commit", Actual: uint64(n),
 				Limit: kafkawire.MaxMetadata, Setting: "commit_metadata"}
 		}
-		m.Items = append(m.Items, txncall.Offset{Partition: txncall.Partition{Topic: o.Topic, Number: o.Partition}, Offset: o.Offset,
-			OwnerEpoch: txncall.NoOwner, Metadata: string(o.Metadata)})
+		m.Items = append(m.Items, txn.Offset{Partition: txn.Partition{Topic: o.Topic, Number: o.Partition}, Offset: o.Offset,
+			OwnerEpoch: txn.NoOwner, Metadata: string(o.Metadata)})
 	}
 	return s.inGeneration(ctx, name, q.Caller, func(ctx context.Context, a admission) ([]kafkawire.Offset, error) {
 		if err := s.broker.HoldOffsets(ctx, string(t.ID), &m); err != nil {

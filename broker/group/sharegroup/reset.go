@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -29,7 +28,7 @@ type replacement struct {
 // finish the work after a crash. A group that has members is refused with NotEmpty.
 func (s *Groups) reset(ctx context.Context, c caller, name string, q kafkawire.QueueReset) (kafkawire.Outcome, error) {
 	err := c.require(protocol.RightRead, access.ResourceTopic, q.Topic)
-	if err == nil && !c.mayInstead(protocol.RightDelete, name, accesswire.ACLRead) {
+	if err == nil && !c.mayInstead(protocol.RightDelete, name, access.ACLRead) {
 		err = c.require(protocol.RightDelete, access.ResourceGroup, name)
 	}
 	if err != nil {

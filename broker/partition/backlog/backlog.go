@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/broker/partition/partlog"
 	"github.com/millrace-mq/millrace/broker/partition/tracker"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/storage"
@@ -45,13 +45,13 @@ type Queue struct {
 // blame says why the queue makes its partition full, and what helps.
 func (q Queue) blame() (cause, remedy string) {
 	if q.Unread > q.Unsettled/2 { // workers would not help
-		cause = fmt.Sprintf("queue %s has %s that its filter has not examined yet", q.Name, humanize.Count(q.Unread, "message"))
+		cause = fmt.Sprintf("queue %s has %s that its filter has not examined yet", q.Name, display.Count(q.Unread, "message"))
 		if jobs := q.Unsettled - q.Unread; jobs > 0 {
-			cause += ", and " + humanize.Count(jobs, "unsettled message")
+			cause += ", and " + display.Count(jobs, "unsettled message")
 		}
 		return cause, "publish more slowly"
 	}
-	cause = fmt.Sprintf("queue %s has %s", q.Name, humanize.Count(q.Unsettled, "unsettled message"))
+	cause = fmt.Sprintf("queue %s has %s", q.Name, display.Count(q.Unsettled, "unsettled message"))
 	if q.Paused {
 		return cause + " and is paused", "resume it"
 	}
@@ -145,10 +145,10 @@ func blame(b protocol.Backlog, longest Queue) (cause, remedy string) {
 	case b.Subscription != "":
 		return longest.blame()
 	case b.Group != "":
-		return fmt.Sprintf("group %s has %s", b.Group, humanize.Count(b.Largest, "uncommitted message")), "delete the group if it is unused"
+		return fmt.Sprintf("group %s has %s", b.Group, display.Count(b.Largest, "uncommitted message")), "delete the group if it is unused"
 	}
-	unread := humanize.Plural(b.Largest, "is retained and no queue or group consumes it", "are retained and no queue or group consumes them")
-	return humanize.Count(b.Largest, "message") + " " + unread, "start a consumer"
+	unread := display.Plural(b.Largest, "is retained and no queue or group consumes it", "are retained and no queue or group consumes them")
+	return display.Count(b.Largest, "message") + " " + unread, "start a consumer"
 }
 
 // Check refuses new messages of publishers while the partition is full, and counts the refusal.

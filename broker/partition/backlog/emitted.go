@@ -3,7 +3,7 @@ package backlog
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -50,5 +50,5 @@ func (l *Limiter) admitEmitted(st Locked, messages uint64) error {
 	cause, _ := blame(b, longest)
 	return l.log.At(&protocol.Error{Code: protocol.Throttled, Setting: "max_backlog", Hint: activity.EmitAdvice,
 		Detail: fmt.Sprintf("the backlog of %s/%d is full: %s; handlers may raise it to %s", l.log.Topic.Name(), l.log.Number, cause,
-			humanize.Count(ceiling, "message"))})
+			display.Count(ceiling, "message"))})
 }

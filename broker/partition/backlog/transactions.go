@@ -6,7 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -129,7 +129,7 @@ func (l *Limiter) blameTransaction(share uint64) (cause, hint string, found bool
 	if held < share {
 		return "", "", false
 	}
-	cause = fmt.Sprintf("the open transaction at offset %d holds back %s", holder.First, humanize.Count(held, "message"))
+	cause = fmt.Sprintf("the open transaction at offset %d holds back %s", holder.First, display.Count(held, "message"))
 	hint = fmt.Sprintf("end that transaction (see millrace transactions ls --topic %s)", l.log.Topic.Name())
 	return cause, hint, true
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
 
@@ -100,7 +99,7 @@ func (t *pendingOffsets) end(end *txn.End) {
 }
 
 // HoldOffset stores an offset that takes effect when its producer's transaction commits, and waits for the result. The
-// owner epoch may be txncall.AnyOwner or txncall.NoOwner.
+// owner epoch may be txn.AnyOwner or txn.NoOwner.
 //
 // Errors: protocol.NoTransaction; protocol.Fenced for the producer or the owner; protocol.Throttled while a commit of the
 // group is about to be written; those of Commit.
@@ -123,10 +122,10 @@ func (c *Groups) HoldOffset(ctx context.Context, r txn.Pending) error {
 }
 
 // startPending checks an offset that a producer sends for its open transaction, and appends its TXN_PENDING record. A
-// producer that does not know the group's owner epoch sends txncall.AnyOwner or txncall.NoOwner, which is replaced by
+// producer that does not know the group's owner epoch sends txn.AnyOwner or txn.NoOwner, which is replaced by
 // the present epoch. The transaction is kept from ending during the append, or nothing would ever end the offset.
 func (c *Groups) startPending(r txn.Pending) (index uint64, err error) {
-	if owner := c.State(r.Group).Owner; r.Epoch == txncall.AnyOwner || r.Epoch == txncall.NoOwner && owner.Member == 0 {
+	if owner := c.State(r.Group).Owner; r.Epoch == txn.AnyOwner || r.Epoch == txn.NoOwner && owner.Member == 0 {
 		r.Epoch = owner.Epoch // the coordinator of its group has checked the member
 	} else if err := c.CheckNotClassic(r.Group); err != nil {
 		return 0, err

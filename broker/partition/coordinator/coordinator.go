@@ -1,4 +1,4 @@
-// Package coordinator makes a partition of txncall.Topic the coordinator of its transactional IDs. It logs each change as a
+// Package coordinator makes a partition of txn.Topic the coordinator of its transactional IDs. It logs each change as a
 // TXN record, whose shares are the markers for the transaction's partitions. Package txncoord has the rules.
 package coordinator
 

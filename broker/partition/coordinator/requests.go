@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/transactions"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // plan decides a request.
@@ -20,7 +19,7 @@ type plan func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error)
 // Init serves TXN_INIT, with which a producer takes over a transactional ID and gets its producer ID and epoch. An ID
 // that is new to the coordinator must first find room. It returns only when the ID's earlier commits have reached their
 // partitions, so that the producer does not repeat their work.
-func (c *Coordinator) Init(ctx context.Context, id, user string, m *txncall.Init) (*txncall.Producer, error) {
+func (c *Coordinator) Init(ctx context.Context, id, user string, m *txn.Init) (*txn.Producer, error) {
 	if err := c.awaitReplacedProducer(ctx, id); err != nil {
 		return nil, err
 	}
@@ -63,7 +62,7 @@ func (c *Coordinator) awaitReplacedProducer(ctx context.Context, id string) erro
 	e, _ := st.Coordinator().table().Find(id)
 	st.Unlock()
 	replaced := e.Previous.ID != 0 && e.Previous.ID != e.Producer.ID
-	aboutToBeReplaced := e.Producer.Epoch >= txncall.MaxEpoch || e.Cause == txncoord.Interrupted
+	aboutToBeReplaced := e.Producer.Epoch >= txn.MaxEpoch || e.Cause == txncoord.Interrupted
 	if !replaced && !aboutToBeReplaced {
 		return nil
 	}
@@ -119,7 +118,7 @@ func (c *Coordinator) admitPartitions(t *txncoord.Table, id string, added int, n
 // Add serves TXN_ADD, with which a producer adds partitions to its transaction before it writes to them. targets are
 // those partitions, with the IDs of their topics. It returns only when each has received its BEGIN marker, because a
 // partition refuses the producer's messages until then.
-func (c *Coordinator) Add(ctx context.Context, id string, m *txncall.Add, targets []txn.Target) (*txncall.Added, error) {
+func (c *Coordinator) Add(ctx context.Context, id string, m *txn.Add, targets []txn.Target) (*txn.Added, error) {
 	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
 		change, err := t.Add(id, m, targets, in)
 		if change != nil {
@@ -130,7 +129,7 @@ func (c *Coordinator) Add(ctx context.Context, id string, m *txncall.Add, target
 	if err == nil {
 		err = c.awaitArrival(ctx, d.record)
 	}
-	return &txncall.Added{Serial: d.Serial}, err
+	return &txn.Added{Serial: d.Serial}, err
 }
 
 // awaitArrival waits until the markers of the TXN record with that serial number have reached their partitions. If it
@@ -156,7 +155,7 @@ func (c *Coordinator) awaitArrival(ctx context.Context, serial uint64) error {
 // End serves TXN_END, which commits or aborts a producer's transaction. It returns once the decision is committed here,
 // without waiting for the partitions to learn of it. After an abort the program starts again from its last commit, so
 // an abort waits until the ID's earlier commits have reached their partitions.
-func (c *Coordinator) End(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
+func (c *Coordinator) End(ctx context.Context, id string, m *txn.EndRequest) (*txn.Producer, error) {
 	if !m.Commit {
 		if err := c.awaitReplacedProducer(ctx, id); err != nil {
 			return nil, err
@@ -170,7 +169,7 @@ func (c *Coordinator) End(ctx context.Context, id string, m *txncall.End) (*txnc
 }
 
 // Targets returns the partitions of the transaction that a producer has open.
-func (c *Coordinator) Targets(id string, producer txncall.Producer) ([]txn.Target, error) {
+func (c *Coordinator) Targets(id string, producer txn.Producer) ([]txn.Target, error) {
 	st, err := c.host.OpenAvailable()
 	if err != nil {
 		return nil, err
@@ -181,7 +180,7 @@ func (c *Coordinator) Targets(id string, producer txncall.Producer) ([]txn.Targe
 
 // AbortReplaced aborts a producer's open transaction if it includes the partition lost, whose topic has been replaced.
 // The transaction's messages there are gone, so it must not commit.
-func (c *Coordinator) AbortReplaced(ctx context.Context, id string, producer txncall.Producer, lost txn.Target) error {
+func (c *Coordinator) AbortReplaced(ctx context.Context, id string, producer txn.Producer, lost txn.Target) error {
 	_, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
 		return t.AbortReplaced(id, producer, lost, in), nil
 	})
@@ -190,14 +189,14 @@ func (c *Coordinator) AbortReplaced(ctx context.Context, id string, producer txn
 
 // Abort serves an operator's TXN_FORCE request that names no partition: it aborts the open transaction of a
 // transactional ID in all its partitions.
-func (c *Coordinator) Abort(ctx context.Context, id string, m *txncall.Force) error {
+func (c *Coordinator) Abort(ctx context.Context, id string, m *txn.Force) error {
 	_, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) { return t.Abort(id, m, in) })
 	return err
 }
 
 // EndIn serves an operator's TXN_FORCE request for one partition, to, where a transaction has stayed open. It sends
 // that partition an END marker, and waits for the marker to arrive.
-func (c *Coordinator) EndIn(ctx context.Context, id string, m *txncall.Force, to txn.Target) error {
+func (c *Coordinator) EndIn(ctx context.Context, id string, m *txn.Force, to txn.Target) error {
 	d, err := c.decideLocked(ctx, id, func(st Locked, t *txncoord.Table) (*txncoord.Change, error) {
 		if _, err := st.Transactions().Admit(&txn.Request{Shares: []txn.Share{{Target: to}}}, st.Now()); err != nil { // unlike other endings, nothing else bounds these
 			return nil, err
@@ -212,7 +211,7 @@ func (c *Coordinator) EndIn(ctx context.Context, id string, m *txncall.Force, to
 
 // List returns one page of this coordinator's transactional IDs, for TXN_LIST. It changes nothing, but goes through
 // decide, which makes sure that the answer is committed and comes from the current leader.
-func (c *Coordinator) List(ctx context.Context, m *txncall.List) (page []txncall.Status, more bool, err error) {
+func (c *Coordinator) List(ctx context.Context, m *txn.List) (page []txn.Status, more bool, err error) {
 	_, err = c.decide(ctx, "", func(t *txncoord.Table, _ txncoord.Input) (*txncoord.Change, error) {
 		page, more = t.List(m)
 		return nil, nil
@@ -222,7 +221,7 @@ func (c *Coordinator) List(ctx context.Context, m *txncall.List) (page []txncall
 
 // Describe returns the state of one transactional ID, for TXN_DESCRIBE. It changes nothing, but goes through decide,
 // which makes sure that the answer is committed and comes from the current leader.
-func (c *Coordinator) Describe(ctx context.Context, id string, m *txncall.Describe) (d *txncall.Description, err error) {
+func (c *Coordinator) Describe(ctx context.Context, id string, m *txn.Describe) (d *txn.Description, err error) {
 	_, err = c.decide(ctx, id, func(t *txncoord.Table, _ txncoord.Input) (_ *txncoord.Change, err error) {
 		d, err = t.Describe(id, m)
 		return nil, err

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -172,7 +172,7 @@ func (r *Run) Read(run *protocol.Run, in *env.Scope, shared *Shared) error {
 	}
 	if routed := r.hash(run.Bytes, s.Partitions, shared.comparesHeaders(in)); routed != s.Partitions && s.IDWindow > 0 {
 		return &protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
-			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", humanize.Count(routed, "partition"), s.Partitions)}
+			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", display.Count(routed, "partition"), s.Partitions)}
 	}
 	return nil
 }

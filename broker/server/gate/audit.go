@@ -6,11 +6,10 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/operation"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Audited returns whether a successful request is audited, and as which kind. operates means that it changed how the
@@ -34,17 +33,17 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 			return m.String()
 		}
 	case protocol.OpACLEdit:
-		var m accesswire.RuleEdit
+		var m access.RuleEdit
 		if m.Decode(args) == nil {
 			return m.Rule.String()
 		}
 	case protocol.OpScramPut:
-		var m accesswire.ScramPut
+		var m access.ScramPut
 		if m.Decode(args) == nil {
 			return string(key) + " " + m.Mechanism
 		}
 	case protocol.OpClusterChange:
-		var m clusterinfo.Change
+		var m adminwire.Change
 		if m.Decode(args) == nil {
 			return changeText(string(key), &m)
 		}
@@ -54,12 +53,12 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 			return fmt.Sprintf("%s %s %d of partition %d %d", key, m.Name, len(m.Offsets), m.Partition, m.Offsets)
 		}
 	case protocol.OpRestoreBegin:
-		var m clusterinfo.RestoreBegin
+		var m adminwire.RestoreBegin
 		if m.Decode(args) == nil {
 			return string(key) + " from " + m.Source
 		}
 	case protocol.OpTxnForce:
-		var m txncall.Force
+		var m txn.Force
 		if m.Decode(args) == nil {
 			return forceText(string(key), &m)
 		}
@@ -77,13 +76,13 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 }
 
 // changeText describes a partition move, a node removal, or the cancellation of either.
-func changeText(topic string, m *clusterinfo.Change) string {
+func changeText(topic string, m *adminwire.Change) string {
 	switch m.Action {
-	case clusterinfo.Move:
+	case adminwire.Move:
 		return fmt.Sprintf("%s move %d from %s to %s", topic, m.Partition, m.Node, m.To)
-	case clusterinfo.CancelMove:
+	case adminwire.CancelMove:
 		return fmt.Sprintf("%s cancel move %d", topic, m.Partition)
-	case clusterinfo.CancelRemove:
+	case adminwire.CancelRemove:
 		return "cancel remove " + m.Node
 	}
 	return "remove " + m.Node

@@ -6,11 +6,10 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -43,9 +42,9 @@ func (g *Gate) Authenticate(args []byte) (reply access.AuthReply, wait time.Dura
 		return g.refuseNameless("AUTH", err)
 	case m.Mechanism == access.MechanismToken:
 		return g.token(m.Data)
-	case m.Mechanism == accesswire.MechanismCertificate:
+	case m.Mechanism == access.MechanismCertificate:
 		return g.certify(m.Data)
-	case m.Mechanism == clientcert.Mechanism:
+	case m.Mechanism == certs.Mechanism:
 		return g.acceptProxied(m.Data)
 	case m.Mechanism != scram.Mechanism && m.Mechanism != scram.Mechanism512:
 		return reply, 0, &protocol.Error{Code: protocol.Unsupported, Detail: "mechanism " + sanitize(m.Mechanism), Hint: "supported mechanisms: " + scram.Mechanism + ", " + scram.Mechanism512 + " and " + access.MechanismToken}

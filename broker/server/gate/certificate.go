@@ -6,32 +6,31 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // certificateSite is a Site that can have a client certificate.
 type certificateSite interface {
-	Certificate() clientcert.Certificate // which this node has verified
-	PrincipalMapping() *clientcert.Mapping
+	Certificate() certs.Certificate // which this node has verified
+	PrincipalMapping() *certs.Mapping
 }
 
 // ownCertificate returns the certificate that the connection itself has shown, if any, and the server's mapping to user
 // names.
-func (g *Gate) ownCertificate() (clientcert.Certificate, *clientcert.Mapping) {
+func (g *Gate) ownCertificate() (certs.Certificate, *certs.Mapping) {
 	if site, ok := g.site.(certificateSite); ok {
 		return site.Certificate(), site.PrincipalMapping()
 	}
-	return clientcert.Certificate{}, nil
+	return certs.Certificate{}, nil
 }
 
 // proxiedCertificate is the certificate of a gateway's client, which the gateway has verified and passed on. The gate
 // checks it for revocation, as the listeners do for direct clients.
 type proxiedCertificate struct {
-	clientcert.Certificate
-	mapping *clientcert.Mapping
+	certs.Certificate
+	mapping *certs.Mapping
 }
 
 // revoked returns the refusal of the certificate, or nil. r may be nil.
@@ -76,7 +75,7 @@ func (g *Gate) ExplainCertificate() string {
 	if !aliases.RulesOnly {
 		return ""
 	}
-	if mapping == nil && certificate.CommonName != "" && !clientcert.IsDNOrURI(certificate.CommonName) {
+	if mapping == nil && certificate.CommonName != "" && !certs.IsDNOrURI(certificate.CommonName) {
 		user = certificate.CommonName // the first of the names that were tried
 	}
 	if user == "" {
@@ -164,11 +163,11 @@ func (g *Gate) displacedBy(t *auth.Table) string {
 // acceptProxied records the client certificate that a gateway passes on before the login, and refuses it if it is revoked.
 func (g *Gate) acceptProxied(data string) (reply access.AuthReply, wait time.Duration, err error) {
 	if g.proxied != nil {
-		return reply, 0, &protocol.Error{Code: protocol.BadRequest, Detail: clientcert.Mechanism + " was already sent"}
+		return reply, 0, &protocol.Error{Code: protocol.BadRequest, Detail: certs.Mechanism + " was already sent"}
 	}
-	certificate, err := clientcert.Decode(data)
+	certificate, err := certs.Decode(data)
 	if err != nil {
-		return reply, 0, &protocol.Error{Code: protocol.BadRequest, Detail: clientcert.Mechanism + ": " + err.Error()}
+		return reply, 0, &protocol.Error{Code: protocol.BadRequest, Detail: certs.Mechanism + ": " + err.Error()}
 	}
 	_, mapping := g.ownCertificate()
 	g.proxied = &proxiedCertificate{certificate, mapping}
@@ -201,11 +200,11 @@ func (g *Gate) certify(data string) (reply access.AuthReply, wait time.Duration,
 	table := g.guard.Table()
 	gateway, id := table.Token(token, g.site.Clock())
 	if gateway == nil {
-		return g.refuseNameless(accesswire.MechanismCertificate, &protocol.Error{Code: protocol.Unauthenticated, Detail: "the gateway's token is invalid"})
+		return g.refuseNameless(access.MechanismCertificate, &protocol.Error{Code: protocol.Unauthenticated, Detail: "the gateway's token is invalid"})
 	}
 	how := "certificate through " + gateway.Name
 	if g.proxied == nil {
-		refusal := &protocol.Error{Code: protocol.Unauthenticated, Detail: "the gateway has not sent " + clientcert.Mechanism}
+		refusal := &protocol.Error{Code: protocol.Unauthenticated, Detail: "the gateway has not sent " + certs.Mechanism}
 		return reply, 0, g.auditFailure(how, "", refusal)
 	}
 	identity := &Identity{gateway: gateway.Name, token: id, proxied: g.proxied}
@@ -231,7 +230,7 @@ func (g *Gate) checkCertified(i *Identity, t *auth.Table) error {
 	case i.View(t) == nil:
 		refusal.Detail = fmt.Sprintf("the certificate's principal %q has neither a user nor an ACL, or %s may not log it in", sanitize(i.User), i.gateway)
 		grant := access.Rule{Name: i.gateway, Resource: access.ResourceCertificate, Pattern: "USER", Rights: access.RightsOf(protocol.RightWrite)}
-		refusal.Hint = "an admin can create the user and allow it: " + accesswire.RuleCommand("add", &grant)
+		refusal.Hint = "an admin can create the user and allow it: " + access.RuleCommand("add", &grant)
 	default:
 		return nil
 	}

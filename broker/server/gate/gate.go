@@ -13,12 +13,11 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/auth/permission"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -78,14 +77,14 @@ type Identity struct {
 	gateway   string          // the user who owns that token, if a gateway has verified the client's certificate
 	sha512Key string          // the stored key, after a login with SCRAM-SHA-512
 
-	aliases clientcert.Aliases  // after a login with a certificate
+	aliases certs.Aliases       // after a login with a certificate
 	proxied *proxiedCertificate // of a gateway's client, whichever way it has logged in
 }
 
 // LocalAdmin returns the identity of a client of the node's admin socket, which has an admin's rights and no record
 // among the users. name is for the audit log.
 func LocalAdmin(name string) *Identity {
-	return &Identity{User: name, aliases: clientcert.Aliases{LocalAdmin: true}}
+	return &Identity{User: name, aliases: certs.Aliases{LocalAdmin: true}}
 }
 
 // IsLocalAdmin reports whether the identity is one of LocalAdmin.
@@ -194,7 +193,7 @@ func (g *Gate) Resume(i *Identity) error {
 //
 // Errors: Unauthenticated if there is no such user.
 func (g *Gate) Assume(user string) error {
-	user, aliases, err := clientcert.Split(user)
+	user, aliases, err := certs.Split(user)
 	if err != nil {
 		return err
 	}
@@ -303,7 +302,7 @@ func (g *Gate) DeniedIn(v *auth.View, what string, right protocol.Right, on acce
 	e.Hint = g.need(right, on, name).Hint(v)
 	if i := g.Identity(); i != nil && i.gateway != "" && right == protocol.RightAdmin { // see View.Certified
 		named := access.Rule{Name: i.gateway, Resource: access.ResourceCertificate, Pattern: i.User, Rights: access.RightsOf(protocol.RightWrite)}
-		e.Hint += "; with a certificate it also needs: " + accesswire.RuleCommand("add", &named)
+		e.Hint += "; with a certificate it also needs: " + access.RuleCommand("add", &named)
 	}
 	g.Audit(guard.AuditDenied, what, onText(on, name), permission.AuditReason(e))
 	return e

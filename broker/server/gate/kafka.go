@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // allowedAsOperation reports whether a rule that was made as a Kafka ACL allows r. Kafka's operations are finer than
@@ -14,14 +13,14 @@ func (g *Gate) allowedAsOperation(r *Request, on access.Resource, name string) b
 	var needed access.Rights
 	switch r.Opcode {
 	case protocol.OpACLList, protocol.OpRuleList, protocol.OpScramList:
-		needed = accesswire.ListAccess
+		needed = access.ListAccess
 	case protocol.OpACLEdit, protocol.OpScramPut:
-		needed = accesswire.ACLAlter
+		needed = access.ACLAlter
 	case protocol.OpRuleChange:
 		if !changesOnlyACLs(r.Args) {
 			return false
 		}
-		needed = accesswire.ACLAlter
+		needed = access.ACLAlter
 	case protocol.OpTopicRedefine:
 		needed = access.KafkaAlterConfigs
 	case protocol.OpTopicAlter:
@@ -34,11 +33,11 @@ func (g *Gate) allowedAsOperation(r *Request, on access.Resource, name string) b
 
 // changesOnlyACLs reports whether a RULE_CHANGE only adds or removes Kafka's operations.
 func changesOnlyACLs(args []byte) bool {
-	var m accesswire.RuleChange
-	if m.Decode(args) != nil || m.Action == accesswire.Replace || m.Action == accesswire.Delete {
+	var m access.RuleChange
+	if m.Decode(args) != nil || m.Action == access.Replace || m.Action == access.Delete {
 		return false
 	}
-	return !slices.ContainsFunc(m.Items, func(item accesswire.HostRule) bool { return !accesswire.IsACL(item.Rule.Rights) })
+	return !slices.ContainsFunc(m.Items, func(item access.HostRule) bool { return !access.IsACL(item.Rule.Rights) })
 }
 
 // operationsToAlter returns the Kafka operations that a TOPIC_ALTER with these arguments needs. As in Kafka, adding
@@ -50,7 +49,7 @@ func operationsToAlter(args []byte) (needed access.Rights) {
 	}
 	for _, s := range settings {
 		if s.ID == protocol.SettingPartitions {
-			needed |= accesswire.ACLAlter
+			needed |= access.ACLAlter
 		} else {
 			needed |= access.KafkaAlterConfigs
 		}

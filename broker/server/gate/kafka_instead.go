@@ -3,7 +3,6 @@ package gate
 import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // allowedInstead reports whether a rule that was made as a Kafka ACL allows r, although the user lacks the right. For
@@ -20,7 +19,7 @@ func (g *Gate) allowedInstead(r *Request, right protocol.Right, on access.Resour
 	case protocol.OpGroupJoin:
 		return on == access.ResourceTopic && right == protocol.RightRead && g.view.MayBeAssigned(name)
 	case protocol.OpSubscriptionCreate:
-		return on == access.ResourceGroup && has(accesswire.ACLRead) && g.createsShareQueue(r)
+		return on == access.ResourceGroup && has(access.ACLRead) && g.createsShareQueue(r)
 	// For these two opcodes, sharegroup.Authorize then checks the verb of the call.
 	case protocol.OpGroupCall:
 		return has(access.KafkaAlterConfigs)

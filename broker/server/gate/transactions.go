@@ -5,12 +5,12 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // checkTxnAdd requires the right to write to each topic. An open transaction can delay a topic's retention.
 func checkTxnAdd(g *Gate, r *Request) error {
-	var m txncall.Add
+	var m txn.Add
 	if err := m.Decode(r.Args); err != nil {
 		return err
 	}
@@ -25,7 +25,7 @@ func checkTxnAdd(g *Gate, r *Request) error {
 // checkTxnOffsets authorizes a transaction to commit a group's offsets. It requires what COMMIT does: the right to read
 // each of the topics, and the group.
 func checkTxnOffsets(g *Gate, r *Request) error {
-	var m txncall.Offsets
+	var m txn.Offsets
 	if err := m.Decode(r.Args); err != nil {
 		return err
 	}
@@ -41,7 +41,7 @@ func checkTxnOffsets(g *Gate, r *Request) error {
 // admin, because the other partitions may end it differently, and because the request names a producer that need not
 // belong to the transactional ID that was authorized.
 func checkTxnForce(g *Gate, r *Request) error {
-	var m txncall.Force
+	var m txn.Force
 	if err := m.Decode(r.Args); err != nil || !m.InPartition() {
 		return err
 	}
@@ -49,7 +49,7 @@ func checkTxnForce(g *Gate, r *Request) error {
 }
 
 // forceText describes a TXN_FORCE for the audit log.
-func forceText(id string, m *txncall.Force) string {
+func forceText(id string, m *txn.Force) string {
 	switch {
 	case !m.InPartition():
 		return "abort " + id

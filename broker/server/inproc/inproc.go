@@ -10,7 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/protocol"
@@ -20,8 +20,8 @@ import (
 type Origin struct {
 	Operator bool // it is admitted although the memory for clients is full
 
-	Addr        netip.AddrPort         // for the audit log and the throttle of failed logins
-	Certificate clientcert.Certificate // with which the client logs in; zero = none
+	Addr        netip.AddrPort    // for the audit log and the throttle of failed logins
+	Certificate certs.Certificate // with which the client logs in; zero = none
 
 	// Relayed means that Addr belongs to a proxy or gateway, so that rules with a host must not rely on it.
 	Relayed bool

@@ -7,11 +7,10 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // minAdminLifetime is how long a token must stay valid to take the place of the last admin's credential.
@@ -94,7 +93,7 @@ func changedRules(before, after []access.Rule) []access.Rule {
 
 // mayApplyTogether reports whether one login can be the subject of both rules.
 func mayApplyTogether(t *auth.Table, a, b *access.Rule) bool {
-	if clientcert.IsDNOrURI(a.Name) || clientcert.IsDNOrURI(b.Name) {
+	if certs.IsDNOrURI(a.Name) || certs.IsDNOrURI(b.Name) {
 		return true // the table does not show which other names that certificate has
 	}
 	for _, r := range []*access.Rule{a, b} {
@@ -123,7 +122,7 @@ func mayBeAdmin(u *auth.User, grants []access.Rule) bool {
 // adminRules returns the rules that allow the right admin, or those that deny it.
 func adminRules(t *auth.Table, deny bool) (rules []access.Rule) {
 	for _, r := range t.Rules() {
-		if r.Resource == access.ResourceCluster && r.Deny == deny && accesswire.RightsOfACL(&r).Has(protocol.RightAdmin) {
+		if r.Resource == access.ResourceCluster && r.Deny == deny && access.RightsOfACL(&r).Has(protocol.RightAdmin) {
 			rules = append(rules, r)
 		}
 	}

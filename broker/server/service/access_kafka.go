@@ -4,11 +4,10 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
-var _ = serve(protocol.OpUserDefine, func(c *call, m *accesswire.UserDefine) (Reply, error) {
+var _ = serve(protocol.OpUserDefine, func(c *call, m *access.UserDefine) (Reply, error) {
 	var info access.UserInfo
 	err := c.changeAccess(func(t *auth.Table) (*auth.Table, error) {
 		next, _, err := t.PutUser(c.key, &m.User, c.now())
@@ -27,7 +26,7 @@ var _ = serve(protocol.OpUserDefine, func(c *call, m *accesswire.UserDefine) (Re
 	return &info, nil
 })
 
-var _ = serve(protocol.OpScramPut, func(c *call, m *accesswire.ScramPut) (Reply, error) {
+var _ = serve(protocol.OpScramPut, func(c *call, m *access.ScramPut) (Reply, error) {
 	return nil, c.changeAccess(func(t *auth.Table) (*auth.Table, error) { return t.PutKeys(c.key, scram.Keys(*m), c.now()) })
 })
 
@@ -35,16 +34,16 @@ var _ = serve(protocol.OpScramList, func(c *call, m *protocol.TopicList) (Reply,
 	if err := c.requireAuth(); err != nil {
 		return nil, err
 	}
-	reply := &accesswire.ScramListReply{}
+	reply := &access.ScramListReply{}
 	for _, u := range c.Guard.Table().Users() {
 		if u.Name <= m.After || !u.Info().Password {
 			continue
 		}
-		if n := len(reply.Items); n == accesswire.ScramPage || m.Limit > 0 && n == int(m.Limit) {
+		if n := len(reply.Items); n == access.ScramPage || m.Limit > 0 && n == int(m.Limit) {
 			reply.More = true
 			break
 		}
-		reply.Items = append(reply.Items, accesswire.ScramUser{Name: u.Name,
+		reply.Items = append(reply.Items, access.ScramUser{Name: u.Name,
 			SHA256: u.Keys(scram.Mechanism).Iterations, SHA512: u.Keys(scram.Mechanism512).Iterations})
 	}
 	return Counted{reply, len(reply.Items)}, nil

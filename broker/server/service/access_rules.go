@@ -7,13 +7,12 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // changeRules applies one action to several access rules, and commits the result as one change.
-func (c *call) changeRules(action accesswire.Action, changes ...access.Rule) error {
+func (c *call) changeRules(action access.Action, changes ...access.Rule) error {
 	return c.changeAccess(func(t *auth.Table) (*auth.Table, error) {
-		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes)
+		rules, err := access.ApplyEdits(t.Rules(), action, changes)
 		if err != nil {
 			return nil, err
 		}
@@ -21,29 +20,29 @@ func (c *call) changeRules(action accesswire.Action, changes ...access.Rule) err
 	})
 }
 
-var _ = serve(protocol.OpRuleChange, func(c *call, m *accesswire.RuleChange) (Reply, error) {
-	return nil, c.changeRules(m.Action, accesswire.Rules(m.Items)...)
+var _ = serve(protocol.OpRuleChange, func(c *call, m *access.RuleChange) (Reply, error) {
+	return nil, c.changeRules(m.Action, access.Rules(m.Items)...)
 })
 
 var _ = serve(protocol.OpACLPut, func(c *call, m *access.Rule) (Reply, error) {
-	return nil, c.changeRules(accesswire.Replace, *m)
+	return nil, c.changeRules(access.Replace, *m)
 })
 
 var _ = serve(protocol.OpACLDelete, func(c *call, m *access.Rule) (Reply, error) {
-	return nil, c.changeRules(accesswire.Delete, *m)
+	return nil, c.changeRules(access.Delete, *m)
 })
 
-var _ = serve(protocol.OpACLEdit, func(c *call, m *accesswire.RuleEdit) (Reply, error) {
+var _ = serve(protocol.OpACLEdit, func(c *call, m *access.RuleEdit) (Reply, error) {
 	if err := c.requireAuth(); err != nil {
 		return nil, err
 	}
-	if err := accesswire.RequireACL(m.Rule.Rights); err != nil {
+	if err := access.RequireACL(m.Rule.Rights); err != nil {
 		return nil, err
 	}
 	if m.Remove {
-		return nil, c.changeRules(accesswire.RemoveACLs, m.Rule)
+		return nil, c.changeRules(access.RemoveACLs, m.Rule)
 	}
-	return nil, c.changeRules(accesswire.Add, m.Rule)
+	return nil, c.changeRules(access.Add, m.Rule)
 })
 
 var _ = serve(protocol.OpRuleList, func(c *call, m *access.RuleList) (Reply, error) {
@@ -52,8 +51,8 @@ var _ = serve(protocol.OpRuleList, func(c *call, m *access.RuleList) (Reply, err
 	}
 	all := c.Guard.Table().Rules()
 	rest := all[min(uint64(m.Skip), uint64(len(all))):]
-	items := accesswire.Batch(rest)
-	return Counted{&accesswire.RulePage{More: len(items) < len(rest), Items: items}, len(items)}, nil
+	items := access.Batch(rest)
+	return Counted{&access.RulePage{More: len(items) < len(rest), Items: items}, len(items)}, nil
 })
 
 var _ = serve(protocol.OpACLList, func(c *call, m *access.RuleList) (Reply, error) {
@@ -73,7 +72,7 @@ var _ = serve(protocol.OpACLList, func(c *call, m *access.RuleList) (Reply, erro
 
 var _ = serve(protocol.OpACLCheck, explainAccess)
 
-var _ = serve(protocol.OpRuleCheck, func(c *call, m *accesswire.HostCheck) (Reply, error) {
+var _ = serve(protocol.OpRuleCheck, func(c *call, m *access.HostCheck) (Reply, error) {
 	m.Check.Host = m.Host
 	return explainAccess(c, &m.Check)
 })
@@ -91,21 +90,21 @@ func explainAccess(c *call, m *access.RuleCheck) (Reply, error) {
 }
 
 // auditedActions has the names under which the requests for a single rule are audited.
-var auditedActions = map[accesswire.Action]string{
-	accesswire.Add:        "ACL_ADD",
-	accesswire.Remove:     "ACL_REMOVE",
-	accesswire.RemoveACLs: "ACL_REMOVE",
-	accesswire.Replace:    "ACL_PUT",
-	accesswire.Delete:     "ACL_DELETE",
+var auditedActions = map[access.Action]string{
+	access.Add:        "ACL_ADD",
+	access.Remove:     "ACL_REMOVE",
+	access.RemoveACLs: "ACL_REMOVE",
+	access.Replace:    "ACL_PUT",
+	access.Delete:     "ACL_DELETE",
 }
 
 // auditRules writes one record for each rule of a successful RULE_CHANGE.
 func (s Session) auditRules(args []byte, peer string) {
-	var m accesswire.RuleChange
+	var m access.RuleChange
 	if m.Decode(args) != nil {
 		return
 	}
-	for _, r := range accesswire.Rules(m.Items) {
+	for _, r := range access.Rules(m.Items) {
 		s.Guard.Audit(guard.Event{Kind: guard.AuditChanged, User: s.user(), Peer: peer, What: auditedActions[m.Action], On: r.String()})
 	}
 }

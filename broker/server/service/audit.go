@@ -10,10 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -169,7 +168,7 @@ func hadNoEffect(r Request, reply Reply) bool {
 		var m jobwire.Report
 		return decode(&m) && !slices.ContainsFunc(m.Items, func(it jobwire.Item) bool { return it.Done })
 	case r.Opcode == protocol.OpConfig:
-		var m operate.ConfigReply
+		var m adminwire.ConfigReply
 		return decode(&m) && len(m.Problems) > 0
 	case operation.Of(r.Opcode).Route == operation.EachPartition:
 		var m protocol.CleanupReply
@@ -186,8 +185,8 @@ func hadNoEffect(r Request, reply Reply) bool {
 func action(r Request) string {
 	var pause cronwire.Pause
 	var token access.TokenPut
-	var keys accesswire.ScramPut
-	var edit accesswire.RuleEdit
+	var keys access.ScramPut
+	var edit access.RuleEdit
 	switch {
 	case removesSchedule(r):
 		return protocol.OpCronDelete.String()

@@ -7,13 +7,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/binding"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // Cluster is what the handlers need from the cluster.
 type Cluster interface {
-	clusterinfo.Admin
+	adminwire.Admin
 
 	// Supersede records an attempt in the metadata, which then refuses the earlier ones of its request.
 	Supersede(ctx context.Context, a binding.Attempt) error
@@ -23,35 +23,35 @@ type Cluster interface {
 	ChangeAccess(ctx context.Context, change func(*auth.Table) (*auth.Table, error)) error
 
 	// CountReplicas returns a function that describes the partitions of a topic, or returns nil if it does not exist.
-	CountReplicas(ctx context.Context) func(topic string) []clusterinfo.ReplicaCount
+	CountReplicas(ctx context.Context) func(topic string) []adminwire.ReplicaCount
 }
 
-var _ = serve(protocol.OpClusterStatus, func(c *call, m *clusterinfo.StatusRequest) (Reply, error) {
+var _ = serve(protocol.OpClusterStatus, func(c *call, m *adminwire.StatusRequest) (Reply, error) {
 	if c.Cluster == nil {
-		refusal := *clusterinfo.ErrStandalone
+		refusal := *adminwire.ErrStandalone
 		refusal.Detail += " (upgrade: " + c.Broker.UpgradeState().Describe(releases.At(c.Broker.Level()).Version) + ")"
 		return nil, &refusal
 	}
 	return c.Cluster.Status(c.ctx, c.key, m.From, func(topic string) bool { return c.may(protocol.RightDescribe, access.ResourceTopic, topic) })
 })
 
-var _ = serve(protocol.OpClusterVerify, func(c *call, m *clusterinfo.VerifyRequest) (Reply, error) {
+var _ = serve(protocol.OpClusterVerify, func(c *call, m *adminwire.VerifyRequest) (Reply, error) {
 	if c.Cluster == nil {
-		return nil, clusterinfo.ErrStandalone
+		return nil, adminwire.ErrStandalone
 	}
 	return c.Cluster.Verify(c.ctx, c.key, m)
 })
 
-var _ = serve(protocol.OpClusterChange, func(c *call, m *clusterinfo.Change) (Reply, error) {
+var _ = serve(protocol.OpClusterChange, func(c *call, m *adminwire.Change) (Reply, error) {
 	if c.Cluster == nil {
-		return nil, clusterinfo.ErrStandalone
+		return nil, adminwire.ErrStandalone
 	}
 	return c.Cluster.Change(c.ctx, c.key, m)
 })
 
-var _ = serve(protocol.OpClusterTransfer, func(c *call, m *clusterinfo.Transfer) (Reply, error) {
+var _ = serve(protocol.OpClusterTransfer, func(c *call, m *adminwire.Transfer) (Reply, error) {
 	if c.Cluster == nil {
-		return nil, clusterinfo.ErrStandalone
+		return nil, adminwire.ErrStandalone
 	}
 	return nil, c.Cluster.Transfer(c.ctx, c.key, m)
 })

@@ -4,7 +4,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
@@ -13,7 +12,7 @@ var _ = serve(protocol.OpPreflight, func(c *call, m *rpc.Preflight) (Reply, erro
 	reply := &rpc.PreflightReply{Level: rpc.PreflightLevel(c.Broker.Level()), TopicRights: c.rights(access.ResourceTopic, c.key),
 		GroupRights: c.rights(access.ResourceGroup, c.key), ClusterRights: c.rights(access.ResourceCluster, "")}
 	if c.gate != nil && c.gate.View().OnlyACLs() {
-		reply.ClusterRights |= accesswire.OnlyACLs
+		reply.ClusterRights |= access.OnlyACLs
 	}
 	if err := c.Broker.RequireLevel(meta.CurrentLevel); err != nil {
 		reply.Obstacle = protocol.AsError(err).Text()

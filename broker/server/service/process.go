@@ -2,7 +2,7 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/operation"
 )
 
@@ -15,20 +15,20 @@ type Process interface {
 	// Draining reports whether a drain was requested. The grace period may still be running.
 	Draining() bool
 	// Config returns all configuration keys or, for a reload, the changed keys or the problems that prevented it.
-	Config(reload bool) operate.ConfigReply
+	Config(reload bool) adminwire.ConfigReply
 	// LogLevel sets or returns the log level. Errors: protocol.BadRequest.
-	LogLevel(m *operate.LogLevel) (operate.LogLevelReply, error)
+	LogLevel(m *adminwire.LogLevel) (adminwire.LogLevelReply, error)
 	// LogLines returns a page of the buffered lines after a number.
-	LogLines(after uint64) operate.LogLinesReply
+	LogLines(after uint64) adminwire.LogLinesReply
 }
 
 // askProcess answers CONFIG, LOG_LEVEL and LOG_LINES; p may be nil. items is the item count for the response header.
 //
 // Errors: BadRequest; Unsupported for a server that is embedded in another program, as in tests.
 func askProcess(p Process, op protocol.Opcode, args []byte) (reply interface{ AppendTo([]byte) []byte }, items int, err error) {
-	var config operate.Config
-	var level operate.LogLevel
-	var lines operate.LogLines
+	var config adminwire.Config
+	var level adminwire.LogLevel
+	var lines adminwire.LogLines
 	switch op {
 	case protocol.OpConfig:
 		err = config.Decode(args)
@@ -70,7 +70,7 @@ func changesProcess(op protocol.Opcode, args []byte) bool {
 	case protocol.OpDrain, protocol.OpConfig:
 		return len(args) > 0 && args[0] != 0
 	case protocol.OpLogLevel:
-		var m operate.LogLevel
+		var m adminwire.LogLevel
 		return m.Decode(args) == nil && m.Level != ""
 	}
 	return operation.Of(op).Audit == operation.Operates

@@ -5,12 +5,12 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // TOPIC_REPLICAS describes the topic in its key or, without a key, a page of the topics that the user may describe.
 var _ = serve(protocol.OpTopicReplicas, func(c *call, m *protocol.TopicList) (Reply, error) {
-	describe, page := c.replicaDescriber(), &clusterinfo.ReplicaPage{}
+	describe, page := c.replicaDescriber(), &adminwire.ReplicaPage{}
 	if c.key != "" {
 		t, err := c.topic()
 		if err != nil {
@@ -34,19 +34,19 @@ var _ = serve(protocol.OpTopicReplicas, func(c *call, m *protocol.TopicList) (Re
 
 // replicaDescriber returns a function that counts the replicas of a topic's partitions. It asks the cluster only once,
 // however many topics are then described. A standalone broker has one replica of each.
-func (c *call) replicaDescriber() func(*broker.Topic) clusterinfo.TopicReplicas {
-	count := func(t *broker.Topic) []clusterinfo.ReplicaCount {
-		return slices.Repeat([]clusterinfo.ReplicaCount{{Replicas: 1, Up: 1, InSync: 1}}, len(t.Partitions()))
+func (c *call) replicaDescriber() func(*broker.Topic) adminwire.TopicReplicas {
+	count := func(t *broker.Topic) []adminwire.ReplicaCount {
+		return slices.Repeat([]adminwire.ReplicaCount{{Replicas: 1, Up: 1, InSync: 1}}, len(t.Partitions()))
 	}
 	if c.Cluster != nil {
 		byName := c.Cluster.CountReplicas(c.ctx)
-		count = func(t *broker.Topic) []clusterinfo.ReplicaCount { return byName(t.Name()) }
+		count = func(t *broker.Topic) []adminwire.ReplicaCount { return byName(t.Name()) }
 	}
-	return func(t *broker.Topic) clusterinfo.TopicReplicas {
+	return func(t *broker.Topic) adminwire.TopicReplicas {
 		partitions := count(t)
 		for i := range partitions { // a replica for which there is no node is missing (docs/design/gateway.md#replicas-and-lists)
 			partitions[i].Replicas = max(partitions[i].Replicas, uint8(t.Settings().Replicas))
 		}
-		return clusterinfo.TopicReplicas{Name: t.Name(), ID: t.ID(), Partitions: partitions}
+		return adminwire.TopicReplicas{Name: t.Name(), ID: t.ID(), Partitions: partitions}
 	}
 }

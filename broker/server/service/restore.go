@@ -2,17 +2,17 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
-var _ = serve(protocol.OpRestoreBegin, func(c *call, m *clusterinfo.RestoreBegin) (Reply, error) {
+var _ = serve(protocol.OpRestoreBegin, func(c *call, m *adminwire.RestoreBegin) (Reply, error) {
 	return c.Restores.Begin(c.ctx, c.key, m)
 })
 
-var _ = serve(protocol.OpRestoreStep, func(c *call, m *clusterinfo.RestoreStep) (Reply, error) {
+var _ = serve(protocol.OpRestoreStep, func(c *call, m *adminwire.RestoreStep) (Reply, error) {
 	return c.Restores.Step(c.key, m)
 })
 
-var _ = serve(protocol.OpRestoreCommit, func(c *call, m *clusterinfo.RestoreID) (Reply, error) {
+var _ = serve(protocol.OpRestoreCommit, func(c *call, m *adminwire.RestoreID) (Reply, error) {
 	return nil, c.Restores.Commit(c.ctx, c.key, m.Restore)
 })

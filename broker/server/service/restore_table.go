@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // This file runs the restores that clients have begun on this node. A restore takes longer than a request may,
@@ -59,7 +59,7 @@ type job struct {
 
 // Begin serves RESTORE_BEGIN: it starts the restore of the topic name in the background, and returns its ID. The client
 // then uploads the archive with RESTORE_STEP. A restore that gets no request for a minute is abandoned.
-func (t *RestoreTable) Begin(ctx context.Context, name string, m *clusterinfo.RestoreBegin) (*clusterinfo.RestoreID, error) {
+func (t *RestoreTable) Begin(ctx context.Context, name string, m *adminwire.RestoreBegin) (*adminwire.RestoreID, error) {
 	j := &job{Restore: clusterapi.Restore{RestoreBegin: *m, Name: name, ID: rand.Uint64() | 1}, turn: make(chan struct{}, 1)}
 	if err := t.broker.CheckRestore(ctx, &j.Restore); err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func (t *RestoreTable) Begin(ctx context.Context, name string, m *clusterinfo.Re
 	j.Archive = j.upload
 	t.running[j.ID] = j
 	t.workers.Go(func() { t.run(j) })
-	return &clusterinfo.RestoreID{Restore: j.ID}, nil
+	return &adminwire.RestoreID{Restore: j.ID}, nil
 }
 
 // run prepares a restore in the background, and keeps the result or the error for the client's polls. When the restore
@@ -115,23 +115,23 @@ func (t *RestoreTable) renew(name string, id uint64) *job {
 
 // Step serves RESTORE_STEP, with which a client uploads the next chunk of a running restore, cancels it, or asks for
 // its progress. Each call also keeps the restore alive. It does not wait.
-func (t *RestoreTable) Step(name string, m *clusterinfo.RestoreStep) (*clusterinfo.RestoreStatus, error) {
+func (t *RestoreTable) Step(name string, m *adminwire.RestoreStep) (*adminwire.RestoreStatus, error) {
 	j := t.renew(name, m.Restore)
 	if j == nil || j.life.Err() != nil {
 		return nil, errEnded
 	}
 	switch m.Action {
-	case clusterinfo.RestorePoll:
-	case clusterinfo.RestoreCancel:
+	case adminwire.RestorePoll:
+	case adminwire.RestoreCancel:
 		j.end()
-	case clusterinfo.RestoreWrite:
+	case adminwire.RestoreWrite:
 		if err := j.upload.put(m.Chunk, m.Data); err != nil {
 			return nil, err
 		}
 	default:
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("RESTORE_STEP has no action %d", m.Action)}
 	}
-	s := &clusterinfo.RestoreStatus{Next: j.upload.position(), Failure: j.failure.Load()}
+	s := &adminwire.RestoreStatus{Next: j.upload.position(), Failure: j.failure.Load()}
 	if p := j.prepared.Load(); p != nil {
 		s.Result = &p.Result
 	}

@@ -8,12 +8,12 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // upload turns numbered chunks, which may be repeated or out of order, into a stream.
 //
-// Bounds: clusterinfo.RestoreWindow chunks.
+// Bounds: adminwire.RestoreWindow chunks.
 type upload struct {
 	life    context.Context
 	arrived chan struct{} // capacity 1
@@ -36,7 +36,7 @@ func newUpload(ctx context.Context) *upload {
 func (u *upload) put(chunk uint64, data string) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if chunk >= u.next+clusterinfo.RestoreWindow {
+	if chunk >= u.next+adminwire.RestoreWindow {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("chunk %d is too far ahead of chunk %d", chunk, u.next)}
 	}
 	if chunk >= u.next {
@@ -62,7 +62,7 @@ func (u *upload) take() bool {
 	if ok {
 		delete(u.chunks, u.next)
 		u.next++
-		u.unread, u.last = data, len(data) < clusterinfo.RestoreChunkBytes
+		u.unread, u.last = data, len(data) < adminwire.RestoreChunkBytes
 	}
 	return ok
 }

@@ -4,13 +4,13 @@ import (
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // HEALTH answers with the problems that /healthz lists and one page of the topics that are not ok. A topic is named
 // only to a user who may describe it. Problems of the broker as a whole, and the number of problems in other
 // topics, need the right to describe the cluster.
-var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error) {
+var _ = serve(protocol.OpHealth, func(c *call, m *adminwire.Health) (Reply, error) {
 	named := func(topic string) bool {
 		return (m.Topic == "" || topic == m.Topic) && c.may(protocol.RightDescribe, access.ResourceTopic, topic)
 	}
@@ -19,7 +19,7 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 	if !whole {
 		report = report.Only(named)
 	}
-	reply := &operate.HealthReply{}
+	reply := &adminwire.HealthReply{}
 	if m.After == "" {
 		reply.Problems = report.Problems(named)
 	}
@@ -32,7 +32,7 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 			notices = append(notices, c.Monitor.Credentials().Status().Notices(mayListUsers)...)
 		}
 		for _, text := range notices {
-			reply.Problems = append(reply.Problems, operate.HealthProblem{Check: health.NoticeCheck, Text: text})
+			reply.Problems = append(reply.Problems, adminwire.HealthProblem{Check: health.NoticeCheck, Text: text})
 		}
 	}
 	size := len(reply.AppendTo(nil))
@@ -44,7 +44,7 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 			reply.More = true
 			break
 		}
-		reply.Topics = append(reply.Topics, operate.TopicHealth{Topic: topic, State: worst.State()})
+		reply.Topics = append(reply.Topics, adminwire.TopicHealth{Topic: topic, State: worst.State()})
 	}
 	return reply, nil
 })

@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Input is the records of one partition that the open transaction of a transactional producer has consumed, from any
@@ -155,9 +155,9 @@ func (in *Input) markProcessed() {
 // partition's earlier commits, which would otherwise replace the transaction's.
 //
 // Errors: *CommitError.
-func (in *Input) Offset(ctx context.Context) (o txncall.Offset, ok bool, err error) {
+func (in *Input) Offset(ctx context.Context) (o txn.Offset, ok bool, err error) {
 	c := in.claim
-	o = txncall.Offset{Partition: txncall.Partition{Topic: c.topic, Number: c.partition}, Offset: in.to.Load(), OwnerEpoch: c.epoch}
+	o = txn.Offset{Partition: txn.Partition{Topic: c.topic, Number: c.partition}, Offset: in.to.Load(), OwnerEpoch: c.epoch}
 	if o.Offset == in.from {
 		return o, false, nil
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // This file learns the nodes of a cluster, and connects to their advertised addresses.
@@ -25,7 +25,7 @@ func (c *Conn) askMembers() error {
 	if _, refused := errors.AsType[*protocol.Error](err); refused && !errors.Is(err, protocol.ShuttingDown) {
 		return nil
 	}
-	var routes clusterinfo.Routes
+	var routes adminwire.Routes
 	if err == nil {
 		err = routes.Decode(reply)
 	}
@@ -35,15 +35,15 @@ func (c *Conn) askMembers() error {
 
 // learn records a list of the cluster's nodes that was received on c. A loopback address in the list is usable only if
 // c itself leads to this machine, because otherwise that address means another machine.
-func (c *Conn) learn(list []clusterinfo.RouteNode) {
+func (c *Conn) learn(list []adminwire.RouteNode) {
 	remote, tcp := c.nc.RemoteAddr().(*net.TCPAddr)
 	c.peer.nodes.learn(list, !tcp || remote.IP.IsLoopback())
 }
 
 // routesOf decodes the response to a ROUTES request, and passes on err if the request failed. If the client routes to
 // leaders, it also updates the client's list of nodes from the response.
-func (c *Conn) routesOf(payload []byte, err error) (*clusterinfo.Routes, error) {
-	routes := new(clusterinfo.Routes)
+func (c *Conn) routesOf(payload []byte, err error) (*adminwire.Routes, error) {
+	routes := new(adminwire.Routes)
 	if err == nil {
 		err = routes.Decode(payload)
 	}
@@ -58,7 +58,7 @@ func (c *Conn) routesOf(payload []byte, err error) (*clusterinfo.Routes, error) 
 
 // askRoutes asks the node for the cluster's nodes and the leaders of a topic's partitions, without waiting. then
 // receives the result, usually on the connection's read goroutine, and must not block.
-func (c *Conn) askRoutes(topic string, then func(*clusterinfo.Routes, error)) {
+func (c *Conn) askRoutes(topic string, then func(*adminwire.Routes, error)) {
 	c.Start(&Call{Then: func(k *Call) { then(c.routesOf(k.Payload, k.Err)) }}, protocol.OpRoutes, 0, topic, nil)
 }
 

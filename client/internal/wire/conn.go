@@ -16,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/authn"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 // A run is a producer's batches for one partition that are sent and acknowledged together; see Run. A connection drains
@@ -51,11 +51,11 @@ type Conn struct {
 	wg     sync.WaitGroup     // the three goroutines, and inline writers
 
 	// immutable after the handshake
-	advertised bool                    // addr came from the cluster
-	node       uint64                  // id of the cluster node at the other end; 0 = no routing
-	members    []clusterinfo.RouteNode // the nodes that it listed
-	took       time.Duration           // duration of the handshake
-	via        int                     // position in its ConnSet
+	advertised bool                  // addr came from the cluster
+	node       uint64                // id of the cluster node at the other end; 0 = no routing
+	members    []adminwire.RouteNode // the nodes that it listed
+	took       time.Duration         // duration of the handshake
+	via        int                   // position in its ConnSet
 
 	// owned by readLoop
 	frames   frameReader

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 const (
@@ -31,7 +31,7 @@ type ConnSet struct {
 	omits  bool
 	topic  string
 	conns  []*Conn // by Piece.Via
-	routes *clusterinfo.Routes
+	routes *adminwire.Routes
 
 	steps []step // oldest first
 
@@ -98,14 +98,14 @@ func (f *ConnSet) connectToLeaders(ctx context.Context, partitions []uint32) {
 
 // ask requests the leaders of the topic's partitions on the first connection, and waits for the answer. The result is
 // empty for a standalone broker or after an error, so that all partitions then use the first connection.
-func (f *ConnSet) ask(ctx context.Context) *clusterinfo.Routes {
+func (f *ConnSet) ask(ctx context.Context) *adminwire.Routes {
 	if first := f.conns[0]; first.Hello.Features&protocol.FeatureRoutes != 0 {
 		payload, _, err := first.Start(NewCall(), protocol.OpRoutes, 0, f.topic, nil).Wait(ctx)
 		if routes, err := first.routesOf(payload, err); err == nil {
 			return routes
 		}
 	}
-	return new(clusterinfo.Routes)
+	return new(adminwire.Routes)
 }
 
 // connectTo connects to nodes concurrently, and adds the connections that succeed in time. A slow node must not delay
@@ -180,7 +180,7 @@ func (f *ConnSet) Nearest(ctx context.Context) uint32 {
 	if routes == nil {
 		routes = f.ask(ctx)
 	}
-	led := clusterinfo.LedIn(routes)
+	led := adminwire.LedIn(routes)
 	for _, n := range led {
 		if f.Conn(n).node == routes.Leader(n) {
 			return n
@@ -242,7 +242,7 @@ func (f *ConnSet) checkLater(partitions []uint32, watch uint32) {
 		if f.watch.Load() != watch {
 			return
 		}
-		f.conns[0].askRoutes(f.topic, func(routes *clusterinfo.Routes, err error) {
+		f.conns[0].askRoutes(f.topic, func(routes *adminwire.Routes, err error) {
 			if err == nil && f.check(partitions, routes) {
 				f.checkLater(partitions, watch)
 			}
@@ -252,7 +252,7 @@ func (f *ConnSet) checkLater(partitions []uint32, watch uint32) {
 
 // check compares the connections of partitions with their current leaders, and reports whether to check again. If
 // connecting again would be better, it sets misrouted and wakes the consumer.
-func (f *ConnSet) check(partitions []uint32, routes *clusterinfo.Routes) (again bool) {
+func (f *ConnSet) check(partitions []uint32, routes *adminwire.Routes) (again bool) {
 	first := f.conns[0]
 	detour := false     // a partition is forwarded or omitted
 	leaderless := false // a forwarded partition has no leader
@@ -288,7 +288,7 @@ func (f *ConnSet) check(partitions []uint32, routes *clusterinfo.Routes) (again 
 // tryNextNode reports whether the consumer should connect again, starting at another node. Partitions may look
 // leaderless only because this node cannot reach their leaders. Each node is tried once, or twice while the current one
 // is cut off from the majority.
-func (f *ConnSet) tryNextNode(routes *clusterinfo.Routes) bool {
+func (f *ConnSet) tryNextNode(routes *adminwire.Routes) bool {
 	first := f.conns[0]
 	down := 0
 	for _, n := range routes.Nodes {
@@ -328,7 +328,7 @@ func (f *ConnSet) AskToMove(then func()) {
 	if first.Hello.Features&protocol.FeatureRoutes == 0 || !first.replaceable() {
 		return
 	}
-	first.askRoutes(f.topic, func(routes *clusterinfo.Routes, err error) {
+	first.askRoutes(f.topic, func(routes *adminwire.Routes, err error) {
 		if err == nil && survivesAStop(routes) {
 			then()
 		}
@@ -336,7 +336,7 @@ func (f *ConnSet) AskToMove(then func()) {
 }
 
 // survivesAStop reports whether every partition keeps a majority of its replicas if any one node stops.
-func survivesAStop(routes *clusterinfo.Routes) bool {
+func survivesAStop(routes *adminwire.Routes) bool {
 	for _, p := range routes.Partitions {
 		up := 0
 		for _, node := range p.Replicas {

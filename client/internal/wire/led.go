@@ -4,11 +4,11 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // Led lists the partitions of a topic that a node can serve.
-type Led = clusterinfo.Led
+type Led = adminwire.Led
 
 // AskLed asks which partitions of a topic have a leader that c's node can reach, so that the caller can open one
 // without waiting for an election. then must not block. It gets an empty list if the broker is standalone or gives no
@@ -19,12 +19,12 @@ func (c *Conn) AskLed(topic string, then func(Led)) {
 		return
 	}
 	c.Start(&Call{Then: func(k *Call) {
-		var routes clusterinfo.Routes
+		var routes adminwire.Routes
 		if k.Err != nil || routes.Decode(k.Payload) != nil {
 			then(nil)
 			return
 		}
-		then(clusterinfo.LedIn(&routes))
+		then(adminwire.LedIn(&routes))
 	}}, protocol.OpRoutes, 0, topic, nil)
 }
 

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // Pauses between attempts to reach a node at its advertised address. They double from retryNodeLow.
@@ -41,7 +41,7 @@ type nodes struct {
 
 // clusterNode is a member of the cluster, with the results of connecting to its advertised address.
 type clusterNode struct {
-	clusterinfo.RouteNode
+	adminwire.RouteNode
 	proven   bool          // a connection has succeeded
 	took     time.Duration // duration of the last successful handshake
 	failures int           // failed attempts since then
@@ -55,7 +55,7 @@ func (m *clusterNode) neverReached() bool { return !m.proven && m.failures > 0 }
 // learn replaces the list of members, and keeps what is known about connecting to each unchanged address. local says
 // that the list came from this machine. A loopback address in a list from elsewhere means another machine, so it is
 // ignored.
-func (n *nodes) learn(list []clusterinfo.RouteNode, local bool) {
+func (n *nodes) learn(list []adminwire.RouteNode, local bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	members := make([]*clusterNode, 0, len(list))

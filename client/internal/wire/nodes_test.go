@@ -6,12 +6,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
-func advertising(addrs ...string) (list []clusterinfo.RouteNode) {
+func advertising(addrs ...string) (list []adminwire.RouteNode) {
 	for i, addr := range addrs {
-		list = append(list, clusterinfo.RouteNode{ID: uint64(i + 1), Client: addr, Up: true})
+		list = append(list, adminwire.RouteNode{ID: uint64(i + 1), Client: addr, Up: true})
 	}
 	return list
 }
@@ -61,14 +61,14 @@ func TestNodesLetOnlyAGivenAddressChangeCluster(t *testing.T) {
 
 func TestRoutesAreNotReplacedByOlderOnes(t *testing.T) {
 	var routes topicRoutes
-	merge := func(topic uint64, nodes int, p clusterinfo.Route) uint64 {
-		routes.merge(&clusterinfo.Routes{Topic: topic, Nodes: advertising("a:1", "b:1")[:nodes], Partitions: []clusterinfo.Route{p}})
+	merge := func(topic uint64, nodes int, p adminwire.Route) uint64 {
+		routes.merge(&adminwire.Routes{Topic: topic, Nodes: advertising("a:1", "b:1")[:nodes], Partitions: []adminwire.Route{p}})
 		return routes.leaders[0].node
 	}
-	require.EqualValues(t, 2, merge(1, 2, clusterinfo.Route{Leader: 2, Term: 5}))
-	require.EqualValues(t, 2, merge(1, 2, clusterinfo.Route{Leader: 1, Term: 4}))
-	require.EqualValues(t, 2, merge(1, 2, clusterinfo.Route{}))
-	require.EqualValues(t, 0, merge(1, 1, clusterinfo.Route{}), "the leader was removed")
-	require.EqualValues(t, 2, merge(1, 2, clusterinfo.Route{Leader: 2, Term: 6}))
-	require.EqualValues(t, 1, merge(2, 2, clusterinfo.Route{Leader: 1, Term: 1}), "the topic was created again")
+	require.EqualValues(t, 2, merge(1, 2, adminwire.Route{Leader: 2, Term: 5}))
+	require.EqualValues(t, 2, merge(1, 2, adminwire.Route{Leader: 1, Term: 4}))
+	require.EqualValues(t, 2, merge(1, 2, adminwire.Route{}))
+	require.EqualValues(t, 0, merge(1, 1, adminwire.Route{}), "the leader was removed")
+	require.EqualValues(t, 2, merge(1, 2, adminwire.Route{Leader: 2, Term: 6}))
+	require.EqualValues(t, 1, merge(2, 2, adminwire.Route{Leader: 1, Term: 1}), "the topic was created again")
 }

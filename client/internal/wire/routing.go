@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/operation"
 )
 
@@ -43,7 +43,7 @@ type leader struct {
 
 // merge applies a response to ROUTES, and reports whether a leader changed. The responding node may lag or be cut off,
 // so neither an older term nor a missing leader replaces a leader that is still a member.
-func (t *topicRoutes) merge(routes *clusterinfo.Routes) (changed bool) {
+func (t *topicRoutes) merge(routes *adminwire.Routes) (changed bool) {
 	if t.id != routes.Topic { // a new topic of that name, whose terms start again
 		t.id, t.leaders, changed = routes.Topic, nil, true
 	}
@@ -158,7 +158,7 @@ func (l *Link) ask(topic string, t *topicRoutes) {
 	}
 	t.asking, t.stale, t.via = true, false, nil
 	l.mu.Unlock()
-	c.askRoutes(topic, func(routes *clusterinfo.Routes, err error) {
+	c.askRoutes(topic, func(routes *adminwire.Routes, err error) {
 		l.mu.Lock()
 		staleAgain := t.stale
 		t.asking = false
@@ -223,7 +223,7 @@ func (l *Link) sweep() {
 	c := l.conn
 	l.mu.Unlock()
 	if c != nil && c.node != 0 {
-		c.askRoutes("", func(*clusterinfo.Routes, error) {})
+		c.askRoutes("", func(*adminwire.Routes, error) {})
 	}
 }
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -63,7 +63,7 @@ type UndeliveredError struct {
 // Error gives the counts and the first error.
 func (e *UndeliveredError) Error() string {
 	return fmt.Sprintf("client: %s undelivered (%d not sent, %d unknown, %d refused), first: %v",
-		humanize.Count(e.NotSent+e.Unknown+e.Refused, "message"), e.NotSent, e.Unknown, e.Refused, e.First)
+		display.Count(e.NotSent+e.Unknown+e.Refused, "message"), e.NotSent, e.Unknown, e.Refused, e.First)
 }
 
 // Unwrap returns the first error.

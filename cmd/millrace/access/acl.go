@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 const ruleHelp = "# Arguments\n" +
@@ -135,7 +134,7 @@ var ACLLs = cli.Command{
 // printRules prints the table of acl ls. The columns match and host appear only if some rule has a host, or a pattern
 // whose kind its text does not show. Scripts that expect four columns thus keep working with simple rules.
 func printRules(c *cli.Call, rules []access.Rule) error {
-	if slices.ContainsFunc(rules, func(r access.Rule) bool { return r.Host != "" || accesswire.IsAmbiguous(&r) }) {
+	if slices.ContainsFunc(rules, func(r access.Rule) bool { return r.Host != "" || access.IsAmbiguous(&r) }) {
 		out := c.Rows("effect", "who", "rights", "resource", "match", "host")
 		for _, r := range rules {
 			f := factsOf(&r)
@@ -191,7 +190,7 @@ type answer struct {
 // fails the command, so that scripts can test for it.
 func printAccessCheck(ctx context.Context, c *cli.Call, b accessStore, ask access.RuleCheck) error {
 	user := c.Args[0]
-	if subject, name := accesswire.ParseWho(user); subject == access.SubjectUser { // the user may be written as in a rule
+	if subject, name := access.ParseWho(user); subject == access.SubjectUser { // the user may be written as in a rule
 		user = name
 	}
 	reply, err := b.CheckAccess(ctx, user, ask)
@@ -220,7 +219,7 @@ type ruleFacts struct {
 }
 
 func factsOf(r *access.Rule) ruleFacts {
-	f := ruleFacts{Effect: "allow", Who: accesswire.WhoText(r), Rights: r.Rights.String(), Resource: accesswire.ResourceText(r)}
+	f := ruleFacts{Effect: "allow", Who: access.WhoText(r), Rights: r.Rights.String(), Resource: access.ResourceText(r)}
 	if r.Deny {
 		f.Effect = "deny"
 	}
@@ -229,11 +228,11 @@ func factsOf(r *access.Rule) ruleFacts {
 
 // ruleOf parses the principal and the resource of a rule, such as topic:orders.
 func ruleOf(who, what string) (r access.Rule, err error) {
-	r.Subject, r.Name = accesswire.ParseWho(who)
+	r.Subject, r.Name = access.ParseWho(who)
 	if err := access.ValidUser(r.Name); err != nil && r.Subject == access.SubjectUser {
 		return r, cli.Usagef("%w", err)
 	}
-	if err := accesswire.ParseResource(&r, what); err != nil {
+	if err := access.ParseResource(&r, what); err != nil {
 		return r, cli.WithCode(cli.ExitUsage, err)
 	}
 	return r, nil

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // anyHost is the host of a rule that has none.
@@ -40,7 +39,7 @@ func (t *ruleTarget) rule(who, resource string) (access.Rule, error) {
 			return r, cli.Usagef("--host %q is not an IP address or a range such as 10.0.0.0/8", t.host)
 		}
 	}
-	if t.match != "" && !accesswire.SetMatch(&r, resource, t.match) {
+	if t.match != "" && !access.SetMatch(&r, resource, t.match) {
 		return r, cli.Usagef("--match is exact, prefix or glob, not %q", t.match)
 	}
 	return r, nil
@@ -54,7 +53,7 @@ func listedAs(ctx context.Context, b accessStore, r *access.Rule) (similar []acc
 		if err != nil {
 			return nil, err
 		}
-		if stored.Deny == r.Deny && accesswire.WhoText(&stored) == accesswire.WhoText(r) && accesswire.ResourceText(&stored) == accesswire.ResourceText(r) {
+		if stored.Deny == r.Deny && access.WhoText(&stored) == access.WhoText(r) && access.ResourceText(&stored) == access.ResourceText(r) {
 			similar = append(similar, stored)
 		}
 	}
@@ -75,7 +74,7 @@ func resolveMatch(r access.Rule, similar []access.Rule) (access.Rule, error) {
 		return r, nil
 	}
 	if len(patterns) > 1 {
-		return r, cli.Usagef("several rules are listed as %s: choose one with --match", accesswire.ResourceText(&r))
+		return r, cli.Usagef("several rules are listed as %s: choose one with --match", access.ResourceText(&r))
 	}
 	for match, pattern := range patterns {
 		r.Match, r.Pattern = match, pattern
@@ -87,7 +86,7 @@ func resolveMatch(r access.Rule, similar []access.Rule) (access.Rule, error) {
 // and native rights are different sets, so a rule of one kind names nothing of a rule of the other kind. The result
 // keeps the bit that marks Kafka's operations, so that it prints correctly.
 func beyond(stored, r *access.Rule) access.Rights {
-	if accesswire.IsACL(stored.Rights) != accesswire.IsACL(r.Rights) {
+	if access.IsACL(stored.Rights) != access.IsACL(r.Rights) {
 		return stored.Rights
 	}
 	if others := stored.Rights &^ r.Rights; others != 0 {

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // ACLImport is the command acl import.
@@ -58,7 +57,7 @@ func readACLs(c *cli.Call, name string) ([]access.Rule, error) {
 	if err != nil {
 		return nil, err
 	}
-	rules, problems := accesswire.ParseACLListing(bytes.NewReader(textfile.Decode(text)))
+	rules, problems := access.ParseACLListing(bytes.NewReader(textfile.Decode(text)))
 	for _, problem := range problems {
 		fmt.Fprintln(c.Stderr, "millrace:", cli.Printable(problem.Error()))
 	}

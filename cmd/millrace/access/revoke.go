@@ -10,7 +10,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol"
@@ -27,7 +27,7 @@ var ACLRevoke = cli.Command{
 		"certificate is revoked. Revoking an authority revokes everything that it has signed.\n" +
 		"Its connections end within seconds, on all nodes and gateways. Other certificates of the same user keep working. " +
 		"The revocation is a deny rule, which acl ls shows and acl rm removes.",
-	Examples: "millrace acl revoke " + clientcert.FingerprintPrefix + strings.Repeat("5e", sha256.Size) + " # or a PEM file",
+	Examples: "millrace acl revoke " + certs.FingerprintPrefix + strings.Repeat("5e", sha256.Size) + " # or a PEM file",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		dir := dataDirFlag(fs)
 		return func(ctx context.Context, c *cli.Call) error {
@@ -46,15 +46,15 @@ var ACLRevoke = cli.Command{
 // a file with a chain it chooses the one certificate that is not an authority, since revoking an authority would lock
 // out all of its clients. An authority is revoked only if it is alone in the file.
 func fingerprintOf(argument string) (string, error) {
-	if digits, ok := strings.CutPrefix(strings.ToLower(argument), clientcert.FingerprintPrefix); ok {
+	if digits, ok := strings.CutPrefix(strings.ToLower(argument), certs.FingerprintPrefix); ok {
 		if hash, err := hex.DecodeString(digits); err != nil || len(hash) != sha256.Size {
-			return "", fmt.Errorf("a fingerprint has %d hex digits after %s", 2*sha256.Size, clientcert.FingerprintPrefix)
+			return "", fmt.Errorf("a fingerprint has %d hex digits after %s", 2*sha256.Size, certs.FingerprintPrefix)
 		}
-		return clientcert.FingerprintPrefix + digits, nil
+		return certs.FingerprintPrefix + digits, nil
 	}
 	text, err := textfile.ReadPEM(argument)
 	if err != nil {
-		return "", fmt.Errorf("neither a file nor a fingerprint that begins with %s: %w", clientcert.FingerprintPrefix, err)
+		return "", fmt.Errorf("neither a file nor a fingerprint that begins with %s: %w", certs.FingerprintPrefix, err)
 	}
 	var all, clients []*x509.Certificate
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
@@ -73,9 +73,9 @@ func fingerprintOf(argument string) (string, error) {
 		// A certificate could not be parsed. Fail, so that its authority is not revoked instead.
 		return "", fmt.Errorf("%s has a damaged certificate", argument)
 	case len(clients) == 1:
-		return clientcert.Fingerprint(clients[0]), nil
+		return certs.Fingerprint(clients[0]), nil
 	case len(all) == 1:
-		return clientcert.Fingerprint(all[0]), nil
+		return certs.Fingerprint(all[0]), nil
 	}
 	return "", fmt.Errorf("%s has %d certificates in PEM format; it must have one, or one with its authorities", argument, len(all))
 }

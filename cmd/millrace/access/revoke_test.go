@@ -8,14 +8,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/test/testenv/tlstest"
 )
 
 func TestRevokeSelectsOneCertificate(t *testing.T) {
 	ca := tlstest.NewAuthority(t, "ca")
 	shop := ca.Issue("shop")
-	want := clientcert.Fingerprint(shop.Leaf)
+	want := certs.Fingerprint(shop.Leaf)
 	file := func(text string) string {
 		name := filepath.Join(t.TempDir(), "file")
 		require.NoError(t, os.WriteFile(name, []byte(text), 0o600))

@@ -23,7 +23,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/platform"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -149,7 +148,7 @@ func (o *offline) PutUser(_ context.Context, name string, u access.UserChange) (
 		if _, err := rand.Read(salt); err != nil {
 			return nil, err
 		}
-		both, err := accesswire.WithSHA512(m, *u.Password, salt)
+		both, err := access.WithSHA512(m, *u.Password, salt)
 		if err != nil {
 			return nil, err
 		}
@@ -189,21 +188,21 @@ func (o *offline) DeleteToken(_ context.Context, user, id string) error {
 }
 
 func (o *offline) AddRules(_ context.Context, rules ...access.Rule) error {
-	return o.changeRules(accesswire.Add, rules...)
+	return o.changeRules(access.Add, rules...)
 }
 
 func (o *offline) RemoveRights(_ context.Context, r access.Rule) error {
-	return o.changeRules(accesswire.Remove, r)
+	return o.changeRules(access.Remove, r)
 }
 
 func (o *offline) PutRule(_ context.Context, r access.Rule) error {
-	return o.changeRules(accesswire.Replace, r)
+	return o.changeRules(access.Replace, r)
 }
 
 // changeRules adds, changes or removes rules in a stopped broker's data directory.
-func (o *offline) changeRules(action accesswire.Action, changes ...access.Rule) error {
+func (o *offline) changeRules(action access.Action, changes ...access.Rule) error {
 	return o.change(func(t *auth.Table) (*auth.Table, error) {
-		rules, err := accesswire.ApplyEdits(t.Rules(), action, changes)
+		rules, err := access.ApplyEdits(t.Rules(), action, changes)
 		if err != nil {
 			return nil, err
 		}

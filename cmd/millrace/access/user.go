@@ -13,7 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -318,7 +318,7 @@ func putUser(ctx context.Context, c *cli.Call, b accessStore, u access.UserChang
 		return err
 	}
 	if u.New && !info.Password {
-		c.Notice("%s has no password: they need a token (millrace user token %s) or a certificate of that name", info.Name, safetext.ShellWord(info.Name))
+		c.Notice("%s has no password: they need a token (millrace user token %s) or a certificate of that name", info.Name, display.ShellWord(info.Name))
 	}
 	facts := userFacts{info.Name, info.Roles.String(), info.Password, tokens(&info), info.Quotas, moment(info.Changed)}
 	return c.Object(facts, func(w io.Writer) {

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Backup is the command backup.
@@ -131,8 +131,8 @@ var Restore = cli.Command{
 					return cli.Usagef("restore: --set changes only retention and ttl; change other settings once the broker runs")
 				}
 			}
-			if slices.Contains(o.Topics, txncall.Topic) {
-				return cli.Usagef("restore: %s is only restored together with all other topics", txncall.Topic)
+			if slices.Contains(o.Topics, txn.Topic) {
+				return cli.Usagef("restore: %s is only restored together with all other topics", txn.Topic)
 			}
 			if o.As != "" && len(o.Topics) != 1 {
 				return cli.Usagef("restore: --as renames one topic; select it with --topic")

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // RestoreTopic is the command topics restore.
@@ -70,7 +70,7 @@ var RestoreTopic = cli.Command{
 	},
 }
 
-func printRestored(w io.Writer, r *clusterinfo.RestoreResult) {
+func printRestored(w io.Writer, r *adminwire.RestoreResult) {
 	for _, note := range r.Notes {
 		fmt.Fprintf(w, "note    %s\n", cli.Printable(note))
 	}

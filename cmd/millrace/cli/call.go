@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // World is a command's process environment. Tests supply their own.
@@ -101,6 +101,6 @@ func (c *Call) Patience() time.Duration {
 // Notice prints a line on stderr, unless -q is set.
 func (c *Call) Notice(format string, args ...any) {
 	if !c.Quiet {
-		fmt.Fprintln(c.Stderr, safetext.Escape(fmt.Sprintf(format, args...)))
+		fmt.Fprintln(c.Stderr, display.Escape(fmt.Sprintf(format, args...)))
 	}
 }

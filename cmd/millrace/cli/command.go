@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/internal/parse"
 )
@@ -266,7 +266,7 @@ func Suggestion(word string, names []string, prefix string) string {
 }
 
 // Plural returns "1 noun" or "n nouns".
-func Plural(n int, noun string) string { return humanize.Count(n, noun) }
+func Plural(n int, noun string) string { return display.Count(n, noun) }
 
 // newFlagSet returns a flag set that neither prints nor exits, because this package formats errors and help itself.
 func newFlagSet(name string) *flag.FlagSet {

@@ -13,8 +13,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/netutil"
-	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -62,7 +62,7 @@ func (c *Call) printError(err error, asJSON bool) {
 			return
 		}
 	}
-	fmt.Fprintf(c.Stderr, "%smillrace: %s\n", table, safetext.Escape(facts.Error))
+	fmt.Fprintf(c.Stderr, "%smillrace: %s\n", table, display.Escape(facts.Error))
 }
 
 // asksJSON reports whether a command line has -o json before any "--". It scans the words itself, so that a script gets

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // ByteSize is a number of bytes: 1.2 MiB in text output, a plain number in JSON and CSV.
@@ -15,7 +15,7 @@ type ByteSize int64
 func (n ByteSize) Text() string { return HumanSize(int64(n)) }
 
 // HumanSize writes bytes with three digits at most before the unit.
-func HumanSize(n int64) string { return humanize.Size(n) }
+func HumanSize(n int64) string { return display.Size(n) }
 
 // HumanCount writes a rate or count with a decimal unit: 812, 476k, 1.25M.
 func HumanCount(value float64) string {
@@ -27,7 +27,7 @@ func HumanCount(value float64) string {
 	if i == 0 {
 		return fmt.Sprintf("%.0f", value)
 	}
-	return fmt.Sprintf("%.*f%s", humanize.Decimals(value), value, units[i])
+	return fmt.Sprintf("%.*f%s", display.Decimals(value), value, units[i])
 }
 
 // Wrap breaks text at spaces into lines of at most width bytes where words allow.
@@ -48,4 +48,4 @@ func Wrap(text string, width int) []string {
 }
 
 // HumanSpan writes a duration with about three digits.
-func HumanSpan(d time.Duration) string { return humanize.Span(d) }
+func HumanSpan(d time.Duration) string { return display.Span(d) }

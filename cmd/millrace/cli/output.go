@@ -10,8 +10,8 @@ import (
 	"reflect"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/parse"
-	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // OutputForm is the flag -o.
@@ -161,7 +161,7 @@ func (c *Call) Object(v any, text func(w io.Writer)) error {
 	}
 	var b bytes.Buffer
 	text(&b)
-	if _, err := out.Write(safetext.Append(nil, b.Bytes())); err != nil {
+	if _, err := out.Write(display.Append(nil, b.Bytes())); err != nil {
 		return err
 	}
 	return out.Flush()
@@ -259,7 +259,7 @@ func textCell(v any) string {
 // apostrophe. Base64 columns are exempt, so that they stay decodable; their alphabet cannot call a function.
 func csvCell(column string, v any) string {
 	cell := machineCell(v)
-	if safetext.IsFormula(cell) && !strings.HasSuffix(column, "_base64") {
+	if display.IsFormula(cell) && !strings.HasSuffix(column, "_base64") {
 		return "'" + cell
 	}
 	return cell
@@ -284,4 +284,4 @@ func machineCell(v any) string {
 }
 
 // Printable escapes terminal control characters.
-func Printable(text string) string { return safetext.Printable(text) }
+func Printable(text string) string { return display.Printable(text) }

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/parse"
-	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // progressMode is the flag --progress.
@@ -81,7 +81,7 @@ type sample struct {
 
 // StartProgress starts reporting on a task of total units (0 = unknown). The caller must call Finish.
 func (c *Call) StartProgress(label, unit string, total int64) *Progress {
-	p := &Progress{label: Printable(label), unit: unit, total: total, mode: c.progress, terminal: c.Terminal, out: safetext.Raw(c.Stderr), now: c.Now,
+	p := &Progress{label: Printable(label), unit: unit, total: total, mode: c.progress, terminal: c.Terminal, out: display.Raw(c.Stderr), now: c.Now,
 		stop: make(chan struct{}), stopped: make(chan struct{})}
 	p.began = p.now()
 	p.window = []sample{{p.began, 0}}

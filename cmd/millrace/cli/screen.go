@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // Screen is a terminal in full-screen mode.
@@ -30,7 +30,7 @@ const (
 // Errors: of the terminal.
 func (c *Call) OpenScreen() (*Screen, error) {
 	in, isFile := c.Stdin.(*os.File)
-	out, _ := safetext.Raw(c.Stdout).(*os.File)
+	out, _ := display.Raw(c.Stdout).(*os.File)
 	if !isFile || out == nil || !IsTerminal(in) || !IsTerminal(out) {
 		return nil, nil
 	}

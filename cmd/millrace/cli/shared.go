@@ -5,7 +5,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // sharedWriter serializes the writes of several goroutines.
@@ -18,7 +18,7 @@ type sharedWriter struct {
 // hooks, progress reports and handlers write from their own goroutines. A file is returned unchanged: it is safe
 // already, and child processes inherit it. So is a writer with the marker method Concurrent.
 func Shared(w io.Writer) io.Writer {
-	switch safetext.Raw(w).(type) {
+	switch display.Raw(w).(type) {
 	case nil, *os.File, *sharedWriter, interface{ Concurrent() }:
 		return w
 	}

@@ -4,13 +4,13 @@ import (
 	"io"
 	"os"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // IsTerminal reports whether a stream of the command is a terminal.
 func IsTerminal(stream any) bool {
 	if w, ok := stream.(io.Writer); ok {
-		stream = safetext.Raw(w)
+		stream = display.Raw(w)
 	}
 	f, ok := stream.(*os.File)
 	return ok && isDevice(f)
@@ -20,7 +20,7 @@ func IsTerminal(stream any) bool {
 // command writes through it, so no text from a message or a name can act on the terminal.
 func escapeTerminal(w io.Writer) io.Writer {
 	if IsTerminal(w) {
-		return safetext.NewWriter(safetext.Raw(w))
+		return display.NewWriter(display.Raw(w))
 	}
 	return w
 }

@@ -15,8 +15,8 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/platform"
-	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -109,7 +109,7 @@ func (r *jobRunner) Run(ctx context.Context, m *client.Record, env ...string) (j
 		cmd.Env = append(cmd.Env, "MILLRACE_KEY="+key)
 	}
 	var stderrTail tail
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(m.Value), safetext.Raw(r.stdout), io.MultiWriter(safetext.Raw(r.c.Stderr), &stderrTail)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(m.Value), display.Raw(r.stdout), io.MultiWriter(display.Raw(r.c.Stderr), &stderrTail)
 	var output head
 	finishOutput := func() error { return nil }
 	if r.KeepOutput {

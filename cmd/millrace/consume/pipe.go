@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // This file hands messages to the program behind a pipe one at a time, so that only those that it has read are acked or
@@ -27,7 +27,7 @@ var errUnwatchedPipe = errors.New("on this system, messages in a pipe are lost i
 // them to w, which is a pipe or a socket.
 func (o *consumeOptions) drainsIntoPipe(w io.Writer) bool {
 	printsAndSettles := o.exec == "" && !o.count && !o.queue.noAck
-	f, isFile := safetext.Raw(w).(*os.File)
+	f, isFile := display.Raw(w).(*os.File)
 	if !printsAndSettles || o.maxMessages > 0 || !isFile {
 		return false
 	}

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // watchesPipes reports whether the system tells a writer what is unread.
@@ -19,7 +19,7 @@ const watchesPipes = true
 // deferSIGPIPE makes writes to w fail with EPIPE instead of killing the process, if w is standard output. The caller
 // passes its final error to resume, which lets the signal end the process after all.
 func deferSIGPIPE(w io.Writer) (resume func(error)) {
-	if safetext.Raw(w) != io.Writer(os.Stdout) {
+	if display.Raw(w) != io.Writer(os.Stdout) {
 		return func(error) {}
 	}
 	signals := make(chan os.Signal, 1)
@@ -34,7 +34,7 @@ func deferSIGPIPE(w io.Writer) (resume func(error)) {
 
 // brokenPipe reports whether w is a pipe that has no reader.
 func brokenPipe(w io.Writer) (broken bool) {
-	f, ok := safetext.Raw(w).(*os.File)
+	f, ok := display.Raw(w).(*os.File)
 	if !ok {
 		return false
 	}
@@ -65,7 +65,7 @@ const (
 
 // openPipe returns the pipe that w writes to, or nil if w is something else. w must stay open while the pipe is used.
 func openPipe(w io.Writer) (p *pipe) {
-	f, ok := safetext.Raw(w).(*os.File)
+	f, ok := display.Raw(w).(*os.File)
 	if !ok {
 		return nil
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // recordPrinter prints records in one of the forms.
@@ -41,7 +41,7 @@ func newRecordPrinter(c *cli.Call, o *consumeOptions) (recordPrinter, error) {
 		return nil, cli.Usagef("consume: %w", err)
 	}
 	format.Safe = cli.IsTerminal(c.Stdout)
-	raw := safetext.Raw(c.Stdout) // the format may have control sequences of its own
+	raw := display.Raw(c.Stdout) // the format may have control sequences of its own
 	return &textRecords{format: format, out: cli.NewLazyWriter(raw)}, nil
 }
 
@@ -98,7 +98,7 @@ func (p csvRecords) print(r *client.Record) error {
 // that looks like a spreadsheet formula will be printed with a leading apostrophe, so its exact bytes are given in
 // base64 too.
 func csvCells(b []byte) (text, base string) {
-	if text, base = record.TextOrBase64(b); safetext.IsFormula(text) {
+	if text, base = record.TextOrBase64(b); display.IsFormula(text) {
 		base = base64.StdEncoding.EncodeToString(b)
 	}
 	return text, base

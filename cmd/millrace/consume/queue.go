@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -156,7 +156,7 @@ func (w *worker) ensureQueue(ctx context.Context) error {
 		w.remember(info)
 	}
 	if err == nil && info.Spec.Settings.Paused() {
-		w.c.Notice("queue %s is paused and delivers nothing until: millrace queues resume %s %s", group, topic, safetext.ShellWord(group))
+		w.c.Notice("queue %s is paused and delivers nothing until: millrace queues resume %s %s", group, topic, display.ShellWord(group))
 	}
 	topicMissing := errors.Is(err, protocol.UnknownTopic)
 	// Create the queue only if it or its topic is missing. The consumer reports any other error.

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // The keys of a user. A role, and everyone, have only the first two.
@@ -110,10 +109,10 @@ func (d *subject) readRule(e entry) error {
 	if r.Rights, err = access.ParseRights(parse.Word(words[0])); err != nil {
 		return err
 	}
-	if accesswire.IsACL(r.Rights) {
+	if access.IsACL(r.Rights) {
 		return errors.New("a file cannot declare Kafka's ACLs; set them with Kafka's tools or millrace acl add")
 	}
-	if err := accesswire.ParseResource(&r, words[1]); err != nil {
+	if err := access.ParseResource(&r, words[1]); err != nil {
 		return err
 	}
 	for _, option := range words[2:] {
@@ -121,7 +120,7 @@ func (d *subject) readRule(e entry) error {
 		switch {
 		case name == "host" && value != "" && r.Host == "":
 			r.Host = value
-		case name == keyMatch && accesswire.SetMatch(&r, words[1], value):
+		case name == keyMatch && access.SetMatch(&r, words[1], value):
 		default:
 			return fmt.Errorf("unexpected %.60q; a rule has one resource, and may end with host=ADDRESS and match=exact, prefix or glob", option)
 		}
@@ -139,7 +138,7 @@ func (d *subject) readRule(e entry) error {
 
 // ruleEntry writes a rule as readRule reads it.
 func ruleEntry(r *access.Rule) entry {
-	resource := accesswire.ResourceText(r)
+	resource := access.ResourceText(r)
 	e := entry{key: keyAllow, value: r.Rights.String() + " " + quoteWord(resource)}
 	if r.Deny {
 		e.key = keyDeny
@@ -148,7 +147,7 @@ func ruleEntry(r *access.Rule) entry {
 		e.value += " host=" + r.Host
 	}
 	var inferred access.Rule
-	if accesswire.ParseResource(&inferred, resource) != nil || inferred.Match != r.Match {
+	if access.ParseResource(&inferred, resource) != nil || inferred.Match != r.Match {
 		e.value += " match=" + r.Match.String()
 	}
 	return e

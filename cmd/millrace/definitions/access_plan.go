@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // phase orders changes of rights. After an interruption, nothing is then allowed that both the old and the new rights
@@ -79,7 +78,7 @@ func (p *plan) noteUndeclaredAccess(state *accessState) {
 			continue
 		}
 		for _, r := range rules {
-			if !accesswire.IsACL(r.Rights) && !accesswire.IsRevocation(&r) {
+			if !access.IsACL(r.Rights) && !access.IsRevocation(&r) {
 				e := ruleEntry(&r)
 				extras = append(extras, fmt.Sprintf("%s: %s = %s", section, e.key, e.value))
 			}
@@ -129,7 +128,7 @@ func (p *plan) planRules(d *subject, state *accessState, rights *rightsPlan) {
 	isNewUser := d.who.Subject == access.SubjectUser && state.users[d.who.Name] == nil
 	var native []access.Rule
 	for _, r := range state.rules[d.who] {
-		if accesswire.IsACL(r.Rights) {
+		if access.IsACL(r.Rights) {
 			e := ruleEntry(&r)
 			p.note(d.section, "the Kafka ACL %s = %s stays", e.key, e.value)
 		} else {
@@ -149,7 +148,7 @@ func (p *plan) planRules(d *subject, state *accessState, rights *rightsPlan) {
 	for _, r := range missingRights(native, d.rules) {
 		e, when := ruleEntry(&r), removeAllows
 		// A stolen certificate is revoked by hand, and the next deployment must not let it in again.
-		if accesswire.IsRevocation(&r) {
+		if access.IsRevocation(&r) {
 			p.note(d.section, "the revocation %s = %s is not in the file, and stays; millrace acl rm removes it", e.key, e.value)
 			continue
 		}
@@ -167,10 +166,10 @@ func (p *plan) planRules(d *subject, state *accessState, rights *rightsPlan) {
 func missingRights(rules, others []access.Rule) (missing []access.Rule) {
 	have := map[access.Rule]access.Rights{}
 	for _, r := range others {
-		have[accesswire.RuleKey(r)] |= r.Rights
+		have[access.RuleKey(r)] |= r.Rights
 	}
 	for _, r := range rules {
-		if r.Rights &^= have[accesswire.RuleKey(r)]; r.Rights != 0 {
+		if r.Rights &^= have[access.RuleKey(r)]; r.Rights != 0 {
 			missing = append(missing, r)
 		}
 	}

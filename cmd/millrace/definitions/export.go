@@ -18,7 +18,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/match"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -219,7 +218,7 @@ func (x *exporter) writeAccess(ctx context.Context) error {
 		}
 		x.writeRules(state.rules[access.Rule{Subject: access.SubjectUser, Name: name}])
 	}
-	byName := func(a, b access.Rule) int { return strings.Compare(accesswire.WhoText(&a), accesswire.WhoText(&b)) }
+	byName := func(a, b access.Rule) int { return strings.Compare(access.WhoText(&a), access.WhoText(&b)) }
 	for _, who := range slices.SortedFunc(maps.Keys(state.rules), byName) {
 		switch {
 		case who.Subject == access.SubjectRole:
@@ -241,7 +240,7 @@ func (x *exporter) writeRules(rules []access.Rule) {
 	for _, r := range rules {
 		e := ruleEntry(&r)
 		line := e.key + " = " + e.value + "\n"
-		if accesswire.IsACL(r.Rights) {
+		if access.IsACL(r.Rights) {
 			line = "# Kafka ACL, which apply neither creates nor removes: " + line
 		}
 		lines = append(lines, line)

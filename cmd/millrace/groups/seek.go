@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -131,7 +131,7 @@ func warnOfQueue(ctx context.Context, c *cli.Call, cl *client.Client, topic, nam
 	}
 	fmt.Fprintf(c.Stderr, "millrace: warning: this moves only the group %[1]s, not the queue %[1]s. "+
 		"To replay messages for its workers: millrace queues rewind %[2]s %[3]s --to POSITION\n",
-		cli.Printable(name), topic, safetext.ShellWord(cli.Printable(name)))
+		cli.Printable(name), topic, display.ShellWord(cli.Printable(name)))
 }
 
 // preview returns the confirmation prompt of groups seek: a table of the old and new offsets, and a warning if the

@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/scan"
 )
@@ -127,7 +127,7 @@ func dumpIndex(ctx context.Context, c *cli.Call, f *os.File, size int64, o Optio
 	return nil
 }
 
-func entries(n int64) string { return fmt.Sprint(n, " ", humanize.Plural(n, "entry", "entries")) }
+func entries(n int64) string { return fmt.Sprint(n, " ", display.Plural(n, "entry", "entries")) }
 
 // flagsText formats the flags of an index entry for dump. The only known flag, 1, marks a control record, so any other
 // value is shown in hexadecimal.

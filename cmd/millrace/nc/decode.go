@@ -19,8 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/pcap"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 const (
@@ -128,7 +127,7 @@ func sniff(r *bufio.Reader) (string, error) {
 		return "idx", nil
 	case pcap.IsCapture(head):
 		return "pcap", nil
-	case stream.LooksLikeHex(head):
+	case session.LooksLikeHex(head):
 		return "hex", nil
 	}
 	return "raw", nil
@@ -145,7 +144,7 @@ func (d *decoding) run(ctx context.Context, r io.Reader, kind string, port uint1
 		if len(text) > maxHexText {
 			return cli.Usagef("nc decode: more than %d bytes of hexadecimal text; convert it with xxd -r", maxHexText)
 		}
-		b, err := stream.Hex(text)
+		b, err := session.Hex(text)
 		if err != nil {
 			return cli.WithCode(cli.ExitUsage, err)
 		}
@@ -178,17 +177,17 @@ func (d *decoding) finish(err error) error {
 
 // stream shows one stream of frames.
 func (d *decoding) stream(ctx context.Context, r io.Reader) error {
-	s := stream.NewScanner(r)
+	s := session.NewScanner(r)
 	return d.drain(ctx, s, shown{})
 }
 
 // drain prints the scanner's frames, and the invalid bytes between them, until it ends or needs more input. of has the
 // connection, direction and time to show with each. It counts frames and skipped bytes, and returns errEnough once -n
 // frames are shown.
-func (d *decoding) drain(ctx context.Context, s *stream.Scanner, of shown) error {
+func (d *decoding) drain(ctx context.Context, s *session.Scanner, of shown) error {
 	for ctx.Err() == nil {
 		p, err := s.Next()
-		if errors.Is(err, io.EOF) || errors.Is(err, stream.ErrMore) {
+		if errors.Is(err, io.EOF) || errors.Is(err, session.ErrMore) {
 			return nil
 		}
 		if err != nil {
@@ -215,7 +214,7 @@ func (d *decoding) drain(ctx context.Context, s *stream.Scanner, of shown) error
 // connection.
 type connStreams struct {
 	d     *decoding
-	feeds map[streamKey]*stream.Feed
+	feeds map[streamKey]*session.Feed
 }
 
 // streamKey is one direction of a connection.
@@ -232,7 +231,7 @@ func (t *connStreams) give(ctx context.Context, of shown, b []byte) error {
 		if len(t.feeds) >= 2*maxFollowed {
 			return fmt.Errorf("more than %d connections", maxFollowed)
 		}
-		f = stream.NewFeed()
+		f = session.NewFeed()
 		t.feeds[key] = f
 	}
 	f.Give(b)
@@ -272,7 +271,7 @@ func (d *decoding) session(ctx context.Context, r io.Reader) error {
 	if err != nil {
 		return err
 	}
-	t := &connStreams{d: d, feeds: map[streamKey]*stream.Feed{}}
+	t := &connStreams{d: d, feeds: map[streamKey]*session.Feed{}}
 	for {
 		c, err := s.Next()
 		if errors.Is(err, io.EOF) {
@@ -307,7 +306,7 @@ func (d *decoding) capture(ctx context.Context, r io.Reader, port uint16) error 
 		return err
 	}
 	p.Port = port
-	t := &connStreams{d: d, feeds: map[streamKey]*stream.Feed{}}
+	t := &connStreams{d: d, feeds: map[streamKey]*session.Feed{}}
 	for {
 		b, err := p.Next()
 		if errors.Is(err, io.EOF) {
@@ -329,7 +328,7 @@ func (d *decoding) capture(ctx context.Context, r io.Reader, port uint16) error 
 			return err
 		}
 	}
-	d.c.Notice("%s, %s, %d without TCP, %s missing", humanize.Count(p.Stats.Packets, "packet"), humanize.Count(p.Stats.Flows, "connection"),
-		p.Stats.Other, humanize.Count(p.Stats.Lost, "byte"))
+	d.c.Notice("%s, %s, %d without TCP, %s missing", display.Count(p.Stats.Packets, "packet"), display.Count(p.Stats.Flows, "connection"),
+		p.Stats.Other, display.Count(p.Stats.Lost, "byte"))
 	return t.rest(ctx)
 }

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
+	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
@@ -221,7 +221,7 @@ func (d *dialogue) send(words []string) error {
 		d.mu.Unlock()
 	}
 	// Print the frame as a receiver would decode it.
-	s := stream.NewScanner(strings.NewReader(string(b)))
+	s := session.NewScanner(strings.NewReader(string(b)))
 	for {
 		p, err := s.Next()
 		if errors.Is(err, io.EOF) {
@@ -331,7 +331,7 @@ func responseKey(b []byte) string {
 // receive prints incoming frames until the connection closes.
 func (d *dialogue) receive(done chan struct{}) {
 	defer close(done)
-	s := stream.NewScanner(d.conn)
+	s := session.NewScanner(d.conn)
 	for {
 		p, err := s.Next()
 		if err != nil {
@@ -348,7 +348,7 @@ func (d *dialogue) receive(done chan struct{}) {
 
 // take prints a frame from the broker, with the time since its request, and ends the wait for it. It answers a PING
 // without printing it, and keeps the reply to OPEN for withHandle.
-func (d *dialogue) take(p stream.Piece) {
+func (d *dialogue) take(p session.Piece) {
 	of := shown{Piece: p, direction: toClient}
 	key := ""
 	if p.Frame {

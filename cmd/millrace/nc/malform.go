@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/hostile"
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -73,7 +72,7 @@ var Malform = cli.Command{
 			}
 			rows := c.Rows("frame", "field", "what", "verdict", "status", "us", "failed", "bytes")
 			progress := c.StartProgress("nc malform", "cases", 0)
-			r, err := hostile.Run(ctx, hostile.Options{Addr: c.Addr, Dial: c.Dial, Client: login, Enter: enter, Patience: c.Patience(), Only: splitNames(*only), Every: *every, Seed: *seed, Report: func(k hostile.Case) error {
+			r, err := RunMalformed(ctx, MalformOptions{Addr: c.Addr, Dial: c.Dial, Client: login, Enter: enter, Patience: c.Patience(), Only: splitNames(*only), Every: *every, Seed: *seed, Report: func(k MalformedCase) error {
 				progress.Add(1)
 				if k.Failed != "" || *show == "all" {
 					rows.Add(k.Base, k.Field, k.What, string(k.Verdict), k.Status, k.Micros, k.Failed, fmt.Sprintf("%x", k.Bytes[:min(len(k.Bytes), 256)]))

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
+	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
@@ -31,7 +31,7 @@ type displayOptions struct {
 
 // shown is a frame or invalid bytes, with its direction, connection and timing.
 type shown struct {
-	stream.Piece
+	session.Piece
 	direction  string // toBroker, toClient, or empty
 	connection uint32 // 0 = the only one
 	at         time.Time
@@ -98,7 +98,7 @@ func (p *printer) print(s shown) error {
 	}
 	wrong := 0
 	if s.Frame {
-		s.Bytes = stream.Masked(s.Bytes)
+		s.Bytes = session.Masked(s.Bytes)
 		for part := range annotate.Explain(s.Bytes, p.display.records) {
 			if part.Wrong {
 				wrong++

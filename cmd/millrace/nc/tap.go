@@ -15,7 +15,6 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
@@ -53,7 +52,7 @@ var Tap = cli.Command{
 			if err != nil {
 				return err
 			}
-			t := &tapping{print: newPrinter(c, displayOptions{heads: !*full}), feeds: map[streamKey]*stream.Feed{}, veils: map[streamKey]*stream.Veil{}, asked: map[asked]time.Time{}, show: splitNames(*only)}
+			t := &tapping{print: newPrinter(c, displayOptions{heads: !*full}), feeds: map[streamKey]*session.Feed{}, veils: map[streamKey]*session.Veil{}, asked: map[asked]time.Time{}, show: splitNames(*only)}
 			if *record != "" {
 				file, err := os.OpenFile(*record, os.O_WRONLY|os.O_CREATE|os.O_EXCL, privateFile)
 				if err != nil {
@@ -149,8 +148,8 @@ type tapping struct {
 	print *printer
 	out   *session.Writer // nil = nothing is recorded
 	begin time.Time
-	feeds map[streamKey]*stream.Feed
-	veils map[streamKey]*stream.Veil // of what is recorded
+	feeds map[streamKey]*session.Feed
+	veils map[streamKey]*session.Veil // of what is recorded
 	asked map[asked]time.Time
 	show  []string
 }
@@ -172,7 +171,7 @@ func (t *tapping) observe(e ProxyEvent) error {
 	switch e.Kind {
 	case session.FromClient, session.FromBroker:
 		if t.feeds[w] == nil {
-			t.feeds[w] = stream.NewFeed()
+			t.feeds[w] = session.NewFeed()
 		}
 		t.feeds[w].Give(e.Bytes)
 		return t.drain(t.feeds[w], of)
@@ -198,7 +197,7 @@ func (t *tapping) observe(e ProxyEvent) error {
 	return errors.Join(err, t.print.note("%d %s", e.Connection, e.Kind))
 }
 
-// record writes an event to the session file. Data first passes through a stream.Veil for its direction, which masks
+// record writes an event to the session file. Data first passes through a session.Veil for its direction, which masks
 // credentials and may hold bytes back until their frame is complete. When the direction closes, the bytes that are
 // still held are written first.
 func (t *tapping) record(e ProxyEvent) error {
@@ -212,7 +211,7 @@ func (t *tapping) record(e ProxyEvent) error {
 	switch e.Kind {
 	case session.FromClient, session.FromBroker:
 		if v == nil {
-			v = stream.NewVeil()
+			v = session.NewVeil()
 			t.veils[w] = v
 		}
 		if c.Bytes = v.Give(e.Bytes); len(c.Bytes) == 0 {
@@ -235,10 +234,10 @@ func (t *tapping) record(e ProxyEvent) error {
 
 // drain prints the complete frames that a direction has collected, except those that --show leaves out. Hidden requests
 // are still timed, so that a response which is shown has its latency.
-func (t *tapping) drain(f *stream.Feed, of shown) error {
+func (t *tapping) drain(f *session.Feed, of shown) error {
 	for {
 		p, err := f.Next()
-		if errors.Is(err, io.EOF) || errors.Is(err, stream.ErrMore) {
+		if errors.Is(err, io.EOF) || errors.Is(err, session.ErrMore) {
 			return nil
 		}
 		if err != nil {

@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
-	wire "github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // The code in bundle*.go implements debug bundle, which collects what a bug report needs in one file.
@@ -196,8 +196,8 @@ func (b *bundle) askBroker(ctx context.Context, cl *client.Client, about map[str
 	} else {
 		about["broker"], about["broker_version"], about["node_id"] = hello.Server, hello.ServerVersion, fmt.Sprintf("%016x", hello.NodeID)
 	}
-	var cfg wire.ConfigReply
-	err := cl.Ask(ctx, protocol.OpConfig, "", &wire.Config{}, &cfg)
+	var cfg adminwire.ConfigReply
+	err := cl.Ask(ctx, protocol.OpConfig, "", &adminwire.Config{}, &cfg)
 	var keys []map[string]string
 	for _, k := range cfg.Keys {
 		keys = append(keys, map[string]string{"key": k.Name, "value": masked(k.Name, k.Value), "origin": k.Origin})
@@ -209,8 +209,8 @@ func (b *bundle) askBroker(ctx context.Context, cl *client.Client, about map[str
 		}
 	}
 	b.put("config.json", keys, err)
-	conns := []wire.Conn{}
-	err = EachConn(ctx, cl, func(k *wire.Conn) error {
+	conns := []adminwire.Conn{}
+	err = EachConn(ctx, cl, func(k *adminwire.Conn) error {
 		conns = append(conns, *k)
 		return nil
 	})

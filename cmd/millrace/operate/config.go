@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // Reload is the command reload.
@@ -51,8 +51,8 @@ type changeFacts struct {
 // reload makes the broker read its configuration again, and prints which changes apply now and which at the next start.
 // If the configuration has problems, nothing changes and the command fails.
 func reload(ctx context.Context, c *cli.Call, cl *client.Client) error {
-	var reply operate.ConfigReply
-	if err := cl.Ask(ctx, protocol.OpConfig, "", &operate.Config{Reload: true}, &reply); err != nil {
+	var reply adminwire.ConfigReply
+	if err := cl.Ask(ctx, protocol.OpConfig, "", &adminwire.Config{Reload: true}, &reply); err != nil {
 		return err
 	}
 	facts := reloadFacts{Now: []changeFacts{}, Later: []changeFacts{}, Problems: append([]string{}, reply.Problems...)}
@@ -111,7 +111,7 @@ var LogLevel = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		how := fs.String("for", "", "restore the configured level after `DURATION`")
 		return func(ctx context.Context, c *cli.Call) error {
-			var m operate.LogLevel
+			var m adminwire.LogLevel
 			if len(c.Args) > 0 {
 				m.Level = strings.ToLower(c.Args[0])
 			}
@@ -122,7 +122,7 @@ var LogLevel = cli.Command{
 					return cli.Usagef("--for: %v", err)
 				case m.Level == "":
 					return cli.Usagef("--for needs a LEVEL")
-				case d < time.Millisecond || d > operate.MaxLevelMillis*time.Millisecond:
+				case d < time.Millisecond || d > adminwire.MaxLevelMillis*time.Millisecond:
 					return cli.Usagef("--for %s: 1ms to 24h", *how)
 				}
 				m.Millis = uint32(d.Milliseconds())
@@ -144,8 +144,8 @@ type levelFacts struct {
 
 // logLevel sets the broker's log level as m says, or only asks for it if m names none. It prints the level and, if that
 // is temporary, when the configured one returns.
-func logLevel(ctx context.Context, c *cli.Call, cl *client.Client, m *operate.LogLevel) error {
-	var reply operate.LogLevelReply
+func logLevel(ctx context.Context, c *cli.Call, cl *client.Client, m *adminwire.LogLevel) error {
+	var reply adminwire.LogLevelReply
 	if err := cl.Ask(ctx, protocol.OpLogLevel, "", m, &reply); err != nil {
 		return err
 	}
@@ -197,9 +197,9 @@ var Log = cli.Command{
 
 // LogLines asks for all lines of the log that the broker still has.
 func LogLines(ctx context.Context, cl *client.Client) (lines []string, err error) {
-	var ask operate.LogLines
+	var ask adminwire.LogLines
 	for {
-		var page operate.LogLinesReply
+		var page adminwire.LogLinesReply
 		if err := cl.Ask(ctx, protocol.OpLogLines, "", &ask, &page); err != nil {
 			return nil, err
 		}

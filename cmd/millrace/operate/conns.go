@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // Conns is the command conns.
@@ -64,7 +64,7 @@ func (s size) Text() string { return cli.HumanSize(int64(s)) }
 
 func listConns(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	rows := c.Rows("id", "peer", "client", "user", "age_seconds", "idle_seconds", "last", "bytes_in", "bytes_out", "handles", "subscriptions", "consumers", "memberships", "pending_bytes", "unanswered", "legacy", "state")
-	err := EachConn(ctx, cl, func(k *operate.Conn) error {
+	err := EachConn(ctx, cl, func(k *adminwire.Conn) error {
 		last := ""
 		if k.Opcode != 0 {
 			last = k.Opcode.String()
@@ -81,10 +81,10 @@ func listConns(ctx context.Context, c *cli.Call, cl *client.Client) error {
 
 // EachConn calls f for each connection of the broker, by number, until f fails. The list is not a snapshot:
 // connections that open or close meanwhile may or may not be in it.
-func EachConn(ctx context.Context, cl *client.Client, f func(*operate.Conn) error) error {
-	var ask operate.ConnsList
+func EachConn(ctx context.Context, cl *client.Client, f func(*adminwire.Conn) error) error {
+	var ask adminwire.ConnsList
 	for {
-		var page operate.ConnsReply
+		var page adminwire.ConnsReply
 		if err := cl.Ask(ctx, protocol.OpConns, "", &ask, &page); err != nil {
 			return err
 		}
@@ -135,8 +135,8 @@ until ID=$(millrace conns -o csv | grep millrace-nc) && ID=${ID%%,*} && test -n 
 func kill(ctx context.Context, c *cli.Call, cl *client.Client, ids []uint64) error {
 	for _, id := range ids {
 		known := false
-		ask := operate.ConnsList{After: id - 1}
-		var page operate.ConnsReply
+		ask := adminwire.ConnsList{After: id - 1}
+		var page adminwire.ConnsReply
 		if err := cl.Ask(ctx, protocol.OpConns, "", &ask, &page); err != nil {
 			return err
 		}
@@ -146,7 +146,7 @@ func kill(ctx context.Context, c *cli.Call, cl *client.Client, ids []uint64) err
 		if !known {
 			return cli.WithCode(cli.ExitNotFound, fmt.Errorf("there is no connection %d", id))
 		}
-		if err := cl.Ask(ctx, protocol.OpKill, "", &operate.Kill{ID: id}, nil); err != nil {
+		if err := cl.Ask(ctx, protocol.OpKill, "", &adminwire.Kill{ID: id}, nil); err != nil {
 			return err
 		}
 		c.Notice("connection %d from %s was closed", id, page.Items[0].Peer)

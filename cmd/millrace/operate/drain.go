@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // Drain is the command drain.
@@ -51,7 +51,7 @@ type drainFacts struct {
 	LeftSeconds float64 `json:"left_seconds"` // until the remaining clients are disconnected
 }
 
-func drainFactsOf(m *operate.DrainReply) drainFacts {
+func drainFactsOf(m *adminwire.DrainReply) drainFacts {
 	return drainFacts{m.State.String(), m.Connections, m.Unanswered, m.Consumers, m.Memberships, float64(m.LeftMillis) / 1000}
 }
 
@@ -59,8 +59,8 @@ func drainFactsOf(m *operate.DrainReply) drainFacts {
 func drainStatus(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	ctx, cancel := c.Deadline(ctx)
 	defer cancel()
-	var reply operate.DrainReply
-	if err := cl.Ask(ctx, protocol.OpDrain, "", &operate.Drain{}, &reply); err != nil {
+	var reply adminwire.DrainReply
+	if err := cl.Ask(ctx, protocol.OpDrain, "", &adminwire.Drain{}, &reply); err != nil {
 		return err
 	}
 	return c.Object(drainFactsOf(&reply), nil)
@@ -78,12 +78,12 @@ var errGone = errors.New("the broker is gone")
 // last, so losing it after the first answer means success. Progress is printed when the state changes, and otherwise
 // once a second.
 func drain(ctx context.Context, c *cli.Call, cl *client.Client) error {
-	ask := operate.Drain{Begin: true}
-	var last operate.DrainReply
+	ask := adminwire.Drain{Begin: true}
+	var last adminwire.DrainReply
 	lastNotice := time.Time{}
 	began := c.Now()
 	for {
-		var reply operate.DrainReply
+		var reply adminwire.DrainReply
 		err := cl.Ask(ctx, protocol.OpDrain, "", &ask, &reply)
 		if err != nil {
 			// After the first answer, a closed connection means that the broker has stopped. A request in flight sees
@@ -116,10 +116,10 @@ func drain(ctx context.Context, c *cli.Call, cl *client.Client) error {
 // forPeople reports whether the output format is text.
 func forPeople(c *cli.Call) bool { return c.Output != cli.OutputJSON && c.Output != cli.OutputCSV }
 
-func drainLine(m *operate.DrainReply) string {
+func drainLine(m *adminwire.DrainReply) string {
 	line := fmt.Sprintf("%s: %s, %d unanswered, %s, %s", m.State, cli.Plural(int(m.Connections), "connection"), m.Unanswered,
 		cli.Plural(int(m.Consumers), "consumer"), cli.Plural(int(m.Memberships), "member"))
-	if m.State == operate.DrainLeaves {
+	if m.State == adminwire.DrainLeaves {
 		line += fmt.Sprintf("; remaining clients are disconnected in %s", (time.Duration(m.LeftMillis) * time.Millisecond).Round(100*time.Millisecond))
 	}
 	return line

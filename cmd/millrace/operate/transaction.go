@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol/activity"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // The code in transaction*.go has the commands that list, show and end the transactions of transactional producers.
@@ -61,7 +61,7 @@ type transactionFacts struct {
 	Partitions map[string][]uint32 `json:"partitions"`
 }
 
-func isOpen(info *client.TransactionInfo) bool { return info.State == txncall.Open.String() }
+func isOpen(info *client.TransactionInfo) bool { return info.State == txn.Open.String() }
 
 func secondsSince(began, now time.Time) int64 { return int64(max(0, now.Sub(began)) / time.Second) }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // EndTransaction is the command transactions end.
@@ -80,30 +80,30 @@ const unknownID = "unknown"
 // abortWhole aborts the open transaction of a transactional ID in all its partitions, after asking the user. It fails
 // if the ID has no open transaction.
 func (e *ending) abortWhole(ctx context.Context, c *cli.Call, cl *client.Client, id string) error {
-	var d txncall.Description
-	if err := txncall.ValidID(id); err != nil {
+	var d txn.Description
+	if err := txn.ValidID(id); err != nil {
 		return err
 	}
-	if err := cl.Ask(ctx, protocol.OpTxnDescribe, id, &txncall.Describe{}, &d); err != nil {
+	if err := cl.Ask(ctx, protocol.OpTxnDescribe, id, &txn.Describe{}, &d); err != nil {
 		return err
 	}
-	if d.Status.State != txncall.Open {
+	if d.Status.State != txn.Open {
 		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("%q has no open transaction: its state is %s", id, d.Status.State))
 	}
 	// The serial keeps the request from ending a transaction that begins while the user is asked.
-	return e.force(ctx, c, cl, id, &txncall.Force{Serial: d.Status.Serial}, fmt.Sprintf("the transaction of %q", id))
+	return e.force(ctx, c, cl, id, &txn.Force{Serial: d.Status.Serial}, fmt.Sprintf("the transaction of %q", id))
 }
 
 // endInPartition forces the end of a transaction that is open in one partition: the one that begins at e.offset, or
 // else the first that the broker lists. If the partition does not name its transactional ID, that is looked up by the
 // producer.
 func (e *ending) endInPartition(ctx context.Context, c *cli.Call, cl *client.Client) error {
-	p := txncall.Partition{Topic: e.topic, Number: e.partition.Number}
-	list, err := txncall.OpenIn(ctx, cl, p)
+	p := txn.Partition{Topic: e.topic, Number: e.partition.Number}
+	list, err := txn.OpenIn(ctx, cl, p)
 	if err != nil {
 		return err
 	}
-	at := slices.IndexFunc(list, func(t txncall.ProducerState) bool { return e.offset == nil || t.First == *e.offset })
+	at := slices.IndexFunc(list, func(t txn.ProducerState) bool { return e.offset == nil || t.First == *e.offset })
 	if at < 0 {
 		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("%s/%d has no such open transaction; see millrace transactions ls --topic %[1]s", p.Topic, p.Number))
 	}
@@ -114,10 +114,10 @@ func (e *ending) endInPartition(ctx context.Context, c *cli.Call, cl *client.Cli
 		}
 	}
 	what := fmt.Sprintf("the transaction of %q in %s/%d", t.ID, p.Topic, p.Number)
-	if t.First != txncall.NoMessage {
+	if t.First != txn.NoMessage {
 		what += fmt.Sprintf(" from offset %d", t.First)
 	}
-	return e.force(ctx, c, cl, t.ID, &txncall.Force{Partition: p, Producer: t.Producer, Commit: e.commit}, what)
+	return e.force(ctx, c, cl, t.ID, &txn.Force{Partition: p, Producer: t.Producer, Commit: e.commit}, what)
 }
 
 // idOf returns the transactional ID whose producer has producerID, or unknownID if none has. The request to end a
@@ -137,10 +137,10 @@ func idOf(ctx context.Context, cl *client.Client, producerID uint64) (id string,
 
 // force asks the user to confirm, sends m to force the end of a transaction of the ID id, and prints the result. what
 // describes the transaction in the prompt and the result. In a dry run nothing is sent.
-func (e *ending) force(ctx context.Context, c *cli.Call, cl *client.Client, id string, m *txncall.Force, what string) error {
-	action, outcome := "abort", txncall.Aborted
+func (e *ending) force(ctx context.Context, c *cli.Call, cl *client.Client, id string, m *txn.Force, what string) error {
+	action, outcome := "abort", txn.Aborted
 	if m.Commit {
-		action, outcome = "commit", txncall.Committed
+		action, outcome = "commit", txn.Committed
 	}
 	agreed, err := e.consent.Ask(c, action, fmt.Sprintf("This will %s %s, which cannot be undone.", action, what))
 	if err == nil && agreed {

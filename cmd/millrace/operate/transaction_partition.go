@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 const stateInDoubt = "in_doubt"
@@ -35,7 +35,7 @@ func listTopic(ctx context.Context, c *cli.Call, cl *client.Client, topic string
 		}
 		for _, t := range p.Open {
 			var offset any // an empty cell if it has no message here
-			if t.First != txncall.NoMessage {
+			if t.First != txn.NoMessage {
 				offset = t.First
 			}
 			state := "open"

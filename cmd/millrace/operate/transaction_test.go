@@ -19,8 +19,8 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -73,8 +73,8 @@ func (s site) values() (list []string) {
 }
 
 func notices(t *testing.T, cl *client.Client) string {
-	var reply operate.HealthReply
-	require.NoError(t, cl.Ask(t.Context(), protocol.OpHealth, health.NoticeCheck, &operate.Health{}, &reply))
+	var reply adminwire.HealthReply
+	require.NoError(t, cl.Ask(t.Context(), protocol.OpHealth, health.NoticeCheck, &adminwire.Health{}, &reply))
 	return strings.Join(health.TakeWarnings(&reply), "\n")
 }
 
@@ -127,7 +127,7 @@ func TestTransactionIsEndedAfterItsCoordinatorsWereLost(t *testing.T) {
 					disk := o.FS
 					entries, _ := disk.ReadDir("topics") // the first start has none
 					for _, e := range entries {
-						if strings.HasPrefix(e.Name, txncall.Topic) {
+						if strings.HasPrefix(e.Name, txn.Topic) {
 							require.NoError(t, disk.RemoveAll("topics/"+e.Name))
 						}
 					}

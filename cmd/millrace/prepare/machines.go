@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 const (
@@ -150,4 +150,4 @@ func clientEnvironment(nodes []host, locate func(name string) string) string {
 }
 
 // variable returns a line that both a shell and systemd's EnvironmentFile read.
-func variable(name, value string) string { return name + "=" + safetext.ShellWord(value) + "\n" }
+func variable(name, value string) string { return name + "=" + display.ShellWord(value) + "\n" }

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -89,14 +89,14 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 		var refusals []error
 		refusals, err = jobs.RedriveRefusals(err)
 		for _, one := range refusals {
-			c.Notice("would fail: %s", safetext.Escape(cli.ErrorText(one)))
+			c.Notice("would fail: %s", display.Escape(cli.ErrorText(one)))
 		}
 	}
 	// Print all errors but the last, which the caller prints.
 	list := jobs.SeparateErrors(err)
 	if len(list) > 1 && c.Output != cli.OutputJSON {
 		for _, one := range list[:len(list)-1] {
-			fmt.Fprintf(c.Stderr, "millrace: %s\n", safetext.Escape(cli.ErrorText(one)))
+			fmt.Fprintf(c.Stderr, "millrace: %s\n", display.Escape(cli.ErrorText(one)))
 		}
 		err = verb.Advised(cli.ErrorText(list[len(list)-1]), err)
 	}
@@ -125,7 +125,7 @@ func noteQueuesWithLetters(ctx context.Context, c *cli.Call, s jobs.LetterSelect
 func countsByQueue(queues map[string]uint64) string {
 	var list []string
 	for _, name := range slices.Sorted(maps.Keys(queues)) {
-		list = append(list, fmt.Sprintf("%d of %s", queues[name], safetext.Escape(name)))
+		list = append(list, fmt.Sprintf("%d of %s", queues[name], display.Escape(name)))
 	}
 	return strings.Join(list, ", ")
 }

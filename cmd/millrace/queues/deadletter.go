@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
 )
@@ -48,7 +48,7 @@ func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.
 // It repeats --queue, so that the suggestion affects no queue that the user left out.
 func (f *DeadFilter) cancelledSelection(topic string) string {
 	if f.Queue != "" {
-		return topic + " --cancelled --queue " + safetext.ShellWord(f.Queue)
+		return topic + " --cancelled --queue " + display.ShellWord(f.Queue)
 	}
 	return topic + " --cancelled"
 }

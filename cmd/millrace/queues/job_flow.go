@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -92,7 +92,7 @@ func (o *flowOptions) run(ctx context.Context, c *cli.Call, t target) error {
 		err = printFlowRows(c, rows)
 	}
 	if cutAt != nil {
-		c.Notice("the flow goes on; raise --steps, or run: millrace jobs flow %s %s", safetext.ShellWord(cutAt.Queue), cutAt.name())
+		c.Notice("the flow goes on; raise --steps, or run: millrace jobs flow %s %s", display.ShellWord(cutAt.Queue), cutAt.name())
 	}
 	return err
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -30,7 +30,7 @@ func LocateJob(ctx context.Context, cl *client.Client, topic, queue, id string) 
 	}
 	if s.Batch {
 		return at, "", cli.WithCode(cli.ExitNotFound,
-			fmt.Errorf("the flow is at a batch; for the addresses of its parts, run: millrace jobs flow %s %s", safetext.ShellWord(current.queue), current.name(s)))
+			fmt.Errorf("the flow is at a batch; for the addresses of its parts, run: millrace jobs flow %s %s", display.ShellWord(current.queue), current.name(s)))
 	}
 	return protocol.Address{Topic: current.topic, Partition: s.Partition, Offset: s.Offset}, current.queue, nil
 }

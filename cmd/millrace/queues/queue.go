@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -204,7 +204,7 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		n := facts.queueFacts
 		fmt.Fprintf(w, "%s of %s   queue, %s   created %s\n\n", facts.Subscription, topic, cli.Plural(int(facts.Consumers), "consumer"), facts.Created)
 		if facts.Paused {
-			fmt.Fprintf(w, "paused: no message is delivered until millrace queues resume %s %s\n\n", topic, safetext.ShellWord(facts.Subscription))
+			fmt.Fprintf(w, "paused: no message is delivered until millrace queues resume %s %s\n\n", topic, display.ShellWord(facts.Subscription))
 		}
 		if len(unavailable) > 0 {
 			fmt.Fprintf(w, "without %s: ", manage.PartitionsInWords(unavailable))

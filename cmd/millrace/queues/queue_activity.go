@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -44,11 +44,11 @@ func (n *listNotes) eachQueue(ctx context.Context, c *cli.Call, cl *client.Clien
 		}
 		take(&s, &f.Figures)
 		if held := f.Held(); held.Messages > 0 {
-			*n = append(*n, fmt.Sprintf("%s of %s: %s", safetext.Escape(s.Spec.Name), topic, held))
+			*n = append(*n, fmt.Sprintf("%s of %s: %s", display.Escape(s.Spec.Name), topic, held))
 		}
 		n.addFilter(c, topic, &s.Spec, f.Unexamined)
 		if filtered := s.Counts.Filtered(); filtered > 0 && c.Output != cli.OutputJSON && !c.Quiet {
-			*n = append(*n, fmt.Sprintf("%s of %s: %d of %d accepted were filtered", safetext.Escape(s.Spec.Name), topic, filtered, s.Counts.Accepted))
+			*n = append(*n, fmt.Sprintf("%s of %s: %d of %d accepted were filtered", display.Escape(s.Spec.Name), topic, filtered, s.Counts.Accepted))
 		}
 	}
 	return nil
@@ -60,7 +60,7 @@ func (n *listNotes) addFilter(c *cli.Call, topic string, spec *protocol.Subscrip
 	if spec.Match == "" || c.Output == cli.OutputJSON || c.Quiet {
 		return
 	}
-	line := fmt.Sprintf("%s of %s takes only %s", safetext.Escape(spec.Name), topic, cli.Printable(spec.Match))
+	line := fmt.Sprintf("%s of %s takes only %s", display.Escape(spec.Name), topic, cli.Printable(spec.Match))
 	if unexamined > 0 {
 		line += fmt.Sprintf(", and has %s to examine", cli.Plural(int(unexamined), "message"))
 	}
@@ -119,7 +119,7 @@ func printActivity(w io.Writer, q *activity.Queue) {
 		if l := k.Oldest; l != nil {
 			oldest = fmt.Sprintf("%d@%d for %s", l.Partition, l.Offset, span(&l.Age))
 		}
-		name := safetext.Escape(k.Name)
+		name := display.Escape(k.Name)
 		if k.Clients > 1 {
 			name += fmt.Sprintf(" (%d clients)", k.Clients)
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -338,7 +338,7 @@ func printCreated(ctx context.Context, c *cli.Call, cl *client.Client, info prot
 		return err
 	}
 	if content.unexamined > 0 {
-		c.Notice("these counts may be incomplete, because the filter is still examining messages; see: millrace queues show %s %s", topic, safetext.ShellWord(info.Spec.Name))
+		c.Notice("these counts may be incomplete, because the filter is still examining messages; see: millrace queues show %s %s", topic, display.ShellWord(info.Spec.Name))
 	}
 	return nil
 }

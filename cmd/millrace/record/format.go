@@ -11,8 +11,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/parse"
-	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -244,7 +244,7 @@ func (f *Format) escapeFrom(from int, b []byte) []byte {
 	if !f.Safe {
 		return b
 	}
-	return safetext.Append(b[:from], slices.Clone(b[from:]))
+	return display.Append(b[:from], slices.Clone(b[from:]))
 }
 
 // appendSafe escapes invalid bytes and control characters other than newlines and tabs, so that a message cannot

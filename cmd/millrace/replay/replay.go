@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -157,10 +157,10 @@ func (r *replay) print(w io.Writer) {
 	}
 	fmt.Fprintf(w, "%s %s, %s, of %s into %s", word, cli.Plural(int(f.Records), "record"), cli.HumanSize(f.Bytes), f.Topic, f.Into)
 	if f.There > 0 {
-		fmt.Fprintf(w, "; %d %s already present", f.There, humanize.Plural(f.There, "was", "were"))
+		fmt.Fprintf(w, "; %d %s already present", f.There, display.Plural(f.There, "was", "were"))
 	}
 	if f.Doubled > 0 {
-		fmt.Fprintf(w, ", with %d more %s of the same messages", f.Doubled, humanize.Plural(f.Doubled, "copy", "copies"))
+		fmt.Fprintf(w, ", with %d more %s of the same messages", f.Doubled, display.Plural(f.Doubled, "copy", "copies"))
 	}
 	if f.Damaged > 0 {
 		fmt.Fprintf(w, "; skipped damage in %s", cli.Plural(f.Damaged, "place"))

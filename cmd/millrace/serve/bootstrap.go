@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -53,7 +52,7 @@ func createFirstAdmin(cfg *config.Config, bo *broker.Options) error {
 	if _, err := rand.Read(salt); err != nil {
 		return err
 	}
-	both, err := accesswire.WithSHA512(request, password, salt)
+	both, err := access.WithSHA512(request, password, salt)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/test/testenv/tlstest"
 )
@@ -27,7 +27,7 @@ func TestACertificateWithoutTheAdvertisedHostIsReported(t *testing.T) {
 		require.NoError(t, err)
 		_, sources, err := readAsAtStart(cfg, nil)
 		require.NoError(t, err)
-		status := expiry.Check(sources, nil)
+		status := certs.CheckExpiry(sources, nil)
 		require.Empty(t, status.Invalid)
 		if c.missing == "" {
 			require.Empty(t, status.Misnamed)

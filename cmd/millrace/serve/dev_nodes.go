@@ -27,8 +27,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/platform"
-	"github.com/millrace-mq/millrace/internal/safetext"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -373,7 +373,7 @@ func (d *devCluster) banner(temporary bool) string {
 // shellWords joins arguments, quoting those that a shell would change.
 func shellWords(args []string) string {
 	for i, arg := range args {
-		args[i] = safetext.ShellWord(arg)
+		args[i] = display.ShellWord(arg)
 	}
 	return strings.Join(args, " ")
 }

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -25,10 +25,10 @@ var discardLog = slog.New(slog.DiscardHandler)
 
 // sources returns the node's certificates, for the warnings about their expiry. If nodes and clients see the same
 // certificate, it is listed once.
-func (c *credentials) sources(cfg *config.Config) (list []expiry.Source) {
+func (c *credentials) sources(cfg *config.Config) (list []certs.ExpirySource) {
 	peersSeeListener := c.peerCertificate != nil && cfg.Cluster.TLSCert == "off"
 	if c.peerCertificate != nil {
-		source := expiry.Served(peerCertificateKey(cfg), c.peerCertificate.Config(), cfg.Cluster.TLSCA)
+		source := certs.Served(peerCertificateKey(cfg), c.peerCertificate.Config(), cfg.Cluster.TLSCA)
 		source.Outdated = c.peerCertificate.Outdated
 		if peersSeeListener {
 			source.Outdated = c.certificate.Outdated // the same files, and tls.client_ca
@@ -37,16 +37,16 @@ func (c *credentials) sources(cfg *config.Config) (list []expiry.Source) {
 		list = append(list, source)
 	}
 	if c.certificate != nil && !peersSeeListener {
-		source := expiry.Served("tls.cert", c.certificate.Config(), "")
+		source := certs.Served("tls.cert", c.certificate.Config(), "")
 		source.Outdated = c.certificate.Outdated
 		source.Advertised = AdvertisedToClients(cfg)
 		list = append(list, source)
 	}
 	if cfg.Security.ClientCA != "off" {
-		list = append(list, expiry.Bundle("tls.client_ca", cfg.Security.ClientCA))
+		list = append(list, certs.Bundle("tls.client_ca", cfg.Security.ClientCA))
 	}
 	if cfg.Listen.Peer != "off" {
-		list = append(list, expiry.Reloaded(keySecret+", "+keySecondSecret+", "+keyPeerCA, c.peerFilesOutdated))
+		list = append(list, certs.Reloaded(keySecret+", "+keySecondSecret+", "+keyPeerCA, c.peerFilesOutdated))
 	}
 	return list
 }
@@ -67,16 +67,16 @@ func AdvertisedToClients(cfg *config.Config) string {
 }
 
 // expiry returns the tracker that warns about this node's credentials before they expire.
-func (r *running) expiry() *expiry.Tracker { return r.node.Server.Monitor().Credentials() }
+func (r *running) expiry() *certs.ExpiryTracker { return r.node.Server.Monitor().Credentials() }
 
-func (r *running) certificates() []expiry.Source { return r.files.sources(r.config.Load()) }
+func (r *running) certificates() []certs.ExpirySource { return r.files.sources(r.config.Load()) }
 
 // watchExpiry starts warning in the background about certificates that expire soon: those of the node, and of its
 // gateway unless that is nil. It goes on until stop is called.
 func (r *running) watchExpiry(gateway Gateway, log *slog.Logger) (stop func()) {
 	sources := r.certificates
 	if gateway != nil {
-		sources = func() []expiry.Source { return append(r.certificates(), gateway.Certificates()...) }
+		sources = func() []certs.ExpirySource { return append(r.certificates(), gateway.Certificates()...) }
 	}
 	r.expiry().Read(sources())
 	ctx, stop := context.WithCancel(context.Background())
@@ -87,7 +87,7 @@ func (r *running) watchExpiry(gateway Gateway, log *slog.Logger) (stop func()) {
 // readAsAtStart reads the certificates and secrets from disk as a new process would, without logging or changing
 // anything, for --check-config and /restartz. It also returns the certificates whose expiry should be checked,
 // including those of gateway unless that is nil.
-func readAsAtStart(cfg *config.Config, gateway Gateway) (*credentials, []expiry.Source, error) {
+func readAsAtStart(cfg *config.Config, gateway Gateway) (*credentials, []certs.ExpirySource, error) {
 	files, err := openCredentials(cfg, discardLog)
 	if err != nil {
 		return nil, nil, err
@@ -112,7 +112,7 @@ func checkConfig(c *cli.Call, cfg *config.Config, gateway Gateway) error {
 	if err != nil {
 		c.Notice("warning: the expiry of tokens was not checked: %v", err)
 	}
-	status := expiry.Check(sources, users)
+	status := certs.CheckExpiry(sources, users)
 	for _, text := range status.Notices(true) {
 		c.Notice("warning: %s", text)
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/node"
 )
@@ -15,11 +15,11 @@ type Gateway interface {
 	Configure(*config.Config) error
 
 	// Certificates returns those in use. It is called at any time after Configure.
-	Certificates() []expiry.Source
+	Certificates() []certs.ExpirySource
 
 	// CheckFiles returns the certificates that a new process would use, or why it would not start. It changes nothing,
 	// and is called at any time after Configure.
-	CheckFiles(*config.Config) ([]expiry.Source, error)
+	CheckFiles(*config.Config) ([]certs.ExpirySource, error)
 
 	// Start serves clients. failed receives an error if a listener ends, which stops the node.
 	Start(n *node.Node, log *slog.Logger) (ports GatewayPorts, failed <-chan error, err error)

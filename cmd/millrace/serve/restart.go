@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/broker/config"
 )
@@ -86,7 +86,7 @@ func (c *restartCheck) check(ctx context.Context) error {
 		return c.refuseFiles(err)
 	}
 	c.logged = "" // the files are in order, so the next problem is logged even if it is the same
-	if invalid := expiry.Check(sources, nil).Invalid; len(invalid) > 0 {
+	if invalid := certs.CheckExpiry(sources, nil).Invalid; len(invalid) > 0 {
 		return errors.New(invalid[0])
 	}
 	if err := r.checkAgainstData(next); err != nil || r.member == nil {

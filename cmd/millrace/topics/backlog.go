@@ -7,8 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/humanize"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -43,19 +42,19 @@ func backlogOf(ctx context.Context, cl *client.Client, view *manage.Availability
 // queue or group has the largest backlog.
 func (b *BacklogFacts) line(info *protocol.TopicInfo) string {
 	limit, _ := info.Settings.Get(protocol.SettingMaxBacklog)
-	line := fmt.Sprintf("backlog: %d of %s, %d allowed per partition", b.Messages, humanize.Count(limit, "message"), b.Share)
+	line := fmt.Sprintf("backlog: %d of %s, %d allowed per partition", b.Messages, display.Count(limit, "message"), b.Share)
 	if b.Full > 0 {
-		line += fmt.Sprintf("; %d of %s %s publishes", b.Full, humanize.Count(len(info.Partitions), "partition"),
-			humanize.Plural(b.Full, "is full and refuses", "are full and refuse"))
+		line += fmt.Sprintf("; %d of %s %s publishes", b.Full, display.Count(len(info.Partitions), "partition"),
+			display.Plural(b.Full, "is full and refuses", "are full and refuse"))
 	}
 	if b.Largest == 0 {
 		return line
 	}
 	whose := "that no queue or group consumes"
 	if b.Subscription != "" {
-		whose = "for queue " + safetext.Escape(b.Subscription)
+		whose = "for queue " + display.Escape(b.Subscription)
 	} else if b.Group != "" {
-		whose = "for group " + safetext.Escape(b.Group)
+		whose = "for group " + display.Escape(b.Group)
 	}
 	return fmt.Sprintf("%s\nlargest: %d in %s/%d %s", line, b.Largest, info.Name, b.Partition, whose)
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // Ls is the command topics ls.
@@ -78,7 +78,7 @@ func listTopics(ctx context.Context, c *cli.Call, cl *client.Client, pattern str
 		if health.State(name) == "ok" {
 			health.States[name] = "no-leader"
 		}
-		health.Problems = append(health.Problems, operate.HealthProblem{Topic: name,
+		health.Problems = append(health.Problems, adminwire.HealthProblem{Topic: name,
 			Text: fmt.Sprintf("records and bytes of %s leave out %s without a leader; see millrace cluster status", name, cli.Plural(leaderless[name], "partition"))})
 	}
 	// Add the topics that are not served, and print the table.

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/safetext"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -139,7 +139,7 @@ func AdviseSubscription(topic, group string, err error) error {
 	}
 	if wire.Code == protocol.UnknownSubscription {
 		return Advised(fmt.Sprintf("UNKNOWN_SUBSCRIPTION: %s has no queue %q; millrace queues ls %s lists them, millrace queues create %s %s creates it",
-			topic, group, topic, topic, safetext.ShellWord(group)), err)
+			topic, group, topic, topic, display.ShellWord(group)), err)
 	}
 	return err
 }

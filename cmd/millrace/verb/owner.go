@@ -4,8 +4,8 @@ import (
 	"os"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/platform"
-	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 // WarnOfOwner warns if root is about to write into another user's data directory, because that user's broker could not
@@ -17,6 +17,6 @@ func WarnOfOwner(c *cli.Call, dir string) {
 	}
 	if inode, ok := platform.InodeOf(info); ok && inode.Owner != 0 {
 		c.Notice("warning: the directory belongs to user %d, who cannot read files that root creates; "+
-			"before you start the broker, run: chown -R %[1]d %s", inode.Owner, safetext.ShellWord(dir))
+			"before you start the broker, run: chown -R %[1]d %s", inode.Owner, display.ShellWord(dir))
 	}
 }

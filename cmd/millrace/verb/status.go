@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/operate"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // This file asks a broker what is wrong with it, for the commands that show that.
@@ -16,9 +16,9 @@ import (
 // Problems lists what is wrong with a broker, in the words of /healthz. stats has the broker's counters, and the list
 // is requested only if these count a problem.
 func Problems(ctx context.Context, cl *client.Client, stats map[string]uint64) ([]string, error) {
-	var reply operate.HealthReply
+	var reply adminwire.HealthReply
 	if stats["problems"] > 0 {
-		if err := cl.Ask(ctx, protocol.OpHealth, "", &operate.Health{}, &reply); err != nil {
+		if err := cl.Ask(ctx, protocol.OpHealth, "", &adminwire.Health{}, &reply); err != nil {
 			return nil, err
 		}
 	}
@@ -31,7 +31,7 @@ func Problems(ctx context.Context, cl *client.Client, stats map[string]uint64) (
 
 // Topics is the health of the topics that the user may describe.
 type Topics struct {
-	Problems []operate.HealthProblem
+	Problems []adminwire.HealthProblem
 	States   map[string]string // of the topics that are not ok
 }
 
@@ -41,8 +41,8 @@ func (t *Topics) State(topic string) string { return cmp.Or(t.States[topic], "ok
 // AskTopics asks for the health of one topic, or of all if topic is empty, and collects all pages of the answer.
 func AskTopics(ctx context.Context, cl *client.Client, topic string) (Topics, error) {
 	t := Topics{States: map[string]string{}}
-	for ask := (operate.Health{Topic: topic}); ; {
-		var page operate.HealthReply
+	for ask := (adminwire.Health{Topic: topic}); ; {
+		var page adminwire.HealthReply
 		err := cl.Ask(ctx, protocol.OpHealth, "", &ask, &page)
 		if err != nil {
 			return t, err

@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	brokerhttp "github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -18,31 +18,31 @@ import (
 // sources lists the certificates and authorities that the gateway uses, toward its clients and toward the broker, so
 // that their expiry can be watched. Each is named by its flag, and those toward the broker have other flags when the
 // gateway runs inside a node. listener is the certificate for clients, or nil without TLS.
-func (g *gateway) sources(listener *guard.Certificate) (list []expiry.Source) {
+func (g *gateway) sources(listener *guard.Certificate) (list []certs.ExpirySource) {
 	if listener != nil && !g.sharesCertificate {
-		source := expiry.Served("--listen-cert", listener.Config(), "")
+		source := certs.Served("--listen-cert", listener.Config(), "")
 		source.Outdated = listener.Outdated
 		source.Advertised = g.flags.Lookup("kafka-advertise").Value.String()
 		list = append(list, source)
 	}
 	if g.listenCA != "" && !g.sharesCertificate {
-		list = append(list, expiry.Bundle("--listen-client-ca", g.listenCA))
+		list = append(list, certs.Bundle("--listen-client-ca", g.listenCA))
 	}
 	prefix := "--tls-"
 	if g.local != nil {
 		prefix = "--nodes-"
 	}
 	if g.cert != "" {
-		list = append(list, expiry.ChainFile(prefix+"cert", g.cert))
+		list = append(list, certs.ChainFile(prefix+"cert", g.cert))
 	}
 	if g.ca != "" && g.ca != textfile.SystemCA {
-		list = append(list, expiry.Bundle(prefix+"ca", g.ca))
+		list = append(list, certs.Bundle(prefix+"ca", g.ca))
 	}
 	return list
 }
 
 // Certificates returns those in use.
-func (g *gateway) Certificates() []expiry.Source { return g.sources(g.certificate) }
+func (g *gateway) Certificates() []certs.ExpirySource { return g.sources(g.certificate) }
 
 // brokerTLS returns the TLS configuration for one connection to the broker. It reads the files each time, so that
 // renewed certificates take effect without a restart. Each handshake also reports the broker's certificate chain, so
@@ -62,7 +62,7 @@ func (g *gateway) brokerTLS() (*tls.Config, error) {
 // checkConfig completes --check-config, after the flags and their files have been accepted. It prints a warning for
 // each certificate that is due for renewal, and fails if one is not valid now.
 func (g *gateway) checkConfig() error {
-	status := expiry.Check(g.Certificates(), nil)
+	status := certs.CheckExpiry(g.Certificates(), nil)
 	for _, text := range status.OwnNotices() {
 		fmt.Fprintln(stderr, "warning:", text)
 	}

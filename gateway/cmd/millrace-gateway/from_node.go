@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // This file implements --from-node, with which one command line suits every node of every deployment.
@@ -65,7 +65,7 @@ func withPort(addr, port string) string {
 }
 
 // gatewaysOfMembers returns the Kafka address that each member of a cluster has if it runs a gateway on the port.
-func gatewaysOfMembers(cluster clusterinfo.Admin, port string) (addrs []string) {
+func gatewaysOfMembers(cluster adminwire.Admin, port string) (addrs []string) {
 	routes, err := cluster.Routes("")
 	if err != nil {
 		return nil // only a topic can cause an error

@@ -16,8 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
@@ -58,8 +57,8 @@ type gateway struct {
 	web       *http.Server // of status; nil if it is off
 	failed    chan error   // receives why a listener has ended
 
-	certificate *guard.Certificate // of clientTLS
-	expiry      *expiry.Tracker    // that of the node, if it is in this process
+	certificate *guard.Certificate   // of clientTLS
+	expiry      *certs.ExpiryTracker // that of the node, if it is in this process
 
 	memoryLimit int64 // of the process at its start, in bytes
 
@@ -90,7 +89,7 @@ func newGateway(fs *flag.FlagSet, dev bool) *gateway {
 	g := &gateway{upstream: upstream.Config{Version: version}, ports: map[string]string{}}
 	g.flags = fs
 	g.status = &status{gateway: g}
-	g.expiry = expiry.NewTracker(nil)
+	g.expiry = certs.NewExpiryTracker(nil)
 	g.memoryLimit = memlimit.Current()
 	g.upstream.Clients = clientmem.New(g.memoryLimit, g.reservedForRequests)
 	g.failed = make(chan error, len(protocols)+1)
@@ -189,11 +188,11 @@ func (g *gateway) configure() error {
 	}
 	g.certificate = certificate
 	inUse := func(chains [][]*x509.Certificate) { g.expiry.UseChains(chains) }
-	g.clientTLS = clientcert.Monitored(certificate.Config(), clientcert.Options{Report: g.logCertificate, InUse: inUse}) // the broker applies the rules
+	g.clientTLS = certs.Monitored(certificate.Config(), certs.Options{Report: g.logCertificate, InUse: inUse}) // the broker applies the rules
 	return nil
 }
 
-func (g *gateway) logCertificate(c clientcert.Certificate, peer net.Addr, refusal error) {
+func (g *gateway) logCertificate(c certs.Certificate, peer net.Addr, refusal error) {
 	if refusal != nil {
 		g.log.Warn("disconnected a client because of its certificate", "peer", peer.String(), "certificate", c.Name(), "error", refusal)
 	}

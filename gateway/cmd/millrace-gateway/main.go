@@ -18,8 +18,8 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/logqueue"
-	"github.com/millrace-mq/millrace/internal/safetext"
 )
 
 const unknownRevision = "unknown"
@@ -41,7 +41,7 @@ func main() {
 	if isBackupCommand(args) {
 		os.Exit(int(runBackupCommand(ctx, args)))
 	}
-	stderr = logqueue.Attach(safetext.NewWriter(os.Stderr), logqueue.ServerWait)
+	stderr = logqueue.Attach(display.NewWriter(os.Stderr), logqueue.ServerWait)
 	if len(args) > 0 && args[0] == "server" {
 		os.Exit(int(cli.Run(ctx, []cli.Command{serverCommand()}, args, processWorld())))
 	}
@@ -50,7 +50,7 @@ func main() {
 	}
 	err := run(ctx, args)
 	if err != nil {
-		fmt.Fprintln(stderr, "millrace-gateway:", safetext.Escape(strings.ReplaceAll(err.Error(), "\n", "; ")))
+		fmt.Fprintln(stderr, "millrace-gateway:", display.Escape(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	logqueue.Of(stderr).Flush()
 	os.Exit(int(cli.CodeOf(err)))

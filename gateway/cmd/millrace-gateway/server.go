@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/auth/expiry"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/node"
@@ -109,7 +109,7 @@ func (g nodeGateway) checkAuth(cfg *config.Config) error {
 // certificates, access keys and token again, without changing the running gateway, and returns the certificates for a
 // check of their expiry. Access keys and listener certificates that come from a pipe are skipped, since a pipe can be
 // read only once.
-func (g nodeGateway) CheckFiles(cfg *config.Config) (sources []expiry.Source, err error) {
+func (g nodeGateway) CheckFiles(cfg *config.Config) (sources []certs.ExpirySource, err error) {
 	if _, err := g.brokerTLS(); err != nil {
 		return nil, err
 	}

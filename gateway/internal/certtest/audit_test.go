@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/tlstest"
@@ -21,7 +21,7 @@ func TestACertificateIsAuditedOnlyWithItsKey(t *testing.T) {
 			"Kafka":  func(c *tlstest.Issued) publish { return e.kafka(c) },
 		} {
 			certificate := e.ca.Issue("root")
-			fingerprint := clientcert.Fingerprint(certificate.Leaf)
+			fingerprint := certs.Fingerprint(certificate.Leaf)
 			copied := *certificate
 			copied.PrivateKey = e.ca.Issue("other").PrivateKey
 			require.Error(t, connect(&copied).try(), name)
@@ -38,7 +38,7 @@ func TestAReportedCertificateLeavesItsHoldersRecord(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t, "")
 		certificate := e.ca.Issue("host")
-		on := " on=" + clientcert.Fingerprint(certificate.Leaf)
+		on := " on=" + certs.Fingerprint(certificate.Leaf)
 		must(e.sqs(certificate).ListQueues(t.Context(), nil))
 		require.Contains(t, e.log.String(), `what="client certificate CN=host, reported by a connection of user root"`+on)
 		require.NotContains(t, e.log.String(), `what="client certificate CN=host"`+on)

@@ -20,7 +20,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/httplimit"
 	"github.com/millrace-mq/millrace/broker/auth"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/node/api"
 	"github.com/millrace-mq/millrace/broker/server"
@@ -104,7 +104,7 @@ func (e *env) startGateway() {
 	own := e.ca.Issue("transport")
 	e.broker = upstream.New(upstream.Config{Addr: e.cluster.Nodes[1].Addr, Dial: e.cluster.Dial, NoRouting: true,
 		TLS: func() (*tls.Config, error) { return own.Trusting(e.ca), nil }})
-	config := clientcert.Monitored(e.serverTLS(), clientcert.Options{Report: func(clientcert.Certificate, net.Addr, error) {}})
+	config := certs.Monitored(e.serverTLS(), certs.Options{Report: func(certs.Certificate, net.Addr, error) {}})
 
 	k := must(kafka.New(kafka.Config{Broker: e.broker, Log: slog.New(slog.NewTextHandler(&e.log, nil)),
 		CertificateToken: func() (string, error) { return token, nil }}))

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -53,9 +53,9 @@ func TestAGatewayThatSendsOnlyTheCommonNameIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t, "")
 		e.addUser("shop", 0)
-		as := upstream.Credentials{Token: e.token, ByCertificate: true, Certificate: clientcert.Certificate{CommonName: "shop"}}
+		as := upstream.Credentials{Token: e.token, ByCertificate: true, Certificate: certs.Certificate{CommonName: "shop"}}
 		_, err := e.broker.Open(t.Context(), upstream.AnyNode, as)
-		require.ErrorContains(t, err, "has not sent "+clientcert.Mechanism)
+		require.ErrorContains(t, err, "has not sent "+certs.Mechanism)
 	})
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -77,17 +77,17 @@ func TestAWithdrawnCertificateStopsInEveryInterface(t *testing.T) {
 				clients, waiting := e.allClients(login, transport), e.wait(login)
 				e.expect(true, clients)
 				require.EqualValues(t, 2, waiting.Load())
-				require.Contains(t, e.log.String(), `what="client certificate CN=host" on=`+clientcert.Fingerprint(transport.Leaf))
+				require.Contains(t, e.log.String(), `what="client certificate CN=host" on=`+certs.Fingerprint(transport.Leaf))
 
 				switch cause {
 				case "authority":
 					e.trust(e.ca.PEM())
 					time.Sleep(4 * time.Second)
 				case "fingerprint":
-					e.put(revocation(clientcert.Fingerprint(login.Leaf)))
-					e.put(revocation(clientcert.Fingerprint(transport.Leaf)))
+					e.put(revocation(certs.Fingerprint(login.Leaf)))
+					e.put(revocation(certs.Fingerprint(transport.Leaf)))
 				case "revoked intermediate":
-					e.put(revocation(clientcert.Fingerprint(intermediate.Leaf)))
+					e.put(revocation(certs.Fingerprint(intermediate.Leaf)))
 				case "name":
 					e.put(access.Rule{Deny: true, Name: "gateway", Resource: access.ResourceCertificate, Pattern: "root", Rights: write})
 					e.put(revocation("CN=host"))
@@ -147,10 +147,10 @@ func TestAClientContinuesWithItsRenewedCertificate(t *testing.T) {
 			return renewed.Trusting(e.ca), nil
 		}))
 		require.NoError(t, p(t.Context()))
-		e.put(revocation(clientcert.Fingerprint(old.Leaf)))
+		e.put(revocation(certs.Fingerprint(old.Leaf)))
 		time.Sleep(2 * time.Second)
 		require.NoError(t, p(t.Context()))
-		require.Contains(t, e.log.String(), clientcert.Fingerprint(renewed.Leaf))
+		require.Contains(t, e.log.String(), certs.Fingerprint(renewed.Leaf))
 	})
 }
 
@@ -177,7 +177,7 @@ func TestARevokedRootStopsClientsThatSendNoChain(t *testing.T) {
 		connected := e.allClients(login, transport)
 		e.expect(true, connected)
 
-		e.put(revocation(clientcert.Fingerprint(e.other.Leaf)))
+		e.put(revocation(certs.Fingerprint(e.other.Leaf)))
 		time.Sleep(2 * time.Second)
 		e.expect(false, connected)
 		e.expect(false, e.clients(login))

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -43,7 +42,7 @@ func TestAManagerOfACLsCannotDenyAnAdminUnderAnotherName(t *testing.T) {
 		e := start(t, "")
 		e.addUser("ops", 0)
 		e.addUser("manager", 0)
-		e.put(access.Rule{Name: "manager", Resource: access.ResourceCluster, Rights: access.KafkaACL | accesswire.ACLAlter})
+		e.put(access.Rule{Name: "manager", Resource: access.ResourceCluster, Rights: access.KafkaACL | access.ACLAlter})
 		manager := e.cluster.Client(client.TLS(e.ca.Issue("manager").Trusting(e.ca)))
 		for granted, denied := range map[string]string{"ops": "CN=ops", "CN=ops": "ops", "mapped": "mapped"} {
 			e.put(allowAdmin(granted))

@@ -9,16 +9,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // aclBinding is one of Kafka's ACLs.
 type aclBinding = kmsg.CreateACLsRequestCreation
 
 const (
-	wildcard        = accesswire.ACLWildcard
-	principalPrefix = accesswire.ACLPrincipalPrefix
-	clusterResource = accesswire.ACLClusterName
+	wildcard        = access.ACLWildcard
+	principalPrefix = access.ACLPrincipalPrefix
+	clusterResource = access.ACLClusterName
 )
 
 var aclResources = map[access.Resource]kmsg.ACLResourceType{
@@ -30,12 +29,12 @@ var aclResources = map[access.Resource]kmsg.ACLResourceType{
 
 var aclOperations = map[kmsg.ACLOperation]access.Rights{
 	kmsg.ACLOperationAll:             access.KafkaAll,
-	kmsg.ACLOperationRead:            accesswire.ACLRead,
-	kmsg.ACLOperationWrite:           accesswire.ACLWrite,
-	kmsg.ACLOperationCreate:          accesswire.ACLCreate,
-	kmsg.ACLOperationDelete:          accesswire.ACLDelete,
-	kmsg.ACLOperationAlter:           accesswire.ACLAlter,
-	kmsg.ACLOperationDescribe:        accesswire.ACLDescribe,
+	kmsg.ACLOperationRead:            access.ACLRead,
+	kmsg.ACLOperationWrite:           access.ACLWrite,
+	kmsg.ACLOperationCreate:          access.ACLCreate,
+	kmsg.ACLOperationDelete:          access.ACLDelete,
+	kmsg.ACLOperationAlter:           access.ACLAlter,
+	kmsg.ACLOperationDescribe:        access.ACLDescribe,
 	kmsg.ACLOperationClusterAction:   access.KafkaClusterAction,
 	kmsg.ACLOperationDescribeConfigs: access.KafkaDescribeConfigs,
 	kmsg.ACLOperationAlterConfigs:    access.KafkaAlterConfigs,
@@ -49,7 +48,7 @@ func invalidACL(format string, args ...any) error {
 // ruleOfACL converts one Kafka ACL to the broker's access rule, so that it can be stored. It refuses an ACL that names
 // a host unless the gateway tells the broker the addresses of its clients.
 func (c *conn) ruleOfACL(b *aclBinding) (access.Rule, error) {
-	r, err := accesswire.ACL{ResourceType: b.ResourceType.String(), Name: b.ResourceName, PatternType: b.ResourcePatternType.String(),
+	r, err := access.ACL{ResourceType: b.ResourceType.String(), Name: b.ResourceName, PatternType: b.ResourcePatternType.String(),
 		Principal: b.Principal, Host: b.Host, Operation: b.Operation.String(), Permission: b.PermissionType.String()}.Rule()
 	if err != nil {
 		return r, invalidACL("%v", err)
@@ -107,7 +106,7 @@ func (f *aclFilter) selected(r *access.Rule) iter.Seq[aclBinding] {
 		if !ok || !f.matchesEntry(&b) || !f.matchesResource(&b) {
 			return
 		}
-		operations := accesswire.ACLOperations(r.Resource, r.Rights)
+		operations := access.ACLOperations(r.Resource, r.Rights)
 		for b.Operation = kmsg.ACLOperationAll; b.Operation <= kmsg.ACLOperationIdempotentWrite; b.Operation++ {
 			asked := f.Operation == kmsg.ACLOperationAny || f.Operation == b.Operation
 			if asked && operations&aclOperations[b.Operation] != 0 && !yield(b) {

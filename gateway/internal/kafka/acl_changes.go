@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // aclChanges stores the ACLs of one request, or deletes them. A request may pair a broad allow with a narrow deny,
@@ -18,7 +17,7 @@ type aclChanges struct {
 	broker *broker
 	remove bool
 
-	keys       []access.Rule                 // from accesswire.RuleKey, in the order of the request
+	keys       []access.Rule                 // from access.RuleKey, in the order of the request
 	operations map[access.Rule]access.Rights // by key
 	failed     map[access.Rule]error         // by key
 
@@ -34,7 +33,7 @@ func newACLChanges(b *broker, remove bool) *aclChanges {
 // include adds operations to the pending change of a rule. Kafka has one ACL per operation and the broker one rule for
 // all of them, so ACLs that differ only in their operation are merged into one change.
 func (c *aclChanges) include(r access.Rule, operations access.Rights) {
-	key := accesswire.RuleKey(r)
+	key := access.RuleKey(r)
 	if c.operations[key] == 0 {
 		c.keys = append(c.keys, key)
 	}
@@ -95,7 +94,7 @@ func (c *aclChanges) send(ctx context.Context) {
 			}
 		}
 		for len(rules) > 0 {
-			batch := accesswire.Batch(rules)
+			batch := access.Batch(rules)
 			c.sendBatch(ctx, batch)
 			rules = rules[len(batch):]
 		}
@@ -103,7 +102,7 @@ func (c *aclChanges) send(ctx context.Context) {
 }
 
 // sendBatch commits several rules at once. The broker refuses a batch as a whole, so its halves are then tried separately.
-func (c *aclChanges) sendBatch(ctx context.Context, batch []accesswire.HostRule) {
+func (c *aclChanges) sendBatch(ctx context.Context, batch []access.HostRule) {
 	err := c.ask(ctx, batch)
 	if err == nil {
 		return
@@ -115,8 +114,8 @@ func (c *aclChanges) sendBatch(ctx context.Context, batch []accesswire.HostRule)
 		c.sendBatch(ctx, batch[half:])
 		return
 	}
-	for _, r := range accesswire.Rules(batch) {
-		c.failed[accesswire.RuleKey(r)] = err
+	for _, r := range access.Rules(batch) {
+		c.failed[access.RuleKey(r)] = err
 		// The change would have taken rights away. Its failure must stop later changes that give the same user rights.
 		if !c.widens(&r) {
 			c.block(principalOf(&r), err)
@@ -125,13 +124,13 @@ func (c *aclChanges) sendBatch(ctx context.Context, batch []accesswire.HostRule)
 }
 
 // ask sends one batch of changes to the broker.
-func (c *aclChanges) ask(ctx context.Context, batch []accesswire.HostRule) error {
+func (c *aclChanges) ask(ctx context.Context, batch []access.HostRule) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	change := accesswire.RuleChange{Action: accesswire.Add, Items: batch}
+	change := access.RuleChange{Action: access.Add, Items: batch}
 	if c.remove {
-		change.Action = accesswire.RemoveACLs
+		change.Action = access.RemoveACLs
 	}
 	return c.broker.ask(ctx, protocol.OpRuleChange, 0, "", &change, nil)
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
@@ -50,7 +49,7 @@ func (c *conn) rules(ctx context.Context) ([]access.Rule, error) {
 		reserved += more
 		return c.request.reserve(ctx, more*(itemSize+access.MaxPattern))
 	}
-	all, err := accesswire.ListRules(func(from *access.RuleList, page *accesswire.RulePage) error {
+	all, err := access.ListRules(func(from *access.RuleList, page *access.RulePage) error {
 		if err := reserve(int(from.Skip)); err != nil {
 			return err
 		}
@@ -69,7 +68,7 @@ func (c *conn) acls(ctx context.Context) ([]access.Rule, error) {
 	rules, err := c.rules(ctx)
 	merged := rules[:0]
 	for _, r := range rules {
-		r.Rights = access.KafkaACL | accesswire.ACLOperations(r.Resource, r.Rights)
+		r.Rights = access.KafkaACL | access.ACLOperations(r.Resource, r.Rights)
 		if last := len(merged) - 1; last >= 0 && merged[last].Same(&r) { // the broker keeps the two together
 			merged[last].Rights |= r.Rights
 		} else {
@@ -121,7 +120,7 @@ func (c *conn) createACLs(ctx context.Context, q *kmsg.CreateACLsRequest, r *kms
 		}
 	}
 	// A user who may not manage ACLs gets the same refusal for every entry, and nothing is sent.
-	refused := c.broker.mayManage(ctx, rpc.PreflightOf(protocol.OpRuleChange, 0, &accesswire.RuleChange{Action: accesswire.Add}))
+	refused := c.broker.mayManage(ctx, rpc.PreflightOf(protocol.OpRuleChange, 0, &access.RuleChange{Action: access.Add}))
 	if refused == nil {
 		c.omitStored(ctx, changes)
 		changes.send(ctx)
@@ -129,7 +128,7 @@ func (c *conn) createACLs(ctx context.Context, q *kmsg.CreateACLsRequest, r *kms
 	for i := range q.Creations {
 		rule, invalid := c.ruleOfACL(&q.Creations[i])
 		var out kmsg.CreateACLsResponseResult
-		if err := cmp.Or(refused, invalid, changes.failed[accesswire.RuleKey(rule)]); err != nil {
+		if err := cmp.Or(refused, invalid, changes.failed[access.RuleKey(rule)]); err != nil {
 			out.ErrorCode, out.ErrorMessage = accessError(err)
 			c.warn("refused an ACL", "for_user", fmt.Sprintf("%.*s", access.MaxPrincipal, rule.Name), err) // a missing deny is easy to overlook
 		}
@@ -143,7 +142,7 @@ func (c *conn) createACLs(ctx context.Context, q *kmsg.CreateACLsRequest, r *kms
 func (c *conn) omitStored(ctx context.Context, changes *aclChanges) {
 	rules, _ := c.rules(ctx) // without them, all additions are sent
 	for _, rule := range rules {
-		if key := accesswire.RuleKey(rule); accesswire.IsACL(rule.Rights) && changes.operations[key]&^rule.Rights == 0 {
+		if key := access.RuleKey(rule); access.IsACL(rule.Rights) && changes.operations[key]&^rule.Rights == 0 {
 			delete(changes.operations, key)
 		}
 	}
@@ -153,7 +152,7 @@ func (c *conn) omitStored(ctx context.Context, changes *aclChanges) {
 // then fills in the result of each deletion.
 func (c *conn) deleteACLs(ctx context.Context, q *kmsg.DeleteACLsRequest, r *kmsg.DeleteACLsResponse) error {
 	var rules []access.Rule
-	refused := c.broker.mayManage(ctx, rpc.PreflightOf(protocol.OpRuleChange, 0, &accesswire.RuleChange{Action: accesswire.Add}))
+	refused := c.broker.mayManage(ctx, rpc.PreflightOf(protocol.OpRuleChange, 0, &access.RuleChange{Action: access.Add}))
 	if refused == nil {
 		rules, refused = c.acls(ctx)
 	}
@@ -177,7 +176,7 @@ func (c *conn) deleteACLs(ctx context.Context, q *kmsg.DeleteACLsRequest, r *kms
 				if err := c.request.reserveItems(ctx, 1, len(b.Principal)+len(b.ResourceName)); err != nil {
 					return err
 				}
-				keys = append(keys, accesswire.RuleKey(rule))
+				keys = append(keys, access.RuleKey(rule))
 				changes.include(rule, aclOperations[b.Operation])
 				out.MatchingACLs = append(out.MatchingACLs, kmsg.DeleteACLsResponseResultMatchingACL{
 					ResourceType: b.ResourceType, ResourceName: b.ResourceName, ResourcePatternType: b.ResourcePatternType,

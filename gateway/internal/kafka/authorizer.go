@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 )
 
 // The broker decides what a user may do. This file has the checks that only Kafka's requests need.
@@ -27,7 +26,7 @@ var authorizationFailed = map[access.Resource]*kerr.Error{
 // users get the additional checks that Kafka makes (see requireACL).
 func (b *broker) onlyACLs(ctx context.Context) (bool, error) {
 	rights, err := b.rights(ctx, access.ResourceCluster, "")
-	return rights&accesswire.OnlyACLs != 0, err
+	return rights&access.OnlyACLs != 0, err
 }
 
 // requireACL checks an operation that Kafka asks for and the broker does not. It applies only to users who have nothing
@@ -68,7 +67,7 @@ func (b *broker) lacking(ctx context.Context, anyOf access.Rights, on access.Res
 // hiddenTopics returns the topics on which the user may neither read, write nor describe. Metadata refuses such topics,
 // so a group member's subscription leaves them out.
 func (b *broker) hiddenTopics(ctx context.Context, topics []string) ([]string, error) {
-	return b.lacking(ctx, accesswire.ACLRead|accesswire.ACLWrite|accesswire.ACLDescribe, access.ResourceTopic, topics)
+	return b.lacking(ctx, access.ACLRead|access.ACLWrite|access.ACLDescribe, access.ResourceTopic, topics)
 }
 
 // maySubscribe checks that the user may describe the topics that a ConsumerGroupHeartbeat subscribes to. If not, it
@@ -78,7 +77,7 @@ func (b *broker) maySubscribe(ctx context.Context, group string, topics []string
 	if len(topics) > protocol.MaxGroupTopicsInParts {
 		return errTooManyTopics
 	}
-	err := b.requireACL(ctx, accesswire.ACLDescribe, access.ResourceTopic, topics...)
+	err := b.requireACL(ctx, access.ACLDescribe, access.ResourceTopic, topics...)
 	if err == nil {
 		return nil
 	}
@@ -107,7 +106,7 @@ func (c *conn) refuseGroup(ctx context.Context, group string) error {
 	if !c.namedSoftware || checkGroup(group) != nil { // KafkaJS discards an error here, but reports that of JoinGroup
 		return nil
 	}
-	if err := c.broker.requireACL(ctx, accesswire.ACLDescribe, access.ResourceGroup, group); errors.Is(err, kerr.GroupAuthorizationFailed) {
+	if err := c.broker.requireACL(ctx, access.ACLDescribe, access.ResourceGroup, group); errors.Is(err, kerr.GroupAuthorizationFailed) {
 		return err
 	}
 	return nil

@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -37,7 +36,7 @@ func TestOffsetsNeedReadOrDescribe(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g := startGuarded(t, false)
 		ann := g.franz(withSCRAM("ann", annsPassword))
-		either := []access.Rights{accesswire.ACLRead, accesswire.ACLDescribe}
+		either := []access.Rights{access.ACLRead, access.ACLDescribe}
 		for _, onGroup := range either {
 			for _, onTopic := range either {
 				name := onGroup.String() + "-" + onTopic.String()
@@ -64,8 +63,8 @@ func TestDescribeOnTheClusterOnlyListsGroups(t *testing.T) {
 			require.NoError(t, g.native.CommitGroup(t.Context(), name, "orders", map[uint32]uint64{0: 0}))
 		}
 		require.Zero(t, direct[*kmsg.JoinGroupResponse](&team{env: g.env, writer: g.asRoot()}, joinRequest("busy", new("one"), "orders")).ErrorCode)
-		g.giveAnn(access.KafkaACL|accesswire.ACLDescribe, access.ResourceCluster, "")
-		g.denyAnnOnGroup(accesswire.ACLDescribe, "secret")
+		g.giveAnn(access.KafkaACL|access.ACLDescribe, access.ResourceCluster, "")
+		g.denyAnnOnGroup(access.ACLDescribe, "secret")
 		admin := kadm.NewClient(g.franz(withSCRAM("ann", annsPassword)))
 		listed, err := admin.ListGroups(t.Context())
 		require.NoError(t, err)
@@ -100,9 +99,9 @@ func TestTheACLReadCreatesOnlyAShareGroupsQueue(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g := startGuarded(t, false)
 		g.allow("missing", protocol.RightRead)
-		g.giveAnn(access.KafkaACL|accesswire.ACLRead, access.ResourceGroup, "shared")
-		g.giveAnn(access.KafkaACL|accesswire.ACLRead, access.ResourceGroup, "denied")
-		g.denyAnnOnGroup(accesswire.ACLCreate, "denied")
+		g.giveAnn(access.KafkaACL|access.ACLRead, access.ResourceGroup, "shared")
+		g.giveAnn(access.KafkaACL|access.ACLRead, access.ResourceGroup, "denied")
+		g.denyAnnOnGroup(access.ACLCreate, "denied")
 		g.allowGroup("native")
 		ann := g.nativeAnn()
 		create := func(topic, name, deadLetters string, settings ...protocol.Setting) error {

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 type describedConfig = kmsg.DescribeConfigsResponseResourceConfig
@@ -38,9 +38,9 @@ func (c *conn) brokerConfigs(ctx context.Context) (configs []describedConfig, er
 	}
 	for _, s := range stats {
 		switch s.Name {
-		case txncall.StatMaxTimeout:
+		case txn.StatMaxTimeout:
 			add("transaction.max.timeout.ms", numberForm, s.Value)
-		case txncall.StatIDRetention:
+		case txn.StatIDRetention:
 			add("transactional.id.expiration.ms", numberForm, s.Value)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -15,7 +15,7 @@ import (
 )
 
 // certificate returns the client's verified certificate, if it has one.
-func (c *conn) certificate() clientcert.Certificate { return clientcert.Of(c.nc) }
+func (c *conn) certificate() certs.Certificate { return certs.Of(c.nc) }
 
 // connectFor prepares the client's connection to the broker before a request with the given API key. If there is no
 // connection yet, it opens one, passes on the client's TLS certificate, and tries to log in with that certificate. It
@@ -66,7 +66,7 @@ func (c *conn) connectFor(key kmsg.Key) error {
 
 // logInByCertificate asks the broker to take the client for the user that its certificate names. If the broker refuses,
 // the client can still log in with SASL.
-func (c *conn) logInByCertificate(ask authn.Exchange, certificate clientcert.Certificate) error {
+func (c *conn) logInByCertificate(ask authn.Exchange, certificate certs.Certificate) error {
 	// The gateway vouches for the certificate with a token of its own. A failure is kept in certificateErr, so that
 	// missingLogin can explain the disconnection if no SASL login follows.
 	token, err := c.server.config.CertificateToken()

@@ -14,7 +14,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
@@ -113,7 +112,7 @@ func (b *broker) mayConfigure(ctx context.Context, group string, g *kafkawire.Sh
 	switch rights, err := b.rights(ctx, access.ResourceGroup, group); {
 	case err != nil:
 		return err
-	case !rights.Has(protocol.RightCreate), rights&(accesswire.ACLRead|access.KafkaAlterConfigs) == 0:
+	case !rights.Has(protocol.RightCreate), rights&(access.ACLRead|access.KafkaAlterConfigs) == 0:
 		return refuse(kerr.GroupAuthorizationFailed, "changing the configs of group %s needs the rights read and create on it", group)
 	case !withQueues:
 		return nil

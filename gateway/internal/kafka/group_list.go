@@ -12,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
@@ -59,7 +58,7 @@ func (c *conn) groupsAfter(ctx context.Context, after string) (page protocol.Gro
 	if err != nil {
 		return page, err
 	}
-	if rights&accesswire.ListAccess != 0 { // the ACL Describe on the cluster
+	if rights&access.ListAccess != 0 { // the ACL Describe on the cluster
 		reply, err := c.callGroup(ctx, "", kafkawire.GroupCall{Verb: kafkawire.List, After: []byte(after)})
 		if err == nil {
 			err = page.Decode(reply.Page)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
@@ -107,7 +107,7 @@ func (c *conn) match(ctx context.Context, pattern string) (topics []string, err 
 	if err != nil {
 		return nil, refuse(kerr.InvalidRegularExpression, "the pattern of topics is invalid: %v", err)
 	}
-	err = c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
+	err = c.describeAll(ctx, func(t adminwire.TopicReplicas) error {
 		if compiled.FindString(t.Name) != t.Name || checkTopic(t.Name) != nil {
 			return nil
 		}

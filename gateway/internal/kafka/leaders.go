@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 const (
@@ -29,7 +29,7 @@ type leaders struct {
 	lock   chan struct{} // capacity 1; guards the fields below
 	as     *upstream.Credentials
 	links  map[uint64]*native.Conn // by node
-	routes clusterinfo.Routes
+	routes adminwire.Routes
 	topic  string
 	asked  time.Time
 }
@@ -137,12 +137,12 @@ func (b *broker) leader(ctx context.Context, name partitionName, age time.Durati
 
 // routes returns the leaders of a topic's partitions and the addresses of the nodes, from an answer that is at most
 // routesAge old. The result is empty after an error or if ctx ends, which callers treat as unknown leaders.
-func (b *broker) routes(ctx context.Context, topic string) clusterinfo.Routes {
+func (b *broker) routes(ctx context.Context, topic string) adminwire.Routes {
 	select {
 	case b.leaders.lock <- struct{}{}:
 		defer func() { <-b.leaders.lock }()
 	case <-ctx.Done():
-		return clusterinfo.Routes{}
+		return adminwire.Routes{}
 	}
 	b.renewRoutes(ctx, topic, routesAge)
 	return b.leaders.routes
@@ -156,14 +156,14 @@ func (b *broker) renewRoutes(ctx context.Context, topic string, age time.Duratio
 		return
 	}
 	if b.ask(ctx, protocol.OpRoutes, 0, topic, nil, &l.routes) != nil {
-		l.routes = clusterinfo.Routes{} // OPEN reports the error
+		l.routes = adminwire.Routes{} // OPEN reports the error
 	}
 	l.topic, l.asked = topic, time.Now()
 }
 
 // nodeUp reports whether the routes show a node as reachable. The node that has answered is always up. The ID 0 stands
 // for no node, as for a partition without a leader.
-func nodeUp(routes *clusterinfo.Routes, id uint64) bool {
+func nodeUp(routes *adminwire.Routes, id uint64) bool {
 	return id == routes.Self && id != 0 || routes.Node(id).Up
 }
 

@@ -9,15 +9,14 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // describeLogDirs serves DescribeLogDirs, from which Kafka's tools get the sizes of partitions. The gateway stores
 // nothing, so it reports one made-up directory. That lists the partitions for which Metadata names this gateway as an
 // in-sync replica, each with the size of the leader's log.
 func (c *conn) describeLogDirs(ctx context.Context, q *kmsg.DescribeLogDirsRequest, r *kmsg.DescribeLogDirsResponse) error {
-	if err := c.broker.requireACL(ctx, accesswire.ACLDescribe, access.ResourceCluster, clusterResource); err != nil {
+	if err := c.broker.requireACL(ctx, access.ACLDescribe, access.ResourceCluster, clusterResource); err != nil {
 		r.ErrorCode = errorCode(err) // before version 3, clients take the empty list for a refusal
 		return nil
 	}
@@ -30,7 +29,7 @@ func (c *conn) describeLogDirs(ctx context.Context, q *kmsg.DescribeLogDirsReque
 	up, self := c.nodes()
 	dir := kmsg.NewDescribeLogDirsResponseDir()
 	dir.Dir = "/millrace"
-	err := c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
+	err := c.describeAll(ctx, func(t adminwire.TopicReplicas) error {
 		// held lists the requested partitions for which this gateway is shown as an in-sync replica.
 		var held []int32
 		routes := c.routesFor(ctx, up, t.Name)

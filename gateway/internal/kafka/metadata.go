@@ -12,7 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
@@ -63,7 +63,7 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 		r.Brokers = append(r.Brokers, kmsg.MetadataResponseBroker{NodeID: n.id, Host: n.host, Port: n.port})
 	}
 	// add appends a topic to the response, with its partitions or with the error that refuses it.
-	add := func(t clusterinfo.TopicReplicas, refusal error) error {
+	add := func(t adminwire.TopicReplicas, refusal error) error {
 		if err := c.request.reserveItems(c.ctx, 1+len(t.Partitions), len(t.Name)); err != nil {
 			return err
 		}
@@ -72,7 +72,7 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 			out.AuthorizedOperations, refusal = c.broker.operations(ctx, access.ResourceTopic, t.Name)
 		}
 		out.Topic, out.ErrorCode = new(t.Name), metadataErrorCode(refusal)
-		var routes clusterinfo.Routes
+		var routes adminwire.Routes
 		if refusal == nil {
 			out.TopicID = topicUUID(t.ID)
 			routes = c.routesFor(ctx, up, t.Name)
@@ -86,7 +86,7 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 	}
 	// A null list asks for all topics. Version 0 has no null, and uses the empty list for that.
 	if q.Topics == nil || q.Version == 0 && len(q.Topics) == 0 {
-		return c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error { return add(t, nil) })
+		return c.describeAll(ctx, func(t adminwire.TopicReplicas) error { return add(t, nil) })
 	}
 	// A topic that is named twice is answered once, so that a small request cannot ask for a huge response.
 	names, ids := map[string]bool{}, map[[16]byte]bool{}
@@ -111,7 +111,7 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 		return nil
 	}
 	// The broker cannot look up an ID, so all topics are listed. The IDs that remain in ids are unknown.
-	err = c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
+	err = c.describeAll(ctx, func(t adminwire.TopicReplicas) error {
 		wanted := ids[topicUUID(t.ID)] && !names[t.Name]
 		delete(ids, topicUUID(t.ID))
 		if !wanted {
@@ -149,7 +149,7 @@ const firstUnlisted = 1001
 //
 // The leader is the gateway in the process of the real leader if there is one, and otherwise chosen by a hash. It comes
 // first in the list, where tools expect the preferred leader.
-func (up nodes) describe(topic string, partition int32, count clusterinfo.ReplicaCount, routes *clusterinfo.Routes) kmsg.MetadataResponseTopicPartition {
+func (up nodes) describe(topic string, partition int32, count adminwire.ReplicaCount, routes *adminwire.Routes) kmsg.MetadataResponseTopicPartition {
 	leader, found := up.inLeader(routes, partition)
 	if !found {
 		leader = up.choose(topic, partition)
@@ -177,10 +177,10 @@ const (
 
 // describeAll calls visit for the topics that the user may describe. It first asks for a small page, which needs no
 // reservation of memory, and reserves some only if there are more topics.
-func (c *conn) describeAll(ctx context.Context, visit func(clusterinfo.TopicReplicas) error) error {
+func (c *conn) describeAll(ctx context.Context, visit func(adminwire.TopicReplicas) error) error {
 	var after string
 	page := func(limit uint32) (more bool, err error) {
-		var reply clusterinfo.ReplicaPage
+		var reply adminwire.ReplicaPage
 		if err := c.broker.ask(ctx, protocol.OpTopicReplicas, 0, "", &protocol.TopicList{After: after, Limit: limit}, &reply); err != nil {
 			return false, err
 		}
@@ -220,7 +220,7 @@ func (b *broker) topicID(ctx context.Context, name string) (uint64, error) {
 // lookUp returns a topic's ID and the replica counts of its partitions. With create, a missing topic is created first
 // if the broker allows that. Any of the rights read, write and describe is enough, and no partition needs a leader. The
 // result has the name even after an error, for the response.
-func (c *conn) lookUp(ctx context.Context, name string, create bool) (t clusterinfo.TopicReplicas, err error) {
+func (c *conn) lookUp(ctx context.Context, name string, create bool) (t adminwire.TopicReplicas, err error) {
 	if err = checkTopic(name); err == nil {
 		t, err = c.broker.describeOne(ctx, name)
 	}
@@ -234,8 +234,8 @@ func (c *conn) lookUp(ctx context.Context, name string, create bool) (t clusteri
 }
 
 // describeOne returns a topic's ID and the replica counts of its partitions.
-func (b *broker) describeOne(ctx context.Context, name string) (t clusterinfo.TopicReplicas, err error) {
-	var page clusterinfo.ReplicaPage
+func (b *broker) describeOne(ctx context.Context, name string) (t adminwire.TopicReplicas, err error) {
+	var page adminwire.ReplicaPage
 	if err := b.ask(ctx, protocol.OpTopicReplicas, 0, name, &protocol.TopicList{}, &page); err != nil {
 		return t, err
 	}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
@@ -86,7 +85,7 @@ func (c *conn) offsetsOf(ctx context.Context, g kmsg.OffsetFetchRequestGroup, st
 	// failed is the error of the whole group.
 	failed := checkGroup(g.Group)
 	if failed == nil {
-		failed = c.broker.requireACL(ctx, accesswire.ACLDescribe, access.ResourceGroup, g.Group)
+		failed = c.broker.requireACL(ctx, access.ACLDescribe, access.ResourceGroup, g.Group)
 	}
 	// A member of the consumer protocol names itself, and its epoch must be valid.
 	if failed == nil && g.MemberID != nil && g.MemberEpoch > 0 && isConsumerID(*g.MemberID) {
@@ -145,7 +144,7 @@ type groupPartition struct {
 // transaction may replace gets an error instead.
 func (c *conn) readPositions(ctx context.Context, group string, stable bool, all positions) {
 	all.eachTopic(func(topic string, list positions) {
-		list.fail(c.broker.requireACL(ctx, accesswire.ACLDescribe, access.ResourceTopic, topic))
+		list.fail(c.broker.requireACL(ctx, access.ACLDescribe, access.ResourceTopic, topic))
 	})
 	c.callOffsets(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Offsets, Stable: stable}, all)
 }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
@@ -72,7 +71,7 @@ func (b *broker) operations(ctx context.Context, on access.Resource, name string
 	}
 	for operation, right := range operationRights[on] {
 		allowed := rights.Has(right)
-		if accesswire.IsACL(rights) {
+		if access.IsACL(rights) {
 			allowed = rights&aclOperations[operation] != 0
 		}
 		// RightSession needs only a login, which the user has.
@@ -88,7 +87,7 @@ func (b *broker) operations(ctx context.Context, on access.Resource, name string
 func (b *broker) mayDescribeConfigs(ctx context.Context, on access.Resource, name string) error {
 	rights, err := b.rights(ctx, on, name)
 	switch {
-	case err != nil || !accesswire.IsACL(rights) || rights&access.KafkaDescribeConfigs != 0:
+	case err != nil || !access.IsACL(rights) || rights&access.KafkaDescribeConfigs != 0:
 		return err
 	case on == access.ResourceGroup:
 		return refuse(kerr.GroupAuthorizationFailed, "the user lacks DescribeConfigs on group %s", name)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // This file sends clients to the gateway in the process of a partition's leader
@@ -20,11 +20,11 @@ var errRedirected = refuse(kerr.NotLeaderForPartition, "the partition's leader h
 
 // routesFor returns the leaders of a topic. They are empty if they are unknown, or make no difference to the choice
 // among the gateways.
-func (c *conn) routesFor(ctx context.Context, up nodes, topic string) clusterinfo.Routes {
+func (c *conn) routesFor(ctx context.Context, up nodes, topic string) adminwire.Routes {
 	// Leaders matter only if some gateway runs in the process of a node, and can so be next to a leader.
 	inNode := func(n node) bool { return n.member != 0 }
 	if len(up) == 1 || !c.broker.clustered() || !slices.ContainsFunc(up, inNode) {
-		return clusterinfo.Routes{}
+		return adminwire.Routes{}
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
@@ -32,7 +32,7 @@ func (c *conn) routesFor(ctx context.Context, up nodes, topic string) clusterinf
 }
 
 // inLeader returns the gateway in the process of a partition's leader.
-func (up nodes) inLeader(routes *clusterinfo.Routes, partition int32) (_ node, found bool) {
+func (up nodes) inLeader(routes *adminwire.Routes, partition int32) (_ node, found bool) {
 	leader := routes.Leader(uint32(partition))
 	i := slices.IndexFunc(up, func(n node) bool { return n.member == leader })
 	if i < 0 || !nodeUp(routes, leader) {

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // A frame is the broker's stored form of a batch of messages. A run is a sequence of frames that the broker appends
@@ -171,9 +171,9 @@ func (b *batch) handleResult() (again bool) {
 		b.err = b.writer.failed
 	case e.Code == protocol.OutOfSequence:
 		return b.handleOutOfSequence(e)
-	case e.Code == protocol.BadRequest && e.Setting == txncall.OutsideTransaction:
+	case e.Code == protocol.BadRequest && e.Setting == txn.OutsideTransaction:
 		b.err = refuse(kerr.InvalidTxnState, "%v", e)
-	case e.Code == protocol.Denied && e.Setting == txncall.DeniedID:
+	case e.Code == protocol.Denied && e.Setting == txn.DeniedID:
 		b.err = refuse(kerr.TransactionalIDAuthorizationFailed, "%v", e)
 	case e.Code == protocol.NoTransaction:
 		// The partition does not know the transaction. resend adds the partition to it first.
@@ -273,7 +273,7 @@ func (b *batch) handleOutOfSequence(e *protocol.Error) (again bool) {
 	mayResume := b.numbering == byClient && !b.ownEpoch && !b.duplicate && !resumes && !behind
 	// evicted says that the partition's full table of producers may have displaced this one. want is the batch's sequence
 	// with the top bit that is nearest to the expected one.
-	evicted := e.Setting == txncall.MaybeEvicted && mayResume
+	evicted := e.Setting == txn.MaybeEvicted && mayResume
 	want := nearest(b.first, expected)
 	switch {
 	case b.numbering == byGateway && !b.resent: // earlier batches may have been stored since this answer
@@ -291,7 +291,7 @@ func (b *batch) handleOutOfSequence(e *protocol.Error) (again bool) {
 	case recreated && b.first == expected, b.oldest && gap && (recreated || neverStored):
 		b.Flags |= protocol.RunResume
 		return true
-	case e.Setting == txncall.MaybeEvicted && !recreated && !neverStored && b.mayPredateEviction(time.Now()):
+	case e.Setting == txn.MaybeEvicted && !recreated && !neverStored && b.mayPredateEviction(time.Now()):
 		b.refuseInDoubt()
 	case evicted && (b.first == expected || b.oldest):
 		b.Flags |= protocol.RunResume

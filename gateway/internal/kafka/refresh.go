@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
@@ -251,7 +251,7 @@ func (b *broker) topicIDAt(ctx context.Context, link *native.Conn, topic string)
 	if err != nil {
 		return 0, err
 	}
-	var routes clusterinfo.Routes
+	var routes adminwire.Routes
 	if err := routes.Decode(payload); err != nil {
 		return 0, err
 	}

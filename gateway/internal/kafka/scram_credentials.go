@@ -12,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
@@ -35,7 +34,7 @@ type scramCredential = kmsg.DescribeUserSCRAMCredentialsResponseResultCredential
 func (c *conn) scramCredentials(ctx context.Context) (map[string][]scramCredential, error) {
 	all := map[string][]scramCredential{}
 	for after, more := "", c.broker.transport.NeedsAuth(); more; {
-		var page accesswire.ScramListReply
+		var page access.ScramListReply
 		if err := c.broker.ask(ctx, protocol.OpScramList, 0, "", &protocol.TopicList{After: after}, &page); err != nil {
 			return nil, err
 		}
@@ -138,7 +137,7 @@ func (c credentialChange) send(ctx context.Context, b *broker) error {
 			return refuse(kerr.UnacceptableCredential, "%v", err)
 		}
 	}
-	err := b.ask(ctx, protocol.OpScramPut, 0, c.user, (*accesswire.ScramPut)(&keys), nil)
+	err := b.ask(ctx, protocol.OpScramPut, 0, c.user, (*access.ScramPut)(&keys), nil)
 	if errors.Is(err, protocol.UnknownUser) {
 		return refuse(kerr.ResourceNotFound, "%v", err)
 	}

@@ -12,10 +12,9 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // A share group is Kafka's form of a queue, and is stored as a millrace queue in each of its topics. A queue's floor is
@@ -125,8 +124,8 @@ func (b *broker) settledAhead(ctx context.Context, topic string, p protocol.Subs
 
 // countAborted returns the number of aborted offsets in [from, to).
 func (b *broker) countAborted(ctx context.Context, topic string, partition uint32, from, to uint64) (uint64, error) {
-	var page txncall.Producers
-	err := b.ask(ctx, protocol.OpProducerList, 0, topic, &txncall.ListProducers{Partition: partition, OpenOnly: true, CountFrom: from, CountTo: to}, &page)
+	var page txn.Producers
+	err := b.ask(ctx, protocol.OpProducerList, 0, topic, &txn.ListProducers{Partition: partition, OpenOnly: true, CountFrom: from, CountTo: to}, &page)
 	return page.Aborted, err
 }
 
@@ -149,7 +148,7 @@ func (b *broker) mayResetShare(ctx context.Context, group string, g *kafkawire.S
 	switch rights, err := b.rights(ctx, access.ResourceGroup, group); {
 	case err != nil:
 		return err
-	case !accesswire.IsACL(rights):
+	case !access.IsACL(rights):
 		return b.mayDiscardShare(ctx, group, g)
 	case len(g.Members) > 0:
 		return kerr.NonEmptyGroup

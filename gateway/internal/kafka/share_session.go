@@ -16,7 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
@@ -269,7 +269,7 @@ func (s *shareSession) resolveTopics(ctx context.Context) {
 	if len(unnamed) == 0 {
 		return
 	}
-	err := s.conn.describeAll(ctx, func(found clusterinfo.TopicReplicas) error {
+	err := s.conn.describeAll(ctx, func(found adminwire.TopicReplicas) error {
 		if t := unnamed[topicUUID(found.ID)]; t != nil {
 			t.name = found.Name
 			delete(unnamed, t.id)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
 // maxPagePartitions is the default of Kafka's max.request.partition.size.limit.
@@ -48,7 +48,7 @@ func (c *conn) describeTopicPartitions(ctx context.Context, q *kmsg.DescribeTopi
 	}
 	var err error
 	if len(names) == 0 {
-		err = c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error { return page.add(ctx, t, nil) })
+		err = c.describeAll(ctx, func(t adminwire.TopicReplicas) error { return page.add(ctx, t, nil) })
 	} else {
 		err = page.addNamed(ctx, names)
 	}
@@ -73,7 +73,7 @@ func (p *partitionPage) addNamed(ctx context.Context, names []string) error {
 
 // add appends a topic, with the partitions that belong to the page or with the error that refuses it. It returns
 // errPageFull once it has set the cursor of the next page.
-func (p *partitionPage) add(ctx context.Context, t clusterinfo.TopicReplicas, refusal error) error {
+func (p *partitionPage) add(ctx context.Context, t adminwire.TopicReplicas, refusal error) error {
 	if t.Name < p.from.Topic {
 		return nil
 	}

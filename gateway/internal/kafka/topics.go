@@ -13,8 +13,8 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/binding"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
 )
 
 var errAssignment = refuse(kerr.InvalidReplicaAssignment, "millrace places replicas itself")
@@ -162,7 +162,7 @@ func (b *broker) replicasFor(ctx context.Context, factor int16) (int16, error) {
 	if factor != 2 || !b.clustered() {
 		return factor, nil
 	}
-	var routes clusterinfo.Routes
+	var routes adminwire.Routes
 	if err := b.ask(ctx, protocol.OpRoutes, 0, "", nil, &routes); err != nil || len(routes.Nodes) < 3 {
 		return factor, err
 	}
@@ -241,7 +241,7 @@ func (c *conn) findTopicIDs(ctx context.Context, refs []topicRef) (map[[16]byte]
 	if len(found) == 0 {
 		return nil, nil
 	}
-	return found, c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
+	return found, c.describeAll(ctx, func(t adminwire.TopicReplicas) error {
 		if _, wanted := found[topicUUID(t.ID)]; wanted {
 			found[topicUUID(t.ID)] = protocol.TopicSummary{Name: t.Name, ID: t.ID}
 		}

@@ -11,18 +11,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // This file serves the requests of kafka-transactions.sh and of admin clients.
 
 // transactionStates has Kafka's names. A decision is final at once, so no transaction is in one of otherStates.
 var (
-	transactionStates = [...]string{txncall.Empty: "Empty", txncall.Open: "Ongoing", txncall.Committed: "CompleteCommit", txncall.Aborted: "CompleteAbort"}
+	transactionStates = [...]string{txn.Empty: "Empty", txn.Open: "Ongoing", txn.Committed: "CompleteCommit", txn.Aborted: "CompleteAbort"}
 	otherStates       = []string{"PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"}
 )
 
-func transactionState(s txncall.State) string {
+func transactionState(s txn.State) string {
 	if int(s) >= len(transactionStates) {
 		return "Unknown"
 	}
@@ -30,8 +30,8 @@ func transactionState(s txncall.State) string {
 }
 
 // beganMillis returns when the ID's latest transaction began, or -1 if its producer has begun none.
-func beganMillis(s *txncall.Status) int64 {
-	if s.State == txncall.Empty || s.Began == 0 {
+func beganMillis(s *txn.Status) int64 {
+	if s.State == txn.Empty || s.Began == 0 {
 		return -1
 	}
 	return time.Unix(0, s.Began).UnixMilli()
@@ -52,9 +52,9 @@ func (c *conn) listTransactions(ctx context.Context, q *kmsg.ListTransactionsReq
 	}
 	up, self := c.nodes()
 	// If only open transactions are wanted, the broker can leave out the others itself.
-	request := txncall.List{OpenOnly: slices.Equal(q.StateFilters, []string{transactionStates[txncall.Open]})}
+	request := txn.List{OpenOnly: slices.Equal(q.StateFilters, []string{transactionStates[txn.Open]})}
 	for more := true; more && err == nil; {
-		var page txncall.Listing
+		var page txn.Listing
 		err = c.broker.ask(ctx, protocol.OpTxnList, 0, "", &request, &page)
 		for _, s := range page.Items {
 			// Only the IDs whose coordinator is this gateway are listed.
@@ -75,7 +75,7 @@ func (c *conn) listTransactions(ctx context.Context, q *kmsg.ListTransactionsReq
 
 // transactionFilter returns a function that reports whether a transactional ID matches all filters of a request: state,
 // producer, age and pattern. A filter that is not set matches all.
-func transactionFilter(q *kmsg.ListTransactionsRequest) (func(*txncall.Status) bool, error) {
+func transactionFilter(q *kmsg.ListTransactionsRequest) (func(*txn.Status) bool, error) {
 	var pattern *regexp.Regexp
 	if text := q.TransactionalIDPattern; text != nil && *text != "" {
 		var err error
@@ -85,7 +85,7 @@ func transactionFilter(q *kmsg.ListTransactionsRequest) (func(*txncall.Status) b
 	}
 	producers, states := setOf(q.ProducerIDFilters), setOf(q.StateFilters)
 	now := time.Now().UnixMilli()
-	return func(s *txncall.Status) bool {
+	return func(s *txn.Status) bool {
 		return (len(states) == 0 || states[transactionState(s.State)]) &&
 			(len(producers) == 0 || producers[int64(s.Producer.ID)]) &&
 			(q.DurationFilterMillis < 0 || now-beganMillis(s) > q.DurationFilterMillis) &&
@@ -126,8 +126,8 @@ func (c *conn) describeTransactions(ctx context.Context, q *kmsg.DescribeTransac
 func (c *conn) describeTransaction(ctx context.Context, id string) (out kmsg.DescribeTransactionsResponseTransactionState, err error) {
 	out.TransactionalID = id
 	topics := map[string]int{} // positions in out.Topics
-	for next := (txncall.Describe{}); ; {
-		var page txncall.Description
+	for next := (txn.Describe{}); ; {
+		var page txn.Description
 		if err := c.broker.coordinate(ctx, protocol.OpTxnDescribe, id, &next, &page); err != nil {
 			return out, err
 		}
@@ -152,15 +152,15 @@ func (c *conn) describeTransaction(ctx context.Context, id string) (out kmsg.Des
 }
 
 // eachProducer calls visit for the producers that a partition knows, or for those with an open transaction.
-func (b *broker) eachProducer(ctx context.Context, name partitionName, openOnly bool, visit func(*txncall.ProducerState) error) error {
+func (b *broker) eachProducer(ctx context.Context, name partitionName, openOnly bool, visit func(*txn.ProducerState) error) error {
 	if err := checkTopic(name.topic); err != nil {
 		return err
 	}
 	if name.partition < 0 {
 		return protocol.UnknownPartition
 	}
-	for next := (txncall.ListProducers{Partition: uint32(name.partition), OpenOnly: openOnly}); ; {
-		var page txncall.Producers
+	for next := (txn.ListProducers{Partition: uint32(name.partition), OpenOnly: openOnly}); ; {
+		var page txn.Producers
 		if err := b.ask(ctx, protocol.OpProducerList, 0, name.topic, &next, &page); err != nil {
 			return err
 		}
@@ -186,7 +186,7 @@ func (c *conn) describeProducers(ctx context.Context, q *kmsg.DescribeProducersR
 				continue
 			}
 			seen[name] = true
-			err := c.broker.eachProducer(ctx, name, false, func(p *txncall.ProducerState) error {
+			err := c.broker.eachProducer(ctx, name, false, func(p *txn.ProducerState) error {
 				out.ActiveProducers = append(out.ActiveProducers, activeProducer(p))
 				return c.request.reserveItems(ctx, 1, 0)
 			})
@@ -202,10 +202,10 @@ func (c *conn) describeProducers(ctx context.Context, q *kmsg.DescribeProducersR
 
 // activeProducer converts a producer's state in a partition to its entry in DescribeProducers. Kafka wants the last
 // sequence number rather than the next, in 31 bits, and -1 for values that are absent.
-func activeProducer(p *txncall.ProducerState) kmsg.DescribeProducersResponseTopicPartitionActiveProducer {
+func activeProducer(p *txn.ProducerState) kmsg.DescribeProducersResponseTopicPartitionActiveProducer {
 	out := kmsg.DescribeProducersResponseTopicPartitionActiveProducer{ProducerID: int64(p.Producer.ID), ProducerEpoch: int32(p.Producer.Epoch),
 		LastSequence: -1, LastTimestamp: time.Unix(0, max(p.LastUse, p.Began)).UnixMilli(), CoordinatorEpoch: -1,
-		CurrentTxnStartOffset: int64(p.First)} // txncall.NoMessage is -1
+		CurrentTxnStartOffset: int64(p.First)} // txn.NoMessage is -1
 	if p.NextSequence != 0 {
 		out.LastSequence = int32((p.NextSequence - 1) % topBit)
 	}
@@ -233,12 +233,12 @@ func (c *conn) writeTxnMarkers(ctx context.Context, q *kmsg.WriteTxnMarkersReque
 // forceEnd ends a producer's open transaction in a partition, for an operator. If the coordinator still has the
 // transaction open, it is ended as a whole, because the producer could otherwise commit the rest. If the producer has
 // none open there, nothing is left to do.
-func (b *broker) forceEnd(ctx context.Context, name partitionName, producer txncall.Producer, commit bool) error {
-	var open *txncall.ProducerState
+func (b *broker) forceEnd(ctx context.Context, name partitionName, producer txn.Producer, commit bool) error {
+	var open *txn.ProducerState
 	// ifNotOpen is the result if the producer has no open transaction here: nil, or an error if another epoch of it has
 	// one.
 	var ifNotOpen error
-	err := b.eachProducer(ctx, name, true, func(p *txncall.ProducerState) error {
+	err := b.eachProducer(ctx, name, true, func(p *txn.ProducerState) error {
 		if p.Producer == producer {
 			open = p
 		} else if p.Producer.ID == producer.ID {
@@ -255,14 +255,14 @@ func (b *broker) forceEnd(ctx context.Context, name partitionName, producer txnc
 		// The broker withholds the ID from such a user, and the coordinator cannot be found without it.
 		return &protocol.Error{Code: protocol.Denied, Detail: "the user may not describe the transactional ID"}
 	}
-	var d txncall.Description
-	if err := b.coordinate(ctx, protocol.OpTxnDescribe, open.ID, &txncall.Describe{}, &d); err != nil && !errors.Is(err, protocol.UnknownTransaction) {
+	var d txn.Description
+	if err := b.coordinate(ctx, protocol.OpTxnDescribe, open.ID, &txn.Describe{}, &d); err != nil && !errors.Is(err, protocol.UnknownTransaction) {
 		return err
 	}
 	// By default only this partition is told, because the coordinator no longer has the transaction open.
-	m := txncall.Force{Partition: name.inTransaction(), Producer: producer, Commit: commit}
-	if d.Status.State == txncall.Open && d.Status.Producer == producer {
-		m = txncall.Force{Serial: d.Status.Serial, Commit: commit}
+	m := txn.Force{Partition: name.inTransaction(), Producer: producer, Commit: commit}
+	if d.Status.State == txn.Open && d.Status.Producer == producer {
+		m = txn.Force{Serial: d.Status.Serial, Commit: commit}
 	}
 	return b.coordinate(ctx, protocol.OpTxnForce, open.ID, &m, nil)
 }

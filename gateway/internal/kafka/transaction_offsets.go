@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // This file serves TxnOffsetCommit. Unlike OffsetCommit it never acknowledges an offset that it drops, because the
@@ -54,7 +54,7 @@ func (c *conn) storeTxnOffsets(ctx context.Context, q *kmsg.TxnOffsetCommitReque
 	// This request opens the transaction, and the client goes on to commit it. So it is opened even without an offset to
 	// store.
 	case len(all) == 0:
-		err = c.broker.coordinate(ctx, protocol.OpTxnAdd, id, &txncall.Add{Producer: producer}, nil)
+		err = c.broker.coordinate(ctx, protocol.OpTxnAdd, id, &txn.Add{Producer: producer}, nil)
 	}
 	// Newer clients know a code that makes them abort the transaction and go on.
 	if errors.Is(err, protocol.TransactionState) && q.Version >= offsetsAbortableVersion {
@@ -64,9 +64,9 @@ func (c *conn) storeTxnOffsets(ctx context.Context, q *kmsg.TxnOffsetCommitReque
 		return err
 	}
 	store := func(chunk positions) error {
-		m := txncall.Offsets{Producer: producer, Group: q.Group}
+		m := txn.Offsets{Producer: producer, Group: q.Group}
 		for _, p := range chunk {
-			m.Items = append(m.Items, txncall.Offset{Partition: p.name().inTransaction(), Offset: p.Offset.Offset, OwnerEpoch: p.Epoch, Metadata: string(p.Metadata)})
+			m.Items = append(m.Items, txn.Offset{Partition: p.name().inTransaction(), Offset: p.Offset.Offset, OwnerEpoch: p.Epoch, Metadata: string(p.Metadata)})
 		}
 		return c.broker.coordinate(ctx, protocol.OpTxnOffsets, id, &m, nil)
 	}
@@ -76,7 +76,7 @@ func (c *conn) storeTxnOffsets(ctx context.Context, q *kmsg.TxnOffsetCommitReque
 		// As in Kafka, only the transactional ID fences it. Clients before KIP-447 cannot name their member.
 		err = c.refuseShareGroup(ctx, q.Group)
 		for _, p := range all {
-			p.Epoch = txncall.AnyOwner
+			p.Epoch = txn.AnyOwner
 		}
 	case isClassicID(q.MemberID):
 		store = func(chunk positions) error { return c.storeAsClassicMember(ctx, q, chunk) }
@@ -206,7 +206,7 @@ func (all positions) chunks() (list []positions) {
 	first, size := 0, 0
 	for i, p := range all {
 		n := itemBytes + len(p.Topic) + len(p.Metadata)
-		if i-first == txncall.MaxItems || size+n > room {
+		if i-first == txn.MaxItems || size+n > room {
 			list, first, size = append(list, all[first:i]), i, 0
 		}
 		size += n
@@ -253,7 +253,7 @@ func (c *conn) checkTopicRights(ctx context.Context, q *kmsg.TxnOffsetCommitRequ
 		if c.user == "" || checkTopic(t.Topic) != nil {
 			continue
 		}
-		m := &txncall.Offsets{Group: q.Group, Items: []txncall.Offset{{Partition: txncall.Partition{Topic: t.Topic}}}}
+		m := &txn.Offsets{Group: q.Group, Items: []txn.Offset{{Partition: txn.Partition{Topic: t.Topic}}}}
 		err := c.broker.coordinate(ctx, protocol.OpPreflight, q.TransactionalID, rpc.PreflightOf(protocol.OpTxnOffsets, 0, m), nil)
 		if err != nil {
 			return err

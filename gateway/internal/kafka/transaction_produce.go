@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // This file is what Produce does for the batches of a transaction. A partition takes them only after the coordinator has
@@ -39,8 +39,8 @@ func (p *produceCall) enterTransaction(b *batch, in *kmsg.RecordBatch) error {
 func (b *batch) transactional() bool { return b.Flags&rpc.RunTransactional != 0 }
 
 // txnProducer converts to the type that requests about transactions use.
-func (i producerEpoch) txnProducer() txncall.Producer {
-	return txncall.Producer{ID: i.id, Epoch: i.epoch}
+func (i producerEpoch) txnProducer() txn.Producer {
+	return txn.Producer{ID: i.id, Epoch: i.epoch}
 }
 
 // addAhead adds partitions to the transaction before they get their first batch of an epoch, all in one request. This
@@ -51,7 +51,7 @@ func (p *produceCall) addAhead(ctx context.Context, batches []*batch) {
 	if !p.addsPartitions {
 		return
 	}
-	var m txncall.Add
+	var m txn.Add
 	for _, b := range batches {
 		if !b.transactional() || b.writer.added == b.from {
 			continue
@@ -76,7 +76,7 @@ func (p *produceCall) addAhead(ctx context.Context, batches []*batch) {
 // the batch can be resent. An older client must add its partitions itself. For such a client the coordinator only
 // verifies that it has, and tells the partition again, which may have lost that fact in a change of leader.
 func (p *produceCall) addRefused(ctx context.Context, b *batch) error {
-	m := txncall.Add{Producer: b.from.txnProducer(), Verify: !p.addsPartitions, Partitions: []txncall.Partition{b.name.inTransaction()}}
+	m := txn.Add{Producer: b.from.txnProducer(), Verify: !p.addsPartitions, Partitions: []txn.Partition{b.name.inTransaction()}}
 	err := p.broker.addPartitions(ctx, p.transaction, m)
 	switch code := transactionError(err); {
 	case err == nil:

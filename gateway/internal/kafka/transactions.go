@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // This file translates the requests that a producer sends to its transaction coordinator. The broker has all state, so any
@@ -51,9 +51,9 @@ func transactionError(err error) *kerr.Error {
 	}
 	e := protocol.AsError(err)
 	switch e.Setting {
-	case txncall.WrongProducer:
+	case txn.WrongProducer:
 		return kerr.InvalidProducerIDMapping
-	case txncall.InvalidTimeout:
+	case txn.InvalidTimeout:
 		return kerr.InvalidTransactionTimeout
 	}
 	switch e.Code {
@@ -85,7 +85,7 @@ func (c *conn) transactionCode(id string, err error, knowsFenced bool) int16 {
 	if !code.Retriable || needsOperator(err) {
 		c.warn("refused a request of a Kafka transaction", "transactional_id", id, err)
 	}
-	invalidID := id != "" && txncall.ValidID(id) != nil
+	invalidID := id != "" && txn.ValidID(id) != nil
 	switch {
 	case code == kerr.InvalidProducerEpoch && knowsFenced:
 		return kerr.ProducerFenced.Code
@@ -128,17 +128,17 @@ func (c *conn) checkWriterWaits(ctx context.Context, id string) error {
 }
 
 // txnProducer converts the producer ID and epoch of a request. A negative ID becomes one that no transactional ID has.
-func txnProducer(id int64, epoch int16) txncall.Producer {
-	return txncall.Producer{ID: uint64(id), Epoch: uint16(epoch)}
+func txnProducer(id int64, epoch int16) txn.Producer {
+	return txn.Producer{ID: uint64(id), Epoch: uint16(epoch)}
 }
 
-func (n partitionName) inTransaction() txncall.Partition {
-	return txncall.Partition{Topic: n.topic, Number: uint32(n.partition)}
+func (n partitionName) inTransaction() txn.Partition {
+	return txn.Partition{Topic: n.topic, Number: uint32(n.partition)}
 }
 
 // coordinate sends a request about a transactional ID. into may be nil.
 func (b *broker) coordinate(ctx context.Context, op protocol.Opcode, id string, m native.Message, into reply) error {
-	if err := txncall.ValidID(id); err != nil {
+	if err := txn.ValidID(id); err != nil {
 		return err
 	}
 	return b.ask(ctx, op, 0, id, m, into)
@@ -163,13 +163,13 @@ func (b *broker) checkWriter(ctx context.Context, id string) error {
 }
 
 // checkOpen returns an error unless the producer holds the ID, and has an open transaction.
-func (b *broker) checkOpen(ctx context.Context, id string, producer txncall.Producer) error {
-	return b.coordinate(ctx, protocol.OpTxnAdd, id, &txncall.Add{Producer: producer, Verify: true}, nil)
+func (b *broker) checkOpen(ctx context.Context, id string, producer txn.Producer) error {
+	return b.coordinate(ctx, protocol.OpTxnAdd, id, &txn.Add{Producer: producer, Verify: true}, nil)
 }
 
 // addPartitions sends TXN_ADD with any number of partitions.
-func (b *broker) addPartitions(ctx context.Context, id string, m txncall.Add) error {
-	for chunk := range slices.Chunk(m.Partitions, txncall.MaxItems) {
+func (b *broker) addPartitions(ctx context.Context, id string, m txn.Add) error {
+	for chunk := range slices.Chunk(m.Partitions, txn.MaxItems) {
 		m.Partitions = chunk
 		if err := b.coordinate(ctx, protocol.OpTxnAdd, id, &m, nil); err != nil {
 			return err
@@ -182,13 +182,13 @@ func (b *broker) addPartitions(ctx context.Context, id string, m txncall.Add) er
 // earlier producers of the ID. A producer that is only recovering from an error names its current ID and epoch.
 func (c *conn) initTransactions(ctx context.Context, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) {
 	id := *q.TransactionalID
-	m := txncall.Init{Timeout: time.Duration(q.TransactionTimeoutMillis) * time.Millisecond}
+	m := txn.Init{Timeout: time.Duration(q.TransactionTimeoutMillis) * time.Millisecond}
 	continues := q.ProducerID != -1 // KIP-360
 	if continues {
 		m.Producer = txnProducer(q.ProducerID, q.ProducerEpoch)
 	}
-	var next txncall.Producer
-	err := txncall.CheckTimeout(m.Timeout)
+	var next txn.Producer
+	err := txn.CheckTimeout(m.Timeout)
 	switch {
 	case err != nil:
 	// The ID and the epoch must be given together. The ID 0 is refused, because the broker would take it for a new
@@ -214,7 +214,7 @@ func (c *conn) initTransactions(ctx context.Context, q *kmsg.InitProducerIDReque
 // that is about a topic, each topic is checked on its own to find which, and the other partitions get
 // OPERATION_NOT_ATTEMPTED.
 func (c *conn) addPartitionsToTxn(ctx context.Context, q *kmsg.AddPartitionsToTxnRequest, r *kmsg.AddPartitionsToTxnResponse) error {
-	id, m := q.TransactionalID, txncall.Add{Producer: txnProducer(q.ProducerID, q.ProducerEpoch)}
+	id, m := q.TransactionalID, txn.Add{Producer: txnProducer(q.ProducerID, q.ProducerEpoch)}
 	err := c.checkWriterWaits(ctx, id)
 	mayWrite := err == nil
 	for _, t := range q.Topics {
@@ -258,7 +258,7 @@ func (b *broker) writablePartitions(ctx context.Context, id, topic string) (uint
 	if checkTopic(topic) != nil {
 		return 0, kerr.UnknownTopicOrPartition
 	}
-	add := &txncall.Add{Partitions: []txncall.Partition{{Topic: topic}}}
+	add := &txn.Add{Partitions: []txn.Partition{{Topic: topic}}}
 	err := b.coordinate(ctx, protocol.OpPreflight, id, rpc.PreflightOf(protocol.OpTxnAdd, 0, add), nil)
 	if errors.Is(err, protocol.Denied) {
 		return 0, refuse(kerr.TopicAuthorizationFailed, "%v", err)
@@ -293,7 +293,7 @@ func (c *conn) addOffsetsToTxn(ctx context.Context, q *kmsg.AddOffsetsToTxnReque
 		err = c.checkGroupRight(ctx, q.Group)
 	}
 	if err == nil {
-		err = c.broker.coordinate(ctx, protocol.OpTxnAdd, q.TransactionalID, &txncall.Add{Producer: txnProducer(q.ProducerID, q.ProducerEpoch)}, nil)
+		err = c.broker.coordinate(ctx, protocol.OpTxnAdd, q.TransactionalID, &txn.Add{Producer: txnProducer(q.ProducerID, q.ProducerEpoch)}, nil)
 	}
 	r.ErrorCode = c.transactionCode(q.TransactionalID, err, q.Version >= requestFencedVersion)
 	return nil
@@ -315,7 +315,7 @@ func (c *conn) checkGroupRight(ctx context.Context, group string) error {
 // request cannot end the next transaction. An older request is bound to the current transaction by its serial instead.
 func (c *conn) endTxn(ctx context.Context, q *kmsg.EndTxnRequest, r *kmsg.EndTxnResponse) error {
 	id := q.TransactionalID
-	m := txncall.End{Producer: txnProducer(q.ProducerID, q.ProducerEpoch), Commit: q.Commit, RaiseEpoch: q.Version >= endRaisesVersion}
+	m := txn.EndRequest{Producer: txnProducer(q.ProducerID, q.ProducerEpoch), Commit: q.Commit, RaiseEpoch: q.Version >= endRaisesVersion}
 	var err error
 	if !m.RaiseEpoch {
 		err = c.checkClientWaits(func() (err error) {
@@ -323,7 +323,7 @@ func (c *conn) endTxn(ctx context.Context, q *kmsg.EndTxnRequest, r *kmsg.EndTxn
 			return err
 		})
 	}
-	var next txncall.Producer
+	var next txn.Producer
 	if err == nil {
 		err = c.broker.coordinate(ctx, protocol.OpTxnEnd, id, &m, &next)
 	}
@@ -338,7 +338,7 @@ func (c *conn) endTxn(ctx context.Context, q *kmsg.EndTxnRequest, r *kmsg.EndTxn
 // after its timeout, and would otherwise end whichever transaction of the epoch is open then.
 func (b *broker) latestSerial(ctx context.Context, id string) (uint64, error) {
 	const noTransaction = math.MaxUint64 // 0 would match any
-	var d txncall.Description
-	err := b.coordinate(ctx, protocol.OpTxnDescribe, id, &txncall.Describe{Skip: math.MaxUint32}, &d)
+	var d txn.Description
+	err := b.coordinate(ctx, protocol.OpTxnDescribe, id, &txn.Describe{Skip: math.MaxUint32}, &d)
 	return cmp.Or(d.Status.Serial, noTransaction), err
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -278,7 +278,7 @@ func TestEndTxnWithoutItsOwnEpochIsBoundToOneTransaction(t *testing.T) {
 			serial, err := b.latestSerial(t.Context(), p.id)
 			require.NoError(t, err)
 			p.write("a")
-			delayed := &txncall.End{Producer: txnProducer(p.producer, p.epoch), Commit: true, Serial: serial}
+			delayed := &txn.EndRequest{Producer: txnProducer(p.producer, p.epoch), Commit: true, Serial: serial}
 			require.ErrorIs(t, b.coordinate(t.Context(), protocol.OpTxnEnd, p.id, delayed, nil), protocol.TransactionState)
 			require.NoError(t, p.finish(false))
 		}
@@ -399,7 +399,7 @@ func TestInvalidTransactionalRequestsAreRefused(t *testing.T) {
 		require.Equal(t, kerr.InvalidProducerIDMapping, unknown.finish(true))
 
 		require.Equal(t, []error{kerr.OperationNotAttempted, kerr.UnknownTopicOrPartition, kerr.UnknownTopicOrPartition, kerr.UnknownTopicOrPartition},
-			p.add(partitionName{"orders", 0}, partitionName{"orders", 1}, partitionName{"missing", 0}, partitionName{txncall.Topic, 0}))
+			p.add(partitionName{"orders", 0}, partitionName{"orders", 1}, partitionName{"missing", 0}, partitionName{txn.Topic, 0}))
 		require.Equal(t, kerr.TransactionAbortable, p.result(p.request("not added")))
 		older := p.request("not added")
 		older.Version = produceAbortableVersion - 1
@@ -416,7 +416,7 @@ func TestInvalidTransactionalRequestsAreRefused(t *testing.T) {
 
 func TestATransactionTakesMorePartitionsAndOffsetsThanOneNativeRequest(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		const partitions = txncall.MaxItems + 10
+		const partitions = txn.MaxItems + 10
 		e := start(t)
 		e.createTopic("orders", partitions)
 		p := e.rawProducer("shop", explicit)

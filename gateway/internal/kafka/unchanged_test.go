@@ -19,8 +19,8 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkabatch"
-	kbt "github.com/millrace-mq/millrace/test/kafkabatchtest"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 var producerCodecs = map[codec]kgo.CompressionCodec{codecGzip: kgo.GzipCompression(), codecSnappy: kgo.SnappyCompression(),
@@ -55,7 +55,7 @@ func TestFetchReturnsTheBytesThatTheProducerSent(t *testing.T) {
 			e.createTopic("orders", 1)
 			var sent []byte
 			var values []string
-			for _, with := range kbt.Codecs {
+			for _, with := range wiretest.KafkaCodecs {
 				b := largeBatch(t, with).numbered(int32(len(values)))
 				b.FirstOffset, b.PartitionLeaderEpoch = 77, 5
 				requireStoredAt(t, int64(len(values)), e.socket().produce(b))
@@ -75,7 +75,7 @@ func TestFetchConvertsAStoredBatchForAClientWithoutItsCodec(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
 		e.createTopic("orders", 1)
-		for _, with := range kbt.Codecs {
+		for _, with := range wiretest.KafkaCodecs {
 			require.Zero(t, e.socket().produce(largeBatch(t, with)).ErrorCode)
 		}
 		for software, want := range map[string][]codec{
@@ -96,7 +96,7 @@ func TestFetchConvertsAStoredBatchForAClientWithoutItsCodec(t *testing.T) {
 }
 
 func TestWhichBatchesAreStoredUnchanged(t *testing.T) {
-	all := kbt.Codecs
+	all := wiretest.KafkaCodecs
 	for name, c := range map[string]struct {
 		options []client.TopicOption
 		configs map[string]string
@@ -254,7 +254,7 @@ func TestOtherReadersGetTheRecordsOfUnchangedBatches(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
 		e.createTopic("orders", 1)
-		for i, with := range kbt.Codecs {
+		for i, with := range wiretest.KafkaCodecs {
 			b := largeBatch(t, with)
 			b.FirstTimestamp = int64(1000 * i)
 			require.Zero(t, e.socket().produce(b).ErrorCode)
@@ -326,13 +326,13 @@ func TestFetchResponseIsEncodedAsByKmsg(t *testing.T) {
 // Readers must not notice whether the broker or the gateway has converted a batch.
 func FuzzBrokerAndGatewayConvertAlike(f *testing.F) {
 	name := func(s string) []byte { return []byte(s) }
-	f.Add(uint8(3), kbt.Encode(
-		kbt.Record{Key: name("k"), Value: name("v"), Headers: []kbt.Header{{Name: name("a")}, {Name: name("b"), Value: []byte{}}}},
-		kbt.Record{Headers: []kbt.Header{{Name: name(nullHeader), Value: name("own")}}},
-		kbt.Record{Key: []byte{}, Value: []byte{}, Headers: []kbt.Header{{Name: name(timeHeader), Value: name("12345678")}}}))
+	f.Add(uint8(3), wiretest.EncodeKafka(
+		wiretest.KafkaRecord{Key: name("k"), Value: name("v"), Headers: []wiretest.KafkaHeader{{Name: name("a")}, {Name: name("b"), Value: []byte{}}}},
+		wiretest.KafkaRecord{Headers: []wiretest.KafkaHeader{{Name: name(nullHeader), Value: name("own")}}},
+		wiretest.KafkaRecord{Key: []byte{}, Value: []byte{}, Headers: []wiretest.KafkaHeader{{Name: name(timeHeader), Value: name("12345678")}}}))
 	f.Fuzz(func(t *testing.T, count uint8, records []byte) {
-		raw := kbt.Batch(codecNone, int(count), records)
-		frame := kbt.Enclose(protocol.Prelude{}, raw)
+		raw := wiretest.KafkaBatch(codecNone, int(count), records)
+		frame := wiretest.EncloseKafka(protocol.Prelude{}, raw)
 		if _, err := protocol.CheckKafkaRun(frame, protocol.DefaultMessageBytes); err != nil || len(records) > frameSize/8 {
 			return
 		}
@@ -349,7 +349,7 @@ func FuzzBrokerAndGatewayConvertAlike(f *testing.F) {
 func TestUnchangedBatchesAreNotConvertedAhead(t *testing.T) {
 	k, cursors := withCompressedBacklogs(t, 1, 2, frameSize)
 	cur := cursors[0]
-	frame := kbt.Frame(codecLZ4, kbt.Values(strings.Repeat("v", minWindow/2))...)
+	frame := wiretest.KafkaFrame(codecLZ4, wiretest.KafkaValues(strings.Repeat("v", minWindow/2))...)
 	_, err := protocol.CheckKafkaRun(frame, protocol.DefaultMessageBytes)
 	require.NoError(t, err)
 	(&protocol.Stamp{Offset: 2}).Apply(frame)

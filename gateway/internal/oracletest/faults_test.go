@@ -15,7 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -104,7 +104,7 @@ func (c *cluster) awaitLeader(t *testing.T) *system.Server {
 }
 
 // status runs millrace cluster status on a node other than down.
-func (c *cluster) status(t *testing.T, down *system.Server, args ...string) (status clusterinfo.Status, err error) {
+func (c *cluster) status(t *testing.T, down *system.Server, args ...string) (status adminwire.Status, err error) {
 	broker, _ := binaries(t)
 	up := c.nodes[slices.IndexFunc(c.nodes, func(n *system.Server) bool { return n != down })]
 	cmd := exec.Command(broker, append([]string{"cluster", "status", "-o", "json"}, args...)...)

@@ -16,7 +16,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -40,7 +40,7 @@ type millraceServers struct{ *proof }
 func (m millraceServers) roles() []role {
 	return []role{
 		{"coordinator", func(open openTransaction) *system.Server {
-			return m.leader(txncall.Topic, func(partitions int) int { return int(txncall.CoordinatorOf(open.TxnID, partitions)) })
+			return m.leader(txn.Topic, func(partitions int) int { return int(txn.CoordinatorOf(open.TxnID, partitions)) })
 		}},
 		{"leader", func(open openTransaction) *system.Server {
 			return m.leader(outputTopic, func(int) int { return int(open.partition) })

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/freeport"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 	"github.com/millrace-mq/millrace/test/testenv/tlstest"
@@ -72,10 +72,10 @@ func (c *secureCluster) client() *client.Client {
 }
 
 // awaitReplicas waits until every partition has a leader and all its replicas, and returns the status of the topics.
-func (c *secureCluster) awaitReplicas(topics ...string) (status clusterinfo.Status) {
+func (c *secureCluster) awaitReplicas(topics ...string) (status adminwire.Status) {
 	system.Await(c.t, "replicas in sync", func() bool {
 		p := c.millrace(slices.Concat([]string{"cluster", "status", "-o", "json"}, topics, c.loginFlags("admin"))...)
-		status = clusterinfo.Status{}
+		status = adminwire.Status{}
 		answered := p.Wait(c.t) == 0 && json.Unmarshal([]byte(p.Stdout.String()), &status) == nil
 		return answered && status.WithoutLeader+status.UnderReplicated+status.Moving == 0
 	})

@@ -13,7 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/httplimit"
 	"github.com/millrace-mq/millrace/broker/api/native"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 )
@@ -145,7 +145,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	// The certificate is read once for each connection. It is part of the session's key, so that revoking it ends the
 	// session.
 	if p.certificate.IsZero() {
-		p.certificate = clientcert.Of(p.conn)
+		p.certificate = certs.Of(p.conn)
 	}
 	x.session = s.enter(x.key, sessionKey{addr: p.addr.Addr(), admin: a.admin, certificate: p.certificate}, p.addr.String())
 	defer x.session.Leave()

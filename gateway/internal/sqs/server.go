@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/httplimit"
 	"github.com/millrace-mq/millrace/broker/api/lease"
 	"github.com/millrace-mq/millrace/broker/api/native"
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
@@ -81,7 +81,7 @@ type sessionKey struct {
 	addr  netip.Addr
 	admin bool
 
-	certificate clientcert.Certificate // its revocation ends the session's links
+	certificate certs.Certificate // its revocation ends the session's links
 }
 
 // New returns a server, which its owner ends with Shutdown.
@@ -156,7 +156,7 @@ type peer struct {
 	admitted bool             // it has sent an authenticated request, and counts toward the limit of client
 	client   httplimit.Client // the access key or the address of that request
 
-	certificate clientcert.Certificate // from its first request on
+	certificate certs.Certificate // from its first request on
 }
 
 type peerKey struct{}

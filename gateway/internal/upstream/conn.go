@@ -12,12 +12,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/authn"
 )
 
@@ -40,8 +39,8 @@ type Credentials struct {
 	Password string
 	Memory   *authn.Memory // shared by the connections of one client; nil = each derives the key from the password
 
-	Certificate   clientcert.Certificate // that the gateway has verified; zero = none
-	ByCertificate bool                   // the certificate names the user, and Token is the gateway's own
+	Certificate   certs.Certificate // that the gateway has verified; zero = none
+	ByCertificate bool              // the certificate names the user, and Token is the gateway's own
 }
 
 // Conn is a connection that has exchanged HELLO, with the features of a native.Session. It has read nothing ahead.
@@ -100,7 +99,7 @@ func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 	case as.Token != "":
 		mechanism, message := access.MechanismToken, as.Token
 		if as.ByCertificate {
-			mechanism, message = accesswire.MechanismCertificate, as.Token+" "+as.Certificate.CommonName
+			mechanism, message = access.MechanismCertificate, as.Token+" "+as.Certificate.CommonName
 		}
 		err := x.Bearer(c.Conn, mechanism, func() (string, error) { return message, nil })
 		if errors.Is(err, protocol.Throttled) {

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/test/sim"
 	"github.com/millrace-mq/millrace/test/sim/workload"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
@@ -56,7 +56,7 @@ func newNetwork(e *workload.Env, name string) (*network, error) {
 	authorities.AddCert(certificate.Leaf)
 	curves := []tls.CurveID{tls.X25519} // the default key exchange is slow
 	n.serverTLS = &tls.Config{Certificates: []tls.Certificate{certificate}, CurvePreferences: curves}
-	n.serverTLS = clientcert.Monitored(e.Authorities.ServerTLS(n.serverTLS), clientcert.Options{Report: func(clientcert.Certificate, net.Addr, error) {}})
+	n.serverTLS = certs.Monitored(e.Authorities.ServerTLS(n.serverTLS), certs.Options{Report: func(certs.Certificate, net.Addr, error) {}})
 	n.clientTLS = &tls.Config{RootCAs: authorities, ServerName: "127.0.0.1", CurvePreferences: curves}
 	e.Reach("TLS to a gateway")
 	return n, nil

@@ -13,14 +13,13 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
-	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // inspection is a request that changes nothing. Healthy brokers must answer it with something that can be decoded.
@@ -36,7 +35,7 @@ type jsonAnswer struct{}
 
 // Decode checks the reply.
 func (jsonAnswer) Decode(src []byte) error {
-	var reply clusterinfo.StatusReply
+	var reply adminwire.StatusReply
 	if err := reply.Decode(src); err != nil {
 		return err
 	}
@@ -65,14 +64,14 @@ func inspections() []inspection {
 		{protocol.OpGroupList, "", new(protocol.TopicList), new(protocol.GroupListReply)},
 		{protocol.OpGroupActivity, idleGroup, nil, jsonAnswer{}},
 		{protocol.OpDeadLetterList, adminTopic, &protocol.Peek{Name: client.DeadLetterSubscription}, new(protocol.PeekReply)},
-		{protocol.OpProducerList, adminTopic, new(txncall.ListProducers), new(txncall.Producers)},
+		{protocol.OpProducerList, adminTopic, new(txn.ListProducers), new(txn.Producers)},
 		{protocol.OpRecordTimes, adminTopic, new(kafkawire.RecordTimesRequest), nil},
 		{protocol.OpRemovalPreview, adminTopic, &settingrules.RemovalQuery{Settings: protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 1000}}}, new(settingrules.Removal)},
 		{protocol.OpCompactionExplain, adminTopic, new(settingrules.CompactionInquiry), new(settingrules.CompactionExplanation)},
-		{protocol.OpDrain, "", new(operate.Drain), new(operate.DrainReply)}, // only asks whether the node drains
+		{protocol.OpDrain, "", new(adminwire.Drain), new(adminwire.DrainReply)}, // only asks whether the node drains
 		{protocol.OpStats, "", nil, new(protocol.Stats)},
-		{protocol.OpHealth, "", new(operate.Health), new(operate.HealthReply)},
-		{protocol.OpConns, "", new(operate.ConnsList), new(operate.ConnsReply)},
+		{protocol.OpHealth, "", new(adminwire.Health), new(adminwire.HealthReply)},
+		{protocol.OpConns, "", new(adminwire.ConnsList), new(adminwire.ConnsReply)},
 	}
 }
 
@@ -170,21 +169,21 @@ func (w *admin) killConnection(ctx context.Context) error {
 		return err
 	}
 	defer p.Exit()
-	var before, after operate.ConnsReply
-	if err := p.Ask(ctx, protocol.OpConns, "", new(operate.ConnsList), &before); err != nil {
+	var before, after adminwire.ConnsReply
+	if err := p.Ask(ctx, protocol.OpConns, "", new(adminwire.ConnsList), &before); err != nil {
 		return err
 	}
-	at := slices.IndexFunc(before.Items, func(c operate.Conn) bool { return strings.HasPrefix(c.Client, name) })
+	at := slices.IndexFunc(before.Items, func(c adminwire.Conn) bool { return strings.HasPrefix(c.Client, name) })
 	if !w.Require(at >= 0, "admin/connections", "a client is not among %+v", before.Items) {
 		return nil
 	}
 	id := before.Items[at].ID
-	if err := p.Ask(ctx, protocol.OpKill, "", &operate.Kill{ID: id}, nil); err != nil {
+	if err := p.Ask(ctx, protocol.OpKill, "", &adminwire.Kill{ID: id}, nil); err != nil {
 		return err
 	}
 	Sleep(ctx, time.Second)
-	err = p.Ask(ctx, protocol.OpConns, "", new(operate.ConnsList), &after)
-	survives := slices.ContainsFunc(after.Items, func(c operate.Conn) bool { return c.ID == id })
+	err = p.Ask(ctx, protocol.OpConns, "", new(adminwire.ConnsList), &after)
+	survives := slices.ContainsFunc(after.Items, func(c adminwire.Conn) bool { return c.ID == id })
 	w.Require(!survives, "admin/connections", "connection %d is open after it was killed", id)
 	return err
 }
@@ -232,18 +231,18 @@ func (w *admin) compareReplicas(ctx context.Context) error {
 		groups = append(groups, topic)
 	}
 	for _, topic := range groups {
-		ask := func(ctx context.Context, m *clusterinfo.VerifyRequest) (*clusterinfo.Comparison, error) {
-			step := new(clusterinfo.Comparison)
+		ask := func(ctx context.Context, m *adminwire.VerifyRequest) (*adminwire.Comparison, error) {
+			step := new(adminwire.Comparison)
 			return step, p.Ask(ctx, protocol.OpClusterVerify, topic.Name, m, step)
 		}
 		for partition := range topic.Partitions {
-			c, err := clusterinfo.Verify(ctx, partition, ask)
+			c, err := adminwire.Verify(ctx, partition, ask)
 			if err != nil {
 				return err
 			}
-			w.Require(c.Verdict != clusterinfo.Different, "admin/replicas", "the replicas of %q/%d differ: %+v", topic.Name, partition, c.Difference)
+			w.Require(c.Verdict != adminwire.Different, "admin/replicas", "the replicas of %q/%d differ: %+v", topic.Name, partition, c.Difference)
 			// Damage that the comparison finds is repaired.
-			if c.Verdict == clusterinfo.Incomplete || c.Verdict == clusterinfo.Unreadable {
+			if c.Verdict == adminwire.Incomplete || c.Verdict == adminwire.Unreadable {
 				return fmt.Errorf("compare the replicas: %+v", c)
 			}
 		}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
@@ -157,7 +157,7 @@ func (o *Operators) Watch(look inspector) {
 		defer cancel()
 		p, since := OneOf(rng, o.pinned...), o.Now()
 		if !o.Standalone {
-			if status, err := clusterinfo.AskStatus(ctx, p.Client, ""); err != nil || status.Stale {
+			if status, err := adminwire.AskStatus(ctx, p.Client, ""); err != nil || status.Stale {
 				return
 			}
 		}
@@ -170,7 +170,7 @@ func (o *Operators) Members(ctx context.Context) (addrs []string, err error) {
 	if o.Standalone {
 		return o.Addrs, nil
 	}
-	status, err := clusterinfo.AskStatus(ctx, o.Admin.Client, "")
+	status, err := adminwire.AskStatus(ctx, o.Admin.Client, "")
 	if err != nil {
 		return nil, err
 	}

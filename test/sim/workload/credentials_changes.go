@@ -5,10 +5,9 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/auth/clientcert"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/accesswire"
 	"github.com/millrace-mq/millrace/protocol/scram"
 	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/testenv/tlstest"
@@ -113,7 +112,7 @@ func (w *credentials) issueCertificate(ctx context.Context, rng *rand.Rand, user
 	issued := authority.Issue(user)
 	return w.newCredential("certificate", Secret{User: user, Certificate: &issued.Certificate},
 		revocation{name: "denied certificate", change: denyCertificate(user)},
-		revocation{name: "revoked certificate", change: denyCertificate(clientcert.Fingerprint(issued.Leaf)), successor: renewed},
+		revocation{name: "revoked certificate", change: denyCertificate(certs.Fingerprint(issued.Leaf)), successor: renewed},
 		revocation{name: "removed authority", change: func(context.Context, *Process) error {
 			w.Authorities.remove(authority)
 			return nil
@@ -185,6 +184,6 @@ func putKeys(user, mechanism, password string) accessChange {
 				return err
 			}
 		}
-		return p.Ask(ctx, protocol.OpScramPut, user, (*accesswire.ScramPut)(&keys), nil)
+		return p.Ask(ctx, protocol.OpScramPut, user, (*access.ScramPut)(&keys), nil)
 	}
 }

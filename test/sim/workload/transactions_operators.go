@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
@@ -141,10 +141,10 @@ func (w *transactions) describe(ctx context.Context, rng *rand.Rand) {
 func (w *transactions) listHolders(ctx context.Context, rng *rand.Rand) {
 	t := OneOf(rng, w.topics...)
 	holders := model.TxnHolders{TopicPartition: model.TopicPartition{Topic: t.name, Partition: rng.Uint32N(t.partitions())}}
-	var page txncall.Producers
+	var page txn.Producers
 	var err error
 	holders.Call, err = w.Call(func() error {
-		return w.admin.Ask(ctx, protocol.OpProducerList, t.name, &txncall.ListProducers{Partition: holders.Partition, OpenOnly: true}, &page)
+		return w.admin.Ask(ctx, protocol.OpProducerList, t.name, &txn.ListProducers{Partition: holders.Partition, OpenOnly: true}, &page)
 	})
 	for _, item := range page.Items {
 		holders.IDs = append(holders.IDs, item.ID)

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -78,9 +78,9 @@ func (p *processes) leaders(topic string) (leaders []*system.Server) {
 	if p.nodes == 1 {
 		return slices.Repeat(p.servers, p.partitions)
 	}
-	lags := func(r clusterinfo.Replica) bool { return p.running(r.Client) != nil && !(r.Voter && r.State.Current()) }
+	lags := func(r adminwire.Replica) bool { return p.running(r.Client) != nil && !(r.Voter && r.State.Current()) }
 	system.Await(p.T, "the cluster to settle", func() bool {
-		status, err := clusterinfo.AskStatus(p.Context(), p.admin, topic)
+		status, err := adminwire.AskStatus(p.Context(), p.admin, topic)
 		if err != nil || len(status.Partitions) == 0 {
 			return false
 		}
@@ -101,7 +101,7 @@ func (p *processes) spread(int) {
 		var failed error
 		for i, leader := range p.leaders(Topic) {
 			if to := p.servers[i%p.nodes]; leader != to {
-				transfer := &clusterinfo.Transfer{Partition: uint32(i), To: to.Client}
+				transfer := &adminwire.Transfer{Partition: uint32(i), To: to.Client}
 				failed = cmp.Or(failed, p.admin.Ask(p.Context(), protocol.OpClusterTransfer, Topic, transfer, nil))
 			}
 		}

@@ -36,7 +36,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/node/member"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
@@ -418,12 +418,12 @@ func (c *Cluster) Leader(topic string, partition uint32) (leader *Node) {
 // Transfer makes a node the leader of a partition, or of the metadata group if topic is empty.
 func (c *Cluster) Transfer(topic string, partition uint32, to *Node) {
 	c.t.Helper()
-	c.must("transfer", to.Member.Transfer(c.t.Context(), topic, &clusterinfo.Transfer{Partition: partition, To: to.Member.Self().String()}))
+	c.must("transfer", to.Member.Transfer(c.t.Context(), topic, &adminwire.Transfer{Partition: partition, To: to.Member.Self().String()}))
 	synctest.Wait()
 }
 
 // Status returns what the node answers to CLUSTER_STATUS.
-func (n *Node) Status(topic string) *clusterinfo.Status {
+func (n *Node) Status(topic string) *adminwire.Status {
 	n.cluster.t.Helper()
 	s, err := n.Member.Status(n.cluster.t.Context(), topic, 0, func(string) bool { return true })
 	n.cluster.must("status", err)
@@ -434,7 +434,7 @@ func (n *Node) Status(topic string) *clusterinfo.Status {
 // node is in sync.
 func (c *Cluster) Settle() {
 	c.t.Helper()
-	var last *clusterinfo.Status
+	var last *adminwire.Status
 	defer func() {
 		if last != nil {
 			c.t.Logf("clustertest: status: %+v", last)
@@ -447,12 +447,12 @@ func (c *Cluster) Settle() {
 		}
 		for _, n := range running {
 			last = n.Status("")
-			up := slices.DeleteFunc(slices.Clone(last.Nodes), func(m clusterinfo.Node) bool { return !m.Up || m.Client == "" })
+			up := slices.DeleteFunc(slices.Clone(last.Nodes), func(m adminwire.Node) bool { return !m.Up || m.Client == "" })
 			if len(up) != len(running) || last.WithoutLeader > 0 || last.Metadata.Leader == "" {
 				return false
 			}
 			for _, p := range append(last.Partitions, last.Metadata) {
-				if slices.ContainsFunc(p.Replicas, func(r clusterinfo.Replica) bool { return isRunning(r.Node) && !r.State.Current() }) {
+				if slices.ContainsFunc(p.Replicas, func(r adminwire.Replica) bool { return isRunning(r.Node) && !r.State.Current() }) {
 					return false
 				}
 			}

@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/prooftest/check"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/history"
 )
 
@@ -43,10 +43,10 @@ func TestKafkaClientsLoseAndRepeatNothingWhenProcessesAreKilled(t *testing.T) {
 
 	leader := func() *program {
 		partition := rng.IntN(partitions)
-		return c.leader(func(s *clusterinfo.Status) clusterinfo.Partition { return s.Partitions[partition] })
+		return c.leader(func(s *adminwire.Status) adminwire.Partition { return s.Partitions[partition] })
 	}
 	coordinator := func() *program {
-		return c.leader(func(s *clusterinfo.Status) clusterinfo.Partition { return s.Metadata })
+		return c.leader(func(s *adminwire.Status) adminwire.Partition { return s.Metadata })
 	}
 	gateway := func() *program { return c.gateways[rng.IntN(len(c.gateways))] }
 	rounds := [][]func() *program{{leader}, {gateway}, {coordinator}, {leader, gateway}}

@@ -1,5 +1,5 @@
 // Package txncoord is the state machine of a transaction coordinator: the transactional IDs of one partition of
-// txncall.Topic, with their producers and open transactions. It has no clock, lock or I/O.
+// txn.Topic, with their producers and open transactions. It has no clock, lock or I/O.
 //
 // A request is first planned, which changes nothing and returns a Change. The owner appends the Change as one TXN
 // record, whose input is the ID's new Entry and whose shares are BEGIN or END records, and then applies it. Replay

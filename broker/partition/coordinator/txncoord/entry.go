@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Cause says why an epoch has ended. The numbers are stored.
@@ -26,12 +26,12 @@ const (
 //
 //wire:message unlisted,label=state of a transactional ID
 type Entry struct {
-	txncall.Status
+	txn.Status
 	Instance uint64 // of the TXN_INIT of the current process
 
 	// Previous is what the current process held before Producer. It may not know its successor yet. It is zero after a
 	// new process has taken the ID, because the earlier one must not learn the new epoch.
-	Previous txncall.Producer
+	Previous txn.Producer
 	Cause    Cause // why Previous has ended
 }
 
@@ -40,19 +40,19 @@ func (e *Entry) Deadline() int64 { return e.Began + int64(e.Timeout) }
 
 // wasHeldBy reports whether p is the epoch that the ID's current process had before the present one. After the
 // coordinator has lost records, no epoch counts as that.
-func (e *Entry) wasHeldBy(p txncall.Producer) bool {
+func (e *Entry) wasHeldBy(p txn.Producer) bool {
 	return p.ID != 0 && p == e.Previous && e.Cause != Interrupted
 }
 
 // mayHaveMissed reports whether a request with the epoch p can be a repeat from the current process, which has not
 // learned of its new epoch because a reply was lost. Once it has opened a transaction, it must know the new epoch.
-func (e *Entry) mayHaveMissed(p txncall.Producer) bool {
-	return e.wasHeldBy(p) && e.State != txncall.Open
+func (e *Entry) mayHaveMissed(p txn.Producer) bool {
+	return e.wasHeldBy(p) && e.State != txn.Open
 }
 
 // checkHolder refuses a request of any producer but the one that now holds the transactional ID. If the broker itself
 // has raised the epoch to abort a transaction, the previous holder is told why, and can go on. Any other is fenced.
-func (e *Entry) checkHolder(p txncall.Producer) error {
+func (e *Entry) checkHolder(p txn.Producer) error {
 	switch {
 	case e.Cause == Interrupted:
 		return &protocol.Error{Code: protocol.Fenced, Hint: "restart the producer",
@@ -72,7 +72,7 @@ func (e *Entry) checkHolder(p txncall.Producer) error {
 	fenced := &protocol.Error{Code: protocol.Fenced, Epoch: uint32(e.Producer.Epoch), Hint: "give each running producer a transactional ID of its own",
 		Detail: fmt.Sprintf("a newer producer or epoch has taken over the transactional ID %q", e.ID)}
 	if p.ID != e.Producer.ID && p.ID != e.Previous.ID { // not only an old epoch, but another producer ID
-		fenced.Setting = txncall.WrongProducer
+		fenced.Setting = txn.WrongProducer
 	}
 	return fenced
 }
@@ -87,9 +87,9 @@ func Unknown(id string) error {
 	return &protocol.Error{Code: protocol.UnknownTransaction, Detail: fmt.Sprintf("transactional ID %q was never initialized, or has expired", id)}
 }
 
-func outcome(commit bool) txncall.State {
+func outcome(commit bool) txn.State {
 	if commit {
-		return txncall.Committed
+		return txn.Committed
 	}
-	return txncall.Aborted
+	return txn.Aborted
 }

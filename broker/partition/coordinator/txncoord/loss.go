@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // This file is what a coordinator does when its log has lost records. They may have added partitions to a transaction, ended
@@ -17,7 +16,7 @@ import (
 func (t *Table) Interrupt() {
 	for _, h := range t.byID {
 		h.interrupt()
-		h.inDoubt = h.State == txncall.Open
+		h.inDoubt = h.State == txn.Open
 	}
 }
 
@@ -31,7 +30,7 @@ func (t *Table) AbandonInDoubt() (ids []string) {
 	for _, h := range slices.Clone(t.open) {
 		if h.inDoubt {
 			e := h.Entry
-			e.State = txncall.Empty
+			e.State = txn.Empty
 			t.put(&e)
 			ids = append(ids, e.ID)
 		}
@@ -43,7 +42,7 @@ func (t *Table) AbandonInDoubt() (ids []string) {
 // to find transactions that no coordinator will end. If the partition has lost the transactional ID, id is empty, and
 // all open transactions are searched.
 func (t *Table) HasOpen(id string, p txn.Producer, in txn.Target) bool {
-	matches := func(h *holder) bool { return h != nil && h.Producer == txncall.Producer(p) && h.has[in] }
+	matches := func(h *holder) bool { return h != nil && h.Producer == txn.Producer(p) && h.has[in] }
 	if id == "" {
 		return slices.ContainsFunc(t.open, matches)
 	}

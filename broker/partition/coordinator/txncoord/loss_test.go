@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 func TestLossFencesEveryEpochUntilANewProducerStarts(t *testing.T) {
@@ -19,9 +19,9 @@ func TestLossFencesEveryEpochUntilANewProducerStarts(t *testing.T) {
 		}
 	}
 	first := o.producer("idle")
-	continued, err := o.Add("continued", &txncall.Add{Producer: first}, partitions(2, 1), o.in())
+	continued, err := o.Add("continued", &txn.Add{Producer: first}, partitions(2, 1), o.in())
 	require.NoError(t, err)
-	ended, err := o.End("ended", &txncall.End{Producer: first, Commit: true}, o.in())
+	ended, err := o.End("ended", &txn.EndRequest{Producer: first, Commit: true}, o.in())
 	require.NoError(t, err)
 	unknown := *continued.Entry
 	unknown.ID, unknown.Began = "unknown", 1
@@ -33,15 +33,15 @@ func TestLossFencesEveryEpochUntilANewProducerStarts(t *testing.T) {
 	require.Equal(t, []string{"open"}, o.AbandonInDoubt())
 	require.NoError(t, o.Restore(o.AppendSnapshot(nil)))
 	require.NoError(t, o.add("ended", false), "a later record has its whole state")
-	require.NoError(t, o.end("ended", txncall.End{}))
+	require.NoError(t, o.end("ended", txn.EndRequest{}))
 
 	requireFenced := func() {
 		t.Helper()
 		for _, id := range []string{"idle", "open", "continued", "unknown"} {
 			for p := first; p.Epoch < 3; p.Epoch++ {
-				require.ErrorIs(t, o.do(o.Add(id, &txncall.Add{Producer: p}, nil, o.in())), protocol.Fenced, id)
-				require.ErrorIs(t, o.end(id, txncall.End{Producer: p, Commit: true, RaiseEpoch: true}), protocol.Fenced, id)
-				require.ErrorIs(t, o.do(o.Init(id, "", &txncall.Init{Producer: p, Timeout: time.Minute}, o.in())), protocol.Fenced, id)
+				require.ErrorIs(t, o.do(o.Add(id, &txn.Add{Producer: p}, nil, o.in())), protocol.Fenced, id)
+				require.ErrorIs(t, o.end(id, txn.EndRequest{Producer: p, Commit: true, RaiseEpoch: true}), protocol.Fenced, id)
+				require.ErrorIs(t, o.do(o.Init(id, "", &txn.Init{Producer: p, Timeout: time.Minute}, o.in())), protocol.Fenced, id)
 			}
 		}
 	}
@@ -51,7 +51,7 @@ func TestLossFencesEveryEpochUntilANewProducerStarts(t *testing.T) {
 	abort := o.TimeOut(later)
 	require.Equal(t, append(partitions(0, 1), partitions(2, 1)...), abort.Targets)
 	require.NoError(t, o.do(abort, nil))
-	require.NoError(t, o.do(o.Init("idle", "", &txncall.Init{Timeout: time.Minute}, later)))
+	require.NoError(t, o.do(o.Init("idle", "", &txn.Init{Timeout: time.Minute}, later)))
 	require.NoError(t, o.add("idle", false))
 	requireFenced()
 }
@@ -63,8 +63,8 @@ func TestAbortAfterALossSparesTheTransactionWhoseEndWasLost(t *testing.T) {
 		require.NoError(t, o.init("x"))
 		require.NoError(t, o.add("x", false, partitions(0, 2)...))
 	}
-	require.NoError(t, complete.end("x", txncall.End{Commit: true}))
-	next, err := complete.Add("x", &txncall.Add{Producer: complete.producer("x")}, partitions(2, 1), complete.in())
+	require.NoError(t, complete.end("x", txn.EndRequest{Commit: true}))
+	next, err := complete.Add("x", &txn.Add{Producer: complete.producer("x")}, partitions(2, 1), complete.in())
 	require.NoError(t, err)
 
 	damaged.Interrupt()

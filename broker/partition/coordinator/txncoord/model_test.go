@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // process is a producer that sends one request at a time.
@@ -21,7 +20,7 @@ type process struct {
 	id       string
 	instance uint64
 	raises   bool // it uses KIP-890; otherwise it binds each TXN_END to a serial, as the gateway does
-	producer txncall.Producer
+	producer txn.Producer
 	current  *transaction // nil between two
 	fenced   bool
 }
@@ -31,7 +30,7 @@ type transaction struct {
 	by      *process
 	serial  uint64
 	begunIn map[txn.Target]bool
-	outcome txncall.State // Empty until it is decided
+	outcome txn.State // Empty until it is decided
 }
 
 // model drives a Table as its owner does, and checks every Change against what the producers meant.
@@ -59,7 +58,7 @@ func (m *model) apply(c *Change, by *transaction) {
 	id := c.Entry.ID
 	before, _ := m.table.Find(id)
 	x := m.open[id]
-	require.LessOrEqual(m, int(c.Entry.Producer.Epoch), txncall.MaxEpoch)
+	require.LessOrEqual(m, int(c.Entry.Producer.Epoch), txn.MaxEpoch)
 	require.Positive(m, int64(c.Entry.Producer.ID))
 	if before.Producer.ID != 0 && before.Producer.ID != c.Entry.Producer.ID {
 		require.Zero(m, c.Entry.Producer.Epoch)
@@ -68,10 +67,10 @@ func (m *model) apply(c *Change, by *transaction) {
 	if by != nil {
 		require.Same(m, m.owners[id], by.by, "a zombie has changed the state")
 		require.True(m, x == nil || x == by, "a late request has entered the next transaction")
-		require.Equal(m, txncall.Empty, by.outcome, "a transaction has changed after its decision")
+		require.Equal(m, txn.Empty, by.outcome, "a transaction has changed after its decision")
 	}
 	switch {
-	case c.Entry.State == txncall.Open:
+	case c.Entry.State == txn.Open:
 		require.Nil(m, c.End)
 		m.open[id] = by
 		for _, to := range c.Targets {
@@ -87,7 +86,7 @@ func (m *model) apply(c *Change, by *transaction) {
 	default:
 		require.Empty(m, c.Targets)
 		if by != nil {
-			by.outcome = txncall.Aborted
+			by.outcome = txn.Aborted
 		}
 	}
 	m.serial++
@@ -112,7 +111,7 @@ func (m *model) send(request func() error, mayBeLate bool) error {
 }
 
 func (m *model) initialize(p *process) {
-	request := txncall.Init{Timeout: time.Duration(1+m.rng.IntN(60)) * time.Second, Instance: p.instance, Producer: p.producer}
+	request := txn.Init{Timeout: time.Duration(1+m.rng.IntN(60)) * time.Second, Instance: p.instance, Producer: p.producer}
 	isNew := p.producer.ID == 0
 	err := m.send(func() error {
 		c, err := m.table.Init(p.id, "app", &request, m.input())
@@ -146,7 +145,7 @@ func (m *model) add(p *process) {
 	if p.current == nil {
 		p.current = &transaction{by: p, begunIn: map[txn.Target]bool{}}
 	}
-	x, request := p.current, txncall.Add{Producer: p.producer}
+	x, request := p.current, txn.Add{Producer: p.producer}
 	var targets []txn.Target
 	for range m.rng.IntN(4) {
 		targets = append(targets, txn.Target{Topic: "t", ID: 1, Partition: m.rng.Uint32N(5)})
@@ -189,7 +188,7 @@ func (m *model) recover(p *process) {
 }
 
 func (m *model) end(p *process, commit bool) {
-	x, request := p.current, txncall.End{Producer: p.producer, Commit: commit, RaiseEpoch: p.raises}
+	x, request := p.current, txn.EndRequest{Producer: p.producer, Commit: commit, RaiseEpoch: p.raises}
 	if !p.raises {
 		request.Serial = x.serial
 	}
@@ -198,17 +197,17 @@ func (m *model) end(p *process, commit bool) {
 		if c != nil {
 			m.apply(c, x)
 		}
-		if err == nil && x.outcome != txncall.Empty {
+		if err == nil && x.outcome != txn.Empty {
 			require.Equal(m, outcome(commit), x.outcome, "the answer contradicts the outcome")
 		}
 		return err
 	}, true)
 	if m.refused(p, err) {
-		require.NotEqual(m, txncall.Committed, x.outcome)
+		require.NotEqual(m, txn.Committed, x.outcome)
 		m.recover(p)
 		return
 	}
-	require.True(m, !commit || x.outcome == txncall.Committed)
+	require.True(m, !commit || x.outcome == txn.Committed)
 	m.seen[outcome(commit).String()]++
 	e, _ := m.table.Find(p.id)
 	require.Equal(m, p.raises, e.Producer != p.producer)
@@ -232,7 +231,7 @@ func (m *model) force(id string) {
 	e, _ := m.table.Find(id)
 	x := m.open[id]
 	_ = m.send(func() error { // it is refused unless a transaction is open
-		c, err := m.table.Abort(id, &txncall.Force{Serial: e.Serial}, m.input())
+		c, err := m.table.Abort(id, &txn.Force{Serial: e.Serial}, m.input())
 		if c != nil {
 			require.Same(m, x, m.open[id], "an operator has aborted a later transaction")
 			m.apply(c, nil)
@@ -303,12 +302,12 @@ func TestModelOfProducersLateRequestsAndRestarts(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := &model{T: t, rng: rand.New(rand.NewPCG(seed, 82)), now: 1e18, table: new(Table), seen: seen,
 				owners: map[string]*process{}, open: map[string]*transaction{}}
-			worn := txncall.Status{ID: "id0", Producer: txncall.Producer{ID: 5, Epoch: txncall.MaxEpoch - uint16(seed%8)}, Timeout: time.Second}
+			worn := txn.Status{ID: "id0", Producer: txn.Producer{ID: 5, Epoch: txn.MaxEpoch - uint16(seed%8)}, Timeout: time.Second}
 			m.apply(&Change{Entry: &Entry{Status: worn}}, nil)
 			for range 600 {
 				m.step()
 			}
-			m.pass(txncall.DefaultMaxTimeout)
+			m.pass(txn.DefaultMaxTimeout)
 			require.Empty(t, m.open, "a transaction hangs")
 			require.Zero(t, m.table.partitions)
 		})

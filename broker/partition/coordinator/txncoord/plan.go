@@ -6,11 +6,10 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // noEpoch is held by no producer. As the previous epoch, it names a producer ID whose commits TXN_INIT waits for.
-const noEpoch = txncall.MaxEpoch + 1
+const noEpoch = txn.MaxEpoch + 1
 
 // Input is what a plan needs besides its request.
 type Input struct {
@@ -19,8 +18,8 @@ type Input struct {
 }
 
 // newProducer returns epoch 0 of a new producer ID.
-func (in Input) newProducer() txncall.Producer {
-	return txncall.Producer{ID: txnstate.NewProducerID(in.Random)}
+func (in Input) newProducer() txn.Producer {
+	return txn.Producer{ID: txnstate.NewProducerID(in.Random)}
 }
 
 // Change is what a request makes the coordinator log. The methods that plan one return nil if the request needs none,
@@ -36,7 +35,7 @@ type Change struct {
 
 // Ending is the content of END records.
 type Ending struct {
-	Producer  txncall.Producer
+	Producer  txn.Producer
 	Commit    bool
 	NextEpoch uint16 // the lowest one that the partitions accept from that producer ID afterwards
 }
@@ -46,27 +45,27 @@ type Ending struct {
 // producer. The repeat of a request that has succeeded gets no change and no error.
 //
 // Errors: BadRequest, Fenced.
-func (t *Table) Init(id, user string, m *txncall.Init, in Input) (*Change, error) {
-	if err := txncall.CheckTimeout(m.Timeout); err != nil {
+func (t *Table) Init(id, user string, m *txn.Init, in Input) (*Change, error) {
+	if err := txn.CheckTimeout(m.Timeout); err != nil {
 		return nil, err
 	}
 	h := t.byID[id]
-	newProcess := m.Producer == txncall.Producer{} // a producer that has just started has no ID and epoch yet
+	newProcess := m.Producer == txn.Producer{} // a producer that has just started has no ID and epoch yet
 	var c *Change
 	switch {
 	case h == nil:
-		c = &Change{Entry: &Entry{Status: txncall.Status{ID: id, Producer: in.newProducer(), Changed: in.Now}}}
+		c = &Change{Entry: &Entry{Status: txn.Status{ID: id, Producer: in.newProducer(), Changed: in.Now}}}
 	case newProcess && m.Instance != 0 && m.Instance == h.Instance, h.mayHaveMissed(m.Producer):
 		// The request is a repeat: this process already has the ID, or may have missed the reply that raised its epoch.
 		return nil, nil
 	case newProcess, h.checkHolder(m.Producer) == nil:
-		c = h.finish(txncall.Aborted, in.Now)
+		c = h.finish(txn.Aborted, in.Now)
 		c.raiseEpoch(Initialized, in)
 	default:
 		return nil, h.checkHolder(m.Producer)
 	}
 	e := c.Entry
-	e.State, e.User, e.Timeout, e.Previous = txncall.Empty, user, m.Timeout, m.Producer
+	e.State, e.User, e.Timeout, e.Previous = txn.Empty, user, m.Timeout, m.Producer
 	if newProcess {
 		e.Instance = m.Instance // to recognize a repeat of this request
 	}
@@ -77,7 +76,7 @@ func (t *Table) Init(id, user string, m *txncall.Init, in Input) (*Change, error
 // already gets another BEGIN, because a failover may have lost the first.
 //
 // Errors: UnknownTransaction, Fenced, TransactionAborted, TransactionState, TooLarge, Throttled, Quota.
-func (t *Table) Add(id string, m *txncall.Add, targets []txn.Target, in Input) (*Change, error) {
+func (t *Table) Add(id string, m *txn.Add, targets []txn.Target, in Input) (*Change, error) {
 	h := t.byID[id]
 	if h == nil {
 		return nil, Unknown(id)
@@ -85,7 +84,7 @@ func (t *Table) Add(id string, m *txncall.Add, targets []txn.Target, in Input) (
 	if err := h.checkHolder(m.Producer); err != nil {
 		return nil, err
 	}
-	open := h.State == txncall.Open
+	open := h.State == txn.Open
 	// A request with Verify only confirms partitions, and must not begin a transaction.
 	if m.Verify && !open {
 		return nil, h.wrongState("no transaction is open")
@@ -115,7 +114,7 @@ func (t *Table) Add(id string, m *txncall.Add, targets []txn.Target, in Input) (
 	e := h.Entry
 	e.Changed = in.Now
 	if !open {
-		e.State, e.Began = txncall.Open, in.Now
+		e.State, e.Began = txn.Open, in.Now
 		e.Serial++
 	}
 	return &Change{Entry: &e, Targets: distinct, Added: added, Continues: open}, nil
@@ -151,7 +150,7 @@ func (t *Table) checkRoom(h *holder, added int) error {
 // repeat of a request that has succeeded.
 //
 // Errors: UnknownTransaction, Fenced, TransactionAborted, TransactionState.
-func (t *Table) End(id string, m *txncall.End, in Input) (*Change, error) {
+func (t *Table) End(id string, m *txn.EndRequest, in Input) (*Change, error) {
 	h := t.byID[id]
 	if h == nil {
 		return nil, Unknown(id)
@@ -169,13 +168,13 @@ func (t *Table) End(id string, m *txncall.End, in Input) (*Change, error) {
 	wanted := outcome(m.Commit)
 	switch {
 	// This is the usual case: the open transaction ends below.
-	case h.State == txncall.Open:
+	case h.State == txn.Open:
 	// An abort raises the epoch even without an open transaction, which stops a TXN_ADD that is still on its way.
 	case m.RaiseEpoch && !m.Commit:
 	// The transaction has already ended that way, so the request is a repeat.
 	case !m.RaiseEpoch && h.State == wanted:
 		return nil, nil
-	case m.RaiseEpoch, h.State == txncall.Empty:
+	case m.RaiseEpoch, h.State == txn.Empty:
 		return nil, h.wrongState("no transaction is open")
 	default:
 		return nil, h.wrongState("the transaction was %s", h.State)
@@ -193,7 +192,7 @@ func (t *Table) End(id string, m *txncall.End, in Input) (*Change, error) {
 // checkEndedEpoch answers a TXN_END that has the ID's previous epoch, and so may be the repeat of the request that
 // ended that epoch. It returns nil if the transaction has ended the way the request asks. Otherwise the error says how
 // it ended, or that the producer is fenced.
-func (h *holder) checkEndedEpoch(m *txncall.End) error {
+func (h *holder) checkEndedEpoch(m *txn.EndRequest) error {
 	switch {
 	case h.Cause == Initialized: // a TXN_INIT has ended the epoch, so this is no repeat
 		return h.checkHolder(m.Producer)
@@ -211,7 +210,7 @@ func (t *Table) TimeOut(in Input) *Change {
 	if t.Next() > in.Now {
 		return nil
 	}
-	c := t.open[0].finish(txncall.Aborted, in.Now)
+	c := t.open[0].finish(txn.Aborted, in.Now)
 	c.raiseEpoch(TimedOut, in)
 	return c
 }
@@ -220,7 +219,7 @@ func (t *Table) TimeOut(in Input) *Change {
 // so that the producer cannot go on with it. A repeat gets no change and no error.
 //
 // Errors: BadRequest, UnknownTransaction, TransactionState.
-func (t *Table) Abort(id string, m *txncall.Force, in Input) (*Change, error) {
+func (t *Table) Abort(id string, m *txn.Force, in Input) (*Change, error) {
 	h := t.byID[id]
 	switch {
 	case m.Commit:
@@ -229,18 +228,18 @@ func (t *Table) Abort(id string, m *txncall.Force, in Input) (*Change, error) {
 		return nil, Unknown(id)
 	case m.Serial != h.Serial:
 		return nil, h.wrongState("the request is for transaction %d, and the latest is %d", m.Serial, h.Serial)
-	case h.State == txncall.Aborted:
+	case h.State == txn.Aborted:
 		return nil, nil
-	case h.State != txncall.Open:
+	case h.State != txn.Open:
 		return nil, h.wrongState("no transaction is open")
 	}
-	c := h.finish(txncall.Aborted, in.Now)
+	c := h.finish(txn.Aborted, in.Now)
 	c.raiseEpoch(Forced, in)
 	return c, nil
 }
 
 // Targets returns a copy of the partitions of the transaction that a producer has open.
-func (t *Table) Targets(id string, p txncall.Producer) []txn.Target {
+func (t *Table) Targets(id string, p txn.Producer) []txn.Target {
 	if h := t.byID[id]; h != nil && h.checkHolder(p) == nil {
 		return slices.Clone(h.targets)
 	}
@@ -249,12 +248,12 @@ func (t *Table) Targets(id string, p txncall.Producer) []txn.Target {
 
 // AbortReplaced plans the abort of a producer's open transaction that has lost a partition to another topic with the same
 // name. It returns nil if the transaction has ended meanwhile.
-func (t *Table) AbortReplaced(id string, p txncall.Producer, lost txn.Target, in Input) *Change {
+func (t *Table) AbortReplaced(id string, p txn.Producer, lost txn.Target, in Input) *Change {
 	h := t.byID[id]
 	if h == nil || h.checkHolder(p) != nil || !h.has[lost] {
 		return nil
 	}
-	c := h.finish(txncall.Aborted, in.Now)
+	c := h.finish(txn.Aborted, in.Now)
 	c.raiseEpoch(Replaced, in)
 	return c
 }
@@ -264,10 +263,10 @@ func (t *Table) AbortReplaced(id string, p txncall.Producer, lost txn.Target, in
 // an outcome that contradicts what the coordinator knows.
 //
 // Errors: TransactionState.
-func (t *Table) EndIn(id string, m *txncall.Force, to txn.Target) (*Change, error) {
+func (t *Table) EndIn(id string, m *txn.Force, to txn.Target) (*Change, error) {
 	if h := t.byID[id]; h != nil {
-		producer := txncall.Producer{ID: m.Producer.ID, Epoch: txnstate.OriginalEpoch(m.Producer.Epoch)}
-		if h.State == txncall.Open && h.Producer == producer {
+		producer := txn.Producer{ID: m.Producer.ID, Epoch: txnstate.OriginalEpoch(m.Producer.Epoch)}
+		if h.State == txn.Open && h.Producer == producer {
 			return nil, h.wrongState("the transaction is still open, so it can only be aborted as a whole")
 		}
 		// Without RaiseEpoch an epoch has many transactions, and only these two causes prove that it had one.
@@ -280,12 +279,12 @@ func (t *Table) EndIn(id string, m *txncall.Force, to txn.Target) (*Change, erro
 }
 
 // finish returns the change that gives the ID a final state, and ends its open transaction if it has one.
-func (h *holder) finish(state txncall.State, now int64) *Change {
+func (h *holder) finish(state txn.State, now int64) *Change {
 	e := h.Entry
 	e.State, e.Changed = state, now
 	c := &Change{Entry: &e, Targets: h.targets}
-	if h.State == txncall.Open {
-		c.End = &Ending{Producer: h.Producer, Commit: state == txncall.Committed, NextEpoch: h.Producer.Epoch}
+	if h.State == txn.Open {
+		c.End = &Ending{Producer: h.Producer, Commit: state == txn.Committed, NextEpoch: h.Producer.Epoch}
 	}
 	return c
 }
@@ -304,7 +303,7 @@ func (c *Change) raiseEpoch(cause Cause, in Input) {
 	if interrupted {
 		e.Previous.Epoch = noEpoch // so that no request counts as a repeat from the previous holder
 	}
-	if interrupted || e.Producer.Epoch > txncall.MaxEpoch {
+	if interrupted || e.Producer.Epoch > txn.MaxEpoch {
 		e.Producer = in.newProducer()
 	}
 }

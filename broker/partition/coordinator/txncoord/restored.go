@@ -1,6 +1,6 @@
 package txncoord
 
-import "github.com/millrace-mq/millrace/protocol/txncall"
+import "github.com/millrace-mq/millrace/protocol/txn"
 
 // IDs lists all transactional IDs. The idle ones come first, in the order of their eviction.
 func (t *Table) IDs() []string {
@@ -22,13 +22,13 @@ func (t *Table) IDs() []string {
 func (t *Table) FenceRestored(id string, in Input) *Change {
 	h := t.byID[id]
 	c := &Change{Entry: new(h.Entry)}
-	if h.State == txncall.Open {
-		c = h.finish(txncall.Aborted, in.Now)
+	if h.State == txn.Open {
+		c = h.finish(txn.Aborted, in.Now)
 		c.End.NextEpoch++
 	}
 	e := c.Entry
 	if e.Previous.ID == 0 {
-		e.Previous = txncall.Producer{ID: e.Producer.ID, Epoch: noEpoch}
+		e.Previous = txn.Producer{ID: e.Producer.ID, Epoch: noEpoch}
 	}
 	e.Producer = in.newProducer()
 	return c

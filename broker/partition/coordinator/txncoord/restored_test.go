@@ -6,13 +6,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 func TestRestoreFencesEveryEpochButRepeatsACommit(t *testing.T) {
 	var o owner
 	require.NoError(t, o.init("a"))
-	committed := txncall.End{Producer: o.producer("a"), Commit: true, RaiseEpoch: true}
+	committed := txn.EndRequest{Producer: o.producer("a"), Commit: true, RaiseEpoch: true}
 	require.NoError(t, o.add("a", false, partitions(0, 1)...))
 	require.NoError(t, o.end("a", committed))
 	require.NoError(t, o.add("a", false, partitions(0, 2)...))
@@ -27,12 +27,12 @@ func TestRestoreFencesEveryEpochButRepeatsACommit(t *testing.T) {
 	require.NoError(t, o.do(o.FenceRestored("idle", Input{Random: 2}), nil))
 
 	require.NoError(t, o.end("a", committed))
-	for id, p := range map[string]txncall.Producer{"a": open, "idle": idle} {
+	for id, p := range map[string]txn.Producer{"a": open, "idle": idle} {
 		e, _ := o.Find(id)
 		require.Equal(t, p.ID, e.Previous.ID)
 		for range 3 { // the epochs that it may have reached after the backup
-			require.ErrorIs(t, o.do(o.Add(id, &txncall.Add{Producer: p}, partitions(0, 1), o.in())), protocol.Fenced)
-			require.ErrorIs(t, o.end(id, txncall.End{Producer: p, Commit: true, RaiseEpoch: true}), protocol.Fenced)
+			require.ErrorIs(t, o.do(o.Add(id, &txn.Add{Producer: p}, partitions(0, 1), o.in())), protocol.Fenced)
+			require.ErrorIs(t, o.end(id, txn.EndRequest{Producer: p, Commit: true, RaiseEpoch: true}), protocol.Fenced)
 			p.Epoch++
 		}
 	}

@@ -12,11 +12,10 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 func (o *owner) initAs(user, id string) error {
-	return o.do(o.Init(id, user, &txncall.Init{Timeout: time.Minute}, o.in()))
+	return o.do(o.Init(id, user, &txn.Init{Timeout: time.Minute}, o.in()))
 }
 
 // fill gives a user IDs until it is refused, and returns their number.
@@ -81,8 +80,8 @@ func TestIDsStaySortedWhileTheyComeAndGo(t *testing.T) {
 		}
 		o.Expire(time.Duration(1+random.IntN(6*maxRun)), o.now)
 		var listed []string
-		for m, more := new(txncall.List), true; more; m.After = listed[len(listed)-1] {
-			var page []txncall.Status
+		for m, more := new(txn.List), true; more; m.After = listed[len(listed)-1] {
+			var page []txn.Status
 			page, more = o.List(m)
 			for _, s := range page {
 				listed = append(listed, s.ID)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 const (
@@ -84,7 +83,7 @@ func (t *Table) Apply(e *Entry, r *txn.Record) {
 		t.dropTargets(before)
 	}
 	h := t.put(e)
-	if e.State == txncall.Open {
+	if e.State == txn.Open {
 		// Records may have been lost, so the transaction may have partitions that are unknown here.
 		if followsLoss {
 			h.interrupt()
@@ -121,7 +120,7 @@ func (t *Table) put(e *Entry) *holder {
 		t.join(h)
 	}
 	t.nameBytes += len(h.ID) + len(h.User)
-	if e.State == txncall.Open {
+	if e.State == txn.Open {
 		heap.Push(&t.open, h)
 		return h
 	}
@@ -215,13 +214,13 @@ func (t *Table) Resume(now int64) {
 	heap.Init(&t.open)
 }
 
-// List returns the first txncall.ListPage IDs that follow m.After, and whether there are more.
-func (t *Table) List(m *txncall.List) (page []txncall.Status, more bool) {
+// List returns the first txn.ListPage IDs that follow m.After, and whether there are more.
+func (t *Table) List(m *txn.List) (page []txn.Status, more bool) {
 	for h := range t.sorted.after(m.After) {
-		if m.OpenOnly && h.State != txncall.Open {
+		if m.OpenOnly && h.State != txn.Open {
 			continue
 		}
-		if len(page) == txncall.ListPage {
+		if len(page) == txn.ListPage {
 			return page, true
 		}
 		page = append(page, h.Status)
@@ -232,18 +231,18 @@ func (t *Table) List(m *txncall.List) (page []txncall.Status, more bool) {
 // Describe returns the status of an ID, and a page of its partitions.
 //
 // Errors: UnknownTransaction.
-func (t *Table) Describe(id string, m *txncall.Describe) (*txncall.Description, error) {
+func (t *Table) Describe(id string, m *txn.Describe) (*txn.Description, error) {
 	h := t.byID[id]
 	if h == nil {
 		return nil, Unknown(id)
 	}
-	d := &txncall.Description{Status: h.Status}
+	d := &txn.Description{Status: h.Status}
 	rest := h.targets[min(m.Skip, uint32(len(h.targets))):]
-	if len(rest) > txncall.MaxItems {
-		rest, d.Next = rest[:txncall.MaxItems], m.Skip+txncall.MaxItems
+	if len(rest) > txn.MaxItems {
+		rest, d.Next = rest[:txn.MaxItems], m.Skip+txn.MaxItems
 	}
 	for _, to := range rest {
-		d.Partitions = append(d.Partitions, txncall.Partition{Topic: to.Topic, Number: to.Partition})
+		d.Partitions = append(d.Partitions, txn.Partition{Topic: to.Topic, Number: to.Partition})
 	}
 	return d, nil
 }

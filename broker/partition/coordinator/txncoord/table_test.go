@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // owner applies every plan at once.
@@ -33,20 +32,20 @@ func (o *owner) do(c *Change, err error) error {
 	return err
 }
 
-func (o *owner) producer(id string) txncall.Producer {
+func (o *owner) producer(id string) txn.Producer {
 	e, _ := o.Find(id)
 	return e.Producer
 }
 
 func (o *owner) init(id string) error {
-	return o.do(o.Init(id, "", &txncall.Init{Timeout: time.Minute}, o.in()))
+	return o.do(o.Init(id, "", &txn.Init{Timeout: time.Minute}, o.in()))
 }
 
 func (o *owner) add(id string, verify bool, targets ...txn.Target) error {
-	return o.do(o.Add(id, &txncall.Add{Producer: o.producer(id), Verify: verify}, targets, o.in()))
+	return o.do(o.Add(id, &txn.Add{Producer: o.producer(id), Verify: verify}, targets, o.in()))
 }
 
-func (o *owner) end(id string, m txncall.End) error {
+func (o *owner) end(id string, m txn.EndRequest) error {
 	if m.Producer.ID == 0 {
 		m.Producer = o.producer(id)
 	}
@@ -63,29 +62,29 @@ func partitions(from, n int) (list []txn.Target) {
 func TestNewIDStartsAtEpochZero(t *testing.T) {
 	var o owner
 	require.NoError(t, o.init("a"))
-	require.Equal(t, txncall.Producer{ID: txnstate.NewProducerID(84)}, o.producer("a"), "Flink probes for it")
+	require.Equal(t, txn.Producer{ID: txnstate.NewProducerID(84)}, o.producer("a"), "Flink probes for it")
 	require.NoError(t, o.init("a"))
-	require.Equal(t, txncall.Producer{ID: txnstate.NewProducerID(84), Epoch: 1}, o.producer("a"))
-	for _, timeout := range []time.Duration{0, txncall.MaxTimeout + time.Millisecond} {
-		require.ErrorIs(t, o.do(o.Init("a", "", &txncall.Init{Timeout: timeout}, o.in())), protocol.BadRequest)
+	require.Equal(t, txn.Producer{ID: txnstate.NewProducerID(84), Epoch: 1}, o.producer("a"))
+	for _, timeout := range []time.Duration{0, txn.MaxTimeout + time.Millisecond} {
+		require.ErrorIs(t, o.do(o.Init("a", "", &txn.Init{Timeout: timeout}, o.in())), protocol.BadRequest)
 	}
 }
 
 func TestEndRefusesWhatContradictsTheState(t *testing.T) {
 	var o owner
-	require.ErrorIs(t, o.end("a", txncall.End{}), protocol.UnknownTransaction)
+	require.ErrorIs(t, o.end("a", txn.EndRequest{}), protocol.UnknownTransaction)
 	require.NoError(t, o.init("a"))
-	for _, m := range []txncall.End{{}, {Commit: true}, {Commit: true, RaiseEpoch: true}} {
+	for _, m := range []txn.EndRequest{{}, {Commit: true}, {Commit: true, RaiseEpoch: true}} {
 		require.ErrorIs(t, o.end("a", m), protocol.TransactionState, "nothing is open")
 	}
 	require.NoError(t, o.add("a", false))
-	require.NoError(t, o.end("a", txncall.End{Commit: true}))
-	require.ErrorContains(t, o.end("a", txncall.End{}), "was committed")
+	require.NoError(t, o.end("a", txn.EndRequest{Commit: true}))
+	require.ErrorContains(t, o.end("a", txn.EndRequest{}), "was committed")
 
 	require.NoError(t, o.add("a", false))
 	old := o.producer("a")
-	require.NoError(t, o.end("a", txncall.End{RaiseEpoch: true}))
-	require.ErrorContains(t, o.end("a", txncall.End{Producer: old, Commit: true, RaiseEpoch: true}), "was aborted")
+	require.NoError(t, o.end("a", txn.EndRequest{RaiseEpoch: true}))
+	require.ErrorContains(t, o.end("a", txn.EndRequest{Producer: old, Commit: true, RaiseEpoch: true}), "was aborted")
 }
 
 func TestVerifyAddsOnlyATopicThatWasCreatedAgain(t *testing.T) {
@@ -107,16 +106,16 @@ func TestOperatorCannotContradictTheCoordinator(t *testing.T) {
 	require.NoError(t, o.init("a"))
 	require.NoError(t, o.add("a", false, to))
 	p := o.producer("a")
-	require.ErrorIs(t, o.do(o.Abort("a", &txncall.Force{Serial: 1, Commit: true}, o.in())), protocol.BadRequest)
-	require.ErrorContains(t, o.do(o.EndIn("a", &txncall.Force{Producer: p}, to)), "still open")
-	doubted := txncall.Producer{ID: p.ID, Epoch: p.Epoch | 1<<15}
+	require.ErrorIs(t, o.do(o.Abort("a", &txn.Force{Serial: 1, Commit: true}, o.in())), protocol.BadRequest)
+	require.ErrorContains(t, o.do(o.EndIn("a", &txn.Force{Producer: p}, to)), "still open")
+	doubted := txn.Producer{ID: p.ID, Epoch: p.Epoch | 1<<15}
 	require.True(t, txnstate.InDoubt(doubted.Epoch))
-	require.ErrorContains(t, o.do(o.EndIn("a", &txncall.Force{Producer: doubted, Commit: true}, to)), "still open")
-	require.NoError(t, o.end("a", txncall.End{Commit: true, RaiseEpoch: true}))
-	require.ErrorContains(t, o.do(o.EndIn("a", &txncall.Force{Producer: doubted}, to)), "was committed")
-	require.ErrorIs(t, o.do(o.Abort("a", &txncall.Force{Serial: 1}, o.in())), protocol.TransactionState)
-	require.ErrorContains(t, o.do(o.EndIn("a", &txncall.Force{Producer: p}, to)), "was committed")
-	c, err := o.EndIn("a", &txncall.Force{Producer: p, Commit: true}, to)
+	require.ErrorContains(t, o.do(o.EndIn("a", &txn.Force{Producer: doubted, Commit: true}, to)), "still open")
+	require.NoError(t, o.end("a", txn.EndRequest{Commit: true, RaiseEpoch: true}))
+	require.ErrorContains(t, o.do(o.EndIn("a", &txn.Force{Producer: doubted}, to)), "was committed")
+	require.ErrorIs(t, o.do(o.Abort("a", &txn.Force{Serial: 1}, o.in())), protocol.TransactionState)
+	require.ErrorContains(t, o.do(o.EndIn("a", &txn.Force{Producer: p}, to)), "was committed")
+	c, err := o.EndIn("a", &txn.Force{Producer: p, Commit: true}, to)
 	require.NoError(t, err)
 	require.Equal(t, &Change{Targets: []txn.Target{to}, End: &Ending{Producer: p, Commit: true}}, c)
 }
@@ -126,7 +125,7 @@ func TestLimitsOfPartitions(t *testing.T) {
 	for i := range MaxOpenPartitions / MaxPartitions {
 		id := fmt.Sprint(i)
 		require.NoError(t, o.init(id))
-		for some := range slices.Chunk(partitions(0, MaxPartitions), txncall.MaxItems) {
+		for some := range slices.Chunk(partitions(0, MaxPartitions), txn.MaxItems) {
 			require.NoError(t, o.add(id, false, some...))
 		}
 	}
@@ -134,16 +133,16 @@ func TestLimitsOfPartitions(t *testing.T) {
 	require.NoError(t, o.init("a"))
 	require.ErrorIs(t, o.add("a", false, partitions(0, 1)...), protocol.Throttled)
 
-	require.NoError(t, o.end("1", txncall.End{Commit: true}))
+	require.NoError(t, o.end("1", txn.EndRequest{Commit: true}))
 	require.NoError(t, o.add("a", false, partitions(0, 1)...))
 	require.NoError(t, o.add("1", false, partitions(0, MaxPartitions-1)...))
 	require.ErrorIs(t, o.add("a", false, partitions(1, 1)...), protocol.Quota, "both need one more, so neither may wait")
-	require.NoError(t, o.end("a", txncall.End{}))
+	require.NoError(t, o.end("a", txn.EndRequest{}))
 	require.NoError(t, o.add("1", false, partitions(MaxPartitions, 1)...))
 
 	described := 0
 	for skip, more := uint32(0), true; more; {
-		d, err := o.Describe("0", &txncall.Describe{Skip: skip})
+		d, err := o.Describe("0", &txn.Describe{Skip: skip})
 		require.NoError(t, err)
 		require.EqualValues(t, described, d.Partitions[0].Number)
 		described += len(d.Partitions)
@@ -151,7 +150,7 @@ func TestLimitsOfPartitions(t *testing.T) {
 	}
 	require.Equal(t, MaxPartitions, described)
 
-	require.NoError(t, o.end("0", txncall.End{}))
+	require.NoError(t, o.end("0", txn.EndRequest{}))
 	require.NoError(t, o.add("a", false, partitions(0, 1)...))
 }
 
@@ -196,14 +195,14 @@ func TestClockStepsDoNotChangeTimeouts(t *testing.T) {
 func TestListReturnsEveryIDOnceAndInOrder(t *testing.T) {
 	var o owner
 	var want, got []string
-	for i := range 3 * txncall.ListPage {
+	for i := range 3 * txn.ListPage {
 		want = append(want, fmt.Sprint(i))
 		require.NoError(t, o.init(want[i]))
 	}
-	for m, more := new(txncall.List), true; more; m.After = got[len(got)-1] {
-		var page []txncall.Status
+	for m, more := new(txn.List), true; more; m.After = got[len(got)-1] {
+		var page []txn.Status
 		page, more = o.List(m)
-		require.Len(t, page, txncall.ListPage)
+		require.Len(t, page, txn.ListPage)
 		for _, s := range page {
 			got = append(got, s.ID)
 		}
@@ -211,7 +210,7 @@ func TestListReturnsEveryIDOnceAndInOrder(t *testing.T) {
 	slices.Sort(want)
 	require.Equal(t, want, got)
 	require.NoError(t, o.add("7", false))
-	page, _ := o.List(&txncall.List{OpenOnly: true})
+	page, _ := o.List(&txn.List{OpenOnly: true})
 	require.Len(t, page, 1)
 }
 
@@ -221,5 +220,5 @@ func TestLimitsAreThoseOfTheManual(t *testing.T) {
 		documented[l.Name] = l.Value
 	}
 	require.Subset(t, documented, map[string]uint64{"transactional_ids": MaxIDs, "transaction_partitions": MaxPartitions,
-		"transaction_open_partitions": MaxOpenPartitions, "transaction_timeout": uint64(txncall.DefaultMaxTimeout.Milliseconds())})
+		"transaction_open_partitions": MaxOpenPartitions, "transaction_timeout": uint64(txn.DefaultMaxTimeout.Milliseconds())})
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 const minSizeEntry = 62 // bytes, with empty strings and lists
@@ -45,7 +45,7 @@ func (m *Entry) decode(r *protocol.Fields) {
 	m.Status.User = r.Str()
 	m.Status.Producer.ID = r.U64()
 	m.Status.Producer.Epoch = r.U16()
-	m.Status.State = txncall.State(r.U8())
+	m.Status.State = txn.State(r.U8())
 	m.Status.Serial = r.U64()
 	m.Status.Timeout = time.Duration(r.U32()) * time.Millisecond
 	m.Status.Began = int64(r.U64())

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/txncall"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // step is a change to one producer that the current append will make: consecutive batches of that producer. Commit
@@ -103,7 +103,7 @@ func (t *Table) unknown(id uint64, epoch uint16, first uint32) error {
 	e := outOfSequence(id, progress{epoch: epoch}, first, "unknown or expired producer: send PRODUCER_INIT and start with sequence 0")
 	nearlyFull := t.known > t.Limit*3/4 // the only sign of an overflow before the last checkpoint
 	if t.overflowed || nearlyFull {
-		e.Setting = txncall.MaybeEvicted
+		e.Setting = txn.MaybeEvicted
 	}
 	return e
 }

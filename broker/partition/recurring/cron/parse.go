@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/humanize"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -102,9 +102,9 @@ func formatInterval(d time.Duration) string {
 func (s *Schedule) parseFields(words []string) error {
 	const want = "it has %s, not the five of minute, hour, day of month, month and day of week"
 	if n := len(words); n == 6 || n == 7 {
-		return fmt.Errorf(want+`; a sixth could mean seconds or years. For seconds use "@every 30s"`, humanize.Count(n, "field"))
+		return fmt.Errorf(want+`; a sixth could mean seconds or years. For seconds use "@every 30s"`, display.Count(n, "field"))
 	} else if n != 5 {
-		return fmt.Errorf(want, humanize.Count(n, "field"))
+		return fmt.Errorf(want, display.Count(n, "field"))
 	}
 	for i, into := range []*set{&s.minutes, &s.hours, &s.days, &s.months, &s.weekdays} {
 		for item := range strings.SplitSeq(words[i], ",") {

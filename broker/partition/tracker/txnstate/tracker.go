@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
-	"github.com/millrace-mq/millrace/protocol/txncall"
 )
 
 // NoMessage is Open.First of a transaction that has no message in the partition.
@@ -178,7 +177,7 @@ func (tr *Tracker) refusePlain(p txn.Producer) error {
 		return &protocol.Error{Code: protocol.Fenced, Epoch: uint32(newest), Detail: fmt.Sprintf("producer %016x: epoch %d, the newest is %d", p.ID, p.Epoch, newest)}
 	}
 	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("producer %016x has an open transaction, and the run is not part of it", p.ID),
-		Setting: txncall.OutsideTransaction, Hint: "end the transaction first, or use another producer"}
+		Setting: txn.OutsideTransaction, Hint: "end the transaction first, or use another producer"}
 }
 
 // checkTransactional refuses a transactional run if its producer has no open transaction here, or that already has the

@@ -6,8 +6,6 @@ import (
 	"io"
 	"slices"
 	"time"
-
-	"github.com/millrace-mq/millrace/cmd/millrace/nc/stream"
 )
 
 // The code in replay*.go sends the clients' half of a recorded session to a broker, and compares what it answers with
@@ -42,7 +40,7 @@ type recording struct {
 type side struct {
 	connection uint32
 	kind       Kind
-	feed       *stream.Feed
+	feed       *Feed
 	waiting    []byte // bytes of an incomplete frame
 	raw        bool   // after invalid bytes, data is passed on unparsed
 }
@@ -78,7 +76,7 @@ func load(r io.Reader) (*recording, error) {
 			if len(sides) == 2*maxConnections {
 				return nil, fmt.Errorf("session of more than %d connections", maxConnections)
 			}
-			d = &side{connection: c.Connection, kind: kind, feed: stream.NewFeed()}
+			d = &side{connection: c.Connection, kind: kind, feed: NewFeed()}
 			sides[[2]uint32{c.Connection, uint32(kind)}] = d
 		}
 		switch c.Kind {
@@ -109,7 +107,7 @@ func (r *recording) take(d *side, b []byte) error {
 	d.feed.Give(b)
 	for {
 		p, err := d.feed.Next()
-		if errors.Is(err, stream.ErrMore) {
+		if errors.Is(err, ErrMore) {
 			break
 		}
 		if err != nil {

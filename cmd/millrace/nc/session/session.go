@@ -1,5 +1,7 @@
-// Package session is the format of recorded sessions, .mrs: what went over connections between clients and a
-// broker, when, and in which direction.
+// Package session splits network streams, log files and hexadecimal text into frames, and records and replays them.
+//
+// A recorded session, .mrs, holds what went over connections between clients and a broker, when, and in which
+// direction:
 //
 //	file  : head | chunk | chunk | …
 //	head  : "MRS1" | version u16 = 1 | size u32 | JSON, size bytes | check u64

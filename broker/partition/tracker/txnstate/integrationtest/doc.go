@@ -1,2 +1,0 @@
-// Package integrationtest tests packages txnstate and txncoord in running brokers.
-package integrationtest

@@ -1,0 +1,22 @@
+package display
+
+import "fmt"
+
+// This file makes the words of a message agree with a count.
+
+type integer interface {
+	~int | ~int32 | ~int64 | ~uint32 | ~uint64
+}
+
+// Count returns "1 noun" or "n nouns". The noun must form its plural with s.
+func Count[N integer](n N, noun string) string {
+	return fmt.Sprintf("%d %s", n, Plural(n, noun, noun+"s"))
+}
+
+// Plural returns one if n is 1, and otherwise many. It is for verbs and irregular nouns.
+func Plural[N integer](n N, one, many string) string {
+	if n == 1 {
+		return one
+	}
+	return many
+}

@@ -1,2 +1,0 @@
-// Package integrationtest tests package diskwatch in running brokers.
-package integrationtest
